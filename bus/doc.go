@@ -1,31 +1,34 @@
-// Package bus defines the users, rooms, memberships and application accounts of unibus,
-// the types of its API, and the rules for valid input.
+// Package bus defines the types shared by unibus clients and services: users, rooms, memberships, application accounts,
+// API requests and errors. It also validates input. To connect to a cluster, use [unibus.internal/bus/client].
 //
-// unibus is a self-hosted, secure message bus. Three stock nats-servers form a
-// JetStream cluster that stores three copies of all state. unibus-authcallout decides
-// who may connect, and limits each user to the subjects of their rooms, or to their
-// grant in an application account. unibus-membership serves the API, stores the
-// messages of durable rooms, and tells a load balancer whether its node may serve.
+// unibus is a secure, self-hosted message bus. Three standard nats-server processes form a JetStream cluster that keeps
+// three copies of all state. Clients use either an application account (an ordinary NATS account) or rooms (named
+// channels with a member list). Two services run on each node. unibus-authcallout authenticates clients and sets their
+// subject permissions. unibus-membership serves the HTTP API, stores the messages of durable rooms, and answers load
+// balancer health checks.
 //
-// Two words have two meanings in released names. [Account] is a user's identity at the
-// provider of single sign-on, while [AppAccount], [AccountGrant] and [AccountRights]
-// belong to application accounts. [QueueSettings] and [QueueStatus] describe work
-// queues, while [OwnQueues] and [RecorderQueue] name the queue groups of NATS.
+// # Using the types
 //
-// Three rules protect the bus:
+// Always create a UserKey, Handle (a username) or RoomID from input with that type's Parse function. A plain conversion
+// skips validation.
 //
-//   - The auth service verifies that a client has its private key before it looks up
-//     the user. Only package callout signs the permissions of a connection.
-//   - A user can publish only on subjects that contain their own key. So the subject
-//     of a message proves its sender: see subject.go.
-//   - Account CTRL contains the records of users, rooms and members. Users cannot
-//     reach its streams.
+// Some names are easy to confuse. [Account] is a user's identity at a single sign-on provider, whereas [AppAccount],
+// [AccountGrant] and [AccountRights] describe application accounts. [QueueSettings] and [QueueStatus] describe work
+// queues, whereas [OwnQueues] and [RecorderQueue] refer to NATS queue groups.
 //
-// Without a quorum, the services decide nothing. A service answers from package lease
-// only while it has a lease, which it renews with writes to a quorum. The lease proves
-// that its data is current.
+// The package is safe for concurrent use. It does no I/O, apart from a few functions that use local files, such as
+// LoadRootCAs and ReadSeed.
 //
-// Input becomes a UserKey, Handle or RoomID only through the Parse function of that
-// type, never through a conversion. The package does no I/O, except that a few functions,
-// such as LoadRootCAs and ReadSeed, use local files. It is safe for concurrent use.
+// # Security model
+//
+// The auth service checks that a client holds its private key before looking up the user. Only package callout signs
+// connection permissions.
+//
+// In a room, users can only publish on subjects that contain their own public key, so the subject proves who sent a
+// message (see subject.go).
+//
+// User, room and membership records are stored in a separate NATS account, CTRL, whose streams users can't reach.
+//
+// Services stop making access decisions when quorum is lost. Each service needs a lease, a short-lived proof that its
+// data is up to date, and can only renew it by writing to a quorum. See package lease.
 package bus

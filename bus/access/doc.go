@@ -1,10 +1,11 @@
-// Package access makes authorization decisions from the in-memory records of users, rooms and members. It has no locks
-// and does no I/O.
+// Package access decides what a user is allowed to do, based on in-memory user, room and membership records. It takes
+// no locks and does no I/O.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// A [Table] holds the newest record of every key. A [State] is a consistent snapshot of a Table. Package lease proves
-// that a State is current; results from a stale State must not be used.
+// A [Table] stores the latest record for each key. To make a decision, use a [State], which is a consistent snapshot of
+// a Table. A stale State could let in a revoked user, so only act on a State that package lease has confirmed is up to
+// date.
 //
-// An unreadable record denies access for its own key and no other.
+// If a record can't be decoded, the access that depends on that record is denied. Other records are unaffected.
 package access

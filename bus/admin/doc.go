@@ -1,11 +1,13 @@
-// Package admin administers users, rooms, invites and connections, and reads the audit log.
+// Package admin provides the administrative operations: managing users, rooms, invites and connections, and reading the
+// audit log.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// [Admin] is the interface. [Live] implements it on the live KV, and records every change in the audit log.
-// client.Client implements it through the membership API. The handlers of that API authorize the caller, and then use a
-// Live. unibusctl --direct uses its own Live, with the ops seed.
+// The [Admin] interface has two implementations. client.Client sends each operation to the membership service's HTTP
+// API. [Live] works directly on the cluster's key-value buckets, and records every change in the audit log. The API
+// handlers call a Live after they have authorized the caller. "unibusctl --direct" bypasses the API and creates its own
+// Live, using the operator's key (the ops seed).
 //
-// A Live fails closed. If the attempt of a change cannot be written to the audit log, the change is not made, unless it
-// only removes access.
+// Live logs each change before attempting it, and rejects the change if the audit log can't be written. The exception
+// is a change that only removes access, which goes ahead anyway.
 package admin

@@ -1,16 +1,16 @@
-// Package audit writes the audit log of changes, denials and logins, and makes later tampering detectable.
-// docs/design/audit.md specifies the format.
+// Package audit maintains a tamper-evident log of changes, denied requests and logins. For the log format, see
+// docs/design/audit.md.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// Each running service writes its own chain of blocks with a [Writer]. Membership
-// also signs checkpoints over all chains. Changes of access are stored a second time,
-// in a stream of their own that keeps them for longer. [Read] and [Tail] return
-// entries. [Verify] compares both streams with their chains and checkpoints.
+// Each running service uses a [Writer] to append blocks of entries to its own hash chain. The membership service signs
+// checkpoints that cover all the chains. Access changes are also copied to a second stream with longer retention. Use
+// [Read] or [Tail] to get entries, and [Verify] to check both streams for tampering.
 //
-// [Writer.Record] returns nil when a quorum has stored the entry. It also returns nil,
-// at once, for an entry that is only counted, because it is a repetition or beyond the
-// quota of its actor. After an error the caller must not perform an action that has
-// to be on record. [Writer.RecordAsync] never blocks and may lose entries. The next block
-// gives their number, but a killed process loses its last ones without a count.
+// If an action must be audited, call [Writer.Record] first, and don't perform the action if it returns an error. Record
+// normally waits until a quorum has stored the entry. However, if the entry is a repeat or its actor is over quota,
+// Record only counts it and returns nil immediately.
+//
+// If you can't afford to block, use [Writer.RecordAsync], which may drop entries. The next block records how many were
+// dropped. If the process is killed, its last entries are lost without being counted.
 package audit

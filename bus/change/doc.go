@@ -1,8 +1,11 @@
-// Package change writes users, rooms, memberships, invites, handles, hooks and nonces. Each change is checked against
-// state that is known to be current, written by one compare-and-set, and then confirmed: when the call returns, no
-// service makes decisions on the previous state.
+// Package change updates the cluster's access records: users, rooms, memberships, invites, usernames, webhooks and
+// request nonces.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// Rules that reject a change are pure functions of an access.State. All I/O goes through an [Attempt].
+// A change takes three steps. It is validated against state that is known to be up to date, written with a single
+// compare-and-set, and then confirmed with the running services. Confirmation ensures that, once the call returns, no
+// service is still making decisions from the old state.
+//
+// The validation rules are pure functions of an access.State. All I/O goes through an [Attempt].
 package change

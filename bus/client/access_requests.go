@@ -8,7 +8,8 @@ import (
 )
 
 // RequestAccess asks for a temporary membership in a room. The response does not reveal whether the room exists, with
-// one exception: the request is approved at once if the caller belongs to another room that the requested room trusts.
+// one exception: the request is approved immediately if the caller belongs to another room that the requested room
+// trusts.
 func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Change, error) {
 	in := nonZeroParams("seconds", r.Seconds, "why", r.Why)
 	in["room"] = r.Room

@@ -9,9 +9,11 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Admission returns a signed statement that permits giving user the key of an encrypted room once they are a member.
-// Pass it to Client.AdmitMember. The Conn of any owner then creates a new room key that includes the user. An admission
-// is valid for 30 days, and only once. Admission returns a bus.Forbidden error if the caller is not an owner.
+// Admission signs an owner's approval for user to receive an encrypted room's key. Pass the result to
+// Client.AdmitMember. Once the user is a member, any connected owner's Conn creates a new room key and shares it with
+// them.
+//
+// The approval can be used once, within 30 days. Admission returns a bus.Forbidden error if you aren't an owner.
 func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, role bus.RoomRole) ([]byte, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
@@ -42,8 +44,8 @@ func (k *Keys) Accept(ctx context.Context, id bus.RoomID) (bus.Change, error) {
 	return k.cfg.API.AcceptRoom(ctx, id)
 }
 
-// AddMember adds a user to an encrypted room or changes their role, and gives them the room's key. user is a handle or
-// a key, as for Resolve.
+// AddMember adds a user to an encrypted room or changes their role, and gives them the room's key. user is a username
+// or a key, as for Resolve.
 //
 // If the user must accept an invitation first, Change.Invited is true. After they accept, the Conn of an owner creates
 // a new room key that includes them.

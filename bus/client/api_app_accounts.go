@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// AppAccounts returns the application accounts that q selects, with their limits, usage and streams.
+// AppAccounts returns the application accounts that match q, with their limits, usage and streams.
 func (c *Client) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppAccountList, error) {
 	return getJSON[bus.AppAccountList](ctx, c, pathOf("/v1/app-accounts").withQuery("app_account", q.Account, "user", q.User))
 }

@@ -8,18 +8,21 @@ import (
 	"unibus.internal/bus"
 )
 
-// AppStreams returns the figures of the streams, buckets and object stores that q selects, the worst first. Admins and auditors
-// see those of every account, and other users those of the accounts in which they have full rights.
+// AppStreams returns statistics for the streams, key-value buckets and object stores that match q, least healthy first.
+// Admins and auditors see all application accounts. Other users see only the accounts in which they have full
+// permissions.
 func (c *Client) AppStreams(ctx context.Context, q bus.AppFiguresQuery) (bus.AppStreamList, error) {
 	return getJSON[bus.AppStreamList](ctx, c, figuresPath(pathOf("/v1/app-streams"), q))
 }
 
-// AppConsumers returns the figures of the consumers that q selects, the worst first, for the same users as [Client.AppStreams].
+// AppConsumers returns statistics for the JetStream consumers that match q, least healthy first. It needs the same
+// permissions as [Client.AppStreams].
 func (c *Client) AppConsumers(ctx context.Context, q bus.AppFiguresQuery) (bus.AppConsumerList, error) {
 	return getJSON[bus.AppConsumerList](ctx, c, figuresPath(pathOf("/v1/app-consumers"), q))
 }
 
-// Attention returns what is wrong in the application accounts whose figures the caller may see.
+// Attention returns the current problems in application accounts. It covers the accounts that you can see with
+// [Client.AppStreams].
 func (c *Client) Attention(ctx context.Context) (bus.Attention, error) {
 	return getJSON[bus.Attention](ctx, c, pathOf("/v1/attention"))
 }

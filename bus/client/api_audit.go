@@ -8,9 +8,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Audit returns one page of the audit log, the oldest records first. next is the value
-// of AuditQuery.After for the next page, and empty on the last page. Only admins may
-// call it.
+// Audit returns one page of the audit log, oldest first. To get the following page, call it again with q.After set to
+// next. On the last page, next is empty. Only admins may call it.
 func (c *Client) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error) {
 	out, err := getJSON[struct {
 		Records []bus.AuditRecord
@@ -34,9 +33,11 @@ func (c *Client) RoomAudit(
 	return out.Records, out.Next, err
 }
 
-// VerifyAudit asks one node to verify the whole audit log, and returns its report. The report is only as trustworthy as
-// that node; unibusctl --direct audit verify does not rely on one. If signers are given, VerifyAudit adds a finding to
-// the report for each other key that has signed a checkpoint.
+// VerifyAudit asks one node to check the whole audit log for tampering, and returns its report. If you pass the
+// expected signers, the report also flags any other key that has signed a checkpoint.
+//
+// A compromised node could falsify the report. To check the log without trusting a node, run "unibusctl --direct audit
+// verify".
 func (c *Client) VerifyAudit(ctx context.Context, signers ...string) (bus.AuditReport, error) {
 	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, request{
 		method:  http.MethodGet,

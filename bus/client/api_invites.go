@@ -10,9 +10,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// CreateInvite creates an invite, a token with which a new user registers, or many hosts if i.Reusable is set. The token is
-// returned only by this call. The request is not retried. If the response is lost, nobody has the token, and the
-// unused invite exists until it expires.
+// CreateInvite creates a token that lets a new user register. Set i.Reusable to let many hosts register with the same
+// token. Save the token, because you can't retrieve it later.
+//
+// The request is not retried. If the response is lost, the invite remains unused until it expires.
 func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteCreated, error) {
 	in := nonZeroParams("handle", i.Handle, "rooms", i.Rooms, "expires_in_seconds", i.TTL, "access_seconds", i.Access,
 		"access_until", i.Until, "app_accounts", i.Accounts, "default_app_account", i.DefaultAccount)
@@ -24,7 +25,7 @@ func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteC
 	return out.Invite, err
 }
 
-// Invites returns all invites that the services still remember, the newest first.
+// Invites returns all invites that the cluster still has a record of, newest first.
 func (c *Client) Invites(ctx context.Context) ([]bus.InviteInfo, error) {
 	out, err := getJSON[struct{ Invites []bus.InviteInfo }](ctx, c, pathOf("/v1/invites"))
 	return out.Invites, err
@@ -40,8 +41,8 @@ func (c *Client) WithdrawInvite(ctx context.Context, id string) (info bus.Invite
 	return out.Invite, out.Already, err
 }
 
-// TakeOverInvite makes the caller the admin on whose rights a reusable invite rests, so that it survives the departure of its
-// creator. That must happen before the departure. already reports that the caller was that admin before.
+// TakeOverInvite makes you the admin responsible for a reusable invite. An invite stops working when its admin loses
+// access, so call this before that admin leaves. already is true if you were responsible for it before the call.
 func (c *Client) TakeOverInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	out, err := sendIdempotent[struct {
 		Invite  bus.InviteInfo
@@ -50,23 +51,26 @@ func (c *Client) TakeOverInvite(ctx context.Context, id string) (info bus.Invite
 	return out.Invite, out.Already, err
 }
 
-// RenewInvite gives a reusable invite a new token and a new expiry, also if it has ended, and makes the caller its admin. The
-// old token stops working. The invite keeps its hosts, so they can be rebuilt with the new token. The request is not retried; if
-// the response is lost, call it again.
+// RenewInvite replaces a reusable invite's token and expiry, even if the invite is no longer valid, and makes you the
+// admin responsible for it. The old token stops working. Hosts that have already enrolled can use the new token when
+// they are rebuilt.
+//
+// The request is not retried. If the response is lost, call it again.
 func (c *Client) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error) {
 	in := nonZeroParams("expires_in_seconds", r.TTL, "max_uses", r.MaxUses)
 	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites/"+url.PathEscape(id)+"/renew"), in)
 	return out.Invite, err
 }
 
-// RevokeInviteUsers withdraws a reusable invite, revokes every user whom it has enrolled, and closes their connections. It
-// spares users who have been made admins. If the result is not Verified, repeat the call.
+// RevokeInviteUsers withdraws a reusable invite, then revokes and disconnects every user who enrolled with it, except
+// those who have since become admins. If Verified is false in the result, call it again.
 func (c *Client) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, pathOf("/v1/invites/"+url.PathEscape(id)+"/revoke-users"), nil)
 }
 
-// EnrollHost is like Enroll, for a host that starts unattended. It retries until the registration is confirmed, a node refuses
-// it definitely, or ctx ends. So it outlasts the failure of a node, and waits until a handle can be reclaimed.
+// EnrollHost is like Enroll, but is meant for hosts that start unattended. It keeps retrying through node failures, and
+// while it waits to reclaim a username from a previous host. It returns when the registration is confirmed or
+// permanently rejected, or when ctx is done.
 func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	for round := 0; ; round++ {
 		change, err := c.Enroll(ctx, token, handle)
@@ -81,9 +85,11 @@ func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle
 // maxBusyRounds bounds how long Enroll waits for busy nodes if its context has no deadline.
 const maxBusyRounds = 60
 
-// Enroll redeems an invite token to register the caller's key as a new user. handle may be empty if the invite
-// specifies one, or is reusable. The request is retried if its response is lost, because the same key may repeat it to
-// complete its registration. It is also retried while the nodes are busy, as when a fleet starts behind one address.
+// Enroll redeems an invite token to register your key as a new user. handle is the username, and may be empty if the
+// invite specifies one or is reusable.
+//
+// Enrolling the same key again is safe, so the request is retried if its response is lost. It is also retried while the
+// nodes are busy, for example when many hosts enroll from one IP address.
 func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (bus.Change, error) {
 	in := nonZeroParams("handle", handle)
 	in["token"] = strings.TrimSpace(token) // the token may come from a file, with a final line feed

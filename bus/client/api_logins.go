@@ -25,8 +25,8 @@ func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user 
 	return done, err
 }
 
-// RevokeAccount ends a user's access to an application account, and closes their connections there. Only admins may call it. The
-// request is retried if its response is lost.
+// RevokeAccount revokes a user's access to an application account, and closes their connections there. Only admins may
+// call it. The request is retried if its response is lost.
 func (c *Client) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, grantPath(account, user), nil)
 }
@@ -38,7 +38,7 @@ func grantPath(account bus.AppAccount, user string) apiPath {
 	return userPath(user).join("/grants/" + string(account))
 }
 
-// Grants returns the grants for application accounts that q selects.
+// Grants returns the grants that match q. A grant gives one user access to one application account.
 func (c *Client) Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error) {
 	after := ""
 	return readAllPages(&after, func() ([]bus.GrantInfo, string, error) {
@@ -50,8 +50,10 @@ func (c *Client) Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo,
 	})
 }
 
-// CreateLoginToken creates a login token, whose secret is returned only once. Users create their own, and admins those of
-// machines. The request is not retried if its response is lost, because that would create a second token.
+// CreateLoginToken creates a token with which a standard NATS client can log in. Save its secret, because you can't
+// retrieve it later. Users can create tokens for themselves, and admins for machine users.
+//
+// The request is not retried if its response is lost, because that would create a second token.
 func (c *Client) CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error) {
 	in := nonZeroParams("app_account", n.Account, "rooms", n.Account == "", "name", n.Name, "expires_in_seconds", n.TTL,
 		"permanent", n.Permanent, "leaf_node", n.Leaf)
@@ -59,8 +61,8 @@ func (c *Client) CreateLoginToken(ctx context.Context, user string, n bus.NewLog
 	return out.Token, err
 }
 
-// LoginTokens returns the login tokens of a user, also those that have ended. If user is empty, an admin gets those of all users,
-// and anybody else their own.
+// LoginTokens returns a user's login tokens, including those that are no longer valid. If user is empty, it returns
+// your own tokens, or everyone's if you are an admin.
 func (c *Client) LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error) {
 	after := ""
 	return readAllPages(&after, func() ([]bus.LoginTokenInfo, string, error) {
@@ -72,8 +74,8 @@ func (c *Client) LoginTokens(ctx context.Context, user string) ([]bus.LoginToken
 	})
 }
 
-// RevokeLoginToken ends a login token permanently, and closes its connections. Its user and admins may call it. The request is
-// retried if its response is lost.
+// RevokeLoginToken permanently revokes a login token and closes the connections that use it. You must be the token's
+// user or an admin. The request is retried if its response is lost.
 func (c *Client) RevokeLoginToken(ctx context.Context, id string) (bus.Change, error) {
 	if _, err := bus.ParseLoginTokenID(id); err != nil {
 		return bus.Change{}, err

@@ -7,8 +7,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// CheckMachineSetup returns the error with which the cluster would refuse one of the changes of setup now. It changes nothing.
-// Only admins may call it. A node that is too old for the check returns a bus.NotFound error.
+// CheckMachineSetup is a dry run for setting up a machine user. If the cluster would currently reject any of the
+// changes in setup, it returns that error. It changes nothing. Only admins may call it. Nodes that are too old to
+// support it return bus.NotFound.
 func (c *Client) CheckMachineSetup(ctx context.Context, setup bus.MachineSetup) error {
 	_, err := sendIdempotent[struct{}](ctx, c, http.MethodPost, pathOf("/v1/machines/check"), setup)
 	return err

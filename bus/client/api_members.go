@@ -23,7 +23,7 @@ type MemberQuery struct {
 	All    bool   // include invited and former members
 }
 
-// FindMembers returns the members of a room that q selects. Its cost does not depend on the number of other members.
+// FindMembers returns the members of a room that match q. Its cost does not depend on the number of other members.
 func (c *Client) FindMembers(ctx context.Context, id bus.RoomID, q MemberQuery) ([]bus.MemberInfo, error) {
 	if q.User == "" && !q.Owners {
 		return c.Members(ctx, id, q.All)
@@ -57,15 +57,17 @@ func (c *Client) AdmitMember(ctx context.Context, id bus.RoomID, user string, g 
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, memberPath(id, user), in)
 }
 
-// AcceptRoom accepts an invitation of the caller to a room. Me returns the open invitations. For an encrypted room, use
-// Keys.Accept. To decline, call RemoveMember with the caller's own key. The request is retried if its response is lost.
+// AcceptRoom accepts your invitation to a room. For an encrypted room, use Keys.Accept instead. The request is retried
+// if its response is lost.
+//
+// To list your pending invitations, call Me. To decline one, call RemoveMember with your own key.
 func (c *Client) AcceptRoom(ctx context.Context, id bus.RoomID) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, roomPath(id).join("/accept"), nil)
 }
 
 // SetConsent sets which room invitations the caller accepts automatically: those sent by any of users, and those to any
-// of rooms. It replaces the previous settings. Users are named by handle or key. The request is retried if its response
-// is lost.
+// of rooms. It replaces the previous settings. Users are identified by username or key. The request is retried if its
+// response is lost.
 func (c *Client) SetConsent(ctx context.Context, users []string, rooms []bus.RoomID) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, pathOf("/v1/me/consent"),
 		map[string]any{"users": append([]string{}, users...), "rooms": append([]bus.RoomID{}, rooms...)})

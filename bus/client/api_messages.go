@@ -18,9 +18,9 @@ type MessageQuery struct {
 	Newest bool      // if set, After and Since are ignored
 	Limit  int       // at most 1000; 0: 100
 
-	// Topic lets the nodes leave out the messages of other topics, so that a read costs only what it returns. It has the
-	// syntax of SubscribeOptions.Topic. Nodes of earlier releases ignore it, and so does Room.History in an encrypted room.
-	// So check each message with TopicMatches.
+	// Topic asks the nodes to filter by topic, which makes the read cheaper. It uses the syntax of SubscribeOptions.Topic.
+	// You must still check each message with TopicMatches, because older nodes ignore the filter, as does Room.History in
+	// an encrypted room.
 	Topic string
 }
 

@@ -6,21 +6,21 @@ import (
 	"unibus.internal/bus"
 )
 
-// Presence returns which members of a room are connected, and when the others were last seen. Only owners of the room may
-// call it. It needs a cluster of level 8, and takes two seconds while a node is down.
+// Presence returns which members of a room are connected, and when the others were last seen. Only owners of the room
+// may call it. It needs storage format version 8 or later, and takes two seconds while a node is down.
 func (c *Client) Presence(ctx context.Context, id bus.RoomID) (bus.RoomPresence, error) {
 	return getJSON[bus.RoomPresence](ctx, c, roomPath(id).join("/presence"))
 }
 
-// Responder is a machine that may respond to a live request.
+// Responder is a machine user that is allowed to answer requests sent with Room.RequestOne or Room.RequestMany.
 type Responder struct {
 	NKey   string     `json:"nkey"`
 	Handle bus.Handle `json:"handle"`
 }
 
-// Responders returns the active machines that write in a room and may read a topic, whether they are connected or not.
-// These are the ones from which to expect a response to Room.RequestMany. It returns a bus.Forbidden error if the caller is
-// limited to some topics of the room.
+// Responders tells you who to expect a response from when you call Room.RequestMany. It returns the active machine
+// users that can write to the room and read the topic, whether or not they are connected. It returns a bus.Forbidden
+// error if your own access is restricted to certain topics.
 func (c *Client) Responders(ctx context.Context, id bus.RoomID, topic string) ([]Responder, error) {
 	out, err := getJSON[struct{ Machines []Responder }](ctx, c, roomPath(id).join("/responders").withQuery("topic", topic))
 	return out.Machines, err

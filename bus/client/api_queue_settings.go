@@ -22,8 +22,8 @@ func (c *Client) QueueSettings(ctx context.Context, room bus.RoomID) ([]bus.Conf
 	return out.Queues, err
 }
 
-// SetQueue creates a queue, or changes its settings and keeps its position. With fromNow, a new queue skips the jobs that the room
-// has already stored. already reports that the queue had these settings.
+// SetQueue creates a work queue, or updates an existing one without changing its position. If fromNow is true, a new
+// queue skips the jobs already stored in the room. already is true if nothing needed to change.
 func (c *Client) SetQueue(ctx context.Context, room bus.RoomID, queue string, s bus.QueueSettings, fromNow bool) (already bool, err error) {
 	body := struct {
 		bus.QueueSettings
@@ -33,8 +33,8 @@ func (c *Client) SetQueue(ctx context.Context, room bus.RoomID, queue string, s 
 	return out.Already, err
 }
 
-// RemoveQueue deletes a queue and its position. Without force it returns a bus.Conflict error if the queue has unfinished jobs.
-// already reports that there was no such queue.
+// RemoveQueue deletes a queue and its position. Without force it returns a bus.Conflict error if the queue has
+// unfinished jobs. already is true if there was no such queue.
 func (c *Client) RemoveQueue(ctx context.Context, room bus.RoomID, queue string, force bool) (already bool, err error) {
 	to := queueSettingsPath(room, queue).withQuery("force", force)
 	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodDelete, to, nil)

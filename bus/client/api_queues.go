@@ -29,46 +29,51 @@ func (c *Client) QueueStatuses(ctx context.Context, room bus.RoomID) ([]bus.Queu
 	return out.Queues, err
 }
 
-// Jobs returns the oldest unfinished jobs of a queue: up to limit, which is at most 1,000. 0 means 100.
+// Jobs returns up to limit unfinished jobs from a queue, starting with the oldest. The maximum limit is 1,000, and 0
+// means 100.
 func (c *Client) Jobs(ctx context.Context, room bus.RoomID, queue string, limit int) (bus.JobList, error) {
 	return getJSON[bus.JobList](ctx, c, queuePath(room, queue).join("/jobs").withQuery("limit", limit))
 }
 
-// DeadLetters returns a page of the dead letters that nobody has retried or discarded. after is 0, or Next of the previous page.
-// limit is as for Jobs.
+// DeadLetters returns one page of a queue's failed jobs, excluding those that were retried or discarded. Set after to 0
+// for the first page, and then to the previous page's Next. The maximum limit is 1,000, and 0 means 100.
 func (c *Client) DeadLetters(ctx context.Context, room bus.RoomID, queue string, after uint64, limit int) (bus.DeadLetterList, error) {
 	return getJSON[bus.DeadLetterList](ctx, c, queuePath(room, queue).join("/dead-letters").withQuery("after", after, "limit", limit))
 }
 
-// PauseQueue makes a queue give out no more jobs until ResumeQueue. Running jobs go on, and new ones are stored. already
-// reports that it was paused.
+// PauseQueue stops a queue from delivering jobs until you call ResumeQueue. Running jobs continue, and new jobs are
+// still stored. already is true if the queue was paused before the call.
 func (c *Client) PauseQueue(ctx context.Context, room bus.RoomID, queue string) (already bool, err error) {
 	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodPost, queuePath(room, queue).join("/pause"), nil)
 	return out.Already, err
 }
 
-// ResumeQueue undoes PauseQueue. already reports that the queue was not paused.
+// ResumeQueue undoes PauseQueue. already is true if the queue was not paused.
 func (c *Client) ResumeQueue(ctx context.Context, room bus.RoomID, queue string) (already bool, err error) {
 	out, err := sendIdempotent[struct{ Already bool }](ctx, c, http.MethodPost, queuePath(room, queue).join("/resume"), nil)
 	return out.Already, err
 }
 
-// PurgeQueue drops all unfinished jobs of a queue, and returns their number. Other queues still get them, and dead letters stay.
-// Running jobs go on, but are not retried. The request is not repeated if its response is lost, because new jobs may have come.
+// PurgeQueue discards a queue's unfinished jobs and returns how many there were. Other queues and dead letters are
+// unaffected. Running jobs continue, but won't be retried.
+//
+// The request is not retried if its response is lost, because that could discard newly arrived jobs.
 func (c *Client) PurgeQueue(ctx context.Context, room bus.RoomID, queue string) (purged uint64, err error) {
 	out, err := postOnce[struct{ Purged uint64 }](ctx, c, queuePath(room, queue).join("/purge"), nil)
 	return out.Purged, err
 }
 
-// RetryDeadLetters runs dead letters again, only in the queue in which they have failed. Queue.Consume and Queue.Next return each job
-// with its original topic, headers, sender and sequence number. If a named job has no dead letter but waits for its next attempt, it
-// runs now. RetryDeadLetters makes as many requests as it takes, and is safe to repeat. With an error it returns what it has done so
-// far. It needs a cluster of level 9.
+// RetryDeadLetters runs failed jobs again, only in the queue where they failed. Queue.Consume and Queue.Next deliver
+// each job with its original topic, headers, sender and sequence number. If you specify a job that is still waiting for
+// its next attempt, it runs immediately.
+//
+// The call may make several requests. If one fails, it returns the progress so far along with the error, and is safe to
+// call again. It requires storage format version 9 or later.
 func (c *Client) RetryDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
 	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/retry"), which)
 }
 
-// DiscardDeadLetters is like RetryDeadLetters, but gives the jobs up.
+// DiscardDeadLetters is like RetryDeadLetters, but discards the failed jobs instead of running them again.
 func (c *Client) DiscardDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
 	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/discard"), which)
 }
@@ -105,8 +110,9 @@ func (c *Client) Consumers(ctx context.Context, room bus.RoomID) ([]bus.Consumer
 	return out.Consumers, err
 }
 
-// DeleteConsumer deletes the consumer of a member, who is named by handle or key, with its position. For a queue, user is empty
-// and name begins with bus.SharedConsumerPrefix. Only owners may call it.
+// DeleteConsumer deletes a member's JetStream consumer, including its read position. user is a username or key. To
+// delete a work queue's consumer, leave user empty and start name with bus.SharedConsumerPrefix. Only room owners may
+// call it.
 func (c *Client) DeleteConsumer(ctx context.Context, room bus.RoomID, user, name string) error {
 	name, err := bus.ParseConsumerName(name)
 	if err != nil {

@@ -21,8 +21,8 @@ func (c *Client) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, err
 	return postOnce[bus.Change](ctx, c, pathOf("/v1/rooms"), in)
 }
 
-// Rooms returns one page of rooms. next is the value of RoomQuery.After for the next
-// page, and empty on the last page.
+// Rooms returns one page of rooms. To get the following page, call it again with q.After set to next. On the last page,
+// next is empty.
 func (c *Client) Rooms(ctx context.Context, q bus.RoomQuery) (rooms []bus.RoomInfo, next string, err error) {
 	out, err := getJSON[struct {
 		Rooms []bus.RoomInfo
@@ -31,7 +31,7 @@ func (c *Client) Rooms(ctx context.Context, q bus.RoomQuery) (rooms []bus.RoomIn
 	return out.Rooms, out.Next, err
 }
 
-// AllRooms returns all rooms that q selects, from all pages.
+// AllRooms returns all rooms that match q, from all pages.
 func (c *Client) AllRooms(ctx context.Context, q bus.RoomQuery) ([]bus.RoomInfo, error) {
 	q.Limit = cmp.Or(q.Limit, maxPageSize)
 	return readAllPages(&q.After, func() ([]bus.RoomInfo, string, error) { return c.Rooms(ctx, q) })
@@ -68,8 +68,8 @@ func (c *Client) roomInfoAndTopics(ctx context.Context, id bus.RoomID) (bus.Room
 }
 
 // PatchRoom changes a room's settings, such as its description or retention limits. Lowering a limit deletes the oldest
-// messages at once. If p.Revision is set, the request is retried after a lost response, and a bus.Conflict error can
-// then mean that the first attempt succeeded.
+// messages immediately. If p.Revision is set, the request is retried after a lost response, and a bus.Conflict error
+// can then mean that the first attempt succeeded.
 func (c *Client) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (bus.Change, error) {
 	in := nonZeroParams("description", p.Description, "durable", p.Durable, "retention", p.Retention, "grant_to",
 		p.GrantTo, "restrict_queues", p.RestrictQueues)

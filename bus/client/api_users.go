@@ -22,14 +22,14 @@ func (c *Client) Budget(ctx context.Context) (bus.Budget, error) {
 	return out.Budget, err
 }
 
-// SetEncryptionKey publishes an encryption key of the caller. The request is retried if its response is lost, because
-// the same key with the same number changes nothing.
+// SetEncryptionKey publishes your public key for encrypted rooms. The request is idempotent, and is retried if its
+// response is lost.
 func (c *Client) SetEncryptionKey(ctx context.Context, k bus.EncryptionKey) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, pathOf("/v1/me/encryption-key"), k)
 }
 
-// Users returns one page of users, sorted by key. next is the value of UserQuery.After
-// for the next page, and empty on the last page. Only admins may call it.
+// Users returns one page of users, sorted by key. To get the following page, call it again with q.After set to next. On
+// the last page, next is empty. Only admins may call it.
 func (c *Client) Users(ctx context.Context, q bus.UserQuery) (users []bus.UserInfo, next string, err error) {
 	out, err := getJSON[struct {
 		Users []bus.UserInfo
@@ -38,14 +38,14 @@ func (c *Client) Users(ctx context.Context, q bus.UserQuery) (users []bus.UserIn
 	return out.Users, out.Next, err
 }
 
-// AllUsers returns all users that q selects, from all pages. Only admins may call it.
+// AllUsers returns all users that match q, from all pages. Only admins may call it.
 func (c *Client) AllUsers(ctx context.Context, q bus.UserQuery) ([]bus.UserInfo, error) {
 	q.Limit = cmp.Or(q.Limit, maxPageSize)
 	return readAllPages(&q.After, func() ([]bus.UserInfo, string, error) { return c.Users(ctx, q) })
 }
 
-// User returns the user with the given handle or key. The user's rooms are included only for admins and for that user.
-// Other callers get a bus.NotFound error if the user is not active.
+// User returns the user with the given username or key. The user's rooms are included only for admins and for that
+// user. Other callers get a bus.NotFound error if the user is not active.
 func (c *Client) User(ctx context.Context, user string) (bus.UserDetail, error) {
 	out, err := getJSON[struct{ User bus.UserDetail }](ctx, c, userPath(user))
 	return out.User, err
@@ -69,7 +69,7 @@ func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (b
 	return patchRecord(ctx, c, userPath(user), in, p.Revision)
 }
 
-// RevokeUser ends a user's access permanently. It also revokes any keys that have since replaced the user's key; see
+// RevokeUser revokes a user's access permanently. It also revokes any keys that have since replaced the user's key; see
 // admin.Admin. If onlyThisKey is true, user must be a key, and only that key is revoked. The request is retried if its
 // response is lost, and the result may then say that the user was already revoked.
 func (c *Client) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (bus.Change, error) {
@@ -87,8 +87,8 @@ func (c *Client) ResumeUser(ctx context.Context, user string) (bus.Change, error
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/resume"), nil)
 }
 
-// RotateUser moves a user's handle, role and rooms to a new key, and revokes the old key. The request is retried if its
-// response is lost, and a retry resumes an interrupted rotation.
+// RotateUser moves a user's username, role and rooms to a new key, and revokes the old key. The request is retried if
+// its response is lost, and a retry resumes an interrupted rotation.
 func (c *Client) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"), map[string]any{"sign_pub": to})
 }
@@ -113,21 +113,22 @@ func (c *Client) ReplaceKey(
 	return c.RotateUser(ctx, user, to)
 }
 
-// Access returns what a user may do on NATS, with the reasons.
+// Access returns a user's NATS permissions and the reasons for them.
 func (c *Client) Access(ctx context.Context, user string) (bus.AccessInfo, error) {
 	out, err := getJSON[struct{ Access bus.AccessInfo }](ctx, c, userPath(user).join("/access"))
 	return out.Access, err
 }
 
-// UserAccess returns what a user has now, for bus.ConsequencesOf. Admins and auditors also get the credentials that the user has made
-// or seen. A node of storage level 9 or before returns a bus.NotFound error.
+// UserAccess returns a user's current access. Pass it to bus.ConsequencesOf to preview the effects of a change. For
+// admins and auditors, the result also lists the credentials that the user has created or seen. Nodes from releases
+// with storage format version 9 or earlier return bus.NotFound.
 func (c *Client) UserAccess(ctx context.Context, user string) (bus.UserAccess, error) {
 	out, err := getJSON[struct{ Access bus.UserAccess }](ctx, c, userPath(user).join("/credentials"))
 	return out.Access, err
 }
 
-// FormerNames returns the handles that users had before a rename, which stay reserved. Only admins may
-// call it. Nodes of earlier releases return none.
+// FormerNames returns the previous usernames of renamed users. These names remain reserved. Only admins may call it.
+// Nodes that are too old to support it return an empty list.
 func (c *Client) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 	out, err := getJSON[struct{ Names []bus.FormerName }](ctx, c, pathOf("/v1/names"))
 	if bus.CodeOf(err) == bus.NotFound {

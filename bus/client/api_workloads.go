@@ -8,14 +8,17 @@ import (
 	"unibus.internal/bus"
 )
 
-// Issuers returns the issuers of workload logins, sorted by name. Admins and auditors may call it.
+// Issuers returns the registered token issuers, sorted by name. An issuer is a platform, such as Kubernetes or GitHub
+// Actions, whose tokens workloads can use to log in. Admins and auditors may call it.
 func (c *Client) Issuers(ctx context.Context) ([]bus.IssuerInfo, error) {
 	out, err := getJSON[struct{ Issuers []bus.IssuerInfo }](ctx, c, pathOf("/v1/issuers"))
 	return out.Issuers, err
 }
 
-// SetIssuer registers an issuer. If the issuer exists with other settings, they are changed only if replace is true. Unless s
-// contains the keys, the nodes fetch them a moment later. Only admins may call it. The request is retried if its response is lost.
+// SetIssuer registers a platform whose tokens workloads can use to log in. To change an existing issuer's settings, set
+// replace. If s doesn't include the issuer's public keys, the nodes fetch them shortly afterwards.
+//
+// Only admins may call it. The request is retried if its response is lost.
 func (c *Client) SetIssuer(ctx context.Context, name bus.IssuerName, s bus.IssuerSettings, replace bool) (bus.Change, error) {
 	if err := s.Validate(); err != nil { // a private key must not leave this machine
 		return bus.Change{}, err
@@ -24,8 +27,8 @@ func (c *Client) SetIssuer(ctx context.Context, name bus.IssuerName, s bus.Issue
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, issuerPath(name), in)
 }
 
-// RemoveIssuer removes an issuer whose workload logins have all ended. Only admins may call it. The request is retried if its
-// response is lost.
+// RemoveIssuer removes a token issuer. It fails if an active workload login still uses the issuer. Only admins may call
+// it. The request is retried if its response is lost.
 func (c *Client) RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, issuerPath(name), nil)
 }
@@ -35,8 +38,8 @@ func issuerPath(name bus.IssuerName) apiPath {
 	return apiPath{"/v1/issuers/" + string(name), err}
 }
 
-// WorkloadLogins returns the workload logins of a machine, also those that have ended. If user is empty, an admin gets those of all
-// machines.
+// WorkloadLogins returns a machine user's workload logins (see [Client.SetWorkloadLogin]), including inactive ones.
+// Admins can leave user empty to list them for all machine users.
 func (c *Client) WorkloadLogins(ctx context.Context, user string) ([]bus.WorkloadInfo, error) {
 	after := ""
 	return readAllPages(&after, func() ([]bus.WorkloadInfo, string, error) {
@@ -48,9 +51,12 @@ func (c *Client) WorkloadLogins(ctx context.Context, user string) ([]bus.Workloa
 	})
 }
 
-// SetWorkloadLogin gives a machine a workload login. If the login exists with another rule, the rule is changed only if replace is
-// true, and the login's connections are closed. The result's Workload has the audience. Only admins may call it. The request is
-// retried if its response is lost.
+// SetWorkloadLogin creates a workload login: a rule that lets an application log in as a machine user with a token from
+// its platform, such as Kubernetes. The result's Workload field contains the audience that the token must have.
+//
+// To change an existing login's rule, set replace. This closes the login's connections.
+//
+// Only admins may call it. The request is retried if its response is lost.
 func (c *Client) SetWorkloadLogin(ctx context.Context, user, name string, r bus.WorkloadRule, replace bool) (bus.Change, error) {
 	if err := r.Validate(); err != nil {
 		return bus.Change{}, err
@@ -60,8 +66,9 @@ func (c *Client) SetWorkloadLogin(ctx context.Context, user, name string, r bus.
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, workloadPath(user, name), in)
 }
 
-// RevokeWorkloadLogin ends a workload login, and closes its connections. A token that was issued before the revoke never works
-// again, even if a new login gets the same name. Only admins may call it. The request is retried if its response is lost.
+// RevokeWorkloadLogin revokes a workload login and closes its connections. Tokens issued before the revocation never
+// work again, even if you create a new login with the same name. Only admins may call it. The request is retried if its
+// response is lost.
 func (c *Client) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error) {
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, workloadPath(user, name), nil)
 }
@@ -72,7 +79,8 @@ func workloadPath(user, name string) apiPath {
 	return apiPath{machine.path + "/workloads/" + name, cmp.Or(machine.err, err)}
 }
 
-// TestWorkloadToken says which check a platform's token fails, if any. It logs nobody in. Only admins may call it.
+// TestWorkloadToken checks whether a token from a platform such as Kubernetes would be accepted, without logging in. If
+// not, the result says which check failed. Only admins may call it.
 func (c *Client) TestWorkloadToken(ctx context.Context, token string) (bus.WorkloadTest, error) {
 	return sendIdempotent[bus.WorkloadTest](ctx, c, http.MethodPost, pathOf("/v1/workloads/test"), map[string]any{"token": token})
 }

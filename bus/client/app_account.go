@@ -15,12 +15,17 @@ import (
 
 var errNoNonce = bus.E(bus.Forbidden, "the server asks to sign something that is not a nonce: it cannot be trusted")
 
-// ConnectAccount returns an ordinary NATS connection to an application account, for which the user needs a grant. It uses
-// the URLs, TLS, CAFile, Identity and Name of cfg, as from Environment. The connection reconnects without a limit, because
-// the servers end each session after some hours. options are applied last. Errors are those of nats.Connect.
+// ConnectAccount opens an ordinary NATS connection to an application account. The user must have been granted access to
+// that account.
 //
-// If a node stops responding, the connection moves to another one: it pings every 5 seconds, and gives up on a write that makes no
-// progress for 10 seconds. Pass nats.PingInterval to allow more time on a congested link.
+// You can get cfg from [Environment]. Only its URLs, TLS, CAFile, Identity and Name fields are used. The servers close
+// every session after some hours, so the connection is set to reconnect indefinitely. Any options that you pass
+// override these settings.
+//
+// If a node stops responding, the connection moves to another one: it pings every 5 seconds, and gives up on a write
+// that makes no progress for 10 seconds. Pass nats.PingInterval to allow more time on a congested link.
+//
+// It returns a bus.Invalid error if cfg has no Identity. All other errors come from nats.Connect.
 func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Option) (*nats.Conn, error) {
 	if cfg.Identity == nil {
 		return nil, bus.E(bus.Invalid, "a connection needs an identity")

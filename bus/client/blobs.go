@@ -37,8 +37,8 @@ type BlobOptions struct {
 	// Replace makes PutBlob overwrite an existing file of the same name. Without it, PutBlob returns a bus.Conflict
 	// error, unless the existing file has the same content.
 	Replace bool
-	// Progress is called after each piece, with the number of bytes transferred and
-	// the size of the file. done decreases when an upload starts again. May be nil.
+	// Progress is called after each chunk, with the number of bytes transferred and the size of the file. done decreases
+	// when an upload starts again. May be nil.
 	Progress func(done, total int64)
 	// Keys encrypt and decrypt files of encrypted rooms. For such a room they are
 	// required.
@@ -64,10 +64,10 @@ func (c *Client) DeleteBlob(ctx context.Context, id bus.RoomID, name bus.BlobNam
 }
 
 // PutBlob uploads content as a file of a room. It reads content twice from the beginning: once to compute the digest
-// that it signs, and once to send it. If a node fails, it sends the whole file to the next one. It holds only one piece
+// that it signs, and once to send it. If a node fails, it sends the whole file to the next one. It holds only one chunk
 // of the file in memory. If content grows during the upload, the new part is not stored.
 //
-// Other members see the file only once it is completely stored and its digest is verified. If ctx ends during the
+// Other members see the file only once it is completely stored and its digest is verified. If ctx is done during the
 // upload, PutBlob returns a bus.Unavailable error, and the file may or may not be stored.
 func (c *Client) PutBlob(
 	ctx context.Context, id bus.RoomID, name bus.BlobName, content io.ReadSeeker, o BlobOptions,
@@ -199,7 +199,7 @@ func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (siz
 }
 
 // GetBlob downloads a file of a room to w, and returns its metadata. An interrupted transfer resumes at the next node.
-// Only one piece of the file is held in memory. If GetBlob returns an error, discard what was written to w: it may be
+// Only one chunk of the file is held in memory. If GetBlob returns an error, discard what was written to w: it may be
 // incomplete or wrong.
 //
 // In an encrypted room, GetBlob decrypts the file. The metadata then has the verified sender, and the time by the

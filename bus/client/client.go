@@ -31,9 +31,8 @@ type Config struct {
 	Now      func() time.Time // nil: time.Now
 	Rand     io.Reader        // nil: crypto/rand; safe for concurrent use
 	Log      *slog.Logger     // nil: silent. Logs failovers and clock corrections, never bodies
-	// OnClock is called when a node has refused a request because the clocks differ
-	// too much. ahead is how far the node's clock is ahead of this machine's. OnClock
-	// may be called from several goroutines at once. May be nil.
+	// OnClock is called when a node has rejected a request because the clocks differ too much. ahead is how far the node's
+	// clock is ahead of this host's. OnClock may be called from several goroutines at once. May be nil.
 	OnClock func(ahead time.Duration)
 	// SignIn is the path of a profile's sign-in.json. If it is set, the Client refreshes the access of
 	// a single sign-on user before it expires.
@@ -45,14 +44,14 @@ type Config struct {
 	// differ from URLs and CAFile. With a profile, the Client follows the addresses that the nodes announce and saves
 	// them in the profile. It also records there whether it needed the proxy or WebSocket.
 	Profile Profile
-	// MinStepTimeout raises the time limits for connecting to one node and for one attempt of a read, which are 1 to 5 s, to at
-	// least this value. It is for very slow links, and delays the failover from a silent node. A Conn uses the value of its
+	// MinStepTimeout sets a minimum for the per-node connect and read timeouts, which are normally 1 to 5 s. Use it on
+	// very slow links. Higher values delay failover from an unresponsive node. A Conn uses the value from its
 	// DialConfig.API.
 	MinStepTimeout time.Duration
 }
 
-// Client sends signed requests of one identity to the API. It is safe for concurrent
-// use.
+// Client calls the unibus HTTP API, signing each request with one user's key. Create one with [New]. It is safe for
+// concurrent use.
 type Client struct {
 	cluster   *cluster
 	batcher   atomic.Pointer[batcher] // nil: batching is off
@@ -119,8 +118,8 @@ func isHTTPSOrigin(u *url.URL) bool {
 // server and path.
 func refuseRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 
-// Close closes idle connections. Running calls continue. If a single sign-on refresh is waiting for a slow identity provider,
-// Close waits for it, because the session is lost if the program exits first.
+// Close closes idle connections. Running calls continue. If a single sign-on refresh is waiting for a slow identity
+// provider, Close waits for it, because the session is lost if the application exits first.
 func (c *Client) Close() {
 	c.refresher.finish()
 	c.cluster.http.CloseIdleConnections()
@@ -204,10 +203,11 @@ func (r *response) apiError() error {
 	return e
 }
 
-// ErrorOf returns the error in a response of Do, as a *bus.Error, or nil if the status is 2xx. If the
-// body is a problem document of unibus, the error has its code, message and hint. Any other response
-// comes from something else, such as a proxy. ErrorOf then returns Unavailable, Invalid or Internal,
-// and never a decision such as Forbidden or NotFound.
+// ErrorOf converts a response from [Client.Do] into a *bus.Error, or returns nil if the status is 2xx. An error
+// response from unibus keeps its code, message and hint.
+//
+// A response from anything else, such as a proxy, becomes Unavailable, Invalid or Internal. It never becomes Forbidden
+// or NotFound, so you can't mistake it for a decision by unibus.
 func ErrorOf(status int, header http.Header, body []byte) error {
 	if isSuccess(status) {
 		return nil

@@ -63,17 +63,16 @@ type DialConfig struct {
 	CAFile   string      // CA file to use instead, read at each connect; may be empty
 	Identity sig.Signer  // the user who connects
 	Name     string      // admins see it in unibusctl conn list; may be empty
-	// Once makes Dial fail as soon as it knows that no server can be reached, or that both the servers and the API
-	// refuse the identity. It is meant for interactive commands. Without Once, Dial keeps trying until its context
-	// ends.
+	// Once makes Dial fail as soon as it knows that no server can be reached, or that both the servers and the API reject
+	// the identity. It is meant for interactive commands. Without Once, Dial keeps trying until its context ends.
 	Once bool
 
-	// API is the HTTP client that Conn.Room and Conn.Rooms require. Without it, a program learns that it may not use a
-	// room only when it publishes there.
+	// API is the HTTP client that Conn.Room and Conn.Rooms require. Without it, an application learns that it may not use
+	// a room only when it publishes there.
 	API *Client
 
-	// Prefetch names rooms that the program is about to open. They are looked up during the login, which saves Conn.Room up to
-	// three round trips. Only Conn.Room reports their errors.
+	// Prefetch lists rooms that the application is about to open. They are looked up during the login, which saves
+	// Conn.Room up to three round trips. Only Conn.Room reports their errors.
 	Prefetch []bus.RoomID
 
 	// Keys manages the user's encryption keys, and is required for encrypted rooms. If the user owns such a room, the
@@ -85,13 +84,12 @@ type DialConfig struct {
 	// more than 64 waiting calls are dropped.
 	OnStatus func(Status)          // called with each new Status
 	OnRooms  func([]bus.RoomGrant) // called when Rooms has changed, once the connection can use the new rooms
-	// OnInvited is called for each room to which the user is invited, also for
-	// invitations from before Dial. Client.AcceptRoom accepts one, or Keys.Accept in
-	// an encrypted room. May be nil.
+	// OnInvited is called for each room to which the user is invited, including invitations from before Dial.
+	// Client.AcceptRoom accepts one, or Keys.Accept in an encrypted room. May be nil.
 	OnInvited func(bus.RoomInvitation)
 	// OnRotated is called when the user's key has been replaced by the key to. The key of this Conn is then revoked. If
 	// the user does not recognize the new key, someone has stolen the old one, and an admin must revoke the user by
-	// handle. May be nil.
+	// username. May be nil.
 	OnRotated func(to bus.UserKey)
 	// OnCrowded is called when the user has more connections than the servers allow.
 	// The servers then close the user's oldest connections, possibly this one. most is
@@ -143,8 +141,8 @@ type Message struct {
 	Seq  uint64
 	Time time.Time
 
-	// Next is the cursor from which a program can resume after a restart. Store Next and Time once the message has been
-	// processed, and pass them to FromCursor. No message is then missed, but a few may be delivered twice.
+	// Next is the cursor from which an application can resume after a restart. Store Next and Time once the message has
+	// been processed, and pass them to FromCursor. No message is then missed, but a few may be delivered twice.
 	Next uint64
 
 	// These are set only for a live request.
@@ -211,13 +209,13 @@ type connState struct {
 }
 
 // Dial connects to the bus and returns when the connection is open. The connection lives until Close, independent of
-// ctx. If ctx ends first, Dial returns a bus.Unavailable error if no server could be reached, or a bus.Unauthenticated
-// error if the servers refuse the identity.
+// ctx. If ctx is done first, Dial returns a bus.Unavailable error if no server could be reached, or a
+// bus.Unauthenticated error if the servers reject the identity.
 //
-// The Conn reconnects after every failure, even after a refusal: servers refuse revoked, expired and unknown users with
-// the same message, and a user may be readmitted later. Conn.Status returns the current state. The Conn of a suspended
-// user reconnects when the user is resumed. A Conn gives up only if it is notified that the user is revoked and a
-// server then refuses it. A client that is disconnected at that moment misses the notice.
+// The Conn reconnects after every failure, even after a rejection: servers reject revoked, expired and unknown users
+// with the same message, and a user may be readmitted later. Conn.Status returns the current state. The Conn of a
+// suspended user reconnects when the user is resumed. A Conn gives up only if it is notified that the user is revoked
+// and a server then rejects it. A client that is disconnected at that moment misses the notice.
 //
 // The servers fix a connection's permissions when it is opened. If the user gains permissions, the Conn opens a second
 // connection, moves its subscriptions there and closes the first. Both receive for 100 ms, so no message is lost unless
@@ -421,8 +419,8 @@ func (c *Conn) Close() {
 	c.closeWith(func(server *serverConn) { c.drain(c.openCtx.Done(), server) })
 }
 
-// CloseNow is like Close, but does not wait for the server, which saves two round trips. Messages that are on their way, in
-// either direction, may be lost. It is for a program whose messages have all been confirmed.
+// CloseNow is like Close, but saves two round trips by not waiting for the server. In-flight messages in either
+// direction may be lost, so use it only after all your messages have been confirmed.
 func (c *Conn) CloseNow() {
 	c.closeWith(func(server *serverConn) { server.nc.Close() })
 }

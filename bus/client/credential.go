@@ -37,17 +37,18 @@ type credentialAddresses struct {
 	FixedAddresses bool     `json:"fixed_addresses,omitempty"`
 }
 
-// Credential is a whole profile that needs no file. Its text is one line, which unibusctl credential create prints.
+// Credential contains everything needed to connect without a profile on disk: the cluster's addresses, its CA and a
+// user's private key. "unibusctl credential create" prints one as a single line, which [ParseCredential] decodes.
 // Printing a Credential with package fmt does not reveal the key.
 type Credential struct {
-	// Profile has the addresses, and as its CA the certificates themselves: see [bus.IsInlineCA]. It has no directory and
-	// names no file.
+	// Profile contains the addresses and inline CA certificates (see [bus.IsInlineCA]). It doesn't refer to any directory
+	// or file.
 	Profile  Profile
 	Identity *sig.Identity
 }
 
-// FormatCredential returns the text of a credential, which is as secret as seed (SU...). It takes the addresses from p, and
-// reads its CA. All errors have the code bus.Invalid.
+// FormatCredential encodes a user's nkey seed (SU...) and the addresses and CA certificates of p as a one-line
+// credential. Keep the result secret, because it contains the seed. All errors have the code bus.Invalid.
 func FormatCredential(p Profile, seed []byte) (string, error) {
 	kind, key, err := nkeys.DecodeSeed(bytes.TrimSpace(seed))
 	defer clear(key)
@@ -96,8 +97,8 @@ func readCertificates(ca string) (der []byte, err error) {
 	return der, nil
 }
 
-// ParseCredential reads the text of a credential. It ignores white space, also within the text, and quotes around it. All
-// errors have the code bus.Invalid, and none repeats a part of the text.
+// ParseCredential decodes a credential, ignoring surrounding quotes and all white space. Errors have the code
+// bus.Invalid and never include any of the input, so they are safe to log.
 func ParseCredential(text []byte) (*Credential, error) {
 	joined := strings.Join(strings.Fields(string(bus.NormalizeText(text))), "")
 	encoded, hasPrefix := strings.CutPrefix(strings.Trim(joined, `"'`), bus.CredentialPrefix)
@@ -161,8 +162,8 @@ func decodeCredential(key, rest []byte) (*Credential, error) {
 	return &Credential{Profile: p, Identity: id}, nil
 }
 
-// DialConfig returns what Dial needs to connect with the credential, apart from DialConfig.Keys. It is for a program that
-// fetches its credential from a secret manager; others call Environment.
+// DialConfig returns the configuration for connecting with this credential. It doesn't set DialConfig.Keys. Use it if
+// you fetch the credential yourself, for example from a secret manager. Otherwise, use [Environment].
 func (c *Credential) DialConfig() (DialConfig, error) {
 	return dialConfigOf(c.Profile, c.Identity, func(string) string { return "" })
 }

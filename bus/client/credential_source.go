@@ -14,12 +14,15 @@ import (
 // CredentialVariable is the environment variable that holds a Credential.
 const CredentialVariable = "UNIBUS_CREDENTIAL"
 
-// OpenCredential returns the Credential that stands in for a profile, or nil if there is none. In that case, call OpenProfile.
+// OpenCredential loads a Credential from a file or the environment. It returns nil if none is configured, in which case
+// you should call OpenProfile.
 //
-// name, which defaults to $UNIBUS_PROFILE, may be the path of a pipe or file with a credential, or - for stdin. Without name,
-// $UNIBUS_CREDENTIAL holds the credential itself, or such a path. It is an error to set both variables, because each might be
-// another user. A file must pass [bus.ReadSecret], and a pipe can be read only once. The Profile's Name says where the
-// credential came from. All errors have the code bus.Invalid.
+// name can be the path of a file or pipe, or - for stdin, and defaults to $UNIBUS_PROFILE. If there is no name, it uses
+// $UNIBUS_CREDENTIAL, which can contain either the credential or such a path. Setting both variables is an error,
+// because they could refer to different users.
+//
+// A file must pass the checks of [bus.ReadSecret], and a pipe can only be read once. In the result, Profile.Name
+// describes where the credential came from. All errors have the code bus.Invalid.
 func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*Credential, error) {
 	value := getenv(CredentialVariable)
 	profile := getenv("UNIBUS_PROFILE")

@@ -6,13 +6,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// DeleteValue deletes the value of a topic in a state room. Each sender has a value of their own, so it deletes all of them, the
-// oldest first: no older value becomes the current one, also if the call fails halfway. A value that is published meanwhile stays.
+// DeleteValue deletes a topic's value in a state room. A state room keeps the latest message from each sender on each
+// topic, so there may be several messages to delete. They are deleted oldest first, so that a partial failure can't
+// make an old value current again. Values published during the call are kept.
 //
-// Only owners and admins may delete the values of others, as with DeleteMessage. For another caller, a topic in which somebody
-// else has a value keeps its current value, and the error is bus.Forbidden. The caller must be a member who may read the topic.
+// You must be a member with read access to the topic. Only owners and admins can delete other senders' values. For
+// anyone else, the call returns bus.Forbidden if another sender has a value, and the current value is unchanged.
 //
-// deleted has the result for each message that was deleted, also after an error. It is empty if the topic has no value.
+// deleted contains a result for each deleted message, even if the call fails. It is empty if the topic had no value.
 func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (deleted []bus.Change, err error) {
 	values, err := c.listValues(ctx, id, topic)
 	if err != nil {

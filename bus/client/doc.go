@@ -1,20 +1,28 @@
-// Package client is the unibus SDK for Go programs. A Conn sends and receives messages
-// in rooms. A Client manages users, rooms and files over HTTPS.
+// Package client is the Go SDK for unibus, a secure message bus built on NATS. It has three entry points:
 //
-// # Packages
+//   - [ConnectAccount] opens an ordinary NATS connection to an application account.
+//   - [Dial] opens a [Conn] for messaging in rooms, which are named channels with a member list.
+//   - [New] creates a [Client] for managing users, rooms and files over HTTPS.
 //
-// The SDK is this package and three that its signatures use:
+// The examples below omit error handling.
 //
-//   - [unibus.internal/bus] has the ids, the request and response types, and the errors.
-//   - [unibus.internal/bus/sig] loads an identity and signs requests with it.
-//   - [unibus.internal/bus/seal] has the cryptographic types of encrypted rooms.
+// # Application accounts
 //
-// The module's other packages implement the services and unibusctl. A program does not need them.
+// An application account is a NATS account with its own subjects and streams. Once an admin has granted your user
+// access, connect to it and use nats.go as usual, including JetStream:
 //
-// # Messages
+//	cfg, err := client.Environment(os.Getenv)
+//	nc, err := client.ConnectAccount(cfg, "shop")
+//	defer nc.Close()
+//	err = nc.Publish("orders.created", []byte("4711"))
 //
-// Dial connects a user to the bus and keeps the connection open until Close. A Room
-// publishes and subscribes for one of its members:
+// [Environment] finds the cluster's addresses, its CA and your key. It reads them from the credential in
+// UNIBUS_CREDENTIAL (see "unibusctl credential create"), or from the profile that "unibusctl join" saved.
+//
+// # Rooms
+//
+// To use a room that you are a member of, call [Dial] and then [Conn.Room]. The connection stays open until you close
+// it:
 //
 //	cfg, err := client.Environment(os.Getenv) // or a DialConfig of your own
 //	conn, err := client.Dial(ctx, cfg)
@@ -26,8 +34,7 @@
 //	defer sub.Unsubscribe()
 //	_, err = room.Publish(ctx, "disk", []byte("full"))
 //
-// The guide docs/rooms/go-sdk.md has a complete program. Environment uses the profile
-// that unibusctl join has created. A program can also fill in a DialConfig:
+// For a complete application, see docs/rooms/go-sdk.md. You can also fill in a [DialConfig] yourself:
 //
 //	id, err := sig.ParseIdentity(seed) // one line SU..., from unibusctl identity new
 //	cfg := client.DialConfig{
@@ -37,19 +44,19 @@
 //		API:      api, // a Client, see below; Conn.Room needs it
 //	}
 //
-// Without an API, Conn.Publish and Conn.Subscribe still work in rooms that are neither
-// durable nor encrypted.
+// If you leave out API, you can still use [Conn.Publish] and [Conn.Subscribe] in rooms that are neither durable nor
+// encrypted.
 //
-// A room that is not durable delivers each message at most once, and only to members
-// who are connected at that moment. Dial describes what this means when a server
-// fails.
+// Unless a room is durable, it delivers each message at most once, and only to members who are connected at the time.
+// See [Dial] for what happens when a server fails.
+//
+// In any room, use [Room.PublishAsync] to send many messages without waiting for each result.
 //
 // # Durable rooms
 //
-// A durable room stores its messages. Room.Publish returns when a majority of the
-// nodes has stored the message. Room.Subscribe starts now, at a sequence number, at a
-// time or at the oldest message. It delivers every message once, and the messages of
-// each sender in the order in which they were sent, even if nodes fail meanwhile:
+// A durable room stores its messages. [Room.Publish] returns once a majority of nodes have stored the message.
+// [Room.Subscribe] can start from now, a sequence number, a time or the oldest message. It delivers every message once
+// and preserves each sender's order, even if nodes fail:
 //
 //	room, err := conn.Room(ctx, "ops") // from: unibusctl room create ops --durable
 //	seq, err := room.Publish(ctx, "deploy", []byte("begins"))
@@ -59,14 +66,12 @@
 //	})
 //	defer sub.Unsubscribe()
 //
-// Room.History reads one page of stored messages. The following methods work in all
-// rooms: Room.PublishAsync publishes without waiting for the result, so that a program can
-// have many messages in flight.
+// To read stored messages a page at a time, use [Room.History].
 //
 // # Work queues
 //
-// A Queue shares the messages of a durable room among its writers, as jobs. Each is retried until a worker acknowledges it,
-// or it becomes a dead letter:
+// A [Queue] distributes a durable room's messages as jobs to workers, who need write access to the room. Each job is
+// retried until a worker acknowledges it, or until it is set aside as a failed job (a dead letter):
 //
 //	queue, err := room.CreateQueue(ctx, client.QueueConfig{Name: "resize"}) // an owner; workers call room.Queue
 //	err = queue.Consume(ctx, client.ConsumeOptions{}, func(job *client.Job) {
@@ -75,22 +80,22 @@
 //
 // # Requests
 //
-// A live request goes to the writers who subscribe to its topic, with this package or any NATS client. It is never
-// stored, and only the requester receives the responses:
+// For NATS-style request-reply, send a live request. It reaches the room's writers who are subscribed to its topic,
+// whether they use this package or another NATS client. It is never stored, and only the requester sees the responses:
 //
 //	sub, err := room.SubscribeRequests(ctx, client.ResponderOptions{Topic: "upper"}, func(m client.Message) {
 //		err := room.Reply(ctx, m, bytes.ToUpper(m.Data))
 //	})
 //	response, err := room.RequestOne(ctx, "upper", []byte("ping")) // RequestMany collects many
 //
-// Encrypted rooms and clusters below level 8 have no live requests. Room.Request works everywhere: it publishes the
-// request as a message that all members receive. Room.Reply responds to both kinds, and always in the same room.
+// Live requests aren't available in encrypted rooms, or before storage format version 8. In those cases, use
+// [Room.Request], which works everywhere but publishes the request to all members. [Room.Reply] answers both kinds of
+// request, always within the same room.
 //
 // # Encrypted rooms
 //
-// Only the members of an encrypted room can read its messages and files. A program
-// that sets DialConfig.Keys uses such a room like any other; the Room encrypts and
-// decrypts:
+// Only the members of an encrypted room can read its messages and files. Create a [Keys] and set it as DialConfig.Keys,
+// and the Room encrypts and decrypts automatically. This example also sets up a room:
 //
 //	keys, err := client.NewKeys(client.KeysConfig{
 //		API: c, Identity: id, Trust: client.FileTrust("alice.nk.trust"),
@@ -101,28 +106,25 @@
 //	_, err = keys.Rekey(ctx, "vault", client.RekeyOptions{}) // its first key
 //	_, _, err = keys.AddMember(ctx, "vault", "bob", bus.Writer)
 //
-// The client does not trust the servers with encrypted rooms. It checks the signatures of their
-// responses, and compares them with what it has seen before. If a response does not match, the call
-// returns Forbidden, and the client calls KeysConfig.OnAlert.
+// The client doesn't trust the servers' key data. It verifies the signatures and checks that the data is consistent
+// with what it has seen before. On a mismatch, it returns bus.Forbidden and calls KeysConfig.OnAlert.
 //
-// The servers cannot give anybody the key of a room. Only an owner can, with
-// Keys.AddMember or RekeyOptions.Admit. A user who has to accept an invitation first
-// does so with Keys.Accept, and then gets the key from the next owner who is
-// connected.
+// Only a room owner can share the room key, using [Keys.AddMember] or RekeyOptions.Admit. The servers can't. An invited
+// user calls [Keys.Accept], and receives the key as soon as an owner is connected.
 //
-// After a member has left, the Conn of any owner makes a new key. Keys.Rekey makes one
-// at once. A client that does not have the newest key of a room sends nothing there.
+// When a member leaves, any connected owner's Conn replaces the room key. To replace it immediately, call [Keys.Rekey].
+// A client won't publish until it has the latest key.
 //
-// If an admin appoints an owner, who can read all messages from then on, OnAlert is called in each
-// program until the user has compared the room's fingerprint: see Appointed.
+// An admin can appoint a new owner, who can read all messages from then on. Every client reports this through OnAlert
+// until its user has verified the room's fingerprint (see [Appointed]).
 //
-// Before users replace their identity, the old one signs Keys.Successor for
-// Client.ReplaceKey. Afterwards, Keys.Inherit takes over their rooms with the old one.
+// To replace a user's identity key, call [Keys.Successor] as the old identity and pass the result to
+// [Client.ReplaceKey]. Then call [Keys.Inherit] to transfer the room keys from the old identity to the new one.
 //
 // # Management over HTTPS
 //
-// A Client sends signed requests about users, invites, rooms, members and the audit
-// log. It works from every machine that can reach a node:
+// Use a [Client] to manage users, invites, rooms and members, and to read the audit log. It signs each request, and
+// works from any host that can reach a node:
 //
 //	c, err := client.New(client.Config{
 //		URLs:     []string{"https://n1.example.org:8470", "https://n2.example.org:8470"},
@@ -132,45 +134,49 @@
 //	defer c.Close()
 //	change, err := c.SetMember(ctx, "ops", "alice", bus.Writer)
 //
-// If the caller is not an admin, SetMember invites a user who is not in the room yet,
-// and Change.Invited is true. The user's Conn then calls DialConfig.OnInvited, and the
-// user joins the room with Client.AcceptRoom.
+// Unless you are an admin, adding a new member only invites them, and Change.Invited is true. They are notified through
+// DialConfig.OnInvited, and join by calling [Client.AcceptRoom].
 //
-// Requests and responses are types of package bus. Methods accept a user's handle, key in 64 hex
-// digits, or nkey. docs/reference/openapi.json says who may call each route.
+// You can identify a user by username (called a handle in the API), or by public key as an nkey or 64 hex digits.
+// docs/reference/openapi.json lists who may call each route.
+//
+// A call that changes access waits until all services have stopped using the old state. If that can't be confirmed in
+// time, the change is still made, but Change.Verified is false. Repeat the call to confirm it. This doesn't work for
+// AddUser and CreateRoom, which return bus.Conflict the second time.
 //
 // # Errors
 //
-// Errors are of type *bus.Error, with the code, message and hint of the service.
-// bus.CodeOf returns the code. Unavailable means that the result is unknown, or that
-// no node can answer now. NotFound means that the object does not exist, or that the
-// caller may not see it. A timeout is never NotFound.
+// Apart from the NATS errors that ConnectAccount passes on, errors have the type *bus.Error, which contains a code, a
+// message and a hint. Use bus.CodeOf to get the code.
 //
-// # Changes
-//
-// A change returns when no service uses the previous state any more. If the services
-// cannot prove this in time, the change has been made nevertheless, and
-// Change.Verified is false. The same call proves it later, except AddUser and
-// CreateRoom, which then return Conflict.
+// bus.Unavailable means that no node can answer right now, or that the outcome is unknown. bus.NotFound means that the
+// object doesn't exist or that you aren't allowed to see it. A timeout is never reported as NotFound.
 //
 // # Retries
 //
-// All nodes are equal. A Client asks the node first that answered last, unless it has failed since. It
-// tries the next node if one cannot be reached, is overloaded (status 429), cannot serve now (502, 503
-// or 504), or if its response is lost. The client signs each attempt anew.
+// Any node can serve any request. A Client keeps using the node that last responded. It moves to the next if that node
+// is unreachable, overloaded (status 429) or unavailable (502, 503 or 504), or if the response is lost. Each attempt
+// gets a new signature.
 //
-// If the response to a change is lost, the change may have been made. The client then retries only
-// those changes that have the same effect when made twice. The comment of each method says whether it
-// is retried. The other methods return Unavailable, with a message that the change may have been made.
-// Reads are always retried.
+// Reads are always retried. If the response to a change is lost, the change may already have been made, so the Client
+// retries it only if it is idempotent. Each method documents whether it is retried. Those that aren't return
+// bus.Unavailable, with a message saying that the change may have been made.
 //
-// If the clock of this machine is wrong, a node refuses the request. The client then
-// signs it again with the time of that node.
+// If a node rejects a request because your clock is wrong, the Client signs it again using the node's time.
 //
 // # Limits
 //
-// Every call ends with its context. One attempt takes at most 5 s for a read and 18 s
-// for a change. There are at most three attempts, or one per node if there are more
-// nodes. The client ignores redirects. It uses a proxy only as a fallback; see
-// Config.Proxy. A Client is safe for concurrent use.
+// Every call returns when its context is done. An attempt takes at most 5 s for a read and 18 s for a change. A Client
+// makes up to three attempts, or one per node in larger clusters. It doesn't follow redirects, and only uses a proxy as
+// a fallback (see Config.Proxy). It is safe for concurrent use.
+//
+// # Related packages
+//
+// The SDK includes three other packages:
+//
+//   - [unibus.internal/bus] defines IDs, request and response types, and errors.
+//   - [unibus.internal/bus/sig] loads identities and signs requests.
+//   - [unibus.internal/bus/seal] defines the cryptographic types for encrypted rooms.
+//
+// The rest of the module implements the services and unibusctl. Applications don't need it.
 package client

@@ -10,9 +10,9 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// Environment returns a DialConfig from a Credential or a Profile, and the environment. The profile is
-// the one that UNIBUS_PROFILE names, or else the selected one. unibusctl join creates
-// it. The last four variables override its values. Pass os.Getenv.
+// Environment builds the configuration for [ConnectAccount] or [Dial] from environment variables. Pass os.Getenv. It
+// starts from a [Credential], or from a [Profile] saved by "unibusctl join". If neither of the first two variables
+// below is set, it uses the selected profile. The other four override individual settings:
 //
 //	UNIBUS_CREDENTIAL  a whole profile as one line (ubc_...), from unibusctl credential create
 //	UNIBUS_PROFILE     name of a profile, its directory, or a pipe or file with a credential
@@ -21,9 +21,9 @@ import (
 //	UNIBUS_NATS_URL    tls://host:port of each server, separated by commas
 //	UNIBUS_API_URL     https://host:port of each node, separated by commas
 //
-// Environment returns a bus.Invalid error if a value is missing or wrong, and a
-// bus.NotFound error if the named profile does not exist. It does not set DialConfig.Keys;
-// a program that uses encrypted rooms creates its Keys with NewKeys.
+// Environment returns a bus.Invalid error if a value is missing or wrong, and a bus.NotFound error if the named profile
+// does not exist. It does not set DialConfig.Keys; an application that uses encrypted rooms creates its Keys with
+// NewKeys.
 func Environment(getenv func(string) string) (DialConfig, error) {
 	for _, name := range []string{"UNIBUS_PROFILE", "UNIBUS_IDENTITY", "UNIBUS_CA", "UNIBUS_NATS_URL", "UNIBUS_API_URL"} {
 		if bus.ContainsCredential(getenv(name)) {

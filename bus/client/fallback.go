@@ -269,8 +269,8 @@ func natsAddress(raw string) string {
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
 }
 
-// Server returns the name of the server to which the Conn is connected, or "", and whether the connection
-// is a WebSocket.
+// Server returns the name of the connected server, and whether the connection uses WebSocket. The name is empty while
+// disconnected.
 func (c *Conn) Server() (name string, overWebSocket bool) {
 	server := c.liveConn()
 	return server.nc.ConnectedServerName(), server.dialer.bridged.Load()

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Resolve returns the key of the user identified by name, which is a handle or a key. It records a handle's key in the
-// trust store on first use, and returns a bus.Forbidden error if the servers later give a different key for that
-// handle.
+// Resolve returns the key of the user identified by name, which is a username or a key. It records a username's key in
+// the trust store on first use, and returns a bus.Forbidden error if the servers later give a different key for that
+// username.
 func (k *Keys) Resolve(ctx context.Context, name string) (bus.UserKey, error) {
 	key, named, err := k.lookupUser(ctx, name)
 	if err != nil || !named {
@@ -45,8 +45,8 @@ type UserFingerprint struct {
 	Admin    bool         `json:"admin"`    // this user trusts them to appoint owners
 }
 
-// Fingerprint returns the fingerprint to compare with a user, who is named by handle or key. Unlike
-// Resolve, it accepts a handle whose key has changed, and returns the old key in Was.
+// Fingerprint returns the fingerprint to compare with a user, who is identified by username or key. Unlike Resolve, it
+// accepts a username whose key has changed, and returns the old key in Was.
 func (k *Keys) Fingerprint(ctx context.Context, name string) (UserFingerprint, error) {
 	key, _, err := k.lookupUser(ctx, name)
 	if err != nil {
@@ -63,8 +63,8 @@ func (k *Keys) Fingerprint(ctx context.Context, name string) (UserFingerprint, e
 	return out, err
 }
 
-// Confirm records that both users see the same fingerprint, and pins the handle name to this key. If
-// admin is true, the user is also trusted to appoint owners.
+// Confirm records that you have compared fingerprints with another user and that they matched. It pins the username to
+// that key. If admin is true, you also trust that user to appoint room owners.
 func (k *Keys) Confirm(name string, user bus.UserKey, admin bool) error {
 	now := k.nowInSeconds()
 	return k.updateTrust(func(t *Trust) {
@@ -81,7 +81,7 @@ func (k *Keys) Confirm(name string, user bus.UserKey, admin bool) error {
 	})
 }
 
-// TrustAdmin makes the client accept the owners whom this admin appoints.
+// TrustAdmin trusts an admin to appoint new owners of encrypted rooms (see [Keys.Appoint]).
 func (k *Keys) TrustAdmin(admin bus.UserKey) error {
 	return k.updateTrust(func(t *Trust) {
 		if _, known := t.Admins[admin]; !known {
@@ -108,7 +108,7 @@ func (k *Keys) ConfirmRoom(s RoomKeyStatus) error {
 
 // ForgetRoom discards what the client knows of a room's key history, so that it accepts the history that the servers
 // return next, even an older one. This is necessary after a backup has been restored. The client still remembers that
-// the room is encrypted. Other programs that use the same TrustStore must be restarted.
+// the room is encrypted. Other applications that use the same TrustStore must be restarted.
 func (k *Keys) ForgetRoom(ctx context.Context, id bus.RoomID) error {
 	r := k.keysForRoom(id)
 	if err := r.lock(ctx); err != nil {

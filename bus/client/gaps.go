@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// GapReason says why a reader does not get messages of a durable room.
+// GapReason explains why a range of messages in a durable room can't be delivered.
 type GapReason string
 
 // The possible values of Gap.Reason. A deleted message is not reported as a gap. Neither is a message that a newer one

@@ -53,10 +53,9 @@ func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, er
 	return out, nil
 }
 
-// Cursor converts a StartPosition into the arguments of FromCursor. A program that stores its
-// position should call Cursor before it subscribes for the first time, and store the
-// result. Otherwise a StartPosition such as "an hour ago" or "now" would mean another position
-// after a restart.
+// Cursor converts a StartPosition into the arguments of FromCursor. An application that stores its position should call
+// Cursor before it subscribes for the first time, and store the result. Otherwise a StartPosition such as "an hour ago"
+// or "now" would mean another position after a restart.
 func (r *Room) Cursor(ctx context.Context, from StartPosition) (next uint64, at time.Time, err error) {
 	if from.kind == fromSequence {
 		return from.seq, from.at, nil
@@ -77,11 +76,13 @@ func (r *Room) Cursor(ctx context.Context, from StartPosition) (next uint64, at 
 	return page[0].Seq, page[0].Time.Add(-1), nil
 }
 
-// RewindCursor returns the sequence number at which a reader of a durable room must continue. next and at are its cursor, as
-// for FromCursor. The result is next, unless the room has since been restored from a backup and has given lower numbers to new
-// messages; then it is the first of those. A zero at reveals no restore. After an error the result is next.
+// RewindCursor corrects a saved read position after a durable room has been restored from a backup, which can cause
+// sequence numbers to be reused. You only need it if you read with Messages or Room.History, because subscriptions do
+// this automatically.
 //
-// A subscription does this by itself. RewindCursor is for programs that read with Messages or Room.History.
+// Pass the saved next and at, as for FromCursor, and continue from the returned sequence number. If new messages have
+// been stored below next since a restore, that is the first of them. Otherwise it is next. The result is also next on
+// error, or if at is zero.
 func (c *Client) RewindCursor(ctx context.Context, id bus.RoomID, next uint64, at time.Time) (uint64, error) {
 	if at.IsZero() {
 		return next, nil
@@ -123,8 +124,8 @@ func messageFromStored(room bus.RoomID, s bus.StoredMessage) Message {
 	return m
 }
 
-// IsDeleted reports whether a message of a durable room has been deleted. A program that retries
-// forwarding a message should check before each attempt.
+// IsDeleted reports whether a message of a durable room has been deleted. An application that retries forwarding a
+// message should check before each attempt.
 func (r *Room) IsDeleted(ctx context.Context, seq uint64) (bool, error) {
 	page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, MessageQuery{After: max(seq, 1) - 1, Limit: 1})
 	return slices.Contains(page.Hidden, seq), err

@@ -44,16 +44,15 @@ type KeysConfig struct {
 	Identity seal.Identity // must be the identity that API signs with
 	Trust    TrustStore    // what the client remembers of other users and rooms: see FileTrust
 
-	// OnAlert is called when the client refuses a response of the servers or a message, and when
-	// messages are missing. It may be called from several goroutines at once. Nil: the alerts only go
-	// to Log.
+	// OnAlert is called when the client rejects a server response or a message, or detects missing messages. It may be
+	// called concurrently. If it is nil, alerts are only written to Log.
 	OnAlert func(Alert)
 	Log     *slog.Logger     // nil: silent
 	Now     func() time.Time // nil: time.Now
 	Rand    io.Reader        // nil: crypto/rand; safe for concurrent use
 }
 
-// Alert is a warning that a person should see. Err is a *bus.Error.
+// Alert is a security warning about an encrypted room, which you should show to the user. Err is a *bus.Error.
 type Alert struct {
 	Room bus.RoomID
 	User bus.UserKey // the affected user; zero if there is none
@@ -64,7 +63,8 @@ type Alert struct {
 // that is signed by the right user and consistent with everything seen before (see docs/design/encryption.md and
 // docs/design/decisions/rooms.md). Keys is safe for concurrent use.
 //
-// When Keys rejects a response, it returns a bus.Forbidden error that names the inconsistency. A retry does not help.
+// When Keys rejects a response, it returns a bus.Forbidden error that describes the inconsistency. A retry does not
+// help.
 type Keys struct {
 	cfg         KeysConfig
 	rooms       sync.Map // *roomKeys by id

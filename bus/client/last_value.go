@@ -12,13 +12,13 @@ import (
 	"unibus.internal/bus"
 )
 
-// ErrTopicChanged means that a conditional publish was refused because the topic's newest message is not the expected
+// ErrTopicChanged means that a conditional publish was rejected because the topic's newest message is not the expected
 // one. It is wrapped in a bus.Conflict error. Test for it with errors.Is, then read the topic again and retry.
 var ErrTopicChanged = errors.New("the topic has another newest message")
 
 // LastMessage returns the newest stored message of a topic in a durable room, from any sender, or nil if there is none.
 // It makes one request, and sees every message that was acknowledged before the call. The cluster must be at storage
-// format level 8 or later.
+// format version 8 or later.
 func (c *Client) LastMessage(ctx context.Context, id bus.RoomID, topic string) (*bus.StoredMessage, error) {
 	topic, err := bus.ParseTopic(topic)
 	if err != nil {

@@ -50,12 +50,12 @@ func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
 	return requestExpiry{at: at, notBefore: time.Now()}
 }
 
-// CheckRequest returns a bus.Unavailable error if the live request m has expired, because its requester has stopped waiting. Such
-// a request must not be run. SubscribeRequests checks each request before it calls the handler, so call CheckRequest only for a
-// request that has waited since then.
+// CheckRequest checks that the sender of the live request m is still waiting for a response. If not, it returns a
+// bus.Unavailable error, and you must not process the request. SubscribeRequests checks this before calling your
+// handler, so you only need CheckRequest if you process a request later.
 //
-// A request of another NATS client expires at its bus.ExpiresHeader, or after a minute. A request that seems expired is checked
-// against the cluster's clock, which can take 2 s.
+// Requests from other NATS clients expire according to their bus.ExpiresHeader, or after a minute. Before reporting an
+// expiry, CheckRequest consults the cluster's clock, which can take 2 s.
 func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 	if m.replySubject == "" {
 		return bus.E(bus.Invalid, "the message is not a live request of room %s", r.id)

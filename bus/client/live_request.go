@@ -18,7 +18,7 @@ import (
 // maxRequestTimeout is the longest that a live request can last. After that, the nodes stop forwarding its responses.
 const maxRequestTimeout = time.Minute
 
-// ErrNoResponders means that a live request (see Room.RequestMany) failed at once because nobody subscribes to its
+// ErrNoResponders means that a live request (see Room.RequestMany) failed immediately because nobody subscribes to its
 // topic. It is wrapped in a bus.Unavailable error. Test for it with errors.Is.
 var ErrNoResponders = errors.New("no responders")
 
@@ -79,9 +79,9 @@ func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (respo
 // Sender is authentic, or zero if the responder did not identify itself, as is usual for other NATS clients. The
 // request expires at the deadline of ctx, but not within a second: see CheckRequest.
 //
-// The iterator yields a bus.Unavailable error if no response arrives in time, or at once if there are no responders
-// (see ErrNoResponders). It yields bus.Forbidden if the user may not write in the room, bus.Invalid in an encrypted
-// room, and bus.Conflict if the cluster is below storage format level 8. Request works in the last two cases.
+// The iterator yields a bus.Unavailable error if no response arrives in time, or immediately if there are no responders
+// (see ErrNoResponders). It yields bus.Forbidden if the user may not write to the room, bus.Invalid in an encrypted
+// room, and bus.Conflict if the cluster is below storage format version 8. Request works in the last two cases.
 func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts RequestOptions) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, maxRequestTimeout)

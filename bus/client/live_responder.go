@@ -27,7 +27,7 @@ const (
 	maxErrorDescription = 1000
 )
 
-// ResponderOptions selects the live requests of a subscription.
+// ResponderOptions controls which requests Room.SubscribeRequests receives.
 type ResponderOptions struct {
 	// Topic selects topics like SubscribeOptions.Topic. Empty selects all.
 	Topic string
@@ -36,12 +36,14 @@ type ResponderOptions struct {
 	Queue string
 }
 
-// SubscribeRequests subscribes to the room's live requests, those sent with RequestOne or RequestMany, until
-// Unsubscribe. It calls handler with one request at a time. Respond with Reply or ReplyError within a minute, from any
-// goroutine. ctx limits only the call of SubscribeRequests. A request that has expired is reported to
-// DialConfig.OnMissed instead: see CheckRequest.
+// SubscribeRequests calls handler for each request sent to the room with RequestOne or RequestMany. To receive
+// requests, you need write access to the room and must be connected when they are sent.
 //
-// Only writers receive live requests, and only while they are connected. The errors are those of RequestMany.
+// The handler receives one request at a time. Answer within one minute by calling Reply or ReplyError, from any
+// goroutine. Expired requests (see CheckRequest) are reported to DialConfig.OnMissed instead.
+//
+// To stop, call Unsubscribe. Canceling ctx has no effect once SubscribeRequests has returned. For possible errors, see
+// RequestMany.
 func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, handler func(Message)) (*Subscription, error) {
 	if r.encrypted {
 		return nil, errEncryptedRequests(r.id)
@@ -127,8 +129,9 @@ func (c *Conn) isSubscriptionRefused(ctx context.Context, subject string) (refus
 	return refused, err
 }
 
-// ReplyError responds to the live request to with a failure, as a NATS micro service does. code is like an HTTP status,
-// and data may be nil. ReplyError returns a bus.Invalid error if the message is not a live request of this room.
+// ReplyError answers a request with an error, in the format that NATS micro services use. code is similar to an HTTP
+// status, and data may be nil. It returns a bus.Invalid error unless the message is a live request (see RequestMany) in
+// this room.
 func (r *Room) ReplyError(ctx context.Context, to Message, code int, description string, data []byte) error {
 	description = strings.Map(func(c rune) rune {
 		if unicode.IsControl(c) {

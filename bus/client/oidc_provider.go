@@ -23,8 +23,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// Provider is an OpenID Connect (OIDC) identity provider as a client uses it: an authorization page
-// and a token endpoint. The nodes verify the tokens that it issues. Requests obey HTTPS_PROXY and NO_PROXY.
+// Provider holds the settings for signing in with an OpenID Connect (OIDC) identity provider, including its
+// authorization and token endpoints. The resulting tokens are verified by the nodes. Requests respect HTTPS_PROXY and
+// NO_PROXY.
 type Provider struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
@@ -57,9 +58,9 @@ const (
 	maxProviderResponseSize = 1 << 20
 )
 
-// FindProvider fetches a provider's endpoints by OIDC discovery. It returns a bus.Invalid error if the provider has
-// another issuer or an endpoint without TLS. Every other error is bus.Unavailable; it wraps a bus.NotFound error if
-// a server responded, but has no OIDC configuration at this address.
+// FindProvider fetches a provider's endpoints by OIDC discovery. It returns a bus.Invalid error if the provider has a
+// different issuer or an endpoint without TLS. Every other error is bus.Unavailable; it wraps a bus.NotFound error if a
+// server responded, but has no OIDC configuration at this address.
 func FindProvider(ctx context.Context, o bus.SSOOffer) (Provider, error) {
 	p := Provider{Issuer: o.Issuer, ClientID: o.ClientID, ClientSecret: o.ClientSecret, CA: o.CA}
 	ctx, cancel := context.WithTimeout(ctx, providerTimeout)

@@ -23,8 +23,8 @@ const (
 	maxProxyResponseSize = 16 << 10
 )
 
-// DialTLS opens a TLS connection to host:port as a Client does. It connects directly. If that fails or takes
-// long, it also tries the proxy that HTTPS_PROXY names, unless NO_PROXY excludes the host. It gives up after 4 s.
+// DialTLS opens a TLS connection to host:port as a Client does. It connects directly. If that fails or takes long, it
+// also tries the proxy that HTTPS_PROXY specifies, unless NO_PROXY excludes the host. It gives up after 4 s.
 func DialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
 	return newRoutes(nil, "").dialTLS(ctx, address, config)
 }

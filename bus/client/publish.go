@@ -20,7 +20,7 @@ import (
 type OutgoingMessage struct {
 	Topic string // one or more tokens, such as log.n1
 	Data  []byte
-	// ID is an optional deduplication key, which lets a program resend a message after a restart. Within two minutes,
+	// ID is an optional deduplication key, which lets an application resend a message after a restart. Within two minutes,
 	// the room stores only one message per user and ID. An ID has up to 64 characters from a-z A-Z 0-9 _ - . and the
 	// colon. If ID is empty, PublishAsync generates one.
 	//
@@ -38,16 +38,16 @@ type OutgoingMessage struct {
 // Publish sends a message to the room. It returns a bus.Forbidden error if the user may not write there.
 //
 // In a durable room, Publish returns the message's sequence number once a majority of the nodes has stored it. It
-// resends the message until it gets a response or ctx ends. If ctx ends first, it returns a bus.Unavailable error, and
-// the message may or may not be stored. A bus.Conflict error means that the message was not stored: the room or the
-// sender's share of it is full, or the room has lost its messages. See ErrRoomFull.
+// resends the message until it gets a response or ctx is done. If ctx is done first, it returns a bus.Unavailable
+// error, and the message may or may not be stored. A bus.Conflict error means that the message was not stored: the room
+// or the sender's share of it is full, or the room has lost its messages. See ErrRoomFull.
 //
 // In other rooms, Publish returns 0 once a server has received the message, and never sends it twice. See Conn.Publish.
 func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint64, err error) {
 	return r.PublishAsync(ctx, OutgoingMessage{Topic: topic, Data: data}).Wait(ctx)
 }
 
-// ErrRoomFull is wrapped in the bus.Conflict error returned when a durable room temporarily refuses messages. Either
+// ErrRoomFull is wrapped in the bus.Conflict error returned when a durable room temporarily rejects messages. Either
 // the room or the sender's share of it is full, or the room is waiting for a restore. Test for it with errors.Is. A
 // later attempt can succeed.
 var ErrRoomFull = errors.New("the room accepts no more messages for now")
@@ -67,7 +67,7 @@ type PublishFuture struct {
 	lastErr     atomic.Pointer[error] // the reason why the last attempt failed; nil: none has
 }
 
-// Wait blocks until the publish has finished, and returns the same results as Room.Publish. If ctx ends first, Wait
+// Wait blocks until the publish has finished, and returns the same results as Room.Publish. If ctx is done first, Wait
 // returns a bus.Unavailable error, and the message may still be sent.
 func (f *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
 	select { // much cheaper than a select that can block
@@ -87,8 +87,7 @@ func (f *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
 	return f.seq, f.err
 }
 
-// Done returns a channel that is closed when the result is known and Wait returns at
-// once.
+// Done returns a channel that is closed when the result is known and Wait returns immediately.
 func (f *PublishFuture) Done() <-chan struct{} { return f.done }
 
 // WasAlreadyStored reports whether the room already had a message with this OutgoingMessage.ID, and so has not stored
@@ -135,8 +134,8 @@ func (f *PublishFuture) withLastError(end error) error {
 	return end
 }
 
-// PublishAsync starts to send a message, and keeps trying until ctx ends. Call Wait to know
-// the result. If the program ends before Wait has returned, the message may be lost.
+// PublishAsync starts to send a message, and keeps trying until ctx is done. Call Wait to know the result. If the
+// application exits before Wait has returned, the message may be lost.
 //
 // Up to 256 messages can be in flight, or one that is sent alone: see OutgoingMessage.ID. PublishAsync
 // then blocks until the oldest one has a result. Subscriptions receive the messages of

@@ -151,10 +151,10 @@ func (c *Conn) publishAndWait(ctx context.Context, id bus.RoomID, m *nats.Msg) e
 }
 
 // Publish sends a message to a room that is neither durable nor encrypted, and returns when a server has received it.
-// While no server can be reached, Publish waits. If ctx ends during that wait, nothing was sent, and Publish returns a
-// bus.Unavailable error.
+// While no server can be reached, Publish waits. If ctx is done during that wait, nothing was sent, and Publish returns
+// a bus.Unavailable error.
 //
-// Publish returns a bus.Forbidden error if the user may not write in the room. It returns a bus.Unavailable error if
+// Publish returns a bus.Forbidden error if the user may not write to the room. It returns a bus.Unavailable error if
 // the connection breaks before the server has confirmed the message. The room may then have received the message, and
 // Publish does not resend it. To publish without waiting for the server, use Room.PublishAsync.
 func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data []byte) error {

@@ -71,11 +71,13 @@ type QueueInfo struct {
 	Paused   bool `json:"paused"`
 }
 
-// Queue is a work queue: the writers of a durable room share its jobs, and each job goes to one worker at a time. A job is an
-// ordinary message of the room, sent with Room.Publish. It is delivered at least once. If it is terminated or reaches the
-// delivery limit, the nodes publish a dead letter: see bus.DeadLetterTopics.
+// Queue distributes jobs among workers, giving each job to one worker at a time. Workers need write access to the
+// queue's durable room. To add a job, publish an ordinary message with Room.Publish.
 //
-// Other NATS clients know the queue as the JetStream consumer "shared-<name>". A Queue is safe for concurrent use.
+// Jobs are delivered at least once. If a job is terminated or reaches the delivery limit, the nodes publish a copy
+// called a dead letter (see bus.DeadLetterTopics).
+//
+// Other NATS clients see the queue as the JetStream consumer "shared-<name>". A Queue is safe for concurrent use.
 type Queue struct {
 	room     *Room
 	name     string
@@ -148,9 +150,9 @@ func (r *Room) checkHasQueues(ctx context.Context) error {
 
 // CreateQueue creates a work queue, or returns the existing one if it has the same configuration.
 //
-// It returns a bus.Forbidden error unless the user owns the room, and a bus.Conflict error if the queue exists with
-// another configuration. Like all queue methods, it returns bus.Invalid in a room that is not durable, is encrypted or
-// is a state room, and bus.Conflict if the cluster's storage format is below level 8.
+// It returns a bus.Forbidden error unless the user owns the room, and a bus.Conflict error if the queue exists with a
+// different configuration. Like all queue methods, it returns bus.Invalid in a room that is not durable, is encrypted
+// or is a state room, and bus.Conflict if the cluster's storage format is below version 8.
 func (r *Room) CreateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error) {
 	q, err := r.newQueue(ctx, cfg.Name)
 	if err != nil {
@@ -227,8 +229,8 @@ func (r *Room) Queue(ctx context.Context, name string) (*Queue, error) {
 	return q, nil
 }
 
-// DeleteQueue deletes a queue and its position. Its jobs and dead letters stay in the room. The errors are those of
-// UpdateQueue.
+// DeleteQueue deletes a queue and its position. Its jobs and dead letters stay in the room. It returns the same errors
+// as UpdateQueue.
 func (r *Room) DeleteQueue(ctx context.Context, name string) error {
 	q, err := r.newQueue(ctx, name)
 	if err != nil {

@@ -24,16 +24,17 @@ const maxTermReason = 200
 // These methods wait for the servers' confirmation, and retry for up to 30 s to survive a failover. If one returns a
 // bus.Unavailable error, the job may be redelivered; Queue.Consume then keeps the result, and reports it later.
 //
-// In Queue.Consume, Nak, NakWithDelay and Term return a bus.Conflict error if the worker has been paused or cut off for
-// longer than the ack wait. They then leave the job alone, because another worker may be running it or may have finished it.
+// In Queue.Consume, Nak, NakWithDelay and Term return a bus.Conflict error if the worker has been paused or
+// disconnected for longer than the ack wait. They then leave the job alone, because another worker may be running it or
+// may have finished it.
 //
-// The other errors are those of Queue.Consume. A Job is safe for concurrent use.
+// For other errors, see Queue.Consume. A Job is safe for concurrent use.
 type Job struct {
 	Message
 	// Deliveries is 1 for the first delivery of the job, 2 for the second, and so on.
 	Deliveries int
-	// IsRetry is true if an owner has retried the job's dead letter. The Message is then the original one, except for its Time,
-	// and Deliveries begins anew.
+	// IsRetry is true if the job failed earlier and an owner has retried it. Message is then the original message with a
+	// new Time, and Deliveries restarts at 1.
 	IsRetry bool
 
 	storedSeq  uint64 // of the message that the queue has delivered
@@ -93,9 +94,13 @@ func unwrapRetry(m Message, queue string) (job Message, isRetry bool) {
 	return m, true
 }
 
-// Context returns the context for the work on the job. In Queue.Consume it ends when the handler returns, or
-// ConsumeOptions.Grace after the worker was stopped; the handler should then call Nak. In the job's last delivery, stopping the
-// worker does not end the context, because Nak would make a dead letter. The context of a job from Queue.Next never ends.
+// Context returns the context to use while working on the job.
+//
+// With Queue.Consume, it is canceled when the handler returns, or ConsumeOptions.Grace after the worker is stopped. In
+// the second case, the handler should call Nak. Stopping the worker doesn't cancel a job's final delivery attempt,
+// because Nak would then turn the job into a dead letter.
+//
+// With Queue.Next, the context is never canceled.
 func (j *Job) Context() context.Context { return j.ctx }
 
 // IsLastDelivery reports whether the job has reached QueueConfig.MaxDeliver, so that it becomes a dead letter unless it succeeds

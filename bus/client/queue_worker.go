@@ -32,20 +32,21 @@ type ConsumeOptions struct {
 	Callbacks *ConsumeCallbacks
 }
 
-// ConsumeCallbacks connects Queue.Consume with the program around it. Each field may be nil.
+// ConsumeCallbacks lets your application pause and monitor Queue.Consume. Any field may be nil.
 type ConsumeCallbacks struct {
-	// CheckReady is called before each request for jobs. While it returns an error, the worker takes no jobs, and so does not use
-	// up their deliveries. Use it for what every job needs, such as a database.
+	// CheckReady is called before each fetch. Use it to check a dependency that every job needs, such as a database. While
+	// it returns an error, the worker takes no jobs, so no delivery attempts are wasted.
 	CheckReady func(context.Context) error
 	// OnStall is called with the reason when the worker cannot get jobs, again when the reason changes, and with nil when it
 	// continues. A lost connection is reported to DialConfig.OnStatus instead.
 	OnStall func(why error)
-	// OnUnreported is called when Consume gives up a result that it has kept. The job may then run again. Calls can be concurrent.
+	// OnUnreported is called when Consume stops trying to report a job's result to the servers. The job may then run
+	// again. Calls can be concurrent.
 	OnUnreported func(job *Job, why error)
 }
 
 // Next waits for one job and returns it. If the work can take longer than QueueConfig.AckWait, call Job.InProgress
-// periodically. Next returns a bus.Unavailable error if ctx ends before a job arrives. Its other errors are those of
+// periodically. Next returns a bus.Unavailable error if ctx is done before a job arrives. For other errors, see
 // Consume.
 func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 	f := &fetcher{queue: q}
@@ -65,15 +66,18 @@ func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 	return job, nil
 }
 
-// Consume calls handler for each job until ctx ends or opts say that it is done, and then returns nil once all handlers have
-// returned. It takes a job only when a handler is free, and reports it as in progress while the handler runs. The handler must
-// finish the job, for example with Job.Ack. It should use Job.Context for its work, so that a deploy causes no dead letter.
+// Consume calls handler for each job until ctx is done or a stop condition in opts is met. It then waits for running
+// handlers and returns nil. It only fetches a job when a handler is free, and marks the job as in progress while the
+// handler runs.
 //
-// One call of Consume never runs a job twice at once. A result that cannot be reported is kept after its method has
-// returned bus.Unavailable, and is reported later; if the job is redelivered meanwhile, the handler does not get it again.
+// The handler must finish each job, for example with Job.Ack. Use Job.Context for the work, so that stopping a worker
+// during a deployment doesn't turn jobs into dead letters.
 //
-// Consume keeps running through failovers and while the user is suspended. It returns a bus.NotFound error if the queue
-// is deleted, bus.Forbidden if the user may not write in the room, and bus.Unauthenticated if the user is revoked.
+// One call to Consume never runs the same job concurrently. If Ack or a similar method returns bus.Unavailable, Consume
+// remembers the result and reports it later. Redeliveries in the meantime don't reach the handler.
+//
+// Consume keeps running through failovers and while the user is suspended. It returns bus.NotFound if the queue is
+// deleted, bus.Forbidden if the user can't write to the room, and bus.Unauthenticated if the user is revoked.
 func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*Job)) error {
 	switch {
 	case opts.Concurrency < 0 || opts.Concurrency > maxConcurrency:

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Admission names a user whom an owner admits to an encrypted room, and their role.
+// Admission specifies a user who should receive an encrypted room's key, and their role. See RekeyOptions.Admit.
 type Admission struct {
 	User bus.UserKey
 	Role bus.RoomRole
@@ -42,7 +42,7 @@ type RekeyResult struct {
 // member list. Rekey returns a bus.Forbidden error unless the caller is an owner.
 //
 // The members of the previous epoch get the new key, except those who have left according to the servers. Nobody else
-// gets it, and nobody gets a higher role, unless RekeyOptions.Admit names them or an owner has signed an admission; see
+// gets it, and nobody gets a higher role, unless RekeyOptions.Admit lists them or an owner has signed an admission; see
 // Keys.Admission.
 //
 // If another owner creates an epoch at the same time, Rekey uses that one if it is sufficient, and otherwise tries

@@ -10,7 +10,7 @@ import (
 )
 
 // Request publishes a request and returns the first reply that a member sends with Reply. It returns a bus.Unavailable
-// error if ctx ends first. All members receive the request and the replies, and any member can reply; Message.Sender
+// error if ctx is done first. All members receive the request and the replies, and any member can reply; Message.Sender
 // says which one did. The request is a message like any other, so it reaches Subscribe, a durable room stores it, and
 // an encrypted room encrypts it. For private responses and other NATS clients, use RequestOne.
 func (r *Room) Request(ctx context.Context, topic string, data []byte) (Message, error) {
@@ -54,8 +54,8 @@ func (r *Room) subscribeReplies(ctx context.Context) error {
 func (m Message) IsRequest() bool { return m.replySubject != "" || m.Header.Get(requestHeader) != "" }
 
 // Reply responds to a request that was sent with Request, RequestOne or RequestMany. It returns a bus.Invalid error if
-// to is not a request in this room. Its other errors are those of Publish. Responses to RequestOne and RequestMany are
-// not acknowledged, so for those Reply does not wait for a server.
+// to is not a request in this room. For other errors, see Publish. Responses to RequestOne and RequestMany are not
+// acknowledged, so for those Reply does not wait for a server.
 func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
 	if to.replySubject != "" {
 		return r.respond(ctx, to, data, nats.Header{})

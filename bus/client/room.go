@@ -35,8 +35,8 @@ const (
 	requestHeader = bus.HeaderPrefix + "Request"
 )
 
-// Room publishes and subscribes in one room of the user. Conn.Room returns it. It is
-// safe for concurrent use.
+// Room lets you publish and subscribe in a room that you are a member of. Get one from [Conn.Room]. It is safe for
+// concurrent use.
 type Room struct {
 	conn      *Conn
 	id        bus.RoomID
@@ -169,7 +169,8 @@ func (r *Room) Encrypted() bool { return r.encrypted }
 // bus.Retention.
 func (r *Room) IsState() bool { return r.isState }
 
-// IsJobRoom reports whether the room was a job room when it was opened. See bus.Retention.Jobs.
+// IsJobRoom reports whether the room was a job room when it was opened. A job room keeps every unfinished job,
+// regardless of age. See bus.Retention.Jobs.
 func (r *Room) IsJobRoom() bool { return r.isForJobs }
 
 // Members returns the members of the room.

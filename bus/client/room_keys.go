@@ -37,7 +37,7 @@ type RoomKeyStatus struct {
 }
 
 // RoomStatus fetches and verifies the keys of an encrypted room, and returns their status. A user's first call verifies
-// the room's whole key history. If ctx ends first, the next call resumes that work.
+// the room's whole key history. If ctx is done first, the next call resumes that work.
 func (k *Keys) RoomStatus(ctx context.Context, id bus.RoomID) (RoomKeyStatus, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {

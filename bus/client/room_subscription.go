@@ -46,8 +46,8 @@ const (
 	maxRestoreChecks = 5
 )
 
-// SubscribeOptions selects the messages of a subscription. The zero value selects all new messages except the
-// replies to requests.
+// SubscribeOptions controls which messages a subscription receives. With the zero value, it receives all new messages
+// except replies to requests.
 type SubscribeOptions struct {
 	From StartPosition // zero: FromNow
 	// Topic selects topics. It consists of dot-separated tokens. The token * matches any one token,
@@ -66,10 +66,10 @@ type SubscribeOptions struct {
 	// a key cannot be fetched, and with nil when it continues. DialConfig.OnMissed gets the
 	// reason too. It is never called while the handler runs. May be nil.
 	OnStall func(why error)
-	// OnHidden is called when a message of a durable room is deleted. A program that still shows the
-	// message, or works on it, should stop. The call can come while the handler runs, more than once,
-	// and for messages that were never delivered. Calls are missed while the Conn is disconnected;
-	// Room.IsDeleted checks a message. OnHidden must not block. May be nil.
+	// OnHidden is called when a message of a durable room is deleted. An application that still shows the message, or
+	// works on it, should stop. The call can come while the handler runs, more than once, and for messages that were never
+	// delivered. Calls are missed while the Conn is disconnected; Room.IsDeleted checks a message. OnHidden must not
+	// block. May be nil.
 	OnHidden func(seq uint64)
 }
 
@@ -122,27 +122,24 @@ type RoomSubscription struct {
 	sequencerStats           atomic.Pointer[SubscriptionStats] // the latest copy of the sequencer's counters
 }
 
-// Subscribe receives messages of a room until Unsubscribe, and calls handler with one
-// message at a time. ctx limits only the call of Subscribe, not the subscription.
+// Subscribe calls handler for each message in the room, one at a time, until you call Unsubscribe. Canceling ctx has no
+// effect once Subscribe has returned.
 //
-// In a durable room, every message from opts.From on is delivered once, unless the
-// room no longer stores it or it cannot be decrypted: see SubscribeOptions.OnGap. If its key cannot be
-// fetched, delivery waits, and DialConfig.OnMissed says why. The messages of one sender arrive
-// in the order in which their Room sent them. The sequence numbers show whether a
-// message is missing, and the client then reads it from the API. While the handler
-// works or no node can be reached, messages wait in the room.
+// In a durable room, each message from opts.From onwards is delivered once, and each sender's messages arrive in the
+// order in which their Room sent them. The client detects missed messages by sequence number and fetches them from the
+// API, so it catches up after a slow handler or an outage. It only skips messages that are no longer stored or can't be
+// decrypted (see SubscribeOptions.OnGap). If a decryption key can't be fetched, delivery pauses and DialConfig.OnMissed
+// reports why.
 //
-// If the user is removed from the room, delivery stops. It continues at the same position when the
-// user is readmitted. If an older state of the room is restored, DialConfig.OnMissed is called,
-// and delivery continues with the messages that are stored after that. Some of their sequence numbers
-// were in use before.
+// If you are removed from the room, delivery stops, and resumes at the same position if you are added again. If the
+// room is restored to an older state, DialConfig.OnMissed is called and delivery continues with messages stored after
+// the restore. These can reuse sequence numbers that you have already seen.
 //
-// In a room that is not durable, opts.From must be FromNow, and messages can be
-// missed: see Conn.Subscribe.
+// In a room that is not durable, opts.From must be FromNow, and messages can be missed (see Conn.Subscribe).
 //
-// A member who is limited to some topics receives only those, and gets a bus.Forbidden error if opts.Topic selects none of
-// them. If that happens later, DialConfig.OnMissed gets the error. In a durable room they arrive in the order in which
-// they were stored, and OnHidden is not called.
+// If your membership is restricted to certain topics, you only receive those. Subscribe returns bus.Forbidden if
+// opts.Topic matches none of them, and DialConfig.OnMissed gets that error if you lose access later. In a durable room,
+// restricted members receive messages in storage order, and OnHidden is not called.
 func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler func(Message)) (*RoomSubscription, error) {
 	if err := validateTopicFilter(opts.Topic); err != nil {
 		return nil, err
@@ -222,8 +219,8 @@ func (r *RoomSubscription) Unsubscribe() {
 }
 
 // Drain waits until the handler has received every message that the room has now, and then unsubscribes. It is meant
-// for archived rooms, where nobody writes any more and the servers refuse the subscription at each reconnect. If ctx
-// ends first, Drain returns a bus.Unavailable error and the subscription stays active.
+// for archived rooms, where nobody writes any more and the servers reject the subscription at each reconnect. If ctx is
+// done first, Drain returns a bus.Unavailable error and the subscription stays active.
 func (r *RoomSubscription) Drain(ctx context.Context) error {
 	r.startDrain()
 	wait := func(done <-chan struct{}) error {

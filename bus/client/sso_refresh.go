@@ -17,7 +17,7 @@ import (
 // exchanges the profile's refresh token for a new ID token, and the nodes extend the user's access for
 // that token.
 
-// SignInFile is the name of the file in a profile that has the refresh token.
+// SignInFile is the name of the file, in a profile's directory, that stores the single sign-on refresh token.
 const SignInFile = "sign-in.json"
 
 // SSOSession is the saved state of a user's single sign-on: the provider, the refresh token and when access expires. It

@@ -33,10 +33,9 @@ func FromSequence(seq uint64) StartPosition {
 	return StartPosition{seq: max(seq, 1), kind: fromSequence}
 }
 
-// FromCursor continues in a durable room after a restart of the program. next and at
-// are Message.Next and Message.Time of the last message that the program has
-// processed. Unlike FromSequence, it also works if an older state of the room was
-// restored meanwhile.
+// FromCursor continues in a durable room after a restart of the application. next and at are Message.Next and
+// Message.Time of the last message that the application has processed. Unlike FromSequence, it also works if an older
+// state of the room was restored meanwhile.
 func FromCursor(next uint64, at time.Time) StartPosition {
 	return StartPosition{seq: max(next, 1), at: at, kind: fromSequence}
 }

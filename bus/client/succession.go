@@ -13,9 +13,8 @@ import (
 // identity. Before the replacement, the old identity signs admissions for the new one
 // (Keys.Successor). After it, the new identity takes over the keys (Keys.Inherit).
 
-// Successor signs admissions that let another key replace this user in their encrypted rooms. Pass the
-// result to Client.ReplaceKey. An online owner then includes the new key in the room's next epoch
-// automatically.
+// Successor signs approvals for a new identity key to take your place in your encrypted rooms. Pass the result to
+// Client.ReplaceKey. A connected owner then automatically shares each room's next key with the new identity.
 func (k *Keys) Successor(ctx context.Context, to bus.UserKey) (map[bus.RoomID][]byte, error) {
 	me, err := k.cfg.API.Me(ctx)
 	if err != nil {
@@ -71,8 +70,8 @@ type InheritResult struct {
 }
 
 // Inherit transfers the keys of encrypted rooms from former, the user's previous identity, to the current one.
-// Afterwards every program with the new identity can read those rooms' messages, and former is no longer needed. The
-// result omits rooms in which former had no key, or whose keys the current identity already has.
+// Afterwards every application with the new identity can read those rooms' messages, and former is no longer needed.
+// The result omits rooms in which former had no key, or whose keys the current identity already has.
 func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResult, error) {
 	public, err := k.PublishEncryptionKey(ctx)
 	if err != nil {

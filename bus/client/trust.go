@@ -46,8 +46,8 @@ type TrustedRoom struct {
 	Skipped   Skipped `json:"skipped,omitzero"`
 }
 
-// Skipped identifies the oldest roster (signed member list) that the client has verified for a room. It is set only if
-// the room has older rosters, which the client skipped.
+// Skipped records where the client started verifying a room's history of rosters (signed member lists). If the client
+// skipped the earliest rosters, Skipped identifies the oldest one that it did verify. Otherwise, it is the zero value.
 type Skipped struct {
 	Epoch  uint64    `json:"epoch"`
 	Roster seal.Hash `json:"roster"`
@@ -110,8 +110,8 @@ type TrustStore interface {
 	Update(f func(*Trust) error) error
 }
 
-// MemoryTrust returns a store that loses everything when the program ends. After each
-// start, the servers could therefore show an old state without being noticed.
+// MemoryTrust returns an in-memory TrustStore. Its contents are lost when the application exits, so after a restart the
+// client can't detect servers that present outdated keys or member lists. Use [FileTrust] to keep that protection.
 func MemoryTrust() TrustStore { return &memoryTrust{} }
 
 type memoryTrust struct {
@@ -162,9 +162,9 @@ func applyTrustUpdate(old []byte, f func(*Trust) error) (b []byte, changed bool,
 	return append(b, '\n'), !bytes.Equal(b, before), nil
 }
 
-// FileTrust returns a TrustStore backed by a file with mode 0600. On Unix, several programs can share the file. Update
-// replaces the whole file. It returns a bus.Forbidden error if other users can write to the file, because they could
-// then decide whom to trust.
+// FileTrust returns a TrustStore backed by a file with mode 0600. On Unix, several applications can share the file.
+// Update replaces the whole file. It returns a bus.Forbidden error if other users can write to the file, because they
+// could then decide whom to trust.
 func FileTrust(path string) TrustStore { return &fileTrust{path: path} }
 
 type fileTrust struct {

@@ -1,9 +1,11 @@
-// Package fence carries the requests of operators and writers to the gateway of a node, in account CTRL.
+// Package fence asks a node to stop delivering a room's messages to users who have lost access. This is called fencing
+// the room.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// To fence a room is to end every delivery of its consumers to users who have lost the right to it: see
-// docs/design/leases.md. A request succeeds only if the gateway has done that after it received the request.
+// Operators and services that change access send these requests in the control-plane account, CTRL. They are handled by
+// the node's gateway, the component that manages JetStream consumers for room members. A request succeeds only if the
+// gateway, after receiving it, has stopped all such deliveries from the room's consumers. See docs/design/leases.md.
 package fence
 
 import (

@@ -1,19 +1,17 @@
-// Package files stores the files of rooms. It cuts them into chunks and keeps these
-// in one stream of account BUS.
+// Package files stores the files that users upload to rooms. Files are split into chunks, which are kept in a single
+// stream in the NATS account BUS.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// One record per room, the directory, lists the room's files. It changes by
-// compare-and-set, so an upload appears completely or not at all, and a replaced file
-// never mixes with its successor. During a change the View holds its caller (see
-// lease.View.Hold). So a revoke of the caller returns only when none of the caller's
-// changes can take effect any more.
+// Each room has a directory record that lists its files. The directory is updated by compare-and-set, so an upload
+// appears either completely or not at all, and readers never get a mix of two versions of a file. Revoking a user waits
+// until none of their in-flight changes can take effect (see lease.View.Hold).
 //
-// The package reads a directory behind a barrier. The results of [Store.List] and
-// [Store.Find] were true after the call began, and bus.NotFound is proven. Chunks
-// never change, so any replica may deliver them. [Store.Reconcile] removes the chunks
-// that interrupted uploads leave behind; any node may run it.
+// Directory reads are never stale. [Store.List] and [Store.Find] return a state that was current at some point during
+// the call, so bus.NotFound means that the file really is absent. Chunks are immutable and can be read from any
+// replica.
 //
-// Without a quorum every call fails with bus.Unavailable. A change that fails so may
-// have been stored.
+// An interrupted upload leaves unused chunks behind. Any node can call [Store.Reconcile] to remove them.
+//
+// Without a quorum, every call fails with bus.Unavailable. A change that returns this error may still have been stored.
 package files

@@ -1,10 +1,11 @@
-// Package history manages the stream of a durable room: it defines, creates and checks
-// the stream, and copies its messages into a backup and back.
+// Package history manages the JetStream stream in which a durable room stores its messages. It defines, creates,
+// checks, backs up and restores that stream.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// [Read] returns every message with its subject, headers, sequence number and time. A
-// [Restore] creates a stream with the same messages, and compares their digests at the
-// end. Functions return bus.NotFound only if the stream certainly does not exist, and
-// bus.Unavailable if they cannot find out.
+// To take a backup, use [Read], which returns every message with its subject, headers, sequence number and timestamp.
+// [Restore] recreates the stream from those messages, then compares digests to verify the result.
+//
+// Functions return bus.NotFound only if the stream definitely doesn't exist. If they can't tell, they return
+// bus.Unavailable.
 package history

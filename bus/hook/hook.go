@@ -1,14 +1,15 @@
-// Package hook turns the documents that webhooks send into messages for people.
+// Package hook converts incoming webhook payloads into human-readable room messages.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// A message consists of a readable text and, for programs, the original document. The
-// package understands Alertmanager's documents and {"text": "..."}. It uses any other
-// body as the text, unless a [Template] makes the text.
+// Each message contains readable text, plus the original payload for applications to parse. The package recognizes
+// Alertmanager notifications and {"text": "..."}. Any other payload is used as the text, unless a [Template] formats
+// it.
 //
-// Two documents with the same content get the same id, even if their bytes differ.
-// Both members of an Alertmanager pair may send the same alerts after an outage, and
-// the room stores them once. The package has no state and is safe for concurrent use.
+// After an outage, both instances of an Alertmanager pair may send the same alerts. So that the room stores them only
+// once, payloads with the same content get the same message ID, even if their bytes differ.
+//
+// The package is stateless and safe for concurrent use.
 package hook
 
 import (

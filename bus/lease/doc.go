@@ -1,54 +1,48 @@
-// Package lease keeps a copy of the users, rooms and members in memory, and proves that it
-// is current. Whoever decides about access asks [View.Decide].
+// Package lease keeps an in-memory copy of the user, room and membership records, and guarantees that access decisions
+// never use stale data. Make every access decision through [View.Decide].
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// # Why reads go through a View
+// # Why not read the buckets directly
 //
-// A plain KV read proves nothing. Any replica may answer it. In a healthy cluster
-// about one answer in ten is stale right after a write, and a node without a quorum
-// answers with old data for ever. So nobody reads a bucket to decide. A [View] is fed by
-// one consumer, and knows until when its data are proven current.
+// Any replica can answer a key-value read. Even in a healthy cluster, about one read in ten is stale right after a
+// write, and a node without a quorum serves old data indefinitely. A [View] instead follows the records through a
+// single consumer, called its feed, and tracks how long its copy can be trusted.
 //
-// # Barrier
+// # Barriers
 //
-// A barrier proves that a View is current. The View makes a random token, has it
-// written to the stream of these records, and waits until its own feed delivers that
-// token. Then it has applied every record that was committed before. The sequence
-// number of the write would prove nothing: a recreated stream counts from one again,
-// so a View with old data would pass.
+// To check that it is up to date, a View writes a random token to the records' stream and waits for its feed to deliver
+// it. This round trip is called a barrier. When the token arrives, the View has applied every earlier record. Comparing
+// sequence numbers wouldn't be enough: a recreated stream starts again at one, so a View with old data would appear to
+// have caught up.
 //
-// # Lease
+// # Leases
 //
-// A completed barrier gives a lease: for 10 s from the start of the barrier, by the
-// monotonic and by the wall clock, the service decides from memory. Without a lease
-// it does not decide. A lease outlasts the election of a stream leader (5 to 8 s), so
-// users can still connect when one node fails.
+// Completing a barrier gives the service a lease, which lets it make decisions from memory. The lease lasts 10 s from
+// the start of the barrier, checked against both the monotonic and the wall clock. That is longer than a stream leader
+// election (5 to 8 s), so users can still connect when a node fails. A service without a lease makes no decisions.
 //
-// # Acknowledgement
+// # Acknowledgements
 //
-// A lease is safe because every change of access waits for it. A change returns only when
-// each holder of a lease has acknowledged the revision, or its lease is over: see [Proof].
-// A boot is one start of a service process. It is a holder if its newest barrier before the
-// change was younger than its lease plus two seconds. A holder acknowledges a change when
-// three things are done: its View has applied the change, every earlier decision has ended
-// (see [View.Hold]), and the change is enforced (see Config.OnChange).
+// Deciding from memory is safe because an access change doesn't return until every lease holder has either acknowledged
+// it or lost its lease (see [Proof]). Each run of a service process, called a boot, counts as a holder if its last
+// barrier preceded the change by less than its lease duration plus two seconds.
+//
+// A holder acknowledges once its View has applied the change, all earlier decisions have finished (see [View.Hold]),
+// and the change has been enforced (see Config.OnChange).
+//
+// If a feed goes silent because its server or consumer has died, the View reloads the stream. In the meantime, it uses
+// its old data until the lease expires. It sends no acknowledgements, so writers wait.
 //
 // # Invariants
 //
-//  1. A decision made at time t from a View with a lease reflects every change
-//     whose call returned before t.
-//  2. A View loses its lease at once if it sees a recreated stream, a barrier whose
-//     stream time is more than two seconds off its own clock, or a barrier of a View
-//     that has newer records. After a gap it keeps the lease, but cannot renew it until
-//     it has loaded the stream again.
-//  3. Absence is only ever reported from a View, never from a failed read.
-//  4. A View with proof that a newer record of a key existed never has a lease on the
-//     older one, until an operator has accepted the loss.
+//  1. While a View has a lease, its decisions reflect every change whose call has already returned.
+//  2. A View loses its lease immediately if it sees a recreated stream, a barrier whose stream time is more than two
+//     seconds off its own clock, or a barrier from a View with newer records. After a gap in its feed, it keeps the
+//     lease but must reload the stream before renewing it.
+//  3. Only a View can report that a record doesn't exist. A failed read is never treated as absence.
+//  4. If a View has evidence that a newer version of a record was lost, it gets no lease on the older version until
+//     an operator accepts the loss.
 //
-// If a feed falls silent because its server or consumer has died, the View loads the
-// stream again. Meanwhile it decides on the old data until the lease is over. It
-// acknowledges nothing in that time, so writers wait (docs/design/leases.md).
-//
-// docs/design/leases.md explains the terms and the proofs.
+// For the full design and proofs, see docs/design/leases.md.
 package lease

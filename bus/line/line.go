@@ -1,15 +1,15 @@
-// Package line implements publish streams ("lines"). A publish stream is a direct connection from one user to the
-// recorder of one node, over which programs store many messages in durable rooms. Messages and acknowledgements then
-// bypass nats-server between the two.
+// Package line implements publish streams ("lines"), a fast path for publishing many messages to durable rooms. A
+// publish stream connects one user directly to a node's recorder, the component that stores room messages. Traffic
+// between the two bypasses nats-server.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// A publish stream starts with a signed GET /v1/line, which the node answers with status 101. Then both sides send
-// frames: messages one way, acknowledgements the other. One signature authenticates the sender of all messages, so it
-// is bound to the TLS connection (see ChannelBinding). Frames do not name their sender.
+// The client sends a signed GET /v1/line, and the node upgrades the connection with status 101. The client then sends
+// message frames, and the node replies with acknowledgement frames. Frames don't identify their sender. The initial
+// signature authenticates all of them, so it is bound to the TLS connection (see ChannelBinding).
 //
-// The room's subjects support everything that a publish stream does. So on any doubt either side closes the stream, and
-// the sender republishes each unacknowledged message on those subjects.
+// Publish streams are only an optimization. If anything goes wrong, either side closes the stream, and the client
+// republishes its unacknowledged messages on the room's ordinary NATS subjects.
 package line
 
 import (

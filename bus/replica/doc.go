@@ -1,17 +1,14 @@
-// Package replica compares the three replicas of a stream, and reads from one the
-// messages that another has lost.
+// Package replica compares the three replicas of a JetStream stream, and reads messages that some of them have lost.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// A consumer reads one replica and trusts it, and any replica may answer a direct
-// read. A server silently skips a damaged record on its disk. So one flipped bit
-// hides a message from everybody who reads that replica, and only the other replicas
-// reveal it.
+// nats-server silently skips corrupt records on disk, and a consumer or direct read only ever sees one replica. A
+// single flipped bit can therefore hide a message, and the only way to notice is to check the other replicas.
 //
-// [Read] reads all replicas in parallel. It returns the messages that at least one of
-// them has, and reports the losses of each. [Check] only compares them. [ReadLastPerSubject]
-// and [ReadRange] read a part of a stream in the same way, without reporting losses.
-// [Compare] reads no messages. It
-// compares the counts that the servers report, and finds a replica that has lost
-// messages or a whole stream. It cannot find a flipped bit, which changes no count.
+// [Read] reads all replicas in parallel. It returns every message that at least one of them has, and reports what each
+// is missing. Use [Check] if you only need the comparison. [ReadLastPerSubject] and [ReadRange] read part of a stream
+// in the same way, but don't report losses.
+//
+// [Compare] looks only at the counts that the servers report, without reading messages. It detects a replica that has
+// lost messages or a whole stream, but not a flipped bit, which leaves the counts unchanged.
 package replica

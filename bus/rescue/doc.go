@@ -1,5 +1,5 @@
-// Package rescue takes snapshots of the records of account CTRL and restores them, and
-// repairs their streams.
+// Package rescue backs up and restores the control-plane records, such as users, rooms and memberships, which are
+// stored in the NATS account CTRL. It also repairs the streams that contain them.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 package rescue

@@ -1,6 +1,9 @@
-// Package roomkeys stores the public data of encrypted rooms: rosters, and envelopes that
-// no server can open. It decides nothing about access. Its checks refuse records that the
-// members' clients would refuse anyway.
+// Package roomkeys stores the key data that members of an end-to-end encrypted room exchange. This consists of rosters
+// (signed member lists) and envelopes (the room key, encrypted for one member). The servers can't decrypt the
+// envelopes.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
+//
+// The package makes no access decisions. Its validation only rejects records that the members' clients would reject
+// anyway.
 package roomkeys

@@ -1,30 +1,35 @@
-// Package seal implements the cryptography of encrypted rooms: keys, rosters,
-// envelopes, messages and files, as bytes. docs/design/encryption.md specifies every format.
+// Package seal implements the cryptography and binary formats of end-to-end encrypted rooms. Most applications use it
+// indirectly, through [unibus.internal/bus/client]. The formats are specified in docs/design/encryption.md.
 //
-// Each user has an encryption key, derived from the seed of the identity and a
-// counter, and signed by the identity (bus.EncryptionKey). A room passes through
-// epochs. Each epoch has a random Key and a Roster, the signed list of the members
-// who get this key. An owner in the previous roster signs the next one, which names
-// the previous roster by its hash. Each member gets the key in an Envelope, which
-// only that member can open. An envelope is valid for one room, epoch, roster,
-// recipient and sender only. Senders encrypt messages with a key of the epoch and
-// sign them.
+// # Keys
 //
-// So the operators of the servers cannot read or forge a message, add somebody to a
-// roster or make somebody an owner. They cannot move an envelope or a message to
-// another place. A reader who remembers the newest roster notices an older one. Two
-// readers who are shown different rosters notice it when they compare numbers
-// (RoomFingerprint).
+// Each user has an encryption key (bus.EncryptionKey). It is derived from their identity's seed and a counter, and
+// signed by that identity.
 //
-// docs/design/encryption.md lists the limits. The two most important: the key of an epoch
-// opens all messages of that epoch, and a removed member keeps the old keys.
+// A room's key changes over time, and each generation is called an epoch. An epoch has a random [Key] and a [Roster],
+// the signed list of members who receive that key. Rosters form a chain: each contains the hash of the previous roster
+// and is signed by an owner listed in it.
 //
-// All signed bytes begin with "unibus/v1/". No NATS nonce and no HTTP signature base
-// begins like that. Every format has one spelling: a decoder accepts only the output
-// of its encoder.
+// Each member receives the key in an [Envelope] that only they can decrypt. An envelope is bound to one room, epoch,
+// roster, recipient and sender. Senders encrypt their messages with a key from the epoch, and sign them.
 //
-// The package does no I/O; only Sender, Tracker, File and Opener have state.
-// Malformed input is Invalid, a missing proof is Unauthenticated, and a signature of
-// somebody who may not sign is Forbidden. Roster, Key, Sender, Tracker and the
-// functions are safe for concurrent use.
+// # Guarantees and limits
+//
+// Server operators can't read or forge messages, add anyone to a roster, or make anyone an owner. Nor can they reuse an
+// envelope or message in a different context. A client that remembers the latest roster detects a rollback to an older
+// one. Two members can check that they see the same roster by comparing fingerprints (see [RoomFingerprint]).
+//
+// Anyone with an epoch's key can read all messages from that epoch, and removed members keep the keys they already
+// have. The specification lists the other limits.
+//
+// All signed data starts with "unibus/v1/", so it can't be confused with a NATS nonce or an HTTP signature base.
+// Encodings are canonical: a decoder accepts only what its encoder produces.
+//
+// # Errors and concurrency
+//
+// Errors have the code bus.Invalid for malformed input, bus.Unauthenticated if authenticity can't be proven, and
+// bus.Forbidden if the signer isn't authorized.
+//
+// The package does no I/O. Only Sender, Tracker, File and Opener are stateful. Roster, Key, Sender, Tracker and the
+// package's functions are safe for concurrent use.
 package seal

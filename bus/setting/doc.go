@@ -1,8 +1,8 @@
-// Package setting knows the UNIBUS_ variables of all programs, finds mistakes in their names, and keeps secrets in their
-// values out of logs.
+// Package setting lists the UNIBUS_ environment variables, detects misspelled variable names, and keeps secret values
+// out of logs.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// A program is "unibusctl", "unibus-authcallout" or "unibus-membership". A mistake in a name is worth a warning and never an
-// error, because an installation that works may contain such a mistake.
+// Where a function takes a program name, pass "unibusctl", "unibus-authcallout" or "unibus-membership". Report a
+// misspelled name as a warning, never an error, so that an installation that works despite the typo keeps working.
 package setting

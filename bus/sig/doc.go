@@ -1,9 +1,9 @@
-// Package sig signs and verifies HTTP requests. It knows one format, unibus-v1, a
-// closed profile of RFC 9421 and RFC 9530 (docs/design/decisions/api.md). docs/design/protocol.md section 7.1
-// explains how to write a client in any language.
+// Package sig loads user identities, and signs and verifies requests to the unibus HTTP API. It supports a single
+// format, unibus-v1, which is a strict subset of RFC 9421 and RFC 9530 (see docs/design/decisions/api.md). To write a
+// client in another language, see docs/design/protocol.md section 7.1.
 //
-// A signature covers the method, authority, path, query and digest of the body. Its
-// parameters are the time of creation, a nonce and the key:
+// A signature covers the method, authority, path, query and body digest, along with a creation time, a nonce and the
+// signer's key:
 //
 //	"@method": GET
 //	"@authority": n1.example.org:8470
@@ -12,25 +12,25 @@
 //	"content-digest": sha-256=:47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=:
 //	"@signature-params": ("@method" ...);created=1795484695;nonce="...";keyid="U...";alg="ed25519";tag="unibus-v1"
 //
-// RFC 9421 allows many spellings of one signature, and so a verifier's parser becomes
-// its weak point. Verify hardly parses. It takes three values from the headers
-// (created, nonce, keyid), writes the headers again from these values and the
-// received request, and compares the bytes. Sign uses the same code. Verify refuses
-// headers that differ in a single byte. It also refuses each path and query that a
-// router and a proxy could interpret differently.
+// # Verifying requests
 //
-// A Verified request was signed by the holder of its key, within Window of now. Verify
-// does not check that the key belongs to a user, nor that the nonce is new. The
-// caller must first look up the user and then consume (key, nonce), once for all
-// nodes. In the opposite order unregistered keys could fill the store of nonces.
+// [Verify] checks that a request was signed by the key's holder within [Window] of the current time. The caller must
+// then check that the key belongs to a user, and finally mark the (key, nonce) pair as used across the cluster to
+// prevent replays. Keep that order, or unregistered keys could fill the nonce store.
 //
-// Every error of Verify has the code Unauthenticated. Its text is for the log only:
-// clients get the same answer to every refused request.
+// All errors from Verify have the code bus.Unauthenticated. Their text is only for the log: send clients the same
+// response for every rejected request.
 //
-// The signed text begins with a double quote, which no NATS nonce may contain. So a
-// server that chooses the nonce of a connection cannot obtain a signed request that
-// way, and the signature of a request opens no connection.
+// # Design
 //
-// The package has no state and does no I/O; callers pass the clock and the
-// randomness. It is safe for concurrent use, except that Sign changes its request.
+// RFC 9421 allows many encodings of the same signature, which makes the parser a weak point. Verify therefore extracts
+// only created, nonce and keyid. It rebuilds the headers from those values and the request, using the same code as
+// [Sign], and requires a byte-for-byte match. It also rejects any path or query that a router and a proxy could
+// interpret differently.
+//
+// The signed text starts with a double quote, which isn't allowed in a NATS nonce. A malicious server therefore can't
+// use the login challenge to get an API request signed, and a request signature can't be used to log in to NATS.
+//
+// The package is stateless and does no I/O: callers supply the time and randomness. It is safe for concurrent use, but
+// note that Sign modifies its request.
 package sig

@@ -1,17 +1,14 @@
-// Package stream defines the JetStream streams of account CTRL: their names, subjects
-// and settings. It creates them, reads them in order, and checks their health. The
-// packages lease, audit and files build on it.
+// Package stream defines the names, subjects and settings of the JetStream streams in the control-plane account, CTRL.
+// It creates these streams, reads them and checks their health, on behalf of packages such as lease, audit and files.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// Three promises depend on the settings: an acknowledged write is on the disks of a
-// majority, nobody can remove a record of access, and no lagging replica answers a read. So
-// [Verify] compares every setting. If a stream differs, the error is bus.Conflict;
-// the package never changes the stream.
+// The settings ensure that acknowledged writes are on disk on a majority of nodes, that access records can't be
+// removed, and that lagging replicas don't answer reads. [Verify] therefore checks every setting. If one differs, it
+// returns bus.Conflict and leaves the stream unchanged.
 //
-// A [Reader] delivers messages in order and without a gap, or ends with an error. It
-// never skips a message.
+// A [Reader] delivers messages in order. It stops with an error rather than skip a message.
 //
-// If the servers do not answer in time, the error is bus.Unavailable. An unanswered
-// write may have been stored; only [IsConflict] proves that it was not.
+// Timeouts are reported as bus.Unavailable. A write that timed out may still have been stored. You can only be sure
+// that a failed write wasn't stored if [IsConflict] is true for its error.
 package stream

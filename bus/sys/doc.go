@@ -1,15 +1,16 @@
-// Package sys talks to nats-server itself. It knows the wire formats of the server, and is the only package that
-// knows the oldest allowed version.
+// Package sys is a client for nats-server's system and monitoring APIs. It is also the one place that defines the
+// minimum supported nats-server version.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
-// Over a connection in account CTRL, which imports a part of SYS (deploy/nats,
-// accounts.conf), it lists connections, closes one, and suggests to one client that
-// it reconnect. With the key sys it reads VARZ and JSZ, reloads a server, and removes
-// one from the cluster. Without a connection it reads the INFO line of a client port,
-// and the monitoring port on loopback.
+// What you can do depends on how you connect:
 //
-// The package decides only whether a version is allowed. Callers decide which
-// connections may stay and which answers are good. If a server does not answer, the
-// result is an error or names the server as missing. It is never just empty.
+//   - The control-plane account, CTRL, imports part of the system API (see accounts.conf in deploy/nats). It can list
+//     connections, close one, or ask a client to reconnect.
+//   - The system account's key (sys) can read VARZ and JSZ, reload a server, or remove one from the cluster.
+//   - Without logging in, you can read a client port's INFO line, and the monitoring port on loopback.
+//
+// Apart from the version check, the package applies no policy. Callers decide which connections to close and what
+// counts as healthy. If a server doesn't respond, you get an error or a result that lists it as missing, never just an
+// empty result.
 package sys

@@ -37,7 +37,7 @@ func TestServerPackagesExportNothingNew(t *testing.T) {
 // A reader who opens a server package learns at once that it is not meant for programs.
 func TestServerPackagesSayWhatTheyAre(t *testing.T) {
 	t.Parallel()
-	const note = "// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client]."
+	const note = "// This package is for server code only. Applications should use [unibus.internal/bus/client]."
 	for importPath, p := range today.importablePackages(t, "./...") {
 		dir := strings.TrimPrefix(importPath, modulePrefix)
 		files, err := filepath.Glob(cluster.RepositoryFile(dir + "/*.go"))

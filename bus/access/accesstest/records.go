@@ -1,6 +1,6 @@
-// Package accesstest writes records of users, rooms and members for tests.
+// Package accesstest builds user, room and membership records for use as test fixtures.
 //
-// This package is server code, and no part of the SDK: programs use [unibus.internal/bus/client].
+// This package is for server code only. Applications should use [unibus.internal/bus/client].
 package accesstest
 
 import (

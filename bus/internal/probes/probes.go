@@ -1,4 +1,5 @@
-// Package probes recognizes the test users of unibusctl doctor.
+// Package probes recognizes the users that "unibusctl doctor" creates to test a cluster, so that other code can tell
+// them from real users.
 package probes
 
 import (

@@ -1,4 +1,4 @@
-// Package quorum describes a request that no majority of the nodes has answered.
+// Package quorum provides the error text for requests that fail because a majority of the nodes didn't respond.
 package quorum
 
 import (

@@ -1,5 +1,5 @@
-// Package secrets generates the random parts of invites, hooks and login tokens. Their formats must not change,
-// because they are stored and documented.
+// Package secrets generates the random values used in invites, webhooks and login tokens. Don't change their formats:
+// they are documented, and existing clusters have stored them.
 package secrets
 
 import (

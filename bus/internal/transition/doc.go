@@ -1,18 +1,28 @@
-// Package transition has every way in which a membership or a user's grant for an application account changes, each as a pure
-// function from one record to the next. It stores nothing, and does not ask whether the caller may make the change: package
-// change does both.
+// Package transition computes changes to room memberships and to grants (a user's access to an application account).
+// Each change is a pure function from the old record to the new one. Package change is responsible for authorizing the
+// caller and storing the result.
 //
-// Two rules hold, and TestAccessModel in package change checks them on every step:
+// Before you pass in a membership, apply its expiry with bus.Membership.At.
 //
-//   - A command changes only what it names. A membership has a role, a term (when it ends, and what it ends with) and topics.
-//     A transition that sets one of them copies the others, with one exception: a reader has no patterns for publishing. The
-//     topics even outlast the membership, so nobody sheds their limits by leaving. A grant has rights, a limit of connections
-//     and a term. Only rights beyond those of a user's groups change the term unnamed, as another role does for a membership.
-//   - Access widens only when somebody who may grant it says so, also later, when something expires. Compare and CompareGrants
-//     look at two records, so that check does not depend on which transitions were made.
+// Transitions follow two rules, which TestAccessModel in package change checks after every step.
 //
-// For grants the first rule is also enforced: Grant and CheckRename refuse a result that adds a right or a time which the request has
-// not named. See grant_guard.go. Revokes, expiries, sign-ins and enrolments are never refused.
+// # Only change what was requested
 //
-// Every membership that is passed in must have its expiry applied: see bus.Membership.At.
+// A membership has a role, topic permissions and a term (when it expires, and what else causes it to end). Setting one
+// of these preserves the others, except that a reader never has publish patterns. Topic permissions are kept even after
+// a member leaves, so that nobody can escape them by leaving and rejoining.
+//
+// A grant has permissions, a connection limit and a term. The term changes implicitly in only one case: when a user is
+// given permissions beyond those of their single sign-on groups. Giving a member a different role has the same effect
+// on a membership.
+//
+// For grants, this rule is also enforced at run time. Grant and CheckRename reject a result that adds a permission or a
+// period of access that wasn't requested (see grant_guard.go). Revocations, expiries, sign-ins and enrollments are
+// never rejected.
+//
+// # Never widen access without approval
+//
+// Access may only increase at the request of someone who is allowed to grant it. This includes increases that take
+// effect later, when something expires. Compare and CompareGrants detect an increase from the old and new records
+// alone, so the check doesn't depend on which transitions were applied.
 package transition

@@ -1,5 +1,6 @@
-// Package wildcard matches and validates the patterns of subjects and topics. A pattern consists of tokens that are separated
-// by dots: * matches any one token, and a final > one or more.
+// Package wildcard validates and matches NATS-style subject and topic patterns. A pattern is a list of dot-separated
+// tokens, in which * matches any single token and a final > matches one or more.
 //
-// The programs use unibus.internal/internal/wildcard, which this module must not import. A test there compares the two.
+// The unibus binaries use a second implementation, unibus.internal/internal/wildcard, which this module must not
+// import. A test in that package checks that the two agree.
 package wildcard
