@@ -96,7 +96,7 @@ const MaxSelectedJobs = 100
 // Validate returns an Invalid error unless the selection names either some jobs or all.
 func (s DeadLetterSelection) Validate() error {
 	if s.All == (len(s.Jobs) > 0) || len(s.Jobs) > MaxSelectedJobs {
-		return E(Invalid, "name 1 to %d jobs, or all", MaxSelectedJobs)
+		return E(Invalid, "specify between 1 and %d jobs, or select all jobs", MaxSelectedJobs)
 	}
 	return nil
 }

@@ -13,7 +13,7 @@ const appAccountPrefix = "APP_"
 // ParseAppAccount accepts the names that are also valid as a handle.
 func ParseAppAccount(s string) (AppAccount, error) {
 	if !isHandle(s) {
-		return "", E(Invalid, "account name %s is refused: a name is 1 to 32 of a-z 0-9 _ - and starts with a letter%s",
+		return "", E(Invalid, "invalid account name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter%s",
 			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, isHandle)))
 	}
 	return AppAccount(s), nil

@@ -48,7 +48,8 @@ func ValidateAccountAccess(list []AccountAccess) error {
 		return E(Invalid, "a user may have at most %d application accounts", MaxAccountsPerUser)
 	}
 	if encoded, _ := json.Marshal(list); len(withLongestHandle(string(encoded))) > maxAccountAccessBytes {
-		return E(Invalid, "the patterns of all accounts of a user may take at most %d KiB", maxAccountAccessBytes>>10)
+		return E(Invalid, "too many subject patterns: a user's patterns can total at most %d KiB across all accounts",
+			maxAccountAccessBytes>>10)
 	}
 	return nil
 }
@@ -258,7 +259,8 @@ func ChangeRights(named *AccountRights, dropsEarlier bool) GrantChange {
 // Validate checks the rights and the limit, and that a new expiry is after now.
 func (c GrantChange) Validate(now time.Time) error {
 	if c.FollowGroups && c != (GrantChange{FollowGroups: true}) {
-		return E(Invalid, "a return to the grant of the groups takes no rights, expiry, limit or default")
+		return E(Invalid,
+			"when resetting a user to their groups' access, you can't also set permissions, an expiry, a limit or a default account")
 	}
 	if c.MaxConnections != nil {
 		if err := c.MaxConnections.Validate(); err != nil {

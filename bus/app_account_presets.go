@@ -62,18 +62,21 @@ func ParsePreset(s string) (Preset, error) {
 		_, _, hasForm := kind.subjects(target)
 		publish, subscribe, _ := kind.subjects(withLongestHandle(target))
 		if !hasForm && !strings.Contains(kind.target, "SUBJECT") {
-			return "", E(Invalid, "preset %s is refused: write %s:%s", quoteInput(s), name, kind.target)
+			return "", E(Invalid, "invalid permission preset %s: write %s:%s", quoteInput(s), name, kind.target)
 		}
 		if !hasForm {
-			return "", E(Invalid, "preset %s is refused: write %s:%s, where a subject begins with a name that is not reserved by $ or _",
+			return "", E(Invalid,
+				"invalid permission preset %s: write %s:%s, starting the subject with a literal token that doesn't begin with $ or _",
 				quoteInput(s), name, kind.target)
 		}
 		if slices.ContainsFunc(slices.Concat(publish, subscribe), func(subject string) bool { return !isSubjectPattern(subject) }) {
-			return "", E(Invalid, "preset %s is refused: its subjects would be longer than %d characters", quoteInput(s), maxAccountPatternLength)
+			return "", E(Invalid, "invalid permission preset %s: its subjects would be longer than %d characters",
+				quoteInput(s), maxAccountPatternLength)
 		}
 		return Preset(s), nil
 	}
-	return "", E(Invalid, "preset %s is refused: it must be KIND:TARGET, and the kinds are %s", quoteInput(s), strings.Join(names, ", "))
+	return "", E(Invalid, "invalid permission preset %s: it must be KIND:TARGET, and the kinds are %s",
+		quoteInput(s), strings.Join(names, ", "))
 }
 
 func (p Preset) split() (kind presetKind, target string, isKnown bool) {

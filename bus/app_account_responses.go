@@ -42,7 +42,7 @@ func ParseResponses(s string) (Responses, error) {
 	isCountValid := count > 0 || countText == "unlimited"
 	isTimeValid := ttl >= time.Millisecond || timeText == "unlimited"
 	if !isCountValid || !isTimeValid {
-		return Responses{}, E(Invalid, "responses %s are refused: write COUNT/TIME, such as 1/2m or unlimited/30s", quoteInput(s))
+		return Responses{}, E(Invalid, "invalid response limit %s: write COUNT/TIME, such as 1/2m or unlimited/30s", quoteInput(s))
 	}
 	r := NewResponses(cmp.Or(count, UnlimitedResponses), cmp.Or(ttl, UnlimitedResponses))
 	return r, r.validate()
@@ -91,7 +91,7 @@ func (r Responses) validate() error {
 	if r.IsZero() || (isWithin(int64(r.Max), maxResponses) && isWithin(r.TTLMillis, maxResponseTime.Milliseconds())) {
 		return nil
 	}
-	return E(Invalid, "responses need a count from 1 to %d and a time from 1 ms to 365 days, or no limit for either", maxResponses)
+	return E(Invalid, "a response limit needs a count from 1 to %d and a time from 1 ms to 365 days; either can be unlimited", maxResponses)
 }
 
 // intersect returns the responses that both r and other allow.

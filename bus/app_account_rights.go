@@ -121,16 +121,17 @@ func (r AccountRights) Validate() error {
 	namesSomething := len(r.patterns()) > 0 || r.IsExtended()
 	switch {
 	case r.Mode == AccountExtended:
-		return E(Invalid, "mode extended is refused: it stands for rights that an older client cannot read, such as presets").
+		return E(Invalid,
+			"can't apply mode \"extended\": it is a placeholder for permissions that an older client couldn't read, such as presets").
 			WithHint("upgrade unibusctl, and export again")
 	case r.Mode != AccountFull && r.Mode != AccountSubscribeOnly && r.Mode != AccountPatterns:
-		return E(Invalid, "mode %s is refused: it must be full, subscribe-only or patterns", quoteInput(string(r.Mode)))
+		return E(Invalid, "invalid permission mode %s: it must be full, subscribe-only or patterns", quoteInput(string(r.Mode)))
 	case r.Mode == AccountPatterns && !namesSomething:
-		return E(Invalid, "the mode patterns needs at least one pattern")
+		return E(Invalid, "permission mode \"patterns\" needs at least one pattern")
 	case r.Mode != AccountPatterns && len(r.patterns()) > 0:
-		return E(Invalid, "the mode %s takes no patterns", r.Mode)
+		return E(Invalid, "permission mode %s can't be combined with subject patterns", r.Mode)
 	case r.Mode != AccountPatterns && namesSomething:
-		return E(Invalid, "the mode %s takes no presets, responses or private inbox", r.Mode)
+		return E(Invalid, "permission mode %s can't be combined with presets, response limits or a private inbox", r.Mode)
 	case len(r.Presets) > MaxPresets:
 		return E(Invalid, "a grant may have at most %d presets", MaxPresets)
 	}
@@ -145,12 +146,14 @@ func (r AccountRights) Validate() error {
 func (r AccountRights) validatePatterns() error {
 	for _, p := range r.patterns() {
 		if subject, queue := splitQueue(p); !isGrantPattern(subject) || (hasQueue(p) && !isGrantPattern(queue)) {
-			return E(Invalid, "pattern %s is refused: it must be one subject of up to %d characters, in which a token may be * or %s and the last >",
+			return E(Invalid,
+				"invalid pattern %s: it must be one subject of up to %d characters. Any token can be * or %s, and the last can be >",
 				quoteInput(p), maxAccountPatternLength, HandlePlaceholder)
 		}
 	}
 	if queued := selectWhere(slices.Concat(r.Publish.Allow, r.Publish.Deny), hasQueue); len(queued) > 0 {
-		return E(Invalid, "pattern %s is refused: it must be one subject, and only one for subscribing can name a queue group", quoteInput(queued[0]))
+		return E(Invalid, "invalid pattern %s: it must be one subject, and only subscribe patterns can include a queue group",
+			quoteInput(queued[0]))
 	}
 	return nil
 }
@@ -166,7 +169,8 @@ func (r AccountRights) validateInbox() error {
 	}
 	for _, pattern := range r.Subscribe.inAnyQueue().Allow {
 		if inboxes, reads := wildcard.Intersect(widestSubscription(pattern), anyInbox); reads && !wildcard.Covers(r.Inboxes(), inboxes) {
-			return E(Invalid, "a private inbox excludes the pattern %s for subscribing, which reads the inboxes of others", quoteInput(pattern))
+			return E(Invalid, "a private inbox can't be combined with the subscribe pattern %s, which reads the inboxes of others",
+				quoteInput(pattern))
 		}
 	}
 	return nil

@@ -95,7 +95,7 @@ func (s *AppShare) set(key, value string) error {
 		s.As = value
 	case string(ShareSubjects), string(ShareService), string(ShareConsumer):
 		if s.Kind != "" {
-			return E(Invalid, "%s and %s need a share each", s.Kind, key)
+			return E(Invalid, "%s and %s can't be combined in one share: create a separate share for each", s.Kind, key)
 		}
 		if s.Kind = ShareKind(key); s.Kind == ShareConsumer {
 			s.Stream, s.Consumer, _ = strings.Cut(value, "/")
@@ -186,7 +186,7 @@ func (s AppShare) validateConsumer() error {
 
 func (s AppShare) validateSubjects() error {
 	if s.Stream != "" || s.Consumer != "" {
-		return E(Invalid, "%s and consumer need a share each", s.Kind)
+		return E(Invalid, "%s and consumer can't be combined in one share: create a separate share for each", s.Kind)
 	}
 	for _, pattern := range []string{s.Subject, s.ImportedAs()} {
 		if err := validateSharePattern(pattern); err != nil {

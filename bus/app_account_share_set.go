@@ -27,7 +27,7 @@ func (s AppShare) ValidateAmong(others []AppShare, accounts []AppAccount) error 
 	}
 	for _, side := range []AppAccount{s.From, s.To} {
 		if !slices.Contains(accounts, side) {
-			return E(Invalid, "a share names %s, which is not a declared application account", side)
+			return E(Invalid, "a share refers to %s, which is not a declared application account", side)
 		}
 	}
 	if len(others) >= MaxShares {
@@ -48,7 +48,8 @@ func checkServiceCircles(shares []AppShare) error {
 	services := slices.DeleteFunc(shares, func(s AppShare) bool { return s.Kind != ShareService })
 	for _, s := range services {
 		if again, isCircle := s.followName(services, s.From, map[AppAccount]bool{s.To: true}); isCircle {
-			return E(Invalid, "nats-server could take the service %s of %s for a circle with %s of %s: give it another name in %s with as",
+			return E(Invalid,
+				"nats-server could see an import cycle between service %s of %s and %s of %s: rename the service in %s with as=NAME",
 				s.Subject, s.From, again.Subject, again.From, s.To)
 		}
 	}
@@ -82,17 +83,18 @@ func (s AppShare) checkConflict(other AppShare) error {
 	case s == other:
 		return E(Invalid, "the share %q is given twice", s)
 	case isSameConsumer && s.From == other.From:
-		return E(Invalid, "%s shares the consumer %s with %s already: two accounts would take each other's messages, so create one for %s",
+		return E(Invalid,
+			"%s already shares the consumer %s with %s. Two accounts would take each other's messages, so create another consumer for %s",
 			s.From, s.Name(), other.To, s.To)
 	case isSameConsumer && (s.To == other.To || s.To == other.From || s.From == other.To):
 		// The subject of an ack names the stream and the consumer, but no account.
 		return E(Invalid, "%s and %s both share a consumer %s, whose acks would get mixed up: give one of them another name", other.From, s.From, s.Name())
 	case isSameSubjects && s.To == other.To:
 		// With two such imports, nats-server neither reloads nor starts.
-		return E(Invalid, "%s gets %s from %s already, as %s: to give it another name, remove that share first",
+		return E(Invalid, "%s already imports %s from %s as %s: to rename it, remove that share first",
 			s.To, s.Subject, s.From, other.ImportedAs())
 	case bothHavePatterns && s.To == other.To && wildcard.Overlaps(s.ImportedAs(), other.ImportedAs()):
-		return E(Invalid, "in account %s, %s from %s overlaps %s from %s: rename one of them with as",
+		return E(Invalid, "in account %s, %s from %s overlaps %s from %s: rename one of them with as=NAME",
 			s.To, s.ImportedAs(), s.From, other.ImportedAs(), other.From)
 	case s.passesOn(other):
 		return errPassedOn(s, other)
@@ -109,6 +111,7 @@ func (s AppShare) passesOn(first AppShare) bool {
 }
 
 func errPassedOn(second, first AppShare) error {
-	return E(Invalid, "%s would pass on to %s, as %s, the %s that it gets from %s: rename that with as, or share it directly",
+	return E(Invalid,
+		"%s would pass on to %s, as %s, the %s that it imports from %s: rename that import with as=NAME, or share it directly",
 		second.From, second.To, second.Subject, first.ImportedAs(), first.From)
 }

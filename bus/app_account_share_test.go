@@ -30,7 +30,7 @@ func TestSharesThatReachTooFarAreRefused(t *testing.T) {
 		sides:                                         "needs one of",
 		sides + "subjects":                            "expected key=value",
 		sides + "subjects=a subjects=b":               "given twice",
-		sides + "subjects=a service=b":                "a share each",
+		sides + "subjects=a service=b":                "a separate share for each",
 		sides + "service=a share=true":                "unknown key",
 		sides + "subjects=>":                          "could reach inboxes",
 		sides + "service=*.API.>":                     "could reach inboxes",
@@ -66,7 +66,7 @@ func TestSharesThatConflictAreRefused(t *testing.T) {
 		"a z subjects=x":                                                   "not a declared",
 		"a b subjects=x; a b subjects=x":                                   "given twice",
 		"a c subjects=x.>; b c subjects=y.* as=x.*":                        "overlaps",
-		"a b subjects=x.> as=y.>; a b subjects=x.> as=z.>":                 "b gets x.> from a already, as y.>",
+		"a b subjects=x.> as=y.>; a b subjects=x.> as=z.>":                 "b already imports x.> from a as y.>",
 		"a b subjects=x; a b subjects=x as=y":                              "b gets x from a already",
 		"a b subjects=x.>; a b subjects=x.y as=z":                          "",
 		"a b subjects=x; a b service=x as=y":                               "",
@@ -78,7 +78,7 @@ func TestSharesThatConflictAreRefused(t *testing.T) {
 		"a b consumer=S/one; a c consumer=S/one":                           "take each other's messages",
 		"a c consumer=S/one; b c consumer=S/one":                           "mixed up",
 		"a b consumer=S/one; b c consumer=S/one":                           "mixed up",
-		"b a service=x; b c service=x as=b.x; c b service=x as=c.x":        "for a circle",
+		"b a service=x; b c service=x as=b.x; c b service=x as=c.x":        "an import cycle",
 		"b a service=x as=b.x; b c service=x as=b.x; c b service=x as=c.x": "",
 	} {
 		var shares []AppShare

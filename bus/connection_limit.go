@@ -12,7 +12,7 @@ const MaxConnectionLimit = 1_000_000
 // Validate checks the range.
 func (l ConnectionLimit) Validate() error {
 	if l < 0 || l > MaxConnectionLimit {
-		return E(Invalid, "a limit of %d connections is refused: it must be from 1 to %d", int(l), MaxConnectionLimit)
+		return E(Invalid, "invalid connection limit %d: it must be from 1 to %d", int(l), MaxConnectionLimit)
 	}
 	return nil
 }

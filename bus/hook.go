@@ -22,7 +22,7 @@ var hookNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,31}$`)
 // a shell.
 func ParseHookName(s string) (HookName, error) {
 	if !hookNamePattern.MatchString(s) {
-		return "", E(Invalid, "hook name %s is refused: it must be 1 to 32 of a-z 0-9 _ - and start with a letter or digit%s",
+		return "", E(Invalid, "invalid hook name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter or digit%s",
 			quoteInput(s), suggestionSuffix(suggestName(s, maxNameLength, hookNamePattern.MatchString)))
 	}
 	return HookName(s), nil

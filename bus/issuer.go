@@ -14,7 +14,7 @@ type IssuerName string
 // ParseIssuerName accepts the names that ParseHandle accepts.
 func ParseIssuerName(s string) (IssuerName, error) {
 	if !isHandle(s) || resemblesSecret(s) {
-		return "", E(Invalid, "issuer name %s is refused: a name is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(s))
+		return "", E(Invalid, "invalid issuer name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter", quoteInput(s))
 	}
 	return IssuerName(s), nil
 }
@@ -94,13 +94,13 @@ func (s IssuerSettings) Validate() error {
 	}
 	switch {
 	case s.CA != "" && s.Keys != "":
-		return E(Invalid, "an issuer with pasted keys needs no CA, because nothing is fetched")
+		return E(Invalid, "specify either the issuer's keys or a CA, not both: no CA is needed unless the nodes fetch the keys")
 	case len(s.CA) > MaxIssuerCASize:
 		return E(Invalid, "the CA of an issuer may have at most %d KiB", MaxIssuerCASize>>10)
 	case ContainsSecret(s.CA):
 		return E(Invalid, "the CA of an issuer contains a private key: give only the certificate")
 	case s.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(s.CA)):
-		return E(Invalid, "the CA of an issuer has no certificate: it must be the text of a PEM file")
+		return E(Invalid, "the issuer's CA contains no certificate: provide the contents of a PEM file")
 	case s.Keys == "":
 		return nil
 	}
@@ -110,7 +110,8 @@ func (s IssuerSettings) Validate() error {
 
 func checkIssuerURL(s string) error {
 	if !isSecureURL(s) {
-		return E(Invalid, "issuer URL %s is refused: it must be the https:// address in the claim iss of its tokens", quoteInput(s))
+		return E(Invalid, "invalid issuer URL %s: it must be the https:// address in the \"iss\" claim of the issuer's tokens",
+			quoteInput(s))
 	}
 	return nil
 }

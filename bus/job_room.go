@@ -9,7 +9,7 @@ func (r Retention) checkJobs() error {
 		return E(Invalid, "a room cannot be both a state room and a job room")
 	case r.hasAgeOrCountLimit():
 		return E(Invalid, "a job room keeps every unfinished job, however old: it has no limits of age or count").
-			WithHint("leave them out; to lift those of a room: unibusctl room set ROOM --jobs --max-age 0 --max-messages 0 --min-age 0")
+			WithHint("leave out those limits. To clear them on a room: unibusctl room set ROOM --jobs --max-age 0 --max-messages 0 --min-age 0")
 	}
 	return nil
 }
@@ -22,4 +22,4 @@ func (r Retention) hasAgeOrCountLimit() bool {
 // sequence number is then no loss. Such a room never drops its oldest message for a new one.
 func (r Retention) IsSparse() bool { return r.State || r.Jobs }
 
-var errEncryptedJobRoom = E(Invalid, "a job room cannot be encrypted: the nodes could not write its dead letters")
+var errEncryptedJobRoom = E(Invalid, "a job room cannot be encrypted, because the nodes couldn't store failed jobs (dead letters) in it")

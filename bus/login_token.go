@@ -162,9 +162,9 @@ type NewLoginToken struct {
 func (n NewLoginToken) Validate() error {
 	switch {
 	case n.Name != "" && (!isHandle(n.Name) || resemblesSecret(n.Name)):
-		return E(Invalid, "token name %s is refused: a name is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(n.Name))
+		return E(Invalid, "invalid token name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter", quoteInput(n.Name))
 	case n.TTL < 0 || n.TTL > MaxLoginTokenTTL || n.TTL%time.Second != 0:
-		return E(Invalid, "a login token must expire after 1s to 3660d, in whole seconds, not after %s", n.TTL)
+		return E(Invalid, "a login token's lifetime must be 1s to 3660d, in whole seconds, not %s", n.TTL)
 	case n.Permanent && n.TTL != 0:
 		return E(Invalid, "a login token cannot have both a lifetime and no expiry")
 	case n.Leaf && n.Account == "":

@@ -32,14 +32,14 @@ type UserPatch struct {
 func (p UserPatch) Validate(now time.Time) error {
 	switch {
 	case p.Budget != nil && (*p.Budget < 1 || *p.Budget > MaxQuotaMultiplier):
-		return E(Invalid, "the quota must be 1 to %d times the usual limits", MaxQuotaMultiplier)
+		return E(Invalid, "the quota multiplier must be 1 to %d", MaxQuotaMultiplier)
 	case p.ExpiresAt == nil:
 		return nil
 	case p.Expires && !p.ExpiresAt.After(now):
-		return E(Invalid, "an expiry is in the future; %s is not", p.ExpiresAt.UTC().Format(time.RFC3339)).
+		return E(Invalid, "check that an expiry is in the future: %s has already passed", p.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("unibusctl user suspend takes access away now")
 	case p.ExpiresAt.UTC().Year() > 9999: // has no JSON form
-		return E(Invalid, "the expiry must be before the year 10000").WithHint("without one, access never expires")
+		return E(Invalid, "the expiry must be before the year 10000").WithHint("for access that never expires, leave out the expiry")
 	}
 	return nil
 }
@@ -85,7 +85,8 @@ func (o RoomOptions) Validate() error {
 		return errNotDurable
 	}
 	if o.Encrypted && o.Retention.State {
-		return E(Invalid, "a state room cannot be encrypted: its members could not tell a replaced message from a suppressed one")
+		return E(Invalid,
+			"a state room cannot be encrypted, because members couldn't tell whether a message was replaced or withheld by the servers")
 	}
 	if o.Encrypted && o.Retention.Jobs {
 		return errEncryptedJobRoom
@@ -93,7 +94,7 @@ func (o RoomOptions) Validate() error {
 	return nil
 }
 
-var errNotDurable = E(Invalid, "the room is not durable, and so has no retention").
+var errNotDurable = E(Invalid, "the room is not durable (it stores no messages), so retention settings don't apply").
 	WithReason(ReasonNotDurable).WithHint("unibusctl room set ROOM --durable")
 
 // RoomPatch contains changes of a room. A nil field changes nothing.
@@ -119,7 +120,7 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 	}
 	if p.Durable && r.Encrypted && !r.Durable {
 		return r, E(Conflict, "room %s is encrypted, and cannot be made durable", r.ID).
-			WithHint("make another one, which takes over its members: unibusctl room move %s NEW", r.ID)
+			WithHint("move its members to a new room: unibusctl room move %s NEW", r.ID)
 	}
 	if !r.Durable && p.Retention != nil { // the room has stored nothing yet, so a smaller size deletes nothing
 		r.Retention.MaxBytes = p.Retention.MaxBytes
@@ -139,7 +140,7 @@ func (p RoomPatch) Apply(r Room) (Room, error) {
 	}
 	if p.GrantTo != nil {
 		if r.Encrypted && *p.GrantTo != "" {
-			return r, E(Invalid, "room %s is encrypted: only the client of an owner can let somebody in", r.ID)
+			return r, E(Invalid, "room %s is encrypted, so access can't be approved automatically: an owner must share the room key", r.ID)
 		}
 		r.GrantTo = *p.GrantTo
 	}
@@ -278,10 +279,10 @@ func (h NewHook) Validate() error {
 		return errReadTokenOptions
 	}
 	if h.Reads && h.Expect != 0 {
-		return E(Invalid, "a read token sends nothing, so no message can be expected from it")
+		return E(Invalid, "a read token can't publish, so you can't set an interval at which to expect messages from it")
 	}
 	if h.Expect != 0 && (h.Expect < minHookExpect || h.Expect > maxHookExpect || h.Expect%time.Second != 0) {
-		return E(Invalid, "a hook can expect a message every 10s to 366d, in whole seconds, not every %s", h.Expect)
+		return E(Invalid, "the interval at which a webhook expects messages must be 10s to 366d, in whole seconds, not %s", h.Expect)
 	}
 	if h.Topic != "" {
 		if _, err := ParseTopic(h.Topic); err != nil {
@@ -294,7 +295,7 @@ func (h NewHook) Validate() error {
 // CheckHookTTL returns an error if ttl is not a valid lifetime for a webhook. 0 means that the hook never expires.
 func CheckHookTTL(ttl time.Duration) error {
 	if ttl < 0 || ttl > maxHookTTL || ttl%time.Second != 0 {
-		return E(Invalid, "a hook must expire after 1s to 3660d, in whole seconds, not after %s", ttl)
+		return E(Invalid, "a webhook's lifetime must be 1s to 3660d, in whole seconds, not %s", ttl)
 	}
 	return nil
 }

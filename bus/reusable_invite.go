@@ -42,14 +42,15 @@ func (r InviteReuse) Validate() error {
 	case r.MaxUses < 1 || r.MaxUses > MaxInviteUses:
 		return E(Invalid, "a reusable invite must have 1 to %d uses, not %d", MaxInviteUses, r.MaxUses)
 	case !hasStar || !isHandle(prefix) || len(prefix) > maxHandlePrefix:
-		return E(Invalid, "the handle pattern %s is refused: it must be the first 1 to %d characters of a handle and a star, such as web-*",
+		return E(Invalid, "invalid username pattern %s: it must be a prefix of 1 to %d characters followed by *, such as web-*",
 			quoteInput(r.Handles), maxHandlePrefix)
 	case CheckReservedHandle(Handle(prefix+"0"), false) != nil:
-		return E(Invalid, "the handle pattern %s is refused: such handles are reserved for programs", r.Handles)
+		return E(Invalid, "invalid username pattern %s: it matches names that are reserved for unibus itself", r.Handles)
 	case !isAbsence(r.ReclaimAfter) || !isAbsence(r.ExpireAbsent):
-		return E(Invalid, "a time of absence must be 10s to 365d")
+		return E(Invalid, "the period after which an offline host expires or gives up its username must be 10s to 365d")
 	case r.ExpireAbsent != 0 && r.ReclaimAfter > r.ExpireAbsent:
-		return E(Invalid, "a handle cannot become free for a rebuilt host later than its absent host expires")
+		return E(Invalid,
+			"the wait before an offline host's username can be reclaimed must not be longer than the wait before that host expires")
 	}
 	return nil
 }
@@ -64,9 +65,9 @@ func (r InviteReuse) Matches(h Handle) bool {
 func (i NewInvite) validateReusable() error {
 	switch {
 	case i.Role != Member:
-		return E(Invalid, "a reusable invite can give only the role member")
+		return E(Invalid, "a reusable invite can only create users with the member role")
 	case i.Handle != "":
-		return E(Invalid, "a reusable invite needs a pattern for handles, not one handle")
+		return E(Invalid, "a reusable invite needs a pattern for usernames, such as web-*, instead of a single username")
 	case i.TTL != 0 && (i.TTL < MinInviteTTL || i.TTL > MaxReusableInviteTTL):
 		return E(Invalid, "a reusable invite must be valid for 1m to 365d, not %s", BriefDuration(i.TTL))
 	}
@@ -82,10 +83,10 @@ func (i NewInvite) validateAccounts() error {
 	isDefault := func(a AccountAccess) bool { return a.Account == i.DefaultAccount }
 	switch {
 	case i.Reusable == nil && len(i.Accounts) > 0:
-		return E(Invalid, "only a reusable invite grants application accounts").
-			WithHint("when the user has joined: unibusctl account grant ACCOUNT USER")
+		return E(Invalid, "only a reusable invite can include access to application accounts").
+			WithHint("grant access after the user has joined: unibusctl account grant ACCOUNT USER")
 	case i.DefaultAccount != "" && !slices.ContainsFunc(i.Accounts, isDefault):
-		return E(Invalid, "the default account of an invite must be one that it grants")
+		return E(Invalid, "an invite's default account must be one of the accounts that it gives access to")
 	case i.DefaultAccount != "" && len(i.Rooms) > 0:
 		return E(Invalid, "a user cannot have both rooms and a default account")
 	}

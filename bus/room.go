@@ -315,7 +315,7 @@ const maxConsentEntries = 100
 // Validate returns an error if the consent lists too many users and rooms, or an invalid one.
 func (c Consent) Validate() error {
 	if len(c.Users)+len(c.Rooms) > maxConsentEntries {
-		return E(Invalid, "at most %d users and rooms can be accepted in advance", maxConsentEntries)
+		return E(Invalid, "you can automatically accept invitations from at most %d users and rooms", maxConsentEntries)
 	}
 	for _, k := range c.Users {
 		if err := CheckUserKey(k); err != nil {

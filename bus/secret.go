@@ -68,7 +68,7 @@ func checkSecretFileMode(path string, info fs.FileInfo) error {
 	}
 	err := E(Invalid, "%s is a secret that others can read (mode %04o)", path, mode)
 	if isKubernetesVolume(path, info) {
-		return err.WithHint("give the Secret's volume defaultMode: 0400, and the pod an fsGroup if it does not run as root")
+		return err.WithHint("in Kubernetes, set defaultMode: 0400 on the Secret's volume, and set fsGroup if the pod doesn't run as root")
 	}
 	return err.WithHint("chmod 600 %s", path)
 }
@@ -110,7 +110,7 @@ func ReadSeed(path string) (nkeys.KeyPair, error) {
 	kind, _, err := nkeys.DecodeSeed(seed)
 	switch {
 	case err != nil:
-		return nil, E(Invalid, "%s holds no nkey seed: one line SU... is expected", path).
+		return nil, E(Invalid, "%s holds no nkey seed: expected a single line starting with SU", path).
 			WithHint("unibusctl identity new --out FILE")
 	case kind != nkeys.PrefixByteUser:
 		return nil, E(Invalid, "%s holds the seed of a key of type %s, not of a user (SU...)", path, kind)

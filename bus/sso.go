@@ -165,29 +165,30 @@ func (s SSOSettings) Validate() error {
 	params, badParams := url.ParseQuery(s.Params)
 	switch {
 	case !isSecureURL(s.Issuer):
-		return E(Invalid, "issuer %s is refused: it must be the https:// address of the provider", quoteInput(s.Issuer))
+		return E(Invalid, "invalid issuer %s: it must be the https:// address of the identity provider", quoteInput(s.Issuer))
 	case !isValidSSOName(s.Client):
-		return E(Invalid, "client %s is refused: it must be the id of unibus at the provider", quoteInput(s.Client))
+		return E(Invalid, "invalid client %s: it must be the client ID registered for unibus at the identity provider",
+			quoteInput(s.Client))
 	case s.Lasts < 1 || s.SignIn < 1 || lasts < minSSO || s.SignIn > int64(maxSSO/time.Second) || lasts > signIn:
-		return E(Invalid, "lasts must be at least 10s and at most sign_in, which must be at most 366d")
+		return E(Invalid, "sso.lasts must be at least 10s and no longer than sso.sign_in, which can be at most 366d")
 	case s.Redirect != "" && !isLoopbackURL(s.Redirect):
-		return E(Invalid, "redirect %s is refused: it must be http://127.0.0.1/ or http://localhost/, with a port or without",
+		return E(Invalid, "invalid redirect %s: it must be http://127.0.0.1/ or http://localhost/, with an optional port",
 			quoteInput(s.Redirect))
 	case badParams != nil || slices.ContainsFunc(reservedAuthParams, params.Has):
-		return E(Invalid, "params %s are refused: they must be NAME=VALUE&..., without those that a sign-in sets itself",
+		return E(Invalid, "invalid params %s: use NAME=VALUE&..., and leave out the parameters that unibus sets during sign-in",
 			quoteInput(s.Params))
 	case s.CA != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(s.CA)):
-		return E(Invalid, "ca has no certificate: it must be the text of a PEM file")
+		return E(Invalid, "sso.ca has no certificate: it must contain the text of a PEM file")
 	case len(s.Groups) > maxSSOGroups:
 		return E(Invalid, "at most %d groups may be listed", maxSSOGroups)
 	case len(s.Previous) > maxSSOPrevious:
-		return E(Invalid, "previous may have at most %d entries", maxSSOPrevious)
+		return E(Invalid, "sso.previous may have at most %d entries", maxSSOPrevious)
 	}
 	providers := map[[2]string]bool{{s.Issuer, s.Client}: true}
 	for _, p := range s.Previous {
 		key := [2]string{p.Issuer, p.Client}
 		if !isSecureURL(p.Issuer) || !isValidSSOName(p.Client) || providers[key] {
-			return E(Invalid, "previous %s is refused: each entry must have an earlier issuer and client, and be listed once",
+			return E(Invalid, "invalid entry %s in sso.previous: each entry must have an earlier issuer and client, and be listed once",
 				quoteInput(p.Issuer))
 		}
 		providers[key] = true
@@ -196,11 +197,11 @@ func (s SSOSettings) Validate() error {
 	seen := map[string]bool{}
 	for _, g := range s.Groups {
 		if !isValidSSOName(g.Group) || seen[g.Group] {
-			return E(Invalid, "group %s is refused: a group must have a name, and be listed once", quoteInput(g.Group))
+			return E(Invalid, "invalid group %s: each group must have a name, and be listed once", quoteInput(g.Group))
 		}
 		seen[g.Group] = true
 		if g.Role != "" && g.Role != Member && g.Role != Auditor {
-			return E(Invalid, "group %s is refused: the only role that a group can give is auditor", quoteInput(g.Group))
+			return E(Invalid, "invalid role for group %s: the only role that a group can give is auditor", quoteInput(g.Group))
 		}
 		for _, r := range g.Rooms {
 			_, room := ParseRoomID(string(r.Room))
@@ -209,7 +210,8 @@ func (s SSOSettings) Validate() error {
 				return err
 			}
 			if r.Topics != nil {
-				return E(Invalid, "group %s is refused: a group gives whole rooms, and cannot have topic permissions", quoteInput(g.Group))
+				return E(Invalid, "group %s cannot have topic permissions: single sign-on groups always give access to whole rooms",
+					quoteInput(g.Group))
 			}
 		}
 		rooms += len(g.Rooms)

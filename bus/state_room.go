@@ -23,7 +23,8 @@ func (r Room) withRetention(next Retention) (Room, error) {
 	}
 	switch shrinks := next.WithDefaults().MaxBytes < r.Retention.WithDefaults().MaxBytes; {
 	case shrinks && next.State:
-		return r, E(Conflict, "state room %s cannot shrink: that could delete the values of quiet topics", r.ID)
+		return r, E(Conflict, "state room %s cannot shrink: a lower size limit could delete the current values of rarely updated topics",
+			r.ID)
 	case shrinks && next.Jobs:
 		return r, E(Conflict, "job room %s cannot shrink: that could delete unfinished jobs", r.ID)
 	case next.Jobs && r.Encrypted:

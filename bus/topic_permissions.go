@@ -45,16 +45,17 @@ func (p *TopicPermissions) Validate(role RoomRole) error {
 	case p == nil:
 		return nil
 	case role == Owner:
-		return E(Invalid, "an owner cannot be limited to topics, because owners change memberships")
+		return E(Invalid, "an owner cannot be limited to topics, because owners can change any member's permissions")
 	case !role.MayPublish() && len(p.Publish) > 0:
-		return E(Invalid, "a reader cannot publish: give the role writer, or no patterns for publishing")
+		return E(Invalid, "a reader cannot publish: use the writer role, or remove the publish patterns")
 	case len(p.Subscribe) > MaxTopicPatterns || len(p.Publish) > MaxTopicPatterns:
 		return E(Invalid, "a membership may have at most %d patterns for subscribing, and as many for publishing", MaxTopicPatterns)
 	}
 	for _, pattern := range slices.Concat(p.Subscribe, p.Publish) {
 		if !isTopicPattern(pattern) {
-			return E(Invalid, "topic pattern %s is refused: it must be a topic of up to %d characters in which a token may be *, "+
-				"one token may be %s, and the last may be >", quoteInput(pattern), maxTopicPatternLength, HandlePlaceholder)
+			return E(Invalid,
+				"invalid topic pattern %s: use a topic of up to %d characters. Any token can be *, one can be %s, and the last can be >",
+				quoteInput(pattern), maxTopicPatternLength, HandlePlaceholder)
 		}
 	}
 	for _, pattern := range p.Subscribe {

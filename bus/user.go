@@ -63,7 +63,7 @@ func CheckReservedHandle(h Handle, byOps bool) error {
 	for _, name := range reservedHandles {
 		prefix := strings.HasSuffix(name, "-")
 		if string(h) == name || (prefix && !byOps && strings.HasPrefix(string(h), name)) {
-			return E(Invalid, "handle %s is refused: %s is the name of a program", h, strings.TrimSuffix(name, "-"))
+			return E(Invalid, "handle %s is reserved: %s is the name of a program that is part of unibus", h, strings.TrimSuffix(name, "-"))
 		}
 	}
 	return nil
@@ -278,7 +278,7 @@ func ParseMemberLimits(s string) (MemberLimits, error) {
 	m.Stored = sizes[1] * bytes[units[1]]
 	if err != nil || !same || min(m.Rooms, m.Changes, m.Reserved, m.Stored) < 1 ||
 		max(m.Rooms, m.Changes, sizes[0], sizes[1]) > 1<<20 {
-		return MemberLimits{}, E(Invalid, "limits %s are not ROOMS:CHANGES:RESERVED:STORED, such as 500:5000:512MiB:2GiB",
+		return MemberLimits{}, E(Invalid, "invalid limits %s: expected ROOMS:CHANGES:RESERVED:STORED, such as 500:5000:512MiB:2GiB",
 			quoteInput(s))
 	}
 	return m, nil

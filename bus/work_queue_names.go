@@ -10,7 +10,7 @@ const maxQueueName = 57
 // ParseQueueName accepts the name of a work queue: 1 to 57 of a-z A-Z 0-9 _ -, beginning with a letter or digit.
 func ParseQueueName(s string) (string, error) {
 	if s == "" || len(s) > maxQueueName || !isAlphanumericOr(s, "_-") || !isAlphanumericOr(s[:1], "") {
-		return "", E(Invalid, "queue name %s is refused: it must be 1 to %d of a-z A-Z 0-9 _ - and start with a letter or digit",
+		return "", E(Invalid, "invalid queue name %s: use 1 to %d characters from a-z A-Z 0-9 _ - and start with a letter or digit",
 			quoteInput(s), maxQueueName)
 	}
 	return s, nil
@@ -19,7 +19,8 @@ func ParseQueueName(s string) (string, error) {
 // ParseConsumerName accepts the name of a JetStream consumer: 1 to 64 of a-z A-Z 0-9 _ -, beginning with a letter or digit.
 func ParseConsumerName(s string) (string, error) {
 	if s == "" || len(s) > 64 || !isAlphanumericOr(s, "_-") || !isAlphanumericOr(s[:1], "") {
-		return "", E(Invalid, "consumer name %s is refused: it must be 1 to 64 of a-z A-Z 0-9 _ - and start with a letter or digit", quoteInput(s))
+		return "", E(Invalid, "invalid consumer name %s: use 1 to 64 characters from a-z A-Z 0-9 _ - and start with a letter or digit",
+			quoteInput(s))
 	}
 	return s, nil
 }

@@ -55,7 +55,7 @@ func (s QueueSettings) Validate(name string) error {
 		}
 		for _, other := range s.Topics[:i] {
 			if wildcard.Covers(topic, other) || wildcard.Covers(other, topic) {
-				return E(Invalid, "of the topics %s and %s, one includes the other", other, topic)
+				return E(Invalid, "the queue topics %s and %s overlap: one includes the other", other, topic)
 			}
 		}
 	}

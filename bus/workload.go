@@ -42,7 +42,7 @@ func (r WorkloadRule) Validate() error {
 	}
 	isInRange := int64(minWorkloadSession/time.Second) <= r.MaxSessionSeconds && r.MaxSessionSeconds <= int64(maxWorkloadSession/time.Second)
 	if r.MaxSessionSeconds != 0 && !isInRange {
-		return E(Invalid, "the longest session of a workload login must be 10s to 24h")
+		return E(Invalid, "the maximum session length for a workload login must be 10s to 24h")
 	}
 	return nil
 }
@@ -93,7 +93,8 @@ func (w WorkloadLogin) validate() error {
 // ParseWorkloadName accepts the name of a workload login, which is unique among the logins of its machine.
 func ParseWorkloadName(s string) (string, error) {
 	if !isHandle(s) || resemblesSecret(s) {
-		return "", E(Invalid, "name %s is refused: a workload login's is 1 to 32 of a-z 0-9 _ - and starts with a letter", quoteInput(s))
+		return "", E(Invalid, "invalid workload login name %s: use 1 to 32 characters from a-z 0-9 _ - and start with a letter",
+			quoteInput(s))
 	}
 	return s, nil
 }

@@ -39,13 +39,14 @@ var fixedClaims = []string{"iss", "aud", "exp", "iat", "nbf", "jti"}
 func (c Claim) Validate() error {
 	switch {
 	case c.Name == "" || len(c.Name) > maxClaimNameLength || !isPrintableLine(c.Name) || strings.ContainsAny(c.Name, "= "):
-		return E(Invalid, "%s is not the name of a claim", quoteInput(c.Name))
+		return E(Invalid, "%s is not a valid claim name", quoteInput(c.Name))
 	case slices.Contains(fixedClaims, c.Name):
-		return E(Invalid, "a workload login cannot name the claim %s: unibus checks issuer, audience and times itself", c.Name)
+		return E(Invalid, "a workload login can't match on the claim %s: unibus checks the issuer, audience and timestamps itself", c.Name)
 	case c.Value == "" || len(c.Value) > maxClaimValueLength || !isPrintableLine(c.Value):
 		return E(Invalid, "the claim %s needs a value of 1 to %d bytes, on one line", c.Name, maxClaimValueLength)
 	case strings.Contains(c.Value, "*"):
-		return E(Invalid, "the claim %s has a *, but claims match exactly: name others, or create a login for each value", c.Name)
+		return E(Invalid, "the claim %s contains *, but claims match exactly: use different claims, or create a login for each value",
+			c.Name)
 	}
 	return nil
 }
@@ -62,7 +63,7 @@ func validateClaims(claims []Claim) error {
 			return err
 		}
 		if slices.ContainsFunc(claims[:i], func(other Claim) bool { return other.Name == c.Name }) {
-			return E(Invalid, "the claim %s is named twice: create a login for each value", c.Name)
+			return E(Invalid, "the claim %s is specified twice: create a login for each value", c.Name)
 		}
 		size += len(c.Name) + len(c.Value)
 	}
@@ -70,8 +71,8 @@ func validateClaims(claims []Claim) error {
 		return E(Invalid, "a workload login may have at most %d claims, of %d bytes in all", maxClaims, maxClaimsSize)
 	}
 	if _, ok := (WorkloadRule{Claims: claims}).OwnerClaim(); !ok {
-		return E(Invalid, "anybody with a token of the issuer could log in: name the claim sub, or for GitHub repository_id, "+
-			"or for GitLab project_id").WithHint("for other platforms: unibusctl help workload-logins")
+		return E(Invalid,
+			"anybody with a token from this issuer could log in: require the claim sub, repository_id (GitHub) or project_id (GitLab)").WithHint("for other platforms: unibusctl help workload-logins")
 	}
 	return nil
 }

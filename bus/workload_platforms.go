@@ -67,7 +67,7 @@ var platforms = []platform{
 	},
 	{
 		name: "GitLab", url: regexp.MustCompile(`^gitlab\.`), subjectPrefix: "project_path:",
-		owner: projectClaim, ownerForm: numberForm, ownerHint: "a job has it in CI_PROJECT_ID",
+		owner: projectClaim, ownerForm: numberForm, ownerHint: "you can find the ID in a CI job's CI_PROJECT_ID variable",
 		triggerClaims: []string{"pipeline_source"},
 	},
 	{
@@ -82,12 +82,14 @@ var platforms = []platform{
 	},
 	{
 		name: "CircleCI", url: regexp.MustCompile(`^oidc\.circleci\.com(/|$)`),
-		owner: circleCIClaim, ownerForm: uuidForm, ownerHint: "a job has it in CIRCLE_PROJECT_ID", subject: subjectAccepted,
+		owner: circleCIClaim, ownerForm: uuidForm, ownerHint: "you can find the ID in a CI job's CIRCLE_PROJECT_ID variable",
+		subject:       subjectAccepted,
 		triggerClaims: []string{"oidc.circleci.com/vcs-origin", "oidc.circleci.com/vcs-ref"},
 	},
 	{
 		name: "Buildkite", url: regexp.MustCompile(`^agent\.buildkite\.com(/|$)`),
-		owner: buildkiteClaim, ownerForm: uuidForm, ownerHint: "a job has it in BUILDKITE_PIPELINE_ID", subject: subjectWarned,
+		owner: buildkiteClaim, ownerForm: uuidForm, ownerHint: "you can find the ID in a CI job's BUILDKITE_PIPELINE_ID variable",
+		subject:       subjectWarned,
 		triggerClaims: []string{"build_branch"},
 	},
 }
@@ -131,7 +133,8 @@ func (r WorkloadRule) CheckFor(issuerURL string) error {
 	if !isKnown || p.isOwnerNamedBy(r) || subjectServes {
 		return nil
 	}
-	return E(Invalid, "a stranger could get such a token from %s: name the claim %s, which is %s", p.name, p.owner, p.ownerForm.name).
+	return E(Invalid, "a stranger could get a matching token from %s: also require the claim %s, which is %s",
+		p.name, p.owner, p.ownerForm.name).
 		WithHint("%s", ShellLiteral(p.ownerHint))
 }
 

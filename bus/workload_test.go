@@ -49,7 +49,7 @@ func TestRuleNamesItsOwner(t *testing.T) {
 		{own, "sub=project_path:my-group/my-project:ref_type:branch:ref:main", "project_id"},
 		{own, "sub=system:serviceaccount:shop:*", "match exactly"},
 		{own, "sub=a sub=b", "twice"},
-		{own, "sub=a aud=b", "cannot name"},
+		{own, "sub=a aud=b", "can't match on"},
 		{own, "sub=", "needs a value"},
 	} {
 		r := WorkloadRule{Issuer: "prod", Account: "shop"}

@@ -32,7 +32,7 @@ func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.
 	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, p.room.Status != bus.RoomActive, r.At.Before(p.room.CreatedAt):
 		return g, "", errNoPendingRequest
 	case r.Role != bus.Reader && r.Role != bus.Writer:
-		return g, "", bus.E(bus.Forbidden, "an access request cannot grant more than the role writer")
+		return g, "", bus.E(bus.Forbidden, "an access request can only grant the reader or writer role")
 	case !p.selfApproval:
 	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, r.At):
 		return g, "", bus.E(bus.Forbidden, "you cannot approve your own request")

@@ -58,7 +58,7 @@ func (f *requestFixture) after(d time.Duration) *time.Time { return new(f.record
 
 // Each case gives the granted duration, or the error, for approval by an owner and for self-approval.
 func TestAccessRequestGrant(t *testing.T) {
-	const no, own, most = "has not asked", "cannot approve your own request", "cannot grant more than the role writer"
+	const no, own, most = "has not asked", "cannot approve your own request", "can only grant the reader or writer role"
 	trusted := func(a *requestFixture) { a.ops.GrantTo = "oncall" }
 	for _, tt := range []struct {
 		what        string

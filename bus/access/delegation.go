@@ -62,7 +62,7 @@ func MayDelegate(s State, by string, d Delegation) error {
 func grantTooLongError(d Delegation, end *time.Time, format string, args ...any) error {
 	e := bus.E(bus.Forbidden, format, args...)
 	if d.Room == "" || (d.To.Key == (bus.UserKey{}) && d.Control) {
-		return e.WithHint("an admin without an expiry can do it")
+		return e.WithHint("ask an admin whose own access doesn't expire to make this change")
 	}
 	return e.WithHint("grant access that ends by %s (--expires of room add or hook create); or ask a permanent owner or admin",
 		formatRFC3339(end))

@@ -93,8 +93,8 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 	} else if u.Becomes != "" { // an interrupted rotation
 		old, _, _ := s.User(*u.Rotates)
 		if old.RotatedTo == nil || *old.RotatedTo != k {
-			return Admission{}, bus.E(bus.Conflict, "the new key of %s has not taken over yet", u.Handle).
-				WithHint("an admin runs: unibusctl user rotate %s --sign-pub %s", old.Key.NKey(), k.NKey())
+			return Admission{}, bus.E(bus.Conflict, "the key rotation for %s hasn't finished, so the new key can't be used yet", u.Handle).
+				WithHint("to finish the rotation, an admin runs: unibusctl user rotate %s --sign-pub %s", old.Key.NKey(), k.NKey())
 		}
 		out.Replaces = old.Key
 	}
@@ -118,9 +118,9 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 		out.Lacks = groupErr
 		return out, nil
 	case a.Until != nil && !s.Now.Before(*a.Until):
-		return Admission{}, bus.E(bus.Forbidden, "an admin has ended the access of %s at %s", u.Handle,
+		return Admission{}, bus.E(bus.Forbidden, "can't sign in: an admin set the access of %s to expire at %s", u.Handle,
 			a.Until.UTC().Format(time.RFC3339)).
-			WithHint("an admin runs: unibusctl user set %s --expires never", u.Handle)
+			WithHint("to remove the expiry, an admin runs: unibusctl user set %s --expires never", u.Handle)
 	case !s.Now.Before(end) && !t.SignedIn.IsZero():
 		return Admission{}, backdatedTokenError(s.Now.Sub(t.At), sso.SSOSettings)
 	case !s.Now.Before(end):
@@ -137,9 +137,10 @@ func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
 
 // backdatedTokenError explains why a sign-in that has just happened gives no access. Entra ID dates its tokens five minutes back.
 func backdatedTokenError(age time.Duration, settings bus.SSOSettings) error {
-	return bus.E(bus.Forbidden, "sign in again, unless the provider dates its tokens back: this one is %s old, and access lasts %s from then",
+	return bus.E(bus.Forbidden,
+		"the identity provider's token is %s old, but access lasts only %s: sign in again, unless the provider backdates tokens",
 		bus.BriefDuration(age.Round(time.Second)), bus.BriefDuration(time.Duration(settings.Lasts)*time.Second)).
-		WithHint("unibusctl join; if that fails too, an admin raises lasts in the section sso, or corrects the provider's clock")
+		WithHint("unibusctl join; if that fails too, ask an admin to increase sso.lasts or correct the identity provider's clock")
 }
 
 func signInAgainError() error {
@@ -175,11 +176,12 @@ func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replac
 	case t.SignedIn.IsZero():
 		return signInAgainError()
 	case keyInUse:
-		return bus.E(bus.Conflict, "this account belongs to %s, who has another key", holder.Handle).
+		return bus.E(bus.Conflict, "this single sign-on account already belongs to user %s, who is registered with another key",
+			holder.Handle).
 			WithHint("unibusctl join URL --ca-pin HEX, in a new profile: --profile NAME")
 	case !replace:
 		return bus.E(bus.Conflict, "%s has a key on another machine", holder.Handle).
-			WithHint("copy the profile from there, or end that key: unibusctl join ... --replace")
+			WithHint("copy the profile from that machine, or revoke its key and use a new one here: unibusctl join ... --replace")
 	case sso.NoReplace || holder.Role == bus.Admin:
 		return bus.E(bus.Forbidden, "%s cannot replace their key by signing in", holder.Handle).
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", holder.Handle)
@@ -198,8 +200,8 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 	case u.Status == bus.Suspended && u.Becomes != bus.Active:
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
 	case u.Account != nil && !linked && u.Account.BelongsTo(sso.SSOSettings):
-		return bus.E(bus.Conflict, "%s has another account", u.Handle).
-			WithHint("an admin runs: unibusctl user set %s --no-account", u.Handle)
+		return bus.E(bus.Conflict, "user %s is already linked to another account at the identity provider", u.Handle).
+			WithHint("to unlink that account, an admin runs: unibusctl user set %s --no-account", u.Handle)
 	case t.SignedIn.IsZero() && !linked:
 		return signInAgainError()
 	}

@@ -63,9 +63,9 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 		for _, p := range was.Previous {
 			if p.Same && slices.Contains(to.Previous, p) {
 				return bus.E(bus.Invalid,
-					"previous says that %s is the same provider as the new one, but not that %s is, which took it over",
+					"sso.previous sets same_provider for %s, but not for %s, which replaced it",
 					p.Issuer, was.Issuer).
-					WithHint("list both under previous, with the same value of same_provider")
+					WithHint("list both in sso.previous, with the same value for same_provider")
 			}
 		}
 	}
@@ -93,7 +93,7 @@ func MayChangeProvider(s State, to bus.SSOSettings) error {
 	}
 	return bus.E(bus.Invalid, "%s could sign in under a new name: their accounts belong to issuer %s, client %s",
 		strings.Join(people, ", "), unlisted.Issuer, unlisted.Client).
-		WithHint("list that issuer and client under previous, with same_provider true if people keep their subjects, and else false")
+		WithHint("add that issuer and client to sso.previous. Set same_provider to true if users keep their subject IDs, or false if not")
 }
 
 // checkNewUser returns an error if the new user of token t appears to be a revoked or otherwise restricted user of an earlier
@@ -111,9 +111,11 @@ func checkNewUser(s State, sso bus.SSOSettings, t Token) error {
 			continue
 		}
 		if reason := describeRestriction(s, sso, u); reason != "" {
-			return bus.E(bus.Forbidden, "your account seems to have belonged, at an earlier provider, to %s, who is %s", u.Handle,
+			return bus.E(bus.Forbidden,
+				"can't sign in: at a previous identity provider, your account appears to have belonged to %s, who is %s",
+				u.Handle,
 				reason).
-				WithHint("ask an admin; if you are somebody else, they invite you: unibusctl invite create")
+				WithHint("contact an admin. If you are a different person, they can invite you: unibusctl invite create")
 		}
 	}
 	return nil

@@ -71,7 +71,7 @@ func TestPreviousProviderCannotBeForgottenOrInherited(t *testing.T) {
 	s.putRecord(access.SSOKey, s.sso)
 	third := s.sso.SSOSettings
 	third.Issuer = "https://other.example.org"
-	if err := access.MayChangeProvider(s.State(), third); !strings.Contains(errorText(err), "which took it over") {
+	if err := access.MayChangeProvider(s.State(), third); !strings.Contains(errorText(err), "which replaced it") {
 		t.Errorf("another provider gets the accounts by an entry that was left over: %v", err)
 	}
 	third.Previous = append(previousProviders(true), bus.SSOProvider{Issuer: newIssuer, Client: "unibus", Same: true})
@@ -127,7 +127,7 @@ func TestAccountSurvivesIssuerChange(t *testing.T) {
 	}
 	other := s.token(true, "oncall")
 	other.Subject = "77"
-	if _, err := access.Admit(s.State(), other, s.ann, false); !strings.Contains(errorText(err), "has another account") {
+	if _, err := access.Admit(s.State(), other, s.ann, false); !strings.Contains(errorText(err), "is already linked to another account") {
 		t.Errorf("another subject: %v", err)
 	}
 

@@ -126,7 +126,7 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 				t := s.token(true, "oncall")
 				t.At = s.T.Add(-5 * day)
 				return t
-			}, want: "forbidden: sign in again, unless the provider dates its tokens back: this one is 120h old, and access lasts 72h",
+			}, want: "forbidden: the identity provider's token is 120h old, but access lasts only 72h",
 		},
 		"a token that was sent before changes nothing": {
 			token: func(s *ssoFixture) access.Token {
@@ -203,7 +203,7 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 				t := s.token(true, "oncall")
 				t.Subject = "77"
 				return t
-			}, want: "conflict: ann has another account",
+			}, want: "conflict: user ann is already linked to another account at the identity provider",
 		},
 		"an account of another provider": {
 			token: func(s *ssoFixture) access.Token {
@@ -238,7 +238,7 @@ func TestAdmitEvaluatesIDTokens(t *testing.T) {
 				s.putRecord(old.Key.Hex(), old)
 				s.putRecord(other.Hex(), u)
 			}, key: &other, token: func(s *ssoFixture) access.Token { t := s.token(true, "oncall"); t.Subject = "77"; return t },
-			want: "conflict: the new key of eve has not taken over yet",
+			want: "conflict: the key rotation for eve hasn't finished, so the new key can't be used yet",
 		},
 		"nobody signs in any more": {
 			edit: func(s *ssoFixture) { s.putRecord(access.SSOKey, bus.SSO{V: 1}) },

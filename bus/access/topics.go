@@ -23,8 +23,8 @@ func CheckTopics(s State, id bus.RoomID, role bus.RoomRole, topics *bus.TopicPer
 			WithHint("unibusctl cluster rollout finish")
 	}
 	if room, _, _ := s.Room(id); room.Encrypted {
-		return bus.E(bus.Invalid, "room %s is encrypted, and cannot have topic permissions: its key opens every topic", id).
-			WithHint("use a room for each group of readers")
+		return bus.E(bus.Invalid, "room %s is encrypted, and cannot have topic permissions because the room key decrypts every topic", id).
+			WithHint("create a separate room for each group of readers")
 	}
 	return nil
 }

@@ -50,7 +50,8 @@ func (l *Live) AppAccounts(ctx context.Context, q bus.AppAccountQuery) (bus.AppA
 }
 
 func errNoAccountsListed() error {
-	return bus.E(bus.Unavailable, "too few servers listed their application accounts in time").WithHint("unibusctl cluster status")
+	return bus.E(bus.Unavailable,
+		"can't list the application accounts: too few servers responded in time").WithHint("unibusctl cluster status")
 }
 
 // serversTimeout is how long a grant waits for the last server. A node that is down must not slow every grant.

@@ -177,7 +177,7 @@ var accessRemovingActions = []string{
 
 // ErrUnrecorded is wrapped by the bus.Unavailable error that is returned when a change was not made because the audit log
 // could not be written.
-var ErrUnrecorded = errors.New("the change was not begun, because it could not be recorded")
+var ErrUnrecorded = errors.New("nothing was changed, because the audit log couldn't be written")
 
 // Record calls do to make a change, and writes an audit entry before and after the call. If the first entry cannot be stored
 // by a quorum, Record returns an error without calling do, unless action only removes access. entry supplies the entries'

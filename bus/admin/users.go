@@ -37,7 +37,7 @@ func paginate[T any](sorted []T, limit int, after string, name func(T) string) (
 	return sorted[:limit], name(sorted[limit-1])
 }
 
-var errInvalidCursor = bus.E(bus.Invalid, "invalid cursor in after")
+var errInvalidCursor = bus.E(bus.Invalid, "the \"after\" parameter isn't a valid page cursor")
 
 // Users returns one page of users, sorted by key. next is the cursor for the next
 // page, and is empty at the end.
@@ -154,7 +154,7 @@ func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (b
 	revoke := func(bus.UserKey) (change.Result, error) { return l.Store.RevokePerson(ctx, user) }
 	if onlyThisKey {
 		if _, err := bus.ParseUserKey(user); err != nil {
-			return bus.Change{}, bus.E(bus.Invalid, "revoking a single key needs the key, not a handle").
+			return bus.Change{}, bus.E(bus.Invalid, "to revoke a single key, specify the public key rather than the username").
 				WithHint("unibusctl user show %s", user)
 		}
 		detail = "only this key"

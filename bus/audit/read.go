@@ -47,7 +47,8 @@ func parseCursor(s string) (cursor, error) {
 	i, err2 := strconv.ParseUint(index, 10, 15)
 	c := cursor{n, int(i)}
 	if err1 != nil || err2 != nil || n == 0 || c.String() != s {
-		return cursor{}, bus.E(bus.Invalid, "invalid cursor in after").WithHint("use the value of next from the previous page")
+		return cursor{}, bus.E(bus.Invalid,
+			"the \"after\" parameter isn't a valid page cursor").WithHint("use the value of next from the previous page")
 	}
 	return c, nil
 }
@@ -163,7 +164,7 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyRes
 	case err != nil:
 		return nil, "", err
 	case q.Limit < 0 || q.Limit > maxPageSize:
-		return nil, "", bus.E(bus.Invalid, "a page of the audit must have 1 to %d entries, not %d", maxPageSize, q.Limit)
+		return nil, "", bus.E(bus.Invalid, "the page size for the audit log must be 1 to %d entries, not %d", maxPageSize, q.Limit)
 	case q.Limit == 0:
 		q.Limit = defaultPageSize
 	}

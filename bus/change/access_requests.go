@@ -135,7 +135,7 @@ func limitGrantToRequest(state access.State, g grantCommand) (grantCommand, erro
 		return g, err
 	}
 	if g.Role.Rank() > requested.Role.Rank() {
-		return g, bus.E(bus.Conflict, "%s has asked to be %s only", state.NameOf(g.user), requested.Role).
+		return g, bus.E(bus.Conflict, "can't approve a higher role: %s only requested the %s role", state.NameOf(g.user), requested.Role).
 			WithHint("unibusctl room requests %s", g.room)
 	}
 	g.ExpiresAt = earlier(g.ExpiresAt, requested.ExpiresAt)

@@ -60,8 +60,10 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	}
 	own, _ := next.OwnGrant(account, state.Now)
 	if c.Expires && len(slices.DeleteFunc(transition.Sequence(own), transition.IsOnlyHistory)) > maxGrantsInSequence {
-		return u, bus.E(bus.Conflict, "%s would have more than %d grants for account %s that follow each other", u.Handle, maxGrantsInSequence, account).
-			WithHint("name an expiry that is no earlier than the present one")
+		return u, bus.E(bus.Conflict,
+			"%s would have more than %d consecutive grants for account %s, each taking over when the previous one expires",
+			u.Handle, maxGrantsInSequence, account).
+			WithHint("choose an expiry that is no earlier than the current one")
 	}
 	return next, checkGrantsFit(next)
 }
@@ -148,7 +150,8 @@ func checkGrantsFit(u bus.User) error {
 			continue
 		}
 		if err := g.Validate(); err != nil { // the rights that a command names may contradict those that it keeps
-			return bus.E(bus.Conflict, "%s cannot have this grant: %w", u.Handle, err).WithHint("name all rights anew, together with --full")
+			return bus.E(bus.Conflict, "%s cannot have this grant: %w", u.Handle, err).
+				WithHint("add --full, and specify the complete set of permissions again")
 		}
 		all := g.AccountAccess // the patterns and presets of later grants take space too
 		for _, later := range transition.Sequence(g)[1:] {
@@ -166,7 +169,7 @@ func checkGrantsFit(u bus.User) error {
 		own = append(own, all)
 	}
 	if err := bus.ValidateAccountAccess(own); err != nil {
-		return bus.E(bus.Conflict, "%s cannot have this grant: %w, with those that have ended", u.Handle, err)
+		return bus.E(bus.Conflict, "%s cannot have this grant: %w (grants that are no longer active also count)", u.Handle, err)
 	}
 	return nil
 }
@@ -179,7 +182,7 @@ func checkHasNoRooms(state access.State, u bus.User) error {
 		return err
 	}
 	return bus.E(bus.Conflict, "%s is in room %s, and a user cannot have both rooms and a default account", u.Handle, a.Rooms[0].Room).
-		WithHint("give the program a user of its own, or a login token: unibusctl token create --help")
+		WithHint("give the application a user of its own, or use a login token: unibusctl token create --help")
 }
 
 // hasLostLogin reports whether the change of a user's record from was to u may require closing one of their connections.

@@ -89,7 +89,8 @@ func (b *batch) commitOnce(ctx context.Context, w plannedWrite) error {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	if err := b.view.WaitSeen(ctx, revision); err != nil {
-		return bus.E(bus.Unavailable, "%s is written, but this node has not read it back yet: %w", w.key, err).WithHint("repeat the command")
+		return bus.E(bus.Unavailable, "the change to %s was stored, but this node hasn't been able to read it back yet: %w",
+			w.key, err).WithHint("repeat the command")
 	}
 	return nil
 }
@@ -99,7 +100,7 @@ func (b *batch) commitOnce(ctx context.Context, w plannedWrite) error {
 func (b *batch) commitUser(ctx context.Context, queue string, plan func(state access.State) (*bus.User, error)) error {
 	done, err := b.lockKey(ctx, queue)
 	if err != nil {
-		return bus.E(bus.Unavailable, "this node is busy with other changes of users").WithHint("repeat the command")
+		return bus.E(bus.Unavailable, "this node is busy with other user changes; try again shortly").WithHint("repeat the command")
 	}
 	defer done()
 	if b.queuedWrites.Add(1)%writesPerPause == 0 {

@@ -69,8 +69,8 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (R
 		defer release()
 		state = a.State()
 		if _, reason := state.Invitation(m); reason != "" {
-			return Result{}, bus.E(bus.Conflict, "the invitation to room %s has ended: %s", id, reason).
-				WithHint("an owner invites you again: unibusctl room add %s %s", id, state.NameOf(k))
+			return Result{}, bus.E(bus.Conflict, "the invitation to room %s is no longer valid: %s", id, reason).
+				WithHint("ask a room owner to invite you again: unibusctl room add %s %s", id, state.NameOf(k))
 		}
 		if err := requireActiveRoom(state, id); err != nil {
 			return Result{}, err

@@ -69,12 +69,14 @@ func (s *Store) PlanEnrollment(
 	if e.absence != 0 {
 		absent, err := isAbsent(ctx, e.replaces.Key, e.absence)
 		if err != nil {
-			return nil, bus.E(bus.Unavailable, "handle %s is taken, and whether its host is absent is unknown: %w", e.handle, err).
-				WithHint("repeat the command when all nodes serve")
+			return nil, bus.E(bus.Unavailable,
+				"handle %s is taken, and the cluster can't tell whether the host that uses it is offline: %w",
+				e.handle, err).
+				WithHint("run the command again when all nodes are healthy")
 		}
 		if !absent {
 			return nil, bus.E(bus.Unavailable, "handle %s is taken: its host %w for %s", e.handle, ErrNotAbsent, bus.BriefDuration(e.absence)).
-				WithHint("repeat the command later, or with another --handle")
+				WithHint("try again later, or choose a different username with --handle")
 		}
 	}
 	return &EnrollmentPlan{invite: i, key: key, enrollment: e}, nil
@@ -170,7 +172,7 @@ func (b *batch) registerHost(ctx context.Context, p *EnrollmentPlan) error {
 		return changedMeanwhileError("the handle " + string(p.handle))
 	}
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Conflict {
-		return e.WithHint("the same command with another --handle")
+		return e.WithHint("choose a different username with --handle")
 	}
 	if err != nil {
 		return err
@@ -301,7 +303,7 @@ func (s *Store) ExpiringHosts(invite string) (hosts []ExpiringHost) {
 func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (Result, error) {
 	return s.updateUser(ctx, host.Key, "expired", func(state access.State, u *bus.User) (bool, error) {
 		if _, revision, _ := state.User(u.Key); revision != host.Revision || absenceLimit(state, *u) == 0 {
-			return false, bus.E(bus.Conflict, "%s was changed after it was found absent", u.Handle)
+			return false, bus.E(bus.Conflict, "user %s was changed after being found inactive, so they were not expired", u.Handle)
 		}
 		e := *u.Enrollment
 		e.ExpiredAt = timestampOf(state)

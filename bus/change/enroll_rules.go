@@ -27,7 +27,7 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 	u, _, known := state.User(key)
 	isOurs := known && isEnrolledBy(u, i.ID)
 	if isOurs && handle != "" && handle != u.Handle && handle != u.Enrollment.Handle {
-		return enrollment{}, bus.E(bus.Conflict, "this key has joined as %s, and cannot be %s too", u.Handle, handle).
+		return enrollment{}, bus.E(bus.Conflict, "this key has already joined as %s, so it can't also join as %s", u.Handle, handle).
 			WithHint("if this machine is a clone, delete its copy of the profile and repeat the command; if it is renamed, keep --handle %s",
 				u.Handle)
 	}
@@ -41,8 +41,8 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 		return enrollment{}, invalidInviteError("expired")
 	}
 	if hasOnlyArchivedRooms(state, i) {
-		return enrollment{}, bus.E(bus.Conflict, "this invite admits no more hosts: %s", roomsArchivedReason).
-			WithHint("ask an admin for a new one")
+		return enrollment{}, bus.E(bus.Conflict, "no more hosts can join with this invite: %s", roomsArchivedReason).
+			WithHint("ask an admin for a new invite")
 	}
 	if isOurs {
 		handle = u.Handle
@@ -53,8 +53,8 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 		handle = bus.Handle(strings.TrimSuffix(i.Reuse.Handles, "*") + key.Hex()[:8])
 	}
 	if !i.Reuse.Matches(handle) {
-		return enrollment{}, bus.E(bus.Invalid, "this invite is for handles that match %s", i.Reuse.Handles).
-			WithHint("the same command with such a --handle, or without one")
+		return enrollment{}, bus.E(bus.Invalid, "this invite only allows usernames that match %s", i.Reuse.Handles).
+			WithHint("pass a matching username with --handle, or leave that flag out")
 	}
 	if err := bus.CheckReservedHandle(handle, false); err != nil {
 		return enrollment{}, err
@@ -63,7 +63,7 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 	if !taken {
 		if access.InviteUses(state, i.ID) >= i.Reuse.MaxUses {
 			return enrollment{}, bus.E(bus.Conflict, "this invite is used up: its limit is %d", i.Reuse.MaxUses).
-				WithHint("an admin raises it: unibusctl invite renew %s --uses N", i.ID)
+				WithHint("ask an admin to raise the limit: unibusctl invite renew %s --uses N", i.ID)
 		}
 		return enrollment{handle: handle}, nil
 	}
@@ -72,7 +72,7 @@ func decideEnrollment(state access.State, i access.ReusableInvite, key bus.UserK
 		reason = "another host has reclaimed it"
 	}
 	if reason != "" {
-		hint := "the same command with another --handle"
+		hint := "choose a different username with --handle"
 		if holder.Enrollment != nil && !isEnrolledBy(holder, i.ID) {
 			hint += "; to rebuild that host, an admin gives its own invite a new token: unibusctl invite renew --help"
 		}
@@ -135,14 +135,14 @@ func isExpiredByAbsence(u bus.User) bool {
 func checkEnrolledHost(state access.State, u bus.User) error {
 	switch {
 	case u.Status == bus.Revoked:
-		return bus.E(bus.Forbidden, "the key with which this host joined as %s is revoked", u.Handle).WithHint("ask an admin")
+		return bus.E(bus.Forbidden, "this host previously joined as %s, and that key is revoked", u.Handle).WithHint("ask an admin")
 	case u.IsReclaimed() && u.Becomes != "":
 		return nil
 	case u.Status != bus.Active:
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
 	case u.ExpiredAt(state.Now):
 		return bus.E(bus.Forbidden, "the access of %s has expired", u.Handle).
-			WithHint("an admin runs: unibusctl user set %s --expires never", u.Handle)
+			WithHint("to remove the expiry, an admin runs: unibusctl user set %s --expires never", u.Handle)
 	}
 	return nil
 }

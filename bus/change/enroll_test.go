@@ -86,18 +86,18 @@ func TestReusableInviteGrantsNoPower(t *testing.T) {
 	f := newFleet(t, 1)
 	f.must(errorOf(f.store.CreateRoom(f.ctx, "vault", f.keys[root], bus.RoomOptions{Encrypted: true})))
 	for words, edit := range map[string]func(*bus.NewInvite){
-		"only the role member":  func(i *bus.NewInvite) { i.Role = bus.Admin },
-		"cannot make owners":    func(i *bus.NewInvite) { i.Rooms = []bus.InvitedRoom{{Room: "ops", Role: bus.Owner}} },
-		"vault is encrypted":    func(i *bus.NewInvite) { i.Rooms = []bus.InvitedRoom{{Room: "vault", Role: bus.Reader}} },
-		"not one handle":        func(i *bus.NewInvite) { i.Handle = "web-1" },
-		"1m to 365d":            func(i *bus.NewInvite) { i.TTL = 366 * 24 * time.Hour },
-		"uses, not 0":           func(i *bus.NewInvite) { i.Reusable.MaxUses = 0 },
-		`pattern "*"`:           func(i *bus.NewInvite) { i.Reusable.Handles = "*" },
-		`pattern "web"`:         func(i *bus.NewInvite) { i.Reusable.Handles = "web" },
-		"reserved for programs": func(i *bus.NewInvite) { i.Reusable.Handles = "hook-*" },
-		"10s to 365d":           func(i *bus.NewInvite) { i.Reusable.ReclaimAfter = -1 },
-		"later than":            func(i *bus.NewInvite) { i.Reusable.ExpireAbsent = 60 },
-		"level 8":               func(*bus.NewInvite) { f.cluster.Level = stream.Level7 },
+		"with the member role": func(i *bus.NewInvite) { i.Role = bus.Admin },
+		"cannot make owners":   func(i *bus.NewInvite) { i.Rooms = []bus.InvitedRoom{{Room: "ops", Role: bus.Owner}} },
+		"vault is encrypted":   func(i *bus.NewInvite) { i.Rooms = []bus.InvitedRoom{{Room: "vault", Role: bus.Reader}} },
+		"a single username":    func(i *bus.NewInvite) { i.Handle = "web-1" },
+		"1m to 365d":           func(i *bus.NewInvite) { i.TTL = 366 * 24 * time.Hour },
+		"uses, not 0":          func(i *bus.NewInvite) { i.Reusable.MaxUses = 0 },
+		`pattern "*"`:          func(i *bus.NewInvite) { i.Reusable.Handles = "*" },
+		`pattern "web"`:        func(i *bus.NewInvite) { i.Reusable.Handles = "web" },
+		"reserved for unibus":  func(i *bus.NewInvite) { i.Reusable.Handles = "hook-*" },
+		"10s to 365d":          func(i *bus.NewInvite) { i.Reusable.ReclaimAfter = -1 },
+		"not be longer than":   func(i *bus.NewInvite) { i.Reusable.ExpireAbsent = 60 },
+		"level 8":              func(*bus.NewInvite) { f.cluster.Level = stream.Level7 },
 	} {
 		i := newHostInvite(1)
 		f.cluster.Level = stream.Level8
@@ -245,7 +245,7 @@ func TestInterruptedWithdrawalContinues(t *testing.T) {
 	f.must(errorOf(f.store.RotateUser(f.ctx, f.addHost("web-3"), rotated)))
 	f.cluster.FailIn = 3
 	_, revoked, err := f.store.RevokeInviteUsers(f.ctx, f.invite.ID)
-	wantRefusal(t, err, bus.Unavailable, "not all of its users")
+	wantRefusal(t, err, bus.Unavailable, "some of its users aren't revoked")
 	if i, _, _ := access.InviteByID(f.cluster.State(), f.invite.ID); i.RevokingSince == nil || len(revoked) != 1 {
 		t.Errorf("after revoking %d: %+v", len(revoked), i)
 	}
@@ -388,11 +388,11 @@ func TestInviteWithArchivedRoomsIsDead(t *testing.T) {
 func TestCloneDoesNotJoinAsTheOriginal(t *testing.T) {
 	f := newFleet(t, 9)
 	k := f.addHost("web-1")
-	wantRefusal(t, errorOf(f.join(k, "web-2")), bus.Conflict, "has joined as web-1, and cannot be web-2")
+	wantRefusal(t, errorOf(f.join(k, "web-2")), bus.Conflict, "has already joined as web-1, so it can't also join as web-2")
 	f.must(errorOf(f.store.RemoveMember(f.ctx, "ops", k)))
 	f.must(errorOf(f.store.PatchUser(f.ctx, k, bus.UserPatch{Handle: new(bus.Handle("web-5"))})))
 	for _, handle := range []bus.Handle{"", "web-1", "web-5"} {
 		f.must(errorOf(f.join(k, handle)))
 	}
-	wantRefusal(t, errorOf(f.join(k, "web-2")), bus.Conflict, "has joined as web-5")
+	wantRefusal(t, errorOf(f.join(k, "web-2")), bus.Conflict, "has already joined as web-5")
 }

@@ -51,7 +51,8 @@ func judgeNewForwarderRecord(all []bus.ForwardInfo, f bus.Forward, u bus.User, f
 			bus.MaxForwards, bus.ForwardsPerUser).
 			WithHint("unibusctl room forwarders shows them. Use --name of an old one again")
 	case choseOwnKey && ownRecords >= bus.MaxForwards:
-		return bus.E(bus.Forbidden, "the keys of %s have left %d records of forwarders within a month, the most a user may", u.Handle, ownRecords).
+		return bus.E(bus.Forbidden, "the keys of %s have left %d records of forwarders within a month, the most a user may create",
+			u.Handle, ownRecords).
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
 	}
 	return nil

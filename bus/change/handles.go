@@ -54,10 +54,11 @@ func (c handleClaim) check() error {
 		switch {
 		case p.HasKey(c.key):
 		case p.Handle != c.handle:
-			return bus.E(bus.Conflict, "handle %s was that of %s, who can have it back, and nobody else", c.handle, p.Handle).
+			return bus.E(bus.Conflict, "handle %s was that of %s before a rename. That user can take it back, but nobody else can use it",
+				c.handle, p.Handle).
 				WithHint("unibusctl user show %s", p.Handle)
 		case p.Status == bus.Revoked:
-			return bus.E(bus.Conflict, "handle %s belongs to a revoked user and is not given to another key", c.handle).
+			return bus.E(bus.Conflict, "handle %s belongs to a revoked user and can't be registered with another key", c.handle).
 				WithHint("unibusctl user rotate %s --sign-pub KEY, if it is the same person with a new key", c.handle)
 		default:
 			return bus.E(bus.Conflict, "handle %s is taken by %s", c.handle, p.Key).
@@ -68,7 +69,7 @@ func (c handleClaim) check() error {
 		return nil
 	}
 	e := bus.E(bus.Conflict, "handle %s is reserved for whoever has the invite %s", c.handle, c.invites[0].ID)
-	return e.WithHint("choose another one; an admin can free it: unibusctl invite withdraw %s", c.invites[0].ID)
+	return e.WithHint("choose a different username, or ask an admin to release this one: unibusctl invite withdraw %s", c.invites[0].ID)
 }
 
 // reservedHandle holds what is needed to undo a handle reservation if the change that made it fails. The zero value means that
@@ -111,7 +112,7 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, user 
 		}
 		if old == 0 { // another writer's reservation is not stored yet
 			return reservedHandle{}, fmt.Errorf("%w: %w", errRaced,
-				bus.E(bus.Unavailable, "handle %s is being reserved and cannot be read yet", claim.handle).
+				bus.E(bus.Unavailable, "the username %s is still being reserved by another request; try again shortly", claim.handle).
 					WithHint("repeat the command"))
 		}
 		if err := a.checkReservation(ctx, claim, was); err != nil {
@@ -126,7 +127,7 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, user 
 		rev, err = a.write(ctx, stream.Handles, string(claim.handle), existing, writeCondition{revision: old})
 	}
 	if bus.CodeOf(err) == bus.Conflict {
-		err = bus.E(bus.Conflict, "handle %s is being taken by somebody else", claim.handle)
+		err = bus.E(bus.Conflict, "someone else is currently registering the username %s", claim.handle)
 	}
 	return reservedHandle{was, rev}, err
 }

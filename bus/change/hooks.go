@@ -34,7 +34,9 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 			return Result{}, err
 		}
 		if room, _, _ := state.Room(id); h.Expect != 0 && room.Retention.State {
-			return Result{}, bus.E(bus.Conflict, "room %s keeps state and has no alerts, so a hook there cannot expect messages", id)
+			return Result{}, bus.E(bus.Conflict,
+				"room %s is a state room, which has no alerts, so its webhooks cannot expect messages at regular intervals",
+				id)
 		}
 		u := a.newUser(key, bus.HookHandle(key), bus.Member)
 		u.Hook = &bus.Hook{
@@ -116,7 +118,7 @@ func requireOwnerMembership(state access.State, by Caller, id bus.RoomID) error 
 	k, err := bus.ParseUserKey(by.Name)
 	own, _, _ := state.Membership(id, k)
 	if err != nil || own.Status != bus.Present || own.Role != bus.Owner {
-		return bus.E(bus.Forbidden, "only an owner who is a member of room %s may let a program read it", id).
+		return bus.E(bus.Forbidden, "only an owner who is a member of room %s can give an application a token to read it", id).
 			WithHint("unibusctl room members %s", id)
 	}
 	return nil
@@ -142,7 +144,7 @@ func checkNewHook(state access.State, id bus.RoomID, name bus.HookName) error {
 			continue
 		}
 		if u.Hook.Name == name {
-			return bus.E(bus.Conflict, "room %s has a hook %s already", id, name).
+			return bus.E(bus.Conflict, "room %s already has a webhook called %s", id, name).
 				WithHint("unibusctl hook renew %s %s gives it another secret", id, name)
 		}
 		activeHooks++

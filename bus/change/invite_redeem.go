@@ -44,8 +44,8 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 	defer a.End()
 	switch {
 	case i.Handle != "" && handle != "" && handle != i.Handle:
-		return Result{}, bus.E(bus.Conflict, "this invite is for the handle %s", i.Handle).
-			WithHint("the same command without --handle")
+		return Result{}, bus.E(bus.Conflict, "this invite can only be used with the username %s", i.Handle).
+			WithHint("run the command again without --handle")
 	case i.Handle != "":
 		handle = i.Handle
 		if i.Status == bus.InviteOpen { // an earlier release may have given the name away
@@ -55,12 +55,12 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 			}
 		}
 	case handle == "":
-		return Result{}, bus.E(bus.Invalid, "this invite has no handle: choose one").
-			WithHint("the same command with --handle NAME")
+		return Result{}, bus.E(bus.Invalid, "this invite doesn't include a username, so you need to choose one").
+			WithHint("run the command again with --handle NAME")
 	default: // checked before the invite is bound; the rules for new users apply, even if an admin made the invite
 		if err := cmp.Or(bus.CheckReservedHandle(handle, false), a.checkChosenHandle(ctx, handle, key)); err != nil {
 			if e := new(bus.Error); bus.CodeOf(err) == bus.Conflict && errors.As(err, &e) {
-				return Result{}, e.WithHint("the same command with another --handle")
+				return Result{}, e.WithHint("choose a different username with --handle")
 			}
 			return Result{}, err
 		}

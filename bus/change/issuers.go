@@ -124,7 +124,7 @@ func (s *Store) StoreFetchedKeys(ctx context.Context, from bus.Issuer, keys []bu
 	return s.updateIssuer(ctx, from.Name, func(state access.State) (issuerChange, error) {
 		i, _ := state.Issuer(from.Name)
 		if !i.HasSettings(bus.IssuerSettings{URL: from.URL, CA: from.CA}) {
-			return issuerChange{}, bus.E(bus.Conflict, "issuer %s was changed during the fetch", from.Name)
+			return issuerChange{}, bus.E(bus.Conflict, "issuer %s was modified while its keys were being fetched", from.Name)
 		}
 		isAlready := i.HasKeys(keys)
 		i.Keys = keys

@@ -73,15 +73,17 @@ func checkNewLoginToken(state access.State, by string, u bus.User, account bus.A
 	_, hasGrant := u.GrantFor(account, state.Now)
 	switch {
 	case by != u.Key.NKey() && !u.Kind().IsMachine():
-		return bus.E(bus.Forbidden, "%s is a person, and creates their own login tokens", u.Handle).
-			WithHint("if it is a program: unibusctl user set %s --machine", u.Handle)
+		return bus.E(bus.Forbidden, "can't create a token for %s, who is not a machine user: a person creates their own login tokens",
+			u.Handle).
+			WithHint("if this user is an application, make it a machine user: unibusctl user set %s --machine", u.Handle)
 	case !u.ActiveAt(state.Now):
 		return bus.E(bus.Conflict, "%s is suspended or has expired", u.Handle).WithHint("unibusctl user show %s", u.Handle)
 	case account != "" && !hasGrant:
 		return bus.E(bus.Conflict, "%s has no grant for account %s", u.Handle, account).
 			WithHint("an admin runs: unibusctl account grant %s %s", account, u.Handle)
 	case account == "" && u.DefaultAccount != "":
-		return bus.E(bus.Conflict, "%s has the default account %s, and so no rooms", u.Handle, u.DefaultAccount).
+		return bus.E(bus.Conflict, "%s has the default account %s, and users with a default account can't use rooms",
+			u.Handle, u.DefaultAccount).
 			WithHint("unibusctl token create --account %s", u.DefaultAccount)
 	}
 	return nil
@@ -95,7 +97,8 @@ func checkNewLeafToken(state access.State, by string, u bus.User, account bus.Ap
 	case by == u.Key.NKey() && u.Role != bus.Admin:
 		return bus.E(bus.Forbidden, "only an admin can make a machine a leaf node")
 	case !u.MayBeLeaf(account, state.Now):
-		return bus.E(bus.Conflict, "%s has limited rights in account %s, and nats-server cannot hold a leaf node to them", u.Handle, account).
+		return bus.E(bus.Conflict, "%s has limited rights in account %s, but nats-server can't enforce those limits on a leaf node",
+			u.Handle, account).
 			WithHint("give the site an account of its own: unibusctl help leaf-nodes")
 	}
 	return requireLevel(state, stream.Level11, "leaf nodes need")

@@ -46,14 +46,17 @@ func checkRevivesNothing(state access.State, u bus.User, setup bus.MachineSetup)
 	for _, account := range setup.Accounts {
 		_, hadGrant := u.OwnGrant(account, state.Now)
 		if _, hasGrant := u.GrantFor(account, state.Now); hadGrant && !hasGrant {
-			return bus.E(bus.Conflict, "the grant of %s for account %s has ended, and a new credential does not bring it back", u.Handle, account).
-				WithHint("leave out that account, or first: unibusctl account grant %s %s", account, u.Handle)
+			return bus.E(bus.Conflict, "the grant of %s for account %s has ended, and a new credential won't restore that access",
+				u.Handle, account).
+				WithHint("leave out that account, or grant access again first: unibusctl account grant %s %s", account, u.Handle)
 		}
 	}
 	for _, r := range setup.Rooms {
 		if last, _ := transition.Last(state, r.Room, u.Key); last.Status != bus.Present && last.RemovedAt != nil {
-			return bus.E(bus.Conflict, "the membership of %s in room %s has ended, and a new credential does not bring it back", u.Handle, r.Room).
-				WithHint("leave out that room, or first: unibusctl room add %s %s %s", r.Room, u.Handle, roleFlags(r.Role, r.ExpiresAt))
+			return bus.E(bus.Conflict, "the membership of %s in room %s has ended, and a new credential won't restore it",
+				u.Handle, r.Room).
+				WithHint("leave out that room, or add the user again first: unibusctl room add %s %s %s",
+					r.Room, u.Handle, roleFlags(r.Role, r.ExpiresAt))
 		}
 	}
 	return nil

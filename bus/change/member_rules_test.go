@@ -106,7 +106,7 @@ func TestGroupSkipsRoomBeyondPatternLimit(t *testing.T) {
 func TestMemberCannotPreventLimits(t *testing.T) {
 	f := newFleet(t, 1)
 	many := bus.MemberGrant{Role: bus.Writer, Topics: mostPatterns()}
-	wantRefusal(t, f.grant(bob, "den", bob, many), bus.Forbidden, "cannot limit yourself")
+	wantRefusal(t, f.grant(bob, "den", bob, many), bus.Forbidden, "cannot restrict your own")
 	f.wantMember("den", bob, "present owner, all topics")
 	f.must(f.grant(root, "den", bob, many))
 	f.must(f.grant(root, "lab", root, many))

@@ -38,9 +38,11 @@ func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64,
 	case filled < memberShare:
 		return nil
 	}
-	return bus.E(bus.Forbidden, "bucket %s is filled to %.0f %%, and members may fill %.0f %% of it: the rest is for admins",
+	return bus.E(bus.Forbidden,
+		"internal bucket %s is %.0f %% full. Regular users may fill %.0f %% of it, and the rest is reserved for admins",
 		bucket, 100*filled, 100*memberShare).
-		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
+		WithHint("ask an admin to raise the bucket's size limit: nats --context unibus-ops stream edit %s --max-bytes SIZE",
+			stream.Name(bucket))
 }
 
 // isQuotaExempt reports whether replacing oldRecord with newRecord may exceed the bucket quota. That is allowed if the

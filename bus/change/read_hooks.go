@@ -24,7 +24,7 @@ type rewindRecord struct {
 func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) (bool, error) {
 	m, err := s.Last(ctx, stream.Rewinds, hook.Hex())
 	if err != nil {
-		return false, bus.E(bus.Unavailable, "%s: read of the cursor of a hook: %w", quorum.Fault(err), err)
+		return false, bus.E(bus.Unavailable, "%s: can't load the read token's saved position: %w", quorum.Fault(err), err)
 	}
 	var r rewindRecord
 	return m != nil && json.Unmarshal(m.Data, &r) == nil && r.Stream.Equal(streamCreated), nil
@@ -43,7 +43,7 @@ func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time
 	a := s.newAttempt()
 	defer a.End()
 	if err := a.Put(ctx, stream.Rewinds, hook.Hex(), value); err != nil {
-		return bus.E(bus.Unavailable, "the cursor of a hook cannot be stored: %w", err)
+		return bus.E(bus.Unavailable, "can't save the read token's position: %w", err)
 	}
 	return nil
 }

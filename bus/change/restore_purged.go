@@ -30,7 +30,7 @@ func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) 
 func FinishUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {
 		if r.MustPurge() {
-			return bus.E(bus.Conflict, "somebody has purged room %s again meanwhile", id)
+			return bus.E(bus.Conflict, "someone purged room %s again during the restore", id)
 		}
 		if r.Purged {
 			r.Purged = false

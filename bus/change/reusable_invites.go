@@ -97,7 +97,9 @@ func (s *Store) checkNewReusableInvite(state access.State, r bus.NewInvite) erro
 	}
 	for _, invited := range r.Rooms {
 		if room, _, _ := state.Room(invited.Room); room.Encrypted {
-			return bus.E(bus.Conflict, "room %s is encrypted: only its owners can admit members, not a reusable invite", room.ID)
+			return bus.E(bus.Conflict,
+				"room %s is encrypted, so a reusable invite can't give access to it: only its owners can add members",
+				room.ID)
 		}
 	}
 	// Each host's access is cut to that of the invite's admin when it joins, so only an explicit end can be too late.
@@ -227,8 +229,10 @@ func (s *Store) RevokeInviteUsers(ctx context.Context, id string) (res Result, r
 		return res, nil, err
 	}
 	if revoked, err = b.revokeEnrolledUsers(ctx, id); bus.CodeOf(err) == bus.Unavailable || errors.As(err, new(*Unproven)) {
-		unfinished := bus.E(bus.Unavailable, "invite %s is withdrawn, but not all of its users are revoked yet; the nodes continue: %v", id, err)
-		err = unfinished.WithHint("repeat the command to confirm it")
+		unfinished := bus.E(bus.Unavailable,
+			"invite %s is withdrawn, but some of its users aren't revoked yet. The nodes will keep trying: %v",
+			id, err)
+		err = unfinished.WithHint("run the command again to confirm that they are all revoked")
 	}
 	if err != nil {
 		return res, revoked, err

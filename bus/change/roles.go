@@ -19,7 +19,7 @@ func checkRoleTakesEffect(state access.State, u bus.User, p bus.UserPatch) error
 	staysMember := p.Role != nil && *p.Role == bus.Member && !p.NoAccount
 	if _, group := state.RoleOf(u); group != "" && staysMember {
 		return bus.E(bus.Conflict, "%s is an auditor through the single sign-on group %q", u.Handle, group).
-			WithHint("take them out of the group at the provider, or the group out of sso.auditors in the access file")
+			WithHint("remove the user from that group at the identity provider, or remove the group from sso.auditors in the access file")
 	}
 	return nil
 }

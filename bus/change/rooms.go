@@ -246,7 +246,7 @@ func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(unera
 // record.
 func checkRevision(want, have uint64, what string) error {
 	if want != 0 && want != have {
-		return bus.E(bus.Conflict, "%s is at revision %d, not %d: somebody changed it meanwhile", what, have, want)
+		return bus.E(bus.Conflict, "%s was modified by someone else in the meantime: it is at revision %d, not %d", what, have, want)
 	}
 	return nil
 }
@@ -265,7 +265,7 @@ func RoomNotFoundError(id bus.RoomID) *bus.Error {
 
 // NotDurableError returns the error for requesting stored messages from a room that is not durable.
 func NotDurableError(id bus.RoomID) *bus.Error {
-	return bus.E(bus.Conflict, "room %s is not durable: it has stored nothing", id).WithRoomReason(bus.ReasonNotDurable, id).
+	return bus.E(bus.Conflict, "room %s is not durable, so it has no stored messages", id).WithRoomReason(bus.ReasonNotDurable, id).
 		WithHint("unibusctl room set %s --durable", id)
 }
 

@@ -73,7 +73,7 @@ func (a *Attempt) unfinishedRotationError(from bus.UserKey, err error) error {
 	if old, _, _ := a.State().User(from); old.RotatedTo != nil || !errors.As(err, &u) {
 		return err
 	}
-	return bus.E(bus.Unavailable, "the rotation has only begun, and has not revoked the old key yet: still waiting for %s",
+	return bus.E(bus.Unavailable, "the key rotation has started, but the old key isn't revoked yet: still waiting for %s",
 		u.Waiting[0].Instance).
 		WithHint("repeat the command")
 }
@@ -87,7 +87,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (alr
 		return false, state.UserNotFoundError(from)
 	}
 	if old.RotatedTo != nil && *old.RotatedTo != to {
-		return false, bus.E(bus.Conflict, "%s has moved to the key %s", old.Handle, *old.RotatedTo).
+		return false, bus.E(bus.Conflict, "the key of %s has already been replaced by %s", old.Handle, *old.RotatedTo).
 			WithHint("unibusctl user rotate %s --sign-pub KEY", *old.RotatedTo)
 	}
 	if known, _, ok := state.User(to); ok && known.Rotates != nil && *known.Rotates == from {
@@ -271,7 +271,7 @@ func (a *Attempt) endMembership(
 }
 
 func successorRevokedError(to bus.UserKey) *bus.Error {
-	return bus.E(bus.Conflict, "the new key %s is revoked and cannot replace another", to)
+	return bus.E(bus.Conflict, "the new key %s is revoked, so it can't be used as a replacement", to)
 }
 
 // Reconcile finishes the key rotations that were interrupted after the old key was revoked. It grants no access beyond what an

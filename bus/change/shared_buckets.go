@@ -50,9 +50,10 @@ func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) 
 	if exists || filled < limit {
 		return nil
 	}
-	return bus.E(bus.Forbidden, "bucket %s is filled to %.0f %%, and new %s may fill %.0f %% of it: the rest is for %s",
+	return bus.E(bus.Forbidden, "internal bucket %s is %.0f %% full, and new %s may fill %.0f %% of it: the rest is for %s",
 		stream.Name(bucket), 100*filled, kind, 100*limit, rest).
-		WithHint("an admin raises its limit: nats --context unibus-ops stream edit %s --max-bytes SIZE", stream.Name(bucket))
+		WithHint("ask an admin to raise the bucket's size limit: nats --context unibus-ops stream edit %s --max-bytes SIZE",
+			stream.Name(bucket))
 }
 
 // checkSharedBucket returns an error if bucket is too full for record: see mayUseSharedBucket. Without a recent measurement

@@ -101,7 +101,8 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 // registerUser registers the key of a user who signs in for the first time.
 func (w ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle) (Result, error) {
 	if handle == "" {
-		return Result{}, bus.E(bus.Invalid, "your account has no name that is a valid handle: choose one").
+		return Result{}, bus.E(bus.Invalid,
+			"your single sign-on account has no name that is a valid unibus username, so you need to choose one").
 			WithHint("unibusctl join ... --handle NAME")
 	}
 	a := w.store.newAttempt()
@@ -213,7 +214,7 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 			for _, r := range g.Rooms {
 				if room, _, _ := state.Room(r.Room); room.Encrypted {
 					return Result{}, bus.E(bus.Conflict,
-						"room %s is encrypted: only its owners can admit people, not a group", r.Room)
+						"room %s is encrypted, so a single sign-on group can't give access to it: only its owners can add members", r.Room)
 				}
 				if err := requireActiveRoom(state, r.Room); err != nil {
 					return Result{}, err

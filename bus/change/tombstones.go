@@ -59,7 +59,7 @@ func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string
 			m.Header.Set("Nats-TTL", tombstoneTTL.String())
 			f, err := s.core.js.PublishMsgAsync(m, jetstream.WithExpectStream(stream.Name(bucket)))
 			if err != nil {
-				return bus.E(bus.Unavailable, "outdated records of bucket %s stay: %w", bucket, err)
+				return bus.E(bus.Unavailable, "can't remove outdated records from bucket %s: %w", bucket, err)
 			}
 			acks = append(acks, f)
 		}
@@ -72,7 +72,7 @@ func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string
 				err = ctx.Err()
 			}
 			if err != nil {
-				return bus.E(bus.Unavailable, "outdated records of bucket %s stay: %w", bucket, err)
+				return bus.E(bus.Unavailable, "can't remove outdated records from bucket %s: %w", bucket, err)
 			}
 		}
 	}

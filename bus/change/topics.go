@@ -27,7 +27,8 @@ func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Member
 	case !g.namesTopics() && next.Topics != nil && next.Role == bus.Owner:
 		return limitedOwnerError(name, old, g.ExpiresAt)
 	case limitsItself && user.Role != bus.Admin: // a user could spend their whole quota of patterns, and then nobody else could limit them
-		return bus.E(bus.Forbidden, "you cannot limit yourself to some topics").WithHint("ask another owner of room %s, or an admin", g.room)
+		return bus.E(bus.Forbidden,
+			"you cannot restrict your own topic permissions").WithHint("ask another owner of room %s, or an admin", g.room)
 	}
 	if err := access.CheckTopics(state, g.room, next.Role, next.Topics); err != nil {
 		return err
@@ -109,9 +110,9 @@ func checkPatternLimit(state access.State, m bus.Membership) error {
 		}
 	}
 	if total > bus.MaxTopicPatternsPerUser {
-		return bus.E(bus.Conflict, "%s would have %d topic patterns in all rooms, and a user may have %d",
+		return bus.E(bus.Conflict, "%s would have %d topic patterns across all rooms, but the limit per user is %d",
 			state.NameOf(m.User), total, bus.MaxTopicPatternsPerUser).
-			WithHint("use fewer patterns, or take the room away: unibusctl room remove %s %s", m.Room, state.NameOf(m.User))
+			WithHint("use fewer patterns, or remove the user from the room: unibusctl room remove %s %s", m.Room, state.NameOf(m.User))
 	}
 	return nil
 }
@@ -124,7 +125,8 @@ func checkRename(state access.State, u, renamed bus.User) error {
 		room, _, _ := state.Room(m.Room)
 		if m.Status == bus.Present && m.Topics != nil && room.Status == bus.RoomActive &&
 			slices.ContainsFunc(slices.Concat(m.Topics.Subscribe, m.Topics.Publish), hasHandle) {
-			return bus.E(bus.Conflict, "the topics of %s in room %s depend on the handle, so it cannot change", u.Handle, m.Room).
+			return bus.E(bus.Conflict, "can't rename the user: the topics of %s in room %s depend on the handle (username)",
+				u.Handle, m.Room).
 				WithHint("unibusctl room remove %s %s, and add them again after the rename", m.Room, u.Handle)
 		}
 	}

@@ -197,7 +197,7 @@ func checkUserMutable(u bus.User) error {
 	case !u.Kind().MayBeChanged():
 		return hookNotAllowedError(u)
 	case u.RotatedTo != nil:
-		return bus.E(bus.Conflict, "%s has moved to the key %s", u.Handle, *u.RotatedTo).
+		return bus.E(bus.Conflict, "the key of %s has already been replaced by %s", u.Handle, *u.RotatedTo).
 			WithHint("unibusctl user show %s", u.Handle)
 	case u.Status == bus.Revoked:
 		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).

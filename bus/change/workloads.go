@@ -29,8 +29,8 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, k bus.UserKey, name string
 		case isLive && old.Equal(r):
 			return loginChange{u, "created " + subject, replace}, nil
 		case isLive && !replace:
-			return loginChange{}, bus.E(bus.Conflict, "%s exists already, with another rule", subject).
-				WithHint("add --replace, which closes its connections")
+			return loginChange{}, bus.E(bus.Conflict, "%s exists already, with a different rule", subject).
+				WithHint("add --replace to change the rule; this closes the login's existing connections")
 		}
 		next, err := withWorkloadLogin(state, s.caller.Name, u, name, r)
 		if isLive {
@@ -69,7 +69,7 @@ func withWorkloadLogin(state access.State, by string, u bus.User, name string, r
 		w.NotBefore = latestIssueTime(old, w.NotBefore)
 	}
 	if holder, other, isTaken := state.WorkloadByAudience(w.Audience); isTaken && holder.Key != u.Key && holder.WorkloadEnd(other, now) == "" {
-		return u, bus.E(bus.Conflict, "%s has the audience %s already: choose another name", holder.Handle, w.Audience)
+		return u, bus.E(bus.Conflict, "%s already uses the token audience %s: choose another name", holder.Handle, w.Audience)
 	}
 	logins := slices.DeleteFunc(slices.Clone(u.WorkloadLogins()), func(old bus.WorkloadLogin) bool { return old.Name == name })
 	if len(logins) >= bus.MaxWorkloadLogins {
@@ -103,8 +103,8 @@ func checkNewWorkloadLogin(state access.State, by string, u bus.User, r bus.Work
 	_, hasGrant := u.GrantFor(r.Account, state.Now)
 	switch {
 	case !u.Kind().IsMachine():
-		return bus.E(bus.Conflict, "%s is a person, and only machines have workload logins", u.Handle).
-			WithHint("if it is a program: unibusctl user set %s --machine", u.Handle)
+		return bus.E(bus.Conflict, "%s is a person, but workload logins are only for machine users", u.Handle).
+			WithHint("if this user is an application, make it a machine user: unibusctl user set %s --machine", u.Handle)
 	case !isRegistered:
 		return issuerNotFoundError(r.Issuer)
 	case !hasGrant:

@@ -21,7 +21,7 @@ func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, r
 	}
 	defer r.unlock()
 	if !r.newest().IsOwner(k.cfg.Identity.Key()) {
-		return nil, bus.E(bus.Forbidden, "only an owner in the roster of room %s can admit a user", id)
+		return nil, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can give a user the room key", id)
 	}
 	return r.signAdmission(user, role)
 }
@@ -120,10 +120,10 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 	defer r.unlock()
 	roster := r.newest()
 	if !roster.IsOwner(k.cfg.Identity.Key()) {
-		return 0, bus.E(bus.Forbidden, "only an owner in the roster of room %s can grant keys", id)
+		return 0, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can share its earlier keys", id)
 	}
 	if _, isMember := roster.Member(user); !isMember {
-		return 0, bus.E(bus.Forbidden, "%s is not in the roster of room %s", user, id).
+		return 0, bus.E(bus.Forbidden, "%s is not in the roster (signed member list) of room %s", user, id).
 			WithHint("unibusctl room rekey %s --admit %s", id, user)
 	}
 	listed, err := k.cfg.API.MemberKeys(ctx, id)

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus"
 )
 
-var errNoNonce = bus.E(bus.Forbidden, "the server asks to sign something that is not a nonce: it cannot be trusted")
+var errNoNonce = bus.E(bus.Forbidden, "the server cannot be trusted: it asked this client to sign something that is not a nonce")
 
 // ConnectAccount opens an ordinary NATS connection to an application account. The user must have been granted access to
 // that account.
@@ -28,7 +28,7 @@ var errNoNonce = bus.E(bus.Forbidden, "the server asks to sign something that is
 // It returns a bus.Invalid error if cfg has no Identity. All other errors come from nats.Connect.
 func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Option) (*nats.Conn, error) {
 	if cfg.Identity == nil {
-		return nil, bus.E(bus.Invalid, "a connection needs an identity")
+		return nil, bus.E(bus.Invalid, "can't connect without an identity: set DialConfig.Identity")
 	}
 	own := []nats.Option{
 		nats.Nkey(cfg.Identity.Key().NKey(), func(nonce []byte) ([]byte, error) {

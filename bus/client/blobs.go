@@ -108,7 +108,7 @@ func isRoomEncrypted(ctx context.Context, c *Client, id bus.RoomID, k *Keys) (bo
 		return false, err
 	}
 	if r.Encrypted && k == nil {
-		return false, bus.E(bus.Invalid, "room %s is encrypted, and no keys are given: see BlobOptions.Keys", id)
+		return false, bus.E(bus.Invalid, "room %s is encrypted, but no keys were provided: set BlobOptions.Keys", id)
 	}
 	return k.checkEncrypted(id, r.Encrypted)
 }
@@ -127,8 +127,8 @@ type stableReader struct {
 }
 
 var (
-	errFileShrank  = errors.New("it became shorter during the upload")
-	errFileChanged = errors.New("it changed during the upload: send a copy of it")
+	errFileShrank  = errors.New("the file became shorter during the upload")
+	errFileChanged = errors.New("the file changed during the upload: make a copy and upload that instead")
 )
 
 func (r *stableReader) Seek(offset int64, whence int) (int64, error) {

@@ -62,7 +62,7 @@ type Client struct {
 // or if an address or the CA file is not valid.
 func New(cfg Config) (*Client, error) {
 	if cfg.Identity == nil {
-		return nil, bus.E(bus.Invalid, "a client needs an identity to sign with")
+		return nil, bus.E(bus.Invalid, "a client needs an identity to sign requests: set Config.Identity")
 	}
 	nodes := &cluster{
 		identity: cfg.Identity, now: cfg.Now, rand: cmp.Or(cfg.Rand, rand.Reader),
@@ -80,7 +80,7 @@ func New(cfg Config) (*Client, error) {
 		urls = append(urls, "https://"+u.Host)
 	}
 	if len(urls) == 0 {
-		return nil, bus.E(bus.Invalid, "a client needs the address of at least one API")
+		return nil, bus.E(bus.Invalid, "a client needs at least one API address")
 	}
 	nodes.setURLs(urls)
 	nodes.tlsConfig = func() (*tls.Config, error) { return loadTLSConfig(cfg.TLS, cfg.CAFile) }
@@ -190,7 +190,7 @@ func (r *response) apiError() error {
 	switch r.header.Get(bus.HostStatusHeader) {
 	case bus.HostUnknown:
 		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", name).
-			WithHint("use another name, or add %s to UNIBUS_AUTHORITIES of every node", name)
+			WithHint("connect with a different hostname, or add %s to UNIBUS_AUTHORITIES on every node", name)
 	case bus.HostChanged:
 		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s in the Host header", name).
 			WithHint("make the proxy pass on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
@@ -226,7 +226,7 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 			WithHint("unibusctl cluster status")
 	case !ours && status == http.StatusRequestEntityTooLarge:
 		return bus.E(bus.Invalid, "a proxy before the API takes no request of this size").
-			WithHint("raise its limit; nginx: client_max_body_size 0;")
+			WithHint("raise the proxy's request size limit; for nginx: client_max_body_size 0;")
 	case !ours:
 		what := ""
 		if server := header.Get("Server"); server != "" {

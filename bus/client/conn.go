@@ -226,7 +226,7 @@ type connState struct {
 // durable, it misses the messages sent in between.
 func Dial(ctx context.Context, cfg DialConfig) (*Conn, error) {
 	if cfg.Identity == nil {
-		return nil, bus.E(bus.Invalid, "a connection needs an identity")
+		return nil, bus.E(bus.Invalid, "can't connect without an identity: set DialConfig.Identity")
 	}
 	if len(cfg.URLs) == 0 {
 		return nil, bus.E(bus.Invalid, "a connection needs the address of at least one server")

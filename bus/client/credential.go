@@ -72,7 +72,7 @@ func FormatCredential(p Profile, seed []byte) (string, error) {
 	text := bus.CredentialPrefix + secrets.Encoding.EncodeToString(data)
 	if len(text) > maxCredentialSize {
 		return "", bus.E(bus.Invalid, "the CA has too many certificates for a credential").
-			WithHint("--ca FILE with only the cluster's CA, or --ca system")
+			WithHint("use --ca FILE with a file that contains only the cluster's CA, or use --ca system")
 	}
 	return text, nil
 }

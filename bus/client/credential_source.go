@@ -33,7 +33,8 @@ func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*
 			return nil, nil
 		}
 	case profile != "":
-		return nil, bus.E(bus.Invalid, "both %s and UNIBUS_PROFILE are set, and may be different users", CredentialVariable).
+		return nil, bus.E(bus.Invalid, "both %s and UNIBUS_PROFILE are set, so it isn't clear which user to connect as",
+			CredentialVariable).
 			WithHint("unset one of them")
 	case isPath(value):
 		name = value

@@ -151,7 +151,7 @@ func TestEnvironmentWithCredential(t *testing.T) {
 	for want, env := range map[string]map[string]string{
 		"UNIBUS_PROFILE has a credential, which belongs in UNIBUS_CREDENTIAL":  {"UNIBUS_PROFILE": text},
 		"UNIBUS_IDENTITY has a credential, which belongs in UNIBUS_CREDENTIAL": {"UNIBUS_IDENTITY": text},
-		"UNIBUS_IDENTITY names a file with a credential":                       {"UNIBUS_IDENTITY": file, CredentialVariable: text},
+		"UNIBUS_IDENTITY points to a credential file":                          {"UNIBUS_IDENTITY": file, CredentialVariable: text},
 		"both UNIBUS_CREDENTIAL and UNIBUS_PROFILE":                            {"UNIBUS_PROFILE": "bob", CredentialVariable: text},
 		"UNIBUS_CREDENTIAL: the credential is cut off":                         {CredentialVariable: text[:255]},
 		"UNIBUS_CREDENTIAL: this is not a credential":                          {CredentialVariable: "some/other+secret"},

@@ -254,7 +254,7 @@ func TestMessagesUnderAReplacedEpochWait(t *testing.T) {
 	requireNoError(t, alice.keys.ForgetRoom(t.Context(), "ops"))
 	requireNoError(t, alice.rekey(t, RekeyOptions{Force: true}))
 	d.send(alice, "after")
-	requireError(t, receive(t, d.missed, "the report"), bus.Unavailable, "another roster")
+	requireError(t, receive(t, d.missed, "the report"), bus.Unavailable, "a different signed member list")
 	requireNoError(t, bob.keys.ForgetRoom(t.Context(), "ops"))
 	d.expect("after")
 }

@@ -74,7 +74,7 @@ func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 			k.raiseAlert(d.keys.id, sender, bus.E(bus.Unavailable, "%d messages of %s have not arrived", order.Missing-deleted, sender))
 		}
 	case order.Late:
-		k.raiseAlert(d.keys.id, sender, bus.E(bus.Conflict, "message %d of %s arrived after a later one", m.Counter, sender))
+		k.raiseAlert(d.keys.id, sender, bus.E(bus.Conflict, "message %d from %s arrived out of order", m.Counter, sender))
 	}
 	return m.Payload, nil
 }
@@ -132,12 +132,12 @@ func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 	r := d.keys
 	now := d.keys.keys.cfg.Now()
 	if s := r.snapshot.Load(); m.Epoch < s.newest && now.Sub(s.newestSeenAt) > oldEpochGrace {
-		return bus.E(bus.Forbidden, "a message of %s in room %s is encrypted with the outdated key of epoch %d", sender, r.id, m.Epoch)
+		return bus.E(bus.Forbidden, "a message from %s in room %s is encrypted with an outdated key (epoch %d)", sender, r.id, m.Epoch)
 	}
 	if age := now.Sub(m.SentAt); age.Abs() > clockTolerance {
 		return bus.E(bus.Forbidden, "a message of %s in room %s says that it was sent %s ago", sender, r.id,
 			age.Round(time.Second)).
-			WithHint("compare the clocks of both machines")
+			WithHint("check the clocks on the sender's host and on this one")
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (s
 		case err != nil:
 			return nil, err
 		case !page.State:
-			return nil, bus.E(bus.Conflict, "room %s is not a state room, so its topics have a history and no value", id).
+			return nil, bus.E(bus.Conflict, "room %s is not a state room, so its topics have no current value to delete", id).
 				WithHint("unibusctl room delete-message --help")
 		case newest == nil:
 			return nil, nil

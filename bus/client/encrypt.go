@@ -100,7 +100,7 @@ func (k *Keys) checkEncrypted(id bus.RoomID, reported bool) (bool, error) {
 	known := false
 	err := k.updateTrust(func(t *Trust) { _, known = t.Rooms[id] })
 	if err == nil && known {
-		err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, but it is known to be", id)
+		err = bus.E(bus.Forbidden, "the servers say that room %s is not encrypted, but this client has previously seen it as encrypted", id)
 		k.raiseAlert(id, bus.UserKey{}, err)
 	}
 	return false, err

@@ -81,7 +81,7 @@ func dialConfigOf(p Profile, id *sig.Identity, getenv func(string) string) (_ Di
 }
 
 func unsetVariableError(name string) error {
-	return bus.E(bus.Invalid, "there is no profile, and %s is not set, nor is %s", name, CredentialVariable).
+	return bus.E(bus.Invalid, "there is no profile to connect with, and neither %s nor %s is set", name, CredentialVariable).
 		WithHint("unibusctl join, with the line of your invite")
 }
 
@@ -96,7 +96,7 @@ func readIdentity(file string) (*sig.Identity, error) {
 	}
 	defer clear(seed)
 	if bus.ContainsCredential(string(seed)) {
-		return nil, bus.E(bus.Invalid, "UNIBUS_IDENTITY names a file with a credential, which UNIBUS_PROFILE must name instead")
+		return nil, bus.E(bus.Invalid, "UNIBUS_IDENTITY points to a credential file: set UNIBUS_PROFILE to that path instead")
 	}
 	id, err := sig.ParseIdentity(seed)
 	if err != nil {

@@ -225,7 +225,7 @@ func (d *routeDialer) Dial(network, address string) (net.Conn, error) {
 	urls := t.serverURLs()
 	index := slices.IndexFunc(urls, func(u string) bool { return strings.EqualFold(natsAddress(u), address) })
 	if index < 0 && t.book != nil {
-		return nil, errors.New("not an address of the profile") // nats.go has it from a server
+		return nil, errors.New("this address isn't listed in the profile") // nats.go has it from a server
 	}
 	round := len(urls)
 	if t.usesBridge() {

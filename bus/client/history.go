@@ -107,10 +107,10 @@ func (r *Room) checkSeqReached(ctx context.Context, seq uint64) (newestAt time.T
 			return time.Time{}, bus.E(bus.Conflict,
 				"room %s ends with message %d, but your cursor is after message %d: either that number is wrong, "+
 					"or an older state of the room was restored", r.id, next-1, seq).
-				WithHint("begin at a time: unibusctl room sub %s --from 1h", r.id)
+				WithHint("start from a time instead: unibusctl room sub %s --from 1h", r.id)
 		}
 		if !sleep(ctx, backoffAfter(n)) {
-			return time.Time{}, bus.E(bus.Unavailable, "the end of room %s is not known: %w", r.id, ctx.Err())
+			return time.Time{}, bus.E(bus.Unavailable, "can't determine the last message in room %s: %w", r.id, ctx.Err())
 		}
 	}
 }

@@ -95,7 +95,8 @@ func (c *Conn) requestUntilAnswered(
 			cause = errors.New("the connection is " + string(status))
 		}
 		if !sleep(ctx, retry.next()) {
-			return nil, isRepeated, bus.E(bus.Unavailable, "the cluster does not respond in time: %w", cause).WithHint("unibusctl cluster status")
+			return nil, isRepeated, bus.E(bus.Unavailable, "the cluster didn't respond in time: %w",
+				cause).WithHint("unibusctl cluster status")
 		}
 	}
 }

@@ -151,8 +151,9 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 		me := r.keys.cfg.Identity.Key()
 		if _, isMember := at.Member(me); !isMember {
 			return seal.Epoch{}, bus.E(bus.NotFound,
-				"you have no key for epoch %d of room %s, because you are not in its roster", epoch, r.id).
-				WithHint("an owner runs: unibusctl room grant %s %s", r.id, me.NKey())
+				"you have no key for epoch %d of room %s, because you weren't on the room's signed member list when that key was created",
+				epoch, r.id).
+				WithHint("to share earlier keys with you, a room owner runs: unibusctl room grant %s %s", r.id, me.NKey())
 		}
 	}
 	if roster := r.newest(); roster.Epoch == epoch && epoch > 0 && r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {

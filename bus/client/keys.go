@@ -78,7 +78,7 @@ func NewKeys(cfg KeysConfig) (*Keys, error) {
 		return nil, bus.E(bus.Invalid, "KeysConfig needs API, Identity and Trust")
 	}
 	if cfg.API.Key() != cfg.Identity.Key() {
-		return nil, bus.E(bus.Invalid, "KeysConfig.API signs with another identity than KeysConfig.Identity")
+		return nil, bus.E(bus.Invalid, "KeysConfig.API and KeysConfig.Identity must use the same identity")
 	}
 	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
 	cfg.Rand = cmp.Or(cfg.Rand, rand.Reader)
@@ -131,7 +131,7 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 			return bus.EncryptionKey{}, err
 		}
 		if _, hash := p.Public(); hash != seal.HashOf(published.Public) {
-			err := bus.E(bus.Forbidden, "the servers have encryption key %d for you, but it is not yours", published.N)
+			err := bus.E(bus.Forbidden, "the servers list encryption key %d for you, but it doesn't belong to your identity", published.N)
 			k.raiseAlert("", k.cfg.Identity.Key(), err)
 			return bus.EncryptionKey{}, err
 		}

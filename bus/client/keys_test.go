@@ -663,12 +663,12 @@ func TestKeysDetectRollback(t *testing.T) {
 		}, ""},
 		"epochs left out": {func(_ bus.UserKey, k *bus.RoomKeys) {
 			k.Epochs = slices.DeleteFunc(k.Epochs, func(e bus.RoomEpoch) bool { return e.Epoch == uint64(n) })
-		}, "there are 0"},
+		}, "this client knows of 0"},
 		"epochs renamed": {func(_ bus.UserKey, k *bus.RoomKeys) {
 			for i := range k.Epochs {
 				k.Epochs[i].Epoch += 1000
 			}
-		}, "as that of epoch"},
+		}, "when asked for epoch"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v.set(func() { v.tamperKeys = c.lie })
@@ -701,7 +701,7 @@ func TestKeysDetectRollback(t *testing.T) {
 		requireError(t, err, bus.Forbidden, "an old state")
 		requireNoError(t, s.keys.ForgetRoom(t.Context(), "ops"))
 		_, err = s.keys.checkEncrypted("ops", false)
-		requireError(t, err, bus.Forbidden, "not encrypted, but it is known to be")
+		requireError(t, err, bus.Forbidden, "not encrypted, but this client has previously seen it as encrypted")
 		now, err := s.keys.RoomStatus(t.Context(), "ops")
 		if requireNoError(t, err); now.Epoch != uint64(n-1) || !now.HasKey {
 			t.Errorf("%+v", now)
@@ -728,9 +728,9 @@ func TestKeysDetectPlaintextDowngrade(t *testing.T) {
 		t.Fatalf("an encrypted room: %t, %v", is, err)
 	}
 	_, err := alice.keys.checkEncrypted("ops", false)
-	requireError(t, err, bus.Forbidden, "not encrypted, but it is known to be")
+	requireError(t, err, bus.Forbidden, "not encrypted, but this client has previously seen it as encrypted")
 	requireError(t, (&Conn{cfg: DialConfig{Keys: alice.keys}}).checkPlaintextAllowed("ops"), bus.Forbidden,
-		"not encrypted, but it is known to be")
+		"not encrypted, but this client has previously seen it as encrypted")
 	if alice.alertCount() != 2 {
 		t.Errorf("%d alarms, want one for each attempt", alice.alertCount())
 	}
@@ -794,7 +794,7 @@ func TestKeysRejectSwappedEncryptionKey(t *testing.T) {
 	v.set(func() { v.users[bob.Key()].EncryptionKey = stolen })
 	bob.restart(t, v)
 	_, err = bob.keys.PublishEncryptionKey(t.Context())
-	requireError(t, err, bus.Forbidden, "it is not yours")
+	requireError(t, err, bus.Forbidden, "it doesn't belong to your identity")
 }
 
 // An envelope for another member or another epoch gives no key. A client without the
@@ -842,7 +842,7 @@ func TestKeysRejectReplayedMessages(t *testing.T) {
 		return err
 	}
 	requireNoError(t, open(alice, raw[0]))
-	requireError(t, open(alice, raw[0]), bus.Conflict, "has arrived before")
+	requireError(t, open(alice, raw[0]), bus.Conflict, "is a duplicate")
 	requireError(t, open(carol, raw[1]), bus.Unauthenticated, "cannot be decrypted")
 	requireError(t, open(alice, []byte("plain text")), bus.Forbidden, "not encrypted")
 	alarms := bob.alertCount()

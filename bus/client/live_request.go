@@ -119,7 +119,7 @@ func (r *Room) newLiveRequest(topic string, data []byte, opts RequestOptions) (*
 		return nil, err
 	}
 	if opts.Max < 0 || opts.Idle < 0 {
-		return nil, bus.E(bus.Invalid, "Max and Idle of a request must not be negative")
+		return nil, bus.E(bus.Invalid, "RequestOptions.Max and RequestOptions.Idle must not be negative")
 	}
 	responses, err := r.conn.responses.open(r.conn)
 	if err != nil {

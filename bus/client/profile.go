@@ -225,7 +225,7 @@ func (p Profile) Save() error {
 func SelectProfile(getenv func(string) string, name string) error {
 	dir, err := ProfileDir(getenv, name)
 	if err == nil && strings.ContainsRune(name, '/') {
-		err = bus.E(bus.Invalid, "only a profile with a name can be selected, and %s is a directory", name).
+		err = bus.E(bus.Invalid, "can't select %s as the default profile: specify a profile name rather than a directory", name).
 			WithHint("export UNIBUS_PROFILE=%s", dir)
 	}
 	if err == nil {

@@ -131,10 +131,12 @@ func (r *Room) newQueue(ctx context.Context, name string) (*Queue, error) {
 func (r *Room) checkHasQueues(ctx context.Context) error {
 	switch {
 	case r.encrypted:
-		return bus.E(bus.Invalid, "room %s is encrypted, and has no queues: the nodes could not write its dead letters", r.id).
+		return bus.E(bus.Invalid,
+			"room %s is encrypted, so it can't have queues: the nodes couldn't store failed jobs (dead letters) in it",
+			r.id).
 			WithHint("unibusctl room create NAME --durable")
 	case r.isState:
-		return bus.E(bus.Invalid, "room %s is a state room, and has no queues: a new message would replace a waiting job", r.id).
+		return bus.E(bus.Invalid, "room %s is a state room, so it can't have queues: a new message would replace a waiting job", r.id).
 			WithHint("unibusctl room create NAME --durable")
 	case !r.durable && r.durableSender.Load() == nil:
 		return bus.E(bus.Invalid, "room %s stores no messages, so it has no queues", r.id).

@@ -237,7 +237,7 @@ func (c *claim) report(ctx context.Context) error {
 			cause = err
 		}
 		if !sleep(ctx, retry.next()) {
-			return bus.E(bus.Unavailable, "the cluster does not respond in time: %w", cause).WithHint("unibusctl cluster status")
+			return bus.E(bus.Unavailable, "the cluster didn't respond in time: %w", cause).WithHint("unibusctl cluster status")
 		}
 	}
 }

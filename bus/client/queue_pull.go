@@ -100,7 +100,7 @@ func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) erro
 		return q.diagnose(ctx)
 	}
 	if f.failures > 0 && time.Since(f.failingSince) >= stallAfter {
-		f.setStall(bus.E(bus.Unavailable, "queue %s gives out no jobs: %w", q.name, err))
+		f.setStall(bus.E(bus.Unavailable, "queue %s isn't delivering jobs: %w", q.name, err))
 	}
 	f.backOff(ctx, began, state.changed)
 	if errors.As(err, new(pullRefusal)) {

@@ -55,7 +55,7 @@ func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 		case ctx.Err() != nil && f.stall != nil:
 			return nil, bus.E(bus.Unavailable, "%s: %w", f.stall.Error(), ctx.Err())
 		case ctx.Err() != nil:
-			return nil, bus.E(bus.Unavailable, "queue %s has delivered no job in time: %w", q.name, ctx.Err())
+			return nil, bus.E(bus.Unavailable, "timed out waiting for queue %s: no job was delivered: %w", q.name, ctx.Err())
 		}
 		err = f.fetch(ctx, 1, func(j *Job) { job = j })
 	}
@@ -85,7 +85,7 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 	case opts.Grace < 0:
 		return bus.E(bus.Invalid, "the grace period of a worker must not be negative")
 	case opts.MaxJobs < 0:
-		return bus.E(bus.Invalid, "the number of jobs of a worker must not be negative")
+		return bus.E(bus.Invalid, "a worker's job limit must not be negative")
 	}
 	reporting, stopReporting := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopReporting()

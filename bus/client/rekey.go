@@ -128,7 +128,9 @@ func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 		return err
 	}
 	if stored := r.chain.at(next.Epoch); stored == nil || stored.Hash() != next.Hash() {
-		return r.raiseAlertFor(bus.E(bus.Forbidden, "the servers accepted your epoch %d of room %s, but show a different one", next.Epoch, r.id))
+		return r.raiseAlertFor(bus.E(bus.Forbidden,
+			"the servers accepted your new key (epoch %d) for room %s, but now return a different one",
+			next.Epoch, r.id))
 	}
 	r.secrets[next.Epoch] = next.key
 	r.updateSnapshot()
@@ -247,10 +249,10 @@ func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o Re
 	case before.Epoch == 0 && r.lastResponse.Creator == me:
 		roles[me] = bus.Owner
 	case before.Epoch == 0:
-		return nil, bus.E(bus.Forbidden, "only the creator of room %s can make its first key", r.id)
+		return nil, bus.E(bus.Forbidden, "only the creator of room %s can generate its first key", r.id)
 	case !before.IsOwner(me):
-		return nil, bus.E(bus.Forbidden, "only an owner in the roster of room %s can make its next key", r.id).
-			WithHint("if all of them are lost, a trusted admin runs: unibusctl room appoint %s USER", r.id)
+		return nil, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can replace its key", r.id).
+			WithHint("if the room has lost all of its owners, a trusted admin runs: unibusctl room appoint %s USER", r.id)
 	}
 	if listedRoles[me] != bus.Owner {
 		return nil, bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.id)

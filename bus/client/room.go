@@ -117,7 +117,7 @@ func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 		return r.(*Room), nil
 	}
 	if c.cfg.API == nil {
-		return nil, bus.E(bus.Invalid, "a Room needs DialConfig.API")
+		return nil, bus.E(bus.Invalid, "can't open a room without an API client: set DialConfig.API")
 	}
 	asked := time.Now()
 	info, topics, err := c.cfg.API.roomInfoAndTopics(ctx, id)
@@ -137,7 +137,7 @@ func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 	r.alwaysDurable = info.Durable && info.DurableSince == nil
 	if encrypted {
 		if c.cfg.Keys == nil {
-			return nil, bus.E(bus.Invalid, "room %s is encrypted, and this client holds no keys: see DialConfig.Keys", id)
+			return nil, bus.E(bus.Invalid, "room %s is encrypted, but this client holds no keys: set DialConfig.Keys", id)
 		}
 		r.keys = c.cfg.Keys.keysForRoom(id)
 	}

@@ -297,10 +297,10 @@ func (r *roomKeys) parseRoster(e bus.RoomEpoch) (*seal.Roster, error) {
 		return nil, err
 	}
 	if err != nil {
-		return nil, bus.E(bus.Forbidden, "the servers show an invalid roster of room %s: %w", r.id, err)
+		return nil, bus.E(bus.Forbidden, "the servers returned an invalid roster (signed member list) for room %s: %w", r.id, err)
 	}
 	if roster.Epoch != e.Epoch {
-		return nil, bus.E(bus.Forbidden, "the servers show the roster of epoch %d of room %s as that of epoch %d",
+		return nil, bus.E(bus.Forbidden, "the servers returned the member list for key epoch %d of room %s when asked for epoch %d",
 			roster.Epoch, r.id, e.Epoch)
 	}
 	return roster, nil
@@ -341,7 +341,7 @@ func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus
 }
 
 func (r *roomKeys) errRosterChanged(epoch uint64) error {
-	return bus.E(bus.Forbidden, "the servers show another roster of room %s, epoch %d, than before", r.id, epoch).
+	return bus.E(bus.Forbidden, "the servers returned a different signed member list for room %s (key epoch %d) than before", r.id, epoch).
 		WithHint(restoreHint, r.id)
 }
 
@@ -362,11 +362,13 @@ func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom,
 			return errTrustChanged
 		case epochs < was.Epoch:
 			return bus.E(bus.Forbidden,
-				"the servers show epoch %d of room %s; there was an epoch %d: they show an old state", epochs, r.id, was.Epoch).
+				"the servers returned key epoch %d of room %s, but this client has already seen epoch %d: they show an old state",
+				epochs, r.id, was.Epoch).
 				WithHint(restoreHint, r.id)
 		case newest.Epoch != epochs:
 			return bus.E(bus.Forbidden,
-				"the servers say that room %s has %d epochs, and there are %d: they show an old state, or none", r.id, epochs, newest.Epoch).WithHint(restoreHint, r.id)
+				"the servers report that room %s has %d key epochs, but this client knows of %d: they show an old state, or none",
+				r.id, epochs, newest.Epoch).WithHint(restoreHint, r.id)
 		case was.Epoch > 0 && (same == nil || same.Hash() != was.Roster):
 			return bus.E(bus.Forbidden,
 				"the servers show another epoch %d of room %s than before: the room's history was changed", was.Epoch, r.id).

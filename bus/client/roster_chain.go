@@ -88,7 +88,7 @@ func (r *roomKeys) fetchOlderRosters(
 		hash = roster.Previous
 	}
 	if end != first {
-		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers do not show epoch %d of room %s any more", first, r.id).
+		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers no longer return key epoch %d of room %s", first, r.id).
 			WithHint(restoreHint, r.id))
 	}
 	return older, envelopes, nil
@@ -117,7 +117,7 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 			if roster.Appointed != nil {
 				return r.raiseAlertFor(bus.E(bus.Forbidden,
 					"the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.id).
-					WithHint("find out who controls the servers; unibusctl room members %s shows who is in the room", r.id))
+					WithHint("the servers may be compromised. Check who is in the room: unibusctl room members %s", r.id))
 			}
 			if before != nil || roster.Epoch == 1 { // otherwise the next page verifies this roster
 				if err := roster.VerifySuccessor(before, r.id, r.lastResponse.Creator, nil); err != nil {

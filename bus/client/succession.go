@@ -158,7 +158,8 @@ func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[ui
 	envelopes := map[uint64][]byte{}
 	for page, err := range r.epochPages(ctx, former.Key(), 0) {
 		if bus.CodeOf(err) == bus.Invalid {
-			err = bus.E(bus.Unavailable, "the services of the cluster are too old to hand over keys: try again after their upgrade")
+			err = bus.E(bus.Unavailable,
+				"the cluster's services are too old to transfer room keys: try again after the cluster is upgraded")
 		}
 		if err != nil {
 			return nil, err

@@ -71,7 +71,9 @@ func (t *Trust) pinHandle(h bus.Handle, k bus.UserKey) error {
 		return nil
 	}
 	if was, known := t.Handles[h]; known && was != k {
-		return bus.E(bus.Forbidden, "the servers say that %s has another key: %s, and no longer %s. Either it is a new key, or somebody impersonates them", h, k, was).
+		return bus.E(bus.Forbidden,
+			"the servers say that %s has another key: %s, and no longer %s. Either they replaced it, or someone is impersonating them",
+			h, k, was).
 			WithHint("unibusctl user verify %s", h)
 	}
 	t.Handles[h] = k
@@ -83,13 +85,14 @@ func (t *Trust) pinHandle(h bus.Handle, k bus.UserKey) error {
 // key with the same number.
 func (t *Trust) pinEncryptionKey(user bus.UserKey, k *bus.EncryptionKey, now time.Time) error {
 	if err := k.Verify(user); err != nil {
-		return bus.E(bus.Forbidden, "the encryption key that the servers give for %s is not signed by them: %w", user, err)
+		return bus.E(bus.Forbidden, "the encryption key that the servers returned for %s is not signed by that user: %w", user, err)
 	}
 	known := t.Users[user]
 	hash := seal.HashOf(k.Public)
 	switch {
 	case k.N < known.N:
-		return bus.E(bus.Forbidden, "the servers give encryption key %d of %s; there is a newer one, %d", k.N, user, known.N)
+		return bus.E(bus.Forbidden, "the servers returned encryption key %d for %s, but this client has already seen a newer one, %d",
+			k.N, user, known.N)
 	case k.N == known.N && known.Key != nil && *known.Key != hash:
 		return bus.E(bus.Forbidden, "%s has signed two encryption keys under the number %d", user, k.N)
 	case k.N > known.N:
@@ -194,9 +197,9 @@ func (ft *fileTrust) Update(f func(*Trust) error) error {
 		if e := new(fs.PathError); errors.As(writeErr, &e) { // the PathError would repeat the path
 			writeErr = e.Err
 		}
-		return bus.E(bus.Invalid, "encrypted rooms need a file in which to remember whom you trust, and %s cannot be written: %w",
+		return bus.E(bus.Invalid, "encrypted rooms need a trust file to remember other users' keys, but %s cannot be written: %w",
 			ft.path, writeErr).
-			WithHint("set UNIBUS_TRUST or --trust to a FILE that you keep, or give it to FileTrust")
+			WithHint("set UNIBUS_TRUST or --trust to a writable file on persistent storage. In Go, pass the path to FileTrust")
 	}
 	return nil
 }
@@ -209,7 +212,8 @@ func (ft *fileTrust) read() ([]byte, error) {
 	case err != nil:
 		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 	case info.Mode().Perm()&0o022 != 0:
-		return nil, bus.E(bus.Forbidden, "%s is writable by others than its owner", ft.path).WithHint("chmod 600 %s", ft.path)
+		return nil, bus.E(bus.Forbidden, "the trust file %s is unsafe, because it is writable by others",
+			ft.path).WithHint("chmod 600 %s", ft.path)
 	}
 	b, err := os.ReadFile(ft.path)
 	if err != nil {
@@ -225,7 +229,7 @@ func replaceFile(path string, b []byte) error {
 		return err
 	}
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // root could replace /dev/null
-		return errors.New("it is not a regular file, and is not replaced by one")
+		return errors.New("the path is not a regular file, so it won't be overwritten")
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {

@@ -93,7 +93,7 @@ func (s *Store) readChunk(ctx context.Context, id bus.RoomID, blob bus.StoredBlo
 			// file since its lookup.
 			current, err := s.Find(ctx, id, blob.Name)
 			if err == nil && current.ID != blob.ID {
-				err = bus.E(bus.NotFound, "somebody replaced the file meanwhile")
+				err = bus.E(bus.NotFound, "someone replaced the file during the download")
 			}
 			if err != nil {
 				return nil, err

@@ -72,14 +72,14 @@ func (s *Store) checkSpace(ctx context.Context, size int64) error {
 }
 
 func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
-	e := bus.E(bus.Conflict, "the cluster has no space for this file: all files together may have %d MiB", limit>>20)
+	e := bus.E(bus.Conflict, "the cluster has no space for this file: total file storage is limited to %d MiB", limit>>20)
 	switch level, _ := stream.LevelOf(c); {
 	case isElastic(c):
-		return e.WithHint("unibusctl room rm ROOM FILE; or an operator raises UNIBUS_FILE_STORAGE on every node")
+		return e.WithHint("unibusctl room rm ROOM FILE; or ask an operator to raise UNIBUS_FILE_STORAGE on every node")
 	case level < stream.Level8:
 		return e.WithHint("unibusctl room rm ROOM FILE; or an operator runs unibusctl cluster rollout finish, and raises UNIBUS_FILE_STORAGE")
 	}
-	return e.WithHint("unibusctl room rm ROOM FILE; or an operator raises max_bytes of stream %s, which was set by hand", Stream)
+	return e.WithHint("unibusctl room rm ROOM FILE; or ask an operator to raise max_bytes of stream %s, which was set manually", Stream)
 }
 
 // reserve sets the size limit of the stream, whose configuration is c, to at least the given number of bytes.

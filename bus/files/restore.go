@@ -139,7 +139,7 @@ func (u *Upload) writeCopy(savedID string, records <-chan stream.Record) error {
 			}
 		}
 	}
-	return bus.E(bus.Invalid, "the copy ends before file %s of room %s is whole", u.info.Name, u.room)
+	return bus.E(bus.Invalid, "the backup ends partway through file %s of room %s", u.info.Name, u.room)
 }
 
 // addTo returns the directory with the files of the batch.

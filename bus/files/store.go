@@ -208,7 +208,7 @@ func (s *Store) Size(ctx context.Context, rooms []bus.Room) (bytes int64, err er
 		for _, m := range msgs {
 			var d bus.BlobDirectory
 			if err := json.Unmarshal(m.Data, &d); err != nil {
-				return 0, bus.E(bus.Internal, "a directory of files cannot be read: %w", err)
+				return 0, bus.E(bus.Internal, "a room's file list cannot be read: %w", err)
 			}
 			for _, f := range d.Blobs {
 				bytes += f.Size
@@ -266,10 +266,10 @@ func (s *Store) readDirectory(ctx context.Context, id bus.RoomID) (bus.BlobDirec
 		return d, 0, err
 	}
 	if err := json.Unmarshal(msgs[0].Data, &d); err != nil {
-		return d, 0, bus.E(bus.Internal, "the directory of room %s cannot be read: %w", id, err)
+		return d, 0, bus.E(bus.Internal, "the file list of room %s cannot be read: %w", id, err)
 	}
 	if err := d.Validate(); err != nil || d.Room != id {
-		return d, 0, bus.E(bus.Internal, "the directory of room %s is invalid: %v", id, err)
+		return d, 0, bus.E(bus.Internal, "the file list of room %s is invalid: %v", id, err)
 	}
 	return d, msgs[0].Sequence, nil
 }
@@ -288,7 +288,7 @@ func (s *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 	for {
 		msgs, err := s.getLastMessages(ctx, append([]string{barrier}, filters...))
 		if err != nil {
-			return nil, bus.E(bus.Unavailable, "the blob store cannot be read now: %w", err)
+			return nil, bus.E(bus.Unavailable, "file storage cannot be read right now: %w", err)
 		}
 		proven := false
 		rest := msgs[:0]
@@ -303,7 +303,7 @@ func (s *Store) readCurrent(ctx context.Context, filters ...string) ([]stream.Me
 			return rest, nil
 		}
 		if stream.Pause(ctx, 10*time.Millisecond) != nil { // the replica lags
-			return nil, bus.E(bus.Unavailable, "the blob store cannot be read now: %w", context.Cause(ctx))
+			return nil, bus.E(bus.Unavailable, "file storage cannot be read right now: %w", context.Cause(ctx))
 		}
 	}
 }
@@ -340,7 +340,7 @@ func (s *Store) wrapStoreError(err error, what string) *bus.Error {
 	isAccountFull := errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage)
 	if stream.IsFull(err) || isAccountFull {
 		return bus.E(bus.Conflict, "the nodes have no space for more files: %w", err).
-			WithHint("unibusctl room rm ROOM FILE, or archive a durable room; or an operator raises STORAGE_GB in nodes.env")
+			WithHint("unibusctl room rm ROOM FILE, or archive a durable room; or ask an operator to raise STORAGE_GB in nodes.env")
 	}
 	return bus.E(bus.Unavailable, "%s: %w", what, err).WithHint("unibusctl cluster status")
 }
@@ -449,7 +449,7 @@ func encodeDirectory(d bus.BlobDirectory) ([]byte, error) {
 		return nil, bus.E(bus.Internal, "encode the directory of room %s: %w", d.Room, err)
 	}
 	if b.Len() > maxMessageSize-1<<10 {
-		return nil, bus.E(bus.Conflict, "the names of the %d files of room %s are too long to keep another one",
+		return nil, bus.E(bus.Conflict, "can't add another file: the names of the %d files in room %s have filled its file list",
 			len(d.Blobs), d.Room).WithHint("unibusctl room rm %s FILE", d.Room)
 	}
 	return bytes.TrimSpace(b.Bytes()), nil

@@ -61,8 +61,8 @@ func (s *Store) Begin(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*U
 func (s *Store) checkNameAllowed(name bus.BlobName) error {
 	if !name.IsLegacyName() && s.cfg.View.Level() < unicodeNamesLevel {
 		return bus.E(bus.Conflict,
-			"until the upgrade of the cluster is finished, the name of a file has only A-Z a-z 0-9 . _ + = @ , ~ - and spaces").
-			WithHint("an operator ends it: unibusctl cluster rollout finish")
+			"until the cluster upgrade is finished, file names can only contain A-Z a-z 0-9 . _ + = @ , ~ - and spaces").
+			WithHint("ask an operator to finish the upgrade: unibusctl cluster rollout finish")
 	}
 	return nil
 }
@@ -130,13 +130,16 @@ func (s *Store) withFile(d bus.BlobDirectory, blob bus.StoredBlob, pendingBytes 
 	l := s.cfg.Limits
 	switch {
 	case len(blobs) > min(l.Count, bus.MaxBlobCount):
-		return d, bus.E(bus.Conflict, "room %s has %d files and may not have more", d.Room,
+		return d, bus.E(bus.Conflict, "room %s has %d files and has reached its limit", d.Room,
 			len(d.Blobs)).WithHint("unibusctl room rm %s FILE; the limit is UNIBUS_BLOB_LIMITS, at most %d", d.Room, bus.MaxBlobCount)
 	case blob.Size > l.Bytes:
-		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", l.Bytes).WithHint("an operator raises UNIBUS_BLOB_LIMITS")
+		return d, bus.E(bus.Invalid, "a file may have at most %d bytes", l.Bytes).WithHint("ask an operator to raise UNIBUS_BLOB_LIMITS")
 	case total > l.Bytes:
-		return d, bus.E(bus.Conflict, "room %s would hold %d bytes, but may hold %d; this counts current uploads", d.Room,
-			total, l.Bytes).WithHint("unibusctl room files %s; or an operator raises UNIBUS_BLOB_LIMITS", d.Room)
+		return d, bus.E(bus.Conflict, "the files in room %s would total %d bytes, but the limit is %d (including uploads in progress)",
+			d.Room,
+			total, l.Bytes).
+			WithHint("unibusctl room files %s; delete files that you don't need, or ask an operator to raise UNIBUS_BLOB_LIMITS",
+				d.Room)
 	}
 	d.Blobs = blobs
 	return d, nil

@@ -264,7 +264,7 @@ func wrapStreamError(room bus.RoomID, err error) error {
 	var api *jetstream.APIError
 	if errors.As(err, &api) && slices.Contains(noSpaceCodes, api.ErrorCode) {
 		return bus.E(bus.Conflict, "there is no space for the messages of room %s: %s", room, strings.ToLower(api.Description)).
-			WithHint("archive a durable room that is over, or lower the retention of one; an operator raises STORAGE_GB in nodes.env")
+			WithHint("archive an unused durable room, reduce a room's retention, or ask an operator to raise STORAGE_GB in nodes.env")
 	}
 	return bus.E(bus.Unavailable, "the stream of room %s cannot be created now: %w", room, err).WithHint("unibusctl cluster status")
 }
@@ -300,7 +300,8 @@ func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	if _, failed := js.UpdateStream(back, config); failed != nil || !known {
 		return wrapStreamError(room, cmp.Or(failed, err))
 	}
-	return bus.E(bus.Conflict, "room %s has received messages meanwhile, and keeps them", room).WithHint("repeat the command")
+	return bus.E(bus.Conflict, "room %s has received new messages in the meantime, so its stream was left unchanged",
+		room).WithHint("repeat the command")
 }
 
 // Drop deletes the stream of a room with all its messages. It is safe to repeat.

@@ -181,11 +181,12 @@ func (r *Restore) wrapError(err error) error {
 	var api *jetstream.APIError
 	switch {
 	case errors.As(err, &api) && api.ErrorCode == errRestoreExists:
-		return bus.E(bus.Conflict, "there is a stream of room %s already", r.room).WithHint("the same command with --dry-run")
+		return bus.E(bus.Conflict, "room %s already has a stream", r.room).WithHint("run the command again with --dry-run")
 	case errors.As(err, &api) && slices.Contains(noSpaceCodes, api.ErrorCode):
 		return wrapStreamError(r.room, err)
 	case errors.Is(err, nats.ErrPermissionViolation):
-		return bus.E(bus.Unavailable, "the messages of room %s cannot be restored: the servers do not let this key: %w", r.room, err).
+		return bus.E(bus.Unavailable, "the messages of room %s cannot be restored, because this key doesn't have permission: %w",
+			r.room, err).
 			WithHint("unibusctl config render, and deploy: the nodes' configuration lacks this permission")
 	}
 	return bus.E(bus.Unavailable, "the messages of room %s cannot be restored: %w", r.room, err).WithHint("repeat the command to continue")
@@ -252,7 +253,7 @@ func (r *Restore) sendChunks(ctx context.Context, minBytes int) error {
 func (r *Restore) Finish(ctx context.Context) error {
 	defer r.Abandon()
 	if r.count != r.extent.Messages || r.lastSeq > r.extent.LastSeq {
-		return bus.E(bus.Invalid, "the backup has %d messages of room %s, not the %d that it declares", r.count, r.room, r.extent.Messages)
+		return bus.E(bus.Invalid, "the backup contains %d messages for room %s, but should contain %d", r.count, r.room, r.extent.Messages)
 	}
 	if err := r.finishArchive(ctx); err != nil {
 		return err
@@ -317,7 +318,7 @@ func (r *Restore) waitForReplicas(ctx context.Context) error {
 			err = fmt.Errorf("%d of %d followers are current", current, stream.Replicas-1)
 		}
 		if stream.Pause(ctx, pollInterval) != nil {
-			return r.wrapError(fmt.Errorf("the stream is not on three nodes in time: %w", err))
+			return r.wrapError(fmt.Errorf("timed out waiting for the stream to be replicated to three nodes: %w", err))
 		}
 	}
 }

@@ -78,7 +78,7 @@ func (r *Restore) verifyState(ctx context.Context) error {
 		return nil
 	})
 	if err == nil && (len(r.values) > 0 || read.LastSeq < r.extent.LastSeq) {
-		return bus.E(bus.Internal, "state room %s was restored, and %d topics lack their value from the backup", r.room, len(r.values)).
+		return bus.E(bus.Internal, "state room %s was restored, but %d topics are missing their backed-up value", r.room, len(r.values)).
 			WithHint("keep the backup; unibusctl status")
 	}
 	return err

@@ -275,7 +275,8 @@ func (v *View) AcceptRollback(ctx context.Context) error {
 	revision := v.data.rollback.revision
 	v.mu.RUnlock()
 	if lost == nil {
-		return bus.E(bus.Conflict, "there is no loss to accept: no service remembers more than the servers have").WithHint("unibusctl cluster status")
+		return bus.E(bus.Conflict,
+			"there is no loss to accept: no service has seen newer records than those the servers store").WithHint("unibusctl cluster status")
 	}
 	if err := writeRollbackRecord(v.cfg.Conn, rollbackRecord{Seen: lost.Seen, Accepted: true, revision: revision}); err != nil {
 		return bus.E(bus.Unavailable, "cannot write: %w", err)

@@ -115,7 +115,7 @@ func New(cfg Config) (*View, error) {
 	}
 	for _, token := range []string{cfg.Service, cfg.Node} {
 		if !instanceTokenPattern.MatchString(token) {
-			return nil, bus.E(bus.Invalid, "%q cannot name an instance: use a-z A-Z 0-9 _ -", token)
+			return nil, bus.E(bus.Invalid, "invalid instance name %q: use a-z A-Z 0-9 _ -", token)
 		}
 	}
 	js := stream.JetStream(cfg.Conn)

@@ -15,7 +15,8 @@ import (
 // removed.
 func Combine(full, state *Snapshot) (*Snapshot, error) {
 	if !sameCluster(full, state) {
-		return nil, bus.E(bus.Invalid, "the state backup is from another cluster than the backup; a restored cluster counts as another one").
+		return nil, bus.E(bus.Invalid,
+			"the two backups don't match: the state backup is from another cluster (a restored cluster counts as a new one)").
 			WithHint("use a state backup and a backup of the same cluster; or restore the newer file alone, and then the older one with --merge")
 	}
 	if isOlder(state, full) {

@@ -50,7 +50,7 @@ func StreamNameOf(word string) (string, error) {
 		}
 		names = append(names, name)
 	}
-	return "", bus.E(bus.NotFound, "no stream %.70q: there are %s", word, strings.Join(names, ", "))
+	return "", bus.E(bus.NotFound, "no stream %.70q: choose one of %s", word, strings.Join(names, ", "))
 }
 
 // StateOf determines whether a stream is writable, frozen or missing, by attempting writes for at most 15 s. It returns a
@@ -145,7 +145,7 @@ func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each fu
 	}
 	if len(held) < 2 {
 		return out, bus.E(bus.Unavailable,
-			"only %d servers report on their replica of %s: two are needed to be sure that the copy is complete", len(held), name).
+			"only %d servers reported on their replica of %s, but two are needed to be sure that the copy is complete", len(held), name).
 			WithHint("unibusctl cluster status")
 	}
 	last := map[string]uint64{}
@@ -184,7 +184,7 @@ func (s StreamState) Repairable(name string) error {
 	case StreamMissing:
 		return bus.E(bus.NotFound, "there is no stream %s", name).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
-	return bus.E(bus.Conflict, "stream %s is not frozen: it takes writes, and what is written to it must not be lost", name).
+	return bus.E(bus.Conflict, "stream %s is not frozen: it still takes writes, so recreating it could lose data", name).
 		WithHint("unibusctl --direct cluster check")
 }
 
@@ -248,19 +248,19 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 	}
 	sum, out, err := loadMessages(ctx, nc, name, first, keep, from)
 	if err != nil {
-		return out, bus.E(bus.Unavailable, "stream %s cannot be filled: %w", name,
+		return out, bus.E(bus.Unavailable, "can't copy the saved records into stream %s: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
 	loading.Replicas = stream.Replicas
 	if _, err := js.UpdateStream(ctx, loading); err != nil {
-		return out, bus.E(bus.Unavailable, "stream %s is filled, but its replicas cannot be added: %w", name,
+		return out, bus.E(bus.Unavailable, "the records of stream %s were restored, but its replicas cannot be added: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
 	if err := waitForReplicas(ctx, nc, name); err != nil {
 		return out, err
 	}
 	if _, err := js.UpdateStream(ctx, want); err != nil {
-		return out, bus.E(bus.Unavailable, "stream %s is filled and cannot be opened: %w", name,
+		return out, bus.E(bus.Unavailable, "the records of stream %s were restored, but it can't be reopened for writes: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
 	if err := waitUntilWritable(ctx, nc, name); err != nil {
@@ -322,7 +322,7 @@ func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, n
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
 	for _, subject := range subjects {
 		if !strings.HasPrefix(strings.TrimPrefix(subject, prefix), stream.BarrierPrefix) {
-			return bus.E(bus.Conflict, "stream %s exists and holds records: a copy cannot replace it", name).
+			return bus.E(bus.Conflict, "stream %s already exists and holds records, so it won't be replaced with the saved copy", name).
 				WithHint("unibusctl --direct cluster check")
 		}
 	}
@@ -348,7 +348,8 @@ func loadMessages(
 			select {
 			case ack := <-acks[0].Ok():
 				if ack.Sequence != first+out.Messages {
-					return fmt.Errorf("sequence %d became %d: somebody else writes into it", first+out.Messages, ack.Sequence)
+					return fmt.Errorf("record %d was stored at sequence %d: something else is writing to the stream",
+						first+out.Messages, ack.Sequence)
 				}
 				out.Messages++
 				acks = acks[1:]
@@ -434,7 +435,8 @@ func waitForReplicas(ctx context.Context, nc *nats.Conn, name string) error {
 			return nil
 		}
 		if stream.Pause(ctx, healthPollInterval) != nil {
-			return bus.E(bus.Unavailable, "stream %s is filled, but not on three nodes in time: leader=%s followers_current=%d/%d",
+			return bus.E(bus.Unavailable,
+				"stream %s was restored, but replicating it to three nodes timed out: leader=%s followers_current=%d/%d",
 				name, h.Leader, h.FollowersCurrent, stream.Replicas-1).WithHint("unibusctl cluster repair %s --from FILE", name)
 		}
 	}
@@ -510,7 +512,7 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 			if stream.Pause(ctx, healthPollInterval) != nil {
 				return out, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
 					r.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
-					WithHint("repeat the command to confirm it")
+					WithHint("run the command again to confirm that they are all revoked")
 			}
 		}
 	}

@@ -318,7 +318,7 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 		}
 		if others > 0 {
 			return bus.E(bus.Conflict,
-				"the cluster is not empty: %s has %d records that differ from the backup or are not in it, %s the first",
+				"the cluster is not empty: %s has %d records that differ from the backup or are not in it, starting with %s",
 				part, others, first).
 				WithHint("add --merge to write only what is missing; add --dry-run too, to see the differences first")
 		}
@@ -645,7 +645,7 @@ func verifyRestore(ctx context.Context, v *lease.View, p *restorePlan) error {
 		return bus.E(bus.Internal,
 			"%d records differ from the backup, the first is %s: somebody changed them meanwhile, or they were lost",
 			len(wrong), wrong[0]).
-			WithHint("the same command with --merge --dry-run shows the difference")
+			WithHint("to see the differences, run the command again with --merge --dry-run")
 	}
 	return nil
 }

@@ -356,7 +356,8 @@ func (s *Snapshot) Users() access.State {
 // at that level might not be able to read its records.
 func (s *Snapshot) ReadableAt(level stream.Level) error {
 	if s.Level > level {
-		return bus.E(bus.Conflict, "the backup has records of level %d, and this cluster is at level %d", s.Level, level).
+		return bus.E(bus.Conflict, "the backup has records of level %d (its storage format version), but this cluster is only at level %d",
+			s.Level, level).
 			WithHint("unibusctl cluster rollout finish")
 	}
 	return nil

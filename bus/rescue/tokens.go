@@ -116,7 +116,7 @@ func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, o RestoreOption
 	for _, id := range o.ReviveTokens.IDs {
 		if !slices.ContainsFunc(p.tokens, func(t RestoredToken) bool { return t.ID == id }) {
 			return bus.E(bus.NotFound, "login token %.16s is not in the backup, or has ended there or here", id).
-				WithHint("the same command with --dry-run, and without that token, lists those that can work again")
+				WithHint("to list the tokens that can be restored, run the command again with --dry-run and without that token")
 		}
 	}
 	return nil

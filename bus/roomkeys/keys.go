@@ -48,7 +48,7 @@ const (
 func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.UserKey, after uint64, limit int) (bus.RoomKeys, error) {
 	state := from.State()
 	if to != user && !state.Replaced(to, user) {
-		return bus.RoomKeys{}, bus.E(bus.Forbidden, "%s is not a key that you have replaced", to)
+		return bus.RoomKeys{}, bus.E(bus.Forbidden, "%s is not one of your previous keys", to)
 	}
 	r, _, ok := state.Room(room)
 	if !ok {
@@ -114,7 +114,8 @@ func Read(ctx context.Context, from recordReader, room bus.RoomID, user, to bus.
 }
 
 func notEncryptedError(room bus.RoomID) *bus.Error {
-	return bus.E(bus.Conflict, "room %s is not encrypted; that is decided when a room is created", room).WithHint("unibusctl room move --help")
+	return bus.E(bus.Conflict, "room %s is not encrypted, and encryption can only be enabled when a room is created",
+		room).WithHint("unibusctl room move --help")
 }
 
 // compareRoster compares a room's newest signed member list with its current members and users. It returns the reasons why
@@ -240,7 +241,7 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 }
 
 func epochConflictError(r *seal.Roster) *bus.Error {
-	return bus.E(bus.Conflict, "somebody else has made epoch %d of room %s", r.Epoch,
+	return bus.E(bus.Conflict, "someone else has already created key epoch %d of room %s", r.Epoch,
 		r.Room).WithHint("unibusctl room rekey %s makes the next one if it is needed", r.Room)
 }
 
@@ -269,11 +270,11 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 	}
 	if a := r.Appointed; a != nil {
 		if gone := change.InvalidInviterReason(state, a.Admin.NKey()); gone != "" {
-			return bus.E(bus.Forbidden, "this appointment is void: %s",
+			return bus.E(bus.Forbidden, "this appointment of a room owner is void: %s",
 				gone).WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
 		}
 		if gone := change.AdminLostReason(state, a.Admin.NKey(), appointedAfter(state, r, newest)); gone != "" {
-			return bus.E(bus.Forbidden, "this appointment may be void: %s", gone).
+			return bus.E(bus.Forbidden, "this appointment of a room owner may be void: %s", gone).
 				WithHint("if it is wanted, an admin runs unibusctl room remove %s %s, and adds them as owner again",
 					r.Room, state.NameOf(r.Signer))
 		}
@@ -305,10 +306,11 @@ func appointedAfter(state access.State, r *seal.Roster, newest *epochRecord) tim
 // checks are skipped.
 func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes [][]byte, stored bool) (newest uint64, err error) {
 	if len(envelopes) != len(r.Members) {
-		return 0, bus.E(bus.Invalid, "there are %d envelopes for %d members", len(envelopes), len(r.Members))
+		return 0, bus.E(bus.Invalid, "the request has %d encrypted copies of the room key for %d members, but needs one per member",
+			len(envelopes), len(r.Members))
 	}
 	if !maySend(state, by, r) {
-		return 0, bus.E(bus.Forbidden, "the roster is signed by %s, and not by its sender", r.Signer)
+		return 0, bus.E(bus.Forbidden, "the room's member list is signed by %s rather than by the user who uploaded it", r.Signer)
 	}
 	for _, m := range state.Members(r.Room) {
 		newest = max(newest, m.Revision)
@@ -331,7 +333,7 @@ func checkEpoch(state access.State, by bus.UserKey, r *seal.Roster, envelopes []
 			return 0, bus.E(bus.Conflict, "the encryption key of %s has changed", u.Handle)
 		}
 		if err := seal.CheckEnvelope(envelopes[i], r, r.Signer, index.User, *u.EncryptionKey); err != nil {
-			return 0, bus.E(bus.Invalid, "envelope %d is refused: %w", i, err)
+			return 0, bus.E(bus.Invalid, "encrypted copy %d of the room key was rejected: %w", i, err)
 		}
 	}
 	return newest, nil
@@ -370,7 +372,7 @@ func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entr
 	writers.Wait()
 	if err := context.Cause(ctx); err != nil {
 		if bus.CodeOf(err) == bus.Internal {
-			return bus.E(bus.Unavailable, "the envelopes of epoch %d of room %s are not all written: %w", r.Epoch, r.Room, err)
+			return bus.E(bus.Unavailable, "the new key (epoch %d) of room %s wasn't stored for all members: %w", r.Epoch, r.Room, err)
 		}
 		return err
 	}
@@ -382,7 +384,7 @@ func writeEnvelopes(ctx context.Context, a *change.Attempt, r *seal.Roster, entr
 func putEnvelopes(ctx context.Context, a *change.Attempt, room bus.RoomID, e kvEntry) error {
 	err := a.Put(ctx, stream.RoomKeys, e.key, e.value)
 	if known := new(bus.Error); err != nil && !errors.As(err, &known) {
-		return bus.E(bus.Unavailable, "%s: an envelope of room %s was not stored: %w", quorum.Fault(err), room, err)
+		return bus.E(bus.Unavailable, "%s: a member's copy of the key for room %s was not stored: %w", quorum.Fault(err), room, err)
 	}
 	return err
 }
@@ -417,7 +419,9 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 		return change.Result{}, err
 	}
 	if newest == nil || (!newest.roster.IsOwner(by) && user != by) {
-		return change.Result{}, bus.E(bus.Forbidden, "only an owner in the newest roster of room %s gives keys to others", room)
+		return change.Result{}, bus.E(bus.Forbidden,
+			"only an owner in the newest roster (signed member list) of room %s can share its keys",
+			room)
 	}
 	slices.SortFunc(envelopes, func(a, b bus.GrantedKey) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	for _, g := range envelopes {
@@ -429,7 +433,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 			return change.Result{}, err
 		}
 		if e == nil {
-			return change.Result{}, bus.E(bus.NotFound, "room %s has no epoch %d", room, g.Epoch)
+			return change.Result{}, bus.E(bus.NotFound, "room %s has no epoch %d (key generation)", room, g.Epoch)
 		}
 		if _, in := e.roster.Member(user); in && e.Complete {
 			return change.Result{}, bus.E(bus.Conflict, "%s has the key of epoch %d", u.Handle, g.Epoch)
@@ -439,7 +443,7 @@ func Grant(ctx context.Context, store *change.Store, room bus.RoomID, user bus.U
 				return change.Result{}, bus.E(bus.Forbidden,
 					"a member can store only keys that they already have; other keys must come from an owner of room %s", room)
 			}
-			return change.Result{}, bus.E(bus.Invalid, "the envelope for epoch %d is refused: %w", g.Epoch, err)
+			return change.Result{}, bus.E(bus.Invalid, "the encrypted room key for epoch %d was rejected: %w", g.Epoch, err)
 		}
 		if err := putEnvelopes(ctx, a, room, e.singleEnvelopeEntry(user, g.Envelope)); err != nil {
 			return change.Result{}, err

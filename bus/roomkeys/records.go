@@ -182,7 +182,7 @@ func (s *epochStore) getEpoch(ctx context.Context, epoch uint64) (*epochRecord, 
 func (s *epochStore) requireEpoch(ctx context.Context, epoch uint64) (*epochRecord, error) {
 	e, err := s.getEpoch(ctx, epoch)
 	if err == nil && e == nil {
-		err = bus.E(bus.Internal, "room %s lacks epoch %d, although it has later ones", s.room, epoch)
+		err = bus.E(bus.Internal, "the key history of room %s is missing epoch %d, although it has later ones", s.room, epoch)
 	}
 	return e, err
 }
@@ -253,7 +253,7 @@ func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.U
 			return nil, err
 		case m == nil: // an owner can grant what an interrupted epoch lacks
 		case len(m.Data) < at+seal.EnvelopeSize:
-			return nil, bus.E(bus.Internal, "the envelopes of epoch %d of room %s are cut off", e.Epoch, s.room)
+			return nil, bus.E(bus.Internal, "the stored keys for epoch %d of room %s are truncated", e.Epoch, s.room)
 		default:
 			return bytes.Clone(m.Data[at : at+seal.EnvelopeSize]), nil
 		}

@@ -72,10 +72,10 @@ func envelopeSignedBytes(context, sealed []byte) []byte {
 func SealEnvelope(s sig.Signer, r *Roster, k Key, user bus.UserKey, public bus.EncryptionKey) ([]byte, error) {
 	to := Member{User: user, N: public.N, Key: HashOf(public.Public)}
 	if m, ok := r.Member(user); ok && (m.N != to.N || m.Key != to.Key) {
-		return nil, bus.E(bus.Conflict, "the roster names a different encryption key of %s", user)
+		return nil, bus.E(bus.Conflict, "the room's signed member list contains a different encryption key for %s", user)
 	}
 	if k.Commitment(r.Room, r.Epoch) != r.Commitment {
-		return nil, bus.E(bus.Internal, "the key does not match the commitment of the roster")
+		return nil, bus.E(bus.Internal, "the room key does not match the commitment in the room's signed member list")
 	}
 	kem, kdf, aead := hpkeSuite()
 	pk, err := kem.NewPublicKey(public.Public)
@@ -109,7 +109,7 @@ func CheckEnvelope(raw []byte, r *Roster, sender, user bus.UserKey, public bus.E
 func (e *envelope) check(r *Roster, sender bus.UserKey, to Member) error {
 	if e.sender != sender || e.keyNumber != to.N ||
 		!ed25519.Verify(sender[:], envelopeSignedBytes(envelopeContext(r, to, sender), e.sealed), e.signature) {
-		return bus.E(bus.Unauthenticated, "the envelope for %s, epoch %d of room %s, has no valid signature of %s",
+		return bus.E(bus.Unauthenticated, "the room key sent to %s (epoch %d of room %s) has no valid signature from %s",
 			to.User, r.Epoch, r.Room, sender)
 	}
 	return nil
@@ -132,14 +132,14 @@ func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 		return Key{}, err
 	}
 	if !r.IsOwner(e.sender) && !newest.IsOwner(e.sender) && e.sender != p.user {
-		return Key{}, bus.E(bus.Forbidden, "the envelope for epoch %d of room %s is from %s, who is not an owner",
+		return Key{}, bus.E(bus.Forbidden, "the key for epoch %d of room %s was sent by %s, who is not an owner",
 			r.Epoch, r.Room, e.sender)
 	}
 	_, hash := p.Public()
 	to := Member{User: p.user, N: p.keyNumber, Key: hash}
 	if m, ok := r.Member(p.user); ok && (m.N != to.N || m.Key != to.Key) {
 		return Key{}, bus.E(bus.Unauthenticated,
-			"the roster of room %s, epoch %d, names an encryption key for this user that is not theirs", r.Room, r.Epoch)
+			"the signed member list of room %s (epoch %d) contains an encryption key for this user that is not theirs", r.Room, r.Epoch)
 	}
 	if err := e.check(r, e.sender, to); err != nil {
 		return Key{}, err
@@ -147,13 +147,14 @@ func OpenEnvelope(raw []byte, p *PrivateKey, r, newest *Roster) (Key, error) {
 	_, kdf, aead := hpkeSuite()
 	plain, err := hpke.Open(p.key, kdf, aead, append([]byte(domainRoomKey), envelopeContext(r, to, e.sender)...), e.sealed)
 	if err != nil || len(plain) != len(Key{}) {
-		return Key{}, bus.E(bus.Unauthenticated, "the envelope for epoch %d of room %s cannot be decrypted: %w", r.Epoch, r.Room, err)
+		return Key{}, bus.E(bus.Unauthenticated, "your copy of the key for epoch %d of room %s cannot be decrypted: %w",
+			r.Epoch, r.Room, err)
 	}
 	k := Key(bytes.Clone(plain))
 	have := k.Commitment(r.Room, r.Epoch)
 	if subtle.ConstantTimeCompare(have[:], r.Commitment[:]) != 1 {
 		return Key{}, bus.E(bus.Unauthenticated,
-			"the envelope for epoch %d of room %s contains a key that does not match the roster: the sender gives members different keys",
+			"the key for epoch %d of room %s does not match the signed member list: the sender may be giving members different keys",
 			r.Epoch, r.Room)
 	}
 	return k, nil

@@ -186,7 +186,7 @@ func (e Epoch) Open(sender bus.UserKey, topic string, raw []byte, known *Signatu
 	plain, err := known.aeadOf(e).Open(nil, header[headerSize-chacha20poly1305.NonceSizeX:], raw[headerSize:], ad)
 	if err != nil {
 		return Message{}, bus.E(bus.Unauthenticated,
-			"a message of %s in room %s cannot be decrypted: it was changed, or sent to another place", sender, r.Room)
+			"a message from %s in room %s cannot be decrypted: it was modified, or was originally sent somewhere else", sender, r.Room)
 	}
 	rest := plain[ed25519.SignatureSize:]
 	path, payload, ok := cutPath(rest)

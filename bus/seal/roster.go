@@ -143,7 +143,7 @@ func (r *Roster) check() error {
 			return err
 		}
 		if m.Role.Rank() == 0 || m.N == 0 {
-			return bus.E(bus.Invalid, "the line of %s in the roster has no role or no key", m.User)
+			return bus.E(bus.Invalid, "the entry for %s in the room's member list is missing a role or a key", m.User)
 		}
 		if i > 0 && bytes.Compare(r.Members[i-1].User[:], m.User[:]) >= 0 {
 			return bus.E(bus.Invalid, "the members of the roster are not sorted, or somebody is in it twice")
@@ -237,7 +237,7 @@ func (r *Roster) IsOwner(u bus.UserKey) bool {
 // checkWriter returns a bus.Forbidden error unless the roster lists u as a writer or owner.
 func (r *Roster) checkWriter(u bus.UserKey) error {
 	if m, _ := r.Member(u); !m.Role.MayPublish() {
-		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, does not let %s write", r.Room, r.Epoch, u)
+		return bus.E(bus.Forbidden, "the signed member list of room %s (epoch %d) does not let %s write", r.Room, r.Epoch, u)
 	}
 	return nil
 }
@@ -268,9 +268,9 @@ func (r *Roster) VerifySuccessor(before *Roster, room bus.RoomID, creator bus.Us
 			"the roster of room %s, epoch %d, does not follow the previous roster: somebody changed the room's history", room, r.Epoch)
 	case r.Appointed != nil && (admin == nil || !admin(r.Appointed.Admin)):
 		return bus.E(bus.Forbidden,
-			"the roster of room %s, epoch %d, depends on an appointment by %s, whom this client does not trust as an admin",
+			"the member list of room %s (epoch %d) relies on an appointment by %s, whom this client does not trust as an admin",
 			room, r.Epoch, r.Appointed.Admin).
-			WithHint("unibusctl user verify %s --admin trusts them, after comparing the fingerprint with theirs", r.Appointed.Admin)
+			WithHint("unibusctl user verify %s --admin; compare the fingerprint with that admin before you trust them", r.Appointed.Admin)
 	case r.Appointed == nil && !maySign(r.Signer):
 		return bus.E(bus.Forbidden, "the roster of room %s, epoch %d, is signed by %s, who was not an owner of the room",
 			room, r.Epoch, r.Signer)

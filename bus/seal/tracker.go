@@ -90,7 +90,7 @@ func (t *Tracker) Observe(sender bus.UserKey, m Message) (Order, error) {
 }
 
 func replayError(sender bus.UserKey, m Message) error {
-	return bus.E(bus.Conflict, "message %d of %s has arrived before", m.Counter, sender)
+	return bus.E(bus.Conflict, "message %d from %s is a duplicate", m.Counter, sender)
 }
 
 // evictOldest makes room for a new session by removing the least recently used one, judged by send time. It does nothing

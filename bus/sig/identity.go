@@ -32,7 +32,7 @@ type Identity struct {
 func ParseIdentity(seed []byte) (*Identity, error) {
 	prefix, raw, err := nkeys.DecodeSeed(bytes.TrimSpace(seed))
 	if err != nil || len(raw) != ed25519.SeedSize {
-		return nil, bus.E(bus.Invalid, "this is not an nkey seed: one line SU... is expected").
+		return nil, bus.E(bus.Invalid, "this is not an nkey seed: expected a single line starting with SU").
 			WithHint("unibusctl identity new --out FILE")
 	}
 	if prefix != nkeys.PrefixByteUser {

@@ -64,7 +64,7 @@ func TestRefusalNamesTheCommand(t *testing.T) {
 	u := mustGrant(t, c, bus.User{Handle: "web"}, untilHour(1, presets("write-bucket:carts")))
 	u = mustGrant(t, c, u, amending(mayPublish(nil, []string{">"})))
 	_, err := c.Grant(u, "shop", amending(mayPublish([]string{"status.>"}, nil)))
-	const want = "to give that: unibusctl account grant shop web --full --preset write-bucket:carts --allow-publish 'status.>' --expires 2030-01-01T01:00:00Z"
+	const want = "if you intend to allow that, grant it explicitly: unibusctl account grant shop web --full --preset write-bucket:carts --allow-publish 'status.>' --expires 2030-01-01T01:00:00Z"
 	if refusal, ok := errors.AsType[*bus.Error](err); !ok || refusal.Code != bus.Conflict || refusal.Hint != want {
 		t.Errorf("%#v", err)
 	}

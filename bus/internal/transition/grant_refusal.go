@@ -23,7 +23,7 @@ func refuseGrant(h bus.Handle, s grantState, m mandate, gain unnamedGain) error 
 	}
 	g := gain.period.AccountGrant
 	return bus.E(bus.Conflict, "that would let %s %s in account %s, which the command does not name%s", h, gain.what, g.Account, reason).
-		WithHint("to give that: unibusctl account grant %s %s %s", g.Account, h, s.flagsFor(g))
+		WithHint("if you intend to allow that, grant it explicitly: unibusctl account grant %s %s %s", g.Account, h, s.flagsFor(g))
 }
 
 // flagsFor returns the flags of account grant that give g to a user with the grants s.

@@ -16,7 +16,7 @@ func (c Change) CheckRename(old, renamed bus.User) error {
 	const hint = "unibusctl account revoke %s %s; after the rename: unibusctl account grant %s %s --follow-groups, and set any limits again"
 	for _, g := range renamed.AccountGrants() {
 		if gain := findUnnamedGain(old, renamed, g.Account, c.At, mandate{}); gain != nil {
-			return bus.E(bus.Conflict, "the rights of %s in account %s depend on the handle: a rename would let them %s",
+			return bus.E(bus.Conflict, "the permissions of %s in account %s depend on the handle (username): a rename would let them %s",
 				old.Handle, g.Account, gain.what).WithHint(hint, g.Account, old.Handle, g.Account, renamed.Handle)
 		}
 	}
@@ -26,7 +26,8 @@ func (c Change) CheckRename(old, renamed bus.User) error {
 	}
 	for _, l := range old.GroupLimits(c.At) {
 		if l.Rights != nil && slices.ContainsFunc(slices.Concat(l.Rights.Publish.Deny, l.Rights.Subscribe.Deny), hasHandle) {
-			return bus.E(bus.Conflict, "the limits of %s in account %s depend on the handle: a rename would lift them", old.Handle, l.Account).
+			return bus.E(bus.Conflict, "the restrictions on %s in account %s depend on the handle (username): a rename would lift them",
+				old.Handle, l.Account).
 				WithHint(hint, l.Account, old.Handle, l.Account, renamed.Handle)
 		}
 	}

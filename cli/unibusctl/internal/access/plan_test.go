@@ -150,7 +150,7 @@ func TestPlan(t *testing.T) {
 		"an owner for a day":      {file: "rooms: {lab: {members: {bob: owner until 2026-12-24}}}", wrong: "room lab names no owner"},
 		"an end for admins":       {file: "users: {ann: {role: admin, expires: 2027-12-30}, root: {role: admin, expires: 2027-12-30}}", wrong: "the access of every admin would expire"},
 		"eleven hooks":            {file: "rooms: {alerts: {durable: true, hooks: {a: {}, b: {}, c: {}, d: {}, e: {}, f: {}, g: {}, h: {}, i: {}, j: {}}}}", wrong: "room alerts would have 11 hooks, but the limit is 10"},
-		"a hook for ever":         {file: "rooms: {alerts: {durable: true, hooks: {a: {expires: 2090-01-01}}}}", wrong: "a hook must expire after"},
+		"a hook for ever":         {file: "rooms: {alerts: {durable: true, hooks: {a: {expires: 2090-01-01}}}}", wrong: "a webhook's lifetime must be"},
 		"a broken template":       {file: "rooms: {alerts: {durable: true, hooks: {a: {template: '{{.x'}}}}", wrong: "hook a of room alerts"},
 		"a former name":           {file: "users: {idina: {}}", wrong: "idina is a former name of ann"},
 		"a test of nobody":        {file: "tests: {ann: cannot publish opps}", wrong: "names a user or a room that does not exist"},

@@ -78,7 +78,7 @@ func TestPlanOfSettings(t *testing.T) {
 		"rooms: {plain: {retention: {max_age: 1d}}}":                  {err: "write durable: true"},
 
 		"users: {carl: {budget: 2}}":                                          {steps: []string{"set the budget of carl to 2"}},
-		"users: {carl: {budget: 0}}":                                          {err: "the quota must be 1 to"},
+		"users: {carl: {budget: 0}}":                                          {err: "the quota multiplier must be 1 to"},
 		"users: {zoe: {expires_after: 30d}}":                                  {steps: []string{"invite zoe, member for 30d"}},
 		"users: {zoe: {expires_after: 30d, expires: 2030-01-01}}":             {err: "not both"},
 		"users: {pat: {expires_after: 1d}}":                                   {steps: []string{"-withdraw the invite of pat", "-withdraw the invite of pat", "invite pat, member for 1d"}},

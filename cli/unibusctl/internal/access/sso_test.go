@@ -54,7 +54,7 @@ func TestSSOSection(t *testing.T) {
 		head + "  groups: {oncall: {old: writer}}\n":                                            "which is archived",
 		head + "  groups: {oncall: {nowhere: writer}}\n":                                        "which does not exist",
 		head + "  groups: {oncall: {ops: boss}}\n":                                              "a room role is reader, writer or owner",
-		head + "  lasts: 8d\n":                                                                  "lasts must be at least 10s and at most sign_in",
+		head + "  lasts: 8d\n":                                                                  "sso.lasts must be at least 10s and no longer than sso.sign_in",
 		"sso: {issuer: http://id.example.org, client: unibus}\n":                                "it must be the https:// address",
 		"sso:\n  issuer:\n  client: unibus\n":                                                   "issuer has no value",
 		"sso: {client: unibus}\n":                                                               "issuer is missing",

@@ -16,7 +16,7 @@ func TestInventoryDeclaresShares(t *testing.T) {
 		t.Errorf("the shares are %s", got)
 	}
 	for rows, want := range map[string]string{
-		`SHARE_1="from=shop to=gone subjects=a"`:                                              ":2: SHARE_1: a share names gone, which is not a declared",
+		`SHARE_1="from=shop to=gone subjects=a"`:                                              ":2: SHARE_1: a share refers to gone, which is not a declared",
 		`SHARE_1="from=shop to=stats subjects=>"`:                                             ":2: SHARE_1: \">\" cannot be shared",
 		`SHARE="from=shop to=stats subjects=a"`:                                               "SHARE_1",
 		"SHARE_1='from=shop to=stats subjects=a.>'\nSHARE_2='from=shop to=stats service=a.b'": ":3: SHARE_2: in account stats",
