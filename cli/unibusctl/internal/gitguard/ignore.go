@@ -1,5 +1,5 @@
-// Package gitguard keeps secrets out of Git. It writes the .gitignore of a cluster directory, and finds the secrets that Git would
-// take elsewhere.
+// Package gitguard helps operators avoid committing secrets to Git. It writes a .gitignore for the cluster directory,
+// which holds a cluster's configuration and keys. It also finds secret files elsewhere that Git doesn't ignore.
 package gitguard
 
 import (

@@ -1,4 +1,5 @@
-// Package longwork ends long work when it stops advancing, and tells how far it is. Both travel in the work's context.
+// Package longwork cancels a long-running operation when it stops making progress, and reports how far the operation
+// has got. The time limit and the progress reporting are both carried in the operation's context.
 package longwork
 
 import (

@@ -1,12 +1,14 @@
-// Package proxy connects NATS programs that have no TLS or login to one application account, as one user.
+// Package proxy lets NATS clients without TLS or credentials connect to unibus. All clients of a proxy act as the same
+// user in one application account.
 //
-// Each connection of a program gets its own connection to a node, a link. The proxy replaces the program's CONNECT, and hides the
-// nodes' addresses. It passes on nothing else from the program until the node has confirmed the account. It never repeats a message,
-// apart from a request for a stream or consumer that the node has refused, and only a node responds to a program's PING.
+// For each client, the proxy opens a separate connection to a node, called a link. It replaces the client's CONNECT and
+// hides the nodes' addresses. Nothing else from the client is forwarded until the node has confirmed the account. The
+// proxy never answers a client's PING itself. It never resends a message either, except for a stream or consumer
+// request that the node rejected.
 //
-// A program's connection ends with its link, so that its library knows of the break. The exception is a publisher that can have lost
-// nothing: it gets a new link, by a new login.
+// When a link breaks, the proxy closes the client's connection so that the client library notices. As an exception, a
+// publisher that can't have lost anything stays connected while the proxy logs in again on a new link.
 //
-// If a login fails, the proxy logs why, and closes the socket without an error. The program cannot mend the proxy's credential, and
-// most libraries stop for good after two refusals.
+// If a login fails, the proxy logs the reason and closes the socket without sending an error. The client can't fix the
+// proxy's credential, and most libraries stop reconnecting permanently after two rejections.
 package proxy

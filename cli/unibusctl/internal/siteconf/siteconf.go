@@ -1,4 +1,5 @@
-// Package siteconf writes the configuration of a nats-server that connects to the cluster as a leaf node.
+// Package siteconf generates the configuration for a nats-server at a remote site that connects to the cluster as a
+// leaf node.
 package siteconf
 
 import (

@@ -1,9 +1,13 @@
-// Package backup writes and restores backups of a cluster. A backup holds the records as they were at one moment, and after
-// them the messages and files of rooms and the streams of application accounts.
+// Package backup creates and restores cluster backups. A backup starts with a point-in-time snapshot of the cluster's
+// records, such as users and rooms. The messages and files of rooms follow, along with the streams of application
+// accounts. Each backup is signed by the key that created it and encrypted to age recipients. For the file format, see
+// docs/design/backup-format.md.
 //
-// The key that makes a backup signs it, and the backup is encrypted to age recipients; docs/design/backup-format.md has the
-// format. [Open] refuses a file unless the signature over every byte is valid, and later reads fail if the file has changed
-// since then. [Create] reads the written file back before it gives the file its name, and fails if it cannot read a record or
-// a room; for an application account it only reports what the backup lacks, including messages that only another replica
-// holds. A restore overwrites nothing, and continues an interrupted restore.
+// [Create] reads the new file back before giving it its final name. It fails if it can't read a record or a room.
+// Problems in an application account don't stop it: it reports what is missing from the backup, including messages that
+// exist only on another replica.
+//
+// [Open] rejects a file unless its signature, which covers every byte, is valid. Later reads fail if the file has
+// changed since it was opened. A restore doesn't overwrite existing data, and can be run again to resume after an
+// interruption.
 package backup

@@ -1,9 +1,10 @@
-// Package convert migrates data stored by commit 3fdae2c to the format of the first release.
+// Package convert upgrades data written by commit 3fdae2c to the storage format of the first release.
 //
-// At 3fdae2c rooms and members had buckets of their own, and the stream of a durable room denied
-// deletions, which no stream update can change. All other data are the same. No service opens the
-// data before [Data] has finished, and each step detects what an interrupted run has done, so
-// repeating the command resumes after any interruption.
+// The formats differ in two ways. At 3fdae2c, rooms and members had their own key-value buckets. Also, the streams of
+// durable rooms denied deletions, a setting that JetStream can't change on an existing stream.
+//
+// Call [Data] to convert a cluster. No service opens the data until it has finished. Each step detects work that is
+// already done, so you can run it again after any interruption.
 package convert
 
 import (

@@ -1,15 +1,12 @@
 // Package importer imports users, rooms and memberships from another system.
 //
-// It reads documents, one JSON object per line, with the field names and values
-// of unibus. The operator translates the data of the old system into them first,
-// with ordinary tools (docs/access/database-import.md). If one line of a file is
-// invalid, the whole file is refused.
+// The operator first exports the old data as one JSON object per line, using unibus field names and values (see
+// docs/access/database-import.md). If any line is invalid, the whole file is rejected.
 //
-// The plan depends only on the file and on the state of this cluster. An import
-// creates records that this cluster never had, in their final state. It also
-// revokes users who are revoked in the other system. It changes nothing else: a
-// user who is revoked here stays revoked, and only users whom the operator names
-// become admins.
+// An import makes only two kinds of change. It creates records that have never existed in this cluster, directly in
+// their final state, and it revokes users who are revoked in the other system. A user who is revoked here stays
+// revoked, and users become admins only if the operator lists them. The plan depends only on the file and the cluster's
+// current state.
 package importer
 
 import (

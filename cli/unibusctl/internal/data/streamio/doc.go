@@ -1,14 +1,17 @@
-// Package streamio reads and writes the streams of application accounts, for backups, restores and moves.
+// Package streamio reads and writes the JetStream streams of application accounts, for backups, restores and
+// migrations.
 //
-// A [Client] reads from any NATS cluster. A [Writer] makes a stream that behaves like its original from then on, in these steps:
+// Use a [Client] to read from any NATS cluster. Use a [Writer] to recreate a stream so that it behaves like the
+// original:
 //
-//  1. [Writer.Upload] sends it to one server, with interim settings and paused consumers that cannot expire. For speed, one of many
-//     messages gets there through a second server.
-//  2. [Writer.ReadBack] compares it with what was sent.
-//  3. [Writer.Replicate] gives it its other replicas.
-//  4. [Writer.Open] gives it its own settings, and lets its consumers go on.
-//  5. [Client.ReleaseConsumers] lets them expire again, when their programs can come back.
+//  1. [Writer.Upload] sends the stream to one server, with temporary settings and with paused consumers that can't expire.
+//     For speed, a stream with many messages is sent by way of a second server.
+//  2. [Writer.ReadBack] checks that the stored stream matches what was sent.
+//  3. [Writer.Replicate] adds the remaining replicas.
+//  4. [Writer.Open] restores the original settings and resumes the consumers.
+//  5. [Client.ReleaseConsumers] lets the consumers expire again. Call it once their applications can reconnect.
 //
-// The last three go by what the servers have, so a later run can repeat them. Origins must be open before their mirrors and sources are
-// uploaded: see [InWaves]. What a stream cannot keep is named in [Writer.Notes].
+// The last three steps work from the servers' current state, so a later run can repeat them. Open a stream before you
+// upload any stream that mirrors or sources it (see [InWaves]). [Writer.Notes] reports anything that couldn't be
+// preserved.
 package streamio

@@ -1,7 +1,9 @@
-// Package applied knows what operators have applied to a cluster, and decides whether a directory may change that.
+// Package applied stops an operator with outdated files from accidentally undoing another operator's changes to a
+// cluster.
 //
-// A configuration is a set of [Items]: each account, share, node, setting, key and program. Every node keeps a [Record] of the
-// last one, and an operator's directory has a file that says which items it has [Seen]. [Record.Undone] compares the three.
+// It treats a configuration as a set of [Items], one for each account, share, node, setting, key and binary. Every node
+// stores a [Record] of the last applied configuration. Each operator's cluster directory tracks the items it has
+// [Seen]. [Record.Undone] compares these with a proposed configuration to find the changes that it would undo.
 //
-// The package connects to nothing. It guards against mistakes, and not against an operator, who is root on every node.
+// The package never uses the network. It is not a security boundary, because operators have root access on every node.
 package applied

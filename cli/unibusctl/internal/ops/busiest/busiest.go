@@ -1,4 +1,4 @@
-// Package busiest finds the connections that move the most bytes.
+// Package busiest finds the client connections that send and receive the most bytes.
 package busiest
 
 import (

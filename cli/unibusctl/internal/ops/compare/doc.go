@@ -1,3 +1,3 @@
-// Package compare compares the replicas of streams, for cluster check --deep and for refills. What it could not read is unknown, and
-// never equal.
+// Package compare checks whether a stream's replicas hold the same data. It is used by "cluster check --deep" and when
+// resyncing a node with "cluster refill". A replica that can't be read is reported as unknown, never as matching.
 package compare

@@ -1,5 +1,5 @@
-// Package declare edits the accounts and shares of an inventory. The same edits serve a cluster on one machine and one on three,
-// which differ only in how they apply the result.
+// Package declare edits application accounts, and the subjects they share, in a cluster's inventory file (nodes.env).
+// Single-host and three-host clusters use the same edits, and differ only in how they apply the result.
 package declare
 
 import (

@@ -1,9 +1,9 @@
-// Package deploy installs programs, units and configuration on the nodes, over
-// the operator's own ssh, and can restore the replaced files (docs/design/decisions/nodes.md).
+// Package deploy installs binaries, systemd units and configuration on the nodes, using the operator's own ssh client.
+// It never restarts services: package rollout does that. For the design, see docs/design/decisions/nodes.md.
 //
-// It changes no node before every node has answered and has space for its files.
-// It refuses a configuration in which package lint finds an error. Each stage
-// keeps a backup of the replaced files on the node. If a stage is interrupted,
-// the same command finishes it. Package deploy restarts no unit; package rollout
-// does that.
+// Before changing any node, it checks that every node responds and has enough disk space, and that package lint finds
+// no error in the configuration.
+//
+// Each installation, called a stage, keeps a backup of the replaced files on the node so that it can be rolled back. To
+// finish an interrupted stage, run the same command again.
 package deploy

@@ -1,10 +1,8 @@
-// Package doctor verifies the security and durability guarantees of a live cluster.
+// Package doctor verifies the security and durability guarantees of a running cluster.
 //
-// It does not rely on the nodes' own reports where it can test: it connects with
-// and without a key, publishes messages that must pass and messages that must be
-// refused, and writes to every stream. For these tests it has three users of its
-// own, one of them revoked, and a room. Their access expires a minute after a
-// run.
+// Where possible, it tests the cluster instead of trusting what the nodes report. It connects with and without a key,
+// publishes both permitted and forbidden messages, and writes to every stream. These tests use a dedicated room and
+// three dedicated users, one of them revoked. Their access expires a minute after the run.
 //
-// A [Check] that gets no response has the status Unknown or Critical, never OK.
+// A [Check] that gets no response is reported as Unknown or Critical, never OK.
 package doctor

@@ -1,6 +1,6 @@
-// Package install turns empty machines into the running nodes of a cluster. It creates no user, so that its steps serve a new
-// cluster and the restore of a lost one.
+// Package install sets up fresh hosts as the running nodes of a cluster. It doesn't create users, so the same steps can
+// set up a new cluster or prepare to restore a lost one.
 //
-// Each step looks at what exists and does only what is missing, so a caller resumes by repeating all of them. No step replaces a
-// key, touches a machine of another cluster, or changes a node's files once any node has started.
+// Each step skips work that is already done. To resume after an interruption, run all the steps again. They never
+// replace a key, modify a host that belongs to another cluster, or change a node's files once any node has started.
 package install

@@ -1,3 +1,3 @@
-// Package inventory reads and edits nodes.env, which lists the nodes of a cluster, its accounts, its shares and its backups. It
-// connects to nothing.
+// Package inventory reads and edits nodes.env, the file that describes a cluster: its nodes, application accounts,
+// shares between accounts, and backup settings. It never uses the network.
 package inventory

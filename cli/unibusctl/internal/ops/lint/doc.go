@@ -1,10 +1,7 @@
-// Package lint finds errors in the configuration of a node before a server runs
-// with it. It finds settings with which a server does not start, settings that
-// let clients bypass the auth callout or that lose data, and settings that
-// contradict the keys and certificates of the node. nats-server -t accepts most
-// of these.
+// Package lint checks a node's configuration before a server uses it. It finds settings that would prevent startup, let
+// clients bypass the auth callout, lose data, or conflict with the node's keys and certificates. "nats-server -t" alone
+// misses most of these.
 //
-// [Check] reads the files with nats-server's own parser and runs nats-server -t.
-// It changes nothing and contacts no node. An unreadable file gives a finding of
-// severity Unknown.
+// [Check] parses the files with nats-server's own parser, and also runs "nats-server -t". It doesn't change anything or
+// contact any node. An unreadable file is reported as a finding with severity Unknown.
 package lint

@@ -1,15 +1,15 @@
-// Package local runs a cluster of three nodes on one Linux machine, as processes of the calling user, and moves these nodes to
-// machines of their own. The nodes have the same configuration as those that package deploy installs.
+// Package local runs a three-node cluster on a single Linux host, as processes of the current user. It can later move
+// the nodes to separate hosts. The nodes use the same configuration as those installed by package deploy.
 //
-// Everything is in one directory, which is also the profile of the first admin:
+// The whole cluster lives in one directory, which is also the first admin's unibusctl profile:
 //
-//	nodes.env                the inventory; a node that has moved to another machine has ssh= in its row
-//	secrets/, pki/           as from config init and pki init
-//	n1/etc/, state/, log/    configuration, data and logs of a node
-//	local.json               options that the inventory cannot express
-//	processes.json           the started processes
-//	cluster.json, env        addresses and paths, for programs and for a shell
+//	nodes.env                the inventory; a node that has moved to another host has ssh= in its row
+//	secrets/, pki/           keys and certificates, as created by config init and pki init
+//	n1/etc/, state/, log/    a node's configuration, data and logs
+//	local.json               options that the inventory can't express
+//	processes.json           the processes that were started
+//	cluster.json, env        addresses and paths, for applications and shells
 //
-// Commands that change something hold the lock of the directory, and can be repeated after an interruption. They signal only
-// processes that they have started, and never a later process with the same pid.
+// Commands lock the directory while they make changes, and can be run again after an interruption. They only signal
+// processes that they started, even if a pid has been reused.
 package local

@@ -1,3 +1,4 @@
-// Package monitoring writes what Prometheus and Grafana need for one cluster, and tries the scrapes. The hashes of its
-// secrets reach the nodes through the inventory, so another operator's apply keeps them.
+// Package monitoring generates the Prometheus and Grafana files for a cluster, and tests that its metrics can be
+// scraped. The nodes get the hashes of the scrape secrets from the inventory (nodes.env), so the secrets keep working
+// when another operator runs "cluster apply".
 package monitoring

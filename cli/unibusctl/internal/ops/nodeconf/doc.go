@@ -1,11 +1,8 @@
-// Package nodeconf makes the configuration of the nodes. [Init] makes the keys
-// and the route password of a cluster. [Node.Files] makes the files of one node
-// from these secrets, the inventory, the PKI directory and built-in templates.
-// The same input always gives the same bytes, so a difference on a node means
-// that something has changed.
+// Package nodeconf generates the nodes' configuration files. [Init] creates a cluster's keys and route password.
+// [Node.Files] renders one node's files from those secrets, the inventory (nodes.env), the PKI directory and built-in
+// templates. The output is deterministic, so any difference from the files on a node indicates a real change.
 //
-// A [Secret] can be replaced in three stages while the nodes are running: the
-// nodes first accept the new secret too, then use it, and at last refuse the old
-// one. This package changes only the secrets directory. Its callers make sure
-// that every node has finished a stage before they begin the next.
+// A [Secret] can be rotated on a running cluster in three stages: the nodes accept both secrets, switch to the new one,
+// and finally reject the old one. This package only updates the secrets directory. The caller must ensure that every
+// node has completed a stage before starting the next.
 package nodeconf

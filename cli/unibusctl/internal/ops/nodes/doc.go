@@ -1,5 +1,6 @@
-// Package nodes asks the running nodes of a cluster. [Reach] connects to their servers and APIs, and [Assess] turns their responses
-// into the one [Verdict] that status, cluster check and the web UI show.
+// Package nodes queries a cluster's running nodes and assesses their health. [Reach] connects to their NATS servers and
+// APIs. [Assess] combines the responses into a [Verdict], which "status", "cluster check" and the web UI all display.
 //
-// An unreachable node gives an error that names it, or a Health that says so, but never an empty result.
+// An unreachable node never produces an empty result. It is reported either in an error that identifies it, or in its
+// Health.
 package nodes

@@ -1,4 +1,6 @@
-// Package operation carries out every change of nodes, in one order: lock, plan, ask, plan again, audit, act.
+// Package operation runs every change to a cluster's nodes through the same steps. It takes the lock, makes a plan and
+// asks for confirmation. It then plans again in case anything has changed, writes to the audit log, and finally makes
+// the change.
 package operation
 
 import (

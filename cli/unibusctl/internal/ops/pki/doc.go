@@ -1,13 +1,12 @@
-// Package pki makes and checks the certificates of a cluster. It works with files, an
-// inventory and a time, but not with the network. Its callers read the certificates of
-// live ports.
+// Package pki issues and verifies a cluster's TLS certificates. It never uses the network, so to check a running
+// server, the caller must fetch its certificate.
 //
-// There are two CAs. The client CA signs the certificates that clients see. The
-// cluster CA signs those that nodes show each other on routes. They are separate,
-// because a certificate for clients must not open a route. A [Dir] contains both CAs
-// and the certificates of every node. Each certificate is valid for one [LeafRole].
+// A cluster has two CAs, so that a client-facing certificate can't be used to open a route between nodes. The client CA
+// signs the certificates that nodes present to clients, and the cluster CA signs those they present to each other. A
+// [Dir] stores both CAs and all node certificates. Each certificate is valid for a single purpose, its [LeafRole].
 //
-// A CA is replaced in three stages ([Rotation]), and [CheckTrustOverlap] makes each of them safe: no node presents a certificate
-// that another node does not trust yet, and no node stops trusting a CA whose certificates another node still presents.
-// The commands that sign use the rules of [Verify], so a CA that Verify rejects signs nothing, unless it is only about to expire.
+// Replacing a CA takes three stages (see [Rotation]). At each stage, [CheckTrustOverlap] ensures that every node trusts
+// the certificates that the other nodes present.
+//
+// A CA must pass [Verify] before it can sign certificates, unless its only problem is that it expires soon.
 package pki

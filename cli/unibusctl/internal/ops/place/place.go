@@ -1,7 +1,9 @@
-// Package place names the other site of backups, and has the script with which a node writes, lists and fetches there.
+// Package place represents an off-site backup destination: an rclone remote or a mounted directory. It also provides
+// the shell script that nodes use to upload, list and download backups there.
 //
-// The script reaches a node as one of the files of the backup command, and the declared command calls it. So a node copies and
-// checks in the same way under a release that knows only commands, and before unibus is installed at all.
+// The script is installed with the backup command's other files, and the scheduled backup command calls it. Uploads and
+// checks therefore work the same way on older releases that only support custom backup commands, and on hosts where
+// unibus isn't installed yet.
 package place
 
 import (

@@ -1,10 +1,11 @@
-// Package recovery keeps the keys of an operator from being lost: it writes and reads the recovery file, keeps copies of the keys
-// that a command replaces, and finds and chooses the backups from which a stream or a lost cluster comes back.
+// Package recovery protects operators against losing a cluster's keys. It reads and writes recovery files, and saves
+// copies of keys before a command replaces them. It also finds and selects the backups needed to restore a stream or a
+// lost cluster.
 //
-// A recovery file is a tar archive that is encrypted with age, so the stock programs can read it too. It has the keys that all
-// operators share, and the inventory from which a reader learns where the nodes are. It has no key of a person, and nothing else
-// that the nodes keep, so that only a changed key or another place of the backups outdates it.
+// A recovery file is an age-encrypted tar archive, so standard tools can open it. It contains the keys that all
+// operators share, and the inventory with the nodes' addresses. It omits personal keys and anything else that the nodes
+// store, so it only goes out of date when a key or the backup destination changes.
 //
-// Anybody can encrypt to a public key. So a reader accepts only the names of files that it knows, and takes nothing from a backup
-// that no key of the cluster has signed.
+// Anyone can encrypt to a public key, so encryption doesn't prove who made a file. This package therefore accepts only
+// known file names in an archive, and only uses backups signed by one of the cluster's keys.
 package recovery

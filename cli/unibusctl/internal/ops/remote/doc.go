@@ -1,5 +1,7 @@
-// Package remote gives access to the machines of a cluster. A [Host] runs a script on a node, and reads, compares and installs files
-// there, over the operator's own ssh or in a local directory. A [Port] is a TLS port whose certificate can be read.
+// Package remote provides access to a cluster's hosts. Use a [Host] to run scripts on a node and to read, compare and
+// install its files, either through the operator's own ssh client or in a local directory. Use a [Port] to fetch the
+// certificate from a TLS port.
 //
-// The callers decide which files a node should have. An unreachable node gives an error that names it, never an empty result.
+// The caller decides which files a node should have. An unreachable node always produces an error that identifies it,
+// never an empty result.
 package remote

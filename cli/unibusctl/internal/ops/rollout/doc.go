@@ -1,10 +1,12 @@
-// Package rollout changes the nodes of a running cluster, one at a time. [Run] restarts all services, or only those
-// whose files have changed since their start. It does not copy files: see package deploy. [Reload] makes the servers
-// reload their configuration, [Renew] and [RotateCA] install new certificates, [Refill] rebuilds the store of a damaged
-// node, and [RemoveNode] removes a dead one.
+// Package rollout applies changes to a running cluster, one node at a time.
 //
-// Before each node, Run waits until the others are ready, every stream accepts writes
-// and doctor finds no failure. The other functions only check that every node is
-// ready. The next node has to wait until this one has applied the change. The first
-// failure ends a run. The error names the node, and the command that continues.
+// [Run] restarts either all services or only those whose files have changed since they started. Use package deploy to
+// install the files first. [Reload] reloads the servers' configuration, and [Renew] and [RotateCA] install new
+// certificates. [Refill] resyncs a damaged node's data from the other nodes, and [RemoveNode] removes a dead node.
+//
+// Before restarting a node, Run waits until the other nodes are ready, every stream accepts writes, and package doctor
+// finds no failure. The other functions only check that every node is ready.
+//
+// Each node must finish applying the change before the next one starts. A rollout stops at the first failure, with an
+// error that identifies the node and gives the command to resume.
 package rollout

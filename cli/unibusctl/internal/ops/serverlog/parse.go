@@ -1,4 +1,5 @@
-// Package serverlog finds the faults of clients in the logs of nats-server, which reports most of them nowhere else.
+// Package serverlog searches nats-server logs for client problems, such as permission violations and slow consumers.
+// The server reports most of these only in its log.
 package serverlog
 
 import (

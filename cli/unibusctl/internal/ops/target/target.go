@@ -1,4 +1,5 @@
-// Package target decides which cluster a command means, from its flags, the profile and the working directory.
+// Package target determines which cluster a command should act on, based on its flags, the user's profile and the
+// working directory.
 package target
 
 import (

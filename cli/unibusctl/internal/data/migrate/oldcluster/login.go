@@ -1,4 +1,5 @@
-// Package oldcluster logs in to the plain NATS installation from which a team moves to unibus. Its errors never repeat a secret.
+// Package oldcluster connects to the existing NATS installation that a team is migrating to unibus. Its error messages
+// never contain secrets.
 package oldcluster
 
 import (

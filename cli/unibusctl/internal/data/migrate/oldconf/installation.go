@@ -1,7 +1,9 @@
-// Package oldconf reads what a plain NATS installation consists of, from its nats-server.conf or from the JWTs of its operator.
+// Package oldconf reads the accounts, users and settings of an existing NATS installation, so that they can be migrated
+// to unibus. The input is a nats-server.conf or the JWTs of a NATS operator.
 //
-// It reads rights as nats-server does, also where that is surprising. It keeps no password, token or seed, and no error quotes one.
-// Each setting ends up in a field of [Installation] or as one of its [Setting]s: none is skipped.
+// No setting is skipped: each becomes either a field of [Installation] or a [Setting]. Permissions are interpreted
+// exactly as nats-server interprets them, even where that is surprising. Passwords, tokens and seeds are never retained
+// or quoted in errors.
 package oldconf
 
 import (

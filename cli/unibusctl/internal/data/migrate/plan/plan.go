@@ -1,7 +1,10 @@
-// Package plan works out what a plain NATS installation becomes in unibus, and writes the files for that.
+// Package plan translates an existing NATS installation into unibus accounts and users, and writes the files needed to
+// create them.
 //
-// A user gets exactly their old rights. Where a grant cannot express these rights, the user gets fewer. Each difference, and all
-// that cannot move, is a [Finding]. The same input gives the same plan, apart from the ID of a new installation.
+// Users keep exactly the permissions they had. If unibus can't express those permissions, the user gets fewer. Every
+// difference, and everything that can't be migrated, is reported as a [Finding].
+//
+// The same input always produces the same plan, except for the ID generated for a new installation.
 package plan
 
 import (

@@ -1,8 +1,11 @@
-// Package streamcopy copies the streams of one account from a plain NATS cluster into an application account, and compares both sides.
+// Package streamcopy copies one account's streams from an existing NATS cluster into a unibus application account, and
+// compares the two sides. It only reads from the old cluster. Messages pass directly between the connections and are
+// never written to a file.
 //
-// Messages go from one connection to the other, and never to a file. The old cluster gets only requests that read.
+// A new copy is inactive: it accepts no messages and its consumers are paused. It is read back for verification and
+// recorded in a [Ledger]. Only the final run (migrate copy --final) activates it by restoring its original settings.
 //
-// Each copy begins inert: it takes no messages, and its consumers are paused. It is read back, and noted in a [Ledger]. Only the final
-// run then gives it its own settings. A stream in unibus is replaced only if it has never had a message, or is a copy that nobody has used.
-// A stream that fails keeps no other from being copied, except those that mirror or source it, and a repeated run does only what is left.
+// An existing stream in unibus is replaced only if it has never held a message, or is an unused copy. If one stream
+// fails, the others are still copied, except those that mirror or source it. Running the copy again does only the
+// remaining work.
 package streamcopy

@@ -1,4 +1,5 @@
-// Package tokens gives the machines of an access file that have no key their login tokens, each in a private file.
+// Package tokens creates login tokens for migrated applications. It issues a token to each machine user that the access
+// file lists without a key, and saves each token in its own private file.
 package tokens
 
 import (

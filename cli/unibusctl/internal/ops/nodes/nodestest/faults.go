@@ -1,5 +1,5 @@
-// Package nodestest has the table of faults on which `status`, `cluster check` and the web UI must agree, and serves the responses
-// of nodes that have them.
+// Package nodestest simulates unhealthy nodes for tests. It provides a table of failures and serves the responses that
+// affected nodes would give, so tests can check that "status", "cluster check" and the web UI agree.
 package nodestest
 
 import (
