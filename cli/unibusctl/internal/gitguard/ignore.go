@@ -56,12 +56,12 @@ type Secrets struct {
 func Protect(inventory string, secrets Secrets) error {
 	dir := filepath.Dir(inventory)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return fmt.Errorf("make the cluster directory: %w", err)
+		return fmt.Errorf("cannot create the cluster directory: %w", err)
 	}
 	file := filepath.Join(dir, ignoreFile)
 	text, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("keep the keys out of Git: %w", err)
+		return fmt.Errorf("cannot set up the .gitignore that keeps the keys out of Git: %w", err)
 	}
 	lines := strings.Split(string(bus.NormalizeText(text)), "\n")
 	shared := []string{inventory, inventory + ".seen"}

@@ -32,7 +32,7 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	case isClosed(err):
 		return Health{}, errors.New("it reaches no node, cannot log in, or cannot read its files: see its log")
 	case err != nil, greeting.Nonce != proxyNonce:
-		return Health{}, errors.New("another program has this port")
+		return Health{}, errors.New("another program is using this port")
 	case greeting.TLSRequired:
 		return Health{Node: greeting.Name}, nil
 	}

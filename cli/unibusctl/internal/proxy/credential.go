@@ -85,7 +85,7 @@ func parseToken(text []byte) (string, error) {
 	case !isLoginToken && !bus.IsWorkloadToken(token):
 		return "", errors.New("this is neither a login token nor a platform's token")
 	case len(token) > bus.MaxWorkloadTokenSize:
-		return "", fmt.Errorf("the token has %d bytes, and may have at most %d", len(token), bus.MaxWorkloadTokenSize)
+		return "", fmt.Errorf("the token is %d bytes long, but at most %d are allowed", len(token), bus.MaxWorkloadTokenSize)
 	}
 	return token, nil
 }
@@ -103,12 +103,12 @@ func parseNodeURLs(urls []string) (addresses []string, err error) {
 		addresses = append(addresses, net.JoinHostPort(u.Hostname(), u.Port()))
 	}
 	if len(addresses) == 0 {
-		return nil, bus.E(bus.Invalid, "no node is named").WithHint("--nats-url tls://HOST:4250,...")
+		return nil, bus.E(bus.Invalid, "no node address was specified").WithHint("--nats-url tls://HOST:4250,...")
 	}
 	return addresses, nil
 }
 
-var errNoNonce = errors.New("it asks to sign something that is not a nonce")
+var errNoNonce = errors.New("the server asked the proxy to sign data that is not a nonce")
 
 // prove returns the login for a node that has sent nonce.
 func (c credential) prove(nonce string) (loginFields, error) {
@@ -127,7 +127,7 @@ func (c credential) prove(nonce string) (loginFields, error) {
 
 // explainRefusal says what can be known here of a refusal. A node tells the reason only to admins.
 func (c credential) explainRefusal(now time.Time) string {
-	const next = "An admin sees which with: unibusctl conn problems"
+	const next = "An admin can find the cause with: unibusctl conn problems"
 	if c.key != nil {
 		return fmt.Sprintf("the key %s is revoked, expired or replaced, or has no grant for account %s. %s", c.key.Key().NKey(), c.account, next)
 	}
@@ -147,6 +147,7 @@ func (c credential) explainRefusal(now time.Time) string {
 	if expiry := time.Unix(int64(claims.Expiry), 0); claims.Expiry > 0 && expiry.Before(now) {
 		return fmt.Sprintf("the platform's token has expired at %s, and nothing has renewed its file", expiry.UTC().Format(time.RFC3339))
 	}
-	return fmt.Sprintf("no workload login for account %s admits the platform's token with the audience %.200s, sub %.200q and iss %.200q. "+
-		"An admin sees why with: unibusctl workload test FILE", c.account, claims.Audience, claims.Subject, claims.Issuer)
+	return fmt.Sprintf("no workload login for account %s accepts the platform's token with the audience %.200s, "+
+		"sub %.200q and iss %.200q. An admin can find the cause with: unibusctl workload test FILE",
+		c.account, claims.Audience, claims.Subject, claims.Issuer)
 }

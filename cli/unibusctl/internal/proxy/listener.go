@@ -50,18 +50,18 @@ func ParseAddress(text string) (netip.AddrPort, error) {
 func (l Listener) Validate() error {
 	switch {
 	case (l.CertFile == "") != (l.KeyFile == ""):
-		return errors.New("--tls-cert and --tls-key need each other")
+		return errors.New("--tls-cert and --tls-key must be used together")
 	case l.checksClients() != (len(l.ClientNames) > 0):
-		return errors.New("--client-ca and --client-name need each other")
+		return errors.New("--client-ca and --client-name must be used together")
 	case l.checksClients() && !l.hasTLS():
 		return errors.New("client certificates need TLS: add --tls-cert and --tls-key")
 	case l.ClientCA == bus.SystemCA:
-		return errors.New("--client-ca needs the file of your own CA")
+		return errors.New("--client-ca must be the certificate file of your own CA")
 	case slices.Contains(l.ClientNames, ""):
 		return errors.New("--client-name is empty")
 	case l.remoteAddress().IsValid() && !l.checksClients() && !l.AllowRemote:
-		return fmt.Errorf("other machines can reach %s, and would need no login: "+
-			"demand certificates with --client-ca and --client-name, or accept that with --allow-remote", l.remoteAddress())
+		return fmt.Errorf("other hosts could connect to %s with no login: "+
+			"require client certificates with --client-ca and --client-name, or accept the risk with --allow-remote", l.remoteAddress())
 	}
 	return nil
 }
@@ -78,7 +78,7 @@ func (l Listener) describeClients() string {
 	case !l.remoteAddress().IsValid():
 		return "every process on this machine"
 	}
-	return "whoever reaches this port over the network"
+	return "anyone who can reach this port over the network"
 }
 
 // remoteAddress returns the first address that other machines can reach, or an invalid one.
@@ -165,5 +165,5 @@ func checkClientName(certificate *x509.Certificate, listed []string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("its certificate is for %.100q, which --client-name does not list", names)
+	return fmt.Errorf("the client's certificate is for %.100q, which --client-name does not list", names)
 }

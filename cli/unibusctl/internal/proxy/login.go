@@ -24,10 +24,11 @@ const (
 )
 
 var (
-	errLoginClosed = errors.New("it has closed the login, as without a quorum, at a limit of connections or logins, or for a token " +
-		"that it cannot judge yet. An admin sees why with: unibusctl conn problems")
-	errLoginTimeout = errors.New("it has not decided the login in time: check the auth services with unibusctl status")
-	errSuspended    = errors.New("the proxy's user is suspended, so programs can neither publish nor receive")
+	errLoginClosed = errors.New("it has closed the login connection. Nodes do this without a quorum, " +
+		"at a limit of connections or logins, or when a token can't be verified yet. An admin can find the cause with: " +
+		"unibusctl conn problems")
+	errLoginTimeout = errors.New("the login timed out: check the auth services with unibusctl status")
+	errSuspended    = errors.New("the proxy's user is suspended, so applications can't publish or receive messages")
 )
 
 // logIn logs in at node, or at another one if that cannot decide. The program's operations wait meanwhile, so none is sent twice.
@@ -82,7 +83,7 @@ func checkAccount(natsAccount string, wanted bus.AppAccount) error {
 	if natsAccount == wanted.NATSAccount() || natsAccount == sys.SuspendedAccount {
 		return nil
 	}
-	return fmt.Errorf("the login has not led to account %s, but to %q", wanted, natsAccount)
+	return fmt.Errorf("the node did not assign this login to account %s, but to %q", wanted, natsAccount)
 }
 
 // sendConnect logs in, and returns the INFO with which a server follows its first PONG.

@@ -40,7 +40,7 @@ func (p *Proxy) completeLocalhost(ctx context.Context, number uint16) bool {
 	case err == nil:
 		p.ports = append(p.ports, port)
 	case hasIPv6Loopback(ctx):
-		p.log.WarnAlways("programs that connect to localhost may reach another server: %v", err)
+		p.log.WarnAlways("applications that connect to localhost may reach another server instead of this proxy: %v", err)
 		return false
 	}
 	return true

@@ -27,11 +27,11 @@ type protocolError string
 func (e protocolError) Error() string { return string(e) }
 
 const (
-	errHTTP        protocolError = "it has sent an HTTP request, as a web page does"
-	errNotNATS     protocolError = "it has sent a line that is no NATS operation"
+	errHTTP        protocolError = "it sent an HTTP request instead of NATS, possibly from a web page"
+	errNotNATS     protocolError = "it sent a line that is not a NATS operation"
 	errLongLine    protocolError = "it has sent a line of more than 8 KiB"
 	errBadConnect  protocolError = "it has sent a CONNECT that cannot be read"
-	errBadGreeting protocolError = "it does not greet as a NATS server does"
+	errBadGreeting protocolError = "it did not send a valid NATS server greeting"
 )
 
 // readLine returns the next line with its end. The slice is valid until the next read.

@@ -128,7 +128,7 @@ func (p *Proxy) serveSession(ctx context.Context, s *session) {
 	opening, cancel := context.WithCancel(ctx)
 	place, isFull := p.pending.add(cancel)
 	if isFull {
-		p.log.warn(listenerErrors, "%d connections wait for their login, so the oldest are closed", maxPendingLogins)
+		p.log.warn(listenerErrors, "%d connections are waiting to log in, so the proxy is closing the oldest ones", maxPendingLogins)
 	}
 	node := s.open(opening)
 	p.pending.remove(place)

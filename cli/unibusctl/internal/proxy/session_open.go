@@ -33,7 +33,7 @@ func (s *session) open(ctx context.Context) *nodeConn {
 		node.close()
 		switch {
 		case errors.Is(ctx.Err(), context.DeadlineExceeded):
-			s.reportProgram(fmt.Errorf("it has sent no operation within %s", loginTimeout))
+			s.reportProgram(fmt.Errorf("the client sent no NATS operation within %s", loginTimeout))
 		case !isClosed(err): // a check of the port is no fault
 			s.reportProgram(err)
 		}

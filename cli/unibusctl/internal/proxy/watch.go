@@ -84,7 +84,7 @@ func (s *session) watch(ctx context.Context, l *link) {
 		program.measure()
 		switch intervals := int(program.silence / programPingInterval); {
 		case intervals > s.proxy.options.PingMax:
-			s.reportProgram(fmt.Errorf("it has subscribed, and then responded to no ping for %s: see --ping-max", program.silence))
+			s.reportProgram(fmt.Errorf("the subscriber hasn't answered a ping for %s: see --ping-max", program.silence))
 			s.closeProgram()
 		case intervals > 0 && program.silence%programPingInterval == 0:
 			pingProgram.start(func() { s.toProgram.insert(fixed(pingLine)) })

@@ -100,7 +100,8 @@ func checkMaxPayload(ctx context.Context, c *streamio.Client, account bus.AppAcc
 		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {
 			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes: the servers need max_payload: %dMB",
 				report.Stream, account, size, (size+1<<20-1)>>20).
-				WithHint("raise it in nats.conf, and apply that with cluster apply; or add --skip-account %s", account)
+				WithHint("raise max_payload in nats.conf and run unibusctl cluster apply. To restore without this account, "+
+					"add --skip-account %s", account)
 		}
 	}
 	return nil

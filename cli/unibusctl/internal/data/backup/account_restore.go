@@ -262,8 +262,9 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	case r.merge:
 		report.skip("it exists, and has never had a message: --replace-empty replaces it")
 	default:
-		return bus.E(bus.Conflict, "stream %s of account %s exists and is empty; a program or an interrupted restore has made it", report.name(), report.Account).
-			WithHint("add --replace-empty to delete such streams and restore them, or --merge to leave them empty")
+		return bus.E(bus.Conflict, "stream %s of account %s already exists and is empty; "+
+			"an application or an interrupted restore created it", report.name(), report.Account).
+			WithHint("add --replace-empty to delete the empty streams and restore them from the backup, or --merge to leave them empty")
 	}
 	return nil
 }
@@ -306,9 +307,10 @@ func (r Report) StreamsError() error {
 		return nil
 	}
 	first := failed[0]
-	return bus.E(bus.Unavailable, "%d streams of accounts were not restored; the first is %s of %s: %s",
+	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %s",
 		len(failed), first.Stream, first.Account, first.Reason).
-		WithHint("stop their programs, remove the cause, and repeat the restore with --account %s --replace-empty", first.Account)
+		WithHint("stop the applications that use these streams, fix the cause, and repeat the restore with --account %s --replace-empty",
+			first.Account)
 }
 
 // SkippedError returns a bus.Conflict error if a stream was skipped. It is for a restore that was asked for that stream by name.
@@ -319,7 +321,8 @@ func (r Report) SkippedError() error {
 	}
 	s := r.Streams[i]
 	return bus.E(bus.Conflict, "stream %s of account %s is not restored: %s", s.name(), s.Account, s.Reason).
-		WithHint("restore it under a name that is free, with --as NAME; or stop its programs, and delete it first, which loses all that is newer than the backup")
+		WithHint("restore the stream under an unused name with --as NAME. Or stop its applications and delete it first, " +
+			"which loses everything written since the backup")
 }
 
 // RestoreAccount writes the streams of one application account that the cluster lacks, or only the one named onlyStream. It
@@ -414,5 +417,5 @@ func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*
 		suggestion = "; did you mean " + similar + "?"
 	}
 	return nil, bus.E(bus.NotFound, "%s has no %s of account %s%s", r.path, what, account, suggestion).
-		WithHint("unibusctl backup verify with --age-identity lists its streams; or use an older backup")
+		WithHint("list the streams in this file with unibusctl backup verify and --age-identity, or use an older backup")
 }

@@ -175,7 +175,7 @@ func (c *drillCluster) connect(ctx context.Context, user string) (*nats.Conn, er
 			return nc, nil
 		}
 		if stream.Pause(ctx, 100*time.Millisecond) != nil {
-			return nil, bus.E(bus.Unavailable, "the servers of the drill do not answer: %w", err)
+			return nil, bus.E(bus.Unavailable, "the temporary servers for the restore drill aren't responding: %w", err)
 		}
 	}
 }

@@ -423,7 +423,7 @@ func (f *File) decrypt(identities []age.Identity) (*io.SectionReader, error) {
 	switch {
 	case errors.As(err, &none):
 		return nil, bus.E(bus.Invalid, "%s is not encrypted to this key",
-			f.f.Name()).WithHint("--age-identity FILE of one of its recipients")
+			f.f.Name()).WithHint("pass one of the keys that the backup was encrypted to with --age-identity FILE")
 	case err != nil:
 		return nil, bus.E(bus.Invalid, "%s cannot be decrypted: %w", f.f.Name(), err)
 	}

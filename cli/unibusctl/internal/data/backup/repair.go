@@ -63,7 +63,8 @@ func (r *Repair) SaveAndRecreate(
 		return err
 	}
 	if r.Restart != "" {
-		return bus.E(bus.Conflict, "%s takes no writes, and a restart of the nats-server of %s may cure that without deleting anything", r.Stream, r.Restart).
+		return bus.E(bus.Conflict, "%s isn't accepting writes, but a restart of the nats-server of %s may cure that "+
+			"without deleting anything", r.Stream, r.Restart).
 			WithHint("on %s: systemctl restart unibus-nats; then: unibusctl --direct cluster repair %s --dry-run", r.Restart, r.Stream)
 	}
 	extent, err := SaveCopy(path, r.Stream, con.Now().UTC(), func(emit func(stream.Record) error) (stream.Extent, error) {
@@ -73,7 +74,8 @@ func (r *Repair) SaveAndRecreate(
 		return err
 	}
 	con.Infof("copied %s, up to sequence %d, to %s", term.Pluralize(extent.Messages, "message"), extent.LastSeq, path)
-	if err := con.Confirm(fmt.Sprintf("delete %s and recreate it from that copy? Meanwhile nobody new can connect", r.Stream)); err != nil {
+	if err := con.Confirm(fmt.Sprintf("delete %s and recreate it from that copy? New connections will fail until this finishes",
+		r.Stream)); err != nil {
 		return err
 	}
 	r.Saved = &extent
@@ -93,7 +95,8 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 			return err
 		}
 	}
-	if err := con.Confirm(fmt.Sprintf("recreate %s from %s? Everything that was written after that copy is lost", r.Stream, path)); err != nil {
+	if err := con.Confirm(fmt.Sprintf("recreate %s from %s? Everything written since that copy was made will be lost",
+		r.Stream, path)); err != nil {
 		return err
 	}
 	r.Copy = path
@@ -107,7 +110,8 @@ func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.
 			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
 	}
 	started := con.Now()
-	if err := con.Confirm(fmt.Sprintf("recreate %s as an empty stream? Its data are lost until a backup is restored", r.Stream)); err != nil {
+	if err := con.Confirm(fmt.Sprintf("recreate %s as an empty stream? Its data will be lost until you restore a backup",
+		r.Stream)); err != nil {
 		return err
 	}
 	return r.recreateFrom(ctx, con, nc, rescue.EmptyCopy(r.Stream, started), started)

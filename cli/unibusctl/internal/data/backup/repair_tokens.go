@@ -43,8 +43,9 @@ func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Tim
 		tokens = append(tokens, byUser[user]...)
 	}
 	if choice == nil && len(tokens) > 0 {
-		return nil, tokens, bus.E(bus.Conflict, "the copy has %d login tokens, and cannot show whether one was revoked since", len(tokens)).
-			WithHint("add --revive-tokens all if it is from the repair that was just interrupted; otherwise none, or the ID of each")
+		return nil, tokens, bus.E(bus.Conflict, "the copy has %d login tokens, which may have been revoked since it was made", len(tokens)).
+			WithHint("if the copy comes from a repair that was just interrupted, add --revive-tokens all. Otherwise, " +
+				"set that flag to none or to the IDs of the tokens to keep")
 	}
 	for _, id := range revive.IDs {
 		if !slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return t.ID == id }) {

@@ -104,7 +104,7 @@ func (r Report) SkippedRoomError() error {
 	for _, c := range r.Contents {
 		if c.Kind == "messages" && c.Action == ActionSkip {
 			return bus.E(bus.Conflict, "the messages of room %s are not restored: %s", c.Room, c.Reason).
-				WithHint("unibusctl backup extract writes them into a directory")
+				WithHint("use unibusctl backup extract to save the messages to a directory instead")
 		}
 	}
 	return nil
@@ -157,7 +157,8 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 	}
 	if slices.ContainsFunc(r.snap.UnpurgedRooms(), func(room bus.Room) bool { return room.ID == id && room.Encrypted }) {
 		return out, bus.E(bus.Conflict, "room %s is encrypted: only its members can read it", id).
-			WithHint("if it was purged, they can again after: unibusctl --direct restore %s --room %s", r.path, id)
+			WithHint("if the room was purged, restore its messages so that its members can read them: "+
+				"unibusctl --direct restore %s --room %s", r.path, id)
 	}
 	if err := os.Mkdir(dir, 0o700); errors.Is(err, fs.ErrExist) {
 		return out, bus.E(bus.Conflict, "%s exists already", dir).WithHint("choose another directory with --out")
@@ -210,7 +211,7 @@ func (e *roomExtractor) openFile(name string) error {
 		e.f, err = os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("write an extracted file: %w", err)
+		return fmt.Errorf("cannot write an extracted file: %w", err)
 	}
 	e.name = name
 	e.w = bufio.NewWriterSize(e.f, 64<<10)

@@ -213,7 +213,7 @@ func (s Scheduler) findNewest() (newest, complete storedBackup) {
 // LockDir makes a directory of backups, and waits until no other process has locked it. Closing the result ends the lock.
 func LockDir(dir string) (io.Closer, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the directory of backups: %w", err)
+		return nil, fmt.Errorf("cannot create the backup directory: %w", err)
 	}
 	f, err := os.Open(dir)
 	if err != nil {

@@ -285,7 +285,8 @@ func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	}
 	isValid := len(data) == 0 || (json.Unmarshal(data, &c) == nil && isStateCursor(c))
 	if !isValid {
-		return c, bus.E(bus.Invalid, "%s is not a cursor of state backups, and is not overwritten", f).WithHint("choose another file with --state")
+		return c, bus.E(bus.Invalid, "%s is not a progress file for state backups, and is not overwritten",
+			f).WithHint("choose another file with --state")
 	}
 	c.StoredAt = info.ModTime()
 	return c, nil

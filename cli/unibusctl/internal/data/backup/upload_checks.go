@@ -110,7 +110,8 @@ func checkNotLeftIn(dirs []string, name string, size int64) error {
 				return nil
 			}
 			return bus.E(bus.Unavailable, "the command has left the backup in %s, which is deleted after each run, so it does not count as copied", path).
-				WithHint("a remote of rclone or scp needs its colon; if the command does send the backup on, let it delete that file")
+				WithHint("check that the rclone or scp destination includes its colon. If the command does upload the backup, " +
+					"make it delete that local file afterwards")
 		})
 		if err != nil {
 			return err

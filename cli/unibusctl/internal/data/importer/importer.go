@@ -60,10 +60,11 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 	}
 	if got := docs.counts(); o.Expect != nil && got.String() != o.Expect.String() {
 		return nil, bus.E(bus.Invalid, "nothing was changed: %s has %s, and --expect says %s", docs.name, got, o.Expect).
-			WithHint("count in the other system, and write the file again")
+			WithHint("check the counts in the system you are importing from, and export the file again")
 	}
 	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // the report would show no conflict
-		return nil, bus.E(bus.Invalid, "nothing was changed: %s has no documents", docs.name).WithHint("check the command that wrote it")
+		return nil, bus.E(bus.Invalid, "nothing was changed: %s has no documents", docs.name).WithHint("check the command " +
+			"that produced the file")
 	}
 	docs.admins, err = docs.resolveAdmins(o.Admins)
 	return docs, err
@@ -106,12 +107,13 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 			WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case conflicts > 0 && r.DryRun:
 		return bus.E(bus.Conflict, "nothing was changed: %s in conflict",
-			term.CountAre(conflicts, "document")).WithHint("see the report for each of them; --partial writes the others")
+			term.CountAre(conflicts, "document")).WithHint("the report explains each conflict. " +
+			"To import only the documents without conflicts, add --partial")
 	case conflicts > 0 && !o.Partial:
-		return bus.E(bus.Conflict, "%s in conflict, the others are written",
-			term.CountAre(conflicts, "document")).WithHint("see the report for each of them")
+		return bus.E(bus.Conflict, "%s in conflict; the other documents were imported",
+			term.CountAre(conflicts, "document")).WithHint("read the report, which explains each conflict")
 	case r.DryRun:
-		con.Infof("nothing was changed. Next: the same with --yes")
+		con.Infof("nothing was changed. Next: run the same command with --yes")
 	}
 	return nil
 }
@@ -220,8 +222,9 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 		}
 	}
 	if len(unconfirmed) > 0 {
-		return bus.E(bus.Unavailable, "all done, but these revokes are not confirmed on every node: %s", strings.Join(unconfirmed, ", ")).
-			WithHint("unibusctl user revoke %s --yes confirms it", unconfirmed[0])
+		return bus.E(bus.Unavailable, "the import finished, but these revocations are not confirmed on every node: %s",
+			strings.Join(unconfirmed, ", ")).
+			WithHint("unibusctl user revoke %s --yes confirms the first one; do the same for any others", unconfirmed[0])
 	}
 	return nil
 }

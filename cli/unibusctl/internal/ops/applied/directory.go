@@ -52,7 +52,7 @@ func ReadSeen(inventoryPath string) (Seen, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read which changes this directory has seen: %w", err)
+		return nil, fmt.Errorf("cannot read the cluster directory's record of applied changes: %w", err)
 	}
 	return parseSeen(SeenPath(inventoryPath), string(text))
 }
@@ -66,8 +66,8 @@ func parseSeen(path, text string) (Seen, error) {
 		}
 		m := seenLinePattern.FindStringSubmatch(line)
 		if m == nil || seen[Item(m[2])] != "" {
-			return nil, bus.E(bus.Invalid, "%s:%d: this line is damaged or repeated; a merge may have left it", path, i+1).
-				WithHint("take this file from the operator who ran cluster apply last, or: unibusctl cluster fetch")
+			return nil, bus.E(bus.Invalid, "%s:%d: this line is damaged or duplicated, possibly by a merge", path, i+1).
+				WithHint("get this file from the last operator who ran cluster apply, or run: unibusctl cluster fetch")
 		}
 		seen[Item(m[2])] = m[1]
 	}
@@ -110,7 +110,7 @@ func (r *Record) WriteFiles(inventoryPath string) (copies []string, err error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(filepath.Dir(inventoryPath), 0o755); err != nil {
-		return nil, fmt.Errorf("make the directory of the inventory: %w", err)
+		return nil, fmt.Errorf("cannot create the directory for the inventory: %w", err)
 	}
 	for _, f := range []struct{ path, before, after string }{
 		{inventoryPath, present.Inventory, r.Inventory},

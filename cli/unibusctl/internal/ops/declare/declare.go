@@ -229,7 +229,8 @@ func (d *Draft) confirmExistingAccount(a inventory.Account) error {
 	if !exists {
 		return nil
 	}
-	d.console.Infof("The cluster has an account %s. If the file means another one, repeat migrate plan with --rename.", a.Name)
+	d.console.Infof("The cluster already has an account %s. If the file refers to a different account, "+
+		"run migrate plan again with --rename.", a.Name)
 	var changes []string
 	if present.Row() != a.Row() {
 		changes = append(changes, fmt.Sprintf("change it from %q to %q", present.Row(), a.Row()))

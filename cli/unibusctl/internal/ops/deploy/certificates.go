@@ -32,7 +32,7 @@ func PlanCertificates(
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
 		err := change(ctx, lock)
 		if err := d.recordCertificates(ctx, lock, dir, err == nil); err != nil {
-			c.WarnAlways("the change of certificates is not recorded on all nodes: %v", err)
+			c.WarnAlways("the certificate change could not be recorded on all nodes: %v", err)
 		}
 		return err
 	}

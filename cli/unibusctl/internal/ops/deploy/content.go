@@ -96,7 +96,7 @@ func (s Sources) readPrograms(bin string) (files []remote.File, arch string, err
 			f, err = readFile(s.installedPath(target), target, 0o755)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, "", bus.E(bus.NotFound, "the nodes need programs, and %s is missing", filepath.Join(bin, name))
+			return nil, "", bus.E(bus.NotFound, "cannot install the binaries on the nodes because %s is missing", filepath.Join(bin, name))
 		}
 		if err != nil {
 			return nil, "", err
@@ -106,7 +106,7 @@ func (s Sources) readPrograms(bin string) (files []remote.File, arch string, err
 		case err != nil:
 			return nil, "", bus.E(bus.Invalid, "%s: %w", filepath.Join(bin, name), err)
 		case arch != "" && machine != arch:
-			return nil, "", bus.E(bus.Invalid, "the programs in %s are for different architectures (%s, %s)", bin, arch, machine)
+			return nil, "", bus.E(bus.Invalid, "the binaries in %s are for different architectures (%s, %s)", bin, arch, machine)
 		}
 		arch = machine
 		files = append(files, f)
@@ -137,12 +137,13 @@ func (s Sources) readUnits(bin string) (files []remote.File, err error) {
 		hasUnit := func(f remote.File) bool { return f.Name+".d" == u.dir }
 		isOptional := (u.dir == stateBackupDropinDir || u.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, hasUnit)
 		if len(names) == 0 && !isOptional {
-			return nil, bus.E(bus.NotFound, "there is no %s", filepath.Join(dir, u.pattern)).WithHint("--units DIR: deploy/systemd of a release")
+			return nil, bus.E(bus.NotFound, "there is no %s", filepath.Join(dir, u.pattern)).WithHint("set --units DIR to the " +
+				"deploy/systemd directory of a release")
 		}
 		for _, name := range names {
 			data, err := fs.ReadFile(units, name)
 			if err != nil {
-				return nil, fmt.Errorf("read a unit in %s: %w", dir, err)
+				return nil, fmt.Errorf("cannot read a systemd unit file in %s: %w", dir, err)
 			}
 			files = append(files, remote.File{Name: path.Join(u.dir, path.Base(name)), Mode: 0o644, Data: data})
 		}
@@ -171,7 +172,7 @@ func (s Sources) installedPath(target string) string {
 func readFile(name, target string, mode fs.FileMode) (remote.File, error) {
 	data, err := os.ReadFile(name)
 	if err != nil {
-		return remote.File{}, fmt.Errorf("read a file to deploy: %w", err)
+		return remote.File{}, fmt.Errorf("cannot read a file to deploy: %w", err)
 	}
 	return remote.File{Name: target, Mode: mode, Data: data}, nil
 }
@@ -181,7 +182,7 @@ func readFile(name, target string, mode fs.FileMode) (remote.File, error) {
 func binaryArch(program []byte) (string, error) {
 	f, err := elf.NewFile(bytes.NewReader(program))
 	if err != nil {
-		return "", errors.New("is not a program for Linux")
+		return "", errors.New("is not a Linux binary")
 	}
 	switch f.Machine {
 	case elf.EM_X86_64:

@@ -220,7 +220,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 	}
 	if h == d.hosts[0] { // nats.conf is the same for all nodes
 		for _, f := range lint.CheckFeatures(out) {
-			d.WarnAlways("nats.conf: %s. To mend that, %s", f.Problem, f.Fix)
+			d.WarnAlways("nats.conf: %s. To fix this, %s", f.Problem, f.Fix)
 		}
 		for _, f := range encryption {
 			d.WarnAlways("nats.conf: %s; %s", f.Problem, f.Fix)

@@ -36,7 +36,7 @@ func (d *deployment) readDirectory(sources Sources, programs []remote.File) (err
 	for _, name := range d.inventory.Backup.Secrets {
 		secret, err := os.ReadFile(filepath.Join(sources.Secrets, nodeconf.OffsiteDir, name))
 		if err != nil {
-			return fmt.Errorf("read a file of BACKUP_SECRETS: %w", err)
+			return fmt.Errorf("cannot read a file listed in BACKUP_SECRETS: %w", err)
 		}
 		// It may be a password, which nobody must be able to guess from the seen file.
 		items[applied.Offsite.Item(name)] = applied.Digest(append(secret, secrets["xkey"]...))
@@ -100,7 +100,8 @@ func (d *deployment) checkSeen(sources Sources) error {
 		if files := h.foreignChanges(sources.Bin != ""); len(files) > 0 {
 			return bus.E(bus.Conflict, "this would undo a change on %s that has no record, perhaps one by an older unibusctl: %s",
 				h.Name, nodes.NameFirst(files, len(files))).
-				WithHint("unibusctl deploy plan shows it. Make the same change in your files, or discard it with --overwrite")
+				WithHint("see the difference with unibusctl deploy plan. Make the same change in your files, " +
+					"or discard it with --overwrite")
 		}
 	}
 	return nil

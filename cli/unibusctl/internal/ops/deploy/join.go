@@ -73,8 +73,9 @@ func (s *Staging) FindPrograms(ctx context.Context, joining *remote.Machine) (Cl
 			continue
 		}
 		if h.probe.Arch != joining.Arch {
-			return found, bus.E(bus.Conflict, "%s has the architecture %s, and %s has %s", joining.Host.SSH, joining.Arch, h.Name, h.probe.Arch).
-				WithHint("choose a machine like the others")
+			return found, bus.E(bus.Conflict, "%s has the architecture %s, but %s has %s",
+				joining.Host.SSH, joining.Arch, h.Name, h.probe.Arch).
+				WithHint("choose a host with the same CPU architecture as the other nodes")
 		}
 		list, err := h.ListFiles(ctx, programPatterns())
 		if err != nil {
@@ -107,14 +108,16 @@ func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, 
 	const hint = "to give all nodes the programs of this release, repeat the command with --programs"
 	names := slices.Sorted(maps.Keys(lists))
 	if len(names) < 2 {
-		return nil, bus.E(bus.Unavailable, "fewer than two nodes say which programs the cluster runs").WithHint("check your ssh login to the others")
+		return nil, bus.E(bus.Unavailable, "cannot tell which binaries the cluster runs, because fewer than two nodes reported them").WithHint("check that you can log in to " +
+			"the other nodes over ssh")
 	}
 	agreed := slices.Clone(lists[names[0]])
 	for _, name := range names[1:] {
 		for _, f := range lists[name] {
 			differs := func(other remote.ListedFile) bool { return other.Path == f.Path && other != f }
 			if slices.ContainsFunc(agreed, differs) {
-				return nil, bus.E(bus.Conflict, "%s and %s differ in %s, so it is unknown what a new node should get", names[0], name, f.Path).WithHint(hint)
+				return nil, bus.E(bus.Conflict, "%s and %s have different versions of %s, so it isn't clear what a new node should get",
+					names[0], name, f.Path).WithHint(hint)
 			}
 		}
 		// A package has more units than a stage installs.
@@ -139,7 +142,7 @@ func (s *Staging) CopyPrograms(ctx context.Context, lock remote.Lock, programs C
 	if len(missing) == 0 {
 		return nil
 	}
-	s.Infof("%s: copying the programs of %s", to.Name, programs.from.Name)
+	s.Infof("%s: copying the binaries from %s", to.Name, programs.from.Name)
 	files, err := programs.from.Download(ctx, missing)
 	if err != nil {
 		return err

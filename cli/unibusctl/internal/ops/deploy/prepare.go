@@ -143,7 +143,7 @@ func (d *deployment) operate(ctx context.Context, action string, acts bool, plan
 
 func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	if d.workDir, err = os.MkdirTemp("", "unibus-deploy-"); err != nil {
-		return fmt.Errorf("make a working directory: %w", err)
+		return fmt.Errorf("cannot create a working directory: %w", err)
 	}
 	if !sources.KeepsPrograms {
 		if d.programs, d.arch, err = sources.commonFiles(); err != nil {

@@ -81,8 +81,9 @@ func (d *deployment) readNodes(ctx context.Context) error {
 		}
 	}
 	if damaged != "" && d.record == nil && !d.options.Overwrite {
-		return bus.E(bus.Conflict, "no node has a readable record of the applied changes, so it is unknown whether this would undo a change").
-			WithHint("if your files are the newest: unibusctl cluster apply --overwrite")
+		return bus.E(bus.Conflict, "no node has a readable record of the applied changes, "+
+			"so unibusctl can't check whether this would undo a change by another operator").
+			WithHint("if you are sure that your files are up to date: unibusctl cluster apply --overwrite")
 	}
 	return ctx.Err()
 }
@@ -136,7 +137,8 @@ func (d *deployment) saveSeen(seen applied.Seen) {
 		return
 	}
 	if err := seen.Write(d.inventory.Path); err != nil {
-		d.WarnAlways("cannot note this change in the cluster directory, so a later run may take your files for outdated: %v", err)
+		d.WarnAlways("cannot record this change in the cluster directory, "+
+			"so a later run may wrongly report that your files are outdated: %v", err)
 	}
 	d.seen = seen
 }
@@ -182,7 +184,7 @@ func FetchRecordFrom(ctx context.Context, c *term.Console, hosts []*remote.Host,
 		failures = append(failures, more...)
 	}
 	for _, err := range failures {
-		c.Infof("WARNING: a node may have a newer record: %v", err)
+		c.Infof("WARNING: a node may have a newer record of the applied changes: %v", err)
 	}
 	return newest, ctx.Err()
 }

@@ -46,8 +46,8 @@ func (s Sources) CheckPrograms(machines []*remote.Machine, version string) error
 	first := machines[0]
 	for _, m := range machines {
 		if m.Arch != first.Arch {
-			return bus.E(bus.Invalid, "%s has the architecture %s, and %s has %s", m.Host.Name, m.Arch, first.Host.Name, first.Arch).
-				WithHint("choose machines of one architecture")
+			return bus.E(bus.Invalid, "%s has the architecture %s, but %s has %s", m.Host.Name, m.Arch, first.Host.Name, first.Arch).
+				WithHint("choose hosts that all have the same CPU architecture")
 		}
 	}
 	_, arch, err := s.commonFiles()

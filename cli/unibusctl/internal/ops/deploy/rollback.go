@@ -80,8 +80,8 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 	// that of an older stage, perhaps of the installation. The ids cannot tell which
 	// nodes belong together, because a continued stage has two ids.
 	if differ && len(r.options.Only) == 0 {
-		return operation.Plan{}, bus.E(bus.Conflict, "the nodes differ in their last stage: %s", strings.Join(last, ", ")).
-			WithHint("name each node whose last stage you want to undo: --node NODE")
+		return operation.Plan{}, bus.E(bus.Conflict, "the most recent deployment isn't the same on all nodes: %s", strings.Join(last, ", ")).
+			WithHint("select each node that you want to roll back with --node NODE")
 	}
 	change := applied.Change{Item: applied.Rollback.Item(""), Effect: applied.Alters, Text: "roll back: " + strings.Join(last, ", ")}
 	plan := operation.Plan{
@@ -122,7 +122,7 @@ func (r *rollback) print() error {
 		r.Infof("Nothing was changed, and --yes would be refused: %v", r.refusal)
 		return nil
 	}
-	r.Infof("Nothing was changed. Next: the same with --yes")
+	r.Infof("Nothing was changed. Next: run the same command with --yes")
 	return nil
 }
 
@@ -145,7 +145,7 @@ func (d *deployment) recordRollback(ctx context.Context, lock remote.Lock, id st
 	items[change.Item] = id
 	d.seen, _ = applied.ReadSeen(d.inventory.Path) // a damaged file stays as it is
 	if err := d.amendRecord(ctx, lock, items, []applied.Change{change}); err != nil {
-		d.WarnAlways("the rollback is not recorded on all nodes: %v", err)
+		d.WarnAlways("the rollback could not be recorded on all nodes: %v", err)
 	}
 }
 
@@ -155,8 +155,10 @@ func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
 	if unit == "" || !slices.Contains(changes, fileChange{remote.EtcDir + "/node.env", "remove"}) {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s is running, and this would undo its first stage: %s could not start again", h.Name, unit).
-		WithHint("--to ID names a later backup; to take unibus off this node: ssh %s systemctl disable --now unibus.target unibus-nats, then the same command; or at once with --uninstall", h.SSH)
+	return bus.E(bus.Conflict, "%s is running, and this would undo its initial installation, so %s could not start again", h.Name, unit).
+		WithHint("choose a later backup with --to ID. To remove unibus from this node, "+
+			"run ssh %s systemctl disable --now unibus.target unibus-nats, then the same command; or do both at once with --uninstall",
+			h.SSH)
 }
 
 // checkKeepsAccounts returns an error if a rollback would restore a configuration without an account that has streams. entries is

@@ -33,7 +33,7 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 		for _, h := range d.hosts {
 			c.Infof("%s: would start unibus.target, and enable it for every boot", h.Name)
 		}
-		c.Infof("Nothing was changed. Next: the same with --yes")
+		c.Infof("Nothing was changed. Next: run the same command with --yes")
 		return nil
 	}
 	isReady := len(d.hosts) == len(d.all) && d.waitUntilServing(ctx) // some nodes alone may have no quorum

@@ -101,10 +101,10 @@ func checkOwners(machines []*remote.Machine, owners []owner) error {
 func occupiedError(m *remote.Machine) error {
 	if m.Name == "" {
 		return bus.E(bus.Conflict, "%s has data or keys of another cluster, in %s or %s", m.Host.SSH, m.Host.State, m.Host.EtcDir).
-			WithHint("name an empty machine, or move these directories away")
+			WithHint("choose a host without unibus data, or move these directories elsewhere")
 	}
 	return bus.E(bus.Conflict, "%s is node %s of a cluster already, and is not overwritten", m.Host.SSH, m.Name).
-		WithHint("name an empty machine; to manage that cluster, use its directory or its recovery file")
+		WithHint("choose a host without unibus. To manage the existing cluster, use its cluster directory or recovery file")
 }
 
 func hasStore(m *remote.Machine) bool { return m.HasStore }

@@ -72,8 +72,8 @@ func FindNodes(ctx context.Context, c *term.Console, by remote.Access, logins []
 		return found, nil
 	}
 	if l.RouteNetwork == "private" {
-		return Network{}, bus.E(bus.NotFound, "found no private network that joins the machines").
-			WithHint("open port %d between them, or write their addresses into the inventory", ports.Route)
+		return Network{}, bus.E(bus.NotFound, "found no private network that connects the hosts").
+			WithHint("open port %d between the hosts, or add their private addresses to the inventory (nodes.env)", ports.Route)
 	}
 	return found, nil
 }
@@ -117,11 +117,12 @@ func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []i
 			return nil, err
 		}
 		if err := inventory.CheckHost(h.Public); err != nil {
-			return nil, bus.E(bus.Invalid, "%s %w", term.Quote(h.Public), err).WithHint("[USER@]HOST; a port belongs into ~/.ssh/config")
+			return nil, bus.E(bus.Invalid, "%s %w", term.Quote(h.Public), err).WithHint("use the form [USER@]HOST. " +
+				"To use another ssh port, set it in ~/.ssh/config")
 		}
 		if inventory.IsLoopback(h.Public) {
 			return nil, bus.E(bus.Invalid, "ssh reaches %s at %s, which other machines cannot use", h.SSH, h.Public).
-				WithHint("name it by its address in the network, or write the inventory yourself")
+				WithHint("specify the host by an address that the other hosts can reach, or write the inventory (nodes.env) yourself")
 		}
 	}
 	machines, err := inspect(ctx, c, hosts)
@@ -158,7 +159,7 @@ func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*rem
 		for _, other := range machines {
 			if other.MachineID == r.machine.MachineID && other.MachineID != "unknown" {
 				return nil, bus.E(bus.Conflict, "%s and %s are the same machine", other.Host.SSH, hosts[i].SSH).
-					WithHint("name another one; a cloned system needs an /etc/machine-id of its own")
+					WithHint("choose a different host. If this one is a clone, give it an /etc/machine-id of its own")
 			}
 		}
 		machines = append(machines, r.machine)

@@ -26,7 +26,8 @@ func FindSuccessor(
 		old = inventory.Node{Name: lost}
 		next = inv.Nodes[listed]
 	case listed >= 0 && inv.Nodes[listed].Name != lost:
-		return old, next, bus.E(bus.Conflict, "%s is node %s already", given.SSH, inv.Nodes[listed].Name).WithHint("name an empty machine")
+		return old, next, bus.E(bus.Conflict, "%s is node %s already", given.SSH, inv.Nodes[listed].Name).WithHint("choose a " +
+			"host without unibus data")
 	}
 	if !inventory.IsLogin(given.SSH) {
 		return old, next, term.Usagef("%s is not [USER@]HOST", term.Quote(given.SSH))
@@ -40,7 +41,7 @@ func FindSuccessor(
 		}
 		found, err := FindNode(ctx, c, by, &network, next.Name, given.SSH)
 		if bus.CodeOf(err) == bus.NotFound {
-			err = bus.E(bus.NotFound, "%w", err).WithHint("name it with --private ADDRESS")
+			err = bus.E(bus.NotFound, "%w", err).WithHint("specify the address with --private ADDRESS")
 		}
 		if err != nil {
 			return old, next, err

@@ -59,7 +59,7 @@ func ReadAccountRows(path string) (AccountRows, error) {
 		assignments, err := splitAssignments(line)
 		if err != nil { // its text quotes the line, and this may be the old configuration with its passwords
 			return rows, bus.E(bus.Invalid, `%s:%d: expected a row such as ACCOUNT_1="shop disk=1GB"`, path, i+1).
-				WithHint("give the file accounts.env, which unibusctl migrate plan --out writes")
+				WithHint("pass the accounts.env that unibusctl migrate plan wrote to its --out directory")
 		}
 		for _, a := range assignments {
 			if err := rows.add(a); err != nil {

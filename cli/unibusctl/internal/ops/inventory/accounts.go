@@ -184,7 +184,7 @@ func (p *inventoryParser) finishAccounts() error {
 			diskGB, AccountsDiskKey)
 	case memoryMB > p.inv.AccountsMemoryMB:
 		return p.errorf(p.seen[AccountsMemoryKey],
-			"the memory streams of the accounts can take %d MB of one node: set %s=%[1]d or more, or delete it to have it computed",
+			"the accounts' memory streams can use %d MB on one node: set %s=%[1]d or more, or delete the setting to have it computed",
 			memoryMB, AccountsMemoryKey)
 	}
 	return nil

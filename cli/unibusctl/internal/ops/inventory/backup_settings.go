@@ -155,13 +155,14 @@ func (f *File) SetOtherSite(b BackupSettings) error {
 func CheckBackupCommand(command string) error {
 	switch {
 	case strings.TrimSpace(command) == "" || isPlaceholderOf(backupCommandKey, command):
-		return errors.New("the backup command is empty, or has a placeholder: write the real one")
+		return errors.New("the backup command is empty or still contains a placeholder: specify the command that uploads your backups")
 	case strings.ContainsAny(command, "'\u201c\u201d\u201e\u2018\u2019\u201a"):
 		return errors.New(`the backup command may contain only " for quotes`)
 	case strings.ContainsFunc(command, func(r rune) bool { return !unicode.IsPrint(r) }):
 		return errors.New("the backup command must be one line of printable characters")
 	case !strings.Contains(command, "UNIBUS_BACKUP_NAME"): // within double quotes, the operator's shell has removed it
-		return errors.New("the backup command must use $UNIBUS_BACKUP_NAME, or each backup would overwrite the last; put single quotes around the command")
+		return errors.New("the backup command must use $UNIBUS_BACKUP_NAME, or each backup would overwrite the previous one. " +
+			"Put single quotes around the command so that your shell doesn't expand the variable")
 	}
 	return nil
 }
@@ -200,7 +201,8 @@ func (b *BackupSettings) setEvery(value string) error {
 	}
 	isInRange := b.Every > 0 && b.Every <= maxBackupDays*oneDay && b.Every%time.Minute == 0
 	if !isInRange || (oneDay%b.Every != 0 && b.Every%oneDay != 0) {
-		return fmt.Errorf("BACKUP_EVERY must divide a day, as 30m, 6h and 24h do, or be up to 7d or never, not %q", value)
+		return fmt.Errorf("BACKUP_EVERY must divide a day evenly (such as 30m, 6h or 24h), "+
+			"be a number of days up to 7d, or be never; got %q", value)
 	}
 	return nil
 }
@@ -247,7 +249,7 @@ func (p *inventoryParser) finishBackup() error {
 	case b.Place != "" && b.Command != "":
 		return p.errorf(p.seen[backupPlaceKey], "set either BACKUP_PLACE or BACKUP_COMMAND")
 	case b.Place.IsRemote() && !slices.Contains(b.Secrets, place.RcloneConfig):
-		return p.errorf(p.seen[backupPlaceKey], "BACKUP_PLACE names a remote of rclone, and so needs BACKUP_SECRETS=%s", place.RcloneConfig)
+		return p.errorf(p.seen[backupPlaceKey], "BACKUP_PLACE is an rclone remote, so it needs BACKUP_SECRETS=%s", place.RcloneConfig)
 	}
 	b.Every = cmp.Or(b.Every, oneDay)
 	b.Keep = cmp.Or(b.Keep, DefaultBackupKeep)

@@ -180,7 +180,7 @@ func Read(path string) (*Inventory, error) {
 }
 
 func unreadableInventoryError(err error) error {
-	return bus.E(bus.Invalid, "cannot read the inventory of nodes: %w", err).WithHint("name it: --inventory FILE")
+	return bus.E(bus.Invalid, "cannot read the inventory of nodes: %w", err).WithHint("specify the file with --inventory FILE")
 }
 
 // Parse is like Read, for data that is or will be the content of path.

@@ -179,7 +179,7 @@ func quoteValue(key, value string) (string, error) {
 	case key == backupCommandKey:
 		return "'" + value + "'", CheckBackupCommand(value)
 	case strings.ContainsAny(value, "$`\\\r\n"):
-		return "", bus.E(bus.Invalid, "%s cannot have $, `, \\ or a line break: %s", key, term.Quote(value))
+		return "", bus.E(bus.Invalid, "%s cannot contain $, `, \\ or a line break: %s", key, term.Quote(value))
 	case wordPattern.MatchString(value):
 		return value, nil
 	case !strings.Contains(value, `"`):
@@ -187,7 +187,7 @@ func quoteValue(key, value string) (string, error) {
 	case !strings.Contains(value, "'"):
 		return "'" + value + "'", nil
 	}
-	return "", bus.E(bus.Invalid, "%s cannot have both kinds of quotes: %s", key, term.Quote(value))
+	return "", bus.E(bus.Invalid, "%s cannot contain both single and double quotes: %s", key, term.Quote(value))
 }
 
 // Delete removes the assignment of key, if there is one. A comment on its line stays.

@@ -69,7 +69,7 @@ func (a *Account) setLeaves(value string) error {
 // does not check the reply subjects of a leaf node, and passes some of them on to the other account. It is a pure function.
 func CheckLeafShares(leafAccounts []bus.AppAccount, shares []bus.AppShare) error {
 	const refusal = "account %s cannot both allow leaf nodes and have the share %q: a site could then reach the JetStream of account %s"
-	const hint = "an account with leaf nodes can import subjects and services, and export nothing: unibusctl help leaf-nodes"
+	const hint = "an account with leaf nodes can import subjects and services, but can't export any. See unibusctl help leaf-nodes"
 	for _, s := range shares {
 		switch {
 		case slices.Contains(leafAccounts, s.From):

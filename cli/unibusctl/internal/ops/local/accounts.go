@@ -95,7 +95,7 @@ func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bu
 	defer cancel()
 	streams, err := monitor.AppStreams(ctx)
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "the server of %s does not list the streams of its accounts: %w", n.Name, err).
+		return nil, bus.E(bus.Unavailable, "cannot list the application streams on %s: %w", n.Name, err).
 			WithHint("%s", c.withDir("unibusctl local status"))
 	}
 	return streams, nil
@@ -165,7 +165,7 @@ func checkAccountsMove(current, target *inventory.Inventory) error {
 		}
 	}
 	if !slices.Equal(current.LeafAccounts(), target.LeafAccounts()) {
-		return bus.E(bus.Invalid, "%s allows leaf nodes in other accounts than the local cluster", target.Path).
+		return bus.E(bus.Invalid, "%s and the local cluster differ in which accounts allow leaf nodes", target.Path).
 			WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
 	}
 	return checkSharesMove(current, target)

@@ -53,7 +53,7 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 		return nil
 	})
 	if err != nil {
-		return false, 0, fmt.Errorf("register the first admin: %w", err)
+		return false, 0, fmt.Errorf("cannot register the first admin: %w", err)
 	}
 	return wasEmpty, level, nil
 }

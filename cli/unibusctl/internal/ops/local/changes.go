@@ -123,7 +123,8 @@ func (c *Cluster) auditStart(ctx context.Context) error {
 		return c.saveState()
 	})
 	if len(c.state.Unaudited) > 0 {
-		c.WarnAlways("the audit log lacks the changes that were made while the cluster was stopped. The next unibusctl local up writes them.")
+		c.WarnAlways("the audit log doesn't yet include the changes made while the cluster was stopped. " +
+			"The next unibusctl local up will record them.")
 		return nil
 	}
 	return err

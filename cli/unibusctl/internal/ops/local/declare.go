@@ -21,8 +21,9 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 			return c.noClusterError()
 		}
 		if len(c.localNodes()) < len(c.inventory.Nodes) {
-			return bus.E(bus.Conflict, "nodes of %s have moved to machines of their own, which this command cannot configure", c.Dir).
-				WithHint("change the inventory of the three machines: unibusctl help declare-accounts")
+			return bus.E(bus.Conflict, "nodes of the local cluster in %s have moved to separate hosts, "+
+				"which this command cannot configure", c.Dir).
+				WithHint("make the change in the inventory of the three-host cluster instead. See unibusctl help declare-accounts")
 		}
 		c.Heading = c.inventory.Heading()
 		c.AroundQuestion = func(ask func() error) error { return c.askUnlocked(ctx, ask) }

@@ -75,7 +75,7 @@ func (c *Cluster) describeDisk(node string) (string, error) {
 	}
 	details, err := exec.Command(cmd.path, cmd.args...).Output()
 	if err != nil {
-		return "", fmt.Errorf("look at the disk of %s: %w", node, err)
+		return "", fmt.Errorf("cannot check the disk of %s: %w", node, err)
 	}
 	return string(details), nil
 }

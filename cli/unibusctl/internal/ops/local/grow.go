@@ -104,7 +104,7 @@ func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
 		return nil, err
 	}
 	if c.inventory == nil {
-		return nil, bus.E(bus.NotFound, "there is no cluster in %s", c.Dir).WithHint("name its directory with --dir")
+		return nil, bus.E(bus.NotFound, "there is no cluster in %s", c.Dir).WithHint("specify the cluster's directory with --dir")
 	}
 	g = &growth{Cluster: c, GrowOptions: o}
 	if g.home, err = filepath.Abs(filepath.Dir(o.Inventory)); err != nil {
@@ -176,7 +176,7 @@ func (g *growth) checkMachines(ctx context.Context) error {
 		}
 		if id := strings.TrimSpace(string(ownID)); id != "" && probe.MachineID == id && i < len(g.hosts)-1 {
 			return bus.E(bus.Invalid, "%s:%d: %s is this machine, and only n1 can stay here", g.target.Path, h.Line, h.SSH).
-				WithHint("swap the machines of n1 and %s", h.Name)
+				WithHint("swap the hosts of n1 and %s in the inventory", h.Name)
 		}
 		output, err := h.Run(ctx, "stored")
 		if err != nil {
@@ -210,7 +210,7 @@ func checkOneEmpty(empty []string) error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "%s would start without data at the same time, which can lose all data", strings.Join(empty, " and ")).
-		WithHint("put the earlier rows back, start those machines, and change one row for each run")
+		WithHint("restore the previous rows in the inventory, start those hosts, and then change one row per run")
 }
 
 // checkStopped returns an error unless a moved node is known to be stopped on its earlier machine. connectErr is the result of
@@ -218,12 +218,12 @@ func checkOneEmpty(empty []string) error {
 func checkStopped(earlier inventory.Node, connectErr error, isDeclaredDead bool) error {
 	switch {
 	case connectErr == nil:
-		return bus.E(bus.Conflict, "%s has moved to %s, and still runs there", earlier.Name, earlier.SSH).
+		return bus.E(bus.Conflict, "%s was already moved to %s, and is still running there", earlier.Name, earlier.SSH).
 			WithHint("ssh %s systemctl disable --now unibus.target", earlier.SSH)
 	case remote.IsRefused(connectErr), isDeclaredDead:
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s has moved to %s, and may still run there: %w", earlier.Name, earlier.SSH, connectErr).
+	return bus.E(bus.Conflict, "%s was already moved to %s, and may still be running there: %w", earlier.Name, earlier.SSH, connectErr).
 		WithHint("make sure that it never starts there again, then repeat the command with --dead %s", earlier.Name)
 }
 
@@ -239,7 +239,8 @@ func tryConnect(ctx context.Context, address string) error {
 func (g *growth) warnAboutLeftovers() {
 	for _, s := range []service{authcallout, membership} {
 		if term.Exists(g.settingsFile(s)) {
-			g.Infof("WARNING: the settings in %s do not move. Enter them on each machine first: systemctl edit --force unibus-%s",
+			g.Infof("WARNING: the settings in %s won't be copied to the new hosts. Add them on each host first: "+
+				"systemctl edit --force unibus-%s",
 				g.settingsFile(s), s)
 		}
 	}
@@ -252,7 +253,8 @@ func (g *growth) warnAboutLeftovers() {
 	next, _ := g.target.Node("n1")
 	keepsAddress := slices.Contains(next.Addresses(), first.Public) && next.Ports.API == first.Ports.API
 	if isLocal(first) && !keepsAddress {
-		g.Infof("WARNING: no node stays at %s. Profiles that are not used during the move need a new address, and so do webhooks.",
+		g.Infof("WARNING: no node will remain at %s. You will have to update the address in webhooks, "+
+			"and in any profile that isn't used during the move.",
 			first.APIURL())
 	}
 }
@@ -269,7 +271,7 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 		}
 	}
 	if err := g.waitForGate(ctx, 0); err != nil {
-		return bus.E(bus.CodeOf(err), "no node can move while the cluster is not healthy: %w", err).
+		return bus.E(bus.CodeOf(err), "cannot move a node while the cluster is not healthy: %w", err).
 			WithHint("%s", g.withDir("unibusctl local status"))
 	}
 	for _, h := range g.hosts {
@@ -312,7 +314,7 @@ func (g *growth) stage(ctx context.Context) error {
 			return err
 		}
 	}
-	g.Infof("Installing programs and configuration on the three machines ...")
+	g.Infof("Installing binaries and configuration on the three hosts ...")
 	silent := *g.Console // its diff and its next steps are those of a new cluster
 	silent.Out = term.NewScreen(io.Discard)
 	silent.Quiet = true
@@ -352,7 +354,8 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 	detachAsOwner(cmd, dir)
 	if output, err := cmd.CombinedOutput(); err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n")
-		return bus.E(bus.Internal, "stop the local %s: %w: %s", successor.Name, err, strings.TrimPrefix(problem, term.Program+": "))
+		return bus.E(bus.Internal, "cannot stop the local node %s: %w: %s",
+			successor.Name, err, strings.TrimPrefix(problem, term.Program+": "))
 	}
 	return nil
 }
@@ -375,7 +378,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		}
 		i := slices.IndexFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
-			return term.Usagef("%s is not a valid row for the successor of node %s", term.Quote(row), term.Quote(node))
+			return term.Usagef("%s is not a valid inventory row for the node that replaces %s", term.Quote(row), term.Quote(node))
 		}
 		old := c.inventory.Nodes[i]
 		before := formatRows(c.inventory.Nodes)
@@ -388,7 +391,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 			return err
 		}
 		if isLocal(old) && tryConnect(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
-			return errors.Join(bus.E(bus.Conflict, "a server still listens on port %d of %s, and %s does not list it",
+			return errors.Join(bus.E(bus.Conflict, "a server is still listening on port %d of %s, but isn't listed in %s",
 				old.Ports.Monitor, node, c.path(stateFile)), c.writeRows(before))
 		}
 		if err := c.reloadRoutes(); err != nil {

@@ -107,7 +107,7 @@ func (c *Cluster) loadInventory() error {
 		return err
 	}
 	if len(inv.Nodes) != stream.Replicas {
-		return bus.E(bus.Invalid, "%s lists %d nodes, and a local cluster has %d", inv.Path, len(inv.Nodes), stream.Replicas)
+		return bus.E(bus.Invalid, "%s lists %d nodes, but a local cluster must have %d", inv.Path, len(inv.Nodes), stream.Replicas)
 	}
 	c.inventory = inv
 	return nil
@@ -126,7 +126,7 @@ func (c *Cluster) checkDirUnused() error {
 
 func (c *Cluster) foreignFileError(name string) error {
 	return bus.E(bus.Conflict, "%s does not belong to a local cluster, and is left alone", c.path(name)).
-		WithHint("name an empty directory with --dir")
+		WithHint("choose an empty directory with --dir")
 }
 
 // plannedNodes returns the rows of the inventory with a new host and new ports. Empty arguments keep the current values.

@@ -101,7 +101,7 @@ func (c *Cluster) planLeafRestarts(ctx context.Context, inv *inventory.Inventory
 		return nil, nil
 	}
 	if len(c.runningServers()) < len(inv.Nodes) {
-		return nil, bus.E(bus.Unavailable, "the servers must restart for their leaf listener, which needs all nodes").
+		return nil, bus.E(bus.Unavailable, "changing the leaf node listener restarts the servers, which needs all nodes to be running").
 			WithHint("%s", c.withDir("unibusctl local up"))
 	}
 	var ports []string

@@ -68,7 +68,7 @@ func inspectProcess(pid int) (process, byte, error) {
 	}
 	start, err := strconv.ParseUint(fields[startTimeField], 10, 64)
 	if err != nil {
-		return process{}, 0, fmt.Errorf("start time of process %d: %w", pid, err)
+		return process{}, 0, fmt.Errorf("cannot read the start time of process %d: %w", pid, err)
 	}
 	return process{PID: pid, Start: start, Exe: stat[strings.IndexByte(stat, '(')+1 : end]}, fields[0][0], nil
 }

@@ -62,9 +62,9 @@ func (c *Cluster) findPrograms() error {
 	found := map[service]string{}
 	for _, s := range services() {
 		if found[s], err = findProgram(programCandidates(filepath.Dir(self), s)); err != nil {
-			return bus.E(bus.NotFound, "%s is missing: it is neither in %s, in %s nor in PATH",
+			return bus.E(bus.NotFound, "%s is missing: it wasn't found in %s, %s or PATH",
 				filepath.Base(s.packagePath()), filepath.Dir(self), filepath.Dir(s.packagePath())).
-				WithHint("install the package unibus, or unpack the archive with all programs for Linux")
+				WithHint("install the unibus package, or unpack the Linux release archive that contains all binaries")
 		}
 	}
 	c.programs = found

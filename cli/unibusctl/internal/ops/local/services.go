@@ -162,7 +162,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 	return poll(ctx, func() error {
 		for _, key := range keys {
 			if p := c.state.Processes[key]; p.isAlive() {
-				return fmt.Errorf("%s (pid %d) still runs", key, p.PID)
+				return fmt.Errorf("%s (pid %d) is still running", key, p.PID)
 			}
 		}
 		return nil

@@ -96,8 +96,10 @@ func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) err
 	if len(c.runningServers()) > len(c.inventory.Nodes)/2 {
 		return rollout.CheckLiveShareLevel(ctx, c.Live, c.opsReach())
 	}
-	return bus.E(bus.Conflict, "shares between accounts need level %d, and the stopped cluster is not known to have it", stream.Level10).
-		WithHint("without SHARE rows: %s; then unibusctl cluster rollout finish", c.withDir("unibusctl local up"))
+	return bus.E(bus.Conflict, "shares between accounts need level %d of the storage format, "+
+		"and the stopped cluster is not known to have it", stream.Level10).
+		WithHint("remove the SHARE rows from nodes.env for now and run %s; then unibusctl cluster rollout finish",
+			c.withDir("unibusctl local up"))
 }
 
 // isWithoutData reports whether the next start makes a new cluster, which has the newest level.
@@ -127,7 +129,7 @@ func checkSharesMove(current, target *inventory.Inventory) error {
 	}
 	if added := inventory.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
 		return bus.E(bus.Invalid, "%s has the share %q, which the local cluster lacks", target.Path, added[0]).
-			WithHint("add it before the move with unibusctl share add, or after it")
+			WithHint("add the share to the local cluster first with unibusctl share add, or leave it out until after the move")
 	}
 	return nil
 }

@@ -182,7 +182,7 @@ func (c *Cluster) loadState() error {
 	c.state = state{Processes: map[string]process{}, Watchers: map[string]process{}, Guards: map[string]process{}}
 	if err := c.readJSON(stateFile, &c.state); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return bus.E(bus.Invalid, "cannot read the list of started processes: %w", err).
-			WithHint("stop what still runs in %s, then remove %s", c.Dir, c.path(stateFile))
+			WithHint("stop any processes still running from %s, then remove %s", c.Dir, c.path(stateFile))
 	}
 	c.state.forgetForeignProcesses()
 	c.reconcilePendingStart()

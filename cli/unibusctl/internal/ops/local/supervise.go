@@ -79,7 +79,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if len(keys) == 0 {
 			return nil
 		}
-		c.Infof("Stopping the cluster; its data stay in %s.", c.ShortDir())
+		c.Infof("Stopping the cluster; its data is kept in %s.", c.ShortDir())
 		return errors.Join(c.stop(ctx, keys), c.writeDescription())
 	})
 	return errors.Join(err, stopErr)
@@ -189,7 +189,7 @@ func (c *Cluster) lockSupervisor() (*os.File, error) {
 		return nil, err
 	}
 	return nil, bus.E(bus.Conflict, "the cluster in %s already runs in the foreground, as a service or in a container", c.Dir).
-		WithHint("restart it there to apply a change; to see its processes: %s", c.withDir("unibusctl local status"))
+		WithHint("to apply a change, restart that service or container. To see its processes: %s", c.withDir("unibusctl local status"))
 }
 
 func (c *Cluster) checkNotSupervised() error {
@@ -216,7 +216,7 @@ func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err erro
 	defer cancel()
 	return true, poll(ctx, func() error {
 		if supervisor.isAlive() {
-			return bus.E(bus.Unavailable, "the supervisor (pid %d) still runs", supervisor.PID)
+			return bus.E(bus.Unavailable, "the supervisor (pid %d) is still running", supervisor.PID)
 		}
 		return nil
 	})

@@ -63,7 +63,8 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 // prepareDir creates the cluster's directory, unless the cluster could not run there.
 func (c *Cluster) prepareDir() error {
 	if _, err := nodeconf.ConfigPath(c.Dir); err != nil {
-		return bus.E(bus.Invalid, "%w", err).WithHint("name a directory without spaces and shell characters with --dir")
+		return bus.E(bus.Invalid, "%w", err).WithHint("use --dir to choose a directory without spaces or special shell " +
+			"characters in its path")
 	}
 	if err := c.findPrograms(); err != nil {
 		return err
@@ -77,7 +78,7 @@ func (c *Cluster) prepareDir() error {
 		}
 	}
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
-		return bus.E(bus.Invalid, "cannot create the cluster's directory: %w", err).WithHint("name another one with --dir")
+		return bus.E(bus.Invalid, "cannot create the cluster's directory: %w", err).WithHint("choose a different directory with --dir")
 	}
 	return nil
 }
@@ -207,7 +208,8 @@ func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
 				l, err := net.Listen("tcp", ":"+strconv.Itoa(port))
 				if errors.Is(err, syscall.EADDRINUSE) {
 					return bus.E(bus.Conflict, "port %d (%s of %s) is taken by another program", port, s, n.Name).
-						WithHint("stop it, or move this cluster with --port-offset %d or UNIBUS_PORT_OFFSET", nextPortOffset(n.Ports))
+						WithHint("stop that program, or give this cluster different ports with --port-offset %d or UNIBUS_PORT_OFFSET",
+							nextPortOffset(n.Ports))
 				}
 				if err != nil {
 					return err

@@ -78,7 +78,7 @@ func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
 // create makes the directory. Git ignores its secret, because it is usually beside the inventory.
 func (d Dir) create() error {
 	if err := os.MkdirAll(string(d), 0o755); err != nil {
-		return fmt.Errorf("make the directory for Prometheus: %w", err)
+		return fmt.Errorf("cannot create the directory for the Prometheus files: %w", err)
 	}
 	const pattern = SecretFile + "*"
 	path := d.Path(".gitignore")

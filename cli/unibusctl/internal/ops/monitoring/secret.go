@@ -94,7 +94,7 @@ func (d Dir) planSecret(hashes []string, change SecretChange, rand io.Reader) (S
 func (d Dir) readValidSecret(name string, hashes []string) (string, error) {
 	data, err := bus.ReadText(d.Path(name))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("read the secret for the metrics: %w", err)
+		return "", fmt.Errorf("cannot read the metrics secret: %w", err)
 	}
 	secret := strings.TrimSpace(string(data))
 	if !(scrape.Access{Hashes: hashes}).Allows(secret) {

@@ -90,14 +90,14 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 		switch {
 		case err != nil:
 			return nil, bus.E(bus.Invalid, "cannot read a secret of the backup command: %w", err).
-				WithHint("put the file there; the operator who has added it has it, and so has their recovery file")
+				WithHint("get the missing file from the operator who added it, or from their recovery file")
 		case files[name] != nil:
 			return nil, bus.E(bus.Invalid, "two secrets of the backup command are named %s", name)
 		case size > maxOffsiteBytes:
 			return nil, bus.E(bus.Invalid, "with %s, the secrets of the backup command exceed %d KiB", path, maxOffsiteBytes>>10)
 		case bytes.Contains(data, []byte("AGE-SECRET-KEY-")):
-			return nil, bus.E(bus.Invalid, "%s has a key that decrypts, which must not come onto the nodes", path).
-				WithHint("name only the files with which the command logs in to the other site")
+			return nil, bus.E(bus.Invalid, "%s contains a decryption key, which must not come onto the nodes", path).
+				WithHint("list only the credential files that the backup command needs to log in to the backup destination")
 		}
 		files[name] = data
 	}
@@ -112,7 +112,7 @@ func CheckBackupsApplied(ctx context.Context, h *remote.Host, inv *inventory.Inv
 	}
 	probe, err := h.Probe(ctx, files)
 	if err == nil && len(probe.Changes) > 0 {
-		return bus.E(bus.Conflict, "%s has other settings or secrets for backups than %s declares", h.Name, inv.Path).
+		return bus.E(bus.Conflict, "%s has other settings or secrets for backups than those in %s", h.Name, inv.Path).
 			WithHint("unibusctl cluster apply")
 	}
 	return err

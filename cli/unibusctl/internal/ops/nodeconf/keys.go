@@ -88,7 +88,7 @@ func Init(dir string, random io.Reader, force bool) (map[string]string, error) {
 	}
 	for _, name := range rotationFiles {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("remove a replaced secret: %w", err)
+			return nil, fmt.Errorf("cannot remove a replaced secret: %w", err)
 		}
 	}
 	public := map[string]string{}
@@ -109,9 +109,10 @@ func refuseExisting(dir string, names []string) error {
 		switch _, err := os.Lstat(path); {
 		case err == nil:
 			return bus.E(bus.Conflict, "%s exists already; nothing was changed", path).
-				WithHint("use these keys: unibusctl config render --secrets %s ...; to replace a key of a cluster that runs: unibusctl config rotate --help", dir)
+				WithHint("to use the existing keys: unibusctl config render --secrets %s ...; to replace a key in a running cluster: "+
+					"unibusctl config rotate --help", dir)
 		case !errors.Is(err, fs.ErrNotExist):
-			return fmt.Errorf("look for existing keys: %w", err)
+			return fmt.Errorf("cannot check for existing keys: %w", err)
 		}
 	}
 	return nil
@@ -147,7 +148,7 @@ func makeKey(path string, prefix nkeys.PrefixByte, random io.Reader, force bool)
 func makePassword(path string, random io.Reader, force bool) error {
 	raw := make([]byte, 32)
 	if _, err := io.ReadFull(random, raw); err != nil {
-		return fmt.Errorf("make the route password: %w", err)
+		return fmt.Errorf("cannot generate the route password: %w", err)
 	}
 	return term.WriteFile(path, []byte(base64.RawURLEncoding.EncodeToString(raw)+"\n"), 0o600, force)
 }
@@ -236,7 +237,7 @@ func readRequiredSecret(path, dir string) ([]byte, error) {
 	data, err := bus.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.NotFound, "%s is missing",
-			path).WithHint("for a new cluster: unibusctl cluster init; for one that runs: unibusctl recovery use FILE; "+
+			path).WithHint("for a new cluster: unibusctl cluster init; for an existing one: unibusctl recovery use FILE; "+
 			"without a recovery file: unibusctl config recover --secrets %s --inventory nodes.env --node n1", dir)
 	}
 	return data, err

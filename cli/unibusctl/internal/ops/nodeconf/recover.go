@@ -106,11 +106,13 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 			continue
 		}
 		if _, err := k.Public(seed); k.OnNode && err != nil {
-			return nil, nil, bus.E(bus.NotFound, "the node has no valid %s", k.File()).WithHint("take them from another node: --node")
+			return nil, nil, bus.E(bus.NotFound, "the node has no valid %s", k.File()).WithHint("recover the keys from " +
+				"another node with --node")
 		}
 	}
 	if n[routePasswordFile] == nil {
-		return nil, nil, bus.E(bus.NotFound, "the node has no route password").WithHint("take it from another node: --node")
+		return nil, nil, bus.E(bus.NotFound, "the node has no route password").WithHint("recover the password from " +
+			"another node with --node")
 	}
 	unknown, err := n.Unknown(dir)
 	if err != nil {
@@ -123,8 +125,9 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 		}
 	}
 	if len(wrong) > 0 && !force {
-		return nil, nil, bus.E(bus.Conflict, "the node does not know %s of %s; nothing was changed", strings.Join(wrong, ", "), dir).
-			WithHint("replace them with the node's: --force")
+		return nil, nil, bus.E(bus.Conflict, "the node does not know %s of %s, "+
+			"so your secrets don't match the cluster's; nothing was changed", strings.Join(wrong, ", "), dir).
+			WithHint("to replace your local secrets with the ones on the node, add --force")
 	}
 	if err := makePrivateDir(dir); err != nil {
 		return nil, nil, err
@@ -138,7 +141,7 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 			r.State = "taken"
 			for _, file := range []string{pki.GenerationPath(s.file, "next"), old} {
 				if err := os.Remove(filepath.Join(dir, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-					return nil, nil, fmt.Errorf("remove an unused secret: %w", err)
+					return nil, nil, fmt.Errorf("cannot remove an unused secret: %w", err)
 				}
 			}
 			if other := n[old]; other != nil {

@@ -125,7 +125,7 @@ func ConfigPath(p string) (string, error) {
 	for _, c := range abs {
 		if c <= ' ' || c == 0x7f || strings.ContainsRune("\"'`\\$;#&|<>(){}*?!", c) {
 			return "", bus.E(bus.Invalid, "the path %s contains %q, which cannot be quoted safely in configuration files", term.Quote(abs), c).
-				WithHint("choose a directory without spaces and shell characters")
+				WithHint("choose a directory without spaces or special shell characters in its path")
 		}
 	}
 	return abs, nil

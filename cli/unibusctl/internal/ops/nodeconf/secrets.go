@@ -89,7 +89,7 @@ func (s Secret) ApplyStage(dir, stage string, random io.Reader) error {
 		return pki.PromoteNext(current, "put the new "+s.Name+" in its place")
 	}
 	if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove the old %s: %w", s.Name, err)
+		return fmt.Errorf("cannot remove the old %s: %w", s.Name, err)
 	}
 	return nil
 }

@@ -39,11 +39,11 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 		return nc, nil
 	case full.Load():
 		return nil, bus.E(bus.Unavailable, "account %s has no connection left", account).
-			WithHint("raise its connections= in nodes.env")
+			WithHint("raise the account's connections= limit in nodes.env")
 	case refused.Load():
 		return nil, bus.E(bus.Forbidden, "account %s refuses the backup login %s: it has no connection left, "+
 			"or the auth services do not know that key", account, public).
-			WithHint("raise its connections= in nodes.env; or give the nodes their settings with unibusctl cluster apply")
+			WithHint("raise the account's connections= limit in nodes.env; or update the nodes' settings with unibusctl cluster apply")
 	}
 	return nil, err
 }

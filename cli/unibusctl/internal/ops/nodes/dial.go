@@ -203,7 +203,8 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	causes := strings.Join(slices.Compact(failures), "; ")
 	if isRefused { // still unavailable, because a reload also refuses the logins that it interrupts
 		return nil, bus.E(bus.Unavailable, "the servers refuse the key: %s", causes).
-			WithHint("check that the seed is of this cluster: unibusctl env; if another operator has replaced it: unibusctl recovery use FILE")
+			WithHint("check that the seed file belongs to this cluster: unibusctl env; if another operator has replaced it: " +
+				"unibusctl recovery use FILE")
 	}
 	if hasTimedOut { // that says nothing about a quorum
 		late := bus.E(bus.Unavailable, "cannot connect to any server: %s", causes)

@@ -78,7 +78,7 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 	entry := bus.AuditEntry{Kind: bus.AuditAttempt, Action: action, Request: strings.ToLower(rand.Text()[:12])}
 	if err := l.write(ctx, timeout, entry, plan.Changes); err != nil && plan.NeedsAudit {
 		return bus.E(bus.Unavailable, "the audit log cannot be written, so nothing was changed: %w", err).
-			WithHint("unibusctl cluster status. To install files without it: unibusctl deploy stage")
+			WithHint("unibusctl cluster status. To install files while the audit log is unavailable: unibusctl deploy stage")
 	}
 	err := act()
 	entry.Kind = bus.AuditOutcome

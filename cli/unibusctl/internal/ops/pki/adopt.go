@@ -32,7 +32,7 @@ func (d Dir) AdoptLeaves(node string, files map[string][]byte) (changed bool, er
 			continue
 		}
 		if err := os.MkdirAll(string(dir), 0o700); err != nil {
-			return changed, fmt.Errorf("make the directory of %s: %w", node, err)
+			return changed, fmt.Errorf("cannot create the certificate directory for %s: %w", node, err)
 		}
 		if err := theirs.write(dir.Cert(role), dir.Key(role), true); err != nil {
 			return changed, err

@@ -166,11 +166,11 @@ func (i Issuer) sign(template *x509.Certificate, key crypto.Signer, ca *KeyPair)
 	template.SerialNumber = i.randomInt(serialNumberBits)
 	der, err := x509.CreateCertificate(i.Rand, template, ca.Cert, key.Public(), ca.Key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the certificate of %s: %w", template.Subject.CommonName, err)
+		return nil, fmt.Errorf("cannot sign the certificate for %s: %w", template.Subject.CommonName, err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("read back the certificate of %s: %w", template.Subject.CommonName, err)
+		return nil, fmt.Errorf("cannot parse the new certificate for %s: %w", template.Subject.CommonName, err)
 	}
 	return &KeyPair{Cert: cert, Key: key}, nil
 }

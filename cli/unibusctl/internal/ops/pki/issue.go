@@ -29,7 +29,7 @@ func (d Dir) Init(issuer Issuer, client *KeyPair, force bool) error {
 		}
 	}
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
-		return fmt.Errorf("make the PKI directory: %w", err)
+		return fmt.Errorf("cannot create the PKI directory: %w", err)
 	}
 	for _, role := range CAs() {
 		pair := client
@@ -82,7 +82,7 @@ func parseKey(data []byte) (crypto.Signer, error) {
 	for {
 		block, rest := pem.Decode(data)
 		if block == nil {
-			return nil, errors.New("no PEM block of a private key")
+			return nil, errors.New("no PEM-encoded private key was found")
 		}
 		data = rest
 		var key any
@@ -192,7 +192,7 @@ func (d Dir) Issue(issuer Issuer, inventory string, to []inventory.Node, force b
 func (d Dir) issueLeaf(issuer Issuer, cas map[CA]*KeyPair, n inventory.Node, role LeafRole, force bool) (*x509.Certificate, error) {
 	dir := d.Node(n.Name)
 	if err := os.MkdirAll(string(dir), 0o700); err != nil {
-		return nil, fmt.Errorf("make the directory of %s: %w", n.Name, err)
+		return nil, fmt.Errorf("cannot create the certificate directory for %s: %w", n.Name, err)
 	}
 	pair, err := issuer.NewLeaf(cas[role.authority()], role, n.Name, NodeNames(n, role))
 	if err != nil {
@@ -213,7 +213,7 @@ func (i Issuer) CheckCanIssue(ca *KeyPair, n inventory.Node, role LeafRole) erro
 	if _, err = leaf.Cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: role.usage(), CurrentTime: i.Now}); err != nil {
 		return bus.E(bus.Invalid, "clients would refuse the %s certificate of %s signed by the CA %s: %w", role,
 			n.Name, ca.Cert.Subject.CommonName, err).
-			WithHint("use a CA that may also sign for %s, or leave --client-ca out", strings.Join(NodeNames(n, role), " "))
+			WithHint("use a CA that is allowed to sign certificates for %s, or omit --client-ca", strings.Join(NodeNames(n, role), " "))
 	}
 	return nil
 }

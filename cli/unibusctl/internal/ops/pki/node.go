@@ -22,7 +22,7 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 		data, err := bus.ReadText(d.CACert(ca))
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, bus.E(bus.NotFound, "%s is missing", d.CACert(ca)).
-				WithHint("for a new cluster: unibusctl cluster init; for one that runs: unibusctl recovery use FILE")
+				WithHint("for a new cluster: unibusctl cluster init; for an existing one: unibusctl recovery use FILE")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read a certificate: %w", err)

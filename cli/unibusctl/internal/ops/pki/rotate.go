@@ -69,11 +69,12 @@ func PromoteNext(file, doing string) error {
 func CheckStageOrder(done, want, used, missing, unused string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
-		return bus.E(bus.Conflict, "%s: the stage after issue is retire", used).WithHint("the same command with --stage retire")
+		return bus.E(bus.Conflict, "%s: the issue stage has already run, so the next stage is retire",
+			used).WithHint("the same command with --stage retire")
 	case want == StageIssue && done == "":
-		return bus.E(bus.Conflict, "%s: the stage before is trust", missing).WithHint("first the same command with --stage trust")
+		return bus.E(bus.Conflict, "%s: the stage before is trust", missing).WithHint("first run the same command with --stage trust")
 	case want == StageRetire && done == StageTrust:
-		return bus.E(bus.Conflict, "%s: the stage before is issue", unused).WithHint("first the same command with --stage issue")
+		return bus.E(bus.Conflict, "%s: the stage before is issue", unused).WithHint("first run the same command with --stage issue")
 	}
 	return nil
 }
@@ -147,7 +148,8 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 		if why := s.distrustReason(role, signer); why != "" {
 			e := bus.E(bus.Conflict, "%s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
 			if signer.Equal(bundle[0]) { // signer is the current CA, not the new one of a rotation
-				return e.WithHint("it was replaced: use the directory with which pki rotate-ca was run last, or its recovery file. After a mistaken pki init, the CAs are in the subdirectory replaced")
+				return e.WithHint("this CA was replaced. Use the directory where pki rotate-ca was last run, or its recovery file. " +
+					"If you ran pki init by mistake, the previous CAs are in the subdirectory replaced/")
 			}
 			return e.WithHint("unibusctl pki rotate-ca --authority %s --stage trust ... --yes", role.Name())
 		}
@@ -222,7 +224,7 @@ func (d Dir) ApplyStage(issuer Issuer, known []inventory.Node, rotation Rotation
 	}
 	for _, key := range []string{d.oldKeyPath(rotation.Role), d.nextKeyPath(rotation.Role)} {
 		if err := os.Remove(key); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("remove the key of the old CA: %w", err)
+			return fmt.Errorf("cannot remove the key of the old CA: %w", err)
 		}
 	}
 	return nil

@@ -27,14 +27,15 @@ func (r Rotation) WithSuccessor(successor *KeyPair, stage string, issuer Issuer,
 	case cert.Equal(r.old) && stage == StageRetire && !r.IsUnderWay(): // the last stage is repeated
 		return r, nil
 	case cert.Equal(r.old):
-		return r, bus.E(bus.Conflict, "%s is the client CA already", name).WithHint("--client-ca FILE of its successor")
+		return r, bus.E(bus.Conflict, "%s is the client CA already", name).WithHint("pass the new CA's certificate with --client-ca FILE")
 	case stage != StageTrust || r.stage == StageIssue:
-		return r, bus.E(bus.Conflict, "%s is not the CA that was given to --stage trust", name).WithHint("leave --client-ca out, or begin with --stage trust")
+		return r, bus.E(bus.Conflict, "%s is not the CA that was given to --stage trust", name).WithHint("omit --client-ca, " +
+			"or start with --stage trust")
 	case samePublicKey(cert.PublicKey, cas[ClusterCA].Cert.PublicKey):
 		return r, bus.E(bus.Invalid, "%s has the key of the %s: clients and routes must never share one", name, ClusterCA)
 	case samePublicKey(cert.PublicKey, r.old.PublicKey) && !hasSameName:
-		return r, bus.E(bus.Invalid, "%s has the key of the current CA, but another subject or key identifier", name).
-			WithHint("renew the CA with both unchanged, or give it a new key")
+		return r, bus.E(bus.Invalid, "%s uses the key of the current CA, but has another subject or key identifier", name).
+			WithHint("renew the CA with the same subject and key identifier, or give it a new key")
 	}
 	for _, n := range known {
 		if err := issuer.CheckCanIssue(successor, n, ServerLeaf); err != nil {

@@ -40,15 +40,17 @@ var (
 func Parse(text string) (Place, error) {
 	switch {
 	case strings.Contains(text, "://"):
-		return "", errors.New("the place cannot be a URL: define a remote in rclone.conf, and write REMOTE:BUCKET")
+		return "", errors.New("the backup destination cannot be a URL: define a remote in rclone.conf, and specify it as REMOTE:BUCKET")
 	case remotePattern.MatchString(text):
 		return Place(text), nil
 	case directoryPattern.MatchString(path.Clean(text)):
 		return Place(path.Clean(text)), nil
 	case path.IsAbs(text):
-		return "", fmt.Errorf("the nodes cannot write backups to %q: mount the share below /mnt, /media or /srv, under a plain name", text)
+		return "", fmt.Errorf("the nodes cannot write backups to %q: mount the share below /mnt, /media or /srv, "+
+			"at a path without special characters", text)
 	}
-	return "", errors.New("the place must be a remote of rclone with its colon, such as offsite:unibus, or a mounted directory, such as /mnt/backups")
+	return "", errors.New("the backup destination must be an rclone remote with its colon, such as offsite:unibus, " +
+		"or a mounted directory, such as /mnt/backups")
 }
 
 // IsDirectory reports whether the place is mounted on the nodes.

@@ -32,7 +32,8 @@ func DecideAdmin(holder *bus.UserInfo, key bus.UserKey, mayReplace bool) (AdminA
 		return AdminKept, nil
 	case !mayReplace:
 		return "", bus.E(bus.Conflict, "the admin %s has another key than this machine", holder.Handle).
-			WithHint("if that is you, name your key with --identity FILE, or revoke it with --replace-key; if not, choose another --handle")
+			WithHint("if you are that admin, pass your key with --identity FILE, or revoke the old key with --replace-key. Otherwise, " +
+				"choose another --handle")
 	}
 	return AdminReplaced, nil
 }

@@ -63,7 +63,8 @@ func (t Trust) open(ctx context.Context, c *Candidate) (*backup.Restorable, erro
 		return nil, bus.E(bus.Invalid, "%s cannot be read, or is not a backup", c)
 	}
 	if !slices.Contains(t.Signers, c.Signer) {
-		return nil, bus.E(bus.Invalid, "%s is not signed by a key of %s, but claims %s", c, t.Origin, term.Quote(c.Signer)).WithHint(signerHint)
+		return nil, bus.E(bus.Invalid, "%s is not signed by a key of %s; it claims to be signed by %s",
+			c, t.Origin, term.Quote(c.Signer)).WithHint(signerHint)
 	}
 	f, err := backup.Open(ctx, c.path, c.Signer)
 	if err != nil {
@@ -86,7 +87,7 @@ func (c *Catalog) check(ctx context.Context, b *Candidate) (*backup.Restorable, 
 	return r, nil
 }
 
-const signerHint = "only for a former key that you know as the cluster's: --signer KEY"
+const signerHint = "only if you know that the signing key used to belong to this cluster, accept it with --signer KEY"
 
 // refusal names the backup in place of its temporary file.
 func (c *Candidate) refusal(err error) error {
@@ -203,7 +204,7 @@ func (c *Catalog) describeEmpty() string {
 func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 	switch {
 	case len(passedOver) == 0:
-		return bus.E(bus.NotFound, "%s", c.describeEmpty()).WithHint("name where they are with --backups")
+		return bus.E(bus.NotFound, "%s", c.describeEmpty()).WithHint("specify where the backups are stored with --backups")
 	case !slices.ContainsFunc(passedOver, isUsable):
 		return passedOver[0].Err
 	}
@@ -280,8 +281,8 @@ func (c *Catalog) takeNewestAccess(ctx context.Context, choice *Choice) error {
 	case newest.fetchErr != nil, ctx.Err() != nil:
 		return err
 	case newest.CreatedAt.After(full.CreatedAt):
-		return bus.E(bus.Invalid, "%w", err).WithHint("use the newest recovery file. To do without that backup, add --ignore-backup %s, "+
-			"and name with --revoked who was revoked since the one before; "+signerHint, newest.Name)
+		return bus.E(bus.Invalid, "%w", err).WithHint("use the newest recovery file. To continue without that backup, "+
+			"add --ignore-backup %s, and use --revoked to list the users revoked since the previous backup; "+signerHint, newest.Name)
 	}
 	return nil
 }

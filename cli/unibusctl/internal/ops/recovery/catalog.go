@@ -152,7 +152,7 @@ func (c *Catalog) AddDirectory(dir string) error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("look for backups in %s: %w", dir, err)
+		return fmt.Errorf("cannot look for backups in %s: %w", dir, err)
 	}
 	c.searched = append(c.searched, dir)
 	return nil
@@ -251,7 +251,7 @@ func (d *download) Write(p []byte) (int, error) {
 	wanted := min(int64(len(p)), max(0, d.size-d.received))
 	d.received += int64(len(p))
 	if d.received > d.size+maxSurplusBytes {
-		return 0, errors.New("it has grown since it was listed")
+		return 0, errors.New("the file has grown since it was listed")
 	}
 	d.progress.Update(min(d.received, d.size), d.size)
 	_, err := d.file.Write(p[:wanted])

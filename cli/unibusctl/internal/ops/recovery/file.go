@@ -53,11 +53,12 @@ func (f *File) Encrypt(recipients []age.Recipient) ([]byte, error) {
 		return nil, bus.E(bus.Invalid, "cannot encrypt to these recipients: %w", err)
 	}
 	if err := errors.Join(f.writeArchive(encrypted), encrypted.Close(), armored.Close()); err != nil {
-		return nil, fmt.Errorf("encrypt the recovery file: %w", err)
+		return nil, fmt.Errorf("cannot encrypt the recovery file: %w", err)
 	}
 	if text.Len() > maxFileBytes {
-		return nil, bus.E(bus.Invalid, "the directories of the keys hold more than %s", term.FormatSize(maxFileBytes)).
-			WithHint("move everything but keys and certificates out of them")
+		return nil, bus.E(bus.Invalid, "the key directories are too large for a recovery file: they contain more than %s",
+			term.FormatSize(maxFileBytes)).
+			WithHint("move everything except keys and certificates out of those directories")
 	}
 	return text.Bytes(), nil
 }
@@ -110,7 +111,8 @@ func Read(path string, identities []age.Identity) (*File, error) {
 	}
 	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
 		return nil, bus.E(bus.Invalid, "this passphrase or key does not open %s", path).
-			WithHint("the passphrase with which it was made, or --age-identity FILE of one of its recipients")
+			WithHint("enter the passphrase that the file was created with, " +
+				"or pass a key that it was encrypted to with --age-identity FILE")
 	}
 	var f *File
 	if err == nil {
@@ -125,12 +127,12 @@ func Read(path string, identities []age.Identity) (*File, error) {
 func readEncrypted(path string) (io.Reader, error) {
 	file, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the recovery file: %w", err)
+		return nil, fmt.Errorf("cannot read the recovery file: %w", err)
 	}
 	defer file.Close() //nolint:errcheck // nothing was written
 	data, err := io.ReadAll(io.LimitReader(file, maxFileBytes))
 	if err != nil {
-		return nil, fmt.Errorf("read the recovery file: %w", err)
+		return nil, fmt.Errorf("cannot read the recovery file: %w", err)
 	}
 	if bytes.HasPrefix(data, []byte("age-encryption.org/")) { // the program age has encrypted it again
 		return bytes.NewReader(data), nil
@@ -147,7 +149,8 @@ func decodeArmor(path, text string) (io.Reader, error) {
 	}
 	body, _, hasFooter := strings.Cut(body, withoutSpace(armor.Footer))
 	if !hasFooter {
-		return nil, bus.E(bus.Invalid, "%s is damaged: its end is cut off, as by a field that is too short for it", path).WithHint("use another copy")
+		return nil, bus.E(bus.Invalid, "%s is damaged: its end is cut off, perhaps because it was stored in a field with a length limit",
+			path).WithHint("use another copy")
 	}
 	return base64.NewDecoder(base64.StdEncoding, strings.NewReader(body)), nil
 }
@@ -183,7 +186,7 @@ func parseArchive(r io.Reader) (*File, error) {
 		f.CreatedAt = header.ModTime.UTC()
 	}
 	if f.Inventory == nil || len(f.Secrets) == 0 || len(f.CAs) == 0 {
-		return nil, errors.New("it lacks the keys or the inventory")
+		return nil, errors.New("the keys or the inventory are missing from it")
 	}
 	return f, nil
 }

@@ -138,7 +138,7 @@ func (k Keys) Install(dir string) error {
 				continue
 			}
 			if err := os.Remove(filepath.Join(dir, other)); err != nil {
-				return fmt.Errorf("remove a replaced key: %w", err)
+				return fmt.Errorf("cannot remove a replaced key: %w", err)
 			}
 		}
 	}
@@ -149,7 +149,7 @@ func (k Keys) write(dir string) error {
 	for name, data := range k {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-			return fmt.Errorf("make a directory for keys: %w", err)
+			return fmt.Errorf("cannot create a directory for the keys: %w", err)
 		}
 		mode := fs.FileMode(0o600)
 		if filepath.Ext(name) == ".crt" {

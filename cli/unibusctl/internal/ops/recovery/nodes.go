@@ -36,7 +36,7 @@ func ReadNodes(ctx context.Context, c *term.Console, hosts []*remote.Host) (Node
 		}
 	}
 	if len(all) == 0 {
-		return nil, NoNodeError(bus.E(bus.Unavailable, "none of the machines answers as a node"))
+		return nil, NoNodeError(bus.E(bus.Unavailable, "none of the hosts responded as a unibus node"))
 	}
 	return all, nil
 }
@@ -44,7 +44,7 @@ func ReadNodes(ctx context.Context, c *term.Console, hosts []*remote.Host) (Node
 // NoNodeError says how to go on if no node was found.
 func NoNodeError(cause error) error {
 	return bus.E(bus.CodeOf(cause), "%w", cause).
-		WithHint("name your own ssh login to a node: --from USER@HOST. If all are lost: unibusctl help recover")
+		WithHint("specify your own ssh login for a node with --from USER@HOST. If all nodes are lost: unibusctl help recover")
 }
 
 // CheckCurrent returns an error unless most of the nodes have exactly the keys of the file. The next change from a directory with
@@ -65,7 +65,8 @@ func (f *File) CheckCurrent(all NodeFiles) error {
 	slices.Sort(differing)
 	return bus.E(bus.Conflict, "the recovery file of %s is outdated, or from another cluster: the nodes differ in %s",
 		term.FormatTime(&f.CreatedAt), strings.Join(slices.Compact(differing), ", ")).
-		WithHint("get a new file from the operator who has last replaced a key, after they have applied it; without one: unibusctl help certificates")
+		WithHint("ask the operator who last replaced a key for a new file, once they have applied that change. If you can't get one: " +
+			"unibusctl help certificates")
 }
 
 // differencesFrom returns the names of the keys and CAs in which one node differs from the file.

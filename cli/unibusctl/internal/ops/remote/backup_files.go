@@ -93,10 +93,11 @@ func (s *Site) Try(ctx context.Context, c *term.Console) error {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case hasAnswered(err):
-			return bus.E(bus.Conflict, "backups cannot be kept at %s: %w", s.Place, err).
-				WithHint("correct that, and repeat the command; what a place needs: unibusctl help backups")
+			return bus.E(bus.Conflict, "backups cannot be stored at %s: %w", s.Place, err).
+				WithHint("fix the problem and repeat the command; for the requirements of a backup destination, " +
+					"see unibusctl help backups")
 		case err != nil:
-			c.WarnAlways("%s was not tried from %s: %v", s.Place, h.Name, err)
+			c.WarnAlways("the backup destination %s could not be tested from %s: %v", s.Place, h.Name, err)
 		default:
 			previous = name
 		}

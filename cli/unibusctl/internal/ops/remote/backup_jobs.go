@@ -30,7 +30,7 @@ func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) e
 	}
 	output, err := h.Run(ctx, "backup_units")
 	if err == nil && output.Get("release") == "old" {
-		return bus.E(bus.Conflict, "%s declares backups, and the release on %s is too old to make them", inv.Path, h.Name).
+		return bus.E(bus.Conflict, "%s schedules backups, but the release on %s is too old to run them", inv.Path, h.Name).
 			WithHint("upgrade the nodes: unibusctl cluster apply --programs")
 	}
 	return err

@@ -75,7 +75,7 @@ func (f File) compare(target string) (what string, err error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return "create", nil
 	case err != nil:
-		return "", fmt.Errorf("compare with the rendered file: %w", err)
+		return "", fmt.Errorf("cannot compare with the rendered file: %w", err)
 	case f.CreateOnly:
 		return "", nil
 	}
@@ -86,7 +86,7 @@ func (f File) compare(target string) (what string, err error) {
 	}
 	data, err := os.ReadFile(target)
 	if err != nil {
-		return "", fmt.Errorf("compare with the rendered file: %w", err)
+		return "", fmt.Errorf("cannot compare with the rendered file: %w", err)
 	}
 	if !bytes.Equal(data, f.Data) {
 		return "replace", nil

@@ -54,7 +54,7 @@ func Hosts(inv *inventory.Inventory, by Access) ([]*Host, error) {
 			h.State = filepath.Join(by.Local, n.Name, "state")
 			if _, err := os.Stat(filepath.Join(h.EtcDir, "tls")); err != nil {
 				return nil, bus.E(bus.NotFound, "%s is not the directory of a node: %w", h.EtcDir,
-					err).WithHint("--local DIR: config render wrote to DIR/NODE/etc")
+					err).WithHint("set --local DIR to the output directory of config render, which contains DIR/NODE/etc")
 			}
 			continue
 		}
@@ -120,7 +120,7 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read the files of %s: %w", h.Name, err)
+			return nil, fmt.Errorf("cannot read the files of %s: %w", h.Name, err)
 		}
 		out[name] = data
 	}
@@ -263,7 +263,8 @@ func (h *Host) CheckDeployable(p *Probe) error {
 	case len(p.MissingPrograms) > 0:
 		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.MissingPrograms, ", ")).WithHint("install that with its package manager")
 	case p.Name != "" && p.Name != h.Name:
-		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: running its data under two names would split the cluster",
+		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: "+
+			"using the same data under two node names would split the cluster",
 			h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).
 			WithHint("correct the rows of the inventory")
 	}
@@ -290,7 +291,7 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 	}
 	for _, dir := range []string{"/var/lib", "/usr", "/etc"} {
 		if want := need[dir]; want > 0 && p.FreeBytes[dir] < want+minFreeBytes {
-			return bus.E(bus.Conflict, "%s has %d MiB free in %s, and the new files need %d", h.Name, p.FreeBytes[dir]>>20, dir,
+			return bus.E(bus.Conflict, "%s has %d MiB free in %s, but the new files need %d MiB", h.Name, p.FreeBytes[dir]>>20, dir,
 				(want+minFreeBytes)>>20).
 				WithHint("free some disk space on %s", h.SSH)
 		}

@@ -30,7 +30,7 @@ func (o ScriptOutput) JoinState() JoinState {
 // StoreInUseError refuses a machine as a new node, because its store is not empty.
 func (h *Host) StoreInUseError() error {
 	return bus.E(bus.Conflict, "%s has the data of a node in %s, which this command does not delete", h.SSH, h.State).
-		WithHint("name an empty machine. To repair that node instead: unibusctl cluster status")
+		WithHint("choose a host without unibus data. To repair that node instead: unibusctl cluster status")
 }
 
 // ListedFile is a file on a node.

@@ -105,10 +105,10 @@ func (h *Host) takeLock(ctx context.Context, c *term.Console, holder string) (st
 			return token, nil
 		case firstRenewal == "":
 			firstRenewal = renewal
-			c.Infof("%s is locked: %s. Waiting to see whether that run is alive", h.Name, output.Get("holder"))
+			c.Infof("%s is locked: %s. Waiting to see whether that command is still running", h.Name, output.Get("holder"))
 		case renewal != firstRenewal, c.Now().After(deadline):
 			return "", bus.E(bus.Unavailable, "another run is changing the nodes: %s", output.Get("holder")).
-				WithHint("repeat the command when it has ended")
+				WithHint("repeat the command when the other run has finished")
 		}
 		if err := stream.Pause(ctx, lockPollInterval); err != nil {
 			return "", err

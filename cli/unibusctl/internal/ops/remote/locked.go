@@ -42,7 +42,7 @@ func (h LockedHost) InstallChanges(ctx context.Context, verb string, changes []C
 			err = term.WriteFile(kept, data, 0o600, true)
 		}
 		if err != nil {
-			return "", fmt.Errorf("back up the replaced files of %s: %w", h.Name, err)
+			return "", fmt.Errorf("cannot back up the files being replaced on %s: %w", h.Name, err)
 		}
 	}
 	for _, c := range changes {

@@ -82,7 +82,7 @@ func (m *Machine) readFacts(output ScriptOutput, began, ended time.Time) error {
 		"backups": {&m.Backups.SizeBytes, &m.Backups.FreeBytes, &m.Backups.HeldBytes, &m.Backups.Device},
 	} {
 		if _, err := fmt.Sscan(output.Get(kind), fields...); err != nil {
-			return bus.E(bus.Internal, "%s: cannot parse what the machine says about its %s: %w", m.Host.Name, kind, err)
+			return bus.E(bus.Internal, "%s: cannot parse the host's report of its %s: %w", m.Host.Name, kind, err)
 		}
 	}
 	m.MemoryBytes <<= 10

@@ -67,7 +67,7 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 
 func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if h.IsLocal() {
-		return nil, bus.E(bus.Invalid, "%s is a directory of this machine: it has no units", h.Name)
+		return nil, bus.E(bus.Invalid, "%s is a directory on this machine: it has no systemd units", h.Name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
 	defer cancel()
@@ -83,7 +83,7 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 	}
 	if stdout.overflowed {
 		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name,
-			maxStdoutBytes>>20).WithHint("look at the machine %s: it may be compromised", h.SSH)
+			maxStdoutBytes>>20).WithHint("investigate the host %s: it may be compromised", h.SSH)
 	}
 	preamble, text, begun := strings.Cut("\n"+stdout.String(), beginMark)
 	if !begun {

@@ -76,5 +76,5 @@ func CheckAccountsKept(kept []bus.AppAccount, streams []bus.AppStream) error {
 	account := lost[0].Account
 	lost = slices.DeleteFunc(lost, func(s bus.AppStream) bool { return s.Account != account })
 	return bus.E(bus.Conflict, "account %s cannot be removed while it has streams: %s", account, nodes.NameStreams(lost)).
-		WithHint("keep the account until nats stream rm has deleted them; to list them: unibusctl account show %s", account)
+		WithHint("delete the streams with nats stream rm before you remove the account. To list them: unibusctl account show %s", account)
 }

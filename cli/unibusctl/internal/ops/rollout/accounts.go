@@ -128,8 +128,8 @@ func lateAccounts(node string, before, after bus.AppAccountList) (names []string
 
 func warnOfLateAccounts(c *term.Console, node string, before, after bus.AppAccountList) {
 	for _, name := range lateAccounts(node, before, after) {
-		c.Infof("WARNING: account %s was in use before %s had it. Restart %[2]s: until then its clients may not reach "+
-			"the earlier subscribers and streams of that account", name, node)
+		c.Infof("WARNING: account %s was in use before %s had it. Restart %[2]s: until then, "+
+			"clients of that node may not reach the account's existing subscribers and streams", name, node)
 	}
 }
 
@@ -187,7 +187,8 @@ func (g *healthGate) findLastCopies(ctx context.Context, h *remote.Host) ([]bus.
 		return nil, err
 	}
 	if len(list.Missing) > 0 || len(faults) < len(g.inventory.Nodes) {
-		return nil, bus.E(bus.Unavailable, "not every server reports its streams of application accounts; the store of %s was not changed", h.Name).
+		return nil, bus.E(bus.Unavailable, "some servers didn't report their application streams, so the store of %s was not changed",
+			h.Name).
 			WithHint("repeat the command when the cluster is less busy")
 	}
 	return lastCopies(h.Name, stored, list, faults), nil
@@ -229,7 +230,8 @@ func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warning
 	case len(replicated) > 0:
 		return nil, bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, so a refill of %s could destroy the best one",
 			nodes.NameStreams(replicated), node).
-			WithHint("unibusctl account show %s; or give up this node's replica with --discard-last-copies", replicated[0].Account)
+			WithHint("check the replicas with unibusctl account show %s. To delete this node's replica anyway, add --discard-last-copies",
+				replicated[0].Account)
 	case len(only) > 0:
 		return nil, bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", node, nodes.NameStreams(only)).
 			WithHint(appstream.ScaleUpAdvice + ". Or give those messages up with --discard-last-copies")

@@ -309,8 +309,9 @@ func refusedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error 
 	if _, err := lock.On(h).Change(ctx, "mark_due", deploy.ConfigMark); err != nil {
 		return err
 	}
-	return bus.E(bus.Conflict, "its server has refused the reload, perhaps for a setting in its local.conf, so the next plan restarts it").
-		WithHint("the reason is on %s: journalctl -u unibus-nats", h.Name)
+	return bus.E(bus.Conflict, "nats-server rejected the reload, perhaps because of a setting in the node's local.conf. "+
+		"The next apply will restart it instead").
+		WithHint("to see why, run on %s: journalctl -u unibus-nats", h.Name)
 }
 
 func (a *Application) reportAccounts(ctx context.Context) {
@@ -328,8 +329,8 @@ func (a *Application) reportAccounts(ctx context.Context) {
 	for _, account := range after.Accounts {
 		isNew := !slices.Contains(accountNames(a.facts.accounts), account.Name)
 		if isNew && account.Usage.Connections > 0 { // see lateAccounts
-			a.Infof("WARNING: programs have connected to account %s while the nodes were loading it. Until they reconnect, "+
-				"their subscriptions may miss what is published at %s", account.Name, strings.Join(a.nodeNames()[1:], " and "))
+			a.Infof("WARNING: applications connected to account %s while the nodes were loading it. Until they reconnect, "+
+				"their subscriptions may miss messages published on %s", account.Name, strings.Join(a.nodeNames()[1:], " and "))
 		}
 	}
 }

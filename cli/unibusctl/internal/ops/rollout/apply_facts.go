@@ -50,7 +50,7 @@ func (a *Application) gatherFacts(ctx context.Context) (f clusterFacts, err erro
 		return f, nil
 	}
 	if err := a.askServers(ctx, &f); err != nil {
-		return f, bus.E(bus.CodeOf(err), "cannot ask the cluster what it runs: %w", err).
+		return f, bus.E(bus.CodeOf(err), "cannot read the cluster's running configuration: %w", err).
 			WithHint("unibusctl cluster status. If an edit of nats.conf has stopped the servers, undo it and run this again. " +
 				"To install other files on a cluster that is down: unibusctl deploy stage")
 	}

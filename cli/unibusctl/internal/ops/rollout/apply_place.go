@@ -39,7 +39,7 @@ func (a *Application) TryPlace(ctx context.Context) error {
 	}
 	err = site.Try(ctx, a.Console)
 	if isUrgent := hasNewNode || changes(applied.Key); err != nil && isUrgent {
-		a.WarnAlways("%v. Correct that afterwards, and run: unibusctl backup now", err)
+		a.WarnAlways("%v. Fix this afterwards, then run: unibusctl backup now", err)
 		return ctx.Err()
 	}
 	return err

@@ -127,10 +127,12 @@ func (p Plan) CheckDone() error {
 	case behind == "":
 		return nil
 	case len(lacking) > 0:
-		return bus.E(bus.Unavailable, "not done: the other nodes have it, but %s lacks: %s", behind, strings.Join(applied.Texts(lacking), "; ")).
+		return bus.E(bus.Unavailable, "not done: the other nodes were updated, but %s lacks: %s",
+			behind, strings.Join(applied.Texts(lacking), "; ")).
 			WithHint(hint, p.Behind()[0], p.Behind()[0])
 	case len(p.Changes) == 0:
-		return bus.E(bus.Unavailable, "the other nodes match the files, but %s may be behind", behind).WithHint(hint, p.Behind()[0], p.Behind()[0])
+		return bus.E(bus.Unavailable, "the other nodes match your files, but %s may be out of date",
+			behind).WithHint(hint, p.Behind()[0], p.Behind()[0])
 	}
 	return nil
 }
@@ -266,13 +268,13 @@ func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 			WithHint("correct nats.conf, or local.conf on %s", name)
 	case n.Trial.RenamesCluster:
 		return bus.E(bus.Conflict, "the name of the cluster cannot change: the other nodes would refuse %s", name).
-			WithHint("put the former UNIBUS_CLUSTER back into %s", f.inventory.Path)
+			WithHint("restore the previous value of UNIBUS_CLUSTER in %s", f.inventory.Path)
 	case n.HasOlderPrograms:
 		return bus.E(bus.Conflict, "%s has an earlier release, which may not work with the configuration of this one", name).
 			WithHint("to upgrade: unibusctl cluster apply --programs")
 	case slices.ContainsFunc(f.unaskedPrograms(n), isRestarted):
 		return bus.E(bus.Conflict, "%s must restart, and would then run other programs: those on its disk were replaced outside cluster apply", name).
-			WithHint("to run those of this release: unibusctl cluster apply --programs")
+			WithHint("to install the binaries of this release: unibusctl cluster apply --programs")
 	}
 	return checkRemovable(name, f.inventory.AccountNames(), f.accounts)
 }
@@ -311,12 +313,13 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 	}
 	refuse := func(what string) error {
 		return bus.E(bus.Unavailable, "%s is down, and this needs all nodes: %s", strings.Join(down, " and "), what).
-			WithHint("leave that change out until %s is back: limits can change, and shares can end. If it is lost: unibusctl cluster replace %s HOST",
+			WithHint("postpone that change until %s is back. You can still change limits and remove shares. If it is lost: "+
+				"unibusctl cluster replace %s HOST",
 				down[0], down[0])
 	}
 	if 2*len(p.Behind()) >= len(p.Steps) {
 		return bus.E(bus.Unavailable, "too few nodes answer: %s cannot be reached", strings.Join(p.Behind(), " and ")).
-			WithHint("unibusctl status; if they run, check your ssh login to them")
+			WithHint("unibusctl status. If the nodes are running, check that you can log in to them over ssh")
 	}
 	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 {
 		return refuse(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))

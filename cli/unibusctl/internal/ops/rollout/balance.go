@@ -126,7 +126,8 @@ func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStre
 		for _, node := range servers.Nodes {
 			jsz, hasAnswered := byNode[node]
 			if !hasAnswered {
-				return nil, bus.E(bus.Unavailable, "%s does not answer, and leaders move only while all nodes run", node).WithHint("unibusctl cluster status")
+				return nil, bus.E(bus.Unavailable, "%s does not answer, and stream leaders can only be moved while all nodes are running",
+					node).WithHint("unibusctl cluster status")
 			}
 			streams = append(streams, jsz.ledBy(node, account)...)
 		}

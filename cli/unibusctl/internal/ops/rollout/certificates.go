@@ -86,7 +86,7 @@ func (d *certDeployer) operate(ctx context.Context, makePlan func(context.Contex
 	if err := operation.Run(ctx, d.Console, op); err != nil || d.Yes {
 		return err
 	}
-	d.Infof("Nothing was changed. Next: the same with --yes")
+	d.Infof("Nothing was changed. Next: run the same command with --yes")
 	return d.print(d.planned)
 }
 
@@ -176,7 +176,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 			d.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
 			continue
 		}
-		d.Infof("%s: its certificates have expired: reload with new ones", h.Name)
+		d.Infof("%s: its certificates have expired: reloading with new ones", h.Name)
 		if _, err := lock.On(h).Change(ctx, "reload"); err != nil {
 			return err
 		}
@@ -204,9 +204,10 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	}
 	switch {
 	case stage == pki.StageTrust && role == pki.ClientCA:
-		d.Infof("Every node trusts both. Give client-ca.crt to all users and load balancers, and reload these; when they have it: --stage issue")
+		d.Infof("Every node trusts both the old and the new CA. Give client-ca.crt to all users and load balancers, " +
+			"and reload the load balancers. Once they all have it, continue with --stage issue")
 	case stage == pki.StageTrust:
-		d.Infof("Every node trusts both. Next: --stage issue")
+		d.Infof("Every node trusts both the old and the new CA. Next: --stage issue")
 	case stage == pki.StageIssue:
 		d.Infof("Every node uses certificates of the new CA. Next: --stage retire")
 	default:

@@ -51,7 +51,8 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 	return operation.Plan{
 		Show: func() {
 			if len(accounts.Accounts) > 0 {
-				c.Infof("WARNING: streams of application accounts whose only replica is on %s are lost with it; unibusctl cluster status names them", node)
+				c.Infof("WARNING: any application stream whose only replica is on %s will be lost with that node; "+
+					"unibusctl cluster status lists these streams", node)
 			}
 		},
 		Question: fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node),

@@ -207,9 +207,11 @@ func (g *healthGate) timeoutError(last gateCheck, isAdvancing bool) error {
 	outcome := cmp.Or(g.timeoutText, "the cluster has not become healthy in time")
 	switch {
 	case last.why == "":
-		return bus.E(bus.Unavailable, "%s: the time limit ran out before the checks had ended", outcome).WithHint("a longer --timeout")
+		return bus.E(bus.Unavailable, "%s: the time limit ran out before the readiness checks finished",
+			outcome).WithHint("a longer --timeout")
 	case isAdvancing:
-		return bus.E(bus.Unavailable, "%s: %s", outcome, last.why).WithHint("the same without --timeout, which waits while a copy advances")
+		return bus.E(bus.Unavailable, "%s: %s", outcome, last.why).WithHint("run the command without --timeout, " +
+			"so that it waits for as long as copying makes progress")
 	}
 	return bus.E(bus.Unavailable, "%s: %s", outcome, cmp.Or(last.verdict, last.why)).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 }

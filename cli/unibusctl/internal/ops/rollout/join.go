@@ -207,7 +207,7 @@ func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 
 // join starts the new node, and waits until it has copied the data of the others.
 func (a *Application) join(ctx context.Context, lock remote.Lock, h *remote.Host) error {
-	a.Infof("%s: start, and copy the data. Restart no other node meanwhile", h.Name)
+	a.Infof("%s: starting and copying data from the other nodes. Don't restart any other node until this finishes", h.Name)
 	if _, err := lock.On(h).Change(ctx, "start"); err != nil {
 		return err
 	}

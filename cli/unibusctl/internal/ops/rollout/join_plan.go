@@ -61,7 +61,7 @@ func findJoining(all []nodeFacts) (*nodeFacts, error) {
 		case n.Host.Name == name:
 		case n.Joins:
 			return nil, bus.E(bus.Conflict, "%s and %s would start without data at the same time, which can lose all data", name, n.Host.Name).
-				WithHint("add one row at a time. If two nodes are lost: unibusctl help when-something-is-wrong")
+				WithHint("add one node to the inventory at a time. If two nodes are lost: unibusctl help when-something-is-wrong")
 		case n.whyDown != "":
 			return nil, unhealthyError(name, n.Host.Name+": "+n.whyDown)
 		}
@@ -90,7 +90,7 @@ func (f clusterFacts) checkJoin() error {
 	case j.HasStore && j.Replaces != old:
 		return j.host.StoreInUseError()
 	case f.members == nil:
-		return bus.E(bus.Unavailable, "the servers do not list the nodes of the cluster").WithHint("unibusctl cluster status")
+		return bus.E(bus.Unavailable, "the servers didn't report which nodes belong to the cluster").WithHint("unibusctl cluster status")
 	case !isConfirmed && f.hasMember(name):
 		return bus.E(bus.Conflict, "%s is an empty machine", name).WithHint("unibusctl cluster replace %s %s", name, j.host.SSH)
 	case j.renames() && !j.hasStarted() && f.hasMember(name):
@@ -99,11 +99,14 @@ func (f clusterFacts) checkJoin() error {
 		return bus.E(bus.Conflict, "the replacement of %s was interrupted", old).WithHint("unibusctl cluster replace %s %s", old, j.host.SSH)
 	case len(j.lostCopies) > 0 && !j.mayLose:
 		return bus.E(bus.Conflict, "%s", j.describeLosses()).
-			WithHint("if its disk can be saved, start that machine instead; or give them up with --discard-last-copies")
+			WithHint("if the old host's disk can be saved, start that host instead. To accept the loss of this data, " +
+				"add --discard-last-copies")
 	}
 	for _, c := range f.changes {
 		if kind := c.Item.Kind(); kind == applied.Key || kind == applied.CA {
-			return bus.E(bus.Conflict, "%s cannot join together with this change: %s", name, c.Text).WithHint("use the keys that the nodes have")
+			return bus.E(bus.Conflict, "%s cannot join the cluster in the same run as this change: %s",
+				name, c.Text).WithHint("use the keys that are " +
+				"currently installed on the nodes")
 		}
 	}
 	return nil
@@ -111,7 +114,8 @@ func (f clusterFacts) checkJoin() error {
 
 func stillAnswersError(node, signOfLife string) error {
 	return bus.E(bus.Conflict, "%s still answers: %s", node, signOfLife).
-		WithHint("to move it to another address, add --move. To give it up, switch it off, or run there: systemctl disable --now unibus.target unibus-nats")
+		WithHint("to move the node to another address, add --move. To discard it, first power it off or run on its host: " +
+			"systemctl disable --now unibus.target unibus-nats")
 }
 
 // howToSave says how a stream with one replica outlasts the move of its node.
@@ -119,7 +123,7 @@ const howToSave = appstream.ScaleUpAdvice
 
 func leftBehindError(node string, streams []string) error {
 	return bus.E(bus.Conflict, "%s has the only copy of %s, which would not move with it", node, strings.Join(streams, ", ")).
-		WithHint(howToSave + ". Or give those messages up with --discard-last-copies")
+		WithHint(howToSave + ". To accept the loss of those messages, add --discard-last-copies")
 }
 
 // warnings returns what the join takes away.

@@ -24,8 +24,8 @@ func CheckLeafLevel(level stream.Level) error {
 	if level >= stream.Level11 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "leaf nodes need level %d, and the cluster is not known to have it", stream.Level11).
-		WithHint("finish the upgrade without leaves=on first: unibusctl cluster rollout finish")
+	return bus.E(bus.Conflict, "leaf nodes need level %d, and the cluster is not known to have that storage format version", stream.Level11).
+		WithHint("remove leaves=on for now, and finish the upgrade first: unibusctl cluster rollout finish")
 }
 
 // CheckLiveLeafLevel is CheckLeafLevel for a running cluster.
@@ -111,7 +111,7 @@ func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links l
 	if len(links.Accounts) == 0 {
 		return nil
 	}
-	const failure = "leaf nodes may still use %s as before the change: %w"
+	const failure = "leaf nodes may still have their previous access through %s: %w"
 	nc, err := reach.DialOps(ctx)
 	if err != nil {
 		return bus.E(bus.Unavailable, failure, links.Node, err)

@@ -43,7 +43,8 @@ func WarnOfLeftovers(ctx context.Context, c *term.Console, open doctor.OpenLiveF
 	}
 	var all []bus.AppAccountLeftovers
 	if live, err := open(ctx, reach); err != nil {
-		c.Infof("WARNING: cannot read which grants, invites and groups name account %s: %v", slices.Concat(changes.Added, changes.Removed)[0], err)
+		c.Infof("WARNING: cannot check which grants, invites and groups refer to account %s: %v",
+			slices.Concat(changes.Added, changes.Removed)[0], err)
 	} else {
 		all = live.AppAccountLeftovers()
 		live.Close()
@@ -90,7 +91,7 @@ func PrintLeftovers(c *term.Console, left bus.AppAccountLeftovers) {
 		c.Infof("- login tokens: %s. Each ends with its user's grant", nameFirst(left.Tokens))
 	}
 	if len(left.Workloads) > 0 {
-		c.Infof("- workload logins: %s. Each ends with its machine's grant", nameFirst(left.Workloads))
+		c.Infof("- workload logins: %s. Each is valid for as long as its machine user's grant", nameFirst(left.Workloads))
 	}
 	if len(left.Defaults) > 0 {
 		c.Infof("- users whose default account it is: %s. To change one: %s", nameFirst(left.Defaults),
@@ -100,14 +101,14 @@ func PrintLeftovers(c *term.Console, left bus.AppAccountLeftovers) {
 		c.Infof("- reusable invites: %s. To end one: %s", nameFirst(left.Invites), bus.Command("unibusctl invite withdraw %s", left.Invites[0]))
 	}
 	if len(left.Groups) > 0 {
-		c.Infof("- groups of single sign-on: %s. Take the account from them in the access file", nameFirst(left.Groups))
+		c.Infof("- groups of single sign-on: %s. Remove the account from these groups in the access file", nameFirst(left.Groups))
 	}
 	if len(left.EndedGrants) > 0 {
 		c.Infof("- ended grants: %s. A new grant without rights of its own gets their rights, and a revoked user gets no access through a group",
 			nameFirst(left.EndedGrants))
 	}
 	if len(left.EndedInvites) > 0 {
-		c.Infof("- ended invites: %s. They grant it again if they are renewed", nameFirst(left.EndedInvites))
+		c.Infof("- ended invites: %s. If renewed, they give access to the account again", nameFirst(left.EndedInvites))
 	}
 }
 

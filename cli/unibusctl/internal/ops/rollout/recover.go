@@ -39,10 +39,11 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Op
 			}
 		}
 		return operation.Plan{
-			Question: fmt.Sprintf("recover %s from two nodes? Data that only the third one has are lost, and the bus stops for a restart", name),
-			Terms:    reached,
-			Changes:  []string{fmt.Sprintf("let %s recover %s from two nodes", node, name)},
-			Act:      override,
+			Question: fmt.Sprintf("recover %s from two nodes? Data stored only on the third node will be lost, "+
+				"and the bus will be unavailable during a restart", name),
+			Terms:   reached,
+			Changes: []string{fmt.Sprintf("let %s recover %s from two nodes", node, name)},
+			Act:     override,
 		}, nil
 	})
 	if err != nil {

@@ -75,7 +75,8 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	if !result.Done {
 		if health, err := r.endpoints.Health(ctx); err == nil &&
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
-			c.Infof("%s still warns of damage. unibusctl cluster status names the streams, and the command for each", node)
+			c.Infof("%s still reports damaged data. unibusctl cluster status lists the affected streams, "+
+				"and the command to repair each one", node)
 		}
 		return false, c.PrintResult(result, "%s has the same data as the others: nothing was changed%s", node, result.caveat())
 	}

@@ -30,11 +30,12 @@ func appLosses(node string, c compare.AppComparison, mayDiscard bool) (own []rep
 			own = append(own, d)
 		case isSurplus:
 			return nil, bus.E(bus.Conflict, "%s has messages of %s that no other node has, which a refill would destroy: %s", node, c.Stream, d.Found).
-				WithHint("%s. To give them up, repeat the command with --discard-last-copies", bus.ShellLiteral(compare.DescribeRescue(d)))
+				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
+					bus.ShellLiteral(compare.DescribeRescue(d)))
 		case d.Lags && (hasOneHolder || mayDiscard): // a server that was killed may keep an expired message for ever
 		case d.Lags:
 			return nil, bus.E(bus.Unavailable, "the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
-				WithHint("repeat the command later; to go on anyway, add --discard-last-copies")
+				WithHint("repeat the command later. To continue anyway and risk losing messages, add --discard-last-copies")
 		default:
 			return nil, bus.E(bus.Conflict, "the other nodes do not have the same data, and a refill could spread a loss: %s: %s", c.Stream, d.Found).
 				WithHint("unibusctl cluster check --deep")
@@ -61,7 +62,8 @@ func collectAppLosses(node string, compared []compare.AppComparison, mayDiscard 
 		isUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedOthers(node, c)
 		if isUnchecked && !mayDiscard {
 			return nil, bus.E(bus.Unavailable, "the other nodes' replicas of %s could not be compared, and a refill could spread a loss", c.Stream).
-				WithHint("unibusctl cluster check --deep; to go on without, repeat the command with --discard-last-copies")
+				WithHint("unibusctl cluster check --deep. To continue anyway and risk losing messages, " +
+					"repeat the command with --discard-last-copies")
 		}
 	}
 	return own, nil
@@ -80,7 +82,7 @@ func requireAllRead(node string, compared []compare.AppComparison) error {
 		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node)
 		if concernsNode && c.IsUnread() {
 			return bus.E(bus.Unavailable, "%s was not read, so it is not known whether %s has all data: %s", c.Stream, node, c.Why).
-				WithHint("repeat the command; if this stream stays unread: unibusctl cluster refill %s --stream %s", node, c.Stream)
+				WithHint("repeat the command; if this stream still can't be read: unibusctl cluster refill %s --stream %s", node, c.Stream)
 		}
 	}
 	return nil
@@ -148,7 +150,8 @@ func checkComparedWithOthers(node string, s bus.AppStream, c compare.AppComparis
 		return bus.E(bus.Unavailable, "the replicas of %s cannot be compared, so none is replaced: %s", s.FullName(), c.Why).
 			WithHint("unibusctl account show %s", s.Account)
 	case !hasComparedOthers(node, c):
-		return bus.E(bus.Unavailable, "two other replicas of %s must agree, and only those on %s were compared", c.Stream,
+		return bus.E(bus.Unavailable, "two other replicas of %s must agree before this one is replaced, "+
+			"but only those on %s could be compared", c.Stream,
 			strings.Join(c.Nodes, " and ")).WithHint("unibusctl account show %s", s.Account)
 	case !slices.Contains(c.Nodes, node) && !isStuck:
 		return bus.E(bus.Unavailable, "%s did not answer in time about %s, and may be intact: its store was not changed", node, c.Stream).
@@ -203,7 +206,7 @@ func (g *healthGate) acceptLoss(ctx context.Context, lock remote.Lock, h *remote
 		return err
 	}
 	if inUse {
-		return bus.E(bus.Conflict, "%s is about to replace its replica of %s, and keeps its warning", h.Name, result.Stream).
+		return bus.E(bus.Conflict, "%s is about to replace its replica of %s, so its warning was not cleared", h.Name, result.Stream).
 			WithHint("unibusctl cluster status")
 	}
 	if len(result.holders) > 0 && !slices.Contains(result.holders, h.Name) {

@@ -112,7 +112,7 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 		return err
 	}
 	if !c.Yes {
-		c.Infof("Nothing was changed. Next: the same with --yes")
+		c.Infof("Nothing was changed. Next: run the same command with --yes")
 	}
 	return printRolled(c, verb, rolled)
 }
@@ -378,8 +378,8 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 	case err != nil:
 		return err
 	case configDigest(varz) != output.Get("config"):
-		return bus.E(bus.Conflict, "the server of %s still runs its old configuration: it refused the new one", h.Name).
-			WithHint("on %s: journalctl -u unibus-nats; a setting that needs a restart needs cluster rollout upgrade", h.Name)
+		return bus.E(bus.Conflict, "the server of %s still runs its old configuration, because it rejected the new one", h.Name).
+			WithHint("on %s: journalctl -u unibus-nats; if the setting requires a restart, use cluster rollout upgrade", h.Name)
 	}
 	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, former, varz), checkHarmfulReload(before, h.Name, varz)); err != nil {
 		return err

@@ -59,8 +59,9 @@ func CheckShareLevel(level stream.Level) error {
 	if level >= stream.Level10 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "shares between accounts need level %d, and the cluster has level %d", stream.Level10, level).
-		WithHint("finish the upgrade without SHARE rows first: unibusctl cluster rollout finish")
+	return bus.E(bus.Conflict, "shares between accounts need level %d, "+
+		"and the cluster has level %d (the level is its storage format version)", stream.Level10, level).
+		WithHint("remove the SHARE rows for now, and finish the upgrade first: unibusctl cluster rollout finish")
 }
 
 // CheckLiveShareLevel is CheckShareLevel for a running cluster.
@@ -100,10 +101,10 @@ func checkLoadedShares(
 		return nil
 	}
 	if err := checkShareOrder(added, before); err != nil {
-		return bus.E(bus.Conflict, "%w: restart all nodes, one at a time, before programs use the share", err)
+		return bus.E(bus.Conflict, "%w: restart all nodes, one at a time, before applications use the share", err)
 	}
 	if err := CheckLiveShareLevel(ctx, open, reach); err != nil {
-		return bus.E(bus.CodeOf(err), "it has loaded a share that must be taken out again: %w", err)
+		return bus.E(bus.CodeOf(err), "the server has loaded a share that you must remove again: %w", err)
 	}
 	return nil
 }
@@ -181,7 +182,8 @@ func reportSharesSince(ctx context.Context, c *term.Console, reach nodes.Reach, 
 // that has already crossed to the other account, and a pull request can ask for any number of messages.
 func WarnOfOpenPulls(c *term.Console, s bus.AppShare) {
 	if s.Kind == bus.ShareConsumer {
-		c.Infof("An open pull request of account %s still gets messages. To end it, delete the consumer with its position and backlog, in account %s: %s",
+		c.Infof("A pending pull request from account %s still receives messages. To stop it, delete the consumer, "+
+			"which also discards its position and backlog. Run this in account %s: %s",
 			s.To, s.From, bus.Command("nats consumer rm %s %s", s.Stream, s.Consumer))
 	}
 }

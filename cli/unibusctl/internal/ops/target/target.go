@@ -118,10 +118,10 @@ func (c *Cluster) check(s Settings, inUse *local.Cluster, scope Scope) error {
 		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s", s.Profile.Name, addressesOf(s.Profile.APIURLs), c.Inventory, c.describe())
 		return &term.UsageError{Problem: problem, Next: next}
 	case isBesideLocal && !c.IsNamed && scope == AnyCluster:
-		return term.Usagef("your profile is for the cluster in %s, and %s here is for another: name one with --inventory FILE",
+		return term.Usagef("your profile is for the cluster in %s, but %s here is for another cluster: choose one with --inventory FILE",
 			inUse.ShortDir(), inventory.FileName)
 	case c.Local != nil && scope == Deployed:
-		return bus.E(bus.Conflict, "%s is %w, and this command is for three", c.Local.ShortDir(), ErrOneMachine).
+		return bus.E(bus.Conflict, "%s is %w, but this command needs a cluster on three hosts", c.Local.ShortDir(), ErrOneMachine).
 			WithHint("to apply its files: %s; to move it to three machines: unibusctl local grow --help", bus.ShellLiteral(c.Local.StartCommand()))
 	}
 	return nil

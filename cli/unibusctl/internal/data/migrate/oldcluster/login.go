@@ -86,14 +86,15 @@ func readContext(dir, name string) (s settings, err error) {
 	text, err := bus.ReadText(filepath.Join(dir, name+".json"))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return s, bus.E(bus.NotFound, "the nats CLI has no context %s, and a URL begins with nats:// or tls://", term.Quote(name)).
+		return s, bus.E(bus.NotFound, "the nats CLI has no context %s. If you meant a URL, start it with nats:// or tls://",
+			term.Quote(name)).
 			WithHint("nats context list")
 	case err != nil:
 		return s, bus.E(bus.Invalid, "%w", err)
 	case json.Unmarshal(text, &s) != nil: // its error could quote a password
 		return s, bus.E(bus.Invalid, "the context %s in %s is not valid JSON", name, dir)
 	case s.SocksProxy != "" || s.NSC != "":
-		return s, bus.E(bus.Invalid, "the context %s uses a SOCKS proxy or nsc, which migrate cannot", name).
+		return s, bus.E(bus.Invalid, "the context %s uses a SOCKS proxy or nsc, which unibusctl migrate doesn't support", name).
 			WithHint("the same command with --from URL --from-creds FILE")
 	}
 	s.URL = cmp.Or(s.URL, nats.DefaultURL)

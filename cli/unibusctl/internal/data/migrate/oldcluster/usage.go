@@ -101,7 +101,7 @@ func (l Login) ReadUsage(ctx context.Context) (Usage, error) {
 	u.ConnectionsErr = u.readConnections(ctx, nc, connz)
 	if u.StreamsErr != nil && u.ConnectionsErr != nil && ctx.Err() == nil {
 		return u, bus.E(bus.Invalid, "the login to %s sees neither streams nor connections: %w", l, u.StreamsErr).
-			WithHint("--from with a user of the system account, or with one who has no permissions")
+			WithHint("use --from with a user of the system account, or with one whose permissions are unrestricted")
 	}
 	return u, ctx.Err()
 }

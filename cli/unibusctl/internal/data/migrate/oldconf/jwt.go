@@ -53,14 +53,14 @@ func decodeJWT(v value, text string) (claims, error) {
 	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.UseNumber()
 	if errors.Join(payloadErr, signatureErr, decoder.Decode(&fields)) != nil {
-		return claims{}, errors.New("its JWT is damaged, or was broken into lines")
+		return claims{}, errors.New("the JWT is damaged, or was split across several lines")
 	}
 	if fields.OldType != "" {
-		return claims{}, errors.New("its JWT has version 1: convert it with nsc upgrade-jwt")
+		return claims{}, errors.New("the JWT uses the unsupported version 1 format: convert it with nsc upgrade-jwt")
 	}
 	issuer, err := nkeys.FromPublicKey(fields.Issuer)
 	if err != nil || issuer.Verify([]byte(parts[0]+"."+parts[1]), signature) != nil {
-		return claims{}, errors.New("the signature of its JWT is wrong")
+		return claims{}, errors.New("the JWT has an invalid signature")
 	}
 	v.raw = fields.NATS
 	kind, _ := fields.NATS["type"].(string)

@@ -33,13 +33,13 @@ func (r *reader) readOperatorMode() {
 	switch {
 	case len(accounts) == 0:
 		r.err = bus.E(bus.Invalid, "the installation is in operator mode, and these paths have the JWT of no account").
-			WithHint("add nsc's directory of the operator, such as ~/.local/share/nats/nsc/stores/NAME")
+			WithHint("also pass the operator's nsc directory, such as ~/.local/share/nats/nsc/stores/NAME")
 	case slices.ContainsFunc(r.Accounts, func(a *Account) bool { return len(a.Users) > 0 }):
-		r.err = bus.E(bus.Invalid, "the configuration has users of its own, and so its server accepts no JWT").
-			WithHint("give the configuration or the JWTs")
+		r.err = bus.E(bus.Invalid, "the configuration defines users of its own, so that server doesn't accept JWTs").
+			WithHint("pass either the configuration file or the JWTs, but not both")
 	case len(operators) > 1 && !r.isOperatorMode:
 		r.err = bus.E(bus.Invalid, "%s and %s are different operators", operators[0].nats.at(), operators[1].nats.at()).
-			WithHint("give the directory of one operator")
+			WithHint("pass the directory of a single operator")
 	}
 	r.Accounts = nil
 	clear(r.accountsByID)

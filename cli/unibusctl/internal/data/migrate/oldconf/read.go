@@ -29,12 +29,14 @@ func Read(now time.Time, paths ...string) (*Installation, error) {
 		case info.IsDir():
 			r.readJWTDirectory(path)
 		case !info.Mode().IsRegular():
-			return nil, bus.E(bus.Invalid, "%s is no regular file, and includes are relative to one", path).WithHint("save it, and give its path")
+			return nil, bus.E(bus.Invalid, "%s is not a regular file, so its includes can't be resolved",
+				path).WithHint("save the configuration to a " +
+				"file, and pass that file's path")
 		case hasJWTExtension(path):
 			r.readJWTFile(path)
 		case conf != "":
-			return nil, bus.E(bus.Invalid, "%s and %s are both taken as a configuration", conf, path).
-				WithHint("give the main file of one server, which includes the others; JWTs end in .jwt or .creds")
+			return nil, bus.E(bus.Invalid, "both %s and %s look like configuration files, but only one is allowed", conf, path).
+				WithHint("pass only the main configuration file of one server. JWT files must end in .jwt or .creds")
 		default:
 			conf = path
 		}
@@ -77,7 +79,7 @@ func (r *reader) readConf(path string) {
 			only = ", only such as " + term.Quote(r.Settings[0].Name)
 		}
 		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "%s has no setting of nats-server%s", path, only).
-			WithHint("give the server's main file; for a server without one, a file with the line port: 4222")))
+			WithHint("pass the server's main configuration file. If it runs without one, create a file with the line port: 4222")))
 	}
 }
 
@@ -111,7 +113,8 @@ func (r *reader) parseConf(path string) (map[string]any, error) {
 			return tree, err
 		}
 		if !define(unset.Name) {
-			return nil, bus.E(bus.Invalid, "%w", err).WithHint("set it, or put a value that begins with $ into quotes")
+			return nil, bus.E(bus.Invalid, "%w", err).WithHint("set the variable in the environment. " +
+				"If the $ is part of a literal value, put that value in quotes")
 		}
 	}
 }
@@ -143,7 +146,8 @@ func (r *reader) readJWTDirectory(dir string) {
 	case err != nil:
 		r.err = bus.E(bus.Invalid, "in %s: %w", dir, err)
 	case !found:
-		r.err = bus.E(bus.Invalid, "the directory %s has no file that ends in .jwt or .creds", dir).WithHint("for a configuration, give its main file")
+		r.err = bus.E(bus.Invalid, "the directory %s has no file that ends in .jwt or .creds", dir).WithHint("to read a server " +
+			"configuration, pass its main file instead of the directory")
 	}
 }
 

@@ -106,7 +106,8 @@ func (r *reader) failIfUnset(v value) bool {
 	name, isUnset := r.unset[text]
 	if isUnset && r.err == nil {
 		r.err = bus.E(bus.Invalid, "%s: the plan needs the variable %s, which neither the environment nor an earlier line of this file sets",
-			v.at(), term.Quote(name)).WithHint("set it in the environment, as for the old server; passwords and tokens are not needed")
+			v.at(), term.Quote(name)).WithHint("export the variable with the value that the old server uses. " +
+			"Variables for passwords and tokens aren't needed")
 	}
 	return isUnset
 }

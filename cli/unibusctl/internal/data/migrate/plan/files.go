@@ -85,7 +85,8 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 	}
 	if len(differing) > 0 && !force {
 		return nil, bus.E(bus.Conflict, "nothing was written: the plan differs from %s", strings.Join(differing, " and ")).
-			WithHint("--force replaces them, and loses your edits in them; for another installation, or only to compare, choose another --out")
+			WithHint("to compare the plans, or to plan another installation, choose another --out. --force replaces the files, " +
+				"including any edits you made")
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, bus.E(bus.Invalid, "%w", err)

@@ -73,7 +73,7 @@ func readEarlierPlan(dir string) (f access.File, err error) {
 		f, err = access.Parse(bytes.NewReader(text))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return f, bus.E(bus.Invalid, "cannot tell whom the earlier plan has let in: %s: %w", path, err).
+		return f, bus.E(bus.Invalid, "cannot read which users the earlier plan gave access to: %s: %w", path, err).
 			WithHint("correct that file, or choose a new directory for --out")
 	}
 	return f, nil

@@ -45,7 +45,7 @@ func (p *planner) chosenName(keys ...string) string {
 func (p *planner) checkNamesUsed() error {
 	for _, key := range slices.Sorted(maps.Keys(p.opts.Names)) {
 		if !p.usedNames[key] {
-			return term.Usagef("--rename: no account or user that moves is called %s", term.Quote(key))
+			return term.Usagef("--rename: none of the accounts or users being migrated is called %s", term.Quote(key))
 		}
 	}
 	return nil
@@ -95,7 +95,8 @@ func assignNames(wishes []nameWish, isFree func(string) bool) ([]string, error) 
 			return nil, term.Usagef("--rename: %v", err)
 		}
 		if taken[wish.chosen] || !isFree(wish.chosen) {
-			return nil, term.Usagef("--rename: the name %s is reserved, or would be given twice; one user of several is ACCOUNT/USER", wish.chosen)
+			return nil, term.Usagef("--rename: the name %s is reserved, or would be given twice. "+
+				"To rename one of several users with the same name, write ACCOUNT/USER", wish.chosen)
 		}
 		names[i] = wish.chosen
 		taken[wish.chosen] = true

@@ -173,11 +173,12 @@ func (p *planner) planAccounts() error {
 	}
 	switch {
 	case len(p.Accounts) == 0:
-		return bus.E(bus.Invalid, "nothing can move: the installation has no account besides the system account").
+		return bus.E(bus.Invalid, "there is nothing to migrate: the installation has no account besides the system account").
 			WithHint("add the files or the directory with the other accounts")
 	case len(p.Accounts) > inventory.MaxAccounts:
-		return bus.E(bus.Invalid, "the installation has %d accounts, and a cluster of unibus can have %d", len(p.Accounts), inventory.MaxAccounts).
-			WithHint("plan a part of them for each cluster")
+		return bus.E(bus.Invalid, "the installation has %d accounts, but a unibus cluster supports at most %d",
+			len(p.Accounts), inventory.MaxAccounts).
+			WithHint("split the accounts across several clusters, and make a plan for each")
 	}
 	names, err := assignNames(wishes, func(string) bool { return true })
 	for i, name := range names {

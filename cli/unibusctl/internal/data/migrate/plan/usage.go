@@ -20,8 +20,8 @@ func (p *planner) takeUsage() error {
 		if !u.IsSystem {
 			own := p.accountOfLogin(u)
 			if own == nil {
-				return bus.E(bus.Invalid, "a login of --from belongs to no account of these files").
-					WithHint("check that the files and --from are of the same cluster")
+				return bus.E(bus.Invalid, "a login given with --from doesn't belong to any account in these files").
+					WithHint("check that the files and --from refer to the same cluster")
 			}
 			seen = []*Account{own}
 		}

@@ -220,7 +220,8 @@ func Differences(all []Comparison) error {
 	}
 	if len(differing) > 0 {
 		return bus.E(bus.Conflict, "not moved completely: %s", strings.Join(differing, ", ")).
-			WithHint("stop the programs that still use the old cluster, and run migrate copy with --final. It replaces no stream that was used in unibus")
+			WithHint("stop the applications that still use the old cluster, and run migrate copy with --final. " +
+				"That won't replace any stream already used in unibus")
 	}
 	if len(unknown) > 0 {
 		return bus.E(bus.Unavailable, "not compared: %s", strings.Join(unknown, ", ")).WithHint("repeat the command")

@@ -61,7 +61,8 @@ func OpenLedger(path string) (*Ledger, error) {
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "cannot read the list of earlier copies in %s: %w", path, err).
-			WithHint("remove that file. migrate copy then refuses the streams that a final run has copied: they are done, so name only the others with --stream")
+			WithHint("remove that file. migrate copy will then reject the streams that a --final run has copied. Those are finished, " +
+				"so select only the others with --stream")
 	}
 	if l.records == nil {
 		l.records = map[string]record{}
@@ -100,7 +101,7 @@ func (l *Ledger) change(edit func()) error {
 		err = term.WriteFile(l.path, data, 0o600, true)
 	}
 	if err != nil {
-		return bus.E(bus.Invalid, "cannot write the list of copies: %w", err)
+		return bus.E(bus.Invalid, "cannot save the record of copied streams: %w", err)
 	}
 	return nil
 }

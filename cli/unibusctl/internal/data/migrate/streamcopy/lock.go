@@ -34,7 +34,7 @@ func Lock(ctx context.Context, nc *nats.Conn, account bus.AppAccount) error {
 		return bus.E(bus.Unavailable, "cannot find out whether another migrate copy is running: %w", err).WithHint("repeat the command")
 	case isTaken:
 		return bus.E(bus.Conflict, "another migrate copy into account %s is running", account).
-			WithHint("wait for it to end; unibusctl conn list shows whose it is")
+			WithHint("wait for that run to finish. To see who started it: unibusctl conn list")
 	}
 	return nil
 }

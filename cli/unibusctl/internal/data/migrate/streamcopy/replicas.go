@@ -31,7 +31,8 @@ func (j *job) replicas() int {
 func (r *run) checkKept(context.Context) error {
 	for _, name := range r.KeepReplicas {
 		if name != AllStreams && r.job(name) == nil {
-			return bus.E(bus.NotFound, "--keep-replicas: this run copies no stream %s", name).WithHint(streamNamesHint)
+			return bus.E(bus.NotFound, "--keep-replicas: there is no stream %s among the streams being copied",
+				name).WithHint(streamNamesHint)
 		}
 	}
 	return nil

@@ -105,8 +105,9 @@ func (r Report) Err() error {
 			WithHint("stop all publishers and consumers, and repeat the command")
 	case len(names[Refused]) > 0:
 		return bus.E(bus.Conflict, "not copied: %s", strings.Join(names[Refused], ", ")).
-			WithHint("remove the cause, or choose the other streams with --stream. A stream that you delete in unibus is copied again, " +
-				"but all that programs have stored or acknowledged in it there is lost: first save it with nats backup stream")
+			WithHint("fix the cause, or select the other streams with --stream. " +
+				"You can delete a stream in unibus to have it copied again, " +
+				"but that loses everything applications have stored or acknowledged there, so first save it with nats backup stream")
 	case len(names[Failed]) > 0:
 		return bus.E(bus.Unavailable, "not finished: %s", strings.Join(names[Failed], ", ")).WithHint("repeat the command: it does only what is left")
 	}
@@ -312,7 +313,8 @@ func (s Sides) listStreams(ctx context.Context) (old, here []string, err error) 
 		return nil, nil, err
 	}
 	if old, err = s.Old.StreamNames(ctx); err != nil {
-		return nil, nil, bus.E(bus.Unavailable, "%w", s.explainOld(ctx, err)).WithHint("repeat the command when its JetStream has a leader")
+		return nil, nil, bus.E(bus.Unavailable, "%w", s.explainOld(ctx, err)).WithHint("repeat the command once JetStream in the old " +
+			"cluster has a leader")
 	}
 	for _, name := range s.Streams {
 		if !slices.Contains(old, name) {

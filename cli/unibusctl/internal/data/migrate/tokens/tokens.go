@@ -121,7 +121,8 @@ func (i *issuer) findLogins(f access.File) ([]Login, error) {
 		}
 	}
 	if len(logins) == 0 {
-		return nil, bus.E(bus.Invalid, "the file grants no account to a machine").WithHint("give the access.yaml that unibusctl migrate plan --out writes")
+		return nil, bus.E(bus.Invalid, "the access file doesn't give any machine user access to an account").WithHint("pass the access.yaml that unibusctl migrate " +
+			"plan wrote to its --out directory")
 	}
 	return logins, nil
 }
@@ -144,7 +145,8 @@ func (i *issuer) checkApplied(f access.File, l Login) error {
 		return isCandidate && (l.NKey != "" || access.IsGeneratedKey(u.SignPub)) && !f.IsNamesake(u)
 	})
 	if !exists || !slices.ContainsFunc(i.grants, func(g bus.GrantInfo) bool { return g.Handle == l.Handle && g.Account == l.Account }) {
-		return bus.E(bus.Conflict, "no token was created: the cluster lacks the file's machine %s, or its grant for %s", l.Handle, l.Account).
+		return bus.E(bus.Conflict, "no token was created: the file's machine user %s, or its grant for %s, "+
+			"doesn't exist in the cluster yet", l.Handle, l.Account).
 			WithHint("unibusctl apply FILE --yes")
 	}
 	return nil
@@ -214,5 +216,5 @@ func (i *issuer) create(ctx context.Context, l *Login) error {
 		return bus.E(bus.Invalid, "the token of %s was created, but its secret is lost: %w", l.Handle, cause).
 			WithHint("unibusctl token revoke %s", created.ID)
 	}
-	return bus.E(bus.Invalid, "the token of %s cannot be written, and is revoked again: %w", l.Handle, cause)
+	return bus.E(bus.Invalid, "the token of %s cannot be written to its file, so it was revoked: %w", l.Handle, cause)
 }
