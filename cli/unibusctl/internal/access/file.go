@@ -1,5 +1,6 @@
-// Package access compares an access file with the state of a cluster, plans the changes that reconcile them, and
-// applies those changes.
+// Package access implements "unibusctl apply". It reads an access file, a YAML document that declares users, rooms and
+// permissions. It then compares the file with the cluster, plans the changes needed to make the cluster match, and
+// applies them.
 package access
 
 import (

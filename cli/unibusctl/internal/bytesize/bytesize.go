@@ -1,4 +1,4 @@
-// Package bytesize reads the sizes in flags, access files and the inventory.
+// Package bytesize parses sizes such as 64MiB in command-line flags and configuration files.
 package bytesize
 
 import (

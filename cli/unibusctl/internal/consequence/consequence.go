@@ -1,4 +1,6 @@
-// Package consequence puts bus.Consequences into words, so that the terminal and the web UI say the same.
+// Package consequence describes the side effects of an access change, such as which tokens stop working when a user is
+// revoked and which stay valid. The CLI and the web UI both use it to format bus.Consequences, so their wording
+// matches.
 package consequence
 
 import (

@@ -1,5 +1,5 @@
-// Package guide renders pages of the manual for a terminal. It supports only the Markdown that those pages use, and
-// knows nothing about commands.
+// Package guide renders the manual's Markdown pages as terminal text for "unibusctl help TOPIC". It supports only the
+// Markdown features that those pages use, and doesn't depend on the command definitions.
 package guide
 
 import (

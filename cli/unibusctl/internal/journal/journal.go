@@ -1,11 +1,11 @@
-// Package journal exports the audit log to a file that can be verified offline: see bus/audit.
+// Package journal exports the audit log to a file that can be verified offline (see bus/audit).
 //
-// However the process ends, the next run resumes where it stopped. A partial message at the end of the file is
-// truncated. If the file was rotated, a new one begins with the next message. So the files, read in order, contain each
-// message exactly once.
+// An export saves its position in a cursor file, so the next run can resume even after a crash. That run truncates any
+// partly written message. If the output file was rotated, it starts a new file with the next message. Read in order,
+// the files therefore contain each message exactly once.
 //
-// The cursor never skips a message without a warning. If the cluster's audit log was replaced, as after a restore, the
-// export restarts with the first message of the new log.
+// An export never skips a message without a warning. If the cluster's audit log was replaced, for example by a
+// restore, the export restarts from the first message of the new log.
 package journal
 
 import (

@@ -1,4 +1,5 @@
-// Package selftest recognizes the audit entries of unibusctl doctor, which every rollout runs several times.
+// Package selftest recognizes the audit log entries caused by the health checks of "unibusctl doctor". Every rollout
+// runs these checks several times, so callers need to tell their entries apart from real user activity.
 package selftest
 
 import (

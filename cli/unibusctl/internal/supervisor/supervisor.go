@@ -1,9 +1,10 @@
-// Package supervisor runs the shell command of an --exec flag, and sees to it that an attempt that is given up leaves no
-// process behind: not after a failure, a timeout or a stop, and not if this process is killed.
+// Package supervisor runs the shell command given in an --exec flag. If the command fails, times out or is stopped, or
+// if unibusctl itself is killed, the supervisor terminates the processes that the command started. Background
+// processes left by a successful command keep running.
 //
-// The processes of an attempt are its shell, and every process whose parent, group leader or session leader is one of them.
-// So only a daemon, which leaves all three, is not ended. Without the /proc of Linux they are the shell's process group, and
-// on Windows the shell alone. What a successful command leaves running is not touched.
+// On Linux, it finds the processes through /proc. Starting from the shell, it includes every process whose parent,
+// process group leader or session leader is already included. Only a daemon that detaches from all three survives.
+// Without /proc, it terminates the shell's process group. On Windows, it terminates only the shell.
 package supervisor
 
 import (

@@ -1,24 +1,21 @@
-// Package ui serves the web UI of unibusctl ui, which acts with the identity of the user who runs the command.
+// Package ui serves the local web interface started by "unibusctl ui". All actions run as the user who started it.
 //
-// The identity and the keys of encrypted rooms stay in this process. The page itself
-// is a few static files. It receives one stream of events from this process, and sends
-// it requests.
+// The user's private key and the keys of encrypted rooms never leave this process. The browser loads a few static
+// files, sends requests to this process, and receives updates over one event stream.
 //
-// The server listens on a loopback address, which every user of the machine and every
-// page in the browser can reach. Unauthenticated clients get only the static files. Each
-// request is checked twice:
+// The server listens on a loopback address, which other local users and any website open in the browser can also
+// reach. It therefore checks each request in two ways.
 //
-//   - Its Host header must be exactly the address of the server, and so must its Origin
-//     header, which only reads may omit. This refuses foreign names that resolve to
-//     loopback, and pages of other origins.
-//   - Its Authorization header must contain the secret of a session, except for the
-//     static files. The page gets that secret in exchange for the one in a link, which
-//     works once, within a minute. No secret is in a cookie, in a query or in the
-//     arguments of a program.
+// First, the Host and Origin headers must exactly match the server's address. Only reads may omit Origin. This blocks
+// DNS rebinding and cross-origin requests.
 //
-// Another process can take the port when this one ends. So the page encrypts its requests
-// with a key that it gets with the session, and believes only responses with this run's proof.
+// Second, everything except the static files requires a session secret in the Authorization header. The browser
+// obtains it through a single-use login link that is valid for one minute. Secrets never appear in cookies, query
+// strings or process arguments.
 //
-// The page inserts foreign text as text, never as markup. Its Content-Security-Policy
-// makes the browser refuse markup from strings, and foreign scripts.
+// Another process could take over the port after this one exits. The browser therefore encrypts its requests with a
+// key that it receives at login, and accepts only responses that prove they came from the same server process.
+//
+// To prevent script injection, untrusted content is always inserted as text, never as HTML. The
+// Content-Security-Policy also blocks HTML built from strings and scripts from other origins.
 package ui

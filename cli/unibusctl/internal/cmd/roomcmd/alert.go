@@ -17,25 +17,28 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-const alertOperandHelp = "ALERT is an ID from alert list, the name of alerts, or the sequence number of their message.\n" +
-	"It can be left out if only one alert is in question, and ROOM if only one room has the alert.\n\n"
+const alertOperandHelp = "ALERT is an ID from `unibusctl alert list`, an alert name, or the sequence number of the alert's\n" +
+	"message. You can omit ALERT if the action applies to only one alert in the room, or omit ROOM if the\n" +
+	"alert is open in only one room.\n\n"
 
 func AlertCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "alert", Usage: "list, acknowledge, snooze and resolve alerts",
-		Description: "Alerts are what the hooks of a durable room report, and its messages under the topic alert.\n" +
-			"The room's writers respond to them, and room pager pages people until somebody does.",
+		Description: "Monitoring systems send alerts to a durable room (one that stores messages) through its webhooks.\n" +
+			"Messages published under the topic \"alert\" also count as alerts.\n\n" +
+			"Members with write access use these commands to respond. To page people until someone responds, run\n" +
+			"`unibusctl room pager`.",
 		Subcommands: []*cli.Command{
 			alertListCommand(a),
-			alertActionCommand(a, alerts.Ack, "acknowledge alerts, which stops the paging for a while",
-				"An alert that still fires after that time pages again.\n"+alertOperandHelp+
+			alertActionCommand(a, alerts.Ack, "acknowledge alerts to stop paging temporarily",
+				"Paging stops for the duration set by --for. If the alert is still firing after that, paging resumes.\n\n"+alertOperandHelp+
 					"   unibusctl alert ack alerts DiskFull\n   unibusctl alert ack alerts --all --for 12h"),
-			alertActionCommand(a, alerts.Unack, "take back an acknowledgement or snooze, so that alerts page again",
+			alertActionCommand(a, alerts.Unack, "undo an acknowledgement or snooze to resume paging",
 				alertOperandHelp+"   unibusctl alert unack alerts DiskFull"),
-			alertActionCommand(a, alerts.Snooze, "postpone alerts without taking responsibility for them",
+			alertActionCommand(a, alerts.Snooze, "pause paging for alerts without acknowledging them",
 				alertOperandHelp+"   unibusctl alert snooze alerts DiskFull --for 30m"),
-			alertActionCommand(a, alerts.Resolve, "end alerts by hand",
-				"An alert that its source reports again fires again.\n"+alertOperandHelp+"   unibusctl alert resolve alerts DiskFull"),
+			alertActionCommand(a, alerts.Resolve, "mark alerts as resolved",
+				"If the monitoring system reports a resolved alert again, the alert reopens.\n\n"+alertOperandHelp+"   unibusctl alert resolve alerts DiskFull"),
 			alertTestCommand(a),
 		},
 	}
@@ -45,8 +48,10 @@ func alertListCommand(a *cmdutil.App) *cli.Command {
 	var rooms []bus.RoomID
 	return &cli.Command{
 		Name: "list", ArgsUsage: "[ROOM...]", Usage: "list the open alerts, the most urgent first",
-		Description: "Without ROOM, it reads all of your durable rooms. At a terminal, many alerts with one name share a row,\n" +
-			"whose ID stands for all of them; --verbose lists each with its description and link.\n\n   unibusctl alert list alerts",
+		Description: "Lists the open alerts in the given rooms, or in all your durable rooms if you don't specify any.\n\n" +
+			"In a terminal, many alerts with the same name are grouped into one row. Use that row's ID to act on the\n" +
+			"whole group. To see each alert with its description and link, add --verbose.\n\n" +
+			"   unibusctl alert list alerts",
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&rooms, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return WithMessagingSession(a, func(session *messaging.Session) error { return runAlertList(c.Context, a, session, rooms) })
@@ -102,10 +107,10 @@ type alertActionOptions struct {
 func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description string) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: verb}}
 	var first string // a room, or an alert
-	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "all alerts of the room that are in question", Destination: &o.all}}
+	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select every alert in the room that this action applies to", Destination: &o.all}}
 	if verb == alerts.Ack || verb == alerts.Snooze {
 		flags = append(flags, &cli.StringFlag{
-			Name: "for", Value: bus.BriefDuration(o.Duration()), Usage: "`TIME` for which it lasts, at most 7d",
+			Name: "for", Value: bus.BriefDuration(o.Duration()), Usage: "how long to stop paging: a `TIME` such as 30m, at most 7d",
 			Action: cmdutil.ParseInto(&o.For, parseActionTime),
 		})
 	}
@@ -214,7 +219,9 @@ func alertTestCommand(a *cmdutil.App) *cli.Command {
 	severity := alerts.SeverityCritical
 	return &cli.Command{
 		Name: "test", ArgsUsage: "ROOM", Usage: "raise a test alert, which pages whoever is on call",
-		Description: "It is a real alert, and escalates until somebody acknowledges or resolves it.\n\n   unibusctl alert test alerts",
+		Description: "Use this to check that pages reach people. The test alert behaves like a real one: it escalates until\n" +
+			"someone acknowledges or resolves it.\n\n" +
+			"   unibusctl alert test alerts",
 		Flags: []cli.Flag{&cli.StringFlag{
 			Name: "severity", Value: severity.String(), Usage: "`info|warning|critical`: the severity of the alert",
 			Action: cmdutil.ParseInto(&severity, alerts.ParseSeverity),
@@ -241,8 +248,9 @@ func alertTestCommand(a *cmdutil.App) *cli.Command {
 func roomAckCommand(a *cmdutil.App) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
 	return &cli.Command{
-		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge the alerts of a message; see also alert ack",
-		Description: "NUMBER is the sequence number of their message. Without it, all unacknowledged alerts are acknowledged.\n\n" +
+		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge the alerts in a message (see also alert ack)",
+		Description: "Stops the paging for the alerts in the message with sequence number NUMBER. Omit NUMBER to acknowledge\n" +
+			"all unacknowledged alerts in the room.\n\n" +
 			"   unibusctl room ack alerts 4711",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.words, func(s string) (string, error) {
 			if _, err := strconv.ParseUint(s, 10, 62); err != nil {

@@ -22,8 +22,10 @@ import (
 
 func HookCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "hook", Usage: "manage webhooks: publish to a room or read it by HTTP",
-		Description: "A hook is a webhook of a durable room. Its secret gives the right to send messages to its room or, with --read, to read them,\nand no other right. It is shown once. Owners of the room make hooks, and admins those that send.",
+		Name: "hook", Usage: "manage webhooks for HTTP access to rooms",
+		Description: "A hook (webhook) lets an HTTP client publish to one durable room. A hook created with --read lets the\n" +
+			"client read the room instead. The hook's secret grants no other access, and is shown only once.\n\n" +
+			"Room owners can create both kinds of hook. Admins can create only hooks that publish.",
 		Subcommands: []*cli.Command{hookCreateCommand(a), hookListCommand(a), hookRenewCommand(a), hookRevokeCommand(a)},
 	}
 }
@@ -56,7 +58,7 @@ func hookExpiresFlag(a *cmdutil.App, o *hookOptions) cli.Flag {
 func hookOutFlag(o *hookOptions) cli.Flag {
 	return &cli.StringFlag{
 		Name: "out", TakesFile: true,
-		Usage:       "also write `FILE`.token, the secret alone, and FILE.auth, the header for curl -H @FILE.auth; -: print only the secret",
+		Usage:       "also save the secret in `FILE`.token, and a header for curl -H @FILE.auth in FILE.auth; use - to print only the secret",
 		Destination: &o.out,
 	}
 }
@@ -66,29 +68,33 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 	var h bus.NewHook
 	return &cli.Command{
 		Name: "create", ArgsUsage: "ROOM", Usage: "create a hook, and print its URL and a curl command",
-		Description: "The URL holds the secret. For Alertmanager use --out and credentials_file.\n\n" +
-			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n   unibusctl hook create alerts tickets --read --out tickets\n" +
+		Description: "Creates a webhook that lets an HTTP client publish to a durable room. Keep the URL private, because it\n" +
+			"contains the hook's secret.\n\n" +
+			"For Alertmanager, save the secret with --out FILE, and set credentials_file to FILE.token in its\n" +
+			"configuration.\n\n" +
+			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n" +
+			"   unibusctl hook create alerts tickets --read --out tickets\n" +
 			"   unibusctl hook create alerts backup --expect 26h --out backup",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "name", Required: true, Usage: "`NAME` of the sender, in this room",
+				Name: "name", Required: true, Usage: "`NAME` of the hook, shown as the sender of its messages",
 				Action: cmdutil.ParseInto(&o.name, bus.ParseHookName),
 			},
 			hookExpiresFlag(a, &o), hookOutFlag(&o),
 			&cli.BoolFlag{
 				Name:        "signed",
-				Usage:       "for GitHub, Gitea and others that sign: the URL has no secret, and their form gets one",
+				Usage:       "for senders that sign requests, such as GitHub and Gitea: print a signing secret and a URL without a secret",
 				Destination: &h.Signed,
 			},
-			&cli.BoolFlag{Name: "read", Usage: "create a read token: it reads the room, and cannot publish", Destination: &h.Reads},
+			&cli.BoolFlag{Name: "read", Usage: "create a token that can read the room but not publish", Destination: &h.Reads},
 			&cli.StringFlag{
 				Name: "expect", Usage: "raise an alert if the hook sends nothing for this `TIME`",
 				Action: cmdutil.ParseInto(&h.Expect, bus.ParseSeconds),
 			},
-			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` of its messages; default: the name", Destination: &h.Topic},
+			&cli.StringFlag{Name: "topic", Usage: "`TOPIC` to publish under; default: the hook's name", Destination: &h.Topic},
 			&cli.StringFlag{
 				Name: "template", TakesFile: true,
-				Usage:  "`FILE` with a template (Go's text/template) that turns a JSON document into text",
+				Usage:  "Go text/template `FILE` that converts incoming JSON to message text",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&h.Template, readTemplate)),
 			},
 		},
@@ -155,9 +161,11 @@ func hookRenewCommand(a *cmdutil.App) *cli.Command {
 	var o hookOptions
 	return &cli.Command{
 		Name: "renew", ArgsUsage: "ROOM NAME", Usage: "rotate a hook's secret; the old one works for an hour",
-		Description: "Without --expires the new secret has the lifetime of the old one.\n\n   unibusctl hook renew alerts alertmanager --out hook",
-		Flags:       []cli.Flag{hookExpiresFlag(a, &o), hookOutFlag(&o)},
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseHookName)),
+		Description: "Prints a new secret for the hook. Update the sender within an hour, before the old secret stops working.\n" +
+			"The new secret gets the same lifetime as the old one, unless you set --expires.\n\n" +
+			"   unibusctl hook renew alerts alertmanager --out hook",
+		Flags:  []cli.Flag{hookExpiresFlag(a, &o), hookOutFlag(&o)},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseHookName)),
 		Action: func(c *cli.Context) error {
 			return issueHookSecret(c.Context, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
 				ttl, err := o.lifetime(ctx, a, b)
@@ -174,8 +182,9 @@ func hookRevokeCommand(a *cmdutil.App) *cli.Command {
 	var o hookOptions
 	return &cli.Command{
 		Name: "revoke", ArgsUsage: "ROOM NAME", Usage: "revoke a hook permanently; its name can be reused",
-		Description: "Returns when no node accepts messages of the hook any more.\n\n   unibusctl hook revoke alerts alertmanager --yes",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseHookName)),
+		Description: "Disables the hook's secret, and waits until every node has stopped accepting messages from the hook.\n\n" +
+			"   unibusctl hook revoke alerts alertmanager --yes",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseHookName)),
 		Action: func(c *cli.Context) error {
 			return a.PromptAndMakeChange(c.Context,
 				fmt.Sprintf("revoke hook %s of room %s permanently?", o.name, o.room),
@@ -190,8 +199,9 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 	var q bus.HookQuery
 	return &cli.Command{
 		Name: "list", ArgsUsage: "[ROOM]", Usage: "list hooks, their expiry and who has seen their secrets",
-		Description: "   unibusctl hook list alerts",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&q.Room, bus.ParseRoomID)),
+		Description: "Lists the webhooks in ROOM, or all that you have permission to see. Secrets are not shown.\n\n" +
+			"   unibusctl hook list alerts",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&q.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			hooks, err := cmdutil.QueryBackend(c.Context, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.HookInfo, error) {
 				return b.Hooks(ctx, q)

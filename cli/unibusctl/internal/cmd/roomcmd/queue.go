@@ -21,10 +21,14 @@ const jobTimeout = time.Hour
 
 func QueueCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "queue", Usage: "share the jobs of a durable room among workers",
-		Description: "A job is a message of a durable room. A queue gives each job to one worker, and retries it until it\n" +
-			"succeeds or becomes a dead letter. Owners create queues, and writers work on them. The guide is unibusctl help queues.\n\n" +
-			"   unibusctl room create builds --jobs\n   unibusctl queue create builds resize\n   unibusctl queue work builds resize --exec ./resize.sh\n" +
+		Name: "queue", Usage: "distribute jobs to workers with work queues",
+		Description: "A queue treats the messages stored in a durable room as jobs, and gives each job to one worker. Failed\n" +
+			"jobs are retried. A job that keeps failing is set aside as a dead letter.\n\n" +
+			"Room owners create queues, and members with write access can run workers. For a guide, run `unibusctl\n" +
+			"help queues`.\n\n" +
+			"   unibusctl room create builds --jobs\n" +
+			"   unibusctl queue create builds resize\n" +
+			"   unibusctl queue work builds resize --exec ./resize.sh\n" +
 			"   unibusctl pub builds cat.jpg --topic resize",
 		Subcommands: []*cli.Command{
 			queueCreateCommand(a), queueListCommand(a), queueInfoCommand(a), queueSetCommand(a), queueDeleteCommand(a), queueWorkCommand(a),
@@ -45,19 +49,19 @@ func queueConfigFlags(cfg *client.QueueConfig, showDefaults bool) []cli.Flag {
 	}
 	return []cli.Flag{
 		&cli.StringSliceFlag{
-			Name: "topic", Usage: usage("`TOPIC` of the jobs; * and > are wildcards (repeat)", "NAME and NAME.>"),
+			Name: "topic", Usage: usage("take jobs published under `TOPIC`; * and > are wildcards (repeat)", "NAME and NAME.>"),
 			Action: cmdutil.ParseIntoList(&cfg.Topics, parseQueueTopic),
 		},
 		&cli.StringFlag{
-			Name: "max-deliver", Usage: usage("a job becomes a dead letter after `N|unlimited` deliveries", "5"),
+			Name: "max-deliver", Usage: usage("give up on a job after `N|unlimited` delivery attempts", "5"),
 			Action: cmdutil.ParseInto(&cfg.MaxDeliver, parseMaxDeliver),
 		},
 		&cli.StringFlag{
-			Name: "ack-wait", Usage: usage("a job goes to another worker if its own is silent for `DURATION`", "30s"),
+			Name: "ack-wait", Usage: usage("redeliver a job if its worker is unresponsive for `DURATION`", "30s"),
 			Action: cmdutil.ParseInto(&cfg.AckWait, bus.ParseSeconds),
 		},
 		&cli.StringFlag{
-			Name: "max-pending", Usage: usage("at most `N` jobs are in progress at once; 1 keeps their order", "1000"),
+			Name: "max-pending", Usage: usage("allow at most `N` jobs in progress; use 1 to run jobs in order", "1000"),
 			Action: cmdutil.ParseInto(&cfg.MaxAckPending, cmdutil.NumberParser("--max-pending", 1, 10_000)),
 		},
 	}
@@ -123,10 +127,13 @@ func queueCreateCommand(a *cmdutil.App) *cli.Command {
 	var from string
 	return &cli.Command{
 		Name: "create", ArgsUsage: "ROOM NAME", Usage: "create a queue in a durable room that you own",
-		Description: "Repeating the command changes nothing. Other NATS clients know the queue as the consumer shared-NAME.\n\n" +
-			"   unibusctl queue create builds resize\n   unibusctl queue create builds mail --topic 'mail.*' --max-deliver 10 --ack-wait 2m",
+		Description: "Creates a work queue that gives each matching message in the room to one worker. By default, it takes\n" +
+			"messages whose topic is NAME or matches NAME.>. It is safe to run the command again.\n\n" +
+			"Standard NATS clients can use the queue as the JetStream consumer shared-NAME.\n\n" +
+			"   unibusctl queue create builds resize\n" +
+			"   unibusctl queue create builds mail --topic 'mail.*' --max-deliver 10 --ack-wait 2m",
 		Flags: append(queueConfigFlags(&cfg, true), &cli.StringFlag{
-			Name: "from", Value: "start", Usage: "`start|now`: now skips the jobs that the room has already stored",
+			Name: "from", Value: "start", Usage: "`start|now`: start includes jobs already stored in the room, and now skips them",
 			Action: cmdutil.ParseInto(&from, cmdutil.OneOf("--from", "start", "now")),
 		}),
 		Before: queueArgs(&room, &cfg.Name),
@@ -144,9 +151,11 @@ func queueSetCommand(a *cmdutil.App) *cli.Command {
 	var cfg client.QueueConfig
 	return &cli.Command{
 		Name: "set", ArgsUsage: "ROOM NAME", Usage: "change the settings of a queue",
-		Description: "The queue keeps its position, and its workers go on.\n\n   unibusctl queue set builds resize --max-deliver 10",
-		Flags:       queueConfigFlags(&cfg, false),
-		Before:      queueArgs(&room, &cfg.Name),
+		Description: "Changes only the settings that you specify. The queue keeps its progress, and you don't need to restart\n" +
+			"its workers.\n\n" +
+			"   unibusctl queue set builds resize --max-deliver 10",
+		Flags:  queueConfigFlags(&cfg, false),
+		Before: queueArgs(&room, &cfg.Name),
 		Action: func(c *cli.Context) error {
 			if len(cfg.Topics) == 0 && cfg.MaxDeliver == 0 && cfg.AckWait == 0 && cfg.MaxAckPending == 0 {
 				return term.Usagef("nothing to change: set --topic, --max-deliver, --ack-wait or --max-pending")
@@ -167,8 +176,10 @@ func queueListCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
 	return &cli.Command{
 		Name: "list", ArgsUsage: "[ROOM]", Usage: "list queues with their backlog",
-		Description: "Without ROOM, those of all your rooms. WAITING jobs need a worker, and OLDEST is the age of the first of\n" +
-			"them. ACTIVE jobs are running, or delayed until their next attempt. DEAD counts the dead letters.\n\n" +
+		Description: "Lists the queues in ROOM, or in all your rooms if you omit it.\n\n" +
+			"WAITING counts jobs that are waiting for a worker, and OLDEST is the age of the oldest one. ACTIVE\n" +
+			"counts jobs that are running or waiting for a retry. DEAD counts jobs that failed permanently (dead\n" +
+			"letters).\n\n" +
 			"   unibusctl queue list builds",
 		Flags:  []cli.Flag{a.WatchFlag()},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
@@ -189,10 +200,11 @@ func queueInfoCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
 	var name string
 	return &cli.Command{
-		Name: "info", ArgsUsage: "ROOM NAME", Usage: "show the settings and the backlog of a queue",
-		Description: "Every member of the room may see them.\n\n   unibusctl queue info builds resize",
-		Flags:       []cli.Flag{a.WatchFlag()},
-		Before:      queueArgs(&room, &name),
+		Name: "info", ArgsUsage: "ROOM NAME", Usage: "show a queue's settings and backlog",
+		Description: "Any member of the room can run this command.\n\n" +
+			"   unibusctl queue info builds resize",
+		Flags:  []cli.Flag{a.WatchFlag()},
+		Before: queueArgs(&room, &name),
 		Action: func(c *cli.Context) error {
 			return withQueue(c.Context, a, room,
 				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.Queue(ctx, name) },
@@ -206,7 +218,8 @@ func queueDeleteCommand(a *cmdutil.App) *cli.Command {
 	var name string
 	return &cli.Command{
 		Name: "delete", ArgsUsage: "ROOM NAME", Usage: "delete a queue, and stop its workers",
-		Description: "Its jobs and dead letters stay in the room, but nothing remembers which jobs are done.\n\n" +
+		Description: "Deletes the queue and its record of which jobs are finished. The jobs and dead letters (permanently\n" +
+			"failed jobs) stay in the room, so a new queue could run finished jobs again.\n\n" +
 			"   unibusctl queue delete builds resize",
 		Before: queueArgs(&room, &name),
 		Action: func(c *cli.Context) error {
@@ -234,14 +247,18 @@ func queueWorkCommand(a *cmdutil.App) *cli.Command {
 	o := messaging.WorkerOptions{Command: &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}}
 	return &cli.Command{
 		Name: "work", ArgsUsage: "ROOM NAME", Usage: "run a worker: pipe each job to a command",
-		Description: "The command gets the job on stdin, and UNIBUS_ROOM, _QUEUE, _TOPIC, _SENDER, _SEQ, _TIME and _DELIVERIES in the\n" +
-			"environment. Exit code 0 finishes the job, and 65 makes it a dead letter at once. After any other code, or\n" +
-			"after --exec-timeout, it is retried. A job may run twice, as after a crash.\n\n" +
-			"On Ctrl-C or SIGTERM the worker takes no more jobs, and running ones have --grace to finish; then they are\n" +
-			"handed back. A job in its last delivery may always finish. A second signal ends everything at once.\n\n" +
+		Description: "Takes jobs from a queue and runs the --exec command for each one, with the job on stdin. The environment\n" +
+			"contains UNIBUS_ROOM, UNIBUS_QUEUE, UNIBUS_TOPIC, UNIBUS_SENDER, UNIBUS_SEQ, UNIBUS_TIME and\n" +
+			"UNIBUS_DELIVERIES.\n\n" +
+			"Exit with code 0 to finish the job, or 65 to fail it permanently (making it a dead letter). The job is\n" +
+			"retried after any other exit code, or if it exceeds --exec-timeout. A job can run twice, for example\n" +
+			"after a crash, so make your command safe to repeat.\n\n" +
+			"On Ctrl-C or SIGTERM, the worker stops taking jobs. Running jobs that don't finish within --grace are\n" +
+			"returned to the queue, but a job on its last attempt is allowed to finish. A second signal stops all\n" +
+			"jobs immediately.\n\n" +
 			"   unibusctl queue work builds resize --exec ./resize.sh --concurrency 4 --grace 10m",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` that does one job", Destination: &o.Command.Command},
+			&cli.StringFlag{Name: "exec", Required: true, Usage: "shell `COMMAND` to run for each job", Destination: &o.Command.Command},
 			execTimeoutFlag(&o.Command.Timeout, jobTimeout),
 			&cli.StringFlag{
 				Name: "concurrency", Value: "1", Usage: "run up to `N` commands at once",
@@ -252,15 +269,16 @@ func queueWorkCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseInto(&o.Grace, parseGrace),
 			},
 			&cli.StringFlag{
-				Name: "retry-delay", Value: "5s", Usage: "`DURATION` before the first retry of a job; it doubles up to 10m",
+				Name: "retry-delay", Value: "5s", Usage: "`DURATION` before a job's first retry; doubles with each retry, up to 10m",
 				Action: cmdutil.ParseInto(&o.RetryDelay, bus.ParseDuration),
 			},
-			&cli.BoolFlag{Name: "until-empty", Usage: "end with exit code 0 when the queue has no unfinished job", Destination: &o.UntilEmpty},
+			&cli.BoolFlag{Name: "until-empty", Usage: "exit with code 0 when the queue has no unfinished jobs", Destination: &o.UntilEmpty},
 			&cli.StringFlag{
-				Name: "max-jobs", Usage: "end with exit code 0 after `N` runs of the command, whatever their results",
+				Name: "max-jobs", Usage: "exit with code 0 after running the command `N` times, even if it failed",
 				Action: cmdutil.ParseInto(&o.MaxJobs, cmdutil.NumberParser("--max-jobs", 1, 1_000_000_000)),
 			},
-			&cli.BoolFlag{Name: "exit-zero", Usage: "exit with 0 instead of 130 after SIGTERM, if all running jobs were done", Destination: &o.ExitZero},
+			&cli.BoolFlag{Name: "exit-zero", Usage: "exit with code 0 instead of 130 after SIGTERM, if all " +
+				"running jobs finished", Destination: &o.ExitZero},
 		},
 		Before: queueArgs(&o.Room, &o.Queue),
 		Action: func(c *cli.Context) error {

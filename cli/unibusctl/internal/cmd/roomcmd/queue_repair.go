@@ -24,9 +24,10 @@ func queueJobsCommand(a *cmdutil.App) *cli.Command {
 	limit := 100
 	return &cli.Command{
 		Name: "jobs", ArgsUsage: "ROOM NAME", Usage: "list the unfinished jobs of a queue, oldest first",
-		Description: "A job is waiting for a worker, running, or delayed until its next attempt.\n\n   unibusctl queue jobs builds resize --watch",
+		Description: "Shows whether each job is waiting for a worker, running, or delayed until its next retry.\n\n" +
+			"   unibusctl queue jobs builds resize --watch",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "limit", Value: "100", Usage: "at most `N` jobs", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 1, maxListed))},
+			&cli.StringFlag{Name: "limit", Value: "100", Usage: "list at most `N` jobs", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 1, maxListed))},
 			a.WatchFlag(),
 		},
 		Before: queueArgs(&room, &name),
@@ -48,12 +49,16 @@ func queueDeadCommand(a *cmdutil.App) *cli.Command {
 	limit := 100
 	return &cli.Command{
 		Name: "dead", ArgsUsage: "ROOM NAME", Usage: "list the jobs that have failed permanently, and why",
-		Description: "These are the queue's dead letters, oldest first. They count until an owner retries or discards them.\n" +
-			"The output of a failed command is in the log of its worker. The history has the payloads.\n\n" +
-			"   unibusctl queue dead builds resize\n   unibusctl history builds --topic 'unibus.dead.resize.*'",
+		Description: "Lists the queue's permanently failed jobs (dead letters), oldest first. They stay on the list until a\n" +
+			"room owner retries or discards them.\n\n" +
+			"For a failed command's output, check the worker's log. For the job payloads, read the room's history, as\n" +
+			"in the second example.\n\n" +
+			"   unibusctl queue dead builds resize\n" +
+			"   unibusctl history builds --topic 'unibus.dead.resize.*'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "limit", Value: "100", Usage: "at most `N` dead letters; 0: all", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 0, 1_000_000)),
+				Name: "limit", Value: "100", Usage: "list at most `N` dead " +
+					"letters; 0 lists all", Action: cmdutil.ParseInto(&limit, cmdutil.NumberParser("--limit", 0, 1_000_000)),
 			},
 			a.WatchFlag(),
 		},
@@ -97,7 +102,7 @@ type deadLetterOptions struct {
 
 func (o *deadLetterOptions) command(c *cli.Command, run func(context.Context) error) *cli.Command {
 	c.ArgsUsage = "ROOM NAME [JOB...]"
-	c.Flags = []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "all dead letters of the queue", Destination: &o.which.All}}
+	c.Flags = []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select all of the queue's dead letters", Destination: &o.which.All}}
 	c.Before = cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseQueueName), cmdutil.AppendArg(&o.which.Jobs, parseJobNumber))
 	c.Action = func(c *cli.Context) error {
 		if o.which.All == (len(o.which.Jobs) > 0) {
@@ -123,11 +128,14 @@ func parseJobNumber(s string) (uint64, error) {
 func queueRetryCommand(a *cmdutil.App) *cli.Command {
 	var o deadLetterOptions
 	return o.command(&cli.Command{
-		Name: "retry", Usage: "run dead letters again, or a delayed job now",
-		Description: "JOB is a number from queue dead or queue jobs; --all takes only dead letters.\n" +
-			"Only this queue gets the job, with its original topic, sender and UNIBUS_SEQ.\n" +
-			"Repeating the command is safe. The job of a revoked sender needs a confirmation, or --yes. Owners only.\n\n" +
-			"   unibusctl queue retry builds resize 17\n   unibusctl queue retry builds resize --all",
+		Name: "retry", Usage: "retry failed jobs, or run a delayed job now",
+		Description: "Runs permanently failed jobs (dead letters) again, or skips a job's retry delay. You must own the room.\n" +
+			"Get the JOB numbers from `unibusctl queue dead` or `unibusctl queue jobs`. --all selects only dead\n" +
+			"letters.\n\n" +
+			"The job keeps its original topic, sender and UNIBUS_SEQ, and is not delivered to other queues. If its\n" +
+			"sender has been revoked, you must confirm the retry or pass --yes. It is safe to run the command again.\n\n" +
+			"   unibusctl queue retry builds resize 17\n" +
+			"   unibusctl queue retry builds resize --all",
 	}, func(ctx context.Context) error {
 		return cmdutil.WithQueueAPI(a, func(api *client.Client) error { return runQueueRetry(ctx, a, api, o) })
 	})
@@ -177,9 +185,12 @@ func absentJobs(named []uint64, result bus.DeadLetterResult) []uint64 {
 func queueDiscardCommand(a *cmdutil.App) *cli.Command {
 	var o deadLetterOptions
 	return o.command(&cli.Command{
-		Name: "discard", Usage: "give dead letters up, without running them",
-		Description: "JOB is a number from queue dead. A job room deletes the dead letter; in other rooms it stays in the history.\n" +
-			"Repeating the command is safe. Owners only.\n\n   unibusctl queue discard builds resize 17 --yes",
+		Name: "discard", Usage: "discard failed jobs without retrying them",
+		Description: "Removes permanently failed jobs (dead letters) from the queue. You must own the room. Get the JOB\n" +
+			"numbers from `unibusctl queue dead`. It is safe to run the command again.\n\n" +
+			"In a room set up with --jobs, the dead letters are deleted. In other rooms, they stay in the message\n" +
+			"history.\n\n" +
+			"   unibusctl queue discard builds resize 17 --yes",
 	}, func(ctx context.Context) error {
 		return cmdutil.WithQueueAPI(a, func(api *client.Client) error { return runQueueDiscard(ctx, a, api, o) })
 	})
@@ -211,15 +222,18 @@ func fetchQueueStatus(ctx context.Context, a *cmdutil.App, api *client.Client, r
 
 func queuePauseCommand(a *cmdutil.App) *cli.Command {
 	return pauseCommand(a, true, &cli.Command{
-		Name: "pause", Usage: "give out no more jobs, until resume",
-		Description: "Running jobs go on, new ones are stored, and the workers wait. Owners only.\n\n   unibusctl queue pause builds resize",
+		Name: "pause", Usage: "stop delivering jobs until the queue is resumed",
+		Description: "While a queue is paused, running jobs continue and new jobs are stored. Workers wait until you run\n" +
+			"`unibusctl queue resume`. You must own the room.\n\n" +
+			"   unibusctl queue pause builds resize",
 	})
 }
 
 func queueResumeCommand(a *cmdutil.App) *cli.Command {
 	return pauseCommand(a, false, &cli.Command{
-		Name: "resume", Usage: "give out the jobs of a paused queue again",
-		Description: "Its workers go on by themselves. Owners only.\n\n   unibusctl queue resume builds resize",
+		Name: "resume", Usage: "resume delivering jobs from a paused queue",
+		Description: "Waiting workers start taking jobs again automatically. You must own the room.\n\n" +
+			"   unibusctl queue resume builds resize",
 	})
 }
 
@@ -250,8 +264,11 @@ func queuePurgeCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
 	var name string
 	return &cli.Command{
-		Name: "purge", ArgsUsage: "ROOM NAME", Usage: "drop all unfinished jobs of a queue",
-		Description: "Other queues still get them, and dead letters stay. A running job goes on, but is not retried. Owners only.\n\n" +
+		Name: "purge", ArgsUsage: "ROOM NAME", Usage: "drop all unfinished jobs from a queue",
+		Description: "Permanently drops the queue's backlog. Running jobs continue, but aren't retried if they fail. You must\n" +
+			"own the room.\n\n" +
+			"Other queues that take the same jobs are not affected. Jobs that already failed permanently (dead\n" +
+			"letters) are kept.\n\n" +
 			"   unibusctl queue purge builds resize --yes",
 		Before: queueArgs(&room, &name),
 		Action: func(c *cli.Context) error {

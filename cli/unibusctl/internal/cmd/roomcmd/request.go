@@ -31,22 +31,29 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 	var batch messaging.BatchOptions
 	return &cli.Command{
 		Name: "request", ArgsUsage: "ROOM TOPIC [TEXT|-]", Usage: "send a request in a room, and print the responses",
-		Description: "The request reaches the writers who respond to its topic now, and is never stored. Only you get the\n" +
-			"responses. With -, stdin is the request. It waits 10 seconds, or as --timeout says, up to a minute.\n" +
-			"Exit code 3 if there are no responders or too few responses, 1 if a response reports a failure.\n" +
-			"A responder does not begin a request that has timed out.\n\n" +
-			"With --all, {handle} in TOPIC gives each machine a request of its own, which --batch needs.\n\n" +
-			"   unibusctl request ops status.web-1\n   unibusctl request ops upper 'some text' --timeout 30s\n" +
-			"   unibusctl request ops uptime --count 0\n   unibusctl request fleet cmd.all.uptime --all\n" +
+		Description: "Sends TEXT to the room's writers that are currently listening for requests on TOPIC (see `unibusctl\n" +
+			"reply`). Use - to read the request from stdin. Requests are never stored, and only you receive the\n" +
+			"responses.\n\n" +
+			"The command waits 10 seconds by default. Use --timeout to wait up to a minute. Responders skip requests\n" +
+			"that have already timed out.\n\n" +
+			"To wait for every machine user in the room, use --all. To send each machine a separate request, also put\n" +
+			"{handle} in TOPIC, where it is replaced by the machine's username. You can then use --batch to contact a\n" +
+			"few machines at a time.\n\n" +
+			"Exits with code 3 if there are no responders or too few responses, or code 1 if a response reports a\n" +
+			"failure.\n\n" +
+			"   unibusctl request ops status.web-1\n" +
+			"   unibusctl request ops upper 'some text' --timeout 30s\n" +
+			"   unibusctl request ops uptime --count 0\n" +
+			"   unibusctl request fleet cmd.all.uptime --all\n" +
 			"   unibusctl request fleet 'cmd.{handle}.restart' --all --batch 2 --stop-on-failure",
 		Flags: []cli.Flag{
-			&cli.IntFlag{Name: "count", Value: 1, Usage: "wait for `N` responses; 0: all, until --idle", Destination: &o.Max},
+			&cli.IntFlag{Name: "count", Value: 1, Usage: "wait for `N` responses; 0 collects responses until the --idle timeout", Destination: &o.Max},
 			&cli.BoolFlag{
-				Name: "all", Usage: "wait for all machines that may read the topic, and name those that do not respond",
+				Name: "all", Usage: "wait for every machine user that can read the topic, and list those that don't respond",
 				Destination: &all,
 			},
 			&cli.StringFlag{
-				Name: "batch", Usage: "with --all, let only `N` machines have the request at a time; --timeout counts for each",
+				Name: "batch", Usage: "with --all, send to `N` machines at a time; --timeout applies to each machine",
 				Action: cmdutil.ParseInto(&batch.Size, cmdutil.NumberParser("--batch", 1, 500)),
 			},
 			&cli.BoolFlag{
@@ -54,7 +61,7 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 				Destination: &batch.StopOnFailure,
 			},
 			&cli.DurationFlag{
-				Name: "idle", Usage: "end if no further response arrives for this `DURATION`; with --count 0, the default is 1s",
+				Name: "idle", Usage: "stop waiting after `DURATION` without a new response; with --count 0, the default is 1s",
 				Destination: &o.Idle,
 			},
 			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
@@ -146,19 +153,23 @@ func ReplyCommand(a *cmdutil.App) *cli.Command {
 	var words []string
 	f := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
 	return &cli.Command{
-		Name: "reply", ArgsUsage: "ROOM TOPIC [TEXT]", Usage: "respond to requests with a text, or with the output of a command",
-		Description: "In TOPIC, * and > are wildcards. --exec runs a command for each request, with the request on stdin,\n" +
-			"and UNIBUS_ROOM, _TOPIC, _SENDER and _SENDER_KEY in the environment. Its stdout is the response, which\n" +
-			"reports a failure unless the command exits with 0. Every writer of the room can send requests.\n" +
-			"A command is stopped after a minute. With a longer --exec-timeout it goes on, but its response is lost.\n\n" +
-			"   unibusctl reply ops ping pong\n   unibusctl reply ops uptime --exec uptime\n" +
+		Name: "reply", ArgsUsage: "ROOM TOPIC [TEXT]", Usage: "answer requests with fixed text or a command's output",
+		Description: "Listens for requests on TOPIC and answers each with TEXT. TOPIC can contain the wildcards * and >. Any\n" +
+			"member with write access to the room can send requests.\n\n" +
+			"To answer with a command's stdout instead, use --exec. The command gets the request on stdin, and\n" +
+			"UNIBUS_ROOM, UNIBUS_TOPIC, UNIBUS_SENDER and UNIBUS_SENDER_KEY in its environment. A non-zero exit code\n" +
+			"marks the response as a failure.\n\n" +
+			"The command is stopped after one minute. You can let it run longer with --exec-timeout, but a response\n" +
+			"that takes over a minute is lost.\n\n" +
+			"   unibusctl reply ops ping pong\n" +
+			"   unibusctl reply ops uptime --exec uptime\n" +
 			"   unibusctl reply ops upper --queue workers --exec 'tr a-z A-Z'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "exec", Usage: "respond with the output of this shell `COMMAND`", Destination: &f.Command},
 			execTimeoutFlag(&f.Timeout, messaging.MaxRequestTimeout),
-			&cli.StringFlag{Name: "queue", Usage: "share the requests with the other responders of this `GROUP`", Destination: &o.Queue},
+			&cli.StringFlag{Name: "queue", Usage: "join queue `GROUP`, so that only one of its responders gets each request", Destination: &o.Queue},
 			&cli.IntFlag{Name: "concurrency", Value: 1, Usage: "run up to `N` commands at a time", Destination: &o.Concurrency},
-			&cli.IntFlag{Name: "count", Usage: "end after `N` requests", Destination: &o.Count},
+			&cli.IntFlag{Name: "count", Usage: "exit after `N` requests", Destination: &o.Count},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, cmdutil.ParseString), cmdutil.AppendArg(&words, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {

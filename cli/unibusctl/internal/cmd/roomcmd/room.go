@@ -20,7 +20,8 @@ import (
 func RoomCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "room", Usage: "manage rooms, their members, messages and files",
-		Description: "A room is a channel with its own members. Every user may create one. Owners and admins change it,\nmembers see it, and to everybody else it does not exist.",
+		Description: "A room is a message channel with its own member list. Any user can create one. Its owners and the\n" +
+			"cluster's admins manage it. Regular users can't see a room unless they are members.",
 		Subcommands: []*cli.Command{
 			roomCreateCommand(a), roomListCommand(a), roomShowCommand(a), roomSetCommand(a), roomMoveCommand(a),
 			roomArchiveCommand(a), roomDeleteMessageCommand(a), roomDeleteValueCommand(a),
@@ -40,23 +41,26 @@ func RoomCommand(a *cmdutil.App) *cli.Command {
 func roomCreateCommand(a *cmdutil.App) *cli.Command {
 	var r bus.NewRoom
 	return &cli.Command{
-		Name: "create", ArgsUsage: "ROOM", Usage: "create a room: plain, durable, state, for jobs or encrypted",
-		Description: "A plain room delivers messages to those who are connected, and stores nothing. A durable room stores\n" +
-			"them; the retention flags limit how much. A state room stores only the newest message of each sender's\n" +
-			"topic. A job room stores a job until its queues have finished it.\n" +
-			"You own the room, unless --owner is set. Its name is never reused.\n\n" +
-			"   unibusctl room create ops --description 'what happens on the machines'\n   unibusctl room create alerts --durable --retention 30d",
+		Name: "create", ArgsUsage: "ROOM", Usage: "create a room",
+		Description: "Creates a message channel with its own member list. You become its owner unless you set --owner. A\n" +
+			"room's name can never be reused.\n\n" +
+			"By default, the room is plain: it delivers messages to connected members and stores nothing. To store\n" +
+			"messages, add --durable, and limit how much is kept with the retention flags.\n\n" +
+			"To keep only each sender's latest message per topic, use --state. To keep each job until the room's work\n" +
+			"queues have finished it, use --jobs.\n\n" +
+			"   unibusctl room create ops --description 'what happens on the machines'\n" +
+			"   unibusctl room create alerts --durable --retention 30d",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "owner", Usage: "`USER` who owns the room; default: you", Action: cmdutil.ParseInto(&r.Owner, parseOwner)},
 			&cli.BoolFlag{Name: "durable", Usage: "store messages, replicated on three nodes", Destination: &r.Durable},
 			&cli.BoolFlag{
-				Name: "state", Usage: "store only the newest message of each sender's topic; cannot be changed later",
+				Name: "state", Usage: "store only each sender's latest message per topic; cannot be changed later",
 				Destination: &r.Retention.State,
 			},
 			jobsFlag(),
 			&cli.BoolFlag{Name: "encrypted", Usage: "encrypt end-to-end; cannot be changed later", Destination: &r.Encrypted},
 			&cli.StringFlag{
-				Name: "description", Usage: "one line `TEXT`, up to 200 characters",
+				Name: "description", Usage: "one line of `TEXT` describing the room, up to 200 characters",
 				Action: cmdutil.ParseInto(&r.Description, bus.ParseDescription),
 			},
 			&cli.StringFlag{
@@ -105,19 +109,19 @@ func parseOwner(s string) (string, error) {
 func restrictQueuesFlag(to *bool) cli.Flag {
 	return &cli.BoolFlag{
 		Name:  "restrict-queues",
-		Usage: "keep readers out of the NATS queue groups of others; recommended", Destination: to,
+		Usage: "prevent readers from joining other members' NATS queue groups; recommended", Destination: to,
 	}
 }
 
 func jobsFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "jobs", Usage: "never drop an unfinished job, and refuse new ones when full; cannot be undone"}
+	return &cli.BoolFlag{Name: "jobs", Usage: "keep every unfinished job, and reject new jobs when the room is full; cannot be undone"}
 }
 
 // minAgeFlag returns --min-age, the age below which a full room does not delete messages.
 func minAgeFlag() cli.Flag {
 	return &cli.StringFlag{
 		Name:  "min-age",
-		Usage: "a full room refuses new messages instead of deleting one younger than this `TIME`; default: 10m",
+		Usage: "when the room is full, reject new messages rather than delete any younger than `TIME`; default: 10m",
 	}
 }
 
@@ -125,7 +129,7 @@ func minAgeFlag() cli.Flag {
 func purgeAfterFlag() cli.Flag {
 	return &cli.StringFlag{
 		Name:  "purge-after",
-		Usage: "of a durable room: delete its messages and files this `TIME` after it was archived, such as 90d; 0, the default: never",
+		Usage: "delete a durable room's messages and files once it has been archived for `TIME`, such as 90d; 0, the default, keeps them",
 	}
 }
 
@@ -181,8 +185,9 @@ func parseByteSize(s string) (int64, error) {
 func roomListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list your rooms, or all rooms for an admin",
-		Description: "   unibusctl room list --json",
-		Action:      func(c *cli.Context) error { return runRoomList(c.Context, a) },
+		Description: "Lists the rooms you belong to and your pending invitations. Admins see all rooms.\n\n" +
+			"   unibusctl room list --json",
+		Action: func(c *cli.Context) error { return runRoomList(c.Context, a) },
 	}
 }
 
@@ -323,12 +328,14 @@ func roomMembersCommand(a *cmdutil.App) *cli.Command {
 	var o roomMembersOptions
 	return &cli.Command{
 		Name: "members", ArgsUsage: "ROOM", Usage: "list the members of a room",
-		Description: "On a terminal, owners also see who is connected, and when the others were last seen.\n\n" +
-			"   unibusctl room members ops --json\n   unibusctl room members fleet --machines --presence --json",
+		Description: "Lists each member and their role. In a terminal, room owners also see who is connected and when the\n" +
+			"others were last seen. To include that in piped or JSON output, add --presence.\n\n" +
+			"   unibusctl room members ops --json\n" +
+			"   unibusctl room members fleet --machines --presence --json",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "all", Usage: "also those who left, declined or were removed", Destination: &o.all},
-			&cli.BoolFlag{Name: "machines", Usage: "only machines", Destination: &o.machines},
-			&cli.BoolFlag{Name: "presence", Usage: "for owners: print who is connected, also into a pipe or as JSON", Destination: &o.presence},
+			&cli.BoolFlag{Name: "all", Usage: "include users who left, declined or were removed", Destination: &o.all},
+			&cli.BoolFlag{Name: "machines", Usage: "list only machine users", Destination: &o.machines},
+			&cli.BoolFlag{Name: "presence", Usage: "show who is connected, even in piped or JSON output; owners only", Destination: &o.presence},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error { return runRoomMembers(c.Context, a, id, o) },
@@ -418,24 +425,30 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 	var durable, restrictQueues bool
 	return &cli.Command{
 		Name: "set", ArgsUsage: "ROOM", Usage: "change a room's description, retention or other settings",
-		Description: "A shorter retention deletes the oldest messages at once. With --grant-to oncall, members of the\n" +
-			"room oncall who request access are approved at once, as writers at most, until they leave oncall.\n\n" +
-			"--durable makes a plain room store its messages from now on, without downtime. It cannot be undone.\n\n" +
-			"--jobs makes a durable room a job room. From then on it removes only jobs that its queues have finished.\n\n" +
-			"--restrict-queues lets readers join only queue groups named after their own key, and makes them\n" +
-			"reconnect. --restrict-queues=false undoes it.\n\n" +
-			"   unibusctl room set ops --description 'on call: alice'\n   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n   unibusctl room set ops --grant-to oncall\n   unibusctl room set ops --durable",
+		Description: "Changes only the settings that you specify. Lowering a retention limit immediately deletes the oldest\n" +
+			"messages that exceed it.\n\n" +
+			"To start storing messages in a plain room, use --durable. This needs no downtime, but cannot be undone.\n" +
+			"To make a durable room keep every job until its queues have finished it, use --jobs.\n\n" +
+			"To approve access requests automatically for the members of another room, use --grant-to OTHER_ROOM.\n" +
+			"They get at most the writer role, and lose it when they leave the other room.\n\n" +
+			"To keep readers out of other members' NATS queue groups, use --restrict-queues. Readers are forced to\n" +
+			"reconnect, and can then join only groups named after their own key. Undo this with\n" +
+			"--restrict-queues=false.\n\n" +
+			"   unibusctl room set ops --description 'on call: alice'\n" +
+			"   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n" +
+			"   unibusctl room set ops --grant-to oncall\n" +
+			"   unibusctl room set ops --durable",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "description", Usage: "one line `TEXT`, up to 200 characters; empty for none",
+				Name: "description", Usage: "one line of `TEXT` describing the room, up to 200 characters; '' clears it",
 				Action: cmdutil.ParseInto(&description, bus.ParseDescription),
 			},
 			&cli.StringFlag{
 				Name:   "grant-to",
-				Usage:  "auto-approve access requests from the members of this other `ROOM`; empty: nobody",
+				Usage:  "automatically approve access requests from members of this other `ROOM`; '' turns this off",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&trusted, bus.ParseRoomID)),
 			},
-			&cli.BoolFlag{Name: "durable", Usage: "store the messages of a plain room from now on", Destination: &durable},
+			&cli.BoolFlag{Name: "durable", Usage: "start storing messages in a plain room; cannot be undone", Destination: &durable},
 			jobsFlag(),
 			&cli.StringFlag{
 				Name: "max-age", Aliases: []string{"retention"},
@@ -505,7 +518,10 @@ func roomArchiveCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "archive", ArgsUsage: "ROOM", Usage: "close a room permanently",
-		Description: "Nobody can send messages to it any more, and its id is never used again. The stored messages of a\ndurable room stay readable for its last members, unless --messages purge deletes them.\n\n   unibusctl room archive ops --yes",
+		Description: "Nobody can publish to an archived room, and its name can never be reused.\n\n" +
+			"Users who were members when the room was archived can still read its stored messages. To delete the\n" +
+			"messages and files instead, add --messages purge.\n\n" +
+			"   unibusctl room archive ops --yes",
 		Flags: []cli.Flag{
 			term.DryRunFlag(&dryRun),
 			&cli.StringFlag{
@@ -550,9 +566,11 @@ func roomDeleteMessageCommand(a *cmdutil.App) *cli.Command {
 	var seq uint64
 	return &cli.Command{
 		Name: "delete-message", ArgsUsage: "ROOM SEQ", Usage: "delete one stored message, such as a pasted password",
-		Description: "For the sender, an owner or an admin. The message is no longer delivered, and the servers overwrite\n" +
-			"its data. Members who have received it, and older backups, still have it: change the password. room\n" +
-			"pub and room history show SEQ, the sequence number.\n\n   unibusctl room delete-message ops 4711 --yes",
+		Description: "Deletes the message with sequence number SEQ, as shown by `unibusctl room history` or `unibusctl room\n" +
+			"pub`. You must be its sender, a room owner or an admin.\n\n" +
+			"The servers stop delivering the message and overwrite its data. Copies remain in older backups and with\n" +
+			"members who already received it, so change any password that it contained.\n\n" +
+			"   unibusctl room delete-message ops 4711 --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), func(_ *cli.Context, s string) (err error) {
 			if seq, err = strconv.ParseUint(s, 10, 62); err != nil || seq == 0 {
 				return &term.UsageError{

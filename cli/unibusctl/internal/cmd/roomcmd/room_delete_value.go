@@ -22,8 +22,9 @@ func roomDeleteValueCommand(a *cmdutil.App) *cli.Command {
 	var topic string
 	return &cli.Command{
 		Name: "delete-value", ArgsUsage: "ROOM TOPIC", Usage: "delete the value of a topic in a state room",
-		Description: "It deletes what each sender has on that topic, so that no older value comes back. Only owners and\n" +
-			"admins delete the values of others. After an interruption, repeat the command.\n\n" +
+		Description: "A state room keeps each sender's latest message per topic. This command deletes every sender's message\n" +
+			"on TOPIC, so that an older value can't reappear.\n\n" +
+			"Only room owners and admins can delete other users' values. If the command is interrupted, run it again.\n\n" +
 			"   unibusctl room delete-value config feature.x --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&topic, bus.ParseTopic)),
 		Action: func(c *cli.Context) error { return runRoomDeleteValue(c.Context, a, id, topic) },

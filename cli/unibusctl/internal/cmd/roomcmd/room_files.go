@@ -45,11 +45,15 @@ func roomPutCommand(a *cmdutil.App) *cli.Command {
 	var o roomPutOptions
 	return &cli.Command{
 		Name: "put", ArgsUsage: "ROOM FILE...", Usage: "upload files to a room",
-		Description: "Each file is stored under its own name, or under --name. It is signed, checked at both ends, and\n" +
-			"stored completely or not at all. - is stdin.\n\n" +
-			"   unibusctl room put ops runbook.pdf\n   unibusctl room put ops *.log\n   journalctl -b | unibusctl room put ops - --name boot.log",
+		Description: "Uploads files for the room's members to download. Each file keeps its name unless you set --name. To\n" +
+			"upload stdin, use - as FILE together with --name.\n\n" +
+			"Uploads are signed, and checked by both the client and the server. A failed upload never leaves a\n" +
+			"partial file.\n\n" +
+			"   unibusctl room put ops runbook.pdf\n" +
+			"   unibusctl room put ops *.log\n" +
+			"   journalctl -b | unibusctl room put ops - --name boot.log",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "name", Usage: "store the one FILE as `NAME`", Destination: &o.name},
+			&cli.StringFlag{Name: "name", Usage: "store the file as `NAME`; only for a single FILE", Destination: &o.name},
 			&cli.BoolFlag{Name: "replace", Usage: "replace an existing file of that name", Destination: &o.replace},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.paths, cmdutil.ParseString)),
@@ -164,9 +168,12 @@ func roomGetCommand(a *cmdutil.App) *cli.Command {
 	var o roomGetOptions
 	return &cli.Command{
 		Name: "get", ArgsUsage: "ROOM NAME [FILE]", Usage: "download a file from a room",
-		Description: "FILE is NAME in the working directory unless given; - is stdout. The file appears only when it\nis complete and its digest is correct.\n\n   unibusctl room get ops runbook.pdf",
-		Flags:       []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "overwrite FILE", Destination: &o.force}},
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseBlobName), cmdutil.StringArg(&o.path)),
+		Description: "Saves the room's file NAME as FILE, or under the same name in the current directory if you omit FILE.\n" +
+			"The local file appears only after the download is complete and its checksum is verified.\n\n" +
+			"To write to stdout, use - as FILE.\n\n" +
+			"   unibusctl room get ops runbook.pdf",
+		Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "overwrite FILE if it exists", Destination: &o.force}},
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseBlobName), cmdutil.StringArg(&o.path)),
 		Action: func(c *cli.Context) error {
 			if c.NArg() == 2 {
 				o.path = string(o.name) // a blob name contains no path separators
@@ -221,7 +228,7 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 func roomFilesCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
-		Name: "files", ArgsUsage: "ROOM", Usage: "list the files of a room",
+		Name: "files", ArgsUsage: "ROOM", Usage: "list the files in a room",
 		Description: "   unibusctl room files ops --json",
 		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -257,7 +264,8 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 	both := cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&name, bus.ParseBlobName))
 	return &cli.Command{
 		Name: "rm", ArgsUsage: "ROOM NAME", Usage: "delete a file from a room",
-		Description: "   unibusctl room rm ops runbook.pdf --yes",
+		Description: "Deletes the file NAME for all members. To close the room itself, use `unibusctl room archive`.\n\n" +
+			"   unibusctl room rm ops runbook.pdf --yes",
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {
 				return &term.UsageError{

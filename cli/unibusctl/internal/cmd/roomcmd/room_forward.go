@@ -23,7 +23,7 @@ import (
 func forwarderFlags(a *cmdutil.App, opts *messaging.ForwarderOptions, name string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
-			Name: "name", Value: name, Usage: "`NAME` of the cursor, if you run several for one room",
+			Name: "name", Value: name, Usage: "`NAME` to save progress under; use different names to run several independently in one room",
 			Action: cmdutil.ParseInto(&opts.Name, bus.ParseHookName),
 		},
 		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: cmdutil.ParseInto(&opts.From, a.ParseFrom)},
@@ -46,19 +46,20 @@ func roomForwardCommand(a *cmdutil.App) *cli.Command {
 	opts := messaging.ForwarderOptions{Forwarder: &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}}
 	return &cli.Command{
 		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
-		Description: "For failover, run the same line with the same identity on two machines: one works, and the other takes over when it\n" +
-			"stops. The cursor is stored in the cluster. The command gets each message at least once, as with\n" +
-			"room sub --exec.\n\n" +
+		Description: "Runs the --exec command at least once for each message in a durable room. It works like `unibusctl room\n" +
+			"sub --exec`, but saves its position in the cluster.\n\n" +
+			"For failover, run the same command as the same user on two hosts. One is active, and the other takes\n" +
+			"over if it stops.\n\n" +
 			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: append(forwarderFlags(a, &opts, "forward"), topicFlag(&opts.Topic),
 			&cli.StringFlag{
 				Name: "exec", Required: true,
-				Usage: "shell `COMMAND` that gets each message, retried until it succeeds", Destination: &opts.Forwarder.Command,
+				Usage: "shell `COMMAND` that gets each message on stdin; retried until it succeeds", Destination: &opts.Forwarder.Command,
 			},
 			execTimeoutFlag(&opts.Forwarder.Timeout, execTimeout),
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
-				Usage:       "`FILE` of room sub --state: a new forwarder continues from its cursor",
+				Usage:       "start a new forwarder at the position that room sub --state saved in `FILE`",
 				Destination: &opts.Forwarder.CursorFile,
 			}),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&opts.Room, bus.ParseRoomID)),
@@ -75,12 +76,16 @@ func roomForwardersCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
 	var remove bus.HookName
 	return &cli.Command{
-		Name: "forwarders", ArgsUsage: "[ROOM]", Usage: "list forwarders, with their status and cursor",
-		Description: "Exit code 1 if one is stalled, 2 if one has no active worker.\n\n   unibusctl room forwarders alerts\n   unibusctl room forwarders alerts --remove forward",
+		Name: "forwarders", ArgsUsage: "[ROOM]", Usage: "list forwarders with their status and position",
+		Description: "A forwarder passes a room's messages to a command (see `unibusctl room forward`).\n\n" +
+			"For monitoring, this exits with code 1 if a forwarder is stalled because its command keeps failing, or\n" +
+			"code 2 if no process is running a forwarder.\n\n" +
+			"   unibusctl room forwarders alerts\n" +
+			"   unibusctl room forwarders alerts --remove forward",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name:   "remove",
-				Usage:  "delete your forwarder `NAME` in ROOM, and its cursor; stop its workers first",
+				Usage:  "delete your forwarder `NAME` in ROOM and its saved position; stop its processes first",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&remove, bus.ParseHookName)),
 			},
 		},

@@ -14,8 +14,10 @@ func roomInheritCommand(a *cmdutil.App) *cli.Command {
 	var file string
 	return &cli.Command{
 		Name: "inherit", ArgsUsage: "FILE", Usage: "regain your encrypted rooms with your previous key",
-		Description: "FILE holds the seed of your old key. Afterwards it is not needed any more. After user rotate with the\n" +
-			"old key, the next command does this by itself.\n\n   unibusctl room inherit old-identity.nk",
+		Description: "Use this after your key was replaced, to transfer your access to encrypted rooms to the new key. FILE is\n" +
+			"the seed file of your old key, which you no longer need afterwards.\n\n" +
+			"If you ran `unibusctl user rotate` with the old key, your next command does this automatically.\n\n" +
+			"   unibusctl room inherit old-identity.nk",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
 		Action: func(c *cli.Context) error {
 			former, err := cmdutil.ReadSigner(file)

@@ -23,20 +23,23 @@ type roomRekeyOptions struct {
 func roomRekeyCommand(a *cmdutil.App) *cli.Command {
 	var o roomRekeyOptions
 	return &cli.Command{
-		Name: "rekey", ArgsUsage: "ROOM", Usage: "rotate the key of an encrypted room, if it is due",
-		Description: "For owners. Users who are members and in the room's signed member list get the new key. Others get\n" +
-			"it only if --admit names them, because the servers alone must not decide who gets a key.\n\n" +
-			"   unibusctl room rekey vault\n   unibusctl room rekey vault --admit bob --admit carol:reader",
+		Name: "rekey", ArgsUsage: "ROOM", Usage: "rotate an encrypted room's key if needed",
+		Description: "Creates a new encryption key if the room needs one, for example after a member has left. You must own\n" +
+			"the room.\n\n" +
+			"The key goes to current members who are already on the room's signed member list. To give it to another\n" +
+			"member, specify them with --admit. This prevents a compromised server from deciding who gets the key.\n\n" +
+			"   unibusctl room rekey vault\n" +
+			"   unibusctl room rekey vault --admit bob --admit carol:reader",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{
 				Name:   "admit",
-				Usage:  "`USER[:ROLE]` who gets it too, or rises to that role; without a role the one they have",
+				Usage:  "also give the key to `USER[:ROLE]`, or promote them to ROLE; without ROLE they keep their current role",
 				Action: cmdutil.ParseIntoList(&o.admit, cmdutil.ParseString),
 			},
-			&cli.BoolFlag{Name: "force", Usage: "also if the room needs no other key", Destination: &o.Force},
+			&cli.BoolFlag{Name: "force", Usage: "rotate the key even if the room doesn't need a new one", Destination: &o.Force},
 			&cli.StringFlag{
 				Name:   "appointment",
-				Usage:  "`uba_...` by which a trusted admin made you owner (room appoint)",
+				Usage:  "the `uba_...` token from room appoint, with which a trusted admin made you an owner",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.Appointment, client.ParseAppointment)),
 			},
 		},
@@ -110,9 +113,11 @@ func roomCheckCommand(a *cmdutil.App) *cli.Command {
 	var only bus.RoomID
 	return &cli.Command{
 		Name: "check", ArgsUsage: "[ROOM]", Usage: "find encrypted rooms that need a new key",
-		Description: "Your encrypted rooms, or ROOM. Exit code for a monitoring system: 0 all is well, 1 somebody\n" +
-			"waits to be admitted, or an admin has appointed an owner (room verify), 2 a room needs another\n" +
-			"key, 3 it cannot be said.\n\n   unibusctl room check",
+		Description: "Checks ROOM, or all your encrypted rooms. You can use the exit code for monitoring.\n\n" +
+			"Code 0 means that no action is needed. Code 1 means that a member is waiting for the room's key, or that\n" +
+			"an admin appointed an owner (review this with `unibusctl room verify`). Code 2 means that a room needs a\n" +
+			"new key. Code 3 means that the check couldn't be completed.\n\n" +
+			"   unibusctl room check",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&only, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error { return runRoomCheck(c.Context, a, only) },
 	}
@@ -189,11 +194,14 @@ func roomVerifyCommand(a *cmdutil.App) *cli.Command {
 	var accept bool
 	return &cli.Command{
 		Name: "verify", ArgsUsage: "ROOM", Usage: "show the fingerprint of a room's member list",
-		Description: "Compare the fingerprint with another member, by voice or in person. The same fingerprint means the same member\n" +
-			"list with the same history. --yes records that you have compared.\n\n   unibusctl room verify vault",
+		Description: "Use this to check that nobody has tampered with an encrypted room's member list. Compare the fingerprint\n" +
+			"with another member, by phone or in person. If they match, you both see the same member list and\n" +
+			"history.\n\n" +
+			"Then run the command again with --yes to record that you compared them.\n\n" +
+			"   unibusctl room verify vault",
 		Flags: []cli.Flag{&cli.BoolFlag{
 			Name:  "accept",
-			Usage: "after the restore of a backup: accept that the servers show an old state", Destination: &accept,
+			Usage: "accept an older member list from the servers after a backup was restored", Destination: &accept,
 		}},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -249,7 +257,10 @@ func roomGrantCommand(a *cmdutil.App) *cli.Command {
 	var first uint64
 	return &cli.Command{
 		Name: "grant", ArgsUsage: "ROOM USER", Usage: "let a member read messages from before they joined",
-		Description: "Owners. Gives the member the keys of all epochs they were not in, as far as you have them.\n\n" +
+		Description: "Gives a member the earlier keys of an encrypted room. You must own the room, and can share only keys\n" +
+			"that you have yourself.\n\n" +
+			"Each key rotation starts a new numbered period, called an epoch. To limit how far back the member can\n" +
+			"read, use --from-epoch.\n\n" +
 			"   unibusctl room grant vault dave --from-epoch 3",
 		Flags: []cli.Flag{&cli.Uint64Flag{
 			Name: "from-epoch", Value: 1, Usage: "the first `EPOCH` that they may read",
@@ -273,11 +284,13 @@ func roomAppointCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var name string
 	return &cli.Command{
-		Name: "appoint", ArgsUsage: "ROOM USER", Usage: "as an admin, appoint an owner when all owners are lost",
-		Description: "Prints an appointment for the new owner, who runs room rekey --appointment. You learn no key.\n" +
-			"Only members who trust you as an admin (join --admin, user verify --admin) accept it. All members\n" +
-			"are told of it.\n\n" +
-			"   unibusctl room add vault bob --role owner\n   unibusctl room appoint vault bob",
+		Name: "appoint", ArgsUsage: "ROOM USER", Usage: "appoint an owner for an encrypted room that lost its owners",
+		Description: "Use this as an admin when none of an encrypted room's owners is available. It prints a token, which the\n" +
+			"new owner passes to `unibusctl room rekey ROOM --appointment TOKEN`. You don't get the room's key.\n\n" +
+			"All members are told about the appointment. Their clients accept it only if they have marked you as a\n" +
+			"trusted admin, with the --admin flag of `unibusctl join` or `unibusctl user verify`.\n\n" +
+			"   unibusctl room add vault bob --role owner\n" +
+			"   unibusctl room appoint vault bob",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.StringArg(&name)),
 		Action: func(c *cli.Context) error {
 			return withKeysForUser(c.Context, a, name, func(ctx context.Context, k *client.Keys, user bus.UserKey) error {

@@ -17,9 +17,12 @@ func roomLastCommand(a *cmdutil.App) *cli.Command {
 	var raw bool
 	return &cli.Command{
 		Name: "last", ArgsUsage: "ROOM TOPIC", Usage: "print the newest message of a topic in a durable room",
-		Description: "It takes one request, however old the message is. Exit code 1 if the topic has no message. With --json it\n" +
-			"also prints the sequence number, which room pub --if-last takes.\n\n" +
-			"   unibusctl room last fleet release\n   version=$(unibusctl room last fleet release --raw)",
+		Description: "Fetches the latest message on TOPIC in a single request, no matter how old it is. Exits with code 1 if\n" +
+			"the topic has no messages.\n\n" +
+			"For a compare-and-set update, get the message's sequence number with --json, and pass it to the\n" +
+			"--if-last flag of `unibusctl room pub`.\n\n" +
+			"   unibusctl room last fleet release\n" +
+			"   version=$(unibusctl room last fleet release --raw)",
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "raw", Usage: "print only the payload", Destination: &raw}},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&topic, bus.ParseTopic)),
 		Action: func(c *cli.Context) error {
@@ -34,7 +37,7 @@ func roomLastCommand(a *cmdutil.App) *cli.Command {
 func ifLastFlag(to **uint64) cli.Flag {
 	return &cli.StringFlag{
 		Name:  "if-last",
-		Usage: "compare-and-set: store the one message only if the newest of its topic has this `SEQUENCE`; 0: if it has none",
+		Usage: "publish only if the topic's latest message has this `SEQUENCE` number (compare-and-set); use 0 for an empty topic",
 		Action: cmdutil.ParseIntoNew(to, func(s string) (uint64, error) {
 			seq, err := strconv.ParseUint(s, 10, 63)
 			if err != nil {

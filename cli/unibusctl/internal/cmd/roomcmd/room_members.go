@@ -30,21 +30,23 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 	var o roomAddOptions
 	return &cli.Command{
 		Name: "add", ArgsUsage: "ROOM USER...", Usage: "add a user to a room, or change their role in it",
-		Description: "A user whom an admin adds is a member at once. A user whom an owner adds is invited, and becomes a\n" +
-			"member with room accept; of an encrypted room they then get the key from the first owner who is\n" +
-			"online. An owner adds the same user three times within ten minutes at most.\n\n" +
-			"--expires makes a temporary membership. When it expires, the user has their permanent role again, or leaves the room. It\n" +
-			"never lowers a permanent role. Without --role, a temporary member keeps their role, and anybody else becomes a\n" +
-			"writer. A --role without --expires is permanent.\n\n" +
-			"--subscribe and --publish limit a member to some topics, and replace their earlier limits. A direction without a\n" +
-			"pattern allows no topic. Without these flags a present or former member keeps their limits. With them,\n" +
-			"a former member returns only if you also give --role.\n\n" +
-			"   unibusctl room add ops alice --role writer\n   unibusctl room add oncall bob --role writer --expires 8h\n" +
+		Description: "If you are an admin, the user becomes a member immediately. If you are a room owner, they get an\n" +
+			"invitation to accept with `unibusctl room accept`. In an encrypted room, they then receive the key as\n" +
+			"soon as an owner is online. An owner can add the same user at most three times in ten minutes.\n\n" +
+			"For temporary access, use --expires. When it expires, the user returns to their permanent role, or\n" +
+			"leaves the room if they had none. A temporary role never lowers a permanent one. If you use --expires\n" +
+			"without --role, a temporary member keeps their role and anyone else becomes a writer. Using --role\n" +
+			"without --expires makes the role permanent.\n\n" +
+			"To limit a member to certain topics, use --subscribe and --publish. They replace all previous limits, so\n" +
+			"setting only --subscribe allows no publishing, and vice versa. If you set neither, current and former\n" +
+			"members keep their limits. To add a former member back with new limits, you must also set --role.\n\n" +
+			"   unibusctl room add ops alice --role writer\n" +
+			"   unibusctl room add oncall bob --role writer --expires 8h\n" +
 			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{
 				Name: "role", Value: string(bus.Writer),
-				Usage:  "`reader|writer|owner`; without it and --expires, a member keeps their role",
+				Usage:  "`reader|writer|owner`; an existing member keeps their role if you omit both this and --expires",
 				Action: cmdutil.ParseInto(&o.role, bus.ParseRoomRole),
 			},
 			&cli.StringFlag{
@@ -53,7 +55,7 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadline),
 			},
 		}, o.topics.Flags(), []cli.Flag{
-			&cli.BoolFlag{Name: "all-topics", Usage: "lift the limits that --subscribe and --publish have set", Destination: &o.allTopics},
+			&cli.BoolFlag{Name: "all-topics", Usage: "remove the topic limits set by --subscribe and --publish", Destination: &o.allTopics},
 		}),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.users, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
@@ -183,8 +185,9 @@ func roomRemoveCommand(a *cmdutil.App) *cli.Command {
 	var users []string
 	return &cli.Command{
 		Name: "remove", ArgsUsage: "ROOM USER...", Usage: "remove a user from a room",
-		Description: "   unibusctl room remove ops alice",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.AppendArg(&users, cmdutil.ParseUserName)),
+		Description: "Removes each USER's access to the room. To remove yourself, use `unibusctl room leave`.\n\n" +
+			"   unibusctl room remove ops alice",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.AppendArg(&users, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			return changeMembers(c.Context, a, id, users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
 				change, err := removeMember(ctx, a, b, id, user)
@@ -327,11 +330,14 @@ func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 	var from string
 	return &cli.Command{
 		Name: "accept", ArgsUsage: "[ROOM]", Usage: "accept an invitation to a room",
-		Description: "whoami and room list show your invitations. --auto-from names users and rooms whose invitations are\n" +
-			"accepted automatically. It replaces the earlier list; '' clears it.\n\n   unibusctl room accept ops\n   unibusctl room accept --auto-from alice,ops",
+		Description: "To see your pending invitations, run `unibusctl room list` or `unibusctl whoami`.\n\n" +
+			"To accept invitations from certain users or rooms automatically, list them with --auto-from. Each use\n" +
+			"replaces the previous list. To turn this off, use --auto-from ''.\n\n" +
+			"   unibusctl room accept ops\n" +
+			"   unibusctl room accept --auto-from alice,ops",
 		Flags: []cli.Flag{&cli.StringFlag{
 			Name:  "auto-from",
-			Usage: "`NAMES` of users and rooms, with commas; user:NAME or room:NAME where both are there", Destination: &from,
+			Usage: "comma-separated `NAMES` of users and rooms; write user:NAME or room:NAME if a name is ambiguous", Destination: &from,
 		}},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -420,8 +426,9 @@ func roomDeclineCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
 		Name: "decline", ArgsUsage: "ROOM", Usage: "decline an invitation to a room",
-		Description: "   unibusctl room decline ops",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Description: "To see your pending invitations, run `unibusctl room list`.\n\n" +
+			"   unibusctl room decline ops",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if err := cmdutil.RequireAPI(a); err != nil {
 				return err
@@ -444,8 +451,9 @@ func roomLeaveCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
 		Name: "leave", ArgsUsage: "ROOM", Usage: "leave a room yourself",
-		Description: "Only an owner or an admin can bring you back.\n\n   unibusctl room leave ops",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Description: "Removes you from the room. To rejoin, you need a room owner or an admin to add you again.\n\n" +
+			"   unibusctl room leave ops",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			key, err := cmdutil.OwnKey(a)
 			if err != nil {

@@ -35,21 +35,26 @@ func roomPubCommand(a *cmdutil.App) *cli.Command {
 	var o roomPubOptions
 	return &cli.Command{
 		Name: "pub", ArgsUsage: "ROOM [TEXT|-]", Usage: "publish messages to a room",
-		Description: "Without TEXT, or with -, each line of stdin is a message; blank lines are left out. Returns when a\n" +
-			"server has received everything, or in a durable room when a quorum has stored it; it then prints the\n" +
-			"sequence numbers. --lines all makes one message of all that stdin holds, --lines json reads objects with\n" +
-			"data (base64) or text, and topic. It also reads what history --json prints, and turns a dead letter into its job.\n\n" +
-			"   unibusctl room pub ops 'deploy begins' --topic deploy\n   journalctl -f | unibusctl room pub ops --topic log.n1\n" +
-			"   df -h | unibusctl room pub ops - --lines all\n   unibusctl room history ops --limit 0 --json | unibusctl room pub archive --lines json",
+		Description: "Publishes TEXT and waits until a server has received it. In a durable room, it waits until a majority of\n" +
+			"nodes has stored the message, and prints its sequence number.\n\n" +
+			"To publish from stdin, omit TEXT or use -. Each non-blank line becomes a message. To send all of stdin\n" +
+			"as one message, add --lines all.\n\n" +
+			"With --lines json, each line is an object with \"text\" or \"data\" (base64), and optionally \"topic\".\n" +
+			"You can also pipe in the output of `unibusctl history ROOM --json`. A dead letter (failed queue job) in\n" +
+			"that output is published as the original job.\n\n" +
+			"   unibusctl room pub ops 'deploy begins' --topic deploy\n" +
+			"   journalctl -f | unibusctl room pub ops --topic log.n1\n" +
+			"   df -h | unibusctl room pub ops - --lines all\n" +
+			"   unibusctl room history ops --limit 0 --json | unibusctl room pub archive --lines json",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "topic", Value: "text", Usage: "`TOPIC` of the messages", Action: cmdutil.ParseInto(&o.Topic, bus.ParseTopic)},
 			&cli.StringFlag{
 				Name:  "id",
-				Usage: "`ID` of the one message: repeated within two minutes, it is stored once", Destination: &o.ID,
+				Usage: "deduplication `ID` for a single message; a repeat within two minutes is not stored again", Destination: &o.ID,
 			},
 			ifLastFlag(&o.IfLast),
 			&cli.StringFlag{
-				Name: "lines", Value: "text", Usage: "`text|json|all`: what stdin holds",
+				Name: "lines", Value: "text", Usage: "`text|json|all`: read stdin as lines of text, lines of JSON, or one message",
 				Action: cmdutil.ParseInto(&o.lines, cmdutil.OneOf("--lines", "text", "json", "all")),
 			},
 		},
@@ -101,19 +106,24 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 	f := forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron()}
 	return &cli.Command{
 		Name: "sub", ArgsUsage: "ROOM", Usage: "subscribe to a room, and print its messages",
-		Description: "A durable room reports any message that is missed. With --from and without --follow it prints the stored\n" +
-			"messages and ends. With --json it prints one object per line. Exit code 1 if you are no longer a\n" +
-			"member, 3 if messages were dropped because the output was read too slowly.\n\n" +
-			"--exec runs a command for each message, with its text on stdin, and UNIBUS_ROOM, _TOPIC, _SENDER,\n" +
-			"_SENDER_KEY, _SEQ and _TIME in the environment. The next one waits until the command has succeeded.\n" +
-			"With --state a durable room is forwarded without a gap over restarts, each message at least once.\n\n" +
-			"   unibusctl room sub ops\n   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
+		Description: "Prints new messages as they arrive, or one JSON object per line with --json. In a durable room, it\n" +
+			"reports any messages that you miss.\n\n" +
+			"To print stored messages and exit, use --from. Add --follow to keep waiting for new ones.\n\n" +
+			"To run a command for each message, use --exec. It gets the text on stdin, and UNIBUS_ROOM, UNIBUS_TOPIC,\n" +
+			"UNIBUS_SENDER, UNIBUS_SENDER_KEY, UNIBUS_SEQ and UNIBUS_TIME in its environment. The command must\n" +
+			"succeed before the next message is processed. In a durable room, add --state FILE to resume after a\n" +
+			"restart, so that every message is processed at least once.\n\n" +
+			"Exits with code 1 if you are no longer a member, or code 3 if messages were dropped because the output\n" +
+			"was read too slowly.\n\n" +
+			"   unibusctl room sub ops\n" +
+			"   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
 			"   unibusctl room sub ops --state ops.cursor --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: []cli.Flag{
 			topicFlag(&h.Topic),
 			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: cmdutil.ParseInto(&h.From, a.ParseFrom)},
-			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "continue with new messages", Destination: &h.Follow},
-			&cli.IntFlag{Name: "count", Usage: "end after `N` messages", Destination: &h.Count},
+			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep waiting for new messages after " +
+				"printing the stored ones", Destination: &h.Follow},
+			&cli.IntFlag{Name: "count", Usage: "exit after `N` messages", Destination: &h.Count},
 			&cli.StringFlag{
 				Name:  "exec",
 				Usage: "pipe each message to this shell `COMMAND`, and retry until it succeeds", Destination: &f.Command,
@@ -121,7 +131,7 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 			execTimeoutFlag(&f.Timeout, execTimeout),
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
-				Usage: "`FILE` that stores the cursor in a durable room, for --exec", Destination: &f.CursorFile,
+				Usage: "with --exec in a durable room, save progress in `FILE` to resume after a restart", Destination: &f.CursorFile,
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&h.Room, bus.ParseRoomID)),
@@ -146,15 +156,21 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 	var rooms []messaging.PipeRoom
 	var responder client.ResponderOptions
 	return &cli.Command{
-		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "publish and subscribe with JSON lines, for programs",
-		Description: "Each line of JSON on stdin is a message to send, and is acknowledged by a line with its number. Each\n" +
-			"received message is a line on stdout. Without ROOM it receives from all your rooms. It ends when\n" +
-			"stdin ends. FROM is that of room sub; continue with ROOM@NEXT@TIME, fields of the last message.\n" +
-			"It can also send requests and respond to them: see unibusctl help requests.\n\n" +
-			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n   unibusctl room pipe --json ops@4711 dev",
+		Name: "pipe", ArgsUsage: "[ROOM[@FROM]...]", Usage: "send and receive room messages as JSON lines",
+		Description: "Use this command to connect a script to unibus through stdin and stdout. It runs until stdin is closed.\n\n" +
+			"To send a message, write one line of JSON to stdin. The command prints an acknowledgement containing\n" +
+			"that line's number. Incoming messages are printed to stdout, one per line. If you don't specify a ROOM,\n" +
+			"you receive from all your rooms.\n\n" +
+			"To start from an earlier message, add a sequence number, time or duration, as in ops@4711. To resume\n" +
+			"where you left off, use ROOM@NEXT@TIME with the \"next\" and \"time\" fields of the last message you\n" +
+			"received.\n\n" +
+			"For request-reply, see `unibusctl help requests`.\n\n" +
+			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n" +
+			"   unibusctl room pipe --json ops@4711 dev",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "requests", Usage: "also receive the requests with this `TOPIC`; '>' for all", Destination: &responder.Topic},
-			&cli.StringFlag{Name: "queue", Usage: "share them with the other responders of this `GROUP`", Destination: &responder.Queue},
+			&cli.StringFlag{Name: "queue", Usage: "join queue `GROUP`, so that only one of its " +
+				"responders gets each request", Destination: &responder.Queue},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&rooms, func(s string) (r messaging.PipeRoom, err error) {
 			name, from, _ := strings.Cut(s, "@")
@@ -185,12 +201,16 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 	var limit int
 	return &cli.Command{
 		Name: "history", ArgsUsage: "ROOM", Usage: "print the stored messages of a durable room",
-		Description: "The newest --limit messages, or those from --from on.\n\n   unibusctl room history ops --limit 20\n   unibusctl room history ops --from 1h --json\n" +
+		Description: "Prints the most recent messages, up to --limit. To read forward from a sequence number or time instead,\n" +
+			"use --from. To search, use --grep, --by, --since and --until.\n\n" +
+			"   unibusctl room history ops --limit 20\n" +
+			"   unibusctl room history ops --from 1h --json\n" +
 			"   unibusctl room history ops --grep 'certificate n2' --since 14d --until 7d --by carol",
 		Flags: []cli.Flag{
 			topicFlag(&want.Topic),
-			&cli.StringFlag{Name: "grep", Usage: "only messages that contain all these `WORDS`, in any case; also in the details of alerts", Destination: &want.Words},
-			&cli.StringFlag{Name: "by", Usage: "only messages of this `HANDLE`, or of the hook with this name", Destination: &want.Sender},
+			&cli.StringFlag{Name: "grep", Usage: "only messages containing all these `WORDS`, ignoring case; also " +
+				"searches alert details", Destination: &want.Words},
+			&cli.StringFlag{Name: "by", Usage: "only messages sent by `HANDLE`, a username or hook name", Destination: &want.Sender},
 			&cli.StringFlag{
 				Name: "since", Usage: "only messages since this `TIME`, or this long ago",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&want.Since, a.ParsePastTime)),
@@ -200,7 +220,7 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&want.Until, a.ParsePastTime)),
 			},
 			&cli.StringFlag{Name: "from", Usage: fromUsage, Action: cmdutil.SkipIfEmpty(cmdutil.ParseIntoNew(&from, a.ParseFrom))},
-			&cli.IntFlag{Name: "limit", Value: 100, Usage: "at most `N` messages; 0: all", Destination: &limit},
+			&cli.IntFlag{Name: "limit", Value: 100, Usage: "print at most `N` messages; 0 prints all", Destination: &limit},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {

@@ -20,12 +20,15 @@ func roomMoveCommand(a *cmdutil.App) *cli.Command {
 	var from, to bus.RoomID
 	return &cli.Command{
 		Name: "move", ArgsUsage: "ROOM NEW", Usage: "copy a room's members and settings to another room",
-		Description: "For what a room cannot become, such as an encrypted one. Make NEW first. Its members get the roles that\n" +
-			"they have in ROOM, as with room add. Hooks and open invitations stay behind, and so does whoever is there\n" +
-			"through a single sign-on group or --grant-to; the command names them. ROOM gets a description that says where\n" +
-			"to go, and a message if you may write there. It stays open until you archive it. Repeat an interrupted\n" +
-			"command.\n\n" +
-			"   unibusctl room create vault --durable --encrypted\n   unibusctl room move ops vault",
+		Description: "Use this when you need a setting that can't be changed on an existing room, such as encryption. Create\n" +
+			"the room NEW first. The members of ROOM are then added to it with the same roles, as if by `unibusctl\n" +
+			"room add`.\n\n" +
+			"Hooks, pending invitations, and members who have access through a single sign-on group or --grant-to are\n" +
+			"not copied. The command lists them.\n\n" +
+			"The old room's description is changed to point to NEW, and a notice is posted there if you have write\n" +
+			"access. The old room stays open until you archive it. If the command is interrupted, run it again.\n\n" +
+			"   unibusctl room create vault --durable --encrypted\n" +
+			"   unibusctl room move ops vault",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&from, bus.ParseRoomID), cmdutil.ParseInto(&to, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error { return runRoomMove(c.Context, a, from, to) },
 	}

@@ -47,11 +47,11 @@ func (p *pagerCommand) settings() []pagerSetting {
 		{"exec", "COMMAND", "", "page through this shell `COMMAND`, which runs for each person", cmdutil.StringArg(&p.Forwarder.Command)},
 		{"exec-timeout", "EXEC_TIMEOUT", "", execTimeoutUsage(pageTimeout), cmdutil.ParseInto(&p.Forwarder.Timeout, bus.ParseDuration)},
 		{
-			"exec-from", "EXEC_FROM", "1", "beside --ntfy, run --exec from this escalation `STEP` on",
+			"exec-from", "EXEC_FROM", "1", "when also using --ntfy, run --exec only from escalation `STEP` onwards",
 			cmdutil.ParseInto(&p.ExecFrom, minimumParser("--exec-from", 1)),
 		},
 		{
-			"first", "FIRST", "", "first escalation steps: the members of these `ROOMS`, one after the other (a comma list)",
+			"first", "FIRST", "", "page the members of these comma-separated `ROOMS` first, one room per escalation step",
 			cmdutil.ParseInto(&p.First, parseRooms),
 		},
 		{"wait", "WAIT", "5m0s", "`TIME` until the next escalation step", cmdutil.ParseInto(&p.Wait, parseWait)},
@@ -64,11 +64,11 @@ func (p *pagerCommand) settings() []pagerSetting {
 			cmdutil.ParseInto(&p.Quota, minimumParser("--quota", 0)),
 		},
 		{
-			"ping", "PING", "", "request this `URL` of an outside monitor every minute while the pager works",
+			"ping", "PING", "", "request this external monitor's `URL` every minute while the pager is healthy",
 			cmdutil.ParseInto(&p.Ping, pager.ParsePingURL),
 		},
 		{
-			"state", "STATE", "", "`FILE` for the confirmed phones and the last known members; default: beside the identity",
+			"state", "STATE", "", "`FILE` for saving confirmed phones and the member list; default: next to your key file",
 			cmdutil.StringArg(&p.MemoryFile),
 		},
 	}
@@ -79,12 +79,12 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron(), MayOverlap: true} // a page must not wait
 	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
 		&cli.StringFlag{
-			Name: "link", Usage: "only print the link that subscribes the phone of `USER`, and ask that phone to confirm",
+			Name: "link", Usage: "print the subscription link for the phone of `USER`, send it a confirmation request, and exit",
 			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&p.link, bus.ParseHandle)),
 		},
 		&cli.StringFlag{
 			Name: "env-file", TakesFile: true, Destination: &p.envFile,
-			Usage: "`FILE` with NAME=VALUE lines for the other flags, ROOM and secrets; - is stdin",
+			Usage: "read flags, ROOM and secrets from NAME=VALUE lines in `FILE`; use - for stdin",
 		})
 	for _, s := range p.settings() {
 		flags = append(flags, &cli.StringFlag{
@@ -93,10 +93,14 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	}
 	return &cli.Command{
 		Name: "pager", ArgsUsage: "[ROOM]", Usage: "run the pager: page people until an alert is acknowledged",
-		Description: "It pages for the alerts of ROOM: first the members of the rooms of --first, then who is on call in ROOM\n" +
-			"(room add --expires), then all its writers. For failover, run the same line with the same identity on two\n" +
-			"machines: one works. --exec has the text on stdin, and UNIBUS_TO, UNIBUS_OPEN and UNIBUS_RINGS in the environment.\n" +
-			"The login to ntfy belongs in --env-file, as NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD.\n\n" +
+		Description: "Watches ROOM for alerts and pages people in steps until someone acknowledges. It starts with the members\n" +
+			"of any rooms in --first. Next come the people on call, meaning temporary members of ROOM (added with\n" +
+			"--expires). Finally, it pages all the room's writers.\n\n" +
+			"To send push notifications, use --ntfy. Put the ntfy credentials in the --env-file, as NTFY_TOKEN, or\n" +
+			"NTFY_USER and NTFY_PASSWORD.\n\n" +
+			"To page through your own command, use --exec. It gets the text on stdin, and UNIBUS_TO, UNIBUS_OPEN and\n" +
+			"UNIBUS_RINGS in its environment. For details, run `unibusctl help pager`.\n\n" +
+			"For failover, run the same command as the same user on two hosts. Only one is active at a time.\n\n" +
 			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n" +
 			"   unibusctl room pager alerts --ntfy https://ntfy.example.org",
 		Flags:  flags,

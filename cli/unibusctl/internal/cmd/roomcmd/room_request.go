@@ -17,14 +17,15 @@ func roomRequestCommand(a *cmdutil.App) *cli.Command {
 	r := bus.AccessRequest{Role: bus.Writer}
 	return &cli.Command{
 		Name: "request", ArgsUsage: "ROOM", Usage: "request temporary access to a room",
-		Description: "Its owners see it with room requests, and are paged if room pager runs for them. The response is\n" +
-			"the same if there is no such room. A request waits for 12 hours, and you can make five in that time.\n" +
-			"Once it is approved, you are a member at once.\n\n" +
+		Description: "Asks the room's owners for access. They see your request in `unibusctl room requests`, and are paged if\n" +
+			"a pager is set up for them. You become a member as soon as it is approved.\n\n" +
+			"A request expires after 12 hours, and you can make five in that period. Check the room's name carefully:\n" +
+			"the command doesn't reveal whether the room exists.\n\n" +
 			"   unibusctl room request ops --for 2h --why 'restore db1'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "for", Required: true,
-				Usage:  "how long you need it, from the approval on: a `TIME` from 1m to 30d",
+				Usage:  "how long you need access after approval: a `TIME` from 1m to 30d",
 				Action: cmdutil.ParseInto(&r.Seconds, parseAge),
 			},
 			&cli.StringFlag{
@@ -60,8 +61,10 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 	var room bus.RoomID
 	return &cli.Command{
 		Name: "requests", ArgsUsage: "[ROOM]", Usage: "list the pending access requests for your rooms",
-		Description: "   unibusctl room requests\n   unibusctl room approve ops bob",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
+		Description: "Shows who has asked for temporary access. Answer with `unibusctl room approve` or `unibusctl room deny`.\n\n" +
+			"   unibusctl room requests\n" +
+			"   unibusctl room approve ops bob",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return cmdutil.WithMemberClient(a, "requests for access are answered over the API", func(m cmdutil.MemberClient) error {
 				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
@@ -97,8 +100,10 @@ func roomApproveCommand(a *cmdutil.App) *cli.Command {
 	var user string
 	return &cli.Command{
 		Name: "approve", ArgsUsage: "ROOM USER", Usage: "approve an access request",
-		Description: "For an owner of the room or an admin, but not for the requester. The user is a member at once, and for\n" +
-			"as long as they have requested.\n\n   unibusctl room requests\n   unibusctl room approve ops bob",
+		Description: "Makes the user a member immediately, for the duration they requested. You must be a room owner or an\n" +
+			"admin, and can't approve your own request.\n\n" +
+			"   unibusctl room requests\n" +
+			"   unibusctl room approve ops bob",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			return makeChangeViaAPI(c.Context, a, func(ctx context.Context, api *client.Client) (bus.Change, error) {
@@ -117,8 +122,10 @@ func roomDenyCommand(a *cmdutil.App) *cli.Command {
 	var user string
 	return &cli.Command{
 		Name: "deny", ArgsUsage: "ROOM USER", Usage: "deny an access request, or withdraw your own",
-		Description: "The user is not notified.\n\n   unibusctl room deny ops bob",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
+		Description: "Rejects USER's request for access to the room, without notifying them. To withdraw your own request,\n" +
+			"give your own username.\n\n" +
+			"   unibusctl room deny ops bob",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			return makeChangeViaAPI(c.Context, a, func(ctx context.Context, api *client.Client) (bus.Change, error) {
 				return api.DenyAccessRequest(ctx, id, user)

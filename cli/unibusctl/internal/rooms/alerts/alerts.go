@@ -1,6 +1,7 @@
-// Package alerts tracks which alerts of a room are firing, acknowledged, snoozed or resolved.
-// It does no I/O: the state is derived only from the room's messages, so all readers agree, and one
-// pager can take over from another.
+// Package alerts tracks whether each alert in a room is firing, acknowledged, snoozed or resolved.
+//
+// It does no I/O, and computes the state only from the room messages that the caller passes in. All readers of a room
+// therefore reach the same result, which lets a standby pager process take over from the active one.
 package alerts
 
 import (

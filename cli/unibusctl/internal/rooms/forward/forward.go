@@ -1,6 +1,8 @@
-// Package forward delivers the messages of a room to a shell command, one at a time. It retries each message
-// until the command succeeds, and stores its cursor in a file or on the bus. Messages of a durable room are thus
-// delivered at least once and in order, even if the process is killed.
+// Package forward passes a room's messages to a shell command, one at a time.
+//
+// It retries each message until the command succeeds, then saves its position (the cursor) in a file or in the
+// cluster. For a durable room, which stores its messages, this gives in-order, at-least-once delivery even if the
+// process is killed.
 package forward
 
 import (

@@ -1,5 +1,6 @@
-// Package messaging implements the commands that publish and subscribe in rooms: for a terminal, for lines of
-// stdin, for JSON pipes, for forwarders, and for the delivery check of every node.
+// Package messaging does the publishing and subscribing behind unibusctl's room commands. It reads messages from
+// arguments or stdin, and delivers received messages to a terminal, a JSON pipe or a shell command. It also implements
+// the check that every node delivers messages.
 package messaging
 
 import (

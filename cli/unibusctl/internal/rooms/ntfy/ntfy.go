@@ -1,8 +1,8 @@
-// Package ntfy sends push notifications to phones, and receives presses of their acknowledge button. The phones
-// connect only to an ntfy server, never to unibus.
+// Package ntfy sends push notifications to phones through an ntfy server, and reports when someone presses a
+// notification's acknowledge button. Phones connect only to the ntfy server, never to unibus.
 //
-// Each user has two unguessable ntfy topics: one for notifications, and one for button presses. Both are derived
-// from a secret, so nothing is stored, and every machine with the secret computes the same topics.
+// Each user has two unguessable ntfy topics: one for notifications and one for button presses. The topic names are
+// derived from a secret, so any host with that secret can compute them without storing anything.
 package ntfy
 
 import (

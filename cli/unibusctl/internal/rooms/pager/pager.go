@@ -1,11 +1,14 @@
-// Package pager pages people for the alerts of a room, until one of them acknowledges. When in doubt it rings, and
-// when it cannot ring it says so by another way: in its status, on the phones, and by no longer pinging a monitor.
+// Package pager notifies people about a room's alerts, and escalates until someone acknowledges them.
 //
-// Several processes can run with one identity. All of them watch the cluster and listen for buttons (monitor.go,
-// outage.go, buttons.go). The one that holds the lease reads the room (worker.go), and sends what is due
-// (scheduler.go, updates.go). It remembers what each phone shows (lane.go), and records each page for the others
-// (records.go). Who is paged (roster.go), when (escalation.go) and with which text (notification.go) is decided by
-// pure functions.
+// A missed page is worse than an extra one, so the pager sends a page when in doubt. If it can't do its job, it
+// reports that in its status, notifies the phones, and stops pinging its external monitor.
+//
+// For failover, several processes can run as the same user. All of them watch the cluster and listen for button
+// presses (monitor.go, outage.go, buttons.go). Only the process that holds the lease reads the room (worker.go) and
+// sends alert notifications (scheduler.go, updates.go). It tracks what each phone is showing (lane.go), and records
+// each page so that another process can take over (records.go).
+//
+// Pure functions decide whom to page (roster.go), when (escalation.go) and with what text (notification.go).
 package pager
 
 import (
