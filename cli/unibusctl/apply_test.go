@@ -92,7 +92,7 @@ func TestApplyComparesOnceMore(t *testing.T) {
 				key.Hex(), budget*int(changes.Load()))
 		})
 		code, out, errw := run("apply", file, "--yes")
-		if isReported := strings.Contains(errw, "somebody else has changed the state"); code != want || changes.Load() != 1 || isReported != (code != 0) {
+		if isReported := strings.Contains(errw, "somebody else changed the cluster during apply"); code != want || changes.Load() != 1 || isReported != (code != 0) {
 			t.Errorf("budget %d: exit %d after %d changes: %q %q", budget, code, changes.Load(), out, errw)
 		}
 	}

@@ -99,7 +99,7 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	case g.Access == "" && !hasPatterns:
 		return r, errors.New("the entry needs access: full, access: subscribe-only, presets, or patterns under publish or subscribe")
 	case g.Presets != nil && len(g.Presets) == 0:
-		return r, errors.New("an empty list of presets would limit nothing: leave it out")
+		return r, errors.New("`presets` is an empty list, which wouldn't restrict anything: list a preset or remove the field")
 	case g.Access == "":
 		r.Mode = bus.AccountPatterns
 	default:

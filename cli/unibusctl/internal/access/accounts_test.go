@@ -94,8 +94,8 @@ func TestPlanAccounts(t *testing.T) {
 		"misspelt mode":     {file: v3 + "accounts: {shop: {users: {ann: read-only}}}", wrong: "full, subscribe-only or patterns"},
 		"full and patterns": {file: v3 + "accounts: {shop: {users: {ann: {access: full, publish: {deny: [a]}}}}}", wrong: "can't be combined with subject patterns"},
 		"unknown user":      {file: v3 + "accounts: {shop: {users: {nobody: full}}}", wrong: "who is not a user"},
-		"unlisted group":    {file: v3 + "accounts: {shop: {groups: {dev: full}}}", wrong: "section sso does not list"},
-		"chosen handle":     {file: v3 + "users: {eve: {}}\naccounts: {billing: {users: {eve: full}}}", wrong: "chose this handle"},
+		"unlisted group":    {file: v3 + "accounts: {shop: {groups: {dev: full}}}", wrong: "missing from sso.groups"},
+		"chosen handle":     {file: v3 + "users: {eve: {}}\naccounts: {billing: {users: {eve: full}}}", wrong: "chose this username"},
 	} {
 		steps, err := planSteps(c.file, s, c.o)
 		if (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) || !slices.Equal(steps, c.steps) {

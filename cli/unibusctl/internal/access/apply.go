@@ -170,7 +170,8 @@ func (a *applier) converge(ctx context.Context, plan Plan) error {
 				return err
 			}
 			if try >= maxApplyAttempts {
-				return bus.E(bus.Conflict, "the state keeps changing, and the file does not hold").WithHint("unibusctl audit list")
+				return bus.E(bus.Conflict, "the cluster's state keeps changing during apply, so it still "+
+					"doesn't match the file").WithHint("unibusctl audit list")
 			}
 			a.Infof("comparing the state with the file again has found more to do: %s", term.Pluralize(len(plan.Steps), "change"))
 		case !isWorthRetrying(err), try >= maxApplyAttempts, ctx.Err() != nil:
@@ -256,7 +257,7 @@ func (a *applier) printLeftAlone() {
 		return
 	}
 	if steps := a.result.LeftAlone; len(steps) > 0 {
-		a.Infof("left alone, because the file does not name it; --prune would:")
+		a.Infof("left alone, because the file doesn't list it; --prune would:")
 		if !a.Verbose {
 			steps = steps[:min(len(steps), maxListedLeftAlone)]
 		}

@@ -70,7 +70,7 @@ func (a *applier) checkFollowUp(plan Plan) error {
 	if len(contested) == 0 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "somebody else has changed the state meanwhile, and the file does not hold; it needs: %s",
+	return bus.E(bus.Conflict, "somebody else changed the cluster during apply, so it doesn't match the file. These changes are still needed: %s",
 		term.JoinFirst(contested, maxReportedMistakes, len(contested))).WithHint("unibusctl audit list")
 }
 
@@ -95,7 +95,7 @@ func (a *applier) withdrawSecondInvites(ctx context.Context, s State) error {
 	if len(withdrawn) == 0 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "somebody else has created the same invites meanwhile, so these of this run are withdrawn: %s",
+	return bus.E(bus.Conflict, "somebody else has created the same invites meanwhile, so this run withdrew its duplicates: %s",
 		strings.Join(withdrawn, "; ")).WithHint("unibusctl invite list")
 }
 

@@ -253,7 +253,7 @@ func TestPlanOfSSOUsers(t *testing.T) {
 	const (
 		groups = shopSSO + "groups: {dev: {ops: writer}}}\n"
 		ends   = "\n    ends for good: token 01 of ann, for account shop"
-		chosen = "...ann uses single sign-on, where anybody can choose a free handle, and the file has no key"
+		chosen = "...ann uses single sign-on, where anybody can choose an unused username, and the file has no key"
 	)
 	checkScreens(t, base, map[string]screenCase{
 		"the group loses all": {
@@ -342,8 +342,8 @@ func TestPlanOfLaterGrants(t *testing.T) {
 	const raised = "access: full, expires: 2027-01-01T00:00Z, then: {access: subscribe-only}"
 	checkScreens(t, func(s *shop) { s.grant("m", readingRights) }, map[string]screenCase{
 		"an exception": {file: entry(raised), want: "...    + full\n    + until 2027-01-01T00:00:00Z"},
-		"no expiry":    {file: entry("access: full, then: {access: subscribe-only}"), want: "...then needs expires"},
-		"nothing less": {file: entry("access: subscribe-only, expires: 2027-01-01, then: {access: full}"), want: "...then must lack something"},
+		"no expiry":    {file: entry("access: full, then: {access: subscribe-only}"), want: "...`then` requires `expires`"},
+		"nothing less": {file: entry("access: subscribe-only, expires: 2027-01-01, then: {access: full}"), want: "...the `then` grant must drop at least one"},
 		"no rights":    {file: entry("access: full, expires: 2027-01-01, then: {}"), want: "...then: the entry needs access"},
 		"level 9":      {file: entry(raised), state: func(s *shop) { s.Level = stream.Level9 }, want: "...needs level 10"},
 		"of a group":   {file: shopSSO + "groups: {dev: {}}}\naccounts: {shop: {groups: {dev: {access: full, then: {access: full}}}}}", want: "...cannot have an expiry"},
@@ -408,10 +408,10 @@ func TestUnnamedAccountsAreReported(t *testing.T) {
 	checkScreens(t, func(s *shop) { s.grant("m", fullRights) }, map[string]screenCase{
 		"plain":          {file: file},
 		"pruned":         {file: file, o: pruneAll, want: "...WARNING: account shop is not in the file, so these keep it: m. To end that, write shop: {}"},
-		"strict":         {file: file, o: strict, want: "refused: the cluster has what the file does not name: account shop"},
+		"strict":         {file: file, o: strict, want: "refused: the cluster has entries that are missing from the file: account shop"},
 		"strict, whole":  {file: file + "accounts: {shop: {users: {m: full}}}", o: strict},
-		"strict, a room": {file: "accounts: {shop: {}}", o: strict, want: "...does not name: room ops"},
-		"strict, sso":    {file: file, state: withGroup, o: strict, want: "...does not name: single sign-on"},
+		"strict, a room": {file: "accounts: {shop: {}}", o: strict, want: "...missing from the file: room ops"},
+		"strict, sso":    {file: file, state: withGroup, o: strict, want: "...missing from the file: single sign-on"},
 		"of a group":     {file: file + shopSSO + "groups: {dev: {ops: writer}}}", state: withGroup, o: pruneAll, want: "...these keep it: group dev."},
 	})
 }

@@ -199,7 +199,7 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	case len(text) > maxFileBytes:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
-			WithHint("split it, and give apply all the parts")
+			WithHint("split the file, and pass all the parts to one apply command")
 	}
 	text = bus.NormalizeText(text)
 	d := yaml.NewDecoder(bytes.NewReader(text))
@@ -225,17 +225,18 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 	}
 	switch {
 	case f.Version < 0 || f.Version > fullVersion:
-		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, and this release reads 1 to %d", f.Version, fullVersion)
+		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, but this release supports "+
+			"only versions 1 to %d", f.Version, fullVersion)
 	case f.Version < fullVersion && f.namesAuditors():
-		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d", fullVersion)
+		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d at the top of the file", fullVersion)
 	case f.Version < fullVersion && (f.namesAccounts() || f.Tests.nameAccounts()):
-		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d", fullVersion)
+		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fullVersion)
 	case f.Version < fullVersion && f.namesQueuesOrInvites():
-		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d", fullVersion)
+		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fullVersion)
 	case f.Version < fullVersion && f.namesWorkloads():
-		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d", fullVersion)
+		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d at the top of the file", fullVersion)
 	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // an empty file would match every cluster
-		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it names no user, room, test or sso").
+		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it defines no users, rooms, tests or sso settings").
 			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
 	return f, nil

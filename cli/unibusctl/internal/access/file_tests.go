@@ -104,7 +104,7 @@ func parseTest(user, sentence string) (Test, error) {
 	t.Room, placeErr = bus.ParseRoomID(w[2])
 	looksLikeSubject := strings.ContainsAny(w[2], ".*>") && wildcard.IsValid(w[2], func(string) bool { return true })
 	if placeErr != nil && looksLikeSubject {
-		placeErr = fmt.Errorf("invalid test %.80q: that is no room; for a subject, write SUBJECT in ACCOUNT", t.text)
+		placeErr = fmt.Errorf("invalid test %.80q: the room name is invalid; for a subject, write SUBJECT in ACCOUNT", t.text)
 	}
 	if len(w) == 4 {
 		t.Topic, topicErr = bus.ParseTopic(w[3])
@@ -129,11 +129,11 @@ func (t Test) checkSubject() error {
 	isLiteral := func(token string) bool { return !strings.ContainsAny(token, `*>,"'{}`) }
 	switch {
 	case !wildcard.IsValid(t.Subject, isLiteral):
-		return fmt.Errorf("invalid test %.80q: it needs one subject, in which a token may be * and the last >", t.text)
+		return fmt.Errorf("invalid test %.80q: it needs one subject, with * only as a whole token and > only as the last token", t.text)
 	case t.Queue != "" && !wildcard.IsValid(t.Queue, isLiteral):
 		return fmt.Errorf("invalid test %.80q: it needs the name of one queue group", t.text)
 	case t.Publish && strings.ContainsAny(t.Subject, "*>"):
-		return fmt.Errorf("invalid test %.80q: a message has no wildcards, so name one subject", t.text)
+		return fmt.Errorf("invalid test %.80q: you can't publish to a wildcard, so use a literal subject", t.text)
 	}
 	return nil
 }

@@ -50,7 +50,7 @@ func TestFileTestsOfAccounts(t *testing.T) {
 		{file: sso + "accounts: {shop: {}}\n", test: "eve: cannot subscribe a in shop"},
 		{test: "bob: cannot publish a in shpo", wrong: "does not exist"},
 		{test: "nobody: cannot publish a in shop", wrong: "does not exist"},
-		{test: "bob: cannot publish orders.* in shop", wrong: "a message has no wildcards"},
+		{test: "bob: cannot publish orders.* in shop", wrong: "you can't publish to a wildcard"},
 		{test: "bob: cannot subscribe orders* in shop", wrong: "needs one subject"},
 		{test: "bob: can publish $KV.carts.x", wrong: "write SUBJECT in ACCOUNT"},
 		{test: "bob: can publish a on shop", wrong: "invalid test"},

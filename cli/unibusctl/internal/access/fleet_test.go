@@ -213,7 +213,8 @@ func TestPlanReusableInvites(t *testing.T) {
 		},
 		"level 8": {
 			old: "uses: 9", new: "uses: 9, accounts: {shop: full}", state: func(s *State) { s.Level = stream.Level8 },
-			want: refused + "account shop needs level 9, and the cluster has level 8 until you run: unibusctl cluster rollout finish",
+			want: refused + "account shop needs level 9, and the cluster has level 8 (its storage format version). " +
+				"To finish the upgrade, run: unibusctl cluster rollout finish",
 		},
 	})
 }
@@ -309,7 +310,7 @@ func TestMemberAsMapping(t *testing.T) {
 		"{role: writer, subscribe: [a, ~]}":                             "line 1: an item of subscribe has no value",
 		"{role: writer, subscribe: a}":                                  `line 1: expected a list, found the text "a"`,
 		"{role: writer, until: ''}":                                     "line 1: until has no value",
-		"{role: writer, then: reader}":                                  "line 1: then needs until",
+		"{role: writer, then: reader}":                                  "line 1: `then` requires `until`",
 		"{role: writer, topics: all, publish: [a]}":                     "line 1: write either",
 		"{role: writer, subscibe: [a]}":                                 "line 1: field subscibe not found, did you mean subscribe?",
 		"[writer]":                                                      "line 1: expected a single value, found a list",

@@ -45,9 +45,11 @@ func (f File) checkGeneratedKeys() error {
 		case u.Key != "":
 			return fmt.Errorf("%.40s: write key or generate_key, not both", h)
 		case u.Machine == nil || !*u.Machine:
-			return fmt.Errorf("%.40s: generate_key needs machine: true, because an admin creates login tokens only for machines", h)
+			return fmt.Errorf("%.40s: generate_key needs machine: true, because the user would log in with a token, and admins can "+
+				"create those only for machine users", h)
 		case u.Role != "" && u.Role != bus.Member:
-			return fmt.Errorf("%.40s: generate_key is only for the role member, because the API takes no login token", h)
+			return fmt.Errorf("%.40s: generate_key is only for the role member, because the user would log in with a token, which the "+
+				"management API doesn't accept", h)
 		}
 	}
 	return nil

@@ -64,7 +64,7 @@ func (p *planner) planInstallations() {
 		moved := p.findMovedMachines(id)
 		for _, account := range p.file.Installations[id].Accounts {
 			if other, isTaken := owners[account]; isTaken && other != id {
-				p.addProblem("two installations have an account %.40s: repeat migrate plan for one of them with --rename", account)
+				p.addProblem("two installations have an account %.40s: run `unibusctl migrate plan` again for one of them with --rename OLD=NEW", account)
 			}
 			owners[account] = id
 			p.checkOtherUsers(account, moved)
@@ -99,8 +99,8 @@ func (p *planner) findMovedMachines(id string) map[bus.Handle]bool {
 		}
 		moved[h] = true
 		if p.file.Users[h].GenerateKey {
-			p.addProblem("%s still logs in with a key that must not work any more: give it a new handle with migrate plan --rename, "+
-				"and apply then suspends the old one", h)
+			p.addProblem("%s still logs in with a key that must not work any more: choose a new username with the --rename flag of "+
+				"`unibusctl migrate plan`. Applying that plan suspends the old user", h)
 		}
 	}
 	return moved
@@ -136,8 +136,9 @@ func (p *planner) checkOtherUsers(account bus.AppAccount, moved map[bus.Handle]b
 		p.addNote("the new users share account %s with %s, whom this installation lacks; to keep them apart, repeat migrate plan with "+
 			"--rename OLD=NEW", account, formatNameList(others))
 	case len(newcomers) > 0:
-		p.addProblem("account %s is in use by %s, whom this installation lacks: repeat migrate plan with --rename OLD=NEW "+
-			"(without accounts, OLD is '$G'), or to join them, list them under the account", account, formatNameList(others))
+		p.addProblem("account %s is in use by %s from outside the NATS installation being migrated. To use a separate account, run "+
+			"`unibusctl migrate plan` again with --rename OLD=NEW (OLD is '$G' if it had no accounts). To share the account, "+
+			"list those users under it in the file", account, formatNameList(others))
 	case !p.opts.Prune:
 		p.addNote("account %s is also in use by %s; for one whom the old cluster no longer has: unibusctl user suspend USER",
 			account, formatNameList(others))
@@ -156,8 +157,9 @@ func (p *planner) checkNamesakes() {
 	}
 	slices.Sort(namesakes)
 	p.enter("users", bus.Handle(namesakes[0]))
-	p.addProblem("the cluster has %s from another installation or plan: repeat migrate plan with --rename OLD=NEW; "+
-		"if the same machines are meant, plan into the earlier directory, or delete the section installations", formatNameList(namesakes))
+	p.addProblem("the cluster has %s from another installation or plan. If these are different users, run `unibusctl migrate plan` again "+
+		"with --rename OLD=NEW. If they are the same, reuse the earlier plan's directory, or delete the file's "+
+		"`installations` section", formatNameList(namesakes))
 }
 
 // planDepartures suspends the moved machines that the file lacks, and revokes the grants that the others no longer have. A revoke

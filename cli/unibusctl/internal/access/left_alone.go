@@ -73,8 +73,9 @@ func (p *planner) unnamedAccounts() map[bus.AppAccount][]string {
 // grants to end. With Options.Strict, anything that the file does not name is refused.
 func (p *planner) checkUnnamed(unnamed []string) {
 	if p.opts.Strict && len(unnamed) > 0 {
-		p.refuse("the cluster has what the file does not name: "+formatNameList(unnamed),
-			"add their entries as unibusctl access export writes them; with --prune, an empty entry ends the grants of an account")
+		p.refuse("the cluster has entries that are missing from the file: "+formatNameList(unnamed),
+			"copy their entries from the output of `unibusctl access export`. To revoke all grants for an account, give it an empty "+
+				"entry and use --prune")
 		return
 	}
 	if !p.opts.Prune {

@@ -53,11 +53,11 @@ func (f memberFields) membership() (m membership, err error) {
 	case f.Role == "":
 		return m, errors.New("a member needs role: reader, writer or owner")
 	case f.Then != "" && f.Until == "":
-		return m, errors.New("then needs until, the time at which the role changes")
+		return m, errors.New("`then` requires `until`, the time at which the role changes")
 	case f.Topics != "" && f.Topics != "all" && f.Topics != "none":
 		return m, fmt.Errorf("topics must be all or none, not %.40q: list patterns under subscribe and publish", f.Topics)
 	case f.Topics != "" && hasPatterns:
-		return m, errors.New("write either topics, or subscribe and publish")
+		return m, errors.New("use either `topics`, or `subscribe` and `publish`, but not both")
 	case hasPatterns, f.Topics == "none":
 		m.topics = &bus.TopicPermissions{Subscribe: f.Subscribe, Publish: f.Publish}
 	}

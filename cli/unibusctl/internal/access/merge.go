@@ -37,7 +37,7 @@ func findClashes(first, second File) (clashes []string) {
 		clashes = append(clashes, fmt.Sprintf("%s: %s is already defined at %s", place(second, path...), thing, place(first, path...)))
 	}
 	if was, is := cmp.Or(first.Version, 1), cmp.Or(second.Version, 1); was != is { // the version decides what an omission means
-		clashes = append(clashes, fmt.Sprintf("%s: the file has version %d, and %s has version %d: all files need the same",
+		clashes = append(clashes, fmt.Sprintf("%s: the file has version %d, and %s has version %d: all files need the same version",
 			place(second, "version"), is, first.source.name, was))
 	}
 	if first.SSO != nil && second.SSO != nil {

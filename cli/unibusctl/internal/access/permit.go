@@ -12,7 +12,7 @@ import (
 
 // This file finds the steps that the cluster would refuse to the caller, so that apply does not stop halfway.
 
-const askPermanentAdmin = "let another admin apply the file, one without an expiry"
+const askPermanentAdmin = "ask another admin, whose access doesn't expire, to apply the file"
 
 // permit checks one step against what the caller has when it runs.
 type permit struct {

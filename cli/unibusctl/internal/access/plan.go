@@ -459,7 +459,8 @@ func (p *planner) checkLevel(need stream.Level, what string) bool {
 	if p.Level == 0 || p.Level >= need {
 		return true
 	}
-	p.addProblem("%s needs level %d, and the cluster has level %d until you run: unibusctl cluster rollout finish", what, need, p.Level)
+	p.addProblem("%s needs level %d, and the cluster has level %d (its storage format version). To finish the upgrade, run: unibusctl "+
+		"cluster rollout finish", what, need, p.Level)
 	return false
 }
 

@@ -65,7 +65,7 @@ func (p *planner) checkAccountGroups(name bus.AppAccount, account Account) {
 				continue
 			}
 		}
-		p.addProblem("account %s names the group %.80q, which the section sso does not list", name, group)
+		p.addProblem("account %s grants access to group %.80q, which is missing from sso.groups", name, group)
 	}
 }
 
@@ -83,7 +83,7 @@ func (p *planner) checkAccountUsable(name bus.AppAccount) {
 	case !p.checkLevel(stream.Level9, "account "+string(name)), p.DeclaredAccounts == nil:
 	case !isDeclared:
 		p.addProblem("the cluster has no account %s%s", name,
-			cmp.Or(suggestName(name, p.DeclaredAccounts), ": an operator declares it first (unibusctl help declare-accounts)"))
+			cmp.Or(suggestName(name, p.DeclaredAccounts), ": an operator must create it first (unibusctl help declare-accounts)"))
 	case len(account.MissingOn) > 0:
 		p.addProblem("account %s has not reached %s yet: unibusctl cluster apply", name, formatNameList(account.MissingOn))
 	}

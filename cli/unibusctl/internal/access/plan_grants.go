@@ -30,7 +30,7 @@ func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded 
 	case err != nil:
 		return want, false, fmt.Errorf("then: %w", err)
 	case !endsBefore(want.ExpiresAt, next.ExpiresAt):
-		return want, false, errors.New("then needs expires, the time at which it begins, and must outlast it")
+		return want, false, errors.New("`then` requires `expires`, the time at which it takes effect, and its own expiry must be later than that")
 	case hasEnded:
 		return next, nextHasEnded, nil
 	}
@@ -200,7 +200,7 @@ func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
 	}
 	p.checkLevel(stream.Level10, "then in the grant of "+string(key.user))
 	if next.Includes(want.AccountRights) && next.MaxConnections.Includes(want.MaxConnections) {
-		p.addProblem("account %s, user %s: then must lack something that the grant before it gives", key.account, key.user)
+		p.addProblem("account %s, user %s: the `then` grant must drop at least one permission of the grant that it follows", key.account, key.user)
 	}
 }
 

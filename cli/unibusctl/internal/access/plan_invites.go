@@ -20,7 +20,7 @@ func accessAfterJoin(u User) (time.Duration, error) {
 	case u.ExpiresAfter == "":
 		return 0, nil
 	case u.Expires != "":
-		return 0, bus.E(bus.Invalid, "write expires or expires_after, not both")
+		return 0, bus.E(bus.Invalid, "set either `expires` or `expires_after`, not both")
 	}
 	return bus.ParseSeconds(u.ExpiresAfter)
 }

@@ -148,7 +148,7 @@ func (p *planner) checkInviteTargets(n int, label string, want bus.NewInvite) (i
 		case room.Status != bus.RoomActive:
 			p.addProblem("%s names room %s, which is archived: remove that line", label, given.Room)
 		case room.Encrypted:
-			p.addProblem("%s names room %s, which is encrypted: its owners admit each member", label, given.Room)
+			p.addProblem("%s names room %s, which is encrypted: only its owners can admit each member", label, given.Room)
 		}
 	}
 	for _, given := range want.Accounts {
@@ -170,7 +170,7 @@ func (p *planner) planWithdrawReusable(i bus.InviteInfo, hosts int, isReplaced b
 	}
 	p.addDetails(fmt.Sprintf("hosts that keep what it gave them, and cannot be rebuilt any more: %d", hosts))
 	if !p.opts.PruneInvites {
-		p.refuse(label+" has hosts", "keep its entry as unibusctl access export writes it, or add --prune-invites")
+		p.refuse(label+" has hosts", "copy the invite's entry from `unibusctl access export` into the file, or add --prune-invites to withdraw it")
 		return
 	}
 	p.addNote("the hosts of %s keep their access; to revoke them: %s", label, bus.Command("unibusctl invite withdraw %s --revoke-users", i.ID))

@@ -32,7 +32,8 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 		p.addProblem("room %s is durable, which cannot be undone: write durable: true", id)
 		return
 	case known && isImpossible:
-		p.addProblem("room %s has durable: %t and encrypted: %t, and cannot become what the file says", id, have.Durable, have.Encrypted)
+		p.addProblem("room %s has durable: %t and encrypted: %t, and cannot be converted to the type in the file: correct the entry, "+
+			"or create a new room", id, have.Durable, have.Encrypted)
 		return
 	case !want.Durable && want.Retention != nil:
 		p.addProblem("room %s has a retention but is not durable: write durable: true", id)

@@ -155,7 +155,7 @@ func TestPlan(t *testing.T) {
 		"a former name":           {file: "users: {idina: {}}", wrong: "idina is a former name of ann"},
 		"a test of nobody":        {file: "tests: {ann: cannot publish opps}", wrong: "names a user or a room that does not exist"},
 		"becomes durable":         {file: "rooms: {plain: {durable: true, members: {ann: owner}}}", steps: []string{"make room plain durable, for good"}},
-		"sealed and durable":      {file: "rooms: {vault: {durable: true, encrypted: true, members: {ann: owner}}}", wrong: "cannot become what the file says"},
+		"sealed and durable":      {file: "rooms: {vault: {durable: true, encrypted: true, members: {ann: owner}}}", wrong: "cannot be converted to the type in the file"},
 	} {
 		for who, key := range keys {
 			c.file = strings.ReplaceAll(c.file, "@"+who, key)

@@ -46,9 +46,9 @@ func (p *planner) checkHandleOwner(h bus.Handle) bool {
 		if !named {
 			remedy = fmt.Sprintf("write %s: {key: KEY, machine: true} under users", h)
 		}
-		how := "chose this handle without an invite for it"
+		how := "chose this username themselves when joining"
 		if choseAtSignIn {
-			how = "uses single sign-on, where anybody can choose a free handle"
+			how = "uses single sign-on, where anybody can choose an unused username"
 		}
 		p.addProblem("%s %s, and the file has no key to verify the user: %s (%s)",
 			h, how, remedy, bus.Command("unibusctl user show %s", h))
@@ -83,7 +83,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	if _, err := accessAfterJoin(want); err != nil {
 		p.addProblem("%s: %v", h, err)
 	} else if want.ExpiresAfter != "" && want.Key != "" && !known {
-		p.addProblem("%s: expires_after is for an invite; with a key, write expires: TIME", h)
+		p.addProblem("%s: expires_after is for an invite only; for a user with a key, write expires: TIME", h)
 	}
 	if err := (bus.UserPatch{Budget: want.Budget}).Validate(p.Now); err != nil {
 		p.addProblem("%s: %v", h, err)
@@ -111,15 +111,16 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		p.addProblem("%s is revoked permanently; to record that, write %s: {status: revoked}", h, h)
 		return
 	case known && want.GenerateKey && !IsGeneratedKey(have.SignPub):
-		p.addProblem("%s exists already with a key that somebody holds, and generate_key is for a new machine: choose another handle, "+
-			"or if that user is meant, write key: %s", h, have.SignPub.NKey())
+		p.addProblem("%s exists already with their own key, and generate_key is only for new machine users: choose another username, or "+
+			"to keep the existing user, write key: %s", h, have.SignPub.NKey())
 		return
 	case known && want.Key != "" && key != have.SignPub && p.handlesByKey[key] == h:
-		p.addProblem("the key of %s has been replaced; if %s shows that this was meant, write key: %s", h,
+		p.addProblem("the key of %s has been replaced; if %s shows that this was intended, write key: %s", h,
 			bus.Command("unibusctl audit list --user %s", h), have.SignPub.NKey())
 		return
 	case known && want.Key != "" && key != have.SignPub:
-		p.addProblem("%s has another key; to change it, run: %s", h, bus.Command("unibusctl user rotate %s --sign-pub %s", h, key.NKey()))
+		p.addProblem("%s has another key in the cluster than in the file; "+
+			"to change it, run: %s", h, bus.Command("unibusctl user rotate %s --sign-pub %s", h, key.NKey()))
 		return
 	case !known:
 		if !p.planNewUser(h, key, want, end) {
@@ -134,7 +135,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		case ownRole(have).Includes(want.Role):
 			stepPhase = p.resignPhaseFor(h)
 		case want.Key == "":
-			p.addProblem("%s exists already, and a name makes nobody an %s: add their key to the entry (%s)", h, want.Role,
+			p.addProblem("%s exists already, and a name makes nobody an %s without a matching public key: add their key to the entry (%s)", h, want.Role,
 				bus.Command("unibusctl user show %s", h))
 			return
 		}
@@ -250,7 +251,8 @@ func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *tim
 	case err != nil:
 		p.addProblem("%v", err)
 	case former >= 0:
-		p.addProblem("%s is a former name of %s, and is reserved for that user; if they are meant, write their new name", h, p.FormerNames[former].Now)
+		p.addProblem("%s is a former name of %s, and is reserved for that user; to refer to them, use "+
+			"their current username", h, p.FormerNames[former].Now)
 	case want.Key == "": // handled by planInvite
 	case taken:
 		p.addProblem("the key given for %s already belongs to %s (%s)%s", h, other, cmp.Or(p.users[other].Status, bus.Revoked),
@@ -288,7 +290,7 @@ func (p *planner) suggestRename(old, name bus.Handle, key bus.UserKey) string {
 	if u, exists := p.existingUsers[old]; isNamed || !exists || u.SignPub != key {
 		return ""
 	}
-	return "; apply renames nobody, so if that is meant, first run: " + bus.Command("unibusctl user set %s --handle %s", old, name)
+	return "; apply can't rename users. To rename this one, first run: " + bus.Command("unibusctl user set %s --handle %s", old, name)
 }
 
 // planExpiry plans a user's expiry; nil means never. It returns false if the user's status needs no further planning.

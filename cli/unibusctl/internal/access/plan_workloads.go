@@ -62,7 +62,7 @@ func (p *planner) checkWorkloadCount(h bus.Handle) {
 	case len(listed) > bus.MaxWorkloadLogins:
 		p.addProblem("%s has %d workload logins, and may have at most %d", h, len(listed), bus.MaxWorkloadLogins)
 	case len(listed)+others > bus.MaxWorkloadLogins:
-		p.addProblem("%s would have %d workload logins, and may have at most %d: revoke those that the file lacks, and wait %s",
+		p.addProblem("%s would have %d workload logins, and may have at most %d: revoke those that aren't in the file, and wait %s",
 			h, len(listed)+others, bus.MaxWorkloadLogins, 2*bus.IssuerClockTolerance)
 	}
 }
@@ -90,7 +90,7 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 	case !p.checkLevel(stream.Level10, "issuer "+string(name)):
 		return
 	case have.URL != want.URL && have.Logins > 0:
-		p.addProblem("issuer %s has workload logins, and so keeps its URL %s: give the new one another name", name, have.URL)
+		p.addProblem("issuer %s has workload logins, so its URL must stay %s: add the new URL as an issuer with another name", name, have.URL)
 		return
 	}
 	what := "add issuer " + string(name)
@@ -239,7 +239,7 @@ func (p *planner) canHaveWorkloadLogin(h bus.Handle, subject string, account bus
 	case !exists:
 		p.addProblem("%s needs a user with a key", subject)
 	case !planned.User.Machine:
-		p.addProblem("%s needs machine: true, because a person has none", subject)
+		p.addProblem("%s needs machine: true, because only machine users can have workload logins", subject)
 	case hasGrant:
 		return true
 	case isGranted: // only a note, so that a file stays valid when an expiry in it passes

@@ -55,7 +55,7 @@ func (q Queue) settings(name string) (bus.QueueSettings, error) {
 		s.AckWaitMillis = d.Milliseconds()
 	}
 	if q.From != "" && q.From != "start" && q.From != "now" {
-		return s, fmt.Errorf("from must be start or now, not %.40q", q.From)
+		return s, fmt.Errorf("`from` must be start or now, not %.40q", q.From)
 	}
 	return s, s.Validate(name)
 }

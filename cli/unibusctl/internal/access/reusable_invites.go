@@ -35,7 +35,7 @@ type Invite struct {
 // request returns the invite that the entry describes.
 func (invite Invite) request() (i bus.NewInvite, err error) {
 	if invite.Handles == "" || invite.Uses == 0 {
-		return i, errors.New("the entry needs handles, such as web-*, and uses, the number of hosts")
+		return i, errors.New("the entry needs `handles` (a username pattern such as web-*) and `uses` (the number of hosts)")
 	}
 	i = bus.NewInvite{Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: invite.Uses, Handles: invite.Handles}, DefaultAccount: invite.DefaultAccount}
 	if i.Reusable.ReclaimAfter, err = parseAbsence(invite.ReclaimAfter); err != nil {
@@ -45,7 +45,7 @@ func (invite Invite) request() (i bus.NewInvite, err error) {
 		return i, fmt.Errorf("expire_absent: %w", err)
 	}
 	if i.Until, err = parseExpiry(invite.Expires); err != nil {
-		return i, fmt.Errorf("expires ends the access of its hosts, and token_lasts their time to join: %w", err)
+		return i, fmt.Errorf("invalid `expires`, which sets when the hosts lose access (use `token_lasts` for how long they have to join): %w", err)
 	}
 	if i.Access, err = accessAfterJoin(User{Expires: invite.Expires, ExpiresAfter: invite.ExpiresAfter}); err != nil {
 		return i, err

@@ -308,7 +308,7 @@ func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 	_, planned := p.file.Rooms[to]
 	switch {
 	case room.Encrypted:
-		p.addProblem("room %s is encrypted, and cannot have grant_to: its owners admit people", room.Room)
+		p.addProblem("room %s is encrypted, and cannot have grant_to: only its owners can admit people", room.Room)
 	case to == room.Room:
 		p.addProblem("room %s: grant_to names the room itself", room.Room)
 	case !exists && planned:

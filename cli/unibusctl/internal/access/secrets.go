@@ -27,7 +27,8 @@ type storedSecret struct {
 
 func (a *applier) storeSecret(s storedSecret) error {
 	if err := json.NewEncoder(a.Secrets).Encode(s); err != nil {
-		return fmt.Errorf("a new secret is lost, so renew or withdraw what the last step has created: %w", err)
+		return fmt.Errorf("a new secret is lost because it couldn't be written, so renew or withdraw the hook or invite created "+
+			"by the last step: %w", err)
 	}
 	return a.printLine("  its secret is in %s", a.SecretsName)
 }

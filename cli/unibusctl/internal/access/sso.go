@@ -84,13 +84,13 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 	}
 	for _, name := range s.Auditors {
 		if _, listed := s.Groups[name]; !listed {
-			return out, bus.E(bus.Invalid, "auditors names the group %.100q, which groups must list too", name)
+			return out, bus.E(bus.Invalid, "group %.100q is listed in sso.auditors but missing from sso.groups", name)
 		}
 	}
 	if s.Previous != nil {
 		for _, p := range *s.Previous {
 			if p.Same == nil {
-				return out, bus.E(bus.Invalid, "previous %.100q needs same_provider: true or false", p.Issuer)
+				return out, bus.E(bus.Invalid, "the sso.previous entry %.100q needs same_provider: true or false", p.Issuer)
 			}
 			out.Previous = append(out.Previous, bus.SSOProvider{Issuer: p.Issuer, Client: p.Client, Same: *p.Same})
 		}
@@ -226,7 +226,7 @@ func (p *planner) planSSO() {
 			case room.Status != bus.RoomActive:
 				p.addProblem("sso: group %s grants room %s, which is archived", g.Group, r.Room)
 			case room.Encrypted:
-				p.addProblem("sso: group %s grants room %s, which is encrypted: its owners admit people", g.Group, r.Room)
+				p.addProblem("sso: group %s grants room %s, which is encrypted: only its owners can admit people", g.Group, r.Room)
 			}
 			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room })
 		}

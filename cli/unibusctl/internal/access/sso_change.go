@@ -89,7 +89,7 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSett
 		p.refusal = bus.E(bus.Invalid,
 			"nothing was changed: %s could sign in under a new name, and the file does not say whether the provider is the same",
 			formatNameList(restricted)).
-			WithHint("add the line previous to the section sso, as above")
+			WithHint("add the `previous` line shown above to the file's sso section")
 	}
 }
 

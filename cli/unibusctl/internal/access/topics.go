@@ -39,8 +39,8 @@ func (m *membership) parseTopics(s string) (err error) {
 		return err
 	}
 	if !m.afterwards.MayPublish() && len(topics.Publish) > 0 {
-		return bus.E(bus.Invalid, "the topics also apply to the role after then, and a reader cannot publish: "+
-			"leave out then reader, or the patterns for publishing")
+		return bus.E(bus.Invalid, "the topic limits also apply to the later role, and a reader cannot publish: remove `then reader` or "+
+			"the publish patterns")
 	}
 	return topics.Validate(m.afterwards)
 }
@@ -67,7 +67,7 @@ func likelyMistake(word string, count int) string {
 	case "until", "then", "through":
 		return word + " belongs to the role, before the first comma"
 	case "topics":
-		return "all topics or no topics must stand alone after the role; the pattern for every topic is >"
+		return "`all topics` or `no topics` must stand alone after the role; the pattern for every topic is >"
 	case ">":
 		if count > 1 {
 			return "> alone matches every topic, so a dot may be missing before it"
@@ -113,7 +113,7 @@ func (p *planner) planTopics(r bus.RoomInfo, h bus.Handle, have, want membership
 		p.topics[membershipKey(r.Room, h)] = want.topics
 		return !want.topics.Equal(have.topics)
 	case have.topics != nil && want.role == bus.Owner:
-		p.addProblem("%s in %s is limited to some topics, and an owner cannot be: write owner, all topics", h, r.Room)
+		p.addProblem("%s in %s is limited to some topics, and an owner cannot be limited: write owner, all topics", h, r.Room)
 	case have.topics != nil:
 		p.addDifference("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", h, r.Room,
 			formatTopics(have.topics), want)

@@ -93,7 +93,7 @@ func (p *planner) checkUserLimits() {
 			p.addProblem("%s would have %d topic patterns in all rooms, but the limit is %d", h, total, bus.MaxTopicPatternsPerUser)
 		}
 		if err := checkGrantsFit(slices.Concat(p.unplanned.endedGrants[h], before.Grants), after.Grants); err != nil {
-			p.addProblem("%s cannot have these grants: %v, with those that have ended", h, err)
+			p.addProblem("%s cannot have these grants: %v (including expired and revoked grants)", h, err)
 		}
 	}
 }

@@ -70,7 +70,7 @@ func describeEnded(when string, ended bus.Credentials) (notes []Note) {
 	for _, h := range ended.Hooks {
 		note := Note{Text: fmt.Sprintf("%s: hook %s of room %s", when, h.Name, h.Room)}
 		if h.Reads {
-			note.Text = fmt.Sprintf("%s: the secret of read token %s of room %s. An owner makes a new one", when, h.Name, h.Room)
+			note.Text = fmt.Sprintf("%s: the secret of read token %s of room %s. A room owner can create a new one", when, h.Name, h.Room)
 			note.Command = renewHookCommand(h)
 		}
 		notes = append(notes, note)
@@ -78,7 +78,7 @@ func describeEnded(when string, ended bus.Credentials) (notes []Note) {
 	for _, i := range ended.Invites {
 		note := Note{Text: fmt.Sprintf("%s: their invite %s", when, i.ID)}
 		if i.Reusable != nil {
-			note.Text += fmt.Sprintf(" for the hosts %s. Another admin gives it a new token", i.Reusable.Handles)
+			note.Text += fmt.Sprintf(" for the hosts %s. Another admin can give it a new token", i.Reusable.Handles)
 			note.Command = renewInviteCommand(i)
 		}
 		notes = append(notes, note)
@@ -100,7 +100,7 @@ func describeStillEnded(logins []bus.WorkloadInfo) (notes []Note) {
 func describeLeftIn(accounts []bus.AppAccount) (notes []Note) {
 	for _, account := range accounts {
 		notes = append(notes, Note{
-			Text: fmt.Sprintf("What they have set up in account %s goes on: streams, schedules, republishing and push consumers", account),
+			Text: fmt.Sprintf("What they have set up in account %s goes on running: streams, schedules, republishing and push consumers", account),
 		})
 	}
 	return notes
@@ -114,10 +114,11 @@ func describeLeft(left bus.Credentials) (notes []Note) {
 		warn(ReplaceCommand(u), "they have created the key of the machine %s (%s), which stays valid. Replace it", u.Handle, u.Role)
 	}
 	for _, t := range left.Tokens {
-		warn(bus.Command("unibusctl token revoke %s", t.ID), "they have seen the %s, which stays valid. Replace it, and then", nameToken(t))
+		warn(bus.Command("unibusctl token revoke %s", t.ID), "they have seen the %s, which stays valid. Replace it, then revoke it", nameToken(t))
 	}
 	for _, w := range left.Workloads {
-		warn(bus.Command("unibusctl workload show %s %s", w.Handle, w.Name), "they have created the %s, which stays valid. Check whom it admits", w)
+		warn(bus.Command("unibusctl workload show %s %s", w.Handle, w.Name), "they have created the %s, which stays valid. Check "+
+			"who can log in with it", w)
 	}
 	for _, name := range left.Issuers {
 		warn(bus.Command("unibusctl issuer show %s", name), "they have set up issuer %s, which stays valid. Check its URL and keys", name)

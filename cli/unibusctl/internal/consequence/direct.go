@@ -26,7 +26,7 @@ func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
 		case u.Kind().IsMachine():
 			left.Keys = append(left.Keys, state.UserInfo(u))
 		default:
-			text := fmt.Sprintf("they have registered the key of %s (%s). Check that this person has it", u.Handle, u.Role)
+			text := fmt.Sprintf("they have registered the key of %s (%s). Check that the key really belongs to that person", u.Handle, u.Role)
 			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl user show %s", u.Handle), IsWarning: true})
 		}
 	}
@@ -66,7 +66,7 @@ func describeDirectInvites(invites []bus.InviteInfo, now time.Time) (notes []Not
 	for _, i := range invites {
 		isDirect := i.CreatedBy == admin.Direct || i.TakenOverFrom == admin.Direct
 		if isDirect && i.Status == bus.InviteOpen && i.Dead == "" && now.Before(i.ExpiresAt) {
-			text := fmt.Sprintf("they have created invite %s (%s), which stays valid. End it", i.ID, i.Role)
+			text := fmt.Sprintf("they have created invite %s (%s), which stays valid. Withdraw it", i.ID, i.Role)
 			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl invite withdraw %s", i.ID), IsWarning: true})
 		}
 	}

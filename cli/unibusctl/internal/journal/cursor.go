@@ -105,7 +105,7 @@ func (j *Journal) resume(warn func(format string, args ...any)) error {
 		// The rotated file is not behind the cursor, so the last run was writing to it when it was killed.
 		if j.lastSeq > 0 && end.hasTornWrite(j.lastSeq) {
 			if err := os.Truncate(end.name, end.completeSize); err != nil {
-				warn("%s ends within a block, which audit verify will report: %v", end.name, err)
+				warn("%s ends partway through a block of entries, which `unibusctl audit verify` will report: %v", end.name, err)
 			}
 		}
 	}

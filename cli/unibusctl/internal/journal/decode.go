@@ -31,7 +31,7 @@ func Decode(file io.Reader) (io.Reader, error) {
 		"PK\x03\x04": "unzip -p",
 	} {
 		if startsWith(in, magic) {
-			return nil, fmt.Errorf("it is compressed, and not by gzip: unpack it with %s", program)
+			return nil, fmt.Errorf("only gzip compression is supported: unpack it with %s", program)
 		}
 	}
 	switch {
@@ -44,7 +44,7 @@ func Decode(file io.Reader) (io.Reader, error) {
 	}
 	const cursorDigits = 20 // a cursor file has a padded sequence number and a line break
 	if head, _ := in.Peek(cursorDigits + 1); len(head) > cursorDigits && len(bytes.Trim(head[:cursorDigits], "0123456789")) == 0 {
-		return nil, errors.New("it is the cursor of an export: name only the exported files")
+		return nil, errors.New("it isn't an audit log, but the file in which an export saves its progress: specify only the exported files")
 	}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 2*maxMessageBytes)

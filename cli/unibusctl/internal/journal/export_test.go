@@ -201,8 +201,8 @@ func TestExportWaitsForALaggingServer(t *testing.T) {
 func TestExportReportsGapsEvenWhenQuiet(t *testing.T) {
 	log := makeAuditLog(time.Now(), 9)
 	for want, later := range map[string][]bus.AuditBlock{
-		"has dropped what came after sequence 3": log[5:],
-		"did not deliver sequence 6":             slices.Delete(slices.Clone(log), 5, 6),
+		"has dropped entries after sequence 3": log[5:],
+		"did not deliver sequence 6":           slices.Delete(slices.Clone(log), 5, 6),
 	} {
 		file := filepath.Join(t.TempDir(), "audit.jsonl")
 		mustExport(t, file, log[:3])
@@ -257,8 +257,8 @@ func TestDecodeHandlesCompressionAndEncodings(t *testing.T) {
 		"being written":       {text + `{"seq":3,`, text + `{"seq":3,`},
 		"a blank line within": {text + "\n" + text, text + "\n" + text},
 		"gzip, cut off":       {zipped.String()[:zipped.Len()-9], "unexpected EOF"},
-		"xz":                  {"\xfd7zXZ\x00", "it is compressed, and not by gzip: unpack it with xzcat"},
-		"the cursor":          {"00000000000000000012\n", "it is the cursor of an export: name only the exported files"},
+		"xz":                  {"\xfd7zXZ\x00", "only gzip compression is supported: unpack it with xzcat"},
+		"the cursor":          {"00000000000000000012\n", "it isn't an audit log, but the file in which an export saves its progress: specify only the exported files"},
 	} {
 		var got []byte
 		lines, err := Decode(strings.NewReader(c.file))

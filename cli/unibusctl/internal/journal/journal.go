@@ -99,7 +99,7 @@ func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) 
 			return ctx.Err() // the process ends, and with it the lock
 		case <-time.After(time.Second):
 			if !notified {
-				c.Infof("another program writes %s: this one goes on when that ends", j.path)
+				c.Infof("another process is writing to %s: this export will continue when that process exits", j.path)
 				notified = true
 			}
 		}
@@ -216,8 +216,9 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, onc
 			continue
 		}
 		if once && j.restarted {
-			return bus.E(bus.Conflict, "the cluster has lost the audit log that was exported so far; %s now has the new one too", j.path).
-				WithHint("unibusctl audit list --action cluster.restore; the next run goes on as usual")
+			return bus.E(bus.Conflict, "the cluster has lost the audit log that was exported so far; entries from its new "+
+				"log were appended to %s", j.path).
+				WithHint("unibusctl audit list --action cluster.restore; the next run continues normally")
 		}
 		if once {
 			return nil
@@ -244,8 +245,8 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 		case err != nil:
 			return false, err
 		case j.wasLogReplaced(check):
-			c.WarnAlways("the audit log is not the one that %s has up to sequence %d, as after a restore. "+
-				"What came after that is lost; the export starts again with the oldest entry of the new one", j.path, j.lastSeq)
+			c.WarnAlways("the cluster's audit log was replaced (such as after a restore). %s contains the old log up to sequence %d, and "+
+				"any later entries in that log are lost. The export starts again with the oldest entry of the new log", j.path, j.lastSeq)
 			j.lastSeq = 0
 			j.lastFingerprint = ""
 			j.resumedAtSeq = 0
@@ -255,11 +256,11 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 			return true, nil
 		case min(batch.Last, check.Last) < j.lastSeq:
 			return false, bus.E(bus.Conflict,
-				"the audit log ends with sequence %d, and %s goes on until %d: the cluster has lost a part of its audit log, "+
-					"or a node lags. The export goes on when newer entries show which", batch.Last, j.path, j.lastSeq).
+				"the audit log ends with sequence %d, but %s already reaches %d. Either the cluster has lost a part of its audit log, or "+
+					"a node is lagging. The export will continue once newer entries are available", batch.Last, j.path, j.lastSeq).
 				WithHint("unibusctl audit verify")
 		case check.First > j.lastSeq+1 && batch.Blocks[0].Seq > j.lastSeq+1:
-			c.WarnAlways("the audit log has dropped what came after sequence %d: %s has a gap before %d", j.lastSeq,
+			c.WarnAlways("the audit log has dropped entries after sequence %d before they were exported: %s has a gap before %d", j.lastSeq,
 				j.path, batch.Blocks[0].Seq)
 			j.resumedAtSeq = batch.Blocks[0].Seq
 		}
@@ -314,7 +315,8 @@ func (j *Journal) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
 	for _, b := range blocks {
 		head := parseBlockHeader(b)
 		if head.PrevSeq > max(j.lastSeqByWriter[b.Subject], j.resumedAtSeq) {
-			c.WarnAlways("the cluster did not deliver sequence %d of the audit log: %s has a gap before %d. unibusctl cluster check --deep",
+			c.WarnAlways("the cluster did not deliver sequence %d of the audit log: %s has a gap before %d. Check the replicas with: "+
+				"unibusctl cluster check --deep",
 				head.PrevSeq, j.path, b.Seq)
 		}
 		j.lastSeqByWriter[b.Subject] = b.Seq

@@ -122,10 +122,10 @@ func accountAttention(accounts []accountRow, found *bus.Attention) attention {
 
 func describeGaps(coverage bus.AppCoverage) (sentences []string) {
 	if len(coverage.Missing) > 0 {
-		sentences = append(sentences, fmt.Sprintf("There are no current figures of accounts from %s.", strings.Join(coverage.Missing, " and ")))
+		sentences = append(sentences, fmt.Sprintf("Current account statistics are unavailable from %s.", strings.Join(coverage.Missing, " and ")))
 	}
 	for _, account := range coverage.Incomplete {
-		sentences = append(sentences, fmt.Sprintf("Account %s has more streams or consumers than the nodes read.", account))
+		sentences = append(sentences, fmt.Sprintf("Account %s has too many streams or consumers to monitor them all.", account))
 	}
 	return sentences
 }

@@ -84,7 +84,7 @@ func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream 
 	reader := &streamReader{stream: stream, permissions: rights.CredentialPermissions()}
 	inbox, hasInbox := chooseInbox(rights.Mode, reader.permissions, me.Handle)
 	if !hasInbox {
-		return nil, bus.E(bus.Forbidden, "your grant for account %s lets you receive no responses, so it cannot read a stream", account)
+		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't allow receiving responses", account)
 	}
 	nc, err := s.accountConns.connect(s.Bus, account, inbox)
 	if err != nil {

@@ -91,7 +91,8 @@ func pendingUpgrade(cluster *bus.Cluster) (reminder, command string) {
 		return "An upgrade is under way: " + strings.Join(cluster.Older,
 			", ") + " run an older release.", "unibusctl cluster apply --programs"
 	}
-	return "The upgrade is not finished: the cluster still writes as the older release did. When no node has to go back to it:", "unibusctl cluster rollout finish"
+	return "The upgrade is not finished: the cluster still uses the old storage format. Once you are sure you " +
+		"won't roll back, run:", "unibusctl cluster rollout finish"
 }
 
 // buildClusterView shows the verdict on what the nodes report about themselves (health) and about each other (cluster, which may be
@@ -170,7 +171,7 @@ func (v *clusterView) setUnreachable(all []nodes.NodeVerdict) {
 	}
 	v.Problems = []problem{{
 		Nodes: nodeNames(all), Title: "No node answers this machine",
-		Impact:   "Its network, VPN or name service may be gone. Ask from another machine before you wake anybody.",
+		Impact:   "The problem may be this machine's network, VPN or DNS. Check from another machine before you escalate.",
 		Commands: []string{"unibusctl cluster status"},
 	}}
 }
@@ -307,13 +308,13 @@ func showFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
 	case n.State == nodes.Down:
 		return onNode(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
 	case p.Kind == nodes.ProblemSilent:
-		shown.Impact = "Other nodes still hear it."
+		shown.Impact = "The other nodes can still reach it."
 	case p.Kind == nodes.ProblemNotReady && p.Next == "":
 		return onNode(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
 	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving:
-		shown.Impact = "It stays in service, because the others could not do without it."
+		shown.Impact = "The node stays in service, because the cluster can't run without it."
 	case p.Kind == nodes.ProblemFault:
-		shown.Impact = "It has left service, and returns by itself after the repair."
+		shown.Impact = "The node has left service, and will return automatically once the problem is fixed."
 	}
 	return shown
 }
@@ -329,7 +330,7 @@ func showWarning(node string, p nodes.Problem) problem {
 func showCopy(p nodes.Problem) problem {
 	return problem{
 		Nodes: p.Nodes, Code: p.Code, Warn: true, Title: term.Printable(p.What), Commands: []string{p.Next},
-		Impact: "This ends by itself. Restart no other node until then.",
+		Impact: "The node should recover automatically. Don't restart another node until it has.",
 	}
 }
 

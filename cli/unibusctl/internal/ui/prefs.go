@@ -67,7 +67,7 @@ func openPrefs(path string) (*prefsStore, error) {
 		return p, nil
 	}
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "cannot load the read cursors: %w", err).WithHint("mv %s %s", path, path+".damaged")
+		return nil, bus.E(bus.Invalid, "cannot load the record of which messages you have read: %w", err).WithHint("mv %s %s", path, path+".damaged")
 	}
 	p.fileExisted = true
 	return p, nil
@@ -239,7 +239,7 @@ func (p *prefsStore) save() error {
 		err = term.WriteFile(p.path, data, 0o600, true)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot save the read cursors: %w", err)
+		return fmt.Errorf("cannot save the record of which messages you have read: %w", err)
 	}
 	clear(p.rewound)
 	p.saved = true

@@ -79,7 +79,7 @@ func (rm *roomManager) queueRooms() ([]bus.RoomGrant, error) {
 	rm.mu.Lock()
 	defer rm.mu.Unlock()
 	if rm.me == nil {
-		return nil, bus.E(bus.Unavailable, "your rooms are not known yet")
+		return nil, bus.E(bus.Unavailable, "your room list hasn't loaded yet")
 	}
 	return slices.DeleteFunc(slices.Clone(rm.me.Rooms), func(g bus.RoomGrant) bool { return !g.Durable || g.Topics != nil }), nil
 }

@@ -45,7 +45,7 @@ func (s *server) search(ctx context.Context, in actionRequest) (searchResult, er
 	me := s.manager.me
 	s.manager.mu.Unlock()
 	if me == nil {
-		return searchResult{}, bus.E(bus.Unavailable, "your rooms are not known yet")
+		return searchResult{}, bus.E(bus.Unavailable, "your room list hasn't loaded yet")
 	}
 	out := searchResult{Hits: []searchHit{}, IncompleteRooms: []bus.RoomID{}}
 	var mu sync.Mutex

@@ -165,7 +165,7 @@ func (s *server) printLinksOnEnter(ctx context.Context) {
 	if lines == nil {
 		return
 	}
-	s.console.Infof("the link works once, within a minute; Enter prints another one, Ctrl-C ends the page")
+	s.console.Infof("the link works once, within a minute. Press Enter for a new link, or Ctrl-C to stop the web UI")
 	for range lines {
 		if s.console.Printf("%s", s.newLoginLink(s.address)) != nil {
 			return

@@ -72,7 +72,8 @@ func (r *streamReader) send(ctx context.Context, subject string, body any) (*nat
 	isSilent := errors.Is(err, nats.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded)
 	switch {
 	case isSilent && strings.HasPrefix(subject, r.directSubject()):
-		return nil, bus.E(bus.Unavailable, "stream %s does not respond to direct gets, the only ones that your grant allows; they need allow_direct", r.stream)
+		return nil, bus.E(bus.Unavailable, "your grant allows only direct gets, and stream %s does not respond to them: check that it "+
+			"has allow_direct enabled", r.stream)
 	case err != nil:
 		return nil, bus.E(bus.Unavailable, "stream %s does not respond: %w", r.stream, err).WithHint("unibusctl cluster status")
 	}
@@ -177,7 +178,7 @@ func parseDirectResponse(response *nats.Msg) (*storedMessage, error) {
 	case err != nil && header.Get("Status") == "404":
 		return nil, nil
 	case err != nil:
-		return nil, bus.E(bus.Unavailable, "the stream has sent no message, but %s", term.Quote(header.Get("Description")))
+		return nil, bus.E(bus.Unavailable, "expected a message from the stream, but got the status %s", term.Quote(header.Get("Description")))
 	}
 	takeLast(nats.JSStream)
 	at, _ := time.Parse(time.RFC3339Nano, takeLast(nats.JSTimeStamp)) // the message counts more than its time

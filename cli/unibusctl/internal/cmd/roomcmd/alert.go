@@ -119,7 +119,7 @@ func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description str
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&first), cmdutil.AppendArg(&o.words, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if o.all && len(o.words) > 0 {
-				return term.Usagef("name the alerts or set --all, not both")
+				return term.Usagef("specify either individual alerts or --all, not both")
 			}
 			return WithMessagingSession(a, func(session *messaging.Session) error {
 				me, err := loadSelf(c.Context, a, session)
@@ -160,7 +160,7 @@ func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, sessi
 	}
 	switch {
 	case len(found) > 1:
-		return bus.E(bus.Invalid, "%s is open in the rooms %s: name one", term.Quote(first), strings.Join(found, ", ")).
+		return bus.E(bus.Invalid, "%s is open in the rooms %s: specify which room you mean", term.Quote(first), strings.Join(found, ", ")).
 			WithHint("%s %s %s", bus.ShellLiteral(a.Command), found[0], first)
 	case len(found) == 1:
 		o.room = bus.RoomID(found[0])
@@ -174,7 +174,7 @@ func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, sessi
 func parseActionTime(s string) (time.Duration, error) {
 	d, err := bus.ParseSeconds(s)
 	if err == nil && d > alerts.MaxActionTime {
-		return 0, term.Usagef("--for must be at most 7d; silence the alert at its source for longer")
+		return 0, term.Usagef("--for must be at most 7d; to silence an alert for longer, use the monitoring system that sends it")
 	}
 	return d, err
 }
@@ -209,7 +209,7 @@ func (o alertActionOptions) choose(open []alerts.Alert) (chosen []alerts.Alert, 
 	case len(chosen) == 0:
 		return nil, &bus.Error{Code: bus.NotFound, Msg: "room " + string(o.room) + " has no alert that can be " + o.Verb.Past(), Hint: list}
 	case len(chosen) > 1 && len(o.words) == 0 && !o.all:
-		return nil, &term.UsageError{Problem: term.Pluralize(len(chosen), "alert") + " are in question: name some, or use --all", Next: list}
+		return nil, &term.UsageError{Problem: term.Pluralize(len(chosen), "alert") + " match: specify which ones you mean, or use --all", Next: list}
 	}
 	return chosen, nil
 }

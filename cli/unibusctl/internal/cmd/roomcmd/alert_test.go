@@ -64,7 +64,7 @@ func TestAlertOperands(t *testing.T) {
 		{alerts.Ack, "--all", "1 2 2 2 2 2"},
 		{alerts.Resolve, "--all", "1 2 2 2 2 2 3"},
 		{alerts.Unack, "", "3"},
-		{alerts.Ack, "", "6 alerts are in question: name some, or use --all"},
+		{alerts.Ack, "", "6 alerts match: specify which ones you mean, or use --all"},
 		{alerts.Ack, "1 99", `room alerts: no open alert matches "99"`},
 		{alerts.Unack, "DiskFull", "room alerts has no alert that can be unacknowledged"},
 	} {

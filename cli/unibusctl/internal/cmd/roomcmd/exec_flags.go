@@ -16,8 +16,7 @@ const execTimeoutVariable = "UNIBUS_EXEC_TIMEOUT"
 
 // execTimeoutUsage is the help of --exec-timeout.
 func execTimeoutUsage(byDefault time.Duration) string {
-	return "stop the --exec command after `DURATION`; default: the " +
-		"value of --timeout, or " + bus.BriefDuration(byDefault) + " ($" + execTimeoutVariable + ")"
+	return "stop the --exec command after `DURATION`; default: the flag --timeout, or " + bus.BriefDuration(byDefault) + " ($" + execTimeoutVariable + ")"
 }
 
 // execTimeoutFlag returns --exec-timeout. Call resolveExecTimeout afterwards.

@@ -112,13 +112,13 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 func readTemplate(file string) (string, error) {
 	text, err := bus.ReadText(file)
 	if err == nil && !utf8.Valid(text) {
-		err = errors.New("it is not in UTF-8: save it again with that encoding")
+		err = errors.New("the file is not in UTF-8: convert it and try again")
 	}
 	if err != nil {
-		return "", bus.E(bus.Invalid, "the template: %w", err)
+		return "", bus.E(bus.Invalid, "cannot use the template: %w", err)
 	}
 	if len(bytes.TrimSpace(text)) == 0 {
-		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("leave --template out for the usual text")
+		return "", bus.E(bus.Invalid, "the template %s is empty", file).WithHint("omit --template to use the default message format")
 	}
 	if _, err := hook.Parse(string(text)); err != nil {
 		return "", bus.E(bus.Invalid, "%s: %w", file, term.ExplainSyntax(string(text), err))
@@ -133,7 +133,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, h bus.New
 	for _, file := range secretFiles(o.out) {
 		if term.Exists(file) {
 			return bus.E(bus.Conflict, "%s exists already, and may hold the secret of another hook", file).
-				WithHint("choose another --out, or move it away")
+				WithHint("choose another name with --out, or move the existing file")
 		}
 	}
 	return issueHookSecret(ctx, a, o, func(ctx context.Context, b cmdutil.Backend) (bus.HookCreated, error) {
@@ -148,7 +148,8 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, h bus.New
 		end := made.Hook.ExpiresAt
 		isCutShort := end != nil && (h.TTL == 0 || cmdutil.ClusterNow(a).Add(h.TTL-time.Minute).After(*end))
 		if err == nil && isCutShort {
-			a.Infof("the hook expires with your own access, at %s. An owner without an expiry can renew it", term.FormatTime(end))
+			a.Infof("the hook expires with your own access, at %s. To keep it working longer, ask a room owner with "+
+				"permanent access to renew it", term.FormatTime(end))
 		}
 		if err == nil && h.Expect > 0 {
 			a.Infof("an alert fires in room %s whenever the hook sends nothing for %s, from now on", o.room, bus.BriefDuration(h.Expect))
@@ -210,7 +211,7 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if len(hooks) == 0 {
-				a.Infof("no matching hooks that you may see; unibusctl hook create makes one")
+				a.Infof("no matching hooks are visible to you. To create one: unibusctl hook create ROOM NAME")
 			}
 			if a.IsBrief() {
 				return showHooks(a, hooks)
@@ -303,17 +304,19 @@ func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error
 	case h.Reads:
 		a.Infof("hook %s reads room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
 		err = a.Printf("%s", curl)
-		a.Infof("The last line of each response has the next cursor. For a job that misses nothing: unibusctl help webhooks")
+		a.Infof("The last line of each response contains the cursor for your next request. To poll without missing messages, see: " +
+			"unibusctl help webhooks")
 	case h.Signed:
-		a.Infof("hook %s of room %s, %s. For the form of GitHub, Gitea or Forgejo, the URL and the secret, shown this once:", h.Name,
+		a.Infof("hook %s of room %s, %s. Enter this URL and secret in the webhook settings of GitHub, Gitea or Forgejo. They "+
+			"are shown only once:", h.Name,
 			h.Room, describeHookExpiry(h.ExpiresAt))
 		err = errors.Join(a.Printf("%s", signedURL(url, made)), a.Printf("%s", bus.HookSigningKey(made.Secret)))
-		a.RevealSecretf("Programs that do not sign: %s", curl)
+		a.RevealSecretf("For senders that don't sign their requests: %s", curl)
 	default:
 		a.Infof("hook %s of room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
 		err = a.Printf("%s", url)
 		a.RevealSecretf("%s", curl)
-		a.Infof("The URL is for programs that send no header: proxies write it into their logs, and so does Alertmanager before 0.26 when it fails.")
+		a.Infof("Use the URL with the secret only if the sender can't set a header. Proxies log URLs, and Alertmanager before 0.26 logs them on failure.")
 	}
 	return err
 }

@@ -164,7 +164,8 @@ func queueSetCommand(a *cmdutil.App) *cli.Command {
 				func(ctx context.Context, r *client.Room) (*client.Queue, error) { return r.UpdateQueue(ctx, cfg) },
 				func(_ *client.Room, info client.QueueInfo) error {
 					if cfg.AckWait != 0 && info.AckWaitSeconds != cfg.AckWait.Seconds() {
-						a.WarnAlways("--ack-wait has no effect, because another NATS client has given the queue a backoff; change that there")
+						a.WarnAlways("--ack-wait has no effect, because another NATS client set a backoff on this queue's consumer. Use " +
+							"that client to change the backoff")
 					}
 					return printQueue(a, info)
 				})

@@ -106,7 +106,7 @@ func (o *deadLetterOptions) command(c *cli.Command, run func(context.Context) er
 	c.Before = cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.ParseInto(&o.name, bus.ParseQueueName), cmdutil.AppendArg(&o.which.Jobs, parseJobNumber))
 	c.Action = func(c *cli.Context) error {
 		if o.which.All == (len(o.which.Jobs) > 0) {
-			return &term.UsageError{Problem: "name the jobs by their numbers, or set --all", Next: o.listCommand()}
+			return &term.UsageError{Problem: "specify the job numbers, or use --all for all dead letters", Next: o.listCommand()}
 		}
 		return run(c.Context)
 	}
@@ -120,7 +120,7 @@ func (o *deadLetterOptions) listCommand() string {
 func parseJobNumber(s string) (uint64, error) {
 	n, err := strconv.ParseUint(strings.TrimPrefix(s, "#"), 10, 53)
 	if err != nil || n == 0 {
-		return 0, term.Usagef("%s is not the number of a job", term.Quote(s))
+		return 0, term.Usagef("%s is not a valid job number", term.Quote(s))
 	}
 	return n, nil
 }
@@ -161,7 +161,7 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 	switch {
 	case len(result.Unconfirmed) > 0:
 		return bus.E(bus.Conflict, "%s not retried without a confirmation", term.CountWere(len(result.Unconfirmed), "job")).
-			WithHint("the same command with --yes, or queue discard")
+			WithHint("add --yes to retry anyway, or drop the jobs with `unibusctl queue discard`")
 	case len(result.Refused) > 0:
 		return bus.E(bus.Conflict, "%s refused, and cannot be retried", term.CountWere(len(result.Refused), "job")).
 			WithHint("unibusctl queue discard %s %s %d", o.room, o.name, result.Refused[0].Job)

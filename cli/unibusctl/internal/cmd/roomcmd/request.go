@@ -71,7 +71,7 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, parseRequestTopic), cmdutil.AppendArg(&words, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if all && c.IsSet("count") {
-				return term.Usagef("--all waits for all machines, so it takes no --count")
+				return term.Usagef("--count can't be combined with --all, which waits for every machine")
 			}
 			if err := checkBatch(o, all, batch); err != nil {
 				return err
@@ -123,7 +123,7 @@ func runRequest(ctx context.Context, a *cmdutil.App, o messaging.RequestOptions,
 	case o.Max < 0 || o.Idle < 0:
 		return term.Usagef("--count and --idle must be 0 or more")
 	case a.Timeout > messaging.MaxRequestTimeout:
-		return term.Usagef("--timeout of a request must be at most 1m")
+		return term.Usagef("--timeout must be at most 1m, the longest that a request can wait")
 	case o.Max == 0:
 		o.Idle = cmp.Or(o.Idle, defaultIdle)
 	}
@@ -177,7 +177,7 @@ func ReplyCommand(a *cmdutil.App) *cli.Command {
 			case (f.Command == "") == (len(words) == 0):
 				return term.Usagef("give either the TEXT of the response or --exec COMMAND")
 			case o.Topic == "":
-				return term.Usagef("TOPIC is empty; '>' selects all")
+				return term.Usagef("TOPIC is empty; to answer requests on all topics, use '>'")
 			case o.Count < 0 || o.Concurrency < 1:
 				return term.Usagef("--count must be 0 or more, and --concurrency 1 or more")
 			case f.Command != "":

@@ -147,7 +147,8 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 	}
 	if c.IsSet("jobs") {
 		if keep.Jobs && !c.Bool("jobs") {
-			return bus.E(bus.Conflict, "a job room cannot be changed back: its readers would take the removed jobs for lost messages")
+			return bus.E(bus.Conflict, "a job room cannot be changed back to a regular room: finished jobs have been removed, and "+
+				"subscribers would report them as lost messages")
 		}
 		keep.Jobs = c.Bool("jobs")
 	}
@@ -202,7 +203,7 @@ func runRoomList(ctx context.Context, a *cmdutil.App) error {
 	}
 	doc := map[string]any{"rooms": rooms, "invitations": invited}
 	if len(rooms)+len(invited) == 0 && !a.JSON {
-		a.Infof("no rooms that you may see; unibusctl room create ROOM makes one")
+		a.Infof("no rooms are visible to you. To create one: unibusctl room create ROOM")
 	}
 	for _, i := range invited {
 		rooms = append(rooms, bus.RoomInfo{
@@ -219,8 +220,8 @@ func runRoomList(ctx context.Context, a *cmdutil.App) error {
 		}
 	}
 	if over > 0 && !a.JSON {
-		defer a.Infof("%s still keeping %d MiB of messages. To delete those of one: unibusctl room archive ROOM --messages purge; "+
-			"or, 365 days after it was archived: unibusctl room set ROOM --purge-after 365d",
+		defer a.Infof("%s still keeping %d MiB of messages. To delete a room's messages now: unibusctl room archive ROOM --messages "+
+			"purge; to delete them 365 days after archiving: unibusctl room set ROOM --purge-after 365d",
 			term.CountAre(over, "archived room"), (held+1<<20-1)>>20)
 	}
 	if a.IsBrief() {
@@ -360,7 +361,7 @@ func runRoomMembers(ctx context.Context, a *cmdutil.App, id bus.RoomID, o roomMe
 	})
 	sortByHandle(members)
 	if o.machines && len(members) == 0 {
-		a.Infof("room %s has no machines; unibusctl user set USER --machine marks one", id)
+		a.Infof("room %s has no machine users. To mark a user as a machine: unibusctl user set USER --machine", id)
 	}
 	given := slices.DeleteFunc(slices.Clone(members), func(m bus.MemberInfo) bool { return m.KeyGiven == nil })
 	defer explainReplacedKeys(a, given)
@@ -473,7 +474,8 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 				}
 			}
 			if kinds != 1 {
-				return &term.UsageError{Problem: "set --description, or --grant-to, or what the room keeps by --durable, --jobs, --max-age, --min-age, --max-bytes, --max-messages and --purge-after, or --restrict-queues", Next: bus.Command("unibusctl room show %s", id)}
+				return &term.UsageError{Problem: "nothing to change: set --description, --grant-to, --restrict-queues, --durable, " +
+					"--jobs, --max-age, --min-age, --max-bytes, --max-messages or --purge-after", Next: bus.Command("unibusctl room show %s", id)}
 			}
 			if err := readRetention(c, new(bus.Retention)); err != nil { // validate the flags before connecting
 				return err
@@ -504,7 +506,8 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 				}
 				change, err := b.PatchRoom(ctx, id, p)
 				if err == nil && durable && !r.Durable {
-					a.Infof("subscriptions that run now go on as in a plain room, and only senders of this release wait for confirmations. Restart all programs, and nothing is lost any more")
+					a.Infof("Restart all programs that use this room. Until then, existing subscriptions go on as in a plain room, so " +
+						"they can miss messages. Publishers from older releases don't wait for confirmation that a message was stored")
 				}
 				return change, err
 			})
@@ -574,7 +577,7 @@ func roomDeleteMessageCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), func(_ *cli.Context, s string) (err error) {
 			if seq, err = strconv.ParseUint(s, 10, 62); err != nil || seq == 0 {
 				return &term.UsageError{
-					Problem: fmt.Sprintf("%s is no sequence of a message", term.Quote(s)),
+					Problem: fmt.Sprintf("%s is not a valid message sequence number", term.Quote(s)),
 					Next:    bus.Command("unibusctl room history %s --json", id),
 				}
 			}

@@ -35,7 +35,7 @@ func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topi
 	if err := a.Confirm(fmt.Sprintf("delete the value of topic %s in room %s permanently?", topic, id)); err != nil {
 		return err
 	}
-	return cmdutil.WithMemberClient(a, "only members read the values of a room", func(m cmdutil.MemberClient) error {
+	return cmdutil.WithMemberClient(a, "only members can read a room's values", func(m cmdutil.MemberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, deleteValueTimeout)
 		defer cancel()
 		deleted, err := m.API.DeleteValue(ctx, id, topic)
@@ -63,7 +63,7 @@ func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topi
 // warnUnerased names the nodes that may still have deleted messages.
 func warnUnerased(a *cmdutil.App, nodes []string) {
 	for _, node := range nodes {
-		a.Infof("%s was down, and may keep the data on its disk; when it is back: %s", node,
+		a.Infof("%s was down, so the deleted data may still be on its disk. When the node is back, run: %s", node,
 			bus.Command("unibusctl cluster refill %s --anyway", node))
 	}
 }

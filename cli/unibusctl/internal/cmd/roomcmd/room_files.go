@@ -20,7 +20,7 @@ import (
 // withFiles calls do with a client for accessing a room's files as the --identity user. It fails with --direct, because an
 // operator who is not a member must not read the files.
 func withFiles(a *cmdutil.App, do func(m cmdutil.MemberClient) error) error {
-	return cmdutil.WithMemberClient(a, "files go over the API, as one of the room's members", do)
+	return cmdutil.WithMemberClient(a, "files are available only to room members, through the API", do)
 }
 
 // publishEncryptionKey publishes the member's public encryption key, if the room is encrypted.
@@ -59,7 +59,7 @@ func roomPutCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.paths, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if o.name != "" && len(o.paths) > 1 {
-				return term.Usagef("--name names one file, and there are %d", len(o.paths))
+				return term.Usagef("--name works with only one file, but you specified %d", len(o.paths))
 			}
 			return withFiles(a, func(m cmdutil.MemberClient) error { return putFiles(c.Context, a, m, o) })
 		},
@@ -116,7 +116,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 func openUpload(a *cmdutil.App, path, name string) (upload, error) {
 	if name == "" {
 		if path == "-" {
-			return upload{}, term.Usagef("stdin has no name: give it one with --name")
+			return upload{}, term.Usagef("to upload from stdin, give the file a name with --name")
 		}
 		name = filepath.Base(path)
 	}
@@ -198,7 +198,7 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 			return err
 		}
 		if a.JSON {
-			return term.Usagef("stdout cannot be both the file and JSON; leave --json out")
+			return term.Usagef("can't write both the file and JSON to stdout: omit --json")
 		}
 		_, err = read(out)
 		return err
@@ -269,7 +269,7 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {
 				return &term.UsageError{
-					Problem: "NAME is missing: rm deletes a file of the room, and archive closes the room",
+					Problem: "NAME is missing: specify the file to delete. Note that rm only deletes files, while archive closes the room",
 					Next: bus.Command("unibusctl room files %s, or unibusctl room archive %s", c.Args().First(),
 						c.Args().First()),
 				}

@@ -118,7 +118,7 @@ func removeForwarder(ctx context.Context, m cmdutil.MemberClient, room bus.RoomI
 	case f.Revision == 0 || f.Ended:
 		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
 	case f.Is != bus.ForwarderNoWorker:
-		return bus.E(bus.Conflict, "%s is running forwarder %s, and would recreate it: stop it there first", f.Holder, name)
+		return bus.E(bus.Conflict, "%s is running forwarder %s, and would recreate it after removal: stop that process first", f.Holder, name)
 	}
 	f.Ended = true
 	f.Holder = ""

@@ -223,7 +223,7 @@ func verifyRoom(ctx context.Context, a *cmdutil.App, k *client.Keys, id bus.Room
 		return err
 	}
 	if s.Epoch == 0 {
-		return bus.E(bus.Conflict, "room %s has no key yet", id).WithHint("its creator runs: unibusctl room rekey %s", id)
+		return bus.E(bus.Conflict, "room %s has no key yet", id).WithHint("ask the room's creator to run: unibusctl room rekey %s", id)
 	}
 	if err := a.Print(s, func(t table.Writer) {
 		t.AppendRows([]table.Row{
@@ -245,7 +245,7 @@ func verifyRoom(ctx context.Context, a *cmdutil.App, k *client.Keys, id bus.Room
 		return err
 	}
 	if !a.Yes {
-		a.Infof("the same fingerprint at another member means the same room; --yes records that you have compared")
+		a.Infof("compare this fingerprint with another member's. If they match, you both see the same member list: run again with --yes to record that")
 		return nil
 	}
 	return k.ConfirmRoom(s)
@@ -299,7 +299,7 @@ func roomAppointCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 				if !a.JSON {
-					a.Infof("the new owner runs: %s", bus.Command("unibusctl room rekey %s --appointment %s", id, text))
+					a.Infof("ask the new owner to run: %s", bus.Command("unibusctl room rekey %s --appointment %s", id, text))
 				}
 				return a.PrintResult(map[string]any{"room": id, "sign_pub": user, "appointment": text}, "%s", text)
 			})
@@ -357,6 +357,6 @@ func keysIfEncrypted(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 func warnRekeyFailed(a *cmdutil.App, id bus.RoomID, err error) {
 	if err != nil {
 		a.Infof("the room's key was not changed: %s", term.OneLine(err.Error()))
-		a.Infof("an owner runs: %s", bus.Command("unibusctl room rekey %s", id))
+		a.Infof("ask a room owner to run: %s", bus.Command("unibusctl room rekey %s", id))
 	}
 }

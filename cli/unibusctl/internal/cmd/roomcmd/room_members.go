@@ -61,7 +61,7 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			o.roleIsSet = c.IsSet("role")
 			if o.allTopics && o.topics.Permissions() != nil {
-				return term.Usagef("--all-topics excludes --subscribe and --publish")
+				return term.Usagef("--all-topics can't be combined with --subscribe or --publish")
 			}
 			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
 				grant, before, err := buildMemberGrant(ctx, a, b, user, o)
@@ -170,12 +170,12 @@ func addMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.Ro
 	case !done.Change.Invited:
 		warnRekeyFailed(a, id, done.Keyless)
 	case done.Keyless == nil:
-		a.Infof("they get the room's key when they have accepted, from the first owner who is online")
+		a.Infof("after accepting the invitation, the user gets the room's key as soon as an owner is online")
 	default:
 		if bus.CodeOf(done.Keyless) != bus.Forbidden { // Forbidden is already explained, by a key alert or by the next line
 			a.Warn(done.Keyless)
 		}
-		a.Infof("when they have accepted, an owner runs: %s", cmdutil.RekeyAdmitCommand(id, user))
+		a.Infof("after the user accepts the invitation, a room owner must run: %s", cmdutil.RekeyAdmitCommand(id, user))
 	}
 	return done.Change, err
 }
@@ -268,7 +268,7 @@ func confirmIfLastOwner(a *cmdutil.App, members []bus.MemberInfo, id bus.RoomID,
 	if len(members) != 1 || !cmdutil.MemberMatches(members[0], user) {
 		return nil
 	}
-	return a.Confirm(fmt.Sprintf("leave room %s without an owner? %s is the last one who stays", id, user))
+	return a.Confirm(fmt.Sprintf("leave room %s without an owner? %s is its last permanent owner", id, user))
 }
 
 // checkUsersExist checks that every name is a valid target of room add or room remove, before the first of several
@@ -375,7 +375,8 @@ func acceptRoom(ctx context.Context, a *cmdutil.App, b *client.Client, id bus.Ro
 	}
 	change, err := m.Keys.Accept(ctx, id)
 	if err == nil {
-		a.Infof("you wait for the room's key, which the first owner who is online makes: unibusctl room check %s", id)
+		a.Infof("you can't read messages while you wait for the room's key, which you get as soon as an owner is online. To check: "+
+			"unibusctl room check %s", id)
 	}
 	return change, err
 }
@@ -439,7 +440,8 @@ func roomDeclineCommand(a *cmdutil.App) *cli.Command {
 					return bus.Change{}, err
 				}
 				if slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
-					return bus.Change{}, bus.E(bus.Conflict, "you are in room %s", id).WithHint("unibusctl room leave %s", id)
+					return bus.Change{}, bus.E(bus.Conflict, "you are in room %s already, so there is no "+
+						"invitation to decline", id).WithHint("unibusctl room leave %s", id)
 				}
 				return b.RemoveMember(ctx, id, me.NKey)
 			})

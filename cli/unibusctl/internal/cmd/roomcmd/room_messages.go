@@ -74,7 +74,7 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 			return term.Usagef("--if-last applies to a single message: give its TEXT, or --lines all")
 		}
 		if o.ID != "" {
-			return term.Usagef("--id names one message: give its TEXT, or --lines all")
+			return term.Usagef("--id applies to a single message: give its TEXT, or use --lines all")
 		}
 		lines := messaging.LineOptions{Topic: o.Topic, AsJSON: o.lines == "json", ReplacesExportedTopic: o.hasTopic}
 		return WithMessagingSession(a, func(session *messaging.Session) error { return session.PublishLines(ctx, o.room, lines) })
@@ -182,8 +182,8 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			if !a.JSON {
 				return &term.UsageError{
-					Problem: "room pipe is for programs, and needs --json",
-					Next:    "unibusctl room pipe --json; unibusctl room sub ROOM is for people",
+					Problem: "room pipe is meant for scripts, and needs --json",
+					Next:    "unibusctl room pipe --json; for human-readable output, use unibusctl room sub ROOM",
 				}
 			}
 			if responder.Queue != "" && responder.Topic == "" {
@@ -240,7 +240,7 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 
 // WithMessagingSession runs do with a messaging session of the --identity user.
 func WithMessagingSession(a *cmdutil.App, do func(session *messaging.Session) error) error {
-	return cmdutil.WithMemberClient(a, "messages need the rights of a member", func(m cmdutil.MemberClient) error {
+	return cmdutil.WithMemberClient(a, "only room members can send and read messages", func(m cmdutil.MemberClient) error {
 		return do(cmdutil.NewMessagingSession(a, m, term.Program))
 	})
 }

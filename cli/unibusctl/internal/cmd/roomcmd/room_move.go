@@ -97,9 +97,9 @@ func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error
 		}
 	}
 	for _, setting := range move.uncopiedSettings() {
-		a.Infof("room %s keeps its own settings: %s", to, setting)
+		a.Infof("room %s has different settings, which were not changed: %s", to, setting)
 	}
-	a.Infof("room %s stays open until: %s", from, bus.Command("unibusctl room archive %s", from))
+	a.Infof("room %s stays open until you run: %s", from, bus.Command("unibusctl room archive %s", from))
 	return move.announce(ctx, a)
 }
 
@@ -150,11 +150,11 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	}
 	switch {
 	case skipReason == "" && m.Afterwards != "":
-		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s stays behind", m.DisplayName(), grant.Role, m.Role)
+		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s is not copied", m.DisplayName(), grant.Role, m.Role)
 	case skipReason == "":
 		return grant, ""
 	}
-	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along: %s", m.DisplayName(), skipReason)
+	return bus.MemberGrant{}, fmt.Sprintf("%s is not taken along to the new room: %s", m.DisplayName(), skipReason)
 }
 
 // coversGrant reports whether m's membership or invitation already gives at least grant's role for at least as long.
@@ -240,7 +240,7 @@ func (r roomMove) announce(ctx context.Context, a *cmdutil.App) error {
 			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
-		a.Infof("WARNING: room %s is not told of the move, because you cannot write there. A member runs: %s",
+		a.Infof("WARNING: room %s is not told of the move, because you don't have write access. Ask a writer to run: %s",
 			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
 	}
 	if err != nil {

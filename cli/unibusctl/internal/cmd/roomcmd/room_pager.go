@@ -167,7 +167,7 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 	case token+user != "":
 		p.server.User = url.UserPassword(user, cmp.Or(token, password))
 	case p.server.User != nil && c.String("ntfy") != "":
-		a.Infof("WARNING: all users of this machine can read the password in --ntfy: move it to the file of --env-file")
+		a.Infof("WARNING: all users of this machine can read the password in --ntfy: set NTFY_USER and NTFY_PASSWORD in the --env-file instead")
 	}
 	for _, name := range slices.Sorted(maps.Keys(file)) { // the command may need secrets of its own
 		p.Forwarder.Environ = append(p.Forwarder.Environ, name+"="+file[name].Value)
@@ -221,7 +221,8 @@ func (p *pagerCommand) run(ctx context.Context, a *cmdutil.App) error {
 			return printNtfyLink(ctx, a, m, p.Options, p.link)
 		}
 		if p.MemoryFile == "" && a.UsesCredentialKey() {
-			return term.Usagef("the pager remembers the confirmed phones in a file, and a credential has no place for it: set --state FILE")
+			return term.Usagef("the pager needs a file to save confirmed phones in, and has no default location when it runs with a " +
+				"credential: set --state FILE")
 		}
 		p.MemoryFile = cmp.Or(p.MemoryFile, fmt.Sprintf("%s.pager.%s.%s", a.Settings.Identity, p.Room, p.Name))
 		return pager.Run(ctx, cmdutil.NewMessagingSession(a, m, term.Program), p.Options)
@@ -243,7 +244,7 @@ func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, 
 		return bus.E(bus.Conflict, "%s is a machine, and is not paged", who).WithHint("unibusctl user set %s --machine=false", who)
 	}
 	if err := pager.RequestConfirmation(ctx, c.Ntfy, c.Room, who, a.Now()); err != nil {
-		a.WarnAlways("the phone cannot be asked to confirm: %v", err)
+		a.WarnAlways("couldn't send the confirmation request to the phone: %v", err)
 	}
 	link, page := c.Ntfy.SubscribeLinks(who)
 	if a.JSON {
@@ -253,8 +254,8 @@ func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, 
 	if err != nil {
 		return bus.E(bus.Internal, "cannot draw the QR code of the link: %w", err)
 	}
-	a.Infof("Only %s may see this. On Android, scan it or open the link. On an iPhone, subscribe to the last part of the address, "+
-		"on this server. Then press Confirm in the app.", who)
+	a.Infof("Share this link only with %s. On Android, scan the code or open the link. On an iPhone, open the ntfy app, select this "+
+		"server, and subscribe to the topic at the end of the link. Then press Confirm in the app.", who)
 	return errors.Join(a.Printf("%s", link), a.Printf("%s", page), a.PrintText(renderQRCode(picture)))
 }
 

@@ -74,7 +74,7 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 				if len(all) == 0 && !a.JSON {
-					a.Infof("no access requests that you may see")
+					a.Infof("no access requests are visible to you")
 				}
 				if a.IsPretty() {
 					return showRequests(a, all)

@@ -229,6 +229,6 @@ func printTestAlert(a *cmdutil.App, room bus.RoomID, raised alerts.Alert) error 
 	}
 	err := a.Printf("Raised test alert %s in room %s.", raised.ID(), room)
 	a.Infof("If nobody is paged: %s", bus.Command("unibusctl room forwarders %s", room))
-	a.Infof("To end it: %s", bus.Command("unibusctl alert resolve %s %s", room, raised.ID()))
+	a.Infof("To resolve the test alert: %s", bus.Command("unibusctl alert resolve %s %s", room, raised.ID()))
 	return err
 }

@@ -34,7 +34,7 @@ func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 		return nil
 	}
 	if len(list.Jobs) < limit && uint64(len(list.Jobs)) < unfinishedJobs(list.QueueStatus) {
-		defer a.Infof("Not listed: jobs that a worker has taken, and not reported on yet.")
+		defer a.Infof("Not listed: jobs that a worker has taken but hasn't reported progress on yet.")
 	}
 	defer a.Infof("%d waiting, %d running, %d delayed.", list.Waiting, list.Running, list.Delayed)
 	return cmdutil.ShowList(a, list.Jobs, table.Row{"job", "state", "age", "topic", "sender", "size"}, func(j bus.UnfinishedJob) table.Row {
@@ -44,13 +44,13 @@ func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 
 func notePause(a *cmdutil.App, isPaused bool, room bus.RoomID, name string) {
 	if isPaused {
-		a.Infof("Queue %s is paused. To go on: %s", name, bus.Command("unibusctl queue resume %s %s", room, name))
+		a.Infof("Queue %s is paused. To resume it: %s", name, bus.Command("unibusctl queue resume %s %s", room, name))
 	}
 }
 
 func noteMaxPending(a *cmdutil.App, isReached bool, room bus.RoomID, name string) {
 	if isReached {
-		a.Infof("New jobs wait, because as many are running or delayed as the queue allows. To raise that: %s",
+		a.Infof("New jobs are waiting because the queue has reached its limit of running and delayed jobs. To raise the limit: %s",
 			bus.Command("unibusctl queue set %s %s --max-pending N", room, name))
 	}
 }
@@ -80,7 +80,7 @@ func printDeadLetters(a *cmdutil.App, list bus.DeadLetterList) error {
 func printClosedLetters(a *cmdutil.App, o deadLetterOptions, verb string, result bus.DeadLetterResult, failure error) error {
 	if failure != nil {
 		if len(result.Done) > 0 {
-			a.Infof("%s %s; the same command goes on.", verb, term.Pluralize(len(result.Done), "dead letter"))
+			a.Infof("%s %s. Run the command again to continue.", verb, term.Pluralize(len(result.Done), "dead letter"))
 		}
 		return failure
 	}

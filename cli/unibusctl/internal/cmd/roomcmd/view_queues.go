@@ -30,7 +30,7 @@ func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error
 
 func printQueues(a *cmdutil.App, all []client.QueueInfo) error {
 	if len(all) == 0 && !a.JSON {
-		a.Infof("No queues. An owner creates one: unibusctl queue create ROOM NAME")
+		a.Infof("No queues. A room owner can create one: unibusctl queue create ROOM NAME")
 		return nil
 	}
 	err := term.PrintRows(&a.Console, map[string]any{"queues": all}, all,
@@ -85,7 +85,8 @@ const lostJobsWarningPeriod = 7 * 24 * time.Hour
 
 func warnOfLostJobs(a *cmdutil.App, q client.QueueInfo) {
 	if q.LostAt != nil && cmdutil.ClusterNow(a).Sub(*q.LostAt) < lostJobsWarningPeriod {
-		a.Warn(bus.E(bus.Conflict, "the retention of room %s has removed %s of queue %s, last %s ago; a job room keeps them",
+		a.Warn(bus.E(bus.Conflict, "the retention of room %s has removed %s of queue %s, most recently %s ago. To keep unfinished jobs, "+
+			"set --jobs on the room",
 			q.Room, countOf(q.LostJobs, "unfinished job"), q.Name, cmdutil.AgeOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
 	}
 }

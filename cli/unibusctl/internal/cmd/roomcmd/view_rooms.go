@@ -118,7 +118,7 @@ func explainReplacedKeys(a *cmdutil.App, members []bus.MemberInfo) {
 			rebuilt = append(rebuilt, m)
 			continue
 		}
-		a.Infof("whoever makes another person's key can read and write in their place: ask %s whether they made their new key", m.DisplayName())
+		a.Infof("anyone who creates a key for another user can read and write as that user: ask %s whether they made their new key", m.DisplayName())
 	}
 	if len(rebuilt) == 1 {
 		a.Infof("%s", messaging.RebuiltHostNotice(rebuilt[0]))

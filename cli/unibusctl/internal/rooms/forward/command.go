@@ -81,7 +81,7 @@ func (f *Forwarder) RunUntil(ctx context.Context, m client.Message, sender strin
 		f.Infof("WARNING: cannot print the command's output: %v", err)
 	}
 	if omitted > 0 {
-		f.WarnAlways("the command's stdout is cut after 64 KiB, and %d bytes are left out; let it write to a file", omitted)
+		f.WarnAlways("the command's stdout was truncated at 64 KiB (%d bytes omitted); redirect it to a file to keep all of it", omitted)
 	}
 	return nil
 }

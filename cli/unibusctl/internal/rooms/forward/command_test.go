@@ -29,7 +29,7 @@ func TestFailureShowsEndOfOutput(t *testing.T) {
 // Output that is cut is reported, even with --quiet, and output that fits is not.
 func TestCutOutputIsReported(t *testing.T) {
 	for size, want := range map[string]string{
-		"65536": "", "65540": "WARNING: the command's stdout is cut after 64 KiB, and 4 bytes are left out; let it write to a file\n",
+		"65536": "", "65540": "WARNING: the command's stdout was truncated at 64 KiB (4 bytes omitted); redirect it to a file to keep all of it\n",
 	} {
 		f, out, m := newTestForwarder(t, "head -c "+size+" /dev/zero | tr '\\0' x")
 		f.Quiet = true

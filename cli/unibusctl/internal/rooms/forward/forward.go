@@ -81,7 +81,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 	switch err := json.Unmarshal(raw, &p); {
 	case err != nil || p.Next == 0:
 		return 0, at, bus.E(bus.Invalid,
-			"%s contains no cursor; without this file, the command gets only new messages", f.CursorFile).
+			"%s contains no cursor (saved position). If you move the file away, forwarding starts with new messages and skips any backlog", f.CursorFile).
 			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
 	case p.Room != room:
 		return 0, at, bus.E(bus.Conflict,
@@ -211,7 +211,7 @@ func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do
 			return ended
 		case wait >= warnBackoff:
 			warned = true
-			f.Infof("WARNING: message %d of room %s is not %s yet: %v; again in %s", m.Seq, m.Room, done, err,
+			f.Infof("WARNING: message %d of room %s is not %s yet: %v; retrying in %s", m.Seq, m.Room, done, err,
 				wait.Round(time.Second))
 			f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
 		}

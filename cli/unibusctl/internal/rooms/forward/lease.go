@@ -186,7 +186,7 @@ func (l *Lease) takeOverIfFree(
 	isFree := f.Holder == "" || f.Holder == l.WorkerID || time.Since(s.unchangedSince) >= takeoverTimeout
 	if !isFree {
 		if s.isNewNotice(f.Holder) {
-			l.Infof("%s works on forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
+			l.Infof("%s is running forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
 		}
 		return false, nil
 	}
@@ -255,12 +255,12 @@ func (l *Lease) tryAcquire(
 	l.mu.Unlock()
 	switch {
 	case cursorLost:
-		l.WarnAlways("the cursor of forwarder %s is gone, as after a restore: this process continues with message %d, where it was",
+		l.WarnAlways("the saved position of forwarder %s is gone (such as after a restore): this process continues with message %d, where it left off",
 			l.Name, f.Next)
 	case fresh:
 		l.Infof("forwarder %s of room %s is new, and begins with message %d", l.Name, l.Room, f.Next)
 	case previousWorker != "" && previousWorker != l.WorkerID:
-		l.Infof("%s is silent: this process takes over at message %d", previousWorker, f.Next)
+		l.Infof("%s stopped responding: this process takes over at message %d", previousWorker, f.Next)
 	default:
 		l.Infof("this process works on forwarder %s of room %s, from message %d on", l.Name, l.Room, f.Next)
 	}
@@ -343,7 +343,8 @@ func (l *Lease) recordWriteResult(err error) {
 	l.failingSince = cmp.Or(l.failingSince, time.Now())
 	if time.Since(l.failingSince) >= takeoverTimeout && time.Since(l.warnedAt) >= warnInterval {
 		l.warnedAt = time.Now()
-		l.WarnAlways("the cursor of forwarder %s cannot be stored: %v. Until it can, a restart does not continue here, and other processes may repeat messages", l.Name, err)
+		l.WarnAlways("the cursor of forwarder %s cannot be stored: %v. Until this is fixed, a restart or failover won't resume from the "+
+			"current position, and messages may be forwarded twice", l.Name, err)
 	}
 }
 

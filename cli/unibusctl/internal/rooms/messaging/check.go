@@ -276,7 +276,7 @@ func (c *checker) dialNode(ctx context.Context, sub *nodeSubscriber, natsURL, ap
 	case !isOverWebSocket, strings.HasPrefix(natsURL, "wss://"):
 		return conn, nil
 	case apiURL == "":
-		c.Infof("Not checked: %s. Its row is that of %s, over WebSocket.", sub.name, server)
+		c.Infof("Not checked: %s. Its row shows the results for %s, reached over WebSocket.", sub.name, server)
 		return conn, nil
 	}
 	conn.CloseNow()

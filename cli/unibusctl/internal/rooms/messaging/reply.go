@@ -98,7 +98,7 @@ func (r *responder) handleRequest(ctx context.Context, request client.Message) {
 	}
 	sender := r.senderName(ctx, request.Sender, r.names.findName)
 	if err := r.room.CheckRequest(ctx, request); err != nil {
-		r.WarnAlways("%v; %s has stopped waiting for it, and --concurrency runs more commands", err, sender)
+		r.WarnAlways("%v; %s has stopped waiting for it. To handle more requests in parallel, raise --concurrency", err, sender)
 		return
 	}
 	output, err := r.opts.Command.Output(ctx, request, sender, maxResponseSize)

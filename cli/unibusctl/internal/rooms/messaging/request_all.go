@@ -56,7 +56,7 @@ func (s *Session) loadExpected(ctx context.Context, o RequestOptions) (map[strin
 	defer cancel()
 	machines, err := s.API.Responders(ctx, o.Room, o.Topic)
 	if bus.CodeOf(err) == bus.NotFound { // of the route, because withRoom reports a missing room first
-		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8: %w", err).
+		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8 (storage format version): %w", err).
 			WithHint("upgrade the nodes, and then run: unibusctl cluster rollout finish")
 	}
 	if err != nil {
@@ -107,7 +107,8 @@ func (s *Session) collectResponses(
 			return summary, err
 		}
 		if nkey == "" {
-			s.Infof("WARNING: a response without a name counts for no machine, and further ones are dropped: unibusctl help requests")
+			s.Infof("WARNING: a response didn't identify its sender, so it isn't counted for any machine. Further anonymous responses " +
+				"are dropped. See: unibusctl help requests")
 		}
 		if isPending && m.Err() != nil {
 			summary.Failed = append(summary.Failed, handle)

@@ -41,9 +41,9 @@ func (s *Session) RequestEach(ctx context.Context, o RequestOptions, batch Batch
 			return err
 		}
 		if reader := findReaderOfOthers(targets); reader != "" {
-			err := s.Confirm(fmt.Sprintf("let %s, which may read the topics of others, get their requests too?", reader))
+			err := s.Confirm(fmt.Sprintf("%s can read other machines' topics, and could receive their requests too. Send anyway?", reader))
 			if err != nil {
-				return fmt.Errorf("%s lacks topic permissions of its own, and could run every request: %w", reader, err)
+				return fmt.Errorf("%s lacks topic permissions of its own, and could run every request meant for other machines: %w", reader, err)
 			}
 		}
 		summary, err := s.requestInBatches(ctx, r, o, batch, targets)

@@ -139,7 +139,7 @@ func (s *Session) senderName(ctx context.Context, k bus.UserKey, find func(conte
 		name, err = find(ctx, k)
 	}
 	if name == "" {
-		s.WarnAlways("UNIBUS_SENDER is the key %s, because its handle is unknown: %v", k.NKey(),
+		s.WarnAlways("UNIBUS_SENDER is the key %s, because the sender's username couldn't be looked up: %v", k.NKey(),
 			cmp.Or(err, error(bus.E(bus.NotFound, "the room has no such member any more"))))
 	}
 	return cmp.Or(name, k.NKey())

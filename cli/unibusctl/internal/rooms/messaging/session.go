@@ -109,7 +109,7 @@ func (o *outageReporter) handleStatus(s client.Status) {
 	switch s {
 	case client.Suspended:
 		o.stopWarning()
-		o.Infof("WARNING: you are suspended; waiting until an admin resumes you")
+		o.Infof("WARNING: you are suspended. This command will wait, and continue once an admin lifts the suspension")
 	case client.Disconnected, client.Refused:
 		if o.since.IsZero() {
 			o.since = o.Now()
@@ -117,7 +117,7 @@ func (o *outageReporter) handleStatus(s client.Status) {
 		o.stopWarning()
 		why := "no server answers; trying again"
 		if s == client.Refused {
-			why = "the servers refuse you, for example because your access has expired; trying again"
+			why = "the servers refused your login, for example because your access has expired; trying again"
 		}
 		o.warnTimer = time.AfterFunc(outageWarningDelay, func() { o.Infof("WARNING: %s", why) })
 	case client.Connected:
@@ -206,7 +206,7 @@ func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 		return from, err
 	}
 	if day, err := bus.ParseTime(from.text); err == nil {
-		s.Infof("room %s ends with message %d, so %s is a date", r.ID(), next-1, from.text)
+		s.Infof("room %s ends with message %d, so assuming that %s is a date rather than a sequence number", r.ID(), next-1, from.text)
 		return From{text: from.text, start: client.FromTime(day), query: client.MessageQuery{Since: day}}, nil
 	}
 	s.Infof("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
@@ -362,7 +362,7 @@ func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
 	case err != nil:
 	case room != "" && room != p.room.ID():
 		err = bus.E(bus.Invalid, "a line of stdin is for room %s, not for %s", room, p.room.ID()).
-			WithHint("unibusctl room pipe --json speaks in any room")
+			WithHint("to publish to several rooms, use: unibusctl room pipe --json")
 	case o.Data == nil:
 		err = errNoText
 	}
@@ -377,7 +377,7 @@ const fullRoomRetryInterval = 3 * time.Second
 func (p *linePublisher) completeOldest(err error) error {
 	if err != nil {
 		if p.sent > 0 {
-			p.Infof("%s sent before", term.CountWere(p.sent, "message"))
+			p.Infof("%s sent before the error", term.CountWere(p.sent, "message"))
 		}
 		return err
 	}
@@ -411,7 +411,7 @@ func (s *Session) awaitAck(ctx context.Context, r *client.Room, future *client.P
 	}
 	receipt := map[string]any{"room": r.ID(), "seq": seq}
 	if future.WasAlreadyStored() {
-		s.Infof("Already stored: message #%d of room %s has this ID, and stays as it is.", seq, r.ID())
+		s.Infof("Already stored: message #%d of room %s has this ID, so the new message was ignored.", seq, r.ID())
 		receipt["already"] = true
 	}
 	switch {

@@ -90,7 +90,7 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 		// a usage error, or systemd would restart until the room's sequence reaches the stale cursor
 		if !started && f != nil && f.CursorFile != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict {
 			return &term.UsageError{
-				Problem: err.Error(), Next: bus.Command("rm %s, and the same command with --from and the time of the backup", f.CursorFile),
+				Problem: err.Error(), Next: bus.Command("rm %s, then run the command again with --from set to the time of the backup", f.CursorFile),
 			}
 		}
 		return err
@@ -392,7 +392,7 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 		m.Infof("%s", RebuiltHostNotice(member))
 		return
 	}
-	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s", g.RotatedByName(),
+	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s whether they expected this", g.RotatedByName(),
 		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
 }
 

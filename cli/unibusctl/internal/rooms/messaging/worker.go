@@ -103,7 +103,7 @@ func (w *worker) run(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() {
 		isSignal := !errors.As(context.Cause(ctx), new(*bus.Error))
 		if n := w.running.Load(); n > 0 && isSignal {
-			w.Infof("taking no more jobs; waiting up to %s (--grace) for %d running", w.Grace, n)
+			w.Infof("taking no more jobs; waiting up to %s (--grace) for %d running to finish", w.Grace, n)
 		}
 	})()
 	err := w.queue.Consume(ctx, client.ConsumeOptions{
@@ -115,7 +115,7 @@ func (w *worker) run(ctx context.Context) error {
 
 func (w *worker) notePause(ctx context.Context) {
 	if info, err := w.queue.Info(ctx); err == nil && info.Paused {
-		w.Infof("The queue is paused. To go on: %s", bus.Command("unibusctl queue resume %s %s", w.Room, w.Queue))
+		w.Infof("The queue is paused. To resume it: %s", bus.Command("unibusctl queue resume %s %s", w.Room, w.Queue))
 	}
 }
 
@@ -130,7 +130,7 @@ func (w *worker) checkCommandAtStart(ctx context.Context) error {
 	if info, err := w.queue.Info(ctx); err != nil || info.InProgress+info.Returned > 0 {
 		return bus.E(bus.Invalid, "the command cannot be run: %w", fault)
 	}
-	w.Infof("WARNING: the first job will end this worker, unless this is corrected: %v", fault)
+	w.Infof("WARNING: the --exec command can't run, so this worker will exit on its first job unless you fix it: %v", fault)
 	return nil
 }
 
@@ -163,7 +163,8 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 		if hasLostAccess(ctx) { // the job goes to another worker, whatever the grace period
 			time.AfterFunc(forward.DefaultGrace, cancel)
 		} else if isLast, _ := job.IsLastDelivery(jobCtx); isLast {
-			w.Infof("job %d is in its last delivery, and may finish beyond --grace: another signal would make it a dead letter", job.Seq)
+			w.Infof("job %d is in its last delivery attempt, so it may run beyond --grace. Another signal would stop it and "+
+				"make it a dead letter", job.Seq)
 		}
 	})()
 
@@ -184,7 +185,7 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 	case code != bus.Unavailable:
 		w.warnUnreported(job, err)
 	case jobCtx.Err() == nil: // otherwise Consume makes the first attempt
-		w.Infof("WARNING: the result of job %d is not confirmed yet, and is kept: %v", job.Seq, err)
+		w.Infof("WARNING: the result of job %d is not confirmed yet, so this worker will send it again: %v", job.Seq, err)
 	}
 }
 
@@ -211,7 +212,7 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 		if isLast, _ := job.IsLastDelivery(jobCtx); !isLast {
 			return failure
 		}
-		w.Infof("WARNING: job %d is in its last delivery, so it runs again here: %v", job.Seq, failure)
+		w.Infof("WARNING: job %d is in its last delivery attempt, so this worker retries it instead of returning it to the queue: %v", job.Seq, failure)
 		if isUnstarted {
 			pause(ctx, unstartedDelay)
 		}
@@ -277,17 +278,17 @@ func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, fai
 	case isLast && err == nil: // if the limit is unknown, the servers enforce it
 		reason = fmt.Sprintf("%s in delivery %d, the last one", reason, job.Deliveries)
 	case ctx.Err() != nil && jobCtx.Err() != nil:
-		w.Infof("job %d is handed back", job.Seq)
+		w.Infof("job %d is handed back to the queue", job.Seq)
 		return job.Nak(jobCtx)
 	case ctx.Err() != nil:
-		w.Infof("job %d is handed back: %v", job.Seq, failure)
+		w.Infof("job %d is handed back to the queue: %v", job.Seq, failure)
 		return job.Nak(jobCtx)
 	case errors.As(failure, new(*supervisor.StartError)):
-		w.Infof("WARNING: job %d is handed back: %v", job.Seq, failure)
+		w.Infof("WARNING: job %d is handed back to the queue: %v", job.Seq, failure)
 		return job.NakWithDelay(jobCtx, unstartedDelay)
 	default:
 		delay := retryDelay(w.RetryDelay, job.Deliveries)
-		w.Infof("WARNING: job %d has failed in delivery %d: %v; again in %s", job.Seq, job.Deliveries, failure, delay)
+		w.Infof("WARNING: job %d has failed in delivery %d: %v; retrying in %s", job.Seq, job.Deliveries, failure, delay)
 		return job.NakWithDelay(jobCtx, delay)
 	}
 	if err := job.Term(jobCtx, reason); err != nil {

@@ -19,7 +19,8 @@ const (
 	maxSuspicionPause = 10 * time.Second
 )
 
-var errMissingTools = fmt.Errorf("this worker takes jobs slowly, because %d in a row could not run a program", maxMissingTools)
+var errMissingTools = fmt.Errorf("this worker takes jobs slowly, because %d jobs in a row failed with a missing or "+
+	"non-executable program", maxMissingTools)
 
 // workerHealth keeps a worker from taking jobs while it would fail every job. It is safe for concurrent use.
 type workerHealth struct {

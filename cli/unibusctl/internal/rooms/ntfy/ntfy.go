@@ -75,8 +75,8 @@ func ParseURL(s string) (*url.URL, error) {
 	// An unescaped / ? or # ends the host, so the rest of the password would be taken for the path, and printed.
 	isMisparsed := err != nil || strings.Contains(u.EscapedPath()+u.RawQuery+u.Fragment, "@")
 	if strings.Contains(s, "@") && isMisparsed {
-		return nil, bus.E(bus.Invalid, "the password in the address of the ntfy server has a character such as / ? # or %%: "+
-			"set NTFY_USER and NTFY_PASSWORD in the file of --env-file instead")
+		return nil, bus.E(bus.Invalid, "the password in the ntfy URL contains a reserved character such as / ? # or %%: set NTFY_USER "+
+			"and NTFY_PASSWORD in the --env-file instead")
 	}
 	if err != nil || !slices.Contains([]string{"http", "https"}, u.Scheme) || u.Host == "" || u.RawQuery+u.Fragment != "" {
 		return nil, bus.E(bus.Invalid, "invalid ntfy address: it must look like https://ntfy.example.org")

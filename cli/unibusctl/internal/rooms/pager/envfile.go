@@ -57,7 +57,7 @@ func ParseEnvFile(data []byte) (f EnvFile, err error) {
 		a.BeforeComment = valueBeforeComment(rest[strings.IndexByte(rest, '=')+1:])
 		var isClosed bool
 		if a.Value, rest, isClosed = cutValue(rest[len(match[0]):]); !isClosed {
-			return EnvFile{}, bus.E(bus.Invalid, "line %d: the quote of %s is not closed", line, a.Name)
+			return EnvFile{}, bus.E(bus.Invalid, "line %d: the value of %s is missing its closing quote", line, a.Name)
 		}
 		if strings.ContainsRune(a.Value, 0) {
 			return EnvFile{}, bus.E(bus.Invalid, "line %d: %s contains a NUL byte", line, a.Name)

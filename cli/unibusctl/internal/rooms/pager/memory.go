@@ -61,7 +61,7 @@ func (p *pager) save() {
 		p.saved = raw
 	} else if !p.hasWarned {
 		p.hasWarned = true
-		p.WarnAlways("after a restart the pager will not know the confirmed phones, or whom to tell of an outage: %v; "+
-			"--state names another file", err)
+		p.WarnAlways("cannot save the pager's state, so after a restart it won't know the confirmed phones or whom to notify of an "+
+			"outage: %v. Choose another file with --state", err)
 	}
 }

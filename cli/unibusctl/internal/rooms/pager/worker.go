@@ -188,7 +188,7 @@ func (w *worker) acknowledge(ctx context.Context, p press) error {
 		return err
 	}
 	if !slices.Contains(members.pageable(w.now()), p.By) {
-		w.WarnAlways("%s has pressed a button, but may not write in room %s now", p.By, w.opts.Room)
+		w.WarnAlways("ignored a button press from %s, who may not write in room %s now", p.By, w.opts.Room)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)

@@ -79,7 +79,7 @@ export function showTokens({ tokens, grants }, account, top) {
   showList({
     id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
     beside: account !== "" && grants.some(mayChange) && button("new-token", "Create a token", () => createToken(account, top)),
-    empty: account ? "A login token lets a NATS program connect without an nkey." : "None.",
+    empty: account ? "A login token lets a NATS application connect without an nkey." : "None.",
   });
 }
 
@@ -120,7 +120,7 @@ function grantAccess(account, grants) {
       select.options[0].text = grant ? "unchanged" : "choose…";
     }
     const isReplaced = mode.value !== "" && Boolean(grant?.rights.groups?.length);
-    present.replaceChildren(grant ? el("div", {}, remark(`${grant.handle} has now:`), showRights(grant.rights), isReplaced && remark("the rights that you have chosen replace all of this.", true)) :
+    present.replaceChildren(grant ? el("div", {}, remark(`${grant.handle} has now:`), showRights(grant.rights), isReplaced && remark("the permissions you selected will replace all of these.", true)) :
       remark("For presets and subject patterns, use unibusctl account grant."));
   };
   user.oninput = mode.onchange = explain;
@@ -135,7 +135,7 @@ function grantAccess(account, grants) {
 function endAccess({ handle, nkey: user, app_account: account }) {
   ask({
     title: `End the access of ${handle} to ${account}?`, yes: "End access", keep: "Keep", bad: true,
-    text: "This closes their connections to the account, and ends their login tokens for it. Its streams stay.",
+    text: "This closes their connections to the account, and revokes their login tokens for it. The account's streams are kept.",
     fields: [previewRevoke({ user, account })],
     act: (_, out) => change(out, "ungrant", { account, user }),
   });
@@ -144,12 +144,12 @@ function endAccess({ handle, nkey: user, app_account: account }) {
 /** @param {string} account @param {Top} top */
 function createToken(account, top) {
   ask({
-    title: "Create a login token for " + account, yes: "Create token", text: top.admin ? "For yourself, or for a machine that has access." : undefined,
+    title: "Create a login token for " + account, yes: "Create token", text: top.admin ? "You can create a token for yourself, or for a machine user with access." : undefined,
     fields: [top.admin && field("User", userInput(top.me)), field("Name, to tell what it is for", el("input", { name: "name", autocomplete: "off" })),
       field("Expires", choice("hours", { 24: "in a day", 2160: "in 90 days", 8760: "in a year", 0: "never" }, "2160"))],
     act: async (form, out) => {
       const made = await act("token", { account, user: valueOf(form, "user") || top.nkey, text: valueOf(form, "name"), ...lifetime(valueOf(form, "hours")) });
-      return reveal(form, out, el("p", {}, `This is shown only now. A NATS client connects with it as ${made.handle}: as its token, as its password, or in its URL.`), cmd(made.token));
+      return reveal(form, out, el("p", {}, `This is shown only now. To connect as ${made.handle}, use it as the NATS client's token or password, or put it in the URL.`), cmd(made.token));
     },
   });
 }

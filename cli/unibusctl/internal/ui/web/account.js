@@ -104,7 +104,7 @@ function drawFigures(account) {
   put(attention.length ? el("section", { id: "attention", class: "attention", "aria-label": "Needs attention" }, itemList(attention)) : hiddenSection("attention"));
   put(list?.total ? el("div", { id: "graphs", class: "figures" },
     graph("New messages per second", ratesOf(pointsOf(history, "last_seq")), perSecond),
-    graph("Most pending of one consumer", pointsOf(history, "max_pending"), count)) : hiddenSection("graphs"));
+    graph("Largest consumer backlog", pointsOf(history, "max_pending"), count)) : hiddenSection("graphs"));
   if (list) showStreams(account, list);
   else if (figures) showStreamNames(account, figures);
 }
@@ -113,9 +113,9 @@ function drawFigures(account) {
 function showStreams(account, list) {
   showList({
     id: "streams", title: "Streams and buckets", rows: list.streams, columns: streamColumns(false), words: s => `${s.name} ${kindOf(s)} ${s.condition}`,
-    beside: list.total > 0 && el("span", { class: "soft wide" }, "the worst first; the bold replica leads"),
+    beside: list.total > 0 && el("span", { class: "soft wide" }, "problems first; the leader is in bold"),
     below: [gaps(list), list.total > list.streams.length && el("p", { class: "soft" }, `These are the worst ${count(list.streams.length)} of ${count(list.total)}.`)],
-    empty: account.usage.streams ? "The nodes have not measured them yet." : "The programs of this account have created none yet.",
+    empty: account.usage.streams ? "Statistics have not been collected yet." : "No application has created a stream in this account yet.",
   });
 }
 
@@ -132,7 +132,7 @@ function showStreamNames(account, { data, fault }) {
   };
   showList({
     id: "streams", title: "Streams and buckets", rows, words: s => s.name,
-    empty: account.usage.streams ? "Only users with full access see their names." : "The programs of this account have created none yet.",
+    empty: account.usage.streams ? "Only users with full access see their names." : "No application has created a stream in this account yet.",
     columns: [
       { title: "Name", class: "name", cell: s => rowLink(messagesOf(s.name), foreign(s.name)) },
       { title: "Kind", cell: kindOf },

@@ -38,7 +38,7 @@ function draw({ accounts, missing }) {
   else headline(accounts.length ? `${all}, with ${plural(accounts.reduce((sum, a) => sum + a.usage.streams, 0), "stream")}.` : "There is no application account.");
   showList({
     id: "accounts", title: "Accounts", rows: accounts, words: a => a.name, below: silentNodes(missing, "its connections and streams are not counted"),
-    empty: [el("p", {}, "An application account is an ordinary NATS account, for programs that know nothing of rooms. An operator declares it:"),
+    empty: [el("p", {}, "An application account is an ordinary NATS account, which applications use with standard NATS clients. An operator can create one:"),
       cmd("unibusctl help declare-accounts")],
     columns: [
       { title: "Account", cell: a => [rowLink("accounts/" + a.name, a.name), " ", plate(a.finding), a.problems > 1 && soft(` and ${count(a.problems - 1)} more`)] },

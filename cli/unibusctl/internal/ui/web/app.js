@@ -63,7 +63,7 @@ function closed() {
   $("#fires").hidden = true;
   $("#main").className = "page";
   $("#main").replaceChildren(el("section", { class: "empty" }, el("h1", {}, "This page needs a new link."),
-    el("p", {}, "A link works once, within a minute. Press Enter in the terminal where unibusctl ui runs, and it prints another one. If it does not run, start it:"), cmd("unibusctl ui")));
+    el("p", {}, "A link works once, within a minute. For a new link, press Enter in the terminal where unibusctl ui is running. If it has stopped, start it:"), cmd("unibusctl ui")));
 }
 
 // -- Events --
@@ -157,7 +157,7 @@ function ended(fault) {
 setInterval(() => {
   tick();
   for (const t of $$("[data-heard]")) t.textContent = Date.now() - last < 2500 ? "just now" : Math.round((Date.now() - last) / 1000) + "s ago";
-  if (!over && Date.now() - last > 5000 && sessionStorage.session) bar(el("b", {}, "No updates since " + time(last) + "."), "Its unibusctl does not answer.");
+  if (!over && Date.now() - last > 5000 && sessionStorage.session) bar(el("b", {}, "No updates since " + time(last) + "."), "The unibusctl ui process is not responding.");
 }, 1000);
 
 // -- The frame --

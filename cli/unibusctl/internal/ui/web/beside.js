@@ -13,7 +13,7 @@ const right = m => el("small", {}, does[m.role], m.topics && ", some topics", m.
 
 // A hook that has expired is missed where its messages would be.
 const expired = h => h.expires_at && new Date(h.expires_at) < Date.now();
-export const silent = hooks => hooks.filter(expired).map(h => el("div", { class: "fault" }, el("p", {}, `The hook ${h.name} has expired: nothing can come from it since ${when(h.expires_at)}.`), cmd(`unibusctl hook renew ${h.room} ${h.name} --expires 365d`)));
+export const silent = hooks => hooks.filter(expired).map(h => el("div", { class: "fault" }, el("p", {}, `The hook ${h.name} has expired: it has been unusable since ${when(h.expires_at)}.`), cmd(`unibusctl hook renew ${h.room} ${h.name} --expires 365d`)));
 
 export function beside() {
   const { about, room, top } = here;
@@ -26,9 +26,9 @@ export function beside() {
     lists.people,
     may && el("button", { id: "add", class: "btn add", onclick: add }, "Add a member"),
     about.encrypted && [el("h2", {}, "Room fingerprint"), about.say ? el("p", {}, sentence(about.say)) : about.keyed ?
-      el("p", {}, "Compare it with other members by voice: ", el("b", { class: "num" }, about.number)) : el("p", {}, "You wait for its key. The first owner who is online makes it."),
-    about.appointed?.length > 0 && el("div", { class: "fault", role: "alert" }, about.appointed.map(a => el("p", {}, el("bdi", {}, a.admin), " has appointed ", el("bdi", {}, a.owner), ` as an owner, ${when(a.at)}. They read all messages since.`)),
-      el("p", {}, "Ask them why. If it is right:"), cmd(about.verify))],
+      el("p", {}, "Compare it with other members by voice: ", el("b", { class: "num" }, about.number)) : el("p", {}, "You will get the room's key as soon as an owner is online."),
+    about.appointed?.length > 0 && el("div", { class: "fault", role: "alert" }, about.appointed.map(a => el("p", {}, el("bdi", {}, a.admin), " has appointed ", el("bdi", {}, a.owner), ` as an owner, ${when(a.at)}. They can read all messages sent since then.`)),
+      el("p", {}, "Ask them why. If this was intended, run:"), cmd(about.verify))],
     about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Webhooks"),
       el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
       may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a webhook")],
@@ -45,14 +45,14 @@ function hook(h) {
   const what = choice("what", { renew: "make a new secret", unhook: "revoke the hook" }, "renew");
   ask({
     title: h ? `${h.name}, a hook of ${room}` : "Add a webhook to " + room, yes: h ? "Change" : "Add",
-    text: h ? "If you make a new secret, the old one works for another hour. If you revoke the hook, it stops at once." : "A program gets an address to send messages to, and can do nothing else.",
+    text: h ? "If you make a new secret, the old one works for another hour. If you revoke the hook, it stops at once." : "A webhook lets an application publish to this room over HTTP. It grants no other access.",
     fields: [h ? field("Change", what) : field("Name", el("input", { name: "name", required: true, autocomplete: "off" }))],
     act: async (form, out) => {
       const made = await act(h ? what.value : "hook", { room, name: h?.name ?? form.elements.name.value.trim() });
       if (!made.url) return;
       for (const f of form.querySelectorAll(".field, form > p")) f.remove();
       if (h?.reads) out.replaceChildren(el("p", {}, "This is shown only now. Whoever has it can read this room:"), cmd(made.curl));
-      else out.replaceChildren(el("p", {}, "This is shown only now. Whoever has it can send messages here:"), cmd(made.curl), el("p", {}, "For programs that cannot send a header. Proxies log this address:"), cmd(made.url));
+      else out.replaceChildren(el("p", {}, "This is shown only now. Whoever has it can send messages here:"), cmd(made.curl), el("p", {}, "Use this URL only if the sender cannot set a header, because proxies may log its secret:"), cmd(made.url));
       return true;
     },
   });
@@ -83,7 +83,7 @@ function member(m, may) {
   const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
   ask({
     title: `${m.handle} in ${room}`, yes: "Change",
-    text: m.by_group && "They have this room through a single sign-on group. A change that does not expire makes the membership permanent, unless it changes only the topics.",
+    text: m.by_group && "They have access through a single sign-on group. A change that does not expire makes the membership permanent, unless it changes only the topics.",
     fields: [field("Role", how), ends(m.expires_at), ...(here.about.encrypted ? [] : topicFields(m.topics))],
     act: async (form, out) => {
       const hours = form.elements.for.value, ranks = Object.keys(does);

@@ -80,14 +80,14 @@ function backupsPart(saved) {
   const plate = word => el("span", { class: "plate warn" }, word);
   const lines = saved.problems.map(what => el("p", {}, plate("problem"), ` ${what[0].toUpperCase()}${what.slice(1)}.`));
   if (saved.say) {
-    let offsite = "No copy off the site is on record.";
-    if (saved.offsite_at && !saved.read_back) offsite = `Your command has taken the one made ${when(saved.offsite_at)}; nothing was read back.`;
-    else if (saved.offsite_at === saved.at) offsite = "It has left the site, and was found there.";
-    else if (saved.offsite_at) offsite = `The newest off the site was made ${when(saved.offsite_at)}.`;
+    let offsite = "No off-site copy is on record.";
+    if (saved.offsite_at && !saved.read_back) offsite = `Your upload command accepted the backup made ${when(saved.offsite_at)}, but the copy was not verified.`;
+    else if (saved.offsite_at === saved.at) offsite = "It was uploaded off-site and found at the destination.";
+    else if (saved.offsite_at) offsite = `The newest off-site backup was made ${when(saved.offsite_at)}.`;
     const isOnlyOld = saved.old && !saved.problems.length;
     lines.push(el("p", {}, isOnlyOld && plate("old"), ` The newest was made ${when(saved.at)}: ${saved.say}. ${offsite}`));
   } else {
-    lines.push(el("p", {}, plate("none"), " No backup is on record. Only a complete one counts."));
+    lines.push(el("p", {}, plate("none"), " No backup is on record. Incomplete backups are not counted."));
   }
   if (!saved.scheduled) lines.push(el("p", {}, "No backups are scheduled."));
   if (saved.next) lines.push(cmd(saved.next));

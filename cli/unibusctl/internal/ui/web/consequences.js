@@ -19,6 +19,6 @@ export function previewRevoke(about) {
   const box = el("div", { "aria-live": "polite" });
   act("preview", about).then(
     notes => box.append(consequences(notes) || ""),
-    () => box.append(el("p", { class: "soft" }, "What this ends or leaves behind could not be read.")));
+    () => box.append(el("p", { class: "soft" }, "Could not load the side effects of this change.")));
   return box;
 }

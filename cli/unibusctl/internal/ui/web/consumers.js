@@ -140,7 +140,7 @@ function draw() {
   ];
   if (query.stream) columns.push({ title: "Backlog", class: "wide", cell: c => smallGraph("Backlog", backlogOf(c), period()) });
   put(section(
-    consumers.length ? table(columns, consumers) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No program has created one."),
+    consumers.length ? table(columns, consumers) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No application has created a consumer."),
     pager(id, page, pageSize, offset => load({ offset }))));
   put(el("div", { id: "consumer-graphs", class: "figures", hidden: !drawn }, drawn && graphsOf(drawn)));
 }

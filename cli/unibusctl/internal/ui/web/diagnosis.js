@@ -34,7 +34,7 @@ export const summary = handle => [foreign(handle), state && ` ${state}.`];
 /** @param {Update<Diagnosis>} update @param {Top} top */
 export function heard({ data, fault }, top) {
   state = data?.state ?? "";
-  if (!data) return put(el("div", { id: "diagnosis", class: "console" }, fault ? trouble(fault) : soft("This node knows no more about this user.")));
+  if (!data) return put(el("div", { id: "diagnosis", class: "console" }, fault ? trouble(fault) : soft("This node has no further information about this user.")));
   if (!document.getElementById("refusals")) put(el("div", { id: "diagnosis", class: "console" }, sections.map(hiddenSection)));
   const none = `None since ${when(data.known_since)}.`;
   put(incidents("refusals", "Last refused logins", data.refusals ?? [], none));

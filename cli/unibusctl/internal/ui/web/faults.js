@@ -16,7 +16,7 @@ export const intentOf = intent => [
 
 /** @param {Origin} origin */
 function stateOf(origin) {
-  if (origin.condition === "diverged") return "it was created again, and this mirror skips the sequence numbers that it had";
+  if (origin.condition === "diverged") return "it was recreated, and this mirror skips messages that reuse earlier sequence numbers";
   if (origin.error_code === streamNotFound) return "there is no such stream";
   if (origin.condition === "silent") return ["nothing heard for ", age(origin.silent_since)];
   return plural(origin.lag, "message") + " to copy";

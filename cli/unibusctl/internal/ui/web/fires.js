@@ -80,7 +80,7 @@ const actions = g => g.which && el("p", { class: "actions" },
   g.snoozed && !g.waiting && button(g, "ack", "Acknowledge"),
   (g.by || g.snoozed) && button(g, "unack", g.by ? "Unacknowledge" : "End snooze"),
   el("button", { id: "resolve-" + nameOf(g), class: "btn", data: { which: g.which }, onclick: () => ask({
-    title: `Resolve ${g.n > 1 ? g.n + " alerts" : "this alert"}?`, yes: "Resolve", text: "Nobody is paged any more. An alert that its source reports again fires again.",
+    title: `Resolve ${g.n > 1 ? g.n + " alerts" : "this alert"}?`, yes: "Resolve", text: "This stops the paging. If the monitoring system reports an alert again, it reopens.",
     act: async () => { await act("alert", { room: g.room, verb: "resolve", which: g.which }); },
   }) }, "Resolve"));
 

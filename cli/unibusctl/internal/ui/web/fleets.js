@@ -39,7 +39,7 @@ export function heard(update, top) {
   const patterns = new Map(invites.map(i => [i.id, i.reusable.handles]));
   showList({
     id: "hosts", title: "Hosts", rows: hosts, words: h => `${h.handle} ${h.state} ${h.node}`,
-    empty: "The hosts that reusable invites enrol are listed here, the absent ones first.", below: silentNodes(missing, "who is connected there is not known"),
+    empty: "Hosts that join with a reusable invite are listed here, offline hosts first.", below: silentNodes(missing, "who is connected there is not known"),
     columns: [
       { title: "Host", cell: h => rowLink("people/" + h.handle, h.handle) },
       { title: "State", cell: h => h.state === "connected" ? "connected to " + h.node : el("span", { class: "plate" + (h.state === "absent" ? " warn" : "") }, h.state) },

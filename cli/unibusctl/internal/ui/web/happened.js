@@ -59,7 +59,7 @@ async function verify(e) {
   b.disabled = true; b.textContent = "Verifying…";
   try {
     const r = await act("verify");
-    ask({ title: r.ok ? "The audit log is intact." : "The audit log failed verification.", yes: "Close", text: r.ok ? `${r.entries} entries in ${r.blocks} blocks fit together. The node that answered says so; this machine checks it by itself with:` : r.findings[0]?.problem,
+    ask({ title: r.ok ? "The audit log is intact." : "The audit log failed verification.", yes: "Close", text: r.ok ? `${r.entries} entries in ${r.blocks} blocks are consistent, according to the node that answered. To verify them independently, run:` : r.findings[0]?.problem,
       fields: [cmd("unibusctl --direct audit verify")], act: async () => {} });
   } catch (fault) { b.after(trouble(fault)); }
   b.disabled = false; b.textContent = "Verify the audit log";
@@ -77,7 +77,7 @@ function story() {
     list.append(event(e, opened));
   }
   if (!shown.length) parts.push(el("p", { class: "soft none" }, kind === "no" ? "Nothing was denied." : "No events match."));
-  if (data.cut) parts.push(el("p", { class: "soft none" }, "There is more: name a user, an account or a room, or ask unibusctl audit list."));
+  if (data.cut) parts.push(el("p", { class: "soft none" }, "There are more entries. Filter by user, account or room, or run unibusctl audit list."));
   put(el("section", { id: "story", class: "story" }, night(shown), parts));
 }
 

@@ -76,7 +76,7 @@ function publisher(room) {
 
 /** Says which messages the table can have. @param {Grant} room @param {Inspection} shown */
 function scope(room, { messages, total }) {
-  if (room.state && total > messages.length) return `The first ${count(messages.length)} of ${count(total)} values. A filter finds the others.`;
+  if (room.state && total > messages.length) return `The first ${count(messages.length)} of ${count(total)} values. Use a filter to find the others.`;
   if (room.state) return total ? "The current value of each topic." : "No topic has a value.";
   const found = messages.length ? `The newest ${count(messages.length)}` : "No message";
   if (!room.durable) return found + " since unibusctl ui began. The room stores nothing.";

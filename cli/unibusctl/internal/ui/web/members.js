@@ -65,5 +65,5 @@ function machineSection(machines, presence, list, redraw) {
     isLong && el("input", { id: "find-machine", type: "search", placeholder: label, "aria-label": label, autocomplete: "off", value: search, oninput }),
     list(found.slice(0, maxMachines)),
     found.length > maxMachines && el("p", { class: "soft" }, `and ${found.length - maxMachines} more`),
-    !found.length && el("p", { class: "soft" }, "No machine has such a name."));
+    !found.length && el("p", { class: "soft" }, "No machine matches that name."));
 }

@@ -51,7 +51,7 @@ const over = u => u.expires_at && new Date(u.expires_at) < Date.now();
 const ends = u => u.status !== "active" ? el("span", { class: "plate" }, u.status) : !u.expires_at ? "" : el("span", { class: over(u) ? "plate warn" : "" }, (over(u) ? "expired " : "") + when(u.expires_at));
 
 // vouched says from which groups of the company somebody has their rooms.
-const vouched = a => (a.groups.join(", ") || "no group that opens rooms") + (a.lacks_at && a.groups.length ? "; no longer reported by the provider" : "");
+const vouched = a => (a.groups.join(", ") || "no group that grants room access") + (a.lacks_at && a.groups.length ? "; no longer reported by the provider" : "");
 
 let sought = ""; // a part of the names that are listed
 const manyUsers = 12, maxMachines = 10;
@@ -166,9 +166,9 @@ function proven() {
   });
   const steps = c ? [["Stored", "revision " + c.revision], ["Services confirmed", `${c.holders - (c.expired?.length ?? 0)} of ${c.holders}`], c.servers && ["Servers without open connections", c.servers], c.servers && ["Connections closed", c.closed]].filter(Boolean) : [["Stored", Object.values(far).includes("done") ? "yes" : "…"], ["Services confirmed", "…"]];
   const state = sure ? `Confirmed on all nodes in ${c.elapsed_ms} ms.` :
-    !c && silent.size ? "A node that does not answer may use the old rights for up to 10 s." :
+    !c && silent.size ? "A node that does not answer may use the old permissions for up to 10 s." :
     !c ? "Every auth service gets the change" + (what === "resume" ? "." : ", and closes the user's connections.") :
-    what === "resume" ? "" : "Connections to nodes that have not confirmed the change may still be open." + (again(what) ? " This page asks again when all nodes answer." : "");
+    what === "resume" ? "" : "Connections to nodes that have not confirmed the change may still be open." + (again(what) ? " This page will check again when all nodes are reachable." : "");
   const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? "." : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
     el("p", {}, state),
     c?.kept && el("p", {}, "An admin replaced their key, which is not revoked."),

@@ -82,7 +82,7 @@ function drawLetters(q) {
   put(el("section", { id: "letters", class: "part", "aria-label": "Dead letters" },
     el("header", {}, el("h2", {}, "Dead letters"), q.owner && q.dead_letters > 1 && el("div", { class: "row" },
       button("retry-all", "Retry all", retryAll), button("discard-all", "Discard all", () => discard({ all: true }), "bad"))),
-    q.letters.length ? table(columns, q.letters) : el("div", { class: "nothing" }, q.dead_letters ? "None is left on this page." : "No failed job waits for a decision."),
+    q.letters.length ? table(columns, q.letters) : el("div", { class: "nothing" }, q.dead_letters ? "None is left on this page." : "There are no failed jobs to retry or discard."),
     isPaged && el("div", { class: "pager" }, soft(`${count(q.letters.length)} of ${count(q.dead_letters)}, the oldest first`),
       cursor !== "" && el("a", { id: "first-letters", class: "btn", href: address }, "First"),
       q.next > 0 && el("a", { id: "next-letters", class: "btn", href: `${address}/${q.next}` }, "Next")),
@@ -126,7 +126,7 @@ const repair = (change, which = {}) => act("repair", { room: page?.room, queue: 
 
 /** @param {"pause" | "resume"} change */
 function setPaused(change) {
-  const outcome = change === "pause" ? "Paused. Running jobs go on, and new ones are stored." : "Resumed.";
+  const outcome = change === "pause" ? "Paused. Running jobs continue, and new ones are stored." : "Resumed.";
   repair(change).then(() => report(outcome), fault => report(trouble(fault)));
 }
 
@@ -165,7 +165,7 @@ function discard(which) {
 function purge() {
   ask({
     title: `Drop ${plural(page ? unfinished(page) : 0, "unfinished job")} permanently?`, yes: "Purge", keep: "Keep", bad: true,
-    text: "Other queues still get them, and dead letters stay. A running job goes on, but is not retried.",
+    text: "Other queues are not affected, and dead letters are kept. Running jobs continue, but are not retried.",
     act: async () => report(`Purged ${plural(await repair("purge"), "job")}.`),
   });
 }

@@ -47,7 +47,7 @@ function draw(page, hasAccounts) {
   headline(summary(page), page.unread > 0 && soft(`${plural(page.unread, "room")} still to read`));
   showList({
     id: "queues", title: "Queues of rooms", rows: page.queues, words: q => `${q.room}/${q.name} ${q.finding.label}`,
-    empty: [el("p", {}, "A queue shares the jobs of a durable room among workers. An owner of the room creates one:"), cmd("unibusctl queue create ROOM NAME")],
+    empty: [el("p", {}, "A queue shares the jobs of a durable room among workers. A room owner can create one:"), cmd("unibusctl queue create ROOM NAME")],
     beside: hasAccounts && el("a", { href: "#/accounts" }, "Work queues of accounts"),
     below: page.failed.slice(0, 5).map(why => el("p", { class: "soft" }, "Not listed: ", foreign(why))),
     columns: [

@@ -117,8 +117,8 @@ function talk() {
   }
   if (!room) {
     put(el("section", { id: "talk", class: "talk" }, el("div", { class: "empty" },
-      !top.me ? [el("h1", {}, top.why ? "Your rooms are not known now." : "Loading your rooms…"), top.why && el("p", {}, sentence(top.why))] : top.rooms.length ? el("p", { class: "soft" }, "Choose a room.") :
-        [el("h1", {}, "You are in no room yet."), el("p", {}, "People and programs talk in rooms, and only members can read them. Ask somebody to add you, or begin:"), el("button", { id: "make", class: "btn main", onclick: make }, "Create a room")])));
+      !top.me ? [el("h1", {}, top.why ? "Your room list is not available." : "Loading your rooms…"), top.why && el("p", {}, sentence(top.why))] : top.rooms.length ? el("p", { class: "soft" }, "Choose a room.") :
+        [el("h1", {}, "You are in no room yet."), el("p", {}, "People and programs talk in rooms, and only members can read them. Ask a room owner to add you, or create a room:"), el("button", { id: "make", class: "btn main", onclick: make }, "Create a room")])));
     return;
   }
   put(el("section", { id: "talk", class: "talk", "aria-label": "Room " + room },

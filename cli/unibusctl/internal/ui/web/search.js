@@ -32,15 +32,15 @@ export function heard(e, top) {
 async function search() {
   const { words, by, room, since, until } = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim() || undefined]));
   const mine = ++round, say = (...what) => mine === round && hits.replaceChildren(...what.filter(Boolean));
-  if (!words && !by && !room && !since && !until) return say(el("p", { class: "soft" }, "All words that you name must be in a message. By and Room can be empty."));
-  say(el("p", { class: "soft" }, "Reading what your rooms have stored."));
+  if (!words && !by && !room && !since && !until) return say(el("p", { class: "soft" }, "Finds messages that contain all the words you enter. By and Room are optional."));
+  say(el("p", { class: "soft" }, "Searching stored messages."));
   try {
     const found = await act("search", { text: words, user: by, room, since: since && midnight(since), until: until && midnight(until, 1) });
     say(el("h2", {}, found.hits.length ? `${found.hits.length}${found.more ? " newest" : ""} message${found.hits.length === 1 ? "" : "s"}` : "Nothing was found."),
-      found.wrong.length > 0 && el("p", { class: "fault" }, `Not read to the end: ${found.wrong.join(", ")}. Search there alone, or from a later day.`),
+      found.wrong.length > 0 && el("p", { class: "fault" }, `Only partly searched: ${found.wrong.join(", ")}. Search one room at a time, or choose a later start date.`),
       el("ol", {}, found.hits.map(h => el("li", {}, el("a", { href: `#/rooms/${h.room}/${h.seq}`, data: { row: "" } }, h.room, ", ", el("time", { dateTime: h.at }, when(h.at))), " ", el("b", {}, who(h.name)),
         el("p", { dir: "auto" }, part(h.text, words))))),
-      found.more && el("p", { class: "soft" }, "There are older ones: name another word, or an end."));
+      found.more && el("p", { class: "soft" }, "There are older matches. Add a search word, or set an end date."));
   } catch (fault) { say(trouble(fault)); }
 }
 

@@ -86,7 +86,7 @@ function messageList({ messages, before, only_last: onlyLast }, filter, isOlder)
     { title: "Time", class: "n meta", cell: m => exactTime(m.at) },
     { title: bucket ? "Revision" : "Sequence", class: "n meta seq", cell: m => String(m.seq) },
   ];
-  const none = before ? "Nothing matches so far. Older goes on searching." : filter || isOlder ? "Nothing matches." : "It is empty.";
+  const none = before ? "Nothing matches so far. Select Older to keep searching." : filter || isOlder ? "Nothing matches." : "It is empty.";
   return [
     messages.length ? table(columns, messages) : el("p", { class: "nothing" }, none),
     onlyLast && el("p", { class: "soft" }, "Your grant allows only the newest one."),

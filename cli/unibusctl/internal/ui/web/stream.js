@@ -26,8 +26,8 @@ export function show(main, account, name, view) {
 /** The conditions of a stream that come before those of its consumers. @type {Record<string, string>} */
 const graveStates = {
   unavailable: "is unavailable", full: "is full, and refuses messages", losing: "loses jobs that no consumer matches", restoring: "is not fully restored",
-  diverged: "differs from its origin", silent: "hears nothing from its origin", unmatched: "has jobs that no consumer matches",
-  overloaded: "has had messages faster than it can store them",
+  diverged: "differs from its origin", silent: "has lost contact with its origin", unmatched: "has jobs that no consumer matches",
+  overloaded: "has received messages faster than it can store them",
 };
 
 /** @param {Stream} s */
@@ -84,8 +84,8 @@ function draw({ data: page, fault }) {
 
 /** @param {Page} page */
 function whyNoFigures({ coverage }) {
-  if (!coverage) return el("p", { class: "soft" }, "Its figures and consumers are for admins, auditors and users with full rights, on nodes of this release.");
-  return [el("p", {}, "It was deleted, or is too new for the figures. ", el("a", { href: `#/happened/24///${shown.account}/delete` }, "The audit log"), " says who has deleted a stream."), gaps(coverage)];
+  if (!coverage) return el("p", { class: "soft" }, "Only admins, auditors and users with full access can see its statistics and consumers. The nodes must also run this release.");
+  return [el("p", {}, "It was deleted, or is too new to have statistics. ", el("a", { href: `#/happened/24///${shown.account}/delete` }, "The audit log"), " says who has deleted a stream."), gaps(coverage)];
 }
 
 /** @param {Stream} s @param {Coverage | null} coverage */

@@ -103,8 +103,8 @@ export const measured = coverage => el("span", { class: "soft" }, coverage.measu
 /** Says what the figures lack. @param {Coverage} coverage */
 export function gaps({ missing, incomplete }) {
   const sentences = [
-    missing?.length && `There are no current figures from ${missing.join(" and ")}.`,
-    incomplete?.length && `The nodes read only a part of ${incomplete.join(" and ")}: it has too many streams or consumers.`,
+    missing?.length && `Current statistics are unavailable from ${missing.join(" and ")}.`,
+    incomplete?.length && `The nodes monitor only part of ${incomplete.join(" and ")}: it has too many streams or consumers.`,
   ].filter(Boolean);
   return sentences.length > 0 && el("p", { class: "soft", role: "status" }, sentences.join(" "));
 }

@@ -35,7 +35,7 @@ export function showWorkloads(logins, account, top) {
 /** @param {Workload} login */
 function revoke(login) {
   ask({
-    title: `Revoke the workload login ${login.name} of ${login.handle}?`, text: "This closes its connections, and no token from before works again.",
+    title: `Revoke the workload login ${login.name} of ${login.handle}?`, text: "This closes its connections, and permanently rejects tokens issued before now.",
     yes: "Revoke", keep: "Keep", bad: true, act: (_, out) => change(out, "unworkload", { user: login.nkey, id: login.name }),
   });
 }

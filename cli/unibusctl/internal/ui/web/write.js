@@ -7,12 +7,12 @@ export function writing() {
   const at = $("#writing"), { top, grant, room } = here;
   if (!at) return;
   if (!grant) return at.replaceChildren(top.me ? el("p", { class: "soft" }, "You are not in this room.") : "");
-  if (grant.role === "reader") return at.replaceChildren(el("p", { class: "soft" }, "You read here. An owner can let you write."));
+  if (grant.role === "reader") return at.replaceChildren(el("p", { class: "soft" }, "You have read-only access. Ask a room owner for write access."));
   // a browser keeps fields on its disk for a restart, unless autocomplete is off
   const text = el("textarea", { id: "write", rows: 1, "aria-label": "Write to " + room, placeholder: "Write to " + room, maxLength: 1e6, autocomplete: "off", value: drafts.get(room) ?? "", oninput: () => draft(room, text.value) });
   const pick = el("input", { type: "file", hidden: true, id: "pick", multiple: true, onchange: async () => { await uploads(pick.files); pick.value = ""; } });
   const form = el("form", {}, el("div", {}, el("button", { type: "button", class: "btn", onclick: () => pick.click() }, "File"), pick, text,
-    el("button", { class: "btn main" }, grant.encrypted ? "Send encrypted" : "Send")), el("p", { class: "soft" }, "Enter sends, Shift Enter begins a line"));
+    el("button", { class: "btn main" }, grant.encrypted ? "Send encrypted" : "Send")), el("p", { class: "soft" }, "Enter sends, Shift Enter adds a line"));
   text.onkeydown = e => { if (e.key === "Enter" && !e.shiftKey && !e.isComposing) { e.preventDefault(); form.requestSubmit(); } };
   text.onpaste = e => { if (e.clipboardData.files.length) { e.preventDefault(); uploads(e.clipboardData.files); } };
   form.onsubmit = e => { e.preventDefault(); if (text.value.trim()) { send(text.value); text.value = ""; draft(room, ""); } text.focus(); };
@@ -83,7 +83,7 @@ async function waiting(what, late, doing, room = here.room, instead = () => {}) 
 const sent = {};
 function send(text) {
   const to = here.room;
-  return waiting(text, "Not stored yet. It is kept here and sent by itself.", () => sent[to] = Promise.resolve(sent[to]).catch(() => {}).then(() => act("say", { room: to, text })));
+  return waiting(text, "Not stored yet. It is kept here and will be retried automatically.", () => sent[to] = Promise.resolve(sent[to]).catch(() => {}).then(() => act("say", { room: to, text })));
 }
 
 // -- Files --
