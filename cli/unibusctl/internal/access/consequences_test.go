@@ -306,7 +306,7 @@ func TestPlanOfSSOUsers(t *testing.T) {
 				s.Users = append(s.Users, old)
 				s.Invites = []bus.InviteInfo{{Status: bus.InviteUsed, UsedBy: &old.SignPub}}
 			},
-			file: "users: {eve: {}}\naccounts: {ci: {users: {eve: full}}}", want: "...eve chose this handle",
+			file: "users: {eve: {}}\naccounts: {ci: {users: {eve: full}}}", want: "...eve chose this username",
 		},
 	})
 }

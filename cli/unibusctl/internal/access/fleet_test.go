@@ -311,7 +311,7 @@ func TestMemberAsMapping(t *testing.T) {
 		"{role: writer, subscribe: a}":                                  `line 1: expected a list, found the text "a"`,
 		"{role: writer, until: ''}":                                     "line 1: until has no value",
 		"{role: writer, then: reader}":                                  "line 1: `then` requires `until`",
-		"{role: writer, topics: all, publish: [a]}":                     "line 1: write either",
+		"{role: writer, topics: all, publish: [a]}":                     "line 1: use either",
 		"{role: writer, subscibe: [a]}":                                 "line 1: field subscibe not found, did you mean subscribe?",
 		"[writer]":                                                      "line 1: expected a single value, found a list",
 	} {

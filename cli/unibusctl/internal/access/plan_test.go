@@ -140,7 +140,7 @@ func TestPlan(t *testing.T) {
 		"lost secrets":            {file: "users: {pat: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}", o: Options{LostSecrets: []string{"the invite of pat", "hook backup of room alerts"}}, steps: append(slices.Clip(withdrawn), "make hook backup of room alerts", "invite pat, member")},
 		"a hook in vault":         {file: "rooms: {vault: {encrypted: true, hooks: {backup: {}}}}", wrong: "cannot have hooks"},
 		"an admin by name":        {file: "users: {bob: {role: admin}}", wrong: "bob exists already, and a name makes nobody an admin"},
-		"a name that was chosen":  {file: "users: {eve: {}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", wrong: "eve chose this handle"},
+		"a name that was chosen":  {file: "users: {eve: {}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", wrong: "eve chose this username"},
 		"with a key":              {file: "users: {eve: {key: @eve}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", steps: []string{"make eve reader of room vault"}},
 		"as it is chosen":         {file: "users: {eve: {}}\nrooms: {ops: {durable: true, members: {eve: writer until 2026-12-23T04:00Z}}}"},
 		"somebody's program":      {file: "users: {unibus-x: {}}", wrong: "unibus is the name of a program"},

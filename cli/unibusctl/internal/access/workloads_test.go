@@ -53,7 +53,7 @@ func TestPlanOfWorkloads(t *testing.T) {
 			"...key old stop working for 1 workload login",
 		},
 		"pull requests": {nil, login("sub: 'repo:a/b:ref:main', repository_id: 7"), Options{}, "...pull requests may log in too: name event_name"},
-		"another URL":   {nil, "issuers: {prod: {url: 'https://other.example'}}", Options{}, "...keeps its URL"},
+		"another URL":   {nil, "issuers: {prod: {url: 'https://other.example'}}", Options{}, "...its URL must stay"},
 		"no grant":      {nil, "accounts: {shop: {}}\n" + login("sub: a"), pruneAll, "...needs a grant"},
 		"no issuer":     {fresh, account + login("sub: a"), Options{}, "...which neither the file nor the cluster has"},
 		"anybody":       {nil, login("ref: main"), Options{}, "...anybody with a token"},

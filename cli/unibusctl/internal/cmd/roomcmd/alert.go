@@ -38,7 +38,8 @@ func AlertCommand(a *cmdutil.App) *cli.Command {
 			alertActionCommand(a, alerts.Snooze, "pause paging for alerts without acknowledging them",
 				alertOperandHelp+"   unibusctl alert snooze alerts DiskFull --for 30m"),
 			alertActionCommand(a, alerts.Resolve, "mark alerts as resolved",
-				"If the monitoring system reports a resolved alert again, the alert reopens.\n\n"+alertOperandHelp+"   unibusctl alert resolve alerts DiskFull"),
+				"If the monitoring system reports a resolved alert again, the alert reopens.\n\n"+alertOperandHelp+
+					"   unibusctl alert resolve alerts DiskFull"),
 			alertTestCommand(a),
 		},
 	}

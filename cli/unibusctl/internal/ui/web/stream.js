@@ -26,7 +26,7 @@ export function show(main, account, name, view) {
 /** The conditions of a stream that come before those of its consumers. @type {Record<string, string>} */
 const graveStates = {
   unavailable: "is unavailable", full: "is full, and refuses messages", losing: "loses jobs that no consumer matches", restoring: "is not fully restored",
-  diverged: "differs from its origin", silent: "has lost contact with its origin", unmatched: "has jobs that no consumer matches",
+  diverged: "differs from its origin", silent: "hears nothing from its origin", unmatched: "has jobs that no consumer matches",
   overloaded: "has received messages faster than it can store them",
 };
 
