@@ -117,9 +117,11 @@ func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
 		Usage:       "use and operate unibus, a NATS cluster with user management",
 		Flags:       append(outputFlags(), cmdutil.GlobalFlags(a)...),
 		Subcommands: commands,
-		Description: "Guides work offline, as in unibusctl help webhooks: " + listGuides() + ".\n\n" +
-			"  unibusctl room create ops --durable\n  unibusctl invite create bob --room ops\n" +
-			"  unibusctl pub ops 'deploy begins'\n  unibusctl user list -o json",
+		Description: "You can read the guides offline, for example with `unibusctl help accounts`. The topics are: " + listGuides() + ".\n\n" +
+			"  unibusctl account add shop\n" +
+			"  unibusctl token create billing --account shop --expires never\n" +
+			"  unibusctl stream list shop\n" +
+			"  unibusctl user list -o json",
 	}
 }
 

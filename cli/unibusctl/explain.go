@@ -42,7 +42,7 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 	case e.Code == bus.Unavailable && reason == bus.ReasonUnreachable:
 		better = explainUnreachable(ctx, a)
 	case reason == bus.ReasonNoQuorum && a.IsStderrBrief(): // skip the extra queries for scripts
-		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "no quorum has answered the node in time, so it fails closed").
+		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node rejected the request because it has no quorum: too few other nodes responded in time").
 			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
 	case reason == bus.ReasonInvalidRoomID && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]):
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
@@ -50,9 +50,10 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
 	case reason == bus.ReasonInvalidRoomID && isSubjectOfAccount(a):
 		return bus.E(e.Code, "%w", err).
-			WithHint("this command is for rooms. For a NATS subject of an account, use the nats CLI: unibusctl account context --help")
+			WithHint("this command only works with rooms. For NATS subjects, set up the nats CLI: unibusctl account context --help")
 	case reason == bus.ReasonRoomArchived && e.Hint == "":
-		return bus.E(e.Code, "%w", err).WithHint("choose another name: old subjects, cursors and audit entries keep meaning the archived room")
+		return bus.E(e.Code, "%w", err).
+			WithHint("choose another name. An archived room keeps its name, because old subjects, cursors and audit entries refer to it")
 	case reason == bus.ReasonNotDurable:
 		if hint := durableHint(ctx, a, string(room)); hint != "" {
 			return bus.E(e.Code, "%w", err).WithHint("%s", bus.ShellLiteral(hint))
@@ -89,15 +90,18 @@ func explainUsage(a *cmdutil.App, usage *term.UsageError, err error) error {
 			Next:    bus.Command("unibusctl pub %s --topic %s %s", a.Args[0], a.Args[1], a.Args[2]),
 		}
 	case command == "room delete-message" && len(a.Args) > 2:
-		return with("it deletes one message at a time, and queue discard gives up several dead letters", "unibusctl queue discard --help")
+		return with("this command deletes one message at a time; to discard several dead letters, use 'queue discard'",
+			"unibusctl queue discard --help")
 	case command == "apply" && lacks("FILE"):
-		return with("apply is for users and rooms, and cluster apply for nodes.env", "unibusctl cluster apply --help, or unibusctl apply --help")
+		return with("'apply' reads an access file of users and rooms; to apply nodes.env, use 'cluster apply'",
+			"unibusctl cluster apply --help, or unibusctl apply --help")
 	case command == "account revoke" && lacks("USER") && len(a.Args) == 1:
-		return with("account revoke ends a user's access, and account remove the account", bus.Command("unibusctl account remove %s", a.Args[0]))
+		return with("'account revoke' removes one user's access; to remove the whole account, use 'account remove'",
+			bus.Command("unibusctl account remove %s", a.Args[0]))
 	case command == "room add" && lacks("USER"):
-		return with("room add adds a member, and room create makes a room", bus.Command("unibusctl room create %s", a.Args[0]))
+		return with("'room add' adds a member; to create a room, use 'room create'", bus.Command("unibusctl room create %s", a.Args[0]))
 	case command == "room get" && lacks("NAME"):
-		return with("room get downloads a file, and room show describes the room", bus.Command("unibusctl room show %s", a.Args[0]))
+		return with("'room get' downloads a file; to see a room's details, use 'room show'", bus.Command("unibusctl room show %s", a.Args[0]))
 	case command == "room list" && len(a.Args) == 1 && usage.Kind == term.ExtraArgument:
 		return &term.UsageError{Problem: usage.Problem, Next: bus.Command("unibusctl room show %s", a.Args[0])}
 	case command == "room members" && len(a.Args) > 1:
@@ -105,10 +109,11 @@ func explainUsage(a *cmdutil.App, usage *term.UsageError, err error) error {
 	case command == "invite" && usage.Kind == term.UnknownCommand:
 		return &term.UsageError{Problem: usage.Problem, Next: "unibusctl invite create --help"}
 	case command == "user add" && lacks("--sign-pub"):
-		return with("user add registers an existing key; a person makes their own with an invite, and a program gets a login token",
+		return with("'user add' registers an existing public key. If there is no key yet, create an invite for a person or a login "+
+			"token for an application",
 			"unibusctl invite create --help, or unibusctl token create NAME --account ACCOUNT")
 	case command == "user rotate" && lacks("--sign-pub"):
-		return with("user rotate replaces a key. To replace a program's login token, create another, and then revoke the first",
+		return with("'user rotate' replaces a user's key. To replace a login token instead, create a new one and then revoke the old one",
 			"unibusctl token create NAME --account ACCOUNT; then unibusctl token revoke ID")
 	}
 	return err

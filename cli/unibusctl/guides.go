@@ -12,26 +12,26 @@ import (
 // quickStartText lists the everyday commands by task. It fits a narrow terminal.
 const quickStartText = `Get started  unibusctl join URL              join a cluster with an invite
              unibusctl local up              run a cluster on this machine
-             unibusctl cluster init A B C    install one on three machines
-Programs     unibusctl account add shop      add an account for NATS programs
-             unibusctl token create billing  let a program log in
+             unibusctl cluster init A B C    install a cluster on three hosts
+Applications unibusctl account add shop      add a NATS account
+             unibusctl token create billing  let an application log in
              unibusctl stream list           see streams and their backlogs
              unibusctl migrate plan FILE     move from plain NATS
 Users        unibusctl invite create bob     invite a person
              unibusctl user list             see who has access
-             unibusctl user revoke bob       end their access, on all nodes
+             unibusctl user revoke bob       revoke access on all nodes
              unibusctl audit list            see who did what
-Rooms        unibusctl room create ops       add a channel with its members
+Rooms        unibusctl room create ops       create a members-only channel
              unibusctl pub ops hi            publish to it
              unibusctl sub ops               subscribe to it
-Watch        unibusctl status                health, and the next step
+Watch        unibusctl status                check the cluster's health
              unibusctl ui                    open the web UI
              unibusctl logs                  see permission violations
              unibusctl monitoring config     set up Prometheus and Grafana
-Change       unibusctl cluster apply         make the nodes match your files
-Recover      unibusctl doctor                look for the cause of a fault
+Change       unibusctl cluster apply         apply configuration changes
+Recover      unibusctl doctor                diagnose a problem
              unibusctl cluster replace n3 D  replace a lost node
-             unibusctl recovery              a lost laptop, or a lost cluster
+             unibusctl recovery              recover lost keys or a cluster
 
 One command  unibusctl token create --help
 A guide      unibusctl help install          also tutorial, troubleshooting

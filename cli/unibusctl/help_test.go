@@ -202,7 +202,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"reset":                    "Try: unibusctl help uninstall",
 		"oncall":                   "Try: unibusctl help pager",
 		"stream add ORDERS":        "Try: unibusctl account context --help",
-		"user create --pub x":      "and account grant to a user",
+		"user create --pub x":      "or 'account grant' for an existing user",
 		"user add a --publish x":   "Try: unibusctl token create NAME --account ACCOUNT",
 		"user add billing":         "unibusctl token create NAME --account ACCOUNT",
 		"user creds billing":       "Try: unibusctl token create NAME --account ACCOUNT",

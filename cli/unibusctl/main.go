@@ -1,11 +1,11 @@
-// Command unibusctl operates a unibus: its users, rooms, nodes and keys.
+// Command unibusctl manages a unibus cluster: its application accounts, users, rooms, nodes and keys.
 //
-// Exit codes, the same for every command:
+// Commands use these exit codes:
 //
-//	0    done
-//	1    refused or failed, for example because a handle, room id or key is invalid
+//	0    success
+//	1    rejected or failed, for example because a username, room ID or key is invalid
 //	2    usage: unknown command or flag, missing or extra argument; nothing was done
-//	3    not ready or not proven: no quorum, no answer in time; retry makes sense
+//	3    the cluster is unavailable or hasn't confirmed the change (no quorum, or a timeout); try again
 //	130  interrupted (SIGINT, SIGTERM, SIGHUP)
 //
 // Commands named "check" are for monitoring systems. Their exit codes are 0 OK, 1

@@ -71,7 +71,7 @@ func commandGroups() map[string][]term.Group {
 	return map[string][]term.Group{
 		"": {
 			group("Get started", "local", "join", "whoami", "ui"),
-			group("Existing NATS programs", "account", "token", "workload", "issuer", "share", "stream", "consumer", "proxy", "migrate"),
+			group("Applications", "account", "token", "workload", "issuer", "share", "stream", "consumer", "proxy", "migrate"),
 			group("Users and access", "user", "invite", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
 			group("Operate the cluster", "cluster", "status", "doctor", "monitoring", "backup", "restore", "recovery", "pki"),
@@ -100,7 +100,7 @@ func commandGroups() map[string][]term.Group {
 		"cluster": {
 			group("Install and change", "init", "apply", "fetch", "login", "replace", "balance"),
 			group("Health", "status", "logs", "check"),
-			group("Repairs that status advises", "refill", "recover", "repair", "accept", "accept-disk"),
+			group("Repairs (when status recommends them)", "refill", "recover", "repair", "accept", "accept-disk"),
 			group("Building blocks", "rollout", "wait", "gate", "reload", "forget", "replicas", "convert"),
 		},
 		"backup": {
@@ -131,150 +131,169 @@ func guessHints() map[string]term.UsageError {
 			hints[guess] = term.UsageError{Problem: problem, Next: next}
 		}
 	}
-	add("there is no session to end: a profile holds your key, and you can switch to another one",
+	add("you don't need to log out, because each command uses the key in your profile. To change user, switch profiles",
 		"unibusctl profile --help", "logout", "signout")
-	add("a profile is a directory in ~/.config/unibus. Removing it also removes the key that join has made",
+	add("to remove a profile, delete its directory in ~/.config/unibus. This also deletes the private key that you joined with",
 		"unibusctl profile list", "profile rm", "profile delete", "profile remove")
-	add("env shows the settings in use", "unibusctl env", "profile show", "profile info", "profile current")
-	add("a cluster's configuration is in nodes.env and nats.conf, which cluster fetch gets from the nodes; env shows your own settings",
+	add("to see the settings in use, run 'env'", "unibusctl env", "profile show", "profile info", "profile current")
+	add("to download the cluster's nodes.env and nats.conf, use 'cluster fetch'; to see your own settings, use 'env'",
 		"unibusctl cluster fetch --help", "config view", "config show", "config get")
-	add("a new row in nodes.env adds a node, and cluster replace replaces a lost one", "unibusctl cluster apply --help",
+	add("to add a node, put a new row in nodes.env and apply it; to replace a lost node, use 'cluster replace'", "unibusctl cluster apply --help",
 		"cluster add", "cluster join", "cluster scale", "scale", "join_cluster")
-	add("a node hands over its clients when it is stopped", "unibusctl help maintenance", "cluster drain", "cluster cordon", "drain",
+	add("use systemd to stop or start a node. Its clients move to the other nodes automatically when it stops",
+		"unibusctl help maintenance", "cluster drain", "cluster cordon", "drain",
 		"cordon", "uncordon", "cluster uncordon", "cluster stop", "cluster start", "stop_app", "start_app")
-	add("a cluster needs three nodes, so a lost one is replaced; cluster forget removes a dead one", "unibusctl cluster replace --help",
+	add("a cluster needs three nodes, so use 'cluster replace' for a lost node; 'cluster forget' removes a dead one",
+		"unibusctl cluster replace --help",
 		"cluster remove", "cluster rm", "cluster delete", "cluster peer-remove", "forget_cluster_node")
-	add("edit nodes.env or nats.conf, and cluster apply reloads or restarts what needs it", "unibusctl cluster apply --help",
+	add("edit nodes.env or nats.conf, then run 'cluster apply', which reloads or restarts services as needed", "unibusctl cluster apply --help",
 		"reload", "config set", "config edit", "config apply", "config reload", "cluster edit", "cluster update", "cluster config")
-	add("cluster apply shows the changes, and asks before it makes them", "unibusctl cluster apply --dry-run",
+	add("to preview configuration changes, use 'cluster apply'", "unibusctl cluster apply --dry-run",
 		"cluster diff", "cluster plan", "config diff", "config validate")
 	add("cluster apply --programs upgrades one node at a time", "unibusctl help upgrade", "upgrade", "cluster upgrade")
-	add("cluster apply restarts what a change needs, and cluster rollout restart every node in turn", "unibusctl cluster apply --help",
+	add("'cluster apply' restarts services when a change requires it; to restart every node in turn, use 'cluster rollout restart'",
+		"unibusctl cluster apply --help",
 		"restart", "rollout")
-	add("a guide has the steps that remove a cluster", "unibusctl help uninstall", "reset", "uninstall", "cluster reset", "cluster destroy")
-	add("cluster balance moves the leaders of streams", "unibusctl cluster balance --help",
+	add("to remove a cluster, follow the uninstall guide", "unibusctl help uninstall", "reset", "uninstall", "cluster reset", "cluster destroy")
+	add("to move stream leaders, use 'cluster balance'", "unibusctl cluster balance --help",
 		"cluster step-down", "cluster raft", "cluster cluster", "stream cluster")
 	add("for the nodes, run 'status'; for the rest, 'account list', 'stream list' or 'conn list'", "unibusctl status --verbose",
 		"report", "cluster report", "account report", "cluster-info", "cluster_status")
-	add("name what to describe, such as user bob or account shop; status shows the nodes", "unibusctl status --verbose", "describe")
-	add("doctor looks for the cause of a fault", "unibusctl doctor", "diagnose", "diagnostics", "debug")
-	add("monitoring config sets up Prometheus and Grafana, and ui opens the web UI", "unibusctl monitoring config --help",
+	add("say what to describe, such as 'user bob' or 'account shop'; for nodes, use 'status'", "unibusctl status --verbose", "describe")
+	add("to diagnose a problem, use 'doctor'", "unibusctl doctor", "diagnose", "diagnostics", "debug")
+	add("to set up Prometheus and Grafana, use 'monitoring config'; to open the web UI, use 'ui'", "unibusctl monitoring config --help",
 		"metrics", "monitor", "dashboard", "monitoring setup", "monitoring enable")
-	add("a backup has all accounts and their streams", "unibusctl backup --help", "snapshot", "cluster backup", "account backup", "stream backup")
-	add("backup declare sets up nightly backups", "unibusctl backup declare --help", "backup schedule", "backup enable")
-	add("status warns if a backup is overdue or has failed", "unibusctl status", "backup status")
-	add("recovery restore brings back a lost cluster, and restore a part of a backup", "unibusctl help recover",
+	add("use 'backup', which covers all accounts and their streams",
+		"unibusctl backup --help", "snapshot", "cluster backup", "account backup", "stream backup")
+	add("to schedule nightly backups, use 'backup declare'", "unibusctl backup declare --help", "backup schedule", "backup enable")
+	add("'status' warns you if a backup is overdue or has failed", "unibusctl status", "backup status")
+	add("to rebuild a lost cluster, use 'recovery restore'; to restore part of a backup, use 'restore'", "unibusctl help recover",
 		"recover", "cluster restore", "account restore", "stream restore")
-	add("a virtual host or a namespace is an application account here", "unibusctl account --help",
+	add("the unibus equivalent of a virtual host or namespace is an application account", "unibusctl account --help",
 		"vhost", "vhosts", "add_vhost", "list_vhosts", "delete_vhost", "namespace", "namespaces")
-	add("account remove removes an account, and account revoke a user's access to it", "unibusctl account remove --help", "account delete")
-	add("share remove ends a share", "unibusctl share remove --help", "share rm", "share delete")
-	add("account grant sets a user's permissions, and acl explain shows them", "unibusctl account grant --help",
+	add("to remove an account, use 'account remove'; to remove one user's access, use 'account revoke'",
+		"unibusctl account remove --help", "account delete")
+	add("to stop sharing between accounts, use 'share remove'", "unibusctl share remove --help", "share rm", "share delete")
+	add("to set a user's permissions, use 'account grant'; to see them, use 'acl explain'", "unibusctl account grant --help",
 		"permissions", "set_permissions", "list_permissions", "clear_permissions")
-	add("people are invited, programs get a token, and user manages both", "unibusctl user --help", "add_user", "delete_user", "list_users")
-	add("there are no passwords: a person has a key, and a program a login token", "unibusctl token create --help",
+	add("add people with 'invite create' and applications with 'token create', then manage both with 'user'",
+		"unibusctl user --help", "add_user", "delete_user", "list_users")
+	add("unibus has no passwords: people log in with keys, and applications with login tokens", "unibusctl token create --help",
 		"passwd", "user passwd", "user password", "cluster passwd", "change_password")
 	add("create a second token, give it to the program, and then revoke the first", "unibusctl token create --help", "token rotate", "token renew")
-	add("consumer list shows the backlogs in accounts, and queue list those in rooms", "unibusctl consumer list", "list_queues", "list_consumers")
-	add("conn lists and closes connections", "unibusctl conn list", "list_connections", "close_connection")
-	add("access export writes users and rooms to a file, and apply reads it", "unibusctl access export --help",
+	add("to see backlogs, use 'consumer list' for accounts or 'queue list' for rooms", "unibusctl consumer list", "list_queues", "list_consumers")
+	add("to list or close connections, use 'conn'", "unibusctl conn list", "list_connections", "close_connection")
+	add("to save users and rooms to a file, use 'access export'; to load that file, use 'apply'", "unibusctl access export --help",
 		"export_definitions", "import_definitions")
-	add("a profile has your addresses and key, and account context writes them for the nats CLI", "unibusctl profile --help", "kubeconfig")
-	add("the nats CLI does that, with the context of an application account", "unibusctl account context --help",
+	add("your connection settings are stored in a profile; to set up the nats CLI with them, use 'account context'",
+		"unibusctl profile --help", "kubeconfig")
+	add("use the nats CLI for this, after creating a context for your application account", "unibusctl account context --help",
 		"bench", "latency", "trace", "micro", "service", "object", "obj")
 	add("profiles select the cluster and the user", "unibusctl profile list", "config use-context", "config get-contexts")
-	add("room pager pages whoever is on call, and alert responds to alerts", "unibusctl help pager", "page", "oncall")
-	add("a durable room stores messages, as a stream does", "unibusctl room --help", "channel", "channels")
+	add("to page whoever is on call, use 'room pager'; to respond to alerts, use 'alert'", "unibusctl help pager", "page", "oncall")
+	add("the unibus equivalent of a channel is a room; durable rooms also store their messages", "unibusctl room --help", "channel", "channels")
 	add("to change or read the streams of an account, use the nats CLI with the context of that account",
 		"unibusctl account context --help", "stream add", "stream create", "stream edit", "stream update", "stream rm", "stream delete",
 		"stream purge", "stream view", "stream get", "stream subjects", "consumer next", "consumer pause", "consumer resume")
-	add("stream show has the consumers of an account's stream", "unibusctl consumer list", "consumer info", "consumer show")
-	add("topics need no setup: a message names its topic within a room", "unibusctl pub --help", "topic", "topics")
-	add("a NATS program creates its own consumer, and a subscriber keeps a cursor", "unibusctl help programs", "consumer add", "consumer create")
-	add("a job is a message with the topic of its queue", "unibusctl pub --help", "queue pub", "queue push", "queue send", "enqueue")
-	add("a queue shares the jobs of a room among workers", "unibusctl queue --help", "job", "jobs")
-	add("members belong to a room", "unibusctl room --help", "member", "room member")
-	add("users and hooks are revoked, invites withdrawn and rooms archived", "unibusctl --help", "rm", "delete", "remove")
-	add("identity makes and reads the key of a user", "unibusctl identity --help", "key", "keys", "nkey")
-	add("cluster init installs three machines, and local up runs a cluster on this one", "unibusctl help install", "install", "init", "setup",
+	add("to see a stream's consumers, use 'consumer list' or 'stream show'", "unibusctl consumer list", "consumer info", "consumer show")
+	add("you don't need to create topics: choose one with --topic when you publish to a room", "unibusctl pub --help", "topic", "topics")
+	add("create consumers from your application or the nats CLI; room subscribers track their position with a cursor instead",
+		"unibusctl help programs", "consumer add", "consumer create")
+	add("to add a job, publish a message on the queue's topic", "unibusctl pub --help", "queue pub", "queue push", "queue send", "enqueue")
+	add("to distribute a room's jobs among workers, use 'queue'", "unibusctl queue --help", "job", "jobs")
+	add("to manage a room's members, use 'room members', 'room add' and 'room remove'", "unibusctl room --help", "member", "room member")
+	add("use the command for what you want to remove, such as 'user revoke', 'hook revoke', 'invite withdraw' or 'room archive'",
+		"unibusctl --help", "rm", "delete", "remove")
+	add("to create or inspect a user's key, use 'identity'", "unibusctl identity --help", "key", "keys", "nkey")
+	add("to install on three hosts, use 'cluster init'; to try a cluster on this host, use 'local up'",
+		"unibusctl help install", "install", "init", "setup",
 		"cluster create", "cluster install", "cluster run")
-	add("local runs a cluster on this machine", "unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
-	add("status asks every node", "unibusctl status", "ping", "rtt", "info", "cluster ping")
-	add("single sign-on is a setting of the nodes", "unibusctl help sso", "oidc")
+	add("to start or stop a cluster on this host, use 'local up' or 'local down'",
+		"unibusctl local --help", "up", "down", "start", "stop", "local start", "local stop")
+	add("to check that every node responds, use 'status'", "unibusctl status", "ping", "rtt", "info", "cluster ping")
+	add("to set up OIDC, follow the single sign-on guide", "unibusctl help sso", "oidc")
 	add("the audit log records who did what", "unibusctl audit list", "events")
-	add("pki manages certificates, and pki status shows when they expire", "unibusctl pki status --live", "cert", "certs", "tls")
+	add("to manage certificates, use 'pki'; to see when they expire, use 'pki status'", "unibusctl pki status --live", "cert", "certs", "tls")
 	add("name what to show: users, rooms, hooks, invites, nodes", "unibusctl get rooms", "get", "list")
-	add("an owner adds you, or you request access", "unibusctl room request --help", "room join")
-	add("a room keeps its name, but its members can move to a new room", "unibusctl room move --help", "room rename")
-	add("retention limits what a room keeps, and archive --messages purge deletes all of it", "unibusctl room set --help", "room purge")
-	add("a machine has one credential, and --replace gives it a new one", "unibusctl credential create --help",
+	add("to join a room, request access or ask one of its owners to add you", "unibusctl room request --help", "room join")
+	add("rooms can't be renamed, but you can move the members to a new room", "unibusctl room move --help", "room rename")
+	add("to keep fewer messages, lower the room's retention; to delete them all, archive the room with --messages purge",
+		"unibusctl room set --help", "room purge")
+	add("to rotate a credential, run 'credential create' with --replace", "unibusctl credential create --help",
 		"credential renew", "credential rotate", "credential replace")
-	add("a credential is shown only once, and belongs to a machine user", "unibusctl user list --machines", "credential list", "credential show")
-	add("a credential ends with its machine user", "unibusctl user revoke --help", "credential revoke", "credential rm", "credential delete")
-	add("a service account is a machine user, which credential create makes", "unibusctl user list --machines",
+	add("credentials are shown only when they are created, but you can list the machine users they belong to",
+		"unibusctl user list --machines", "credential list", "credential show")
+	add("to revoke a credential, revoke the machine user it belongs to",
+		"unibusctl user revoke --help", "credential revoke", "credential rm", "credential delete")
+	add("service accounts are called machine users; add one with 'token create' or 'credential create'", "unibusctl user list --machines",
 		"serviceaccount", "serviceaccounts", "service-account", "sa", "machine", "machines")
-	add("a fleet is the machines that have joined with a reusable invite, which user list --machines shows", "unibusctl help fleets",
+	add("hosts join with a reusable invite and become machine users; to list them, run user list --machines", "unibusctl help fleets",
 		"fleet", "fleets", "host", "hosts")
-	add("buckets are in an application account: stream list shows them, and the nats CLI reads them. Among rooms, "+
-		"a state room keeps values by topic",
+	add("list an account's buckets with 'stream list', and read them with the nats CLI. If you use rooms, a state room "+
+		"keeps values by topic",
 		"unibusctl account context --help", "kv", "bucket")
-	add("subjects are rights in an application account: token create gives them to a new program, and account grant to a user",
+	add("subject permissions are set per account: use 'token create' for a new application, or 'account grant' for an existing user",
 		"unibusctl token create NAME --account ACCOUNT --preset publish:SUBJECT",
 		"user add --pub", "user add --sub", "user add --allow-pub", "user add --allow-sub",
 		"user add --publish", "user add --subscribe", "user add --allow-publish", "user add --allow-subscribe")
-	add("a program logs in with a token. To replace one, create another, and then revoke the first",
+	add("applications log in with tokens. To rotate a token, create a new one and then revoke the old one",
 		"unibusctl token create NAME --account ACCOUNT", "user creds", "user credentials", "user token")
-	add("apply shows the changes, and makes them only with --yes", "unibusctl apply --help", "diff", "plan", "access diff", "access plan")
-	add("status, queue list and consumer list have --watch, and conn list -v shows the traffic of each connection",
+	add("to preview changes to users and rooms, run 'apply' without --yes", "unibusctl apply --help", "diff", "plan", "access diff", "access plan")
+	add("for a live view, add --watch to 'status', 'queue list' or 'consumer list'; for traffic per connection, use 'conn list -v'",
 		"unibusctl status --watch", "top", "stats")
-	add("logs shows permission violations; the whole logs are files, by default in ~/.local/share/unibus/local/n1/log/", "unibusctl logs",
+	add("to see permission violations, use 'logs'. The full log files are in ~/.local/share/unibus/local/n1/log/ by default", "unibusctl logs",
 		"local logs", "local log")
-	add("retention is a setting of a room", "unibusctl room set --help", "room retention")
+	add("to change a room's retention, use 'room set'", "unibusctl room set --help", "room retention")
 
 	add("profiles select the cluster and the user: --profile NAME", "unibusctl profile list", "--context")
-	add("the addresses are --nats-url and --api-url", "unibusctl env", "--server", "-s", "--url")
-	add("your key is --identity FILE", "unibusctl env", "--creds", "--nkey")
+	add("set the server addresses with --nats-url and --api-url", "unibusctl env", "--server", "-s", "--url")
+	add("pass your key file with --identity FILE", "unibusctl env", "--creds", "--nkey")
 	add("--yes skips the confirmation", "", "--force")
-	add("the format is -o json or -o wide", "", "--format")
-	add("--from 10m begins in the past, and --follow goes on with new messages", "", "room sub --since",
+	add("choose the output format with -o json or -o wide", "", "--format")
+	add("use --from 10m to start ten minutes ago, and --follow to keep receiving new messages", "", "room sub --since",
 		"room sub --last", "room sub --all")
-	add("sub follows a room: --from 10m --follow", "unibusctl sub --help", "room history --follow", "room history -f")
-	add("--since limits the servers' logs by time; for the messages of a room, name the room", "unibusctl cluster logs --since 10m",
+	add("to follow a room, run 'sub' with --from 10m --follow", "unibusctl sub --help", "room history --follow", "room history -f")
+	add("use --since to limit the server logs by time; to read a room's messages instead, give the room's name", "unibusctl cluster logs --since 10m",
 		"cluster logs -n", "cluster logs --tail", "cluster logs --limit", "cluster logs --lines")
-	add("tail follows the audit log", "unibusctl audit tail", "audit list --follow", "audit list -f")
+	add("to follow the audit log, use 'audit tail'", "unibusctl audit tail", "audit list --follow", "audit list -f")
 	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n",
 		"room history --count", "audit list -n")
-	add("request sends a request to programs; room request asks for access to a room", "unibusctl room request --help",
+	add("'request' sends a message and waits for a reply; to ask for access to a room, use 'room request'", "unibusctl room request --help",
 		"request --for", "request --why")
 	add("--count N waits for N responses, and --count 0 for all", "", "request --replies")
 	add("--exec runs a command for each request", "", "reply --command", "reply --echo")
 	add("the file is the argument; for nodes.env, use cluster apply", "unibusctl apply --help", "apply -f", "apply --file")
-	add("apply is for users and rooms, and cluster apply for nodes.env", "unibusctl cluster apply --help",
+	add("'apply' reads an access file of users and rooms; to apply nodes.env, use 'cluster apply'", "unibusctl cluster apply --help",
 		"apply --config", "apply --inventory", "apply --programs")
-	add("without --yes, apply only shows the changes to users and rooms; cluster apply is for nodes.env", "unibusctl apply --help", "apply --dry-run")
+	add("'apply' only previews changes to users and rooms unless you add --yes; for nodes.env, use 'cluster apply'",
+		"unibusctl apply --help", "apply --dry-run")
 	add("--retention limits the age of the messages of a durable room", "", "room create --ttl", "room set --ttl")
 	add("a durable room always has three replicas", "", "room create --replicas")
-	add("the list is complete without it", "", "user list --all", "user list -A", "room list --all", "room list -A")
+	add("you don't need this flag, because the list is complete by default", "", "user list --all", "user list -A", "room list --all", "room list -A")
 	add("--durable stores messages", "", "room create --persistent", "room create --storage")
 	add("--expires sets the lifetime", "", "invite create --ttl", "hook create --ttl", "room add --ttl", "room add --for",
 		"account grant --for", "account grant --ttl", "token create --ttl")
-	add("share exports and imports between accounts", "unibusctl share --help", "account share", "account export")
-	add("credential create makes one machine, and --uses N an invite for many", "unibusctl credential create --help",
+	add("to export and import subjects between accounts, use 'share'", "unibusctl share --help", "account share", "account export")
+	add("to add one machine user, use 'credential create'; to invite many hosts, add --uses N", "unibusctl credential create --help",
 		"invite create --machine", "user invite --machine")
-	add("a credential is in UNIBUS_CREDENTIAL, or --profile reads it from a pipe or file", "unibusctl help ci", "--credential", "--credentials")
-	add("an acknowledgement has no text, but the room takes a message", "unibusctl pub --help",
+	add("put the credential in UNIBUS_CREDENTIAL, or read it from a file or pipe with --profile FILE",
+		"unibusctl help ci", "--credential", "--credentials")
+	add("you can't attach a comment to an alert; publish a message to its room instead", "unibusctl pub --help",
 		"alert ack --comment", "alert ack --message", "alert ack -m", "alert ack --note", "alert resolve --comment", "alert snooze --comment")
 	add("responses are printed as they arrive, each after its sender's name: pipe them through sort", "", "request --sort", "request --sorted")
-	add("the role is --role admin", "", "user add --admin", "user set --admin", "invite create --admin")
-	add("the name is an argument, or --handle", "", "user add --name", "invite create --name", "invite create --user")
+	add("to make the user an admin, use --role admin", "", "user add --admin", "user set --admin", "invite create --admin")
+	add("give the username as an argument or with --handle NAME", "", "user add --name", "invite create --name", "invite create --user")
 	return hints
 }
 
 // outputFlags returns --output and --verbose. They are not settings, so env does not list them.
 func outputFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "output", Aliases: []string{"o"}, Usage: "`json|wide|table`: json is --json, and wide is --verbose"},
-		&cli.BoolFlag{Name: "verbose", Aliases: []string{"v"}, Usage: "show all details at a terminal"},
+		&cli.StringFlag{
+			Name: "output", Aliases: []string{"o"},
+			Usage: "`json|wide|table`: output format; json is the same as --json, and wide as --verbose",
+		},
+		&cli.BoolFlag{Name: "verbose", Aliases: []string{"v"}, Usage: "show full details in terminal output"},
 	}
 }
 
@@ -293,7 +312,8 @@ func configureOutput(a *cmdutil.App, c *cli.Context) error {
 func versionCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "version", Usage: "print the version of unibusctl",
-		Description: "For the versions of the nodes, see unibusctl status.\n\n   unibusctl version",
-		Action:      func(*cli.Context) error { return a.PrintVersion() },
+		Description: "Prints the version of this binary. To see which versions the nodes are running, use `unibusctl status`.\n\n" +
+			"   unibusctl version",
+		Action: func(*cli.Context) error { return a.PrintVersion() },
 	}
 }

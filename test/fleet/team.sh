@@ -79,7 +79,7 @@ secrets_stay_out_of_git() {
 	install_rclone 1 2 3
 	laptop alice cp "$work/rclone.conf" .
 	does alice backup declare --backup-secret rclone.conf --backup-command "$offsite_command" --yes
-	unsaid 'Git would'
+	unsaid "Git doesn't ignore"
 	does alice backup now
 	does alice monitoring config --yes
 	does alice recovery create --out second.age --passphrase-file "$safe/passphrase"
@@ -92,7 +92,7 @@ secrets_stay_out_of_git() {
 	staged_secrets "$work/careless" >"$work/said"
 	said rclone.conf app.token secrets/ops.nk pki/client-ca.key
 	ends 0 alice deploy status --inventory "$work/careless/nodes.env"
-	said 'Git has the secret'
+	said 'Git is tracking the secret'
 	step "Git gets no secret"
 }
 

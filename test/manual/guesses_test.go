@@ -44,7 +44,7 @@ func TestFirstGuesses(t *testing.T) {
 	}{
 		{"HOME=/none XDG_CONFIG_HOME= unibusctl status", 2, "unibusctl join, with the line of your invite; unibusctl local up"},
 		{`UNIBUS_IDENTITY="$(cat admin.nk)" unibusctl pub builds hi`, 1, "For a key in a variable, see: unibusctl help ci"},
-		{"UNIBUS_IDENTITY=<(cat admin.nk) unibusctl pub builds hi", 1, "--profile a credential from any pipe"},
+		{"UNIBUS_IDENTITY=<(cat admin.nk) unibusctl pub builds hi", 1, "To pipe in a credential, use --profile"},
 		{`UNIBUS_CA="$(cat pki/client-ca.crt)" unibusctl whoami`, 0, "admin"},
 		{"unibusctl serviceaccount create ci --room builds", 0, "ubc_"},
 		{"unibusctl invite create ci --machine", 2, "Try: unibusctl credential create --help"},

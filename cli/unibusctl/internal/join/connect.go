@@ -75,8 +75,8 @@ func sharesURL(a, b []string) bool {
 func errNoPinnedCA(host, pin string, isPublic bool) error {
 	err := bus.E(bus.Unauthenticated, "%s does not show a CA with the fingerprint %s", host, pin)
 	if isPublic {
-		return err.WithHint("its certificate is one that this system trusts. If the person who invited you confirms that it is " +
-			"the cluster's load balancer, use --ca system in place of --ca-pin")
+		return err.WithHint("the server has a certificate that this system trusts. If the person who invited you confirms that it is the " +
+			"cluster's load balancer, use --ca system in place of --ca-pin")
 	}
 	return err.WithHint("compare the fingerprint with the person who invited you, or ask them for the CA and use --ca FILE")
 }

@@ -87,7 +87,7 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 			continue
 		}
 		if con.IsStdin(*p) {
-			return "", "", term.Usagef("a context stores file names, so no file can be -")
+			return "", "", term.Usagef("a nats context stores file names, so its key and CA can't be read from stdin (-)")
 		}
 		if *p, err = filepath.Abs(*p); err != nil {
 			return "", "", err

@@ -1,5 +1,6 @@
-// Package join enrolls a user in a cluster: it obtains the CA, redeems an invite with the user's key, and saves the
-// result in a profile and in a context of the stock nats CLI.
+// Package join implements "unibusctl join", which enrolls a new user in a cluster. It obtains the cluster's CA certificate and
+// registers the user's public key, using either an invite or single sign-on. It then saves the connection settings as a
+// unibusctl profile and as a context for the nats CLI.
 package join
 
 import (
@@ -94,7 +95,7 @@ func (s *Session) FindProfile(name, file string) error {
 	}
 	p := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk"), Invite: invite}
 	if file == "-" || s.IsStdin(file) {
-		return term.Usagef("a profile keeps the name of the file with your key: it cannot be -")
+		return term.Usagef("a profile stores the path of your key file, so that path cannot be - (stdin or stdout)")
 	}
 	if file != "" {
 		if file, err = filepath.Abs(file); err != nil {
@@ -226,7 +227,7 @@ func (s *Session) SaveCA(ctx context.Context) error {
 		return refused
 	}
 	return bus.E(bus.Unavailable, "no node answers: %s", strings.Join(failures, "; ")).
-		WithHint("is this machine in the right network? Repeat it, or try the address of another node")
+		WithHint("check that this host can reach the cluster's network and try again, or use the address of another node")
 }
 
 func (s *Session) writeCA(data []byte) error {
@@ -299,7 +300,7 @@ func findPinnedCA(shown []*x509.Certificate, u *url.URL, pin string, now time.Ti
 		pool.AddCert(cert)
 		_, err := shown[0].Verify(x509.VerifyOptions{Roots: pool, DNSName: u.Hostname(), CurrentTime: now})
 		if why := bus.CertificateError(u.String(), err); why != nil && !errors.As(err, new(x509.UnknownAuthorityError)) {
-			return nil, why.WithHint("tell the person who invited you, unless the clock of this machine is wrong")
+			return nil, why.WithHint("check this host's clock. If it is correct, tell the person who invited you")
 		}
 		if err != nil {
 			return nil, bus.E(bus.Unauthenticated, "%s shows the right CA, but that CA has not signed its certificate: %w", u.Host, err).
@@ -340,7 +341,7 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 			_ = os.RemoveAll(s.Profile.Dir) // the key was never registered
 		}
 		return r, bus.E(bus.Unauthenticated, "the invite is not accepted: it is mistyped, used, expired or withdrawn").
-			WithHint("ask the person who invited you for a new one; for a fleet, an admin runs invite renew")
+			WithHint("ask the person who invited you for a new one. If it is a reusable invite, an admin can run invite renew")
 	}
 	if err == nil {
 		r.User, err = api.Me(ctx)
@@ -366,7 +367,7 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	isDefault := func(g bus.GrantInfo) bool { return g.Default }
 	if account := r.User.DefaultAccount; connectErr != nil && account != "" && !slices.ContainsFunc(r.User.Grants, isDefault) {
 		return bus.E(bus.Forbidden, "%s is registered, but its grant for the default account %s has ended", r.User.Handle, account).
-			WithHint("an admin runs: unibusctl account grant %s %s", account, r.User.Handle)
+			WithHint("ask an admin to run: unibusctl account grant %s %s", account, r.User.Handle)
 	}
 	if err := connectErr; err != nil {
 		return bus.E(bus.Unavailable, "%s is registered, but cannot connect to NATS yet: %w", r.User.Handle, err).

@@ -54,7 +54,7 @@ func (s *Session) FindSSOProfile(name, file string) error {
 	}
 	p := client.Profile{Name: filepath.Base(dir), Dir: dir, Identity: filepath.Join(dir, "identity.nk")}
 	if file == "-" || s.IsStdin(file) {
-		return term.Usagef("a profile keeps the name of the file with your key: it cannot be -")
+		return term.Usagef("a profile stores the path of your key file, so that path cannot be - (stdin or stdout)")
 	}
 	if file != "" {
 		if p.Identity, err = filepath.Abs(file); err != nil {
@@ -122,7 +122,7 @@ func (s *Session) authorize(ctx context.Context, auth *Authorization, nonce stri
 			return err
 		}
 		if response.Get("error") == "invalid_scope" && auth.dropGuessedScope() {
-			s.Infof("the provider does not give this client the scope groups: trying without it")
+			s.Infof("the identity provider rejected the 'groups' scope for this client: trying without it")
 			continue
 		}
 		if err := s.checkRedirect(response, auth.provider); err != nil {
@@ -142,7 +142,7 @@ func (a *Authorization) loginURL(redirect, state, nonce, verifier string) (strin
 	params, err := url.ParseQuery(a.clientConfig.Params)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "invalid parameters for the provider's login page: %w",
-			err).WithHint("ask an admin: params in the access file")
+			err).WithHint("ask an admin to check sso.params in the access file")
 	}
 	config := oauth2.Config{
 		ClientID: a.provider.ClientID, Endpoint: oauth2.Endpoint{AuthURL: a.provider.PageURL},
@@ -173,13 +173,14 @@ func (a *Authorization) dropGuessedScope() bool {
 func (s *Session) waitForRedirect(ctx context.Context, page string, callbacks <-chan url.Values) (url.Values, error) {
 	s.Infof("sign in with single sign-on, on this machine or another one:")
 	s.Infof("%s", page)
-	s.Infof("a browser on another machine ends at a page that it cannot open: paste the address of that page here")
+	s.Infof("if you sign in on another machine, the browser is redirected to a page that fails to load. This is expected: " +
+		"paste the address of that page here")
 	s.openBrowser(ctx, page)
 	select {
 	case response := <-callbacks:
 		return response, nil
 	case <-ctx.Done():
-		return nil, bus.E(bus.Unavailable, "nobody has signed in").WithHint("%s", bus.ShellLiteral(s.Command))
+		return nil, bus.E(bus.Unavailable, "stopped waiting because the sign-in wasn't completed in the browser").WithHint("%s", bus.ShellLiteral(s.Command))
 	}
 }
 
@@ -189,7 +190,7 @@ func (s *Session) readPastedRedirects(ctx context.Context, state string, callbac
 		u, err := url.Parse(strings.TrimSpace(lines.Text()))
 		if err != nil || u.Query().Get("state") != state {
 			if strings.TrimSpace(lines.Text()) != "" {
-				s.Infof("this is not the address at which this sign-in ends: it has state=%s in it", state)
+				s.Infof("this is not the address from this sign-in. Paste the one that contains state=%s", state)
 			}
 			continue
 		}
@@ -206,7 +207,8 @@ func (s *Session) readPastedRedirects(ctx context.Context, state string, callbac
 // checkRedirect returns an error unless the provider's redirect has an authorization code.
 func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
 	if by := response.Get("iss"); by != "" && by != p.Issuer {
-		return bus.E(bus.Unauthenticated, "another provider has answered: %.100q", by).WithHint("%s", bus.ShellLiteral(s.Command))
+		return bus.E(bus.Unauthenticated, "the sign-in response came from another provider than the configured one: %.100q",
+			by).WithHint("%s", bus.ShellLiteral(s.Command))
 	}
 	if response.Get("code") != "" {
 		return nil
@@ -215,11 +217,11 @@ func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
 		cmp.Or(response.Get("error_description"), response.Get("error"), "no reason"))
 	switch response.Get("error") {
 	case "invalid_scope":
-		return refusal.WithHint("an admin gives the client the scopes %s at the provider, or sets scopes in the section sso", p.Scopes)
+		return refusal.WithHint("ask an admin to allow the scopes %s for this client at the identity provider, or to change sso.scopes", p.Scopes)
 	case "unauthorized_client", "unsupported_response_type":
-		return refusal.WithHint("an admin allows the authorization code flow for the client %s at the provider", p.ClientID)
+		return refusal.WithHint("ask an admin to allow the authorization code flow for the client %s at the identity provider", p.ClientID)
 	case "access_denied":
-		return refusal.WithHint("%s; if it refuses again, an admin assigns your account to the client at the provider",
+		return refusal.WithHint("%s; if it fails again, ask an admin to assign your account to the client at the identity provider",
 			bus.ShellLiteral(s.Command))
 	}
 	return refusal.WithHint("%s; if it refuses again, ask an admin", bus.ShellLiteral(s.Command))
@@ -237,7 +239,7 @@ func listenForRedirect(ctx context.Context, redirect string) (*redirectListener,
 	u, err := url.Parse(redirect)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "invalid redirect URI for the provider: %w",
-			err).WithHint("ask an admin: redirect in the access file")
+			err).WithHint("ask an admin to check sso.redirect in the access file")
 	}
 	host := u.Hostname()
 	if host == "localhost" {
@@ -246,7 +248,7 @@ func listenForRedirect(ctx context.Context, redirect string) (*redirectListener,
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, cmp.Or(u.Port(), "0")))
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "cannot listen for the browser's redirect on %s: %w", redirect,
-			err).WithHint("end the program that uses this port, and repeat the command")
+			err).WithHint("stop the program that is using this port, then run the command again")
 	}
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	u.Host = net.JoinHostPort(u.Hostname(), port)
@@ -264,7 +266,7 @@ func (l *redirectListener) serve(ctx context.Context, state string, callbacks ch
 			w.WriteHeader(http.StatusNotFound)
 			return
 		}
-		_, _ = w.Write([]byte("unibusctl goes on in your terminal. You can close this page.\n"))
+		_, _ = w.Write([]byte("You can close this page and return to your terminal.\n"))
 		_ = http.NewResponseController(w).Flush()
 		select {
 		case callbacks <- r.URL.Query():
@@ -307,7 +309,7 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	r.Change, err = api.SignIn(ctx, in)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
 		return r, bus.E(bus.Unauthenticated, "the nodes do not accept the provider's token").
-			WithHint("%s; if they refuse again, an admin finds the reason with unibusctl sso test, or journalctl -u unibus-membership",
+			WithHint("%s; if it fails again, ask an admin to run unibusctl sso test, or journalctl -u unibus-membership",
 				bus.ShellLiteral(s.Command))
 	}
 	if err == nil {

@@ -192,8 +192,8 @@ func (a *Authorization) probeLoginPage(ctx context.Context) error {
 	rejected := bus.E(bus.Invalid, "the provider rejects the client %.200q or its redirect URI %s, with status %d",
 		a.provider.ClientID, listener.uri, response.StatusCode)
 	if listener.uri == a.clientConfig.Redirect {
-		return rejected.WithHint("check client, and register exactly this redirect URI at the provider")
+		return rejected.WithHint("check sso.client, and register exactly this redirect URI at the provider")
 	}
-	return rejected.WithHint("check client. If the provider compares ports, as Dex and Okta do, register http://127.0.0.1:8765/ " +
-		"there, and set redirect: http://127.0.0.1:8765/")
+	return rejected.WithHint("check sso.client. If the provider compares ports, as Dex and Okta do, register http://127.0.0.1:8765/ there, " +
+		"and set redirect: http://127.0.0.1:8765/")
 }

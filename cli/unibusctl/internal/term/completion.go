@@ -189,7 +189,7 @@ func (c *Console) CompletionCommand() *cli.Command {
 		Name:      "completion",
 		Usage:     "print a completion script for a shell",
 		ArgsUsage: "bash|zsh|fish",
-		Description: "Install it once, for your shell.\n\n" +
+		Description: "To enable tab completion, save the script where your shell looks for completions, then start a new shell.\n\n" +
 			"   unibusctl completion bash > /usr/share/bash-completion/completions/unibusctl\n" +
 			"   unibusctl completion zsh  > /usr/share/zsh/vendor-completions/_unibusctl\n" +
 			"   unibusctl completion fish > /usr/share/fish/vendor_completions.d/unibusctl.fish",

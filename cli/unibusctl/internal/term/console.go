@@ -92,7 +92,7 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	switch {
 	case len(argv) == 0 && c.QuickStart != "":
 		_ = c.Err.print(c.QuickStart) // a usage error is returned in any case
-		return Usagef("%s needs a command: the first ones are above", root.Name)
+		return Usagef("%s needs a command: the most common ones are listed above", root.Name)
 	case err != nil:
 		return err
 	case line.help:

@@ -1,14 +1,12 @@
-// Package term is the user interface of a command line program. It reads argv, prints
-// help, completion and the manual, asks for confirmation, shows progress, and turns
-// errors and findings into output and exit codes.
+// Package term handles unibusctl's command line and terminal. It parses arguments, generates help, shell completions and the
+// man page, asks for confirmation, shows progress, and turns errors and check results into output and exit codes.
 //
-// A command uses a [Console]. Data goes to stdout, messages for people go to stderr.
-// All output goes through a [Screen], which replaces control characters, so that no
-// text from outside can control the terminal.
+// Commands print through a [Console], which sends data to stdout and messages to stderr. To stop untrusted text from
+// controlling the terminal, all output passes through a [Screen], which replaces control characters.
 //
-// What stdout carries into a pipe is a released interface. A command prints a shorter form
-// only where [Console.IsPretty] reports a terminal.
+// Scripts depend on piped stdout, so its format must not change between releases. Print a friendlier format only when
+// [Console.IsPretty] reports that stdout is a terminal.
 //
-// The package knows nothing about unibus except its errors. Besides package main it is
-// the only user of urfave/cli.
+// Keep cluster logic out of this package: it knows only about unibus's error types. Commands are declared with urfave/cli,
+// but are run by [Console.Run].
 package term

@@ -66,7 +66,7 @@ func Exists(path string) bool {
 }
 
 func ExistsError(path string) error {
-	return bus.E(bus.Conflict, "%s exists already", path).WithHint("the same command with --force, if it may be lost")
+	return bus.E(bus.Conflict, "%s exists already", path).WithHint("to overwrite the file, run the same command with --force")
 }
 
 // IsSameFile reports whether two paths exist, and lead to one file.

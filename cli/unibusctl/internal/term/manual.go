@@ -18,7 +18,8 @@ func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {
 		Name:   "manual",
 		Hidden: true,
 		Usage:  "print the manual page, in roff",
-		Description: "Example:\n  unibusctl manual > unibusctl.1\n" +
+		Description: "Prints a man page that covers every command.\n\n" +
+			"  unibusctl manual > unibusctl.1\n" +
 			"  man -l unibusctl.1",
 		Action: func(ctx *cli.Context) error {
 			if _, err := Args(ctx); err != nil {
@@ -80,10 +81,11 @@ func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
 	r.writeSection("SYNOPSIS")
 	r.writeText(root.Name + " COMMAND [flags] [arguments]")
 	r.writeSection("DESCRIPTION")
-	r.writeText("Works over the API of a cluster with an identity of your own, or with --direct on its control-plane state with the ops " +
-		"seed. Flags and arguments may come in any order. A - in place of a file is stdin or stdout, and ./- is a file of " +
-		"that name. Times are written 2027-01-31 or 2027-01-31T18:00Z, and durations 90m, 24h or 30d. Data goes to stdout, with --json as JSON, and " +
-		"messages go to stderr. A terminal gets a summary, and details with --verbose. A pipe gets a format that never changes.")
+	r.writeText("Commands normally call the cluster's API with your own key. With --direct, they access the control-plane data " +
+		"with the operator's key instead. You can give flags and arguments in any order. Use - as a file name for stdin " +
+		"or stdout, or ./- for a file with that name. Write times as 2027-01-31 or 2027-01-31T18:00Z, and durations as " +
+		"90m, 24h or 30d. Data goes to stdout (as JSON with --json), and messages go to stderr. Terminal output is a " +
+		"summary unless you add --verbose. Piped output keeps the same format across releases.")
 	r.writeSection("GLOBAL FLAGS")
 	r.writeFlags(root.Flags)
 	r.writeSection("COMMANDS")
@@ -96,7 +98,7 @@ func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
 	r.writeText("Commands named check, and doctor, use 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.")
 	r.writeSection("FILES")
 	r.writeItem("/etc/unibus", "the configuration of a node")
-	r.writeItem("/usr/share/doc/unibus/operate", "what to do, page by page")
+	r.writeItem("/usr/share/doc/unibus/operate", "the operator's guides")
 	r.writeSection("SEE ALSO")
 	r.writeText("unibus-membership(8), unibus-authcallout(8)")
 }

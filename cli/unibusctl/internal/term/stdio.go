@@ -139,7 +139,7 @@ func resolveStdinFlags(c *Console, command *cli.Command, values *cli.Context) er
 		case !ok || !s.TakesFile || slices.Contains(outputFileFlags, s.Name) || values.String(s.Name) != "-":
 			continue
 		case slices.Contains(persistentFileFlags, s.Name):
-			return Usagef("--%s needs the name of a file, because it is read again", s.Name)
+			return Usagef("--%s needs the name of a file, because it is read again later and stdin can only be read once", s.Name)
 		case c.stdinSpool != nil:
 			return Usagef("--%s cannot be stdin too: another flag reads it", s.Name)
 		}

@@ -18,7 +18,7 @@ const clearScreen = "\x1b[H\x1b[2J"
 // WatchFlag returns --watch, which makes Watch repeat.
 func (c *Console) WatchFlag() cli.Flag {
 	return &cli.BoolFlag{
-		Name: "watch", Aliases: []string{"w"}, Usage: "show it again every 2 seconds, until Ctrl-C",
+		Name: "watch", Aliases: []string{"w"}, Usage: "refresh every 2 seconds until you press Ctrl-C",
 		Action: func(_ *cli.Context, isOn bool) error {
 			if isOn {
 				c.Out.isStale = new(atomic.Bool)

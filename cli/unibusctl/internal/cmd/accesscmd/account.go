@@ -17,9 +17,9 @@ import (
 // AccountCommand returns the command account. declarations are its subcommands that change the inventory.
 func AccountCommand(a *cmdutil.App, declarations []*cli.Command) *cli.Command {
 	return &cli.Command{
-		Name: "account", Usage: "application accounts, for existing NATS programs",
-		Description: "An application account is an ordinary NATS account, with subjects and streams of its own. The\n" +
-			"operator adds it, and admins grant it to users: unibusctl help accounts.",
+		Name: "account", Usage: "manage NATS accounts for your applications",
+		Description: "An application account is an ordinary NATS account with its own subjects and streams. An operator adds the " +
+			"account to the cluster, then admins give users access to it. For a walkthrough, run `unibusctl help accounts`.",
 		Subcommands: slices.Concat(
 			[]*cli.Command{accountListCommand(a), accountShowCommand(a)},
 			declarations,
@@ -42,20 +42,24 @@ func (r *rightsFlags) flags() []cli.Flag {
 		return &cli.StringSliceFlag{Name: name, Usage: usage + " (repeat)", Action: cmdutil.ParseIntoList(to, cmdutil.ParseString)}
 	}
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "full", Usage: "every subject, with JetStream", Destination: &r.full},
-		&cli.BoolFlag{Name: "subscribe-only", Usage: "no publishing, and so no requests and no JetStream", Destination: &r.subscribeOnly},
+		&cli.BoolFlag{Name: "full", Usage: "allow all subjects, including JetStream", Destination: &r.full},
+		&cli.BoolFlag{Name: "subscribe-only", Usage: "allow subscribing only, which rules out requests and JetStream", Destination: &r.subscribeOnly},
 		&cli.StringSliceFlag{
-			Name: "preset", Usage: "only the job `KIND:TARGET`, such as read-bucket:carts (repeat)", Action: cmdutil.ParseIntoList(&r.presets, bus.ParsePreset),
+			Name: "preset", Usage: "allow only what the task `KIND:TARGET` needs, such as read-bucket:carts (repeat)",
+			Action: cmdutil.ParseIntoList(&r.presets, bus.ParsePreset),
 		},
-		&cli.BoolFlag{Name: "private-inbox", Usage: "replies only below _INBOX.<handle>, which programs must set", Destination: &r.privateInbox},
+		&cli.BoolFlag{
+			Name: "private-inbox", Usage: "receive replies only under _INBOX.<username>; clients must set this inbox prefix",
+			Destination: &r.privateInbox,
+		},
 		&cli.StringFlag{
-			Name: "allow-responses", Usage: "respond to any subject that a caller names: `COUNT/TIME`, as 1/2m",
+			Name: "allow-responses", Usage: "allow replies to any reply subject, up to `COUNT/TIME` per request (1/2m is one reply within 2 minutes)",
 			Action: cmdutil.ParseInto(&r.responses, bus.ParseResponses),
 		},
-		patterns("allow-publish", "publish only to `PATTERN`", &r.publish.Allow),
-		patterns("deny-publish", "never publish to `PATTERN`", &r.publish.Deny),
-		patterns("allow-subscribe", "subscribe only to `PATTERN`, or 'PATTERN QUEUE'", &r.subscribe.Allow),
-		patterns("deny-subscribe", "never subscribe to `PATTERN`", &r.subscribe.Deny),
+		patterns("allow-publish", "allow publishing only to subjects that match `PATTERN`", &r.publish.Allow),
+		patterns("deny-publish", "deny publishing to subjects that match `PATTERN`", &r.publish.Deny),
+		patterns("allow-subscribe", "allow subscribing only to `PATTERN`; use 'PATTERN QUEUE' to require a queue group", &r.subscribe.Allow),
+		patterns("deny-subscribe", "deny subscribing to subjects that match `PATTERN`", &r.subscribe.Deny),
 	}
 }
 
@@ -82,7 +86,7 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	case 1:
 		return &named[0], named[0].Validate()
 	}
-	return nil, term.Usagef("--subscribe-only excludes --full and patterns, and so presets, responses and a private inbox")
+	return nil, term.Usagef("--subscribe-only can't be combined with --full, subject patterns, --preset, --allow-responses or --private-inbox")
 }
 
 // change returns what the flags do to an existing grant.
@@ -102,40 +106,48 @@ type accountGrantOptions struct {
 func accountGrantCommand(a *cmdutil.App) *cli.Command {
 	var o accountGrantOptions
 	return &cli.Command{
-		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "let a user connect to an account, or change their grant",
-		Description: "What you do not name stays as it is. A first grant is full and permanent. Patterns are those of\n" +
-			"NATS: an --allow flag replaces that list, a --deny flag adds to it, and --full drops all earlier\n" +
-			"ones. They prevent mistakes, and do not isolate users. Beyond --max-connections, new logins are\n" +
-			"closed; open connections stay. Wider rights with --expires are an exception, after which the\n" +
-			"earlier grant applies again. A group's member who is only limited still loses the account with it.\n\n" +
-			"A preset allows one job of a program. The presets that you name replace the earlier ones:\n" +
-			"   publish:SUBJECT       consume:STREAM/CONSUMER\n" +
-			"   read-bucket:BUCKET    write-bucket:BUCKET\n" +
-			"   read-objects:STORE    write-objects:STORE\n" +
-			"   serve:NAME[/SUBJECT]  call:NAME[/SUBJECT]\n\n" +
+		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "give a user access to an account, or change their permissions",
+		Description: "Lets USER connect to an application account. By default, a new grant allows every subject and never expires. If " +
+			"the user already has a grant, only the settings you specify change.\n\n" +
+			"To restrict subjects, use NATS subject patterns. The allow flags replace the existing allow lists, the deny " +
+			"flags add to the deny lists, and --full clears all earlier patterns. Patterns guard against mistakes, but don't " +
+			"isolate the users of an account from each other.\n\n" +
+			"To widen permissions temporarily, add --expires. The earlier grant applies again afterwards.\n\n" +
+			"When a user reaches --max-connections, new connections are closed and existing ones stay open.\n\n" +
+			"If the user's access comes from a single sign-on group and you only restrict it, they still lose access when " +
+			"they leave the group.\n\n" +
+			"For common tasks, use --preset instead of writing patterns. The presets you specify replace any earlier ones:\n" +
+			"  publish:SUBJECT         consume:STREAM/CONSUMER\n" +
+			"  read-bucket:BUCKET      write-bucket:BUCKET\n" +
+			"  read-objects:STORE      write-objects:STORE\n" +
+			"  serve:NAME[/SUBJECT]    call:NAME[/SUBJECT]\n\n" +
 			"   unibusctl account grant shop alice\n" +
 			"   unibusctl account grant shop web --preset read-bucket:carts --private-inbox\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
 		Flags: append(o.rights.flags(),
 			&cli.StringFlag{
-				Name: "expires", Usage: "when the grant ends: a `TIME`, a duration (8h, 30d) or never",
+				Name: "expires", Usage: "when the grant expires: a `TIME`, a duration (8h, 30d) or never",
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
 			&cli.StringFlag{
-				Name: "max-connections", Usage: "the user may have `N|unlimited` connections to the account",
+				Name: "max-connections", Usage: "allow the user `N|unlimited` connections to the account",
 				Action: cmdutil.ParseIntoNew(&o.change.MaxConnections, parseConnectionLimit),
 			},
-			&cli.BoolFlag{Name: "default", Usage: "the user's bare nkey leads here; for users without rooms", Destination: &o.change.Default},
 			&cli.BoolFlag{
-				Name: "follow-groups", Usage: "drop the user's own grant, limits or revoke: their groups decide", Destination: &o.change.FollowGroups,
+				Name: "default", Usage: "use this account when the user logs in with only an nkey; the user can't be in any rooms",
+				Destination: &o.change.Default,
+			},
+			&cli.BoolFlag{
+				Name: "follow-groups", Usage: "clear the user's individual grant, limits or revocation, so that their single sign-on groups decide",
+				Destination: &o.change.FollowGroups,
 			},
 		),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.account, bus.ParseAppAccount), cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("default") && !o.change.Default {
 				return &term.UsageError{
-					Problem: "the default account is a setting of the user",
+					Problem: "this command can't clear a user's default account",
 					Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
 				}
 			}
@@ -146,10 +158,10 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			o.change.Rights = named.Rights
 			o.change.Amend = named.Amend
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
-				return term.Usagef("--follow-groups excludes the other flags: run it first, and then set limits")
+				return term.Usagef("--follow-groups can't be combined with other flags: use it alone first, then set limits in a second command")
 			}
 			if o.change.FollowGroups {
-				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account), "no group gives the account: go on?"); err != nil {
+				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account), "none of the user's groups gives access to this account, so they will lose access. Continue?"); err != nil {
 					return err
 				}
 			}
@@ -173,9 +185,11 @@ func accountRevokeCommand(a *cmdutil.App) *cli.Command {
 	var account bus.AppAccount
 	var user string
 	return &cli.Command{
-		Name: "revoke", ArgsUsage: "ACCOUNT USER", Usage: "end a user's access to an account",
-		Description: "Ends their login tokens for the account, and overrules their single sign-on groups. Returns when\n" +
-			"their connections to it are closed on every node; repeat it to confirm that again.\n\n" +
+		Name: "revoke", ArgsUsage: "ACCOUNT USER", Usage: "revoke a user's access to an account",
+		Description: "Disconnects USER from the account and revokes their login tokens for it. They lose access even if one of their " +
+			"single sign-on groups would grant it.\n\n" +
+			"The command waits until every node has closed their connections to the account. You can safely run it again to " +
+			"confirm this.\n\n" +
 			"   unibusctl account revoke shop bob --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&account, bus.ParseAppAccount), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
@@ -197,13 +211,14 @@ type accountContextOptions struct {
 func accountContextCommand(a *cmdutil.App) *cli.Command {
 	var o accountContextOptions
 	return &cli.Command{
-		Name: "context", ArgsUsage: "ACCOUNT", Usage: "write a context with which the nats CLI uses an account",
-		Description: "The context names your key file and the account, and holds no secret.\n\n" +
+		Name: "context", ArgsUsage: "ACCOUNT", Usage: "set up the nats CLI to connect to an account",
+		Description: "Creates a nats CLI context that connects to ACCOUNT as you. You must already have access to the account. The " +
+			"context refers to your key file and contains no secret itself.\n\n" +
 			"   unibusctl account context shop\n" +
 			"   nats --context unibus-shop kv ls",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Usage: "`NAME` of the context; default unibus-<account>", Destination: &o.name},
-			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.makeDefault},
+			&cli.BoolFlag{Name: "select", Usage: "make this the default context of the nats CLI", Destination: &o.makeDefault},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.account, bus.ParseAppAccount)),
 		Action: func(c *cli.Context) error { return runAccountContext(c.Context, a, o) },
@@ -224,7 +239,7 @@ func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOpti
 	grant, ok := cmdutil.FindGrant(me.Grants, o.account)
 	if !ok {
 		return bus.E(bus.Forbidden, "%s has no grant for account %s", me.Handle, o.account).
-			WithHint("unibusctl account list shows yours; an admin runs: unibusctl account grant %s %s", o.account, me.Handle)
+			WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
 	}
 	label := string(o.account)
 	if label == string(me.Handle) || label == "ops" || label == "sys" { // the command user context uses these labels

@@ -23,7 +23,8 @@ const declareAccountsHint = "unibusctl help declare-accounts"
 func accountListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the accounts, with their usage and limits",
-		Description: "Admins see all accounts, and others those that they may use. Exit code 3 if a node does not answer.\n\n" +
+		Description: "Admins see every application account. Other users see the accounts they have access to. Exits with code 3 if a " +
+			"node doesn't respond.\n\n" +
 			"   unibusctl account list",
 		Action: func(c *cli.Context) error {
 			return a.WithBackend(c.Context, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) error {
@@ -40,7 +41,7 @@ func accountListCommand(a *cmdutil.App) *cli.Command {
 func printAccounts(a *cmdutil.App, list bus.AppAccountList) error {
 	defer warnAboutAccounts(a, list)
 	if len(list.Accounts) == 0 && !a.JSON {
-		a.Infof("There is no account that you may see. To add one: unibusctl account add NAME")
+		a.Infof("There is no account that you can access. Admins grant access, and operators add accounts: unibusctl help accounts")
 		return nil
 	}
 	header := table.Row{"account", "users", "connections", "streams", "disk"}
@@ -82,7 +83,8 @@ func warnAboutAccounts(a *cmdutil.App, list bus.AppAccountList) {
 		}
 	}
 	if len(ended) > 0 {
-		a.Infof("Removed, with ended grants or invites that a new account of that name would inherit: %s.", strings.Join(ended, ", "))
+		a.Infof("These removed accounts still have inactive grants or invites, which a new account with the same name would inherit: %s.",
+			strings.Join(ended, ", "))
 	}
 }
 
@@ -94,7 +96,8 @@ func warnAboutLeftovers(a *cmdutil.App, left bus.AppAccountLeftovers) {
 func warnAboutAccount(a *cmdutil.App, i bus.AppAccountInfo) {
 	switch {
 	case !i.Declared:
-		a.Infof("WARNING: no server has the account %s. Its grants count again if it is declared; to list them: %s",
+		a.Infof("WARNING: no server has the account %s, but users still have grants for it. These will work again if you add the "+
+			"account. To list them: %s",
 			i.Name, bus.Command("unibusctl account show %s", i.Name))
 	case len(i.MissingOn) > 0:
 		a.Infof("WARNING: account %s is missing on %s: %s", i.Name, strings.Join(i.MissingOn, " and "), cmdutil.ApplyHint(a))
@@ -115,7 +118,7 @@ func warnAboutHeadroom(a *cmdutil.App, name bus.AppAccount, resource string, r b
 				name, term.FormatSize(r.Reserved), term.FormatSize(limit), resource)
 		}
 		if isMuch {
-			a.Infof("To make room, give the account more %s, or lower a max_bytes. What each stream reserves: %s",
+			a.Infof("To make room, give the account more %s or lower a stream's max_bytes. To see what each stream reserves: %s",
 				resource, bus.Command("unibusctl stream list %s", name))
 		}
 		return
@@ -136,8 +139,9 @@ func accountShowCommand(a *cmdutil.App) *cli.Command {
 	var name bus.AppAccount
 	return &cli.Command{
 		Name: "show", ArgsUsage: "ACCOUNT", Usage: "show an account's limits, usage, users and streams",
-		Description: "Sizes count every replica. Anybody but an admin sees only their own grant. Exit code 3 if a node does\n" +
-			"not answer.\n\n" +
+		Description: "Use this command to see how full an account is and who can connect to it. Sizes include every replica. If you " +
+			"aren't an admin, you see only your own access.\n\n" +
+			"Exits with code 3 if a node doesn't respond.\n\n" +
 			"   unibusctl account show shop",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 		Action: func(c *cli.Context) error {
@@ -180,7 +184,7 @@ func showAccount(a *cmdutil.App, d accountDetail) (err error) {
 	err = errors.Join(err, showAccountUsers(a, d.Grants))
 	if len(d.Streams) > 0 {
 		err = errors.Join(err, a.PrintText("\n"), showAccountStreams(a, d.Streams))
-		a.Infof("Their limits, and the lag of their consumers: %s", bus.Command("unibusctl stream list %s", d.Name))
+		a.Infof("To see stream limits and consumer lag: %s", bus.Command("unibusctl stream list %s", d.Name))
 	}
 	err = errors.Join(err, showShares(a, d.Shares, d.Grants))
 	if d.Leaves != nil {
@@ -190,7 +194,7 @@ func showAccount(a *cmdutil.App, d accountDetail) (err error) {
 		warnAboutAccount(a, d.AppAccountInfo)
 	}
 	if len(d.Grants) == 0 {
-		a.Infof("Nobody may use it yet: %s", bus.Command("unibusctl account grant %s USER", d.Name))
+		a.Infof("Nobody has access to this account yet. To give a user access: %s", bus.Command("unibusctl account grant %s USER", d.Name))
 	}
 	return err
 }

@@ -18,7 +18,7 @@ import (
 
 func ACLCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "acl", Usage: "show the NATS rights of a user, and where they come from",
+		Name: "acl", Usage: "inspect and test a user's NATS permissions",
 		Subcommands: []*cli.Command{aclExplainCommand(a), aclCanICommand(a)},
 	}
 }
@@ -27,7 +27,8 @@ func aclExplainCommand(a *cmdutil.App) *cli.Command {
 	var user string
 	return &cli.Command{
 		Name: "explain", ArgsUsage: "USER", Usage: "list the subjects that a user may use, and why",
-		Description: "Lists the subjects in the credential that the user would get by connecting now.\n\n" +
+		Description: "Shows the publish and subscribe permissions that USER would get if they connected now, and where each " +
+			"permission comes from.\n\n" +
 			"   unibusctl acl explain alice",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
@@ -193,22 +194,26 @@ type canIAnswer struct {
 func aclCanICommand(a *cmdutil.App) *cli.Command {
 	var o aclCanIOptions
 	return &cli.Command{
-		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT [TOPIC]", Usage: "check if a user may use a subject; exit code 0 yes, 1 no",
-		Description: "The answer is yes if the server accepts the message or the subscription, which may have wildcards.\n" +
-			"In an account it also names what a subscription does not receive, or receives beyond the patterns.\n" +
-			"With TOPIC, SUBJECT is a room, as in the tests of an access file.\n\n" +
-			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n   unibusctl acl can-i web-1 publish fleet status.web-1.load",
+		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT [TOPIC]", Usage: "check whether a user can publish or subscribe to a subject",
+		Description: "Exits with code 0 if the server would accept the message or subscription, and 1 if it wouldn't. Subscriptions " +
+			"can contain wildcards.\n\n" +
+			"To check a subject in an application account, add --account. The answer also says if a subscription would miss " +
+			"some subjects, or receive subjects outside the user's allowed patterns.\n\n" +
+			"To check a topic in a room, give the room's name as SUBJECT, followed by TOPIC. The tests in an access file " +
+			"work the same way.\n\n" +
+			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n" +
+			"   unibusctl acl can-i web-1 publish fleet status.web-1.load",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "account", Usage: "in the application `ACCOUNT`; default: where the user's bare nkey leads",
+				Name: "account", Usage: "check in this application `ACCOUNT`; default: the user's default account, or else their rooms",
 				Action: cmdutil.ParseInto(&o.account, bus.ParseAppAccount),
 			},
-			&cli.StringFlag{Name: "queue", Usage: "subscribe in the queue `GROUP`; only in an account", Destination: &o.queue},
+			&cli.StringFlag{Name: "queue", Usage: "check a subscription in this queue `GROUP` (application accounts only)", Destination: &o.queue},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName), cmdutil.StringArg(&o.verb), cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true)) {
-				return term.Usagef("--queue needs subscribe, no TOPIC, and the name of one queue group")
+				return term.Usagef("--queue takes the name of one queue group, and only works with subscribe and without TOPIC")
 			}
 			if c.NArg() > 3 {
 				return runACLCanIInRoom(c.Context, a, o)
@@ -230,7 +235,7 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		return reportCanI(a, decideWithServers(ctx, a, x, o))
 	}
 	if o.queue != "" {
-		return term.Usagef("--queue asks about an application account: add --account ACCOUNT")
+		return term.Usagef("--queue only applies to application accounts: add --account ACCOUNT")
 	}
 	rules := x.Subscribe
 	use := o.use()

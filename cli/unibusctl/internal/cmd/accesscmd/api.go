@@ -24,9 +24,11 @@ func APICommand(a *cmdutil.App) *cli.Command {
 	var o apiOptions
 	return &cli.Command{
 		Name: "api", ArgsUsage: "METHOD PATH", Usage: "send a signed request to the API and print the response",
-		Description: "Prints the response body unchanged, also after an error. Exit code 0 success, 1 refused, 3 for 202\n" +
-			"(committed, not confirmed), 429 and 503. GET /openapi.json describes the API. PUT and DELETE are\n" +
-			"retried if a response is lost, POST and PATCH are not.\n\n" +
+		Description: "Calls the unibus HTTP API with your key and prints the response body unchanged, even for errors. To list the " +
+			"endpoints, request GET /openapi.json.\n\n" +
+			"Exits with code 0 on success and 1 if the request is rejected. Exit code 3 means HTTP status 429, 503 or 202 " +
+			"(the change is saved, but not yet confirmed by every node).\n\n" +
+			"If a response is lost, PUT and DELETE requests are retried. POST and PATCH requests are not.\n\n" +
 			"   unibusctl api GET '/v1/users?status=suspended'\n" +
 			"   unibusctl api PATCH /v1/rooms/ops --data '{\"description\":\"on call\"}'\n" +
 			"   unibusctl api POST /v1/users --data @user.json",
@@ -44,7 +46,7 @@ func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
 	if err != nil {
 		return err
 	}
-	return cmdutil.WithMemberClient(a, "api uses the API, not the KV", func(m cmdutil.MemberClient) error {
+	return cmdutil.WithMemberClient(a, "this command only works through the API", func(m cmdutil.MemberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		status, header, answer, err := m.API.Do(ctx, strings.ToUpper(o.method), o.path, body)

@@ -24,32 +24,38 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 	var o access.ApplyOptions
 	var p pruneFlag
 	return &cli.Command{
-		Name: "apply", ArgsUsage: "FILE...", Usage: "make users and rooms match a file",
-		Description: "Shows the changes, and makes them with --yes. Those that take access away come first. After an\n" +
-			"interruption, repeat the command to continue. What the file does not name is listed, and stays\n" +
-			"unless you add --prune. access export writes such a file. Several files count as one.\n\n" +
-			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
+		Name: "apply", ArgsUsage: "FILE...", Usage: "update users, rooms and permissions from an access file",
+		Description: "An access file describes users, rooms and permissions in YAML. This command shows how the cluster differs from " +
+			"the file. To make the changes, add --yes. If you give several files, they are combined. To create your first " +
+			"file, run `unibusctl access export`.\n\n" +
+			"Anything that exists in the cluster but not in the file is listed and left alone, unless you add --prune.\n\n" +
+			"Changes that remove access are made first. If the command is interrupted, run it again to continue.\n\n" +
+			"   unibusctl apply access.yaml\n" +
+			"   unibusctl apply access.yaml --yes\n" +
+			"   unibusctl apply access/*.yaml --check --prune --strict",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the state differs from the file", Destination: &o.Check},
+			&cli.BoolFlag{Name: "check", Usage: "only compare, and exit with code 1 if the cluster differs from the file", Destination: &o.Check},
 			&cli.BoolFlag{
-				Name: "skip-issuer-check", Usage: "do not ask a new identity provider whether issuer is right", Destination: &o.SkipIssuerCheck,
+				Name: "skip-issuer-check", Usage: "don't contact a new identity provider to verify sso.issuer", Destination: &o.SkipIssuerCheck,
 			},
 			&cli.GenericFlag{
 				Name: "prune", Value: &p,
-				Usage: "suspend users, and remove members, hooks, queues, invites, workload logins and issuers that the file does not name; if more than a tenth of the people would lose all access, allow it with =`N`, their number",
+				Usage: "suspend users and remove room members, hooks, queues, invites, workload logins and issuers that aren't in the " +
+					"file. If over 10 percent of people would lose all access, confirm how many with --prune=`N`",
 			},
 			&cli.BoolFlag{
 				Name: "strict", Destination: &o.Strict,
-				Usage: "refuse a file that omits a room, an account with grants or single sign-on; count the loss of a last room for the limit of --prune",
+				Usage: "reject a file that omits an existing room, an account with grants, or single sign-on; also count people who " +
+					"lose their last room towards the --prune limit",
 			},
 			&cli.BoolFlag{Name: "prune-queues", Usage: "with --prune: also delete queues that have unfinished jobs", Destination: &o.PruneQueues},
 			&cli.BoolFlag{
 				Name: "prune-invites", Destination: &o.PruneInvites,
-				Usage: "also withdraw reusable invites that have hosts, if --prune or a changed entry calls for it",
+				Usage: "allow --prune or a changed entry to withdraw reusable invites that hosts have already used",
 			},
 			&cli.StringFlag{
 				Name: "secrets-out", Destination: &secretsOut,
-				Usage: "append new secrets to `FILE` instead of printing them; - prints them, also the tokens of reusable invites",
+				Usage: "append new secrets to `FILE` instead of printing them; use - to print them all, including reusable invite tokens",
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&files, cmdutil.ParseString)),
@@ -61,7 +67,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--prune-queues needs --prune")
 			}
 			if i := slices.IndexFunc(files, isStrayNumber); i >= 0 && o.Prune {
-				return term.Usagef("there is no file %s: a limit is written as --prune=%s", files[i], files[i])
+				return term.Usagef("there is no file %s. If you meant it as the limit for pruning, write --prune=%s", files[i], files[i])
 			}
 			if c.IsSet("secrets-out") && secretsOut == "" { // an unset variable would put the secrets into the log
 				return term.Usagef("--secrets-out needs a file, or -")
@@ -186,15 +192,18 @@ func openBatchingBackend(ctx context.Context, a *cmdutil.App) (cmdutil.Backend, 
 
 func AccessCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "access", Usage: "export users, rooms and their rights as a file",
+		Name: "access", Usage: "export users, rooms and permissions as a file",
 		Subcommands: []*cli.Command{{
-			Name: "export", Usage: "print the current state as a file for apply",
-			Description: "   unibusctl access export > access.yaml",
-			Action:      func(c *cli.Context) error { return runAccessExport(c.Context, a) },
+			Name: "export", Usage: "print the current users, rooms and permissions as YAML",
+			Description: "Prints an access file that you can keep in version control, edit, and pass to `unibusctl apply`.\n\n" +
+				"   unibusctl access export > access.yaml",
+			Action: func(c *cli.Context) error { return runAccessExport(c.Context, a) },
 		}, {
-			Name: "schema", Usage: "print the JSON Schema of that file, for editors",
-			Description: "Editors with the YAML language server use it if the file begins with the line\n" +
-				"# yaml-language-server: $schema=access.schema.json\n\n   unibusctl access schema > access.schema.json",
+			Name: "schema", Usage: "print the JSON Schema for access files",
+			Description: "The schema lets your editor validate and complete the access files that `unibusctl apply` reads. If your editor " +
+				"uses the YAML language server, save the schema and start your access file with this line:\n\n" +
+				"# yaml-language-server: $schema=access.schema.json\n\n" +
+				"   unibusctl access schema > access.schema.json",
 			Action: func(*cli.Context) error { return a.Out.WriteDocument(access.Schema()) },
 		}},
 	}
@@ -251,7 +260,7 @@ func printExport(a *cmdutil.App, s access.State) error {
 		a.WarnAlways("%s", gap)
 	}
 	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() && u.Status != bus.Revoked }) {
-		a.Infof("users who sign in by SSO are not in the file, nor are roles and grants that somebody gave them; a backup has them")
+		a.Infof("the export omits users who sign in by SSO, including any roles and grants given to them manually. Backups do include them")
 	}
 	if a.JSON {
 		return a.Print(f, nil)

@@ -29,8 +29,9 @@ import (
 func AuditCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "audit", Usage: "read, export and verify the audit log",
-		Description: "The audit log records changes, denials, logins, and who asks to delete or purge a stream of an account.\n" +
-			"A change has an attempt and an outcome; a terminal shows both only with --verbose.",
+		Description: "The audit log records changes, denied requests, logins, and requests to delete or purge an account's " +
+			"streams.\n\n" +
+			"Each change has two entries: the attempt and its outcome. To see both in a terminal, add --verbose.",
 		Subcommands: []*cli.Command{auditListCommand(a), auditTailCommand(a), auditExportCommand(a), auditVerifyCommand(a)},
 	}
 }
@@ -53,7 +54,7 @@ func auditFilters(q *auditQuery) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name:   "user",
-			Usage:  "only entries about `USER`; a handle includes every key that the user has had",
+			Usage:  "only entries about `USER`; a username matches every key that the user has had",
 			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
 		},
 		&cli.StringFlag{Name: "room", Usage: "only entries about `ROOM`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Room, bus.ParseRoomID))},
@@ -77,11 +78,14 @@ func auditFilters(q *auditQuery) []cli.Flag {
 			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Result, cmdutil.ChoiceParser("result", bus.AuditResults()...))),
 		},
 		&cli.StringFlag{
-			Name: "actor", Usage: "only actions of `USER`; direct means those with --direct",
+			Name: "actor", Usage: "only actions performed by `USER`; use the word direct for actions performed with --direct",
 			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Actor, parseAuditActor)),
 		},
-		&cli.BoolFlag{Name: "access", Usage: "only changes of access, which are kept for at least 90 days", Destination: &q.Access},
-		&cli.BoolFlag{Name: "no-tests", Usage: "leave out the tests of doctor, as a terminal does without --verbose", Destination: &q.omitsTests},
+		&cli.BoolFlag{Name: "access", Usage: "only access changes, which are kept for at least 90 days", Destination: &q.Access},
+		&cli.BoolFlag{
+			Name: "no-tests", Usage: "hide entries caused by the doctor command's tests; a terminal hides them unless you add --verbose",
+			Destination: &q.omitsTests,
+		},
 	}
 }
 
@@ -96,8 +100,14 @@ func auditListCommand(a *cmdutil.App) *cli.Command {
 	var q auditQuery
 	var limit int
 	return &cli.Command{
-		Name: "list", Usage: "list the entries, oldest first",
-		Description: "   unibusctl audit list --user alice --since 7d\n   unibusctl audit list --result refused --since 2d --until 1d\n   unibusctl audit list --access --since 90d\n   unibusctl audit list --action 'user.*' --limit 20\n   unibusctl audit list --account shop --action 'stream.*'",
+		Name: "list", Usage: "list audit log entries, oldest first",
+		Description: "Shows who did what in the last 24 hours. Use --since and --until to choose another period, and the other flags " +
+			"to filter the entries.\n\n" +
+			"   unibusctl audit list --user alice --since 7d\n" +
+			"   unibusctl audit list --result refused --since 2d --until 1d\n" +
+			"   unibusctl audit list --access --since 90d\n" +
+			"   unibusctl audit list --action 'user.*' --limit 20\n" +
+			"   unibusctl audit list --account shop --action 'stream.*'",
 		Flags: append(auditFilters(&q),
 			&cli.StringFlag{
 				Name: "since", Value: "24h", Usage: "begin at this `TIME`, or this long ago (90m, 30d)",
@@ -107,7 +117,7 @@ func auditListCommand(a *cmdutil.App) *cli.Command {
 				Name: "until", Usage: "end before this `TIME`, or this long ago",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Until, a.ParsePastTime)),
 			},
-			&cli.IntFlag{Name: "limit", Usage: "only the newest `N` of them", Destination: &limit}),
+			&cli.IntFlag{Name: "limit", Usage: "show only the newest `N` matching entries", Destination: &limit}),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("limit") && limit < 1 {
 				return term.Usagef("invalid --limit %d: it must be 1 or more", limit)
@@ -213,8 +223,10 @@ func formatAuditResult(r bus.AuditRecord) string {
 func auditTailCommand(a *cmdutil.App) *cli.Command {
 	var q auditQuery
 	return &cli.Command{
-		Name: "tail", Usage: "print new entries until interrupted",
-		Description: "With --json one object a line.\n\n   unibusctl audit tail --action 'user.*'",
+		Name: "tail", Usage: "follow the audit log",
+		Description: "Prints new audit log entries as they arrive, until you press Ctrl-C. With --json, each line is one JSON " +
+			"object.\n\n" +
+			"   unibusctl audit tail --action 'user.*'",
 		Flags: append(auditFilters(&q),
 			&cli.StringFlag{
 				Name: "since", Usage: "begin at this `TIME`, or this long ago",
@@ -280,7 +292,7 @@ func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q 
 	if err != nil || isStillThere {
 		return err
 	}
-	a.WarnAlways("the audit log has lost the entry that was printed last, as after a restore: going on with all entries since %s",
+	a.WarnAlways("the last entry printed is no longer in the audit log, as after a restore from backup. Continuing with all entries since %s",
 		term.FormatTime(&last.At))
 	q.After = ""
 	q.Since = last.At
@@ -330,15 +342,18 @@ func auditExportCommand(a *cmdutil.App) *cli.Command {
 	var once bool
 	return &cli.Command{
 		Name: "export", ArgsUsage: "FILE", Usage: "stream the audit log to a file, for log collectors",
-		Description: "FILE gets a line of JSON for each entry, and one for each block, with which audit verify FILE proves\n" +
-			"it without the cluster. The next run goes on where this one stopped, also after logrotate. The\n" +
-			"nodes sign once a minute, so only the next run proves the newest lines. - is stdout.\n\n" +
-			"   unibusctl audit export /var/log/unibus/audit.jsonl\n   unibusctl audit export - --state audit.place",
+		Description: "Appends the audit log to FILE as JSON lines and keeps following it. The next run resumes where this one " +
+			"stopped, even after logrotate. To write to stdout, use - as FILE.\n\n" +
+			"Besides one line per entry, the file gets a line for each block of entries. These let `unibusctl audit verify` " +
+			"check the file for tampering without the cluster. Nodes sign the log once a minute, so the newest lines can't " +
+			"be verified until the next run has exported their signature.\n\n" +
+			"   unibusctl audit export /var/log/unibus/audit.jsonl\n" +
+			"   unibusctl audit export - --state audit.place",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "once", Usage: "end with the newest entry, for cron", Destination: &once},
+			&cli.BoolFlag{Name: "once", Usage: "exit after the newest entry, for use with cron", Destination: &once},
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
-				Usage: "with -: `FILE` for the cursor; without it each run begins with the oldest entry", Destination: &cursor,
+				Usage: "when exporting to stdout, save progress in `FILE`; otherwise each run starts from the oldest entry", Destination: &cursor,
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
@@ -347,7 +362,7 @@ func auditExportCommand(a *cmdutil.App) *cli.Command {
 			case file == "":
 				return term.Usagef("FILE is empty: name a file, or - for stdout")
 			case c.IsSet("state") && (file != "-" || cursor == ""):
-				return term.Usagef("--state names the cursor of an export to stdout; that of FILE is FILE.place")
+				return term.Usagef("--state needs a file name, and only applies when exporting to stdout. An export to FILE saves its progress in FILE.place")
 			}
 			return runAuditExport(c.Context, a, file, cursor, once)
 		},
@@ -394,14 +409,17 @@ func auditVerifyCommand(a *cmdutil.App) *cli.Command {
 	var signers, files []string
 	return &cli.Command{
 		Name: "verify", ArgsUsage: "[FILE...]", Usage: "check that the audit log is complete and unchanged",
-		Description: "Exit code 0 if it is, else 1. Follows every chain and checks every signed checkpoint, on a node or, with --direct, on this\n" +
-			"machine. --signer names the keys whose checkpoints count: store these names outside of the cluster.\n\n" +
-			"With FILE it checks what audit export has written, and asks no cluster. Name rotated files in their\n" +
-			"order, the oldest first; they may be compressed by gzip.\n\n" +
-			"   unibusctl --direct audit verify --signer UA...\n   unibusctl audit verify --signer UA... audit.jsonl.1 audit.jsonl",
+		Description: "Checks the audit log's hash chains and signed checkpoints for tampering. Exits with code 0 if the log is " +
+			"intact, and 1 otherwise. The check runs on a node, or on this host if you add --direct.\n\n" +
+			"To detect a log that was completely rewritten, pass the public keys you expect to have signed it with --signer. " +
+			"Keep a record of those keys outside the cluster.\n\n" +
+			"To check files from `unibusctl audit export` without contacting the cluster, list them oldest first and add " +
+			"--signer. They can be compressed with gzip.\n\n" +
+			"   unibusctl --direct audit verify --signer UA...\n" +
+			"   unibusctl audit verify --signer UA... audit.jsonl.1 audit.jsonl",
 		Flags: []cli.Flag{&cli.StringSliceFlag{
 			Name:  "signer",
-			Usage: "trust the checkpoints of that public `NKEY` only (repeat)", Action: cmdutil.ParseIntoList(&signers, parseNKey),
+			Usage: "trust only checkpoints signed by this public `NKEY` (repeat)", Action: cmdutil.ParseIntoList(&signers, parseNKey),
 		}},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&files, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
@@ -447,7 +465,8 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 		rest = "all that a finding concerns"
 	case r.UnprovenFrom > 0:
 		rest = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", r.UnprovenFrom)
-		a.Infof("WARNING: a change of the newest lines would not be noticed. The nodes sign once a minute; then: unibusctl audit export --once FILE")
+		a.Infof("WARNING: the newest lines aren't signed yet, so tampering with them would not be noticed. Wait a minute for the " +
+			"nodes to sign them, then run: unibusctl audit export --once FILE")
 	}
 	if r.Unfinished > 0 {
 		rest += fmt.Sprintf("; the last %d lines are of a block that is not whole", r.Unfinished)
@@ -478,7 +497,7 @@ func runAuditVerify(ctx context.Context, a *cmdutil.App, signers []string) error
 		r.Findings = append(r.Findings, bus.AuditFinding{Problem: "no checkpoint is signed by a trusted key"})
 	}
 	if r.OK && len(signers) == 0 && !a.JSON {
-		defer a.Infof("Not checked: who has signed. A log that was rewritten as a whole shows only with --signer.")
+		defer a.Infof("Not checked: who has signed the log. To detect a completely rewritten log, pass the expected public key with --signer.")
 	}
 	return printAuditReport(a, map[string]any{"report": r}, r, nil)
 }

@@ -17,7 +17,7 @@ func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user 
 	case code == bus.NotFound || code == bus.Forbidden: // the change itself will report this, or the node is too old for previews
 		return
 	case err != nil:
-		a.Infof("WARNING: what this ends or leaves behind is unknown: %v", err)
+		a.Infof("WARNING: could not determine which logins and other access this change affects: %v", err)
 		return
 	}
 	c := consequence.Predict(before, edit, cmdutil.ClusterNow(a))

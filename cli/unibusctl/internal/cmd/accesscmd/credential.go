@@ -21,9 +21,9 @@ import (
 
 func CredentialCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "credential", Usage: "machine users for CI, whose profile is one variable",
-		Description: "A credential is a whole profile as one line: a key, the addresses and the CA. unibusctl and Go programs\n" +
-			"read it from " + client.CredentialVariable + ", or with --profile from a pipe or file. See: unibusctl help ci",
+		Name: "credential", Usage: "create single-line credentials for CI jobs and scripts",
+		Description: "A credential contains everything a machine user needs to connect, on one line: a private key, the cluster's " +
+			"addresses and its CA certificate. This CLI and the Go SDK read it from " + client.CredentialVariable + ". To read it from a file or pipe instead, use --profile. For a walkthrough, run `unibusctl help ci`.",
 		Subcommands: []*cli.Command{credentialCreateCommand(a)},
 	}
 }
@@ -40,27 +40,33 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 	var rights rightsFlags
 	return &cli.Command{
 		Name: "create", ArgsUsage: "HANDLE", Usage: "create a machine user, and print its credential once",
-		Description: "Stdout gets only the credential. --replace gives an existing machine a new one, and revokes its old\n" +
-			"key. It keeps what the flags do not name, and also finishes a command that has failed halfway.\n" +
-			"It refuses an account or a room that the machine has lost.\n\n" +
+		Description: "Creates a machine user called HANDLE for a CI job or script. Its credential is one line containing its private " +
+			"key and connection settings. Nothing else goes to stdout, so you can pipe it into a secret store.\n\n" +
+			"To rotate a credential, or to finish a run that failed partway, add --replace. This revokes the old key and " +
+			"keeps any settings you don't specify. You can't use it to restore access to an account or room that the user " +
+			"has lost.\n\n" +
 			"   unibusctl credential create ci --room builds --expires 365d\n" +
 			"   unibusctl credential create orders --account shop --out orders.credential\n" +
 			"   unibusctl credential create ci --replace --yes",
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringSliceFlag{
-				Name: "room", Usage: "`ROOM:ROLE` for the machine: reader, writer (the default) or owner (repeat)",
+				Name: "room", Usage: "add the user to a room, as `ROOM:ROLE`; ROLE is reader, writer (the default) or owner (repeat)",
 				Action: cmdutil.ParseIntoList(&o.rooms, o.parseRoom),
 			},
 			&cli.StringSliceFlag{
-				Name: "account", Usage: "grant it the application `ACCOUNT` (repeat)", Action: cmdutil.ParseIntoList(&o.accounts, bus.ParseAppAccount),
+				Name: "account", Usage: "give the user access to this application `ACCOUNT` (repeat)",
+				Action: cmdutil.ParseIntoList(&o.accounts, bus.ParseAppAccount),
 			},
-			&cli.StringFlag{Name: "role", Usage: "`member|auditor|admin`; a new machine is a member", Action: cmdutil.ParseInto(&o.role, bus.ParseRole)},
 			&cli.StringFlag{
-				Name: "expires", Usage: "when its access expires: a `TIME`, a duration (90d), or never, as for a new machine",
+				Name: "role", Usage: "`member|auditor|admin`: the user's role; new users are members by default",
+				Action: cmdutil.ParseInto(&o.role, bus.ParseRole),
+			},
+			&cli.StringFlag{
+				Name: "expires", Usage: "when access expires: a `TIME`, a duration (90d) or never (the default for new users)",
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
-			&cli.BoolFlag{Name: "replace", Usage: "the machine exists: revoke its key, and print a new credential", Destination: &o.replace},
-			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write it to `FILE`, which only you can read", Destination: &o.out},
+			&cli.BoolFlag{Name: "replace", Usage: "revoke an existing machine user's key and print a new credential", Destination: &o.replace},
+			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write the credential to `FILE`, readable only by you", Destination: &o.out},
 		}, topics.Flags(), rights.flags()),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.handle, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
@@ -171,7 +177,7 @@ func reportCredential(a *cmdutil.App, o credentialOptions, former *bus.UserDetai
 	if rotation.Consequences != nil {
 		cmdutil.PrintNotes(a, *rotation.Consequences)
 	} else if len(former.Grants) > 0 { // an older node
-		a.Infof("Its login tokens have ended with the old key.")
+		a.Infof("Its login tokens were revoked along with the old key.")
 	}
 }
 
@@ -181,7 +187,8 @@ func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDe
 		a.Infof("It has account %s: %s.", g.Account, describeGrant(g))
 	}
 	if isNew && o.expires == nil && machine.ExpiresAt != nil {
-		a.WarnAlways("the credential ends at %s, with your own access. An admin without an expiry can change that: %s",
+		a.WarnAlways("the credential expires at %s, together with your own access. To extend it, ask an admin whose access doesn't "+
+			"expire to run: %s",
 			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.handle))
 	}
 }
@@ -206,7 +213,8 @@ func openCredentialOutput(a *cmdutil.App, path string, former *bus.UserDetail) (
 	}
 	if out.replaces && !holdsCredentialOf(path, former) {
 		out.close()
-		return out, bus.E(bus.Conflict, "%s exists already, and may hold another secret", path).WithHint("choose another --out, or move it away")
+		return out, bus.E(bus.Conflict, "%s exists already, and may hold another secret", path).
+			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
 	return out, nil
 }

@@ -43,9 +43,9 @@ func (m *machineAccess) limit(topics *bus.TopicPermissions, rights *rightsFlags)
 	case err != nil:
 		return err
 	case m.change.Rights != nil && len(m.accounts) == 0:
-		return term.Usagef("these flags limit the application accounts of the machine: add --account ACCOUNT")
+		return term.Usagef("the permission flags only apply to application accounts: add --account ACCOUNT")
 	case topics != nil && len(m.rooms) == 0:
-		return term.Usagef("--subscribe and --publish limit the rooms of the machine: add --room ROOM")
+		return term.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
 	}
 	if err := limitInvitedRooms(m.rooms, topics); err != nil {
 		return err
@@ -88,7 +88,7 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 		return nil, err
 	case former.Kind().IsHook() || !former.Kind().IsMachine():
 		return nil, bus.E(bus.Conflict, "%s exists already, and is not a machine", m.handle).
-			WithHint("unibusctl user show %s; user set --machine marks one whose creation was interrupted", m.handle)
+			WithHint("unibusctl user show %s; if this is a machine user whose creation was interrupted, mark it with user set --machine", m.handle)
 	case !replace:
 		return nil, bus.E(bus.Conflict, "%s exists already, and its credential cannot be shown again", m.handle).
 			WithHint("the same command with --replace, which revokes the old credential")
@@ -123,7 +123,8 @@ func (m *machineAccess) checkSteps(ctx context.Context, a *cmdutil.App, b cmduti
 		return err
 	}
 	if replace && len(m.rooms)+len(m.accounts) > 0 {
-		a.WarnAlways("this node is too old to check rooms and grants beforehand. If it refuses one, the old credential has ended all the same")
+		a.WarnAlways("this node's release is too old to check room and account access in advance. The old credential is revoked even " +
+			"if granting access fails")
 	}
 	return nil
 }
@@ -153,7 +154,7 @@ func (m *machineAccess) checkDelegation(ctx context.Context, a *cmdutil.App, b c
 	}
 	until := latest.UTC().Format(time.RFC3339)
 	return bus.E(bus.Forbidden, "your own access ends at %s, and the credential of %s cannot last longer", until, m.handle).
-		WithHint("an admin without an expiry can do it; a new machine can have --expires %s", until)
+		WithHint("ask an admin whose access doesn't expire, or create a new machine user with --expires %s", until)
 }
 
 // keepRoles gives each room whose flag names no role the role and the expiry that the existing machine has there.
@@ -195,7 +196,7 @@ func (m *machineAccess) checkRooms(ctx context.Context, b cmdutil.Backend) error
 			return bus.E(bus.Conflict, "room %s is archived", r.Room).WithHint("unibusctl room list")
 		case r.Encrypted:
 			return bus.E(bus.Invalid, "room %s is encrypted, so an owner must share its key", r.Room).
-				WithHint("leave it out, and later: unibusctl room add %s %s", r.Room, m.handle)
+				WithHint("omit this room for now, then ask one of its owners to run: unibusctl room add %s %s", r.Room, m.handle)
 		}
 	}
 	return nil
@@ -271,7 +272,8 @@ func (s *machineSetup) register(ctx context.Context, a *cmdutil.App, former *bus
 		done, err := cmdutil.RotateKey(ctx, a, s.backend, former.NKey, s.key)
 		if err == nil {
 			s.rotation = done
-			s.unconfirmed = cmdutil.CheckConfirmed(done, bus.Command("keep the credential; unibusctl user revoke %s --only-this-key proves it", former.NKey))
+			s.unconfirmed = cmdutil.CheckConfirmed(done, bus.Command("keep the credential, and confirm that the old key is revoked: unibusctl user revoke %s --only-this-key",
+				former.NKey))
 		}
 		return err
 	}
@@ -328,7 +330,7 @@ func (s *machineSetup) record(done bus.Change, err error) error {
 		s.stillEnded = append(s.stillEnded, done.Consequences.StillEnded...)
 	}
 	if err == nil && s.unconfirmed == nil {
-		s.unconfirmed = cmdutil.CheckConfirmed(done, bus.Command("keep the credential; unibusctl user show %s shows its access", s.handle))
+		s.unconfirmed = cmdutil.CheckConfirmed(done, bus.Command("keep the credential, and check its access: unibusctl user show %s", s.handle))
 	}
 	return err
 }

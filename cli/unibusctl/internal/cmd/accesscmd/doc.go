@@ -1,2 +1,3 @@
-// Package accesscmd has the commands for users, invites, grants, tokens, profiles, access files and the audit log.
+// Package accesscmd implements the unibusctl commands that control who can access a cluster. They manage users, invites,
+// account permissions, tokens and local profiles, apply access files (users and permissions in YAML), and read the audit log.
 package accesscmd

@@ -15,14 +15,16 @@ func EnvCommand(a *cmdutil.App) *cli.Command {
 	var shell bool
 	return &cli.Command{
 		Name: "env", Usage: "show each setting and where its value comes from",
-		Description: "The first source that has a value wins: flag, UNIBUS_ variable, profile or credential, NATS_ variable, default.\n" +
-			"With --profile NAME, variables for addresses and keys are ignored.\n" +
-			"Secrets are shown as the files that hold them, never as values.\n\n" +
-			"--shell prints what a stock NATS client needs: the addresses, the CA, your key file and your two\n" +
-			"prefixes. --json has the same under client. See: unibusctl help clients\n\n" +
-			"   unibusctl env --json\n   eval \"$(unibusctl env --shell)\"",
+		Description: "Use this command to find out which cluster and key you are using. It shows the paths of secret files, never " +
+			"their contents.\n\n" +
+			"Settings are taken from these sources, highest priority first: flags, UNIBUS_ variables, your profile or " +
+			"credential, NATS_ variables, defaults. With --profile NAME, variables for addresses and keys are ignored.\n\n" +
+			"To configure a standard NATS client, use --shell. It prints the addresses, the CA, your key file, and your " +
+			"inbox and JetStream API prefixes. With --json, these are in the client field. See `unibusctl help clients`.\n\n" +
+			"   unibusctl env --json\n" +
+			"   eval \"$(unibusctl env --shell)\"",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "shell", Usage: "print variables for stock NATS clients, quoted for a shell", Destination: &shell},
+			&cli.BoolFlag{Name: "shell", Usage: "print shell export commands for standard NATS clients", Destination: &shell},
 		},
 		Action: func(*cli.Context) error { return runEnv(a, shell) },
 	}
@@ -76,7 +78,7 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 	}
 	for _, file := range []*string{&c.CA, &c.Identity} {
 		if a.IsStdin(*file) {
-			return c, term.Usagef("a client needs file names, so no file can be -")
+			return c, term.Usagef("a NATS client needs the paths of your key and CA files, so they can't be read from stdin (-)")
 		}
 		if *file, err = filepath.Abs(*file); err != nil {
 			return c, err

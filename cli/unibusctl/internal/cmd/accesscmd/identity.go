@@ -11,9 +11,10 @@ import (
 
 func IdentityCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "identity", Usage: "make and read the key of a user",
-		Description: "An identity is one ed25519 key. Its file holds the nkey seed SU... on one line, mode 0600,\n" +
-			"which is what `nats --nkey FILE` reads. Its public half has two spellings: 64 hex digits and U...",
+		Name: "identity", Usage: "make and read user key files",
+		Description: "A user's identity is an Ed25519 key pair. The key file has mode 0600 and contains the private nkey seed (SU...) " +
+			"on one line, so it also works with `nats --nkey FILE`. You can write the public key either as an nkey (U...) or " +
+			"as 64 hex digits.",
 		Subcommands: []*cli.Command{identityNewCommand(a), identityShowCommand(a), identityConvertCommand(a)},
 	}
 }
@@ -23,11 +24,11 @@ func identityNewCommand(a *cmdutil.App) *cli.Command {
 	var force bool
 	return &cli.Command{
 		Name: "new", Usage: "create a key pair, and write its seed to a file",
-		Description: "The file is created with mode 0600 and never replaced without --force,\n" +
-			"which keeps a copy of the former seed beside it.\n\n" +
-			"Example:\n  unibusctl identity new --out alice.nk",
+		Description: "Generates a user key and saves its private seed in a file with mode 0600. To replace an existing file, add " +
+			"--force. A copy of the old seed is then kept in the same directory.\n\n" +
+			"  unibusctl identity new --out alice.nk",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "seed file to write; -: stdout", Destination: &out},
+			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "file to write the seed to, or - for stdout", Destination: &out},
 			cmdutil.ForceFlag(&force),
 		},
 		Action: func(*cli.Context) error {
@@ -47,8 +48,10 @@ func identityShowCommand(a *cmdutil.App) *cli.Command {
 	var path string
 	return &cli.Command{
 		Name: "show", Usage: "print the public key of a seed file, as hex and nkey", ArgsUsage: "FILE",
-		Description: "The seed itself is never printed.\n\nExample:\n  unibusctl identity show alice.nk",
-		Before:      cmdutil.ParseArgs(cmdutil.StringArg(&path)),
+		Description: "Use this command to find the public key that an admin needs to register you. It never prints the private " +
+			"seed.\n\n" +
+			"  unibusctl identity show alice.nk",
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&path)),
 		Action: func(*cli.Context) error {
 			file, err := a.InputPath(path)
 			if err != nil {
@@ -67,9 +70,10 @@ func identityConvertCommand(a *cmdutil.App) *cli.Command {
 	var key bus.UserKey
 	return &cli.Command{
 		Name: "convert", Usage: "print a public key as hex and as nkey", ArgsUsage: "KEY",
-		Description: "KEY is 64 hex digits or U...\n\nExample:\n  unibusctl identity convert UA...",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&key, cmdutil.ParsePastedKey)),
-		Action:      func(*cli.Context) error { return printKey(a, key, "") },
+		Description: "Give KEY either as 64 hex digits or as an nkey (U...). The command prints both forms.\n\n" +
+			"  unibusctl identity convert UA...",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&key, cmdutil.ParsePastedKey)),
+		Action: func(*cli.Context) error { return printKey(a, key, "") },
 	}
 }
 

@@ -19,9 +19,11 @@ import (
 
 func InviteCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "invite", Usage: "invite new users, who make their own key",
-		Description: "An invite works for a limited time, and once unless it is reusable (unibusctl help fleets). Anybody\n" +
-			"who has it can become a user: send it over a channel that you trust.",
+		Name: "invite", Usage: "invite people or hosts to join the cluster",
+		Description: "An invite lets a new user register a key that they generate themselves. Anyone who has the invite can use it, " +
+			"so send it over a channel you trust.\n\n" +
+			"Invites expire, and normally work only once. To enroll many hosts with one reusable invite, see " +
+			"`unibusctl help fleets`.",
 		Subcommands: []*cli.Command{
 			inviteCreateCommand(a, "create", "create an invite, and print the command to send"),
 			inviteListCommand(a),
@@ -40,19 +42,24 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 	var accounts invitedAccountFlags
 	return &cli.Command{
 		Name: name, Usage: usage,
-		Description: "The line on stdout is the whole command: API, invite, and the fingerprint of the CA, so that\n" +
-			"the new user needs nothing else.\n\n" +
+		Description: "Prints a join command for the new user to run. It contains everything they need: the API address, the secret " +
+			"invite and the CA fingerprint. Send it over a channel you trust.\n\n" +
+			"To enroll many hosts with one invite, set --uses and --handles. Only these reusable invites accept --account. " +
+			"To give a person access to an account, run `unibusctl account grant` after they have joined.\n\n" +
 			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h\n" +
 			"   unibusctl invite create --uses 400 --handles 'web-*' --room fleet --expires 90d",
 		Flags: slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`", Action: cmdutil.ParseInto(&i.Role, bus.ParseRole)},
 			&cli.StringFlag{
-				Name: "handle", Usage: "`NAME` of the new user; default: they choose",
+				Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`: the user's role",
+				Action: cmdutil.ParseInto(&i.Role, bus.ParseRole),
+			},
+			&cli.StringFlag{
+				Name: "handle", Usage: "`NAME` of the new user; by default they choose their own",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&i.Handle, bus.ParseHandle)),
 			},
 			&cli.StringSliceFlag{
 				Name:   "room",
-				Usage:  "`ROOM:ROLE` for the new user: reader, writer (the default) or owner (repeat)",
+				Usage:  "add the user to a room, as `ROOM:ROLE`; ROLE is reader, writer (the default) or owner (repeat)",
 				Action: cmdutil.ParseIntoList(&i.Rooms, parseInvitedRoom),
 			},
 			&cli.StringFlag{
@@ -107,7 +114,7 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error
 	if err != nil {
 		return err
 	}
-	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows it", func(ctx context.Context, b cmdutil.Backend) error {
+	return a.RunWithInterruptGrace(ctx, "check the result with unibusctl invite list", func(ctx context.Context, b cmdutil.Backend) error {
 		made, err := b.CreateInvite(ctx, i)
 		if err != nil {
 			return err
@@ -155,8 +162,10 @@ func parseInvitedRoom(s string) (bus.InvitedRoom, error) {
 func inviteListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the invites, newest first",
-		Description: "   unibusctl invite list",
-		Action:      func(c *cli.Context) error { return runInviteList(c.Context, a) },
+		Description: "Shows each invite's ID and whether it can still be used. For details, pass the ID to " +
+			"`unibusctl invite show`.\n\n" +
+			"   unibusctl invite list",
+		Action: func(c *cli.Context) error { return runInviteList(c.Context, a) },
 	}
 }
 
@@ -177,7 +186,7 @@ func runInviteList(ctx context.Context, a *cmdutil.App) error {
 		return err
 	}
 	if len(invites) == 0 {
-		a.Infof("no invites; unibusctl invite create makes one")
+		a.Infof("no invites. To create one: unibusctl invite create")
 	}
 	if a.IsBrief() {
 		return showInvites(a, invites, names)
@@ -215,8 +224,9 @@ func inviteWithdrawCommand(a *cmdutil.App) *cli.Command {
 	var id string
 	var revokeUsers bool
 	return &cli.Command{
-		Name: "withdraw", ArgsUsage: "ID", Usage: "withdraw an open invite",
-		Description: "The hosts of a reusable invite keep their access, unless you add --revoke-users.\n\n" +
+		Name: "withdraw", ArgsUsage: "ID", Usage: "cancel an invite so that nobody else can use it",
+		Description: "Permanently cancels an invite. To find its ID, run `unibusctl invite list`.\n\n" +
+			"Hosts that have already joined with a reusable invite keep their access, unless you add --revoke-users.\n\n" +
 			"   unibusctl invite withdraw 9f86d081884c7d65 --yes",
 		Flags: []cli.Flag{&cli.BoolFlag{
 			Name: "revoke-users", Destination: &revokeUsers,
@@ -243,7 +253,7 @@ func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
 	if err := a.Confirm(fmt.Sprintf("withdraw invite %s permanently?", id)); err != nil {
 		return err
 	}
-	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows it", func(ctx context.Context, b cmdutil.Backend) error {
+	return a.RunWithInterruptGrace(ctx, "check the result with unibusctl invite list", func(ctx context.Context, b cmdutil.Backend) error {
 		info, already, err := b.WithdrawInvite(ctx, id)
 		if err != nil {
 			return err
@@ -256,7 +266,8 @@ func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
 		}
 		err = a.PrintResult(map[string]any{"what": what.Released, "already": already, "invite": info}, "%s", a.ForStdout(what))
 		if info.Uses > 0 && !already && !a.JSON {
-			a.Infof("its hosts keep their access; to end that: %s", bus.Command("unibusctl invite withdraw %s --revoke-users", id))
+			a.Infof("hosts that joined with this invite keep their access. To revoke them too: %s",
+				bus.Command("unibusctl invite withdraw %s --revoke-users", id))
 		}
 		a.PrintNote(cmdutil.ReplicaStatusLine(ctx, b))
 		return err

@@ -27,15 +27,18 @@ type reuseFlags struct {
 
 func (r *reuseFlags) flags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "uses", Usage: "make it reusable: up to `N` hosts can join with it", Action: cmdutil.ParseInto(&r.uses, parseUses)},
-		&cli.StringFlag{Name: "handles", Usage: "with --uses: `PATTERN` of the hosts' handles, such as 'web-*'", Destination: &r.handles},
+		&cli.StringFlag{Name: "uses", Usage: "make the invite reusable by up to `N` hosts", Action: cmdutil.ParseInto(&r.uses, parseUses)},
+		&cli.StringFlag{
+			Name: "handles", Usage: "with --uses: `PATTERN` that the hosts' usernames must match, such as 'web-*'",
+			Destination: &r.handles,
+		},
 		&cli.StringFlag{
 			Name: "reclaim-after", Action: cmdutil.ParseInto(&r.reclaimAfter, bus.ParseSeconds),
-			Usage: "with --uses: a rebuilt host gets the handle of one that has been absent for `DURATION`; default: never",
+			Usage: "with --uses: let a rebuilt host take over a username that has been offline for `DURATION`; default: never",
 		},
 		&cli.StringFlag{
 			Name: "expire-absent", Action: cmdutil.ParseInto(&r.expireAbsent, bus.ParseSeconds),
-			Usage: "with --uses: a host expires once it has been absent for `DURATION`; default: never",
+			Usage: "with --uses: expire a host's access after it has been offline for `DURATION`; default: never",
 		},
 	}
 }
@@ -56,7 +59,7 @@ func (r *reuseFlags) reuse() (*bus.InviteReuse, error) {
 	case r.uses == 0:
 		return nil, term.Usagef("--handles, --reclaim-after and --expire-absent are for a reusable invite: add --uses N")
 	case r.handles == "":
-		return nil, term.Usagef("a reusable invite needs a pattern for the handles of its hosts: add --handles 'web-*'")
+		return nil, term.Usagef("a reusable invite needs a pattern for its hosts' usernames: add --handles 'web-*'")
 	}
 	return &bus.InviteReuse{
 		MaxUses: r.uses, Handles: r.handles,
@@ -77,7 +80,10 @@ func (f *invitedAccountFlags) flags() []cli.Flag {
 			Name: "account", Usage: "with --uses: grant each host the application `ACCOUNT` (repeat)",
 			Action: cmdutil.ParseIntoList(&f.accounts, bus.ParseAppAccount),
 		},
-		&cli.BoolFlag{Name: "default", Usage: "with one --account and no rooms: a host's bare nkey leads there", Destination: &f.isDefault},
+		&cli.BoolFlag{
+			Name: "default", Usage: "use the account when a host logs in with only an nkey; requires exactly one --account and no rooms",
+			Destination: &f.isDefault,
+		},
 	}, f.rights.flags()...)
 }
 
@@ -88,7 +94,7 @@ func (f *invitedAccountFlags) addTo(i *bus.NewInvite) error {
 	case err != nil:
 		return err
 	case len(f.accounts) == 0 && rights != nil:
-		return term.Usagef("these flags limit the application accounts of the invite: add --account ACCOUNT")
+		return term.Usagef("the permission flags only apply to application accounts: add --account ACCOUNT")
 	case f.isDefault && len(f.accounts) != 1:
 		return term.Usagef("--default needs exactly one --account")
 	case f.isDefault:
@@ -110,7 +116,7 @@ func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) er
 		return nil
 	}
 	if len(rooms) == 0 {
-		return term.Usagef("--subscribe and --publish limit the rooms of the invite: add --room ROOM")
+		return term.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
 	}
 	hasWriter := slices.ContainsFunc(rooms, func(r bus.InvitedRoom) bool { return r.Role.MayPublish() })
 	for n, r := range rooms {
@@ -147,9 +153,10 @@ func inviteShowCommand(a *cmdutil.App) *cli.Command {
 	var id string
 	return &cli.Command{
 		Name: "show", ArgsUsage: "ID", Usage: "show an invite, and who joined with it",
-		Description: "   unibusctl invite show 9f86d081884c7d65",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
-		Action:      func(c *cli.Context) error { return runInviteShow(c.Context, a, id) },
+		Description: "Shows what access an invite gives and who has used it. To find its ID, run `unibusctl invite list`.\n\n" +
+			"   unibusctl invite show 9f86d081884c7d65",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
+		Action: func(c *cli.Context) error { return runInviteShow(c.Context, a, id) },
 	}
 }
 
@@ -233,16 +240,21 @@ func inviteRenewCommand(a *cmdutil.App) *cli.Command {
 	var id string
 	var r bus.InviteRenewal
 	return &cli.Command{
-		Name: "renew", ArgsUsage: "ID", Usage: "give a reusable invite a new token, also after it has ended",
-		Description: "The old token stops working, and you become the invite's admin. The invite keeps its rooms and its\n" +
-			"hosts, so a rebuilt host gets its handle back, which a new invite would not allow.\n\n" +
+		Name: "renew", ArgsUsage: "ID", Usage: "replace a reusable invite's token, even after it has expired",
+		Description: "Use this command when a reusable invite has leaked or is no longer valid. The old token stops working, and you " +
+			"become the admin responsible for the invite.\n\n" +
+			"The invite keeps its rooms and its list of hosts. A rebuilt host can therefore reclaim its username, which it " +
+			"couldn't do with a new invite.\n\n" +
 			"   unibusctl invite renew 9f86d081884c7d65 --expires 90d --yes",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "expires", Value: "24h", Usage: "`DURATION` for which the new token is valid, 1m to 365d",
 				Action: cmdutil.ParseInto(&r.TTL, bus.ParseSeconds),
 			},
-			&cli.StringFlag{Name: "uses", Usage: "up to `N` hosts, with those so far; default: as before", Action: cmdutil.ParseInto(&r.MaxUses, parseUses)},
+			&cli.StringFlag{
+				Name: "uses", Usage: "allow `N` hosts in total, including those that have already joined; default: unchanged",
+				Action: cmdutil.ParseInto(&r.MaxUses, parseUses),
+			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
 		Action: func(c *cli.Context) error { return runInviteRenew(c.Context, a, id, r) },
@@ -260,28 +272,32 @@ func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, r bus.Invite
 	if err := a.Confirm(fmt.Sprintf("replace the token of invite %s?", id)); err != nil {
 		return err
 	}
-	return a.RunWithInterruptGrace(ctx, "repeat the command: the old token may have ended", func(ctx context.Context, b cmdutil.Backend) error {
-		made, err := b.RenewInvite(ctx, id, r)
-		if err != nil {
-			return err
-		}
-		if isUsedUp(made.InviteInfo) {
-			a.Infof("WARNING: the invite is used up (%s), so it can only rebuild hosts; --uses raises the limit", formatUses(made.InviteInfo))
-		}
-		if !a.JSON {
-			a.Infof("Renewed invite %s for %s, valid until %s. Each host runs:", id, cmdutil.DescribeHosts(*made.Reusable),
-				term.FormatTime(&made.ExpiresAt))
-		}
-		return printJoinCommand(ctx, a, b, made, pin)
-	})
+	return a.RunWithInterruptGrace(ctx, "run the command again, because the old token may already have stopped working",
+		func(ctx context.Context, b cmdutil.Backend) error {
+			made, err := b.RenewInvite(ctx, id, r)
+			if err != nil {
+				return err
+			}
+			if isUsedUp(made.InviteInfo) {
+				a.Infof("WARNING: the invite is used up (%s), so only rebuilt hosts can rejoin with it. To allow new hosts, raise --uses",
+					formatUses(made.InviteInfo))
+			}
+			if !a.JSON {
+				a.Infof("Renewed invite %s for %s, valid until %s. Each host runs:", id, cmdutil.DescribeHosts(*made.Reusable),
+					term.FormatTime(&made.ExpiresAt))
+			}
+			return printJoinCommand(ctx, a, b, made, pin)
+		})
 }
 
 func inviteTakeOverCommand(a *cmdutil.App) *cli.Command {
 	var id string
 	return &cli.Command{
 		Name: "take-over", ArgsUsage: "ID", Usage: "keep a reusable invite valid when its creator leaves",
-		Description: "An invite ends when its admin is revoked, suspended or demoted, or gets a new key. Take it over\n" +
-			"before that. Its token stays the same, so whoever knew it still does. invite renew replaces it.\n\n" +
+		Description: "An invite stops working when the admin responsible for it is revoked, suspended or demoted, or gets a new key. " +
+			"Run this command beforehand to make yourself that admin.\n\n" +
+			"The invite's token doesn't change, so anyone who knows it can still use it. To replace the token, run " +
+			"`unibusctl invite renew`.\n\n" +
 			"   unibusctl invite take-over 9f86d081884c7d65",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseInviteID)),
 		Action: func(c *cli.Context) error { return runInviteTakeOver(c.Context, a, id) },
@@ -289,7 +305,8 @@ func inviteTakeOverCommand(a *cmdutil.App) *cli.Command {
 }
 
 func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
-	return a.RunWithInterruptGrace(ctx, bus.Command("unibusctl invite show %s shows it", id), func(ctx context.Context, b cmdutil.Backend) error {
+	return a.RunWithInterruptGrace(ctx, bus.Command("check the result with unibusctl invite show %s",
+		id), func(ctx context.Context, b cmdutil.Backend) error {
 		info, already, err := b.TakeOverInvite(ctx, id)
 		if err != nil {
 			return err

@@ -21,9 +21,10 @@ import (
 
 func IssuerCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "issuer", Usage: "platforms whose tokens workload logins accept",
-		Description: "An issuer is a Kubernetes cluster, GitHub, GitLab or another platform that signs tokens. It lets nobody in\n" +
-			"until a workload login names it: see unibusctl help workload-logins.",
+		Name: "issuer", Usage: "manage trusted token issuers, such as Kubernetes or GitHub",
+		Description: "An issuer is a platform that signs identity tokens for its pods or jobs, such as a Kubernetes cluster, GitHub " +
+			"or GitLab. Registering an issuer doesn't give anyone access. You also need a workload login, which says which " +
+			"of its tokens to accept. See `unibusctl help workload-logins`.",
 		Subcommands: []*cli.Command{issuerAddCommand(a), issuerListCommand(a), issuerShowCommand(a), issuerSetCommand(a), issuerRemoveCommand(a)},
 	}
 }
@@ -38,15 +39,21 @@ type issuerOptions struct {
 
 func (o *issuerOptions) flags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "keys", TakesFile: true, Usage: "take its keys from this JSON Web Key Set `FILE`, and fetch none", Destination: &o.keysFile},
-		&cli.StringFlag{Name: "issuer-ca", TakesFile: true, Usage: "fetch with the CA in this PEM `FILE`; default: the nodes' roots", Destination: &o.caFile},
+		&cli.StringFlag{
+			Name: "keys", TakesFile: true, Usage: "read the issuer's keys from this JSON Web Key Set `FILE` instead of fetching them",
+			Destination: &o.keysFile,
+		},
+		&cli.StringFlag{
+			Name: "issuer-ca", TakesFile: true, Usage: "PEM `FILE` with the CA to trust when fetching keys; default: the nodes' system CAs",
+			Destination: &o.caFile,
+		},
 	}
 }
 
 // applyTo returns s with what the options name.
 func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.IssuerSettings, err error) {
 	if c.IsSet("keys") && (o.fetch || c.IsSet("issuer-ca")) {
-		return s, term.Usagef("with --keys nothing is fetched")
+		return s, term.Usagef("--keys supplies the keys from a file, so it can't be combined with --fetch or --issuer-ca")
 	}
 	s.URL = cmp.Or(o.url, s.URL)
 	switch {
@@ -79,7 +86,7 @@ func readSettingFile(flag, path string) (string, error) {
 
 func parseIssuerURL(s string) (string, error) {
 	if bus.ContainsSecret(s) {
-		return "", bus.E(bus.Invalid, "the URL of an issuer contains no secret")
+		return "", bus.E(bus.Invalid, "the issuer URL appears to contain a key or token; use a URL with no secret in it")
 	}
 	return s, bus.IssuerSettings{URL: s}.Validate()
 }
@@ -88,8 +95,10 @@ func issuerAddCommand(a *cmdutil.App) *cli.Command {
 	var o issuerOptions
 	return &cli.Command{
 		Name: "add", ArgsUsage: "ISSUER URL", Usage: "register an issuer",
-		Description: "URL is the claim iss of its tokens. The nodes fetch its keys from there, and keep them current. If they\n" +
-			"cannot reach it, paste the keys with --keys.\n\n" +
+		Description: "Registers a platform, such as Kubernetes or GitHub, whose tokens you want to use for logins. ISSUER is a name " +
+			"that you choose. URL must match the iss claim in its tokens.\n\n" +
+			"The nodes fetch the signing keys from that URL and keep them up to date. If they can't reach it, supply the " +
+			"keys with --keys.\n\n" +
 			"   unibusctl issuer add github https://token.actions.githubusercontent.com\n" +
 			"   unibusctl issuer add prod https://kubernetes.default.svc.cluster.local --keys jwks.json",
 		Flags:  o.flags(),
@@ -108,11 +117,19 @@ func issuerSetCommand(a *cmdutil.App) *cli.Command {
 	var o issuerOptions
 	return &cli.Command{
 		Name: "set", ArgsUsage: "ISSUER", Usage: "replace an issuer's keys, or change how they are fetched",
-		Description: "What you do not name stays. Open connections stay too, even if the key of their token goes.\n\n" +
-			"   unibusctl issuer set prod --keys jwks.json\n   unibusctl issuer set prod --fetch --issuer-ca ca.crt",
+		Description: "Updates a token issuer, for example after it has rotated its signing keys. Only the settings you specify " +
+			"change. Existing connections stay open, even if you remove the key that signed their token.\n\n" +
+			"   unibusctl issuer set prod --keys jwks.json\n" +
+			"   unibusctl issuer set prod --fetch --issuer-ca ca.crt",
 		Flags: append(o.flags(),
-			&cli.BoolFlag{Name: "fetch", Usage: "let the nodes fetch the keys, with their own roots unless you add --issuer-ca", Destination: &o.fetch},
-			&cli.StringFlag{Name: "issuer-url", Usage: "another `URL`; only while it has no workload logins", Action: cmdutil.ParseInto(&o.url, parseIssuerURL)},
+			&cli.BoolFlag{
+				Name: "fetch", Usage: "have the nodes fetch the keys, trusting their system CAs unless you add --issuer-ca",
+				Destination: &o.fetch,
+			},
+			&cli.StringFlag{
+				Name: "issuer-url", Usage: "change the issuer's `URL`; only possible if no workload logins use it",
+				Action: cmdutil.ParseInto(&o.url, parseIssuerURL),
+			},
 		),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.name, bus.ParseIssuerName)),
 		Action: func(c *cli.Context) error {
@@ -167,8 +184,9 @@ func reportFirstFetch(ctx context.Context, a *cmdutil.App, name bus.IssuerName) 
 		case err != nil:
 			return err
 		case i.FetchError != "":
-			return bus.E(bus.Unavailable, "issuer %s is stored, but the nodes cannot fetch its keys, and try again each minute: %s", name, i.FetchError).
-				WithHint("if they cannot reach it: unibusctl issuer set %s --keys FILE", name)
+			return bus.E(bus.Unavailable, "issuer %s was saved, but the nodes cannot fetch its keys (they will try again every minute): %s",
+				name, i.FetchError).
+				WithHint("if the nodes can't reach the issuer, supply its keys yourself: unibusctl issuer set %s --keys FILE", name)
 		case i.FetchedAt != nil:
 			a.Infof("The nodes have fetched its %s.", term.Pluralize(len(i.Keys), "key"))
 			return nil
@@ -197,14 +215,16 @@ func findIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName) (bus.I
 func issuerListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the issuers, and whether their keys can be fetched",
-		Description: "   unibusctl issuer list",
+		Description: "Lists the platforms, such as Kubernetes or GitHub, that are registered to issue login tokens for pods and CI " +
+			"jobs.\n\n" +
+			"   unibusctl issuer list",
 		Action: func(c *cli.Context) error {
 			issuers, err := listIssuers(c.Context, a)
 			if err != nil {
 				return err
 			}
 			if len(issuers) == 0 && !a.JSON {
-				a.Infof("no issuers; unibusctl issuer add registers one")
+				a.Infof("no issuers. To register one: unibusctl issuer add ISSUER URL")
 			}
 			return term.PrintRows(&a.Console, map[string]any{"issuers": issuers}, issuers, table.Row{"issuer", "keys", "logins", "url"},
 				func(i bus.IssuerInfo) table.Row { return table.Row{i.Name, describeIssuerKeys(i), i.Logins, i.URL} })
@@ -226,8 +246,10 @@ func issuerShowCommand(a *cmdutil.App) *cli.Command {
 	var name bus.IssuerName
 	return &cli.Command{
 		Name: "show", ArgsUsage: "ISSUER", Usage: "show an issuer's keys, and why a fetch has failed",
-		Description: "With --direct the last fetch is unknown.\n\n   unibusctl issuer show prod",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseIssuerName)),
+		Description: "Shows a token issuer's signing keys and the result of the nodes' last attempt to fetch them. That result isn't " +
+			"available with --direct.\n\n" +
+			"   unibusctl issuer show prod",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseIssuerName)),
 		Action: func(c *cli.Context) error {
 			i, err := findIssuer(c.Context, a, name)
 			switch {
@@ -261,7 +283,8 @@ func issuerRemoveCommand(a *cmdutil.App) *cli.Command {
 	var revokesLogins bool
 	return &cli.Command{
 		Name: "remove", ArgsUsage: "ISSUER", Usage: "remove an issuer",
-		Description: "It is refused while the issuer has workload logins, unless you add --revoke-logins.\n\n" +
+		Description: "Stops trusting tokens from ISSUER. If any workload logins still use it, the command fails. To revoke those " +
+			"logins and disconnect their clients too, add --revoke-logins.\n\n" +
 			"   unibusctl issuer remove prod --revoke-logins --yes",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "revoke-logins", Usage: "first revoke its workload logins, and close their connections", Destination: &revokesLogins},
@@ -304,7 +327,7 @@ func runIssuerRemove(ctx context.Context, a *cmdutil.App, name bus.IssuerName, r
 
 // revokeQuietly revokes a workload login without printing on stdout, which is reserved for the command's one result.
 func revokeQuietly(ctx context.Context, a *cmdutil.App, w bus.WorkloadInfo) (done bus.Change, err error) {
-	err = a.RunWithInterruptGrace(ctx, "unibusctl workload list shows it", func(ctx context.Context, b cmdutil.Backend) (err error) {
+	err = a.RunWithInterruptGrace(ctx, "check the result with unibusctl workload list", func(ctx context.Context, b cmdutil.Backend) (err error) {
 		done, err = b.RevokeWorkloadLogin(ctx, w.NKey, w.Name)
 		return err
 	})

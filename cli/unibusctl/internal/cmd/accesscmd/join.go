@@ -27,23 +27,24 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	var retry time.Duration
 	return &cli.Command{
-		Name: "join", ArgsUsage: "[URL] [INVITE]", Usage: "become a user with an invite, or by single sign-on",
-		Description: "URL is the API, or a comma list of the nodes' APIs; INVITE is what an admin's unibusctl invite\n" +
-			"create printed, or - to read it from stdin. It makes a key, redeems the invite with it, connects\n" +
-			"once, and keeps all that in a profile (unibusctl profile), which unibusctl and Go programs use from\n" +
-			"then on. The stock nats CLI gets a context. After an interruption, repeat the command. Repeating it\n" +
-			"later does no harm. It ignores variables other than UNIBUS_INVITE, which may be set for another\n" +
-			"cluster.\n\n" +
-			"Without INVITE, a browser (BROWSER) opens the login page for single sign-on (OIDC). Without\n" +
-			"URL too, the user of the profile signs in again, or for the first time.\n\n" +
-			"With --ca-pin no CA file is needed: the CA is taken from the API's own connection if it has that\n" +
-			"fingerprint (openssl x509 -in CA -noout -fingerprint -sha256). At a load balancer with a public\n" +
-			"certificate, use --ca system.\n\n" +
+		Name: "join", ArgsUsage: "[URL] [INVITE]", Usage: "join a cluster with an invite or single sign-on",
+		Description: "Generates your key, registers it with the cluster and tests the connection. The settings are saved in a profile " +
+			"for this CLI and the Go SDK, and in a context for the nats CLI. You can safely run the command again, for " +
+			"example after an interruption.\n\n" +
+			"To join with an invite, run the command that your admin sent you. URL is one or more API addresses, separated " +
+			"by commas. Use - as INVITE to read it from stdin.\n\n" +
+			"To join with single sign-on (OIDC), omit INVITE. The login page opens in your browser, which you can choose " +
+			"with the BROWSER variable. To sign in as the user of your current profile, omit URL too.\n\n" +
+			"With --ca-pin, you don't need a CA file: the server's CA is trusted if it matches that fingerprint (from " +
+			"`openssl x509 -in CA -noout -fingerprint -sha256`). For a load balancer with a public certificate, use --ca " +
+			"system.\n\n" +
+			"Connection settings in environment variables are ignored, because they may belong to another cluster. " +
+			"UNIBUS_INVITE is still read.\n\n" +
 			"   unibusctl join https://n1:8470 ubi_... --handle bob --ca-pin 5f2c...\n" +
 			"   unibusctl join https://n1:8470,https://n2:8470 --ca-pin 5f2c...",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "handle", Usage: "your `NAME`, if the invite leaves it to you; with --retry or --invite-file, also a host name",
+				Name: "handle", Usage: "`NAME` to use as your username, if the invite doesn't set one; can be a hostname with --retry or --invite-file",
 				Action: cmdutil.SkipIfEmpty(func(c *cli.Context, name string) error {
 					if isUnattended(a, c) {
 						return cmdutil.ParseInto(&session.Handle, join.HandleOfHost)(c, name)
@@ -53,30 +54,36 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			},
 			&cli.StringFlag{
 				Name: "out", TakesFile: true,
-				Usage: "`FILE` for your key, if it should not be in the profile; an existing key is used", Destination: &out,
+				Usage: "keep your key in `FILE` instead of the profile directory; an existing key there is reused", Destination: &out,
 			},
-			&cli.StringFlag{Name: "ca-pin", Usage: "SHA-256 of the CA's certificate, in `HEX`, in place of --ca", Destination: &session.CAFingerprint},
+			&cli.StringFlag{
+				Name: "ca-pin", Usage: "SHA-256 fingerprint of the CA certificate in `HEX`, instead of --ca",
+				Destination: &session.CAFingerprint,
+			},
 			&cli.StringFlag{
 				Name:   "admin",
-				Usage:  "`KEY` of the admin who invites you: you trust them to appoint an owner of an encrypted room that has none",
+				Usage:  "public `KEY` of the admin who invited you, whom you trust to appoint owners for ownerless encrypted rooms",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&session.Admin, cmdutil.ParsePastedKey)),
 			},
 			&cli.StringFlag{
-				Name: "name", Usage: "`NAME` of the nats context; default unibus-<handle>",
+				Name: "name", Usage: "`NAME` of the nats context; default unibus-<username>",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&session.Context, join.ParseContextName)),
 			},
 			&cli.BoolFlag{
-				Name: "select", Usage: "make it the context that nats uses by default, also if there is one",
+				Name: "select", Usage: "make this the default context of the nats CLI, even if it already has one",
 				Destination: &session.SelectContext,
 			},
-			&cli.BoolFlag{Name: "replace", Usage: "with single sign-on: revoke your key on another machine", Destination: &session.Replace},
+			&cli.BoolFlag{
+				Name: "replace", Usage: "with single sign-on: revoke the key you registered on another host and use this one",
+				Destination: &session.Replace,
+			},
 			&cli.StringFlag{
 				Name: "invite-file", TakesFile: true, Destination: &inviteFile,
-				Usage: "`FILE` with the invite, in place of INVITE; the variable " + cmdutil.InviteVariable + " may hold it too",
+				Usage: "read the invite from `FILE`; you can also set " + cmdutil.InviteVariable + " to the invite itself",
 			},
 			&cli.StringFlag{
 				Name: "retry", Action: cmdutil.ParseInto(&retry, bus.ParseDuration),
-				Usage: "with an invite: keep trying for `DURATION` while the cluster is unavailable or the handle is not free yet",
+				Usage: "with an invite: retry for up to `DURATION` while the cluster is unavailable or the username is still taken",
 			},
 			term.DryRunFlag(&dryRun),
 		},
@@ -323,15 +330,17 @@ type userContextOptions struct {
 func userContextCommand(a *cmdutil.App) *cli.Command {
 	var o userContextOptions
 	return &cli.Command{
-		Name: "context", ArgsUsage: "USER|ops|sys", Usage: "write a context for the stock nats CLI",
-		Description: "For a user, --identity is their seed file. The names ops and sys mean the break-glass\n" +
-			"identities in accounts CTRL and SYS; a user of that handle is named by key.\n\n" +
+		Name: "context", ArgsUsage: "USER|ops|sys", Usage: "create a context for the standard nats CLI",
+		Description: "To connect the nats CLI as a unibus user, give their username as USER and pass their seed file with " +
+			"--identity.\n\n" +
+			"For emergency access, specify ops (the control-plane account, CTRL) or sys (the system account, SYS) instead. " +
+			"If a regular user is called ops or sys, specify that user by public key.\n\n" +
 			"   unibusctl user context alice --identity alice.nk --select\n" +
 			"   nats --context unibus-alice sub 'room.ops.>'",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "name", Usage: "`NAME` of the context; default unibus-<handle>", Destination: &o.name},
+			&cli.StringFlag{Name: "name", Usage: "`NAME` of the nats context; default unibus-<username>", Destination: &o.name},
 			cmdutil.SysSeedFlag(&o.sysSeed),
-			&cli.BoolFlag{Name: "select", Usage: "make it the context that nats uses by default", Destination: &o.makeDefault},
+			&cli.BoolFlag{Name: "select", Usage: "make this the default context of the nats CLI", Destination: &o.makeDefault},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.user)),
 		Action: func(c *cli.Context) error { return runUserContext(c.Context, a, o) },

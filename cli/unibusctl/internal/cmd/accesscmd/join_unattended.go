@@ -48,8 +48,8 @@ func parseInviteFrom(source, text string) (string, error) {
 	token, err := join.ParseInvite(text)
 	if err != nil {
 		return "", &term.UsageError{
-			Problem: source + " holds no invite: it must have only the word that begins with ubi_",
-			Next:    "copy that word from the line that unibusctl invite create printed",
+			Problem: source + " holds no invite: it must contain only the token that begins with ubi_",
+			Next:    "copy just that token from the join command you were sent",
 		}
 	}
 	return token, nil

@@ -20,9 +20,10 @@ import (
 func ProfileCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "profile", Usage: "switch between clusters and users",
-		Description: "A profile keeps the addresses of a cluster, its CA and your key together, in ~/.config/unibus/NAME.\n" +
-			"unibusctl join makes one. Flags have priority over it, and so have UNIBUS_ variables unless you set\n" +
-			"--profile NAME: unibusctl env shows the result.",
+		Description: "A profile stores a cluster's addresses, its CA and your key in ~/.config/unibus/NAME. You get one when you run " +
+			"`unibusctl join`.\n\n" +
+			"Flags override the profile. UNIBUS_ environment variables do too, unless you pass --profile NAME. To see the " +
+			"settings in effect, run `unibusctl env`.",
 		Subcommands: []*cli.Command{profileListCommand(a), profileUseCommand(a), profileSaveCommand(a)},
 	}
 }
@@ -30,8 +31,9 @@ func ProfileCommand(a *cmdutil.App) *cli.Command {
 func profileListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list your profiles; * marks the selected one",
-		Description: "   unibusctl profile list",
-		Action:      func(*cli.Context) error { return runProfileList(a) },
+		Description: "Each profile holds the settings for one user on one cluster. To switch, run `unibusctl profile use NAME`.\n\n" +
+			"   unibusctl profile list",
+		Action: func(*cli.Context) error { return runProfileList(a) },
 	}
 }
 
@@ -66,9 +68,11 @@ func runProfileList(a *cmdutil.App) error {
 func profileUseCommand(a *cmdutil.App) *cli.Command {
 	var name string
 	return &cli.Command{
-		Name: "use", ArgsUsage: "NAME", Usage: "select the profile that is used from now on",
-		Description: "For one command use --profile NAME, for one shell export UNIBUS_PROFILE=NAME.\n\n   unibusctl profile use alice",
-		Before:      cmdutil.ParseArgs(cmdutil.StringArg(&name)),
+		Name: "use", ArgsUsage: "NAME", Usage: "select your default profile",
+		Description: "Makes later commands use the cluster and key saved in profile NAME. To switch for just one command, use " +
+			"--profile NAME. To switch for one shell, export UNIBUS_PROFILE=NAME.\n\n" +
+			"   unibusctl profile use alice",
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&name)),
 		Action: func(*cli.Context) error {
 			if err := client.SelectProfile(a.Getenv, name); err != nil {
 				return err
@@ -82,8 +86,10 @@ func profileUseCommand(a *cmdutil.App) *cli.Command {
 func profileSaveCommand(a *cmdutil.App) *cli.Command {
 	var name string
 	return &cli.Command{
-		Name: "save", ArgsUsage: "NAME", Usage: "save the settings of this command line as a profile",
-		Description: "What unibusctl env shows with the same flags and variables is kept. Files stay where they are.\n\n" +
+		Name: "save", ArgsUsage: "NAME", Usage: "save your current connection settings as a profile",
+		Description: "Saves the connection settings from your flags and environment, so that you don't have to repeat them. To " +
+			"preview them, run `unibusctl env` with the same flags. The profile refers to your key and CA files by path, and " +
+			"doesn't copy them.\n\n" +
 			"   unibusctl profile save admin --api-url https://n1:8470,https://n2:8470 --ca client-ca.crt --identity admin.nk",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&name)),
 		Action: func(*cli.Context) error { return runProfileSave(a, name) },
@@ -110,7 +116,7 @@ func runProfileSave(a *cmdutil.App, name string) error {
 	}
 	for _, file := range []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} {
 		if a.IsStdin(*file) {
-			return term.Usagef("a profile stores file names, so no file can be -")
+			return term.Usagef("a profile stores file names, so its key and CA can't be read from stdin (-)")
 		}
 		if *file != "" && (file != &p.CA || p.CA != bus.SystemCA) {
 			if *file, err = filepath.Abs(*file); err != nil {

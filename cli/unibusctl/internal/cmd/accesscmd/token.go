@@ -17,9 +17,11 @@ import (
 
 func TokenCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "token", Usage: "login tokens, for NATS programs without nkeys",
-		Description: "A login token connects as one user to one application account, or to that user's rooms. It works as\n" +
-			"token, as password and in the URL. For programs that speak HTTP, see unibusctl hook.",
+		Name: "token", Usage: "manage login tokens for NATS applications",
+		Description: "A login token lets a NATS client connect without an nkey. Each token belongs to one user, and gives access " +
+			"either to one application account or to that user's rooms. Clients can send it as a token, as a password or in " +
+			"the server URL.\n\n" +
+			"For HTTP clients, see `unibusctl hook --help`.",
 		Subcommands: []*cli.Command{tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a)},
 	}
 }
@@ -39,26 +41,38 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 	var rights rightsFlags
 	return &cli.Command{
 		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
-		Description: "Users create their own, and admins those of machines. To replace a token, create another one, give\n" +
-			"it to the program, and then revoke the first. A MACHINE that does not exist is added, and gets the\n" +
-			"account: all of it, unless flags limit its rights. The URL and the CA for its program are shown too.\n" +
-			"Give a service --expires never: nothing renews a token, and the service stops at its end.\n\n" +
+		Description: "To connect an application, give a username for it as MACHINE. You must be an admin. If that machine user " +
+			"doesn't exist, it is created with full access to the account, unless you restrict it with the permission flags. " +
+			"The command also shows the URL and CA that the application needs.\n\n" +
+			"To create a token for yourself, omit MACHINE.\n\n" +
+			"Tokens expire after 90 days by default and aren't renewed automatically. Use --expires never for a service that " +
+			"must stay connected.\n\n" +
+			"To rotate a token, create a second one, deploy it, and then revoke the first.\n\n" +
 			"   unibusctl token create billing --account shop --expires never\n" +
 			"   unibusctl token create --account shop --name laptop\n" +
 			"   unibusctl token create store7 --account shop --leaf --expires never --out store7\n" +
 			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
 		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "account", Usage: "for the application `ACCOUNT`", Action: cmdutil.ParseInto(&o.token.Account, bus.ParseAppAccount)},
-			&cli.BoolFlag{Name: "rooms", Usage: "for the user's rooms, apart from encrypted ones", Destination: &o.forRooms},
-			&cli.StringFlag{Name: "user", Usage: "for the machine `USER`; default: you", Action: cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)},
-			&cli.StringFlag{Name: "name", Usage: "`NAME` that says what it is for", Destination: &o.token.Name},
+			&cli.StringFlag{
+				Name: "account", Usage: "application `ACCOUNT` that the token connects to",
+				Action: cmdutil.ParseInto(&o.token.Account, bus.ParseAppAccount),
+			},
+			&cli.BoolFlag{Name: "rooms", Usage: "connect to the user's unencrypted rooms instead of an account", Destination: &o.forRooms},
+			&cli.StringFlag{
+				Name: "user", Usage: "create the token for this existing machine `USER`; default: yourself",
+				Action: cmdutil.ParseInto(&o.user, cmdutil.ParseUserName),
+			},
+			&cli.StringFlag{Name: "name", Usage: "descriptive `NAME` for the token, such as laptop", Destination: &o.token.Name},
 			&cli.StringFlag{
 				Name: "expires", Usage: "`TIME` or duration after which it expires, or never; default: 90d",
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
-			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write it to a new `FILE` instead of printing it", Destination: &o.out},
-			&cli.BoolFlag{Name: "leaf", Usage: "for a leaf node: --out is then a new directory for the site's configuration", Destination: &o.token.Leaf},
-			&cli.BoolFlag{Name: "mqtt", Usage: "with --leaf: the site also serves MQTT", Destination: &o.hasMQTT},
+			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write the token to a new `FILE` instead of printing it", Destination: &o.out},
+			&cli.BoolFlag{
+				Name: "leaf", Usage: "create a token for a leaf node, and write its configuration to the new directory given by --out",
+				Destination: &o.token.Leaf,
+			},
+			&cli.BoolFlag{Name: "mqtt", Usage: "with --leaf: also enable MQTT on the leaf node", Destination: &o.hasMQTT},
 		}, rights.flags()...),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.handle, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
@@ -69,13 +83,13 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			hasMachine := o.machine.handle != ""
 			switch {
 			case hasMachine && (o.user != "" || o.forRooms):
-				return term.Usagef("MACHINE goes with --account, and without --user; for the rooms: --rooms --user MACHINE")
+				return term.Usagef("the MACHINE argument can't be combined with --user or --rooms. For a token for rooms, use --rooms --user MACHINE")
 			case !hasMachine && o.machine.change.Rights != nil:
-				return term.Usagef("these flags limit a new MACHINE; a token has the rights of its user's grant")
+				return term.Usagef("the permission flags only apply when you create a new MACHINE user. A token always has its user's permissions")
 			case o.forRooms == (o.token.Account != ""):
 				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
 			case o.user == "" && !hasMachine && a.Settings.Direct:
-				return term.Usagef("with --direct, name the machine: --user USER")
+				return term.Usagef("with --direct, you must specify the machine user: add --user USER")
 			case c.IsSet("out") && o.out == "":
 				return term.Usagef("--out needs the name of a file")
 			}
@@ -102,23 +116,25 @@ func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) e
 	}
 	toFile := o.out != "" && o.out != "-"
 	if toFile && term.Exists(o.out) {
-		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).WithHint("choose another --out, or move it away")
+		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).
+			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
-	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows it", func(ctx context.Context, b cmdutil.Backend) error {
-		if o.machine.handle != "" {
-			if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
+	return a.RunWithInterruptGrace(ctx, "check whether the token was created: unibusctl token list",
+		func(ctx context.Context, b cmdutil.Backend) error {
+			if o.machine.handle != "" {
+				if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
+					return err
+				}
+			}
+			created, err := createToken(ctx, a, b, o)
+			if err != nil {
 				return err
 			}
-		}
-		created, err := createToken(ctx, a, b, o)
-		if err != nil {
-			return err
-		}
-		if err := deliverToken(a, created, o.out, toFile); err != nil {
-			return withdrawLostToken(ctx, b, created.ID, err)
-		}
-		return nil
-	})
+			if err := deliverToken(a, created, o.out, toFile); err != nil {
+				return withdrawLostToken(ctx, b, created.ID, err)
+			}
+			return nil
+		})
 }
 
 func createToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o tokenCreateOptions) (created bus.LoginTokenCreated, err error) {
@@ -164,7 +180,7 @@ func withdrawLostToken(ctx context.Context, b cmdutil.Backend, id string, cause 
 	if _, err := b.RevokeLoginToken(ctx, id); err != nil {
 		return bus.E(bus.Invalid, "the token was created, but its secret is lost: %w", cause).WithHint("unibusctl token revoke %s", id)
 	}
-	return bus.E(bus.Invalid, "the token cannot be written, and is revoked again: %w", cause)
+	return bus.E(bus.Invalid, "the new token cannot be written, so it has been revoked: %w", cause)
 }
 
 func tokenTarget(t bus.LoginTokenInfo) string {
@@ -193,12 +209,20 @@ func tokenListCommand(a *cmdutil.App) *cli.Command {
 	var o tokenListOptions
 	return &cli.Command{
 		Name: "list", Usage: "list login tokens, and when they were last used",
-		Description: "Admins see those of all users. A token that has ended stays listed, with the reason, until newer\n" +
-			"ones need its place, or its user gets a new key. With --direct the last use is unknown. EXPIRES is the\n" +
-			"earliest expiry of the token, its grant and its user.\n\n   unibusctl token list --account shop",
+		Description: "Lists your login tokens, or everyone's if you are an admin. EXPIRES shows when the token, the user's account " +
+			"access or the user expires, whichever comes first. The last use isn't available with --direct.\n\n" +
+			"A token that no longer works stays in the list with the reason, until newer tokens displace it or its user gets " +
+			"a new key.\n\n" +
+			"   unibusctl token list --account shop",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName))},
-			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.account, bus.ParseAppAccount))},
+			&cli.StringFlag{
+				Name: "user", Usage: "only tokens that belong to `USER`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+			},
+			&cli.StringFlag{
+				Name: "account", Usage: "only tokens for `ACCOUNT`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.account, bus.ParseAppAccount)),
+			},
 		},
 		Action: func(c *cli.Context) error { return runTokenList(c.Context, a, o) },
 	}
@@ -214,7 +238,7 @@ func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error
 	tokens = slices.DeleteFunc(tokens, func(t bus.LoginTokenInfo) bool { return o.account != "" && t.Account != o.account })
 	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return cmp.Compare(x.Handle, y.Handle) })
 	if len(tokens) == 0 && !a.JSON {
-		a.Infof("no matching login tokens that you may see; unibusctl token create makes one")
+		a.Infof("no matching login tokens are visible to you. To create one: unibusctl token create --help")
 	}
 	if a.IsBrief() {
 		return showTokens(a, tokens)
@@ -259,7 +283,7 @@ func describeTokenEnd(end bus.TokenEnd) string {
 	case bus.TokenRestored:
 		return "ended by restore"
 	case bus.TokenInterrupted:
-		return "ended with access"
+		return "user lost access"
 	}
 	return string(end)
 }
@@ -270,16 +294,19 @@ func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, use
 	hasEnded := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
 	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
 	if hasEnded && !hasValid && !a.JSON {
-		a.Infof("The login tokens of %s have ended for good; unibusctl token create makes a new one.", user)
+		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: unibusctl token create --help", user)
 	}
 }
 
 func tokenRevokeCommand(a *cmdutil.App) *cli.Command {
 	var id string
 	return &cli.Command{
-		Name: "revoke", ArgsUsage: "ID", Usage: "end a login token, and close its connections",
-		Description: "The ID is in token list, and in the token after ubt_. Returns when its connections are closed on\n" +
-			"every node; repeat it to confirm that again.\n\n   unibusctl token revoke 9f86d081884c7d65 --yes",
+		Name: "revoke", ArgsUsage: "ID", Usage: "revoke a login token and close its connections",
+		Description: "Permanently revokes one token. You can find its ID with `unibusctl token list`, or in the token itself after " +
+			"ubt_.\n\n" +
+			"The command waits until every node has closed the token's connections. You can safely run it again to confirm " +
+			"this.\n\n" +
+			"   unibusctl token revoke 9f86d081884c7d65 --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseTokenID)),
 		Action: func(c *cli.Context) error {
 			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke token %s permanently?", id),

@@ -13,17 +13,18 @@ import (
 func (o tokenCreateOptions) checkLeafUsage() error {
 	switch {
 	case !o.token.Leaf:
-		return term.Usagef("--mqtt goes with --leaf")
+		return term.Usagef("--mqtt requires --leaf")
 	case o.user == "":
-		return term.Usagef("name the site: token create MACHINE --leaf")
+		return term.Usagef("--leaf needs a username for the leaf node: token create MACHINE --leaf")
 	case o.user == bus.HubDomain:
 		return term.Usagef("a site cannot be called %s, which is the JetStream domain of the cluster", bus.HubDomain)
 	case o.machine.change.Rights != nil && o.machine.change.Rights.Mode != bus.AccountFull:
-		return term.Usagef("nats-server cannot hold a leaf node to limited rights; give a site that is trusted less an account of its own")
+		return term.Usagef("nats-server can't enforce limited rights on a leaf node. To restrict a less trusted site, give it an account of its own")
 	case o.out == "" || o.out == "-":
 		return term.Usagef("--leaf needs --out DIR, for the site's configuration")
 	case term.Exists(o.out):
-		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).WithHint("choose another --out, or move it away")
+		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).
+			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
 	return o.token.Validate()
 }
@@ -34,27 +35,28 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 	if err := o.checkLeafUsage(); err != nil {
 		return err
 	}
-	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows it", func(ctx context.Context, b cmdutil.Backend) (err error) {
-		site := siteconf.Site{HasMQTT: o.hasMQTT}
-		if site.Cluster, err = readLeafSettings(ctx, b, o.token.Account); err != nil {
-			return err
-		}
-		if site.CA, err = siteconf.ReadCA(a.Settings.CA); err != nil {
-			return err
-		}
-		if o.machine.handle != "" {
-			if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
+	return a.RunWithInterruptGrace(ctx, "check whether the token was created: unibusctl token list",
+		func(ctx context.Context, b cmdutil.Backend) (err error) {
+			site := siteconf.Site{HasMQTT: o.hasMQTT}
+			if site.Cluster, err = readLeafSettings(ctx, b, o.token.Account); err != nil {
 				return err
 			}
-		}
-		if site.Token, err = createToken(ctx, a, b, o); err != nil {
-			return err
-		}
-		if err := site.Write(o.out); err != nil {
-			return withdrawLostToken(ctx, b, site.Token.ID, err)
-		}
-		return reportSite(a, site, o.out)
-	})
+			if site.CA, err = siteconf.ReadCA(a.Settings.CA); err != nil {
+				return err
+			}
+			if o.machine.handle != "" {
+				if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
+					return err
+				}
+			}
+			if site.Token, err = createToken(ctx, a, b, o); err != nil {
+				return err
+			}
+			if err := site.Write(o.out); err != nil {
+				return withdrawLostToken(ctx, b, site.Token.ID, err)
+			}
+			return reportSite(a, site, o.out)
+		})
 }
 
 func readLeafSettings(ctx context.Context, b cmdutil.Backend, account bus.AppAccount) (bus.LeafSettings, error) {
@@ -66,7 +68,7 @@ func readLeafSettings(ctx context.Context, b cmdutil.Backend, account bus.AppAcc
 		return bus.LeafSettings{}, bus.E(bus.NotFound, "there is no account %s", account).WithHint("unibusctl account list")
 	case list.Accounts[0].Leaves == nil:
 		return bus.LeafSettings{}, bus.E(bus.Conflict, "account %s does not allow leaf nodes", account).
-			WithHint("an operator runs: unibusctl account set %s --leaves", account)
+			WithHint("ask an operator to run: unibusctl account set %s --leaves", account)
 	}
 	return *list.Accounts[0].Leaves, nil
 }
@@ -81,7 +83,7 @@ func reportSite(a *cmdutil.App, site siteconf.Site, dir string) error {
 	a.Infof("Copy %s to the site, and run in it: nats-server -c %s", dir, siteconf.MainFile)
 	a.Infof("If the site runs already, replace only link.conf and ca.crt, and restart it.")
 	if site.IsOnLoopback() {
-		a.Infof("Only this machine reaches the cluster. For others: unibusctl local up --host NAME")
+		a.Infof("The cluster is only reachable from this host. To let other hosts connect: unibusctl local up --host NAME")
 	}
 	return nil
 }

@@ -18,8 +18,8 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	account := m.accounts[0]
 	switch _, err := b.User(ctx, string(m.handle)); {
 	case err == nil && m.change.Rights != nil:
-		return bus.E(bus.Conflict, "%s exists already, and a token has the rights of its grant", m.handle).
-			WithHint("leave out the rights, or change them: unibusctl account grant %s %s", account, m.handle)
+		return bus.E(bus.Conflict, "user %s exists already, and creating a token can't change its permissions", m.handle).
+			WithHint("omit the permission flags, or pass them to: unibusctl account grant %s %s", account, m.handle)
 	case err == nil, bus.CodeOf(err) != bus.NotFound:
 		return err
 	}

@@ -29,7 +29,8 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 	}
 	return &cli.Command{
 		Name: "user", Usage: "list, add, suspend and revoke users",
-		Description: "USER is a handle (a user name) or a public key. Admins manage all users, and others only themselves.",
+		Description: "In these commands, USER is a username (also called a handle) or a public key. Admins can manage all users. " +
+			"Everyone else can manage only themselves.",
 		Subcommands: []*cli.Command{
 			userAddCommand(a),
 			userListCommand(a),
@@ -37,13 +38,17 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 			userSetCommand(a),
 			userChangeCommand(a, cmdutil.Backend.SuspendUser, consequence.Suspend, cli.Command{
 				Name: "suspend", Usage: "block a user until they are resumed",
-				Description: "After two refusals many client libraries stop reconnecting, so the user may have to restart their\n" +
-					"program after resume. Their login tokens end permanently, so a terminal asks first if they have any.\n\n" +
+				Description: "Disconnects the user and blocks their access until you run `unibusctl user resume`. Their login tokens are " +
+					"revoked permanently, so in a terminal you are asked to confirm if they have any.\n\n" +
+					"Many NATS client libraries stop reconnecting after two rejected logins. The user may need to restart their " +
+					"applications after you resume them.\n\n" +
 					"   unibusctl user suspend alice",
 			}),
 			userChangeCommand(a, resume, func(*bus.UserAccess) {}, cli.Command{
 				Name: "resume", Usage: "give a suspended user their access back",
-				Description: "   unibusctl user resume alice",
+				Description: "Lets a suspended user connect again. Login tokens from before the suspension stay revoked, so replace them with " +
+					"`unibusctl token create`.\n\n" +
+					"   unibusctl user resume alice",
 			}),
 			userRevokeCommand(a),
 			userRotateCommand(a),
@@ -56,8 +61,9 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 
 func WhoamiCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "whoami", Usage: "show your user, your rooms and your quota",
-		Description: "   unibusctl whoami --json",
+		Name: "whoami", Usage: "show your username, access and quota",
+		Description: "Shows which user you are logged in as, and which accounts and rooms you can use.\n\n" +
+			"   unibusctl whoami --json",
 		Action: func(c *cli.Context) error {
 			return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error {
 				me, err := b.Me(ctx)
@@ -85,21 +91,28 @@ func userAddCommand(a *cmdutil.App) *cli.Command {
 	var isMachine bool
 	return &cli.Command{
 		Name: "add", Usage: "add a user who already has a key",
-		Description: "A key can be registered only once: adding it again is refused and changes nothing.\n" +
-			"unibusctl invite create lets new users register their own key, and token create adds a program\n" +
-			"that logs in with a token.\n\n" +
+		Description: "Registers an existing public key as a new user. If the key is already registered, the command fails without " +
+			"changing anything.\n\n" +
+			"To let a person register their own key, use `unibusctl invite create`. To add an application that logs in with " +
+			"a token, use `unibusctl token create`.\n\n" +
 			"   unibusctl user add --handle alice --sign-pub UA... --role member",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "handle", Required: true, Usage: "short `NAME`: a-z 0-9 _ -, starting with a letter",
+				Name: "handle", Required: true, Usage: "`NAME` of the user: a-z, 0-9, _ and -, starting with a letter",
 				Action: cmdutil.ParseInto(&handle, bus.ParseHandle),
 			},
 			&cli.StringFlag{
 				Name: "sign-pub", Required: true, Usage: "public `KEY`, 64 hex digits or U...",
 				Action: cmdutil.ParseInto(&key, cmdutil.ParsePastedKey),
 			},
-			&cli.StringFlag{Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`", Action: cmdutil.ParseInto(&role, bus.ParseRole)},
-			&cli.BoolFlag{Name: "machine", Usage: "a host or program: listed apart from people, and never paged", Destination: &isMachine},
+			&cli.StringFlag{
+				Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`: the user's role",
+				Action: cmdutil.ParseInto(&role, bus.ParseRole),
+			},
+			&cli.BoolFlag{
+				Name: "machine", Usage: "mark the user as a host or application, which is listed separately and never paged",
+				Destination: &isMachine,
+			},
 		},
 		Action: func(c *cli.Context) error {
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
@@ -136,10 +149,12 @@ func userListCommand(a *cmdutil.App) *cli.Command {
 	var o userListOptions
 	return &cli.Command{
 		Name: "list", Usage: "list users with their role and status",
-		Description: "   unibusctl user list --status suspended --json",
+		Description: "Lists the cluster's users. To see only hosts and applications, add --machines. For details about one user, run " +
+			"`unibusctl user show USER`.\n\n" +
+			"   unibusctl user list --status suspended --json",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "names", Usage: "print only handles, one per line", Destination: &o.namesOnly},
-			&cli.BoolFlag{Name: "machines", Usage: "only machines", Destination: &o.machines},
+			&cli.BoolFlag{Name: "names", Usage: "print only usernames, one per line", Destination: &o.namesOnly},
+			&cli.BoolFlag{Name: "machines", Usage: "only machine users (hosts and applications)", Destination: &o.machines},
 			&cli.StringFlag{
 				Name: "status", Usage: "only `active|suspended|revoked|expired`",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.status,
@@ -235,9 +250,11 @@ func formatRole(u bus.UserInfo) string {
 func userShowCommand(a *cmdutil.App) *cli.Command {
 	var user string
 	return &cli.Command{
-		Name: "show", ArgsUsage: "USER", Usage: "show a user's access and connections, and why they fail",
-		Description: "Admins, auditors and the user also see login tokens, connections, and the last refusals and\n" +
-			"disconnects with what to do, at a terminal and with --json.\n\n   unibusctl user show alice",
+		Name: "show", ArgsUsage: "USER", Usage: "show a user's access, connections and login problems",
+		Description: "Use this command to check what a user can access, or why they can't connect.\n\n" +
+			"Admins, auditors and the user themselves also see login tokens, open connections, and recent rejected logins " +
+			"and disconnects with suggested fixes. These details appear only in a terminal or with --json.\n\n" +
+			"   unibusctl user show alice",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error { return runUserShow(c.Context, a, user) },
 	}
@@ -345,19 +362,21 @@ type userRevokeOptions struct {
 func userRevokeCommand(a *cmdutil.App) *cli.Command {
 	var o userRevokeOptions
 	return &cli.Command{
-		Name: "revoke", ArgsUsage: "USER", Usage: "end a user's access permanently",
-		Description: "With a handle, the command revokes the user's present key. With a key, it revokes that key and those\n" +
-			"that replaced it by the user's own rotation, so a thief cannot stay by rotating a stolen key. The\n" +
-			"record and the handle stay. Returns when no node accepts the user any more; repeat it to confirm\n" +
-			"that again.\n\n   unibusctl user revoke alice --yes",
+		Name: "revoke", ArgsUsage: "USER", Usage: "revoke a user's access permanently",
+		Description: "Revokes the user's key and disconnects them. Their record is kept and their username stays reserved. To block " +
+			"someone temporarily, use `unibusctl user suspend` instead.\n\n" +
+			"If USER is a username, their current key is revoked. If it is a public key, any keys that the user rotated to " +
+			"from that key are revoked too, so a thief can't keep access by rotating a stolen key.\n\n" +
+			"The command waits until every node rejects the user. You can safely run it again to confirm this.\n\n" +
+			"   unibusctl user revoke alice --yes",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{
 				Name:  "hooks",
-				Usage: "also revoke the hooks whose secret the user has seen; otherwise only list them", Destination: &o.revokeHooks,
+				Usage: "also revoke webhooks whose secrets the user has seen; by default they are only listed", Destination: &o.revokeHooks,
 			},
 			&cli.BoolFlag{
 				Name:  "only-this-key",
-				Usage: "USER is an old key whose owner has replaced it; the new key keeps its access", Destination: &o.onlyThisKey,
+				Usage: "revoke only the old public key given as USER, and not the key that replaced it", Destination: &o.onlyThisKey,
 			},
 			term.DryRunFlag(&o.dryRun),
 		},
@@ -365,7 +384,7 @@ func userRevokeCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			if _, err := bus.ParseHandle(o.user); o.onlyThisKey && err == nil {
 				return &term.UsageError{
-					Problem: "--only-this-key needs a key, not a handle",
+					Problem: "--only-this-key needs a key as USER, not a username",
 					Next:    "unibusctl user show " + o.user,
 				}
 			}
@@ -391,7 +410,8 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 	return a.PromptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 		done, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
 		if done.Verified && done.Consequences == nil {
-			a.Infof("WARNING: this node is too old to list the machines whose key they have created. Repeat the command after the upgrade.")
+			a.Infof("WARNING: this node's release is too old to list the machine users whose keys the revoked user created. Run the " +
+				"command again after upgrading.")
 		}
 		if err == nil && o.revokeHooks {
 			done, err = revokeExposedHooks(ctx, b, done)
@@ -462,9 +482,11 @@ func userRotateCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "rotate", ArgsUsage: "USER", Usage: "replace a user's key, and revoke the old one",
-		Description: "For a lost or stolen key, even a revoked one. Handle, role and rooms stay. Repeating it finishes what was\n" +
-			"interrupted. Users may rotate themselves, with the old key as --identity.\n\n" +
-			"It ends the user's login tokens. To replace only a token, use token create, and then token revoke.\n\n" +
+		Description: "Use this command when a key is lost or stolen, even if you have already revoked it. The user keeps their " +
+			"username, role and rooms. To rotate your own key, pass the old one with --identity. If the command is " +
+			"interrupted, run it again.\n\n" +
+			"Rotation also revokes the user's login tokens. To replace just a token, use `unibusctl token create` and then " +
+			"`unibusctl token revoke`.\n\n" +
 			"   unibusctl user rotate alice --sign-pub UB... --yes",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
@@ -516,35 +538,37 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 	var budget int
 	var isMachine bool
 	return &cli.Command{
-		Name: "set", ArgsUsage: "USER", Usage: "change a user's handle, role, expiry or quota",
-		Description: "Refused if somebody changes the user at the same moment. The last active admin stays one.\n\n" +
+		Name: "set", ArgsUsage: "USER", Usage: "change a user's name, role, expiry or quota",
+		Description: "Changes only the settings you specify. The command fails if someone else changes the user at the same time. You " +
+			"can't demote the last active admin.\n\n" +
 			"   unibusctl user set alice --role admin\n" +
 			"   unibusctl user set contractor --expires 30d",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "handle", Usage: "new `NAME`; nobody else gets the old one",
+				Name: "handle", Usage: "rename the user to `NAME`; the old username stays reserved",
 				Action: cmdutil.ParseIntoNew(&o.patch.Handle, bus.ParseHandle),
 			},
-			&cli.StringFlag{Name: "role", Usage: "`member|auditor|admin`", Action: cmdutil.ParseIntoNew(&o.patch.Role, bus.ParseRole)},
+			&cli.StringFlag{Name: "role", Usage: "`member|auditor|admin`: the user's role", Action: cmdutil.ParseIntoNew(&o.patch.Role, bus.ParseRole)},
 			&cli.StringFlag{
 				Name: "expires", Usage: "when access expires: a `TIME`, a duration (24h, 30d) or never",
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
 			&cli.IntFlag{
 				Name: "quota", Aliases: []string{"budget"},
-				Usage: "`N` times a member's default quota, which whoami shows", Destination: &budget,
+				Usage: "set the user's quota to `N` times the default for members; the whoami command shows quotas", Destination: &budget,
 			},
 			&cli.BoolFlag{
-				Name: "machine", Usage: "mark as a host or program, which is never paged; --machine=false removes the mark",
+				Name: "machine", Usage: "mark the user as a host or application, which is never paged; undo with --machine=false",
 				Destination: &isMachine,
 			},
 			&cli.BoolFlag{
 				Name: "no-sso", Aliases: []string{"no-account"},
-				Usage:       "unlink from single sign-on, which then neither refreshes nor ends their access",
+				Usage:       "unlink the user from single sign-on, so that it no longer extends or removes their access",
 				Destination: &o.patch.NoAccount,
 			},
 			&cli.BoolFlag{
-				Name: "no-default-account", Usage: "their bare nkey leads to the rooms again", Destination: &o.patch.NoDefaultAccount,
+				Name: "no-default-account", Usage: "clear the default account, so that logging in with only an nkey connects to rooms again",
+				Destination: &o.patch.NoDefaultAccount,
 			},
 			term.DryRunFlag(&o.dryRun),
 		},
@@ -651,7 +675,7 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 	}
 	if u.Status == bus.Revoked && !revokes {
 		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).
-			WithHint("unibusctl user rotate %s --sign-pub KEY gives the handle to a new key", u.Handle)
+			WithHint("to restore the user's access with a new key: unibusctl user rotate %s --sign-pub KEY", u.Handle)
 	}
 	if p.Handle != nil && *p.Handle != u.Handle {
 		if err := checkHandleAvailable(ctx, a, b, u, *p.Handle); err != nil {

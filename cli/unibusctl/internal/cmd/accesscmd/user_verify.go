@@ -22,12 +22,15 @@ func userVerifyCommand(a *cmdutil.App) *cli.Command {
 	var o userVerifyOptions
 	return &cli.Command{
 		Name: "verify", ArgsUsage: "USER", Usage: "compare key fingerprints with another user",
-		Description: "Both of you run it, each with the other's name, and compare the fingerprint by voice or in person.\n" +
-			"--yes records that you have. A name that meant another key before is refused everywhere until\n" +
-			"--accept says that the new one is right.\n\n   unibusctl user verify alice",
+		Description: "Use this command to make sure that nobody is impersonating another user. Each of you runs it with the other's " +
+			"username, then you compare fingerprints by phone or in person. If they match, run it again with --yes to record " +
+			"that.\n\n" +
+			"If a user's key has changed since you last saw it, your client rejects it until you verify the new key with " +
+			"--accept.\n\n" +
+			"   unibusctl user verify alice",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "accept", Usage: "the name means this key from now on", Destination: &o.accept},
-			&cli.BoolFlag{Name: "admin", Usage: "trust them to appoint owners of rooms, too", Destination: &o.trustAsAdmin},
+			&cli.BoolFlag{Name: "accept", Usage: "trust the user's new key from now on", Destination: &o.accept},
+			&cli.BoolFlag{Name: "admin", Usage: "also trust this user to appoint room owners", Destination: &o.trustAsAdmin},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
@@ -59,13 +62,13 @@ func verifyUser(ctx context.Context, a *cmdutil.App, k *client.Keys, o userVerif
 	}
 	switch {
 	case n.Was != nil && !o.accept:
-		return bus.E(bus.Forbidden, "%s had another key before: it is a new one, or somebody impersonates them", o.user).
+		return bus.E(bus.Forbidden, "%s had another key before: either they replaced it, or someone is impersonating them", o.user).
 			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
 	case !a.Yes && !o.accept && !o.trustAsAdmin:
-		a.Infof("the same fingerprint at their end means that each has the other's true key; --yes records that you have compared")
+		a.Infof("if the other user sees the same fingerprint, you both have the right keys. To record that, run this command again with --yes")
 		return nil
 	}
-	if err := a.Confirm(fmt.Sprintf("is the fingerprint at %s's end %s?", o.user, n.Number)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("does %s see the fingerprint %s?", o.user, n.Number)); err != nil {
 		return err
 	}
 	return k.Confirm(o.user, n.User, o.trustAsAdmin)

@@ -20,9 +20,10 @@ import (
 
 func WorkloadCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "workload", Usage: "logins for pods and CI jobs, without a stored secret",
-		Description: "A workload login lets the pods or jobs that it names connect as one machine to one application account,\n" +
-			"with their platform's token as token or password: see unibusctl help workload-logins.",
+		Name: "workload", Usage: "let pods and CI jobs log in without a stored secret",
+		Description: "A workload login is a rule that accepts identity tokens from a platform such as Kubernetes or GitHub. Matching " +
+			"pods or jobs connect to one application account as one machine user. They send their platform's token as the " +
+			"NATS token or password. See `unibusctl help workload-logins`.",
 		Subcommands: []*cli.Command{
 			workloadCreateCommand(a), workloadListCommand(a), workloadShowCommand(a), workloadRevokeCommand(a), workloadTestCommand(a),
 		},
@@ -43,18 +44,26 @@ func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 	var replace bool
 	var claims cmdutil.WholeValues
 	return &cli.Command{
-		Name: "create", ArgsUsage: "USER NAME", Usage: "give a machine a workload login, and print its audience",
-		Description: "A token must be from the issuer, for that audience alone, and have each claim with exactly that value. Name\n" +
-			"sub, or in CI the ID of the repository, project or pipeline: see unibusctl help workload-logins. Tokens\n" +
-			"from before the login do not work. Write a comma within a value as \\, in quotes.\n\n" +
+		Name: "create", ArgsUsage: "USER NAME", Usage: "let a pod or CI job log in with its platform's token",
+		Description: "Creates a login rule called NAME for the machine user USER, and prints the audience that its tokens must have. " +
+			"A token is accepted if it comes from --issuer, has only that audience, and matches every --claim exactly. " +
+			"Tokens issued before you created the rule are rejected.\n\n" +
+			"The claims must include sub or, for CI, the ID of the repository, project or pipeline. If a value contains a " +
+			"comma, quote it and write the comma as \\, instead. See `unibusctl help workload-logins`.\n\n" +
 			"   unibusctl workload create billing k8s --issuer prod --account shop --claim sub=system:serviceaccount:shop:billing\n" +
 			"   unibusctl workload create deploy main --issuer github --account shop --claim repository_id=74 --claim ref=refs/heads/main --claim event_name=push",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "issuer", Usage: "the `ISSUER` of its tokens", Action: cmdutil.ParseInto(&rule.Issuer, bus.ParseIssuerName)},
-			&cli.StringFlag{Name: "account", Usage: "the application `ACCOUNT` to which it leads", Action: cmdutil.ParseInto(&rule.Account, bus.ParseAppAccount)},
+			&cli.StringFlag{
+				Name: "issuer", Usage: "registered `ISSUER` that signs the tokens",
+				Action: cmdutil.ParseInto(&rule.Issuer, bus.ParseIssuerName),
+			},
+			&cli.StringFlag{
+				Name: "account", Usage: "application `ACCOUNT` to connect to",
+				Action: cmdutil.ParseInto(&rule.Account, bus.ParseAppAccount),
+			},
 			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Value: &claims}},
 			&cli.StringFlag{
-				Name: "max-session", Usage: "close each connection within this `DURATION`, so that it needs a valid token again",
+				Name: "max-session", Usage: "close connections within this `DURATION`, so that clients must present a valid token again",
 				Action: cmdutil.ParseInto(&session, bus.ParseSeconds),
 			},
 			&cli.BoolFlag{Name: "replace", Usage: "replace the whole rule of an existing login, and close its connections", Destination: &replace},
@@ -95,7 +104,7 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 		return err
 	}
 	if wait := created.NotBefore.Sub(cmdutil.ClusterNow(a)); wait > 0 {
-		a.Infof("Only tokens that are issued from %s on work, because of an earlier revoke or suspension.", term.FormatTime(&created.NotBefore))
+		a.Infof("Because of an earlier revocation or suspension, only tokens issued from %s onwards are accepted.", term.FormatTime(&created.NotBefore))
 	}
 	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
 }
@@ -112,7 +121,8 @@ func confirmNarrowerRule(ctx context.Context, a *cmdutil.App, ref workloadRef, r
 	if len(added) == 0 {
 		return nil
 	}
-	warning := fmt.Sprintf("this closes the connections of the %s, and they come back only with %s", logins[i], strings.Join(added, ", "))
+	warning := fmt.Sprintf("this closes the connections of the %s. Clients can reconnect only if their tokens have %s",
+		logins[i], strings.Join(added, ", "))
 	return warnAndConfirm(a, warning, "replace its rule?")
 }
 
@@ -144,12 +154,24 @@ func workloadListCommand(a *cmdutil.App) *cli.Command {
 	var f workloadFilter
 	return &cli.Command{
 		Name: "list", Usage: "list workload logins",
-		Description: "One that has ended stays listed, with the reason, until another takes its name or its place. --verbose adds\n" +
-			"the audience.\n\n   unibusctl workload list --account shop",
+		Description: "Lists the rules that let pods and CI jobs log in with their platform's tokens. To see each rule's audience, add " +
+			"--verbose.\n\n" +
+			"A login that no longer works stays in the list with the reason, until its name is reused or newer logins " +
+			"displace it.\n\n" +
+			"   unibusctl workload list --account shop",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.user, cmdutil.ParseUserName))},
-			&cli.StringFlag{Name: "account", Usage: "only those for `ACCOUNT`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.account, bus.ParseAppAccount))},
-			&cli.StringFlag{Name: "issuer", Usage: "only those of `ISSUER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.issuer, bus.ParseIssuerName))},
+			&cli.StringFlag{
+				Name: "user", Usage: "only logins that belong to `USER`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.user, cmdutil.ParseUserName)),
+			},
+			&cli.StringFlag{
+				Name: "account", Usage: "only logins for `ACCOUNT`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.account, bus.ParseAppAccount)),
+			},
+			&cli.StringFlag{
+				Name: "issuer", Usage: "only logins that use `ISSUER`",
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.issuer, bus.ParseIssuerName)),
+			},
 		},
 		Action: func(c *cli.Context) error {
 			logins, err := listWorkloads(c.Context, a, f)
@@ -157,7 +179,7 @@ func workloadListCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if len(logins) == 0 && !a.JSON {
-				a.Infof("no matching workload logins that you may see; unibusctl workload create makes one")
+				a.Infof("no matching workload logins are visible to you. To create one: unibusctl workload create --help")
 			}
 			return printWorkloads(a, logins)
 		},
@@ -188,9 +210,11 @@ func workloadShowCommand(a *cmdutil.App) *cli.Command {
 	var ref workloadRef
 	return &cli.Command{
 		Name: "show", ArgsUsage: "USER NAME", Usage: "show a workload login, with its audience and claims",
-		Description: "   unibusctl workload show billing k8s",
-		Before:      ref.parseArgs(),
-		Action:      func(c *cli.Context) error { return runWorkloadShow(c.Context, a, ref) },
+		Description: "Shows what a pod's or CI job's token must contain to log in as the machine user USER through the rule called " +
+			"NAME.\n\n" +
+			"   unibusctl workload show billing k8s",
+		Before: ref.parseArgs(),
+		Action: func(c *cli.Context) error { return runWorkloadShow(c.Context, a, ref) },
 	}
 }
 
@@ -229,9 +253,12 @@ func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error
 func workloadRevokeCommand(a *cmdutil.App) *cli.Command {
 	var ref workloadRef
 	return &cli.Command{
-		Name: "revoke", ArgsUsage: "USER NAME", Usage: "end a workload login, and close its connections",
-		Description: "Returns when its connections are closed on every node; repeat it to confirm that again. No token from\n" +
-			"before works again, even if you create the login anew.\n\n   unibusctl workload revoke billing k8s --yes",
+		Name: "revoke", ArgsUsage: "USER NAME", Usage: "revoke a workload login and close its connections",
+		Description: "Stops pods or CI jobs from logging in as USER through the rule called NAME. Tokens issued before the revocation " +
+			"never work again, even if you recreate the rule.\n\n" +
+			"The command waits until every node has closed the affected connections. You can safely run it again to confirm " +
+			"this.\n\n" +
+			"   unibusctl workload revoke billing k8s --yes",
 		Before: ref.parseArgs(),
 		Action: func(c *cli.Context) error {
 			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke workload login %s of %s?", ref.name, ref.user),
@@ -246,16 +273,18 @@ func workloadRevokeCommand(a *cmdutil.App) *cli.Command {
 func noteOutdatedWorkloads(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
 	logins, _ := b.WorkloadLogins(ctx, user) // only for a note, and an older cluster has none
 	if slices.ContainsFunc(logins, func(w bus.WorkloadInfo) bool { return w.Ended == "" }) && !a.JSON {
-		a.Infof("Pods of %s need a token from after the suspension: wait until it is renewed, or replace them.", user)
+		a.Infof("Pods that log in as %s need a token from after the suspension. Wait for their tokens to renew, or recreate the pods.", user)
 	}
 }
 
 func workloadTestCommand(a *cmdutil.App) *cli.Command {
 	var file string
 	return &cli.Command{
-		Name: "test", ArgsUsage: "FILE", Usage: "say which check a platform's token fails",
-		Description: "FILE has the token; - is stdin. It logs nobody in. The exit code is 1 if the token would not be admitted.\n" +
-			"--verbose lists the token's claims, which a workload login can name.\n\n   unibusctl workload test token.txt",
+		Name: "test", ArgsUsage: "FILE", Usage: "check whether a pod's or CI job's token would be accepted",
+		Description: "Checks the token in FILE without logging in. Use - to read it from stdin. If the token would be rejected, the " +
+			"command explains why and exits with code 1.\n\n" +
+			"To see the token's claims, which you can match in a workload login, add --verbose.\n\n" +
+			"   unibusctl workload test token.txt",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
 		Action: func(c *cli.Context) error {
 			token, err := readWorkloadToken(a, file)

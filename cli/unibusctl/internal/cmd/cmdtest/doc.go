@@ -1,2 +1,3 @@
-// Package cmdtest has the apps, fixtures and golden screens with which the groups of commands are tested.
+// Package cmdtest provides helpers and sample data for testing unibusctl commands. Use [NewApp] to capture what a command
+// prints, and [CheckScreens] to compare its terminal output with golden files.
 package cmdtest

@@ -27,7 +27,7 @@ func CheckAccountsComplete(list bus.AppAccountList) error {
 	if len(list.Missing) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "%s did not answer: connections there, and streams with no other replica, are not counted",
+	return bus.E(bus.Unavailable, "%s did not answer, so the totals omit connections there and streams that have no replica elsewhere",
 		strings.Join(list.Missing, ", ")).WithHint("unibusctl cluster status")
 }
 

@@ -19,7 +19,7 @@ func (a *App) OpenAPI() (*client.Client, error) {
 	if !a.HasIdentity() {
 		return nil, &term.UsageError{
 			Problem: "there is no identity: join a cluster, or set --identity FILE",
-			Next:    "the line of your invite: unibusctl join ...",
+			Next:    "run the command from your invite: unibusctl join ...",
 			Kind:    term.MissingProfile,
 		}
 	}
@@ -83,14 +83,16 @@ func ReadSigner(path string) (*sig.Identity, error) {
 		return nil, bus.E(bus.Invalid, "there is no key in %s", path).WithHint("unibusctl env shows which setting names this file")
 	}
 	if err != nil && isReadOnce(path) {
-		return nil, bus.E(bus.Invalid, "%w", err).WithHint("--identity - reads a key from stdin, and --profile a credential from any pipe: unibusctl help ci")
+		return nil, bus.E(bus.Invalid, "%w", err).
+			WithHint("to pipe in a key, use --identity -. To pipe in a credential, use --profile. See unibusctl help ci")
 	}
 	if err != nil {
 		return nil, err
 	}
 	defer clear(data)
 	if bus.ContainsCredential(string(data)) {
-		return nil, bus.E(bus.Invalid, "%s holds a credential, which is a whole profile", path).WithHint("--profile FILE in place of --identity FILE")
+		return nil, bus.E(bus.Invalid, "%s holds a credential (a key plus connection settings), but --identity expects only a key",
+			path).WithHint("--profile FILE in place of --identity FILE")
 	}
 	id, err := sig.ParseIdentity(data)
 	if err != nil {
@@ -103,7 +105,7 @@ func ReadSigner(path string) (*sig.Identity, error) {
 
 // WithQueueAPI calls do with the API client of a member.
 func WithQueueAPI(a *App, do func(*client.Client) error) error {
-	return WithMemberClient(a, "queues and consumers need the rights of a member", func(m MemberClient) error { return do(m.API) })
+	return WithMemberClient(a, "queues and consumers can only be accessed as a room member", func(m MemberClient) error { return do(m.API) })
 }
 
 // WatchAPI prints what show fetches, once or with --watch.
@@ -121,7 +123,7 @@ func WatchAPI(ctx context.Context, a *App, show func(context.Context, *client.Cl
 // API.
 func RequireAPI(a *App) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: "this command acts for you, over the API: leave --direct out", Next: a.Command}
+		return &term.UsageError{Problem: "this command must run as your own user, through the API: leave --direct out", Next: a.Command}
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 func InventoryFlag(to *string) *cli.StringFlag {
 	return &cli.StringFlag{
 		Name: "inventory", TakesFile: true, EnvVars: []string{"UNIBUS_INVENTORY"}, Destination: to,
-		Usage: "`FILE` with the nodes (default nodes.env); without one here, that of your profile",
+		Usage: "inventory `FILE` that lists the nodes (default nodes.env); if there is none in this directory, your profile's is used",
 	}
 }
 
@@ -42,10 +42,11 @@ func (a *App) FindCluster(r target.Request) (*target.Cluster, error) {
 	switch profile := a.Settings.Profile.Name; {
 	case !c.IsProfileForeign:
 	case term.Exists(c.Reach(c.Parsed).OpsSeed):
-		a.Infof("Note: this command follows %s. Your selected profile %s is for another cluster.", c.Inventory, profile)
+		a.Infof("Note: this command uses the cluster in %s. Your selected profile %s is for another cluster.", c.Inventory, profile)
 		a.replaceProfile(c.Reach(c.Parsed))
 	default: // the profile may lead to the same cluster through a tunnel
-		a.Infof("Note: %s lists no address of your selected profile %s. It has no keys beside it, so the profile's settings stay in use.",
+		a.Infof("Note: %s lists no address of your selected profile %s. The profile's settings are used anyway, because that "+
+			"file's directory has no cluster keys.",
 			c.Inventory, profile)
 	}
 	return c, nil

@@ -56,7 +56,7 @@ func printAccessLossImpact(a *App, c bus.Change) {
 			bus.Command("unibusctl room add %s %s --role %s", i.Room, i.Handle, i.Role))
 	}
 	for _, g := range c.Remains.GrantTo {
-		a.Infof("WARNING: room %s no longer lets the members of %s in by itself. To keep that: %s", g.Room, g.GrantTo,
+		a.Infof("WARNING: room %s no longer approves access requests from members of %s automatically. To turn that back on: %s", g.Room, g.GrantTo,
 			bus.Command("unibusctl room set %s --grant-to %s", g.Room, g.GrantTo))
 	}
 	for _, id := range c.Remains.Rooms {

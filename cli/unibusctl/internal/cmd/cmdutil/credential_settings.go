@@ -26,7 +26,7 @@ func openCredential(a *App, name string) (isFound bool, err error) {
 		// A CI system gives an empty value for a secret that it withholds. Do not fall back to the
 		// selected profile, which may be an admin's.
 		return true, bus.E(bus.Invalid, "%s is set but empty: is the secret available to this job?", client.CredentialVariable).
-			WithHint("give it the credential, or: unset %s", client.CredentialVariable)
+			WithHint("set the variable to your credential, or run: unset %s", client.CredentialVariable)
 	}
 	stdin := &credentialInput{a: a}
 	c, err := client.OpenCredential(a.Getenv, name, stdin)
@@ -106,7 +106,7 @@ func (noTrustFile) Update(change func(*client.Trust) error) error {
 		if err := change(t); err != nil || len(t.Users)+len(t.Handles)+len(t.Rooms)+len(t.Admins) == 0 {
 			return err
 		}
-		return bus.E(bus.Invalid, "encrypted rooms need a trust store, and a credential has none").
+		return bus.E(bus.Invalid, "encrypted rooms need a trust store (a file that records the keys you trust), and a credential doesn't include one").
 			WithHint("set UNIBUS_TRUST or --trust to a FILE that you keep")
 	})
 }

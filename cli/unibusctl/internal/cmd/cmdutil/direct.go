@@ -104,7 +104,8 @@ func (a *App) OpenLive(ctx context.Context, l LiveOptions) (*DirectBackend, erro
 		},
 		Unrecorded: func(_ bus.AuditEntry, goesOn bool, err error) {
 			if goesOn {
-				a.Infof("WARNING: the audit cannot be written, but the change is made, because it takes access away: %v", err)
+				a.Infof("WARNING: the audit cannot be written, so this change may go unrecorded. It is being made anyway because it removes access: %v",
+					err)
 			}
 		},
 		Raised: func(name string, from, to int64) {
@@ -216,7 +217,7 @@ func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, keep bus.Retent
 }
 
 func (r *roomStorage) Purge(ctx context.Context, id bus.RoomID) error {
-	left := fmt.Sprintf("room %s keeps what it has stored until a unibus-membership takes it away", id)
+	left := fmt.Sprintf("room %s keeps its stored data until a running unibus-membership service deletes it", id)
 	return r.withConn(ctx, left, func(nc *nats.Conn) error {
 		store := files.Open(files.Config{Conn: nc, View: r.view, Log: slog.New(slog.DiscardHandler)})
 		return errors.Join(history.Drop(ctx, nc, id), store.PurgeRoom(ctx, id))
@@ -224,7 +225,7 @@ func (r *roomStorage) Purge(ctx context.Context, id bus.RoomID) error {
 }
 
 func (r *roomStorage) Erase(ctx context.Context, id bus.RoomID, seq uint64) (away []string, err error) {
-	left := fmt.Sprintf("the servers keep the bytes of message %d until a unibus-membership erases them", seq)
+	left := fmt.Sprintf("message %d stays on the servers' disks until a running unibus-membership service erases it", seq)
 	err = r.withConn(ctx, left, func(nc *nats.Conn) (err error) {
 		away, err = history.Erase(ctx, nc, id, seq)
 		return err
@@ -288,7 +289,7 @@ func (a *App) OpenLiveAt(ctx context.Context, reach nodes.Reach) (*admin.Live, e
 func BusSeedFlag(to *string) cli.Flag {
 	return &cli.StringFlag{
 		Name: "bus-seed", TakesFile: true, EnvVars: []string{"UNIBUS_BUS_SEED"},
-		Usage: "`FILE` with the seed of membership-bus; default: beside the other seed", Destination: to,
+		Usage: "`FILE` with the membership-bus seed; default: in the same directory as the other seed file", Destination: to,
 	}
 }
 

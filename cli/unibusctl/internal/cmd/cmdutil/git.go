@@ -37,13 +37,14 @@ func InstallGitWarnings(a *App, commands []*cli.Command) {
 func warnOfSecretsInGit(a *App, c *cli.Context) {
 	exposed, err := gitguard.FindExposed(context.WithoutCancel(c.Context), a.pathsOf(c))
 	if err != nil {
-		a.Warn(fmt.Errorf("cannot ask Git whether it would take a secret in %w", err))
+		a.Warn(fmt.Errorf("cannot check whether Git ignores the secrets in %w", err))
 	}
 	if files := exposed.Tracked; len(files) > 0 {
-		a.WarnAlways("Git has the secret in %s. Untrack it, and add it to .gitignore. If it was pushed, replace it", nameFiles(files))
+		a.WarnAlways("Git is tracking the secret in %s. Untrack it and add it to .gitignore. If it was pushed, replace the secret", nameFiles(files))
 	}
 	if files := exposed.Unignored; len(files) > 0 {
-		a.WarnAlways("Git would take the secret in %s. Add it to .gitignore, or move it out of the repository", nameFiles(files))
+		a.WarnAlways("Git doesn't ignore the secret in %s, so it could be committed. Add it to .gitignore, or move it out of the repository",
+			nameFiles(files))
 	}
 }
 

@@ -48,7 +48,7 @@ func addNATSURLHint(a *App, err error) error {
 	case "default":
 		return e.WithHint("set --nats-url URLS or UNIBUS_NATS_URL: the default address does not answer")
 	case "env NATS_URL":
-		return e.WithHint("unset NATS_URL, or set UNIBUS_NATS_URL, which goes before it")
+		return e.WithHint("unset NATS_URL, or override it with UNIBUS_NATS_URL")
 	default:
 		return e.WithHint("the addresses come from %s; unibusctl cluster status", bus.ShellLiteral(from))
 	}

@@ -64,8 +64,8 @@ func (r SignedReports) WarnOfFailure(a *App, isAnyReady bool) {
 	switch {
 	case isInSummary:
 	case r.clusterErr != nil && code != bus.Forbidden:
-		a.Infof("WARNING: no node reports the state of the others: %v", r.clusterErr)
+		a.Infof("WARNING: could not get the cluster's status from any node: %v", r.clusterErr)
 	case r.attentionErr != nil && isAnyReady && !isOlderNode:
-		a.Infof("WARNING: no node reports the state of the application accounts: %v", r.attentionErr)
+		a.Infof("WARNING: could not get the status of the application accounts from any node: %v", r.attentionErr)
 	}
 }

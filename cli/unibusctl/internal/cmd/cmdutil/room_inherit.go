@@ -82,7 +82,7 @@ func InheritRooms(ctx context.Context, a *App, m MemberClient) {
 		}
 		if err != nil {
 			a.Warn(bus.E(bus.CodeOf(err),
-				"the encrypted rooms of your old key are not all taken over; the next command tries again: %w", err))
+				"some encrypted rooms could not be transferred from your old key to your new one; your next command will try again: %w", err))
 			return
 		}
 	}
@@ -115,7 +115,7 @@ func RotateKey(ctx context.Context, a *App, b Backend, user string, to bus.UserK
 	}
 	if err == nil && len(rooms) > 0 {
 		a.Infof("the encrypted rooms %s are closed to the new key until %s, who still has the old one, runs: unibusctl room inherit OLD-KEY-FILE", strings.Join(rooms, ", "), u.Handle)
-		a.Infof("without the old key, an owner runs for each room: %s", RekeyAdmitCommand("ROOM", string(u.Handle)))
+		a.Infof("if the old key is lost, ask an owner of each room to run: %s", RekeyAdmitCommand("ROOM", string(u.Handle)))
 	}
 	return change, err
 }
@@ -128,7 +128,7 @@ func rotateContexts(a *App, from, to bus.UserKey) {
 	}
 	names, err := join.RotateContexts(&a.Console, from, to)
 	for _, name := range names {
-		a.Infof("the nats context %s has the prefixes of the new key, and works when its key file has that key", name)
+		a.Infof("updated the nats context %s for the new key. It will work once you put the new key in its key file", name)
 	}
 	if err != nil {
 		a.Infof("WARNING: a nats context keeps the old key: %v; unibusctl user context --help", err)
@@ -157,7 +157,7 @@ func rotateOwnKey(ctx context.Context, a *App, api *client.Client, own *sig.Iden
 	case err != nil && bus.CodeOf(err) != bus.Unavailable: // the key is not replaced
 		forget()
 	case kept == nil:
-		a.Infof("your encrypted rooms %s come with you: put the new key into %s, and the next command takes them over",
+		a.Infof("to keep access to your encrypted rooms %s, put the new key into %s. Your next command will transfer them to it",
 			strings.Join(rooms, ", "), a.Settings.Identity)
 	default:
 		a.Warn(kept)

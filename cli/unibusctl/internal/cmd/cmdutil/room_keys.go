@@ -77,7 +77,7 @@ func WithMemberClient(a *App, why string, do func(m MemberClient) error) error {
 // WithKeys calls do with the --identity user's keys for encrypted rooms. It first publishes the user's public encryption key,
 // so that others can admit the user to such rooms.
 func WithKeys(ctx context.Context, a *App, do func(ctx context.Context, k *client.Keys, api *client.Client) error) error {
-	return WithMemberClient(a, "keys belong to members, and go over the API", func(m MemberClient) error {
+	return WithMemberClient(a, "room keys are only available to members, through the API", func(m MemberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		if _, err := m.Keys.PublishEncryptionKey(ctx); err != nil {

@@ -58,7 +58,7 @@ func misplacedSecretError(place string, takesFile bool) error {
 	if takesFile {
 		return term.Usagef("%s has a secret in place of a path: %s", place, secretAdvice)
 	}
-	return term.Usagef("%s has a secret, and is no place for one", place)
+	return term.Usagef("%s has a secret in it, such as a key or token. This is no place for one, because it could be logged or shown to others", place)
 }
 
 func misplacedCredentialError(place string) error {

@@ -65,16 +65,15 @@ func globalSettings(a *App) []globalSetting {
 	return []globalSetting{
 		{
 			name: "profile", env: []string{"UNIBUS_PROFILE"}, profileValue: &p.Name,
-			usage: "`PROFILE` with your key and the addresses of a cluster: a name, a directory, " +
-				"or a file with a credential ($UNIBUS_CREDENTIAL holds one itself)",
+			usage: "`PROFILE` to connect with: a name, a directory or a credential file ($UNIBUS_CREDENTIAL can hold the credential itself)",
 		},
 		{name: "json", alias: "j", usage: "print data as JSON (also -o json)", boolDest: &a.JSON},
 		{name: "quiet", usage: "print only errors on stderr", boolDest: &a.Quiet},
 		{name: "yes", alias: "y", usage: "do not ask for confirmation", boolDest: &a.Yes},
 		{name: "no-input", usage: "never ask for confirmation: fail instead", boolDest: &a.NoInput},
-		{name: "direct", usage: "bypass the API: change the control-plane state with the ops seed", boolDest: &a.Settings.Direct},
+		{name: "direct", usage: "bypass the API and access the control-plane data with the operator's key (--ops-seed)", boolDest: &a.Settings.Direct},
 		{
-			name: "color", defaultValue: "auto", usage: "`auto|always|never`; NO_COLOR means never",
+			name: "color", defaultValue: "auto", usage: "`auto|always|never`: when to use color; setting NO_COLOR turns it off",
 			parse: func(v string) (err error) {
 				a.Color, err = ChoiceParser("color", "auto", "always", "never")(v)
 				return err
@@ -82,7 +81,7 @@ func globalSettings(a *App) []globalSetting {
 		},
 		{
 			name: "timeout", env: []string{"UNIBUS_TIMEOUT", "NATS_TIMEOUT"},
-			usage: "give up after `DURATION` (5s, 1m); default: each command's own",
+			usage: "give up after `DURATION` (5s, 1m); the default depends on the command",
 			parse: func(v string) (err error) {
 				if v == "" {
 					return nil
@@ -95,24 +94,30 @@ func globalSettings(a *App) []globalSetting {
 		},
 		{
 			name: "nats-url", env: []string{"UNIBUS_NATS_URL", "NATS_URL"}, defaultValue: "tls://127.0.0.1:4250",
-			usage:        "NATS servers, a comma list of `URLS`",
+			usage:        "comma-separated `URLS` of the NATS servers",
 			profileValue: &natsURLs, stringDest: &a.Settings.NATSURL,
 		},
 		{
 			name: "api-url", env: []string{"UNIBUS_API_URL"}, defaultValue: "https://127.0.0.1:8470",
-			usage:        "membership APIs, a comma list of `URLS`",
+			usage:        "comma-separated `URLS` of the unibus API",
 			profileValue: &apiURLs, stringDest: &a.Settings.APIURL,
 		},
 		{name: "ca", env: []string{"UNIBUS_CA", "NATS_CA"}, usage: "`FILE` with the CA that signs the servers' certificates, or the word system", profileValue: &p.CA, stringDest: &a.Settings.CA},
-		{name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your own seed (unibusctl identity new)", profileValue: &p.Identity, stringDest: &a.Settings.Identity},
+		{
+			name: "identity", env: []string{"UNIBUS_IDENTITY"}, usage: "`FILE` with your private key (an nkey seed)",
+			profileValue: &p.Identity, stringDest: &a.Settings.Identity,
+		},
 		{
 			name: "trust", env: []string{"UNIBUS_TRUST"},
 			usage:        "`FILE` with the keys that you trust in encrypted rooms; default: IDENTITY.trust",
 			profileValue: &p.Trust, stringDest: &a.Settings.Trust,
 		},
-		{name: "ops-seed", env: []string{"UNIBUS_OPS_SEED"}, usage: "`FILE` with the seed of the ops nkey, for --direct", profileValue: &p.OpsSeed, stringDest: &a.Settings.OpsSeed},
 		{
-			name: "kv-replicas", defaultValue: "3", usage: "`3`, the only number that survives the loss of a node",
+			name: "ops-seed", env: []string{"UNIBUS_OPS_SEED"}, usage: "`FILE` with the operator's private key, for --direct",
+			profileValue: &p.OpsSeed, stringDest: &a.Settings.OpsSeed,
+		},
+		{
+			name: "kv-replicas", defaultValue: "3", usage: "number of replicas; must be `3`, so that data survives the loss of a node",
 			parse: func(v string) error {
 				if v != "3" {
 					return fmt.Errorf("%q is refused: unibus keeps three replicas of everything", v)
@@ -297,7 +302,10 @@ func (a *App) Endpoints() nodes.Reach {
 func EndpointsWithSysSeed(a *App, seed string) (nodes.Reach, error) {
 	r := a.Endpoints()
 	if seed == "" && r.OpsSeed == "" {
-		return r, &term.UsageError{Problem: "only the sys key may do this: set --sys-seed FILE or UNIBUS_SYS_SEED", Next: "unibusctl env"}
+		return r, &term.UsageError{
+			Problem: "this command needs the system account's key: set --sys-seed FILE or UNIBUS_SYS_SEED",
+			Next:    "unibusctl env",
+		}
 	}
 	r.SysSeed = cmp.Or(seed, filepath.Join(filepath.Dir(r.OpsSeed), "sys.nk"))
 	return r, nil
@@ -306,12 +314,12 @@ func EndpointsWithSysSeed(a *App, seed string) (nodes.Reach, error) {
 func SysSeedFlag(to *string) cli.Flag {
 	return &cli.StringFlag{
 		Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"},
-		Usage: "`FILE` of the sys nkey; default: sys.nk beside the ops seed", Destination: to,
+		Usage: "`FILE` with the system account's seed; default: sys.nk next to the ops seed", Destination: to,
 	}
 }
 
 func SSHConfigFlag(to *remote.Access) cli.Flag {
-	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &to.SSHConfig}
+	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "SSH configuration `FILE`, passed to ssh -F", Destination: &to.SSHConfig}
 }
 
 // warnIfWorldWritable warns about world-writable files. Anyone who can change the CA or the URLs in a profile can
