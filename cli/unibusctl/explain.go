@@ -51,6 +51,9 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 	case reason == bus.ReasonInvalidRoomID && isSubjectOfAccount(a):
 		return bus.E(e.Code, "%w", err).
 			WithHint("this command only works with rooms. For NATS subjects, set up the nats CLI: unibusctl account context --help")
+	case reason == bus.ReasonInvalidRoomID && a.Command == term.Program+" consumer delete" && len(a.Args) > 0 && strings.Contains(a.Args[0], "/"):
+		return bus.E(e.Code, "%s looks like a stream in an application account, but this command only deletes consumers of rooms", term.Quote(a.Args[0])).
+			WithHint("delete the consumer with the nats CLI. To set that up: unibusctl account context --help")
 	case reason == bus.ReasonRoomArchived && e.Hint == "":
 		return bus.E(e.Code, "%w", err).
 			WithHint("choose another name. An archived room keeps its name, because old subjects, cursors and audit entries refer to it")

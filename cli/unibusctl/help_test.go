@@ -90,6 +90,9 @@ func TestGuessedCommandsRun(t *testing.T) {
 	for line, want := range map[string]string{
 		"status":                             "cluster status",
 		"health -o json":                     "cluster status",
+		"account info":                       "whoami",
+		"account info --json":                "whoami",
+		"account info shop":                  "account show shop",
 		"get nodes":                          "cluster status",
 		"node ls":                            "cluster status",
 		"cluster info":                       "cluster status",
@@ -184,6 +187,8 @@ func TestFilesOfOtherCommandsGetAHint(t *testing.T) {
 // A guess that would do something else than the user means runs nothing, and gets a hint.
 func TestWrongGuessesGetAHint(t *testing.T) {
 	for line, want := range map[string]string{
+		"sub --account shop":       "Try: unibusctl account context --help",
+		"pub a.b --account=shop":   "Try: unibusctl account context --help",
 		"logout":                   "Try: unibusctl profile --help",
 		"node add":                 "a new row in nodes.env",
 		"node drain n1":            "Try: unibusctl help maintenance",
@@ -244,6 +249,7 @@ func TestSubjectsLeadToTheNATSCLI(t *testing.T) {
 	for line, want := range map[string]bool{
 		"publish orders.new hello": true, "sub orders.>": true, "request prices.get x": true,
 		"pub on_call hello": false, "pub room.ops.chat hello": false, "room show orders.new": false,
+		"consumer delete shop/ORDERS typo": true, "consumer delete on_call typo": false,
 	} {
 		a, _, errw := testApp()
 		if code := runCommandLine(t.Context(), a, strings.Fields(line)); code != 1 || strings.Contains(errw.String(), "unibusctl account context") != want {

@@ -18,7 +18,7 @@ func commandSyntax() term.Syntax {
 			"history": "room history", "logs": "room history", "ack": "room ack",
 			"ls": "room list", "ls rooms": "room list", "ls users": "user list", "ls hooks": "hook list",
 			"ls invites": "invite list", "ls nodes": "cluster status", "cluster nodes": "cluster status",
-			"tail": "room sub", "audit log": "audit list", "account info": "whoami", "auth": "acl",
+			"tail": "room sub", "audit log": "audit list", "account info": "account show", "auth": "acl",
 			"get members": "room members", "get files": "room files", "get requests": "room requests",
 			"login": "join", "context": "profile", "ctx": "profile",
 			"alerts": "alert list", "alert acknowledge": "alert ack", "alert close": "alert resolve", "alert silence": "alert snooze",
@@ -39,8 +39,8 @@ func commandSyntax() term.Syntax {
 			"conn refused": "conn problems", "conn closed": "conn problems", "conn errors": "conn problems", "refusals": "conn problems",
 			"room rmm": "room delete-message", "room page": "room pager", "forwarders": "room forwarders",
 		},
-		// With an argument, logs is still the history of that room.
-		BareAliases: map[string]string{"logs": "cluster logs"},
+		// With an argument, logs is still the history of that room, and account info shows that account.
+		BareAliases: map[string]string{"logs": "cluster logs", "account info": "whoami"},
 		// Existing scripts depend on these names: never remove one.
 		Deprecated: map[string]string{
 			"room admit": "room approve", "room refuse": "room deny", "room hide": "room delete-message",
@@ -252,6 +252,8 @@ func guessHints() map[string]term.UsageError {
 	add("choose the output format with -o json or -o wide", "", "--format")
 	add("use --from 10m to start ten minutes ago, and --follow to keep receiving new messages", "", "room sub --since",
 		"room sub --last", "room sub --all")
+	add("this command only works with rooms. For subjects in an application account, use the nats CLI",
+		"unibusctl account context --help", "room sub --account", "room pub --account", "request --account", "reply --account")
 	add("to follow a room, run 'sub' with --from 10m --follow", "unibusctl sub --help", "room history --follow", "room history -f")
 	add("use --since to limit the server logs by time; to read a room's messages instead, give the room's name", "unibusctl cluster logs --since 10m",
 		"cluster logs -n", "cluster logs --tail", "cluster logs --limit", "cluster logs --lines")

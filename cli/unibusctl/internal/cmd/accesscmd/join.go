@@ -289,13 +289,24 @@ func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
 	}
 	if r.Context != "" {
 		cmdutil.WarnIfNATSVarsSet(a)
-		a.Infof("the stock nats CLI works: %s", natsExampleCommand(r))
+		a.Infof("%s", nextStepAfterJoin(r))
 	}
 	if !r.Change.Verified {
 		return bus.E(bus.Unavailable, "%s: %w", r.Change.What, term.ErrNotConfirmed).WithHint("repeat %s to confirm it",
 			bus.ShellLiteral(a.Command))
 	}
 	return nil
+}
+
+// nextStepAfterJoin tells a new user how to use the access they have, or how to get some.
+func nextStepAfterJoin(r join.Result) string {
+	switch {
+	case len(r.User.Rooms) > 0:
+		return "the stock nats CLI works: " + natsExampleCommand(r)
+	case len(r.User.Grants) > 0:
+		return bus.Command("To use your application account with the nats CLI: unibusctl account context %s", r.User.Grants[0].Account)
+	}
+	return bus.Command("To get access to an application account, an admin must run: unibusctl account grant ACCOUNT %s", r.User.Handle)
 }
 
 // natsExampleCommand returns a command of the nats CLI that this user has the right to run.
