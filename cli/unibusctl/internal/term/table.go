@@ -2,6 +2,7 @@ package term
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -14,6 +15,9 @@ type Table struct {
 	header table.Row
 	rows   []table.Row
 }
+
+// MinorColumn is the header of a column that may be hidden in a narrow terminal. Pipes and --verbose always get every column.
+type MinorColumn string
 
 // NewTable returns an empty table for Render.
 func NewTable() *Table { return &Table{Writer: table.NewWriter()} }
@@ -50,7 +54,41 @@ func (c *Console) RenderTable(t *Table) string {
 			return s
 		}
 	}
+	if width > 0 && !c.Verbose {
+		if s, ok := t.renderWithoutMinorColumns(width); ok {
+			return s
+		}
+	}
 	return t.renderPlain(width)
+}
+
+// renderWithoutMinorColumns hides minor columns, starting from the right, until the table fits. ok is false if the whole table
+// fits, or if hiding them isn't enough.
+func (t *Table) renderWithoutMinorColumns(width int) (s string, ok bool) {
+	narrow := t
+	fits := func() bool { return longestLine(narrow.renderPlain(0)) < width }
+	for i, name := range slices.Backward(t.header) {
+		if _, isMinor := name.(MinorColumn); isMinor && !fits() {
+			narrow = narrow.withoutColumn(i)
+		}
+	}
+	if narrow == t || !fits() {
+		return "", false
+	}
+	return narrow.renderPlain(0) + "\n" + wrapMessage("To see all columns, add --verbose.", width), true
+}
+
+// withoutColumn returns a copy of t without column i.
+func (t *Table) withoutColumn(i int) *Table {
+	cut := func(row table.Row) table.Row {
+		return slices.Concat(row[:min(i, len(row))], row[min(i+1, len(row)):])
+	}
+	narrow := NewTable()
+	narrow.AppendHeader(cut(t.header))
+	for _, row := range t.rows {
+		narrow.AppendRow(cut(row))
+	}
+	return narrow
 }
 
 // renderPlain renders the table without borders for a terminal of this width; 0 means a pipe.

@@ -55,7 +55,7 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 		a.Infof("A durable room stores messages too: unibusctl room list")
 		return nil
 	}
-	header := table.Row{"stream", "status", "messages", "size", "full", "reserved", "replicas"}
+	header := table.Row{"stream", "status", term.MinorColumn("messages"), term.MinorColumn("size"), "full", term.MinorColumn("reserved"), "replicas"}
 	if !a.IsBrief() {
 		header = append(header, "consumers", "leader")
 	}
