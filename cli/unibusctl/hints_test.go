@@ -55,6 +55,31 @@ func forEachMessage(t *testing.T, see func(where, text string)) {
 	}
 }
 
+// forEachHelpText calls see for each paragraph and flag description in the help, and each command in the overview. It skips the
+// indented examples, which TestHelpOfEveryCommand checks.
+func forEachHelpText(see func(where, text string)) {
+	for _, column := range regexp.MustCompile(`  +|\n`).Split(quickStartText, -1) {
+		see("the overview", column)
+	}
+	paragraphEnd := regexp.MustCompile(`(?m)^(  .*)?$`)
+	var walk func(name string, c *cli.Command)
+	walk = func(name string, c *cli.Command) {
+		for _, paragraph := range paragraphEnd.Split(c.Description, -1) {
+			see(name+" --help", strings.Join(strings.Fields(paragraph), " "))
+		}
+		for _, f := range c.Flags {
+			if documented, ok := f.(cli.DocGenerationFlag); ok {
+				see(name+" --help", documented.GetUsage())
+			}
+		}
+		for _, s := range c.Subcommands {
+			walk(name+" "+s.Name, s)
+		}
+	}
+	a, _, _ := testApp()
+	walk(term.Program, rootCommand(a))
+}
+
 var (
 	// hintEndPattern matches the punctuation that may stand behind a command in a message.
 	hintEndPattern = regexp.MustCompile("[;,:.)]( |$)| \\(|\\)|\\.\\.| >|%v|[`\"]| &&")
@@ -64,11 +89,11 @@ var (
 	proseWordPattern = regexp.MustCompile(`^[A-Za-z]+$`)
 )
 
-// Every command that a message proposes exists, with its flags and as many arguments as it
+// Every command that a message or help text proposes exists, with its flags and as many arguments as it
 // needs. TestDocs in test/manual follows the hints of common mistakes on a cluster.
 func TestHintsCanBeFollowed(t *testing.T) {
 	checked, renamed := 0, commandSyntax().Deprecated
-	forEachMessage(t, func(where, text string) {
+	check := func(where, text string) {
 		for _, command := range strings.Split(text, term.Program+" ")[1:] {
 			if end := hintEndPattern.FindStringIndex(command); end != nil {
 				command = command[:end[0]]
@@ -96,7 +121,9 @@ func TestHintsCanBeFollowed(t *testing.T) {
 				t.Errorf("%s: unibusctl %s: %s", where, command, why)
 			}
 		}
-	})
+	}
+	forEachMessage(t, check)
+	forEachHelpText(check)
 	if checked < 100 {
 		t.Errorf("only %d hints were checked", checked)
 	}
