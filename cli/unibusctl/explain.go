@@ -42,8 +42,9 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 	case e.Code == bus.Unavailable && reason == bus.ReasonUnreachable:
 		better = explainUnreachable(ctx, a)
 	case reason == bus.ReasonNoQuorum && a.IsStderrBrief(): // skip the extra queries for scripts
-		better = cmp.Or(explainUnreachable(ctx, a), bus.E(bus.Unavailable, "the node rejected the request because it has no quorum: too few other nodes responded in time").
-			WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
+		better = cmp.Or(explainUnreachable(ctx, a),
+			bus.E(bus.Unavailable, "the node rejected the request because it has no quorum: too few other nodes responded in time").
+				WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
 	case reason == bus.ReasonInvalidRoomID && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]):
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
 		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).

@@ -161,7 +161,8 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--follow-groups can't be combined with other flags: use it alone first, then set limits in a second command")
 			}
 			if o.change.FollowGroups {
-				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account), "none of the user's groups gives access to this account, so they will lose access. Continue?"); err != nil {
+				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account),
+					"none of the user's groups gives access to this account, so they will lose access. Continue?"); err != nil {
 					return err
 				}
 			}

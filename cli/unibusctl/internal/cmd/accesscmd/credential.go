@@ -23,7 +23,8 @@ func CredentialCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "credential", Usage: "create single-line credentials for CI jobs and scripts",
 		Description: "A credential contains everything a machine user needs to connect, on one line: a private key, the cluster's " +
-			"addresses and its CA certificate. This CLI and the Go SDK read it from " + client.CredentialVariable + ". To read it from a file or pipe instead, use --profile. For a walkthrough, run `unibusctl help ci`.",
+			"addresses and its CA certificate. This CLI and the Go SDK read it from " + client.CredentialVariable +
+			". To read it from a file or pipe instead, use --profile. For a walkthrough, run `unibusctl help ci`.",
 		Subcommands: []*cli.Command{credentialCreateCommand(a)},
 	}
 }

@@ -272,8 +272,9 @@ func (s *machineSetup) register(ctx context.Context, a *cmdutil.App, former *bus
 		done, err := cmdutil.RotateKey(ctx, a, s.backend, former.NKey, s.key)
 		if err == nil {
 			s.rotation = done
-			s.unconfirmed = cmdutil.CheckConfirmed(done, bus.Command("keep the credential, and confirm that the old key is revoked: unibusctl user revoke %s --only-this-key",
-				former.NKey))
+			s.unconfirmed = cmdutil.CheckConfirmed(done,
+				bus.Command("keep the credential, and confirm that the old key is revoked: unibusctl user revoke %s --only-this-key",
+					former.NKey))
 		}
 		return err
 	}
