@@ -17,8 +17,9 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "import", Usage: "import users, rooms and members from another system", ArgsUsage: "FILE",
-		Description: "FILE has one JSON object a line, with all of these fields and no other; - is standard input. Recipes in\n" +
-			"unibusctl help database-import write it with sqlite3, nats and jq:\n\n" +
+		Description: "Creates users, rooms and memberships from FILE, or from stdin if FILE is -. To export them from another\n" +
+			"system with sqlite3, nats and jq, see `unibusctl help database-import`.\n\n" +
+			"Each line must be a JSON object with exactly the fields of one of these forms:\n\n" +
 			"   {\"kind\":\"user\",\"sign_pub\":KEY,\"handle\":NAME,\"role\":\"member|admin\",\n" +
 			"    \"status\":\"active|suspended|revoked\",\"expires_at\":TIME or null}\n" +
 			"   {\"kind\":\"room\",\"room\":ID,\"creator\":KEY,\"status\":\"active|archived\",\n" +
@@ -26,23 +27,23 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 			"   {\"kind\":\"member\",\"room\":ID,\"sign_pub\":KEY,\"role\":\"reader|writer|owner\",\n" +
 			"    \"status\":\"present|removed\"}\n\n" +
 			"A room may also have \"restrict_queues\":BOOL.\n\n" +
-			"Without --yes it only reports which records it would create, which exist already, and which are in\n" +
-			"conflict. Users, rooms and memberships that have ended here are not restored, and only users named\n" +
-			"by --admins become admins. After an interruption, repeat the command to continue.\n\n" +
+			"Without --yes, the command only reports which records are new, already exist or conflict. It never brings\n" +
+			"back revoked users, archived rooms or removed members. Only the users that you list in --admins become\n" +
+			"admins. If the import is interrupted, run it again to continue.\n\n" +
 			"   unibusctl --direct import old.ndjson --expect users=41,rooms=12,members=63\n" +
 			"   unibusctl --direct import old.ndjson --expect users=41,rooms=12,members=63 --admins alice --yes",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name:   "expect",
-				Usage:  "`COUNTS` of the other system, users=41,rooms=12,members=63: another file is refused",
+				Usage:  "reject the file unless it has these record `COUNTS`, such as users=41,rooms=12,members=63",
 				Action: cmdutil.ParseInto(&o.Expect, parseCounts),
 			},
 			&cli.StringSliceFlag{
-				Name: "admins", Usage: "`USER` who is an admin there and may be one here (repeat)",
+				Name: "admins", Usage: "let `USER`, an admin in the old system, become an admin in unibus (repeat)",
 				Action: cmdutil.ParseIntoList(&o.Admins, cmdutil.ParseString),
 			},
 			&cli.BoolFlag{
-				Name: "partial", Usage: "with --yes: write the rest, although some documents are in conflict",
+				Name: "partial", Usage: "with --yes: skip conflicting records and import the rest",
 				Destination: &o.Partial,
 			},
 			term.DryRunFlag(&dryRun),
@@ -53,7 +54,7 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 			o.Timeout = cmp.Or(a.Timeout, term.ChangeTimeout)
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil && filepath.Ext(o.File) == ".conf" {
-				return cmdutil.SuggestInstead(err, "import is for users and rooms, and migrate for a configuration of nats-server",
+				return cmdutil.SuggestInstead(err, "import is for users and rooms; to convert a nats-server configuration, use the migrate command",
 					bus.Command("unibusctl migrate plan %s", o.File))
 			}
 			if err != nil {

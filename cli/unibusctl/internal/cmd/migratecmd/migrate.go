@@ -12,8 +12,9 @@ import (
 func MigrateCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "migrate", Usage: "move a plain NATS installation to unibus",
-		Description: "Its accounts become application accounts, with their users, rights and streams. Nothing changes in\n" +
-			"the old cluster. The steps are in unibusctl help moving-an-application.\n\n" +
+		Description: "Turns your existing NATS accounts into unibus application accounts, with their users, permissions and\n" +
+			"streams. The old cluster isn't changed.\n\n" +
+			"Start with `unibusctl migrate plan`. For all the steps, see `unibusctl help moving-an-application`.\n\n" +
 			"   unibusctl migrate plan nats-server.conf --from nats://sys:PASSWORD@old:4222",
 		Subcommands: []*cli.Command{
 			migratePlanCommand(a),
@@ -34,10 +35,10 @@ type oldClusterFlags struct {
 func (o *oldClusterFlags) flags() []cli.Flag {
 	return []cli.Flag{
 		&wholeValuesFlag{cli.GenericFlag{
-			Name: "from", Usage: "`LOGIN` to the old cluster: a URL with its password or token, or a context of the nats CLI", Value: &o.from,
+			Name: "from", Usage: "`LOGIN` for the old cluster: a URL that includes a password or token, or a nats CLI context name", Value: &o.from,
 		}},
 		&cli.StringFlag{Name: "from-creds", TakesFile: true, Usage: "creds `FILE` or nkey seed for --from", Destination: &o.creds},
-		&cli.StringFlag{Name: "from-ca", TakesFile: true, Usage: "`FILE` with the CA of the old cluster", Destination: &o.ca},
+		&cli.StringFlag{Name: "from-ca", TakesFile: true, Usage: "CA certificate `FILE` for the old cluster", Destination: &o.ca},
 	}
 }
 

@@ -19,9 +19,11 @@ import (
 func migrateCheckCommand(a *cmdutil.App) *cli.Command {
 	var sides sidesFlags
 	return &cli.Command{
-		Name: "check", ArgsUsage: "ACCOUNT", Usage: "compare both sides, and list the users who have not come yet",
-		Description: "Shows the messages and the consumers' positions of each stream, and what each side has stored since\n" +
-			"the copy. Exits with 1 if unibus lacks something, or if programs still use the old streams.\n\n" +
+		Name: "check", ArgsUsage: "ACCOUNT", Usage: "compare migrated streams and list users who haven't connected",
+		Description: "Run this after `unibusctl migrate copy`. For each stream, it shows the message counts and consumer\n" +
+			"positions in the old cluster and in unibus, and what each has stored since the copy. It also lists the\n" +
+			"account's users who haven't connected to unibus yet.\n\n" +
+			"Exits with code 1 if anything is missing from unibus, or if applications are still using the old streams.\n\n" +
 			"   unibusctl migrate check shop --from nats://app:PASSWORD@old:4222",
 		Flags:  sides.flags(),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&sides.account, bus.ParseAppAccount)),
@@ -62,7 +64,7 @@ func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides
 	}
 	if failure == nil {
 		a.Printf("%s", summarizeComparisons(check.Streams, len(sides.Streams) > 0))
-		a.Infof("compared: the counts, the first and last message, and the consumers' positions")
+		a.Infof("This check compared the counts of messages, the first and last message of each stream, and the consumers' positions.")
 	}
 	if err == nil {
 		printMovedUsers(a, check.Users)
@@ -145,6 +147,6 @@ func printMovedUsers(a *cmdutil.App, found streamcopy.Users) {
 	}
 	a.Printf("not yet connected: %s", strings.Join(absent, ", "))
 	if found.Partial {
-		a.WarnAlways("some of them may have connected: a node does not answer, or the audit log was not read to its end")
+		a.WarnAlways("some of these users may have connected after all: a node does not answer, or only part of the audit log could be read")
 	}
 }

@@ -40,23 +40,29 @@ type sidesFlags struct {
 
 func (s *sidesFlags) flags() []cli.Flag {
 	return append(s.old.flags(),
-		&cli.StringSliceFlag{Name: "stream", Usage: "only the stream `NAME` (repeat)", Action: cmdutil.ParseIntoList(&s.streams, streamio.ParseStreamName)})
+		&cli.StringSliceFlag{Name: "stream",
+			Usage:  "include only the stream `NAME` (repeat)",
+			Action: cmdutil.ParseIntoList(&s.streams, streamio.ParseStreamName)})
 }
 
 func migrateCopyCommand(a *cmdutil.App) *cli.Command {
 	sides := sidesFlags{writes: true}
 	var o streamcopy.Options
 	return &cli.Command{
-		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy the streams of an old account into an account of unibus",
-		Description: "Copies streams, buckets and objects with their consumers and positions, at three replicas. Without\n" +
-			"--final it is a rehearsal while the programs run, whose copies take and deliver nothing. Repeat an\n" +
-			"interrupted run: it does only what is left. It replaces no stream that a program has used in unibus.\n\n" +
+		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy an account's streams from the old cluster to unibus",
+		Description: "Copies streams, key-value buckets and object stores into ACCOUNT, along with their consumers and\n" +
+			"positions. The copies have three replicas.\n\n" +
+			"First rehearse without --final while your applications are still running. These copies are inactive: they\n" +
+			"don't accept or deliver messages. Then stop the applications, and run the command with --final to update\n" +
+			"and activate the copies.\n\n" +
+			"If the command is interrupted, run it again to copy the rest. It never replaces a stream that an\n" +
+			"application has already used in unibus.\n\n" +
 			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222\n" +
 			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222 --final",
 		Flags: append(sides.flags(),
-			&cli.BoolFlag{Name: "final", Usage: "the programs are stopped: make the copies active", Destination: &o.Final},
+			&cli.BoolFlag{Name: "final", Usage: "do the final copy and activate the streams; stop your applications first", Destination: &o.Final},
 			&cli.StringSliceFlag{
-				Name: "keep-replicas", Usage: "the stream `NAME` keeps its number of replicas (repeat, or write all)",
+				Name: "keep-replicas", Usage: "keep the original replica count for stream `NAME` (repeat); use all for every stream",
 				Action: cmdutil.ParseIntoList(&o.KeepReplicas, streamio.ParseStreamName),
 			},
 		),
@@ -77,16 +83,17 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 		return err
 	}
 	if a.UsesCredentialKey() {
-		return &term.UsageError{Problem: "the list of copies is kept beside your key file, and a credential has none", Next: "unibusctl profile list"}
+		return &term.UsageError{Problem: "this command saves its progress next to your key file, and a credential has none. Choose a personal " +
+			"profile with --profile NAME", Next: "unibusctl profile list"}
 	}
-	return cmdutil.WithMemberClient(a, "streams are written with a grant for their account", func(m cmdutil.MemberClient) error {
+	return cmdutil.WithMemberClient(a, "this command logs in to the account as your user", func(m cmdutil.MemberClient) error {
 		old := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
 		defer old.Close()
 		if _, err := old.Conn(ctx); err != nil { // before anything is granted
 			return err
 		}
 		if name := login.AccountName(ctx); name != "" && plan.AccountNameFor(name) != s.account {
-			a.WarnAlways("--from is a login to the old account %s, and you have named %s", term.Quote(name), s.account)
+			a.WarnAlways("--from is a login to the old account %s, but the destination account is %s. Check that this is what you intended.", term.Quote(name), s.account)
 		}
 		if err := ensureGrant(ctx, a, s.account); err != nil {
 			return err
@@ -144,9 +151,10 @@ func readAccountInto(ctx context.Context, a *cmdutil.App, o *streamcopy.Options)
 }
 
 func confirmLinkedCopy(a *cmdutil.App, account bus.AppAccount) error {
-	a.WarnAlways("the old cluster is linked to account %s, so after this copy both would store and acknowledge each message. "+
-		"Keep the streams' programs stopped on both sides until the old servers run without JetStream: unibusctl help leaf-nodes", account)
-	return a.Confirm("make the copies active despite the link?")
+	a.WarnAlways("the old cluster is linked to account %s as a leaf node, so after this copy both would store and "+
+		"acknowledge each message. Keep the applications that use these streams stopped on both clusters until you "+
+		"have restarted the old servers without JetStream. See: unibusctl help leaf-nodes", account)
+	return a.Confirm("activate the copied streams even though the clusters are linked?")
 }
 
 // ensureGrant returns nil if the caller may do everything in the account. It offers an admin who has no grant one that expires.
@@ -161,7 +169,7 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 	}
 	if isGranted || me.Role != bus.Admin {
 		return bus.E(bus.Forbidden, "%s needs a full grant for account %s", me.Handle, account).
-			WithHint("an admin runs: unibusctl account grant %s %s --full --expires 7d", account, me.Handle)
+			WithHint("ask an admin to run: unibusctl account grant %s %s --full --expires 7d", account, me.Handle)
 	}
 	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 7 days?", account)); err != nil {
 		return err
@@ -199,7 +207,7 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 	report, err := streamcopy.Copy(longwork.WithLog(ctx, o.Log), o)
 	bar.Clear()
 	if ctx.Err() != nil {
-		return &term.OutcomeError{Err: errors.New("interrupted: finished copies stay, and the same command does the rest")}
+		return &term.OutcomeError{Err: errors.New("interrupted: completed copies are kept, and running the same command does the rest")}
 	}
 	if err != nil {
 		return err
@@ -221,10 +229,12 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 	case o.Final:
 		a.Infof("done in %s: start the programs on unibus, and run migrate check", took)
 	default:
-		a.Infof("rehearsed in %s; the copies are inert. Stop the programs, and add --final", took)
+		a.Infof("rehearsed in %s; the copies are inert (they don't accept or deliver messages). To switch over, stop your "+
+			"applications and run this command with --final", took)
 		if report.DowntimeMS > 0 {
 			downtime := (time.Duration(report.DowntimeMS) * time.Millisecond).Truncate(time.Second) + time.Second
-			a.Infof("expect a downtime of about %s for the final run at today's size: it copies each stream again whole that has changed by then", downtime)
+			a.Infof("expect a downtime of about %s for the --final run at the current data size. Any stream that changes "+
+				"before then is copied again in full.", downtime)
 		}
 	}
 	return nil

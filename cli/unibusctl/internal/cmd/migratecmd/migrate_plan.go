@@ -25,23 +25,25 @@ type migratePlanOptions struct {
 func migratePlanCommand(a *cmdutil.App) *cli.Command {
 	var o migratePlanOptions
 	return &cli.Command{
-		Name: "plan", ArgsUsage: "FILE...", Usage: "show what moves and what cannot, and write the files",
-		Description: "Reads a nats-server.conf of at most 8 MiB with its includes, or JWTs, creds files and nsc's directory. It needs no\n" +
-			"unibus cluster and no old password, and changes nothing. With --from the limits follow from the real\n" +
-			"usage: give a login of the system account, or repeat it for each account.\n\n" +
+		Name: "plan", ArgsUsage: "FILE...", Usage: "plan a migration from an existing NATS configuration",
+		Description: "Shows what can be migrated to unibus and what can't. FILE can be a nats-server.conf (at most 8 MiB with\n" +
+			"its includes), a JWT, a creds file or an nsc directory. You don't need a unibus cluster or your users'\n" +
+			"passwords, and nothing is changed. To write the files for the next steps, add --out.\n\n" +
+			"To base the account limits on actual usage, connect to the old cluster with --from. Give a system account\n" +
+			"login, or repeat the flag with a login for each account.\n\n" +
 			"   unibusctl migrate plan nats-server.conf --from nats://sys:PASSWORD@old:4222 --out move\n" +
 			"   unibusctl migrate plan ~/.local/share/nats/nsc/stores/acme --from old-sys",
 		Flags: append(o.old.flags(),
 			&cli.StringFlag{Name: "out", Usage: "write accounts.env, access.yaml and nats.conf into `DIR`", Destination: &o.out},
 			&cli.BoolFlag{Name: "force", Usage: "replace the files of an earlier plan", Destination: &o.force},
 			&wholeValuesFlag{cli.GenericFlag{
-				Name: "rename", Value: &o.renames, Usage: "`OLD=NEW` names an account or user; OLD may be a public key, or ACCOUNT/USER",
+				Name: "rename", Value: &o.renames, Usage: "rename an account or user, as `OLD=NEW`; OLD can also be a public key or ACCOUNT/USER",
 			}},
 		),
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&o.files, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if o.out == "" && (o.force || c.IsSet("out")) {
-				return term.Usagef("the files need a directory: --out DIR")
+				return term.Usagef("specify a directory for the generated files: --out DIR")
 			}
 			return runMigratePlan(c.Context, a, o)
 		},
@@ -120,7 +122,7 @@ func printMigrationSteps(a *cmdutil.App, p *plan.Plan, dir string, written []str
 	}
 	a.Infof("Wrote %s.", strings.Join(written, ", "))
 	if len(p.ServerSettings) > 0 {
-		a.Infof("First add the lines of %s to the nats.conf of the cluster: unibusctl help maintenance", filepath.Join(dir, plan.ServerFile))
+		a.Infof("First add the settings in %s to your cluster's nats.conf. See: unibusctl help maintenance", filepath.Join(dir, plan.ServerFile))
 	}
 	users := filepath.Join(dir, plan.AccessFile)
 	a.Infof("Next: %s", bus.Command("unibusctl account import %s", filepath.Join(dir, plan.AccountsFile)))

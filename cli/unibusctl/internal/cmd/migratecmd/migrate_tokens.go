@@ -27,9 +27,11 @@ type migrateTokensOptions struct {
 func migrateTokensCommand(a *cmdutil.App) *cli.Command {
 	var o migrateTokensOptions
 	return &cli.Command{
-		Name: "tokens", ArgsUsage: "FILE...", Usage: "create the login tokens, and say what each program sets",
-		Description: "Each machine that has generate_key in the access file gets a login token, in a private file. Apply\n" +
-			"the access file first. A second run creates only the missing tokens.\n\n" +
+		Name: "tokens", ArgsUsage: "FILE...", Usage: "create login tokens for migrated applications",
+		Description: "FILE is the access.yaml written by `unibusctl migrate plan`. Apply it first with `unibusctl apply`.\n\n" +
+			"This command creates a login token for each machine user that has generate_key in the file, and saves\n" +
+			"each token in a file that only you can read. It then shows the connection settings for each application.\n" +
+			"Running it again only creates the missing tokens.\n\n" +
 			"   unibusctl migrate tokens move/access.yaml --out tokens",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "out", Required: true, Usage: "write the tokens into `DIR`", Destination: &o.out},
@@ -85,7 +87,7 @@ func printTokenExpiry(a *cmdutil.App, logins []tokens.Login, hasExpires bool) {
 		}
 	}
 	if first != nil {
-		a.Infof("The first token expires at %s. For all: unibusctl token list", term.FormatTime(first))
+		a.Infof("The first token expires at %s. To see all expiry dates: unibusctl token list", term.FormatTime(first))
 	}
 	if hasExpires && len(kept) > 0 {
 		a.WarnAlways("--expires applies only to new tokens. These keep the expiry that they had: %s", strings.Join(kept, ", "))
@@ -114,13 +116,13 @@ func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 		return table.Row{l.Handle, l.Account, "the token in " + l.File}
 	})
 	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey != "" }) {
-		a.Infof("A program with a creds file needs its key in each address, as KEY@HOST:PORT")
+		a.Infof("An application that uses a creds file must include its public key in each server address, as KEY@HOST:PORT")
 	}
 	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey == "" && l.File == "" }) {
 		a.Infof("If the file of an earlier token is lost, revoke the token and repeat this command.")
 	}
 	if i := slices.IndexFunc(logins, func(l tokens.Login) bool { return l.File != "" }); i >= 0 {
-		a.Infof("A program without TLS or a login gets its own proxy, such as: %s",
+		a.Infof("If an application can't use TLS or log in, give it its own proxy. For example: %s",
 			bus.Command("unibusctl proxy --account %s --token-file %s --nats-url ADDRESSES --ca CA --replicas 3", logins[i].Account, logins[i].File))
 	}
 	return err

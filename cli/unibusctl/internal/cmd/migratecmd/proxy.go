@@ -22,41 +22,60 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 	var listen, clientNames cmdutil.WholeValues
 	var check bool
 	return &cli.Command{
-		Name: "proxy", Usage: "connect programs that have no TLS or login",
-		Description: "Takes each connection to one application account, and adds TLS and the login of one user. Whoever reaches\n" +
-			"its port is that user, whatever password they send. It never uses your profile, and reads its files again\n" +
-			"for each connection. See: unibusctl help sidecar\n\n" +
+		Name: "proxy", Usage: "connect applications that can't use TLS or log in",
+		Description: "Run the proxy next to your application, and point the application at it. The proxy forwards each NATS\n" +
+			"connection to one application account, adding TLS and one user's credentials.\n\n" +
+			"Anyone who can reach the proxy's port gets that user's access, whatever password they send.\n\n" +
+			"Provide the login with --credential or --token-file. Your own profile is never used. The files are read\n" +
+			"again for each connection, so you can replace them without a restart. For a guide, see\n" +
+			"`unibusctl help sidecar`.\n\n" +
 			"   unibusctl proxy --account shop --credential orders.credential --replicas 3\n" +
 			"   unibusctl proxy --account shop --token-file orders.token --nats-url tls://n1:4250 --ca client-ca.crt\n" +
 			"   unibusctl proxy --check",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "account", Usage: "the application `ACCOUNT`", Action: cmdutil.ParseInto(&login.Account, bus.ParseAppAccount)},
-			&cli.StringFlag{Name: "credential", TakesFile: true, Usage: "`FILE` with a machine's credential", Destination: &login.CredentialFile},
 			&cli.StringFlag{
-				Name: "token-file", TakesFile: true, Destination: &login.TokenFile,
-				Usage: "`FILE` with a login token or a platform's token; needs --nats-url and --ca",
+				Name: "account", Usage: "application `ACCOUNT` to connect to", Action: cmdutil.ParseInto(&login.Account, bus.ParseAppAccount),
 			},
 			&cli.StringFlag{
-				Name: "replicas", Usage: "give `3` replicas to each stream that a program declares with one",
+				Name: "credential", TakesFile: true, Usage: "log in with the machine user credential in `FILE`", Destination: &login.CredentialFile,
+			},
+			&cli.StringFlag{
+				Name: "token-file", TakesFile: true, Destination: &login.TokenFile,
+				Usage: "log in with the login token or workload identity token in `FILE`; requires --nats-url and --ca",
+			},
+			&cli.StringFlag{
+				Name: "replicas", Usage: "use `3` replicas whenever an application asks for a stream with one",
 				Action: cmdutil.ParseInto(&options.RaisesReplicas, parseProxyReplicas),
 			},
 			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
-				Name: "listen", Value: &listen, Usage: "`ADDRESS:PORT` for the programs, which may be repeated (default " + proxy.DefaultAddress + ")",
+				Name: "listen", Value: &listen, Usage: "listen on `ADDRESS:PORT`; may be repeated (default " + proxy.DefaultAddress + ")",
 			}},
-			&cli.BoolFlag{Name: "no-advertise", Usage: "tell programs no address, as when they come through a tunnel", Destination: &options.NoAdvertise},
+			&cli.BoolFlag{
+				Name:        "no-advertise",
+				Usage:       "don't advertise an address to clients, for example if they connect through a tunnel",
+				Destination: &options.NoAdvertise,
+			},
 			&cli.IntFlag{
 				Name: "ping-max", Value: proxy.DefaultPingMax, Destination: &options.PingMax,
-				Usage: "close a subscriber that has missed `N` pings, which are 20 s apart",
+				Usage: "disconnect a subscriber after `N` missed pings, sent 20 seconds apart",
 			},
-			&cli.BoolFlag{Name: "allow-remote", Usage: "let other machines in without a certificate", Destination: &listener.AllowRemote},
-			&cli.StringFlag{Name: "tls-cert", TakesFile: true, Usage: "demand TLS, with the certificate in `FILE`", Destination: &listener.CertFile},
-			&cli.StringFlag{Name: "tls-key", TakesFile: true, Usage: "`FILE` with the key of --tls-cert", Destination: &listener.KeyFile},
-			&cli.StringFlag{Name: "client-ca", TakesFile: true, Usage: "demand a client certificate of the CA in `FILE`", Destination: &listener.ClientCA},
+			&cli.BoolFlag{
+				Name: "allow-remote", Usage: "accept connections from other hosts without a client certificate", Destination: &listener.AllowRemote,
+			},
+			&cli.StringFlag{
+				Name: "tls-cert", TakesFile: true, Usage: "require TLS, using the server certificate in `FILE`", Destination: &listener.CertFile,
+			},
+			&cli.StringFlag{Name: "tls-key", TakesFile: true, Usage: "private key `FILE` for --tls-cert", Destination: &listener.KeyFile},
+			&cli.StringFlag{
+				Name: "client-ca", TakesFile: true, Usage: "require client certificates signed by the CA in `FILE`", Destination: &listener.ClientCA,
+			},
 			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
 				Name: "client-name", Value: &clientNames,
-				Usage: "admit certificates for `NAME`: a common name, whole subject, DNS name, email address or URI (repeat)",
+				Usage: "accept client certificates for `NAME`: a common name, full subject, DNS name, email address or URI (repeat)",
 			}},
-			&cli.BoolFlag{Name: "check", Usage: "start no proxy: exit with 0 if the one at --listen works, and else with 1", Destination: &check},
+			&cli.BoolFlag{
+				Name: "check", Usage: "test the proxy already running at --listen; exit with code 0 if it works, and 1 otherwise", Destination: &check,
+			},
 		},
 		Action: func(c *cli.Context) (err error) {
 			if listener.Addresses, err = parseProxyAddresses(listen); err != nil {
@@ -88,7 +107,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 
 func parseProxyReplicas(text string) (raises bool, err error) {
 	if text != strconv.Itoa(proxy.RaisedReplicas) {
-		return false, term.Usagef("--replicas: write 3, or leave the flag out to keep what programs ask for")
+		return false, term.Usagef("--replicas only accepts 3. Omit the flag to keep the replica counts that applications ask for")
 	}
 	return true, nil
 }
@@ -116,7 +135,7 @@ func isSetForUnibus(a *cmdutil.App, name string) bool {
 func checkProxyLogin(c *cli.Context, login proxy.Login) error {
 	for _, name := range []string{"profile", "identity", "direct", "ops-seed"} {
 		if c.IsSet(name) {
-			return term.Usagef("the proxy takes no --%s, because it lends its user to others: give it --credential or --token-file", name)
+			return term.Usagef("the proxy takes no --%s, because every client would get that identity's access: use --credential or --token-file", name)
 		}
 	}
 	lacksCluster := len(login.URLs) == 0 || login.CA == ""
@@ -127,11 +146,14 @@ func checkProxyLogin(c *cli.Context, login proxy.Login) error {
 			Next:    "unibusctl credential create HANDLE --account ACCOUNT --out FILE",
 		}
 	case login.CredentialFile != "" && login.TokenFile != "":
-		return term.Usagef("a proxy is one user: give either --credential or --token-file")
+		return term.Usagef("a proxy logs in as one user: give either --credential or --token-file")
 	case login.Account == "":
 		return term.MissingError("--account")
 	case login.TokenFile != "" && lacksCluster:
-		return &term.UsageError{Problem: "a token names no cluster: add --nats-url and --ca", Next: "unibusctl env shows those of your profile"}
+		return &term.UsageError{
+			Problem: "a token doesn't include the cluster's address or CA: add --nats-url and --ca",
+			Next:    "to see the values in your profile, run: unibusctl env",
+		}
 	}
 	return nil
 }
