@@ -18,22 +18,24 @@ func CheckCommand(a *cmdutil.App) *cli.Command {
 	var room string
 	return &cli.Command{
 		Name: "check", Usage: "test message delivery on every node, as a client",
-		Description: "Makes an encrypted durable room, sends numbered messages to it at --rate, subscribes on each node of\n" +
-			"--nats-url, and reports lost, doubled and reordered messages. You can stop nodes meanwhile, one at a\n" +
-			"time. At the end it archives and empties the room. The id of the room stays taken, so a regular job\n" +
-			"should always use the same --room.\n" +
-			"Exits as Nagios wants: 0 all well, 1 slow or a node down, 2 messages lost, doubled or out of order, 3 cannot tell.\n\n" +
-			"   unibusctl check\n   unibusctl check --duration 10m --rate 200 --json",
+		Description: "Sends numbered test messages, subscribes on every node in --nats-url, and reports any that are lost,\n" +
+			"duplicated or out of order. To test failover, stop one node at a time while it runs.\n\n" +
+			"By default, it creates an encrypted room (a message channel) that stores the messages, then archives and\n" +
+			"empties that room. Room IDs can't be reused, so pass the same --room each time if you run this regularly.\n\n" +
+			"Exit codes follow Nagios: 0 OK, 1 slow delivery or a node is down, 2 messages were lost, duplicated or\n" +
+			"out of order, 3 unknown.\n\n" +
+			"   unibusctl check\n" +
+			"   unibusctl check --duration 10m --rate 200 --json",
 		Flags: []cli.Flag{
 			&cli.DurationFlag{Name: "duration", Value: 10 * time.Second, Usage: "send for this `DURATION`", Destination: &o.Duration},
-			&cli.IntFlag{Name: "rate", Value: 20, Usage: "`MESSAGES` a second", Destination: &o.Rate},
-			&cli.IntFlag{Name: "size", Value: 256, Usage: "`BYTES` of a message", Destination: &o.Size},
+			&cli.IntFlag{Name: "rate", Value: 20, Usage: "number of `MESSAGES` to send per second", Destination: &o.Rate},
+			&cli.IntFlag{Name: "size", Value: 256, Usage: "size of each message in `BYTES`", Destination: &o.Size},
 			&cli.DurationFlag{
 				Name: "max-gap", Value: 15 * time.Second,
 				Usage: "warn if a subscriber receives nothing for this `TIME`", Destination: &o.MaxGap,
 			},
-			&cli.BoolFlag{Name: "plain", Usage: "make a room that is not encrypted", Destination: &o.Plain},
-			&cli.StringFlag{Name: "room", Usage: "`ROOM` to use, durable, in which you may write; default: a new one", Destination: &room},
+			&cli.BoolFlag{Name: "plain", Usage: "don't encrypt the test room", Destination: &o.Plain},
+			&cli.StringFlag{Name: "room", Usage: "use an existing durable `ROOM` that you can write to; default: create one", Destination: &room},
 		},
 		Action: func(c *cli.Context) error {
 			if err := messaging.ValidateCheckOptions(o); err != nil {

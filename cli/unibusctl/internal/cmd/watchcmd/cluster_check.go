@@ -28,17 +28,22 @@ type clusterCheckOptions struct {
 func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 	var o clusterCheckOptions
 	return &cli.Command{
-		Name: "check", Usage: "print one line and an exit code, for monitoring",
-		Description: "0 OK; 1 WARNING, a node or a replica is missing, a link is cut or congested, or a node copies or reports a problem;\n" +
-			"2 CRITICAL, no quorum, no auth service or a broken stream; 3 UNKNOWN, nothing answered. One address is\n" +
-			"enough to judge all nodes. With --direct it also writes to every stream.\n" +
-			"With --deep it compares all that the nodes hold, message by message, and names a node that is damaged.\n" +
-			"Of work queues and interest streams in application accounts it compares only the counts, and says so.\n" +
-			"If it could not read a replica, it names the stream and exits with 3. It runs as long as it advances,\n" +
-			"or for --timeout.\n\n" +
-			"   unibusctl cluster check\n   unibusctl cluster check --deep",
+		Name: "check", Usage: "report cluster health in one line, for monitoring systems",
+		Description: "Checks all nodes, even if you only give the address of one. To also test writes to every stream, add\n" +
+			"--direct. The exit codes are:\n\n" +
+			"  0 OK\n" +
+			"  1 WARNING   a node or replica is missing, a link is down or congested,\n" +
+			"              or a node is copying data or reports a problem\n" +
+			"  2 CRITICAL  no quorum, no auth service, or a broken stream\n" +
+			"  3 UNKNOWN   no node responded\n\n" +
+			"To find a node with corrupted data, use --deep, which compares all replicas message by message. For\n" +
+			"work-queue and interest streams in application accounts, it only compares message counts, and tells you\n" +
+			"so. If a replica can't be read, it reports the stream and exits with code 3. It runs for as long as it\n" +
+			"makes progress, unless you set --timeout.\n\n" +
+			"   unibusctl cluster check\n" +
+			"   unibusctl cluster check --deep",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "deep", Usage: "compare all replicas; needs the ops seed, as --direct does", Destination: &o.deep},
+			&cli.BoolFlag{Name: "deep", Usage: "compare the contents of all replicas; requires the operator key (ops.nk)", Destination: &o.deep},
 			cmdutil.BusSeedFlag(&o.busSeed),
 		},
 		Action: func(c *cli.Context) error { return runClusterCheck(c.Context, a, o) },

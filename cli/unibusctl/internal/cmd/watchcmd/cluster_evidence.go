@@ -53,7 +53,7 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 		e.ClosedPorts = nil
 	}
 	if streamsErr != nil {
-		a.Infof("WARNING: streams: %v", streamsErr)
+		a.Infof("WARNING: cannot check the streams: %v", streamsErr)
 	}
 	signed.WarnOfFailure(a, isAnyReady)
 	if e.Report = signed.Cluster; e.Report != nil {

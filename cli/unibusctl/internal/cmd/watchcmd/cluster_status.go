@@ -20,12 +20,14 @@ import (
 
 func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "status", Usage: "show the health of the cluster, and the next step",
-		Description: "With --direct it also checks the replicas of every stream. Exit code 0 if all nodes are ready and every\n" +
-			"stream works, else 3. What needs attention inside application accounts, or expires soon, is listed, and\n" +
-			"changes no exit code. Neither does a client port that this machine cannot reach.\n" +
-			"--verbose lists everything in use that will expire.\n\n" +
-			"   unibusctl status\n   unibusctl cluster status --verbose --direct",
+		Name: "status", Usage: "show cluster health and how to fix any problems",
+		Description: "Shows the state of each node, any problems, and what to run next. To also check the replicas of every\n" +
+			"stream, add --direct. To list everything in use that has an expiry date, add --verbose.\n\n" +
+			"Exits with code 0 if all nodes are ready and every stream works, and 3 otherwise. Some warnings don't\n" +
+			"affect the exit code: problems inside application accounts, upcoming expiries, and client ports that this\n" +
+			"host can't reach.\n\n" +
+			"   unibusctl status\n" +
+			"   unibusctl cluster status --verbose --direct",
 		Flags: []cli.Flag{a.WatchFlag()},
 		Action: func(c *cli.Context) error {
 			return a.Watch(c.Context, func() error { return runClusterStatus(c.Context, a) })

@@ -18,11 +18,12 @@ func ClusterWaitCommand(a *cmdutil.App) *cli.Command {
 	var minReady int
 	return &cli.Command{
 		Name: "wait", Usage: "wait until all nodes are ready",
-		Description: "It asks only the nodes whose addresses it has, and ignores warnings.\n" +
-			"It also waits for a node that is copying replicas, comparing them after an absence, or repairing short ones.\n" +
-			"Exit code 3 if --timeout (120s) passes first.\n\n" +
+		Description: "Waits for the nodes to be ready, for example after a restart. This includes waiting for them to finish\n" +
+			"copying, comparing or repairing replicas. Other warnings are ignored. Only the nodes in your profile or\n" +
+			"--api-url are checked.\n\n" +
+			"Exits with code 3 if they aren't ready within --timeout, which defaults to 120s.\n\n" +
 			"   unibusctl cluster wait --timeout 60s",
-		Flags:  []cli.Flag{&cli.IntFlag{Name: "nodes", Usage: "`N` nodes are enough; default: all", Destination: &minReady}},
+		Flags:  []cli.Flag{&cli.IntFlag{Name: "nodes", Usage: "stop waiting when `N` nodes are ready; default: all", Destination: &minReady}},
 		Action: func(c *cli.Context) error { return runClusterWait(c.Context, a, minReady) },
 	}
 }
@@ -31,7 +32,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 	ctx, cancel := a.WithTimeout(parent, 120*time.Second)
 	defer cancel()
 	if asked := len(a.Endpoints().API); asked < stream.Replicas && minReady <= 0 {
-		a.Infof("Note: this asks only %d of the %d nodes, for lack of more addresses.", asked, stream.Replicas)
+		a.Infof("Note: this asks only %d of the %d nodes. To check them all, list their addresses in --api-url.", asked, stream.Replicas)
 	}
 	lastStatus := ""
 	var log rollout.WaitLog

@@ -26,21 +26,28 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 	var q bus.ConnectionQuery
 	return &cli.Command{
 		Name: "list", Usage: "list the open connections on all nodes",
-		Description: "With --verbose, IN counts messages from the client, OUT those to it. A server that does not answer is named; its\n" +
-			"connections are missing, and the exit code is 3. A publish stream carries only messages to durable rooms.\n\n" +
-			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop",
+		Description: "Shows who is connected to each node. Add --verbose for traffic: IN counts messages from the client, and\n" +
+			"OUT counts messages to it. A connection marked \"publish stream\" is only used to publish to durable\n" +
+			"rooms.\n\n" +
+			"If a server doesn't respond, the command reports it, lists the other servers' connections and exits with\n" +
+			"code 3.\n\n" +
+			"   unibusctl conn list --user alice\n" +
+			"   unibusctl conn list --room ops --server n2\n" +
+			"   unibusctl conn list --account shop",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName))},
 			&cli.StringFlag{
-				Name: "room", Usage: "only those of the present members of `ROOM`",
+				Name: "user", Usage: "show only connections from `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
+			},
+			&cli.StringFlag{
+				Name: "room", Usage: "show only connections from current members of `ROOM`",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Room, bus.ParseRoomID)),
 			},
 			&cli.StringFlag{
-				Name: "account", Usage: "only those to the application account `ACCOUNT`",
+				Name: "account", Usage: "show only connections to the application account `ACCOUNT`",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
 			},
-			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &q.Server},
-			&cli.BoolFlag{Name: "busiest", Usage: "only the ten that move the most bytes in the next 5 s"},
+			&cli.StringFlag{Name: "server", Usage: "show only connections to `NODE`", Destination: &q.Server},
+			&cli.BoolFlag{Name: "busiest", Usage: "measure traffic for 5 seconds, and show the ten connections that transfer the most bytes"},
 		},
 		Action: func(c *cli.Context) error {
 			if c.Bool("busiest") {
@@ -130,12 +137,14 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 	var o connKickOptions
 	return &cli.Command{
 		Name: "kick", ArgsUsage: "USER", Usage: "close a user's connections; their clients reconnect",
-		Description: "The user keeps their access. user suspend, user revoke and room remove take it away, and also close\n" +
-			"connections.\n\n" +
-			"   unibusctl conn kick alice --yes\n   unibusctl conn kick alice --server n1 --cid 77 --yes",
+		Description: "Disconnects a user's clients. The user keeps their access, so the clients can reconnect immediately.\n\n" +
+			"To remove access as well as disconnect, use `unibusctl user suspend`, `unibusctl user revoke` or\n" +
+			"`unibusctl room remove`.\n\n" +
+			"   unibusctl conn kick alice --yes\n" +
+			"   unibusctl conn kick alice --server n1 --cid 77 --yes",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "server", Usage: "only those to `NODE`", Destination: &o.server},
-			&cli.Uint64Flag{Name: "cid", Usage: "only connection `NUMBER` of that server", Destination: &o.cid},
+			&cli.StringFlag{Name: "server", Usage: "close only connections to `NODE`", Destination: &o.server},
+			&cli.Uint64Flag{Name: "cid", Usage: "close only the connection with this ID `NUMBER`; requires --server", Destination: &o.cid},
 			term.DryRunFlag(&o.dryRun),
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
@@ -144,7 +153,7 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 			case c.IsSet("server") && o.server == "":
 				return term.Usagef("--server needs the name of a node")
 			case c.IsSet("cid") && o.cid == 0:
-				return term.Usagef("--cid needs the number of a connection, from 1")
+				return term.Usagef("--cid needs the number of a connection, as shown by unibusctl conn list")
 			case o.cid != 0 && o.server == "":
 				return term.Usagef("--cid also needs --server NODE: each server has its own numbers")
 			}

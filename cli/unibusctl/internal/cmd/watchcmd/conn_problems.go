@@ -15,21 +15,25 @@ import (
 func connProblemsCommand(a *cmdutil.App) *cli.Command {
 	var q bus.ConnectionEventQuery
 	return &cli.Command{
-		Name: "problems", Usage: "list refused logins and lost connections, with what to do",
-		Description: "The newest come first. It also has the clients whose key or token belongs to no user. The nodes keep\n" +
-			"these in memory, for a week at most. Permission violations are in unibusctl logs.\n\n" +
-			"   unibusctl conn problems\n   unibusctl conn problems --account shop --since 10m",
+		Name: "problems", Usage: "show rejected logins and dropped connections, with fixes",
+		Description: "Use this to find out why a client can't connect or keeps disconnecting. Events are listed newest first,\n" +
+			"and include logins with an unknown key or token. The nodes keep them in memory for up to a week.\n\n" +
+			"For publish and subscribe permission violations, use `unibusctl logs`.\n\n" +
+			"   unibusctl conn problems\n" +
+			"   unibusctl conn problems --account shop --since 10m",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName))},
 			&cli.StringFlag{
-				Name: "account", Usage: "only those of the application account `ACCOUNT`",
+				Name: "user", Usage: "show only entries for `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
+			},
+			&cli.StringFlag{
+				Name: "account", Usage: "show only entries for the application account `ACCOUNT`",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
 			},
 			&cli.StringFlag{
-				Name: "since", Value: "24h", Usage: "begin at this `TIME`, or this long ago (90m, 7d)",
+				Name: "since", Value: "24h", Usage: "show entries since `TIME`: a timestamp, or a duration such as 90m or 7d",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Since, a.ParsePastTime)),
 			},
-			&cli.BoolFlag{Name: "all", Usage: "also routine disconnects, as when a client closes its connection", Destination: &q.All},
+			&cli.BoolFlag{Name: "all", Usage: "include normal disconnects, such as a client closing its connection", Destination: &q.All},
 		},
 		Action: func(c *cli.Context) error { return runConnProblems(c.Context, a, q) },
 	}
@@ -38,7 +42,7 @@ func connProblemsCommand(a *cmdutil.App) *cli.Command {
 func runConnProblems(ctx context.Context, a *cmdutil.App, q bus.ConnectionEventQuery) error {
 	if a.Settings.Direct {
 		return &term.UsageError{
-			Problem: "only the membership services know refusals and disconnects, and --direct does not ask them",
+			Problem: "this command doesn't work with --direct, which bypasses the membership services that track rejected logins and disconnects",
 			Next:    "unibusctl --direct audit list --kind denial",
 		}
 	}
@@ -83,7 +87,7 @@ func showConnectionProblems(a *cmdutil.App, list bus.ConnectionEventList, since 
 	case list.Total == 0:
 		a.Infof("no refused logins or lost connections since %s", term.FormatTime(&since))
 	case list.Total > len(events):
-		a.Infof("%d older ones are not shown: select with --user or --account", list.Total-len(events))
+		a.Infof("%d older events are not shown: filter with --user or --account", list.Total-len(events))
 	}
 	return nil
 }

@@ -17,10 +17,12 @@ import (
 
 func ConsumerCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "consumer", Usage: "watch the JetStream consumers of accounts and rooms",
-		Description: "A consumer is the position of a NATS program in a stream of an application account. In a durable room it\n" +
-			"is that of a queue or of a member's program. Programs create their own: see unibusctl help clients.\n\n" +
-			"   unibusctl consumer list\n   unibusctl consumer list orders",
+		Name: "consumer", Usage: "inspect JetStream consumers in accounts and rooms",
+		Description: "A JetStream consumer tracks how far an application has read in a stream. Rooms that store messages have\n" +
+			"consumers too, for their queues and for members' applications.\n\n" +
+			"Applications create their own consumers. See `unibusctl help clients`.\n\n" +
+			"   unibusctl consumer list\n" +
+			"   unibusctl consumer list orders",
 		Subcommands: []*cli.Command{consumerListCommand(a), consumerDeleteCommand(a)},
 	}
 }
@@ -30,10 +32,13 @@ func consumerListCommand(a *cmdutil.App) *cli.Command {
 	var q bus.AppFiguresQuery
 	return &cli.Command{
 		Name: "list", ArgsUsage: "[ROOM|ACCOUNT/STREAM]", Usage: "list consumers with their lag",
-		Description: "Lists those of the application accounts, the worst first, or those of a room that you own. PENDING and LAG\n" +
-			"count the messages that a consumer has not delivered yet, and UNACKED those that are not acknowledged.\n" +
-			"DELIVERED and IDLE tell of its last delivery.\n\n" +
-			"   unibusctl consumer list --account shop\n   unibusctl consumer list shop/ORDERS\n   unibusctl consumer list orders --watch",
+		Description: "Lists the consumers in application accounts, with the most serious problems first. To narrow the list,\n" +
+			"specify ACCOUNT/STREAM or --account. To see the consumers of a room that you own, specify ROOM.\n\n" +
+			"PENDING and LAG count messages that haven't been delivered yet. UNACKED counts those awaiting\n" +
+			"acknowledgement. DELIVERED and IDLE show the time since the last delivery.\n\n" +
+			"   unibusctl consumer list --account shop\n" +
+			"   unibusctl consumer list shop/ORDERS\n" +
+			"   unibusctl consumer list orders --watch",
 		Flags: figuresFlags(a, &q),
 		Before: cmdutil.ParseArgs(func(c *cli.Context, name string) (err error) {
 			if room, err = bus.ParseRoomID(name); err == nil && !c.IsSet("account") {
@@ -77,10 +82,15 @@ func consumerDeleteCommand(a *cmdutil.App) *cli.Command {
 	var name, user string
 	return &cli.Command{
 		Name: "delete", ArgsUsage: "ROOM NAME", Usage: "delete a consumer of a room that you own",
-		Description: "Its position is lost, and the messages stay. Its member can create it again.\n\n" +
+		Description: "Deletes the consumer NAME and its read position. The room's messages aren't deleted, and the member who\n" +
+			"created the consumer can create it again.\n\n" +
 			"   unibusctl consumer delete orders billing --user alice",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "user", Usage: "`USER` whose consumer it is, if several have one with this name", Action: cmdutil.ParseInto(&user, cmdutil.ParseUserName)},
+			&cli.StringFlag{
+				Name:   "user",
+				Usage:  "`USER` who owns the consumer, if several users have one with this name",
+				Action: cmdutil.ParseInto(&user, cmdutil.ParseUserName),
+			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID), cmdutil.ParseInto(&name, bus.ParseConsumerName)),
 		Action: func(c *cli.Context) error {
@@ -99,7 +109,7 @@ func runConsumerDelete(ctx context.Context, a *cmdutil.App, api *client.Client, 
 	if user != "" {
 		which += " of " + user
 	}
-	if err := a.Confirm(fmt.Sprintf("delete consumer %s in room %s, with its position?", which, room)); err != nil {
+	if err := a.Confirm(fmt.Sprintf("delete consumer %s in room %s? Its read position will be lost", which, room)); err != nil {
 		return err
 	}
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)

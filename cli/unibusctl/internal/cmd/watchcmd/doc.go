@@ -1,2 +1,3 @@
-// Package watchcmd has the commands that show how a cluster, its streams and its connections are doing.
+// Package watchcmd implements the unibusctl commands for monitoring and troubleshooting a running cluster, such as
+// status, doctor, stream, consumer and conn. It also provides the command that starts the web UI.
 package watchcmd

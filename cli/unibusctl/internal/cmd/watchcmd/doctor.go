@@ -25,25 +25,28 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 	var inventoryPath, sysSeed string
 	return &cli.Command{
 		Name: "doctor", Usage: "check access, certificates, replicas and configuration",
-		Description: "Needs --ops-seed and --ca. The first run creates three test users, one of them revoked, and a test room.\n" +
-			"Later runs use them again. Their access ends a minute after each run. Exit code 0 all well, 1 warnings,\n" +
-			"2 something is broken, 3 a check got no answer. A terminal lists the passed checks only with --verbose.\n" +
-			"It finds sys.nk beside the ops seed, and the cluster's nodes.env here or in its cluster directory.\n" +
-			"With that inventory it also checks route ports, certificates of routes and monitors.\n\n" +
+		Description: "Tests a running cluster and suggests a fix for each problem. You need the operator key (--ops-seed) and\n" +
+			"CA certificate (--ca), which an operator's profile already provides. In a terminal, add --verbose to see\n" +
+			"the checks that passed.\n\n" +
+			"More checks run if sys.nk is next to the operator key. If nodes.env is in the current directory or the\n" +
+			"cluster directory, route ports, route certificates and monitoring ports are checked too.\n\n" +
+			"The first run creates a test room and three test users, one of them revoked. Later runs reuse them. Their\n" +
+			"access expires a minute after each run.\n\n" +
+			"Exit codes: 0 OK, 1 warnings, 2 something is broken, 3 a check got no response.\n\n" +
 			"   unibusctl doctor\n" +
 			"   unibusctl doctor --inventory nodes.env --json",
 		Flags: []cli.Flag{
 			cmdutil.InventoryFlag(&inventoryPath),
 			&cli.StringFlag{
 				Name: "sys-seed", TakesFile: true, EnvVars: []string{"UNIBUS_SYS_SEED"},
-				Usage:       "`FILE` of the sys nkey: also ask every server, even a remote one, about its state",
+				Usage:       "system account seed `FILE` (sys.nk), used to query every server's state, including remote ones",
 				Destination: &sysSeed,
 			},
 			cmdutil.SSHConfigFlag(&o.Access),
-			&cli.StringFlag{Name: "node", Usage: "with --etc: the `NODE` it belongs to", Destination: &o.Node},
-			&cli.StringFlag{Name: "etc", Usage: "compare a node's configuration in `DIR` with what its server runs", Destination: &o.Etc},
+			&cli.StringFlag{Name: "node", Usage: "the `NODE` whose configuration is in --etc", Destination: &o.Node},
+			&cli.StringFlag{Name: "etc", Usage: "compare the configuration in `DIR` with what the node's server has loaded", Destination: &o.Etc},
 			&cli.StringFlag{
-				Name: "nats-server", Usage: "`BINARY` that reads it; default: beside unibusctl, or on PATH",
+				Name: "nats-server", Usage: "nats-server `BINARY` for parsing --etc; default: next to unibusctl, or on PATH",
 				Destination: &o.Server,
 			},
 		},
@@ -67,7 +70,10 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	started := a.Now()
 	switch {
 	case o.Reach.OpsSeed == "":
-		return &term.UsageError{Problem: "doctor needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
+		return &term.UsageError{
+			Problem: "doctor needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Next:    "unibusctl env",
+		}
 	case o.Reach.CA == "":
 		return cmdutil.MissingCAError()
 	case (o.Etc == "") != (o.Node == ""):

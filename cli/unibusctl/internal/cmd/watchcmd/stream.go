@@ -17,10 +17,12 @@ const maxStreamName = 255
 
 func StreamCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "stream", Usage: "watch the streams and buckets of application accounts",
-		Description: "Admins and auditors see the figures of every account, and others those in which they have full rights.\n" +
-			"To change a stream or to read its messages, use the nats CLI: unibusctl help accounts.\n\n" +
-			"   unibusctl stream list\n   unibusctl stream show shop/ORDERS",
+		Name: "stream", Usage: "inspect streams and buckets in application accounts",
+		Description: "Shows the usage and health of JetStream streams. Admins and auditors can see every account. Other users\n" +
+			"see the accounts in which they have full permissions.\n\n" +
+			"To change a stream or read its messages, use the nats CLI. See `unibusctl help accounts`.\n\n" +
+			"   unibusctl stream list\n" +
+			"   unibusctl stream show shop/ORDERS",
 		Subcommands: []*cli.Command{streamListCommand(a), streamShowCommand(a)},
 	}
 }
@@ -28,9 +30,9 @@ func StreamCommand(a *cmdutil.App) *cli.Command {
 // figuresFlags returns the flags of the commands that list streams or consumers of accounts.
 func figuresFlags(a *cmdutil.App, q *bus.AppFiguresQuery) []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "account", Usage: "only those of this application `ACCOUNT`", Action: cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)},
+		&cli.StringFlag{Name: "account", Usage: "show only this application `ACCOUNT`", Action: cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)},
 		&cli.StringFlag{
-			Name: "limit", Value: "100", Usage: "only the worst `N` of an account's; 0: all",
+			Name: "limit", Value: "100", Usage: "show at most `N` entries, most serious problems first; 0 shows all",
 			Action: cmdutil.ParseInto(&q.Limit, cmdutil.NumberParser("--limit", 0, 1_000_000)),
 		},
 		a.WatchFlag(),
@@ -40,9 +42,11 @@ func figuresFlags(a *cmdutil.App, q *bus.AppFiguresQuery) []cli.Flag {
 func streamListCommand(a *cmdutil.App) *cli.Command {
 	var q bus.AppFiguresQuery
 	return &cli.Command{
-		Name: "list", ArgsUsage: "[ACCOUNT]", Usage: "list streams and buckets, the worst first",
-		Description: "FULL compares a stream with its own max_bytes or max_msgs. RESERVED is what its max_bytes takes of the\n" +
-			"account's limit, for all replicas. The figures are about ten seconds old.\n\n" +
+		Name: "list", ArgsUsage: "[ACCOUNT]", Usage: "list streams and buckets, those with problems first",
+		Description: "Shows each stream's status, size and replicas. The statistics are cached, so they can be about ten\n" +
+			"seconds old.\n\n" +
+			"FULL shows how close a stream is to its own max_bytes or max_msgs. RESERVED shows how much of the\n" +
+			"account's storage limit is set aside for the stream's max_bytes, counting all replicas.\n\n" +
 			"   unibusctl stream list shop --watch",
 		Flags:  figuresFlags(a, &q),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
@@ -61,9 +65,12 @@ func streamListCommand(a *cmdutil.App) *cli.Command {
 func streamShowCommand(a *cmdutil.App) *cli.Command {
 	var q bus.AppFiguresQuery
 	return &cli.Command{
-		Name: "show", ArgsUsage: "[ACCOUNT/]STREAM", Usage: "show a stream against its limits, and its consumers",
-		Description: "The stream of a bucket is KV_ and the bucket's name.\n\n" +
-			"   unibusctl stream show shop/ORDERS\n   unibusctl stream show KV_carts --watch",
+		Name: "show", ArgsUsage: "[ACCOUNT/]STREAM", Usage: "show a stream's usage, limits and consumers",
+		Description: "Shows the state of one stream and its consumers, with advice on any problems.\n\n" +
+			"To inspect a key-value bucket, put KV_ before its name. For example, the bucket carts is the stream\n" +
+			"KV_carts.\n\n" +
+			"   unibusctl stream show shop/ORDERS\n" +
+			"   unibusctl stream show KV_carts --watch",
 		Flags:  figuresFlags(a, &q),
 		Before: streamArg(&q),
 		Action: func(c *cli.Context) error {
@@ -75,7 +82,7 @@ func streamShowCommand(a *cmdutil.App) *cli.Command {
 func streamArg(q *bus.AppFiguresQuery) cli.BeforeFunc {
 	return func(c *cli.Context) error {
 		if c.NArg() == 0 {
-			return term.Usagef("STREAM is missing: unibusctl stream list names them")
+			return term.Usagef("STREAM is missing. To see the available streams, run: unibusctl stream list")
 		}
 		return parseStreamName(c.Args().First(), q)
 	}
@@ -99,7 +106,7 @@ func parseStreamName(s string, q *bus.AppFiguresQuery) (err error) {
 
 // watchFigures prints what show fetches, once or with --watch.
 func watchFigures(ctx context.Context, a *cmdutil.App, show func(context.Context, *client.Client) error) error {
-	return cmdutil.WithMemberClient(a, "the nodes keep the figures of streams and consumers", func(m cmdutil.MemberClient) error {
+	return cmdutil.WithMemberClient(a, "stream and consumer statistics come from the nodes' API", func(m cmdutil.MemberClient) error {
 		return a.Watch(ctx, func() error {
 			ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 			defer cancel()
@@ -110,7 +117,7 @@ func watchFigures(ctx context.Context, a *cmdutil.App, show func(context.Context
 
 func explainOlderNode(err error) error {
 	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
-		return bus.E(bus.Unavailable, "the node runs an earlier release, which has no figures of streams and consumers").
+		return bus.E(bus.Unavailable, "the node runs an earlier release, which doesn't report stream and consumer statistics").
 			WithHint("unibusctl cluster apply --programs")
 	}
 	return err
@@ -194,7 +201,7 @@ func findStream(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.A
 			WithHint("unibusctl stream show %s", streamFullName(s))
 	}
 	noteCoverage(a, list.AppCoverage)
-	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s that you may see, or it is less than ten seconds old", term.Quote(q.Stream)).
+	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s that you may see. A new stream takes about ten seconds to appear", term.Quote(q.Stream)).
 		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list --action 'stream.*'")
 }
 

@@ -21,16 +21,19 @@ func UICommand(a *cmdutil.App) *cli.Command {
 	var noOpen bool
 	return &cli.Command{
 		Name: "ui", Usage: "open the web UI in your browser",
-		Description: "Rooms, queues, accounts, the cluster and its users, served to this machine only. It uses your identity, which stays in this\n" +
-			"process; it shows and does what you may. The first line on stdout is its address, good once and for a\n" +
-			"minute. It ends with this command.\n\n" +
-			"   unibusctl ui\n   unibusctl ui --no-open --listen 127.0.0.1:8499      # behind ssh -L 8499:127.0.0.1:8499",
+		Description: "Serves a web interface for accounts, rooms, queues, users and cluster health until you stop the command.\n" +
+			"It is only reachable from this machine. It acts with your permissions, and your key never leaves the\n" +
+			"unibusctl process.\n\n" +
+			"The first line on stdout is a sign-in link, which works once and expires after a minute. On a remote\n" +
+			"host, use --no-open and forward the port over ssh.\n\n" +
+			"   unibusctl ui\n" +
+			"   unibusctl ui --no-open --listen 127.0.0.1:8499      # behind ssh -L 8499:127.0.0.1:8499",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "listen", Value: "127.0.0.1:0",
-				Usage: "`ADDRESS:PORT` on this machine; port 0: a free one", Destination: &listen,
+				Usage: "local `ADDRESS:PORT` to listen on; port 0 picks a free port", Destination: &listen,
 			},
-			&cli.BoolFlag{Name: "no-open", Usage: "start no browser", Destination: &noOpen},
+			&cli.BoolFlag{Name: "no-open", Usage: "print the link without opening a browser", Destination: &noOpen},
 		},
 		Action: func(c *cli.Context) error { return runUI(c.Context, a, listen, !noOpen) },
 	}
@@ -38,9 +41,10 @@ func UICommand(a *cmdutil.App) *cli.Command {
 
 func runUI(ctx context.Context, a *cmdutil.App, listen string, open bool) error {
 	if a.UsesCredentialKey() {
-		return &term.UsageError{Problem: "the web UI keeps what you have read beside your key file, and a credential has none", Next: "unibusctl help ci"}
+		return &term.UsageError{Problem: "the web UI needs a key file, and a credential has none. Use a personal profile, so that the UI can save " +
+			"your read positions next to its key file", Next: "unibusctl help ci"}
 	}
-	return cmdutil.WithMemberClient(a, "the page needs a user's identity", func(m cmdutil.MemberClient) error {
+	return cmdutil.WithMemberClient(a, "the web UI needs a user's identity", func(m cmdutil.MemberClient) error {
 		starting, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		cmdutil.InheritRooms(starting, a, m)
 		cancel()

@@ -44,8 +44,8 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 	switch changed, err := current.Outdated(secrets); {
 	case len(changed) > 0:
 		return []string{
-			"WARNING: your recovery file is outdated: it lacks the present " + term.JoinFirst(changed, 4, len(changed)),
-			"Next: unibusctl recovery create --out FILE; or, with a newer file of another operator: unibusctl recovery use FILE",
+			"WARNING: your recovery file is outdated: it is missing the current " + term.JoinFirst(changed, 4, len(changed)),
+			"Next: unibusctl recovery create --out FILE; or, if another operator has a newer file: unibusctl recovery use FILE",
 		}
 	case err != nil && term.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
 		return []string{"It is not known whether your recovery file is current. To check it once: unibusctl recovery verify FILE"}
@@ -61,13 +61,13 @@ func describeBackups(s bus.BackupStatus, now time.Time) (lines []string) {
 		line := fmt.Sprintf("Newest backup: %s old, %s, on %s.", age(s.Newest), term.FormatSize(s.Newest.Bytes), s.Newest.Host)
 		switch {
 		case s.Offsite != nil && !s.Offsite.ReadBack:
-			line += " Your command has taken one that is " + age(s.Offsite) + " old; nothing was read back from the other site."
+			line += " Your upload command last accepted a backup that is " + age(s.Offsite) + " old; nothing was read back to verify the upload."
 		case s.Offsite != nil && !s.Offsite.CreatedAt.Before(s.Newest.CreatedAt):
-			line += " It has left the site, and was found there."
+			line += " It has left the site, and was found at the backup destination."
 		case s.Offsite != nil:
-			line += " Found at the other site: " + age(s.Offsite) + " old."
+			line += " Newest off-site copy: " + age(s.Offsite) + " old."
 		case s.Declared:
-			line += " None has left the site."
+			line += " None has left the site, so there is no off-site copy."
 		}
 		lines = append(lines, line)
 	case isExpected:

@@ -68,7 +68,7 @@ func startNodesHint(a *cmdutil.App, names string) string {
 	if command := cmdutil.LocalStartCommand(a); command != "" {
 		return command
 	}
-	return "start " + names + ". On a machine that is up, see why it has stopped: systemctl status 'unibus-*'"
+	return "start " + names + ". If the host is up, find out why unibus has stopped there: systemctl status 'unibus-*'"
 }
 
 // checkAllServing returns nil if all nodes are ready and users notice no outage, and otherwise the error that `cluster status` reports.
@@ -102,13 +102,13 @@ func clusterSummary(v nodes.Verdict, attention *bus.Attention) string {
 	severity := v.State.Severity()
 	switch {
 	case v.State == nodes.NoQuorum, v.State == nodes.NoneReady:
-		return fmt.Sprintf("DOWN: %s. unibus fails closed: it refuses changes and new connections.", v.Headline())
+		return fmt.Sprintf("DOWN: %s. For safety, unibus is rejecting changes and new connections.", v.Headline())
 	case v.State == nodes.NoLogins, v.State == nodes.StreamsFail:
 		return fmt.Sprintf("CRITICAL: %s. %s.", v.Headline(), serving)
 	case severity == term.Warning && len(v.Missing()) > 0:
 		return fmt.Sprintf("DEGRADED: %s. %s, without redundancy.", v.Headline(), serving)
 	case v.State == nodes.HasWarnings && len(v.ProblemsOf(nodes.ProblemCopying)) > 0:
-		return fmt.Sprintf("WARNING: %s. %s, but none can be spared yet.", v.Headline(), serving)
+		return fmt.Sprintf("WARNING: %s. %s, but it isn't safe to stop one yet.", v.Headline(), serving)
 	case severity == term.OK && attention != nil && attention.Total > 0:
 		return fmt.Sprintf("WARNING: %s, but %s.", v.Headline(), attentionSummary(attention))
 	case severity == term.OK && len(v.Advisories) > 0:

@@ -60,7 +60,7 @@ func describeOrigin(a *cmdutil.App, o bus.AppOrigin) string {
 	case bus.AppSilent:
 		text += ", silent for " + cmdutil.AgeOf(a, o.SilentSince)
 	case bus.AppDiverged:
-		text += ", which was created again"
+		text += ", which was deleted and recreated"
 	default:
 		text += fmt.Sprintf(", %d to copy", o.Lag)
 	}
@@ -95,31 +95,35 @@ func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 	switch fault {
 	case bus.AppFull, bus.AppNearlyFull:
 		if s.Retention == "limits" { // an acknowledgement frees nothing
-			return "Remove messages, or raise its limit."
+			return "Remove messages, or raise the stream's limit."
 		}
-		return "Remove messages, let its consumers catch up, or raise its limit."
+		return "Remove messages, let the consumers catch up, or raise the stream's limit."
 	case bus.AppUnavailable:
-		return "These are its last known figures. To see which node is missing: unibusctl status"
+		return "The stream is unavailable, so these are its last known statistics. To see which node is missing: unibusctl status"
 	case bus.AppLosing, bus.AppUnmatched:
-		return "Compare the subjects of its jobs with the filters of its consumers. Correct a filter, or add a consumer."
+		return "Some messages don't match any consumer's subject filter. Correct a filter, or add a consumer."
 	case bus.AppOverloaded:
-		return "Let its publishers wait for JetStream's acknowledgements: a core publish gets no error when it is dropped. " +
-			"To see when the server has dropped messages: unibusctl logs"
+		return "The stream is overloaded. Make publishers wait for JetStream's acknowledgements, because a core NATS " +
+			"publish gets no error when it is dropped. To see when messages were dropped: unibusctl logs"
 	case bus.AppSilent:
-		return "See whether its origin exists and has a leader. An origin at a site needs that site's link (unibusctl conn list). " +
-			"One of another account also needs its share: unibusctl share list"
+		return "The origin stream isn't responding. Check that it exists and has a leader. If it is on a leaf node, check " +
+			"that the leaf is connected (unibusctl conn list). If it is in another account, check that it is still " +
+			"shared: unibusctl share list"
 	case bus.AppDiverged:
-		return "It has messages of the former origin, and skips as many of the new one. Delete this mirror, and create it again. " +
-			"That loses its consumers and the messages of the former origin, so first save what you need."
+		return "The origin stream was recreated, so this mirror skips new messages whose sequence numbers it already has. " +
+			"Delete this mirror, and create it again. That deletes its consumers and the messages of the old origin, " +
+			"so first save what you need."
 	case bus.AppBehind:
-		return "Its origin gets messages faster than they are copied. Look for a slow disk or link: unibusctl status"
+		return "The origin stream receives messages faster than they are copied here. Look for a slow disk or link: unibusctl status"
 	case bus.AppConsumerVanished:
 		if len(s.Vanished) > 0 && s.Vanished[0].Skipped && s.Retention != "interest" {
-			return "A consumer was created again, and begins after messages that it had not finished. To get those that the stream still has, " +
-				"create it with an earlier start. Its program should keep the consumer when it starts."
+			return "A consumer was recreated, and skipped messages that it hadn't processed. To get those still in the " +
+				"stream, create it with an earlier start position. Change the application to reuse its consumer at " +
+				"startup."
 		}
-		return "A consumer was deleted, or its inactive_threshold has passed. Start its program, or create it again. " +
-			"Its position is lost, so it may repeat or skip messages. Otherwise this notice ends after a day."
+		return "A consumer was deleted, or its inactive_threshold has passed. Start its application, or recreate the " +
+			"consumer. Its position is lost, so it may repeat or skip messages. If you do nothing, this notice clears " +
+			"after a day."
 	case "restoring":
 		return "Wait for the restore. If it was interrupted, run the same command again."
 	}
@@ -132,15 +136,17 @@ func lossAdvice(c bus.AppConsumerInfo, connections string) string {
 	removed := c.Lost - min(c.Lost, c.GivenUp)
 	switch {
 	case c.GivenUp >= removed:
-		return fmt.Sprintf("has given up at least %s at its max_deliver. Read its program's log. They stay in the stream until a limit removes them.",
+		return fmt.Sprintf("has stopped retrying at least %s at its max_deliver limit. Check the application's log. The messages stay "+
+			"in the stream until a limit removes them.",
 			messages(c.GivenUp))
 	case c.Paused:
 		return fmt.Sprintf("is paused, and has lost at least %s to retention. Resume it, or raise the stream's limits.", messages(removed))
 	case 2*c.Expired > removed:
-		return fmt.Sprintf("has lost at least %s to retention, mostly after their delivery. See why its program does not acknowledge them in time: %s",
+		return fmt.Sprintf("has lost at least %s to retention, mostly after delivering them. Find out why the application doesn't "+
+			"acknowledge them in time: %s",
 			messages(removed), connections)
 	}
-	return fmt.Sprintf("has lost at least %s to retention. Raise the stream's limits, and see whether its program runs: %s", messages(removed), connections)
+	return fmt.Sprintf("has lost at least %s to retention. Raise the stream's limits, and check that the application is running: %s", messages(removed), connections)
 }
 
 // describeConsumerIntents says what the first few consumers declare beyond their stream.

@@ -50,7 +50,7 @@ func streamSize(s bus.AppStreamInfo) string { return term.FormatSize(int64(s.Byt
 func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Streams) == 0 && !a.JSON {
-		a.Infof("No application account that you may see has a stream. The accounts: unibusctl account list")
+		a.Infof("No application account that you may see has a stream. To list the accounts: unibusctl account list")
 		a.Infof("A new stream appears here after about ten seconds.")
 		a.Infof("A durable room stores messages too: unibusctl room list")
 		return nil
@@ -81,7 +81,8 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Consumers) == 0 && !a.JSON {
-		a.Infof("No such consumer is in an application account that you may see. For those of a room: unibusctl consumer list ROOM")
+		a.Infof("No matching consumer was found in an application account that you may see. To list a room's consumers: " +
+			"unibusctl consumer list ROOM")
 		return nil
 	}
 	err := term.PrintRows(&a.Console, list, list.Consumers, append(table.Row{"stream"}, consumerHeader()...), func(c bus.AppConsumerInfo) table.Row {
@@ -202,7 +203,7 @@ func streamAdvice(d streamDetail) (lines []string) {
 		lines = append(lines, "Consumer "+bus.ShellQuote(d.Consumers[0].Name)+" "+consumerAdvice(d.Consumers[0]))
 	}
 	if s.StalledConsumers > 0 || s.LosingConsumers > 0 || s.RepeatingConsumers > 0 {
-		lines = append(lines, "If that is intended, a consumer can say so in its metadata: unibusctl help watching")
+		lines = append(lines, "If that is intended, you can silence this warning in the consumer's metadata. See: unibusctl help watching")
 	}
 	lines = append(lines, describeConsumerIntents(d)...)
 	read := bus.Command("stream view -- %s", s.Name)
@@ -210,7 +211,8 @@ func streamAdvice(d streamDetail) (lines []string) {
 		read = bus.Command("kv ls -- %s", bucket)
 	}
 	lines = append(lines,
-		"With a grant, the web UI shows its messages. So does the nats CLI, after: "+bus.Command("unibusctl account context %s", s.Account),
+		"If you have access to the account, the web UI shows its messages. To use the nats CLI instead, first run: "+
+			bus.Command("unibusctl account context %s", s.Account),
 		"Then: "+bus.Command("nats --context %s %s", natsContext, bus.ShellLiteral(read)))
 	if isAtLimit { // last, because it needs the context too
 		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
@@ -244,40 +246,41 @@ func consumerAdvice(c bus.AppConsumerInfo) string {
 	case c.Condition == bus.AppLosing:
 		return lossAdvice(c, connections)
 	case c.Condition == bus.AppBehind:
-		return "gets messages faster than its programs finish them. Run more of them: " + connections
+		return "gets messages faster than the application can process them. Run more instances. To see those connected now: " + connections
 	case c.Condition == bus.AppRepeating:
-		return "delivers messages many times before they are acknowledged. Let its programs fetch fewer at once, or raise its ack_wait. " +
-			"If they refuse messages, read their log."
+		return "delivers messages many times before they are acknowledged. Fetch fewer at once from this consumer, or " +
+			"raise its ack_wait. If the application rejects messages, check the application's log."
 	case c.Redelivered > 0 && c.Connected:
-		return "gets the same messages again and again, and acknowledges none. Read its program's log."
+		return "keeps redelivering the same messages, and none are acknowledged. Check the application's log."
 	case isAtUnackedLimit:
-		return "has reached its max_ack_pending, and acknowledges nothing. See whether its program hangs: " + connections
+		return "has reached its max_ack_pending, and gets no acknowledgements. Check whether the application is stuck: " + connections
 	case !c.Connected:
-		return "has no program that takes its messages. Start it, or pause or delete the consumer. Who is connected: " + connections
+		return "has no program reading its messages. Start the application, or pause or delete the consumer. To see who is connected: " + connections
 	}
-	return "has a program that acknowledges nothing. See whether it hangs: " + connections
+	return "has a connected application that isn't acknowledging messages. Check whether it is stuck: " + connections
 }
 
 func noteOmitted(a *cmdutil.App, listed, total int) {
 	if listed < total {
-		a.Infof("These are the worst %d of %d. For all, add --limit 0.", listed, total)
+		a.Infof("Showing %d of %d, most serious problems first. To see all, add --limit 0.", listed, total)
 	}
 }
 
 // noteCoverage says what the figures lack.
 func noteCoverage(a *cmdutil.App, c bus.AppCoverage) {
 	if len(c.Missing) > 0 {
-		a.Infof("No current figures from %s: what is led from there may be missing or old.", strings.Join(c.Missing, ", "))
+		a.Infof("No current statistics from %s. Streams and consumers whose leader is there may be missing or out of date.", strings.Join(c.Missing, ", "))
 	}
 	noteIncomplete(a, c)
 	if !c.MeasuredAt.IsZero() && cmdutil.ClusterNow(a).Sub(c.MeasuredAt) > oldFigures {
-		a.Infof("The figures are up to %s old.", cmdutil.AgeOf(a, c.MeasuredAt))
+		a.Infof("These statistics are up to %s old.", cmdutil.AgeOf(a, c.MeasuredAt))
 	}
 }
 
 func noteIncomplete(a *cmdutil.App, c bus.AppCoverage) {
 	for _, account := range c.Incomplete {
-		a.Infof("WARNING: not all streams and consumers of account %s are watched: they are too many or too large, or a server is too slow.", account)
+		a.Infof("WARNING: not all streams and consumers of account %s are monitored, so problems may be missed. There are "+
+			"too many, they are too large, or a server is too slow.", account)
 	}
 }
 
@@ -341,6 +344,6 @@ func noteAttention(a *cmdutil.App, attention *bus.Attention) {
 // logs have permission violations.
 func pointToProgramFaults(a *cmdutil.App, clusterReport *bus.Cluster, attention *bus.Attention) {
 	if hasAccounts := attention != nil && !attention.MeasuredAt.IsZero(); hasAccounts && clusterReport != nil {
-		a.Infof("For permission violations of programs: unibusctl logs")
+		a.Infof("To see applications' permission violations: unibusctl logs")
 	}
 }

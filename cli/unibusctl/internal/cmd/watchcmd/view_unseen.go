@@ -19,14 +19,14 @@ func noteClosedPorts(a *cmdutil.App, closed []nodes.ClosedPort) {
 			cmp.Or(port.Node, "the cluster"), port.Address, port.Error)
 	}
 	if len(closed) > 0 {
-		a.Infof("NATS programs on this machine cannot connect there. Unless that is intended, check the firewalls.")
+		a.Infof("NATS clients on this machine cannot connect to that port. Unless that is intended, check the firewalls.")
 	}
 }
 
 // noteUnseen says what status does not know about the accounts. The verdict names the nodes that do not serve. attention may be nil.
 func noteUnseen(a *cmdutil.App, v nodes.Verdict, attention *bus.Attention) {
 	if !a.HasIdentity() && v.Serving() > 0 {
-		a.Infof("Not checked: application accounts, backups and expiries. That needs a profile.")
+		a.Infof("Not checked: application accounts, backups and expiries. To include them, log in with a profile.")
 	}
 	if attention == nil {
 		return
@@ -38,7 +38,7 @@ func noteUnseen(a *cmdutil.App, v nodes.Verdict, attention *bus.Attention) {
 		}
 	}
 	if hasAccounts := !attention.MeasuredAt.IsZero(); hasAccounts && len(unread) > 0 {
-		a.Infof("Not checked: some streams and consumers, for lack of current figures from %s.", strings.Join(unread, ", "))
+		a.Infof("Not checked: some streams and consumers, because there are no current statistics from %s.", strings.Join(unread, ", "))
 	}
 	noteIncomplete(a, attention.AppCoverage)
 }
@@ -48,7 +48,7 @@ func noteLateReports(a *cmdutil.App, v nodes.Verdict, witness string) {
 	for _, n := range v.Nodes {
 		if isReportedOtherwise(n) {
 			age := (time.Duration(n.Report.HeardMS) * time.Millisecond).Round(100 * time.Millisecond)
-			a.Infof("Note: %s is %s now. The second table has what %s heard of it %s ago.", n.Name, n.State, witness, age)
+			a.Infof("Note: %s is %s now. The second table shows its state as %s saw it %s ago.", n.Name, n.State, witness, age)
 		}
 	}
 }
