@@ -33,7 +33,7 @@ raises_alert() {
 copies_again() {
 	prints 'read back and compared' alice backup now
 	wait_for_no_alert UnibusBackupNotCopied 90
-	within 30 prints 'was found there' alice status
+	within 30 prints 'was found at the backup destination' alice status
 }
 
 start_monitoring() {
@@ -207,7 +207,7 @@ lost_with_share() {
 	lose_everything
 	for n in 1 2 3; do mount_share "$n" backups; done
 	with_file alice restore "$safe/share.age" "${machines[@]}" --handle alice 2>&1 | tee "$work/restore.log"
-	read -ra revive < <(sed -n 's/.*For each that was not: unibusctl \(.*\) ID$/\1/p' "$work/restore.log")
+	read -ra revive < <(sed -n 's/.*To enable one that wasn.t revoked: unibusctl \(.*\) ID$/\1/p' "$work/restore.log")
 	prints 'is revived' alice "${revive[@]}" all --yes
 	within 30 prints 'order 20' program stream get ORDERS 40
 	step "one command has restored the lost cluster from the share"

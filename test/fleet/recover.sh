@@ -126,7 +126,7 @@ bring_back() {
 	prints revoked alice user show mallory
 	prints late alice account list
 	refuses "Authorization Violation" program stream info ORDERS
-	read -ra revive < <(sed -n 's/.*For each that was not: unibusctl \(.*\) ID$/\1/p' "$work/restore.log")
+	read -ra revive < <(sed -n 's/.*To enable one that wasn.t revoked: unibusctl \(.*\) ID$/\1/p' "$work/restore.log")
 	alice "${revive[@]}" all --yes 2>&1 | tee "$work/revive.log"
 	! grep -q 'doctor-.* is active here' "$work/revive.log" || fail "it warns of the test users"
 	prints "order 20" program stream get ORDERS 20
@@ -139,7 +139,7 @@ go_on() {
 	alice backup now
 	alice cluster apply --check
 	alice status
-	refuses "already that of alice" with_file alice use "$safe/first.age" --handle bob --replace-key
+	refuses "already registered to user alice" with_file alice use "$safe/first.age" --handle bob --replace-key
 	with_file bob use "$safe/first.age" --handle bob --replace-key --from root@10.77.0.4
 	bob cluster apply --check
 	with_file next restore "$safe/first.age" --backups "$work/offsite" --handle alice --files-only

@@ -24,8 +24,10 @@ func AccountCommands(a *cmdutil.App) []*cli.Command {
 func localAccountCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "account", Usage: "add, import or remove application accounts",
-		Description: "These are the commands of unibusctl account, for the cluster in --dir instead of that of your profile.\n\n" +
-			"   unibusctl local account add shop\n   unibusctl local account remove shop",
+		Description: "Manages application accounts on a local cluster. These commands work like `unibusctl account`, but act on\n" +
+			"the cluster in --dir instead of the one in your profile.\n\n" +
+			"   unibusctl local account add shop\n" +
+			"   unibusctl local account remove shop",
 		Subcommands: []*cli.Command{
 			accountAddCommand(a, withLocalInventory),
 			accountImportCommand(a, withLocalInventory),
@@ -44,7 +46,8 @@ func limitFlags(showsDefaults bool) (flags []cli.Flag) {
 		flags = append(flags, &cli.StringFlag{Name: limit.Key, Usage: usage})
 	}
 	return append(flags, &cli.BoolFlag{
-		Name: inventory.LeavesKey, Usage: "allow leaf nodes, which restarts the nodes for the first such account; --leaves=false ends that",
+		Name:  inventory.LeavesKey,
+		Usage: "allow leaf node connections (the first account to allow them restarts the nodes); turn off with --leaves=false",
 	})
 }
 
@@ -53,7 +56,7 @@ func missingLimitError() error {
 	for _, key := range applimit.Keys() {
 		flags = append(flags, "--"+key)
 	}
-	return term.Usagef("name a limit: %s", term.JoinWithOr(flags))
+	return term.Usagef("nothing to change: name a limit to set with %s", term.JoinWithOr(flags))
 }
 
 func givenLimits(c *cli.Context) map[string]string {
@@ -75,10 +78,13 @@ func givenLimits(c *cli.Context) map[string]string {
 func accountAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var name bus.AppAccount
 	return with(a, cli.Command{
-		Name: "add", ArgsUsage: "ACCOUNT", Usage: "add an account",
-		Description: "It writes a row into the inventory, and applies that. Nobody is disconnected. For an account that\n" +
-			"exists, only the given limits change.\n\n" +
-			"   unibusctl account add shop\n   unibusctl account add shop --disk 5GB --streams 100",
+		Name: "add", ArgsUsage: "ACCOUNT", Usage: "create an application account",
+		Description: "Creates a NATS account with its own subjects, streams and limits. The command adds the account to the\n" +
+			"cluster's inventory (nodes.env) and applies the change. No clients are disconnected, unless this is the\n" +
+			"first account with --leaves.\n\n" +
+			"If the account already exists, only the limits that you specify are changed.\n\n" +
+			"   unibusctl account add shop\n" +
+			"   unibusctl account add shop --disk 5GB --streams 100",
 		Flags:  limitFlags(true),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {
@@ -89,9 +95,11 @@ func accountAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 func accountSetCommand(a *cmdutil.App) *cli.Command {
 	var name bus.AppAccount
 	return withInventory(a, cli.Command{
-		Name: "set", ArgsUsage: "ACCOUNT", Usage: "change the limits of an account",
-		Description: "It changes the account's row in the inventory, and applies that. A lower limit deletes no data.\n\n" +
-			"   unibusctl account set shop --disk 30GB\n   unibusctl account set shop --leaves",
+		Name: "set", ArgsUsage: "ACCOUNT", Usage: "change an application account's limits",
+		Description: "Updates the limits that you specify in the cluster's inventory (nodes.env), and applies the change to the\n" +
+			"nodes. Lowering a limit never deletes data.\n\n" +
+			"   unibusctl account set shop --disk 30GB\n" +
+			"   unibusctl account set shop --leaves",
 		Flags:  limitFlags(false),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {
@@ -120,14 +128,14 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster declare.Cluster, name
 		result["leaves"] = true
 	}
 	if c.Bool(inventory.LeavesKey) {
-		defer a.Infof("For a site: %s", bus.Command("unibusctl token create SITE --account %s --leaf --out DIR", name))
+		defer a.Infof("To connect a leaf node: %s", bus.Command("unibusctl token create SITE --account %s --leaf --out DIR", name))
 	}
 	if !isNew {
 		return a.PrintResult(result, "account %s", account.Row())
 	}
 	defer func() {
 		a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER", name))
-		a.Infof("Or for a program: %s", bus.Command("unibusctl token create NAME --account %s", name))
+		a.Infof("Or for an application: %s", bus.Command("unibusctl token create NAME --account %s", name))
 	}()
 	return a.PrintResult(result, "added %s", account.Row())
 }
@@ -135,9 +143,12 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster declare.Cluster, name
 func accountRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var name bus.AppAccount
 	return with(a, cli.Command{
-		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an account without streams and shares",
-		Description: "Its connections are closed. Its grants, tokens, invites and groups stay, and work again for a new\n" +
-			"account with this name. The command lists them.\n\n" +
+		Name: "remove", ArgsUsage: "ACCOUNT", Usage: "remove an application account",
+		Description: "Removes the account and disconnects its clients. You must first delete its streams and stop any sharing\n" +
+			"with other accounts.\n\n" +
+			"The account's access grants, tokens, invites and groups are not deleted. If you later create an account\n" +
+			"with the same name, they give access to the new account. The command lists them so that you can review\n" +
+			"them.\n\n" +
 			"   unibusctl account remove shop --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {
@@ -151,10 +162,12 @@ func accountRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 func accountImportCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var file string
 	return with(a, cli.Command{
-		Name: "import", ArgsUsage: "FILE", Usage: "add the accounts and shares of a file",
-		Description: "The file has ACCOUNT and SHARE rows of an inventory, as migrate plan writes them. Nothing is removed,\n" +
-			"and nobody is disconnected. It asks before it changes the limits or shares of an account that exists,\n" +
-			"or lets a third account read the requests to a shared service.\n\n" +
+		Name: "import", ArgsUsage: "FILE", Usage: "add accounts and shares from a file",
+		Description: "Adds the application accounts in FILE to the cluster, along with anything they share with each other.\n" +
+			"FILE contains ACCOUNT and SHARE lines in the format of nodes.env, and is usually written by\n" +
+			"`unibusctl migrate plan`. Nothing is removed, and no clients are disconnected.\n\n" +
+			"The command asks for confirmation if the import would change an existing account's limits or shares, or\n" +
+			"let a third account read the requests sent to a shared service.\n\n" +
 			"   unibusctl account import move/accounts.env",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {

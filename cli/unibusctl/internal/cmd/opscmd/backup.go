@@ -27,10 +27,14 @@ import (
 
 func BackupCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "backup", Usage: "make, check and test backups of users, rooms and their contents",
-		Description: "Users, handles, rooms, members, sealed room keys and the heads of the audit log, as they were at one\n" +
-			"moment, and after them the messages of durable rooms, files, and the streams of application accounts.\n" +
-			"The backup is signed by the key that made it, and encrypted to the given recipients: docs/design/backup-format.md.",
+		Name: "backup", Usage: "schedule, create and test backups",
+		Description: "To schedule daily backups, use `unibusctl backup declare`. To check that you can restore one, use\n" +
+			"`unibusctl backup drill`.\n\n" +
+			"A backup starts with a consistent snapshot of users, usernames, rooms, members, encrypted room keys and\n" +
+			"the latest audit log hashes. Application streams, and the messages and files stored in rooms, are copied\n" +
+			"after that snapshot.\n\n" +
+			"Each backup is signed with the key that created it, and encrypted to the age public keys (recipients)\n" +
+			"that you choose. For the file format, see docs/design/backup-format.md.",
 		Subcommands: []*cli.Command{
 			backupDeclareCommand(a), backupNowCommand(a), backupListCommand(a), backupRunCommand(a),
 			backupCreateCommand(a), backupStateCommand(a), backupVerifyCommand(a),
@@ -54,28 +58,35 @@ type backupCreateOptions struct {
 func backupCreateCommand(a *cmdutil.App) *cli.Command {
 	var o backupCreateOptions
 	return &cli.Command{
-		Name: "create", Usage: "write a backup; never overwrites a file",
-		Description: "Reads the control-plane state with --direct and the ops seed, or on a node with the seed of membership.\n\n" +
+		Name: "create", Usage: "write a backup to a new file",
+		Description: "Backs up the cluster to an encrypted file on this host. Existing files are never overwritten. You need an\n" +
+			"age public key (a recipient) to encrypt to, which you can generate with `unibusctl backup key`.\n\n" +
+			"On an operator's computer, use --direct, which logs in with the operator key (ops.nk). On a node, pass\n" +
+			"the membership service's key with --membership-seed instead.\n\n" +
 			"   unibusctl --direct backup create --out unibus.backup --recipients-file backup.recipients\n" +
 			"   unibusctl backup create --membership-seed FILE --dir DIR --keep 30 --recipients-file FILE",
 		Flags: slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "`FILE` to write; - is stdout", Destination: &o.out},
+			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write the backup to `FILE`, or - for stdout", Destination: &o.out},
 			&cli.StringFlag{Name: "dir", TakesFile: true, Usage: "`DIR` in which to write unibus-<time>.backup", Destination: &o.dir},
-			&cli.IntFlag{Name: "keep", Usage: "with --dir: then keep the newest `N` backups, and the newest complete one", Destination: &o.keepCount},
+			&cli.IntFlag{
+				Name:        "keep",
+				Usage:       "after backing up, delete all but the newest `N` backups in --dir; the newest complete backup is always kept",
+				Destination: &o.keepCount,
+			},
 			&cli.StringFlag{
 				Name: "membership-seed", TakesFile: true,
-				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
+				Usage: "log in with the membership service's seed `FILE` (membership-ctrl.nk) instead of the operator key", Destination: &o.membershipSeed,
 			},
 			cmdutil.BusSeedFlag(&o.busSeed),
 			&cli.DurationFlag{
 				Name: "every", Value: 24 * time.Hour, DefaultText: "24h with --membership-seed and --dir",
-				Usage: "alert unless a complete backup follows in each `TIME`; 0 ends that", Destination: &o.every,
+				Usage: "expect a complete backup every `TIME`, and alert if one is missed; 0 turns the alert off", Destination: &o.every,
 			},
 		}, contentFlags(&o.contents, &o.accounts), []cli.Flag{
-			&cli.StringSliceFlag{Name: "recipient", Usage: "age recipient `age1...` that can read the backup (repeat)"},
+			&cli.StringSliceFlag{Name: "recipient", Usage: "encrypt the backup to the age public key `age1...` (repeat)"},
 			&cli.StringFlag{
 				Name: "recipients-file", TakesFile: true, EnvVars: []string{"UNIBUS_BACKUP_RECIPIENTS"},
-				Usage: "`FILE` with one recipient a line", Destination: &o.recipientsFile,
+				Usage: "encrypt the backup to the age public keys in `FILE`, one per line", Destination: &o.recipientsFile,
 			},
 		}),
 		Action: func(c *cli.Context) error {
@@ -83,12 +94,12 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 			case (o.out == "") == (o.dir == ""):
 				return &term.UsageError{
 					Problem: "set either --out or --dir",
-					Next:    "unibusctl backup create --help, or for the nodes' declared backups: unibusctl backup now",
+					Next:    "unibusctl backup create --help; to run the scheduled backups instead: unibusctl backup now",
 				}
 			case c.IsSet("keep") && (o.dir == "" || o.keepCount < 1):
 				return term.Usagef("--keep must be at least 1, and needs --dir")
 			case o.every != 0 && o.every < time.Second:
-				return term.Usagef("--every must be a time such as 24h, or 0")
+				return term.Usagef("--every must be a duration such as 24h, or 0 to turn the alert off")
 			}
 			isTimerOfNode := o.membershipSeed != "" && o.dir != ""
 			o.setsTimer = c.IsSet("every") || isTimerOfNode
@@ -112,7 +123,7 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 	}
 	if strings.TrimSpace(text) == "" {
 		return nil, &term.UsageError{
-			Problem: "a backup needs a recipient: set --recipient or --recipients-file",
+			Problem: "a backup needs a recipient (an age public key to encrypt to): set --recipient or --recipients-file",
 			Next:    "unibusctl backup key --out backup.key",
 		}
 	}
@@ -199,10 +210,10 @@ func printBackup(a *cmdutil.App, summary backup.Summary, verb string) error {
 		a.Printf("removed %s", r)
 	}
 	for _, d := range summary.Differences {
-		a.Infof("WARNING: %s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
+		a.Infof("WARNING: %s: %s. The backup has it from another node instead. To compare all replicas, run: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
 	for _, u := range summary.Unreadable {
-		a.Infof("WARNING: %s cannot be read, so it grants no access, also after a restore", u)
+		a.Infof("WARNING: the stored record %s cannot be read. It grants no access now, and won't after a restore either.", u)
 	}
 	return nil
 }
@@ -224,7 +235,9 @@ func backupVerifyCommand(a *cmdutil.App) *cli.Command {
 	var o backupSource
 	return &cli.Command{
 		Name: "verify", ArgsUsage: "FILE", Usage: "check a backup and its signature",
-		Description: "Without --age-identity it checks only the signature, which covers every byte.\n\n" +
+		Description: "Checks that a backup file is intact and was signed by your cluster. The signature covers the whole file,\n" +
+			"so you don't need the decryption key for this.\n\n" +
+			"To also decrypt the backup and check its contents, pass the backup key with --age-identity.\n\n" +
 			"   unibusctl backup verify unibus.backup",
 		Flags:  backupReadFlags(&o),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.path)),
@@ -240,7 +253,7 @@ func backupVerifyCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if o.keys == nil {
-				a.Infof("checked only the signature; --age-identity FILE checks the contents too")
+				a.Infof("checked only the signature; to decrypt and check the contents too, add --age-identity FILE")
 			}
 			if err := printBackup(a, v, "verified"); err != nil {
 				return err
@@ -254,12 +267,14 @@ func backupVerifyCommand(a *cmdutil.App) *cli.Command {
 func backupKeyCommand(a *cmdutil.App) *cli.Command {
 	var out string
 	return &cli.Command{
-		Name: "key", Usage: "make a key that can read backups, and its recipient",
-		Description: "FILE is the secret key: keep it off the nodes. FILE.pub is the recipient, which they need.\n\n" +
+		Name: "key", Usage: "generate a key pair for encrypting backups",
+		Description: "Writes an age private key to FILE, and its public key (the recipient) to FILE.pub.\n\n" +
+			"The nodes only need the public key to create backups. Keep the private key safe and off the nodes: you\n" +
+			"can't restore a backup without it.\n\n" +
 			"   unibusctl backup key --out backup.key",
 		Flags: []cli.Flag{&cli.StringFlag{
 			Name: "out", Required: true, TakesFile: true,
-			Usage: "`FILE` to write; - is stdout, without FILE.pub", Destination: &out,
+			Usage: "write the private key to `FILE`; with -, print it and don't create FILE.pub", Destination: &out,
 		}},
 		Action: func(*cli.Context) error { return runBackupKey(a, out) },
 	}
@@ -280,7 +295,7 @@ func runBackupKey(a *cmdutil.App, path string) error {
 	pub := path + ".pub"
 	for _, file := range []string{pub, path} { // there is no --force: the old key is needed for the old backups
 		if term.Exists(file) {
-			return bus.E(bus.Conflict, "%s exists already", file).WithHint("another --out")
+			return bus.E(bus.Conflict, "%s exists already", file).WithHint("choose another file name with --out")
 		}
 	}
 	if err := term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false); err != nil {

@@ -54,7 +54,7 @@ func runRestoreAccount(ctx context.Context, a *cmdutil.App, from backupSource, a
 	}
 	defer r.Close()
 	if !o.DryRun {
-		question := fmt.Sprintf("bring back streams that account %s had at %s? Its users can read them again",
+		question := fmt.Sprintf("restore streams of account %s from the backup taken at %s? The account's users will be able to read them again",
 			account, r.CreatedAt.UTC().Format(time.RFC3339))
 		if err := a.Confirm(question); err != nil {
 			return err
@@ -87,7 +87,8 @@ func runRestoreAccount(ctx context.Context, a *cmdutil.App, from backupSource, a
 func adviseRestart(a *cmdutil.App, report backup.Report) {
 	isBack := func(s *backup.StreamReport) bool { return s.Action == backup.ActionWrite && s.As == "" }
 	if !report.DryRun && slices.ContainsFunc(report.Streams, isBack) {
-		a.Infof("restart the programs that read these streams: a watcher that was running may stay silent")
+		a.Infof("restart the programs that read these streams: a watcher started before the restore may miss updates " +
+			"without reporting an error")
 	}
 }
 
@@ -123,7 +124,8 @@ func printStreams(a *cmdutil.App, report backup.Report) {
 	for _, s := range report.Streams {
 		a.Printf("%s", a.ForStdout(describeRestoredStream(s, report.DryRun)))
 		for _, c := range s.MissingConsumers {
-			a.WarnAlways("account %s: stream %s lacks the consumer %s, whose next message was %d at the backup. To get it back, as a user of the account:",
+			a.WarnAlways("account %s: stream %s lacks the consumer %s, whose next message was %d when the backup was taken. To "+
+				"recreate the consumer at that position, run this as a user of the account:",
 				s.Account, s.Stream, c.Name, c.NextSeq)
 			a.PrintNote(bus.Command("printf %%s %s | nats consumer add %s --config /dev/stdin", string(c.Config), s.Stream))
 		}

@@ -35,16 +35,16 @@ type backupSetup struct {
 func (b *backupSetup) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
-			Name: "backup-place", Usage: "`PLACE` off the site: REMOTE:BUCKET of rclone, or a directory that all nodes mount",
+			Name: "backup-place", Usage: "upload backups to `PLACE`: an rclone REMOTE:BUCKET, or an off-site directory mounted on every node",
 			Action: cmdutil.ParseInto(&b.place, parsePlace),
 		},
 		&cli.StringFlag{
 			Name:  "backup-command",
-			Usage: "instead, a shell `COMMAND` that stores its stdin as $UNIBUS_BACKUP_NAME", Destination: &b.command,
+			Usage: "upload backups with your own shell `COMMAND` instead; it must store its stdin as $UNIBUS_BACKUP_NAME", Destination: &b.command,
 		},
 		&cli.StringSliceFlag{
 			Name: "backup-secret", TakesFile: true,
-			Usage: "`FILE` that the place or the command needs, such as rclone.conf (repeat)", Destination: &b.secrets,
+			Usage: "credentials `FILE` needed to upload backups, such as rclone.conf (repeat)", Destination: &b.secrets,
 		},
 	}
 }
@@ -67,7 +67,8 @@ func (b *backupSetup) check() error {
 	case b.place != "" && b.command != "":
 		return term.Usagef("set either --backup-place or --backup-command")
 	case inventory.HasURLPassword(b.command):
-		return term.Usagef("the backup command has a password in a URL, which would get into Git: put it into a file for --backup-secret")
+		return term.Usagef("the backup command has a password in a URL. The command is saved in nodes.env, so the password could end " +
+			"up in Git. Put the password in a file, and pass that file with --backup-secret")
 	case b.command != "":
 		if err := inventory.CheckBackupCommand(b.command); err != nil {
 			return term.Usagef("%v", err)
@@ -117,7 +118,7 @@ func (b *backupSetup) site(inv *inventory.Inventory, files clusterFiles) (*remot
 
 func newSite(at place.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
 	if at.IsRemote() && secrets[place.RcloneConfig] == nil {
-		return nil, term.Usagef("%s is a remote of rclone: define it in a file named %s, and add --backup-secret %[2]s", at, place.RcloneConfig)
+		return nil, term.Usagef("%s is an rclone remote: define it in a file named %s, and add --backup-secret %[2]s", at, place.RcloneConfig)
 	}
 	return &remote.Site{Place: at, Secrets: secrets, Hosts: hosts}, nil
 }
@@ -208,7 +209,7 @@ func ensureBackupKey(secretsDir string) (string, error) {
 			err = term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false)
 		}
 		if err != nil {
-			return "", fmt.Errorf("make the backup key: %w", err)
+			return "", fmt.Errorf("cannot create the backup key: %w", err)
 		}
 	}
 	keys, err := readIdentities(path)
@@ -221,17 +222,19 @@ func ensureBackupKey(secretsDir string) (string, error) {
 	case *age.X25519Identity:
 		return key.Recipient().String(), nil
 	}
-	return "", bus.E(bus.Invalid, "%s has a kind of key that backups cannot use", path)
+	return "", bus.E(bus.Invalid, "%s contains a type of age key that isn't supported for backups", path)
 }
 
 func backupDeclareCommand(a *cmdutil.App) *cli.Command {
 	var files clusterFiles
 	var b backupSetup
 	return &cli.Command{
-		Name: "declare", Usage: "add daily backups to the inventory, or name their other site",
-		Description: "It makes secrets/backup.key unless that exists, writes the BACKUP_ lines, and applies them. The nodes then\n" +
-			"make their first backups. A place is first tried from each node. For the schedule and the number to keep,\n" +
-			"edit those lines: unibusctl help backups.\n\n" +
+		Name: "declare", Usage: "schedule daily backups, or change their destination",
+		Description: "Turns on daily backups. The command generates the backup key (secrets/backup.key) if there isn't one,\n" +
+			"adds BACKUP_ settings to nodes.env and applies them. The nodes then take their first backups.\n\n" +
+			"To upload backups off-site, add --backup-place. The destination is tested from every node first.\n\n" +
+			"To change the schedule or the number of backups to keep, edit the BACKUP_ settings. See\n" +
+			"`unibusctl help backups`.\n\n" +
 			"   unibusctl backup declare --backup-place offsite:unibus --backup-secret rclone.conf\n" +
 			"   unibusctl backup declare --backup-place /mnt/backups",
 		Flags:  append(b.flags(), files.flags()...),
@@ -240,7 +243,7 @@ func backupDeclareCommand(a *cmdutil.App) *cli.Command {
 }
 
 func errNoBackupTimers() error {
-	return bus.E(bus.Invalid, "a cluster on one machine has no timers for declared backups").WithHint(local.BackupAdvice)
+	return bus.E(bus.Invalid, "a cluster on one machine doesn't support scheduled backups").WithHint(local.BackupAdvice)
 }
 
 func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, b *backupSetup) error {
@@ -258,7 +261,8 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, 
 	err = cluster.Change(ctx, func(d *declare.Draft) error {
 		before := d.Before.Backup
 		if before.IsOff { // the other lines may still be there, with a key that is not ours
-			return bus.E(bus.Conflict, "%s has BACKUP_EVERY=never", d.File.Path).WithHint("remove that line, and repeat the command")
+			return bus.E(bus.Conflict, "backups are turned off, because %s has BACKUP_EVERY=never", d.File.Path).
+				WithHint("remove that line, and repeat the command")
 		}
 		outdatesRecovery = outdatesRecovery || !before.IsDeclared() || b.applyTo(before).Place != before.Place
 		if err := b.adoptPlace(ctx, a, d.Before, files); err != nil {
@@ -275,11 +279,11 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, 
 	if b.command != "" {
 		a.Infof(nothingIsReadBack)
 	}
-	defer a.Infof("Next, to try them: unibusctl backup now")
+	defer a.Infof("Next, take a backup to test the setup: unibusctl backup now")
 	return a.PrintResult(map[string]bool{"declared": true}, "%s declares backups", files.Inventory)
 }
 
-const nothingIsReadBack = "Nothing is read back from the other site: unibus knows only whether your command succeeds."
+const nothingIsReadBack = "Nothing is read back from the backup destination to verify uploads. unibus only checks that your upload command succeeds."
 
 // adoptPlace tries the place of the flags. Secrets that have worked then replace the stored ones.
 func (b *backupSetup) adoptPlace(ctx context.Context, a *cmdutil.App, inv *inventory.Inventory, files *clusterFiles) error {

@@ -32,10 +32,12 @@ type otherSite struct {
 
 func (o *otherSite) flags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "backups", Usage: "look only in this `DIR` of yours, or at this place of the nodes", Destination: &o.named},
+		&cli.StringFlag{
+			Name: "backups", Usage: "search only `DIR`: a local directory, or a backup destination that the nodes can reach", Destination: &o.named,
+		},
 		&cli.StringSliceFlag{
 			Name: "backup-secret", TakesFile: true, Destination: &o.secrets,
-			Usage: "`FILE` that reads the place, such as rclone.conf, instead of the declared one (repeat)",
+			Usage: "access the backup destination with this credentials `FILE`, such as rclone.conf, instead of the configured one (repeat)",
 		},
 	}
 }
@@ -87,7 +89,7 @@ func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *reco
 	}
 	unlisted = catalog.Add(ctx, sources...)
 	if len(unlisted) == len(sources) {
-		return nil, bus.E(bus.Unavailable, "%w", unlisted[0]).WithHint("correct that; or, for backups on this machine: --backups DIR")
+		return nil, bus.E(bus.Unavailable, "%w", unlisted[0]).WithHint("fix the error above, or use backups stored on this host with --backups DIR")
 	}
 	return unlisted, ctx.Err()
 }
@@ -95,7 +97,10 @@ func (s *backupSearch) search(ctx context.Context, a *cmdutil.App, catalog *reco
 // sources has the nodes first, because their copies are nearer.
 func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ error) {
 	if !term.Exists(s.files.Inventory) {
-		return nil, &term.UsageError{Problem: "there is no " + s.files.Inventory + " that says where the backups are", Next: "run it in the cluster directory, or add --backups DIR"}
+		return nil, &term.UsageError{
+			Problem: "cannot locate the backups: there is no " + s.files.Inventory + " to read the backup settings from",
+			Next:    "run it in the cluster directory, or add --backups DIR",
+		}
 	}
 	if local.IsInventory(s.files.Inventory) {
 		return nil, &term.UsageError{Problem: "a cluster on one machine does not know where its backups are", Next: "add --backups DIR"}
@@ -126,7 +131,8 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 	case site != nil:
 		sources = append(sources, site)
 	case inv.Backup.Command != "":
-		a.Infof("Only the nodes are searched. For the copies of your command, add --backups: unibusctl help restoring")
+		a.Infof("Only the nodes are searched. To search the copies that BACKUP_COMMAND uploaded, give their location with " +
+			"--backups. See: unibusctl help restoring")
 	}
 	return sources, nil
 }
@@ -144,11 +150,15 @@ func backupListCommand(a *cmdutil.App) *cli.Command {
 	var s backupSearch
 	var all bool
 	return &cli.Command{
-		Name: "list", Usage: "list the backups on the nodes and at the other site",
-		Description: "Asks the nodes over ssh, and shows the newest last. restore, backup drill and backup extract take these\n" +
-			"names, and verify the file. Exit code 3 if a node or the place has not answered.\n\n" +
+		Name: "list", Usage: "list backups on the nodes and at the backup destination",
+		Description: "Connects to the nodes over ssh and lists the available backups, newest last. You can pass a name from the\n" +
+			"list to `unibusctl restore`, `unibusctl backup drill` or `unibusctl backup extract`, which fetch and\n" +
+			"verify the file.\n\n" +
+			"Exits with code 3 if a node or the backup destination didn't respond.\n\n" +
 			"   unibusctl backup list",
-		Flags:  append(s.searchFlags(), &cli.BoolFlag{Name: "all", Usage: "every state backup, and not only the newest", Destination: &all}),
+		Flags: append(s.searchFlags(), &cli.BoolFlag{Name: "all",
+			Usage:       "list all state backups (users and permissions, without messages), not just the newest",
+			Destination: &all}),
 		Action: func(c *cli.Context) error { return runBackupList(c.Context, a, s, all) },
 	}
 }

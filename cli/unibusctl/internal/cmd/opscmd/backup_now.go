@@ -28,12 +28,15 @@ import (
 func backupNowCommand(a *cmdutil.App) *cli.Command {
 	var files clusterFiles
 	return &cli.Command{
-		Name: "now", Usage: "have the nodes make their declared backups now, and verify them",
-		Description: "Over ssh, each node makes a backup, copies it off the site, and starts its timers if they have stopped.\n" +
-			"It reads the copy back from a BACKUP_PLACE, and compares it. secrets/backup.key must be able to read the\n" +
-			"backup. If you interrupt this, the node goes on.\n\n" +
-			"   unibusctl backup now\n   unibusctl backup now --node n1",
-		Flags: append(files.flags(), &cli.StringSliceFlag{Name: "node", Usage: "only the node `NAME` (repeat)"}),
+		Name: "now", Usage: "run the scheduled backups now and verify them",
+		Description: "Connects to each node over ssh and runs its scheduled backup immediately, including any off-site upload.\n" +
+			"It also starts the node's backup timers if they have stopped.\n\n" +
+			"The command checks that secrets/backup.key can decrypt each backup. If nodes.env sets a destination in\n" +
+			"BACKUP_PLACE, the uploaded copy is downloaded again and compared with the original.\n\n" +
+			"If you interrupt the command, a backup that has started continues on its node.\n\n" +
+			"   unibusctl backup now\n" +
+			"   unibusctl backup now --node n1",
+		Flags: append(files.flags(), &cli.StringSliceFlag{Name: "node", Usage: "back up only on the node `NAME` (repeat)"}),
 		Action: func(c *cli.Context) error {
 			if err := files.resolve(a, target.Deployed); errors.Is(err, target.ErrOneMachine) {
 				return errNoBackupTimers()
@@ -95,7 +98,7 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 		return result, errNoBackupTimers()
 	}
 	if !inv.Backup.IsDeclared() {
-		return result, bus.E(bus.Invalid, "%s declares no backups", inv.Path).WithHint("unibusctl backup declare")
+		return result, bus.E(bus.Invalid, "no backups are scheduled in %s", inv.Path).WithHint("unibusctl backup declare")
 	}
 	for _, name := range files.Only {
 		if _, err := inv.Node(name); err != nil {
@@ -111,7 +114,7 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 		return result, err
 	}
 	if keys == nil {
-		a.WarnAlways("%s has no backup.key, so nothing checks that you can read the backups", files.Secrets)
+		a.WarnAlways("%s has no backup.key, so this command can't check that you can decrypt the backups", files.Secrets)
 	}
 	result.Offsite = inv.Backup.LeavesSite()
 	result.ReadBack = inv.Backup.Place != ""
@@ -146,7 +149,7 @@ func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *rem
 			err = verifyStoredBackup(ctx, stored, secrets, keys)
 		}
 		if err != nil {
-			return fmt.Errorf("verify the backup on %s: %w", h.Name, err)
+			return fmt.Errorf("cannot verify the backup on %s: %w", h.Name, err)
 		}
 		v.Backups = append(v.Backups, verifiedBackup{h.Name, stored.Path, stored.Size, keys != nil})
 	}

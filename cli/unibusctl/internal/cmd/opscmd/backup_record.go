@@ -47,7 +47,8 @@ func auditBackup(ctx context.Context, a *cmdutil.App, live *admin.Live, summary 
 	if !isMembershipKey {
 		live.Config.Audit.RecordAsync(entry)
 	} else if err := backup.RecordInChain(ctx, live.Conn, "unibusctl-backup", entry, 5*time.Second); err != nil {
-		a.Infof("WARNING: the backup is not in the audit log; after an upgrade, run unibusctl cluster apply: %v", err)
+		a.Infof("WARNING: the backup succeeded, but it is not in the audit log. If you have just done an upgrade, run "+
+			"`unibusctl cluster apply`. Cause: %v", err)
 	}
 }
 
@@ -57,6 +58,6 @@ func noteInBackupRecord(ctx context.Context, a *cmdutil.App, live *admin.Live, c
 		return
 	}
 	if _, err := backups.Update(ctx, live.Conn, a.Now(), change); err != nil {
-		a.Infof("WARNING: status and alerts do not know of this backup: %v", err)
+		a.Infof("WARNING: couldn't record this backup in the cluster, so status and alerts won't reflect it: %v", err)
 	}
 }

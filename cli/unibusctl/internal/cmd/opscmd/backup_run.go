@@ -47,14 +47,17 @@ type backupJob struct {
 func backupRunCommand(a *cmdutil.App) *cli.Command {
 	var j backupJob
 	return &cli.Command{
-		Name: "run", ArgsUsage: "JOB", Usage: "make the declared backups that are due; a node's timer runs this", Hidden: true,
-		Description: "JOB is full or state, or full-now or state-now for a backup that is not due.\n\n" +
+		Name: "run", ArgsUsage: "JOB", Usage: "run any scheduled backup that is due (used by the nodes' timers)", Hidden: true,
+		Description: "The systemd timers on each node call this command. Set JOB to full for a complete backup, or to state for\n" +
+			"one without messages and files. Use full-now or state-now to run a backup even if it isn't due.\n\n" +
 			"   unibusctl backup run --node n1 --credentials DIR --work-dir DIR --dir DIR full",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "node", Required: true, Usage: "`NAME` of this node", Destination: &j.node},
-			&cli.StringFlag{Name: "credentials", Required: true, Usage: "`DIR` with the declaration and the keys", Destination: &j.credentials},
-			&cli.StringFlag{Name: "work-dir", Required: true, Usage: "private `DIR` for the command and its secrets", Destination: &j.workDir},
-			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` of the backups", Destination: &j.dir},
+			&cli.StringFlag{Name: "credentials", Required: true, Usage: "`DIR` containing the backup settings and keys", Destination: &j.credentials},
+			&cli.StringFlag{
+				Name: "work-dir", Required: true, Usage: "private working `DIR` for the upload command and its credentials", Destination: &j.workDir,
+			},
+			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` in which to store backups", Destination: &j.dir},
 			&cli.StringFlag{Name: "applied", TakesFile: true, Usage: "`FILE` with the applied inventory", Destination: &j.appliedPath},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&j.name)),
@@ -87,7 +90,7 @@ func (j *backupJob) load(a *cmdutil.App) (err error) {
 		err = json.Unmarshal(data, &j.secrets)
 	}
 	if err != nil {
-		return fmt.Errorf("read the secrets of the backup command: %w", err)
+		return fmt.Errorf("cannot read the credentials for uploading backups: %w", err)
 	}
 	j.scratchDirs = []string{j.workDir}
 	if isUnit := a.Getenv("RUNTIME_DIRECTORY") == j.workDir; isUnit { // it has PrivateTmp
@@ -99,7 +102,7 @@ func (j *backupJob) load(a *cmdutil.App) (err error) {
 		}
 	}
 	if j.applied, err = readAppliedFiles(j.appliedPath); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		a.WarnAlways("backups lack the inventory until the next unibusctl cluster apply: %v", err)
+		a.WarnAlways("backups won't include nodes.env until you next run unibusctl cluster apply: %v", err)
 	}
 	return nil
 }
@@ -140,7 +143,7 @@ func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
 	isForced := j.name == remote.BackupJobFullNow
 	switch isListed := slices.Contains(j.declaration.Nodes, j.node); {
 	case !isListed && isForced:
-		return bus.E(bus.Conflict, "the applied inventory declares no full backups on %s", j.node).WithHint("unibusctl cluster apply")
+		return bus.E(bus.Conflict, "the cluster's current settings don't schedule full backups on %s", j.node).WithHint("unibusctl cluster apply")
 	case !isListed:
 		return nil
 	}

@@ -40,11 +40,11 @@ func backupReadFlags(source *backupSource) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "signer", EnvVars: []string{"UNIBUS_BACKUP_SIGNER"},
-			Usage: "public key `U...` that must have signed it; default: your cluster's keys", Destination: &source.signer,
+			Usage: "require a backup signed by the public key `U...`; default: your cluster's keys", Destination: &source.signer,
 		},
 		&cli.StringFlag{
 			Name: "age-identity", TakesFile: true,
-			Usage:  "`FILE` with the key that can read it, such as secrets/backup.key",
+			Usage:  "decrypt the backup with the key in `FILE`, such as secrets/backup.key",
 			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&source.keys, readIdentities)),
 		},
 	}
@@ -54,7 +54,7 @@ func backupReadFlags(source *backupSource) []cli.Flag {
 func (s *backupSource) fileArg() cmdutil.ValueParser {
 	return cmdutil.ParseInto(&s.path, func(path string) (string, error) {
 		if path == "" {
-			return "", term.Usagef("FILE is empty: name a backup, or leave it out for the newest")
+			return "", term.Usagef("the argument FILE is empty: specify a backup, or omit the argument to use the newest one")
 		}
 		return path, nil
 	})
@@ -119,7 +119,10 @@ func (s *backupSource) signers(a *cmdutil.App) (signers []string, _ error) {
 		signers = append(signers, recovery.SignersIn(dir)...)
 	}
 	if len(signers) == 0 {
-		return nil, &term.UsageError{Problem: "the signer is missing: set --signer U...", Next: "run it in the cluster directory, which has the keys"}
+		return nil, &term.UsageError{
+			Problem: "cannot verify the backup, because the public key of the signer is missing: set --signer U...",
+			Next:    "run it in the cluster directory, which has the keys",
+		}
 	}
 	return signers, nil
 }
@@ -137,7 +140,7 @@ func (s *backupSource) findKeys(a *cmdutil.App) error {
 		s.keys = append(s.keys, keys...)
 	}
 	if s.keys == nil {
-		return term.Usagef("--age-identity FILE is missing: the key that can read the backup, which a cluster directory has as secrets/backup.key")
+		return term.Usagef("--age-identity FILE is missing: to decrypt the backup, pass the backup key (secrets/backup.key in the cluster directory)")
 	}
 	return nil
 }
@@ -160,7 +163,8 @@ func openVerifiedBackup(ctx context.Context, a *cmdutil.App, source backupSource
 		return backup.Open(ctx, file, head.Signer)
 	}
 	return nil, bus.E(bus.Invalid, "%s is refused: it is signed by %s, not by %s", file, term.Quote(head.Signer), cmp.Or(source.signer, "a key of your cluster")).
-		WithHint("use the directory and the profile of its cluster; only for a former key that you know as the cluster's: --signer KEY")
+		WithHint("use the cluster directory and profile that this backup belongs to. Only if you are sure that the signer " +
+			"is an old key of your cluster, add --signer KEY")
 }
 
 // openBackup is a backup that is ready to restore.
@@ -203,7 +207,7 @@ func openRestorableBackup(ctx context.Context, a *cmdutil.App, source backupSour
 			return b, err
 		}
 		for _, err := range unlisted {
-			a.WarnAlways("a newer backup may be missed: %v", err)
+			a.WarnAlways("couldn't search every location, so a newer backup may be missed: %v", err)
 		}
 	}
 	b.Restorable, err = source.open(ctx, a, b.catalog)
@@ -259,7 +263,7 @@ func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *reco
 		a.Infof("It holds %s.", choice.Count(s.wanted))
 	}
 	if s.path == "" {
-		a.Infof("For an earlier one, add its name from: %s", catalog.ListCommand())
+		a.Infof("To use an earlier backup, pass its name as an argument. To list them: %s", catalog.ListCommand())
 	}
 	return choice.Restorable, nil
 }

@@ -43,16 +43,18 @@ type backupStateOptions struct {
 func backupStateCommand(a *cmdutil.App) *cli.Command {
 	var o backupStateOptions
 	return &cli.Command{
-		Name: "state", Usage: "copy the control-plane state off-site if it has changed",
-		Description: "Makes a small backup without messages and files, and pipes it into COMMAND, which gets its name in\n" +
-			"UNIBUS_BACKUP_NAME. unibus-backup-state.timer runs this every minute on each node, so that a lost\n" +
-			"site undoes at most five minutes of access changes. restore --state-backup takes the newest file.\n\n" +
+		Name: "state", Usage: "upload a backup of users and permissions if they have changed",
+		Description: "Creates a state backup: a small backup of users, rooms and permissions, without messages or files. It is\n" +
+			"piped to the --exec command, which gets the file name in UNIBUS_BACKUP_NAME.\n\n" +
+			"unibus-backup-state.timer runs this every minute on each node, so that losing the whole cluster loses at\n" +
+			"most five minutes of access changes. To restore those changes, pass the newest file to\n" +
+			"`unibusctl restore` with --state-backup.\n\n" +
 			"   unibusctl --direct backup state --recipients-file backup.key.pub \\\n" +
 			"      --exec 'rclone rcat offsite:unibus/$UNIBUS_BACKUP_NAME'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name:        "exec",
-				Usage:       "shell `COMMAND` that reads the file from stdin, and exits with 0 when it is stored",
+				Usage:       "shell `COMMAND` that uploads its stdin, and exits with code 0 on success",
 				Destination: &o.command.Line,
 			},
 			&cli.DurationFlag{
@@ -61,21 +63,21 @@ func backupStateCommand(a *cmdutil.App) *cli.Command {
 			},
 			&cli.StringFlag{
 				Name: "membership-seed", TakesFile: true,
-				Usage: "`FILE` with the seed of membership-ctrl, instead of ops", Destination: &o.membershipSeed,
+				Usage: "log in with the membership service's seed `FILE` (membership-ctrl.nk) instead of the operator key", Destination: &o.membershipSeed,
 			},
-			&cli.StringSliceFlag{Name: "recipient", Usage: "age recipient `age1...` that can read the backup (repeat)"},
+			&cli.StringSliceFlag{Name: "recipient", Usage: "encrypt the backup to the age public key `age1...` (repeat)"},
 			&cli.StringFlag{
 				Name: "recipients-file", TakesFile: true, EnvVars: []string{"UNIBUS_BACKUP_RECIPIENTS"},
-				Usage: "`FILE` with one recipient a line", Destination: &o.recipientsFile,
+				Usage: "encrypt the backup to the age public keys in `FILE`, one per line", Destination: &o.recipientsFile,
 			},
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
-				Usage: "`FILE` that remembers what is copied while the cluster is below level 8", Destination: &o.cursorFile,
+				Usage: "`FILE` for tracking uploads; only used before storage format version 8", Destination: &o.cursorFile,
 			},
-			&cli.BoolFlag{Name: "always", Usage: "copy even if nothing has changed, to try a new command", Destination: &o.always},
+			&cli.BoolFlag{Name: "always", Usage: "upload even if nothing has changed, for example to test a new command", Destination: &o.always},
 			&cli.BoolFlag{
 				Name:  "disable",
-				Usage: "copy nothing, and end the alert about uncopied changes; stop the timers first", Destination: &o.disable,
+				Usage: "turn off the alert about overdue state backups, without uploading; stop the timers first", Destination: &o.disable,
 			},
 		},
 		Action: func(c *cli.Context) error {
@@ -83,7 +85,7 @@ func backupStateCommand(a *cmdutil.App) *cli.Command {
 			case o.disable && (c.IsSet("exec") || o.always):
 				return term.Usagef("--disable copies nothing: leave out --exec and --always")
 			case !o.disable && strings.TrimSpace(o.command.Line) == "":
-				return term.Usagef("--exec COMMAND is missing or empty: the command that stores the file")
+				return term.Usagef("--exec COMMAND is missing or empty: specify the shell command that uploads the backup")
 			case o.command.Timeout <= 0:
 				return term.Usagef("--exec-timeout must be a positive duration, such as 90s")
 			}
@@ -148,7 +150,8 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 		return err
 	}
 	if v.Copied && level < stream.Level8 {
-		a.WarnAlways("this cluster has level %d: until unibusctl cluster rollout finish, each node copies every change, and no alert watches that", level)
+		a.WarnAlways("this cluster still uses storage format version %d, so every node uploads each change and no alert reports "+
+			"missed uploads. To complete the upgrade, run: unibusctl cluster rollout finish", level)
 	}
 	return printStateBackup(a, v)
 }
@@ -208,7 +211,7 @@ func printStateBackup(a *cmdutil.App, result backup.StateResult) error {
 func stateBackupFlags(source *backupSource) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
-			Name: "state-backup", TakesFile: true, Usage: "take users, rooms, members and room keys from this newer `FILE` of backup state",
+			Name: "state-backup", TakesFile: true, Usage: "restore users, rooms, members and room keys from this newer state backup `FILE`",
 			Action: func(_ *cli.Context, path string) error {
 				source.statePath = path
 				if path == "" { // an unset variable must not restore last night's access
@@ -219,7 +222,7 @@ func stateBackupFlags(source *backupSource) []cli.Flag {
 		},
 		&cli.StringFlag{
 			Name:  "state-signer",
-			Usage: "public key `U...` that must have signed the state backup; default: as for the backup", Destination: &source.stateSigner,
+			Usage: "require a state backup signed by the public key `U...`; default: the same as for the main backup", Destination: &source.stateSigner,
 		},
 	}
 }

@@ -19,13 +19,16 @@ func BootstrapCommand(a *cmdutil.App) *cli.Command {
 	var o bootstrapOptions
 	return &cli.Command{
 		Name: "bootstrap", Usage: "register the first admin of a new cluster",
-		Description: "Needs --direct and the ops seed. Refused if a user exists or has ever existed. If several\n" +
-			"run at once, exactly one succeeds.\n\n" +
+		Description: "Creates the first admin on a cluster that you installed manually. You must use --direct, which logs in\n" +
+			"with the operator key (ops.nk).\n\n" +
+			"To generate a key for the admin, use --out. To register an existing public key, use --sign-pub.\n\n" +
+			"The command fails if the cluster has ever had a user. If several people run it at the same time, exactly\n" +
+			"one succeeds.\n\n" +
 			"   unibusctl --direct bootstrap --handle admin --out admin.nk\n" +
 			"   unibusctl --direct bootstrap --handle admin --sign-pub UA...",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "handle", Required: true, Usage: "short `NAME` of the admin",
+				Name: "handle", Required: true, Usage: "`NAME` to use as the admin's username",
 				Action: cmdutil.ParseInto(&o.handle, bus.ParseHandle),
 			},
 			&cli.StringFlag{Name: "sign-pub", Usage: "public `KEY`, 64 hex digits or U...", Destination: &o.publicKey},
@@ -40,7 +43,7 @@ func BootstrapCommand(a *cmdutil.App) *cli.Command {
 			}
 			if !a.Settings.Direct {
 				return &term.UsageError{
-					Problem: "bootstrap needs --direct and the ops seed",
+					Problem: "bootstrap needs --direct and the ops seed (the operator key, ops.nk)",
 					Next:    a.Command + " --direct ..., with --ops-seed FILE",
 				}
 			}

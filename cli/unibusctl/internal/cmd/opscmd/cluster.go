@@ -48,16 +48,18 @@ func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "reload", Usage: "reload the NATS servers' configuration, one at a time",
-		Description: "It installs no file: to change the configuration, use cluster apply.\n" +
-			"After a change of a key in accounts.conf or of a server tag, a reload closes the user connections of\n" +
-			"that server; the clients reconnect. Before the next server, the command waits until the server has\n" +
-			"applied its configuration, every node is ready, and the clients are back. It stops at the first\n" +
-			"server that fails. Continue with --node and the remaining nodes.\n\n" +
-			"   unibusctl cluster reload --sys-seed secrets/sys.nk\n   unibusctl cluster reload --node n2 --node n3 --yes",
+		Description: "Tells each NATS server to reload the configuration already on its disk. To install a changed\n" +
+			"configuration, use `unibusctl cluster apply` instead.\n\n" +
+			"If a server tag or a key in accounts.conf has changed, the reload disconnects that server's clients,\n" +
+			"which then reconnect. Before moving to the next server, the command waits until the configuration is\n" +
+			"loaded, all nodes are ready and the clients are back.\n\n" +
+			"The command stops at the first failure. To resume, list the remaining nodes with --node.\n\n" +
+			"   unibusctl cluster reload --sys-seed secrets/sys.nk\n" +
+			"   unibusctl cluster reload --node n2 --node n3 --yes",
 		Flags: []cli.Flag{
 			cmdutil.SysSeedFlag(&sysSeed),
 			&cli.StringSliceFlag{
-				Name: "node", Usage: "only `NODE` (repeat), in that order; default: all, by name",
+				Name: "node", Usage: "reload only `NODE`, in the order given (repeat); default: all nodes, sorted by name",
 				Action: cmdutil.ParseIntoList(&only, cmdutil.ParseString),
 			},
 			term.DryRunFlag(&dryRun),
@@ -118,15 +120,16 @@ func (o *rolloutOptions) resolve(a *cmdutil.App, scope target.Scope) error {
 func (o *rolloutOptions) applySettings(a *cmdutil.App) (err error) {
 	if a.Settings.OpsSeed == "" {
 		return &term.UsageError{
-			Problem: "the health checks write to every stream, which needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED",
-			Next:    "unibusctl env",
+			Problem: "this command needs the ops seed (the operator key, ops.nk) to test writes to every stream: set --ops-seed " +
+				"FILE or UNIBUS_OPS_SEED",
+			Next: "unibusctl env",
 		}
 	}
 	o.GateTimeout = a.Timeout
 	o.Live = a.OpenLiveAt
 	if o.Endpoints, err = cmdutil.EndpointsWithSysSeed(a, o.sysSeed); err == nil && !term.Exists(o.Endpoints.SysSeed) {
 		err = &term.UsageError{
-			Problem: "only the sys key may ask the servers for their state: set --sys-seed FILE or UNIBUS_SYS_SEED",
+			Problem: "this command needs the system account key (sys.nk) to query the NATS servers: set --sys-seed FILE or UNIBUS_SYS_SEED",
 			Next:    "unibusctl env",
 		}
 	}
@@ -140,7 +143,7 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 			Name: name, Usage: usage,
 			Description: description + "\n\n   unibusctl cluster rollout " + name + " --inventory nodes.env --yes",
 			Flags: append(gateFlags(&o),
-				&cli.StringFlag{Name: "from", Usage: "continue with this `NODE`; skip those before it", Destination: &o.From}),
+				&cli.StringFlag{Name: "from", Usage: "resume from `NODE`, skipping the nodes before it", Destination: &o.From}),
 			Action: func(c *cli.Context) error {
 				if err := o.resolve(a, target.Deployed); err != nil {
 					return err
@@ -153,19 +156,29 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 		}
 	}
 	return &cli.Command{
-		Name: "rollout", Usage: "restart or reload node by node; finish an upgrade",
-		Description: "For a change or an upgrade, cluster apply chooses between reload and restart for you. A rollout takes the\n" +
-			"nodes in the order of the inventory. Before each node all others must be healthy, and after it all nodes;\n" +
-			"otherwise it stops there. Without --yes it only shows the plan. It uses your own ssh.\n\n" +
-			"   unibusctl cluster rollout restart --yes\n   unibusctl cluster rollout finish --yes",
+		Name: "rollout", Usage: "do a rolling restart or reload, or finish an upgrade",
+		Description: "Restarts or reloads the nodes one at a time over ssh, in the order listed in nodes.env. The rollout only\n" +
+			"touches a node if all the others are healthy, and stops if the cluster doesn't become healthy again\n" +
+			"afterwards. Without --yes, it only shows the plan.\n\n" +
+			"To change settings or install a new release, use `unibusctl cluster apply`, which reloads or restarts the\n" +
+			"nodes as needed.\n\n" +
+			"   unibusctl cluster rollout restart --yes\n" +
+			"   unibusctl cluster rollout finish --yes",
 		Subcommands: []*cli.Command{
-			verb("restart", "restart every unit of every node", "After a failure, continue with --from NODE; the error names the node."),
+			verb("restart", "restart all unibus services, one node at a time",
+				"Restarts each node over ssh, and waits for the cluster to be healthy before moving on. Without --yes, it\n"+
+					"only shows the plan.\n\n"+
+					"If the restart fails partway, the error tells you which node to resume from. Fix the problem, then run\n"+
+					"the command again with --from NODE."),
 			verb("upgrade", "restart the services whose files have changed",
-				"Restarts a unit if its program, environment or server configuration was replaced since it started.\n"+
-					"Repeat the same command to continue."),
+				"Restarts each service whose binary, environment or server configuration has changed since it started, one\n"+
+					"node at a time. Without --yes, it only shows the plan.\n\n"+
+					"If the command is interrupted, run it again to continue."),
 			verb("reload", "reload configuration and certificates on every node",
-				"A changed key in accounts.conf, or server tag, disconnects the users of that server; they come back. A\n"+
-					"configuration that runs already is not loaded again."),
+				"Reloads the nodes one at a time, skipping any configuration that is already loaded. Without --yes, it\n"+
+					"only shows the plan.\n\n"+
+					"If a server tag or a key in accounts.conf has changed, the reload disconnects that server's clients,\n"+
+					"which then reconnect."),
 			clusterFinishCommand(a),
 		},
 	}
@@ -175,10 +188,11 @@ func clusterForgetCommand(a *cmdutil.App) *cli.Command {
 	var node, sysSeed string
 	return &cli.Command{
 		Name: "forget", ArgsUsage: "NODE", Usage: "remove a dead node from the cluster",
-		Description: "The servers remove the node from the cluster, and changes that take access away are then confirmed\n" +
-			"without it. If the node still runs, clients may stay connected to it: forget a node only if it is\n" +
-			"certainly off. With two nodes left, the loss of one more stops the bus. Add a node, with this name\n" +
-			"or another, that has an EMPTY store directory.\n\n" +
+		Description: "Removes a permanently failed node, so that revocations no longer wait for that node to confirm them. Only\n" +
+			"do this if you are sure that the node is off. If it is still running, revoked clients may stay connected\n" +
+			"to it.\n\n" +
+			"With two nodes left, one more failure stops the cluster, so add a replacement soon. The new node can\n" +
+			"reuse the old name, but its store directory must be EMPTY.\n\n" +
 			"   unibusctl cluster forget n3 --sys-seed secrets/sys.nk",
 		Flags:  []cli.Flag{cmdutil.SysSeedFlag(&sysSeed)},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&node, parseNode)),

@@ -12,11 +12,12 @@ func clusterAcceptDiskCommand(a *cmdutil.App) *cli.Command {
 	var o rolloutOptions
 	var node string
 	return &cli.Command{
-		Name: "accept-disk", ArgsUsage: "NODE", Usage: "start a node whose disk is missing or was exchanged",
-		Description: "A node whose store was on a mount of its own does not start without that mount. Mount it, and the node\n" +
-			"starts by itself, also with a new disk. A node whose store is exchanged while it runs kills its\n" +
-			"server, and keeps it stopped. This command shows what has happened and which streams may be harmed.\n" +
-			"After a confirmation, the server starts on the files that it finds now. No file is moved or deleted.\n\n" +
+		Name: "accept-disk", ArgsUsage: "NODE", Usage: "let a node start after its data disk was removed or swapped",
+		Description: "To protect your data, a node won't start if its separate data disk isn't mounted. Usually you only need\n" +
+			"to mount the disk, or a new one, and the node starts automatically. A node also kills its NATS server and\n" +
+			"keeps it stopped if the store is swapped while it is running.\n\n" +
+			"Use this command to start the node anyway, with the files that are there now. It shows what happened and\n" +
+			"which streams may be affected, then asks for confirmation. No files are moved or deleted.\n\n" +
 			"   unibusctl cluster accept-disk n2",
 		Flags:  nodeAccessFlags(&o),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),

@@ -39,19 +39,24 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 	var o applyOptions
 	flags := []cli.Flag{
 		term.DryRunFlag(&o.DryRun),
-		&cli.BoolFlag{Name: "check", Usage: "change nothing; exit code 1 if the nodes differ from the files", Destination: &o.Check},
-		&cli.BoolFlag{Name: "programs", Usage: "also install the programs of this release, or those of --bin", Destination: &o.Programs},
+		&cli.BoolFlag{Name: "check", Usage: "only compare, and exit with code 1 if the nodes differ from your files", Destination: &o.Check},
+		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin", Destination: &o.Programs},
 		overwriteFlag(&o.Overwrite),
 		skipChecksFlag(&o.SkipsChecks),
 		ignoreIncompleteFlag(&o.IgnoresIncomplete),
 	}
 	return &cli.Command{
-		Name: "apply", Usage: "make the nodes match nodes.env and nats.conf",
-		Description: "Shows what would change and whom that disconnects, and asks. It reloads where that is enough, and otherwise\n" +
-			"restarts one node at a time. It refuses to undo a change that this directory has not seen. After an\n" +
-			"interruption, repeat it. While a node is down it restarts nothing, and exits with 3 unless it has only\n" +
-			"raised limits. Commit nodes.env.seen together with nodes.env.\n\n" +
-			"   unibusctl cluster apply\n   unibusctl cluster apply --check\n   unibusctl cluster apply --programs",
+		Name: "apply", Usage: "apply changes in nodes.env and nats.conf to the nodes",
+		Description: "Run this after editing nodes.env or nats.conf. It shows what will change and who will be disconnected,\n" +
+			"then asks for confirmation. Nodes are reloaded if possible, and otherwise restarted one at a time. If the\n" +
+			"command is interrupted, run it again. To upgrade unibus, add --programs.\n\n" +
+			"The command won't undo changes that another operator has applied since you last fetched or applied the\n" +
+			"files. It tracks this in nodes.env.seen, so commit that file together with nodes.env.\n\n" +
+			"If a node is down, no nodes are restarted. The command then exits with code 3, unless your change only\n" +
+			"raises limits.\n\n" +
+			"   unibusctl cluster apply\n" +
+			"   unibusctl cluster apply --check\n" +
+			"   unibusctl cluster apply --programs",
 		Flags: append(flags, append(o.flags(), o.programFlags()...)...),
 		Action: func(c *cli.Context) error {
 			if err := o.resolve(a, target.Deployed); err != nil {
@@ -63,7 +68,9 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 }
 
 func overwriteFlag(to *bool) cli.Flag {
-	return &cli.BoolFlag{Name: "overwrite", Usage: "also undo changes that this directory has not seen", Destination: to}
+	return &cli.BoolFlag{Name: "overwrite",
+		Usage:       "apply your files even if that undoes changes made from another copy of the cluster directory",
+		Destination: to}
 }
 
 // applyCluster plans, asks and applies.
@@ -147,10 +154,10 @@ func reportApplied(a *cmdutil.App, o applyOptions, run *rollout.Application) err
 		return &term.OutcomeError{Err: err}
 	}
 	if behind := run.Plan.Behind(); len(behind) > 0 {
-		a.WarnAlways("%s is behind, and lacks this change. When it is back: unibusctl cluster apply", strings.Join(behind, " and "))
+		a.WarnAlways("%s is behind: this change couldn't be applied there. When it is back online, run: unibusctl cluster apply", strings.Join(behind, " and "))
 	}
 	if run.AwaitsFinish() {
-		a.Infof("The upgrade is not finished, so you can still go back. To finish it: unibusctl cluster rollout finish")
+		a.Infof("The upgrade is not finished, so you can still roll back. To finish it: unibusctl cluster rollout finish")
 	}
 	return printApplyResult(a, o, newApplyResult(run, true), describeApplied(o, run))
 }

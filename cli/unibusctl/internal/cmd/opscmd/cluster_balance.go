@@ -18,10 +18,13 @@ func clusterBalanceCommand(a *cmdutil.App) *cli.Command {
 	var busSeed string
 	var dryRun bool
 	return &cli.Command{
-		Name: "balance", Usage: "spread the leaders of all streams over the nodes",
-		Description: "Covers the control plane, the rooms and every application account, and needs the ops seed. It moves one\n" +
-			"leader at a time, and only to a current replica. Writes to that stream pause for a moment. Consumers keep\n" +
-			"their leaders. Exit code 3 if a leader did not move; repeat the command then.\n\n" +
+		Name: "balance", Usage: "spread stream leaders evenly across the nodes",
+		Description: "Use this when one node leads most streams, for example after a restart. It covers application streams,\n" +
+			"rooms and unibus's internal streams, but doesn't move consumer leaders. You need the operator key\n" +
+			"(ops.nk).\n\n" +
+			"Leaders move one at a time, and only to an up-to-date replica. Writes to a stream pause briefly while its\n" +
+			"leader moves.\n\n" +
+			"If a leader fails to move, the command exits with code 3. Run it again to retry.\n\n" +
 			"   unibusctl cluster balance --yes",
 		Flags:  []cli.Flag{cmdutil.BusSeedFlag(&busSeed), term.DryRunFlag(&dryRun)},
 		Action: func(c *cli.Context) error { return runClusterBalance(c.Context, a, busSeed, dryRun) },
@@ -31,7 +34,10 @@ func clusterBalanceCommand(a *cmdutil.App) *cli.Command {
 func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryRun bool) error {
 	reach := a.Endpoints()
 	if reach.OpsSeed == "" {
-		return &term.UsageError{Problem: "moving leaders needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
+		return &term.UsageError{
+			Problem: "moving leaders needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Next:    "unibusctl env",
+		}
 	}
 	busSeed, err := cmdutil.FindBusSeed(busSeed, reach.OpsSeed, "")
 	if err != nil {

@@ -18,10 +18,13 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 	var busSeed string
 	return &cli.Command{
 		Name: "convert", ArgsUsage: "[FILE]", Usage: "convert the data of a pre-release build (3fdae2c)",
-		Description: "Its services must have stopped; the servers of this release run on its data. Users, rooms, messages,\n" +
-			"files, invites and the audit log stay. There is no way back but a copy of the data. With FILE, a backup\n" +
-			"of that build, they come into this cluster without invites and the older audit log. After an\n" +
-			"interruption, repeat the command to continue.\n\n" +
+		Description: "Converts data written by the pre-release build 3fdae2c to the current format. This can't be undone, so\n" +
+			"copy the data first.\n\n" +
+			"To convert in place, stop the old build's services, start this release's NATS servers on the same data,\n" +
+			"and run the command. Users, rooms, messages, files, invites and the audit log are kept.\n\n" +
+			"To import a backup from that build instead, pass it as FILE. Backups don't include invites or the old\n" +
+			"audit log.\n\n" +
+			"If the command is interrupted, run it again to continue.\n\n" +
 			"   unibusctl --direct cluster convert\n" +
 			"   unibusctl --direct cluster convert unibus.backup --signer U... --age-identity backup.key",
 		Flags:  append(backupReadFlags(&from), cmdutil.BusSeedFlag(&busSeed)),
@@ -33,7 +36,8 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 			err := runRestore(c.Context, a, from,
 				backup.Options{Contents: backup.Contents{Messages: true, Files: true}, Merge: true}, busSeed)
 			if err == nil {
-				a.Infof("invites and the audit log up to the backup are not in it: make the invites again, and keep the old data if you need that audit")
+				a.Infof("The backup doesn't include invites, or the audit log up to that time. Create the invites again, and keep " +
+					"the old data if you need its audit log.")
 			}
 			return err
 		},
@@ -56,7 +60,7 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 	if busSeed, err = cmdutil.FindBusSeed(busSeed, a.Settings.OpsSeed, "unibusctl cluster convert --help"); err != nil {
 		return err
 	}
-	if err := a.Confirm("convert the data? The only way back is a copy made beforehand"); err != nil {
+	if err := a.Confirm("convert the data? You can only undo this if you have made a copy"); err != nil {
 		return err
 	}
 	rooms, err := cmdutil.DialMembership(a, busSeed)(ctx)

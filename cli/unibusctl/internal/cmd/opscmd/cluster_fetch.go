@@ -38,10 +38,15 @@ type clusterFetchResult struct {
 func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 	var o clusterFetchOptions
 	return &cli.Command{
-		Name: "fetch", Usage: "get the files that were last applied, and see by whom",
-		Description: "Writes nodes.env, nats.conf and nodes.env.seen from the newest record on any node, and keeps a copy of\n" +
-			"each file that it replaces. It needs only ssh, changes no node, and fetches no key.\n\n" +
-			"   unibusctl cluster fetch\n   unibusctl cluster fetch --dry-run\n   unibusctl cluster fetch --from root@bus1.lan",
+		Name: "fetch", Usage: "download the cluster's current settings and show who changed them",
+		Description: "Use this to pick up changes that another operator has applied. It downloads the most recently applied\n" +
+			"nodes.env and nats.conf from the nodes, and records their revision in nodes.env.seen. It keeps a copy of\n" +
+			"each local file that it replaces.\n\n" +
+			"You only need ssh access. If you don't have nodes.env yet, specify a node with --from. The command\n" +
+			"doesn't download keys or change anything on the nodes.\n\n" +
+			"   unibusctl cluster fetch\n" +
+			"   unibusctl cluster fetch --dry-run\n" +
+			"   unibusctl cluster fetch --from root@bus1.lan",
 		Flags: []cli.Flag{
 			term.DryRunFlag(&o.dryRun),
 			fromFlag(&o.from),
@@ -60,7 +65,7 @@ func fromFlag(logins *[]string) cli.Flag {
 		return login, nil
 	}
 	return &cli.StringSliceFlag{
-		Name: "from", Usage: "your ssh login `USER@HOST` to a node; that user is tried on the others (repeat)",
+		Name: "from", Usage: "connect to a node over ssh as `USER@HOST`, and try the same user on the other nodes (repeat)",
 		Action: func(c *cli.Context, values []string) error {
 			return cmdutil.ParseIntoList(logins, parse)(c, slices.DeleteFunc(values, func(v string) bool { return v == "" }))
 		},
@@ -80,8 +85,8 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 		return err
 	}
 	if record == nil {
-		return bus.E(bus.NotFound, "the nodes have no record yet of what was applied").
-			WithHint("the operator with the newest files creates it with: unibusctl cluster apply")
+		return bus.E(bus.NotFound, "nothing to fetch: the nodes have no record yet of what was applied to them").
+			WithHint("ask the operator with the newest nodes.env to run: unibusctl cluster apply")
 	}
 	recorded, err := inventory.Parse("the recorded inventory", []byte(record.Inventory))
 	if err != nil {
@@ -100,7 +105,8 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 		result.Done = true
 	}
 	if last := record.Last().Changes; len(last) > 0 && last[0].Item.Kind() == applied.Rollback {
-		a.WarnAlways("the last change was a rollback, and these files still have what it has undone")
+		a.WarnAlways("the last change was a rollback, but the fetched files still contain the settings that were rolled back. " +
+			"Review them before you apply them.")
 	}
 	if a.JSON {
 		return a.Print(result, nil)
@@ -160,7 +166,7 @@ func printFetched(a *cmdutil.App, result clusterFetchResult) error {
 		return a.Printf("Nothing was changed.")
 	}
 	for _, name := range result.Copies {
-		a.Infof("Your former file is %s, with any edit that you have not applied.", name)
+		a.Infof("Your previous file, including any unapplied edits, was saved as %s.", name)
 	}
 	return a.Printf("This directory has revision %d.", result.Revision)
 }

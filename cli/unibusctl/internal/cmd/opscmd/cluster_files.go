@@ -28,23 +28,23 @@ type clusterFiles struct {
 func (f *clusterFiles) flags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.InventoryFlag(&f.Inventory),
-		&cli.StringFlag{Name: "secrets", Usage: "`DIR` of the keys; default: secrets, beside the inventory", Destination: &f.Secrets},
-		&cli.StringFlag{Name: "pki", Usage: "`DIR` of the certificates; default: pki, beside the inventory", Destination: &f.PKI},
+		&cli.StringFlag{Name: "secrets", Usage: "`DIR` containing the cluster's keys; default: secrets, next to nodes.env", Destination: &f.Secrets},
+		&cli.StringFlag{Name: "pki", Usage: "`DIR` containing the certificates; default: pki, next to nodes.env", Destination: &f.PKI},
 		f.sshFlag(),
 	}
 }
 
 func (f *clusterFiles) sshFlag() cli.Flag {
-	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &f.SSHConfig}
+	return &cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "ssh configuration `FILE`, passed to ssh -F", Destination: &f.SSHConfig}
 }
 
 // programFlags returns the flags of a command that installs programs.
 func (f *clusterFiles) programFlags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes; default: those of this release", Destination: &f.Bin},
+		&cli.StringFlag{Name: "bin", Usage: "`DIR` containing the binaries to install; default: this release's binaries", Destination: &f.Bin},
 		&cli.StringFlag{ // it has no Value, because a directory that the operator names must exist
 			Name: "units", Destination: &f.Units,
-			Usage: "`DIR` of the systemd units (default " + deploy.DefaultUnitsDir + "); without one, those of this release",
+			Usage: "`DIR` containing the systemd units (default " + deploy.DefaultUnitsDir + "); if the default is missing, this release's units are used",
 		},
 	}
 }

@@ -30,15 +30,16 @@ type finishUpgradeResult struct {
 func clusterFinishCommand(a *cmdutil.App) *cli.Command {
 	var without []string
 	return &cli.Command{
-		Name: "finish", Usage: "finalize an upgrade; no node can be rolled back after it",
-		Description: "After an upgrade the cluster goes on writing as the older release did, so that any node can go back.\n" +
-			"This command ends that, and new features begin. It refuses while a node runs an older release.\n" +
-			"Without --yes it changes nothing.\n\n" +
+		Name: "finish", Usage: "finalize an upgrade, after which you can't roll back",
+		Description: "After an upgrade, the cluster keeps using the old storage format so that you can roll back. Run this\n" +
+			"command when you are satisfied with the new release. It switches to the new format and enables the new\n" +
+			"features. You can't roll back any node afterwards.\n\n" +
+			"All nodes must be running the new release. Without --yes, the command only shows what would change.\n\n" +
 			"   unibusctl cluster rollout finish --yes",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{
 				Name:   "without",
-				Usage:  "although `NODE` is down (repeat); it needs the new release to serve again",
+				Usage:  "finish even though `NODE` is down; it must be upgraded before it can serve again (repeat)",
 				Action: cmdutil.ParseIntoList(&without, cmdutil.ParseString),
 			},
 		},
@@ -49,7 +50,7 @@ func clusterFinishCommand(a *cmdutil.App) *cli.Command {
 func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) error {
 	if a.Settings.OpsSeed == "" {
 		return &term.UsageError{
-			Problem: "finishing an upgrade needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Problem: "finishing an upgrade needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
 			Next:    "unibusctl env",
 		}
 	}
@@ -102,7 +103,7 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 // still runs an older release, which would then have to stop, or if a node is down and not named by --without.
 func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 	if len(upgrade.Older) > 0 {
-		return bus.E(bus.Conflict, "%s run an older release, which would stop working", strings.Join(upgrade.Older, ", ")).
+		return bus.E(bus.Conflict, "cannot finish the upgrade: %s run an older release, which would stop working", strings.Join(upgrade.Older, ", ")).
 			WithHint("unibusctl cluster apply --programs")
 	}
 	for _, n := range without {
@@ -113,7 +114,8 @@ func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 	left := slices.DeleteFunc(slices.Clone(upgrade.Away), func(n string) bool { return slices.Contains(without, n) })
 	if len(left) > 0 {
 		return bus.E(bus.Unavailable,
-			"%s is not serving, so its release is unknown. It can also come back later, with the new release only: --without %s",
+			"%s is not serving, so its release is unknown. Start it first. To finish now and upgrade that node before "+
+				"it rejoins, add --without %s",
 			strings.Join(left, ", "), strings.Join(left, " --without ")).WithHint("unibusctl cluster status")
 	}
 	return nil
@@ -143,6 +145,6 @@ func printFinishResult(a *cmdutil.App, result finishUpgradeResult) error {
 			return err
 		}
 	}
-	a.Infof("Nothing was changed. The same command with --yes does it")
+	a.Infof("Nothing was changed. To finish the upgrade, run the command again with --yes")
 	return nil
 }

@@ -16,11 +16,13 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 	var o rolloutOptions
 	return &cli.Command{
 		Name: "gate", Usage: "wait until it is safe to take one node down",
-		Description: "The gate is open if every node is ready, every stream has three current replicas and accepts a\n" +
-			"write, no node warns of damage, and doctor finds no failure. Exit code 0 when it opens, 3 with the\n" +
-			"reason after --timeout. Without one it waits for as long as a copy advances, and otherwise 120 s.\n" +
-			"For replicas in application accounts it waits until they have the messages from before its start,\n" +
-			"or stand still for 30 s; if one is still not current then, it opens with a warning.\n\n" +
+		Description: "Run this readiness check before maintenance on a node. It waits until all nodes are ready, every stream\n" +
+			"has three up-to-date replicas and accepts writes, no node reports corruption, and `unibusctl doctor`\n" +
+			"finds no failures.\n\n" +
+			"For application streams, it waits until each replica has the messages stored before the check began, or\n" +
+			"has made no progress for 30 seconds. If a replica is still behind then, the check passes with a warning.\n\n" +
+			"Exits with code 0 when the check passes, or prints the reason and exits with code 3 after --timeout. By\n" +
+			"default it waits 120 seconds, or for as long as a replica is making progress copying data.\n\n" +
 			"   unibusctl cluster gate --inventory nodes.env",
 		Flags: gateFlags(&o),
 		Action: func(c *cli.Context) error {

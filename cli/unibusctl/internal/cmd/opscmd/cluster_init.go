@@ -45,32 +45,38 @@ type clusterInit struct {
 func clusterInitCommand(a *cmdutil.App) *cli.Command {
 	c := &clusterInit{app: a, handle: "admin"}
 	return &cli.Command{
-		Name: "init", ArgsUsage: "[HOST...]", Usage: "install a cluster on three machines",
-		Description: "Each HOST is an ssh login, as root or with sudo. Without any, it installs the nodes of nodes.env.\n" +
-			"It checks the machines, shows its plan and asks. Then it makes the inventory, the keys and a recovery\n" +
-			"file, installs and starts the nodes, makes you the first admin, tests the cluster, and backs it up.\n" +
-			"After an interruption, repeat the command. It never overwrites a cluster or a key.\n\n" +
+		Name: "init", ArgsUsage: "[HOST...]", Usage: "install a new cluster on three hosts",
+		Description: "Installs unibus over ssh. Give each HOST as USER@HOST, where the user is root or can use sudo. If you\n" +
+			"don't list any hosts, they are read from an existing inventory file (nodes.env).\n\n" +
+			"The command checks the hosts, shows its plan and asks for confirmation. It then creates nodes.env, the\n" +
+			"cluster's keys and a recovery file (an encrypted copy of the keys). Finally, it installs and starts the\n" +
+			"nodes, makes you the first admin, tests the cluster and takes a backup.\n\n" +
+			"If the command is interrupted, run it again. It never overwrites an existing cluster or key.\n\n" +
 			"   unibusctl cluster init root@bus1 root@bus2 root@bus3 --dir bus\n" +
 			"   unibusctl cluster init --inventory bus/nodes.env",
 		Flags: slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: "dir", Usage: "`DIR` for the inventory and the keys; default: the working directory", Destination: &c.dir},
+			&cli.StringFlag{Name: "dir", Usage: "`DIR` in which to save nodes.env and the keys; default: the current directory", Destination: &c.dir},
 			&cli.StringFlag{Name: "name", Usage: "`NAME` of the cluster, and of your profile; default: unibus", Action: cmdutil.ParseInto(&c.name, parseClusterName)},
-			&cli.StringFlag{Name: "handle", Usage: "your `NAME` as the first admin; default: admin", Action: cmdutil.ParseInto(&c.handle, bus.ParseHandle)},
 			&cli.StringFlag{
-				Name: "route-network", Usage: "`private|public` addresses between the nodes; default: private, if they have any",
+				Name: "handle", Usage: "`NAME` to use as your admin username; default: admin", Action: cmdutil.ParseInto(&c.handle, bus.ParseHandle),
+			},
+			&cli.StringFlag{
+				Name: "route-network", Usage: "`private|public`: which addresses the nodes use to reach each other; default: private, if available",
 				Action: cmdutil.ParseInto(&c.routeNetwork, cmdutil.OneOf("--route-network", "private", "public")),
 			},
 			term.DryRunFlag(&c.dryRun),
-			&cli.BoolFlag{Name: "inventory-only", Usage: "only write the inventory, so that you can edit it first", Destination: &c.inventoryOnly},
+			&cli.BoolFlag{
+				Name: "inventory-only", Usage: "only write nodes.env, so that you can edit it before installing", Destination: &c.inventoryOnly,
+			},
 			skipChecksFlag(&c.skipsChecks),
 		}, c.backups.flags(), c.recovery.flags("recovery-"), c.files.flags(), c.files.programFlags()),
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&c.logins, cmdutil.ParseString)),
 		Action: func(line *cli.Context) error {
 			switch {
 			case c.dir != "" && c.files.Inventory != "":
-				return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
+				return term.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
 			case c.inventoryOnly && c.backups.leavesSite():
-				return term.Usagef("--inventory-only declares no backups: give --backup-place or --backup-command to the run that installs")
+				return term.Usagef("--inventory-only doesn't set up backups: pass --backup-place or --backup-command later, when you install the cluster")
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
 				return &term.UsageError{Problem: "a cluster needs three machines", Next: "on one machine: unibusctl local up"}
 			}
@@ -85,12 +91,12 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 }
 
 func skipChecksFlag(to *bool) cli.Flag {
-	return &cli.BoolFlag{Name: "skip-checks", Usage: "do not check a new machine's system, clock, memory, disk and ports", Destination: to}
+	return &cli.BoolFlag{Name: "skip-checks", Usage: "skip the operating system, clock, memory, disk and port checks on new hosts", Destination: to}
 }
 
 func parseClusterName(s string) (string, error) {
 	if !inventory.IsName(s) {
-		return "", term.Usagef("%s is not a name of up to 32 small letters, digits and dashes", term.Quote(s))
+		return "", term.Usagef("%s is not a valid cluster name: use up to 32 lower-case letters, digits and dashes", term.Quote(s))
 	}
 	return s, nil
 }
@@ -114,14 +120,15 @@ func (c *clusterInit) run(ctx context.Context) error {
 	switch {
 	case c.cluster.HasStarted() && c.newInventory != nil:
 		return bus.E(bus.Conflict, "this cluster is installed already, but %s is missing", c.files.Inventory).
-			WithHint("take it from Git, or: unibusctl cluster fetch")
+			WithHint("restore the file from Git, or download it from a node: unibusctl cluster fetch --from USER@HOST")
 	case c.inventoryOnly:
 		return c.writeInventoryOnly()
 	case c.cluster.HasStarted() && !isUnfinished:
 		return c.reportInstalled(ctx)
 	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)):
 		return bus.E(bus.Conflict, "%s belongs to a cluster that was installed before, and these machines have none of its data", c.files.Inventory).
-			WithHint("to bring it back: unibusctl recovery restore; after deploy stage: unibusctl deploy start; for a new cluster: another --dir")
+			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
+				"unibusctl deploy start; to create a new cluster, choose another --dir")
 	}
 	// Only a file of an interrupted run is known to have these keys.
 	if isOwn := isUnfinished && install.HasFiles(c.files.Secrets); !isOwn {
@@ -183,7 +190,7 @@ func (c *clusterInit) findInventory(ctx context.Context) (err error) {
 	}
 	if len(c.logins) == 0 {
 		return &term.UsageError{
-			Problem: fmt.Sprintf("there is no %s, so name the three machines", c.files.Inventory),
+			Problem: fmt.Sprintf("there is no %s, so you must list the three hosts to install on", c.files.Inventory),
 			Next:    "unibusctl cluster init USER@HOST USER@HOST USER@HOST",
 		}
 	}
@@ -216,7 +223,7 @@ func (c *clusterInit) checkWrittenInventory() error {
 	} {
 		if s.given != "" && s.given != s.written {
 			return bus.E(bus.Conflict, "%s exists already, and has %s %s", inv.Path, s.what, s.written).
-				WithHint("edit that file; or for another cluster: --dir DIR")
+				WithHint("edit that file to match your command, or use --dir DIR to create a separate cluster")
 		}
 	}
 	return c.checkBackupFlags()
@@ -275,7 +282,7 @@ func (c *clusterInit) reportInstalled(ctx context.Context) error {
 		return bus.E(bus.CodeOf(err), "the cluster %s is installed already, but not healthy: %w", name, err).WithHint("unibusctl status")
 	}
 	err := c.printResult(false, "The cluster %s is installed already. Nothing was changed.", name)
-	c.app.Infof("To apply a change of %s: unibusctl cluster apply", c.files.Inventory)
+	c.app.Infof("To apply changes to %s, run: unibusctl cluster apply", c.files.Inventory)
 	return err
 }
 

@@ -24,8 +24,9 @@ func (c *clusterInit) checkBackupFlags() error {
 	if !c.backups.leavesSite() || c.addsBackups() || agrees {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s declares other backups than these flags", c.files.Inventory).
-		WithHint("edit its BACKUP_ lines; if the nodes run: unibusctl cluster apply; then repeat this command")
+	return bus.E(bus.Conflict, "the backup flags conflict with the backup settings in %s", c.files.Inventory).
+		WithHint("edit the BACKUP_ lines in that file. If the nodes are already running, run `unibusctl cluster apply`. " +
+			"Then run this command again")
 }
 
 // tryPlace runs before anything is written here, or installed. Afterwards the first backup tries the place.
@@ -71,7 +72,8 @@ func (c *clusterInit) declareBackups() error {
 func (c *clusterInit) makeFirstBackup(ctx context.Context) error {
 	result, err := makeVerifiedBackup(ctx, c.app, c.files)
 	if err != nil {
-		c.app.Infof("The cluster works. If you correct %s or a secret of the backups, first run: unibusctl cluster apply", c.files.Inventory)
+		c.app.Infof("The cluster works, but its first backup failed. If you fix this by editing %s or the upload credentials, "+
+			"apply the change before retrying: unibusctl cluster apply", c.files.Inventory)
 		return err
 	}
 	c.app.Infof("%s", result.describe().Current())

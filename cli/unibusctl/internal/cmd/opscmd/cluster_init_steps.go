@@ -74,7 +74,7 @@ func (c *clusterInit) runSteps(ctx context.Context, steps []initStep) error {
 			err = step.run(ctx)
 		}
 		if err != nil {
-			c.app.Infof("The installation is not finished. To go on, repeat the command.")
+			c.app.Infof("The installation is not finished. Run the same command again to continue.")
 			return err
 		}
 	}

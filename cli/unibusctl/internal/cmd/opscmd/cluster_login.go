@@ -30,11 +30,14 @@ type clusterLoginOptions struct {
 func clusterLoginCommand(a *cmdutil.App) *cli.Command {
 	var o clusterLoginOptions
 	return &cli.Command{
-		Name: "login", ArgsUsage: "[NODE] [HOST]", Usage: "show or set your own ssh logins to the nodes",
-		Description: "HOST is [USER@]HOST, or an alias of your ssh configuration, which can have a port and a jump host. The\n" +
-			"command tries it, and saves it beside your profiles. It then counts instead of ssh= in the inventory.\n" +
-			"On a node for which you have set none, the users of your other logins are tried first.\n\n" +
-			"   unibusctl cluster login\n   unibusctl cluster login n1 bob@bus1",
+		Name: "login", ArgsUsage: "[NODE] [HOST]", Usage: "show or set how you log in to the nodes over ssh",
+		Description: "Without arguments, shows the ssh login that unibusctl uses for each node.\n\n" +
+			"To use your own login instead of the ssh= setting in nodes.env, specify NODE and HOST. HOST is\n" +
+			"[USER@]HOST, or an alias from your ssh configuration if you need a port or jump host. The login is\n" +
+			"tested, then saved on this computer next to your profiles.\n\n" +
+			"For nodes without a saved login, unibusctl first tries the usernames from your other saved logins.\n\n" +
+			"   unibusctl cluster login\n" +
+			"   unibusctl cluster login n1 bob@bus1",
 		Flags:  []cli.Flag{cmdutil.InventoryFlag(&o.Inventory), o.sshFlag()},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.node, parseNode), cmdutil.StringArg(&o.login)),
 		Action: func(c *cli.Context) error { return runClusterLogin(c.Context, a, o) },

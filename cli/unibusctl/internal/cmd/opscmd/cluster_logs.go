@@ -34,26 +34,34 @@ type clusterLogsOptions struct {
 func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 	var o clusterLogsOptions
 	return &cli.Command{
-		Name: "logs", Usage: "show permission violations and slow consumers, from the servers' logs",
-		Description: "It reads the files of a local cluster, or else the journal of each node of the inventory, by ssh. If it\n" +
-			"cannot read one, it shows the others, and the exit code is 3. Refused logins are in conn problems, and\n" +
-			"the messages of a room in history ROOM. It also shows failed TLS handshakes, too many subscriptions,\n" +
-			"and overloaded streams that have dropped messages.\n\n" +
+		Name: "logs", Usage: "show permission violations and slow consumers from the server logs",
+		Description: "Summarizes client problems in the NATS server logs: permission violations, slow consumers, failed TLS\n" +
+			"handshakes, exceeded subscription limits, and messages dropped by overloaded streams.\n\n" +
+			"It reads each node's journal over ssh, or the log files of a local cluster. If a node's log can't be\n" +
+			"read, it shows the others and exits with code 3.\n\n" +
+			"For rejected logins, use `unibusctl conn problems`. For a room's messages, use `unibusctl history ROOM`.\n\n" +
 			"For the full logs, run on a node: journalctl -u 'unibus-*'\n\n" +
-			"   unibusctl logs\n   unibusctl logs --user billing --since 2d --inventory nodes.env",
+			"   unibusctl logs\n" +
+			"   unibusctl logs --user billing --since 2d --inventory nodes.env",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "user", Usage: "only those of `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName))},
 			&cli.StringFlag{
-				Name: "account", Usage: "only those in the application account `ACCOUNT`",
+				Name: "user", Usage: "show only entries for `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+			},
+			&cli.StringFlag{
+				Name: "account", Usage: "show only entries for the application account `ACCOUNT`",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.account, bus.ParseAppAccount)),
 			},
 			&cli.StringFlag{
-				Name: "since", Value: "1h", Usage: "begin at this `TIME`, or this long ago (90m, 30d)",
+				Name: "since", Value: "1h", Usage: "show entries since `TIME`: a timestamp, or a duration such as 90m or 30d",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.since, a.ParsePastTime)),
 			},
 			cmdutil.InventoryFlag(&o.Inventory),
 			cmdutil.SSHConfigFlag(&o.Access),
-			&cli.StringFlag{Name: "local", TakesFile: true, Usage: "`DIR` of a local cluster, if it is not the one in use", Destination: &o.Access.Local},
+			&cli.StringFlag{
+				Name: "local", TakesFile: true,
+				Usage:       "read the logs of the local cluster in `DIR` instead of the current cluster",
+				Destination: &o.Access.Local,
+			},
 		},
 		Action: func(c *cli.Context) error {
 			if err := o.resolve(a, target.AnyCluster); err != nil {
@@ -99,7 +107,7 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 	}
 	if readErr != nil {
 		a.Warn(readErr)
-		return bus.E(bus.Unavailable, "the log of %s is missing here", strings.Join(report.Missing, ", "))
+		return bus.E(bus.Unavailable, "the results are incomplete, because the log of %s couldn't be read", strings.Join(report.Missing, ", "))
 	}
 	return nil
 }
@@ -120,7 +128,7 @@ func readHandles(ctx context.Context, a *cmdutil.App, wanted string) (map[string
 	case err != nil && notHandle == nil:
 		return nil, err
 	case err != nil:
-		a.Infof("WARNING: cannot look up the handles, so users are shown by their keys: %v", err)
+		a.Infof("WARNING: cannot look up usernames, so users are shown by their keys: %v", err)
 	case notHandle == nil && !isKnown:
 		return nil, bus.E(bus.NotFound, "no user %s", wanted).WithHint("unibusctl user list")
 	}
@@ -129,7 +137,7 @@ func readHandles(ctx context.Context, a *cmdutil.App, wanted string) (map[string
 
 func printServerLogs(a *cmdutil.App, report serverlog.Report, handles map[string]bus.Handle, o clusterLogsOptions) error {
 	for _, node := range report.Cut {
-		a.Infof("WARNING: %s has too many such lines, and only the newest are counted", node)
+		a.Infof("WARNING: %s has too many matching log lines, so only the newest are counted", node)
 	}
 	if a.JSON {
 		return a.Print(report, nil)
@@ -147,10 +155,10 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, handles map[string
 		a.Infof("no permission violations or slow consumers since %s, as far back as the nodes keep their logs", term.FormatTime(&o.since))
 	}
 	if len(leftOut) > 0 {
-		a.Infof("--user shows more of %s", term.JoinFirst(leftOut, 5, len(leftOut)))
+		a.Infof("Some entries for %s are hidden. To see them, add --user USER.", term.JoinFirst(leftOut, 5, len(leftOut)))
 	}
 	if slices.ContainsFunc(leftOut, selftest.IsUser) {
-		a.Infof("unibus tests itself with users named doctor-..., who try what must be refused.")
+		a.Infof("The doctor command creates test users named doctor-..., which cause permission violations on purpose.")
 	}
 	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Subject != "" }); i >= 0 {
 		a.Infof("Next: %s", bus.Command("unibusctl acl explain %s", nameOf(shown[i].NKey)))

@@ -16,14 +16,17 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 	var o rolloutOptions
 	var node, name string
 	return &cli.Command{
-		Name: "recover", ArgsUsage: "NODE", Usage: "recover a damaged stream without the node that is down",
-		Description: "A stream that the nodes suspect of damage waits while a node is down that may have the only good copy.\n" +
-			"Start that node if you can. Otherwise this lets the two others go on with the better of their copies:\n" +
-			"what only the third node has is lost. One of them restarts its server, which stops the bus for some\n" +
-			"seconds. cluster status names the node and the stream.\n\n" +
-			"   unibusctl cluster recover n1 --stream ROOM_ops\n   unibusctl cluster recover n1 --stream shop/ORDERS",
+		Name: "recover", ArgsUsage: "NODE", Usage: "bring a corrupted stream back online while a node is down",
+		Description: "If a stream may be corrupted and a node is down, unibus keeps the stream offline, because that node may\n" +
+			"have the only good copy. Start the missing node if you can.\n\n" +
+			"If you can't, run this command as suggested by `unibusctl status`. NODE is the running node that is\n" +
+			"waiting, not the one that is down. The two remaining nodes continue with the better of their copies, and\n" +
+			"any data that only the missing node has is LOST. One of the two restarts its NATS server, which stops the\n" +
+			"cluster for a few seconds.\n\n" +
+			"   unibusctl cluster recover n1 --stream ROOM_ops\n" +
+			"   unibusctl cluster recover n1 --stream shop/ORDERS",
 		Flags: append(nodeAccessFlags(&o),
-			&cli.StringFlag{Name: "stream", Usage: "the `STREAM` that waits, as cluster status names it", Destination: &name}),
+			&cli.StringFlag{Name: "stream", Usage: "the `STREAM` to recover, as shown by cluster status", Destination: &name}),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),
 		Action: func(c *cli.Context) error {
 			if !isStreamName(name) {
@@ -44,7 +47,7 @@ func nodeAccessFlags(o *rolloutOptions) []cli.Flag {
 		cmdutil.SSHConfigFlag(&o.Access),
 		&cli.StringFlag{
 			Name: "local", EnvVars: []string{"UNIBUS_LOCAL"},
-			Usage: "not over ssh: the nodes run on this machine, in `DIR`; a local profile names it", Destination: &o.Access.Local,
+			Usage: "use the local cluster in `DIR` instead of ssh; not needed with a local cluster's profile", Destination: &o.Access.Local,
 		},
 	}
 }

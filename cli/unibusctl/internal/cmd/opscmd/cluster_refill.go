@@ -16,36 +16,39 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 	var node, busSeed, only string
 	var anyway bool
 	return &cli.Command{
-		Name: "refill", ArgsUsage: "NODE", Usage: "resync a damaged node, or one of its streams, from the others",
-		Description: "First compares the data of all nodes. Refuses unless the two others serve and have the same data. An\n" +
-			"undamaged node stays as it is. The clients of the node move to the others meanwhile. After an\n" +
-			"interruption, repeat the command to continue. With --stream it compares and repairs one replica, and\n" +
-			"ends the node's warning about it. A stream of an application account with fewer than three replicas\n" +
-			"cannot be repaired: it stays as it is, and only the warning ends. --stream _in_doubt_, or _interest_,\n" +
-			"means all replicas that may lack messages: short ones, and interest streams after an empty start.\n\n" +
-			"   unibusctl cluster refill n3\n   unibusctl cluster refill n3 --stream ROOM_ops\n" +
+		Name: "refill", ArgsUsage: "NODE", Usage: "resync a corrupted node or replica from the other nodes",
+		Description: "Replaces a node's corrupted data with a copy from the other two nodes. The command first compares all\n" +
+			"replicas, and only continues if the other two are serving and have identical data. If NODE isn't\n" +
+			"corrupted, nothing changes. Its clients move to the other nodes during the resync. If the command is\n" +
+			"interrupted, run it again.\n\n" +
+			"To repair a single replica and clear the node's warning about it, use --stream. An application stream\n" +
+			"with fewer than three replicas can't be repaired, so only its warning is cleared.\n\n" +
+			"To resync every replica that may be missing messages, use --stream _in_doubt_ (or its alias _interest_).\n" +
+			"This includes interest streams on a node that started with an empty store.\n\n" +
+			"   unibusctl cluster refill n3\n" +
+			"   unibusctl cluster refill n3 --stream ROOM_ops\n" +
 			"   unibusctl cluster refill n3 --stream shop/ORDERS",
 		Flags: append(nodeAccessFlags(&o),
 			cmdutil.SysSeedFlag(&o.sysSeed),
 			cmdutil.BusSeedFlag(&busSeed),
-			&cli.StringFlag{Name: "stream", Usage: "only the replica of this `STREAM`, as cluster status names it", Destination: &only},
+			&cli.StringFlag{Name: "stream", Usage: "resync only this `STREAM`, as shown by cluster status", Destination: &only},
 			&cli.StringFlag{
 				Name:  "from",
 				Usage: "with --stream ACCOUNT/STREAM: copy from this `NODE`, which has the only complete replica", Destination: &o.Source,
 			},
 			&cli.BoolFlag{
 				Name:  "anyway",
-				Usage: "also an undamaged node: overwrites messages that were deleted while it was down", Destination: &anyway,
+				Usage: "resync even if the node isn't corrupted, to overwrite messages that were deleted while it was down", Destination: &anyway,
 			},
 			&cli.BoolFlag{
 				Name:  "discard-last-copies",
-				Usage: "also destroy what only this node has of application accounts", Destination: &o.DiscardsLastCopies,
+				Usage: "resync even if that destroys application data that exists only on this node", Destination: &o.DiscardsLastCopies,
 			},
 		),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("stream") && (anyway || !isStreamName(only)) {
-				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and no --anyway")
+				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and can't be combined with --anyway")
 			}
 			if c.IsSet("from") && (o.Source == node || !strings.Contains(only, "/")) {
 				return term.Usagef("--from needs the name of another node, and --stream ACCOUNT/STREAM")

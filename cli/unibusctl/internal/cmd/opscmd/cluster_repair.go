@@ -32,9 +32,11 @@ const (
 func clusterReplicasCommand(a *cmdutil.App) *cli.Command {
 	var number string
 	return &cli.Command{
-		Name: "replicas", ArgsUsage: "3", Usage: "give every stream three replicas, and verify them",
-		Description: "Afterwards every stream has a leader and two current followers, and accepts writes. A stream that\n" +
-			"differs from its definition in anything else is refused, before any is changed.\n\n" +
+		Name: "replicas", ArgsUsage: "3", Usage: "scale unibus's internal streams to three replicas",
+		Description: "Raises each of unibus's internal streams to three replicas, then checks that it has a leader and two\n" +
+			"up-to-date followers, and accepts writes. You must use --direct, which logs in with the operator key.\n\n" +
+			"If any other setting of a stream differs from what unibus expects, the command fails without changing\n" +
+			"anything.\n\n" +
 			"   unibusctl --direct cluster replicas 3",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&number)),
 		Action: func(c *cli.Context) error {
@@ -79,11 +81,13 @@ func runClusterReplicas(ctx context.Context, a *cmdutil.App) error {
 
 func clusterAcceptCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "accept", Usage: "resume after control-plane state was lost",
-		Description: "When two machines return to old snapshots, or all replicas are damaged, the cluster loses records. Once\n" +
-			"the services notice, they fail closed, to keep revoked users out. After snapshots, first empty the store of\n" +
-			"the third node. Restore a backup with --merge, and repeat with --direct what took access away since:\n" +
-			"see unibusctl help troubleshooting. Then this command makes the services resume.\n\n" +
+		Name: "accept", Usage: "resume service after user and permission records were lost",
+		Description: "The cluster can lose recent user and permission changes if two hosts are reverted to old snapshots, or if\n" +
+			"all replicas are corrupted. Revocations may be among them, so unibus blocks access when it detects this.\n\n" +
+			"If you reverted two hosts, first empty the third node's store. Next, restore a backup with --merge, and\n" +
+			"use --direct to redo every revocation or other removal of access since that backup. Finally, run this\n" +
+			"command to accept the current records and resume service.\n\n" +
+			"For the full procedure, see `unibusctl help troubleshooting`.\n\n" +
 			"   unibusctl --direct user revoke mallory --yes\n" +
 			"   unibusctl --direct cluster accept",
 		Action: func(c *cli.Context) error { return runClusterAccept(c.Context, a) },
@@ -120,11 +124,12 @@ func planAccept(ctx context.Context, a *cmdutil.App, d *cmdutil.DirectBackend) (
 	}
 	if node, in := findLaggingNode(ctx, d.Conn); node != "" {
 		return plan, bus.E(bus.Conflict,
-			"%s does not follow the others in stream %s. If it was just started, repeat the command in a minute. Otherwise its store has diverged, "+
-				"and must be moved away first. Keep it: only it has the node's newer messages, and its streams and consumers with one replica", node, in).
+			"%s does not follow the others in stream %s. If the node has just started, try again in a minute. "+
+				"Otherwise its store has diverged, and must be moved aside first. Don't delete the store: it has the only "+
+				"copy of the node's newer messages, and of its streams and consumers with one replica", node, in).
 			WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 	}
-	plan.Question = "let the services go on? Users whose revoke is lost come in again, unless you have revoked them again"
+	plan.Question = "resume service? Any user whose revocation is lost will regain access, unless you have revoked them again"
 	plan.Terms = []string{lost}
 	return plan, nil
 }
@@ -159,23 +164,27 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 	var o clusterRepairOptions
 	var tokens rescue.TokenChoice
 	return &cli.Command{
-		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate a frozen or lost stream",
-		Description: "A frozen stream can be read but accepts no writes. First the server that leads it must be restarted,\n" +
-			"which often helps. If not, the stream must be recreated. The command copies it to --save from its\n" +
-			"most complete replica, deletes it, recreates it from the copy, and compares. Meanwhile nobody new\n" +
-			"can connect. A stream that accepts writes is refused. If the command is interrupted after the\n" +
-			"deletion, continue with --from. Use --empty for a lost stream only: it recreates that of a room\n" +
-			"(ROOM_<room>) if there is no backup, and any other one before a restore --merge.\n\n" +
+		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate an internal or room stream that is frozen or lost",
+		Description: "A frozen stream can be read but doesn't accept writes. First restart the NATS server that leads the\n" +
+			"stream, which often fixes it.\n\n" +
+			"If the stream is still frozen, use --save FILE. The command saves the most complete replica to FILE,\n" +
+			"deletes the stream, recreates it from FILE and verifies the result. New clients can't connect in the\n" +
+			"meantime. If it is interrupted after the deletion, resume with --from FILE. It won't recreate a stream\n" +
+			"that accepts writes.\n\n" +
+			"If an internal stream is lost, recreate it with --empty, then restore a backup with --merge. For a room's\n" +
+			"stream (ROOM_<room>), use --empty only if you have no backup.\n\n" +
 			"   unibusctl --direct cluster repair users --save FILE\n" +
 			"   unibusctl --direct cluster repair users --from FILE",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "save", TakesFile: true, Usage: "new `FILE` for the copy", Destination: &o.saveFile},
+			&cli.StringFlag{
+				Name: "save", TakesFile: true, Usage: "save a copy of the stream to this new `FILE`, then recreate the stream", Destination: &o.saveFile,
+			},
 			&cli.StringFlag{
 				Name: "from", TakesFile: true, Usage: "recreate a missing stream from the copy in `FILE`",
 				Destination: &o.sourceFile,
 			},
 			reviveTokensFlag(&tokens),
-			&cli.BoolFlag{Name: "empty", Usage: "recreate a lost stream without its records", Destination: &o.empty},
+			&cli.BoolFlag{Name: "empty", Usage: "recreate a lost stream with no data", Destination: &o.empty},
 			cmdutil.SysSeedFlag(&o.sysSeed),
 			cmdutil.BusSeedFlag(&o.busSeed),
 			&cli.BoolFlag{Name: "dry-run", Usage: "only show the state of the stream", Destination: &o.dryRun},
@@ -190,9 +199,9 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 			case o.reviveTokens != nil && o.sourceFile == "":
 				return term.Usagef("--revive-tokens needs --from")
 			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
-				return term.Usagef("--empty cannot be combined with a copy")
+				return term.Usagef("--empty cannot be combined with --save or --from")
 			case ofRoom && !o.dryRun && !o.empty:
-				return term.Usagef("the stream of a room is restored from a backup, or recreated with --empty")
+				return term.Usagef("a room's stream can only be restored from a backup, or recreated with --empty")
 			case ofRoom:
 				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
 			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.sourceFile == ""):
@@ -243,7 +252,7 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 	if err != nil || o.dryRun {
 		return errors.Join(err, printRepair(a, repair))
 	}
-	question := fmt.Sprintf("give room %s an empty stream? Once that has a new message, no backup can bring the old ones back into it", id)
+	question := fmt.Sprintf("give room %s an empty stream? After the room receives a new message, you can no longer restore its old messages into it", id)
 	if err := a.Confirm(question); err != nil {
 		return err
 	}

@@ -21,26 +21,38 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 	var lost string
 	var given inventory.Node
 	flags := []cli.Flag{
-		&cli.StringFlag{Name: "name", Usage: "`NAME` of the new node; default: that of the lost one", Action: cmdutil.ParseInto(&given.Name, parseNode)},
-		&cli.StringFlag{Name: "public", Usage: "its `ADDRESS` for clients; default: that of HOST", Action: cmdutil.ParseInto(&given.Public, parseNodeAddress)},
 		&cli.StringFlag{
-			Name: "private", Usage: "its `ADDRESS` for the other nodes; default: the one in their network",
+			Name: "name", Usage: "`NAME` of the new node; default: the old node's name", Action: cmdutil.ParseInto(&given.Name, parseNode),
+		},
+		&cli.StringFlag{
+			Name:   "public",
+			Usage:  "`ADDRESS` at which clients reach the new node; default: the address of HOST",
+			Action: cmdutil.ParseInto(&given.Public, parseNodeAddress),
+		},
+		&cli.StringFlag{
+			Name: "private", Usage: "`ADDRESS` at which the other nodes reach the new node; default: its address on their network",
 			Action: cmdutil.ParseInto(&given.Private, parseNodeAddress),
 		},
-		&cli.BoolFlag{Name: "move", Usage: "NODE still runs: stop it once the new machine is prepared", Destination: &o.Moves},
-		&cli.BoolFlag{Name: "discard-last-copies", Usage: "with --yes or --move: give up streams that only NODE has", Destination: &o.DiscardsLastCopies},
+		&cli.BoolFlag{Name: "move", Usage: "move a running NODE, stopping it once the new host is prepared", Destination: &o.Moves},
+		&cli.BoolFlag{
+			Name:        "discard-last-copies",
+			Usage:       "with --yes or --move: continue even though streams stored only on NODE will be lost",
+			Destination: &o.DiscardsLastCopies,
+		},
 		term.DryRunFlag(&o.DryRun),
-		&cli.BoolFlag{Name: "programs", Usage: "give all nodes the programs of this release, or those of --bin", Destination: &o.Programs},
+		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin, on all nodes", Destination: &o.Programs},
 		overwriteFlag(&o.Overwrite),
 		skipChecksFlag(&o.SkipsChecks),
 	}
 	return &cli.Command{
-		Name: "replace", ArgsUsage: "NODE HOST", Usage: "replace a lost node, or move one to another machine",
-		Description: "HOST is the [USER@]HOST of the new machine for ssh, at the old address or another. It gets the programs\n" +
-			"of the other nodes, and copies their data while they serve. The command refuses while another node is\n" +
-			"unhealthy, and names the streams that only NODE has. Without --move, NODE must be off, and stay off.\n" +
-			"After an interruption, repeat it.\n\n" +
-			"   unibusctl cluster replace n3 root@host4\n   unibusctl cluster replace n3 root@host4 --name n4\n" +
+		Name: "replace", ArgsUsage: "NODE HOST", Usage: "replace a failed node, or move a node to another host",
+		Description: "Installs a replacement for NODE on HOST, an ssh login in the form [USER@]HOST. The new host can reuse the\n" +
+			"old address. It gets the same binaries as the other nodes, and copies their data while they keep serving.\n\n" +
+			"The other nodes must be healthy. The old node must be off and stay off, unless you use --move to move a\n" +
+			"running node. The plan lists any streams that exist only on NODE, because they will be lost.\n\n" +
+			"If the command is interrupted, run it again.\n\n" +
+			"   unibusctl cluster replace n3 root@host4\n" +
+			"   unibusctl cluster replace n3 root@host4 --name n4\n" +
 			"   unibusctl cluster replace n3 root@host4 --move",
 		Flags:  append(flags, append(o.flags(), o.programFlags()...)...),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&lost, parseNode), cmdutil.StringArg(&given.SSH)),
@@ -60,7 +72,8 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 		return err
 	}
 	if local.IsInventory(o.Inventory) {
-		return bus.E(bus.Conflict, "%s is a cluster on one machine", o.dir()).WithHint("to move it to three: unibusctl local grow --help")
+		return bus.E(bus.Conflict, "%s is a cluster on one machine, so its nodes can't be replaced", o.dir()).
+			WithHint("to move the cluster to three hosts, see: unibusctl local grow --help")
 	}
 	if o.Draft, err = inventory.Open(o.Inventory); err != nil {
 		return err
@@ -84,7 +97,7 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 	o.Lost = old
 	o.Successor = next.Name
 	if o.Moves {
-		o.Question = fmt.Sprintf("move %s to %s? Confirm that nobody starts it on the old machine again", lost, next.SSHHost())
+		o.Question = fmt.Sprintf("move %s to %s? The node must never be started on the old host again", lost, next.SSHHost())
 		return applyCluster(ctx, a, o)
 	}
 	o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes // a person sees them before the question

@@ -26,10 +26,13 @@ import (
 
 func ConfigCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "config", Usage: "make and check the configuration of the nodes",
-		Description: "Keys are made once, on the machine that administers the cluster; each node's configuration is\n" +
-			"rendered from them, the inventory and the PKI, as often as needed and always to the same bytes.\n" +
-			"cluster init and cluster apply do that for you. To change a setting, edit nodes.env or nats.conf, and apply it.\n\n" +
+		Name: "config", Usage: "generate and check node configuration, and rotate keys",
+		Description: "You rarely need these commands, because `unibusctl cluster init` and `unibusctl cluster apply` generate\n" +
+			"the configuration for you. To change a setting, edit nodes.env or nats.conf and run\n" +
+			"`unibusctl cluster apply`.\n\n" +
+			"For a manual installation, create the keys once on the operator's computer. Then render each node's\n" +
+			"configuration from the keys, nodes.env and the certificates. The same inputs always produce the same\n" +
+			"files.\n\n" +
 			"   unibusctl config init --dir secrets\n" +
 			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
 		Subcommands: []*cli.Command{
@@ -43,11 +46,12 @@ func configInitCommand(a *cmdutil.App) *cli.Command {
 	var dir string
 	var force bool
 	return &cli.Command{
-		Name: "init", Usage: "create the service keys, break-glass keys and route password",
-		Description: "DIR gets one file per key, mode 0600, and is all that a cluster keeps secret besides the two CAs:\n" +
-			"back it up, and keep it off the nodes. Whoever holds issuer.nk owns the bus.\n" +
-			"If the keys of a cluster that runs are lost, use config recover instead. --force keeps the former\n" +
-			"keys in DIR/replaced.\n\n" +
+		Name: "init", Usage: "generate the keys and route password for a new cluster",
+		Description: "Writes the service keys, operator keys and route password to --dir, one per file with mode 0600. Apart\n" +
+			"from the two CAs, these are all of the cluster's secrets. Back them up and keep the directory off the\n" +
+			"nodes. Anyone who has issuer.nk has full control of the cluster.\n\n" +
+			"--force replaces existing keys, and saves the old ones in DIR/replaced. If you have lost the keys of a\n" +
+			"running cluster, use `unibusctl config recover` instead.\n\n" +
 			"   unibusctl config init --dir secrets",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "dir", Required: true, Usage: "directory for the keys", Destination: &dir},
@@ -78,14 +82,18 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 	var force bool
 	return &cli.Command{
 		Name: "recover", Usage: "recover lost keys and the route password from a node",
-		Description: "Completes DIR with what the node has. ops.nk and sys.nk are on no node: if they are missing, they are\n" +
-			"recreated, and the servers know them after a restart.\n\n" +
+		Description: "Copies the keys that are missing from your secrets directory from a running node.\n\n" +
+			"The operator key (ops.nk) and system account key (sys.nk) aren't stored on the nodes. If they are\n" +
+			"missing, new ones are generated. They work once you have deployed the configuration and restarted the\n" +
+			"servers.\n\n" +
 			"   unibusctl config recover --secrets secrets --inventory nodes.env --node n1",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "secrets", Required: true, Usage: "`DIR` to complete", Destination: &secrets},
-			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &inventoryPath},
-			&cli.StringFlag{Name: "node", Required: true, Usage: "a `NODE` that runs", Destination: &node},
-			&cli.BoolFlag{Name: "force", Usage: "also replace those that the node does not know", Destination: &force},
+			&cli.StringFlag{Name: "secrets", Required: true, Usage: "secrets `DIR` in which to save the recovered keys", Destination: &secrets},
+			&cli.StringFlag{
+				Name: "inventory", Required: true, TakesFile: true, Usage: "inventory file that lists the nodes (nodes.env)", Destination: &inventoryPath,
+			},
+			&cli.StringFlag{Name: "node", Required: true, Usage: "running `NODE` to copy the keys from", Destination: &node},
+			&cli.BoolFlag{Name: "force", Usage: "also replace local keys that don't match the node's", Destination: &force},
 			cmdutil.SSHConfigFlag(&by),
 			localFlag(&by),
 		},
@@ -119,13 +127,16 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if len(open) > 0 {
-				a.Infof("the replacement of %s was interrupted at an unknown stage. Next: %s; if somebody stole the old one, replace it once more",
+				a.Infof("the rotation of %s was interrupted at an unknown stage. To finish it, run: %s. If the old secret was "+
+					"stolen, rotate it again afterwards.",
 					strings.Join(open, ", "),
 					bus.Command("unibusctl config rotate %s --stage retire ...", open))
 			}
 			if slices.ContainsFunc(got, func(r nodeconf.Recovered) bool { return r.State == "new" }) {
 				warnRecoveryOutdated(a)
-				a.Infof("The servers do not know the new keys yet. Next: unibusctl deploy stage ... --yes; then on one node after the other: systemctl restart unibus-nats unibus-authcallout, and unibusctl cluster wait")
+				a.Infof("The servers do not know the new keys yet. Install them with `unibusctl deploy stage ... --yes`. Then, one " +
+					"node at a time, run `systemctl restart unibus-nats unibus-authcallout` followed by " +
+					"`unibusctl cluster wait`.")
 			} else {
 				warnOfUnknownOperatorKeys(a, secrets, files[nodeconf.AccountsConf])
 			}
@@ -143,8 +154,8 @@ func warnOfUnknownOperatorKeys(a *cmdutil.App, secrets string, accountsConf []by
 	for _, name := range []string{"ops.nk", "sys.nk"} {
 		path := filepath.Join(secrets, name)
 		if key, err := cmdutil.ReadKey(path); err == nil && !strings.Contains(string(accountsConf), key.NKey()) {
-			a.WarnAlways("the node does not know %s. Unless you mean to replace it, get the right one before you deploy: "+
-				"from %s, or with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
+			a.WarnAlways("the node does not know %s, so deploying this key would lock out the other operators. Unless you intend to "+
+				"replace the key, first get the right one from %s, or with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
 		}
 	}
 }
@@ -154,14 +165,15 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 	var out string
 	var dryRun bool
 	return &cli.Command{
-		Name: "render", Usage: "write the configuration of one node",
-		Description: "Writes a node's whole /etc/unibus to --out: nats/, tls/, creds/ and the services' environment files.\n" +
-			"Writes only the files that differ, and lists them; nats/conf.d/local.conf belongs to the operator and\n" +
-			"is never replaced.\n\n" +
+		Name: "render", Usage: "generate the configuration files for one node",
+		Description: "Generates the contents of a node's /etc/unibus in the --out directory: nats/, tls/, creds/ and the\n" +
+			"services' environment files.\n\n" +
+			"Only files that have changed are written and listed. Your own settings in nats/conf.d/local.conf are\n" +
+			"never overwritten.\n\n" +
 			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env",
+				Name: "inventory", Required: true, TakesFile: true, Usage: "inventory file that lists the nodes (nodes.env)",
 				Action: cmdutil.ParseInto(&n.Inventory, inventory.Read),
 			},
 			secretsFlag(&n.Secrets), pkiSourceFlag(&n.PKI),
@@ -169,10 +181,10 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "out", Required: true, Usage: "directory to write", Destination: &out},
 			&cli.StringFlag{
 				Name:  "etc",
-				Usage: "the directory's path on the node, written into the files (default: --out)", Destination: &n.Etc,
+				Usage: "path at which the files will be installed on the node (default: --out)", Destination: &n.Etc,
 			},
 			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &n.State},
-			&cli.BoolFlag{Name: "dry-run", Usage: "name what would change and write nothing", Destination: &dryRun},
+			&cli.BoolFlag{Name: "dry-run", Usage: "list the files that would change, without writing them", Destination: &dryRun},
 		},
 		Action: func(*cli.Context) error {
 			n.Etc = cmp.Or(n.Etc, out)
@@ -220,22 +232,22 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 	var o lint.Options
 	return &cli.Command{
 		Name: "check", Usage: "check a node's configuration before a server loads it",
-		Description: "Runs nats-server -t, and then finds errors that nats-server accepts: settings that stop a server at\n" +
-			"its start, let clients bypass the auth callout, lose data, or do not fit the keys and certificates.\n" +
-			"One line per finding: file:line: what is wrong; fix: how. Exit code 0 ok, 1 warning, 2 critical,\n" +
-			"3 not all could be read or tried.\n\n" +
-			"With --against and the configuration that runs now, it also reports changes that a reload cannot\n" +
-			"apply, that take the node out of its cluster, or that close user connections.\n\n" +
+		Description: "Runs `nats-server -t`, then looks for mistakes that it misses: settings that prevent startup, let clients\n" +
+			"bypass the auth callout, risk data loss, or don't match the keys and certificates. Each problem is\n" +
+			"printed with its file, line and fix.\n\n" +
+			"To check a change, pass the running configuration with --against. The command then also reports changes\n" +
+			"that can't be reloaded, would cut the node off from the cluster, or would disconnect clients.\n\n" +
+			"Exit codes: 0 OK, 1 warning, 2 critical, 3 some checks couldn't run.\n\n" +
 			"   unibusctl config check --dir /etc/unibus\n" +
 			"   unibusctl config check --dir n1 --inventory nodes.env --against n1.old",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "dir", Required: true, Usage: "`DIR` that config render wrote", Destination: &o.Dir},
+			&cli.StringFlag{Name: "dir", Required: true, Usage: "configuration `DIR` to check, as written by config render", Destination: &o.Dir},
 			&cli.StringFlag{
 				Name: "inventory", TakesFile: true,
 				Usage:  "compare names, ports and addresses with `nodes.env`",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.Inventory, inventory.Read)),
 			},
-			&cli.StringFlag{Name: "against", Usage: "the `DIR` that the server runs with now", Destination: &o.RunningDir},
+			&cli.StringFlag{Name: "against", Usage: "compare with the currently running configuration in `DIR`", Destination: &o.RunningDir},
 			&cli.StringFlag{
 				Name: "nats-server", TakesFile: true,
 				Usage: "nats-server `BINARY` (default: beside unibusctl, or on PATH)", Destination: &o.Server,
@@ -252,7 +264,7 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 				}
 			}
 			if s == term.OK && o.Inventory == nil && !a.JSON {
-				a.Infof("Not checked: whether names, ports and addresses are those of the cluster. That needs --inventory.")
+				a.Infof("Not checked: whether the names, ports and addresses match your nodes.env. That needs --inventory.")
 			}
 			return a.ReportCheck(map[string]any{"dir": dir, "status": s, "findings": append(term.Findings{}, findings...)},
 				int(s), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(s.String()), dir, findings.Summary()))
@@ -261,11 +273,11 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 }
 
 func secretsFlag(to *string) cli.Flag {
-	return &cli.StringFlag{Name: "secrets", Required: true, Usage: "directory of config init", Destination: to}
+	return &cli.StringFlag{Name: "secrets", Required: true, Usage: "directory containing the cluster's keys", Destination: to}
 }
 
 func pkiSourceFlag(to *pki.Dir) cli.Flag {
-	return &cli.StringFlag{Name: "pki", Required: true, Usage: "directory of pki init and pki issue", Destination: (*string)(to)}
+	return &cli.StringFlag{Name: "pki", Required: true, Usage: "directory containing the CAs and node certificates", Destination: (*string)(to)}
 }
 
 func secretNames() []string {
@@ -290,20 +302,22 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 	var named [][]nodeconf.Secret
 	return &cli.Command{
 		Name: "rotate", Usage: "rotate a key or the route password, in three stages", ArgsUsage: "SECRET...",
-		Description: "The stages, for issuer and xkey, for the key of a service, ops or sys, and for route-password:\n\n" +
-			"  trust   auth services or servers accept both; routes need only certificates\n" +
-			"  issue   servers, the service or all nodes use the new one\n" +
-			"  retire  the old one is refused; routes require the new password\n\n" +
-			"SECRET is all, or one of: " + strings.Join(secretNames(), ", ") + ".\n" +
-			"Several secrets can go through a stage together. Changes only the secrets directory; `cluster apply`\n" +
-			"brings the stage to the nodes. The next stage is refused until every\n" +
-			"node has the one before, on its disk and running. Without --yes it only shows what it would do.\n\n" +
+		Description: "Replaces a secret while the cluster is running. Run the command once for each --stage, in this order:\n\n" +
+			"  trust   accept the old and new keys; routes rely on certificates alone\n" +
+			"  issue   start using the new secret\n" +
+			"  retire  reject the old key; routes require the new password\n\n" +
+			"SECRET is all, or one or more of: " + strings.Join(secretNames(), ", ") + ".\n\n" +
+			"Each stage only changes your secrets directory, so run `unibusctl cluster apply` after it. You can't\n" +
+			"start the next stage until every node has installed and loaded the previous one. Without --yes, the\n" +
+			"command only shows the plan.\n\n" +
 			"   unibusctl config rotate issuer --stage trust --secrets secrets --pki pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
 		Flags: []cli.Flag{
 			secretsFlag(&o.node.Secrets),
 			stageFlag(&o.stage),
 			pkiSourceFlag(&o.node.PKI),
-			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "nodes.env", Destination: &o.inventory},
+			&cli.StringFlag{
+				Name: "inventory", Required: true, TakesFile: true, Usage: "inventory file that lists the nodes (nodes.env)", Destination: &o.inventory,
+			},
 			cmdutil.SysSeedFlag(&o.sysSeed),
 			cmdutil.SSHConfigFlag(&o.access),
 			localFlag(&o.access),
@@ -343,7 +357,8 @@ func applySecretsStage(a *cmdutil.App, o configRotateOptions) error {
 			return err
 		}
 		if s.Name == "membership-ctrl" && o.stage == pki.StageRetire {
-			a.Infof("The old membership-ctrl has signed the backups so far, and a new recovery file does not accept them: make a new full backup.")
+			a.Infof("Existing backups were signed with the old membership-ctrl key, which a new recovery file won't trust, so " +
+				"make a new full backup.")
 		}
 	}
 	return nil
@@ -390,9 +405,9 @@ func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions)
 	listMadeDirectly(ctx, a, o)
 	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
 	if a.Yes {
-		a.Infof("Next: unibusctl cluster apply. Then go on with the next stage, if one is left")
+		a.Infof("Next: unibusctl cluster apply. Then run the next stage, unless this was the last one (retire).")
 	} else {
-		a.Infof("Nothing was changed. Next: the same with --yes")
+		a.Infof("Nothing was changed. To go ahead, run the same command with --yes")
 	}
 	if a.IsPretty() {
 		return cmdutil.ShowList(a, out, table.Row{"secret", "stage", "state"}, func(s rotatedSecret) table.Row {

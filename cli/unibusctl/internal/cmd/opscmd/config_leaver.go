@@ -21,10 +21,12 @@ func listMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions
 	}
 	notes, err := findMadeDirectly(ctx, a, o)
 	if err != nil {
-		a.WarnAlways("cannot list what was made with --direct, and stays valid. Repeat this command for that: %v", err)
+		a.WarnAlways("cannot list what was created with --direct. That access stays valid after the rotation, so run this "+
+			"command again to review it: %v", err)
 	}
 	if len(notes) > 0 {
-		a.Infof("What operators have made with --direct outlasts the old ops key. If one of them leaves:")
+		a.Infof("Access that operators created with --direct stays valid after the ops key is rotated. If an operator is " +
+			"leaving, review the following:")
 	}
 	for _, note := range notes {
 		a.Infof("%s", note)

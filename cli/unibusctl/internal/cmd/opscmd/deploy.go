@@ -14,38 +14,45 @@ import (
 
 func DeployCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "deploy", Usage: "install on the nodes, over your own ssh",
-		Description: "These are the single steps of `cluster init` and `cluster apply`, and also work while the cluster is down.\n" +
-			"plan only shows the changes. The other commands do the same without --yes. A node is reached as\n" +
-			"`cluster login` shows, by root or by a user who may sudo without a password.\n" +
-			"Only `deploy start` starts units, and it does not restart running ones.\n\n" +
+		Name: "deploy", Usage: "run individual installation steps over ssh",
+		Description: "Normally, `unibusctl cluster init` and `unibusctl cluster apply` run these steps for you. Use them\n" +
+			"directly for a manual installation, or while the cluster is down.\n\n" +
+			"Nothing changes unless you add --yes. Only `unibusctl deploy start` starts services, and it doesn't\n" +
+			"restart those already running.\n\n" +
+			"You need ssh access as root or with passwordless sudo. To see which logins are used, run\n" +
+			"`unibusctl cluster login`.\n\n" +
 			"   unibusctl deploy plan\n" +
 			"   unibusctl deploy stage --yes\n" +
 			"   unibusctl deploy start --yes",
 		Subcommands: []*cli.Command{
 			deployContentCommand(a, deploy.Plan, cli.Command{
-				Name: "plan", Usage: "show what a stage would change on each node, as a diff",
-				Description: "Exit code 0 whether something would change or not. Secrets are named, never shown.\n\n" +
+				Name: "plan", Usage: "show a diff of the files that would change on each node",
+				Description: "Previews what `unibusctl deploy stage` would install. Files that contain secrets are listed without their\n" +
+					"contents. Exits with code 0 whether or not there are changes.\n\n" +
 					"   unibusctl deploy plan",
 			}),
 			deployContentCommand(a, deploy.Stage, cli.Command{
-				Name: "stage", Usage: "install the changed files on each node, with a backup",
-				Description: "All nodes are looked at first, and everything is sent and compared before the first file is replaced\n" +
-					"anywhere: a node out of reach, a full disk or a wrong configuration ends it with nothing done, and so do\n" +
-					"secrets that the nodes do not know, a CA that they have replaced, programs that cannot read the data,\n" +
-					"and files that would undo a change which this directory has not seen.\n" +
-					"After an interruption, repeat the command. Running services use the old files until they are restarted.\n\n" +
+				Name: "stage", Usage: "install changed files on each node, backing up the old ones",
+				Description: "Installs binaries and configuration without restarting anything. Running services use the old files until\n" +
+					"you restart them. If the command is interrupted, run it again.\n\n" +
+					"All files are uploaded and checked on every node before any are replaced. Nothing is installed if a node\n" +
+					"is unreachable, a disk is full, the configuration is invalid, or the binaries can't read the stored data.\n" +
+					"The command also stops if your secrets or CAs don't match the nodes', or if your files would undo a\n" +
+					"change made from another copy of the cluster directory.\n\n" +
 					"   unibusctl deploy stage --yes",
 			}),
 			deployNodesCommand(a, deploy.Start, cli.Command{
-				Name: "start", Usage: "start the staged nodes, now and at every boot",
-				Description: "Running units are not restarted: a new program or setting needs a restart, one node at a time.\n" +
-					"Without --node it waits up to a minute until the nodes are ready.\n\n" +
+				Name: "start", Usage: "start the installed services and enable them at boot",
+				Description: "Run this after `unibusctl deploy stage`. Unless you use --node, it waits up to a minute for the nodes to\n" +
+					"be ready.\n\n" +
+					"Services that are already running aren't restarted. To pick up new binaries or settings, restart them one\n" +
+					"node at a time.\n\n" +
 					"   unibusctl deploy start --yes",
 			}),
 			deployNodesCommand(a, deploy.Status, cli.Command{
-				Name: "status", Usage: "show each unit's state, and whether it needs a restart",
-				Description: "Exit code 0 when every unit of every node runs, else 3. Whether they serve is for cluster status.\n\n" +
+				Name: "status", Usage: "show which services are running or need a restart",
+				Description: "Shows the state of the unibus systemd units on each node. Exits with code 0 if all are running, and 3\n" +
+					"otherwise. To check whether the nodes are serving clients, use `unibusctl status`.\n\n" +
 					"   unibusctl deploy status",
 			}),
 			deployRollbackCommand(a),
@@ -55,7 +62,7 @@ func DeployCommand(a *cmdutil.App) *cli.Command {
 
 func onlyNodesFlag(f *clusterFiles) cli.Flag {
 	return &cli.StringSliceFlag{
-		Name: "node", Usage: "only this `NODE`; may be repeated (default: all)",
+		Name: "node", Usage: "act only on `NODE`; may be repeated (default: all)",
 		Action: cmdutil.ParseIntoList(&f.Only, cmdutil.ParseString),
 	}
 }
@@ -94,15 +101,20 @@ func deployRollbackCommand(a *cmdutil.App) *cli.Command {
 	var to string
 	var uninstall bool
 	return &cli.Command{
-		Name: "rollback", Usage: "undo the last stage",
-		Description: "If a stage was interrupted, its backup is restored first. A rollback makes a backup too, so a second\n" +
-			"rollback undoes the first. Nothing is restarted. If the nodes differ in their last stage, name them.\n" +
-			"If the last change was new certificates, name a backup. --to also undoes the stages after that backup.\n\n" +
+		Name: "rollback", Usage: "put back the files that the last deployment replaced",
+		Description: "Every deployment backs up the files that it replaces. This command restores the latest of those backups,\n" +
+			"starting with that of any interrupted deployment. It doesn't restart anything. A rollback is backed up\n" +
+			"too, so running it twice undoes the rollback.\n\n" +
+			"If the last deployment wasn't the same on all nodes, choose the nodes with --node.\n\n" +
+			"To go further back, choose a backup with --to, which also undoes all later deployments. You must use --to\n" +
+			"if the last change installed new certificates.\n\n" +
 			"   unibusctl deploy rollback --node n1 --yes",
 		Flags: append(f.flags(),
 			onlyNodesFlag(&f),
-			&cli.StringFlag{Name: "to", Usage: "as it was before the backup `ID` (default: the last)", Destination: &to},
-			&cli.BoolFlag{Name: "uninstall", Usage: "also undo the first stage of a node that runs", Destination: &uninstall}),
+			&cli.StringFlag{Name: "to", Usage: "restore the files saved in backup `ID` (default: the last)", Destination: &to},
+			&cli.BoolFlag{Name: "uninstall",
+				Usage:       "allow undoing a running node's initial installation, or removing an account that has streams",
+				Destination: &uninstall}),
 		Action: func(c *cli.Context) error {
 			if err := f.resolve(a, target.Deployed); err != nil {
 				return err

@@ -22,10 +22,13 @@ import (
 func LocalCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "local", Usage: "run a cluster on this machine",
-		Description: "Three nodes run as your own processes, without root. Their keys, data and logs are in one directory.\n" +
-			"One machine is not highly available, but the cluster can grow to three without losing anything.\n" +
-			"This needs Linux.\n\n" +
-			"   unibusctl local up\n   unibusctl local status\n   unibusctl local down",
+		Description: "Runs a three-node cluster on this Linux machine, without root. Its keys, data and logs are kept in one\n" +
+			"directory.\n\n" +
+			"A single machine isn't highly available. You can later move the cluster to three hosts, without losing\n" +
+			"data, using `unibusctl local grow`.\n\n" +
+			"   unibusctl local up\n" +
+			"   unibusctl local status\n" +
+			"   unibusctl local down",
 		Subcommands: []*cli.Command{
 			localUpCommand(a), localDownCommand(a), localStatusCommand(a), localRestartCommand(a), localAccountCommand(a),
 			localShareCommand(a), localGrowCommand(a),
@@ -59,22 +62,25 @@ func openLocalCluster(a *cmdutil.App, dir string, isInUse bool) (*local.Cluster,
 
 func localUpCommand(a *cmdutil.App) *cli.Command {
 	return withLocalCluster(a, cli.Command{
-		Name: "up", Usage: "start three nodes, and make you their admin",
-		Description: "Repeat it after a reboot or an upgrade: it starts what does not run, and restarts what has changed.\n" +
-			"The cluster remembers --host, --listen and --port-offset. Clients use the ports 8470 to 8472 and 4250\n" +
-			"to 4252.\n\n" +
-			"   unibusctl local up\n   unibusctl local up --host bus.corp.net --foreground",
+		Name: "up", Usage: "start a three-node cluster on this machine",
+		Description: "The first run creates a cluster and makes you its admin. Run the command again after a reboot or upgrade:\n" +
+			"it starts any stopped processes and restarts those that have changed.\n\n" +
+			"Clients connect to NATS on ports 4250 to 4252, and to the API on ports 8470 to 8472. To accept clients\n" +
+			"from other hosts, set --host. The values of --host, --listen and --port-offset are remembered for later\n" +
+			"runs.\n\n" +
+			"   unibusctl local up\n" +
+			"   unibusctl local up --host bus.corp.net --foreground",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "host", Usage: "`NAME` or IP address by which clients reach this machine ($UNIBUS_LOCAL_HOST); default: 127.0.0.1",
 			},
 			&cli.StringFlag{
 				Name:  "listen",
-				Usage: "`127.0.0.1|0.0.0.0`: where clients can connect ($UNIBUS_LOCAL_LISTEN); default: everywhere if there is a --host",
+				Usage: "`127.0.0.1|0.0.0.0`: address to listen on ($UNIBUS_LOCAL_LISTEN); default: all interfaces if --host is set",
 			},
 			&cli.StringFlag{Name: "port-offset", Usage: "add `N` to every port: 0, 100, ... 900 ($UNIBUS_PORT_OFFSET)"},
-			&cli.BoolFlag{Name: "no-admin", Usage: "leave a new cluster without users, to restore a backup into it"},
-			&cli.BoolFlag{Name: "foreground", Usage: "stay, restart processes that end, and stop the cluster on Ctrl-C or SIGTERM"},
+			&cli.BoolFlag{Name: "no-admin", Usage: "don't create an admin, so that you can restore a backup into the new cluster"},
+			&cli.BoolFlag{Name: "foreground", Usage: "stay in the foreground, restart processes that exit, and stop the cluster on Ctrl-C or SIGTERM"},
 		},
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		o, err := parseLocalUpOptions(a, c)
@@ -112,7 +118,7 @@ func parseLocalUpOptions(a *cmdutil.App, c *cli.Context) (o local.UpOptions, err
 	if listen, given := setting("listen", "UNIBUS_LOCAL_LISTEN"); listen != "" {
 		o.Listen = listen
 		if listen != "127.0.0.1" && listen != "0.0.0.0" {
-			return o, term.Usagef("%s is neither 127.0.0.1 nor 0.0.0.0: the services of a node connect over loopback", given)
+			return o, term.Usagef("%s is neither 127.0.0.1 nor 0.0.0.0. Use one of these, because a node's services connect to each other over loopback", given)
 		}
 	}
 	if text, given := setting("port-offset", "UNIBUS_PORT_OFFSET"); text != "" {
@@ -135,23 +141,24 @@ func printLocalStart(a *cmdutil.App, s local.Started) error {
 	}
 	if len(s.Nodes) == len(s.APIURLs) {
 		a.Infof("The cluster is up: three nodes on this machine, at %s.", s.APIURLs[0])
-		a.Infof("One machine is not highly available. To grow: unibusctl help one-machine")
+		a.Infof("One machine is not highly available. To move to three hosts, see: unibusctl help one-machine")
 	} else {
 		a.Infof("The cluster is up: %s on this machine, and the others have moved.", term.Pluralize(len(s.Nodes), "node"))
 	}
 	if s.HostErr != nil {
-		a.Infof("WARNING: this machine does not reach the cluster under that name, and so neither does its admin: %v", s.HostErr)
+		a.Infof("WARNING: this machine can't reach the cluster at its --host address, so your admin commands will fail here: %v", s.HostErr)
 	}
 	if s.DeclaresBackups {
 		a.WarnAlways("%s. Remove them, and %s", local.MakesNoBackups, local.BackupAdvice)
 	}
 	if s.IsOldLevel {
-		a.Infof("Its data have the format of an earlier release. To get all new features: unibusctl cluster rollout finish")
+		a.Infof("The cluster still uses the storage format of an earlier release. To enable all new features: unibusctl cluster rollout finish")
 	}
 	inUse := cmp.Or(a.Getenv("UNIBUS_PROFILE"), client.SelectedProfile(a.Getenv))
 	switch {
 	case s.IsEmpty:
-		a.Infof("It has no users. Next: %s", bus.Command("unibusctl --profile %s --direct restore FILE --age-identity backup.key", s.Profile))
+		a.Infof("The cluster has no users. To restore a backup into it: %s",
+			bus.Command("unibusctl --profile %s --direct restore FILE --age-identity backup.key", s.Profile))
 	case a.Getenv(client.CredentialVariable) != "":
 		a.Infof("You still use the credential in %s. To act as the admin, add: %s", client.CredentialVariable, bus.Command("--profile %s", s.Profile))
 	case inUse == s.Profile || inUse == s.Dir:
@@ -162,7 +169,7 @@ func printLocalStart(a *cmdutil.App, s local.Started) error {
 		a.Infof("You still use the profile %s. To act as the admin: %s", inUse, bus.Command("unibusctl profile use %s", s.Profile))
 	}
 	if s.IsNew {
-		a.Infof("Next, for your NATS programs: unibusctl account add shop")
+		a.Infof("Next, for your NATS applications: unibusctl account add shop")
 		a.Infof("Or create a room: unibusctl room create ops --durable")
 		a.Infof("The tutorial shows both: unibusctl help tutorial")
 	}
@@ -174,8 +181,10 @@ func printLocalStart(a *cmdutil.App, s local.Started) error {
 
 func localDownCommand(a *cmdutil.App) *cli.Command {
 	return withLocalCluster(a, cli.Command{
-		Name: "down", Usage: "stop the nodes, and keep their data",
-		Description: "To delete the cluster, remove its directory afterwards.\n\n   unibusctl local down",
+		Name: "down", Usage: "stop the local cluster, keeping its data",
+		Description: "Stops all three nodes. To start them again, run `unibusctl local up`. To delete the cluster permanently,\n" +
+			"remove its directory after stopping it.\n\n" +
+			"   unibusctl local down",
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		wasRunning, err := cluster.Down(c.Context)
 		switch {
@@ -196,7 +205,9 @@ func localDownCommand(a *cmdutil.App) *cli.Command {
 func localStatusCommand(a *cmdutil.App) *cli.Command {
 	return withLocalCluster(a, cli.Command{
 		Name: "status", Usage: "show each process and its health",
-		Description: "Exit code 0 if all are healthy, else 3.\n\n   unibusctl local status",
+		Description: "Lists the local cluster's processes with their PID, port and state. Exits with code 0 if all are healthy,\n" +
+			"and 3 otherwise.\n\n" +
+			"   unibusctl local status",
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		status, unhealthy := cluster.Status(c.Context)
 		if len(status.Processes) == 0 {
@@ -217,7 +228,8 @@ func localRestartCommand(a *cmdutil.App) *cli.Command {
 	var node string
 	return withLocalCluster(a, cli.Command{
 		Name: "restart", ArgsUsage: "NODE", Usage: "restart the processes of one node",
-		Description: "The other two nodes serve meanwhile. It does not wait until the node is ready again.\n\n" +
+		Description: "Restarts one node of the local cluster while the other two keep serving. The command doesn't wait for the\n" +
+			"node to be ready, so check `unibusctl status` before you restart another.\n\n" +
 			"   unibusctl local restart n2",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&node, parseNode)),
 	}, func(c *cli.Context, cluster *local.Cluster) error {
@@ -235,17 +247,22 @@ func localRestartCommand(a *cmdutil.App) *cli.Command {
 func localGrowCommand(a *cmdutil.App) *cli.Command {
 	var o local.GrowOptions
 	return withLocalCluster(a, cli.Command{
-		Name: "grow", Usage: "move the nodes to three machines, one at a time",
-		Description: "The inventory names the machines of n1, n2 and n3, as for deploy. Only n1 may stay on this machine.\n" +
-			"Two nodes serve at any time, and users, rooms, messages and keys stay as they are. The cluster's keys are\n" +
-			"copied beside the inventory. Without --yes it only checks the machines. After a failure, repeat it.\n\n" +
+		Name: "grow", Usage: "move a local cluster to three hosts",
+		Description: "Moves the nodes one at a time, so that two are always serving. Users, rooms, messages and keys are\n" +
+			"preserved.\n\n" +
+			"First write an inventory file (nodes.env) that lists the hosts for n1, n2 and n3. Only n1 may stay on\n" +
+			"this machine. The cluster's keys are copied into the directory that contains the file. For the steps, see\n" +
+			"`unibusctl help one-machine`.\n\n" +
+			"Without --yes, the command only checks the hosts. If the move fails, fix the problem and run it again.\n\n" +
 			"   unibusctl local grow --inventory nodes.env --yes",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "inventory", Required: true, TakesFile: true, Usage: "`FILE` with the three machines", Destination: &o.Inventory},
-			&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "`FILE` for ssh -F", Destination: &o.SSHConfig},
-			&cli.StringFlag{Name: "bin", Usage: "`DIR` of the programs for the nodes, as for cluster init", Destination: &o.Bin},
-			&cli.StringFlag{Name: "units", Usage: "`DIR` of the units, as for cluster init", Destination: &o.Units},
-			&cli.StringFlag{Name: "dead", Usage: "a moved `NODE` whose earlier machine is permanently switched off", Destination: &o.Dead},
+			&cli.StringFlag{
+				Name: "inventory", Required: true, TakesFile: true, Usage: "inventory `FILE` that lists the three hosts", Destination: &o.Inventory,
+			},
+			&cli.StringFlag{Name: "ssh-config", TakesFile: true, Usage: "ssh configuration `FILE`, passed to ssh -F", Destination: &o.SSHConfig},
+			&cli.StringFlag{Name: "bin", Usage: "`DIR` containing the binaries to install; default: this release's binaries", Destination: &o.Bin},
+			&cli.StringFlag{Name: "units", Usage: "`DIR` containing the systemd units, as for cluster init", Destination: &o.Units},
+			&cli.StringFlag{Name: "dead", Usage: "confirm that the host to which `NODE` was previously moved is permanently off", Destination: &o.Dead},
 		},
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		grown, err := cluster.Grow(c.Context, o)
@@ -255,7 +272,7 @@ func localGrowCommand(a *cmdutil.App) *cli.Command {
 		err = term.PrintRows(&a.Console, map[string]any{"done": a.Yes, "nodes": grown.Moves}, grown.Moves,
 			table.Row{"node", "machine", "moved"}, func(m local.Move) table.Row { return table.Row{m.Node, m.SSH, m.Done} })
 		if !a.Yes {
-			a.Infof("Nothing was changed. Next: the same with --yes")
+			a.Infof("Nothing was changed. To go ahead, run the same command with --yes")
 			return err
 		}
 		a.Infof("The cluster runs on three machines. Its keys are now beside %s: back them up.", o.Inventory)
@@ -270,10 +287,12 @@ func localGrowCommand(a *cmdutil.App) *cli.Command {
 func localNodeCommand(a *cmdutil.App) *cli.Command {
 	var words []string
 	return withLocalCluster(a, cli.Command{
-		Name: "node", Hidden: true, ArgsUsage: "ACTION [ARGUMENT...]", Usage: "act on one node, for other programs",
-		Description: "The actions are render, kill NODE, empty NODE, replace NODE STREAM, clear NODE STREAM, recover NODE STREAM,\n" +
-			"retire NODE ROW, show-disk NODE, accept-disk NODE, and server NODE stop or start. They may change in\n" +
-			"any release.\n\n   unibusctl local node kill n3",
+		Name: "node", Hidden: true, ArgsUsage: "ACTION [ARGUMENT...]", Usage: "control one local node (for internal use)",
+		Description: "unibus uses this command in place of systemd and ssh on a local cluster. Its actions may change in any\n" +
+			"release.\n\n" +
+			"The actions are: render, kill NODE, empty NODE, replace NODE STREAM, clear NODE STREAM, recover NODE\n" +
+			"STREAM, retire NODE ROW, show-disk NODE, accept-disk NODE, and server NODE stop or start.\n\n" +
+			"   unibusctl local node kill n3",
 		Before: func(c *cli.Context) error { words = c.Args().Slice(); return nil },
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		if len(words) == 1 && words[0] == "render" {

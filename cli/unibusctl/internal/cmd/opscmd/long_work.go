@@ -59,11 +59,11 @@ func whileAdvancing(ctx context.Context, a *cmdutil.App, work func(context.Conte
 	case err == nil:
 		return nil
 	case longwork.HasStalled(ctx): // err is not wrapped, because it would pass for an interrupt
-		return bus.E(bus.Unavailable, "nothing has advanced for %s: %s", term.FormatDuration(stallTimeout), err.Error()).
+		return bus.E(bus.Unavailable, "gave up after making no progress for %s: %s", term.FormatDuration(stallTimeout), err.Error()).
 			WithHint("unibusctl status, and then repeat the command")
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
-		return bus.E(bus.Unavailable, "the %s of --timeout are over: %s", a.Timeout, err.Error()).
-			WithHint("repeat the command without --timeout, UNIBUS_TIMEOUT and NATS_TIMEOUT: it then runs for as long as it advances")
+		return bus.E(bus.Unavailable, "timed out after %s (--timeout): %s", a.Timeout, err.Error()).
+			WithHint("repeat the command without --timeout, UNIBUS_TIMEOUT and NATS_TIMEOUT, so that it runs for as long as it makes progress")
 	default:
 		return err
 	}

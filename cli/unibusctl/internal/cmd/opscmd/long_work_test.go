@@ -21,9 +21,9 @@ func TestLongWorkEndsWhenItStalls(t *testing.T) {
 		after time.Duration
 		text  string
 	}{
-		0:               {100*time.Hour + 15*time.Minute, "nothing has advanced for 15m: finished streams stay"},
-		time.Hour:       {time.Hour, "the 1h0m0s of --timeout are over: finished streams stay"},
-		200 * time.Hour: {200 * time.Hour, "of --timeout are over"},
+		0:               {100*time.Hour + 15*time.Minute, "gave up after making no progress for 15m: fully restored streams are kept"},
+		time.Hour:       {time.Hour, "timed out after 1h0m0s (--timeout): fully restored streams are kept"},
+		200 * time.Hour: {200 * time.Hour, "timed out after 200h0m0s (--timeout)"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			a := &cmdutil.App{}

@@ -21,8 +21,9 @@ import (
 func MonitoringCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "monitoring", Usage: "set up Prometheus and Grafana",
-		Description: "Prometheus scrapes the nodes over the API's port, with a secret that opens nothing else. That is off\n" +
-			"until the operator turns it on: unibusctl help monitoring.",
+		Description: "Prometheus can scrape each node's API port, using a secret that only gives access to metrics. This is off\n" +
+			"by default. To turn it on, run `unibusctl monitoring config`. For the setup guide, see\n" +
+			"`unibusctl help monitoring`.",
 		Subcommands: []*cli.Command{monitoringConfigCommand(a), monitoringOffCommand(a)},
 	}
 }
@@ -37,7 +38,7 @@ type monitoringOptions struct {
 func (o *monitoringOptions) secretChange() (monitoring.SecretChange, error) {
 	switch {
 	case o.newSecret && o.addSecret:
-		return 0, term.Usagef("--new-secret ends the other secrets, and --add-secret keeps them: choose one")
+		return 0, term.Usagef("--new-secret revokes the existing secrets, and --add-secret keeps them: choose one")
 	case o.newSecret:
 		return monitoring.ReplaceSecrets, nil
 	case o.addSecret:
@@ -49,15 +50,17 @@ func (o *monitoringOptions) secretChange() (monitoring.SecretChange, error) {
 func monitoringConfigCommand(a *cmdutil.App) *cli.Command {
 	var o monitoringOptions
 	return &cli.Command{
-		Name: "config", Usage: "turn on scrapes, and write the files for Prometheus",
-		Description: "Makes a secret, adds its hash to the inventory, and applies that, which needs no restart. Then it writes\n" +
-			"the scrape configuration, alert rules and Grafana dashboards, and tries each scrape. Run it again after\n" +
-			"an upgrade, a new node or a new CA: the secret and your prometheus.yml stay.\n\n" +
-			"   unibusctl monitoring config\n   unibusctl monitoring config --new-secret",
+		Name: "config", Usage: "enable scraping and generate Prometheus and Grafana files",
+		Description: "Generates a secret for scraping metrics, adds its hash to nodes.env and applies the change without\n" +
+			"restarting the nodes. It then writes a Prometheus scrape configuration, alert rules and Grafana\n" +
+			"dashboards, and tests each scrape target.\n\n" +
+			"Run it again after you upgrade, add a node or replace a CA. Your secret and prometheus.yml are kept.\n\n" +
+			"   unibusctl monitoring config\n" +
+			"   unibusctl monitoring config --new-secret",
 		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "out", Usage: "`DIR` for the files; default: monitoring, beside the inventory", Destination: &o.out},
-			&cli.BoolFlag{Name: "new-secret", Usage: "make a new secret, and end all others", Destination: &o.newSecret},
-			&cli.BoolFlag{Name: "add-secret", Usage: "make a new secret, and let the others go on", Destination: &o.addSecret},
+			&cli.StringFlag{Name: "out", Usage: "write the files to `DIR`; default: monitoring, next to nodes.env", Destination: &o.out},
+			&cli.BoolFlag{Name: "new-secret", Usage: "generate a new secret and revoke all existing ones", Destination: &o.newSecret},
+			&cli.BoolFlag{Name: "add-secret", Usage: "generate a new secret and keep the existing ones valid", Destination: &o.addSecret},
 			&cli.StringFlag{
 				Name: "runbook-url", Usage: "`URL` of your copy of the manual, for the links in alerts",
 				Action: cmdutil.ParseInto(&o.manual, monitoring.ParseManualURL),
@@ -82,7 +85,7 @@ func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptio
 	}
 	ca, err := bus.ReadText(pki.Dir(o.PKI).CACert(pki.ClientCA))
 	if err != nil {
-		return bus.E(bus.NotFound, "cannot read the client CA: %w", err).WithHint("name its directory: --pki DIR")
+		return bus.E(bus.NotFound, "cannot read the client CA: %w", err).WithHint("specify the certificate directory with --pki DIR")
 	}
 	dir := monitoring.Dir(cmp.Or(o.out, filepath.Join(o.dir(), "monitoring")))
 	secret, err := dir.ApplySecret(ctx, cluster, change, a.Rand)
@@ -145,19 +148,20 @@ func printMonitoringSteps(a *cmdutil.App, r monitoringResult) {
 	case !r.Dir.HasJobs():
 		a.Infof("Next: add the jobs of %s and the rule file %s to your %s.", monitoring.JobsFile, monitoring.RulesFile, config)
 	case slices.Contains(r.Changed, monitoring.ConfigFile):
-		a.Infof("Next: name your Alertmanager in %s, import %s/, and run:", monitoring.ConfigFile, monitoring.DashboardsDir)
+		a.Infof("Next: add your Alertmanager to %s, import %s/ into Grafana, and run:", monitoring.ConfigFile, monitoring.DashboardsDir)
 		a.Infof("%s", bus.Command("prometheus --config.file %s", config))
 	case slices.Contains(r.Changed, monitoring.RulesFile):
-		a.Infof("Next: give Prometheus these files and reload it, and import %s/ again.", monitoring.DashboardsDir)
+		a.Infof("Next: copy these files to Prometheus and reload it, then import %s/ into Grafana again.", monitoring.DashboardsDir)
 	case len(r.Changed) > 0:
-		a.Infof("Next: if Prometheus has a copy of these files, give it %s.", term.JoinFirst(r.Changed, 3, len(r.Changed)))
+		a.Infof("Next: if Prometheus uses a copy of these files, update %s there.", term.JoinFirst(r.Changed, 3, len(r.Changed)))
 	}
 }
 
 func monitoringOffCommand(a *cmdutil.App) *cli.Command {
 	return withInventory(a, cli.Command{
-		Name: "off", Usage: "end all secrets for scrapes",
-		Description: "Removes their hashes from the inventory, and applies that. Agents on the nodes need no secret, and go on.\n\n" +
+		Name: "off", Usage: "turn off remote scraping of metrics",
+		Description: "Revokes all scrape secrets by removing their hashes from nodes.env and applying the change. Monitoring\n" +
+			"agents that run on the nodes don't need a secret, so they keep working.\n\n" +
 			"   unibusctl monitoring off",
 	}, func(c *cli.Context, cluster declare.Cluster) error {
 		ended := 0

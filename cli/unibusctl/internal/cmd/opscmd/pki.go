@@ -22,10 +22,13 @@ import (
 
 func PKICommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "pki", Usage: "check and renew the certificates of the cluster",
-		Description: "There are two CAs: the client CA signs the certificates that clients see (NATS, API), the cluster CA\n" +
-			"those that nodes show each other on routes. Keep DIR off the nodes.\n\n" +
-			"Example:\n  unibusctl pki status --live\n  unibusctl pki renew --dir pki --inventory nodes.env",
+		Name: "pki", Usage: "check and renew the cluster's TLS certificates",
+		Description: "A cluster has two certificate authorities (CAs). The client CA signs the certificates that nodes present\n" +
+			"to NATS and API clients. The cluster CA signs those that nodes present to each other on routes.\n\n" +
+			"Both CAs' private keys are stored in the pki directory (--dir), so keep that directory off the nodes.\n\n" +
+			"Example:\n" +
+			"  unibusctl pki status --live\n" +
+			"  unibusctl pki renew --dir pki --inventory nodes.env",
 		Subcommands: []*cli.Command{
 			pkiInitCommand(a), pkiIssueCommand(a), pkiVerifyCommand(a), pkiStatusCommand(a), pkiRenewCommand(a), pkiRotateCommand(a),
 		},
@@ -42,7 +45,7 @@ func pkiDirFlag(to *pki.Dir, required bool) cli.Flag {
 func pkiInventoryFlag(to *string, required bool) cli.Flag {
 	return &cli.StringFlag{
 		Name: "inventory", Required: required, TakesFile: true,
-		Usage: "the nodes and their addresses, `nodes.env`", Destination: to,
+		Usage: "inventory file that lists the nodes and their addresses (`nodes.env`)", Destination: to,
 	}
 }
 
@@ -61,21 +64,21 @@ type externalCA struct{ cert, key string }
 func (e *externalCA) flags(usage string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "client-ca", TakesFile: true, Usage: usage, Destination: &e.cert},
-		&cli.StringFlag{Name: "client-ca-key", TakesFile: true, Usage: "`FILE` of its key", Destination: &e.key},
+		&cli.StringFlag{Name: "client-ca-key", TakesFile: true, Usage: "private key `FILE` for --client-ca", Destination: &e.key},
 	}
 }
 
 // read returns the CA, or nil if none is named.
 func (e *externalCA) read(a *cmdutil.App) (*pki.KeyPair, error) {
 	if (e.cert == "") != (e.key == "") {
-		return nil, term.Usagef("--client-ca and --client-ca-key must be set together")
+		return nil, term.Usagef("--client-ca and --client-ca-key must be set together: to use an existing CA, provide both its certificate and its private key")
 	}
 	if e.cert == "" {
 		return nil, nil
 	}
 	ca, err := pki.ReadExternalCA(e.cert, e.key)
 	if err == nil && ca.Cert.KeyUsage == 0 {
-		a.Infof("WARNING: %s names no keyUsage, and some clients demand it (keyCertSign), such as those in Python 3.13", e.cert)
+		a.Infof("WARNING: %s has no keyUsage extension. Some clients, such as Python 3.13, reject a CA without keyCertSign.", e.cert)
 	}
 	return ca, err
 }
@@ -83,14 +86,17 @@ func (e *externalCA) read(a *cmdutil.App) (*pki.KeyPair, error) {
 func pkiInitCommand(a *cmdutil.App) *cli.Command {
 	var o pkiInitOptions
 	return &cli.Command{
-		Name: "init", Usage: "create the two CAs, and the nodes' certificates",
-		Description: "For a new cluster; pki rotate-ca replaces a CA of one that runs. The client CA can be an\n" +
-			"existing one: clients of an older bus then trust this one without a change. --force keeps the\n" +
-			"former CAs in DIR/replaced.\n\n" +
-			"Example:\n  unibusctl pki init --dir pki --inventory nodes.env\n" +
+		Name: "init", Usage: "create the CAs and node certificates for a new cluster",
+		Description: "Creates one CA for client connections and another for routes between nodes. With --inventory, it also\n" +
+			"issues the nodes' certificates.\n\n" +
+			"To use a CA that your clients already trust, pass it with --client-ca and --client-ca-key.\n\n" +
+			"--force replaces existing CAs, and saves the old ones in DIR/replaced. To replace a CA on a running\n" +
+			"cluster, use `unibusctl pki rotate-ca` instead.\n\n" +
+			"Example:\n" +
+			"  unibusctl pki init --dir pki --inventory nodes.env\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env --client-ca ca.crt --client-ca-key ca.key",
 		Flags: append([]cli.Flag{pkiDirFlag(&o.dir, true), pkiInventoryFlag(&o.inventory, false), cmdutil.ForceFlag(&o.force)},
-			o.clientCA.flags("`FILE` of an existing CA to use as the client CA")...),
+			o.clientCA.flags("use the existing CA certificate in `FILE` as the client CA")...),
 		Action: func(*cli.Context) error { return runPKIInit(a, o) },
 	}
 }
@@ -118,13 +124,14 @@ func runPKIInit(a *cmdutil.App, o pkiInitOptions) error {
 		return err
 	}
 	if hadCAs {
-		a.Infof("A cluster that runs does not trust the new CAs. For such a cluster, copy the former files back, and use pki rotate-ca.")
+		a.Infof("A running cluster does not trust the new CAs. If yours is already running, copy the old files back and " +
+			"use `unibusctl pki rotate-ca` instead.")
 	}
 	if o.inventory != "" {
 		return runPKIIssue(a, o.dir, o.inventory, "", o.force)
 	}
 	if names := o.dir.Nodes(); len(names) > 0 {
-		a.Infof("the certificates of %s are not valid any more: %s", strings.Join(names, ", "),
+		a.Infof("the certificates of %s are not valid any more. To reissue them: %s", strings.Join(names, ", "),
 			bus.Command("unibusctl pki issue --dir %s --inventory nodes.env --force", o.dir))
 	}
 	var rows []pki.CertStatus
@@ -147,13 +154,25 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 	var inventory, only string
 	var force bool
 	return &cli.Command{
-		Name: "issue", Usage: "make the certificates of the nodes",
-		Description: "Certificates that are still right are kept; one that is not is replaced with --force only.\n\n" +
-			"Example:\n  unibusctl pki issue --dir pki --inventory nodes.env\n" +
+		Name: "issue", Usage: "issue TLS certificates for the nodes",
+		Description: "Creates any missing node certificates in --dir and keeps the valid ones. If an existing certificate is\n" +
+			"invalid, the command fails without changing anything.\n\n" +
+			"Use --force to replace the existing certificates and their keys, including valid ones. To limit this to\n" +
+			"one node, add --node.\n\n" +
+			"This command only writes local files. To renew certificates on a running cluster, use\n" +
+			"`unibusctl pki renew`.\n\n" +
+			"Example:\n" +
+			"  unibusctl pki issue --dir pki --inventory nodes.env\n" +
 			"  unibusctl pki issue --dir pki --inventory nodes.env --node n1 --force",
 		Flags: []cli.Flag{
 			pkiDirFlag(&dir, true), pkiInventoryFlag(&inventory, true),
-			&cli.StringFlag{Name: "node", Usage: "only this `NODE`", Destination: &only}, cmdutil.ForceFlag(&force),
+			&cli.StringFlag{
+				Name:        "node",
+				Usage:       "issue certificates only for `NODE`",
+				Destination: &only}, &cli.BoolFlag{Name: "force",
+				Usage:       "replace existing certificates, including valid ones",
+				Destination: &force,
+			},
 		},
 		Action: func(c *cli.Context) error {
 			if c.IsSet("node") && only == "" { // an empty variable in a script must not mean all nodes
@@ -194,13 +213,17 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 	var dir pki.Dir
 	var inv *inventory.Inventory
 	return &cli.Command{
-		Name: "verify", Usage: "check every file: CA, names, purpose, keys, dates, modes",
-		Description: "DIR may also be the tls directory of a node. Exit code 0 ok, 1 warning, 2 critical.\n\n" +
-			"Example:\n  unibusctl pki verify --dir pki --inventory nodes.env",
+		Name: "verify", Usage: "check certificate and key files for problems",
+		Description: "Checks each certificate's issuer, host names, purpose, private key, validity dates and file permissions.\n" +
+			"--dir can be your pki directory or a node's tls directory. To check that the certificates cover each\n" +
+			"node's addresses, add --inventory.\n\n" +
+			"Exit codes: 0 OK, 1 warning, 2 critical.\n\n" +
+			"Example:\n" +
+			"  unibusctl pki verify --dir pki --inventory nodes.env",
 		Flags: []cli.Flag{
 			pkiDirFlag(&dir, true),
 			&cli.StringFlag{
-				Name: "inventory", TakesFile: true, Usage: "the nodes and their addresses, `nodes.env`",
+				Name: "inventory", TakesFile: true, Usage: "inventory file that lists the nodes and their addresses (`nodes.env`)",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&inv, inventory.Read)),
 			},
 		},
@@ -245,23 +268,28 @@ type pkiStatusOptions struct {
 func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 	var o pkiStatusOptions
 	return &cli.Command{
-		Name: "status", Usage: "list certificates and their expiry, in files and on ports",
-		Description: "Exit code 0 ok, 1 for less than 30 days left, 2 for less than 7 days or worse,\n" +
-			"3 if a port or a node does not answer. A route port also shows which CAs it trusts.\n\n" +
-			"Example:\n  unibusctl pki status --dir pki\n  unibusctl pki status --connect host:4250 --connect host:8470\n" +
+		Name: "status", Usage: "show when certificates expire",
+		Description: "Lists certificates with their expiry dates. Use --dir for local files, --nodes for the files on the\n" +
+			"nodes, and --live or --connect for the certificates that running servers present. For route ports, it\n" +
+			"also shows which CAs they trust.\n\n" +
+			"Exit codes: 0 OK, 1 a certificate expires within 30 days, 2 one expires within 7 days or is invalid, 3 a\n" +
+			"port or node didn't respond.\n\n" +
+			"Example:\n" +
+			"  unibusctl pki status --dir pki\n" +
+			"  unibusctl pki status --connect host:4250 --connect host:8470\n" +
 			"  unibusctl pki status --dir pki --inventory nodes.env --live --nodes",
 		Flags: []cli.Flag{
 			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory, false),
 			&cli.StringSliceFlag{
-				Name: "connect", Usage: "also ask the live `HOST:PORT` (NATS, route or API; repeat)",
+				Name: "connect", Usage: "check the certificate served at `HOST:PORT`, a NATS, route or API port (repeat)",
 				Action: cmdutil.ParseIntoList(&o.extraPorts, func(s string) (remote.Port, error) { return remote.Port{Address: s}, nil }),
 			},
 			&cli.BoolFlag{
 				Name:        "live",
-				Usage:       "also ask every port of the inventory, or without one those of --nats-url and --api-url",
+				Usage:       "check every TLS port in --inventory, or else those in --nats-url and --api-url",
 				Destination: &o.probePorts,
 			},
-			&cli.BoolFlag{Name: "nodes", Usage: "also read the files on every node of the inventory, over ssh", Destination: &o.onNodes},
+			&cli.BoolFlag{Name: "nodes", Usage: "check the files on every node in --inventory, over ssh", Destination: &o.onNodes},
 			cmdutil.SSHConfigFlag(&o.access),
 			localFlag(&o.access),
 		},
@@ -383,19 +411,20 @@ func pkiRenewCommand(a *cmdutil.App) *cli.Command {
 	var only []string
 	var all bool
 	return &cli.Command{
-		Name: "renew", Usage: "give the nodes new certificates while they run",
-		Description: "Renews the certificates that expire within 30 days or are wrong, with --all every one. The nodes\n" +
-			"load them one after the other, without a restart: nats-server by a reload, which closes no\n" +
-			"connection, the API by itself. A node gets a certificate only after all nodes trust its CA. Without\n" +
-			"--yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
+		Name: "renew", Usage: "renew node certificates without downtime",
+		Description: "Renews certificates that are invalid or expire within 30 days. To renew all of them, add --all.\n\n" +
+			"The nodes load their new certificates one at a time, without restarting or closing connections:\n" +
+			"nats-server is reloaded, and the API picks them up automatically. A certificate is only installed once\n" +
+			"every node trusts its CA.\n\n" +
+			"Without --yes, the command only shows the plan. If it is interrupted, run it again to continue.\n\n" +
 			"   unibusctl pki renew --yes",
 		Flags: append(certificateFlags(&o),
 			&cli.StringSliceFlag{
 				Name:   "node",
-				Usage:  "new certificates for `NODE` only (repeat); what differs goes to all",
+				Usage:  "renew only for `NODE` (repeat); outdated certificate files are still updated on all nodes",
 				Action: cmdutil.ParseIntoList(&only, cmdutil.ParseString),
 			},
-			&cli.BoolFlag{Name: "all", Usage: "also those that are good for longer", Destination: &all}),
+			&cli.BoolFlag{Name: "all", Usage: "renew even certificates that aren't about to expire", Destination: &all}),
 		Action: func(c *cli.Context) error {
 			return o.runWithTimeout(c.Context, a, func(ctx context.Context, o rollout.CertificateOptions) error {
 				if err := rollout.Renew(ctx, &a.Console, o, only, all); err != nil {
@@ -416,24 +445,26 @@ func pkiRotateCommand(a *cmdutil.App) *cli.Command {
 	var stage string
 	var successor externalCA
 	return &cli.Command{
-		Name: "rotate-ca", Usage: "replace a CA in three stages, while everything runs",
-		Description: "The stages:\n\n" +
-			"  trust   make a new CA, or take that of --client-ca; every node trusts it beside the old one\n" +
-			"  issue   give every node certificates of the new CA\n" +
+		Name: "rotate-ca", Usage: "replace a certificate authority without downtime",
+		Description: "Replaces the client CA or the cluster (route) CA without restarting nodes or dropping routes. Run the\n" +
+			"command once for each --stage, in this order:\n\n" +
+			"  trust   create a new CA (or use --client-ca) and trust both CAs\n" +
+			"  issue   give every node certificates signed by the new CA\n" +
 			"  retire  stop trusting the old CA\n\n" +
-			"Each stage is confirmed on all nodes before the next is allowed: by their files, by what their ports show,\n" +
-			"and by the CAs that their route ports name. Nothing is restarted and no route is dropped.\n" +
-			"Of the client CA: between trust and issue give DIR/client-ca.crt, which holds both, to all users and\n" +
-			"load balancers; nobody can ask them whether they have it.\n" +
-			"Without --yes it only shows what it would do. After an interruption, repeat the command to continue.\n\n" +
+			"You can't start a stage until every node's files, served certificates and trusted route CAs show that the\n" +
+			"previous stage is complete.\n\n" +
+			"When you replace the client CA, give DIR/client-ca.crt to all clients and load balancers between the\n" +
+			"trust and issue stages. The file contains both CAs. unibus can't check that clients have it, and those\n" +
+			"without it will fail to connect.\n\n" +
+			"Without --yes, the command only shows the plan. If it is interrupted, run it again to continue.\n\n" +
 			"   unibusctl pki rotate-ca --authority cluster --stage trust --yes",
 		Flags: slices.Concat(certificateFlags(&o), []cli.Flag{
 			&cli.StringFlag{Name: "authority", Required: true, Usage: "`client|cluster`", Action: cmdutil.ParseInto(&role, parseCA)},
 			stageFlag(&stage),
-		}, successor.flags("`FILE` of an existing CA that follows the client CA")),
+		}, successor.flags("use the existing CA certificate in `FILE` as the new client CA")),
 		Action: func(c *cli.Context) (err error) {
 			if successor.cert != "" && role != pki.ClientCA {
-				return term.Usagef("--client-ca needs --authority client: unibus always makes the CA of the routes itself")
+				return term.Usagef("--client-ca needs --authority client: unibus always generates its own CA for routes")
 			}
 			if o.Successor, err = successor.read(a); err != nil {
 				return err
@@ -449,8 +480,8 @@ func runPKIRotate(ctx context.Context, a *cmdutil.App, o rollout.CertificateOpti
 	rotation, err := o.Dir.Rotation(role) // RotateCA reports an error
 	makesCA := err == nil && stage == pki.StageTrust && o.Successor == nil && !rotation.IsUnderWay()
 	if makesCA && rotation.IsExternal() {
-		a.Infof("WARNING: the client CA is your own, and one that unibus makes will follow it. " +
-			"For a successor of your own, run this stage with --client-ca and --client-ca-key")
+		a.Infof("WARNING: the client CA is your own, but this will replace it with one generated by unibus. To supply the " +
+			"new CA yourself, run this stage with --client-ca and --client-ca-key")
 	}
 	return changeKeysIf(a, a.Yes, string(o.Dir), func() error { return rollout.RotateCA(ctx, &a.Console, o, role, stage) })
 }
@@ -469,7 +500,7 @@ func stageFlag(to *string) cli.Flag {
 
 func localFlag(to *remote.Access) cli.Flag {
 	return &cli.StringFlag{
-		Name: "local", Usage: "not over ssh: the nodes' trees are `DIR`/NODE/etc on this machine",
+		Name: "local", Usage: "use a local cluster's files in `DIR`/NODE/etc instead of ssh",
 		Destination: &to.Local,
 	}
 }

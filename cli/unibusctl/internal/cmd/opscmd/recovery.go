@@ -14,9 +14,11 @@ import (
 
 func RecoveryCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "recovery", Usage: "keep all keys of a cluster in one encrypted file",
-		Description: "The recovery file holds secrets/, with the backup key, and both CAs. With it another machine or operator\n" +
-			"takes over, and with the backups it brings back a lost cluster. status says when it is outdated.",
+		Name: "recovery", Usage: "save a cluster's keys in an encrypted file, and recover from it",
+		Description: "A recovery file is an encrypted copy of the cluster's secrets directory, including the backup key, and\n" +
+			"both CAs. Use it to manage the cluster from another computer or to add an operator. Together with your\n" +
+			"backups, it also lets you rebuild a lost cluster.\n\n" +
+			"`unibusctl status` warns you when your recovery file is out of date.",
 		Subcommands: []*cli.Command{recoveryCreateCommand(a), recoveryVerifyCommand(a), recoveryUseCommand(a), recoveryRestoreCommand(a)},
 	}
 }
@@ -25,9 +27,12 @@ func recoveryCreateCommand(a *cmdutil.App) *cli.Command {
 	var files clusterFiles
 	var output recoveryTarget
 	return &cli.Command{
-		Name: "create", Usage: "write a recovery file; never overwrites one",
-		Description: "Asks for a passphrase, unless you name recipients. Whoever opens the file controls the cluster and reads\n" +
-			"its backups: keep it off the nodes, and away from the backups. Your own admin key is not in it.\n\n" +
+		Name: "create", Usage: "save the cluster's keys in a new recovery file",
+		Description: "Writes an encrypted copy of the cluster's keys and CAs. Your personal admin key isn't included, and\n" +
+			"existing files are never overwritten. You are asked for a passphrase, unless you encrypt to an age public\n" +
+			"key with --recipient.\n\n" +
+			"Anyone who can decrypt the file can control the cluster and read its backups. Keep it off the nodes, and\n" +
+			"separate from the backups.\n\n" +
 			"   unibusctl recovery create\n" +
 			"   unibusctl recovery create --out for-bob.age --recipient age1...",
 		Flags: slices.Concat(output.flags(""), offlineFlags(&files)),
@@ -67,8 +72,9 @@ func recoveryVerifyCommand(a *cmdutil.App) *cli.Command {
 	var files clusterFiles
 	var source recoverySource
 	return &cli.Command{
-		Name: "verify", ArgsUsage: "FILE", Usage: "check that a recovery file opens and is current",
-		Description: "Compares it with the keys of the cluster directory, if there is one. Exit code 1 if they differ.\n\n" +
+		Name: "verify", ArgsUsage: "FILE", Usage: "check that a recovery file can be decrypted and is up to date",
+		Description: "Decrypts the recovery file and, if you have the cluster directory, compares the file with the keys there.\n" +
+			"Exits with code 1 if they differ.\n\n" +
 			"   unibusctl recovery verify recovery.age",
 		Flags:  slices.Concat(source.flags(), offlineFlags(&files)),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&source.path)),
@@ -88,7 +94,7 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 		return err
 	}
 	if len(f.Secrets.BackupKeys()) == 0 {
-		a.WarnAlways("%s has no backup key, so it cannot read your backups", source.path)
+		a.WarnAlways("%s has no backup key, so you can't use it to decrypt your backups", source.path)
 	}
 	result := map[string]any{"file": source.path, "created_at": f.CreatedAt, "keys": f.KeyNames(), "compared": compare}
 	if !compare {
@@ -99,8 +105,8 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 		return err
 	}
 	if differing := f.Differences(current); len(differing) > 0 {
-		return bus.E(bus.Conflict, "%s of %s differs from this directory in %s", source.path, term.FormatTime(&f.CreatedAt), strings.Join(differing, ", ")).
-			WithHint("if the file is the older one: unibusctl recovery create --out FILE")
+		return bus.E(bus.Conflict, "%s (created %s) differs from this directory in %s", source.path, term.FormatTime(&f.CreatedAt), strings.Join(differing, ", ")).
+			WithHint("if the recovery file is out of date, create a new one: unibusctl recovery create --out FILE")
 	}
 	noteRecoveryFile(a, f, files)
 	return a.PrintResult(result, "%s of %s opens, and has the current keys", source.path, term.FormatTime(&f.CreatedAt))

@@ -41,15 +41,15 @@ func (t *recoveryTarget) flags(prefix string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: t.fileFlag(), TakesFile: true,
-			Usage: "recovery `FILE` to write; default: recovery.age, beside the inventory", Destination: &t.file,
+			Usage: "recovery `FILE` to write; default: recovery.age, next to nodes.env", Destination: &t.file,
 		},
 		&cli.StringSliceFlag{
-			Name: prefix + "recipient", Usage: "age recipient `age1...` that can open the recovery file (repeat)",
+			Name: prefix + "recipient", Usage: "encrypt the recovery file to the age public key `age1...` (repeat)",
 			Action: cmdutil.ParseIntoList(&t.publicKeys, cmdutil.ParseString),
 		},
 		&cli.StringFlag{
 			Name: prefix + "recipients-file", TakesFile: true,
-			Usage: "`FILE` with one such recipient a line", Destination: &t.recipientsFile,
+			Usage: "encrypt the recovery file to the age public keys in `FILE`, one per line", Destination: &t.recipientsFile,
 		},
 		passphraseFileFlag(prefix, &t.passphraseFile),
 	}
@@ -65,7 +65,7 @@ func (t *recoveryTarget) fileFlag() string {
 func passphraseFileFlag(prefix string, to *string) cli.Flag {
 	return &cli.StringFlag{
 		Name: prefix + "passphrase-file", TakesFile: true,
-		Usage: "`FILE` with the passphrase of the recovery file; default: ask", Destination: to,
+		Usage: "read the recovery file's passphrase from `FILE` instead of prompting", Destination: to,
 	}
 }
 
@@ -82,10 +82,11 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	case a.IsStdin(t.file):
 		return term.Usagef("--%s needs the name of a file", t.fileFlag())
 	case t.hasPublicKeys() && t.passphraseFile != "":
-		return term.Usagef("a recovery file has either a passphrase or recipients")
+		return term.Usagef("encrypt the recovery file with either a passphrase or recipients, not both")
 	case t.hasPublicKeys():
 		if t.recipients, err = readRecipients(t.publicKeys, t.recipientsFile); err != nil {
-			return bus.E(bus.Invalid, "for the recovery file: %w", err).WithHint("age-keygen makes a key, and prints its recipient")
+			return bus.E(bus.Invalid, "cannot encrypt the recovery file: %w", err).
+				WithHint("generate a key with age-keygen, and use the public key that it prints as the recipient")
 		}
 		return nil
 	case t.passphraseFile != "":
@@ -99,7 +100,8 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 		return err
 	}
 	if utf8.RuneCountInString(passphrase) < minPassphraseLength {
-		return bus.E(bus.Invalid, "the passphrase has fewer than %d characters", minPassphraseLength).WithHint("take six random words")
+		return bus.E(bus.Invalid, "the passphrase has fewer than %d characters", minPassphraseLength).
+			WithHint("use a longer passphrase, such as six random words")
 	}
 	recipient, err := age.NewScryptRecipient(passphrase)
 	t.recipients = []age.Recipient{recipient}
@@ -113,14 +115,14 @@ func askNewPassphrase(a *cmdutil.App) (string, error) {
 			return "", err
 		}
 		if utf8.RuneCountInString(passphrase) < minPassphraseLength {
-			a.Infof("It needs at least %d characters. Six random words are good.", minPassphraseLength)
+			a.Infof("The passphrase needs at least %d characters. Try six random words.", minPassphraseLength)
 			continue
 		}
 		repeated, err := a.ReadPassphrase("Repeat it")
 		if err != nil || repeated == passphrase {
 			return passphrase, err
 		}
-		a.Infof("The two differ.")
+		a.Infof("The passphrases don't match. Try again.")
 	}
 }
 
@@ -138,7 +140,7 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 	}
 	isOutside := func(r age.Recipient) bool { return !f.Secrets.HasKeyFor(r) }
 	if t.hasPublicKeys() && !slices.ContainsFunc(t.recipients, isOutside) {
-		return bus.E(bus.Invalid, "the key that opens the recovery file is in %s, and would be lost with it", files.Secrets).
+		return bus.E(bus.Invalid, "the key that opens the recovery file is in %s, so losing that directory would make the recovery file useless", files.Secrets).
 			WithHint("use a passphrase, or a key that you keep elsewhere")
 	}
 	text, err := f.Encrypt(t.recipients)
@@ -153,7 +155,8 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 	}
 	noteRecoveryFile(a, f, files)
 	if len(f.Secrets.BackupKeys()) == 0 {
-		a.WarnAlways("%s has no backup key, so this file cannot read your backups. If you have one, move it there, and make a new file", files.Secrets)
+		a.WarnAlways("%s has no backup key, so this recovery file can't decrypt your backups. If you have a backup key, move it "+
+			"into that directory and create a new file.", files.Secrets)
 	}
 	a.Infof("The recovery file %s holds all keys of the cluster. Keep a copy away from this machine, the nodes and the backups.", t.path(files))
 	return nil
@@ -161,7 +164,7 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 
 func (t *recoveryTarget) refuseExisting(files clusterFiles) error {
 	if path := t.path(files); path != "-" && term.Exists(path) {
-		return bus.E(bus.Conflict, "%s exists already, and is not overwritten", path).WithHint("--%s FILE, with another name", t.fileFlag())
+		return bus.E(bus.Conflict, "%s exists already, and is not overwritten", path).WithHint("choose another file name with --%s FILE", t.fileFlag())
 	}
 	return nil
 }
@@ -169,7 +172,7 @@ func (t *recoveryTarget) refuseExisting(files clusterFiles) error {
 // noteRecoveryFile lets status tell when f is outdated. The keys may be on a medium that is only for reading.
 func noteRecoveryFile(a *cmdutil.App, f *recovery.File, files clusterFiles) {
 	if err := f.Note(files.Secrets); err != nil {
-		a.Infof("WARNING: status cannot tell when this recovery file is outdated: %v", err)
+		a.Infof("WARNING: couldn't record this recovery file, so `unibusctl status` won't warn you when it is outdated: %v", err)
 	}
 }
 
@@ -188,7 +191,7 @@ func (s *recoverySource) flags() []cli.Flag {
 	return []cli.Flag{
 		passphraseFileFlag("", &s.passphraseFile),
 		&cli.StringFlag{
-			Name: "age-identity", TakesFile: true, Usage: "`FILE` with the key of a recipient of the recovery file",
+			Name: "age-identity", TakesFile: true, Usage: "decrypt the recovery file with the age private key in `FILE`",
 			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&s.identities, readIdentities)),
 		},
 	}

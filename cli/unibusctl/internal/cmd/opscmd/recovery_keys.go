@@ -28,13 +28,13 @@ func changeKeysIf(a *cmdutil.App, mayReplace bool, dir string, change func() err
 func preserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bool, err error) {
 	result, err := recovery.Preserve(dir, a.Now(), change)
 	if len(result.Kept) > 0 {
-		a.Infof("%s keeps the former %s. Delete it when you are sure that nothing needs them.",
+		a.Infof("%s contains the previous versions of %s. Delete that directory once you are sure that you no longer need them.",
 			result.KeptIn, term.JoinFirst(result.Kept, 4, len(result.Kept)))
 	}
 	return result.IsChanged, err
 }
 
 func warnRecoveryOutdated(a *cmdutil.App) {
-	a.Infof("WARNING: your recovery file is outdated now. Make a new one, also for the other operators: " +
+	a.Infof("WARNING: your recovery file is outdated now. Create a new one and share it with the other operators: " +
 		"unibusctl recovery create --out FILE")
 }

@@ -34,8 +34,10 @@ type newOperator struct {
 
 func (o *newOperator) flags() []cli.Flag {
 	return slices.Concat([]cli.Flag{
-		&cli.StringFlag{Name: "handle", Required: true, Usage: "your `NAME` as an admin", Action: cmdutil.ParseInto(&o.handle, bus.ParseHandle)},
-		&cli.StringFlag{Name: "dir", Usage: "`DIR` for the inventory and the keys; default: the working directory", Destination: &o.dir},
+		&cli.StringFlag{
+			Name: "handle", Required: true, Usage: "`NAME` to use as your admin username", Action: cmdutil.ParseInto(&o.handle, bus.ParseHandle),
+		},
+		&cli.StringFlag{Name: "dir", Usage: "`DIR` in which to save nodes.env and the keys; default: the current directory", Destination: &o.dir},
 		term.DryRunFlag(&o.dryRun),
 	}, o.source.flags(), o.files.flags())
 }
@@ -43,7 +45,7 @@ func (o *newOperator) flags() []cli.Flag {
 // open decrypts the recovery file.
 func (o *newOperator) open() (err error) {
 	if o.dir != "" && o.files.Inventory != "" {
-		return term.Usagef("set either --dir, or --inventory or UNIBUS_INVENTORY")
+		return term.Usagef("--dir can't be combined with --inventory or UNIBUS_INVENTORY")
 	}
 	o.files.Inventory = cmp.Or(o.files.Inventory, filepath.Join(o.dir, inventory.FileName))
 	if err := o.files.resolve(o.app, target.NewDirectory); err != nil {
@@ -150,7 +152,7 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	if own, err := direct.User(ctx, key.NKey()); err == nil && own.Status != bus.Revoked && own.Handle != o.handle {
-		return "", bus.E(bus.Conflict, "the key of this machine is already that of %s", own.Handle).
+		return "", bus.E(bus.Conflict, "the key of this machine is already registered to user %s", own.Handle).
 			WithHint("use --handle %s; or make a key for %s with unibusctl identity new --out FILE, and add --identity FILE", own.Handle, o.handle)
 	}
 	var holder *bus.UserInfo
@@ -173,7 +175,8 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 		return "", err
 	}
 	if action == recovery.AdminReplaced {
-		a.Infof("The former key of %s is revoked. Warnings about what they have seen matter if somebody else may have that machine.", o.handle)
+		a.Infof("The former key of %s is revoked. If someone else may have the computer with that key, act on any warnings "+
+			"below about exposed secrets.", o.handle)
 	}
 	cmdutil.PrintExposedHooks(a, change)
 	cmdutil.PrintConsequences(a, change)

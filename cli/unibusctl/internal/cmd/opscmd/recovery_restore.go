@@ -46,27 +46,41 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 	r := &clusterRestore{newOperator: newOperator{app: a}}
 	r.options.Contents = backup.Contents{Messages: true, Files: true}
 	return &cli.Command{
-		Name: "restore", ArgsUsage: "FILE [HOST...]", Usage: "bring a lost cluster back on empty machines",
-		Description: "FILE is the recovery file, and each HOST the ssh login of an empty machine, at any address. They fetch\n" +
-			"the backups from BACKUP_PLACE. It takes the messages from the newest complete backup, and users, rights\n" +
-			"and the inventory from the newest of any kind. It shows its plan and asks. Then it installs, restores,\n" +
-			"makes you an admin, tests the cluster, and backs it up. After an interruption, repeat the command.\n\n" +
+		Name: "restore", ArgsUsage: "FILE [HOST...]", Usage: "rebuild a lost cluster on new hosts from backups",
+		Description: "Use this when all nodes are lost. FILE is your recovery file, and each HOST is the ssh login of an empty\n" +
+			"host. The addresses can differ from the old ones.\n\n" +
+			"The new hosts download the backups from the cluster's backup destination (BACKUP_PLACE). Messages come\n" +
+			"from the newest complete backup. Users, permissions and nodes.env come from the newest backup of any\n" +
+			"kind.\n\n" +
+			"After you confirm the plan, the command installs the nodes, restores the data, makes you an admin, tests\n" +
+			"the cluster and takes a new backup. If it is interrupted, run it again.\n\n" +
 			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --handle alice",
 		Flags: slices.Concat(r.site.flags(), []cli.Flag{
-			&cli.StringFlag{Name: "backup", TakesFile: true, Usage: "take the messages from this `FILE`, or the backup of this name", Destination: &r.fullBackup},
+			&cli.StringFlag{
+				Name: "backup", TakesFile: true,
+				Usage:       "restore messages from this backup `FILE` or backup name instead of the newest",
+				Destination: &r.fullBackup,
+			},
 			&cli.StringSliceFlag{
-				Name: "ignore-backup", Usage: "do without the damaged or foreign backup `NAME`, and its revokes (repeat)",
+				Name:   "ignore-backup",
+				Usage:  "skip backup `NAME` if it is corrupted or from another cluster; revocations recorded only there are lost (repeat)",
 				Action: cmdutil.ParseIntoList(&r.ignored, cmdutil.ParseString),
 			},
 			&cli.StringSliceFlag{
-				Name: "signer", Usage: "also accept backups that the former key `U...` has signed (repeat)",
+				Name: "signer", Usage: "also accept backups signed by the cluster's old public key `U...` (repeat)",
 				Action: cmdutil.ParseIntoList(&r.signers, cmdutil.ParseString),
 			},
 			revokedFlag(&r.options.Revoked),
 			reviveTokensFlag(&r.options.ReviveTokens),
-			&cli.BoolFlag{Name: "files-only", Usage: "only write the keys and the inventory, so that you can edit it", Destination: &r.filesOnly},
-			&cli.BoolFlag{Name: "own-inventory", Usage: "use this directory's inventory, although the backup's differs", Destination: &r.ownInventory},
-			&cli.BoolFlag{Name: "skip-checks", Usage: "do not check system, clock, memory, disk and ports", Destination: &r.skipsChecks},
+			&cli.BoolFlag{
+				Name: "files-only", Usage: "only write the keys and nodes.env, so that you can edit nodes.env first", Destination: &r.filesOnly,
+			},
+			&cli.BoolFlag{
+				Name: "own-inventory", Usage: "use this directory's nodes.env even if it differs from the one in the backup", Destination: &r.ownInventory,
+			},
+			&cli.BoolFlag{
+				Name: "skip-checks", Usage: "skip the operating system, clock, memory, disk and port checks on new hosts", Destination: &r.skipsChecks,
+			},
 			skipAccountFlag(&r.options.Accounts),
 			mergeFlag(&r.options.Merge),
 			replaceEmptyFlag(&r.options.Accounts),
@@ -86,7 +100,7 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	}
 	// Whoever was root on a node can sign a backup, so its hosts must not decide who gets the keys.
 	if len(r.logins) == 0 && !r.filesOnly && !term.Exists(r.files.Inventory) {
-		return term.Usagef("name the empty machines: one USER@HOST for each node")
+		return term.Usagef("name the empty machines to restore onto: one USER@HOST for each node")
 	}
 	if err := r.loadProgress(); err != nil {
 		return err
@@ -131,7 +145,8 @@ func (r *clusterRestore) refuseOtherKeys() error {
 		}
 		if names := keys.Conflicts(present); len(names) > 0 {
 			return bus.E(bus.Conflict, "%s differs from the recovery file in %s", dir, strings.Join(names, ", ")).
-				WithHint("choose another --dir; if this directory has the newer keys, first: unibusctl recovery create --out FILE")
+				WithHint("choose another --dir. If this directory's keys are newer, first save them in a new recovery file: " +
+					"unibusctl recovery create --out FILE")
 		}
 	}
 	return nil
@@ -142,7 +157,8 @@ func (r *clusterRestore) refuseOtherKeys() error {
 func (r *clusterRestore) chooseInventory() (err error) {
 	saved := r.backup.Applied()
 	if saved == nil {
-		r.app.WarnAlways("the backups hold no inventory: check that the one in use has the last accounts and shares")
+		r.app.WarnAlways("the backups hold no inventory (nodes.env), so a copy that may be outdated is used. Check that it lists " +
+			"your latest accounts and shares.")
 		saved = map[string][]byte{inventory.FileName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
 	}
 	r.inventoryText = saved[inventory.FileName]
@@ -174,7 +190,7 @@ func (r *clusterRestore) chooseInventory() (err error) {
 		r.app.Infof("%s", line)
 	}
 	return bus.E(bus.Conflict, "the files in this directory (+) differ from those that the cluster last had (-)").
-		WithHint("choose an empty --dir; or, if you want these changes: --own-inventory")
+		WithHint("choose an empty --dir to use the backed-up files, or add --own-inventory to keep your changes")
 }
 
 func (r *clusterRestore) changesSince(inventory, settings []byte) []string {
@@ -204,10 +220,10 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 	}
 	switch {
 	case r.cluster.HasStarted() && !term.Exists(r.progressFile()):
-		return bus.E(bus.Conflict, "these machines have the cluster already, and are not overwritten").
+		return bus.E(bus.Conflict, "these machines have the cluster already, and a restore won't overwrite it").
 			WithHint("unibusctl status; to operate it from here: unibusctl recovery use FILE")
 	case !r.cluster.HasStarted() && r.progress.IsRestored:
-		return bus.E(bus.Conflict, "%s is left from a restore on other machines, whose backups this one would pass over", r.progressFile()).
+		return bus.E(bus.Conflict, "%s is left from a restore on other machines. Resuming from it would ignore any backups taken since then", r.progressFile()).
 			WithHint("choose an empty --dir")
 	}
 	if err := r.cluster.CheckPrograms(); err != nil || r.skipsChecks {
@@ -226,9 +242,9 @@ func (r *clusterRestore) moveNodes(ctx context.Context) error {
 	if hasSameLogins && term.Exists(r.files.Inventory) { // the operator or an earlier run has written the rows
 		return nil
 	}
-	const byHand = "to write the rows yourself, run it with --files-only and no HOST"
+	const byHand = "to edit the node list in nodes.env yourself, run the command with --files-only and no HOST"
 	if len(r.logins) != len(lost.Nodes) {
-		return &term.UsageError{Problem: fmt.Sprintf("the cluster has %d nodes: name as many machines", len(lost.Nodes)), Next: byHand}
+		return &term.UsageError{Problem: fmt.Sprintf("the cluster has %d nodes: specify one host for each", len(lost.Nodes)), Next: byHand}
 	}
 	layout := install.Layout{Ports: lost.Nodes[0].Ports, RouteNetwork: lost.RouteNetwork}
 	for _, n := range lost.Nodes {

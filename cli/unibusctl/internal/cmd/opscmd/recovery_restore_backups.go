@@ -27,7 +27,8 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 		return err
 	}
 	if trust.Keys = append(trust.Keys, present.BackupKeys()...); len(trust.Keys) == 0 {
-		return bus.E(bus.NotFound, "the recovery file has no backup key").WithHint("put backup.key into %s", r.files.Secrets)
+		return bus.E(bus.NotFound, "the recovery file has no backup key, so the backups can't be decrypted").
+			WithHint("put backup.key into %s", r.files.Secrets)
 	}
 	// The other site may have new credentials by now, which the operator has put here.
 	r.secrets = maps.Clone(r.file.Secrets)
@@ -59,15 +60,17 @@ func (r *clusterRestore) listBackups(ctx context.Context) error {
 		return err
 	case site == nil:
 		return &term.UsageError{
-			Problem: "--backups is missing, and the recovery file names no place of backups",
-			Next:    "add --backups with a directory, or with REMOTE:BUCKET of rclone: unibusctl help recover",
+			Problem: "--backups is missing, and the recovery file lists no place to look for backups",
+			Next:    "add --backups with a directory or an rclone REMOTE:BUCKET. See: unibusctl help recover",
 		}
 	case len(hosts) == 0:
-		return term.Usagef("name the empty machines, which fetch the backups from %s; or add --backups DIR", site)
+		return term.Usagef("name the empty machines to restore onto, so that they can download the backups from %s; or use local "+
+			"backups with --backups DIR", site)
 	}
 	if unlisted := r.catalog.Add(ctx, site); len(unlisted) > 0 {
 		return bus.E(bus.Unavailable, "%w", unlisted[0]).
-			WithHint("the machines need rclone, or the mounted share. For a new password: --backup-secret rclone.conf; for another place: --backups")
+			WithHint("check that the hosts have rclone installed or the backup directory mounted. For new credentials, add " +
+				"--backup-secret rclone.conf. For another destination, use --backups")
 	}
 	return nil
 }

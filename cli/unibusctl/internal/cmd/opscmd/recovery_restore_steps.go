@@ -75,7 +75,7 @@ func (r *clusterRestore) writeFilesOnly() error {
 	if err := r.writeFiles(); err != nil {
 		return err
 	}
-	defer r.app.Infof("Next: check and edit it, and repeat the command with --own-inventory in place of --files-only")
+	defer r.app.Infof("Next: review the inventory file, then repeat the command with --own-inventory instead of --files-only")
 	return r.printResult("Wrote %s, and the keys.", r.files.Inventory)
 }
 
@@ -100,7 +100,7 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 			err = step.run(ctx)
 		}
 		if err != nil {
-			a.Infof("The restore is not finished. To go on, repeat the command.")
+			a.Infof("The restore is not finished. Run the same command again to continue.")
 			return err
 		}
 	}
@@ -110,15 +110,16 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 	err := r.printResult("The cluster %s is restored, and you are an admin with the handle %s.", r.cluster.Inventory.Cluster, r.handle)
 	cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
 	if r.report == nil || hasWithheldTokens(r.report.Tokens) {
-		a.Infof("A login token may have been revoked since the backup. For each that was not: %s", r.reviveCommand())
+		a.Infof("Restored tokens are disabled by default, because a login token may have been revoked since the backup. To "+
+			"enable one that wasn't revoked: %s", r.reviveCommand())
 	}
 	if others := recovery.DescribeOtherAdmins(r.admins(), r.handle); others != "" {
-		a.WarnAlways("%s. Replace a lost key with unibusctl recovery use, or end it with unibusctl user revoke", others)
+		a.WarnAlways("%s. If an admin's key was lost, replace it with `unibusctl recovery use`, or revoke it with `unibusctl user revoke`.", others)
 	}
 	if warning := r.describeDroppedSite(); warning != "" {
 		a.WarnAlways("%s", warning)
 	}
-	a.Infof("What is left to do: unibusctl help recover")
+	a.Infof("For the remaining steps, see: unibusctl help recover")
 	return err
 }
 
@@ -169,7 +170,7 @@ func (r *clusterRestore) verify(ctx context.Context) error {
 func (r *clusterRestore) backUp(ctx context.Context) error {
 	_, err := makeVerifiedBackup(ctx, r.app, r.files)
 	if err != nil {
-		r.app.Infof("The cluster is restored, and serves. Only its new backup has failed.")
+		r.app.Infof("The cluster is restored, and is serving clients. Only the backup taken after the restore failed.")
 	}
 	return err
 }

@@ -33,14 +33,17 @@ type takeover struct {
 func recoveryUseCommand(a *cmdutil.App) *cli.Command {
 	t := &takeover{newOperator: newOperator{app: a}}
 	return &cli.Command{
-		Name: "use", ArgsUsage: "FILE", Usage: "operate a running cluster from this machine",
-		Description: "For a new laptop, a second operator, or new keys. It unpacks the keys, gets the inventory and the\n" +
-			"certificates from the nodes over ssh, and makes you an admin with a key and a profile of your own.\n" +
-			"An inventory that is there already, as in a Git checkout, stays. A file with replaced keys is refused.\n\n" +
+		Name: "use", ArgsUsage: "FILE", Usage: "set up this computer to manage a running cluster",
+		Description: "Use this on a new laptop, as an additional operator, or after someone has rotated the cluster's keys. It\n" +
+			"unpacks the keys from the recovery file FILE, and downloads nodes.env and the certificates over ssh. It\n" +
+			"then makes you an admin with your own key and profile.\n\n" +
+			"An existing nodes.env, such as one checked out from Git, is kept. The command fails if the keys in the\n" +
+			"recovery file have since been replaced.\n\n" +
+			"If you are already an admin but have lost your key, add --replace-key.\n\n" +
 			"   unibusctl recovery use recovery.age --handle bob --from bob@bus1\n" +
 			"   unibusctl recovery use recovery.age --handle alice --replace-key",
 		Flags: append(t.flags(),
-			&cli.BoolFlag{Name: "replace-key", Usage: "revoke the key that this admin has so far", Destination: &t.replacesKey},
+			&cli.BoolFlag{Name: "replace-key", Usage: "revoke this admin's existing key and register yours instead", Destination: &t.replacesKey},
 			fromFlag(&t.from)),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&t.source.path)),
 		Action: func(c *cli.Context) error { return t.run(c.Context) },
@@ -77,11 +80,13 @@ func (t *takeover) run(ctx context.Context) error {
 	}
 	action, err := t.becomeAdmin(ctx, t.replacesKey)
 	if err != nil {
-		a.Infof("The keys and your profile are in place, so the commands for the nodes work. Repeat this one to become an admin.")
+		a.Infof("The keys and your profile were saved, so you can manage the nodes, but registering you as an admin didn't " +
+			"finish. Run this command again to retry.")
 		return err
 	}
 	if t.inventory.Backup.IsDeclared() && t.file.BackupKeyOf(t.inventory) == "" {
-		a.WarnAlways("the recovery file has no key that reads the backups of this cluster: ask for a newer file")
+		a.WarnAlways("this recovery file doesn't contain the cluster's backup key, so you can't use it to decrypt backups. Ask " +
+			"another operator for a newer file.")
 	}
 	defer a.Infof("Next: unibusctl cluster apply --check")
 	defer cmdutil.PrintProfileStatus(a, a.Settings.Profile.Name)
@@ -153,7 +158,8 @@ func (t *takeover) writeFiles() error {
 	noteRecoveryFile(t.app, t.file, t.files)
 	declared := t.inventory.Backup
 	if len(t.file.Secrets.MissingOffsite(declared)) > 0 || t.file.Backups().Place != declared.Place {
-		t.app.WarnAlways("the recovery file is outdated: it lacks the other site of the backups, or a secret for it. Ask for a newer file")
+		t.app.WarnAlways("the recovery file is outdated: it is missing the current backup destination or its credentials. Ask " +
+			"another operator for a newer file.")
 	}
 	// A node that is down gets no new certificate here, which the next change would install without need.
 	for node, files := range t.nodeFiles {
@@ -169,7 +175,7 @@ func (t *takeover) writeFiles() error {
 	}
 	kept, err := t.record.WriteFiles(t.files.Inventory)
 	for _, path := range kept {
-		t.app.Infof("%s keeps your former file.", path)
+		t.app.Infof("Your previous file was saved as %s.", path)
 	}
 	return err
 }

@@ -30,17 +30,22 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 	var account bus.AppAccount
 	var onlyStream, busSeed string
 	return &cli.Command{
-		Name: "restore", ArgsUsage: "[FILE]", Usage: "restore one stream or room, or a backup into an empty cluster",
-		Description: "In the cluster directory, it fetches the newest backup that has the stream, account or room, shows it,\n" +
-			"and asks. FILE chooses another one: a name of backup list, or with --direct a file of this machine.\n\n" +
-			"Overwrites nothing. A user who is revoked, here or in the backup, stays revoked, and a handle stays\n" +
-			"with its present owner. Changes after the backup are lost: name with --revoked the users who were\n" +
-			"revoked since, or got a new key. Login tokens are listed, and work again only with --revive-tokens.\n" +
-			"After an interruption, repeat the command to continue.\n\n" +
-			"With --state-backup, users, rooms, members and room keys come from that newer file of backup state.\n" +
-			"With --room it brings back only what one room held, also if that was purged, into a cluster that runs.\n" +
-			"With --account it brings back only the streams that one application account has lost. If the\n" +
-			"one that --stream names exists with other messages, the exit code is 1; --as restores a copy beside it.\n\n" +
+		Name: "restore", ArgsUsage: "[FILE]", Usage: "restore a stream, account, room or whole cluster from a backup",
+		Description: "Restores data without overwriting what is already there. Run it in the cluster directory: it fetches the\n" +
+			"newest backup that contains what you ask for, shows it and asks for confirmation. To choose a backup, set\n" +
+			"FILE to a name from `unibusctl backup list`, or to a local file with --direct. If the command is\n" +
+			"interrupted, run it again.\n\n" +
+			"To restore an application account's missing streams, use --account, and add --stream for a single stream.\n" +
+			"If that stream exists with different messages, the command exits with code 1. Use --as to restore a copy\n" +
+			"under another name.\n\n" +
+			"To restore one room's messages and files into a running cluster, use --room. This works even if the room\n" +
+			"was purged.\n\n" +
+			"To restore everything into an empty cluster, pass FILE without --account or --room. Changes made after\n" +
+			"the backup are lost, including revocations, so use --revoked to list users who have since been revoked or\n" +
+			"given a new key. If you have a newer state backup (users, rooms, members and room keys), add\n" +
+			"--state-backup.\n\n" +
+			"Users who are revoked in either the cluster or the backup stay revoked, and usernames keep their current\n" +
+			"owners. Login tokens are listed, but stay disabled unless you use --revive-tokens.\n\n" +
 			"   unibusctl restore --account shop --stream ORDERS\n" +
 			"   unibusctl restore unibus-20261226T020005Z-n1.backup --room ops\n" +
 			"   unibusctl --direct restore unibus.backup --dry-run",
@@ -49,15 +54,19 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			mergeFlag(&o.Merge),
 			revokedFlag(&o.Revoked),
 			reviveTokensFlag(&o.ReviveTokens),
-			&cli.StringFlag{Name: "room", Usage: "only the messages and files of `ROOM`", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
-			&cli.StringFlag{Name: "account", Usage: "only the streams of the application account `NAME`", Action: cmdutil.ParseInto(&account, bus.ParseAppAccount)},
-			&cli.StringFlag{Name: "stream", Usage: "with --account: only the stream `NAME`", Destination: &onlyStream},
+			&cli.StringFlag{Name: "room", Usage: "restore only the messages and files of `ROOM`", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
 			&cli.StringFlag{
-				Name: "as", Usage: "with --stream: restore it as a copy `NAME`, to read from",
+				Name:   "account",
+				Usage:  "restore only the streams of the application account `NAME`",
+				Action: cmdutil.ParseInto(&account, bus.ParseAppAccount),
+			},
+			&cli.StringFlag{Name: "stream", Usage: "with --account: restore only the stream `NAME`", Destination: &onlyStream},
+			&cli.StringFlag{
+				Name: "as", Usage: "with --stream: restore to a separate stream `NAME`, for reading only",
 				Action: cmdutil.ParseInto(&o.Accounts.As, streamio.ParseStreamName),
 			},
 			replaceEmptyFlag(&o.Accounts),
-			&cli.BoolFlag{Name: "dry-run", Usage: "show what it would do", Destination: &o.DryRun},
+			&cli.BoolFlag{Name: "dry-run", Usage: "show what would be restored, without changing anything", Destination: &o.DryRun},
 		}),
 		Before: cmdutil.ParseArgs(from.fileArg()),
 		Action: func(c *cli.Context) error {
@@ -65,13 +74,13 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			switch {
 			case from.path == "" && from.wanted == backup.Wanted{}:
 				return &term.UsageError{
-					Problem: "FILE is missing, or what to restore: --account NAME --stream NAME, or --room ROOM",
+					Problem: "FILE is missing: specify a backup, or choose what to restore with --account NAME --stream NAME, or --room ROOM",
 					Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
 				}
 			case c.IsSet("stream") && (onlyStream == "" || !c.IsSet("account")):
-				return term.Usagef("--stream needs a name, and --account")
+				return term.Usagef("--stream needs a name, and must be used with --account")
 			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
-				return term.Usagef("--as needs --stream, and another name than that")
+				return term.Usagef("--as needs --stream, and the two names must differ")
 			case c.IsSet("account"):
 				for _, other := range []string{"room", "merge", "revoked", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
 					if c.IsSet(other) {
@@ -111,11 +120,12 @@ func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup
 		if o.Contents.Any() {
 			return err
 		}
-		a.Infof("WARNING: archived rooms get no stream without the key %s, and later backups need one: --bus-seed FILE",
+		a.Infof("WARNING: archived rooms get no stream in this restore, because the key %s is missing. Later backups need "+
+			"those streams, so pass the key with --bus-seed FILE.",
 			cmdutil.MembershipBusSeedFile)
 	}
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Keys that were revoked or replaced since work again unless --revoked names them",
+		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Keys that were revoked or replaced since then will work again, unless you list them with --revoked",
 			r.StateAt().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
@@ -161,7 +171,7 @@ func runRestoreRoom(ctx context.Context, a *cmdutil.App, from backupSource, room
 	}
 	defer r.Close()
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("bring back what room %s held at %s? Its last members can read it again", room,
+		if err := a.Confirm(fmt.Sprintf("restore the contents of room %s from %s? Its last members can read it again afterwards", room,
 			r.CreatedAt.UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
@@ -189,12 +199,15 @@ func backupExtractCommand(a *cmdutil.App) *cli.Command {
 	var out string
 	return &cli.Command{
 		Name: "extract", ArgsUsage: "[FILE]", Usage: "extract one room's messages and files to a directory",
-		Description: "DIR gets messages.jsonl, with the lines of room history --json, and files/. It also has what somebody\n" +
-			"has deleted since. Only members can read an encrypted room. FILE is as for restore.\n\n" +
+		Description: "Reads a room from a backup without restoring it. Messages are written to DIR/messages.jsonl, in the\n" +
+			"format of `unibusctl room history --json`, and files to DIR/files/. This includes anything deleted since\n" +
+			"the backup. Only members can read an encrypted room.\n\n" +
+			"By default, the newest backup that contains the room is used. To choose another, set FILE to a local file\n" +
+			"or a name from `unibusctl backup list`.\n\n" +
 			"   unibusctl backup extract --room ops --out ops",
 		Flags: append(slices.Concat(backupReadFlags(&from), from.searchFlags()),
 			&cli.StringFlag{Name: "room", Required: true, Usage: "`ROOM` to extract", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
-			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "new `DIR`", Destination: &out}),
+			&cli.StringFlag{Name: "out", Required: true, TakesFile: true, Usage: "new `DIR` to extract into", Destination: &out}),
 		Before: cmdutil.ParseArgs(from.fileArg()),
 		Action: func(c *cli.Context) error {
 			from.wanted.Room = room
@@ -224,13 +237,16 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 	from.isDrill = true
 	return &cli.Command{
 		Name: "drill", ArgsUsage: "[FILE]", Usage: "test a backup by restoring it into a temporary cluster",
-		Description: "Starts three nats-servers on this machine's loopback, restores, reads everything back, and\n" +
-			"removes them. The live cluster is not changed. In the cluster directory it fetches the newest complete\n" +
-			"backup from BACKUP_PLACE, or else from a node. FILE chooses a name of backup list, or a file of this machine.\n\n" +
-			"   unibusctl backup drill\n   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
+		Description: "Starts three temporary NATS servers on localhost, restores a backup into them, verifies the data and\n" +
+			"removes the servers. Your real cluster isn't changed.\n\n" +
+			"Run it in the cluster directory to test the newest complete backup at the backup destination\n" +
+			"(BACKUP_PLACE), or on the nodes if there is no destination. To test another backup, set FILE to a local\n" +
+			"file or a name from `unibusctl backup list`.\n\n" +
+			"   unibusctl backup drill\n" +
+			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
 		Flags: slices.Concat(backupReadFlags(&from), from.searchFlags(), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
 			Name: "nats-server", TakesFile: true,
-			Usage: "the server's `PROGRAM`; default: beside this one, /usr/lib/unibus, the PATH", Destination: &server,
+			Usage: "nats-server `PROGRAM` to run; default: search next to unibusctl, /usr/lib/unibus and PATH", Destination: &server,
 		}}),
 		Before: cmdutil.ParseArgs(from.fileArg()),
 		Action: func(c *cli.Context) error {
@@ -246,7 +262,7 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 			}
 			program, err := lint.FindServer(server)
 			if err != nil {
-				return bus.E(bus.NotFound, "there is no nats-server: %w", err).WithHint("--nats-server PROGRAM")
+				return bus.E(bus.NotFound, "there is no nats-server: %w", err).WithHint("give the path to the binary with --nats-server PROGRAM")
 			}
 			var v backup.Report
 			err = whileAdvancing(c.Context, a, func(ctx context.Context) (err error) {
@@ -271,40 +287,40 @@ func contentFlags(want *backup.Contents, accounts *backup.AccountOptions) []cli.
 		return func(_ *cli.Context, without bool) error { *to = !without; return nil }
 	}
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "without-messages", Usage: "leave out the messages of durable rooms, and accounts' streams", Action: unless(&want.Messages)},
-		&cli.BoolFlag{Name: "without-files", Usage: "leave out the files of rooms", Action: unless(&want.Files)},
+		&cli.BoolFlag{Name: "without-messages", Usage: "skip application streams and the messages stored in rooms", Action: unless(&want.Messages)},
+		&cli.BoolFlag{Name: "without-files", Usage: "skip the files stored in rooms", Action: unless(&want.Files)},
 		skipAccountFlag(accounts),
 	}
 }
 
 func skipAccountFlag(accounts *backup.AccountOptions) cli.Flag {
 	return &cli.StringSliceFlag{
-		Name: "skip-account", Usage: "leave out the streams of the application account `NAME` (repeat)",
+		Name: "skip-account", Usage: "skip the streams of the application account `NAME` (repeat)",
 		Action: cmdutil.ParseIntoList(&accounts.Skip, bus.ParseAppAccount),
 	}
 }
 
 func replaceEmptyFlag(accounts *backup.AccountOptions) cli.Flag {
 	return &cli.BoolFlag{
-		Name: "replace-empty", Usage: "replace an account's streams that have never had a message",
+		Name: "replace-empty", Usage: "replace existing application streams that have never stored a message",
 		Destination: &accounts.ReplaceEmpty,
 	}
 }
 
 func mergeFlag(to *bool) cli.Flag {
-	return &cli.BoolFlag{Name: "merge", Usage: "the cluster need not be empty: write only what is missing", Destination: to}
+	return &cli.BoolFlag{Name: "merge", Usage: "restore into a cluster that already has data, adding only what is missing", Destination: to}
 }
 
 func revokedFlag(to *[]string) cli.Flag {
 	return &cli.StringSliceFlag{
 		Name:   "revoked",
-		Usage:  "`USER` (handle or key) who was revoked or got a new key after the backup (repeat)",
+		Usage:  "keep out `USER` (username or key), who was revoked or got a new key after the backup (repeat)",
 		Action: cmdutil.ParseIntoList(to, cmdutil.ParseString),
 	}
 }
 
 // skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
-const skipRoomDataHint = "to leave them out: --without-messages --without-files"
+const skipRoomDataHint = "to skip messages and files, add --without-messages --without-files"
 
 func printRestore(a *cmdutil.App, report backup.Report) error {
 	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
@@ -361,7 +377,8 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 
 func warnOfKnownMachines(a *cmdutil.App, machines []backup.KnownMachine) {
 	for _, m := range machines {
-		a.WarnAlways("%s has created the key of the machine %s (%s), which the restore leaves valid. Replace it: %s",
+		a.WarnAlways("%s has created the key of the machine %s (%s), and may have kept a copy. That key is still valid after "+
+			"the restore. Replace it: %s",
 			m.KnownTo, m.Handle, m.Role, consequence.ReplaceCommand(m.UserInfo))
 	}
 }
@@ -372,8 +389,8 @@ func warnOfWiderAccess(a *cmdutil.App, wider []rescue.WiderAccess) {
 	if len(wider) == 0 {
 		return
 	}
-	a.WarnAlways("--merge changes no existing record, so this cluster grants more than the backup in %s. "+
-		"If the backup is the newer one, run these commands, or restore it into an empty cluster:", term.Pluralize(len(wider), "place"))
+	a.WarnAlways("--merge doesn't change existing permissions, so this cluster grants more than the backup in %s. If the "+
+		"backup is more recent, run these commands to remove the extra access, or restore into an empty cluster:", term.Pluralize(len(wider), "place"))
 	for _, w := range wider {
 		a.WarnAlways("%s: %s", w.What, w.Next)
 	}
@@ -394,12 +411,12 @@ func printContents(a *cmdutil.App, report backup.Report) {
 
 // explainInterrupt says what a restore has left that was interrupted, or has run out of time. Other errors stay as they are.
 func explainInterrupt(ctx context.Context, o backup.Options, err error) error {
-	const left = "unfinished streams take and deliver nothing until you repeat the command"
+	const left = "unfinished streams can't accept or deliver messages until you repeat the command"
 	switch {
 	case o.DryRun, ctx.Err() == nil:
 		return err
 	case errors.Is(context.Cause(ctx), context.DeadlineExceeded), longwork.HasStalled(ctx):
-		return errors.New("finished streams stay, and " + left)
+		return errors.New("fully restored streams are kept, but " + left)
 	}
 	return &term.OutcomeError{Err: errors.New("interrupted: " + left)}
 }

@@ -14,7 +14,7 @@ import (
 
 func reviveTokensFlag(choice *rescue.TokenChoice) cli.Flag {
 	return &cli.StringSliceFlag{
-		Name: "revive-tokens", Usage: "login tokens that shall work again: an `ID` (repeat), all or none",
+		Name: "revive-tokens", Usage: "re-enable the restored login token with this `ID` (repeat); also accepts all or none",
 		Action: func(_ *cli.Context, words []string) error {
 			if slices.Equal(words, []string{"all"}) || slices.Equal(words, []string{"none"}) {
 				choice.All = words[0] == "all"
@@ -63,8 +63,8 @@ func hasWithheldTokens(tokens []rescue.RestoredToken) bool {
 // explainWithheldTokens says how to get back the tokens that a restore has withheld.
 func explainWithheldTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
 	if hasWithheldTokens(tokens) {
-		a.Infof("a token may have been revoked since the backup. For those that were not, repeat the restore with --merge and " +
-			"--revive-tokens ID, or all")
+		a.Infof("Restored tokens are disabled by default, because a token may have been revoked since the backup. To " +
+			"enable those that weren't revoked, repeat the restore with --merge and --revive-tokens ID, or all")
 	}
 }
 

@@ -18,8 +18,10 @@ import (
 func ShareCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "share", Usage: "share subjects, services and consumers between accounts",
-		Description: "A share lets the programs of one application account use a part of another. The operator adds and\n" +
-			"removes shares, which are rows of the inventory: unibusctl help sharing.",
+		Description: "Application accounts are isolated from each other. A share lets applications in one account use specific\n" +
+			"subjects, a service or a JetStream consumer in another.\n\n" +
+			"Shares are stored in nodes.env, so only an operator can add or remove them. For a guide, see\n" +
+			"`unibusctl help sharing`.",
 		Subcommands: []*cli.Command{shareListCommand(a), shareAddCommand(a, withInventory), shareRemoveCommand(a, withInventory)},
 	}
 }
@@ -27,16 +29,19 @@ func ShareCommand(a *cmdutil.App) *cli.Command {
 func localShareCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "share", Usage: "share subjects, a service or a consumer between accounts",
-		Description: "These are the commands of unibusctl share, for the cluster in --dir instead of that of your profile.\n\n" +
-			"   unibusctl local share add shop stats --subjects 'orders.>'\n   unibusctl help sharing",
+		Description: "Manages sharing between accounts on a local cluster. These commands work like `unibusctl share`, but act\n" +
+			"on the cluster in --dir instead of the one in your profile.\n\n" +
+			"   unibusctl local share add shop stats --subjects 'orders.>'\n" +
+			"   unibusctl help sharing",
 		Subcommands: []*cli.Command{shareAddCommand(a, withLocalInventory), shareRemoveCommand(a, withLocalInventory)},
 	}
 }
 
 func shareListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "list", Usage: "list the shares that the servers have",
-		Description: "Admins see all shares, and others those of their accounts. Exit code 3 if a node does not answer.\n\n" +
+		Name: "list", Usage: "list what accounts share with each other",
+		Description: "Lists the shares that are active on the servers. Admins see all shares, and other users see those that\n" +
+			"involve their accounts. Exits with code 3 if a node doesn't respond.\n\n" +
 			"   unibusctl share list",
 		Action: func(c *cli.Context) error {
 			return a.WithBackend(c.Context, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) error {
@@ -68,10 +73,10 @@ type shareOptions struct {
 
 func (o *shareOptions) flags() []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "subjects", Usage: "TO receives what FROM publishes on `PATTERN`", Destination: &o.subjects},
-		&cli.StringFlag{Name: "service", Usage: "TO sends requests to FROM on `PATTERN`", Destination: &o.service},
-		&cli.StringFlag{Name: "consumer", Usage: "TO pulls from `STREAM/CONSUMER`, or mirrors through it", Destination: &o.consumer},
-		&cli.StringFlag{Name: "as", Usage: "`PATTERN` of the subjects or the service in TO", Destination: &o.as},
+		&cli.StringFlag{Name: "subjects", Usage: "let TO receive messages that FROM publishes on subject `PATTERN`", Destination: &o.subjects},
+		&cli.StringFlag{Name: "service", Usage: "let TO send requests to a service in FROM on subject `PATTERN`", Destination: &o.service},
+		&cli.StringFlag{Name: "consumer", Usage: "let TO pull from `STREAM/CONSUMER`, or use it to mirror the stream", Destination: &o.consumer},
+		&cli.StringFlag{Name: "as", Usage: "subject `PATTERN` under which the shared subjects or service appear in TO", Destination: &o.as},
 	}
 }
 
@@ -92,7 +97,7 @@ func (o *shareOptions) share() (bus.AppShare, error) {
 		s.Kind = bus.ShareConsumer
 		s.Stream, s.Consumer, _ = strings.Cut(given, "/")
 	default:
-		return s, term.Usagef("--subjects, --service and --consumer need a share each")
+		return s, term.Usagef("use only one of --subjects, --service and --consumer at a time")
 	}
 	if o.as != s.Subject {
 		s.As = o.as
@@ -106,9 +111,11 @@ func (o *shareOptions) share() (bus.AppShare, error) {
 func shareAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var o shareOptions
 	return with(a, cli.Command{
-		Name: "add", ArgsUsage: "FROM TO", Usage: "let account TO use a part of account FROM",
-		Description: "The programs of TO need no grant for FROM. Nobody is disconnected. It asks first if a third account\n" +
-			"could then read the requests to a shared service.\n\n" +
+		Name: "add", ArgsUsage: "FROM TO", Usage: "share subjects, a service or a consumer with another account",
+		Description: "Exports subjects, a service or a consumer from account FROM, and imports it into account TO. Applications\n" +
+			"in TO don't need their own access to FROM. No clients are disconnected.\n\n" +
+			"The command asks for confirmation if the change would let a third account read the requests sent to a\n" +
+			"shared service.\n\n" +
 			"   unibusctl share add shop stats --subjects 'orders.>' --as 'shop.orders.>'\n" +
 			"   unibusctl share add shop stats --service 'prices.*'\n" +
 			"   unibusctl share add shop stats --consumer ORDERS/to-stats",
@@ -140,8 +147,9 @@ func shareAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 func shareRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var o shareOptions
 	return with(a, cli.Command{
-		Name: "remove", ArgsUsage: "FROM TO", Usage: "end a share on all nodes",
-		Description: "What TO has copied stays there. Nobody is disconnected.\n\n" +
+		Name: "remove", ArgsUsage: "FROM TO", Usage: "stop sharing subjects, a service or a consumer",
+		Description: "Removes a share from all nodes. Identify it with the accounts and flags that you used to add it. Messages\n" +
+			"that account TO has already copied aren't deleted, and no clients are disconnected.\n\n" +
 			"   unibusctl share remove shop stats --subjects 'orders.>' --yes",
 		Flags: o.flags(), Before: o.parseAccounts(),
 	}, func(c *cli.Context, cluster declare.Cluster) error {
@@ -159,5 +167,6 @@ func shareRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 
 // describeConsumerUse says what the two sides need to know of a shared consumer.
 func describeConsumerUse(s bus.AppShare) string {
-	return fmt.Sprintf("Account %s reaches it with the API prefix %s. For a mirror, it must deliver to %s", s.To, s.APIPrefix(), s.DeliverSubject())
+	return fmt.Sprintf("Account %s can use the consumer with the API prefix %s. To feed a mirror, the consumer must deliver to %s",
+		s.To, s.APIPrefix(), s.DeliverSubject())
 }
