@@ -45,11 +45,11 @@ func ReadDeclaration(path string) (*Declaration, error) {
 		data, err = os.ReadFile(path)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the declaration of backups: %w", err)
+		return nil, fmt.Errorf("read the backup schedule: %w", err)
 	}
 	d := &Declaration{WrittenAt: info.ModTime()}
 	if json.Unmarshal(data, d) != nil || d.EveryMinutes < 1 || d.Keep < 1 || len(d.Nodes) == 0 {
-		return nil, fmt.Errorf("%s is not a declaration of backups", path)
+		return nil, fmt.Errorf("%s is not a valid backup schedule file", path)
 	}
 	return d, nil
 }

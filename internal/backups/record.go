@@ -131,7 +131,7 @@ func (s StateCursor) Store(ctx context.Context, c rescue.StateCursor) (uint64, e
 func load(ctx context.Context, nc *nats.Conn, key string) (m *jetstream.RawStreamMsg, err error) {
 	defer func() {
 		if err != nil {
-			err = bus.E(bus.Unavailable, "read the record of backups: %w", err).WithHint("unibusctl cluster status")
+			err = bus.E(bus.Unavailable, "read the backup history: %w", err).WithHint("unibusctl cluster status")
 		}
 	}()
 	ctx, cancel := context.WithTimeout(ctx, 2*stream.APITimeout)
@@ -156,9 +156,9 @@ func store(ctx context.Context, nc *nats.Conn, key string, data []byte, revision
 		jetstream.WithExpectStream(stream.Name(stream.Invites)), jetstream.WithExpectLastSequencePerSubject(revision))
 	switch {
 	case stream.IsConflict(err):
-		return 0, bus.E(bus.Conflict, "another node has changed the record of backups")
+		return 0, bus.E(bus.Conflict, "another node updated the backup history at the same time")
 	case err != nil:
-		return 0, bus.E(bus.Unavailable, "store the record of backups: %w", err).WithHint("unibusctl cluster status")
+		return 0, bus.E(bus.Unavailable, "save the backup history: %w", err).WithHint("unibusctl cluster status")
 	}
 	return ack.Sequence, nil
 }

@@ -62,7 +62,7 @@ func Close(ctx context.Context, nc *nats.Conn, s Selection) (closed int, err err
 	defer cancel()
 	lists := sys.ListWithLinks(listCtx, nc, []string{s.Node}, "", s.Accounts, time.Now)
 	if slices.Contains(lists.Missing, s.Node) {
-		return 0, fmt.Errorf("the server of %s does not list its connections", s.Node)
+		return 0, fmt.Errorf("cannot get the list of connections from nats-server on %s", s.Node)
 	}
 	for _, list := range lists.Whole {
 		for _, c := range list.Rows {
@@ -87,7 +87,7 @@ func closeLink(ctx context.Context, nc *nats.Conn, link sys.LeafLink, reason str
 	report, _ := json.Marshal(connreport.Batch{Closings: []connreport.Closing{closing}}) // texts and numbers never fail
 	_ = nc.Publish(connreport.Subject, report)                                           // a report may be lost
 	if outcome := link.Kick(ctx, nc); !outcome.IsConfirmed() {
-		return fmt.Errorf("the server of %s has not confirmed the end of link %d: %s", link.Node, link.CID, outcome)
+		return fmt.Errorf("nats-server on %s did not confirm that leaf node connection %d was closed: %s", link.Node, link.CID, outcome)
 	}
 	return nil
 }

@@ -142,13 +142,13 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	case ttlErr != nil:
 		return c, fmt.Errorf("user ttl %q is not a duration", ttl)
 	case perUserErr != nil || c.maxUserConns < 1:
-		return c, fmt.Errorf("user connections %q is not a number from 1", perUser)
+		return c, fmt.Errorf("user connections %q is not a number from 1 upwards; check UNIBUS_USER_CONNECTIONS", perUser)
 	case c.logFormat != "text" && c.logFormat != "json":
 		return c, fmt.Errorf("log format %q is not text or json", c.logFormat)
 	case c.node == "":
 		return c, errors.New("the node has no name; set UNIBUS_NODE")
 	case listenErr != nil || ip == nil || !ip.IsLoopback():
-		return c, fmt.Errorf("admin address %q is not on loopback", c.adminListen)
+		return c, fmt.Errorf("admin address %q is not on loopback; set UNIBUS_ADMIN_LISTEN to 127.0.0.1:PORT", c.adminListen)
 	}
 	if c.machineSessions, err = parseMachineSessions(*machineSessions, c.ttl); err != nil {
 		return c, err
@@ -175,7 +175,7 @@ func parseMachineSessions(text string, ttl time.Duration) (bool, error) {
 	case "on", "off":
 		return text == "on", nil
 	}
-	return false, fmt.Errorf("machine sessions %q is not on or off", text)
+	return false, fmt.Errorf("machine sessions %q is not on or off; check UNIBUS_MACHINE_SESSIONS", text)
 }
 
 // parsePublicKeys reads a list of users' nkeys, separated by commas. kind names them in an error.

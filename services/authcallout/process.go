@@ -122,7 +122,8 @@ func checkServerInfo(i sys.Info, server string) error {
 	case !i.AuthRequired:
 		return fmt.Errorf("%s lets clients in without authentication: see authorization in conf.d/accounts.conf", server)
 	case i.Nonce == "":
-		return fmt.Errorf("%s offers no nonce to sign, so no key can be proven: at least one user of its configuration must be an nkey", server)
+		return fmt.Errorf("%s offers no nonce to sign, so clients cannot log in with a key: its "+
+			"configuration must contain at least one nkey user", server)
 	case !i.TLSRequired:
 		return fmt.Errorf("%s does not require TLS: see conf.d/tls.conf", server)
 	case !sys.VersionAllowed(i.Version):

@@ -217,7 +217,7 @@ func parseAuthorities(s, listen string) ([]string, error) {
 func requireLoopback(what, addr string) error {
 	host, _, err := net.SplitHostPort(addr)
 	if ip := net.ParseIP(host); err != nil || ip == nil || !ip.IsLoopback() {
-		return fmt.Errorf("%s address %q is not on loopback", what, addr)
+		return fmt.Errorf("%s address %q is not on loopback; use 127.0.0.1 as the host", what, addr)
 	}
 	return nil
 }
@@ -229,7 +229,7 @@ const minFileStorage = 64 << 20
 func parseFileStorage(s string) (int64, error) {
 	limits, err := bus.ParseBlobLimits(s + ":1")
 	if err != nil || limits.Bytes < minFileStorage {
-		return 0, fmt.Errorf("file storage %q is not a size from 64MiB, such as 4GiB", s)
+		return 0, fmt.Errorf("file storage %q is not a size of at least 64MiB, such as 4GiB", s)
 	}
 	return limits.Bytes, nil
 }

@@ -133,7 +133,8 @@ func refuseRoot(dir string) error {
 		return nil // before the first start there is no store; other errors show later
 	}
 	if s, ok := info.Sys().(*syscall.Stat_t); ok && s.Uid != 0 && os.Geteuid() == 0 {
-		return fmt.Errorf("%s belongs to another user: runuser -u unibus-nats -- unibus-membership store ARGUMENTS", dir)
+		return fmt.Errorf("%s belongs to another user; run this command as that user: runuser -u "+
+			"unibus-nats -- unibus-membership store ARGUMENTS", dir)
 	}
 	return nil
 }

@@ -368,7 +368,7 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Ve
 		x.reason = "rate_nonces"
 		m.metrics.rateLimited.WithLabelValues("nonces").Inc()
 		return &rateLimitedError{bus.E(bus.Unavailable, "%w", err).
-			WithHint("try again in half a minute: a request counts against this limit for five minutes"), nonceRetryAfter}
+			WithHint("try again in 30 seconds; each request counts against this limit for five minutes"), nonceRetryAfter}
 	case bus.Unavailable:
 		m.metrics.noncesRejected.WithLabelValues("unavailable").Inc()
 	}

@@ -39,7 +39,7 @@ func batchOperations() []operation {
 		errors:   []int{http.StatusForbidden},
 	}, meShow, []int{http.StatusOK}, func(a *api, x *exchange, in *batchRequest) error {
 		if !x.caller.isAdmin() { // non-admins are rate limited per request
-			return bus.E(bus.Forbidden, "only an admin may send several requests as one")
+			return bus.E(bus.Forbidden, "only an admin may send a batch of requests")
 		}
 		select {
 		case slots <- struct{}{}:
@@ -76,7 +76,7 @@ func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse
 		r, err := http.NewRequestWithContext(context.WithValue(e.r.Context(), chi.RouteCtxKey, route), in.Method,
 			in.Path, http.NoBody)
 		if err != nil || !slices.Contains(routedMethods, in.Method) || r.URL.IsAbs() {
-			item.writeError(invalidf("this is no request: it needs a known method, and a path without a host"))
+			item.writeError(invalidf("this is no request that a batch can run: each entry needs a valid HTTP method, and a path without a host"))
 			return
 		}
 		if len(in.Body) > 0 {

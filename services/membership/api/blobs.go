@@ -65,7 +65,7 @@ type blobTag string
 func blobETag(b bus.BlobInfo) string { return strconv.Quote(b.SHA256) }
 
 // errRange is the error for a range outside of the file.
-var errRange = bus.E(bus.Invalid, "the file has no such range")
+var errRange = bus.E(bus.Invalid, "the requested byte range is not valid for this file")
 
 // putBlob stores a file while the body arrives. The file is visible only when all
 // of it is stored and has the signed digest.
@@ -137,8 +137,8 @@ func (a *api) receiveBlob(x *exchange, in *putBlobRequest, info bus.BlobInfo, wh
 	return stored, err
 }
 
-var errUnencryptedFile = bus.E(bus.Invalid, "the room is encrypted, and the file is not: nothing was stored").
-	WithHint("unibusctl room put ROOM FILE encrypts it")
+var errUnencryptedFile = bus.E(bus.Invalid, "the room is encrypted and only accepts encrypted files, so nothing was stored").
+	WithHint("upload it with `unibusctl room put ROOM FILE`, which encrypts it for you")
 
 // copyUploadBody reads the whole body in chunks, and checks its length and digest. If the file must be encrypted, it
 // checks that before the first chunk reaches a disk.

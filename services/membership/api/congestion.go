@@ -24,6 +24,6 @@ func (e *exchange) describeCongestion() string {
 func (e *exchange) blameCongestion(p *bus.Problem) {
 	if congestion := e.describeCongestion(); congestion != "" {
 		p.Detail += "; " + congestion
-		p.Hint = cmp.Or(p.Hint, "an admin sees what fills it: unibusctl conn list --busiest")
+		p.Hint = cmp.Or(p.Hint, "to see which connections are sending the most, an admin can run: unibusctl conn list --busiest")
 	}
 }

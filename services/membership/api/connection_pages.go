@@ -43,7 +43,7 @@ func (p *connectionPages) read(
 	isKept := false
 	if in.After != "" {
 		if isAfter, err = change.ParseConnectionCursor(in.After); err != nil {
-			return list, invalidf("after is not a cursor that this list gave")
+			return list, invalidf("invalid `after` parameter: use the `next` value from the previous page of this list")
 		}
 		list, isKept = p.find(key)
 	}

@@ -36,7 +36,7 @@ func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuer
 
 func (r *kickRequest) check(*caller) error {
 	if r.CID != 0 && r.Server == "" {
-		return invalidf("cid needs server, because it is unique only on one server")
+		return invalidf("`cid` requires `server`, because connection IDs are only unique within one server")
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func (r *deleteConsumerRequest) check(*caller) error {
 		return err
 	}
 	if isQueue := strings.HasPrefix(r.Consumer, bus.SharedConsumerPrefix); isQueue != (r.User == "") {
-		return invalidf("name the user whose consumer it is; a queue, whose name begins with %s, has none", bus.SharedConsumerPrefix)
+		return invalidf("specify the user who owns the consumer, or omit the user for a queue (a name that starts with %s)", bus.SharedConsumerPrefix)
 	}
 	return nil
 }

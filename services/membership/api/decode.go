@@ -93,7 +93,7 @@ func validateObject(d *json.Decoder, s *schema, at string) error {
 	}
 	for _, name := range s.Required {
 		if !seen[name] {
-			return invalidf("%s lacks the field %s", at, name)
+			return invalidf("%s is missing the required field %s", at, name)
 		}
 	}
 	_, err := d.Token() // the closing brace
@@ -152,7 +152,7 @@ func (s *requestShape) bind(r *http.Request, body []byte, into any) error {
 	v := reflect.ValueOf(into).Elem()
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
-		return invalidf("the query cannot be read")
+		return invalidf("the URL's query string is malformed")
 	}
 	known := map[string]bool{}
 	for _, p := range s.params {
@@ -191,7 +191,7 @@ func (s *requestShape) bind(r *http.Request, body []byte, into any) error {
 	}
 	switch {
 	case s.body == nil && len(body) > 0:
-		return invalidf("this route takes no body")
+		return invalidf("this route does not accept a request body")
 	case s.body == nil:
 		return nil
 	case !isJSON(r.Header.Values("Content-Type")):

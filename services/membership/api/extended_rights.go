@@ -120,8 +120,8 @@ func (c *caller) checkKeepsRights(holder string, have, next bus.AccountRights) e
 }
 
 func unreadRightsError(holder string, have bus.AccountRights) error {
-	return bus.E(bus.Conflict, "the grant of %s has rights that this client cannot read and would drop: %s", holder, have).
-		WithHint("upgrade it; an HTTP client of your own sends the header %s: %s", bus.FeaturesHeader, bus.RightsFeature)
+	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, have).
+		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, bus.RightsFeature)
 }
 
 // checkKeepsGrant is checkKeepsRights for a user's grant, and for those that follow it.

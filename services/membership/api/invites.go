@@ -89,7 +89,7 @@ func enrollOperation(s operationSpec) operation {
 		}
 		if in.Handle != "" {
 			if _, err := bus.ParseHandle(in.Handle); err != nil {
-				return invalidf("handle must be 1 to 32 of a-z 0-9 _ - and start with a letter")
+				return invalidf("the username (handle) must be 1 to 32 characters from a-z 0-9 _ - and start with a letter")
 			}
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)

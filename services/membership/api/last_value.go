@@ -35,7 +35,8 @@ func (a *api) lastMessage(ctx context.Context, c *caller, in *lastMessageQuery) 
 	case !r.Durable:
 		return out, change.NotDurableError(in.Room)
 	case c.state.Level < stream.Level8: // clients conclude from a success that every recorder honors conditions
-		return out, bus.E(bus.Conflict, "last values need a cluster of level 8, and this one has level %d", c.state.Level).
+		return out, bus.E(bus.Conflict, "reading a topic's last value needs a cluster of level 8 (the storage "+
+			"format version), but this one is at level %d", c.state.Level).
 			WithHint("unibusctl cluster rollout finish")
 	case r.Purged:
 		return out, nil

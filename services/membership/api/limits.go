@@ -105,7 +105,7 @@ func (s *semaphore) acquire(k bus.UserKey) (release func(), err error) {
 		return nil, bus.E(bus.Unavailable, "this node has too many %s", s.resourceName)
 	case s.perUser[k] >= s.maxPerUser:
 		return nil, &rateLimitedError{bus.E(bus.Unavailable, "one user may have %d %s on a node, and you have reached that limit",
-			s.maxPerUser, s.resourceName).WithHint("wait until one of them has ended"), time.Second}
+			s.maxPerUser, s.resourceName).WithHint("wait for one of them to finish, then try again"), time.Second}
 	}
 	s.total++
 	addCount(s.perUser, k, 1)

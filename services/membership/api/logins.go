@@ -126,7 +126,7 @@ func (r *createTokenRequest) token() bus.NewLoginToken {
 
 func (r *createTokenRequest) check(*caller) error {
 	if r.Rooms == (r.Account != "") {
-		return invalidf("a login token has either app_account or rooms")
+		return invalidf("a login token is either for an application account or for rooms: set exactly one of `app_account` and `rooms`")
 	}
 	return r.token().Validate()
 }

@@ -130,11 +130,11 @@ func may(s subject, act action, t target) error {
 		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke:
 		// The Store checks that an admin creates tokens only for machines.
-		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this to somebody else")
+		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this for another user")
 	case figuresList:
-		return forbidUnless(!t.hidesFigures, "only admins, auditors and users with full rights in an account see its streams and consumers")
+		return forbidUnless(!t.hidesFigures, "only admins, auditors and users with full rights in an account may view its streams and consumers")
 	case admin.RoomCreate:
-		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may make a room for somebody else")
+		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may create a room for another user")
 	case roomShow, memberList, forwardList, roomKeys:
 		return authorizeRoomManagement(s, t, t.role.Rank() > 0)
 	case hookList: // hooks name topics

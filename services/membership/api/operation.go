@@ -171,7 +171,7 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(bodyTimeout))
 	body, err := io.ReadAll(io.LimitReader(x.r.Body, x.op.maxBodySize+1))
 	if err != nil {
-		return invalidf("the body did not arrive completely, or too slowly")
+		return invalidf("the request body was incomplete or arrived too slowly")
 	}
 	if int64(len(body)) > x.op.maxBodySize {
 		return bodyTooLarge(x.op.maxBodySize)

@@ -17,7 +17,7 @@ var statusByCode = map[bus.Code]int{
 }
 
 // errMethod is the error for a known path with a wrong method.
-var errMethod = bus.E(bus.Invalid, "this route has no such method").WithHint("GET /openapi.json lists them")
+var errMethod = bus.E(bus.Invalid, "this route does not support that HTTP method").WithHint("GET /openapi.json lists them")
 
 // tooLargeError is the error for a request body that exceeds its route's limit. It has the code bus.Invalid and the
 // HTTP status 413.

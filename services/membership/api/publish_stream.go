@@ -41,10 +41,10 @@ func publishStreamOperation() operation {
 			}
 			if !matchesTLSBinding(x.r.TLS, in.Binding) {
 				return bus.E(bus.Conflict,
-					"the request was signed for another TLS connection: something between the client and this node ends TLS")
+					"the request was signed for another TLS connection: a proxy between the client and this node is terminating TLS")
 			}
 			if !slices.ContainsFunc(x.caller.access.Rooms, func(g access.Grant) bool { return g.Durable && g.Role.MayPublish() }) {
-				return bus.E(bus.Forbidden, "you may not write into any durable room")
+				return bus.E(bus.Forbidden, "you do not have write access to any durable room")
 			}
 			release, err := slots.acquire(x.caller.key)
 			if err != nil {

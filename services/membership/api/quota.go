@@ -143,7 +143,8 @@ func (m *quotaManager) chargeChange(c *caller, act action, body int) error {
 // quota.
 func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
 	return bus.E(code, "the budget of %s is used up: %s", u.Handle, what).
-		WithHint("unibusctl whoami shows it; an admin raises it: unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
+		WithHint("check your quota with `unibusctl whoami`; an admin can raise it "+
+			"with: unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
 }
 
 // lockQuota locks a user's quota, so that checking and using it is atomic. Before calling release, the caller must
@@ -154,7 +155,7 @@ func (m *quotaManager) lockQuota(ctx context.Context, creator access.Person) (us
 	case usage.lock <- struct{}{}:
 		return usage, func() { <-usage.lock }, nil
 	case <-ctx.Done():
-		return nil, nil, bus.E(bus.Unavailable, "other changes of the same rooms are under way").WithHint("repeat the command")
+		return nil, nil, bus.E(bus.Unavailable, "other changes to the same rooms are still in progress; try again").WithHint("repeat the command")
 	}
 }
 
@@ -178,19 +179,20 @@ func (m *quotaManager) checkRoomQuota(
 	return m.lockAndCheck(ctx, c, by, func(creator bus.User, quota bus.Budget) error {
 		switch reserved, capacity := m.clusterSpace(ctx); {
 		case bytes > 0 && capacity == 0:
-			return bus.E(bus.Unavailable, "cannot determine the space for durable rooms now").
+			return bus.E(bus.Unavailable, "cannot check how much space is left for durable rooms; try again").
 				WithHint("unibusctl cluster status")
 		case bytes > 0 && reserved+bytes > capacity*8/10:
 			return bus.E(bus.Conflict,
-				"durable rooms and files reserve %d MiB of %d on each node, and members may take 80 %%", reserved>>20, capacity>>20).
-				WithHint("archive a durable room that is no longer needed, which frees its space within a minute, " +
-					"or ask an admin to make the room; an operator raises STORAGE_GB in nodes.env")
+				"not enough space: durable rooms and files reserve %d MiB of %d on each node, "+
+					"and non-admins may only use the first 80 %%", reserved>>20, capacity>>20).
+				WithHint("archive a durable room that is no longer needed, which frees its space within a minute, or ask an admin to " +
+					"create the room; to add space, an operator can raise STORAGE_GB in nodes.env")
 		case !quota.Rooms.Allows(rooms):
 			return quotaExceededError(bus.Conflict, creator,
 				fmt.Sprintf("%d rooms made; purged ones do not count", quota.Rooms.Used))
 		case !quota.Reserved.Allows(own):
 			return quotaExceededError(bus.Conflict, creator,
-				fmt.Sprintf("durable rooms reserve %d MiB of %d; one that is archived gives its space back within a minute",
+				fmt.Sprintf("durable rooms reserve %d MiB of %d; archiving a room frees its space within a minute",
 					quota.Reserved.Used>>20, quota.Reserved.Limit>>20))
 		}
 		return nil

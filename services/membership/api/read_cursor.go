@@ -82,7 +82,7 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 	case err != nil:
 		return r, err
 	case len(newer.Messages) == 0 && len(r.Messages) > 0 && r.Messages[0].Time.After(r.at):
-		return r, bus.E(bus.Unavailable, "a replica of room %s lags", room)
+		return r, bus.E(bus.Unavailable, "a replica of room %s is still catching up", room)
 	case len(newer.Messages) == 0 || newer.Messages[0].Seq > r.after:
 		return r, nil
 	}

@@ -309,7 +309,7 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	case !ok:
 		return roomNotFound(in.Room)
 	case !r.Durable || r.Purged:
-		return bus.E(bus.Conflict, "room %s has stored nothing", in.Room)
+		return bus.E(bus.Conflict, "room %s has no stored messages", in.Room)
 	}
 	sender, job, err := a.findSender(x.r.Context(), r, in.Seq)
 	if bus.CodeOf(err) == bus.NotFound && r.Hidden.Has(in.Seq) {
@@ -331,7 +331,8 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 		}
 		copies, err := a.copiesOf(ctx, r, job) // afterwards, because a deleted job gets no more dead letters
 		if err != nil {
-			return change, bus.E(bus.Unavailable, "message %d is deleted, but a dead letter may still copy it: %w", in.Seq, err).WithHint("repeat it")
+			return change, bus.E(bus.Unavailable, "message %d is deleted, but a dead letter may "+
+				"still contain a copy of it: %w", in.Seq, err).WithHint("repeat it")
 		}
 		for _, seq := range copies.Seqs {
 			more, err := a.hideOne(ctx, c, in.Room, seq)

@@ -27,7 +27,7 @@ func (c *caller) topicTarget(id bus.RoomID, reads ...string) target {
 }
 
 func wholeRoomError(id bus.RoomID) error {
-	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, and its files and hooks belong to the whole room", id).
+	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, but using its files and hooks requires access to the whole room", id).
 		WithHint("unibusctl room members %s", id)
 }
 
@@ -36,8 +36,8 @@ func (c *caller) requireTopicsFeature(id bus.RoomID) error {
 	if c.knowsTopics || c.roomTarget(id, bus.UserKey{}).topics == nil {
 		return nil
 	}
-	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, and this client is too old for that", id).
-		WithHint("upgrade it; an HTTP client of your own sends the header %s: %s", bus.FeaturesHeader, bus.TopicsFeature)
+	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, and this client is too old to support topic permissions", id).
+		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, bus.TopicsFeature)
 }
 
 // visibleRole returns the role to show for a membership with these topics. An older client would copy a known role

@@ -207,7 +207,7 @@ type patchUserRequest struct {
 
 func (r *patchUserRequest) check(*caller) error {
 	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.set && r.Budget == nil && r.Machine == nil && !r.NoAccount && !r.NoDefaultAccount {
-		return invalidf("nothing to change: give handle, role, expires_at, budget, machine or no_account")
+		return invalidf("nothing to change: set at least one of handle, role, expires_at, budget, machine or no_account")
 	}
 	return nil
 }

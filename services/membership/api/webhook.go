@@ -198,7 +198,7 @@ var reasonTexts = map[string]string{
 	"rate_address": "too many requests from this address",
 	"no_lease":     "this node has no quorum",
 	"concurrency":  "too many requests at once",
-	"body":         "the body did not arrive completely, or too slowly",
+	"body":         "the request body was incomplete or arrived too slowly",
 }
 
 // requestSecret returns the secret in the path or in a header; "" if there is none.

@@ -128,7 +128,7 @@ func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, tr
 	case "deflate":
 		r, err = zlib.NewReader(bytes.NewReader(body))
 	default:
-		return nil, false, bus.E(bus.Invalid, "the body has Content-Encoding %.20q: send it plain, or with gzip", coding)
+		return nil, false, bus.E(bus.Invalid, "unsupported Content-Encoding %.20q: send the body uncompressed, or with gzip", coding)
 	}
 	if err == nil {
 		text, truncated, err = readWithinLimit(r)
@@ -164,7 +164,7 @@ func toUTF8(charset string, text []byte) ([]byte, error) {
 		return nil, bus.E(bus.Invalid, "the body has the charset %.20q: send it in UTF-8", charset)
 	}
 	if text, err = named.NewDecoder().Bytes(text); err != nil {
-		return nil, bus.E(bus.Invalid, "the body is not in its charset %.20q: %w", charset, err)
+		return nil, bus.E(bus.Invalid, "the body is not valid in its declared charset %.20q: %w", charset, err)
 	}
 	return text, nil
 }

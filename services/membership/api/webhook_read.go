@@ -36,7 +36,8 @@ const (
 )
 
 // unknownReadTokenText is the response to every secret that is not a valid read token.
-const unknownReadTokenText = "no such hook, or it does not read, has expired or was revoked, or whoever has seen its secret has lost the room: see unibusctl hook list"
+const unknownReadTokenText = "no such hook, or it is not a read token, has expired or was revoked, or a user who saw its secret " +
+	"has lost access to the room: see unibusctl hook list"
 
 // warningHeader carries a warning in an otherwise valid response, such as an ignored parameter.
 const warningHeader = "Unibus-Warning"
@@ -133,7 +134,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 		x.w.Header().Set("Allow", http.MethodGet)
 		return hookResponse{
 			status: http.StatusMethodNotAllowed,
-			text:   "a hook that reads takes GET; messages go to POST " + webhookPath,
+			text:   "use GET to read messages; to send a message, use POST " + webhookPath,
 		}
 	}
 	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {

@@ -60,8 +60,8 @@ func (m *authMiddleware) checkUpgrade(x *exchange) error {
 		x.reason = "origin"
 		return errOrigin
 	case !strings.EqualFold(x.r.Header.Get("Upgrade"), "websocket"):
-		return bus.E(bus.Invalid, "this is no WebSocket handshake").
-			WithHint("a load balancer must pass on the headers Upgrade and Connection, over HTTP/1.1")
+		return bus.E(bus.Invalid, "this request is not a WebSocket handshake").
+			WithHint("if you use a load balancer, it must use HTTP/1.1 and forward the Upgrade and Connection headers")
 	}
 	if ready, _ := m.cfg.Health.Ready(); !ready {
 		return bus.E(bus.Unavailable, "this node is not ready")
@@ -97,7 +97,7 @@ func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key
 	return find()
 }
 
-var errOrigin = bus.E(bus.Forbidden, "pages of this origin may not use unibus").
+var errOrigin = bus.E(bus.Forbidden, "web pages from this origin are not allowed to use unibus").
 	WithHint("an admin can add it to UNIBUS_BROWSER_ORIGINS")
 
 // isAllowedOrigin reports whether origins, a request's Origin headers, consists of exactly one allowed origin. Browsers

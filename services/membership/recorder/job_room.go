@@ -78,7 +78,8 @@ func (r *Recorder) checkJobSpace(n *room, m Message, size int64) *bus.Recorded {
 	largest := min(roomBytes/jobSizeDivisor, r.cfg.Conn.MaxPayload()-deadLetterOverhead)
 	if size > largest && !m.fromSystem {
 		return r.reject("malformed", bus.Invalid,
-			fmt.Sprintf("the message is too large: this job room takes at most %d bytes with topic and headers, so that its dead letter fits", largest))
+			fmt.Sprintf("the message is too large: this job room limits a job to %d bytes, including topic and "+
+				"headers, so that its dead letter fits if it fails", largest))
 	}
 	inFlight := max(n.usage.bytesSince, int64(n.pendingBytes))
 	mayShrink := n.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(n.id)
@@ -93,7 +94,8 @@ func (r *Recorder) checkJobSpace(n *room, m Message, size int64) *bus.Recorded {
 
 func (r *Recorder) rejectFullJobRoom(id bus.RoomID) *bus.Recorded {
 	return r.reject("full", bus.Conflict, "the job room is full of unfinished jobs, dead letters or messages that no queue takes, "+
-		"which unibusctl history "+string(id)+" shows; an owner clears them or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
+		"which unibusctl history "+string(id)+" shows; an owner can clear them, or add space "+
+		"with: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }
 
 // systemHeaders is storedHeaders for a dead letter or a retry in a job room. The size limit for headers does not apply, because

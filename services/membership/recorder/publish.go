@@ -51,7 +51,7 @@ const publishRetryInterval = 250 * time.Millisecond
 
 // Error texts for senders that must back off.
 const (
-	senderRateText   = "you have exceeded the rate limit of one sender in durable rooms; try again"
+	senderRateText   = "you have exceeded the rate limit per sender for durable rooms; try again"
 	roomOverloadText = "the room is overloaded; try again"
 )
 
@@ -63,7 +63,7 @@ func (r *Recorder) Publish(ctx context.Context, id bus.RoomID, m Message) bus.Re
 	defer cancel()
 	n := r.waitForRoom(ctx, id)
 	if n == nil {
-		return bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot store messages of the room now"}
+		return bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot store messages for the room right now"}
 	}
 	done := make(chan bus.Recorded, 1)
 	r.storeMessage(n, m, func(result bus.Recorded) { done <- result })

@@ -109,7 +109,8 @@ func (r *Recorder) checkLimits(n *room, m Message, size int64) *bus.Recorded {
 	}
 	if evictsRetained(n.retention, *usage, size, now) {
 		return r.reject("full", bus.Conflict,
-			"the room is full of messages that it promises to keep; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
+			"the room is full of messages that are too recent to be removed; an owner "+
+				"can add space with: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
 	if n.retention.Jobs {
 		if rejection := r.checkJobSpace(n, m, size); rejection != nil {

@@ -100,5 +100,5 @@ func sizeInStream(m stream.Message) int64 {
 
 func (r *Recorder) rejectFullState(id bus.RoomID) *bus.Recorded {
 	return r.reject("full", bus.Conflict,
-		"the state room is full; an owner deletes messages or gives it more space: unibusctl room set "+string(id)+" --max-bytes SIZE")
+		"the state room is full; an owner can delete messages, or add space with: unibusctl room set "+string(id)+" --max-bytes SIZE")
 }

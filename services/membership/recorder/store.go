@@ -95,7 +95,7 @@ func (r *Recorder) storeMessage(n *room, m Message, onResult func(bus.Recorded))
 func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorded)) (rejection *bus.Recorded) {
 	if n.encrypted && !seal.IsMessage(m.Data) {
 		return r.reject("clear_text", bus.Invalid,
-			"the room is encrypted, and the message is not: send it with unibusctl room pub or the Go SDK")
+			"the room is encrypted and only accepts encrypted messages: send it with unibusctl room pub or the Go SDK")
 	}
 	header, err := storedHeaders(n.id, m.Sender, m.Header, r.cfg.View.Level())
 	isForJobs := n.isForJobs.Load()
@@ -162,7 +162,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 	if errors.Is(err, nats.ErrMaxPayload) {
 		return r.reject("not_sent", bus.Invalid, "the message is larger than the servers' maximum payload")
 	}
-	return r.reject("not_sent", bus.Unavailable, "this node has no connection to its server")
+	return r.reject("not_sent", bus.Unavailable, "this node is not connected to its nats-server")
 }
 
 // reject counts a rejected message in the metrics under the label why, and returns the result to send to its sender.
@@ -183,12 +183,12 @@ func (r *Recorder) rejectFor(reason bus.ErrorReason, why string, code bus.Code, 
 func (r *Recorder) parseSubject(id bus.RoomID, m *nats.Msg) (sender bus.UserKey, topic string, err error) {
 	in, sender, topic, err := r.senders.ParseRoomSubject(m.Subject)
 	if err == nil && in != id {
-		err = bus.E(bus.Invalid, "the subject names another room")
+		err = bus.E(bus.Invalid, "the subject belongs to another room")
 	}
 	return sender, topic, err
 }
 
-var errNotFenced = errors.New("a consumer of this room may still deliver to a former member; try again")
+var errNotFenced = errors.New("the room is not accepting messages yet, because a consumer may still deliver to a former member; try again")
 
 // errWriteForbidden is the rejection of a sender without the right to write.
 var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this room")
@@ -256,7 +256,8 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
 	if !n.retention.IsSparse() && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict,
-			"you have filled your part of this room, which keeps messages for a while; an owner gives it more space: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
+			"you have filled your part of this room with messages that are too recent to be removed; "+
+				"an owner can add space with: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
 	}
 	p.lastSeqAtSend = n.lastSeq
 	n.pendingMsgs++

@@ -23,7 +23,7 @@ func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Re
 	if r.recordRoom(ctx, plain) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "this node cannot record room %s now", room).WithHint("unibusctl cluster status")
+	return bus.E(bus.Unavailable, "this node cannot store messages for room %s right now", room).WithHint("unibusctl cluster status")
 }
 
 func ensureStream(ctx context.Context, r *Recorder, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {

@@ -79,7 +79,7 @@ func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 	}
 	config := settings.ClientConfig()
 	if err := found.Claims(&doc); err != nil || !config.AllowsEndpoint(doc.Keys) {
-		return provider{}, errors.New("its configuration names no keys at an https address")
+		return provider{}, errors.New("the provider's OpenID configuration has no https URL for its signing keys")
 	}
 	return provider{oidc.NewRemoteKeySet(ctx, doc.Keys), &userinfoClient{
 		provider: found, allowed: config.AllowsEndpoint(found.UserInfoEndpoint()), limiters: map[string]*rate.Limiter{},
@@ -101,7 +101,7 @@ func newProviderTransport(settings bus.SSOSettings) (*http.Transport, error) {
 	if settings.CA != "" {
 		roots := x509.NewCertPool()
 		if !roots.AppendCertsFromPEM([]byte(settings.CA)) {
-			return nil, errors.New("its CA cannot be read")
+			return nil, errors.New("the provider's CA certificate cannot be read")
 		}
 		transport.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
 	}

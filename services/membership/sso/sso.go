@@ -204,7 +204,7 @@ func (v *Verifier) readToken(
 
 func providerUnavailable(issuer string, err error) error {
 	return bus.E(bus.Unavailable, "this node cannot fetch the keys of %s: %w", issuer, err).
-		WithHint("repeat the command: another node may be able to")
+		WithHint("run the command again, because another node may be able to reach the provider")
 }
 
 // allowedAlgorithms lists the asymmetric signature algorithms. "none" and shared-secret algorithms are

@@ -56,7 +56,7 @@ func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, client,
 		// Some providers, such as Dex, respond with the groups from the time when the access token was issued.
 		return nil, invalidToken("the access token was not issued with this ID token")
 	case !c.allowed:
-		return nil, userinfoUnavailable(errors.New("its configuration names no such endpoint with https"))
+		return nil, userinfoUnavailable(errors.New("the provider's OpenID configuration has no https URL for this endpoint"))
 	case !c.allow(token.Subject):
 		return nil, userinfoUnavailable(errProviderRateLimit)
 	}

@@ -30,7 +30,8 @@ func (f *figures) visibleAccounts(v Visibility, q bus.AppFiguresQuery) (map[bus.
 		}
 	}
 	if q.Account != "" && len(visible) == 0 && len(f.missing) == 0 {
-		return nil, bus.E(bus.NotFound, "there is no account %s, or it is less than ten seconds old", q.Account).WithHint("unibusctl account list")
+		return nil, bus.E(bus.NotFound, "there is no account %s; a new account can "+
+			"take ten seconds to appear", q.Account).WithHint("unibusctl account list")
 	}
 	return visible, nil
 }

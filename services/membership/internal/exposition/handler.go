@@ -61,7 +61,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if !access.Allows(bearerToken(r)) {
 		w.Header().Set("WWW-Authenticate", scrape.Challenge)
-		http.Error(w, "the metrics need the secret that unibusctl monitoring config has written", http.StatusUnauthorized)
+		http.Error(w, "to read the metrics, send the secret created by `unibusctl monitoring config`", http.StatusUnauthorized)
 		return
 	}
 	select {

@@ -152,7 +152,8 @@ func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) (*bus.TopicPerm
 	case errors.Is(err, errNoLease):
 		return nil, bus.E(bus.Unavailable, "%w", err).WithReason(bus.ReasonNoQuorum)
 	case errors.Is(err, errEncrypted):
-		return nil, bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
+		return nil, bus.E(bus.Invalid, "room %s is encrypted, and live requests do not support encryption: use "+
+			"another room, or Room.Request in the Go SDK", room)
 	}
 	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room).WithRoomReason(bus.ReasonNoRoom, room) // frozen text
 }
@@ -213,7 +214,7 @@ func (g *Gateway) relayResponse(m *nats.Msg) error {
 	if isNamed {
 		responder, err := g.senders.Key(origin)
 		if err != nil {
-			return bus.E(bus.Forbidden, "the response was sent through another room than the request")
+			return bus.E(bus.Forbidden, "the response must be sent in the same room as the request")
 		}
 		if topics, err := g.checkWriter(responder, t.room); err != nil || !topics.MaySubscribe(t.topic) {
 			return cmp.Or(err, error(errTopicForbidden))

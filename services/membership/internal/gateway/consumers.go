@@ -30,7 +30,7 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, c *apiC
 		return nil, err
 	}
 	if room, _, _ := g.cfg.View.State().Room(c.room); name.isShared() && room.Retention.State {
-		return nil, badRequest("a state room cannot have shared consumers, because a newer message replaces an unfinished one")
+		return nil, badRequest("a state room cannot have shared consumers, because a new message could replace one that is still being processed")
 	}
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()

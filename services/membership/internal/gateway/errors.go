@@ -13,11 +13,11 @@ var (
 	// errNoStream is returned both for a room that does not exist and for one of which the caller is not a member, so
 	// that the two cannot be told apart.
 	errNoStream    = jsapi.NewError(http.StatusNotFound, jsapi.CodeStreamNotFound, "stream not found")
-	errNotDurable  = badRequest("the room is not durable, so it has no stream; an owner changes that with unibusctl room set ROOM --durable")
+	errNotDurable  = badRequest("the room is not durable, so it has no stream; an owner can create one with unibusctl room set ROOM --durable")
 	errEncrypted   = forbidden("the room is encrypted, so it has no JetStream or live requests; use the Go SDK or unibusctl room sub")
 	errNotWriter   = forbidden("only the writers of the room may do this")
 	errNotOwner    = forbidden("only the owners of the room may create, update or delete a shared consumer")
-	errLimited     = forbidden("your membership is limited to some topics, and shared consumers belong to the whole room")
+	errLimited     = forbidden("your membership is limited to some topics, but shared consumers require access to the whole room")
 	errNoLease     = unavailable("this node cannot decide now; try again")
 	errRateLimit   = jsapi.NewError(http.StatusTooManyRequests, jsapi.CodeBadRequest, "too many requests; try again later")
 	errUnencodable = badRequest("the request has a value that is out of range, such as a time or its zone")

@@ -28,11 +28,13 @@ type QueueChange struct {
 func (g *Gateway) SetQueue(ctx context.Context, c QueueChange) (already bool, err error) {
 	switch room, _, _ := g.cfg.View.State().Room(c.Room); {
 	case room.Encrypted, room.Retention.State:
-		return false, bus.E(bus.Conflict, "room %s is encrypted or a state room, and can have no queues", c.Room)
+		return false, bus.E(bus.Conflict, "room %s cannot have queues, because it is encrypted or a state room", c.Room)
 	case g.cfg.View.Level() < stream.Level8:
-		return false, bus.E(bus.Conflict, "queues need a cluster of level 8").WithHint("unibusctl cluster rollout finish")
+		return false, bus.E(bus.Conflict, "queues need a cluster of level 8 (the storage format version); finish the "+
+			"upgrade with `unibusctl cluster rollout finish`").WithHint("unibusctl cluster rollout finish")
 	case g.conn() == nil:
-		return false, bus.E(bus.Unavailable, "the gateway of this node is not connected yet").WithHint("unibusctl cluster status")
+		return false, bus.E(bus.Unavailable, "this node's JetStream gateway is not connected to "+
+			"nats-server yet; try again").WithHint("unibusctl cluster status")
 	}
 	already, err = g.configureQueue(ctx, c)
 	if _, isOurs := errors.AsType[*bus.Error](err); err == nil || isOurs {

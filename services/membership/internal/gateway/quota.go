@@ -97,7 +97,8 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 		return err
 	})
 	if err == nil && total.Load() >= int64(limits.PerUser) {
-		return quotaError("you may have %d consumers in all rooms together, with the shared ones of rooms that you own or have left without an owner", limits.PerUser)
+		return quotaError("you may have %d consumers in all rooms together, including the shared consumers in "+
+			"rooms that you own or have left without an owner", limits.PerUser)
 	}
 	return err
 }

@@ -183,7 +183,7 @@ func (c *apiCall) parseCreate(name string, body []byte) error {
 	c.consumer = cmp.Or(name, config.Durable, config.Name)
 	switch {
 	case cmp.Or(config.Durable, c.consumer) != c.consumer, cmp.Or(config.Name, c.consumer) != c.consumer:
-		return badRequest("name, durable_name and the subject of the request name different consumers")
+		return badRequest("`name`, `durable_name` and the request subject refer to different consumers; use the same name in each")
 	case c.create.Action != "" && c.create.Action != "create" && c.create.Action != "update":
 		return badRequest("action must be create, update or empty")
 	case c.consumer == "":

@@ -44,7 +44,7 @@ func decideTopics(grant access.Grant, c *apiCall) error {
 		subjects = append(subjects, bus.StoreTopic(c.room, pattern))
 	}
 	if len(subjects) == 0 {
-		return forbidden("your membership lets you read no topic of this room")
+		return forbidden("you do not have permission to read any topic in this room")
 	}
 	return forbidden("your membership is limited to some topics: use a filter within %s", strings.Join(subjects, " or "))
 }

@@ -59,7 +59,8 @@ func (t *Tracker) lock(ctx context.Context) (unlock func(), err error) {
 // currentSurvey returns the last survey if it is fresh, and otherwise makes a new one.
 func (t *Tracker) currentSurvey(ctx context.Context) (*survey, error) {
 	if level := t.cfg.View.Level(); level < stream.Level8 {
-		return nil, bus.E(bus.Conflict, "presence needs a cluster of level %d, and this one has level %d", stream.Level8, level).
+		return nil, bus.E(bus.Conflict, "presence needs a cluster of level %d (the storage format "+
+			"version), but this one is at level %d", stream.Level8, level).
 			WithHint("unibusctl cluster rollout finish")
 	}
 	unlock, err := t.lock(ctx)

@@ -261,10 +261,10 @@ func decideAbsence(s *survey, nkey string, observed, d time.Duration) (bool, err
 	case s.connected[nkey]:
 		return false, nil
 	case len(s.silent) > 0:
-		return false, bus.E(bus.Unavailable, "it is unknown who is connected to %s", strings.Join(s.silent, " and ")).
+		return false, bus.E(bus.Unavailable, "cannot determine who is connected to %s", strings.Join(s.silent, " and ")).
 			WithHint("unibusctl cluster status")
 	case s.epoch == "":
-		return false, bus.E(bus.Unavailable, "users cannot log in at the moment, so nobody counts as absent").
+		return false, bus.E(bus.Unavailable, "cannot tell which users are absent, because users cannot log in at the moment").
 			WithHint("unibusctl cluster status")
 	}
 	return observed >= d && observed > 0, nil

@@ -25,11 +25,11 @@ func CheckConfig(room bus.RoomID, consumer string, filters []string, maxDeliver 
 	filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })
 	deadLetters := bus.StoreSubject(room, bus.SystemKey(), bus.DeadLetterTopics(name))
 	if len(filters) == 0 || slices.ContainsFunc(filters, func(f string) bool { return wildcard.Overlaps(f, deadLetters) }) {
-		return bus.E(bus.Invalid, "a queue needs a topic that does not select its own dead letters (%s), such as %s; "+
-			"as a filter subject that is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)
+		return bus.E(bus.Invalid, "a queue needs a topic that does not match its own dead letters (%s); for example, use the "+
+			"topic %s, whose filter subject is store.%s.*.%s", bus.DeadLetterTopics(name), name, room, name)
 	}
 	if _, ok := countTerms(filters); !ok {
-		return bus.E(bus.Invalid, "the topics of this queue overlap in so many ways that its lost jobs could not be counted")
+		return bus.E(bus.Invalid, "the topics of this queue overlap too much for unibus to count lost jobs; use fewer overlapping patterns")
 	}
 	return nil
 }

@@ -39,7 +39,8 @@ func withRetries[T any](ctx context.Context, s *Service, room bus.RoomID, call f
 	case s.cfg.View.Level() < stream.Level8:
 		return out, requireLevel(s.cfg.View.Level(), stream.Level8, "queues and consumers")
 	case api == nil:
-		return out, bus.E(bus.Unavailable, "the gateway of this node is not connected yet").WithHint("unibusctl cluster status")
+		return out, bus.E(bus.Unavailable, "this node's JetStream gateway is not connected to "+
+			"nats-server yet; try again").WithHint("unibusctl cluster status")
 	}
 	for {
 		out, err = call(*api)
@@ -60,7 +61,7 @@ func requireLevel(has, need stream.Level, what string) error {
 	if has >= need {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s need a cluster of level %d, and this one has level %d", what, need, has).
+	return bus.E(bus.Conflict, "%s need a cluster of level %d (the storage format version), but this one is at level %d", what, need, has).
 		WithHint("unibusctl cluster rollout finish")
 }
 
@@ -150,8 +151,8 @@ func (s *Service) Purge(ctx context.Context, room bus.RoomID, name string, guard
 // cannotPurgeError says how to replace a queue that the server cannot move. The command repeats all settings: with the default topics, the new
 // queue would get none of the later jobs.
 func cannotPurgeError(id queueID, info *jetstream.ConsumerInfo) error {
-	err := bus.E(bus.Conflict, "nats-server cannot purge queue %s, because of the deliver policy that it was created with. "+
-		"A new queue can skip its jobs; its workers must then be started again", id.name)
+	err := bus.E(bus.Conflict, "nats-server cannot purge queue %s, because of the deliver policy that it was created with. To skip "+
+		"its jobs, recreate the queue and restart its workers", id.name)
 	q := describeSettings(id, info)
 	if q.Custom || info.Config.AckWait%time.Second != 0 {
 		return err.WithHint("unibusctl queue delete %s %s; then let its NATS client create it again, with the deliver policy new", id.room, id.name)

@@ -220,7 +220,7 @@ func (r *repair) checkOtherQueues(ctx context.Context, api serverAPI) error {
 			return err
 		}
 		if other != r.id && matchesAny(filtersOf(info.Config), retryFilter(r.id.room, r.id.name)) {
-			return bus.E(bus.Conflict, "queue %s would run the retries of queue %s too, because its topics select %s",
+			return bus.E(bus.Conflict, "queue %s would run the retries of queue %s too, because its topics match %s",
 				other.name, r.id.name, bus.RetryTopics(r.id.name)).WithHint("unibusctl queue set %s %s --topic TOPIC", r.id.room, other.name)
 		}
 	}
@@ -242,7 +242,8 @@ func (r *repair) addRetryFilter(ctx context.Context, api serverAPI, info *jetstr
 	config.FilterSubjects = own.Subjects
 	config.Metadata = own.Metadata
 	if !slices.Contains(config.FilterSubjects, filter) {
-		return bus.E(bus.Conflict, "queue %s cannot take retries, because its topics select some of %s", r.id.name, bus.RetryTopics(r.id.name)).
+		return bus.E(bus.Conflict, "cannot retry jobs in queue %s, because its topics "+
+			"partly overlap the retry topics %s", r.id.name, bus.RetryTopics(r.id.name)).
 			WithHint("unibusctl queue set %s %s --topic TOPIC", r.id.room, r.id.name)
 	}
 	if err := r.guard.do(func() error { return api.update(ctx, r.id, config) }); err != nil {
@@ -290,7 +291,7 @@ func (r *repair) publish(ctx context.Context, l deadLetter) error {
 	case stored.Code == bus.Unavailable: // withRetries tries again
 		return fmt.Errorf("job %d: %s", l.seq, stored.Detail)
 	case stored.Seq == 0:
-		return bus.E(stored.Code, "job %d keeps its dead letter: %s", l.seq, stored.Detail)
+		return bus.E(stored.Code, "could not retry job %d, so its dead letter was kept: %s", l.seq, stored.Detail)
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 			return nil // the server makes a missing replica when it starts
 		}
 		if r.isOfApp() && !s.judgesAccounts(s.readOrders()) {
-			return fmt.Errorf("a replica of %s cannot be replaced before level %d", name, stream.Level10)
+			return fmt.Errorf("a replica of %s cannot be replaced before level %d of the storage format", name, stream.Level10)
 		}
 		if !r.isRepairable() {
 			return fmt.Errorf("%s has fewer than %d replicas, so this one cannot be replaced", name, stream.Replicas)
@@ -108,7 +108,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 		}
 		files, err := listDir(s.asideDir(name, dir))
 		if r == nil || len(files) == 0 {
-			return errors.Join(fmt.Errorf("no files of %s are set aside here", name), err)
+			return errors.Join(fmt.Errorf("this node has no quarantined files for %s", name), err)
 		}
 		n.State = StateRestored
 		n.Forced = false

@@ -184,7 +184,8 @@ func (s *Store) requestReplacement(ctx context.Context) error {
 			return nil
 		}
 		if stream.Pause(ctx, wakeInterval) != nil {
-			return errors.New("no stream in doubt can be copied safely from the other nodes: unibusctl cluster status")
+			return errors.New("none of the streams that may be missing messages can be copied safely from the " +
+				"other nodes; see unibusctl cluster status")
 		}
 	}
 }
