@@ -237,7 +237,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, job: unibus-authcallout, node: n1, severity: warning}
             exp_annotations:
-              summary: "unibus-authcallout of n1 does not answer"
+              summary: "unibus-authcallout on n1 is not responding to scrapes"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
       - {eval_time: 9m, alertname: UnibusTargetMissing, exp_alerts: []}
   # A node whose agent is gone.
@@ -275,11 +275,11 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "no unibus-authcallout of c1 answers, or none is scraped"
+              summary: "all unibus-authcallout targets in c1 are down or missing from Prometheus"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
           - exp_labels: {cluster: c1, job: unibus-membership, severity: critical}
             exp_annotations:
-              summary: "no unibus-membership of c1 answers, or none is scraped"
+              summary: "all unibus-membership targets in c1 are down or missing from Prometheus"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
   # All auth services are dead, and are still scraped.
   - interval: 15s
@@ -297,7 +297,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "no unibus-authcallout of c1 answers, or none is scraped"
+              summary: "all unibus-authcallout targets in c1 are down or missing from Prometheus"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
   # A server that is dead: seen by its own membership, and by the others.
   - interval: 15s
@@ -329,7 +329,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n3, severity: warning}
             exp_annotations:
-              summary: "nats-server of n3 does not answer on its monitor listener"
+              summary: "nats-server on n3 is not responding on its monitoring port"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
       - {eval_time: 1m, alertname: UnibusRouteMissing, exp_alerts: []}
       - eval_time: 3m
@@ -337,7 +337,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: warning}
             exp_annotations:
-              summary: "nats-server of n1 has routes to 1 other servers only"
+              summary: "nats-server on n1 is missing a route, and is connected to only 1 of the other servers"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
       - {eval_time: 1m, alertname: UnibusReplicaBehind, exp_alerts: []}
       - eval_time: 3m
@@ -345,7 +345,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, stream: KV_UNIBUS_users, severity: warning}
             exp_annotations:
-              summary: "KV_UNIBUS_users has 1 current followers, seen by n1: the loss of one more node may stop it"
+              summary: "stream KV_UNIBUS_users has only 1 up-to-date followers, according to n1. It may become unavailable if another node fails"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
       - {eval_time: 3m, alertname: UnibusUnderReplicated, exp_alerts: []}
   # A stream with one replica; one that has not answered yet says 0.
@@ -378,7 +378,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, stream: KV_UNIBUS_room_keys, severity: warning}
             exp_annotations:
-              summary: "KV_UNIBUS_room_keys is filled to more than 60 %; at 80 % members can change nothing in it"
+              summary: "internal bucket KV_UNIBUS_room_keys is over 60% full. At 80%, it rejects changes by non-admin users"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # An application account that fills its disk, and has connections to spare.
   - interval: 15s
@@ -398,7 +398,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, resource: disk, severity: warning}
             exp_annotations:
-              summary: "Account shop uses more than 80 % of its limit of disk"
+              summary: "Account shop is using more than 80% of its disk limit"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # An account whose full streams discard their old messages, until another stream takes the space that they need for that.
   - interval: 15s
@@ -418,7 +418,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, resource: disk, severity: warning}
             exp_annotations:
-              summary: "Account shop uses more than 80 % of its limit of disk"
+              summary: "Account shop is using more than 80% of its disk limit"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Streams and consumers of an account. All nodes report the same, which makes one alert. A short stall and a backlog make none.
   - interval: 15s
@@ -454,7 +454,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
             exp_annotations:
-              summary: "A consumer of shop/ORDERS has messages and makes no progress"
+              summary: "A consumer of shop/ORDERS has messages waiting but is not making progress"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 9m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
       - eval_time: 11m
@@ -462,7 +462,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
             exp_annotations:
-              summary: "A consumer of shop/ORDERS loses messages: they are given up, or removed unfinished"
+              summary: "A consumer of shop/ORDERS is losing messages: they reach the delivery limit, or are removed before they are acknowledged"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 3m, alertname: UnibusAppStreamNearLimit, exp_alerts: []}
       - eval_time: 11m
@@ -470,7 +470,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
             exp_annotations:
-              summary: "Stream shop/ORDERS is above 80 % of a limit at which it refuses messages, or discards unconsumed ones"
+              summary: "Stream shop/ORDERS is over 80% full. At its limit, it rejects new messages or discards unconsumed ones"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 10m, alertname: UnibusAppStreamFull, exp_alerts: []}
       - eval_time: 13m
@@ -494,7 +494,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, severity: warning}
             exp_annotations:
-              summary: "Not all streams and consumers of account shop are watched"
+              summary: "Statistics are missing for some streams or consumers in account shop, so their alerts may not fire"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Each condition of a stream or consumer begins after a minute. A consumer with series is named, and raises one alert.
   - interval: 1m
@@ -532,7 +532,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
-              summary: "Consumer billing of shop/ORDERS has messages and makes no progress"
+              summary: "Consumer billing of shop/ORDERS has messages waiting but is not making progress"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 0m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
       - eval_time: 2m
@@ -540,7 +540,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: critical}
             exp_annotations:
-              summary: "Consumer billing of shop/ORDERS loses messages: they are given up, or removed unfinished"
+              summary: "Consumer billing of shop/ORDERS is losing messages: they reach the delivery limit, or are removed before they are acknowledged"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 15m, alertname: UnibusAppConsumerBehind, exp_alerts: []}
       - eval_time: 17m
@@ -548,7 +548,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
-              summary: "Consumer billing of shop/ORDERS gets messages faster than it finishes them"
+              summary: "Consumer billing of shop/ORDERS is falling behind: messages arrive faster than it processes them"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 1m, alertname: UnibusAppConsumerVanished, exp_alerts: []}
       - eval_time: 3m
@@ -556,7 +556,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
-              summary: "Consumer billing of shop/ORDERS was removed while it had messages"
+              summary: "Consumer billing of shop/ORDERS was removed while it still had unprocessed messages"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 2m, alertname: UnibusAppConsumerUnavailable, exp_alerts: []}
       - eval_time: 4m
@@ -580,7 +580,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: critical}
             exp_annotations:
-              summary: "Stream shop/JOBS removes jobs that no consumer matches"
+              summary: "Stream shop/JOBS is discarding unprocessed jobs that match no consumer's filter"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 5m, alertname: UnibusAppStreamUnmatched, exp_alerts: []}
       - eval_time: 7m
@@ -604,7 +604,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: warning}
             exp_annotations:
-              summary: "Stream shop/JOBS takes no messages, because a restore has not finished it"
+              summary: "Stream shop/JOBS is not accepting messages, because its restore has not finished"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 0m, alertname: UnibusMachineLoginsRefused, exp_alerts: []}
       - eval_time: 18m
@@ -629,7 +629,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "Durable rooms and files reserve more than 70 % of their space; at 80 % members can make no durable room"
+              summary: "Over 70% of the space for durable rooms and files is reserved. At 80%, only admins can create durable rooms"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Rooms whose space ends in 42 days and half an hour. Files never end.
   - interval: 1m
@@ -645,7 +645,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, limit: rooms, severity: warning}
             exp_annotations:
-              summary: "a limit of c1 (rooms) is reached in 41d 22h 30m 0s: unibusctl cluster status says which, and what to do"
+              summary: "c1 is expected to reach a capacity limit (rooms) in 41d 22h 30m 0s. Run unibusctl cluster status for details"
               runbook_url: docs/operate/when-something-is-wrong.md#what-will-be-full
   # Company accounts that nobody prolongs.
   - interval: 1m
@@ -661,7 +661,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "The single sign-on provider has confirmed no user for 1h 10m 0s: soon everybody who signs in with it loses access"
+              summary: "No user has refreshed their access through single sign-on for 1h 10m 0s. All single sign-on users will soon lose access"
               runbook_url: docs/operate/single-sign-on.md#when-people-are-out
   # A store that fills up, all accounts together.
   - interval: 15s
@@ -683,7 +683,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: warning}
             exp_annotations:
-              summary: "JetStream of n1 is filled to more than 80 %"
+              summary: "JetStream storage on n1 is over 80% full"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # A client that was cut off, once: over after a quarter of an hour.
   - interval: 15s
@@ -697,7 +697,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: warning}
             exp_annotations:
-              summary: "nats-server of n1 cut off clients that read too slowly"
+              summary: "nats-server on n1 disconnected clients that read too slowly"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 30m, alertname: UnibusSlowConsumers, exp_alerts: []}
   # One machine keeps trying a revoked token, which two nodes export, until it is mended. Another has given up after 4 s.
@@ -763,7 +763,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n2, severity: warning}
             exp_annotations:
-              summary: "authcallout of n2 has no current list of users, and leaves logins to the other nodes"
+              summary: "the auth service on n2 cannot confirm that its access data is current, so it is leaving logins to the other nodes"
               runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
   # Connects that nobody answers: some are no alert, and neither are those over a limit.
   - interval: 15s
@@ -797,11 +797,11 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: warning}
             exp_annotations:
-              summary: "authcallout of n1 left 12 logins unanswered within ten minutes"
+              summary: "the auth service on n1 left 12 logins unanswered in the last ten minutes"
               runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
           - exp_labels: {cluster: c1, node: n3, severity: warning}
             exp_annotations:
-              summary: "authcallout of n3 left 40 logins unanswered within ten minutes"
+              summary: "the auth service on n3 left 40 logins unanswered in the last ten minutes"
               runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
   # A program that its grant keeps out, at one node after the other. A burst at a full account and a lost quorum are not this alert.
   - interval: 15s
@@ -821,7 +821,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, reason: grant_full, severity: warning}
             exp_annotations:
-              summary: "A limit has kept programs from logging in for five minutes: grant_full"
+              summary: "A connection or rate limit has been blocking application logins for five minutes: grant_full"
               runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
       - {eval_time: 12m, alertname: UnibusLoginsOverLimit, exp_alerts: []}
   # A server that lists no connections, one that keeps one, a change that is not proven.
@@ -844,7 +844,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: warning}
             exp_annotations:
-              summary: "authcallout of n1 gets no list of connections from 1 servers: a change of access cannot be confirmed there"
+              summary: "the auth service on n1 cannot list the connections on 1 servers, so revoked users may still be connected there"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
       - {eval_time: 30s, alertname: UnibusClosingUnproven, exp_alerts: []}
       - eval_time: 1m
@@ -852,7 +852,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "2 connections that have lost their access may still be open, says authcallout of n1"
+              summary: "2 connections that have lost access may still be open, according to the auth service on n1"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
       - {eval_time: 15s, alertname: UnibusChangeUnproven, exp_alerts: []}
       - eval_time: 1m
@@ -877,7 +877,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "users of c1 have replaced their own keys; a thief would do the same, so ask them"
+              summary: "users in c1 have replaced their own keys. Confirm this with them, because someone with a stolen key could do the same"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 70m, alertname: UnibusKeysReplaced, exp_alerts: []}
   # A machine's login token is in its last week, and is then replaced.
@@ -894,7 +894,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "a login token or other access of a program in c1 expires soon: see unibusctl status"
+              summary: "an application's login token or other access in c1 expires soon. Run unibusctl status for details"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
   # A machine or its grant is in its last week, and is then extended.
@@ -911,7 +911,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "a login token or other access of a program in c1 expires soon: see unibusctl status"
+              summary: "an application's login token or other access in c1 expires soon. Run unibusctl status for details"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
   # A hook expires soon, and is then renewed. The expiry of a person raises no alert.
@@ -928,7 +928,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "a login token or other access of a program in c1 expires soon: see unibusctl status"
+              summary: "an application's login token or other access in c1 expires soon. Run unibusctl status for details"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
   # One consumer repeats its work once, and another keeps doing so.
@@ -945,7 +945,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, consumer: greedy, severity: warning}
             exp_annotations:
-              summary: "Consumer greedy of shop/JOBS delivers its messages many times over"
+              summary: "Consumer greedy of shop/JOBS keeps redelivering the same messages"
               runbook_url: docs/programs/streams-and-consumers.md#conditions
       - {eval_time: 35m, alertname: UnibusAppConsumerRepeating, exp_alerts: []}
   # The queue of a stream fills once.
@@ -975,7 +975,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "c1 cannot fetch the keys of an issuer of workload logins: see unibusctl issuer list"
+              summary: "c1 cannot download the signing keys of a workload token issuer. Run unibusctl issuer list for details"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 35m, alertname: UnibusIssuerUnreachable, exp_alerts: []}
   # Clients that push each other out; not a program that was started again beside itself.
@@ -992,7 +992,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "clients of one user exceed its connection limit, and disconnect each other: unibusctl audit list --action connect.crowded says whose"
+              summary: "a user is over the connection limit, so their clients keep disconnecting each other. To find the user, run unibusctl audit list --action connect.crowded"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
   # A sweep that finds something: as a rise, in a process that begins with it, and never again for what is old.
   - interval: 15s
@@ -1012,11 +1012,11 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: critical}
             exp_annotations:
-              summary: "a sweep by n1 found connections that should have been closed before"
+              summary: "a periodic check on n1 found connections that should already have been closed"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
           - exp_labels: {cluster: c1, node: n2, severity: critical}
             exp_annotations:
-              summary: "a sweep by n2 found connections that should have been closed before"
+              summary: "a periodic check on n2 found connections that should already have been closed"
               runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
       - {eval_time: 80m, alertname: UnibusSweepFindings, exp_alerts: []}
   # An audit with holes.
@@ -1039,15 +1039,15 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "entries of unibus-authcallout of n1 are missing in the audit log"
+              summary: "unibus-authcallout on n1 failed to write some audit log entries"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
           - exp_labels: {cluster: c1, node: n1, job: unibus-membership, severity: critical}
             exp_annotations:
-              summary: "entries of unibus-membership of n1 are missing in the audit log"
+              summary: "unibus-membership on n1 failed to write some audit log entries"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
           - exp_labels: {cluster: c1, node: n2, job: unibus-authcallout, severity: critical}
             exp_annotations:
-              summary: "entries of unibus-authcallout of n2 are missing in the audit log"
+              summary: "unibus-authcallout on n2 failed to write some audit log entries"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 80m, alertname: UnibusAuditIncomplete, exp_alerts: []}
   # An audit that was filled too fast.
@@ -1066,7 +1066,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, stream: UNIBUS_ACCESS, severity: critical}
             exp_annotations:
-              summary: "UNIBUS_ACCESS has dropped entries before the end of their retention"
+              summary: "audit stream UNIBUS_ACCESS has dropped entries before the end of their retention period"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # A record that cannot be read.
   - interval: 15s
@@ -1082,7 +1082,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, job: unibus-authcallout, severity: warning}
             exp_annotations:
-              summary: "1 records cannot be read, says unibus-authcallout of n1; each denies the access that it would give"
+              summary: "1 access records cannot be read by unibus-authcallout on n1, so the access they grant is denied"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Requests that come twice, over all nodes; five are no alert.
   - interval: 15s
@@ -1100,7 +1100,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "signed requests to c1 arrive more than once: a faulty proxy or an attacker replays them"
+              summary: "signed API requests to c1 are being replayed, either by a faulty proxy or by an attacker"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 20m, alertname: UnibusReplayedRequests, exp_alerts: []}
   # A room that is not stored; one message that fails among many is no alert.
@@ -1125,7 +1125,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: critical}
             exp_annotations:
-              summary: "n1 stores fewer messages of durable rooms than it fails to store"
+              summary: "n1 is failing to store more than half of the messages it receives for durable rooms"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # Rooms whose stream a node does not get; an election is no alert.
   - interval: 15s
@@ -1141,7 +1141,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, node: n1, severity: warning}
             exp_annotations:
-              summary: "n1 cannot record 2 durable rooms"
+              summary: "n1 cannot store messages for 2 durable rooms"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # A faulty node, as the others hear it, and one that will be.
   - interval: 15s
@@ -1241,11 +1241,11 @@ tests:
           - &damaged
             exp_labels: {cluster: c1, peer: n2, severity: critical}
             exp_annotations:
-              summary: "1 replicas on n2 are damaged: unibusctl cluster status names the command that repairs them"
+              summary: "1 replicas on n2 are corrupt or differ from the others. Run unibusctl cluster status for the repair command"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
           - exp_labels: {cluster: c1, peer: n3, severity: critical}
             exp_annotations:
-              summary: "2 replicas on n3 are damaged: unibusctl cluster status names the command that repairs them"
+              summary: "2 replicas on n3 are corrupt or differ from the others. Run unibusctl cluster status for the repair command"
               runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
       - {eval_time: 10m, alertname: UnibusReplicaDamaged, exp_alerts: [*damaged]}
   # A stream that works on no node, for five minutes.
@@ -1262,7 +1262,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "1 streams of rooms or files in c1 do not work: unibusctl cluster status names them"
+              summary: "1 room or file streams in c1 are unavailable. Run unibusctl cluster status to list them"
               runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
       - {eval_time: 10m, alertname: UnibusStreamUnavailable, exp_alerts: []}
   # A stream of one account has no leader for five minutes. One of another account has none for a moment.
@@ -1281,7 +1281,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, app_account: shop, severity: critical}
             exp_annotations:
-              summary: "2 streams of account shop have no leader: unibusctl cluster status names them"
+              summary: "2 streams in account shop have no leader. Run unibusctl cluster status to list them"
               runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
       - {eval_time: 10m, alertname: UnibusAppStreamLeaderless, exp_alerts: []}
   # Forwards without a machine, and with a target that refuses.
@@ -1300,7 +1300,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "no worker is active for 2 forwarders of c1: unibusctl room forwarders"
+              summary: "2 forwarders in c1 have no running worker. Run unibusctl room forwarders to list them"
               runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
       - {eval_time: 3m, alertname: UnibusForwardStuck, exp_alerts: []}
       - eval_time: 5m
@@ -1308,7 +1308,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "the target of 1 forwarders of c1 refuses messages: unibusctl room forwarders"
+              summary: "1 forwarders in c1 are stuck because their target rejects messages. Run unibusctl room forwarders to list them"
               runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
   # A job waits for 20 minutes, while n2 is down. Then retention removes it.
   - interval: 1m
@@ -1335,7 +1335,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: critical}
             exp_annotations:
-              summary: "the retention of a room in c1 has removed unfinished jobs: unibusctl queue list"
+              summary: "unfinished jobs in c1 were deleted by a room's retention limit. Run unibusctl queue list for details"
               runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
       - {eval_time: 90m, alertname: UnibusQueueJobsLost, exp_alerts: []}
   # A deploy leaves a queue without workers for 3 minutes, and later they stay away. Two jobs fail, and are retried.
@@ -1354,7 +1354,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "jobs wait in 1 queues of c1, and no worker takes them: unibusctl queue list"
+              summary: "1 queues in c1 have waiting jobs that no worker is taking. Run unibusctl queue list for details"
               runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
       - eval_time: 2m
         alertname: UnibusQueueDeadLetters
@@ -1381,7 +1381,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "a change of access in c1 has not been copied off the site for more than five minutes: a lost site would undo it"
+              summary: "an access change in c1 has not been backed up off-site after five minutes. Recovering from the off-site backups would undo it"
               runbook_url: docs/operate/backups.md#copy-access-changes-off-the-site
       - {eval_time: 12m, alertname: UnibusStateBackupLate, exp_alerts: []}
   # The backups of c1 have each problem for eight minutes. In c2 only a node that is cut off thinks so, and c3 has no backups.
@@ -1423,7 +1423,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "a node of c1 could not make a complete backup: unibusctl status says why"
+              summary: "a backup on a node of c1 failed or is incomplete. Run unibusctl status for the cause"
               runbook_url: docs/operate/backups.md#when-a-backup-is-missing
       - {eval_time: 10m, alertname: UnibusBackupFailed, exp_alerts: []}
       - {eval_time: 5m, alertname: UnibusBackupNotCopied, exp_alerts: []}
@@ -1432,7 +1432,7 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
-              summary: "a full backup of c1 has not left the site: unibusctl status says why"
+              summary: "a full backup of c1 has not been uploaded off-site. Run unibusctl status for the cause"
               runbook_url: docs/operate/backups.md#when-a-backup-is-missing
       - {eval_time: 10m, alertname: UnibusBackupNotCopied, exp_alerts: []}
   # n2 runs with a leaf node listener for two minutes.

@@ -49,7 +49,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} of {{ $labels.node }} does not answer"
+          summary: "{{ $labels.job }} on {{ $labels.node }} is not responding to scrapes"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       # If all nodes are gone, their series may be gone too: an alert about a value
@@ -63,7 +63,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no {{ $labels.job }} of {{ $labels.cluster }} answers, or none is scraped"
+          summary: "all {{ $labels.job }} targets in {{ $labels.cluster }} are down or missing from Prometheus"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       # An agent that pushes takes its node's series with it: they do not turn 0,
@@ -107,7 +107,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.peer }} are damaged: unibusctl cluster status names the command that repairs them"
+          summary: "{{ $value }} replicas on {{ $labels.peer }} are corrupt or differ from the others. Run unibusctl cluster status for the repair command"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-damaged
 
       # The nodes stay ready, because they serve all other rooms.
@@ -117,7 +117,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} streams of rooms or files in {{ $labels.cluster }} do not work: unibusctl cluster status names them"
+          summary: "{{ $value }} room or file streams in {{ $labels.cluster }} are unavailable. Run unibusctl cluster status to list them"
           runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
 
       # A node reports a stream after 30 s, and not if another node says that it leads it.
@@ -127,7 +127,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} streams of account {{ $labels.app_account }} have no leader: unibusctl cluster status names them"
+          summary: "{{ $value }} streams in account {{ $labels.app_account }} have no leader. Run unibusctl cluster status to list them"
           runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
 
       # One alert per condition, so that silencing one hides no other. The label "alert" leaves out the
@@ -169,7 +169,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "nats-server of {{ $labels.node }} does not answer on its monitor listener"
+          summary: "nats-server on {{ $labels.node }} is not responding on its monitoring port"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       - alert: UnibusRouteMissing
@@ -180,7 +180,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "nats-server of {{ $labels.node }} has routes to {{ $value }} other servers only"
+          summary: "nats-server on {{ $labels.node }} is missing a route, and is connected to only {{ $value }} of the other servers"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       # An import may fill a link for some minutes, and a full link recovers for moments.
@@ -201,7 +201,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.stream }} has {{ $value }} current followers, seen by {{ $labels.node }}: the loss of one more node may stop it"
+          summary: "stream {{ $labels.stream }} has only {{ $value }} up-to-date followers, according to {{ $labels.node }}. It may become unavailable if another node fails"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
       - alert: UnibusUnderReplicated
@@ -220,7 +220,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.stream }} is filled to more than 60 %; at 80 % members can change nothing in it"
+          summary: "internal bucket {{ $labels.stream }} is over 60% full. At 80%, it rejects changes by non-admin users"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # At a limit, the account's programs get errors. The rooms and other accounts go on.
@@ -234,7 +234,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Account {{ $labels.app_account }} uses more than 80 % of its limit of {{ $labels.resource }}"
+          summary: "Account {{ $labels.app_account }} is using more than 80% of its {{ $labels.resource }} limit"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # The nodes judge streams and consumers, so that status and these alerts agree.
@@ -248,7 +248,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has messages and makes no progress"
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has messages waiting but is not making progress"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerLosing
@@ -259,7 +259,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} loses messages: they are given up, or removed unfinished"
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} is losing messages: they reach the delivery limit, or are removed before they are acknowledged"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerBehind
@@ -271,7 +271,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} gets messages faster than it finishes them"
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} is falling behind: messages arrive faster than it processes them"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       # The condition lasts for 15 minutes, so a single burst of repeats raises no alert.
@@ -281,7 +281,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Consumer {{ $labels.consumer }} of {{ $labels.app_account }}/{{ $labels.stream }} delivers its messages many times over"
+          summary: "Consumer {{ $labels.consumer }} of {{ $labels.app_account }}/{{ $labels.stream }} keeps redelivering the same messages"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerVanished
@@ -293,7 +293,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} was removed while it had messages"
+          summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} was removed while it still had unprocessed messages"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppConsumerUnavailable
@@ -322,7 +322,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} removes jobs that no consumer matches"
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is discarding unprocessed jobs that match no consumer's filter"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamOverloaded
@@ -357,7 +357,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} takes no messages, because a restore has not finished it"
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is not accepting messages, because its restore has not finished"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamNearLimit
@@ -366,7 +366,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is above 80 % of a limit at which it refuses messages, or discards unconsumed ones"
+          summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is over 80% full. At its limit, it rejects new messages or discards unconsumed ones"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
       - alert: UnibusAppStreamFull
@@ -395,7 +395,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Not all streams and consumers of account {{ $labels.app_account }} are watched"
+          summary: "Statistics are missing for some streams or consumers in account {{ $labels.app_account }}, so their alerts may not fire"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # What is reserved counts, not what is used: empty rooms leave no space for others.
@@ -407,7 +407,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Durable rooms and files reserve more than 70 % of their space; at 80 % members can make no durable room"
+          summary: "Over 70% of the space for durable rooms and files is reserved. At 80%, only admins can create durable rooms"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Six weeks: enough to order a disk, or to ask whose rooms are over.
@@ -417,7 +417,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a limit of {{ $labels.cluster }} ({{ $labels.limit }}) is reached in {{ $value | humanizeDuration }}: unibusctl cluster status says which, and what to do"
+          summary: "{{ $labels.cluster }} is expected to reach a capacity limit ({{ $labels.limit }}) in {{ $value | humanizeDuration }}. Run unibusctl cluster status for details"
           runbook_url: docs/operate/when-something-is-wrong.md#what-will-be-full
 
       - alert: UnibusStorageNearLimit
@@ -428,7 +428,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "JetStream of {{ $labels.node }} is filled to more than 80 %"
+          summary: "JetStream storage on {{ $labels.node }} is over 80% full"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusSlowConsumers
@@ -438,7 +438,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "nats-server of {{ $labels.node }} cut off clients that read too slowly"
+          summary: "nats-server on {{ $labels.node }} disconnected clients that read too slowly"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusCertificateExpiring
@@ -471,7 +471,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "authcallout of {{ $labels.node }} has no current list of users, and leaves logins to the other nodes"
+          summary: "the auth service on {{ $labels.node }} cannot confirm that its access data is current, so it is leaving logins to the other nodes"
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
       # A service without a lease takes no request, and counts only the logins that it closes.
@@ -486,7 +486,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "authcallout of {{ $labels.node }} left {{ $value | humanize }} logins unanswered within ten minutes"
+          summary: "the auth service on {{ $labels.node }} left {{ $value | humanize }} logins unanswered in the last ten minutes"
           runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
 
       # A program that is kept out tries again every few seconds. A burst, as after a crash, ends by itself.
@@ -496,7 +496,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A limit has kept programs from logging in for five minutes: {{ $labels.reason }}"
+          summary: "A connection or rate limit has been blocking application logins for five minutes: {{ $labels.reason }}"
           runbook_url: docs/operate/when-something-is-wrong.md#a-login-is-closed
 
       # A program has kept trying for a minute, or a machine has given up and has not been back for a minute.
@@ -517,7 +517,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "authcallout of {{ $labels.node }} gets no list of connections from {{ $value }} servers: a change of access cannot be confirmed there"
+          summary: "the auth service on {{ $labels.node }} cannot list the connections on {{ $value }} servers, so revoked users may still be connected there"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusClosingUnproven
@@ -526,7 +526,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} connections that have lost their access may still be open, says authcallout of {{ $labels.node }}"
+          summary: "{{ $value }} connections that have lost access may still be open, according to the auth service on {{ $labels.node }}"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusChangeUnproven
@@ -546,7 +546,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "a sweep by {{ $labels.node }} found connections that should have been closed before"
+          summary: "a periodic check on {{ $labels.node }} found connections that should already have been closed"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusAuditIncomplete
@@ -558,7 +558,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "entries of {{ $labels.job }} of {{ $labels.node }} are missing in the audit log"
+          summary: "{{ $labels.job }} on {{ $labels.node }} failed to write some audit log entries"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Somebody has filled it in less time than its entries are kept.
@@ -568,7 +568,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.stream }} has dropped entries before the end of their retention"
+          summary: "audit stream {{ $labels.stream }} has dropped entries before the end of their retention period"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusBrokenRecords
@@ -577,7 +577,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} records cannot be read, says {{ $labels.job }} of {{ $labels.node }}; each denies the access that it would give"
+          summary: "{{ $value }} access records cannot be read by {{ $labels.job }} on {{ $labels.node }}, so the access they grant is denied"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # A client that connects again after it was pushed out pushes out the next one.
@@ -588,7 +588,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "clients of one user exceed its connection limit, and disconnect each other: unibusctl audit list --action connect.crowded says whose"
+          summary: "a user is over the connection limit, so their clients keep disconnecting each other. To find the user, run unibusctl audit list --action connect.crowded"
           runbook_url: docs/operate/when-something-is-wrong.md#a-connection-was-not-closed
 
       - alert: UnibusKeysReplaced
@@ -598,7 +598,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "users of {{ $labels.cluster }} have replaced their own keys; a thief would do the same, so ask them"
+          summary: "users in {{ $labels.cluster }} have replaced their own keys. Confirm this with them, because someone with a stolen key could do the same"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       - alert: UnibusLoginTokenExpiring
@@ -609,7 +609,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a login token or other access of a program in {{ $labels.cluster }} expires soon: see unibusctl status"
+          summary: "an application's login token or other access in {{ $labels.cluster }} expires soon. Run unibusctl status for details"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # A failed fetch is repeated each minute. The former keys stay, so logins fail only once the issuer signs with a new one.
@@ -619,7 +619,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.cluster }} cannot fetch the keys of an issuer of workload logins: see unibusctl issuer list"
+          summary: "{{ $labels.cluster }} cannot download the signing keys of a workload token issuer. Run unibusctl issuer list for details"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # Clients prolong access after a third of its time. At three thirds people are out.
@@ -631,7 +631,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The single sign-on provider has confirmed no user for {{ $value | humanizeDuration }}: soon everybody who signs in with it loses access"
+          summary: "No user has refreshed their access through single sign-on for {{ $value | humanizeDuration }}. All single sign-on users will soon lose access"
           runbook_url: docs/operate/single-sign-on.md#when-people-are-out
 
       - alert: UnibusReplayedRequests
@@ -641,7 +641,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "signed requests to {{ $labels.cluster }} arrive more than once: a faulty proxy or an attacker replays them"
+          summary: "signed API requests to {{ $labels.cluster }} are being replayed, either by a faulty proxy or by an attacker"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
   - name: unibus-rooms
@@ -656,7 +656,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.node }} stores fewer messages of durable rooms than it fails to store"
+          summary: "{{ $labels.node }} is failing to store more than half of the messages it receives for durable rooms"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
       # The others record what this node does not: what is lost is their redundancy.
@@ -670,7 +670,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.node }} cannot record {{ $value }} durable rooms"
+          summary: "{{ $labels.node }} cannot store messages for {{ $value }} durable rooms"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
   # Send these also to a receiver that needs no forward, such as mail: if nobody works on the
@@ -683,7 +683,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no worker is active for {{ $value }} forwarders of {{ $labels.cluster }}: unibusctl room forwarders"
+          summary: "{{ $value }} forwarders in {{ $labels.cluster }} have no running worker. Run unibusctl room forwarders to list them"
           runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
 
       - alert: UnibusForwardStuck
@@ -692,7 +692,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the target of {{ $value }} forwarders of {{ $labels.cluster }} refuses messages: unibusctl room forwarders"
+          summary: "{{ $value }} forwarders in {{ $labels.cluster }} are stuck because their target rejects messages. Run unibusctl room forwarders to list them"
           runbook_url: docs/rooms/forwarders.md#when-a-forward-stands-still
 
   - name: unibus-queues
@@ -711,7 +711,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "jobs wait in {{ $value }} queues of {{ $labels.cluster }}, and no worker takes them: unibusctl queue list"
+          summary: "{{ $value }} queues in {{ $labels.cluster }} have waiting jobs that no worker is taking. Run unibusctl queue list for details"
           runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
 
       - alert: UnibusQueueDeadLetters
@@ -729,7 +729,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the retention of a room in {{ $labels.cluster }} has removed unfinished jobs: unibusctl queue list"
+          summary: "unfinished jobs in {{ $labels.cluster }} were deleted by a room's retention limit. Run unibusctl queue list for details"
           runbook_url: docs/rooms/queues.md#when-a-queue-falls-behind
 
   # The metrics exist only where backups are set up.
@@ -740,7 +740,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a change of access in {{ $labels.cluster }} has not been copied off the site for more than five minutes: a lost site would undo it"
+          summary: "an access change in {{ $labels.cluster }} has not been backed up off-site after five minutes. Recovering from the off-site backups would undo it"
           runbook_url: docs/operate/backups.md#copy-access-changes-off-the-site
       # The nodes judge one record. With min, one that is cut off and has an old reading raises nothing.
       - alert: UnibusBackupLate
@@ -757,7 +757,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a node of {{ $labels.cluster }} could not make a complete backup: unibusctl status says why"
+          summary: "a backup on a node of {{ $labels.cluster }} failed or is incomplete. Run unibusctl status for the cause"
           runbook_url: docs/operate/backups.md#when-a-backup-is-missing
       - alert: UnibusBackupNotCopied
         expr: min by (cluster) (unibus_backup_problem{kind="not_copied"} and present_over_time(unibus_backup_problem[65s])) > 0
@@ -765,5 +765,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a full backup of {{ $labels.cluster }} has not left the site: unibusctl status says why"
+          summary: "a full backup of {{ $labels.cluster }} has not been uploaded off-site. Run unibusctl status for the cause"
           runbook_url: docs/operate/backups.md#when-a-backup-is-missing
