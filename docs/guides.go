@@ -1,5 +1,4 @@
-// Package docs holds the guides, so that unibusctl can print those of its own version
-// anywhere.
+// Package docs embeds the guides, so that "unibusctl help" can print the ones that match its version.
 package docs
 
 import "embed"

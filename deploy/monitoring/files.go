@@ -1,4 +1,4 @@
-// Package monitoring holds the alert rules and dashboards, so that unibusctl can write those of its own version anywhere.
+// Package monitoring embeds the alert rules and dashboards, so that unibusctl can write out the ones that match its version.
 package monitoring
 
 import "embed"

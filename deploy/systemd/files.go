@@ -1,4 +1,4 @@
-// Package systemd holds the units of a node, so that unibusctl can install those of its own version from anywhere.
+// Package systemd embeds a node's systemd units, so that unibusctl can install the ones that match its version.
 package systemd
 
 import "embed"

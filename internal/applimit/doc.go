@@ -1,3 +1,5 @@
-// Package applimit describes the limits of application accounts in one table, [All]. The flags, the inventory's rows, the servers'
-// configuration and its checks, the move from plain NATS, the metrics and the warnings all follow that table.
+// Package applimit defines the limits that can be set on an application account, such as disk space and connections.
+//
+// They are listed in one table, [All], which drives the command flags, the entries in nodes.env, the nats-server
+// configuration and its checks, migration from plain NATS, the metrics and the warnings.
 package applimit

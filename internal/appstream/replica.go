@@ -1,5 +1,7 @@
-// Package appstream reads what each nats-server says about its own replicas of the streams of application accounts. What a
-// leader reports about its followers can be wrong, so repairs, rollouts and backups compare the servers' own reports.
+// Package appstream asks each nats-server for the state of its own replicas of the streams in application accounts.
+//
+// A stream leader's view of its followers can be wrong, so repairs, rollouts and backups compare these first-hand reports
+// instead.
 package appstream
 
 import (

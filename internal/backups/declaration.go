@@ -1,7 +1,9 @@
-// Package backups has what unibusctl, which makes backups, shares with the membership service, which notices when they stop:
-// the declaration on each node, the cluster's record of its backups, and the judgement of one against the other.
+// Package backups detects failed and overdue backups, by comparing the backup schedule on each node (its declaration) with
+// the cluster's record of the backups that were made. It is shared by unibusctl, which makes backups, and the membership
+// service, which monitors them.
 //
-// No decision about access depends on any of them. A record that cannot be decoded counts as empty, so that backups look missing.
+// None of this data affects access decisions. If the record can't be decoded, it is treated as empty, so backups are
+// reported as missing.
 package backups
 
 import (

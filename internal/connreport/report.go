@@ -1,5 +1,5 @@
-// Package connreport carries what only an auth service knows to the membership services: whom it has kept out, and why it closes
-// a connection. Reports explain; nothing is decided by them, so they may be lost.
+// Package connreport lets an auth service tell the membership services which logins it rejected and why it closed a
+// connection. The reports are only used for troubleshooting, so it is safe to lose them.
 package connreport
 
 import (

@@ -1,5 +1,5 @@
-// Package copying tells how far a server is with the replicas that it copies from the others, for rooms and accounts alike. It
-// asks only nats-server, so it works beside nodes of every release.
+// Package copying reports a server's progress while it copies stream replicas from the other nodes, for both rooms and
+// application accounts. It only queries nats-server, so it works whichever unibus release the nodes run.
 package copying
 
 import (

@@ -1,7 +1,7 @@
-// Package healthz has those parts of /healthz by which unibusctl judges the whole cluster.
+// Package healthz defines the parts of the /healthz response that unibusctl uses to assess the whole cluster.
 //
-// /healthz needs neither a key nor a quorum, so it answers when nothing else does. But it is public: it has states, codes and counts, and
-// no name of a room or an account.
+// /healthz needs neither authentication nor a quorum, so it keeps working during an outage. Because anyone can read it, it
+// contains only states, codes and counts, and never the name of a room or an account.
 package healthz
 
 import (

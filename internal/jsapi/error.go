@@ -1,5 +1,7 @@
-// Package jsapi has the types of JetStream's API that several packages read or write as raw JSON. The types of nats.go would
-// drop unknown fields or refuse unknown values, and only a few packages may import them (.golangci.yml).
+// Package jsapi defines JetStream API types for packages that read or write the API's raw JSON.
+//
+// The equivalent types in nats.go would drop unknown fields or reject unknown values, and .golangci.yml allows only a few
+// packages to import them.
 package jsapi
 
 import "errors"

@@ -1,7 +1,9 @@
-// Package leaflink closes the links of leaf nodes after a reload.
+// Package leaflink closes leaf node connections after a configuration reload, so that they reconnect under the new
+// configuration.
 //
-// A reload applies changed accounts and imports to clients, but skips leaf nodes (nats-server reload.go, reloadAuthorization). An
-// open link would go on receiving an ended share, miss a new one, and outlive its account.
+// On a reload, nats-server applies account and import changes to clients but not to leaf nodes (see reloadAuthorization in
+// its reload.go). A leaf node that stayed connected would keep receiving subjects that are no longer shared with its
+// account, miss newly shared ones, and even stay connected after its account was removed.
 package leaflink
 
 import (

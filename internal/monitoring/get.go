@@ -1,5 +1,5 @@
-// Package monitoring reads those pages of nats-server's monitoring port for which [sys.Monitor] has no method. Package sys
-// is public, so a new method there could never be removed.
+// Package monitoring reads the nats-server monitoring endpoints that [sys.Monitor] doesn't cover. They are kept here because
+// package sys is public, so a method added there could never be removed.
 package monitoring
 
 import (

@@ -1,4 +1,5 @@
-// Package natswire finds where the operations of the NATS client protocol begin and end, for programs that relay them.
+// Package natswire finds the boundaries between operations (such as PUB and MSG) in the NATS client protocol. It is for code
+// that relays NATS connections, such as the proxy and the WebSocket bridge.
 package natswire
 
 import (

@@ -1,7 +1,8 @@
-// Package probe marks the logins with which unibus checks that clients are refused, so that they do not count as refusals.
+// Package probe identifies unibus's own test logins. unibus deliberately connects without valid credentials to check that
+// such clients are rejected, and those attempts shouldn't be counted as real login failures.
 //
-// Such a login has no valid credential, so the proof is in the client's name: the time, signed with a key that the auth service
-// knows from its configuration. A proof admits nobody. It only changes how a refusal is recorded.
+// A test login identifies itself through its client name, which contains a timestamp signed with a key listed in the auth
+// service's configuration. This never grants access. It only changes how the rejection is recorded.
 package probe
 
 import (

@@ -1,5 +1,7 @@
-// Package scrape decides who may read the metrics of a node over the API's port. unibusctl writes the decision's input into a
-// file on each node, and not into the control-plane state, because metrics matter most while there is no quorum.
+// Package scrape decides who may read a node's metrics through the API port.
+//
+// Metrics matter most when the cluster has lost quorum, so unibusctl stores these access settings in a file on each node
+// rather than in replicated storage.
 package scrape
 
 import (

@@ -1,5 +1,5 @@
-// Package storefault names the refusals of `unibus-membership store` on which unibusctl acts. Only the last line of that command's
-// output passes through ssh, so the code is a part of the message.
+// Package storefault defines error codes for "unibus-membership store", so that unibusctl can react to specific failures.
+// unibusctl runs that command over ssh and only gets its last line of output, so the code is embedded in the error message.
 package storefault
 
 import (

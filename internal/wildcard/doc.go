@@ -1,6 +1,6 @@
-// Package wildcard matches and validates the patterns of subjects and topics. A pattern consists of tokens that are separated
-// by dots: * matches any one token, and a final > one or more.
+// Package wildcard matches and validates subject and topic patterns. As in NATS, a pattern consists of dot-separated tokens,
+// where * matches any one token and a final > matches one or more.
 //
-// The module bus imports no other module of this repository, so it has the same functions in bus/internal/wildcard.
-// TestBusAgrees compares the two.
+// The bus module can't import other modules in this repository, so it has its own copy in bus/internal/wildcard. Change both
+// together: TestBusAgrees checks that they behave the same.
 package wildcard

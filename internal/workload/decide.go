@@ -1,7 +1,8 @@
-// Package workload decides whether a token that a platform has given to a pod or a job logs in, and as which machine.
+// Package workload verifies the tokens that platforms such as Kubernetes issue to pods and CI jobs. It decides whether a
+// token may log in, and as which machine user.
 //
-// It reads only the records that it is given: no decision waits for the network, or writes. The auth service and the command that
-// explains a refusal call the same function, so they cannot disagree. No result contains the token.
+// The decision uses only the records passed in, with no network calls or writes, and the result never contains the token.
+// The auth service and the command that explains rejected logins call the same function, so they can't disagree.
 package workload
 
 import (

@@ -1,10 +1,9 @@
-// Command unibus-authcallout is the auth service. It decides who may connect to
-// the nats-server of its node, and with which rights; if another node has no auth
-// service, it answers for that node too. It runs on every node, stores only the
-// time of its last lease, and may crash at any time.
+// Command unibus-authcallout is the auth service. It runs on every node and decides who may connect to that node's
+// nats-server, and with which permissions. It also handles logins for any node whose own auth service is down. It stores
+// only the time when it last reached a quorum, so it is safe to kill at any time.
 //
-// The exit codes are those of sysexits(3), which systemd shows by name: 0
-// stopped, 69 cannot listen, 78 wrong configuration (do not restart).
+// Exit codes follow sysexits(3), so systemd shows them by name: 0 after a normal stop, 69 if it can't listen, and 78 for
+// invalid configuration (restarting won't help).
 package main
 
 import (

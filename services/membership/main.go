@@ -1,13 +1,11 @@
-// Command unibus-membership serves the HTTPS API of a node: /healthz for load
-// balancers, /v1 for users and admins, and /hooks for other programs. It also creates
-// the buckets of the cluster and records durable rooms. It runs on every node, stores
-// nothing itself and may crash at any time.
+// Command unibus-membership is the membership service, which runs on every node. It serves the HTTPS API: /healthz for load
+// balancers, /v1 for users and admins, and /hooks for webhooks. It also creates the cluster's key-value buckets and stores
+// the messages of durable rooms. That data lives in JetStream, so the service is safe to kill at any time.
 //
-// "unibus-membership store" checks the files of the node's nats-server instead: see
-// store.go.
+// The subcommand "unibus-membership store" checks nats-server's files for corruption (see store.go).
 //
-// The exit codes are those of sysexits(3), which systemd shows by name: 0 stopped, 69
-// cannot listen, 78 wrong configuration (do not restart).
+// Exit codes follow sysexits(3), so systemd shows them by name: 0 after a normal stop, 69 if it can't listen, and 78 for
+// invalid configuration (restarting won't help).
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Package bench measures the figures of docs/reference/performance.md.
+// Package bench contains the benchmarks behind docs/reference/performance.md.
 package bench
 
 import (

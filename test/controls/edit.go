@@ -1,6 +1,6 @@
-// Package controls has the negative controls: the product without one protection each,
-// and the test that must then fail. A protection is removed in copies of the source files, which go build
-// -overlay substitutes, so the product needs no test hooks.
+// Package controls checks that the tests notice when a safeguard is removed. Each negative control builds unibus without one
+// safeguard and specifies a test that must then fail. The edits are made to copies of the source files and applied with "go
+// build -overlay", so the product needs no test hooks.
 package controls
 
 import (

@@ -1,2 +1,3 @@
-// Package fault gives a test cluster faulty disks, damaged replicas, expiring certificates and too little space.
+// Package fault injects failures into a test cluster: failing disks, corrupt replicas, expiring certificates and low disk
+// space.
 package fault

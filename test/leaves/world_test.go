@@ -1,4 +1,4 @@
-// Package leaves tests leaf nodes: who may be one, when its link ends, and what a site can do.
+// Package leaves tests NATS leaf nodes: who may connect as one, when they are disconnected, and what their clients can do.
 package leaves
 
 import (

@@ -1,5 +1,5 @@
-// Package network tests clients that cannot use the NATS ports as they were given: WebSocket on the API port,
-// proxies, browsers, and nodes that move.
+// Package network tests clients that can't connect directly to their configured NATS addresses. It covers WebSocket on the
+// API port, proxies, browsers, and nodes whose addresses change.
 package network
 
 import (

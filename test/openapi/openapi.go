@@ -1,5 +1,5 @@
-// Package openapi sends requests to the API of a cluster. It fails the test if the
-// document of the node, /openapi.json, does not describe a response.
+// Package openapi sends API requests to a test cluster, and fails the test if a response doesn't match the node's
+// /openapi.json.
 package openapi
 
 import (

@@ -1,4 +1,5 @@
-// Package patterns makes random rights for application accounts, and compares what unibus says about them with what a real server does.
+// Package patterns generates random permissions for application accounts, and checks that unibus correctly predicts what a
+// real nats-server allows.
 package patterns
 
 import (

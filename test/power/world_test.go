@@ -1,5 +1,6 @@
-// Package power tests what happens to healthy disks: power cuts, full disks, copies and snapshots. Users work on the
-// cluster meanwhile, and remember what it has confirmed. The tests know nothing of how a node checks its store.
+// Package power tests how a cluster copes with power cuts, full disks, and disks that are copied or reverted to a snapshot.
+// Test users keep working throughout and record what the cluster acknowledged. The tests don't depend on how a node checks
+// its store.
 package power
 
 import (

@@ -1,5 +1,5 @@
-// Package promises compares this commit with every release: programs that were written
-// for a release keep working.
+// Package promises checks backward compatibility. It compares this commit with every release, to ensure that applications
+// and scripts written for a release keep working.
 package promises
 
 import (

@@ -1,4 +1,5 @@
-// Package style checks what golangci-lint cannot: rules of style, and that the controls compile. make check runs it.
+// Package style checks the style rules that golangci-lint can't, and that the edits in test/controls still compile. Run it
+// with "make check".
 package style
 
 import (

@@ -1,13 +1,13 @@
-// Package tier lets a test declare which target runs it. The declaration is the first statement of the test:
+// Package tier lets a test declare which make target runs it. Put the declaration first in the test:
 //
 //	func TestSickDisk(t *testing.T) {
 //		tier.Long(t, tier.Alone)
 //
-// A test without one is quick, and may not start a cluster. The runner in cmd/verify reads the declarations
-// from the source, so their arguments are only the constants of this package.
+// A test with no declaration is a quick test, and must not start a cluster. Pass only this package's constants as arguments,
+// because cmd/verify reads the declarations from the source code.
 //
-// The tier says when a test runs, and cluster.Full how large it is. make soak runs the tests of every tier at full size,
-// and make verify those that test/gate.txt lists.
+// The tier controls when a test runs, while cluster.Full controls its size. "make soak" runs every tier at full size, and
+// "make verify" does so for the tests in test/gate.txt.
 package tier
 
 import (

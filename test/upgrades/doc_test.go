@@ -1,2 +1,2 @@
-// Package upgrades tests upgrades from each released level, and the way back.
+// Package upgrades tests upgrades from each released storage format version, and rollbacks.
 package upgrades

@@ -1,9 +1,8 @@
-// Package upstream tests what unibus relies on in nats-server and its Go client, on bare
-// servers of the version in tools.mk. Each test says what breaks in unibus if it fails. It
-// is the first thing to run with a new version.
+// Package upstream tests the behaviour of nats-server and nats.go that unibus relies on, using plain servers of the version
+// in tools.mk. Run it first when you upgrade either. Each test explains what would break in unibus if it failed.
 //
-// The files report_*_test.go show faults of nats-server in the form of reports to its makers: steps, expected and actual
-// behaviour, and the place in its source. Such a test passes while the fault is there.
+// The report_*_test.go files reproduce nats-server bugs. Each is written as a bug report, with steps, expected and actual
+// behaviour, and the location in the server's source. These tests pass for as long as the bug exists.
 package upstream
 
 import (

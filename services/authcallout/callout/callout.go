@@ -1,8 +1,11 @@
-// Package callout decides who may connect, and with which rights.
+// Package callout implements the NATS auth callout, which decides who may connect and with which permissions.
 //
-// A nats-server asks for each new connection. The request contains the data of
-// the client; it is signed by the server and encrypted to our curve key. A
-// [Service] answers in five steps, within 1.5 seconds:
+// Decisions use a View, an in-memory copy of the access records. A View is only valid while the service has a lease, which
+// is a recent confirmation from a quorum that the copy is current. See package lease for details, and [access.Session] for a
+// connection's permissions.
+//
+// For each new connection, nats-server sends the client's details in a request that it signs and encrypts to the service's
+// curve key. A [Service] answers within 1.5 seconds, in five steps:
 //
 //	open    check that a genuine, current nats-server made the request (decode.go)
 //	verify  check that the client has the user's private key, or a login token (login.go)
@@ -10,26 +13,21 @@
 //	decide  a pure function of that access (decide.go)
 //	mint    write the decision into a signed JWT (mint.go)
 //
-// A refused client always gets the same text at once. The reason goes only to the
-// log, the metrics and the audit. After two refusals most clients stop reconnecting.
-// So if the Service cannot admit a client for a reason that will pass, such as a
-// missing lease, it sends no answer, and closes the connection a little later
-// (undecided.go). An instance without a lease claims no request, so that the others
-// answer for its node. They also do if it hangs (dispatch.go). In an overload the
-// newest request goes first, and the logins that are left over are closed (queue.go).
+// A rejected client gets the same error immediately, whatever the reason. The reason only appears in the log, metrics and
+// audit log. Most clients stop reconnecting after two rejections, so for a temporary problem such as a missing lease, the
+// Service doesn't answer and closes the connection shortly afterwards (undecided.go). If an instance has no lease or hangs,
+// the other instances answer for its node (dispatch.go). Under overload, the newest requests are handled first and the
+// remaining connections are closed (queue.go).
 //
-// The Service sets a hold on the user before it reads the View, and keeps it
-// until its answer can have no further effect. The hold delays the
-// acknowledgement of every change of that user. So when a revoke returns, no
-// earlier JWT can open a connection that stays.
+// A login must not race with a revocation. The Service therefore places a hold on the user before reading the View, and
+// keeps it until its answer can have no further effect. Changes to that user aren't acknowledged during a hold, so once a
+// revocation returns, no earlier JWT can open a lasting connection.
 //
-// An [Enforcer] closes the connections that a change ends (enforce.go). It keeps
-// a table of all connections (connections.go) and regularly compares it with the
-// lists of the servers (sweep.go). It renews sessions before they expire (renew.go),
-// except those of machines in application accounts (open_ended.go).
+// An [Enforcer] closes connections that have lost access (enforce.go). It tracks all connections (connections.go) and
+// regularly checks its table against the servers' lists (sweep.go). It also renews sessions before they expire (renew.go),
+// except for machine users in application accounts (open_ended.go).
 //
-// Package lease explains View, lease and barrier, and [access.Session] the rights of a
-// connection. The other terms:
+// The code uses these terms:
 //
 //	hold    marks a user about whom a decision is in progress
 //	kick    closes a connection

@@ -1,19 +1,21 @@
-// Package api serves the HTTPS API of a node. It tells load balancers whether the node may serve, and lets
-// users and admins manage users, invites, rooms and members, and read the audit log.
+// Package api serves a node's HTTPS API. Users and admins call it to manage users, invites, rooms and members, and to read
+// the audit log. Load balancers call it to check whether the node is ready.
 //
-// A background probe measures every few seconds whether the node may serve. The handlers only read its
-// results, except for the lease, which they check on each request. If a part is unknown or the measurement
-// is too old, the response is 503, so that load balancers send no clients here.
+// A background probe checks readiness every few seconds, and handlers use its latest result. Only the lease (a quorum's
+// confirmation that the node's access data is current) is checked on every request. If a result is missing or stale, the
+// response is 503, so that load balancers avoid the node.
 //
-// /hooks and /read serve programs that have a token instead of a key: see webhookHandler. /metrics/… serves Prometheus, which
-// has a secret of its own: see package exposition.
+// Requests under /v1 are signed with the user's key. After routing, each goes through these steps, even if it will end in
+// 404 or 405:
 //
-// The router finds the operation of a request below /v1, or the one that responds with 404 or 405. The request
-// then passes these checks, in this order: rate of its address, lease, size, number of requests in flight,
-// signature, status of the key, rate of the key, nonce (auth.go); form of all parameters (decode.go);
-// authorization (may.go). A change is then recorded in the audit log (package admin), and the checks that
-// can have changed meanwhile run again before each write (operation.go). Until the key is known to be an
-// active user's, every failure gets the same response, whatever the path.
+//  1. auth.go checks the per-address rate limit, lease, size, concurrency limit, signature, key status, per-key rate limit and
+//     nonce, in that order. Until the key is known to be an active user's, every failure gets the same response on every path.
+//  2. decode.go validates the parameters.
+//  3. may.go checks the caller's permissions.
+//  4. For a change, package admin writes an audit entry. Before each write, operation.go repeats the checks that may be outdated.
+//
+// /hooks and /read use a token instead of a key (see webhookHandler). /metrics/… uses a separate secret for Prometheus (see
+// package exposition).
 //
 // The route table in operations describes each route with its parameters, responses and errors. The
 // router, the request validation and /openapi.json are all generated from it.

@@ -1,34 +1,25 @@
-// Package node lets each node evaluate its own health, and collects the reports of all nodes.
+// Package node monitors the local node's health, exchanges health reports with the other nodes, and takes a faulty node out
+// of service.
 //
-// A faulty machine does more harm than a dead one. With a disk that refuses writes or
-// with a wrong clock, its server stays in the cluster and answers wrongly or not at
-// all. So the membership service of each node checks its own nats-server every two
-// seconds, on loopback, and receives the reports of the other nodes. A node leaves
-// service only for a fault that stops its work now: a write that fails or hangs, a
-// missing stream, or a clock that two others contradict. Low disk space only causes a
-// warning, because it usually affects all nodes at once.
+// A faulty host does more harm than a dead one: with a failing disk or a wrong clock, its server stays in the cluster but
+// answers incorrectly or not at all. Each node therefore checks its nats-server over loopback every two seconds. It leaves
+// service only for a fault that already stops it from working: a failed or hung write, a missing stream, or a clock that
+// disagrees with both other nodes. Low disk space is only a warning, because it usually affects all nodes together.
 //
-// A node leaves only while two others serve and both have agreed. Only one node can
-// leave at a time. Its /healthz then answers 503, and its services answer no
-// requests. If its server does harm, the node also runs the command that the operator
-// has configured for stopping the server. A faulty node that may not leave stays in
-// service and reports why.
+// To preserve quorum, only one node can leave at a time, and only if both others are serving and agree. Its /healthz then
+// returns 503 and its services stop answering requests. If its nats-server is causing harm, it also runs the operator's
+// configured stop command. A faulty node that isn't allowed to leave stays in service and reports why. An unresponsive node
+// never counts as agreeing, or as healthy or faulty.
 //
-// Two cases need no agreement, because the server is useless already: it has been
-// frozen for 20 s while two others serve, or a full disk has disabled JetStream and
-// has space again.
+// No agreement is needed if the server is already unusable: either it has been frozen for 20 seconds while both others are
+// serving, or a full disk disabled JetStream and space has since been freed.
 //
-// A node with a damaged replica stays in service, and warns until an operator has
-// repaired it. It gives up the leadership of that stream at once. To set the files
-// aside it must restart its server, for which it needs the same agreement.
+// A node with a corrupt replica immediately gives up leadership of that stream. It stays in service and warns until an
+// operator has repaired it. Moving the files aside takes a server restart, which needs the other nodes' agreement. So does a
+// restart to copy streams again when replicas are missing messages or the node started with an empty store (see package
+// doubt).
 //
-// If fewer than two nodes have a good copy of a stream, all three compare their copies
-// and choose one: see planRecovery. No node may be serving then, so these restarts
-// need no agreement. They happen one at a time, and only while the others report.
-//
-// A node whose replicas are short, or that has begun with an empty store, may restart its
-// server with the same agreement, to copy those streams again: see package doubt.
-//
-// Silence proves nothing: a silent node has not agreed, and counts as neither healthy
-// nor faulty.
+// If fewer than two nodes have a good copy of a stream, all three compare their copies and choose one (see planRecovery). It
+// is possible that no node is serving at that point, so these restarts need no agreement. They happen one at a time, and
+// only while the other nodes are reporting.
 package node

@@ -1,22 +1,20 @@
-// Package recorder stores the messages of durable rooms. It receives the messages that
-// members publish, writes them to a stream, and tells the sender where they are
-// stored.
+// Package recorder stores the messages that members publish to durable rooms (rooms with history). It writes each message to
+// the room's stream and tells the sender where it was stored.
 //
-// JetStream itself must not subscribe to subjects to which users publish. It obeys headers and reply
-// subjects, so a member could stop the stream of a room permanently, or make the server publish in another
-// room. So the recorder copies only the payload and the headers that storedHeaders allows from
-// room.<room>.<U>.> to store.<room>.<U>.>. It sends its response only to the sender's own inbox. The
-// recorders of all nodes form one queue group.
+// Streams can't safely subscribe to users' subjects directly. JetStream acts on headers and reply subjects, so a member
+// could permanently stop a stream or make the server publish into another room. Instead, the recorder copies the payload and
+// the headers allowed by storedHeaders from room.<room>.<U>.> to store.<room>.<U>.>, where <U> is the sender. It replies
+// only to the sender's inbox.
 //
-// For each message the recorder checks, with a lease, that the sender may write. It
-// holds the sender until the message is stored or given up. So when a change that
-// takes the right away returns, no message of that sender can be stored any more. A
-// recorder without a lease leaves the queue group, and the others record.
+// The recorders on all nodes form one queue group. A recorder leaves the group while it has no lease (a quorum's
+// confirmation that its access data is current). It checks write permission for every message, and delays acknowledging
+// changes to the sender's access until the message is stored or abandoned. So once a removal of write permission returns, no
+// more messages from that sender can be stored.
 //
-// The recorder confirms a message only after a quorum has stored it. A message without a response may be
-// stored or not. Its sender repeats it with the same id, which the stream remembers for two minutes. The
-// recorder itself repeats nothing, because that could change the order.
+// A message is acknowledged only after a quorum has stored it. If there is no response, it may or may not be stored, and the
+// sender should retry with the same ID, which the stream deduplicates for two minutes. The recorder never retries, because
+// that could reorder messages.
 //
-// The number and the size of the messages that wait for their stream are limited, per
-// room and in total. A sender above these limits gets a temporary error.
+// The number and size of pending messages are limited, per room and in total. Above these limits, senders get a temporary
+// error.
 package recorder

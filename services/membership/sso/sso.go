@@ -1,8 +1,8 @@
-// Package sso verifies single sign-on (OpenID Connect) ID tokens. It keeps no session and makes no access
-// decisions: package access does, from the token's claims.
+// Package sso verifies OpenID Connect ID tokens for single sign-on. It keeps no sessions, and leaves it to package access to
+// decide what a token's claims allow.
 //
-// A challenge is a timestamp signed by a node. The token's nonce covers the challenge and the user's key,
-// so a token is valid for one key only, and proves a sign-in after that time.
+// A sign-in starts with a challenge, which is a timestamp signed by a node. The token's nonce is derived from the challenge
+// and the user's key. This ties the token to that key, and proves that the user signed in after the challenge was issued.
 package sso
 
 import (

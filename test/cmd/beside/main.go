@@ -1,10 +1,10 @@
-// Command beside compares the benchmarks of two builds in a table:
+// Command beside compares the benchmark results of two builds:
 //
 //	beside OLDER NEWER
 //
-// Both files have the output of one build's benchmarks. The first table has all figures that
-// both have. The second has the main ratios with their ranges, and says "better" or "worse" where
-// the ranges do not overlap. For a missed goal it has the resource that limits the figure.
+// Each argument is a file of benchmark output. The first table lists every measurement found in both files. The second shows
+// the main ratios with their ranges, marked "better" or "worse" if the ranges don't overlap. For a missed performance goal,
+// it also shows the bottleneck.
 package main
 
 import (

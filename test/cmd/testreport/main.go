@@ -1,7 +1,8 @@
-// Command testreport reads the output of go test -json, and prints what go test prints without
-// -v. At the end it adds one line for each reason why tests could not run on this machine,
-// which go test would hide, and the last messages of each failed test, which the logs of its
-// cluster would push out of sight. It exits with 1 if anything failed.
+// Command testreport turns the output of "go test -json" into normal, non-verbose test output, followed by a summary.
+//
+// The summary lists the reasons why tests couldn't run on this host, which go test would hide. It also repeats the last
+// messages of each failed test, which would otherwise be buried in cluster logs. The command exits with code 1 if anything
+// failed.
 package main
 
 import (

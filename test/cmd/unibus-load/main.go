@@ -1,11 +1,10 @@
-// Unibus-load keeps clients of stock nats.go sending messages in a room until it gets
-// SIGTERM or SIGINT. Then it prints one line of JSON, which shows how a rolling
-// restart, a rotation or a lost node has affected the clients.
+// Unibus-load measures how a rolling restart, a rotation or a node failure affects clients. It sends messages in a room from
+// unmodified nats.go clients until it receives SIGTERM or SIGINT, then prints the results as one line of JSON.
 //
-// With --people it connects many clients at once instead, and ends: see StormReport.
+// With --people, it instead connects many clients simultaneously and exits (see StormReport).
 //
-// Exit codes: 0 every client is connected and receives its own messages at the end, 1
-// some client does not, or an error, 2 usage.
+// It exits with code 0 if every client ends up connected and receiving its own messages, 2 for a usage error, and 1
+// otherwise.
 package main
 
 import (

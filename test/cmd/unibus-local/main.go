@@ -1,5 +1,6 @@
-// Unibus-local is unibusctl local for the cluster of a checkout, in .run. make up, make down and make status call it, and so do
-// the tests of earlier releases.
+// Unibus-local manages a development cluster in the repository's .run directory. It works like "unibusctl local".
+//
+// It is called by "make up", "make down" and "make status", and by the test suites of earlier releases.
 package main
 
 import (

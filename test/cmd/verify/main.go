@@ -1,6 +1,8 @@
-// Command verify runs the long tests job by job, and keeps every result. Behind make verify it runs the release gate, which is
-// the list in test/gate.txt. Behind make soak it runs any job for a given time, the least recently passed first. Both resume
-// where they have stopped. It runs in the directory test, and the two targets install the tools of the tests.
+// Command verify runs the long tests one job at a time, and saves each result so that an interrupted run can resume.
+//
+// "make verify" uses it to run the tests required for a release, which are listed in test/gate.txt. "make soak" uses it to
+// run jobs for a given time, starting with those that passed least recently. Both targets install the test tools and run it
+// in the test directory.
 package main
 
 import (

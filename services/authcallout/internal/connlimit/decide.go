@@ -1,12 +1,15 @@
-// Package connlimit holds application accounts, and single users in them, to their limits of connections.
+// Package connlimit enforces connection limits for application accounts and for individual users in them.
 //
-// nats-server cannot do that: it counts the connections of a dead node for minutes, and evicts clients when it finds too many.
-// A [Limiter] counts only the connections on servers that answer, and only ever keeps a new login out.
+// nats-server's own limit is unsuitable, because it keeps counting a dead node's connections for minutes and evicts clients
+// when the count is too high. A [Limiter] only counts connections on servers that respond. It blocks new logins but never
+// evicts a client.
 //
-// The limits are approximate. Logins at different nodes at the same moment can take the same free place, and the places of a
-// frozen node are given away although it may return. Each node alone admits no more than the limit, and the server's own, higher
-// max_connections remains as a backstop. A limit is not an access control, so a login is admitted while its limit is unknown. In a
-// storm of logins the count can also be too high: a client that gives up a login and tries again has two places for some seconds.
+// The limits are approximate. Simultaneous logins on different nodes can take the same free slot, and a frozen node's slots
+// are reused even though it may come back. However, no single node accepts more than the limit, and the server's higher
+// max_connections remains as a backstop. During a login storm the count can also be too high, because a client that gives up
+// and retries occupies two slots for a few seconds.
+//
+// These limits aren't access controls, so a login is accepted if its limit is unknown.
 package connlimit
 
 // Verdict says whether a login has a place. Every value but Fits also serves as the reason in logs and metrics.

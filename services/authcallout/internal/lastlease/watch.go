@@ -1,8 +1,9 @@
-// Package lastlease tells an auth service when it has had no lease for too long. No revoke has reached its node in that time, so it
-// must close the connections there.
+// Package lastlease detects when an auth service has gone too long without a lease (a quorum's confirmation that its access
+// data is current). The node may have missed revocations in that time, so the service must close the node's client
+// connections.
 //
-// The time of the last lease is kept in a file, so that a restart neither begins the wait anew nor ends it. Without that file the
-// service fails closed: it takes its last lease to be long ago.
+// The time of the last lease is saved in a file, so a restart doesn't affect the deadline. If the file is missing, the
+// service fails closed and assumes that its last lease was long ago.
 package lastlease
 
 import (

@@ -1,5 +1,5 @@
-// Package appmetrics exports the usage and the limits of application accounts. The limits hold for the whole cluster, so every
-// node asks all servers, and exports the same values.
+// Package appmetrics exports the usage and limits of application accounts as Prometheus metrics. The limits are
+// cluster-wide, so every node queries all servers and exports the same values.
 package appmetrics
 
 import (

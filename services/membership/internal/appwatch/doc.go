@@ -1,12 +1,13 @@
-// Package appwatch keeps a copy of the figures of the streams and consumers of application accounts, and judges them.
+// Package appwatch caches statistics for the streams and consumers in application accounts, and detects problems such as a
+// stalled consumer or a full stream.
 //
-// nats-server cannot page these figures within an account, and programs choose how large they are. So no request ever waits for a
-// server. Each node reads its own server in the background, with a bound on size, and sends what it leads to the other nodes.
-// Requests and scrapes use the merged copy, which says how old it is.
+// An account's statistics can be arbitrarily large and nats-server can't paginate them, so API requests and scrapes never
+// wait for a server. Instead, each node polls its own server in the background, with a size limit, and sends the other nodes
+// the results for the streams and consumers it leads. Requests use the merged cache, which reports its age.
 //
-// The record of a stream or consumer contains what is needed to judge its next reading. So all nodes show the same verdict, and it
-// survives a change of the leader and the restart of a node. Nothing is stored on disk.
+// Each cached record includes the history needed to evaluate the next reading. All nodes therefore report the same problems,
+// even after a leader change or a node restart. Nothing is stored on disk.
 //
-// Subjects, filters and descriptions are never decoded, and of the metadata only unibus's keys (intent.go), so no response can contain
-// them.
+// Subjects, filters and descriptions are never decoded, so they can't leak into a response. The same goes for metadata,
+// apart from unibus's own keys (intent.go).
 package appwatch

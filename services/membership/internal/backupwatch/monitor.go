@@ -1,5 +1,5 @@
-// Package backupwatch notices when full backups stop, or changes of access do not reach the operator's other site.
-// unibusctl makes the backups, so the alerts also fire when no timer runs at all.
+// Package backupwatch detects when full backups stop or access changes aren't uploaded off-site. It runs separately from
+// unibusctl, which makes the backups, so its alerts fire even if the backup timer never runs.
 package backupwatch
 
 import (

@@ -1,13 +1,13 @@
-// Package bridge carries the NATS protocol between WebSockets on the API port and the node's own nats-server.
+// Package bridge lets NATS clients connect over WebSocket on the API port, by relaying them to the node's nats-server.
 //
-// The server sees an ordinary TLS client, so the auth callout decides about each login and a revoke closes
-// the connection. The server's own WebSocket listener stays shut.
+// nats-server sees an ordinary TLS client, so the auth callout checks each login and a revocation closes the connection. The
+// server's own WebSocket listener stays disabled.
 //
-// The API port may be open to more networks than the NATS port, so the bridge passes on less than the server
-// would accept. Until the login has succeeded, that is one CONNECT with known fields and one PING. Only users
-// may log in, not services and operators. Afterwards a client may publish and subscribe, but not log in again.
+// The API port may be exposed to more networks than the NATS port, so the bridge is stricter than the server. Until login
+// succeeds, it forwards only one CONNECT with known fields and one PING. Service and operator identities can't log in this
+// way. After login, a client can publish and subscribe, but can't log in again.
 //
-// Messages are streamed through fixed buffers, so the number of connections bounds the memory.
+// Messages are streamed through fixed-size buffers, so memory use is bounded by the number of connections.
 package bridge
 
 import (

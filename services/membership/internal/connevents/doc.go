@@ -1,8 +1,9 @@
-// Package connevents remembers why the logins of users were refused, and why their connections have ended.
+// Package connevents keeps recent rejected logins and disconnects, with their reasons, for troubleshooting.
 //
-// Nothing is written to the cluster or to a disk. Every node learns of every event: of disconnects from the servers, and of
-// refusals from the auth services (package connreport). So a node answers from its own memory, whichever others are down. One
-// that has restarted or was cut off asks the others for what it has missed. If all stop together, the events are lost.
+// Every node receives every event: disconnects from the NATS servers, and rejections from the auth services (package
+// connreport). A node can therefore answer queries even if the others are down. After a restart or partition, it fetches the
+// events it missed from the other nodes.
 //
-// A server that is killed reports no disconnects.
+// Events are only kept in memory, so they are lost if all nodes stop together. If a server is killed, its clients'
+// disconnects aren't reported.
 package connevents

@@ -1,7 +1,8 @@
-// Package cutoff closes the connections of users on a node that has lost its routes, while the other two nodes serve. Its server
-// still answers their pings, so no library would move by itself.
+// Package cutoff disconnects users from a node that has lost its routes, so that they reconnect to the other two nodes.
+// Clients wouldn't move on their own, because the isolated server still answers their pings.
 //
-// A closed client cannot return to a node without a lease. So in doubt the connections stay, and go on among themselves.
+// An isolated node can't accept logins, so disconnected clients can't come back to it. Connections are therefore closed only
+// if both other nodes are known to be serving. Otherwise, the clients stay connected and can still reach each other.
 package cutoff
 
 import (

@@ -1,15 +1,17 @@
-// Package doubt decides what a node does about its replicas of rooms and application accounts that may lack messages.
+// Package doubt finds stream replicas that may be missing messages, and decides how the node should repair them. It covers
+// both rooms and application accounts.
 //
-// nats-server replicates the settings of streams and consumers in one Raft log, and messages in another, and each replica decides
-// alone what it keeps. A replica that applies a message before the settings under which the leader has stored it drops the message,
-// and is current all the same. A consumer that its node then leads skips the message. If it leads the stream, the followers that
-// catch up from it drop the message too. test/upstream shows each of these faults.
+// A replica can lose messages without any disk failure. nats-server replicates stream and consumer settings in one Raft log
+// and messages in another, and each replica decides for itself what to keep. If a message is applied before the settings
+// that the leader stored it under, the replica drops it but still reports itself as current. Consumers led by that node then
+// skip the message. If the node leads the stream, followers that catch up from it lose the message too. test/upstream
+// reproduces these bugs.
 //
-// A replica is in doubt for one of two reasons. Its counts show that it is short. Or it is an interest stream on a server that
-// has begun with an empty store, and so has made its streams before their consumers. A second copy is whole in both cases, because
-// a server that restarts loads its settings and consumers first.
+// A replica is "in doubt" if its counts show that messages are missing (it is "short"), or if it is an interest stream on a
+// server that started with an empty store and so created streams before their consumers. Copying it again fixes both cases,
+// because a restarted server loads its settings and consumers first.
 //
-// [Histories] holds the counts of all nodes, and [Lacks] compares those of two replicas. A [Tracker] follows the replicas that are
-// in doubt, [Judge] says what each needs, and [Decide] what the node does. What is not known never allows a replacement, and never
-// counts as whole. Package node supplies the facts, and package storecheck moves the files.
+// [Histories] holds the counts from all nodes, and [Lacks] compares two replicas. A [Tracker] follows the replicas in doubt,
+// [Judge] determines what each needs, and [Decide] chooses the node's next action. If information is missing, a replica is
+// neither replaced nor considered complete. Package node supplies the inputs, and package storecheck moves the files.
 package doubt

@@ -1,5 +1,5 @@
-// Package expiry lists everything in use that will end, and decides when to warn of it. The API and the metrics both show this
-// list. It is made from memory at each call, and nothing is stored.
+// Package expiry lists the tokens, grants, certificates and other items that are in use and will expire, and decides when to
+// warn about them. The API and the metrics share this list, which is computed from memory on each call and never stored.
 package expiry
 
 import (

@@ -1,5 +1,5 @@
-// Package exposition serves the metrics of a node's two services to a Prometheus on another machine. It needs neither a lease
-// nor nats-server. If it cannot read who may scrape, nobody may.
+// Package exposition serves the metrics of a node's auth and membership services to a remote Prometheus. It works even
+// without a quorum or a running nats-server. If it can't read its access settings, it rejects all scrapes.
 package exposition
 
 import (

@@ -1,16 +1,18 @@
-// Package gateway lets unmodified NATS clients use JetStream in their rooms. A user sends API requests, pulls and acks
-// to the gateway, which checks them against the View and passes them on under its own key. Messages go from the server
-// straight to the user's inbox.
+// Package gateway lets unmodified NATS clients use JetStream in their rooms. It receives a user's API requests, pulls and
+// acks, checks them against the access records, and forwards them under its own key. nats-server delivers messages directly
+// to the user's inbox.
 //
-// It keeps six invariants:
+// Because deliveries bypass the gateway, it must actively stop them when a user loses access. This is called fencing the
+// room: the gateway deletes the user's consumers and cancels pending pulls on shared consumers.
 //
-//  1. It responds only into the caller's inbox, and passes on no header or body that it has not parsed.
-//  2. Before its node acknowledges a removal, it fences the room: it deletes the user's consumers, and ends the waiting
-//     pulls of shared consumers. After a change of the user's topics it does the same for the consumers that exceed them.
-//  3. A temporary membership ends two seconds early here, so that the fence is done when it expires.
-//  4. After its node has gained a lease, it fences each room before the recorder stores anything in it.
-//  5. If a fence fails, the change is not confirmed.
-//  6. It serves the clients of its own node, and those of another node only while that node's gateway is silent.
+// The gateway needs a lease, a quorum's confirmation that the node's access data is current. Without one, it rejects
+// everything except acks. It only connects at storage format version 8 or later, and guarantees the following:
 //
-// Without a lease it refuses every request but acks. It connects only from level 8 on.
+//  1. It replies only to the caller's inbox, and never forwards a header or body that it hasn't parsed.
+//  2. It fences a room before its node acknowledges a member's removal. When a user's topic permissions change, it does the same
+//     for consumers that are no longer allowed.
+//  3. It treats a temporary membership as expiring two seconds early, so that fencing finishes in time.
+//  4. After its node gains a lease, it fences each room before the recorder stores anything there.
+//  5. If fencing fails, the access change isn't confirmed.
+//  6. It serves another node's clients only while that node's gateway isn't responding.
 package gateway

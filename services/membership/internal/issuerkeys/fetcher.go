@@ -1,5 +1,6 @@
-// Package issuerkeys keeps the keys of the issuers of workload logins current. The primary node fetches them, and stores them if
-// they have changed. No login waits for that, and after a failure the former keys stay.
+// Package issuerkeys refreshes the public keys that verify workload tokens, such as those Kubernetes issues to pods. One
+// node, the primary, downloads each issuer's keys and stores any changes. Logins never wait for a download, and if one
+// fails, the previous keys stay in use.
 package issuerkeys
 
 import (

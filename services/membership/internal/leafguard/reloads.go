@@ -1,5 +1,5 @@
-// Package leafguard watches the leaf listener of a node's own server: that it has no logins of its own, and that no link outlives
-// the configuration under which it began.
+// Package leafguard keeps leaf nodes from bypassing access control. It checks that the local nats-server's leaf listener has
+// no credentials of its own, and closes leaf connections that were opened under an outdated configuration.
 package leafguard
 
 import (

@@ -1,8 +1,8 @@
-// Package links finds the cut and congested links between nodes.
+// Package links detects broken and congested network links between nodes.
 //
-// Each node's report says whose reports it gets, and how far ahead their times look. That is all the evidence, so it costs no
-// message, and the nodes of every release supply it. The readings of a link's two ends add up to its round trip, whatever their
-// clocks say.
+// It uses only the health reports that nodes of every release already exchange, so it adds no traffic. Each report lists the
+// peers that the node hears from, and how far their timestamps are from its own clock. Adding the offsets from both ends of
+// a link cancels out any clock difference and gives the round-trip time.
 package links
 
 import (

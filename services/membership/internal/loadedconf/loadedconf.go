@@ -1,7 +1,8 @@
-// Package loadedconf compares the configurations that the servers have loaded, with each other and with their disks.
+// Package loadedconf detects configuration drift. It compares the configuration that each nats-server has loaded with that
+// of the other servers, and with the files on its disk.
 //
-// It compares what decides whether a program works at a node. Limits that describe a machine, such as its storage and its number
-// of connections, may differ.
+// It only compares settings that could make an application work on one node and fail on another. Host-specific limits, such
+// as storage and maximum connections, may differ.
 package loadedconf
 
 import (

@@ -1,12 +1,11 @@
-// Package presence tracks which users are connected, when the others were last seen, and for how long they are known to
+// Package presence tracks which users are connected. For offline users, it tracks when they were last seen and how long they
 // have been absent.
 //
-// Nothing is written to the cluster. Every node keeps a ledger in memory and in a file of its own. It learns from the
-// servers' connect and disconnect events, from its own signed API requests, and from a survey every few minutes. A survey
-// lists the connections of all servers and merges the ledgers of the other nodes, so a node that was down or has lost its
-// disk catches up.
+// Each node keeps its own records in memory and in a local file, rather than in cluster storage. It updates them from NATS
+// connect and disconnect events, and from the signed API requests it handles. Every few minutes, it also runs a survey: it
+// lists the connections on all servers and merges in the other nodes' records. This lets a node catch up after downtime or
+// the loss of its disk.
 //
-// Absence is measured in observed time. The time between two surveys is observed if every node responded to both, and no
-// server or service has restarted or lost its quorum in between: only then was every user able to connect, and would have
-// been noticed. So an outage, a restore or a silent node makes nobody absent.
+// An outage or restore must not make users look absent. The time between two surveys therefore counts as absence only if
+// every node answered both, and no server or service restarted or lost quorum in between.
 package presence

@@ -1,8 +1,9 @@
-// Package shareaudit notes in the audit log when the cluster gains or loses a share between application accounts.
+// Package shareaudit writes an audit entry when a share (an export from one application account to another) is added or
+// removed.
 //
-// Shares are part of the servers' configuration, so no request tells of them. A share counts from when the first server has it,
-// until all servers are known to lack it. A stored record lists the shares that the audit log already has, so that neither a
-// restart nor another node repeats an entry.
+// Shares are set in the nats-server configuration, so there is no API request to audit. Instead, a share counts as added
+// once any server has it, and as removed once all servers are known not to. A stored list of the shares already audited
+// prevents duplicate entries from other nodes or after a restart.
 package shareaudit
 
 import (

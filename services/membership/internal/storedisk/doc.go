@@ -1,11 +1,13 @@
-// Package storedisk keeps nats-server from running on other files than its own.
+// Package storedisk prevents nats-server from running when its data disk is missing or has been swapped.
 //
-// Without its disk, a server finds an empty directory, and serves its streams with one replica empty. So [Records.Admit] notes the
-// mount that holds the store, and refuses a start without it. It notes the mount point, and no device or store: device numbers
-// change at a reboot, and a new disk in the old place is to be filled by the other nodes.
+// If the disk isn't mounted, the server finds an empty directory and serves its single-replica streams as empty.
+// [Records.Admit] therefore records the store's mount point, and blocks startup if that mount is missing. It doesn't
+// identify the device or the store, because device numbers change on reboot and a replacement disk should be allowed to
+// resync from the other nodes.
 //
-// A server opens its files by their paths. If a mount puts other files there while it runs, it mixes two stores, and an orderly
-// stop writes its indexes over intact ones. So [Records.Guard] kills it, and notes an [Exchange], which also refuses each start.
+// If a mount replaces the files while the server is running, the server mixes the two stores, because it opens files by
+// path. A clean shutdown would then overwrite intact indexes. [Records.Guard] therefore kills the server and records an
+// [Exchange], which also blocks startup.
 //
-// Only [Records.Accept] ends a refusal for good. Nothing here moves or deletes a file of a store.
+// Only [Records.Accept] lifts a block permanently. This package never moves or deletes a store's files.
 package storedisk

@@ -1,12 +1,14 @@
-// Package streamaudit writes into the audit log who asks to delete or purge a stream of an application account.
+// Package streamaudit records in the audit log who asked to delete or purge a stream in an application account.
 //
-// nats-server passes every JetStream call on to account SYS, with a header that names the caller. accounts.conf exports copies of
-// these two calls to CTRL. With an older accounts.conf none arrive, until it is rendered again and reloaded.
+// nats-server forwards every JetStream API call to the SYS account, with a header that identifies the caller. accounts.conf
+// exports copies of delete and purge calls to CTRL, the services' account. An older accounts.conf must be regenerated and
+// reloaded before anything is recorded.
 //
-// A server exports only the calls that reach it over a route. So each request is seen by all nodes but the one whose server has
-// received it (feed.go, request.go), and they fold its repetitions (fold.go). The first of them by name writes the entry, and then
-// tells the others, who write it themselves if they do not hear of that (recorder.go). So a request is recorded once, and twice only
-// if a node fails or stalls between those two steps.
+// A server only exports calls that arrive over a route, so every node sees a request except the one that received it from
+// the client (feed.go, request.go). Repeated requests are combined (fold.go). The first of these nodes by name writes the
+// entry and notifies the others, which write it themselves if no notification arrives (recorder.go). An entry is duplicated
+// only if a node fails or stalls between those two steps.
 //
-// The nodes see no response: a request may have failed. The body of a purge can name a key of a bucket, and is never recorded.
+// The nodes don't see responses, so a recorded request may have failed. The body of a purge request is never recorded,
+// because it can contain a key from a key-value bucket.
 package streamaudit

@@ -1,5 +1,5 @@
-// Package traffic counts the messages that users publish, and leaves out those of unibus itself. It only compares
-// counters that nats-server keeps anyway, so a message costs nothing more.
+// Package traffic counts the messages that users publish, excluding unibus's internal traffic. It uses nats-server's
+// existing counters, so it adds no per-message overhead.
 package traffic
 
 import (

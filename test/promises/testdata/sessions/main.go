@@ -1,5 +1,5 @@
-// Sessions reads users from stdin, and prints what the services make of each. It compiles with the module bus of a release, and
-// with today's.
+// Sessions reads user records from stdin and prints how the services interpret each one. It compiles against both released
+// and current versions of the bus module, so that tests can compare them.
 package main
 
 import (
