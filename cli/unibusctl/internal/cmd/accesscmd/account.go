@@ -86,7 +86,7 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	case 1:
 		return &named[0], named[0].Validate()
 	}
-	return nil, term.Usagef("--subscribe-only can't be combined with --full, subject patterns, --preset, --allow-responses or --private-inbox")
+	return nil, term.Usagef("--subscribe-only excludes --full, subject patterns, --preset, --allow-responses and --private-inbox")
 }
 
 // change returns what the flags do to an existing grant.
@@ -158,7 +158,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			o.change.Rights = named.Rights
 			o.change.Amend = named.Amend
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
-				return term.Usagef("--follow-groups can't be combined with other flags: use it alone first, then set limits in a second command")
+				return term.Usagef("--follow-groups excludes all other flags: use it alone first, then set limits in a second command")
 			}
 			if o.change.FollowGroups {
 				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account),

@@ -114,7 +114,7 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error
 	if err != nil {
 		return err
 	}
-	return a.RunWithInterruptGrace(ctx, "check the result with unibusctl invite list", func(ctx context.Context, b cmdutil.Backend) error {
+	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows the result", func(ctx context.Context, b cmdutil.Backend) error {
 		made, err := b.CreateInvite(ctx, i)
 		if err != nil {
 			return err
@@ -253,7 +253,7 @@ func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
 	if err := a.Confirm(fmt.Sprintf("withdraw invite %s permanently?", id)); err != nil {
 		return err
 	}
-	return a.RunWithInterruptGrace(ctx, "check the result with unibusctl invite list", func(ctx context.Context, b cmdutil.Backend) error {
+	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows the result", func(ctx context.Context, b cmdutil.Backend) error {
 		info, already, err := b.WithdrawInvite(ctx, id)
 		if err != nil {
 			return err

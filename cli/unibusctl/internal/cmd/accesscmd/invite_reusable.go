@@ -305,7 +305,7 @@ func inviteTakeOverCommand(a *cmdutil.App) *cli.Command {
 }
 
 func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
-	return a.RunWithInterruptGrace(ctx, bus.Command("check the result with unibusctl invite show %s",
+	return a.RunWithInterruptGrace(ctx, bus.Command("unibusctl invite show %s shows the result",
 		id), func(ctx context.Context, b cmdutil.Backend) error {
 		info, already, err := b.TakeOverInvite(ctx, id)
 		if err != nil {

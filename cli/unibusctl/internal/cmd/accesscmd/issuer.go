@@ -327,7 +327,7 @@ func runIssuerRemove(ctx context.Context, a *cmdutil.App, name bus.IssuerName, r
 
 // revokeQuietly revokes a workload login without printing on stdout, which is reserved for the command's one result.
 func revokeQuietly(ctx context.Context, a *cmdutil.App, w bus.WorkloadInfo) (done bus.Change, err error) {
-	err = a.RunWithInterruptGrace(ctx, "check the result with unibusctl workload list", func(ctx context.Context, b cmdutil.Backend) (err error) {
+	err = a.RunWithInterruptGrace(ctx, "unibusctl workload list shows the result", func(ctx context.Context, b cmdutil.Backend) (err error) {
 		done, err = b.RevokeWorkloadLogin(ctx, w.NKey, w.Name)
 		return err
 	})

@@ -119,7 +119,7 @@ func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) e
 		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).
 			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
-	return a.RunWithInterruptGrace(ctx, "check whether the token was created: unibusctl token list",
+	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) error {
 			if o.machine.handle != "" {
 				if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
@@ -283,7 +283,7 @@ func describeTokenEnd(end bus.TokenEnd) string {
 	case bus.TokenRestored:
 		return "ended by restore"
 	case bus.TokenInterrupted:
-		return "user lost access"
+		return "ended with access"
 	}
 	return string(end)
 }

@@ -35,7 +35,7 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 	if err := o.checkLeafUsage(); err != nil {
 		return err
 	}
-	return a.RunWithInterruptGrace(ctx, "check whether the token was created: unibusctl token list",
+	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) (err error) {
 			site := siteconf.Site{HasMQTT: o.hasMQTT}
 			if site.Cluster, err = readLeafSettings(ctx, b, o.token.Account); err != nil {

@@ -675,7 +675,7 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 	}
 	if u.Status == bus.Revoked && !revokes {
 		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).
-			WithHint("to restore the user's access with a new key: unibusctl user rotate %s --sign-pub KEY", u.Handle)
+			WithHint("unibusctl user rotate %s --sign-pub KEY gives the user access again with a new key", u.Handle)
 	}
 	if p.Handle != nil && *p.Handle != u.Handle {
 		if err := checkHandleAvailable(ctx, a, b, u, *p.Handle); err != nil {

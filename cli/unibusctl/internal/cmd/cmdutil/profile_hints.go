@@ -11,6 +11,9 @@ import (
 var accessCommandPattern = regexp.MustCompile(
 	`\bunibusctl (--direct )?(apply|account (grant|revoke)|room (add|remove)|user (set|suspend|revoke)|invite withdraw) `)
 
+// otherPersonPattern matches advice that someone else should follow, such as "an admin runs" or "ask an admin to run".
+var otherPersonPattern = regexp.MustCompile(` runs| must run: |\b[Aa]sk (an?|one of|the) [^:;.]* to [^:;.]*: `)
+
 // WithProfile repeats the flag --profile in the commands of text that change access. Pasted without it, they would change the cluster
 // of the selected profile.
 func (a *App) WithProfile(text string) string {
@@ -23,7 +26,7 @@ func (a *App) WithProfile(text string) string {
 }
 
 func addProfile(text, profile string) string {
-	if isForSomebodyElse := strings.Contains(text, " runs"); isForSomebodyElse { // as in "an admin runs"
+	if otherPersonPattern.MatchString(text) {
 		return text
 	}
 	return accessCommandPattern.ReplaceAllStringFunc(text, func(command string) string {

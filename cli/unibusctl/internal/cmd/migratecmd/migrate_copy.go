@@ -40,9 +40,11 @@ type sidesFlags struct {
 
 func (s *sidesFlags) flags() []cli.Flag {
 	return append(s.old.flags(),
-		&cli.StringSliceFlag{Name: "stream",
+		&cli.StringSliceFlag{
+			Name:   "stream",
 			Usage:  "include only the stream `NAME` (repeat)",
-			Action: cmdutil.ParseIntoList(&s.streams, streamio.ParseStreamName)})
+			Action: cmdutil.ParseIntoList(&s.streams, streamio.ParseStreamName),
+		})
 }
 
 func migrateCopyCommand(a *cmdutil.App) *cli.Command {

@@ -156,9 +156,11 @@ func backupListCommand(a *cmdutil.App) *cli.Command {
 			"verify the file.\n\n" +
 			"Exits with code 3 if a node or the backup destination didn't respond.\n\n" +
 			"   unibusctl backup list",
-		Flags: append(s.searchFlags(), &cli.BoolFlag{Name: "all",
+		Flags: append(s.searchFlags(), &cli.BoolFlag{
+			Name:        "all",
 			Usage:       "list all state backups (users and permissions, without messages), not just the newest",
-			Destination: &all}),
+			Destination: &all,
+		}),
 		Action: func(c *cli.Context) error { return runBackupList(c.Context, a, s, all) },
 	}
 }

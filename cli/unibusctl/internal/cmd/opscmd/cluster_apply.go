@@ -68,9 +68,11 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 }
 
 func overwriteFlag(to *bool) cli.Flag {
-	return &cli.BoolFlag{Name: "overwrite",
+	return &cli.BoolFlag{
+		Name:        "overwrite",
 		Usage:       "apply your files even if that undoes changes made from another copy of the cluster directory",
-		Destination: to}
+		Destination: to,
+	}
 }
 
 // applyCluster plans, asks and applies.

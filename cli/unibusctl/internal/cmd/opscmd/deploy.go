@@ -112,9 +112,11 @@ func deployRollbackCommand(a *cmdutil.App) *cli.Command {
 		Flags: append(f.flags(),
 			onlyNodesFlag(&f),
 			&cli.StringFlag{Name: "to", Usage: "restore the files saved in backup `ID` (default: the last)", Destination: &to},
-			&cli.BoolFlag{Name: "uninstall",
+			&cli.BoolFlag{
+				Name:        "uninstall",
 				Usage:       "allow undoing a running node's initial installation, or removing an account that has streams",
-				Destination: &uninstall}),
+				Destination: &uninstall,
+			}),
 		Action: func(c *cli.Context) error {
 			if err := f.resolve(a, target.Deployed); err != nil {
 				return err

@@ -169,7 +169,9 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name:        "node",
 				Usage:       "issue certificates only for `NODE`",
-				Destination: &only}, &cli.BoolFlag{Name: "force",
+				Destination: &only,
+			}, &cli.BoolFlag{
+				Name:        "force",
 				Usage:       "replace existing certificates, including valid ones",
 				Destination: &force,
 			},

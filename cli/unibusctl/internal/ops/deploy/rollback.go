@@ -157,7 +157,7 @@ func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
 	}
 	return bus.E(bus.Conflict, "%s is running, and this would undo its initial installation, so %s could not start again", h.Name, unit).
 		WithHint("choose a later backup with --to ID. To remove unibus from this node, "+
-			"run ssh %s systemctl disable --now unibus.target unibus-nats, then the same command; or do both at once with --uninstall",
+			"run ssh %s systemctl disable --now unibus.target unibus-nats, then the same command. To skip this check, add --uninstall",
 			h.SSH)
 }
 

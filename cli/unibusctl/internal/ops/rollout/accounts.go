@@ -230,7 +230,7 @@ func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warning
 	case len(replicated) > 0:
 		return nil, bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, so a refill of %s could destroy the best one",
 			nodes.NameStreams(replicated), node).
-			WithHint("check the replicas with unibusctl account show %s. To delete this node's replica anyway, add --discard-last-copies",
+			WithHint("unibusctl account show %s; to delete this node's replica anyway, add --discard-last-copies",
 				replicated[0].Account)
 	case len(only) > 0:
 		return nil, bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", node, nodes.NameStreams(only)).
