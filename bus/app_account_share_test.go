@@ -67,7 +67,7 @@ func TestSharesThatConflictAreRefused(t *testing.T) {
 		"a b subjects=x; a b subjects=x":                                   "given twice",
 		"a c subjects=x.>; b c subjects=y.* as=x.*":                        "overlaps",
 		"a b subjects=x.> as=y.>; a b subjects=x.> as=z.>":                 "b already imports x.> from a as y.>",
-		"a b subjects=x; a b subjects=x as=y":                              "b gets x from a already",
+		"a b subjects=x; a b subjects=x as=y":                              "b already imports x from a",
 		"a b subjects=x.>; a b subjects=x.y as=z":                          "",
 		"a b subjects=x; a b service=x as=y":                               "",
 		"a b service=x; a b service=x as=y":                                "",

@@ -120,7 +120,7 @@ func TestPlanQueues(t *testing.T) {
 		"older file": {
 			old: fleetFile, new: strings.Replace(fleetStart, "version: 3", "version: 2", 1), o: Options{Prune: true, PruneQueues: true, PruneInvites: true},
 		},
-		"in an older file": {old: "version: 3", new: "version: 2", want: "nothing was changed: a.yaml: queues and invites need version: 3"},
+		"in an older file": {old: "version: 3", new: "version: 2", want: "nothing was changed: a.yaml: queues and invites need version: 3 at the top of the file"},
 		"new": {
 			old: mailEntry, new: mailEntry + "      pdf: {from: now}\n",
 			want: "+create queue pdf of room jobs\ntopics pdf pdf.>, max_deliver 5, ack_wait 30s, max_pending 1000",

@@ -24,7 +24,7 @@ func TestMergeFiles(t *testing.T) {
 		"a user":    {[]string{"users: {ann: {}}", "users: {bob: {}}", "users:\n  zoe: {}\n  bob: {}"}, "c:3: user bob is already defined at b:1"},
 		"a room":    {[]string{"rooms: {ops: {}}", "\nrooms: {ops: {}}"}, "b:2: room ops is already defined at a:1"},
 		"sso":       {[]string{"sso: {issuer: none}", "sso: {issuer: none}"}, "b:1: the section sso is already defined at a:1"},
-		"a version": {[]string{v3 + "users: {ann: {}}", "users: {bob: {}}"}, "b:1: the file has version 1, and a has version 3: all files need the same"},
+		"a version": {[]string{v3 + "users: {ann: {}}", "users: {bob: {}}"}, "b:1: the file has version 1, and a has version 3: all files need the same version"},
 		"a grant": {
 			[]string{v3 + "accounts: {shop: {users: {ann: full}}}", v3 + "accounts:\n  shop:\n    users: {ann: full}"},
 			"b:4: the grant of ann for account shop is already defined at a:2",

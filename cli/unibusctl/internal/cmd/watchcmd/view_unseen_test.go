@@ -55,9 +55,9 @@ func TestStatusSaysWhatItHasNotSeen(t *testing.T) {
 	a, _, notes := cmdtest.NewApp()
 	noteUnseen(a, v, &bus.Attention{AppCoverage: bus.AppCoverage{MeasuredAt: cmdtest.Now, Missing: []string{"n2", "n3"}}})
 	noteLateReports(a, v, "n1")
-	const want = `Not checked: application accounts, backups and expiries. That needs a profile.
-Not checked: some streams and consumers, for lack of current figures from n2.
-Note: n2 is serving now. The second table has what n1 heard of it 14s ago.
+	const want = `Not checked: application accounts, backups and expiries. To include them, log in with a profile.
+Not checked: some streams and consumers, because there are no current statistics from n2.
+Note: n2 is serving now. The second table shows its state as n1 saw it 14s ago.
 `
 	if notes.String() != want {
 		t.Error(notes)
