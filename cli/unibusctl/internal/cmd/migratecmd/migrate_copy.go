@@ -64,7 +64,7 @@ func migrateCopyCommand(a *cmdutil.App) *cli.Command {
 		Flags: append(sides.flags(),
 			&cli.BoolFlag{Name: "final", Usage: "do the final copy and activate the streams; stop your applications first", Destination: &o.Final},
 			&cli.StringSliceFlag{
-				Name: "keep-replicas", Usage: "keep the original replica count for stream `NAME` (repeat); use all for every stream",
+				Name: "keep-replicas", Usage: "keep the original replica count for stream `NAME` (repeat); use all to select every stream",
 				Action: cmdutil.ParseIntoList(&o.KeepReplicas, streamio.ParseStreamName),
 			},
 		),

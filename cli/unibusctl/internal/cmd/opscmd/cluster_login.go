@@ -31,11 +31,11 @@ func clusterLoginCommand(a *cmdutil.App) *cli.Command {
 	var o clusterLoginOptions
 	return &cli.Command{
 		Name: "login", ArgsUsage: "[NODE] [HOST]", Usage: "show or set how you log in to the nodes over ssh",
-		Description: "Without arguments, shows the ssh login that unibusctl uses for each node.\n\n" +
+		Description: "Without arguments, shows the ssh login that is used for each node.\n\n" +
 			"To use your own login instead of the ssh= setting in nodes.env, specify NODE and HOST. HOST is\n" +
 			"[USER@]HOST, or an alias from your ssh configuration if you need a port or jump host. The login is\n" +
 			"tested, then saved on this computer next to your profiles.\n\n" +
-			"For nodes without a saved login, unibusctl first tries the usernames from your other saved logins.\n\n" +
+			"For nodes without a saved login, the usernames from your other saved logins are tried first.\n\n" +
 			"   unibusctl cluster login\n" +
 			"   unibusctl cluster login n1 bob@bus1",
 		Flags:  []cli.Flag{cmdutil.InventoryFlag(&o.Inventory), o.sshFlag()},

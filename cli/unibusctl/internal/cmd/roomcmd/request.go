@@ -36,7 +36,7 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 			"responses.\n\n" +
 			"The command waits 10 seconds by default. Use --timeout to wait up to a minute. Responders skip requests\n" +
 			"that have already timed out.\n\n" +
-			"To wait for every machine user in the room, use --all. To send each machine a separate request, also put\n" +
+			"To wait for all machine users in the room, use --all. To send each machine a separate request, also put\n" +
 			"{handle} in TOPIC, where it is replaced by the machine's username. You can then use --batch to contact a\n" +
 			"few machines at a time.\n\n" +
 			"Exits with code 3 if there are no responders or too few responses, or code 1 if a response reports a\n" +
@@ -49,7 +49,7 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.IntFlag{Name: "count", Value: 1, Usage: "wait for `N` responses; 0 collects responses until the --idle timeout", Destination: &o.Max},
 			&cli.BoolFlag{
-				Name: "all", Usage: "wait for every machine user that can read the topic, and list those that don't respond",
+				Name: "all", Usage: "wait for all machine users that can read the topic, and list those that don't respond",
 				Destination: &all,
 			},
 			&cli.StringFlag{

@@ -78,7 +78,7 @@ func parseStoreLevel(output remote.ScriptOutput) stream.Level {
 // start, perhaps months later and on all nodes. whose says where the programs are.
 func checkLevel(cluster stream.Level, programs programLevels, whose, hint string) error {
 	if cluster > stream.NewestLevel {
-		return bus.E(bus.Conflict, "the cluster's storage format version is level %d, but this unibusctl only knows levels up to %d",
+		return bus.E(bus.Conflict, "the cluster's storage format version is level %d, but your release only knows levels up to %d",
 			cluster, stream.NewestLevel).
 			WithHint("install the release that the nodes run")
 	}

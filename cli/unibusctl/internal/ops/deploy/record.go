@@ -82,7 +82,7 @@ func (d *deployment) readNodes(ctx context.Context) error {
 	}
 	if damaged != "" && d.record == nil && !d.options.Overwrite {
 		return bus.E(bus.Conflict, "no node has a readable record of the applied changes, "+
-			"so unibusctl can't check whether this would undo a change by another operator").
+			"so this command can't check whether this would undo a change by another operator").
 			WithHint("if you are sure that your files are up to date: unibusctl cluster apply --overwrite")
 	}
 	return ctx.Err()

@@ -94,7 +94,7 @@ func readContext(dir, name string) (s settings, err error) {
 	case json.Unmarshal(text, &s) != nil: // its error could quote a password
 		return s, bus.E(bus.Invalid, "the context %s in %s is not valid JSON", name, dir)
 	case s.SocksProxy != "" || s.NSC != "":
-		return s, bus.E(bus.Invalid, "the context %s uses a SOCKS proxy or nsc, which unibusctl migrate doesn't support", name).
+		return s, bus.E(bus.Invalid, "the context %s uses a SOCKS proxy or nsc, which this command doesn't support", name).
 			WithHint("the same command with --from URL --from-creds FILE")
 	}
 	s.URL = cmp.Or(s.URL, nats.DefaultURL)
