@@ -181,7 +181,7 @@ func TestNoHostTakesOverAnother(t *testing.T) {
 		func(context.Context, bus.UserKey, time.Duration) (bool, error) {
 			return true, errors.New("n2 is silent")
 		})
-	wantRefusal(t, err, bus.Unavailable, "unknown")
+	wantRefusal(t, err, bus.Unavailable, "can't tell whether the host that uses it is offline")
 
 	planned := f.planJoin(bus.RandomPublicKey(), "web-1")
 	f.must(errorOf(f.store.SuspendUser(f.ctx, old)))
