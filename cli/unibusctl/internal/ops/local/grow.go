@@ -270,11 +270,11 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 			}
 		}
 	}
-	if err := g.waitForGate(ctx, 0); err != nil {
+	if err := g.waitForGate(ctx, 0, g.hosts); err != nil {
 		return bus.E(bus.CodeOf(err), "cannot move a node while the cluster is not healthy: %w", err).
 			WithHint("%s", g.withDir("unibusctl local status"))
 	}
-	for _, h := range g.hosts {
+	for i, h := range g.hosts {
 		if g.hasMoved(h) {
 			continue
 		}
@@ -285,7 +285,7 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 		g.Infof("%s: moving to %s", h.Name, h.SSH)
 		err := g.switchOver(ctx, lock, h)
 		if err == nil {
-			err = g.waitForGate(ctx, rollout.NewNodeTimeout)
+			err = g.waitForGate(ctx, rollout.NewNodeTimeout, g.hosts[i+1:])
 		}
 		if err != nil {
 			return g.withResumeHint(err, h)
@@ -361,10 +361,12 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 }
 
 // waitForGate waits until all three nodes, wherever they are now, have all data. See rollout.Options for stallTimeout.
-func (g *growth) waitForGate(ctx context.Context, stallTimeout time.Duration) error {
+// A stream with only one complete copy is an error as long as one of the next nodes has yet to be stopped for its move.
+func (g *growth) waitForGate(ctx context.Context, stallTimeout time.Duration, next []*remote.Host) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
 		Inventory: g.inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
-		Endpoints: nodes.Reach{CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"), SysSeed: g.inHome("secrets", "sys.nk")},
+		IgnoresIncomplete: !slices.ContainsFunc(next, func(h *remote.Host) bool { return !g.hasMoved(h) }),
+		Endpoints:         nodes.Reach{CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"), SysSeed: g.inHome("secrets", "sys.nk")},
 	})
 	return err
 }
