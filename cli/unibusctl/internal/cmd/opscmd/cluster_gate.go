@@ -35,6 +35,9 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 			started := a.Now()
 			gate, err := rollout.WaitHealthy(c.Context, &a.Console, o.Options)
 			if err != nil {
+				if !a.JSON {
+					cmdutil.WarnOfProblems(a, gate.Conditions)
+				}
 				return err
 			}
 			return printOpenGate(a, gate, a.Now().Sub(started))

@@ -62,10 +62,11 @@ type OpenGate struct {
 	Nodes    int
 	Warnings []string // about replicas that may not be current
 
-	Conditions []nodes.Problem // everything that the nodes report, none of which has kept the gate closed
+	Conditions []nodes.Problem // everything that the nodes report
 }
 
 // WaitHealthy waits until the cluster is healthy enough to take a node down. On timeout it returns bus.Unavailable with the reason.
+// The result has Conditions even if the gate stays closed.
 func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, error) {
 	g, err := newHealthGate(c, o)
 	if err != nil {
@@ -74,16 +75,23 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 	g.timeoutText = "the gate stays closed" // only who runs cluster gate knows that word
 	warnings, err := g.waitForGate(ctx, "")
 	if err != nil {
-		return OpenGate{}, err
+		return OpenGate{Conditions: g.listConditions(ctx)}, err
 	}
 	if err := g.checkMayStop(ctx, g.nodeNames()...); err != nil {
-		return OpenGate{}, err
+		return OpenGate{Conditions: g.listConditions(ctx)}, err
 	}
 	running, _ := g.surveyAccounts(ctx) // only for a warning
 	g.warnOfDuplicates(ctx, running)
-	health, _ := g.endpoints.Health(ctx) // fails only for a bad CA file, which the gate has just read
-	conditions := nodes.Assess(nodes.Evidence{Health: health}, g.Now()).Conditions()
-	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings, Conditions: conditions}, nil
+	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings, Conditions: g.listConditions(ctx)}, nil
+}
+
+// listConditions returns every problem that the nodes report.
+func (g *healthGate) listConditions(ctx context.Context) []nodes.Problem {
+	health, err := g.endpoints.Health(ctx)
+	if err != nil || ctx.Err() != nil { // after an interrupt, every node would appear to be down
+		return nil
+	}
+	return nodes.Assess(nodes.Evidence{Health: health}, g.Now()).Conditions()
 }
 
 // Run performs a rolling change: it applies verb to each node that needs it, one at a time, and waits for a healthy cluster
