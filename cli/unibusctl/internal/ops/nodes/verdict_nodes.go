@@ -208,10 +208,14 @@ func (n NodeVerdict) findProblems(heard healthz.Node, isDeep bool, now time.Time
 	isCopy := func(f bus.NodeFault) bool { return f.Code == bus.FaultCopying }
 	add(ProblemWarning, slices.DeleteFunc(slices.Clone(report.Warnings), isCopy)...)
 	detailed := slices.Clip(problems)
+	isListed := map[bus.FaultCode]bool{}
 	for _, f := range n.publicConditions(heard, isDeep) {
-		if !hasCode(detailed, f.Code) {
+		// A serving node can list a code several times, such as once per full bucket. firstProblem covers only the first.
+		isAdditional := n.State == Serving && isListed[f.Code]
+		if isAdditional || !hasCode(detailed, f.Code) {
 			add(ProblemWarning, f)
 		}
+		isListed[f.Code] = true
 	}
 	if count := otherProblems(heard); n.Report == nil && len(problems) == 0 && count > 0 { // older releases send only a count
 		what := "it reports " + term.Pluralize(count, "problem") + forAdmins
