@@ -216,8 +216,10 @@ func (n *Node) Cluster() bus.Cluster {
 		}
 		if stats := n.stats[p.Node]; stats != nil {
 			stats.copyTo(&c)
-			if stats.isFresh(now) { // a dead node must not keep reporting a room that has since been restored
+			if stats.isFresh(now) { // a dead node must not keep reporting a room or stream that has since been restored
 				c.Notices = slices.Clone(stats.Notices)
+			} else {
+				c.Warnings = slices.DeleteFunc(c.Warnings, func(f bus.NodeFault) bool { return condition.Of(f).Is(condition.ClusterWide) })
 			}
 		}
 		n.addCopyLocked(&c, server, now)

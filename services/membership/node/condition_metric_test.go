@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"testing"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/condition"
@@ -33,5 +34,19 @@ func TestFrequentWarningHidesNoOther(t *testing.T) {
 	all := append(slices.Repeat([]bus.NodeFault{{Code: condition.AccountStreamLeaderless}}, 50), bus.NodeFault{Code: condition.ReplicaFails})
 	if got := limitWarnings(all); len(got) != 22 || got[21].Code != condition.ReplicaFails {
 		t.Errorf("got %v", got)
+	}
+}
+
+func TestDeadNodeStopsReportingClusterWideWarnings(t *testing.T) {
+	stats := nodeStats{Warnings: []bus.NodeFault{{Code: condition.DiskLow}, {Code: condition.StreamUnrecoverable}}}
+	for age, want := range map[time.Duration][]bus.NodeFault{0: stats.Warnings, time.Minute: stats.Warnings[:1]} {
+		n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return testStart.Add(age) }}}
+		n.stats = map[string]*peerStats{"n2": {nodeStats: stats, lastSeen: testStart}}
+		var dead peer
+		dead.Node = "n2"
+		n.allNodes = append(n.allNodes, dead)
+		if got := n.Cluster().Nodes[0].Warnings; !slices.Equal(got, want) {
+			t.Errorf("after %s: got %v, want %v", age, got, want)
+		}
 	}
 }
