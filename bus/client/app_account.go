@@ -23,7 +23,8 @@ var errNoNonce = bus.E(bus.Forbidden, "the server cannot be trusted: it asked th
 // override these settings.
 //
 // If a node stops responding, the connection moves to another one: it pings every 5 seconds, and gives up on a write
-// that makes no progress for 10 seconds. Pass nats.PingInterval to allow more time on a congested link.
+// that makes no progress for 10 seconds. To allow more time on a congested link, pass nats.PingInterval and
+// nats.FlusherTimeout. Any FlusherTimeout other than the nats.go default of one minute replaces the 10-second limit.
 //
 // It returns a bus.Invalid error if cfg has no Identity. All other errors come from nats.Connect.
 func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Option) (*nats.Conn, error) {
@@ -50,10 +51,10 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 	return nats.Connect(strings.Join(cfg.URLs, ","), slices.Concat(own, options, []nats.Option{limitBlockedWrites})...)
 }
 
-// limitBlockedWrites makes nats.go use a writeTimeoutConn, unless the caller has chosen a dialer. It reads the other options, so
-// it must come last.
+// limitBlockedWrites makes nats.go use a writeTimeoutConn, unless the caller has chosen a dialer or a write timeout.
+// It reads the other options, so it must come last.
 func limitBlockedWrites(o *nats.Options) error {
-	if o.CustomDialer == nil && o.Dialer == nil {
+	if o.CustomDialer == nil && o.Dialer == nil && o.FlusherTimeout == nats.GetDefaultOptions().FlusherTimeout {
 		o.CustomDialer = dialer{timeout: cmp.Or(o.Timeout, nats.DefaultTimeout)}
 		o.SkipHostLookup = true // dialer resolves host names
 	}
