@@ -404,7 +404,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		case "node.restarted":
 			e.Words = []string{"", node, " restarted its server"}
 		case "node.emptied":
-			e.Words = []string{"", node, " lost messages held in memory"}
+			e.Words = []string{"", node, " lost any messages in its single-replica memory streams"}
 		default:
 			e.Kind = "down"
 		}
