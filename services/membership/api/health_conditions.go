@@ -91,7 +91,7 @@ func (r *Report) addMeasuredConditions(measured []bus.NodeFault) {
 	}
 }
 
-// joinFix returns a problem and its command as one line.
+// joinFix returns a problem and its command as one line. The separator is frozen, because released clients split the line there.
 func joinFix(f bus.NodeFault) string {
 	if f.Next == "" {
 		return f.What

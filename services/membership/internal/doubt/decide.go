@@ -23,7 +23,7 @@ const (
 	MaxRestartsPerDay = 3
 
 	statusCommand    = "unibusctl cluster status"
-	waitCommand      = "unibusctl cluster wait"
+	waitCommand      = "unibusctl cluster wait" // frozen text
 	deepCheckCommand = "unibusctl cluster check --deep"
 )
 

@@ -75,3 +75,10 @@ func TestDecide(t *testing.T) {
 		}
 	}
 }
+
+// By this command, unibusctl recognises a repair that needs no operator. If this test fails, restore the text.
+func TestFrozenWaitCommand(t *testing.T) {
+	if waitCommand != "unibusctl cluster wait" {
+		t.Errorf("it was reworded to %q", waitCommand)
+	}
+}

@@ -22,7 +22,7 @@ const quorum = stream.Replicas/2 + 1
 const StatusCommand = "unibusctl cluster status"
 
 // WaitCommand returns when the nodes have recovered by themselves.
-const WaitCommand = "unibusctl cluster wait"
+const WaitCommand = "unibusctl cluster wait" // frozen text
 
 // Evidence is what a caller has learned about a cluster. Health is enough for a verdict on the nodes and their links.
 type Evidence struct {
