@@ -49,6 +49,16 @@ func (s *Staging) OutdatedSettings(ctx context.Context, node string, loaded map[
 	return nil, nil
 }
 
+// UndoesLastEdit reports whether the wanted nats.conf is the one that a node had before its present one.
+func (s *Staging) UndoesLastEdit(ctx context.Context, node string) bool {
+	output, err := s.hostNamed(node).Run(ctx, "settings_previous")
+	if err != nil {
+		return false
+	}
+	kept, err := base64.StdEncoding.DecodeString(output.Get("settings"))
+	return err == nil && len(kept) > 0 && applied.AreSameSettings(nodeconf.CommonText(kept), s.texts.NATSConf)
+}
+
 // HoldSettings makes Install give the named nodes these texts in place of nats.conf. The record gets the wanted text nevertheless.
 func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) error {
 	s.formerRecord = s.record
@@ -107,8 +117,9 @@ func (s *Staging) RestoreSettings(ctx context.Context, lock remote.Lock, node st
 }
 
 // RecordRestoredSettings puts a node's previous nats.conf back into the record, so that neither cluster fetch nor a recovery hands
-// out the failed edit. If the run had other changes, they stay open, and the next run audits them as done.
-func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, others []applied.Change) error {
+// out the failed edit. If the run had other changes, they stay open, and the next run audits them as done. The nodes in
+// edited still run the edit, so they are not marked as current.
+func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, others []applied.Change, edited []string) error {
 	texts := s.texts
 	texts.NATSConf = *s.hostNamed(node).heldSettings + "\n"
 	if former := s.formerRecord; former != nil && applied.AreSameSettings(former.NATSConf, texts.NATSConf) {
@@ -127,7 +138,7 @@ func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, 
 	if len(others) > 0 {
 		return nil
 	}
-	return s.MarkCurrent(ctx, lock)
+	return s.MarkCurrent(ctx, lock, edited...)
 }
 
 // newWrittenFiles returns the files that a server writes with the configuration in the directory after, but not with that in before.

@@ -98,6 +98,11 @@ mark_due() {
 	done
 }
 
+# unmark_due NAME: removes a mark of mark_due.
+unmark_due() {
+	rm -f "$volatile/due/$1"
+}
+
 # due: prints the marks that still hold, and the report.
 due() {
 	for mark in "$volatile"/due/*; do

@@ -13,6 +13,15 @@ settings_loaded() {
 	case $found in /*) echo "settings $(base64 -w0 <"$found")" ;; esac
 }
 
+# settings_previous: prints the common.conf that was replaced most recently, if a backup has one.
+settings_previous() {
+	found=
+	for file in "$base"/backups/*/tree"$etc"/nats/conf.d/common.conf; do
+		[ ! -f "$file" ] || found=$file
+	done
+	[ -z "$found" ] || echo "settings $(base64 -w0 <"$found")"
+}
+
 # settings_unwritable PATH...: prints the files that the server could not write. It looks from inside
 # the running server's sandbox, so drop-ins count. It prints nothing if it cannot get there.
 settings_unwritable() {

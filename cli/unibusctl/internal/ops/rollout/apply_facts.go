@@ -3,6 +3,7 @@ package rollout
 import (
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 
 	"unibus.internal/bus"
@@ -11,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 )
 
 // gatherFacts asks the running cluster what a plan needs to know. It changes nothing.
@@ -120,7 +122,9 @@ func (a *Application) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	wasEdited := func(name string) bool {
 		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
 	}
-	hasSuspectFile := n.HasOtherSettings || slices.ContainsFunc(n.Files, wasEdited)
+	// Every pending edit makes the settings differ, so that alone does not explain an outage.
+	hasSuspectFile := slices.ContainsFunc(n.Files, wasEdited) ||
+		(n.HasOtherSettings && (a.staging.UndoesLastEdit(ctx, n.Host.Name) || logBlamesSettings(ctx, n.Host)))
 	i := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
 	if !hasSuspectFile || n.Joins || i < 0 || n.units[i].State == "inactive" {
 		return false
@@ -130,6 +134,22 @@ func (a *Application) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	}
 	health, err := a.healthOf(ctx, n.Host.Name)
 	return err == nil && health.Reached && !health.Ready
+}
+
+// logBlamesSettings reports whether a node's server has just exited with an error that a setting can cause. systemd keeps restarting
+// such a server, so older errors do not count.
+func logBlamesSettings(ctx context.Context, h *remote.Host) bool {
+	const recentSeconds = 120
+	state, err := h.Run(ctx, "server_process")
+	if err != nil {
+		return false
+	}
+	now, err := strconv.ParseInt(state.Get("now"), 10, 64)
+	if err != nil {
+		return false
+	}
+	output, err := h.Run(ctx, "server_errors", strconv.FormatInt(now-recentSeconds, 10))
+	return err == nil && serverlog.BlamesSettings(output.All("log"))
 }
 
 // whyNotReady returns "" if the node serves.

@@ -188,3 +188,16 @@ func TestPlanOfAnEditWithANodeDown(t *testing.T) {
 		t.Errorf("with n3 stopped by its file: %+v, %v", p.Steps, err)
 	}
 }
+
+func TestNodesThatKeepAFailedEdit(t *testing.T) {
+	p := Plan{Steps: []Step{{Node: "n1", TriesSettings: true}, {Node: "n2", TriesSettings: true}, {Node: "n3", TriesSettings: true}}}
+	for failed, want := range map[string]string{"n1": "", "n2": "n1", "n3": "n1 n2"} {
+		if got := strings.Join(p.nodesWithEdit(failed), " "); got != want {
+			t.Errorf("after a failure on %s: got %q, want %q", failed, got, want)
+		}
+	}
+	p.Steps[2].TriesSettings = false
+	if got := strings.Join(p.nodesWithEdit("n1"), " "); got != "n3" {
+		t.Errorf("n3 had the edit from an earlier run: got %q", got)
+	}
+}

@@ -85,8 +85,6 @@ func (l *serverLoad) confirm(ctx context.Context) error {
 			return err
 		case l.Now().Before(deadline):
 			servesSince = time.Time{}
-		case errors.Is(err, errNotLoaded) && l.isReload():
-			return refusedReload(ctx, l.lock, l.host)
 		default:
 			return err
 		}

@@ -3,6 +3,7 @@ package serverlog
 import (
 	"regexp"
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -27,4 +28,16 @@ func FindFailure(lines []string) string {
 		}
 	}
 	return ""
+}
+
+// fatalPattern matches the last words of a server that gives up: a fatal error, a log that it cannot open, or an invalid file. It
+// allows no quote before the level, because a client could have that in its name.
+var fatalPattern = regexp.MustCompile(`^(?:[^"]*\[FTL\] |[\d/]+ [\d:]+ error |nats-server: )`)
+
+// BlamesSettings reports whether a server's log lines show an exit that a setting can cause. A failure of JetStream points to the
+// disk instead, because nats.conf cannot configure it.
+func BlamesSettings(lines []string) bool {
+	return slices.ContainsFunc(lines, func(line string) bool {
+		return fatalPattern.MatchString(line) && !strings.Contains(line, "Can't start JetStream")
+	})
 }
