@@ -63,6 +63,7 @@ def convert_page(page, source_dir):
 
     def convert_prose(text):
         text = re.sub(r"^<!--.*-->\n", "", text, flags=re.M)
+        text = re.sub(r"^ {2,3}- ", "    - ", text, flags=re.M)  # Python-Markdown needs four spaces for a nested list
         text = PICTURE.sub(lambda m: f'{m[1]}="{relocate(m[2])}"', LINK.sub(convert_link, text))
         # A repository browser needs \| for a pipe in a table's code, and Python-Markdown would show the backslash.
         return re.sub(r"`[^`\n]*`", lambda m: m[0].replace(r"\|", "|"), text)
