@@ -11,7 +11,7 @@ import (
 
 func IdentityCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "identity", Usage: "make and read user key files",
+		Name: "identity", Usage: "make and read the key of a user",
 		Description: "A user's identity is an Ed25519 key pair. The key file has mode 0600 and contains the private nkey seed (SU...) " +
 			"on one line, so it also works with `nats --nkey FILE`. You can write the public key either as an nkey (U...) or " +
 			"as 64 hex digits.",
