@@ -193,6 +193,7 @@ linters:
             - unibus.internal/cli/unibusctl/internal/ops/inventory # for addresses
             - unibus.internal/cli/unibusctl/internal/ops/pki # join checks the CA
             - unibus.internal/internal/applimit
+            - unibus.internal/internal/condition # only a table of codes
             - unibus.internal/internal/jsapi
             - unibus.internal/internal/wildcard
           deny:
