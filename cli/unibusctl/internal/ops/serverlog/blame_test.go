@@ -11,7 +11,9 @@ func TestUnrelatedOutageIsNotBlamedOnSettings(t *testing.T) {
 		prefix + "[FTL] Can't start JetStream: read-only file system": false,
 		prefix + "[ERR] Error trying to connect to route":             false,
 		"unibus-nats.service: Control process exited, code=exited":    false,
+
 		"panic: runtime error": false,
+
 		logLine("[FTL] name", "maximum subscriptions exceeded"): false,
 	} {
 		if got := BlamesSettings([]string{line}); got != want {
