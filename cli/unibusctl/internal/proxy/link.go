@@ -26,13 +26,17 @@ func (l *link) countOperation(isPing bool) {
 	}
 }
 
-// beginPing returns the proxy's next PING, or nil while its last one has no response.
+// awaitsPong reports whether the proxy's last PING is still unanswered.
+func (l *link) awaitsPong() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.pongs < l.ownPing
+}
+
+// beginPing returns the proxy's next PING. The previous one must have been answered.
 func (l *link) beginPing() []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.pongs < l.ownPing {
-		return nil
-	}
 	l.pings++
 	l.ownPing = l.pings
 	l.covered = l.operations

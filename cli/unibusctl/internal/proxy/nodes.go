@@ -34,11 +34,15 @@ type nodePicker struct {
 	mu       sync.Mutex
 	failedAt map[string]time.Time // by address
 	heardAt  map[string]time.Time // by name
+	probedAt map[string]time.Time // by name: see claimProbe
 	dialTime time.Duration        // of the last dial that succeeded
 }
 
 func newNodePicker() *nodePicker {
-	return &nodePicker{dial: dialNode, readName: readServerName, failedAt: map[string]time.Time{}, heardAt: map[string]time.Time{}}
+	return &nodePicker{
+		dial: dialNode, readName: readServerName,
+		failedAt: map[string]time.Time{}, heardAt: map[string]time.Time{}, probedAt: map[string]time.Time{},
+	}
 }
 
 func (p *nodePicker) avoid(address string) {

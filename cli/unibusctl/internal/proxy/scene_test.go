@@ -9,6 +9,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -103,7 +104,9 @@ func (s *scene) serveLink(name string, p *peer) {
 		case line != "PING":
 			return strings.HasPrefix(line, "CONNECT") || line+"\r\n" == noOperation
 		case strings.Contains(f.withoutPong, name):
+		case p.isBlackholed.Load():
 		case isAdmitted:
+			p.pings.Add(1)
 			p.outbox <- pongLine
 		case f.login == "closed":
 			time.AfterFunc(1600*time.Millisecond, p.close)
@@ -144,6 +147,8 @@ type peer struct {
 	socket, conn net.Conn
 	outbox       chan string
 	inbox        chan string
+	pings        atomic.Int32 // answered by a node since the login
+	isBlackholed atomic.Bool  // a node answers no pings on this connection
 }
 
 func newPeer(t *testing.T, socket, conn net.Conn) *peer {

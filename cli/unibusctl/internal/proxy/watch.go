@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// watchInterval is how often the proxy pings a node, and measures the silence of both sides.
+	// watchInterval is how often the proxy measures the silence of both sides, and decides whether to ping the node.
 	watchInterval = time.Second
 	// suspectSilence is when the proxy begins to check whether a node is frozen.
 	suspectSilence = 3 * time.Second
@@ -58,7 +58,8 @@ func (t *task) start(work func()) {
 func (s *session) watch(ctx context.Context, l *link) {
 	node := silenceMeter{source: l.in}
 	program := silenceMeter{source: s.in}
-	var pingNode, checkNode, pingProgram task
+	pings := nodePinger{session: s, link: l, pingedAt: time.Now()}
+	var checkNode, pingProgram task
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
@@ -72,10 +73,10 @@ func (s *session) watch(ctx context.Context, l *link) {
 			s.proxy.nodes.markHeard(l.facts.Name)
 		case node.silence >= maxNodeSilence:
 			s.leave(l, "the connection has been silent for two minutes")
-		case node.silence >= suspectSilence:
+		case node.silence >= suspectSilence && !s.proxy.nodes.wasHeard(l.facts.Name):
 			checkNode.start(func() { s.leaveIfFrozen(ctx, l) })
 		}
-		pingNode.start(func() { s.insertOn(l, l.beginPing) })
+		pings.pingIfDue()
 
 		// A publisher takes no share of a queue group, and may read nothing while it rests.
 		if !s.hasSubscribed.Load() {

@@ -1,0 +1,59 @@
+package proxy
+
+import "time"
+
+const (
+	// idlePingInterval is how often a link is pinged when nothing else calls for it. It is shorter than the nodes' ping_interval,
+	// so that they don't send pings of their own as well.
+	idlePingInterval = 15 * time.Second
+	// minProbeInterval is the shortest time between two pings that only check whether a node is alive. It is well below
+	// watchInterval, so that a node's only link sends one on every tick, even after a late tick.
+	minProbeInterval = watchInterval / 2
+)
+
+// nodePinger decides when to ping the node on one link. A response on any link shows that the node is alive, so most idle links
+// can stay quiet.
+type nodePinger struct {
+	session  *session
+	link     *link
+	pingedAt time.Time
+	sending  task
+}
+
+// pingIfDue must be called once in each watchInterval.
+func (p *nodePinger) pingIfDue() {
+	if p.sending.isRunning.Load() || p.link.awaitsPong() { // a blocked link must leave the probe to the others
+		return
+	}
+	if p.needsOwnPing() || p.session.proxy.nodes.claimProbe(p.link.facts.Name) {
+		p.pingedAt = time.Now()
+		p.sending.start(func() { p.session.insertOn(p.link, p.link.beginPing) })
+	}
+}
+
+// needsOwnPing reports whether a ping on another link to the same node would not be enough.
+func (p *nodePinger) needsOwnPing() bool {
+	s := p.session
+	switch brokeAt := s.proxy.brokeAt.Load(); {
+	case !s.hasSubscribed.Load() && !p.link.isConfirmed(): // see mayKeepSocket
+		return true
+	case !s.proxy.nodes.wasHeard(p.link.facts.Name): // try every link before the node is declared frozen
+		return true
+	case brokeAt != nil && !brokeAt.Before(p.pingedAt): // a load balancer that dropped another link may have dropped this one too
+		return true
+	case p.link.in.steps.Load()%2 == 0: // the reader is waiting for a slow client, and can't answer the node's pings
+		return true
+	}
+	return time.Since(p.pingedAt) >= idlePingInterval
+}
+
+// claimProbe reports whether the caller should ping a node on behalf of all links to it.
+func (p *nodePicker) claimProbe(name string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.probedAt[name]) < minProbeInterval {
+		return false
+	}
+	p.probedAt[name] = time.Now()
+	return true
+}
