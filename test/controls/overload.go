@@ -13,6 +13,11 @@ var overloadControls = []Control{
 		[]Test{{Dir: calloutDir, Name: "TestSlowListStopsNoLogins"}},
 	},
 	{
+		"delegated-sweep", "nobody checks the connections of a node whose auth service is down",
+		[]Edit{{calloutDir + "/sweep_delegation.go", " && h.Node == node", ""}},
+		[]Test{{Dir: calloutDir, Name: "TestDelegatedSweepIsTakenOver/lease_lost", WantMessage: "n2 was listed 0 times"}},
+	},
+	{
 		"busy-server", "after a gap in the leases, a storm of logins never ends",
 		[]Edit{{calloutDir + "/sweep.go", " || e.isOnlyBusy(ctx, e.cfg.Node)", ""}},
 		[]Test{{Dir: calloutDir, Name: "TestBusyServerIsJoinedWithoutItsList"}},

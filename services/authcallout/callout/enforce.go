@@ -329,6 +329,9 @@ func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
 func (e *Enforcer) Resync() {
 	e.mu.Lock()
 	defer e.unlock()
+	for _, s := range e.sweeps {
+		s.listedAt = time.Time{}
+	}
 	e.scheduleSweep(e.cfg.Now())
 	if _, held := e.view.Lease(); !held {
 		return

@@ -34,6 +34,7 @@ func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string)
 	s, _ := e.table.ensureServer([]byte(l.Server), []byte(l.Node))
 	if only == "" { // otherwise another user may have a connection there that must be closed
 		s.unresponsive = false
+		e.sweepOf(s.node).listedServer = s.id
 	}
 	for _, old := range e.table.servers {
 		if old.node == s.node && old != s { // an earlier run of the same server

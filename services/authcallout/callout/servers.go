@@ -19,6 +19,12 @@ func (cs controlServers) ping(ctx context.Context, node string) bool {
 	return sys.AnyResponds(ctx, cs.control, []string{node})
 }
 
+// isSameServer reports whether the server with that ID still runs on node. Asking about one client is the cheapest request that
+// returns the ID, and the client doesn't have to exist.
+func (cs controlServers) isSameServer(ctx context.Context, node, serverID string) bool {
+	return cs.queryLogin(ctx, &authRequest{serverName: node, serverID: serverID, clientID: 1}) != loginUnknown
+}
+
 func (cs controlServers) list(ctx context.Context, node string) sys.ConnectionLists {
 	return sys.ListNode(ctx, cs.control, node, answerTimeout)
 }

@@ -32,15 +32,19 @@ const (
 	joinListTimeout = 3 * time.Second
 )
 
-// connLister makes the requests of a sweep. Both wait until ctx ends.
+// connLister makes the requests of a sweep. They wait until ctx ends.
 type connLister interface {
 	ping(ctx context.Context, node string) bool
+	isSameServer(ctx context.Context, node, serverID string) bool
 	list(ctx context.Context, node string) sys.ConnectionLists
 }
 
 // nodeSweep is the state of one node's sweeps.
 type nodeSweep struct {
 	isDue, isRunning bool
+	isDelegated      bool      // the last sweep was left to the node's own auth service: see delegateSweep
+	listedAt         time.Time // when the last list began; zero if the next sweep must not be delegated
+	listedServer     string    // ID of the server that returned the last list
 	serverFaults
 }
 
@@ -82,7 +86,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case <-e.wake:
-		case <-time.After(e.untilNextSweep()):
+		case <-time.After(min(e.untilNextSweep(), delegationCheckInterval)):
 		}
 	}
 }
@@ -114,9 +118,11 @@ func (e *Enforcer) takeDueNodes(ctx context.Context) (due []string) {
 	}
 	for _, node := range known {
 		s := e.sweepOf(node)
-		s.isDue = s.isDue || areAllDue
+		mustTakeOver := s.isDelegated && !e.mayDelegate(node)
+		s.isDue = s.isDue || areAllDue || mustTakeOver
 		if s.isDue && !s.isRunning {
 			s.isDue = false
+			s.isDelegated = false
 			s.isRunning = true
 			due = append(due, node)
 		}
@@ -139,9 +145,11 @@ func (e *Enforcer) scheduleSweep(t time.Time) {
 	}
 }
 
-// sweepSoon requests a sweep of one node. The caller must hold mu.
+// sweepSoon requests a sweep of one node, which is never delegated. The caller must hold mu.
 func (e *Enforcer) sweepSoon(node string) {
-	e.sweepOf(node).isDue = true
+	s := e.sweepOf(node)
+	s.isDue = true
+	s.listedAt = time.Time{}
 	e.wakeUp()
 }
 
@@ -155,16 +163,17 @@ func (e *Enforcer) wakeUp() {
 // runSweep sweeps a node once its server answers. If that fails, the node stays due.
 func (e *Enforcer) runSweep(ctx context.Context, node string) {
 	earliestNext := time.After(minSweepInterval)
-	isSwept := e.awaitServer(ctx, node) && e.sweep(ctx, node)
+	isSwept := e.awaitServer(ctx, node) && (e.delegateSweep(ctx, node) || e.sweep(ctx, node))
 	select {
 	case <-ctx.Done():
 	case <-earliestNext:
 	}
 	e.mu.Lock()
 	defer e.unlock()
-	s := e.sweepOf(node)
-	s.isRunning = false
-	s.isDue = s.isDue || !isSwept
+	e.sweepOf(node).isRunning = false
+	if !isSwept {
+		e.sweepSoon(node)
+	}
 	e.wakeUp()
 }
 

@@ -20,6 +20,7 @@ type slowServers struct {
 	rows        []sys.Connection // of n1
 	listed      []string
 	listTime    time.Duration // of each list
+	restarts    string        // appended to the ID of n2's server
 }
 
 func (s *slowServers) ping(ctx context.Context, node string) bool {
@@ -37,6 +38,12 @@ func (s *slowServers) ping(ctx context.Context, node string) bool {
 	}
 }
 
+func (s *slowServers) isSameServer(_ context.Context, node, serverID string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return serverID == map[string]string{"n1": "NA", "n2": "NB" + s.restarts}[node]
+}
+
 func (s *slowServers) list(ctx context.Context, node string) sys.ConnectionLists {
 	s.mu.Lock()
 	wait := s.listTime
@@ -49,7 +56,7 @@ func (s *slowServers) list(ctx context.Context, node string) sys.ConnectionLists
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.listed = append(s.listed, node)
-	l := &sys.Listing{Server: "NB", Node: node}
+	l := &sys.Listing{Server: "NB" + s.restarts, Node: node}
 	if node == "n1" {
 		l = &sys.Listing{Server: "NA", Node: node, Rows: s.rows}
 	}

@@ -36,6 +36,7 @@ type Limiter struct {
 	nextResponse    chan struct{}      // closed when another arrives
 	pingedAt        time.Time
 	isPingScheduled bool
+	fullAt          time.Time // when a login last found no place
 }
 
 // New returns a Limiter that knows no connection. Call Watch, and tell it of each connection that opens or closes.
@@ -120,6 +121,15 @@ func (l *Limiter) takePlace(login Login) Verdict {
 	v := decide(counts{account: own.declared[login.Account].Connections, user: login.UserLimit}, usage)
 	if v == Fits {
 		l.reserve(login)
+	} else {
+		l.fullAt = time.Now()
 	}
 	return v
+}
+
+// WasFullSince reports whether a login has hit a connection limit after t.
+func (l *Limiter) WasFullSince(t time.Time) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.fullAt.After(t)
 }

@@ -1,0 +1,58 @@
+package callout
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+)
+
+// This file decides when a routine sweep of another node is left to that node's own auth service, because listing thousands of
+// connections is expensive. Every instance still follows the events of all servers, and closes connections on all of them.
+
+const (
+	// maxListAge limits how long this instance goes without a node's list. It covers events that were lost without any sign of
+	// trouble, and an auth service that keeps its lease but fails to sweep.
+	maxListAge = 5 * time.Minute
+	// delegationCheckInterval is how often a delegated sweep is reconsidered. A service that has just died still appears to hold
+	// its lease, so the sweep that was left to it may never have happened.
+	delegationCheckInterval = 2 * time.Second
+)
+
+// delegateSweep reports whether this sweep is left to the node's own auth service. If not, the caller must list the connections.
+func (e *Enforcer) delegateSweep(ctx context.Context, node string) bool {
+	e.mu.Lock()
+	s := e.sweepOf(node)
+	mayDelegate, serverID := e.mayDelegate(node), s.listedServer
+	e.mu.Unlock()
+
+	// A server that crashed has sent no disconnect events, and kicks of its former connections could never be confirmed.
+	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
+	defer cancel()
+	isDelegated := mayDelegate && e.lister.isSameServer(ctx, node, serverID)
+
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	s.isDelegated = isDelegated
+	if !isDelegated {
+		s.listedAt = e.cfg.Now()
+	}
+	return isDelegated
+}
+
+// mayDelegate reports whether this instance can do without a new list of node's connections. The caller must hold mu.
+func (e *Enforcer) mayDelegate(node string) bool {
+	switch s := e.sweepOf(node); {
+	case node == e.cfg.Node, e.cfg.Now().Sub(s.listedAt).Abs() >= maxListAge:
+		return false
+	case s.serverFaults != serverFaults{}, !e.IsSwept(node): // only a list clears these
+		return false
+	case e.table.places != nil && e.table.places.WasFullSince(s.listedAt): // a lost disconnect event may be keeping clients out
+		return false
+	}
+	return slices.ContainsFunc(e.view.Holders(), func(h lease.Holder) bool {
+		return h.Service == "authcallout" && h.Node == node && h.MaxLevel() != stream.FirstLevel // see isNotifierFor
+	})
+}
