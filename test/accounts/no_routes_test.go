@@ -61,7 +61,7 @@ func TestNodeWithoutRoutesLetsItsClientsGo(t *testing.T) {
 	w.waitForDisconnect("orders", "no_routes")
 }
 
-// A node keeps its clients while it has a route, or the others do not serve.
+// A node keeps its clients while it has a route, while the other nodes aren't serving, and when a partition ends.
 func TestNodeInDoubtKeepsItsClients(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -81,6 +81,15 @@ func TestNodeInDoubtKeepsItsClients(t *testing.T) {
 		}},
 		{"no quorum", func(w loginWorld) func() { return w.cutRoutes(2, 3) }},
 		{"congestion", func(w loginWorld) func() { return w.congestLinksToN3(token) }},
+		{"partition", func(w loginWorld) func() {
+			w.Cut(3, cluster.CutBoth)
+			healRoutes := w.cutRoutes(3)
+			return func() {
+				w.Heal(3, cluster.CutBoth)
+				cluster.Wait(w.t.Context(), 1500*time.Millisecond) // HTTPS comes back before the routes do
+				healRoutes()
+			}
+		}},
 	} {
 		t.Run(fault.name, func(t *testing.T) {
 			w := w.in(t)

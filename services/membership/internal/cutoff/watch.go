@@ -22,7 +22,8 @@ const (
 	// leaseGrace is how long the node must be without a lease. If all nodes have lost each other, the others still call themselves
 	// healthy until their own leases end.
 	leaseGrace = lease.MaxLease
-	// routeGrace is how long the server must be without any route. It drops a congested one, and connects again a second later.
+	// routeGrace is how long the server must have no routes although the other nodes are reachable and serving. It gives the
+	// server time to reconnect after it has dropped a congested route, or after a network partition has ended.
 	routeGrace = 5 * time.Second
 	// serverTimeout limits each request to the local server.
 	serverTimeout = 5 * time.Second
@@ -46,8 +47,8 @@ func Watch(ctx context.Context, cfg Config) {
 	for ctx.Err() == nil {
 		_, hasLease := cfg.Lease()
 		lacksRoutes := !hasLease && hasNoRoute(ctx, cfg.Monitor)
-		current.observe(!hasLease, lacksRoutes, cfg.Now())
-		if current.isCutOff(cfg.Now()) && cfg.PeersAreServing(ctx) {
+		current.observe(!hasLease, lacksRoutes && cfg.PeersAreServing(ctx), cfg.Now())
+		if current.isCutOff(cfg.Now()) {
 			closeUsers(ctx, cfg)
 		}
 		select {
