@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 )
 
@@ -17,6 +18,9 @@ import (
 // maxSessionStartDelay is the longest time after a change at which a connection that was authorized before the change can
 // still be established.
 const maxSessionStartDelay = lease.MaxLease + lease.ProofMargin
+
+// hiddenHolders is a placeholder for the services that [lease.View.HiddenLeasesEnd] cannot rule out.
+var hiddenHolders = lease.Holder{Instance: "services on a node whose clock differs"}
 
 // DisconnectResult reports which servers confirmed that they have no connection left with rights that a change removed.
 type DisconnectResult struct {
@@ -33,6 +37,32 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	}
 	a.releaseCaller()
 	defer a.holdCaller()
+	lists := a.sweepServers(ctx, &res, users)
+	toFence := res
+	if end, mayExist := a.view.HiddenLeasesEnd(lists); mayExist {
+		left := max(0, end.Sub(a.now()))
+		a.onWait(hiddenHolders, left)
+		if stream.Pause(ctx, left) != nil {
+			res.Swept = nil
+			res.Elapsed = a.now().Sub(res.started)
+			return res, &Unproven{res, []lease.Holder{hiddenHolders}}
+		}
+		a.sweepServers(ctx, &res, users)
+		toFence.Expired = append(slices.Clip(res.Expired), lease.Holder{Service: "membership"}) // a gateway may have been hidden too
+	}
+	var unfenced []lease.Holder
+	if len(res.Swept.Missing) == 0 { // otherwise the change is not confirmed anyway
+		unfenced = a.confirmFence(ctx, toFence)
+	}
+	res.Elapsed = a.now().Sub(res.started)
+	if len(unfenced) > 0 {
+		return res, &Unproven{res, unfenced}
+	}
+	return res, nil
+}
+
+// sweepServers lists the users' connections on every server, closes the stale ones, and records the outcome in res.
+func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.UserKey) sys.ConnectionLists {
 	only := bus.UserKey{}
 	if len(users) == 1 {
 		only = users[0]
@@ -46,31 +76,23 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	if err != nil {
 		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
 		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
-	} else {
-		res.Swept = &DisconnectResult{}
-		state := a.State()
-		affected := make(map[bus.UserKey]bool, len(users))
-		for _, k := range users {
-			affected[k] = true
+		return lists
+	}
+	res.Swept = &DisconnectResult{}
+	state := a.State()
+	affected := make(map[bus.UserKey]bool, len(users))
+	for _, k := range users {
+		affected[k] = true
+	}
+	a.servers.closeConnections(ctx, res, lists, timeout, func(c sys.Connection) bool {
+		k, err := bus.ParseUserKey(string(c.User))
+		if err != nil || !affected[k] {
+			return false
 		}
-		a.servers.closeConnections(ctx, &res, lists, timeout, func(c sys.Connection) bool {
-			k, err := bus.ParseUserKey(string(c.User))
-			if err != nil || !affected[k] {
-				return false
-			}
-			current, _ := a.view.Access(k) // nil if the record cannot be read
-			return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), current)
-		})
-	}
-	var unfenced []lease.Holder
-	if len(res.Swept.Missing) == 0 { // otherwise the change is not confirmed anyway
-		unfenced = a.confirmFence(ctx, res)
-	}
-	res.Elapsed = a.now().Sub(res.started)
-	if len(unfenced) > 0 {
-		return res, &Unproven{res, unfenced}
-	}
-	return res, nil
+		current, _ := a.view.Access(k) // nil if the record cannot be read
+		return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), current)
+	})
+	return lists
 }
 
 // leafAccountsOf returns the accounts for which one of the users has, or had, the token of a leaf node.

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 )
 
 // Memory keeps the buckets of a cluster in memory, and has a clock that the test moves. A Store on it
@@ -145,6 +146,8 @@ func (m *Memory) WaitSeen(context.Context, uint64) error       { return nil }
 func (m *Memory) Instance() string                             { return "membership-n1" }
 func (m *Memory) Of(string) lease.Proof                        { return m }
 func (m *Memory) End()                                         {}
+
+func (*Memory) HiddenLeasesEnd(sys.ConnectionLists) (time.Time, bool) { return time.Time{}, false }
 
 func (m *Memory) Wait(context.Context, uint64, time.Time, func(lease.Holder, time.Duration)) (lease.Proven, error) {
 	return lease.Proven{}, nil

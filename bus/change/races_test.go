@@ -69,6 +69,8 @@ func (s *fakeStream) Instance() string                             { return "mem
 func (s *fakeStream) Of(string) lease.Proof                        { return s }
 func (s *fakeStream) End()                                         {}
 
+func (*fakeStream) HiddenLeasesEnd(sys.ConnectionLists) (time.Time, bool) { return time.Time{}, false }
+
 func (s *fakeStream) Wait(ctx context.Context, _ uint64, _ time.Time, _ func(lease.Holder, time.Duration)) (lease.Proven, error) {
 	if s.neverAcks {
 		<-ctx.Done()

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 )
 
 // Store changes users, rooms and memberships. It checks each change against a state that is known to be current, and writes
@@ -63,6 +64,7 @@ type stateView interface {
 	Recheck(decide func(state access.State) error) error
 	Barrier(ctx context.Context) error
 	WaitSeen(ctx context.Context, seq uint64) error
+	HiddenLeasesEnd(lists sys.ConnectionLists) (end time.Time, mayExist bool)
 	Instance() string
 }
 

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 )
 
 // barrierDater converts the timestamps of barrier records to this process's monotonic clock, so that a later clock step
@@ -55,6 +56,8 @@ func (v *View) addClaims(b barrierRecord, r stream.Record, loading bool) {
 	r.At = v.dater.date(r, now)
 	if !loading && !v.dater.provenAt.IsZero() { // the arrival is a bound that needs no trust, and only costs the lag of the feed
 		r.At = now
+	} else {
+		v.loadedAt = now
 	}
 	v.holders.addBarrier(b, r, loading)
 }
@@ -66,4 +69,29 @@ func (v *View) dateLoadedBarriers(at time.Time) {
 		v.holders.addBarrier(b.barrierRecord, b.stored, true)
 	}
 	v.dater.undated = nil
+}
+
+// HiddenLeasesEnd reports whether a wrong clock may have hidden a lease from this View when the servers sent lists, and when
+// any such lease ends. A writer must then wait until end, and check the connections again.
+//
+// A View that has just loaded the stream cannot tell an old barrier from one that was stored before a clock jumped. However, a
+// lease also ends by the wall clock of its own node. If every node agrees with the clock by which the View judged the barriers,
+// a lease that looked expired has really ended.
+func (v *View) HiddenLeasesEnd(lists sys.ConnectionLists) (end time.Time, mayExist bool) {
+	v.mu.RLock()
+	loadedAt := v.loadedAt
+	v.mu.RUnlock()
+	end = loadedAt.Add(MaxLease + ProofMargin)
+	if !lists.Began.Before(end) {
+		return end, false
+	}
+	// These bounds are monotonic, so a correction of our own clock since the load also counts as a disagreement.
+	earliest := lists.Began.Sub(loadedAt) - stream.ClockTolerance
+	latest := v.cfg.Now().Sub(loadedAt) + stream.ClockTolerance
+	for _, l := range lists.Whole {
+		if sent := l.Time.Sub(loadedAt); sent < earliest || sent > latest {
+			return end, true
+		}
+	}
+	return end, false
 }

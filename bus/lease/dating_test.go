@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 )
 
 func isAwaited(v *View, boot string) bool {
@@ -72,5 +73,32 @@ func TestCachedAccessEndsWhenTheClockGoesBack(t *testing.T) {
 	corrected, _ := v.Access(alice)
 	if again, _ := v.Access(alice); corrected == ahead || again != corrected {
 		t.Error("the access was not computed again exactly once")
+	}
+}
+
+// A writer waits out a full lease only if it has just loaded the stream and a server contradicts its clock.
+func TestNewViewSuspectsHiddenLeases(t *testing.T) {
+	const s = time.Second
+	for name, tt := range map[string]struct {
+		sinceLoad, serverAhead, responseTime time.Duration
+		want                                 bool
+	}{
+		"clocks agree":                 {s, -s, 0, false},
+		"slow response":                {s, 0, 8 * s, false},
+		"server is behind":             {s, -5 * s, 0, true},
+		"server has expired barriers":  {s, time.Hour, 0, true},
+		"lease ends during the list":   {10 * s, -time.Hour, 2 * s, true},
+		"loaded more than a lease ago": {11 * s, -time.Hour, 0, false},
+	} {
+		v, c := newTestView(t)
+		v.installData(viewData{Table: access.NewTable(access.Keep{}), created: v.data.created}, activeFeed{})
+		wantEnd, began := c.t.Add(11*s), c.t.Add(tt.sinceLoad)
+		c.t = began.Add(tt.responseTime)
+		end, got := v.HiddenLeasesEnd(sys.ConnectionLists{Began: began, Whole: map[string]*sys.Listing{
+			"n1": {Time: c.t}, "n2": {Time: began.Add(tt.serverAhead)},
+		}})
+		if got != tt.want || !end.Equal(wantEnd) {
+			t.Errorf("%s: %t until %s, want %t until %s", name, got, end, tt.want, wantEnd)
+		}
 	}
 }

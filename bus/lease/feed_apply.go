@@ -59,6 +59,7 @@ func (v *View) installData(d viewData, f activeFeed) bool {
 		v.stopForLostRecords(&d)
 	}
 	f.lastRecordAt = v.cfg.Now()
+	v.loadedAt = f.lastRecordAt
 	v.dateLoadedBarriers(f.lastRecordAt)
 	v.progress.loaded = 0
 	v.progress.total = 0

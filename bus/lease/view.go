@@ -74,6 +74,7 @@ type View struct {
 	changedCh     chan struct{}                  // closed and replaced at each change for which somebody may wait
 	holders       holderSet
 	dater         barrierDater
+	loadedAt      time.Time // when the View last had to rely on timestamps to tell which leases are running
 	lossDetector  lossDetector
 
 	feed     activeFeed

@@ -106,7 +106,7 @@ func list(ctx context.Context, nc *nats.Conn, nodes []string, filter listRequest
 		onPage()
 		l := open[p.server]
 		if l == nil {
-			l = &Listing{Server: p.server, Node: p.node}
+			l = &Listing{Server: p.server, Node: p.node, Time: p.time}
 			open[p.server] = l
 		}
 		offset := l.addPage(p)
@@ -161,6 +161,7 @@ func AnyResponds(ctx context.Context, nc *nats.Conn, nodes []string) bool {
 // connzPage is one answer to a CONNZ request.
 type connzPage struct {
 	server, node string
+	time         time.Time
 	offset       int
 	rows         []Connection // ascending by cid
 	errText      string
@@ -176,6 +177,8 @@ func parsePage(data []byte) (p connzPage, ok bool) {
 					p.server = string(DecodeString(value))
 				case "name":
 					p.node = string(DecodeString(value))
+				case "time":
+					_ = p.time.UnmarshalJSON(value) // the zero time agrees with no clock
 				}
 			})
 		case "data":
@@ -202,7 +205,8 @@ func parsePage(data []byte) (p connzPage, ok bool) {
 // read, so each page is requested to overlap the previous one. If a page begins at or before the last connection of the
 // previous page, no connection was skipped.
 type Listing struct {
-	Server, Node string // id and name
+	Server, Node string    // id and name
+	Time         time.Time // when the server sent the first page, by its clock
 	Rows         []Connection
 	done         bool
 	overlap      int

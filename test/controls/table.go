@@ -277,7 +277,7 @@ var core = []Control{
 	},
 	{
 		"writer-sweep", "a revoke counts as proven although a silent server may keep connections open",
-		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\tonly", "return res, err")},
+		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\tlists", "return res, err")},
 		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/paused_server_is_named", WantMessage: "exit 0: already_revoked paused"}},
 	},
 	{
