@@ -246,7 +246,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		},
 	})
 	gate = gateway.New(gateway.Config{
-		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder,
+		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder, IsClockConfirmed: self.IsClockConfirmed,
 		OnTerminate: workQueues.Terminate, OnAck: workQueues.HandleAck,
 		Audit: auditWriter.RecordAsync, Log: log, Now: time.Now, Metrics: registry,
 		Connect: func(once bool) (*nats.Conn, error) {

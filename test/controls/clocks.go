@@ -10,6 +10,11 @@ var clocks = []Control{
 		[]Test{{Dir: "bus/lease", Name: "TestWrongLeaderClockDoesNotMoveLeases"}},
 	},
 	{
+		"hidden-lease", "a writer that starts after a clock has jumped does not wait for a silent auth service",
+		[]Edit{{"bus/change/disconnect.go", "(lists); mayExist {", "(lists); mayExist && false {"}},
+		[]Test{{Dir: "test/clocks", Name: "TestNewWriterWaitsAfterAJump", WantMessage: "while a silent service has its lease"}},
+	},
+	{
 		"skew-quorum", "a few seconds of skew stop a server that the quorum needs",
 		[]Edit{{clockGuardDir + "/verdict.go", " && (r.isServing || v.isLarge())", ""}},
 		[]Test{{Dir: clockGuardDir, Name: "TestVerdicts"}},

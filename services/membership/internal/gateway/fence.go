@@ -101,6 +101,7 @@ func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool)
 	if err != nil {
 		return err
 	}
+	names, isPostponed := g.withoutDoubtfulExpiries(ctx, state, room, names)
 	var isLeaderSilent atomic.Bool
 	err = forEach(len(names), func(i int) error {
 		err := g.fenceConsumer(ctx, state, room, names[i], endPulls, unlisted[names[i]])
@@ -110,6 +111,9 @@ func (g *Gateway) fenceRoom(ctx context.Context, room bus.RoomID, endPulls bool)
 		}
 		return err
 	})
+	if err == nil && isPostponed {
+		return errClockUnconfirmed
+	}
 	if err == nil && isLeaderSilent.Load() {
 		return errLeaderSilent
 	}

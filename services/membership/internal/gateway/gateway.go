@@ -26,6 +26,8 @@ type Config struct {
 	// otherwise the connection retries indefinitely.
 	Connect func(once bool) (*nats.Conn, error)
 	Limits  ConsumerLimits
+	// IsClockConfirmed reports whether the membership service of another node agrees with this node's clock.
+	IsClockConfirmed func() bool
 	// OnFenced is called when the recorder may store messages in a room again. It must not block.
 	OnFenced func()
 	// OnTerminate is called for each +TERM ack of a job on a shared consumer, and must not block. It must call forward,

@@ -1,0 +1,53 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+)
+
+// This file keeps one fast clock from deleting the consumers of temporary members.
+
+// errClockUnconfirmed fails a fence, which is then retried. Meanwhile, this node rejects the member's requests and stores no
+// messages in the room, so the consumer that it has kept receives nothing new from it.
+var errClockUnconfirmed = errors.New("a membership has expired by this node's clock, but no other node agrees about the time")
+
+// withoutDoubtfulExpiries removes from names the consumers that would be deleted only because of this node's clock, unless another
+// node agrees about the time. It reports whether it removed any.
+func (g *Gateway) withoutDoubtfulExpiries(
+	ctx context.Context, state access.State, room bus.RoomID, names []consumerName,
+) (rest []consumerName, isPostponed bool) {
+	rest = slices.DeleteFunc(slices.Clone(names), func(name consumerName) bool { return isDroppedByClock(state, room, name) })
+	if len(rest) == len(names) {
+		return names, false
+	}
+	// A confirmation says nothing about state if the clock has been set back in between.
+	if g.isClockConfirmed(ctx) && !g.stateAfterMargin().Now.Before(state.Now.Round(0)) {
+		return names, false
+	}
+	return rest, true
+}
+
+// isDroppedByClock reports whether the only reason to delete a consumer is an expiry that has not been recorded yet.
+func isDroppedByClock(state access.State, room bus.RoomID, name consumerName) bool {
+	if action, _ := judgeConsumer(state, room, name); action != dropConsumer {
+		return false
+	}
+	state.Now = time.Time{}
+	action, _ := judgeConsumer(state, room, name)
+	return action != dropConsumer
+}
+
+// isClockConfirmed also accepts the time of another node's server. Otherwise, an expiry would block its room for as long as the
+// other membership services are down.
+func (g *Gateway) isClockConfirmed(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, fenceStepTimeout)
+	defer cancel()
+	return g.cfg.IsClockConfirmed() || sys.PeerConfirmsTime(ctx, g.cfg.View.Config().Conn, g.cfg.Node, g.cfg.Now, stream.ClockTolerance)
+}

@@ -1,0 +1,128 @@
+package clocks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// startWithUnguardedLeader returns a cluster in which n3 leads the users stream, and nothing stops its server.
+func startWithUnguardedLeader(t *testing.T) *world {
+	w := startWorld(t, skewedPrograms(t))
+	w.unsupervise[3]()
+	w.Kill(3, cluster.StoreGuard)
+	w.moveLeader(stream.JetStream(w.Ops()), stream.Name(stream.Users), 3)
+	return w
+}
+
+// revokeWithNewWriter revokes a user as --direct does, on a host whose clock is ahead. It reports whether it waited for a clock.
+func (w *world) revokeWithNewWriter(p *team.Person, ahead time.Duration) (hasWaited bool) {
+	view, err := lease.New(lease.Config{
+		Conn: w.StoreConn, Service: "unibusctl", Node: w.newName("new"), Keep: access.Keep{EncryptionKeys: true},
+		Now: func() time.Time { return time.Now().Add(ahead) },
+	})
+	team.NoError(w.t, err)
+	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+	stopped := make(chan struct{})
+	go func() { view.Run(ctx); close(stopped) }()
+	defer func() { cancel(); <-stopped }()
+	store, err := change.New(change.Config{View: view, Actor: "test", OnWait: func(h lease.Holder, _ time.Duration) {
+		hasWaited = hasWaited || strings.Contains(h.Instance, "clock")
+	}})
+	team.NoError(w.t, errors.Join(err, view.Barrier(ctx)))
+	if result, err := change.ToChange(store.RevokeUser(ctx, p.Key())); err != nil || !result.Verified {
+		w.t.Fatalf("not confirmed: %+v, %v", result, err)
+	}
+	return hasWaited
+}
+
+// To a writer that starts after the leader's clock has jumped ahead, the lease of a silent auth service looks expired.
+func TestNewWriterWaitsAfterAJump(t *testing.T) {
+	tier.Long(t)
+	w := startWithUnguardedLeader(t)
+	victim := w.AddUser("victim")
+	if w.revokeWithNewWriter(w.AddUser("other"), 0) {
+		t.Error("a writer waits although all clocks agree")
+	}
+	w.WaitForLogin(victim, w.Nodes()...)
+	for _, i := range w.Nodes() { // a running service could repeat the lease in a barrier with the new time
+		w.Pause(i, cluster.Authcallout, cluster.Membership)
+	}
+	paused := time.Now()
+	w.setClock(time.Hour, 3)
+	w.revokeWithNewWriter(victim, time.Hour)
+	if took := time.Since(paused); took < lease.MaxLease {
+		t.Fatalf("confirmed after %s, while a silent service has its lease", took)
+	}
+	w.Resume(1, cluster.Authcallout)
+	w.wantNoLogin(victim)
+}
+
+// One fast clock deletes no consumer of a temporary member. A real expiry does, even if only one membership service runs.
+func TestFastClockKeepsConsumers(t *testing.T) {
+	tier.Long(t)
+	w := startWithUnguardedLeader(t)
+	temp := w.AddUser("temp")
+	w.run("room create log --durable")
+	w.run("room add log temp --role reader --expires 30m")
+	session := w.ConnectRaw(3, temp)
+	member, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(t, 1, temp), bus.JetStreamPrefix(temp.Key()))
+	team.NoError(t, err)
+	w.retry("create a consumer", func(ctx context.Context) error {
+		_, err := member.CreateOrUpdateConsumer(ctx, bus.RoomStream("log"), jetstream.ConsumerConfig{Durable: "mine"})
+		return err
+	})
+	rooms := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster))
+	hasConsumer := func() bool {
+		var names []string
+		w.retry("list the consumers", func(ctx context.Context) error {
+			s, err := rooms.Stream(ctx, bus.RoomStream("log"))
+			if err != nil {
+				return err
+			}
+			list := s.ConsumerNames(ctx)
+			for name := range list.Name() {
+				names = append(names, name)
+			}
+			return list.Err()
+		})
+		return slices.Contains(names, temp.Key().NKey()+"~mine")
+	}
+
+	w.Kill(1, cluster.Membership) // without peers, n3 stays in service
+	w.Kill(2, cluster.Membership)
+	w.setClock(time.Hour, 3)
+	w.retry("n3 to postpone the deletion several times", func(context.Context) error {
+		if !hasConsumer() {
+			t.Fatal("one fast clock has deleted the consumer")
+		}
+		if n := w.Metric(cluster.Membership, "unibus_gateway_fence_failures_total"); n < 6 {
+			return fmt.Errorf("only %v times", n)
+		}
+		return nil
+	})
+	team.WantClosedSoon(t, session)
+
+	w.setClock(time.Hour, 1, 2)
+	w.retry("the deletion, now that the other servers agree", func(context.Context) error {
+		if hasConsumer() {
+			return errors.New("the consumer exists")
+		}
+		return nil
+	})
+}
