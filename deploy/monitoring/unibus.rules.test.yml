@@ -1224,6 +1224,20 @@ tests:
               summary: "n3 reports write_failed: run unibusctl status for details"
               runbook_url: docs/operate/conditions.md#write_failed
       - {eval_time: 17m, alertname: UnibusRoomsUnrecorded, exp_alerts: []}
+  # A node whose server the clock guard has stopped is the only one to report the reason.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_node_condition{cluster="c1",node="n3",peer="n3",condition="clock",severity="critical",alert="UnibusNodeFaulty"}'
+        values: '1x8 stale'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: UnibusNodeFaulty
+        exp_alerts:
+          - exp_labels: {cluster: c1, peer: n3, condition: clock, severity: critical}
+            exp_annotations:
+              summary: "n3 reports clock: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#clock
+      - {eval_time: 4m, alertname: UnibusNodeFaulty, exp_alerts: []}
   # Two nodes with damaged replicas, of which one is repaired.
   - interval: 15s
     input_series:

@@ -73,7 +73,7 @@ var table = []Row{
 	{ClockWrong, Critical, FaultAlert, 0, "the node's clock disagrees with both other nodes"},
 	{ClockSkew, Warning, RiskAlert, 0, "the node's clock differs from another node's"},
 	{ClockIncident, Warning, RiskAlert, 0, "nats-server has run on a wrong clock and may have deleted messages"},
-	{ClockUnguarded, Warning, RiskAlert, 0, "the node's clock guard is turned off"},
+	{ClockUnguarded, Warning, RiskAlert, 0, "the node's clock guard is turned off or not working"},
 	{LinkCut, Warning, "UnibusRouteMissing", 0, "two nodes cannot reach each other"},
 	{LinkCongested, Warning, "UnibusLinkCongested", 0, "the link between two nodes is congested"},
 	{ConfigDiffers, Warning, RiskAlert, 0, "the node's configuration differs from the others"},

@@ -156,7 +156,7 @@ func TestClockWarningsAndOverride(t *testing.T) {
 	w.waitForStatus("its clock is 1h ahead", true)
 	w.retry("the fault to reach the metrics", func(ctx context.Context) error {
 		_, metrics, err := cluster.Get(ctx, w.AdminURL(3, cluster.Membership)+"/metrics")
-		if !strings.Contains(metrics, `condition="clock"`) {
+		if !strings.Contains(metrics, `unibus_node_condition{alert="UnibusNodeFaulty",condition="clock",peer="n3",severity="critical"} 1`) {
 			return errors.Join(errors.New("no series has the condition"), err)
 		}
 		return nil

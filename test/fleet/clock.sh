@@ -23,6 +23,7 @@ scenario() {
 	boot_on_a_wrong_clock
 	overridden_guard
 	killed_guard
+	unreadable_peers
 	operator_clock
 }
 
@@ -32,6 +33,7 @@ gate_opens() { ends 0 alice cluster gate --timeout 5m; }
 has_server() { on 2 'grep -qx nats-server /proc/[0-9]*/comm 2>/dev/null'; }
 has_logged() { on 2 'journalctl -b -u unibus-nats' | grep -F -- "$1" >/dev/null; }
 status_says() { { laptop alice unibusctl status 2>&1 || true; } | tr -s ' \n' ' ' | grep -F -- "$1" >/dev/null; }
+has_no_clock_warning() { laptop alice unibusctl status && ! status_says 'its clock'; }
 
 stepped_clock() {
 	set_clock 2 3600
@@ -86,8 +88,19 @@ killed_guard() {
 		printf "\000" 1<>/etc/test-clock
 		becomes "[RS]"' || fail "the server was not frozen, or stays frozen without its guard"
 	for n in 1 3; do firewall "$n"; done
+	within 60 status_says 'clock guard is not running'
+	on 2 'sudo systemctl restart unibus-nats'
 	gate_opens
-	step "a frozen server continues when its guard is killed"
+	within 60 has_no_clock_warning
+	step "a frozen server continues when its guard is killed, and the node warns until it is restarted"
+}
+
+unreadable_peers() {
+	on 2 'sudo chmod 600 /etc/unibus/node.env'
+	within 60 status_says 'clock guard cannot find the other nodes'
+	ends 0 alice cluster apply --yes
+	within 30 has_no_clock_warning
+	step "the node warns while its guard cannot read node.env, and cluster apply repairs that"
 }
 
 # To unibusctl, three nodes whose date command is an hour behind look like an operator who is an hour ahead.

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"unibus.internal/internal/condition"
 	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/monitoring"
+	"unibus.internal/services/membership/internal/clockguard"
 )
 
 const (
@@ -78,6 +80,8 @@ type clockWarner struct {
 	streams  []expiringStream
 	listedAt time.Time
 	logged   string // the incident and streams that were last written to the log
+
+	hasProbeFailed bool
 }
 
 func (w *clockWarner) warnings(ctx context.Context) []bus.NodeFault {
@@ -88,15 +92,28 @@ func (w *clockWarner) warnings(ctx context.Context) []bus.NodeFault {
 			w.streams = streams
 		}
 	}
-	out := slices.Concat(w.incidentWarning(), w.blockedExpiryWarnings(now))
-	if w.cfg.Clock.IsOverridden() {
-		out = append(out, bus.NodeFault{
-			Code: condition.ClockUnguarded,
-			What: "its clock guard is turned off, so a wrong clock can delete messages",
-			Next: bus.Command("sudo rm %s, on %s", w.cfg.Clock.OverridePath(), w.cfg.Node),
-		})
+	return slices.Concat(w.incidentWarning(), w.blockedExpiryWarnings(now), w.unguardedWarning())
+}
+
+func (w *clockWarner) unguardedWarning() []bus.NodeFault {
+	err := w.cfg.Clock.Probe()
+	isLasting := err != nil && w.hasProbeFailed // a guard starts a moment after its server
+	w.hasProbeFailed = err != nil
+	warning := bus.NodeFault{Code: condition.ClockUnguarded}
+	switch {
+	case w.cfg.Clock.IsOverridden():
+		warning.What = "its clock guard is turned off, so a wrong clock can delete messages"
+		warning.Next = bus.Command("sudo rm %s, on %s", w.cfg.Clock.OverridePath(), w.cfg.Node)
+	case !isLasting:
+		return nil
+	case errors.Is(err, clockguard.ErrNotRunning):
+		warning.What = "its clock guard is not running, so a wrong clock can delete messages"
+		warning.Next = bus.Command("if the other nodes are healthy: sudo systemctl restart unibus-nats, on %s", w.cfg.Node)
+	default:
+		warning.What = "its clock guard cannot find the other nodes: " + err.Error()
+		warning.Next = "unibusctl cluster apply"
 	}
-	return out
+	return []bus.NodeFault{warning}
 }
 
 func (w *clockWarner) incidentWarning() []bus.NodeFault {

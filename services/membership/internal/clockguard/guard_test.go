@@ -92,3 +92,18 @@ func TestPeerNeedsACertificateForItsName(t *testing.T) {
 	g, _ := newGuard(t, new(time.Hour), "localhost")
 	wantAdmitted(t, g, true)
 }
+
+func TestProbeFindsAGuardThatCannotWork(t *testing.T) {
+	g, _ := newGuard(t, new(time.Duration), "127.0.0.1")
+	want := func(when string, setupErr, want error) {
+		t.Helper()
+		if got := g.Probe(); setupErr != nil || !errors.Is(got, want) {
+			t.Fatalf("%s: %v, want %v (setup: %v)", when, got, want, setupErr)
+		}
+	}
+	want("before the first guard", nil, nil)
+	lock, err := g.markRunning()
+	want("while it runs", err, nil)
+	want("without node.env", os.Remove(g.EnvFile), os.ErrNotExist)
+	want("after it has exited", lock.Close(), ErrNotRunning)
+}

@@ -35,7 +35,7 @@ func (g Guard) readPeers() (urls []string, roots *x509.CertPool, err error) {
 func (g Guard) askPeers(ctx context.Context) (readings []reading) {
 	urls, roots, err := g.readPeers()
 	if err != nil {
-		return nil // Watch logs it
+		return nil // Probe reports it
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()

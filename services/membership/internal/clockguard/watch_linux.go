@@ -36,6 +36,11 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 	}
 	defer resume()
 	last := g.Now()
+	lock, err := g.markRunning()
+	if err != nil {
+		log.Warn("cannot record that the clock guard is running", "err", err)
+	}
+	defer func() { _ = lock.Close() }() // also safe if it is nil
 	if _, _, err := g.readPeers(); err != nil {
 		log.Warn("cannot compare the clock with the other nodes", "err", err)
 	}
