@@ -16,7 +16,11 @@ import (
 
 // newServerNames has each name that a server package of the module bus has exported since the newest release, and why it
 // cannot be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
-var newServerNames = map[string]string{}
+var newServerNames = map[string]string{
+	"bus/lease.View.HiddenLeasesEnd": "bus/change calls it, and it reads the View's private state",
+	"bus/sys.Listing.Time":           "bus/lease compares it with the writer's clock",
+	"bus/sys.PeerConfirmsTime":       "the gateway calls it, and it uses the private CONNZ request and parser",
+}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}
