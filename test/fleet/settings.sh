@@ -19,6 +19,7 @@ scenario() {
 	staged_edit
 	stopped_cluster
 	good_restart
+	rejected_reload
 }
 
 set_conf() { printf '%s\n' "$@" >"$work/alice/cluster/nats.conf"; }
@@ -142,4 +143,33 @@ good_restart() {
 	all_have_loaded '"max_subscriptions": 60000'
 	ends 0 alice cluster apply --check
 	step "a good edit that needs a restart"
+}
+
+# stage_unmarked: installs the files, and removes the nodes' note that they need a restart. The next plan then expects a reload to work.
+stage_unmarked() {
+	local n
+	ends 0 alice deploy stage --yes
+	for n in 1 2 3; do as_root "$n" 'rm /run/unibus*/due/unibus-nats.config'; done
+}
+
+rejected_reload() {
+	local before
+	before=$(began_everything)
+	set_conf "$good" 'max_subscriptions: 70000'
+	stage_unmarked
+	ends 1 alice cluster apply --yes
+	said 'config reload not supported' 'n1 is serving with its previous nats.conf again' 'unibusctl cluster apply --restart'
+	set_conf "$good" 'max_subscriptions: 60000'
+	edit alice 's/shop disk=1GB/shop disk=2GB/'
+	ends 0 alice cluster apply --yes
+	[[ $(began_everything) == "$before" ]] || fail "a rejected reload has caused a restart that nobody asked for"
+
+	set_conf "$good" 'max_subscriptions: 70000'
+	stage_unmarked
+	ends 0 alice cluster apply --restart --yes
+	said '--restart was given'
+	[[ $(grep -c '^n.: restart' "$work/said") == 3 ]] || fail "not one restart for each node: $(<"$work/said")"
+	all_have_loaded '"max_subscriptions": 70000'
+	ends 0 alice cluster apply --restart --check
+	step "a rejected reload restarts nothing, and the suggested command applies the edit"
 }

@@ -21,6 +21,7 @@ import (
 type applyOptions struct {
 	clusterFiles
 	Programs bool
+	Restart  bool
 	DryRun   bool
 	Check    bool
 
@@ -41,6 +42,7 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 		term.DryRunFlag(&o.DryRun),
 		&cli.BoolFlag{Name: "check", Usage: "only compare, and exit with code 1 if the nodes differ from your files", Destination: &o.Check},
 		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin", Destination: &o.Programs},
+		&cli.BoolFlag{Name: "restart", Usage: "load an edited nats.conf by restarting each server, if a reload was rejected", Destination: &o.Restart},
 		overwriteFlag(&o.Overwrite),
 		skipChecksFlag(&o.SkipsChecks),
 		ignoreIncompleteFlag(&o.IgnoresIncomplete),
@@ -94,6 +96,7 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 	}
 	options.DiscardsLastCopies = o.DiscardsLastCopies
 	options.IgnoresIncomplete = o.IgnoresIncomplete
+	options.RestartsForSettings = o.Restart
 	a.PrintHeading()
 	if o.DryRun || o.Check {
 		return previewApply(ctx, a, o, options)

@@ -26,6 +26,8 @@ type ApplyOptions struct {
 
 	Moves       bool // Lost may still run, and is then stopped
 	SkipsChecks bool // of the machine that joins
+
+	RestartsForSettings bool // an edited nats.conf is loaded by a restart, even if a reload seems enough
 }
 
 // Application is one run of `cluster apply`. It stores no progress: a run after an interruption plans what is left.
@@ -37,6 +39,8 @@ type Application struct {
 	options ApplyOptions
 	staging *deploy.Staging
 	facts   clusterFacts
+
+	hasPassedDoctor bool // after the previous node loaded the edited nats.conf
 }
 
 // PlanApply compares the cluster with the files, and changes no node. Call Close afterwards.

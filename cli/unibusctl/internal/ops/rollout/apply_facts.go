@@ -17,7 +17,7 @@ import (
 
 // gatherFacts asks the running cluster what a plan needs to know. It changes nothing.
 func (a *Application) gatherFacts(ctx context.Context) (f clusterFacts, err error) {
-	f = clusterFacts{inventory: a.inventory, installsPrograms: !a.options.Sources.KeepsPrograms}
+	f = clusterFacts{inventory: a.inventory, installsPrograms: !a.options.Sources.KeepsPrograms, restartsForSettings: a.options.RestartsForSettings}
 	states := a.staging.Nodes()
 	if !slices.ContainsFunc(states, func(n deploy.NodeState) bool { return n.IsDeployed }) {
 		if states[0].Err != nil {

@@ -25,6 +25,8 @@ type clusterFacts struct {
 	installsPrograms bool
 	isStopped        bool // bad files have cost the quorum, so members and accounts are unknown
 
+	restartsForSettings bool // see ApplyOptions
+
 	level    stream.Level
 	members  []string // the nodes that the servers count; nil if they cannot tell
 	accounts bus.AppAccountList
@@ -206,6 +208,9 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 		step.Why = "its server is not working with the files that it has now"
 	}
 	step.TriesSettings = n.outdatedSettings != nil
+	if step.TriesSettings && f.restartsForSettings {
+		step.Why = cmp.Or(step.Why, "--restart was given")
+	}
 	isDue := func(u remote.Unit) bool {
 		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.installsPrograms)
 		return isStale || slices.Contains(marks, u.Name) || (u.Name == natsUnit && step.Why != "")

@@ -103,6 +103,16 @@ func TestPlanChoosesTheMildestAction(t *testing.T) {
 	}
 }
 
+// --restart affects only the servers that have yet to load the edited nats.conf.
+func TestRestartFlagNeedsAnEdit(t *testing.T) {
+	f := matchingCluster().change("account shop", applied.Raises)
+	f.restartsForSettings = true
+	f.nodes[2].outdatedSettings = new("")
+	if p, err := makePlan(*f); err != nil || summarizeSteps(p) != "n1:reload n2:reload n3:nats" {
+		t.Errorf("%q, %v", summarizeSteps(p), err)
+	}
+}
+
 func addAccountWithShare(f *clusterFacts) {
 	f.inventory.Shares = []bus.AppShare{{From: "shop", To: "stats"}}
 }

@@ -39,6 +39,7 @@ func (a *Application) holdSettings(ctx context.Context) ([]Step, error) {
 		if i := slices.IndexFunc(steps, func(s Step) bool { return s.Node == state.Host.Name }); steps[i].TriesSettings {
 			n := a.factsOf(steps[i])
 			n.NodeState = state
+			n.outdatedSettings = nil // these steps leave out the edit
 			steps[i] = a.facts.join.adjust(n, a.facts.planNode(n))
 		}
 	}
@@ -56,7 +57,7 @@ func (a *Application) rollOutSettings(ctx context.Context, lock remote.Lock, don
 			return stoppedAt(s.Node, err)
 		}
 		load := &serverLoad{healthGate: a.healthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isStopped}
-		if s.restartsServer() && (trial.WhyRestart != "" || !done[i].restartsServer()) {
+		if s.restartsServer() && (trial.WhyRestart != "" || a.facts.restartsForSettings || !done[i].restartsServer()) {
 			load.restart = []string{natsUnit}
 		}
 		if err := a.trySettings(ctx, load); err != nil {
@@ -71,7 +72,7 @@ func (a *Application) trySettings(ctx context.Context, load *serverLoad) error {
 	if err := a.waitUntilSpared(ctx, load); err != nil {
 		return stoppedAt(node, err)
 	}
-	checksLogins := load.isReload() && a.passesDoctor(ctx) // an earlier failure is not the fault of the edit
+	checksLogins := load.isReload() && (a.hasPassedDoctor || a.passesDoctor(ctx)) // an earlier failure is not the fault of the edit
 	a.Infof("%s: trying the edited nats.conf", node)
 	err := a.staging.InstallSettings(ctx, load.lock, node)
 	if err == nil {
@@ -89,6 +90,7 @@ func (a *Application) trySettings(ctx context.Context, load *serverLoad) error {
 	if err != nil {
 		return &term.OutcomeError{Err: a.restoreSettings(context.WithoutCancel(ctx), load, err)}
 	}
+	a.hasPassedDoctor = checksLogins
 	return nil
 }
 
@@ -161,6 +163,7 @@ func (a *Application) cancelRestarts(ctx context.Context, lock remote.Lock) erro
 // restoreSettings brings a node back with its previous nats.conf, and returns the error for the operator.
 func (a *Application) restoreSettings(ctx context.Context, load *serverLoad, cause error) error {
 	node := load.host.Name
+	wasRejected := load.isReload() && errors.Is(cause, errNotLoaded)
 	cause = load.explain(ctx, cause)
 	a.Infof("%s: restoring the previous nats.conf", node)
 	err := a.staging.RestoreSettings(ctx, load.lock, node)
@@ -181,8 +184,11 @@ func (a *Application) restoreSettings(ctx context.Context, load *serverLoad, cau
 	if len(others) > 0 {
 		outcome += ". The other changes remain in effect"
 	}
-	return bus.E(bus.Invalid, "the edited nats.conf failed on %s: %w. %s", node, cause, outcome).
-		WithHint("correct nats.conf, then run: unibusctl cluster apply")
+	failure := bus.E(bus.Invalid, "the edited nats.conf failed on %s: %w. %s", node, cause, outcome)
+	if wasRejected {
+		return failure.WithHint("correct nats.conf, or if the setting needs a restart, run: unibusctl cluster apply --restart")
+	}
+	return failure.WithHint("correct nats.conf, then run: unibusctl cluster apply")
 }
 
 // reviveServers restarts the servers that a bad file has stopped. They start together, because none is ready without a quorum.
