@@ -40,6 +40,16 @@ var proxyControls = []Control{
 		[]Test{{Dir: proxyDirectory, Name: "TestOnlyARestingPublisherKeepsItsSocket/unconfirmed", WantMessage: `want ["EOF"]`}},
 	},
 	{
+		"proxy-interest-replicas", "an update through the proxy changes the replica count of an interest stream",
+		[]Edit{{proxyDirectory + "/replicas.go", "if isInterestUpdate(call) {", "if false {"}},
+		[]Test{{Dir: accountsDir, Name: "TestInterestStreamKeepsItsReplicas", WantMessage: "after asking for 0 replicas"}},
+	},
+	{
+		"proxy-unread-update", "a large update, or one without a reply subject, bypasses the rule for interest streams",
+		[]Edit{{proxyDirectory + "/from_program.go", "(call.isUpdate && s.raiser != nil) || ", ""}},
+		[]Test{{Dir: proxyDirectory, Name: "TestInterestUpdateKeepsReplicas/unusual_requests", WantMessage: "unibus proxy probe"}},
+	},
+	{
 		"proxy-nonce", "a proxy signs a request to the API",
 		[]Edit{{proxyDirectory + "/credential.go", "if !bus.IsServerNonce([]byte(nonce)) {", "if false {"}},
 		[]Test{{Dir: proxyDirectory, Name: "TestProxyTrustsOnlyWhatANodeProves/request_as_nonce", WantMessage: "the node has received"}},

@@ -20,8 +20,12 @@ func (s *session) filterProgram(line []byte) (passed []byte, payload int, err er
 	}
 	s.link.countOperation(natswire.HasVerb(line, "PING"))
 	switch {
-	case payload > 0 && s.hasSubscribed.Load(): // otherwise no refusal would come back
-		if call, ok := parseRequest(line, payload); ok {
+	case payload > 0:
+		call, ok := parseRequest(line, payload)
+		if !s.hasSubscribed.Load() {
+			call.reply = ""
+		}
+		if ok && s.inspects(call, payload) {
 			passed, err = s.takeRequest(call, payload)
 			return passed, 0, err
 		}
@@ -33,8 +37,17 @@ func (s *session) filterProgram(line []byte) (passed []byte, payload int, err er
 	return passed, payload, nil
 }
 
+// inspects reports whether the proxy reads a request before passing it on. Any update could change the replica count of an interest
+// stream, so a proxy that raises replicas reads them all.
+func (s *session) inspects(call request, payloadSize int) bool {
+	return (call.isUpdate && s.raiser != nil) || (call.reply != "" && payloadSize <= maxRequestSize)
+}
+
 // takeRequest reads the payload of a request, and returns what the node gets at once.
 func (s *session) takeRequest(call request, payloadSize int) (operation []byte, err error) {
+	if payloadSize > maxUpdateSize {
+		return nil, errLargeUpdate
+	}
 	call.payload = make([]byte, payloadSize)
 	if _, err := io.ReadFull(s.in, call.payload); err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"encoding/json"
 	"maps"
 	"strconv"
 )
@@ -44,7 +45,8 @@ type interestUpdate struct {
 }
 
 func isInterestUpdate(call request) bool {
-	return call.isUpdate && string(parseObject(call.body())["retention"]) == interestRetention
+	var config struct{ Retention json.RawMessage } // like the server, this accepts the key in any case
+	return call.isUpdate && json.Unmarshal(call.body(), &config) == nil && string(config.Retention) == interestRetention
 }
 
 func newInterestUpdate(call request, log *limitedLog) *interestUpdate {

@@ -124,7 +124,11 @@ func (r *raiser) rewrite(call request) []byte {
 	if isInterestUpdate(call) {
 		update := newInterestUpdate(call, r.log)
 		probe := update.probe()
-		if !r.remember(call, update) { // the application gets the probe's error
+		switch {
+		case call.reply == "":
+			r.log.warn(replicaErrors, "an update of interest stream %.100q was not applied, because the application expects no reply; "+
+				"send it as a request", call.stream)
+		case !r.remember(call, update): // the application gets the probe's error
 			r.log.warn(replicaErrors, "an update of interest stream %.100q will fail, because too many requests await a response", call.stream)
 		}
 		return probe
@@ -135,7 +139,7 @@ func (r *raiser) rewrite(call request) []byte {
 	} else {
 		first = raiseReplicas(first)
 	}
-	if first == nil || second == nil {
+	if first == nil || second == nil || call.reply == "" { // a fallback needs the response
 		return call.formatWith(call.body())
 	}
 	if !r.remember(call, &fallback{operation: call.formatWith(second), stream: call.stream, isForConsumer: call.isForConsumer, log: r.log}) {

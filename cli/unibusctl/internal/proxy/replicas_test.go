@@ -36,6 +36,7 @@ func TestOnlyOneReplicaIsRaised(t *testing.T) {
 			message(createStream, "null"),
 			message(createStream, "{"),
 			message("PUB $JS.API.STREAM.CREATE.S", "{}"),
+			message("PUB $JS.API.STREAM.UPDATE.S", "{}"),
 			message("PUB copy.$JS.API.STREAM.CREATE.S inbox", "{}"),
 			message("HPUB $JS.API.STREAM.CREATE.S inbox 3", "{}"),
 		} {
@@ -109,6 +110,24 @@ func TestInterestUpdateKeepsReplicas(t *testing.T) {
 		node.send(refusalFor(1, 10005))
 		node.want(probe(1, "interest"), probe(1, "limits"), probe(3, "interest"), message(update, `{"num_replicas":3,"retention":"interest"}`))
 		program.want(refusalFor(1, 10005))
+	})
+	runScene(t, "unusual requests", func(s *scene) {
+		const rejected = `"num_replicas":1,"placement":{"cluster":"unibus proxy probe"},"retention":"interest"}`
+		const noReply, withHeader, header = "PUB $JS.API.STREAM.UPDATE.S", "HPUB $JS.API.STREAM.UPDATE.S 12", "NATS/1.0\r\n\r\n"
+		program, node := s.connectRaised()
+		program.send(message(noReply, `{"retention":"interest"}`), message(withHeader, header+`{"retention":"interest"}`))
+		node.want(message(noReply, "{"+rejected), message(withHeader, header+"{"+rejected))
+		program.send(message(update, `{"Retention":"interest"}`))
+		node.want(message(update, `{"Retention":"interest",`+rejected))
+		program.send(message(update, `{"retention":"interest"}`+strings.Repeat(" ", maxRequestSize)))
+		node.want(probe(1, "interest"))
+		program.send(fmt.Sprint(update, " ", maxUpdateSize+1))
+		node.want("EOF")
+	})
+	runScene(t, "no subscription", func(s *scene) {
+		s.options.RaisesReplicas = true
+		s.connect(original)
+		s.lastLink().want(probe(1, "interest"))
 	})
 	runScene(t, "unexpected error", func(s *scene) {
 		program, node := s.connectRaised()

@@ -10,12 +10,16 @@ import (
 	"unibus.internal/internal/natswire"
 )
 
-// maxRequestSize limits what the proxy reads as a whole. A larger request passes like any other message.
-const maxRequestSize = 256 << 10
+const (
+	// maxRequestSize limits what the proxy reads as a whole. A larger request passes like any other message.
+	maxRequestSize = 256 << 10
+	// maxUpdateSize replaces it for stream updates if the proxy raises replicas. A larger update closes the connection.
+	maxUpdateSize = 4 << 20
+)
 
 // request is a call of JetStream's API that declares a stream or a consumer.
 type request struct {
-	subject, reply string
+	subject, reply string // reply is empty if no response can arrive
 	stream         string
 	isForConsumer  bool
 	isUpdate       bool
@@ -27,14 +31,17 @@ type request struct {
 // parseRequest reads the control line of a message, after which payloadSize bytes follow. It leaves the payload to the caller.
 func parseRequest(line []byte, payloadSize int) (r request, ok bool) {
 	const prefix = "$JS.API."
-	if payloadSize > maxRequestSize || !bytes.Contains(line, []byte(prefix)) {
+	if !bytes.Contains(line, []byte(prefix)) {
 		return r, false
 	}
 	fields := splitFields(line)
-	switch {
-	case natswire.HasVerb(line, "PUB") && len(fields) == 4:
-	case natswire.HasVerb(line, "HPUB") && len(fields) == 5:
-		size, err := strconv.Atoi(fields[3])
+	var subjects []string
+	switch count := len(fields); {
+	case natswire.HasVerb(line, "PUB") && (count == 3 || count == 4):
+		subjects = fields[1 : count-1]
+	case natswire.HasVerb(line, "HPUB") && (count == 4 || count == 5):
+		subjects = fields[1 : count-2]
+		size, err := strconv.Atoi(fields[count-2])
 		if err != nil || size < 0 || size > payloadSize-len("\r\n") {
 			return r, false
 		}
@@ -42,7 +49,10 @@ func parseRequest(line []byte, payloadSize int) (r request, ok bool) {
 	default:
 		return r, false
 	}
-	r.subject, r.reply = fields[1], fields[2]
+	r.subject = subjects[0]
+	if len(subjects) > 1 {
+		r.reply = subjects[1]
+	}
 	r.lineStart = strings.Join(fields[:len(fields)-1], " ")
 	for _, call := range []string{"STREAM.CREATE.", "STREAM.UPDATE.", "CONSUMER.CREATE.", "CONSUMER.DURABLE.CREATE."} {
 		if names, found := strings.CutPrefix(r.subject, prefix+call); found {
