@@ -83,7 +83,7 @@ var table = []Row{
 	// Disk space and limits
 	{DiskLow, Warning, RiskAlert, 0, "the disk is more than 90% full"},
 	{WriteFailed, Critical, FaultAlert, 0, "the disk rejects writes"},
-	{DiskRefused, Critical, "UnibusNATSDown", 0, "the data disk is missing or was swapped"},
+	{DiskRefused, Critical, FaultAlert, 0, "the data disk is missing or was swapped"},
 	{DiskOvercommitted, Warning, RiskAlert, 0, "the accounts' disk limits exceed the available space"},
 	{MemoryOvercommitted, Warning, RiskAlert, 0, "the accounts' memory limits exceed the available memory"},
 	{StoreNearLimit, Warning, "UnibusStorageNearLimit", 0, "JetStream is close to its storage limit"},
@@ -99,7 +99,7 @@ var table = []Row{
 	{AccountStreamLeaderless, Critical, "UnibusAppStreamLeaderless", AboutReplica, "an application stream has no leader"},
 	{ConsumerSkipped, Critical, RiskAlert, AboutReplica, "a consumer may have skipped messages"},
 	{ConsumerRewound, Warning, RiskAlert, AboutReplica, "a single-replica consumer has lost its position"},
-	{MemoryStreamEmptied, Info, "", Advisory, "a restart has emptied a single-replica memory stream"},
+	{MemoryStreamEmptied, Warning, RiskAlert, Advisory, "a restart has emptied a single-replica memory stream"},
 	{ExpiryBlocked, Warning, RiskAlert, ClusterWide, "a message dated in the future keeps later ones from expiring"},
 
 	// Replicas and repairs

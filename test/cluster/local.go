@@ -127,6 +127,7 @@ type LocalDescription struct {
 		NATSURL    string         `json:"nats_url"`
 		APIURL     string         `json:"api_url"`
 		MonitorURL string         `json:"monitor_url"`
+		AdminURL   string         `json:"membership_admin_url"`
 		PIDs       map[string]int `json:"pids"`
 	} `json:"nodes"`
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -101,6 +103,18 @@ func (l *mountedLocal) waitForCtl(code int, args string, words ...string) {
 
 func (l *mountedLocal) server() cluster.Process { return l.Processes()["n2/nats"] }
 
+// wantDiskAlert checks whether n2 exports the series that raises the critical alert for a refused disk.
+func (l *mountedLocal) wantDiskAlert(want bool) {
+	l.t.Helper()
+	const series = `unibus_node_condition{alert="UnibusNodeFaulty",condition="disk_refused",peer="n2",severity="critical"} 1`
+	response, err := http.Get(l.Describe().Nodes[1].AdminURL + "/metrics")
+	check(l.t, err)
+	defer response.Body.Close()
+	if got := strings.Contains(string(must(io.ReadAll(response.Body))(l.t)), series); got != want {
+		l.t.Errorf("n2 exports %s: %t, want %t", series, got, want)
+	}
+}
+
 // inShop calls do with a new connection to n1.
 func (l *mountedLocal) inShop(do func(context.Context, jetstream.JetStream) error) error {
 	d := l.Describe()
@@ -190,8 +204,10 @@ func TestMissingDiskIsNoNewDisk(t *testing.T) {
 	if made := must(os.ReadDir(l.point))(t); len(made) > 0 {
 		t.Errorf("the node has made %v on the root disk", made)
 	}
+	l.wantDiskAlert(true)
 	l.mount()
 	l.wantWholeBuckets()
+	l.wantDiskAlert(false)
 	l.ctl(0, "local down")
 	l.ctl(0, "local up")
 	l.wantWholeBuckets()

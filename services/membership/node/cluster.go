@@ -289,7 +289,7 @@ var (
 		[]string{"peer"}, nil)
 )
 
-// Collector returns metrics about all nodes. It does no I/O.
+// Collector returns metrics about all nodes. It sends no requests, and reads local files only while the server is down.
 func (n *Node) Collector() prometheus.Collector { return collector{n} }
 
 type collector struct{ node *Node }

@@ -25,7 +25,13 @@ func (n *Node) collectConditions(ch chan<- prometheus.Metric, cluster bus.Cluste
 	n.mu.Lock()
 	unavailable := n.unavailableStreamsLocked()
 	n.mu.Unlock()
-	for s, value := range conditionValues(cluster, unavailable) {
+	values := conditionValues(cluster, unavailable)
+	// A refused disk keeps the server stopped, so no report between the nodes can carry this condition.
+	if !n.cfg.Conn.IsConnected() && n.DiskFault().Code != "" {
+		row := condition.Lookup(condition.DiskRefused)
+		values[conditionSeries{n.cfg.Node, row.Code, row.Severity, row.Alert}] = 1
+	}
+	for s, value := range values {
 		ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, value, s.peer, string(s.code), string(s.severity), s.alert)
 	}
 }
