@@ -23,7 +23,6 @@ import (
 func TestInterestStreamKeepsItsReplicas(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	natsCLI := cluster.NatsCLI(t)
 	w := startLoginWorld(t, cluster.Options{Long: true})
 	plain := w.startProxy("owner")
 	owner := jetStreamOf(t, plain.Connect())
@@ -51,14 +50,31 @@ func TestInterestStreamKeepsItsReplicas(t *testing.T) {
 		p.WaitForLog("keeps its replica count of 1")
 	}
 
-	const name = "full1"
+	raising := team.StartProxy(t, "--account", "shop", "--credential", w.addShopMachine("app"), "--replicas", "3")
+	nc := raising.Connect()
+	const update, config = "$JS.API.STREAM.UPDATE.full3", `{"name":"full3","retention":"interest","num_replicas":1}`
+	noError(t, nc.Publish(update, []byte(config)))
+	raising.WaitForLog("expects no reply")
+	response, err := nc.Request(update, []byte(config+strings.Repeat(" ", 300<<10)), patience)
+	noError(t, err)
+	if !strings.Contains(string(response.Data), `"num_replicas":3`) {
+		t.Fatalf("after an update without a reply subject and a large one: %s", response.Data)
+	}
+
+	w.scaleUpSafely(t, owner, "full1", plain.URL(), "--retention limits --replicas 3")
+	w.scaleUpSafely(t, owner, "blind1", raising.URL(), "--retention limits") // the proxy adds the replicas
+}
+
+// scaleUpSafely edits a busy interest stream with these flags and switches it back. Three replicas must then have every message.
+func (w loginWorld) scaleUpSafely(t *testing.T, owner jetstream.JetStream, name, url, firstFlags string) {
+	t.Helper()
 	consumer, err := owner.CreateConsumer(t.Context(), name, jetstream.ConsumerConfig{Durable: "worker"})
 	noError(t, err)
 	waitForMore, stop := keepPublishing(t, owner, name)
 	waitForMore()
-	for _, flags := range []string{"--retention limits --replicas 3", "--retention interest"} {
-		args := strings.Fields("--no-context --timeout 1m -s " + plain.URL() + " stream edit --force " + name + " " + flags)
-		if out, err := exec.CommandContext(t.Context(), natsCLI, args...).CombinedOutput(); err != nil {
+	for _, flags := range []string{firstFlags, "--retention interest"} {
+		args := strings.Fields("--no-context --timeout 1m -s " + url + " stream edit --force " + name + " " + flags)
+		if out, err := exec.CommandContext(t.Context(), cluster.NatsCLI(t), args...).CombinedOutput(); err != nil {
 			t.Fatalf("nats %s: %v: %s", args, err, out)
 		}
 	}
@@ -118,7 +134,7 @@ func keepPublishing(t *testing.T, js jetstream.JetStream, subject string) (waitF
 }
 
 // scaleUpUnsafely raises the busy interest stream EVENTS to three replicas, and starts over until that leaves both new ones incomplete.
-func (l localCluster) scaleUpUnsafely(js jetstream.JetStream) (consumer jetstream.Consumer, holder string, last uint64) {
+func (l localCluster) scaleUpUnsafely(js jetstream.JetStream, allowsTTL bool) (consumer jetstream.Consumer, holder string, last uint64) {
 	t := l.t
 	system, err := sys.Connect(sys.ConnectOptions{
 		URL: js.Conn().ConnectedUrl(), SeedFile: filepath.Join(l.dir, "secrets", "sys.nk"), CAFile: filepath.Join(l.dir, "pki", "client-ca.crt"),
@@ -127,7 +143,7 @@ func (l localCluster) scaleUpUnsafely(js jetstream.JetStream) (consumer jetstrea
 	noError(t, err)
 	defer system.Close()
 	for range 10 {
-		config := jetstream.StreamConfig{Name: "EVENTS", Retention: jetstream.InterestPolicy}
+		config := jetstream.StreamConfig{Name: "EVENTS", Retention: jetstream.InterestPolicy, AllowMsgTTL: allowsTTL}
 		holder = createStream(t, js, config, 0)
 		consumer, err = js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "worker"})
 		noError(t, err)
@@ -169,10 +185,21 @@ func nodesBeside(node string) []string {
 func TestRepairOfTwoIncompleteReplicas(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
+	repairTwoIncompleteReplicas(t, false)
+}
+
+// Allowing per-message TTLs disables neither the check nor the repair of an interest stream.
+func TestRepairOfAnInterestStreamWithTTLs(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	repairTwoIncompleteReplicas(t, true)
+}
+
+func repairTwoIncompleteReplicas(t *testing.T, allowsTTL bool) {
 	l := startLocal(t)
 	l.run(0, "local account add shop")
 	js := l.connectShop()
-	consumer, holder, last := l.scaleUpUnsafely(js)
+	consumer, holder, last := l.scaleUpUnsafely(js, allowsTTL)
 
 	const refill = " --stream shop/EVENTS --from "
 	others := nodesBeside(holder)

@@ -8,6 +8,11 @@ var appRepairControls = []Control{
 		[]Test{{Dir: accountsDir, Name: "TestDeepCheckFindsDamageInAccounts", WantMessage: "before the damage"}},
 	},
 	{
+		"app-only-copy", "a rollout may stop the node that has the only complete copy of a stream",
+		[]Edit{{ctlDir + "/internal/ops/rollout/sole_copies.go", "if g.IgnoresIncomplete {", "if true {"}},
+		[]Test{{Dir: accountsDir, Name: "TestRepairOfTwoIncompleteReplicas", WantMessage: "Code:0}, want exit 3"}},
+	},
+	{
 		"app-deep-unread", "the deep check says OK about a stream that it could not read",
 		[]Edit{{ctlDir + "/internal/ops/compare/unread.go", " || c.ReadFailed ", " "}},
 		[]Test{{Dir: ctlDir + "/internal/ops/compare", Name: "TestUnreadStreamIsUnknown"}},

@@ -263,6 +263,7 @@ func localGrowCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "bin", Usage: "`DIR` containing the binaries to install; default: this release's binaries", Destination: &o.Bin},
 			&cli.StringFlag{Name: "units", Usage: "`DIR` containing the systemd units, as for cluster init", Destination: &o.Units},
 			&cli.StringFlag{Name: "dead", Usage: "confirm that the host to which `NODE` was previously moved is permanently off", Destination: &o.Dead},
+			ignoreIncompleteFlag(&o.IgnoresIncomplete),
 		},
 	}, func(c *cli.Context, cluster *local.Cluster) error {
 		grown, err := cluster.Grow(c.Context, o)

@@ -102,10 +102,12 @@ func isSurplusUnwanted(set replicaSet, holder string, rules appstream.Removal) b
 		switch {
 		case node == holder:
 			continue
-		case other.State.FirstSeq > own.State.FirstSeq && own.OldestAt.Before(rules.ExpiredUntil), rules.AllowsTTL:
+		case other.State.FirstSeq > own.State.FirstSeq && own.OldestAt.Before(rules.ExpiredUntil):
 			isComplete = true
-		case rules.Retention == interestRetention:
+		case rules.Retention == interestRetention: // even with TTLs, because this stream would delete what its consumers skip
 			isComplete = other.State.Messages >= other.State.LastSeq-min(rules.AckFloor, other.State.LastSeq)
+		case rules.AllowsTTL:
+			isComplete = true
 		default:
 			older := other.State.FirstSeq - min(own.State.FirstSeq, other.State.FirstSeq)
 			isComplete = rules.Retention != "" && removed(other) <= removed(own)+older

@@ -30,6 +30,8 @@ func TestWhichReplicaIsASoleCopy(t *testing.T) {
 		"two with gaps":       {[]replicaSet{set(holed, full, holed)}, limits, "n2"},
 		"unread messages":     {[]replicaSet{set(full, tail, tail)}, interest, "n1"},
 		"unknown settings":    {[]replicaSet{set(full, tail, tail)}, appstream.Removal{}, "n1"},
+		"interest with TTLs":  {[]replicaSet{set(full, holed, holed)}, appstream.Removal{Retention: "interest", AllowsTTL: true}, "n1"},
+		"limits with TTLs":    {[]replicaSet{set(full, holed, holed)}, appstream.Removal{Retention: "limits", AllowsTTL: true}, ""},
 		"one with gaps":       {[]replicaSet{set(full, full, holed)}, interest, ""},
 		"followers lag":       {[]replicaSet{set(full, counts{50, 1, 50}, counts{7, 1, 7})}, interest, ""},
 		"removal lags":        {[]replicaSet{set(full, tail, tail), set(tail, counts{10, 91, 100}, counts{10, 91, 100})}, interest, ""},

@@ -32,6 +32,8 @@ type GrowOptions struct {
 	SSHConfig  string // file for ssh -F; may be empty
 	Bin, Units string // as in deploy.Sources
 	Dead       string // a moved node whose earlier machine is permanently switched off; may be empty
+
+	IgnoresIncomplete bool // as in rollout.Options
 }
 
 // Move is the move of one node to a machine of its own.
@@ -365,7 +367,7 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 func (g *growth) waitForGate(ctx context.Context, stallTimeout time.Duration, next []*remote.Host) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
 		Inventory: g.inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
-		IgnoresIncomplete: !slices.ContainsFunc(next, func(h *remote.Host) bool { return !g.hasMoved(h) }),
+		IgnoresIncomplete: g.IgnoresIncomplete || !slices.ContainsFunc(next, func(h *remote.Host) bool { return !g.hasMoved(h) }),
 		Endpoints:         nodes.Reach{CA: g.homeCAFile(), OpsSeed: g.inHome("secrets", "ops.nk"), SysSeed: g.inHome("secrets", "sys.nk")},
 	})
 	return err
