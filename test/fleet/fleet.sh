@@ -81,6 +81,9 @@ cleanup() {
 		for n in 1 2 3; do
 			echo "--- n$n" >&2
 			on "$n" "journalctl --no-pager -q -n 15 -u 'unibus-*'" >&2 2>/dev/null || tail -n 5 "$work/n$n.console" >&2 || true
+			# While a server is down, the services' errors push its last lines out of the above.
+			on "$n" "systemctl -q is-active unibus-nats ||
+				systemctl status --no-pager -l -n 30 unibus-nats unibus-halt.path unibus-halt unibus-store" >&2 2>/dev/null || true
 		done
 	fi
 	# Killing the first process of a system ends all others in it.
