@@ -42,8 +42,8 @@ func (e ConnectionEvent) Explain() Explanation {
 }
 
 const (
-	adviceCopyToken = "Copy the whole token again, without quotes, or give the program a new one."
-	adviceRetries   = "The client can try again. If this lasts, look at the cluster."
+	adviceCopyToken = "Copy the whole token again, without quotes, or create a new one."
+	adviceRetries   = "The client can try again. If this keeps happening, check the cluster's health."
 	nextCreateToken = "unibusctl token create --user {user} --account {account}"
 	nextStatus      = "unibusctl status"
 )
@@ -51,23 +51,23 @@ const (
 // accessReasons has the reasons that can both refuse a login and end a connection.
 func accessReasons() map[string]Explanation {
 	return map[string]Explanation{
-		"revoked":   {"the key is revoked, or was replaced", "Stop the program, or give it the key or token of an active user.", ""},
-		"suspended": {"the user is suspended", "Its clients wait, and get no messages, until it is resumed.", "unibusctl user resume {user}"},
-		"expired":   {"the user has expired", "Extend the user, and give its programs new tokens.", "unibusctl user set {user} --expires 90d"},
+		"revoked":   {"the user was revoked, or their key was replaced", "Stop the client, or give it a valid key or token.", ""},
+		"suspended": {"the user is suspended", "Their clients receive no messages until you resume the user.", "unibusctl user resume {user}"},
+		"expired":   {"the user has expired", "Set a later expiry date, then create new tokens.", "unibusctl user set {user} --expires 90d"},
 		"no_grant": {
-			"the user has no grant for the account", "Correct the account's name, or grant it. A token that has lost its grant stays ended.",
+			"the user has no grant for the account", "Check the account name, or grant access. Tokens from an ended grant must be replaced.",
 			"unibusctl account grant {account} {user}",
 		},
-		"token_ended": {"the login token has ended", "Give the program a new token.", nextCreateToken},
+		"token_ended": {"the login token has ended", "Give the application a new token.", nextCreateToken},
 		"default_account": {
 			"the credential is for rooms, but the user has a default account", "Use a token for that account, or another user for rooms.", "",
 		},
 		"leaf_rights": {
-			"a leaf node needs a machine with full rights in the account", "Give the rights back, or give the site an account of its own.",
+			"a leaf node needs a machine with full rights in the account", "Restore its full permissions, or use a separate account for it.",
 			"unibusctl user show {user}",
 		},
 		"no_leaves": {
-			"the account does not allow leaf nodes", "Allow them, or stop the site's link.", "unibusctl account set {account} --leaves",
+			"the account does not allow leaf nodes", "Allow leaf nodes, or stop this one.", "unibusctl account set {account} --leaves",
 		},
 		"too_many_rooms": {"the user is in too many rooms", "Remove the user from some rooms.", ""},
 	}
@@ -78,9 +78,9 @@ func refusalReasons() map[string]Explanation {
 	restoring := Explanation{"the cluster had no users yet, or was being restored", adviceRetries, nextStatus}
 	faulty := Explanation{"the auth service cannot use the user's record", "Check the cluster.", "unibusctl doctor"}
 	return map[string]Explanation{
-		"anonymous": {"the client sent neither a key nor a login token", "Give it one. A password of plain NATS is neither.", "unibusctl help account-logins"},
-		"unknown":   {"the key belongs to no user", "Register the key, or correct the program's key or cluster address.", "unibusctl user add --help"},
-		"token":     {"no user has this login token", "It is mistyped, from another cluster, or has ended long ago.", "unibusctl token list"},
+		"anonymous": {"the client sent neither a key nor a login token", "Give it one. NATS passwords don't work here.", "unibusctl help account-logins"},
+		"unknown":   {"the key belongs to no user", "Register the key, or check the client's key or cluster address.", "unibusctl user add --help"},
+		"token":     {"no user has this login token", "It may be mistyped, from another cluster, or long expired or revoked.", "unibusctl token list"},
 
 		"malformed_token": {"the login token is mistyped or cut off", adviceCopyToken, nextCreateToken},
 		"ambiguous":       {"the client sent two credentials, or named two accounts", "Give it either a key or one token.", "unibusctl help account-logins"},
@@ -88,30 +88,30 @@ func refusalReasons() map[string]Explanation {
 		"signature":       {"the signature does not match the key", "Give the client the seed that belongs to its public key.", ""},
 		"jwt":             {"the client sent the JWT of a NATS operator", "Give it a key or a login token instead.", "unibusctl help account-logins"},
 		"kind":            {"the client is no ordinary NATS client", "Connect MQTT devices to a leaf node.", "unibusctl help leaf-nodes"},
-		"hook":            {"the user is a hook, which cannot connect", "Give the program a user of its own.", "unibusctl credential create --help"},
+		"hook":            {"the user is a hook, which cannot connect", "Create a separate user for the application.", "unibusctl credential create --help"},
 		"rooms_and_default_account": {
-			"the user has both rooms and a default account", "Remove the user from its rooms, or let the program name the account.", "",
+			"the user has both rooms and a default account", "Remove the user from its rooms, or make the client specify the account.", "",
 		},
 		"not_a_leaf": {
-			"a leaf node sent a credential that is for clients", "Give the site a token for a leaf node.",
+			"a leaf node sent a credential that is for clients", "Create a leaf node token for it.",
 			"unibusctl token create {user} --account {account} --leaf --out DIR",
 		},
-		"leaf_token": {"a client sent the token of a leaf node", "Connect the program to the site's server, or give it a token of its own.", ""},
+		"leaf_token": {"a client sent the token of a leaf node", "Connect the client to the leaf node instead, or give it its own token.", ""},
 		"too_large":  {"the user's rights are too large for a login", "Give the user fewer rooms or patterns.", "unibusctl acl explain {user}"},
 
 		"grant_full": {
-			"the user has as many connections as its grant allows", "Close connections that the program has leaked, or raise the limit.",
+			"the user has as many connections as its grant allows", "Close connections that the application has leaked, or raise the limit.",
 			"unibusctl account grant {account} {user} --max-connections N",
 		},
 		"account_full": {
 			"the account has as many connections as it allows", "Find the user that holds them, or raise the account's limit.",
 			"unibusctl conn list --account {account}",
 		},
-		"pace":       {"the user connects too often", "Let the program keep its connection, or wait between attempts.", ""},
-		"overloaded": {"more clients came at once than the node could admit", "The client tries again. If this lasts, add processors.", nextStatus},
+		"pace":       {"the user connects too often", "Make the client reuse its connection, or wait between attempts.", ""},
+		"overloaded": {"more clients came at once than the node could admit", "The client will retry. If this continues, add CPUs.", nextStatus},
 		"server_stalled": {
 			"the login was allowed, but the node's server stalled or died before it admitted the client",
-			"The client may have seen a refusal. Restart the program if it has stopped.", nextStatus,
+			"The client may have received an authorization error. Restart it if it has stopped.", nextStatus,
 		},
 
 		"no_lease": unavailable, "no_barrier": unavailable, "lease_lost": unavailable, "unswept": unavailable,
@@ -133,10 +133,10 @@ func disconnectReasons() map[string]Explanation {
 			"slow consumer: the client read too slowly, and lost the messages that waited for it",
 			"Make its handler faster, share the work in a queue group, or read from a stream with a pull consumer.", "",
 		},
-		"narrowed": {"the user lost a right that the connection had", "The client can reconnect with the rest.", "unibusctl audit list --user {user} --access"},
+		"narrowed": {"the user lost a right that the connection had", "It can reconnect with fewer permissions.", "unibusctl audit list --user {user} --access"},
 		"kicked":   {"the connection was closed on request, as by conn kick", "The client can reconnect.", "unibusctl audit list --user {user} --action connection.kick"},
 		"cap": {
-			"the user had too many connections to rooms, so the oldest was closed", "Stop some clients, or give them users of their own.",
+			"the user had too many connections to rooms, so the oldest was closed", "Stop some clients, or create a separate user for each.",
 			"unibusctl conn list --user {user}",
 		},
 		"no_routes": {
@@ -147,12 +147,12 @@ func disconnectReasons() map[string]Explanation {
 			"the node had no quorum for as long as a session may last, so it could not know whether the user still has access",
 			"The client can reconnect to a node that has a quorum.", nextStatus,
 		},
-		"stale_connection": {"the client did not answer the server's pings", "Look for a hanging process, or a fault of the network.", ""},
-		"network":          {"the network connection broke", "Look for a crash of the program, or a proxy that ends idle connections.", ""},
+		"stale_connection": {"the client did not answer the server's pings", "Check for a frozen process or a network problem.", ""},
+		"network":          {"the network connection broke", "Check whether the client crashed, or a proxy closes idle connections.", ""},
 		"max_payload":      {"the client sent a message that is larger than the server allows", "Send smaller messages, or use an object store.", ""},
 		"protocol":         {"the client broke the NATS protocol", "Look for a subject with white space in it, or one that is very long.", ""},
 		"account_limit":    {"the server's own limit of connections was reached", "Find the user that holds them.", "unibusctl conn list"},
-		"session_expired":  {"the session expired before it was renewed", "Restart the program if it has not reconnected.", nextStatus},
-		"reloaded":         {"a reload of the server ended the session", "Restart the program if it has not reconnected.", ""},
+		"session_expired":  {"the session expired before it was renewed", "Restart the client if it has not reconnected.", nextStatus},
+		"reloaded":         {"a reload of the server ended the session", "Restart the client if it has not reconnected.", ""},
 	}
 }

@@ -47,7 +47,8 @@ func explainError(ctx context.Context, a *cmdutil.App, err error) error {
 				WithHint("repeat the command in a few seconds; if it still fails: unibusctl status"))
 	case reason == bus.ReasonInvalidRoomID && len(a.Args) > 0 && roomSubjectPattern.MatchString(a.Args[0]):
 		room := roomSubjectPattern.FindStringSubmatch(a.Args[0])[1]
-		return bus.E(e.Code, "%s is a NATS subject: name the room, and its topic with --topic", term.Quote(a.Args[0])).
+		return bus.E(e.Code, "%s is a NATS subject, but this command expects a room name. Give the room's name, and set the topic with --topic",
+			term.Quote(a.Args[0])).
 			WithHint("%s --help; the room is %s", bus.ShellLiteral(a.Command), room)
 	case reason == bus.ReasonInvalidRoomID && isSubjectOfAccount(a):
 		return bus.E(e.Code, "%w", err).
@@ -109,7 +110,7 @@ func explainUsage(a *cmdutil.App, usage *term.UsageError, err error) error {
 	case command == "room list" && len(a.Args) == 1 && usage.Kind == term.ExtraArgument:
 		return &term.UsageError{Problem: usage.Problem, Next: bus.Command("unibusctl room show %s", a.Args[0])}
 	case command == "room members" && len(a.Args) > 1:
-		return with("room members lists them; room add and room remove change them", "unibusctl room --help")
+		return with("'room members' only lists a room's members; room add and room remove change them", "unibusctl room --help")
 	case command == "invite" && usage.Kind == term.UnknownCommand:
 		return &term.UsageError{Problem: usage.Problem, Next: "unibusctl invite create --help"}
 	case command == "user add" && lacks("--sign-pub"):
@@ -161,7 +162,7 @@ func explainMissingRoom(ctx context.Context, a *cmdutil.App, room bus.RoomID) *b
 	if err != nil || !slices.ContainsFunc(me.Invitations, func(i bus.RoomInvitation) bool { return i.Room == room }) {
 		return nil
 	}
-	return bus.E(bus.NotFound, "you are invited to room %s, but have not accepted yet", room).WithHint("unibusctl room accept %s", room)
+	return bus.E(bus.NotFound, "you are invited to room %s, but have not accepted the invitation yet", room).WithHint("unibusctl room accept %s", room)
 }
 
 // explainUnreachable returns a specific error if the servers are running but refuse connections

@@ -157,7 +157,7 @@ func guessHints() map[string]term.UsageError {
 	add("to remove a cluster, follow the uninstall guide", "unibusctl help uninstall", "reset", "uninstall", "cluster reset", "cluster destroy")
 	add("to move stream leaders, use 'cluster balance'", "unibusctl cluster balance --help",
 		"cluster step-down", "cluster raft", "cluster cluster", "stream cluster")
-	add("for the nodes, run 'status'; for the rest, 'account list', 'stream list' or 'conn list'", "unibusctl status --verbose",
+	add("to see the nodes, run 'status'; for other reports, run 'account list', 'stream list' or 'conn list'", "unibusctl status --verbose",
 		"report", "cluster report", "account report", "cluster-info", "cluster_status")
 	add("say what to describe, such as 'user bob' or 'account shop'; for nodes, use 'status'", "unibusctl status --verbose", "describe")
 	add("to diagnose a problem, use 'doctor'", "unibusctl doctor", "diagnose", "diagnostics", "debug")
@@ -180,7 +180,8 @@ func guessHints() map[string]term.UsageError {
 		"unibusctl user --help", "add_user", "delete_user", "list_users")
 	add("unibus has no passwords: people log in with keys, and applications with login tokens", "unibusctl token create --help",
 		"passwd", "user passwd", "user password", "cluster passwd", "change_password")
-	add("create a second token, give it to the program, and then revoke the first", "unibusctl token create --help", "token rotate", "token renew")
+	add("to rotate a login token, create a second token, give it to the application, and then revoke the first",
+		"unibusctl token create --help", "token rotate", "token renew")
 	add("to see backlogs, use 'consumer list' for accounts or 'queue list' for rooms", "unibusctl consumer list", "list_queues", "list_consumers")
 	add("to list or close connections, use 'conn'", "unibusctl conn list", "list_connections", "close_connection")
 	add("to save users and rooms to a file, use 'access export'; to load that file, use 'apply'", "unibusctl access export --help",
@@ -214,7 +215,7 @@ func guessHints() map[string]term.UsageError {
 	add("to set up OIDC, follow the single sign-on guide", "unibusctl help sso", "oidc")
 	add("the audit log records who did what", "unibusctl audit list", "events")
 	add("to manage certificates, use 'pki'; to see when they expire, use 'pki status'", "unibusctl pki status --live", "cert", "certs", "tls")
-	add("name what to show: users, rooms, hooks, invites, nodes", "unibusctl get rooms", "get", "list")
+	add("specify what to show: users, rooms, hooks, invites or nodes", "unibusctl get rooms", "get", "list")
 	add("to join a room, request access or ask one of its owners to add you", "unibusctl room request --help", "room join")
 	add("rooms can't be renamed, but you can move the members to a new room", "unibusctl room move --help", "room rename")
 	add("to keep fewer messages, lower the room's retention; to delete them all, archive the room with --messages purge",
@@ -258,13 +259,14 @@ func guessHints() map[string]term.UsageError {
 	add("use --since to limit the server logs by time; to read a room's messages instead, give the room's name", "unibusctl cluster logs --since 10m",
 		"cluster logs -n", "cluster logs --tail", "cluster logs --limit", "cluster logs --lines")
 	add("to follow the audit log, use 'audit tail'", "unibusctl audit tail", "audit list --follow", "audit list -f")
-	add("--limit N prints the newest N", "", "room history --tail", "room history --last", "room history -n",
+	add("--limit N prints the newest N entries", "", "room history --tail", "room history --last", "room history -n",
 		"room history --count", "audit list -n")
 	add("'request' sends a message and waits for a reply; to ask for access to a room, use 'room request'", "unibusctl room request --help",
 		"request --for", "request --why")
 	add("--count N waits for N responses, and --count 0 for all", "", "request --replies")
 	add("--exec runs a command for each request", "", "reply --command", "reply --echo")
-	add("the file is the argument; for nodes.env, use cluster apply", "unibusctl apply --help", "apply -f", "apply --file")
+	add("this flag isn't needed, because the file is the argument; to apply nodes.env, use 'cluster apply'",
+		"unibusctl apply --help", "apply -f", "apply --file")
 	add("'apply' reads an access file of users and rooms; to apply nodes.env, use 'cluster apply'", "unibusctl cluster apply --help",
 		"apply --config", "apply --inventory", "apply --programs")
 	add("'apply' only previews changes to users and rooms unless you add --yes; for nodes.env, use 'cluster apply'",

@@ -1,5 +1,6 @@
-// Package browser controls a real Chromium or Firefox for tests, without a library: Chromium through its
-// debugging pipe, Firefox through Marionette. Neither resolves a name outside this machine.
+// Package browser controls a real Chromium or Firefox for tests. It needs no automation library, because it speaks
+// Chromium's DevTools protocol and Firefox's Marionette protocol directly. The browsers are configured so that they can't
+// resolve external hostnames.
 package browser
 
 import (

@@ -1,6 +1,8 @@
-// Package team provides test users that connect to a cluster, call the API and change control-plane state.
-// Methods without a testing.TB fail the test of their World. They must be called in its goroutine, unless
-// their comment says otherwise.
+// Package team provides test users that connect to a cluster, call the API and change users and rooms. A [World] holds a
+// test's cluster together with its users.
+//
+// If a method has no testing.TB parameter, it reports errors to the test that created the World. Call such methods only
+// from that test's goroutine, unless their comment says otherwise.
 package team
 
 import (

@@ -1,13 +1,13 @@
 // Package tier lets a test declare which make target runs it. Put the declaration first in the test:
 //
 //	func TestSickDisk(t *testing.T) {
-//		tier.Long(t, tier.Alone)
+//		tier.Long(t, tier.Alone) // a long test that needs the machine to itself
 //
 // A test with no declaration is a quick test, and must not start a cluster. Pass only this package's constants as arguments,
 // because cmd/verify reads the declarations from the source code.
 //
-// The tier controls when a test runs, while cluster.Full controls its size. "make soak" runs every tier at full size, and
-// "make verify" does so for the tests in test/gate.txt.
+// The tier only controls when a test runs. To choose between a small and a large workload, a test checks cluster.Full, which is
+// true in "make soak" (all tests) and "make verify" (the tests listed in test/gate.txt).
 package tier
 
 import (

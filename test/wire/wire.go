@@ -1,6 +1,7 @@
-// Package wire is a small NATS client. With it a test can send what client libraries
-// refuse to send: any CONNECT, any subject, any reply subject, any header. Most
-// operations end with a PING, so that the server's answer is known when the call
+// Package wire is a minimal NATS client for tests. Unlike a client library, it validates nothing, so a test can send any
+// CONNECT, subject, reply subject or header.
+//
+// Most operations finish with a PING and wait for the PONG, so any error from the server has arrived by the time the call
 // returns.
 package wire
 

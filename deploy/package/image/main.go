@@ -1,10 +1,9 @@
-// Command image writes the OCI image of a release as an image layout, and prints its digest:
+// Command image builds the container image for a release, writes it to a directory in OCI layout, and prints its digest:
 //
 //	image -out DIR -version VERSION -time SECONDS -notices FILE BIN...
 //
-// Each BIN is a directory with the programs for one architecture. The image has no base, and
-// no container engine is needed. This is a module of its own, so that only a release compiles
-// go-containerregistry.
+// Each BIN is a directory with the binaries for one architecture. There is no base image, and no container engine is
+// needed. The command is in a separate Go module, so that ordinary builds don't have to compile go-containerregistry.
 package main
 
 import (

@@ -1,8 +1,9 @@
-// Package sso verifies OpenID Connect ID tokens for single sign-on. It keeps no sessions, and leaves it to package access to
-// decide what a token's claims allow.
+// Package sso verifies OpenID Connect ID tokens for single sign-on. It keeps no sessions, and doesn't decide what a
+// signed-in user may do. That is the job of the bus/access package.
 //
-// A sign-in starts with a challenge, which is a timestamp signed by a node. The token's nonce is derived from the challenge
-// and the user's key. This ties the token to that key, and proves that the user signed in after the challenge was issued.
+// A sign-in starts with a challenge, which is a timestamp signed by a node. The token's nonce is derived from the
+// challenge and the user's key. This ties the token to that key, and proves that the user signed in after the challenge
+// was issued.
 package sso
 
 import (

@@ -2,9 +2,11 @@
 //
 //	beside OLDER NEWER
 //
-// Each argument is a file of benchmark output. The first table lists every measurement found in both files. The second shows
-// the main ratios with their ranges, marked "better" or "worse" if the ranges don't overlap. For a missed performance goal,
-// it also shows the bottleneck.
+// Each argument is a file of benchmark output. The first table lists every measurement found in both files.
+//
+// The second table covers our performance goals, such as throughput relative to plain NATS. It shows the range of results for
+// each build, and marks the newer build "better" or "worse" if the two ranges don't overlap. For a missed goal, it also shows
+// the bottleneck.
 package main
 
 import (

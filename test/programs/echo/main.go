@@ -1,6 +1,7 @@
-// Command echo responds to requests on the subject in its argument, until nats.go gives its connection up. The programs in
-// testdata/echo do the same with other libraries. Each leaves its library's defaults alone, apart from unlimited reconnects, prints
-// "reconnected" after each reconnect, and reads these variables:
+// Command echo is a test client that answers requests on the subject given as its argument. It runs until nats.go closes the
+// connection permanently, and prints "reconnected" after each reconnect. testdata/echo has the same client in other languages.
+//
+// They all use their library's defaults, apart from unlimited reconnects, and read these environment variables:
 //
 //	NATS_URL       the addresses, separated by commas
 //	NATS_CA        the file of the CA; without it, the program uses no TLS

@@ -97,7 +97,8 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
-		return r, errors.New("the entry needs access: full, access: subscribe-only, presets, or patterns under publish or subscribe")
+		return r, errors.New("the entry needs access settings: add `access: full`, `access: subscribe-only`, `presets`, or patterns under " +
+			"`publish` or `subscribe`")
 	case g.Presets != nil && len(g.Presets) == 0:
 		return r, errors.New("`presets` is an empty list, which wouldn't restrict anything: list a preset or remove the field")
 	case g.Access == "":
@@ -131,7 +132,7 @@ func (g Grant) connectionLimit() (bus.ConnectionLimit, error) {
 		return 0, nil
 	}
 	if *g.MaxConnections == 0 {
-		return 0, errors.New("max_connections must be at least 1: for no limit, leave it out")
+		return 0, errors.New("max_connections must be at least 1: for no limit, omit the field")
 	}
 	limit := bus.ConnectionLimit(*g.MaxConnections)
 	return limit, limit.Validate()
@@ -220,11 +221,13 @@ func (s State) UnstatedGrants(f File) (gaps []string) {
 			stated = append(stated, next.AccountRights)
 		}
 		if next != nil && next.Afterwards != nil {
-			gaps = append(gaps, fmt.Sprintf("the file cannot state what %s has in account %s from %s on, and applying it ends that: %s",
+			gaps = append(gaps, fmt.Sprintf("the exported file cannot state what %s has in account %s from %s on. If you apply the file, the "+
+				"user loses these scheduled permissions: %s",
 				g.Handle, g.Account, formatOptionalTime(next.ExpiresAt), next.Afterwards))
 		}
 		if i := slices.IndexFunc(stated, func(r bus.AccountRights) bool { return r.Inbox != r.For(g.Handle).Inbox }); i >= 0 {
-			gaps = append(gaps, fmt.Sprintf("the file cannot state the inbox %s of %s in account %s: this grant keeps it, and a new one gets %s",
+			gaps = append(gaps, fmt.Sprintf("the exported file cannot state the inbox %s of %s in account %s. The user's existing grant "+
+				"keeps that inbox prefix, but a new grant would get %s",
 				stated[i].Inbox, g.Handle, g.Account, stated[i].For(g.Handle).Inbox))
 		}
 	}
@@ -296,10 +299,10 @@ func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.Accou
 		}
 		rights, err := entry.rights()
 		if err == nil && (entry.Expires != "" || entry.Then != nil) {
-			err = errors.New("a group's grant cannot have an expiry")
+			err = errors.New("a grant for a single sign-on group cannot have an expiry")
 		}
 		if err == nil && entry.MaxConnections != nil {
-			err = errors.New("a group's grant cannot have max_connections")
+			err = errors.New("a grant for a single sign-on group cannot have max_connections")
 		}
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "account %s, group %s: %w", name, group, err)

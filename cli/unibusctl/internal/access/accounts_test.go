@@ -159,7 +159,7 @@ func TestPlanConnectionLimits(t *testing.T) {
 		{file: users("bob: {access: full, max_connections: -1}"), wrong: "from 1 to 1000000"},
 		{file: users("bob: {access: full, max_connections: }"), wrong: "has no value"},
 		{file: users("bob: {max_connections: 5}"), wrong: "needs access"},
-		{file: sso + "accounts: {shop: {groups: {dev: {access: full, max_connections: 5}}}}", wrong: "group's grant cannot have max_connections"},
+		{file: sso + "accounts: {shop: {groups: {dev: {access: full, max_connections: 5}}}}", wrong: "sign-on group cannot have max_connections"},
 		{
 			file:  "version: 3\ninvites: [{handles: web-*, uses: 2, accounts: {shop: {access: full, max_connections: 5}}}]",
 			wrong: "invite's grant cannot have max_connections",

@@ -173,7 +173,7 @@ func (a *applier) converge(ctx context.Context, plan Plan) error {
 				return bus.E(bus.Conflict, "the cluster's state keeps changing during apply, so it still "+
 					"doesn't match the file").WithHint("unibusctl audit list")
 			}
-			a.Infof("comparing the state with the file again has found more to do: %s", term.Pluralize(len(plan.Steps), "change"))
+			a.Infof("after comparing the state with the file again, apply found more to do: %s", term.Pluralize(len(plan.Steps), "change"))
 		case !isWorthRetrying(err), try >= maxApplyAttempts, ctx.Err() != nil:
 			return err
 		default: // the next plan shows whether the last step was made
@@ -339,12 +339,14 @@ func (a *applier) printPlan(p Plan) error {
 	case p.Incomplete != nil:
 		return p.Incomplete
 	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
-		return bus.E(bus.Conflict, "the state differs from the file in %s that apply cannot change", term.Pluralize(p.ManualFixes, "place")).
+		return bus.E(bus.Conflict, "the cluster differs from the file in %s. This command can't make those changes, so you must make "+
+			"them manually",
+			term.Pluralize(p.ManualFixes, "place")).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
 		return a.printNoChanges()
 	case a.Check && p.Obstacle != nil:
-		a.Infof("--yes would be refused: %v", p.Obstacle)
+		a.Infof("applying this file with --yes would be refused: %v", p.Obstacle)
 		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("%s", bus.ShellLiteral(p.Obstacle.Hint))
 	case a.Check && a.Prune:
 		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --prune --yes", a.Args)
@@ -520,7 +522,8 @@ func (a *applier) unconfirmedError() error {
 	if len(what) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "these changes are not confirmed, and another apply may not confirm them: %s", strings.Join(what, "; ")).
+	return bus.E(bus.Unavailable, "some nodes did not confirm the following changes, and rerunning apply may not be enough to fix that: %s",
+		strings.Join(what, "; ")).
 		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
 }
 
@@ -528,7 +531,8 @@ func (a *applier) unconfirmedError() error {
 // secrets that cannot be shown again.
 func (a *applier) reportFailure(err error) error {
 	if len(a.LostSecrets) > 0 {
-		a.Infof("WARNING: %s may exist, but nobody has its secret: see unibusctl invite withdraw, unibusctl hook renew",
+		a.Infof("WARNING: %s may have been created, but its secret was lost. Withdraw an invite with unibusctl invite withdraw, or renew a "+
+			"webhook with unibusctl hook renew",
 			strings.Join(a.LostSecrets, ", "))
 	}
 	if unconfirmed := a.unconfirmedError(); unconfirmed != nil {

@@ -50,9 +50,10 @@ func (a *applier) planAgain(ctx context.Context) (Plan, error) {
 		return plan, err
 	}
 	if errors.Is(err, errFileProblem) {
-		return plan, bus.E(bus.Conflict, "the file no longer fits the state: %s", strings.TrimPrefix(err.Error(), nothingChanged))
+		return plan, bus.E(bus.Conflict, "the cluster changed during apply, and "+
+			"the file can no longer be applied to it: %s", strings.TrimPrefix(err.Error(), nothingChanged))
 	}
-	return plan, fmt.Errorf("cannot compare the state with the file again: %w", err)
+	return plan, fmt.Errorf("cannot check whether the cluster now matches the file: %w", err)
 }
 
 func (a *applier) checkFollowUp(plan Plan) error {
@@ -86,7 +87,8 @@ func (a *applier) withdrawSecondInvites(ctx context.Context, s State) error {
 		_, _, err := a.cluster.WithdrawInvite(stepCtx, own.ID)
 		cancel()
 		if err != nil {
-			return fmt.Errorf("somebody else has created an invite like %s meanwhile: %w", describeOpenInvite(own), err)
+			return fmt.Errorf("somebody else created an invite like %s at the same time, and the duplicate could not be withdrawn: %w",
+				describeOpenInvite(own), err)
 		}
 		withdrawn = append(withdrawn, describeOpenInvite(own))
 		a.result.Joins = slices.DeleteFunc(a.result.Joins, func(j appliedJoin) bool { return j.Handle == own.Handle })
@@ -95,7 +97,7 @@ func (a *applier) withdrawSecondInvites(ctx context.Context, s State) error {
 	if len(withdrawn) == 0 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "somebody else has created the same invites meanwhile, so this run withdrew its duplicates: %s",
+	return bus.E(bus.Conflict, "somebody else created the same invites at the same time, so this run withdrew its duplicates: %s",
 		strings.Join(withdrawn, "; ")).WithHint("unibusctl invite list")
 }
 

@@ -282,7 +282,7 @@ func checkValues(n *yaml.Node, path []string) error {
 			name = name.Alias
 		}
 		if name.ShortTag() == "!!null" {
-			return fmt.Errorf("line %d: a name is missing before the colon; if somebody is called null, write \"null\"", n.Content[i].Line)
+			return fmt.Errorf("line %d: a name is missing before the colon; if the name really is null, put it in quotes: \"null\"", n.Content[i].Line)
 		}
 		at := append(slices.Clip(path), name.Value)
 		if name.ShortTag() == "!!merge" { // its values belong to this mapping

@@ -131,7 +131,7 @@ func (t Test) checkSubject() error {
 	case !wildcard.IsValid(t.Subject, isLiteral):
 		return fmt.Errorf("invalid test %.80q: it needs one subject, with * only as a whole token and > only as the last token", t.text)
 	case t.Queue != "" && !wildcard.IsValid(t.Queue, isLiteral):
-		return fmt.Errorf("invalid test %.80q: it needs the name of one queue group", t.text)
+		return fmt.Errorf("invalid test %.80q: the queue group must be a single valid name", t.text)
 	case t.Publish && strings.ContainsAny(t.Subject, "*>"):
 		return fmt.Errorf("invalid test %.80q: you can't publish to a wildcard, so use a literal subject", t.text)
 	}

@@ -43,13 +43,13 @@ func (f File) checkGeneratedKeys() error {
 		switch u := f.Users[h]; {
 		case !u.GenerateKey:
 		case u.Key != "":
-			return fmt.Errorf("%.40s: write key or generate_key, not both", h)
+			return fmt.Errorf("user %.40s: set either `key` or `generate_key`, not both", h)
 		case u.Machine == nil || !*u.Machine:
 			return fmt.Errorf("%.40s: generate_key needs machine: true, because the user would log in with a token, and admins can "+
 				"create those only for machine users", h)
 		case u.Role != "" && u.Role != bus.Member:
-			return fmt.Errorf("%.40s: generate_key is only for the role member, because the user would log in with a token, which the "+
-				"management API doesn't accept", h)
+			return fmt.Errorf("%.40s: generate_key is only for the role member. A user with a generated key logs in with a token, and "+
+				"tokens can't be used for administration", h)
 		}
 	}
 	return nil

@@ -21,11 +21,11 @@ func TestGenerateKey(t *testing.T) {
 		"half: {generate_key: true, machine: true}":                 "mark half as a machine; ",
 		"web: {machine: true}":                                      "invite web, member; ",
 		"web: {generate_key: true, machine: true, status: revoked}": "",
-		"bob: {generate_key: true, machine: true}":                  "error: bob exists already with their own key",
-		"host: {generate_key: true, machine: true}":                 "error: host exists already with their own key",
+		"bob: {generate_key: true, machine: true}":                  "error: bob already exists with their own key",
+		"host: {generate_key: true, machine: true}":                 "error: host already exists with their own key",
 		"gone: {generate_key: true, machine: true}":                 "error: gone is revoked permanently",
 		"web: {generate_key: true}":                                 "error: generate_key needs machine: true",
-		"web: {generate_key: true, machine: true, key: UA}":         "error: key or generate_key, not both",
+		"web: {generate_key: true, machine: true, key: UA}":         "error: `key` or `generate_key`, not both",
 		"web: {generate_key: true, machine: true, role: admin}":     "error: only for the role member",
 	} {
 		f, err := Parse(strings.NewReader("version: 3\nusers:\n  " + entry))

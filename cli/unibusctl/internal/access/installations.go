@@ -64,7 +64,8 @@ func (p *planner) planInstallations() {
 		moved := p.findMovedMachines(id)
 		for _, account := range p.file.Installations[id].Accounts {
 			if other, isTaken := owners[account]; isTaken && other != id {
-				p.addProblem("two installations have an account %.40s: run `unibusctl migrate plan` again for one of them with --rename OLD=NEW", account)
+				p.addProblem("two installations that you are migrating both have an account %.40s: run `unibusctl migrate plan` again for "+
+					"one of them with --rename OLD=NEW", account)
 			}
 			owners[account] = id
 			p.checkOtherUsers(account, moved)

@@ -550,12 +550,12 @@ func (p *planner) countAdmins() (n int) {
 // the users, would lose all access, unless Options.MaxLosingAccess allows that many.
 func (p *planner) checkLockout(people, adminsBefore int) {
 	if p.countAdmins() == 0 && adminsBefore > 0 {
-		p.addProblem("no admin would be left")
+		p.addProblem("no admin would be left after applying this file")
 		return
 	}
 	p.checkLossOfAccess(people)
 	if slices.ContainsFunc(p.Users, p.isPermanentAdmin) && len(p.permanentAdmins()) == 0 {
-		p.addProblem("the access of every admin would expire")
+		p.addProblem("the access of every admin would expire: at least one admin must have no expiry")
 	}
 }
 

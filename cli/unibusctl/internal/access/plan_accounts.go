@@ -104,14 +104,14 @@ func (p *planner) canHaveGrant(key grantKey) bool {
 	switch {
 	case entry.Status == bus.Revoked, !exists && p.noAccess[key.user]:
 	case u.Status == bus.Revoked:
-		p.addProblem("account %s names %s, who is revoked; to record that, write %s: {status: revoked} under users", key.account, key.user, key.user)
+		p.addProblem("account %s lists user %s, who is revoked; to record that, write %s: {status: revoked} under users", key.account, key.user, key.user)
 	case exists:
 		return true
 	case named || p.invited[key.user]:
 		p.awaitsInvitee = true
 		p.addNote("%s gets account %s when you apply the file after they have joined", key.user, key.account)
 	default:
-		p.addProblem("account %s names %.40s, who is not a user%s", key.account, key.user, p.suggestUser(key.user))
+		p.addProblem("account %s lists %.40s, who is not a user%s", key.account, key.user, p.suggestUser(key.user))
 	}
 	return false
 }

@@ -68,7 +68,7 @@ func TestDoctorsRoomIsLeftOut(t *testing.T) {
 }
 
 func TestTopicsOfALaterReaderAreExplained(t *testing.T) {
-	if _, err := parseMembership("writer until 2099-01-01 then reader, publish a"); err == nil || !strings.Contains(err.Error(), "also apply to the later role") {
+	if _, err := parseMembership("writer until 2099-01-01 then reader, publish a"); err == nil || !strings.Contains(err.Error(), "leave this member with publish patterns") {
 		t.Error(err)
 	}
 }

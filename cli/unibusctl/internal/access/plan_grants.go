@@ -30,7 +30,8 @@ func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded 
 	case err != nil:
 		return want, false, fmt.Errorf("then: %w", err)
 	case !endsBefore(want.ExpiresAt, next.ExpiresAt):
-		return want, false, errors.New("`then` requires `expires`, the time at which it takes effect, and its own expiry must be later than that")
+		return want, false, errors.New("`then` requires `expires`, which sets when the user switches to the second grant. The second " +
+			"grant must expire later than the first")
 	case hasEnded:
 		return next, nextHasEnded, nil
 	}

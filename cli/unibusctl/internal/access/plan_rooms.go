@@ -39,7 +39,7 @@ func (p *planner) planRoom(id bus.RoomID, want Room) {
 		p.addProblem("room %s has a retention but is not durable: write durable: true", id)
 		return
 	case !known && !owned:
-		p.addProblem("room %s names no owner: add NAME: owner to its members", id)
+		p.addProblem("room %s names no owner in the file: add `NAME: owner` to its members", id)
 		return
 	case !known && owner == "":
 		p.awaitsInvitee = true
@@ -298,7 +298,7 @@ func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
 			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", h, r.Room, have.topics)
 		}
 	case topicsDiffer && m.Status == bus.Present && (have.permanentRole() != "" || m.ByGroup):
-		p.addProblem("%s has a permanent role in room %s, so a temporary one cannot have other topics: leave the topics out, or first run %s",
+		p.addProblem("user %s has a permanent role in room %s, so a temporary one cannot have other topics: omit the topics, or first run %s",
 			h, r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
 	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
 		admit(want.role, want.until)

@@ -111,8 +111,8 @@ func (p *planner) planUser(h bus.Handle, want User) {
 		p.addProblem("%s is revoked permanently; to record that, write %s: {status: revoked}", h, h)
 		return
 	case known && want.GenerateKey && !IsGeneratedKey(have.SignPub):
-		p.addProblem("%s exists already with their own key, and generate_key is only for new machine users: choose another username, or "+
-			"to keep the existing user, write key: %s", h, have.SignPub.NKey())
+		p.addProblem("%s already exists with their own key, and generate_key is only for new machine users: choose another username, or to "+
+			"keep the existing user, write key: %s", h, have.SignPub.NKey())
 		return
 	case known && want.Key != "" && key != have.SignPub && p.handlesByKey[key] == h:
 		p.addProblem("the key of %s has been replaced; if %s shows that this was intended, write key: %s", h,

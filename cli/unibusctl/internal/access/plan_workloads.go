@@ -157,7 +157,7 @@ func (p *planner) planWorkloadLogin(h bus.Handle, name string, entry WorkloadLog
 		p.addProblem("%s: %v", subject, err)
 		return
 	case !isRegistered:
-		p.addProblem("%s names the issuer %s, which neither the file nor the cluster has%s", subject, want.Issuer, suggestName(want.Issuer, urls))
+		p.addProblem("%s uses issuer %s, which is not defined in the file or in the cluster%s", subject, want.Issuer, suggestName(want.Issuer, urls))
 		return
 	case !p.canHaveWorkloadLogin(h, subject, want.Account):
 		return
@@ -237,7 +237,7 @@ func (p *planner) canHaveWorkloadLogin(h bus.Handle, subject string, account bus
 	switch {
 	case p.file.Users[h].Status == bus.Revoked, !exists && p.noAccess[h]:
 	case !exists:
-		p.addProblem("%s needs a user with a key", subject)
+		p.addProblem("%s needs a user with a key: add `key` or `generate_key` to the user's entry", subject)
 	case !planned.User.Machine:
 		p.addProblem("%s needs machine: true, because only machine users can have workload logins", subject)
 	case hasGrant:

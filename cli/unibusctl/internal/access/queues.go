@@ -213,7 +213,7 @@ func (p *planner) checkQueueQuota(id bus.RoomID, kept map[string]bus.ConfiguredQ
 	isKnown := p.MaxQueues > 0 && p.UnreadQueues[id] == nil
 	if isKnown && total > max(len(kept), p.MaxQueues) {
 		p.block(bus.E(bus.Invalid, "room %s would have %d queues, but the limit is %d", id, total, p.MaxQueues).
-			WithHint("move some to another room, or let an operator raise UNIBUS_CONSUMER_LIMITS"))
+			WithHint("move some queues to another room, or ask an operator to raise UNIBUS_CONSUMER_LIMITS"))
 	}
 }
 
@@ -272,7 +272,8 @@ func (p *planner) checkRenamedQueue(id bus.RoomID, name string, entry Queue, wan
 		p.addRemarks(fmt.Sprintf("jobs that queue %s has finished run again, if the room still stores them: up to %d", old.Name, old.Deliveries))
 		p.markIrreversible()
 		if entry.From == "" {
-			p.block(bus.E(bus.Invalid, "queue %s of room %s would run the finished jobs of queue %s again", name, id, old.Name).
+			p.block(bus.E(bus.Invalid, "queue %s of room %s would run the finished jobs of queue %s again"+
+				", because a new queue starts from the room's oldest message", name, id, old.Name).
 				WithHint("keep the name %s; or write from: now to skip all stored jobs, or from: start to run them", old.Name))
 		}
 	}

@@ -75,7 +75,8 @@ func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 	for _, id := range slices.Sorted(maps.Keys(invite.Rooms)) {
 		m, err := parseMembership(invite.Rooms[id])
 		if err == nil && (m.until != nil || m.permanentRole() == "") {
-			err = errors.New("an invite can give only a role and topics; to limit its hosts' time, use expires or expires_after")
+			err = errors.New("an invite's room entry can set only a role and topics; to limit how long hosts have access, set expires or " +
+				"expires_after on the invite")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("room %.64s: %w", id, err)

@@ -197,11 +197,11 @@ func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
 	case exists && next.State != current.State:
 		p.addProblem("room %s has state: %t in its retention, which cannot be changed", have.Room, current.State)
 	case shrinks && next.State:
-		p.addProblem("room %s is a state room, and cannot shrink", have.Room)
+		p.addProblem("room %s is a state room (it keeps the latest value per topic), so its retention limits cannot shrink", have.Room)
 	case current.Jobs && !next.Jobs:
 		p.addProblem("room %s has jobs: true in its retention, which cannot be undone", have.Room)
 	case shrinks && next.Jobs:
-		p.addProblem("room %s is a job room, and cannot shrink", have.Room)
+		p.addProblem("room %s is a job room (it stores jobs for queues), so its retention limits cannot shrink", have.Room)
 	case next.Jobs && have.Encrypted:
 		p.addProblem("room %s is encrypted, and cannot be a job room", have.Room)
 	case next.Jobs && !current.Jobs && !p.checkLevel(stream.Level9, "job room "+string(have.Room)):

@@ -51,7 +51,7 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 		return bus.SSOSettings{Groups: []bus.SSOGroup{}}, nil
 	}
 	if s.Issuer == "" {
-		return out, bus.E(bus.Invalid, "issuer is missing: write the provider's URL, or none")
+		return out, bus.E(bus.Invalid, "sso.issuer is missing: set it to the identity provider's URL, or to none to turn off single sign-on")
 	}
 	signIn := bus.DefaultSignInTTL
 	if s.SignIn != "" {
@@ -109,7 +109,7 @@ func (f File) SSOSettings(have bus.SSOSettings) (bus.SSOSettings, error) {
 		return want, err
 	}
 	if want.Scopes != have.Scopes && want.Scopes != "" && !slices.Contains(strings.Fields(want.Scopes), "openid") {
-		return want, bus.E(bus.Invalid, "scopes are separated by spaces, and one of them must be openid")
+		return want, bus.E(bus.Invalid, "sso.scopes is invalid: separate the scopes with spaces, and one of them must be openid")
 	}
 	sameProvider := have.Issuer == want.Issuer && have.Client == want.Client
 	if _, stated := settingOrDefault(f, f.SSO.Previous, nil); !stated && sameProvider {

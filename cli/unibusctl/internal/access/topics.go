@@ -26,7 +26,7 @@ func (m *membership) parseTopics(s string) (err error) {
 			case len(w) > 1 && w[0] == "publish" && topics.Publish == nil:
 				topics.Publish, err = parsePatterns(w[1:])
 			default:
-				err = bus.E(bus.Invalid, "%.80q names no topics: write ROLE, subscribe PATTERN..., publish PATTERN... or ROLE, all topics",
+				err = bus.E(bus.Invalid, "invalid topic restriction %.80q: expected `ROLE, subscribe PATTERN..., publish PATTERN...` or `ROLE, all topics`",
 					strings.TrimSpace(clause))
 			}
 			if err != nil {
@@ -39,8 +39,8 @@ func (m *membership) parseTopics(s string) (err error) {
 		return err
 	}
 	if !m.afterwards.MayPublish() && len(topics.Publish) > 0 {
-		return bus.E(bus.Invalid, "the topic limits also apply to the later role, and a reader cannot publish: remove `then reader` or "+
-			"the publish patterns")
+		return bus.E(bus.Invalid, "`then reader` would leave this member with publish patterns, but a reader cannot publish. Remove "+
+			"either `then reader` or the publish patterns")
 	}
 	return topics.Validate(m.afterwards)
 }

@@ -55,7 +55,7 @@ func TestPlanOfWorkloads(t *testing.T) {
 		"pull requests": {nil, login("sub: 'repo:a/b:ref:main', repository_id: 7"), Options{}, "...pull requests may log in too: name event_name"},
 		"another URL":   {nil, "issuers: {prod: {url: 'https://other.example'}}", Options{}, "...its URL must stay"},
 		"no grant":      {nil, "accounts: {shop: {}}\n" + login("sub: a"), pruneAll, "...needs a grant"},
-		"no issuer":     {fresh, account + login("sub: a"), Options{}, "...which neither the file nor the cluster has"},
+		"no issuer":     {fresh, account + login("sub: a"), Options{}, "...which is not defined in the file or in the cluster"},
 		"anybody":       {nil, login("ref: main"), Options{}, "...anybody with a token"},
 		"a name":        {nil, login("sub: 'repo:a/b:pull_request'"), Options{}, "...a stranger could get"},
 		"no value":      {nil, login("sub: a, ref: "), Options{}, "...ref has no value"},

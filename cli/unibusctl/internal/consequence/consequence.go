@@ -89,7 +89,7 @@ func describeEnded(when string, ended bus.Credentials) (notes []Note) {
 func describeStillEnded(logins []bus.WorkloadInfo) (notes []Note) {
 	for _, w := range logins {
 		notes = append(notes, Note{
-			Text:      fmt.Sprintf("the %s ended with the earlier grant, and its tokens stay refused. To create it again, see", w),
+			Text:      fmt.Sprintf("the %s ended with the earlier grant, so its tokens are still rejected. To create it again, see", w),
 			Command:   bus.Command("unibusctl workload show %s %s", w.Handle, w.Name),
 			IsWarning: true,
 		})
@@ -111,27 +111,27 @@ func describeLeft(left bus.Credentials) (notes []Note) {
 		notes = append(notes, Note{Text: fmt.Sprintf(format, args...), Command: command, IsWarning: true})
 	}
 	for _, u := range left.Keys {
-		warn(ReplaceCommand(u), "they have created the key of the machine %s (%s), which stays valid. Replace it", u.Handle, u.Role)
+		warn(ReplaceCommand(u), "this user created the key of machine user %s (%s), which stays valid. Replace it", u.Handle, u.Role)
 	}
 	for _, t := range left.Tokens {
-		warn(bus.Command("unibusctl token revoke %s", t.ID), "they have seen the %s, which stays valid. Replace it, then revoke it", nameToken(t))
+		warn(bus.Command("unibusctl token revoke %s", t.ID), "this user has seen the %s, which stays valid. Replace it, then revoke it", nameToken(t))
 	}
 	for _, w := range left.Workloads {
-		warn(bus.Command("unibusctl workload show %s %s", w.Handle, w.Name), "they have created the %s, which stays valid. Check "+
-			"who can log in with it", w)
+		warn(bus.Command("unibusctl workload show %s %s", w.Handle, w.Name), "this user created the %s, which stays valid. Check who can log "+
+			"in with it", w)
 	}
 	for _, name := range left.Issuers {
-		warn(bus.Command("unibusctl issuer show %s", name), "they have set up issuer %s, which stays valid. Check its URL and keys", name)
+		warn(bus.Command("unibusctl issuer show %s", name), "this user set up issuer %s, which stays valid. Check its URL and keys", name)
 	}
 	for _, h := range left.Hooks {
 		kind := "hook"
 		if h.Reads {
 			kind = "read token"
 		}
-		warn(renewHookCommand(h), "they have seen the secret of %s %s of room %s, which stays valid. Replace it", kind, h.Name, h.Room)
+		warn(renewHookCommand(h), "this user has seen the secret of %s %s of room %s, which stays valid. Replace it", kind, h.Name, h.Room)
 	}
 	for _, i := range left.Invites {
-		warn(renewInviteCommand(i), "they may know the token of invite %s, which another admin has taken over. Replace it", i.ID)
+		warn(renewInviteCommand(i), "this user may know the token of invite %s, which another admin has taken over. Replace it", i.ID)
 	}
 	return notes
 }

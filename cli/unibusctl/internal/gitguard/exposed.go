@@ -79,7 +79,7 @@ func mayHoldSecret(p Path) bool {
 
 func describeFailure(ctx context.Context, err error) string {
 	if ctx.Err() != nil {
-		return "it has not answered within " + gitTimeout.String()
+		return "git has not answered within " + gitTimeout.String()
 	}
 	if exit, hasRun := errors.AsType[*exec.ExitError](err); hasRun && len(exit.Stderr) > 0 {
 		first, _, _ := strings.Cut(string(exit.Stderr), "\n")

@@ -112,7 +112,7 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	}
 	path = filepath.Join(dir, "context", name+".json")
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return "", "", fmt.Errorf("cannot create the directory of contexts: %w", err)
+		return "", "", fmt.Errorf("cannot create the directory for nats CLI contexts: %w", err)
 	}
 	if err := term.WriteFile(path, append(value, '\n'), 0o600, true); err != nil {
 		return "", "", err
@@ -166,7 +166,7 @@ var nonAlphanumericPattern = regexp.MustCompile(`[^A-Za-z0-9]+`)
 // ParseContextName returns s if it is a valid name for a nats CLI context, and a usage error otherwise.
 func ParseContextName(s string) (string, error) {
 	if !contextNamePattern.MatchString(s) {
-		return "", term.Usagef("context name %s is refused: use a-z A-Z 0-9 _ -", term.Quote(s))
+		return "", term.Usagef("invalid context name %s: use only letters, digits, underscores and dashes", term.Quote(s))
 	}
 	return s, nil
 }

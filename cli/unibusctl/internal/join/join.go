@@ -111,12 +111,12 @@ func (s *Session) FindProfile(name, file string) error {
 		p = existing // with its key, which may be registered after all
 		p.Invite = invite
 	case err == nil && existing.Invite != invite:
-		return bus.E(bus.Conflict, "profile %s is there already",
+		return bus.E(bus.Conflict, "cannot save the connection settings under this name: profile %s is there already",
 			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
 	case err == nil:
 		p = existing
 		if file != "" && file != p.Identity {
-			return bus.E(bus.Conflict, "profile %s has redeemed this invite, with the key %s", p.Name,
+			return bus.E(bus.Conflict, "this invite was already used by profile %s, with the key file %s", p.Name,
 				p.Identity).WithHint("the same command without --out")
 		}
 	case bus.CodeOf(err) != bus.NotFound:
@@ -145,7 +145,7 @@ func (s *Session) CheckCA() error {
 	if pin == "" {
 		if s.CA == "" {
 			return &term.UsageError{
-				Problem: "the CA is not known: set --ca FILE, or --ca-pin HEX as unibusctl invite create prints it",
+				Problem: "the CA is not known, so the server can't be verified: set --ca FILE, or --ca-pin HEX with the fingerprint from your invite",
 				Next:    "ask the person who invited you for the whole command",
 				Kind:    term.MissingProfile,
 			}
@@ -160,7 +160,8 @@ func (s *Session) CheckCA() error {
 		return term.Usagef("--ca-pin is not a SHA-256 fingerprint in hex")
 	}
 	if s.CA != "" && !containsOnlyCert(s.CA, pin) {
-		return bus.E(bus.Invalid, "%s is not the CA with the fingerprint %s, or contains other certificates too", s.CA, pin).WithHint("leave --ca out")
+		return bus.E(bus.Invalid, "file %s is not the CA with the fingerprint %s, or contains other certificates too",
+			s.CA, pin).WithHint("the same command without --ca")
 	}
 	if s.CA == "" && !containsOnlyCert(s.Profile.CA, pin) {
 		s.CAFingerprint = pin
@@ -191,7 +192,7 @@ func (s *Session) SaveCA(ctx context.Context) error {
 	if s.CA != "" {
 		data, err := bus.ReadCA(s.CA)
 		if err != nil {
-			return bus.E(bus.Invalid, "the CA cannot be read: %w", err)
+			return bus.E(bus.Invalid, "the CA file cannot be read: %w", err)
 		}
 		return s.writeCA(data)
 	}
@@ -235,7 +236,7 @@ func (s *Session) writeCA(data []byte) error {
 	if existing, err := bus.ReadText(s.Profile.CA); err == nil && !bytes.Equal(existing, data) &&
 		filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) {
 		if _, err := client.OpenProfile(s.Getenv, s.Profile.Dir); err != nil {
-			return bus.E(bus.Conflict, "%s exists already, and is not the CA of this cluster",
+			return bus.E(bus.Conflict, "file %s already exists, and is not the CA of this cluster",
 				s.Profile.CA).WithHint("--profile DIR, with another directory")
 		}
 	}
@@ -303,8 +304,8 @@ func findPinnedCA(shown []*x509.Certificate, u *url.URL, pin string, now time.Ti
 			return nil, why.WithHint("check this host's clock. If it is correct, tell the person who invited you")
 		}
 		if err != nil {
-			return nil, bus.E(bus.Unauthenticated, "%s shows the right CA, but that CA has not signed its certificate: %w", u.Host, err).
-				WithHint("do not join: another server may pretend to be unibus. Tell the person who invited you")
+			return nil, bus.E(bus.Unauthenticated, "server %s presented the expected CA, but that CA has not signed its certificate: %w", u.Host, err).
+				WithHint("do not join: another server may be impersonating the cluster. Tell the person who invited you")
 		}
 		return cert, nil
 	}
@@ -340,7 +341,7 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 		if s.NewKey && s.hasTemporaryProfile() {
 			_ = os.RemoveAll(s.Profile.Dir) // the key was never registered
 		}
-		return r, bus.E(bus.Unauthenticated, "the invite is not accepted: it is mistyped, used, expired or withdrawn").
+		return r, bus.E(bus.Unauthenticated, "the invite is not accepted: it may be mistyped, already used, expired or withdrawn").
 			WithHint("ask the person who invited you for a new one. If it is a reusable invite, an admin can run invite renew")
 	}
 	if err == nil {
@@ -362,15 +363,16 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	c.SetUserUnlessInAccount(r.User.UserInfo, r.User.Grants...)
 	// unibusctl and Go programs need no context
 	if r.Context, r.ContextFile, err = c.Write(s.Console, string(r.User.Handle), s.Context, s.SelectContext); err != nil {
-		s.Infof("WARNING: the stock nats CLI gets no context: %v", err)
+		s.Infof("WARNING: the nats CLI gets no context, because it couldn't be written: %v", err)
 	}
 	isDefault := func(g bus.GrantInfo) bool { return g.Default }
 	if account := r.User.DefaultAccount; connectErr != nil && account != "" && !slices.ContainsFunc(r.User.Grants, isDefault) {
-		return bus.E(bus.Forbidden, "%s is registered, but its grant for the default account %s has ended", r.User.Handle, account).
+		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because it no longer has access to its default account %s",
+			r.User.Handle, account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s", account, r.User.Handle)
 	}
 	if err := connectErr; err != nil {
-		return bus.E(bus.Unavailable, "%s is registered, but cannot connect to NATS yet: %w", r.User.Handle, err).
+		return bus.E(bus.Unavailable, "user %s is registered, but cannot connect to NATS yet: %w", r.User.Handle, err).
 			WithHint("repeat the command. If it fails again, ask the person who invited you whether a firewall blocks %s, or for the right --nats-url", nodes.WithoutUserinfo(s.NATSURL))
 	}
 	r.Server = server

@@ -63,7 +63,7 @@ func (s *Session) FindSSOProfile(name, file string) error {
 	}
 	switch existing, err := client.OpenProfile(s.Getenv, dir); {
 	case err == nil && !sharesURL(existing.APIURLs, urls):
-		return bus.E(bus.Conflict, "profile %s is there already, for another cluster",
+		return bus.E(bus.Conflict, "cannot save the connection settings under this name: profile %s is there already, for another cluster",
 			p.Name).WithHint("%s ... --profile NAME, with another name", bus.ShellLiteral(s.Command))
 	case err == nil:
 		p = existing
@@ -171,7 +171,7 @@ func (a *Authorization) dropGuessedScope() bool {
 
 // waitForRedirect opens the login page, and returns the parameters of the address at which the browser ends.
 func (s *Session) waitForRedirect(ctx context.Context, page string, callbacks <-chan url.Values) (url.Values, error) {
-	s.Infof("sign in with single sign-on, on this machine or another one:")
+	s.Infof("to sign in with single sign-on, open this link on any machine:")
 	s.Infof("%s", page)
 	s.Infof("if you sign in on another machine, the browser is redirected to a page that fails to load. This is expected: " +
 		"paste the address of that page here")
@@ -207,13 +207,13 @@ func (s *Session) readPastedRedirects(ctx context.Context, state string, callbac
 // checkRedirect returns an error unless the provider's redirect has an authorization code.
 func (s *Session) checkRedirect(response url.Values, p client.Provider) error {
 	if by := response.Get("iss"); by != "" && by != p.Issuer {
-		return bus.E(bus.Unauthenticated, "the sign-in response came from another provider than the configured one: %.100q",
+		return bus.E(bus.Unauthenticated, "the sign-in response came from an identity provider other than the configured one: %.100q",
 			by).WithHint("%s", bus.ShellLiteral(s.Command))
 	}
 	if response.Get("code") != "" {
 		return nil
 	}
-	refusal := bus.E(bus.Unauthenticated, "the identity provider refuses: %.200q",
+	refusal := bus.E(bus.Unauthenticated, "the identity provider rejected the sign-in: %.200q",
 		cmp.Or(response.Get("error_description"), response.Get("error"), "no reason"))
 	switch response.Get("error") {
 	case "invalid_scope":
@@ -291,7 +291,7 @@ func (s *Session) openBrowser(ctx context.Context, page string) {
 	browser := exec.CommandContext(context.WithoutCancel(ctx), program[0], append(program[1:], page)...)
 	term.SetProcessGroup(browser)
 	if err := browser.Start(); err != nil {
-		s.Infof("no browser was started: %v", err)
+		s.Infof("could not open a browser: %v", err)
 		return
 	}
 	go func() { _ = browser.Wait() }()
@@ -308,7 +308,7 @@ func (s *Session) SignIn(ctx context.Context, api *client.Client, auth Authoriza
 	}
 	r.Change, err = api.SignIn(ctx, in)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Unauthenticated && e.Hint == "" {
-		return r, bus.E(bus.Unauthenticated, "the nodes do not accept the provider's token").
+		return r, bus.E(bus.Unauthenticated, "the cluster rejected the token from your identity provider").
 			WithHint("%s; if it fails again, ask an admin to run unibusctl sso test, or journalctl -u unibus-membership",
 				bus.ShellLiteral(s.Command))
 	}

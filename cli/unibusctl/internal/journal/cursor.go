@@ -47,7 +47,7 @@ func (j *Journal) loadCursor() error {
 	}
 	if number := strings.TrimSpace(string(text)); number != "" {
 		if j.lastSeq, err = strconv.ParseUint(number, 10, 64); err != nil {
-			return fmt.Errorf("%s contains no sequence number: %w", j.cursorFile.Name(), err)
+			return fmt.Errorf("the export's progress file %s contains no sequence number: %w", j.cursorFile.Name(), err)
 		}
 	}
 	info, err := j.cursorFile.Stat()

@@ -44,7 +44,7 @@ func Decode(file io.Reader) (io.Reader, error) {
 	}
 	const cursorDigits = 20 // a cursor file has a padded sequence number and a line break
 	if head, _ := in.Peek(cursorDigits + 1); len(head) > cursorDigits && len(bytes.Trim(head[:cursorDigits], "0123456789")) == 0 {
-		return nil, errors.New("it isn't an audit log, but the file in which an export saves its progress: specify only the exported files")
+		return nil, errors.New("this is an export's progress file, not an audit log: specify only the exported log files")
 	}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 2*maxMessageBytes)

@@ -201,8 +201,8 @@ func TestExportWaitsForALaggingServer(t *testing.T) {
 func TestExportReportsGapsEvenWhenQuiet(t *testing.T) {
 	log := makeAuditLog(time.Now(), 9)
 	for want, later := range map[string][]bus.AuditBlock{
-		"has dropped entries after sequence 3": log[5:],
-		"did not deliver sequence 6":           slices.Delete(slices.Clone(log), 5, 6),
+		"entries after sequence 3 were dropped": log[5:],
+		"did not deliver sequence 6":            slices.Delete(slices.Clone(log), 5, 6),
 	} {
 		file := filepath.Join(t.TempDir(), "audit.jsonl")
 		mustExport(t, file, log[:3])
@@ -258,7 +258,7 @@ func TestDecodeHandlesCompressionAndEncodings(t *testing.T) {
 		"a blank line within": {text + "\n" + text, text + "\n" + text},
 		"gzip, cut off":       {zipped.String()[:zipped.Len()-9], "unexpected EOF"},
 		"xz":                  {"\xfd7zXZ\x00", "only gzip compression is supported: unpack it with xzcat"},
-		"the cursor":          {"00000000000000000012\n", "it isn't an audit log, but the file in which an export saves its progress: specify only the exported files"},
+		"the cursor":          {"00000000000000000012\n", "this is an export's progress file, not an audit log: specify only the exported log files"},
 	} {
 		var got []byte
 		lines, err := Decode(strings.NewReader(c.file))

@@ -107,7 +107,7 @@ func (j *Journal) lockCursor(ctx context.Context, c *term.Console, name string) 
 }
 
 func writeError(path string, err error) error {
-	return bus.E(bus.Invalid, "%s cannot be written: %w", path, err)
+	return bus.E(bus.Invalid, "export file %s cannot be written: %w", path, err)
 }
 
 // Close closes the export and cursor files. No partial message is left behind.
@@ -148,14 +148,14 @@ func (j *Journal) write(blocks []bus.AuditBlock) error {
 			return writeError(j.path, err)
 		}
 	} else if err := j.appendToFile(lines); err != nil {
-		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.path, err).WithHint("df -h %s", filepath.Dir(j.path))
+		return bus.E(bus.Unavailable, "export file %s cannot be written: %w", j.path, err).WithHint("df -h %s", filepath.Dir(j.path))
 	}
 	j.lastSeq = blocks[len(blocks)-1].Seq
 	j.lastFingerprint = fingerprint(lines)
 	j.lastWrittenAt = time.Now()
 	j.needsRestartLine = false
 	if err := j.saveCursor(); err != nil {
-		return bus.E(bus.Unavailable, "%s cannot be written: %w", j.cursorFile.Name(), err).WithHint("df -h %s",
+		return bus.E(bus.Unavailable, "the export's progress file %s cannot be written: %w", j.cursorFile.Name(), err).WithHint("df -h %s",
 			filepath.Dir(j.cursorFile.Name()))
 	}
 	return nil
@@ -216,8 +216,8 @@ func (j *Journal) Follow(ctx context.Context, c *term.Console, fetch Source, onc
 			continue
 		}
 		if once && j.restarted {
-			return bus.E(bus.Conflict, "the cluster has lost the audit log that was exported so far; entries from its new "+
-				"log were appended to %s", j.path).
+			return bus.E(bus.Conflict, "the cluster's audit log was replaced since the last export; entries from the new log were appended to %s",
+				j.path).
 				WithHint("unibusctl audit list --action cluster.restore; the next run continues normally")
 		}
 		if once {
@@ -256,11 +256,11 @@ func (j *Journal) exportBatch(ctx context.Context, c *term.Console, fetch Source
 			return true, nil
 		case min(batch.Last, check.Last) < j.lastSeq:
 			return false, bus.E(bus.Conflict,
-				"the audit log ends with sequence %d, but %s already reaches %d. Either the cluster has lost a part of its audit log, or "+
+				"the audit log ends with sequence %d, but export file %s already goes up to %d. Either the cluster has lost a part of its audit log, or "+
 					"a node is lagging. The export will continue once newer entries are available", batch.Last, j.path, j.lastSeq).
 				WithHint("unibusctl audit verify")
 		case check.First > j.lastSeq+1 && batch.Blocks[0].Seq > j.lastSeq+1:
-			c.WarnAlways("the audit log has dropped entries after sequence %d before they were exported: %s has a gap before %d", j.lastSeq,
+			c.WarnAlways("audit entries after sequence %d were dropped before they could be exported, so file %s has a gap before %d", j.lastSeq,
 				j.path, batch.Blocks[0].Seq)
 			j.resumedAtSeq = batch.Blocks[0].Seq
 		}
@@ -315,7 +315,7 @@ func (j *Journal) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
 	for _, b := range blocks {
 		head := parseBlockHeader(b)
 		if head.PrevSeq > max(j.lastSeqByWriter[b.Subject], j.resumedAtSeq) {
-			c.WarnAlways("the cluster did not deliver sequence %d of the audit log: %s has a gap before %d. Check the replicas with: "+
+			c.WarnAlways("the cluster did not deliver sequence %d of the audit log, so export file %s has a gap before %d. Check the replicas with: "+
 				"unibusctl cluster check --deep",
 				head.PrevSeq, j.path, b.Seq)
 		}

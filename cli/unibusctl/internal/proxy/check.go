@@ -21,7 +21,7 @@ type Health struct {
 func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	socket, err := new(net.Dialer).DialContext(ctx, "tcp", address.String())
 	if err != nil {
-		return Health{}, errors.New("nothing listens there")
+		return Health{}, errors.New("nothing listens on that address")
 	}
 	closeSocket := func() { _ = socket.Close() }
 	defer closeSocket()
@@ -30,7 +30,7 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	greeting, err := readGreeting(in)
 	switch {
 	case isClosed(err):
-		return Health{}, errors.New("it reaches no node, cannot log in, or cannot read its files: see its log")
+		return Health{}, errors.New("the proxy closed the connection, because it reaches no node, cannot log in, or cannot read its files: see its log")
 	case err != nil, greeting.Nonce != proxyNonce:
 		return Health{}, errors.New("another program is using this port")
 	case greeting.TLSRequired:
@@ -38,7 +38,7 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	}
 	facts, err := sendConnect(socket, in, formatConnect(programOptions{Name: checkName}, loginFields{}))
 	if err != nil {
-		return Health{}, errors.New("it cannot log in: see its log")
+		return Health{}, errors.New("the proxy cannot log in to the cluster: see its log")
 	}
 	account, isApp := bus.AppAccountOf(facts.Account)
 	if !isApp {

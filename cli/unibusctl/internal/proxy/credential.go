@@ -64,7 +64,7 @@ func (l Login) load() (c credential, err error) {
 
 func parseCredential(text []byte) (*sig.Identity, client.Profile, error) {
 	if _, err := parseToken(text); err == nil {
-		return nil, client.Profile{}, errors.New("this is a token, which belongs in --token-file")
+		return nil, client.Profile{}, errors.New("the file contains a token rather than a credential: pass it with --token-file")
 	}
 	parsed, err := client.ParseCredential(text)
 	if err != nil {
@@ -79,11 +79,11 @@ func parseToken(text []byte) (string, error) {
 	_, isLoginToken := bus.LoginTokenID(token)
 	switch {
 	case token == "":
-		return "", errors.New("the file is empty")
+		return "", errors.New("the file is empty, but should contain a token")
 	case bus.ContainsCredential(token):
-		return "", errors.New("this is a credential, which belongs in --credential")
+		return "", errors.New("the file contains a credential rather than a token: pass it with --credential")
 	case !isLoginToken && !bus.IsWorkloadToken(token):
-		return "", errors.New("this is neither a login token nor a platform's token")
+		return "", errors.New("the file contains neither a login token nor a platform's token (a JWT, such as from Kubernetes)")
 	case len(token) > bus.MaxWorkloadTokenSize:
 		return "", fmt.Errorf("the token is %d bytes long, but at most %d are allowed", len(token), bus.MaxWorkloadTokenSize)
 	}
@@ -98,7 +98,7 @@ func parseNodeURLs(urls []string) (addresses []string, err error) {
 		u, err := url.Parse(text)
 		isNATS := err == nil && (u.Scheme == "tls" || u.Scheme == "nats")
 		if !isNATS || u.Hostname() == "" || u.Port() == "" {
-			return nil, bus.E(bus.Invalid, "%s is not the NATS port of a node", bus.RedactSecrets(text)).WithHint("--nats-url tls://HOST:4250,...")
+			return nil, bus.E(bus.Invalid, "address %s is not the NATS port of a node", bus.RedactSecrets(text)).WithHint("--nats-url tls://HOST:4250,...")
 		}
 		addresses = append(addresses, net.JoinHostPort(u.Hostname(), u.Port()))
 	}
@@ -108,7 +108,8 @@ func parseNodeURLs(urls []string) (addresses []string, err error) {
 	return addresses, nil
 }
 
-var errNoNonce = errors.New("the server asked the proxy to sign data that is not a nonce")
+var errNoNonce = errors.New("the proxy refused to sign the server's login challenge, because it is not a nonce in the standard " +
+	"format")
 
 // prove returns the login for a node that has sent nonce.
 func (c credential) prove(nonce string) (loginFields, error) {

@@ -93,7 +93,7 @@ func TestProxyTrustsOnlyWhatANodeProves(t *testing.T) {
 		"right":               {fakeNode{own, greeting, "APP_shop"}, true, true, "The login works"},
 		"foreign certificate": {fakeNode{foreign, greeting, "APP_shop"}, false, false, "certificate"},
 		"request as nonce":    {fakeNode{own, `INFO {"nonce":"POST /v1/users"}` + "\r\n", "APP_shop"}, false, false, "not a nonce"},
-		"rooms":               {fakeNode{own, greeting, "BUS"}, true, false, `but to "BUS"`},
+		"rooms":               {fakeNode{own, greeting, "BUS"}, true, false, `assigned it to "BUS"`},
 		"account before TLS":  {fakeNode{own, greeting + inShop, "BUS"}, true, false, "cannot log in"},
 	} {
 		t.Run(name, func(t *testing.T) {

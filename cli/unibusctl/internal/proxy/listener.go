@@ -107,7 +107,7 @@ func (l Listener) loadTLS() (*tls.Config, error) {
 	defer clear(key)
 	pair, err := tls.X509KeyPair(certificate, key)
 	if err != nil {
-		return nil, fmt.Errorf("%s and %s: %w", l.CertFile, l.KeyFile, err)
+		return nil, fmt.Errorf("cannot load TLS certificate %s and key %s: %w", l.CertFile, l.KeyFile, err)
 	}
 	config := &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12, SessionTicketsDisabled: true}
 	if !l.checksClients() {

@@ -73,7 +73,7 @@ func (l *limitedLog) admitWarning(kind warningKind, text string) bool {
 func (l *limitedLog) reportLogin(node *nodeConn, err error) {
 	switch {
 	case err != nil:
-		l.warn(loginErrors, "cannot log in: %v", err)
+		l.warn(loginErrors, "the proxy cannot log in: %v", err)
 	case node.facts.Account == sys.SuspendedAccount:
 		l.warn(loginErrors, "%v", errSuspended)
 	case l.admitSuccess():

@@ -24,8 +24,9 @@ const (
 )
 
 var (
-	errLoginClosed = errors.New("it has closed the login connection. Nodes do this without a quorum, " +
-		"at a limit of connections or logins, or when a token can't be verified yet. An admin can find the cause with: " +
+	errLoginClosed = errors.New("the node didn't accept the proxy: it has closed the login connection. " +
+		"The node may be without a quorum, at a limit of connections or logins, or not yet able to verify the token. " +
+		"An admin can find the cause with: " +
 		"unibusctl conn problems")
 	errLoginTimeout = errors.New("the login timed out: check the auth services with unibusctl status")
 	errSuspended    = errors.New("the proxy's user is suspended, so applications can't publish or receive messages")
@@ -83,7 +84,7 @@ func checkAccount(natsAccount string, wanted bus.AppAccount) error {
 	if natsAccount == wanted.NATSAccount() || natsAccount == sys.SuspendedAccount {
 		return nil
 	}
-	return fmt.Errorf("the node did not assign this login to account %s, but to %q", wanted, natsAccount)
+	return fmt.Errorf("the proxy expected to log in to account %s, but the node assigned it to %q", wanted, natsAccount)
 }
 
 // sendConnect logs in, and returns the INFO with which a server follows its first PONG.

@@ -16,7 +16,7 @@ func (p *Proxy) openPorts(ctx context.Context) error {
 		port, err := openPort(ctx, address)
 		if err != nil {
 			p.closePorts()
-			return bus.E(bus.Conflict, "%w", err).WithHint("stop the nats-server or proxy that has this port, or choose another with --listen")
+			return bus.E(bus.Conflict, "%w", err).WithHint("stop the nats-server or proxy that is using this port, or choose another with --listen")
 		}
 		p.ports = append(p.ports, port)
 	}

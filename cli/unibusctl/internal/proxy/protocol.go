@@ -27,8 +27,8 @@ type protocolError string
 func (e protocolError) Error() string { return string(e) }
 
 const (
-	errHTTP        protocolError = "it sent an HTTP request instead of NATS, possibly from a web page"
-	errNotNATS     protocolError = "it sent a line that is not a NATS operation"
+	errHTTP        protocolError = "the client sent an HTTP request instead of NATS, possibly from a web page"
+	errNotNATS     protocolError = "the peer sent a line that is not a NATS operation"
 	errLongLine    protocolError = "it has sent a line of more than 8 KiB"
 	errLargeUpdate protocolError = "it sent a stream update of more than 4 MiB, which is too large for --replicas"
 	errBadConnect  protocolError = "it has sent a CONNECT that cannot be read"

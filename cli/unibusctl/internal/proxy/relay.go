@@ -47,7 +47,7 @@ type sink struct {
 	hasEnded bool // within a message, which anything further would become part of
 }
 
-var errWrite = errors.New("cannot write")
+var errWrite = errors.New("cannot write to the connection")
 
 func newBufferPool() *sync.Pool { return &sync.Pool{New: func() any { return new([]byte) }} }
 

@@ -143,7 +143,8 @@ func (r *raiser) rewrite(call request) []byte {
 		return call.formatWith(call.body())
 	}
 	if !r.remember(call, &fallback{operation: call.formatWith(second), stream: call.stream, isForConsumer: call.isForConsumer, log: r.log}) {
-		r.log.warn(replicaErrors, "a request for stream %.100q has passed unchanged, because too many wait for their response", call.stream)
+		r.log.warn(replicaErrors, "the proxy did not adjust the replica count in a request for stream %.100q, "+
+			"because too many requests are waiting for a response", call.stream)
 		return call.formatWith(call.body())
 	}
 	return call.formatWith(first)
@@ -225,9 +226,11 @@ func (r *raiser) judge(line []byte, refused *refusal) (isHidden bool, operations
 
 func (f *fallback) report() {
 	if f.isForConsumer {
-		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream, because one was refused", f.stream)
+		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream (the same count), "+
+			"because the server rejected a single-replica consumer", f.stream)
 		return
 	}
-	f.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused: %.200s (%d); see unibusctl help proxy",
+	f.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused by the server: %.200s (%d); "+
+		"see unibusctl help proxy",
 		f.stream, f.cause.Description, f.cause.Code)
 }

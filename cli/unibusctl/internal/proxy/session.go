@@ -77,7 +77,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 	s.filter = nodeFilter{
 		info:      s.infoWith(node.facts),
 		wantsInfo: s.options.Protocol > 0,
-		onError:   func(e serverError) { s.proxy.log.warn(nodeErrors, "%s reports: %.300s", s.link.address, e) },
+		onError:   func(e serverError) { s.proxy.log.warn(nodeErrors, "node %s reports: %.300s", s.link.address, e) },
 	}
 	if s.proxy.options.RaisesReplicas {
 		s.raiser = newRaiser(s.proxy.log)
@@ -116,7 +116,7 @@ func (s *session) relayLink(ctx context.Context, l *link) {
 	wasEndedHere := s.hasLeft.Load() || errors.Is(err, net.ErrClosed)
 	switch {
 	case errors.As(err, new(protocolError)):
-		s.proxy.log.warn(nodeErrors, "closed a connection to %s: %v", l.address, err)
+		s.proxy.log.warn(nodeErrors, "closed a connection to node %s: %v", l.address, err)
 	case !wasAnnounced && !wasEndedHere:
 		s.proxy.brokeAt.Store(new(time.Now()))
 	}

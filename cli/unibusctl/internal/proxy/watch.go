@@ -96,11 +96,11 @@ func (s *session) watch(ctx context.Context, l *link) {
 func (s *session) leaveIfFrozen(ctx context.Context, l *link) {
 	steps := l.in.steps.Load()
 	if s.proxy.nodes.isFrozen(ctx, l.nodeConn, s.proxy.login) && l.in.steps.Load() == steps {
-		s.leave(l, "it does not respond, and another node does")
+		s.leave(l, "this node does not respond, but another node does")
 	}
 }
 
 func (s *session) leave(l *link, why string) {
-	s.proxy.log.warn(nodeErrors, "left %s: %s", l.address, why)
+	s.proxy.log.warn(nodeErrors, "disconnected from node %s: %s", l.address, why)
 	l.close()
 }

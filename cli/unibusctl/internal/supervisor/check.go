@@ -26,7 +26,7 @@ const checkTimeout = 10 * time.Second
 func (s *Supervisor) Check(ctx context.Context, line string, environ []string) error {
 	c := checker{Supervisor: s, environ: environ}
 	if _, err := os.Stat(shell); errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("there is no %s", shell)
+		return fmt.Errorf("the shell %s was not found", shell)
 	}
 	// Only a syntax error gives exit code 2. Any other failure is a fault of the machine, and not of the command.
 	complaint, ok, err := c.ask(ctx, shell+" -n -c "+quote(line)+" 2>&1 || exit $(($? == 2 ? 1 : 3))")

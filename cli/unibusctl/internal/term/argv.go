@@ -125,7 +125,7 @@ func (l *commandLine) pasteErrorHint(words ...string) string {
 	for _, w := range words {
 		switch {
 		case l.restoreFlagHyphens(w) != "":
-			return ": " + Quote(w) + " begins with a dash, and not with two hyphens: " + l.restoreFlagHyphens(w)
+			return ": " + Quote(w) + " begins with a typographic dash instead of two hyphens: " + l.restoreFlagHyphens(w)
 		case strings.ContainsAny(w, "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"):
 			return ": a shell takes only \" and ' for quotes, not those in " + Quote(w)
 		case strings.ContainsAny(w, "\u00a0\u202f\u2007\u200b\ufeff"):

@@ -42,7 +42,7 @@ func printCompletions(ctx context.Context, c *Console, root *cli.Command, words 
 	done := words[:len(words)-1]
 	partial := words[len(words)-1]
 	if slices.Contains(done, "--") { // shells ignore this error; it is for a user whose message text ends with the flag
-		return Usagef("%s at the end of a line asks for completions: nothing else was done", completionFlag)
+		return Usagef("the command was not run, because its last argument, %s, is reserved for shell tab completion", completionFlag)
 	}
 	flag := flagAwaitingValue(c.Syntax, root, done)
 	if flag != nil {
@@ -200,7 +200,7 @@ func (c *Console) CompletionCommand() *cli.Command {
 			}
 			script, ok := map[string]string{"bash": bashCompletion, "zsh": zshCompletion, "fish": fishCompletion}[arg[0]]
 			if !ok {
-				return Usagef("no completion for %s: bash, zsh or fish", Quote(arg[0]))
+				return Usagef("no completion script for shell %s: choose bash, zsh or fish", Quote(arg[0]))
 			}
 			return c.Out.print(script)
 		},

@@ -15,7 +15,7 @@ func (c *Console) ReadPassphrase(prompt string) (string, error) {
 	fd := int(c.In.(*os.File).Fd())
 	state, err := term.GetState(fd)
 	if err != nil {
-		return "", fmt.Errorf("read the passphrase: %w", err)
+		return "", fmt.Errorf("cannot read the passphrase: %w", err)
 	}
 	defer term.Restore(fd, state) //nolint:errcheck // an interrupted read is abandoned, and would leave the echo off
 	if err := c.Err.print(prompt + ": "); err != nil {
@@ -28,7 +28,7 @@ func (c *Console) ReadPassphrase(prompt string) (string, error) {
 		return len(line), err
 	})
 	if err != nil {
-		return "", fmt.Errorf("read the passphrase: %w", err)
+		return "", fmt.Errorf("cannot read the passphrase: %w", err)
 	}
 	return string(line), nil
 }

@@ -15,7 +15,7 @@ type PendingFile struct{ *os.File }
 // CommitFile.
 func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
 	if isSpecialFile(path) {
-		return nil, errors.New("it is not a regular file, so it won't be overwritten")
+		return nil, errors.New("the destination is not a regular file, so it won't be overwritten")
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"*")
 	if err != nil {

@@ -45,7 +45,7 @@ func (s Screen) redraw(line string) {
 // RawWriter returns an unsanitized writer for file contents. It fails if the stream is a terminal.
 func (s Screen) RawWriter() (io.Writer, error) {
 	if isTerminal(s.w) {
-		return nil, Usagef("refusing to write a file to a terminal; name a FILE, or pipe it")
+		return nil, Usagef("refusing to write a file to a terminal; specify an output FILE, or redirect stdout")
 	}
 	return interruptibleWriter(s), nil
 }

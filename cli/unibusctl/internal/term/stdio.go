@@ -135,13 +135,13 @@ func resolveStdinFlags(c *Console, command *cli.Command, values *cli.Context) er
 		s, ok := f.(*cli.StringFlag)
 		switch {
 		case ok && isDirectoryFlag(s) && values.String(s.Name) == "-":
-			return Usagef("--%s needs the name of a directory; for one that is called -, write ./-", s.Name)
+			return Usagef("--%s needs the name of a directory, and cannot use stdin or stdout (-). If the directory is really named -, write ./-", s.Name)
 		case !ok || !s.TakesFile || slices.Contains(outputFileFlags, s.Name) || values.String(s.Name) != "-":
 			continue
 		case slices.Contains(persistentFileFlags, s.Name):
 			return Usagef("--%s needs the name of a file, because it is read again later and stdin can only be read once", s.Name)
 		case c.stdinSpool != nil:
-			return Usagef("--%s cannot be stdin too: another flag reads it", s.Name)
+			return Usagef("--%s cannot read from stdin, because another flag already does", s.Name)
 		}
 		name, err := c.InputPath("-")
 		if err != nil {

@@ -70,7 +70,7 @@ func (c *accountConns) close() {
 // such as admin never replaces a grant.
 func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream string) (*streamReader, error) {
 	if !isStreamName(stream) {
-		return nil, bus.E(bus.Invalid, "%s is not the name of a stream", term.Quote(stream))
+		return nil, bus.E(bus.Invalid, "%s is not a valid stream name", term.Quote(stream))
 	}
 	me, err := s.API.Me(ctx)
 	if err != nil {
@@ -78,13 +78,14 @@ func (s *server) openStream(ctx context.Context, account bus.AppAccount, stream 
 	}
 	i := slices.IndexFunc(me.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
 	if i < 0 {
-		return nil, bus.E(bus.Forbidden, "messages are only for users with a grant for account %s", account)
+		return nil, bus.E(bus.Forbidden, "you can't read this stream: its messages are only for users with a grant for account %s", account)
 	}
 	rights := me.Grants[i].AccountRights
 	reader := &streamReader{stream: stream, permissions: rights.CredentialPermissions()}
 	inbox, hasInbox := chooseInbox(rights.Mode, reader.permissions, me.Handle)
 	if !hasInbox {
-		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't allow receiving responses", account)
+		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't let you subscribe to a reply inbox",
+			account)
 	}
 	nc, err := s.accountConns.connect(s.Bus, account, inbox)
 	if err != nil {

@@ -37,7 +37,7 @@ func judgeAccount(a bus.AppAccountInfo) finding {
 	case percent >= 100:
 		return finding{"at its limit", "has reached its limit of " + resource, true, 4}
 	case len(a.MissingOn) > 0:
-		return finding{"incomplete", "has not reached " + strings.Join(a.MissingOn, " and "), false, 3}
+		return finding{"incomplete", "is not yet configured on " + strings.Join(a.MissingOn, " and "), false, 3}
 	case percent > nearLimitPercent:
 		return finding{"nearly full", fmt.Sprintf("uses %d %% of its limit of %s", percent, resource), false, 2}
 	}
@@ -132,7 +132,7 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 		return nil, err
 	}
 	if len(list.Accounts) == 0 {
-		return nil, bus.E(bus.NotFound, "there is no account %s that you may see", name)
+		return nil, bus.E(bus.NotFound, "account %s doesn't exist, or you don't have permission to see it", name)
 	}
 	account := list.Accounts[0]
 	page := accountPage{accountRow: accountRow{AppAccountInfo: account, Finding: judgeAccount(account)}, Missing: append([]string{}, list.Missing...)}

@@ -339,7 +339,7 @@ func (s *server) respond(ctx context.Context, id bus.RoomID, verb alerts.Verb, w
 	messages := r.alertState.Messages(alerts.Action{Verb: verb}, chosen)
 	s.manager.mu.Unlock()
 	if len(chosen) == 0 {
-		return bus.E(bus.Conflict, "these alerts have changed meanwhile, so nothing was %s", verb.Past())
+		return bus.E(bus.Conflict, "these alerts have changed since the page loaded them, so nothing was %s", verb.Past())
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -143,13 +143,13 @@ func (s *server) parseAuditFilter(at string) (when func() timeRange, about bus.A
 		begin, parseErr := strconv.ParseInt(from, 10, 64)
 		end, endErr := strconv.ParseInt(to, 10, 64)
 		if parseErr != nil || endErr != nil || end <= begin {
-			return nil, about, bus.E(bus.Invalid, "the period must end after it begins")
+			return nil, about, bus.E(bus.Invalid, "the audit log's time range must end after it begins")
 		}
 		return func() timeRange { return timeRange{time.Unix(begin, 0), time.Unix(end, 0)} }, about, err
 	}
 	hours, parseErr := strconv.Atoi(cmp.Or(parts[0], "24"))
 	if parseErr != nil || hours < 1 || hours > maxAuditHours {
-		return nil, about, bus.E(bus.Invalid, "the period must be 1 to %d hours", maxAuditHours)
+		return nil, about, bus.E(bus.Invalid, "the audit log's time range must be 1 to %d hours", maxAuditHours)
 	}
 	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, about, err
 }

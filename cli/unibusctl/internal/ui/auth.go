@@ -83,7 +83,7 @@ func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener,
 			return nil, err
 		}
 	}
-	return nil, errors.New("no port is free on both loopback addresses")
+	return nil, errors.New("cannot start the web UI: no port is free on both loopback addresses")
 }
 
 func addressOf(l net.Listener) netip.AddrPort { return l.Addr().(*net.TCPAddr).AddrPort() }
@@ -127,7 +127,7 @@ func (a *authenticator) redeemLink(secret string) (string, error) {
 	made, known := a.links[key]
 	delete(a.links, key)
 	if !known || a.now().Sub(made) >= loginLinkTTL {
-		return "", bus.E(bus.Unauthenticated, "this link was used before, or is older than a minute")
+		return "", bus.E(bus.Unauthenticated, "this login link has already been used, or is older than a minute")
 	}
 	a.sessions[sha256.Sum256([]byte(session))] = a.now()
 	return session, nil

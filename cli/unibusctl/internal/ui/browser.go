@@ -34,7 +34,7 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 		f, err = os.CreateTemp(home, "unibus-*.html") // with mode 0600
 	}
 	if err != nil {
-		s.console.Infof("no browser was started: %v", err)
+		s.console.Infof("cannot open a browser automatically: %v", err)
 		return
 	}
 	defer os.Remove(f.Name()) //nolint:errcheck // the link in it has expired
@@ -59,5 +59,5 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 			return
 		}
 	}
-	s.console.Infof("no browser was started: %s", term.OneLine(fmt.Sprint(err)))
+	s.console.Infof("cannot open a browser automatically: %s", term.OneLine(fmt.Sprint(err)))
 }

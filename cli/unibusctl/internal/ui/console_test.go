@@ -104,7 +104,7 @@ func TestAccountFindings(t *testing.T) {
 		"":                                     {Usage: bus.AppAccountLimits{Disk: 800}, Streams: []bus.AppStream{{Leader: "n1"}}},
 		"uses 90 % of its limit of streams":    {Usage: bus.AppAccountLimits{Disk: 850, Streams: 9}},
 		"has reached its limit of connections": {Usage: bus.AppAccountLimits{Connections: 10}},
-		"has not reached n3":                   {MissingOn: []string{"n3"}},
+		"is not yet configured on n3":          {MissingOn: []string{"n3"}},
 		"has no leader for its stream ORDERS":  {Streams: []bus.AppStream{{Name: "ORDERS"}}},
 	} {
 		a.Declared = true

@@ -27,7 +27,7 @@ func decryptRequest(r *http.Request, key []byte) (*http.Request, error) {
 	}
 	target, err := decryptTarget(header, key)
 	if err != nil || !strings.HasPrefix(target.Path, r.URL.Path) {
-		return nil, bus.E(bus.Invalid, "the request is not encrypted for this run of unibusctl ui")
+		return nil, bus.E(bus.Invalid, "the browser's request wasn't encrypted with the key of this unibusctl ui process")
 	}
 	plain := r.Clone(r.Context())
 	plain.URL = target
@@ -62,7 +62,7 @@ func decrypt(r io.Reader, key []byte) (io.Reader, error) {
 	}
 	counter := make([]byte, aes.BlockSize)
 	if _, err := io.ReadFull(r, counter); err != nil {
-		return nil, fmt.Errorf("read the counter block: %w", err)
+		return nil, fmt.Errorf("cannot read the start of the encrypted upload: %w", err)
 	}
 	return cipher.StreamReader{S: cipher.NewCTR(block, counter), R: r}, nil
 }

@@ -183,7 +183,8 @@ func (rm *roomManager) run(ctx context.Context, cfg client.DialConfig) error {
 	for {
 		wake := rm.syncNeeded.changed()
 		if rm.syncRooms(ctx) {
-			end(bus.E(bus.Unauthenticated, "the servers deny you access").WithHint("ask an admin: unibusctl user show %s", rm.server.API.Key()))
+			end(bus.E(bus.Unauthenticated, "the NATS servers rejected your login").
+				WithHint("ask an admin: unibusctl user show %s", rm.server.API.Key()))
 		}
 		var retry <-chan time.Time
 		if rm.hasRoomsToRetry() {

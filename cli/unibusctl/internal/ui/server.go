@@ -150,7 +150,7 @@ func Run(ctx context.Context, c *term.Console, o Options) error {
 		workers.Go(func() { _ = httpServer.Serve(other) })
 	}
 	if err := httpServer.Serve(listeners[0]); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve the page: %w", err)
+		return fmt.Errorf("cannot serve the web UI: %w", err)
 	}
 	if why := context.Cause(ctx); !errors.Is(why, context.Canceled) {
 		return why
@@ -165,12 +165,12 @@ func (s *server) printLinksOnEnter(ctx context.Context) {
 	if lines == nil {
 		return
 	}
-	s.console.Infof("the link works once, within a minute. Press Enter for a new link, or Ctrl-C to stop the web UI")
+	s.console.Infof("the login link works once, and expires in a minute. Press Enter for a new link, or Ctrl-C to stop the web UI")
 	for range lines {
 		if s.console.Printf("%s", s.newLoginLink(s.address)) != nil {
 			return
 		}
-		s.console.Infof("if your browser does not find that address: %s", s.newLoginLink(s.ipAddress))
+		s.console.Infof("if your browser can't open that address, use: %s", s.newLoginLink(s.ipAddress))
 	}
 }
 
@@ -214,7 +214,7 @@ func (s *server) handler() http.Handler {
 	for _, path := range []string{"/events", "/do/", "/rooms/"} {
 		all.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
 			if !s.hasValidSession(r) {
-				writeJSON(w, nil, bus.E(bus.Unauthenticated, "the session of this page has ended").WithHint("unibusctl ui"))
+				writeJSON(w, nil, bus.E(bus.Unauthenticated, "your web UI session has ended").WithHint("unibusctl ui"))
 				return
 			}
 			w.Header().Set("Proof", s.serverProof)
@@ -257,9 +257,9 @@ func (s *server) handleLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	session, err := s.redeemLink(in.Secret)
 	if err != nil {
-		s.console.Infof("WARNING: somebody has tried to open the page: %v", err)
+		s.console.Infof("WARNING: rejected a web UI login: somebody has tried to open the page: %v", err)
 	} else {
-		s.console.Infof("the page is open in a browser. If that was not you, press Ctrl-C")
+		s.console.Infof("someone logged in to the web UI, and the page is open in a browser. If that was not you, press Ctrl-C")
 	}
 	writeJSON(w, map[string]any{"session": session, "proof": s.serverProof, "requestKey": s.requestKey}, err)
 }

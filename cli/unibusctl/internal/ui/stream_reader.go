@@ -60,7 +60,7 @@ func (r *streamReader) mayBrowse() bool { return r.may(r.leaderSubject()) || r.m
 
 func (r *streamReader) send(ctx context.Context, subject string, body any) (*nats.Msg, error) {
 	if !r.may(subject) {
-		return nil, bus.E(bus.Forbidden, "your grant does not allow this: it needs to publish to %s", subject)
+		return nil, bus.E(bus.Forbidden, "your grant does not allow this: you need permission to publish to %s", subject)
 	}
 	var data []byte
 	if body != nil {
@@ -91,7 +91,7 @@ func (r *streamReader) call(ctx context.Context, subject string, body, into any)
 		Error *jsapi.Error `json:"error"`
 	}
 	if err := cmp.Or(json.Unmarshal(response.Data, &outcome), json.Unmarshal(response.Data, into)); err != nil {
-		return bus.E(bus.Unavailable, "stream %s has sent an unreadable response", r.stream)
+		return bus.E(bus.Unavailable, "cannot parse the server's response for stream %s", r.stream)
 	}
 	switch {
 	case outcome.Error == nil, outcome.Error.ErrCode == jsapi.CodeMessageNotFound:

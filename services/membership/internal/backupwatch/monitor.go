@@ -1,5 +1,8 @@
-// Package backupwatch detects when full backups stop or access changes aren't uploaded off-site. It runs separately from
-// unibusctl, which makes the backups, so its alerts fire even if the backup timer never runs.
+// Package backupwatch warns when scheduled backups are overdue. It also warns when a recent change to users or permissions
+// has not been backed up off-site.
+//
+// The backups themselves are made by unibusctl. This package runs in a separate service, so its alerts fire even if the
+// backup timer never runs.
 package backupwatch
 
 import (

@@ -23,10 +23,10 @@ func linkFault(reason string) (x bus.Explanation, isFault bool) {
 		x.Advice = "Delete that message from the site's stream, and give the site the cluster's max_payload."
 	case reasonSlowConsumer:
 		x.Summary = "the site read too slowly, and lost the messages that waited for it"
-		x.Advice = "Let the site subscribe to less, or mirror a stream there."
+		x.Advice = "Subscribe to fewer subjects at the site, or mirror a stream there."
 	case "duplicate_remote_leafnode_connection":
 		x.Summary = "a server with the same name has replaced the link"
-		x.Advice = "If this repeats, two servers have one server_name. Give each its own."
+		x.Advice = "If this repeats, two servers have the same server_name. Give each its own."
 	case "cluster_names_identical":
 		x.Summary = "the site's cluster has the same name as this one"
 		x.Advice = "Rename the site's cluster."

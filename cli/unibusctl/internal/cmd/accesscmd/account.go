@@ -86,7 +86,9 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	case 1:
 		return &named[0], named[0].Validate()
 	}
-	return nil, term.Usagef("--subscribe-only excludes --full, subject patterns, --preset, --allow-responses and --private-inbox")
+	return nil, term.Usagef("--subscribe-only excludes the use of other permission flags: " +
+		"remove --full, subject patterns, --preset, " +
+		"--allow-responses or --private-inbox")
 }
 
 // change returns what the flags do to an existing grant.
@@ -158,7 +160,8 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			o.change.Rights = named.Rights
 			o.change.Amend = named.Amend
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
-				return term.Usagef("--follow-groups excludes all other flags: use it alone first, then set limits in a second command")
+				return term.Usagef("--follow-groups excludes the use of other flags. Run the command with only --follow-groups, then run " +
+					"it again to set any limits")
 			}
 			if o.change.FollowGroups {
 				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account),
@@ -195,7 +198,7 @@ func accountRevokeCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&account, bus.ParseAppAccount), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			previewBeforePrompt(c.Context, a, user, consequence.RevokeAccount(account), withoutLeft)
-			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("end the access of %s to account %s?", user, account),
+			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke the access of user %s to account %s?", user, account),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 					return b.RevokeAccount(ctx, account, user)
 				})
@@ -239,7 +242,7 @@ func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOpti
 	}
 	grant, ok := cmdutil.FindGrant(me.Grants, o.account)
 	if !ok {
-		return bus.E(bus.Forbidden, "%s has no grant for account %s", me.Handle, o.account).
+		return bus.E(bus.Forbidden, "user %s has no grant for account %s, and so can't connect to it", me.Handle, o.account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
 	}
 	label := string(o.account)

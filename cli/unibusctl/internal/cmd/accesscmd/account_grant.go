@@ -26,7 +26,7 @@ func runAccountGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions)
 	return a.ApplyChange(ctx, grant, func(ctx context.Context, b cmdutil.Backend) {
 		after := o.lookUpGrant(ctx, b)
 		if before.Account == "" && o.change.Amend && hasOnlyDenies(after.AccountRights) {
-			a.Infof("%s had no access to the account, and may now use every subject that is not denied.", after.Handle)
+			a.Infof("User %s had no access to the account before, and may now use every subject that is not denied.", after.Handle)
 		}
 		reportGrantTerm(a, before, after)
 		a.PrintNote(cmdutil.ReplicaStatusLine(ctx, b))
@@ -54,9 +54,10 @@ func reportGrantTerm(a *cmdutil.App, before, after bus.GrantInfo) {
 	leavesGroup := before.GrantedBy == bus.SSOActor || (after.OverrulesGroup && !before.OverrulesGroup)
 	switch {
 	case after.GrantedBy == bus.SSOActor:
-		a.Infof("%s has the account through a single sign-on group, and loses it with the group.", user)
+		a.Infof("User %s gets access to the account through a single sign-on group, and loses it with the group membership.", user)
 	case leavesGroup:
-		a.WarnAlways("%s now has a grant of their own, which does not end with their single sign-on group. To undo that: %s",
+		a.WarnAlways("user %s now has direct access to the account. This access does not end with their single sign-on group "+
+			"membership. To make it depend on the group again, run: %s",
 			user, bus.Command("unibusctl account grant %s %s --follow-groups", after.Account, user))
 	}
 	if after.ExpiresAt == nil {
@@ -65,7 +66,7 @@ func reportGrantTerm(a *cmdutil.App, before, after bus.GrantInfo) {
 	wouldHaveLasted := before.Account != "" && (before.ExpiresAt == nil || before.Afterwards != nil)
 	switch end := term.FormatTime(after.ExpiresAt); {
 	case after.Afterwards != nil:
-		a.Infof("From %s on, %s has: %s.", end, user, after.Afterwards)
+		a.Infof("From %s on, user %s will have these permissions: %s.", end, user, after.Afterwards)
 	case wouldHaveLasted:
 		a.Infof("From %s on, %s has no access to the account.", end, user)
 	}

@@ -23,8 +23,8 @@ const declareAccountsHint = "unibusctl help declare-accounts"
 func accountListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the accounts, with their usage and limits",
-		Description: "Admins see every application account. Other users see the accounts they have access to. Exits with code 3 if a " +
-			"node doesn't respond.\n\n" +
+		Description: "Lists application accounts with their users, connections, streams and disk usage. Admins and auditors see every " +
+			"application account. Other users see the accounts they have access to. Exits with code 3 if a node doesn't respond.\n\n" +
 			"   unibusctl account list",
 		Action: func(c *cli.Context) error {
 			return a.WithBackend(c.Context, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) error {
@@ -89,7 +89,7 @@ func warnAboutAccounts(a *cmdutil.App, list bus.AppAccountList) {
 }
 
 func warnAboutLeftovers(a *cmdutil.App, left bus.AppAccountLeftovers) {
-	a.Infof("WARNING: no server has the account %s. A new account with this name would inherit:", left.Account)
+	a.Infof("WARNING: no server has the account %s, but access to it is still configured. A new account with this name would inherit:", left.Account)
 	rollout.PrintLeftovers(&a.Console, left)
 }
 
@@ -123,8 +123,8 @@ func warnAboutHeadroom(a *cmdutil.App, name bus.AppAccount, resource string, r b
 		}
 		return
 	}
-	a.Infof("WARNING: the streams of account %s reserve %s of its %s of %s, which leaves no headroom: a full stream may refuse new "+
-		"messages instead of discarding old ones. Lower a max_bytes, or give the account at least %[4]s=%dMB: %s",
+	a.Infof("WARNING: the streams of account %s reserve %s of its %s %s limit, which leaves no headroom. A full stream may refuse new "+
+		"messages instead of discarding old ones. Lower a stream's max_bytes, or raise the account's limit to at least %[4]s=%dMB: %s",
 		name, term.FormatSize(r.Reserved), term.FormatSize(limit), resource, (r.Needed()+1<<20-1)>>20, declareAccountsHint)
 }
 
@@ -139,9 +139,8 @@ func accountShowCommand(a *cmdutil.App) *cli.Command {
 	var name bus.AppAccount
 	return &cli.Command{
 		Name: "show", ArgsUsage: "ACCOUNT", Usage: "show an account's limits, usage, users and streams",
-		Description: "Use this command to see how full an account is and who can connect to it. Sizes include every replica. If you " +
-			"aren't an admin, you see only your own access.\n\n" +
-			"Exits with code 3 if a node doesn't respond.\n\n" +
+		Description: "Use this command to see how full an account is and who can connect to it. Sizes include every replica. If you aren't " +
+			"an admin or auditor, you see only your own access.\n\nExits with code 3 if a node doesn't respond.\n\n" +
 			"   unibusctl account show shop",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
 		Action: func(c *cli.Context) error {
@@ -159,7 +158,7 @@ func runAccountShow(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name
 		warnAboutLeftovers(a, left)
 	}
 	if len(list.Accounts) == 0 {
-		return bus.E(bus.NotFound, "there is no account %s that you may see", name).WithHint("unibusctl account list")
+		return bus.E(bus.NotFound, "there is no account %s, or you don't have permission to see it", name).WithHint("unibusctl account list")
 	}
 	detail := accountDetail{AppAccountInfo: list.Accounts[0], Missing: list.Missing}
 	if detail.Grants, err = b.Grants(ctx, bus.GrantQuery{Account: name}); err != nil {
@@ -188,7 +187,7 @@ func showAccount(a *cmdutil.App, d accountDetail) (err error) {
 	}
 	err = errors.Join(err, showShares(a, d.Shares, d.Grants))
 	if d.Leaves != nil {
-		a.Infof("Leaf nodes are allowed, at %s.", strings.Join(d.Leaves.Addresses, ", "))
+		a.Infof("Leaf nodes are allowed to connect to this account at these addresses: %s.", strings.Join(d.Leaves.Addresses, ", "))
 	}
 	if d.Declared { // for an undeclared account, runAccountShow has printed what is left of it
 		warnAboutAccount(a, d.AppAccountInfo)

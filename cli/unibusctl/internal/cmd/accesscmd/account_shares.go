@@ -30,7 +30,7 @@ func readSharesOf(ctx context.Context, a *cmdutil.App, user string, grants []bus
 		return err
 	})
 	if err != nil {
-		a.Infof("WARNING: the shares of the user's accounts are not shown: %v", err)
+		a.Infof("WARNING: subjects shared with or by the user's accounts are not shown, because they couldn't be loaded: %v", err)
 	}
 	return cmdutil.SharesIn(list)
 }

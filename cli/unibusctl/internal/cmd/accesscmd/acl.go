@@ -37,7 +37,7 @@ func aclExplainCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if !x.Admitted {
-				a.Infof("%s is not admitted: %s", x.User.Handle, x.Reason)
+				a.Infof("user %s is not admitted: %s. They can't log in at the moment", x.User.Handle, x.Reason)
 			}
 			x.Grants = withoutRemovedAccounts(c.Context, a, user, x.Grants)
 			shares := readSharesOf(c.Context, a, user, x.Grants)
@@ -58,12 +58,12 @@ func withoutRemovedAccounts(ctx context.Context, a *cmdutil.App, user string, gr
 		return b.AppAccounts(ctx, bus.AppAccountQuery{User: user})
 	})
 	if err != nil {
-		a.Infof("WARNING: cannot tell whether the servers have the user's accounts: %v", err)
+		a.Infof("WARNING: could not check whether the user's accounts still exist on the servers: %v", err)
 		return grants
 	}
 	for _, account := range list.Accounts {
 		if g, ok := cmdutil.FindGrant(grants, account.Name); ok && !account.Declared {
-			a.Infof("No server has account %s, so the grant for it gives nothing: %s", g.Account, describeGrant(g))
+			a.Infof("No server has account %s, so this grant has no effect: %s", g.Account, describeGrant(g))
 			grants = slices.DeleteFunc(grants, func(other bus.GrantInfo) bool { return other.Account == g.Account })
 		}
 	}
@@ -195,12 +195,12 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 	var o aclCanIOptions
 	return &cli.Command{
 		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT [TOPIC]", Usage: "check whether a user can publish or subscribe to a subject",
-		Description: "Exits with code 0 if the server would accept the message or subscription, and 1 if it wouldn't. Subscriptions " +
-			"can contain wildcards.\n\n" +
-			"To check a subject in an application account, add --account. The answer also says if a subscription would miss " +
-			"some subjects, or receive subjects outside the user's allowed patterns.\n\n" +
-			"To check a topic in a room, give the room's name as SUBJECT, followed by TOPIC. The tests in an access file " +
-			"work the same way.\n\n" +
+		Description: "Checks USER's permissions without sending anything. Exits with code 0 if the server would accept the " +
+			"message or subscription, and 1 if it wouldn't. Subscriptions can contain wildcards.\n\n" +
+			"To check a subject in an application account, add --account. For a wildcard subscription, the answer also warns you if " +
+			"some matching messages would be blocked, or if the user would receive more than their permissions list.\n\n" +
+			"To check a topic in a room, give the room's name as SUBJECT, followed by TOPIC. You can write the same checks as tests " +
+			"in the YAML file for `unibusctl apply`.\n\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n" +
 			"   unibusctl acl can-i web-1 publish fleet status.web-1.load",
 		Flags: []cli.Flag{
@@ -213,7 +213,8 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName), cmdutil.StringArg(&o.verb), cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true)) {
-				return term.Usagef("--queue takes the name of one queue group, and only works with subscribe and without TOPIC")
+				return term.Usagef("--queue takes the name of one queue group. It only applies when checking subscribe permission, and " +
+					"can't be combined with the TOPIC argument")
 			}
 			if c.NArg() > 3 {
 				return runACLCanIInRoom(c.Context, a, o)
@@ -296,14 +297,14 @@ func fetchAccountOfServers(ctx context.Context, a *cmdutil.App, name bus.AppAcco
 		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
 	})
 	if err != nil {
-		a.Infof("WARNING: cannot tell whether the servers have account %s: %v", name, err)
+		a.Infof("WARNING: could not check whether account %s exists on the servers: %v", name, err)
 	}
 	if len(list.Accounts) == 0 {
 		return account, false
 	}
 	account = list.Accounts[0]
 	if len(account.MissingOn) > 0 {
-		a.Infof("WARNING: account %s is missing on %s, where its logins are refused: %s",
+		a.Infof("WARNING: account %s is missing on %s, so logins to the account are refused there. To fix that, run: %s",
 			name, strings.Join(account.MissingOn, " and "), cmdutil.ApplyHint(a))
 	}
 	return account, true
@@ -311,7 +312,7 @@ func fetchAccountOfServers(ctx context.Context, a *cmdutil.App, name bus.AppAcco
 
 func checkCanI(verb, subject string) error {
 	if verb != "publish" && verb != "subscribe" {
-		return term.Usagef("%s is neither publish nor subscribe", term.Quote(verb))
+		return term.Usagef("invalid operation %s: expected publish or subscribe", term.Quote(verb))
 	}
 	if !isValidSubject(subject, verb == "subscribe") {
 		return bus.E(bus.Invalid, "%s is not a valid subject to %s", term.Quote(subject), verb)
@@ -326,16 +327,17 @@ func suggestOtherSubject(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) 
 	coversFeed := func(r bus.SubjectRule) bool { return wildcard.Covers(r.Subject, "feed."+rest) }
 	switch {
 	case o.verb == "subscribe" && isRoomSubject && slices.ContainsFunc(info.Subscribe, coversFeed):
-		a.Infof("The stored messages of a durable room arrive under feed., and %s may subscribe to feed.%s", info.User.Handle, rest)
+		a.Infof("A durable room delivers its stored messages on subjects that start with 'feed.' instead of 'room.'. User %s may subscribe to feed.%s",
+			info.User.Handle, rest)
 	case slices.ContainsFunc(info.Rooms, func(g bus.RoomGrant) bool { return string(g.Room) == o.subject }):
-		a.Infof("%s is a room, and not a subject: add a topic", o.subject)
+		a.Infof("%s is a room, not a subject. To check permissions in a room, add a topic after the room's name", o.subject)
 	}
 }
 
 // runACLCanIInRoom answers acl can-i for a topic of a room.
 func runACLCanIInRoom(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	if o.account != "" {
-		return term.Usagef("an application account has no topics: omit TOPIC")
+		return term.Usagef("TOPIC only applies to rooms, so it can't be combined with --account")
 	}
 	if err := checkCanI(o.verb, o.topic); err != nil {
 		return err

@@ -80,9 +80,9 @@ func requestBody(a *cmdutil.App, data string) (body []byte, err error) {
 	body = bus.NormalizeText(body) // PowerShell pipes and saves UTF-16
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("cannot read the body: %w", err)
+		return nil, fmt.Errorf("cannot read the request body: %w", err)
 	case len(body) > sig.MaxBody:
-		return nil, bus.E(bus.Invalid, "the body is larger than 64 KiB")
+		return nil, bus.E(bus.Invalid, "the request body is larger than 64 KiB")
 	case !json.Valid(body):
 		return nil, term.Usagef("--data is not valid JSON")
 	}

@@ -25,14 +25,13 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 	var p pruneFlag
 	return &cli.Command{
 		Name: "apply", ArgsUsage: "FILE...", Usage: "update users, rooms and permissions from an access file",
-		Description: "An access file describes users, rooms and permissions in YAML. This command shows how the cluster differs from " +
-			"the file. To make the changes, add --yes. If you give several files, they are combined. To create your first " +
-			"file, run `unibusctl access export`.\n\n" +
-			"Anything that exists in the cluster but not in the file is listed and left alone, unless you add --prune.\n\n" +
+		Description: "An access file describes users, rooms and permissions in YAML. This command shows how the cluster differs from the " +
+			"file. To make the changes, add --yes. If you give several files, they are combined. To create your first file, run " +
+			"`unibusctl access export`.\n\n" +
+			"Anything that exists in the cluster but not in the file is listed and left alone, unless you add --prune. Even --prune " +
+			"doesn't touch rooms or accounts that the file omits.\n\n" +
 			"Changes that remove access are made first. If the command is interrupted, run it again to continue.\n\n" +
-			"   unibusctl apply access.yaml\n" +
-			"   unibusctl apply access.yaml --yes\n" +
-			"   unibusctl apply access/*.yaml --check --prune --strict",
+			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "check", Usage: "only compare, and exit with code 1 if the cluster differs from the file", Destination: &o.Check},
 			&cli.BoolFlag{
@@ -67,10 +66,10 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--prune-queues needs --prune")
 			}
 			if i := slices.IndexFunc(files, isStrayNumber); i >= 0 && o.Prune {
-				return term.Usagef("there is no file %s. If you meant it as the limit for pruning, write --prune=%s", files[i], files[i])
+				return term.Usagef("there is no file %s. If you meant this number as the value of --prune, use an equals sign: --prune=%s", files[i], files[i])
 			}
 			if c.IsSet("secrets-out") && secretsOut == "" { // an unset variable would put the secrets into the log
-				return term.Usagef("--secrets-out needs a file, or -")
+				return term.Usagef("--secrets-out needs a file name, or - to print the secrets")
 			}
 			o.ShowTokens = secretsOut == "-"
 			o.CompleteCommands = a.WithProfile
@@ -88,7 +87,8 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			}
 			f, err := cmdutil.ReadAccessFiles(a, files)
 			if err != nil && slices.ContainsFunc(files, isClusterFile) {
-				return cmdutil.SuggestInstead(err, "apply is for users and rooms, and cluster apply for nodes.env and nats.conf", cmdutil.ApplyHint(a))
+				return cmdutil.SuggestInstead(err, "'apply' reads an access file of users and rooms; to apply nodes.env or nats.conf, use "+
+					"'cluster apply'", cmdutil.ApplyHint(a))
 			}
 			if err != nil {
 				return err
@@ -142,7 +142,7 @@ func (p *pruneFlag) Set(s string) (err error) {
 	}
 	p.enabled = true
 	if p.maxUsers, err = strconv.Atoi(s); err != nil || p.maxUsers < 0 {
-		return fmt.Errorf("%q is not a number of people", s)
+		return fmt.Errorf("%q is not a number: expected the maximum number of people who may lose access", s)
 	}
 	return nil
 }
@@ -161,7 +161,8 @@ func openSecretsFile(name string) (*os.File, error) {
 	}
 	if info, err := file.Stat(); err != nil || (info.Mode().IsRegular() && info.Mode().Perm()&0o077 != 0) {
 		_ = file.Close() // nothing is written
-		return nil, bus.E(bus.Invalid, "nothing was changed: other users may read %s", name).WithHint("chmod 600 %s", name)
+		return nil, bus.E(bus.Invalid, "nothing was changed: other users may read %s, so it isn't safe to write secrets to that file",
+			name).WithHint("chmod 600 %s", name)
 	}
 	return file, nil
 }
@@ -243,12 +244,13 @@ func runAccessExport(ctx context.Context, a *cmdutil.App) error {
 
 func warnOfOmittedQueues(a *cmdutil.App, s access.State) {
 	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil {
-		a.Infof("WARNING: the file lacks queues, because %s", note)
+		a.Infof("WARNING: the export is incomplete: the file lacks queues that may exist in the cluster, because %s", note)
 	}
 	for _, r := range s.Rooms {
 		for _, q := range s.Queues[r.Room] {
 			if q.Custom {
-				a.Infof("queue %s of room %s is not in the file: it has settings of another NATS client, such as a backoff", q.Name, r.Room)
+				a.Infof("queue %s of room %s is not in the file, because another NATS client gave it settings that can't be exported, such "+
+					"as a backoff", q.Name, r.Room)
 			}
 		}
 	}

@@ -83,7 +83,8 @@ func auditFilters(q *auditQuery) []cli.Flag {
 		},
 		&cli.BoolFlag{Name: "access", Usage: "only access changes, which are kept for at least 90 days", Destination: &q.Access},
 		&cli.BoolFlag{
-			Name: "no-tests", Usage: "hide entries caused by the doctor command's tests; a terminal hides them unless you add --verbose",
+			Name: "no-tests", Usage: "hide entries caused by the doctor command's tests; a terminal hides them unless you add --verbose, " +
+				"--user or --room",
 			Destination: &q.omitsTests,
 		},
 	}
@@ -292,7 +293,8 @@ func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q 
 	if err != nil || isStillThere {
 		return err
 	}
-	a.WarnAlways("the last entry printed is no longer in the audit log, as after a restore from backup. Continuing with all entries since %s",
+	a.WarnAlways("cannot resume from the last entry printed, because it is no longer in the audit log. The log may have been "+
+		"replaced by a restore. Continuing with all entries since %s",
 		term.FormatTime(&last.At))
 	q.After = ""
 	q.Since = last.At
@@ -344,9 +346,8 @@ func auditExportCommand(a *cmdutil.App) *cli.Command {
 		Name: "export", ArgsUsage: "FILE", Usage: "stream the audit log to a file, for log collectors",
 		Description: "Appends the audit log to FILE as JSON lines and keeps following it. The next run resumes where this one " +
 			"stopped, even after logrotate. To write to stdout, use - as FILE.\n\n" +
-			"Besides one line per entry, the file gets a line for each block of entries. These let `unibusctl audit verify` " +
-			"check the file for tampering without the cluster. Nodes sign the log once a minute, so the newest lines can't " +
-			"be verified until the next run has exported their signature.\n\n" +
+			"The file has one line per entry, plus extra lines that let `unibusctl audit verify` check it for tampering offline. Entries " +
+			"can only be verified once they are signed, which happens every minute. To verify the newest entries, wait a minute and export again.\n\n" +
 			"   unibusctl audit export /var/log/unibus/audit.jsonl\n" +
 			"   unibusctl audit export - --state audit.place",
 		Flags: []cli.Flag{
@@ -360,9 +361,10 @@ func auditExportCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case file == "":
-				return term.Usagef("FILE is empty: name a file, or - for stdout")
+				return term.Usagef("the argument FILE is empty: give a file name, or - for stdout")
 			case c.IsSet("state") && (file != "-" || cursor == ""):
-				return term.Usagef("--state needs a file name, and only applies when exporting to stdout. An export to FILE saves its progress in FILE.place")
+				return term.Usagef("--state needs a file name, and only applies when exporting to stdout. When you export to a file, " +
+					"progress is saved automatically next to it, with the suffix .place")
 			}
 			return runAuditExport(c.Context, a, file, cursor, once)
 		},
@@ -409,13 +411,12 @@ func auditVerifyCommand(a *cmdutil.App) *cli.Command {
 	var signers, files []string
 	return &cli.Command{
 		Name: "verify", ArgsUsage: "[FILE...]", Usage: "check that the audit log is complete and unchanged",
-		Description: "Checks the audit log's hash chains and signed checkpoints for tampering. Exits with code 0 if the log is " +
-			"intact, and 1 otherwise. The check runs on a node, or on this host if you add --direct.\n\n" +
-			"To detect a log that was completely rewritten, pass the public keys you expect to have signed it with --signer. " +
-			"Keep a record of those keys outside the cluster.\n\n" +
-			"To check files from `unibusctl audit export` without contacting the cluster, list them oldest first and add " +
-			"--signer. They can be compressed with gzip.\n\n" +
-			"   unibusctl --direct audit verify --signer UA...\n" +
+		Description: "Checks the audit log's hash chains and signed checkpoints for tampering. Exits with code 0 if the log is intact, 1 if " +
+			"it isn't, and 3 if the cluster is unavailable. The check runs on a node, or on this host if you add --direct.\n\n" +
+			"To detect a log that was completely rewritten, pass the public keys you expect to have signed it with --signer. Keep a " +
+			"record of those keys outside the cluster.\n\n" +
+			"To check files from `unibusctl audit export` without contacting the cluster, list them oldest first and add --signer. " +
+			"They can be compressed with gzip.\n\n   unibusctl --direct audit verify --signer UA...\n" +
 			"   unibusctl audit verify --signer UA... audit.jsonl.1 audit.jsonl",
 		Flags: []cli.Flag{&cli.StringSliceFlag{
 			Name:  "signer",
@@ -436,7 +437,7 @@ func auditVerifyCommand(a *cmdutil.App) *cli.Command {
 func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 	if len(signers) == 0 {
 		return &term.UsageError{
-			Problem: "cannot verify a file without --signer, the public key of membership-ctrl.nk",
+			Problem: "cannot verify a file without --signer: pass the public key that signs the audit log (from membership-ctrl.nk)",
 			Next:    "unibusctl audit verify, which names the signers of the cluster",
 		}
 	}
@@ -455,7 +456,7 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 			err = errors.Join(err, f.Close())
 		}
 		if err != nil {
-			return bus.E(bus.Invalid, "%s cannot be read: %w", name, err)
+			return bus.E(bus.Invalid, "audit log file %s cannot be read: %w", name, err)
 		}
 	}
 	r := proof.Report()

@@ -41,11 +41,10 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 	var rights rightsFlags
 	return &cli.Command{
 		Name: "create", ArgsUsage: "HANDLE", Usage: "create a machine user, and print its credential once",
-		Description: "Creates a machine user called HANDLE for a CI job or script. Its credential is one line containing its private " +
-			"key and connection settings. Nothing else goes to stdout, so you can pipe it into a secret store.\n\n" +
-			"To rotate a credential, or to finish a run that failed partway, add --replace. This revokes the old key and " +
-			"keeps any settings you don't specify. You can't use it to restore access to an account or room that the user " +
-			"has lost.\n\n" +
+		Description: "Creates a machine user called HANDLE for a CI job or script. Its credential is one line containing its " +
+			"private key and connection settings. Nothing else goes to stdout, so you can pipe it into a secret store.\n\n" +
+			"To rotate a credential, or to finish a run that failed partway, add --replace. This revokes the old key and keeps any " +
+			"settings you don't specify. If the user has been removed from an account or room, --replace doesn't add them back.\n\n" +
 			"   unibusctl credential create ci --room builds --expires 365d\n" +
 			"   unibusctl credential create orders --account shop --out orders.credential\n" +
 			"   unibusctl credential create ci --replace --yes",
@@ -63,7 +62,8 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseInto(&o.role, bus.ParseRole),
 			},
 			&cli.StringFlag{
-				Name: "expires", Usage: "when access expires: a `TIME`, a duration (90d) or never (the default for new users)",
+				Name: "expires", Usage: "when access expires: a `TIME`, a duration (90d) or never; by default a new user's access lasts as " +
+					"long as yours",
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
 			&cli.BoolFlag{Name: "replace", Usage: "revoke an existing machine user's key and print a new credential", Destination: &o.replace},
@@ -163,29 +163,30 @@ func newCredential(a *cmdutil.App) (key bus.UserKey, text string, err error) {
 }
 
 func reportCredential(a *cmdutil.App, o credentialOptions, former *bus.UserDetail, rotation bus.Change) {
-	where := "It is shown only once. Programs read it from " + client.CredentialVariable + "."
+	where := "The credential is shown only once. Applications read it from " + client.CredentialVariable + "."
 	if o.out != "" {
-		where = "It is in " + o.out + "."
+		where = "The credential was saved in " + o.out + "."
 	}
 	if former == nil {
-		a.Infof("Created the machine %s (%s) and its credential. %s", o.handle, cmp.Or(o.role, bus.Member), where)
+		a.Infof("Created machine user %s (%s) and its credential. %s", o.handle, cmp.Or(o.role, bus.Member), where)
 		return
 	}
 	a.Infof("Replaced the credential of %s. %s", o.handle, where)
 	if former.Status == bus.Suspended {
-		a.Infof("WARNING: %s is still suspended: %s", o.handle, bus.Command("unibusctl user resume %s", o.handle))
+		a.Infof("WARNING: user %s is still suspended, so the new credential won't work until you run: %s",
+			o.handle, bus.Command("unibusctl user resume %s", o.handle))
 	}
 	if rotation.Consequences != nil {
 		cmdutil.PrintNotes(a, *rotation.Consequences)
 	} else if len(former.Grants) > 0 { // an older node
-		a.Infof("Its login tokens were revoked along with the old key.")
+		a.Infof("The machine user's login tokens were revoked along with the old key.")
 	}
 }
 
 // reportMachineAccess prints what the flags alone do not tell: the resulting grants, and an expiry that nobody has named.
 func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDetail, isNew bool) {
 	for _, g := range machine.Grants {
-		a.Infof("It has account %s: %s.", g.Account, describeGrant(g))
+		a.Infof("The machine user has access to account %s: %s.", g.Account, describeGrant(g))
 	}
 	if isNew && o.expires == nil && machine.ExpiresAt != nil {
 		a.WarnAlways("the credential expires at %s, together with your own access. To extend it, ask an admin whose access doesn't "+
@@ -210,11 +211,11 @@ func openCredentialOutput(a *cmdutil.App, path string, former *bus.UserDetail) (
 		return out, nil
 	}
 	if out.file, err = term.NewPendingFile(path, 0o600); err != nil {
-		return out, bus.E(bus.Invalid, "%s cannot be written: %w", path, err)
+		return out, bus.E(bus.Invalid, "credential file %s cannot be written: %w", path, err)
 	}
 	if out.replaces && !holdsCredentialOf(path, former) {
 		out.close()
-		return out, bus.E(bus.Conflict, "%s exists already, and may hold another secret", path).
+		return out, bus.E(bus.Conflict, "file %s exists already, and won't be overwritten because it may hold another secret", path).
 			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
 	return out, nil

@@ -87,20 +87,23 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 	case err != nil:
 		return nil, err
 	case former.Kind().IsHook() || !former.Kind().IsMachine():
-		return nil, bus.E(bus.Conflict, "%s exists already, and is not a machine", m.handle).
+		return nil, bus.E(bus.Conflict, "user %s already exists, and is not a machine user (an application or host), so it can't be given a "+
+			"credential", m.handle).
 			WithHint("unibusctl user show %s; if this is a machine user whose creation was interrupted, mark it with user set --machine", m.handle)
 	case !replace:
-		return nil, bus.E(bus.Conflict, "%s exists already, and its credential cannot be shown again", m.handle).
+		return nil, bus.E(bus.Conflict, "machine user %s already exists, and its credential cannot be shown again. Credentials are "+
+			"only printed when they are created", m.handle).
 			WithHint("the same command with --replace, which revokes the old credential")
 	case former.SignPub == me.SignPub:
-		return nil, bus.E(bus.Forbidden, "%s cannot replace its own credential, because a failure would lock it out", m.handle).
-			WithHint("let another admin run the command")
+		return nil, bus.E(bus.Forbidden, "user %s cannot replace its own credential, because a failure would lock it out", m.handle).
+			WithHint("ask another admin to run the command")
 	case former.ExpiresAt != nil && !cmdutil.ClusterNow(a).Before(*former.ExpiresAt) && m.expires == nil:
-		return nil, bus.E(bus.Conflict, "%s has expired, and a new credential would not work", m.handle).
+		return nil, bus.E(bus.Conflict, "machine user %s has expired, so a new credential would not work", m.handle).
 			WithHint("the same command with --expires 90d")
 	case former.DefaultAccount != "" && len(m.rooms) > 0:
-		return nil, bus.E(bus.Conflict, "%s has the default account %s, and so cannot be in a room", m.handle, former.DefaultAccount).
-			WithHint("leave out --room, or first: unibusctl user set %s --no-default-account", m.handle)
+		return nil, bus.E(bus.Conflict, "user %s logs in to application account %s by default. A user with a default account cannot be in a room",
+			m.handle, former.DefaultAccount).
+			WithHint("omit --room, or first run: unibusctl user set %s --no-default-account", m.handle)
 	}
 	if err := m.checkDelegation(ctx, a, b, me.UserInfo, former.UserInfo); err != nil {
 		return nil, err
@@ -123,8 +126,8 @@ func (m *machineAccess) checkSteps(ctx context.Context, a *cmdutil.App, b cmduti
 		return err
 	}
 	if replace && len(m.rooms)+len(m.accounts) > 0 {
-		a.WarnAlways("this node's release is too old to check room and account access in advance. The old credential is revoked even " +
-			"if granting access fails")
+		a.WarnAlways("this node's release is too old to check in advance whether the new credential can be given access to its rooms " +
+			"and accounts. If that step fails, the old credential will still be revoked")
 	}
 	return nil
 }
@@ -153,7 +156,7 @@ func (m *machineAccess) checkDelegation(ctx context.Context, a *cmdutil.App, b c
 		return nil
 	}
 	until := latest.UTC().Format(time.RFC3339)
-	return bus.E(bus.Forbidden, "your own access ends at %s, and the credential of %s cannot last longer", until, m.handle).
+	return bus.E(bus.Forbidden, "your own access ends at %s, so a credential that you create for user %s cannot last longer than that", until, m.handle).
 		WithHint("ask an admin whose access doesn't expire, or create a new machine user with --expires %s", until)
 }
 
@@ -195,7 +198,7 @@ func (m *machineAccess) checkRooms(ctx context.Context, b cmdutil.Backend) error
 		case r.Status != bus.RoomActive:
 			return bus.E(bus.Conflict, "room %s is archived", r.Room).WithHint("unibusctl room list")
 		case r.Encrypted:
-			return bus.E(bus.Invalid, "room %s is encrypted, so an owner must share its key", r.Room).
+			return bus.E(bus.Invalid, "room %s is encrypted, so only its owners can add members and share its key", r.Room).
 				WithHint("omit this room for now, then ask one of its owners to run: unibusctl room add %s %s", r.Room, m.handle)
 		}
 	}
@@ -213,9 +216,10 @@ func (m *machineAccess) checkAccounts(ctx context.Context, b cmdutil.Backend) er
 	for _, name := range m.accounts {
 		switch i := slices.IndexFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == name && x.Declared }); {
 		case i < 0:
-			return bus.E(bus.NotFound, "no server has the account %s", name).WithHint("unibusctl account list")
+			return bus.E(bus.NotFound, "cannot grant access, because no server has the account %s", name).WithHint("unibusctl account list")
 		case len(list.Accounts[i].MissingOn) > 0 && !m.hasGrant(ctx, b, name):
-			return bus.E(bus.Conflict, "account %s has not reached %s yet", name, strings.Join(list.Accounts[i].MissingOn, " and ")).
+			return bus.E(bus.Conflict, "an account must be configured on every node before you can grant access, and "+
+				"account %s has not reached %s yet", name, strings.Join(list.Accounts[i].MissingOn, " and ")).
 				WithHint("unibusctl cluster apply")
 		}
 	}
@@ -285,7 +289,7 @@ func (s *machineSetup) register(ctx context.Context, a *cmdutil.App, former *bus
 	err := s.record(s.backend.AddUser(ctx, s.key, s.handle, role))
 	if bus.CodeOf(err) == bus.Unavailable {
 		return bus.E(bus.Unavailable, "%w", err).
-			WithHint("repeat the command; if %s exists then, first: unibusctl user set %s --machine", s.handle, s.handle)
+			WithHint("run the command again. If it reports that user %s already exists, first run: unibusctl user set %s --machine", s.handle, s.handle)
 	}
 	return err
 }
@@ -340,7 +344,7 @@ func (s *machineSetup) record(done bus.Change, err error) error {
 func (s *machineSetup) unfinishedError(cause error) error {
 	next := "repeat the command with --replace"
 	if code := bus.CodeOf(cause); code == bus.Conflict || code == bus.Forbidden {
-		next += ", and without what was refused"
+		next += ", and omit the room, account or setting that was rejected"
 	}
 	if !s.isMarked {
 		next = bus.Command("unibusctl user set %s --machine; then %s", s.handle, bus.ShellLiteral(next))
@@ -349,5 +353,6 @@ func (s *machineSetup) unfinishedError(cause error) error {
 	if term.ExitCode(cause) == term.ExitUnavailable {
 		code = bus.Unavailable
 	}
-	return bus.E(code, "%s exists, but has no credential that works: %w", s.handle, cause).WithHint("%s", bus.ShellLiteral(next))
+	return bus.E(code, "setup failed partway: machine user %s exists, but has no credential that works: %w",
+		s.handle, cause).WithHint("%s", bus.ShellLiteral(next))
 }

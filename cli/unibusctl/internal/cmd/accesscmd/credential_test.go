@@ -45,7 +45,7 @@ func (r *stepRecorder) AdmitMember(context.Context, bus.RoomID, string, bus.Memb
 func TestUnfinishedMachineIsNoAdmin(t *testing.T) {
 	steps := []string{"add member", "mark", "admit", "make admin"}
 	for failAt, hint := range []string{
-		"repeat the command; if ci exists then, first: unibusctl user set ci --machine",
+		"run the command again. If it reports that user ci already exists, first run: unibusctl user set ci --machine",
 		"unibusctl user set ci --machine; then repeat the command with --replace",
 		"repeat the command with --replace",
 		"repeat the command with --replace",

@@ -70,7 +70,7 @@ func identityConvertCommand(a *cmdutil.App) *cli.Command {
 	var key bus.UserKey
 	return &cli.Command{
 		Name: "convert", Usage: "print a public key as hex and as nkey", ArgsUsage: "KEY",
-		Description: "Give KEY either as 64 hex digits or as an nkey (U...). The command prints both forms.\n\n" +
+		Description: "Prints a public key in both of its forms: 64 hex digits and an nkey (U...). You can give KEY in either form.\n\n" +
 			"  unibusctl identity convert UA...",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&key, cmdutil.ParsePastedKey)),
 		Action: func(*cli.Context) error { return printKey(a, key, "") },

@@ -165,7 +165,7 @@ func findInvite(ctx context.Context, b cmdutil.Backend, id string) (bus.InviteIn
 	if n := slices.IndexFunc(invites, func(i bus.InviteInfo) bool { return i.ID == id }); n >= 0 {
 		return invites[n], nil
 	}
-	return bus.InviteInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "no invite %s", id).WithHint("unibusctl invite list")))
+	return bus.InviteInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "there is no invite %s", id).WithHint("unibusctl invite list")))
 }
 
 func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
@@ -263,7 +263,7 @@ func inviteRenewCommand(a *cmdutil.App) *cli.Command {
 
 func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, r bus.InviteRenewal) error {
 	if r.TTL < bus.MinInviteTTL || r.TTL > bus.MaxReusableInviteTTL {
-		return term.Usagef("a reusable invite must be valid for 1m to 365d")
+		return term.Usagef("a reusable invite must be valid for 1m to 365d (one minute to one year)")
 	}
 	pin, err := cmdutil.CAPin(ctx, a)
 	if err != nil {
@@ -279,7 +279,8 @@ func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, r bus.Invite
 				return err
 			}
 			if isUsedUp(made.InviteInfo) {
-				a.Infof("WARNING: the invite is used up (%s), so only rebuilt hosts can rejoin with it. To allow new hosts, raise --uses",
+				a.Infof("WARNING: the invite is used up (%s), so it only works for hosts that joined before and have been reinstalled. To "+
+					"allow new hosts, raise --uses",
 					formatUses(made.InviteInfo))
 			}
 			if !a.JSON {

@@ -134,7 +134,7 @@ func issuerSetCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.name, bus.ParseIssuerName)),
 		Action: func(c *cli.Context) error {
 			if !o.fetch && !slices.ContainsFunc([]string{"keys", "issuer-ca", "issuer-url"}, c.IsSet) {
-				return term.Usagef("name what to change: --keys, --fetch, --issuer-ca or --issuer-url")
+				return term.Usagef("specify what to change with --keys, --fetch, --issuer-ca or --issuer-url")
 			}
 			have, err := findIssuer(c.Context, a, o.name)
 			if err != nil {
@@ -191,7 +191,8 @@ func reportFirstFetch(ctx context.Context, a *cmdutil.App, name bus.IssuerName) 
 			a.Infof("The nodes have fetched its %s.", term.Pluralize(len(i.Keys), "key"))
 			return nil
 		case a.Now().After(deadline):
-			return bus.E(bus.Unavailable, "issuer %s is stored, but no node has fetched its keys yet", name).WithHint("unibusctl issuer show %s", name)
+			return bus.E(bus.Unavailable, "token issuer %s was saved, but no node has fetched its keys yet",
+				name).WithHint("unibusctl issuer show %s", name)
 		}
 		if err := stream.Pause(ctx, firstFetchPause); err != nil {
 			return err
@@ -207,7 +208,7 @@ func findIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName) (bus.I
 	all, err := listIssuers(ctx, a)
 	i := slices.IndexFunc(all, func(i bus.IssuerInfo) bool { return i.Name == name })
 	if i < 0 {
-		return bus.IssuerInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "no issuer %s", name).WithHint("unibusctl issuer list")))
+		return bus.IssuerInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "there is no issuer %s", name).WithHint("unibusctl issuer list")))
 	}
 	return all[i], nil
 }

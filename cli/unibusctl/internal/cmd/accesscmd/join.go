@@ -44,7 +44,8 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl join https://n1:8470,https://n2:8470 --ca-pin 5f2c...",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "handle", Usage: "`NAME` to use as your username, if the invite doesn't set one; can be a hostname with --retry or --invite-file",
+				Name: "handle", Usage: "`NAME` to use as your username, if the invite doesn't set one; can be a hostname with --retry, " +
+					"--invite-file or UNIBUS_INVITE",
 				Action: cmdutil.SkipIfEmpty(func(c *cli.Context, name string) error {
 					if isUnattended(a, c) {
 						return cmdutil.ParseInto(&session.Handle, join.HandleOfHost)(c, name)
@@ -62,7 +63,7 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			},
 			&cli.StringFlag{
 				Name:   "admin",
-				Usage:  "public `KEY` of the admin who invited you, whom you trust to appoint owners for ownerless encrypted rooms",
+				Usage:  "public `KEY` of the admin who invited you; you will trust them to appoint a new owner if an encrypted room has none",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&session.Admin, cmdutil.ParsePastedKey)),
 			},
 			&cli.StringFlag{
@@ -132,7 +133,8 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-var errJoinDirect = &term.UsageError{Problem: "join uses the API: leave --direct out", Next: "unibusctl --direct user add"}
+var errJoinDirect = &term.UsageError{Problem: "join only works through the API: run the command without --direct. If the API is " +
+	"down, register the user's key directly instead", Next: "unibusctl --direct user add"}
 
 // signInAgain repeats the single sign-on for the user of an existing profile.
 func signInAgain(ctx context.Context, a *cmdutil.App, session *join.Session, dryRun bool) error {
@@ -227,7 +229,7 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 		return cmdutil.CheckConfirmed(r.Change, "")
 	}
 	if session.Handle != "" && session.Handle != r.User.Handle {
-		a.WarnAlways("you are %s, and not %s: --handle does not rename a user", r.User.Handle, session.Handle)
+		a.WarnAlways("your username is still %s, not %s, because --handle does not rename a user", r.User.Handle, session.Handle)
 	}
 	k, err := cmdutil.NewRoomKeys(a, api, id, session.Profile.Identity+cmdutil.TrustSuffix)
 	if err == nil && session.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
@@ -342,12 +344,11 @@ func userContextCommand(a *cmdutil.App) *cli.Command {
 	var o userContextOptions
 	return &cli.Command{
 		Name: "context", ArgsUsage: "USER|ops|sys", Usage: "create a context for the standard nats CLI",
-		Description: "To connect the nats CLI as a unibus user, give their username as USER and pass their seed file with " +
-			"--identity.\n\n" +
-			"For emergency access, specify ops (the control-plane account, CTRL) or sys (the system account, SYS) instead. " +
-			"If a regular user is called ops or sys, specify that user by public key.\n\n" +
-			"   unibusctl user context alice --identity alice.nk --select\n" +
-			"   nats --context unibus-alice sub 'room.ops.>'",
+		Description: "Writes a nats CLI context with the cluster's connection settings. To connect as a unibus user, give their username as " +
+			"USER and pass their seed file with --identity.\n\n" +
+			"For emergency access, specify ops (the control-plane account, CTRL) or sys (the system account, SYS) instead. If a " +
+			"regular user is called ops or sys, specify that user by public key.\n\n" +
+			"   unibusctl user context alice --identity alice.nk --select\n   nats --context unibus-alice sub 'room.ops.>'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Usage: "`NAME` of the nats context; default unibus-<username>", Destination: &o.name},
 			cmdutil.SysSeedFlag(&o.sysSeed),
@@ -423,7 +424,7 @@ func loadContextUser(ctx context.Context, a *cmdutil.App, who string) (u bus.Use
 	}
 	u, err = readUser(ctx, a, who)
 	if err == nil && own != u.SignPub {
-		err = bus.E(bus.Forbidden, "%s holds the key %s, not that of %s", a.Settings.Identity, own, u.Handle).
+		err = bus.E(bus.Forbidden, "key file %s belongs to someone else: its public key is %s, not that of %s", a.Settings.Identity, own, u.Handle).
 			WithHint("%s %s --identity FILE, with the seed of %s", bus.ShellLiteral(a.Command), u.Handle, u.Handle)
 	}
 	return u, err

@@ -32,7 +32,7 @@ func findInviteToken(a *cmdutil.App, given, file string) (string, error) {
 	case file != "":
 		text, err := bus.ReadSecret(file)
 		if err != nil && bus.CodeOf(err) == bus.Internal {
-			err = bus.E(bus.Invalid, "the invite cannot be read: %w", err)
+			err = bus.E(bus.Invalid, "the invite cannot be read from its file: %w", err)
 		}
 		if err != nil {
 			return "", err

@@ -31,8 +31,8 @@ func ProfileCommand(a *cmdutil.App) *cli.Command {
 func profileListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list your profiles; * marks the selected one",
-		Description: "Each profile holds the settings for one user on one cluster. To switch, run `unibusctl profile use NAME`.\n\n" +
-			"   unibusctl profile list",
+		Description: "Lists your saved profiles. Each profile holds the settings for one user on one cluster. To switch, run " +
+			"`unibusctl profile use NAME`.\n\n   unibusctl profile list",
 		Action: func(*cli.Context) error { return runProfileList(a) },
 	}
 }
@@ -49,7 +49,7 @@ func runProfileList(a *cmdutil.App) error {
 		return err
 	}
 	if len(all) == 0 {
-		a.Infof("no profiles; unibusctl join makes one")
+		a.Infof("no profiles yet. To create one, join a cluster: unibusctl join")
 	}
 	selected := client.SelectedProfile(a.Getenv)
 	list := make([]shown, len(all))
@@ -131,7 +131,7 @@ func runProfileSave(a *cmdutil.App, name string) error {
 	p.FixedAddresses = there.FixedAddresses
 	if bus.CodeOf(err) != bus.NotFound && !reflect.DeepEqual(there, p) {
 		a.Heading = "" // this changes no cluster
-		if err := a.Confirm(fmt.Sprintf("replace profile %s, which has other settings?", p.Name)); err != nil {
+		if err := a.Confirm(fmt.Sprintf("replace profile %s, which already exists with other settings?", p.Name)); err != nil {
 			return err
 		}
 	}

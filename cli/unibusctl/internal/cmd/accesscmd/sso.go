@@ -23,13 +23,11 @@ func SSOCommand(a *cmdutil.App) *cli.Command {
 		Subcommands: []*cli.Command{{
 			Name: "test", ArgsUsage: "[FILE]", Usage: "test your single sign-on settings",
 			Description: "Opens a browser for a test sign-in, without changing anything. You must be an admin. By default, it tests the " +
-				"cluster's current settings. To test new settings before you apply them, pass an access file with an sso section " +
-				"as FILE.\n\n" +
-				"Every node verifies the resulting token. The output shows the token's claims, the rooms you would get access " +
-				"to, and how to fix any problems.\n\n" +
+				"cluster's current settings. To test new settings before you apply them, pass an access file with an sso section as FILE.\n" +
+				"\nEvery node in your profile or --api-url verifies the resulting token. The output shows the token's claims, the rooms " +
+				"you would get access to, and how to fix any problems.\n\n" +
 				"Exits with code 1 if signing in or refreshing access fails. For the setup guide, run `unibusctl help sso`.\n\n" +
-				"   unibusctl sso test access.yaml\n" +
-				"   unibusctl sso test",
+				"   unibusctl sso test access.yaml\n   unibusctl sso test",
 			Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
 			Action: func(c *cli.Context) error { return runSSOTest(c.Context, a, file) },
 		}},
@@ -38,7 +36,7 @@ func SSOCommand(a *cmdutil.App) *cli.Command {
 
 func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: "this test only works through the API: leave --direct out", Next: a.Command}
+		return &term.UsageError{Problem: "this test only works through the API: run the command without --direct", Next: a.Command}
 	}
 	settings, err := loadSSOSettings(ctx, a, file)
 	if err != nil {

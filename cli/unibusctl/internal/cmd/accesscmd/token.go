@@ -41,15 +41,13 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 	var rights rightsFlags
 	return &cli.Command{
 		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
-		Description: "To connect an application, give a username for it as MACHINE. You must be an admin. If that machine user " +
-			"doesn't exist, it is created with full access to the account, unless you restrict it with the permission flags. " +
-			"The command also shows the URL and CA that the application needs.\n\n" +
-			"To create a token for yourself, omit MACHINE.\n\n" +
-			"Tokens expire after 90 days by default and aren't renewed automatically. Use --expires never for a service that " +
-			"must stay connected.\n\n" +
-			"To rotate a token, create a second one, deploy it, and then revoke the first.\n\n" +
-			"   unibusctl token create billing --account shop --expires never\n" +
-			"   unibusctl token create --account shop --name laptop\n" +
+		Description: "Creates a token that a NATS client can use to log in.\n\n" +
+			"To connect an application, give a username for it as MACHINE. You must be an admin. If that machine user doesn't exist, " +
+			"it is created with full access to the account, unless you restrict it with the permission flags. The command also shows " +
+			"the URL and CA that the application needs.\n\nTo create a token for yourself, omit MACHINE.\n\n" +
+			"Tokens expire after 90 days by default and aren't renewed automatically. Use --expires never for a service that must stay " +
+			"connected.\n\nTo rotate a token, create a second one, deploy it, and then revoke the first.\n\n" +
+			"   unibusctl token create billing --account shop --expires never\n   unibusctl token create --account shop --name laptop\n" +
 			"   unibusctl token create store7 --account shop --leaf --expires never --out store7\n" +
 			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
 		Flags: append([]cli.Flag{
@@ -83,9 +81,11 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			hasMachine := o.machine.handle != ""
 			switch {
 			case hasMachine && (o.user != "" || o.forRooms):
-				return term.Usagef("the MACHINE argument can't be combined with --user or --rooms. For a token for rooms, use --rooms --user MACHINE")
+				return term.Usagef("the MACHINE argument can't be combined with --user or --rooms. To create a token that lets a machine " +
+					"user access rooms, use --rooms --user MACHINE")
 			case !hasMachine && o.machine.change.Rights != nil:
-				return term.Usagef("the permission flags only apply when you create a new MACHINE user. A token always has its user's permissions")
+				return term.Usagef("the permission flags only apply when you create a new MACHINE user along with the token. A token for an " +
+					"existing user always has that user's permissions")
 			case o.forRooms == (o.token.Account != ""):
 				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
 			case o.user == "" && !hasMachine && a.Settings.Direct:
@@ -116,7 +116,7 @@ func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) e
 	}
 	toFile := o.out != "" && o.out != "-"
 	if toFile && term.Exists(o.out) {
-		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).
+		return bus.E(bus.Conflict, "file %s already exists, and won't be overwritten because it may hold another token", o.out).
 			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
 	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
@@ -166,7 +166,7 @@ func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, to
 		if a.JSON {
 			return a.Print(map[string]any{"token": created.LoginTokenInfo, "file": file}, nil)
 		}
-		a.Infof("%s, in %s.", summary, file)
+		a.Infof("%s. It was saved in file %s.", summary, file)
 		return nil
 	}
 	if !a.JSON {
@@ -178,7 +178,8 @@ func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, to
 // withdrawLostToken revokes a token whose secret could not be delivered, and returns the error for that.
 func withdrawLostToken(ctx context.Context, b cmdutil.Backend, id string, cause error) error {
 	if _, err := b.RevokeLoginToken(ctx, id); err != nil {
-		return bus.E(bus.Invalid, "the token was created, but its secret is lost: %w", cause).WithHint("unibusctl token revoke %s", id)
+		return bus.E(bus.Invalid, "the token was created, but its secret is lost because it couldn't be written: %w",
+			cause).WithHint("unibusctl token revoke %s", id)
 	}
 	return bus.E(bus.Invalid, "the new token cannot be written, so it has been revoked: %w", cause)
 }
@@ -209,10 +210,11 @@ func tokenListCommand(a *cmdutil.App) *cli.Command {
 	var o tokenListOptions
 	return &cli.Command{
 		Name: "list", Usage: "list login tokens, and when they were last used",
-		Description: "Lists your login tokens, or everyone's if you are an admin. EXPIRES shows when the token, the user's account " +
-			"access or the user expires, whichever comes first. The last use isn't available with --direct.\n\n" +
-			"A token that no longer works stays in the list with the reason, until newer tokens displace it or its user gets " +
-			"a new key.\n\n" +
+		Description: "Lists your login tokens, or everyone's if you are an admin or auditor. EXPIRES shows when the token will " +
+			"stop working. This can be before its own expiry date, if the user or their account access expires first. With --direct, " +
+			"the time of last use isn't shown.\n\n" +
+			"The list also shows the most recent tokens that no longer work, and why. These entries are cleared if the user gets a " +
+			"new key.\n\n" +
 			"   unibusctl token list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
@@ -258,6 +260,9 @@ const roomsLabel = "(rooms)"
 func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
 	return cmdutil.ShowList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
 		expires := cmp.Or(describeTokenEnd(t.Ended), cmdutil.ExpiresIn(a, t.End()))
+		if t.Ended == bus.TokenInterrupted { // describeTokenEnd also reaches piped output, which keeps its wording
+			expires = "user lost access"
+		}
 		if t.EndsWith != "" {
 			expires += " (" + string(t.EndsWith) + ")"
 		}

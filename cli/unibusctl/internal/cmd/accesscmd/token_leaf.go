@@ -17,13 +17,14 @@ func (o tokenCreateOptions) checkLeafUsage() error {
 	case o.user == "":
 		return term.Usagef("--leaf needs a username for the leaf node: token create MACHINE --leaf")
 	case o.user == bus.HubDomain:
-		return term.Usagef("a site cannot be called %s, which is the JetStream domain of the cluster", bus.HubDomain)
+		return term.Usagef("a leaf node cannot be called %s, because that name is the cluster's JetStream domain", bus.HubDomain)
 	case o.machine.change.Rights != nil && o.machine.change.Rights.Mode != bus.AccountFull:
-		return term.Usagef("nats-server can't enforce limited rights on a leaf node. To restrict a less trusted site, give it an account of its own")
+		return term.Usagef("nats-server can't enforce limited rights on a leaf node. To restrict a less trusted leaf node, give it an " +
+			"account of its own")
 	case o.out == "" || o.out == "-":
-		return term.Usagef("--leaf needs --out DIR, for the site's configuration")
+		return term.Usagef("--leaf needs --out DIR, a new directory for the leaf node's configuration")
 	case term.Exists(o.out):
-		return bus.E(bus.Conflict, "%s exists already, and may hold another token", o.out).
+		return bus.E(bus.Conflict, "the --out path %s already exists, and won't be overwritten because it may hold another token", o.out).
 			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
 	return o.token.Validate()
@@ -75,13 +76,13 @@ func readLeafSettings(ctx context.Context, b cmdutil.Backend, account bus.AppAcc
 
 func reportSite(a *cmdutil.App, site siteconf.Site, dir string) error {
 	token := site.Token.LoginTokenInfo
-	a.WarnAlways("the site can read and delete every stream of account %s", token.Account)
+	a.WarnAlways("the leaf node can read and delete every stream of account %s", token.Account)
 	if a.JSON {
 		return a.Print(map[string]any{"token": token, "dir": dir}, nil)
 	}
 	a.Infof("Created token %s of %s for a leaf node, %s.", token.ID, token.Handle, describeTokenExpiry(token))
-	a.Infof("Copy %s to the site, and run in it: nats-server -c %s", dir, siteconf.MainFile)
-	a.Infof("If the site runs already, replace only link.conf and ca.crt, and restart it.")
+	a.Infof("Copy directory %s to the leaf node's host, and run this inside it: nats-server -c %s", dir, siteconf.MainFile)
+	a.Infof("If the leaf node is already running, replace only link.conf and ca.crt, then restart it.")
 	if site.IsOnLoopback() {
 		a.Infof("The cluster is only reachable from this host. To let other hosts connect: unibusctl local up --host NAME")
 	}

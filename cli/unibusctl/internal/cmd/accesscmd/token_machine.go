@@ -42,14 +42,14 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 		return err
 	}
 	if err := setup.grant(ctx, a); err != nil {
-		return bus.E(bus.CodeOf(err), "%s was added, but has no access yet: %w", m.handle, err).
+		return bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", m.handle, err).
 			WithHint("unibusctl user set %s --machine; unibusctl account grant %s %s; then repeat the command", m.handle, account, m.handle)
 	}
 	extent := "full"
 	if m.change.Rights != nil && !m.change.Rights.Equal(bus.AccountRights{}) {
 		extent = "limited"
 	}
-	a.Infof("Added the machine %s, with %s access to account %s.", m.handle, extent, account)
+	a.Infof("Added machine user %s, with %s access to account %s.", m.handle, extent, account)
 	if setup.unconfirmed != nil {
 		a.WarnAlways("%v", setup.unconfirmed)
 	}

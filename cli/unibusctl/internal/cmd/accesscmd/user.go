@@ -29,8 +29,8 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 	}
 	return &cli.Command{
 		Name: "user", Usage: "list, add, suspend and revoke users",
-		Description: "In these commands, USER is a username (also called a handle) or a public key. Admins can manage all users. " +
-			"Everyone else can manage only themselves.",
+		Description: "Manages the people and applications that can connect to the cluster. In these commands, USER is a username (also " +
+			"called a handle) or a public key. Admins can manage all users. Everyone else can manage only themselves.",
 		Subcommands: []*cli.Command{
 			userAddCommand(a),
 			userListCommand(a),
@@ -131,7 +131,7 @@ func markAddedMachine(ctx context.Context, b cmdutil.Backend, added bus.Change, 
 	isMachine := true
 	marked, err := b.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: &isMachine})
 	if err != nil {
-		return marked, bus.E(bus.CodeOf(err), "%s is added, but not marked as a machine: %w", handle, err).
+		return marked, bus.E(bus.CodeOf(err), "user %s was added, but could not be marked as a machine user: %w", handle, err).
 			WithHint("unibusctl user set %s --machine", handle)
 	}
 	marked.What = added.What + ", a machine"
@@ -189,7 +189,7 @@ func runUserList(ctx context.Context, a *cmdutil.App, o userListOptions) error {
 		return printUserNames(a, users)
 	}
 	if none {
-		a.Infof("no users yet; unibusctl --direct bootstrap --handle NAME --sign-pub KEY makes the first admin")
+		a.Infof("no users yet. To create the first admin: unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	}
 	if a.IsBrief() {
 		return showUsers(a, users)
@@ -384,7 +384,7 @@ func userRevokeCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			if _, err := bus.ParseHandle(o.user); o.onlyThisKey && err == nil {
 				return &term.UsageError{
-					Problem: "--only-this-key needs a key as USER, not a username",
+					Problem: "--only-this-key needs a key: specify the user by public key instead of by username",
 					Next:    "unibusctl user show " + o.user,
 				}
 			}
@@ -410,8 +410,8 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 	return a.PromptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 		done, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
 		if done.Verified && done.Consequences == nil {
-			a.Infof("WARNING: this node's release is too old to list the machine users whose keys the revoked user created. Run the " +
-				"command again after upgrading.")
+			a.Infof("WARNING: the revoked user may still have copies of keys that they created for applications. This node's release is " +
+				"too old to list those keys, so run the command again after upgrading.")
 		}
 		if err == nil && o.revokeHooks {
 			done, err = revokeExposedHooks(ctx, b, done)
@@ -516,8 +516,8 @@ func planRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user str
 		return err
 	}
 	if other, err := b.User(ctx, to.NKey()); err == nil && other.Handle != u.Handle { // the same handle means that an interrupted rotation is being resumed
-		return bus.E(bus.Conflict, "already registered: %s is %s", to, other.Handle).
-			WithHint("unibusctl identity new --out FILE makes another key")
+		return bus.E(bus.Conflict, "the new key is already registered: key %s belongs to user %s", to, other.Handle).
+			WithHint("create a different key: unibusctl identity new --out FILE")
 	} else if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return err
 	}
@@ -583,7 +583,8 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 				p.Machine = &isMachine
 			}
 			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && p.Machine == nil && !p.NoAccount && !p.NoDefaultAccount {
-				return term.Usagef("nothing to change: --handle, --role, --expires or --quota, or --machine or --no-sso")
+				return term.Usagef("nothing to change: specify at least one of --handle, --role, --expires, --quota, --machine, --no-sso or " +
+					"--no-default-account")
 			}
 			return runUserSet(c.Context, a, o)
 		},
@@ -674,8 +675,8 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 		return err
 	}
 	if u.Status == bus.Revoked && !revokes {
-		return bus.E(bus.Conflict, "%s is revoked, which is final", u.Handle).
-			WithHint("unibusctl user rotate %s --sign-pub KEY gives the user access again with a new key", u.Handle)
+		return bus.E(bus.Conflict, "user %s is revoked, which is final, so the user can't be changed", u.Handle).
+			WithHint("to restore access with a new key: unibusctl user rotate %s --sign-pub KEY", u.Handle)
 	}
 	if p.Handle != nil && *p.Handle != u.Handle {
 		if err := checkHandleAvailable(ctx, a, b, u, *p.Handle); err != nil {
@@ -688,7 +689,7 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 	}
 	users, err := b.AllUsers(ctx, bus.UserQuery{Role: bus.Admin})
 	if err == nil && !slices.ContainsFunc(users, func(other bus.UserInfo) bool { return other.SignPub != u.SignPub && lasting(other) }) {
-		err = bus.E(bus.Conflict, "%s is the last active admin without an expiry, and must stay one", u.Handle).
+		err = bus.E(bus.Conflict, "user %s is the last active admin without an expiry, and the cluster must always have one", u.Handle).
 			WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
 	}
 	return err
@@ -707,7 +708,8 @@ func checkHandleAvailable(ctx context.Context, a *cmdutil.App, b cmdutil.Backend
 		if names[i].User == u.SignPub {
 			return nil
 		}
-		return bus.E(bus.Conflict, "handle %s was that of %s, and nobody else gets it", h, names[i].Now).
+		return bus.E(bus.Conflict, "username %s was that of %s, who has since been renamed. Former usernames can't be given to other users",
+			h, names[i].Now).
 			WithHint("unibusctl user show %s", names[i].Now)
 	}
 	switch _, err := b.User(ctx, string(h)); {
@@ -720,7 +722,7 @@ func checkHandleAvailable(ctx context.Context, a *cmdutil.App, b cmdutil.Backend
 	if err == nil && slices.ContainsFunc(invites, func(i bus.InviteInfo) bool {
 		return i.Handle == h && i.Status == bus.InviteOpen && i.Dead == "" && cmdutil.ClusterNow(a).Before(i.ExpiresAt)
 	}) {
-		err = bus.E(bus.Conflict, "handle %s is reserved by an invite", h).WithHint("unibusctl invite list")
+		err = bus.E(bus.Conflict, "username %s is reserved by an invite that hasn't been used yet", h).WithHint("unibusctl invite list")
 	}
 	return err
 }

@@ -31,7 +31,7 @@ func runUserShow(ctx context.Context, a *cmdutil.App, user string) error {
 			return printDiagnosedUser(a, u, d)
 		}
 		if bus.CodeOf(err) != bus.NotFound { // a node of an earlier release has no such route
-			a.Infof("WARNING: tokens, connections and refusals are not shown: %v", err)
+			a.Infof("WARNING: the user's tokens, connections and rejected logins are not shown, because they couldn't be loaded: %v", err)
 		}
 		return printUser(a, u, nil)
 	})

@@ -62,7 +62,8 @@ func verifyUser(ctx context.Context, a *cmdutil.App, k *client.Keys, o userVerif
 	}
 	switch {
 	case n.Was != nil && !o.accept:
-		return bus.E(bus.Forbidden, "%s had another key before: either they replaced it, or someone is impersonating them", o.user).
+		return bus.E(bus.Forbidden, "the key has changed: user %s had another key before. Either they replaced it, or someone is impersonating them",
+			o.user).
 			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
 	case !a.Yes && !o.accept && !o.trustAsAdmin:
 		a.Infof("if the other user sees the same fingerprint, you both have the right keys. To record that, run this command again with --yes")

@@ -123,7 +123,7 @@ func confirmNarrowerRule(ctx context.Context, a *cmdutil.App, ref workloadRef, r
 	}
 	warning := fmt.Sprintf("this closes the connections of the %s. Clients can reconnect only if their tokens have %s",
 		logins[i], strings.Join(added, ", "))
-	return warnAndConfirm(a, warning, "replace its rule?")
+	return warnAndConfirm(a, warning, "replace the rule of this workload login?")
 }
 
 func warnOfRule(ctx context.Context, a *cmdutil.App, rule bus.WorkloadRule) {
@@ -154,10 +154,10 @@ func workloadListCommand(a *cmdutil.App) *cli.Command {
 	var f workloadFilter
 	return &cli.Command{
 		Name: "list", Usage: "list workload logins",
-		Description: "Lists the rules that let pods and CI jobs log in with their platform's tokens. To see each rule's audience, add " +
-			"--verbose.\n\n" +
-			"A login that no longer works stays in the list with the reason, until its name is reused or newer logins " +
-			"displace it.\n\n" +
+		Description: "Lists the rules that let pods and CI jobs log in with their platform's tokens. To see each rule's " +
+			"audience, add --verbose.\n\n" +
+			"The list also shows the most recent rules that no longer work, and why. If you reuse a name, the new rule replaces the " +
+			"old entry.\n\n" +
 			"   unibusctl workload list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
@@ -225,7 +225,8 @@ func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error
 	case err != nil:
 		return err
 	case i < 0:
-		return bus.E(bus.NotFound, "%s has no workload login %s", ref.user, ref.name).WithHint("unibusctl workload list")
+		return bus.E(bus.NotFound, "user %s has no workload login %s (a login rule for pods and CI jobs)",
+			ref.user, ref.name).WithHint("unibusctl workload list")
 	case a.JSON:
 		return a.Print(map[string]any{"workload_login": logins[i]}, nil)
 	}
@@ -337,7 +338,7 @@ func readWorkloadToken(a *cmdutil.App, name string) (string, error) {
 	}
 	token := strings.TrimSpace(string(text))
 	if !bus.IsWorkloadToken(token) || strings.ContainsAny(token, " \n") {
-		return "", bus.E(bus.Invalid, "the file must hold only the token: three parts with dots between them, beginning with ey")
+		return "", bus.E(bus.Invalid, "the file must hold only the token, which is a JWT: three dot-separated parts, beginning with 'ey'")
 	}
 	return token, nil
 }
@@ -366,7 +367,7 @@ func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 	}
 	outcome := "is refused"
 	if result.Temporary {
-		outcome = "is not admitted now, and its client tries again"
+		outcome = "can't be accepted right now, so a client that uses it would retry"
 	}
 	return bus.E(bus.Conflict, "the token %s: %s", outcome, term.OneLine(result.Detail)).WithHint("%s", bus.ShellLiteral(result.Hint))
 }

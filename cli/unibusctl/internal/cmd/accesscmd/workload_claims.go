@@ -24,7 +24,7 @@ func parseClaimFlags(a *cmdutil.App, values []string) (claims []bus.Claim, _ err
 			claims = append(claims, c)
 		}
 		if len(parts) > 1 {
-			a.WarnAlways("--claim %s names %d claims. Repeat the flag for each, or write a comma within a value as %s",
+			a.WarnAlways("--claim %s contains commas, so it was split into %d claims. Use a separate --claim for each, or write a literal comma as %s",
 				term.Quote(value), len(parts), cmdutil.EscapedComma)
 		}
 	}

@@ -20,7 +20,7 @@ func TestCommasInClaims(t *testing.T) {
 			t.Errorf("%s becomes %q: %v %s", want, got, err, stderr)
 		}
 	}
-	if got, _ := parseClaimFlags(a, []string{"sub=a,b=c"}); len(got) != 2 || !strings.Contains(stderr.String(), "names 2 claims") {
+	if got, _ := parseClaimFlags(a, []string{"sub=a,b=c"}); len(got) != 2 || !strings.Contains(stderr.String(), "split into 2 claims") {
 		t.Errorf("%q: %s", got, stderr)
 	}
 }

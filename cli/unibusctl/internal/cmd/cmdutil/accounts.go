@@ -27,7 +27,7 @@ func CheckAccountsComplete(list bus.AppAccountList) error {
 	if len(list.Missing) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "%s did not answer, so the totals omit connections there and streams that have no replica elsewhere",
+	return bus.E(bus.Unavailable, "node %s did not answer, so the totals omit its connections, and any streams that are stored only there",
 		strings.Join(list.Missing, ", ")).WithHint("unibusctl cluster status")
 }
 
@@ -39,7 +39,7 @@ func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 	isShown := map[string]bool{} // two shares can have the same warning
 	for _, s := range shares {
 		if len(s.MissingOn) > 0 {
-			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes: %s",
+			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes (a share is an export from one account to another): %s",
 				s.AppShare, strings.Join(s.MissingOn, " and "), ApplyHint(a))
 		}
 		for _, warning := range s.Warnings {
@@ -50,8 +50,9 @@ func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 		}
 		for _, g := range grants {
 			if isMuteResponder(g.AccountAccess, s.AppShare) {
-				a.Infof("WARNING: %s receives the requests of account %s on %s, and cannot reply: their reply subjects are %s, "+
-					"and not inboxes. See unibusctl help sharing", g.Handle, s.To, s.Subject, bus.ShareReplies)
+				a.Infof("WARNING: user %s receives the requests of account %s on subject %s, but cannot reply. To reply to another account, "+
+					"the user needs permission to publish to %s. See unibusctl help sharing",
+					g.Handle, s.To, s.Subject, bus.ShareReplies)
 			}
 		}
 	}

@@ -31,7 +31,8 @@ func (a *App) OpenAPI() (*client.Client, error) {
 }
 
 func MissingCAError() error {
-	return &term.UsageError{Problem: "the CA is not known: set --ca FILE or UNIBUS_CA", Next: "unibusctl env", Kind: term.MissingProfile}
+	return &term.UsageError{Problem: "the CA is not known, so the cluster's TLS certificates can't be verified: set --ca FILE or UNIBUS_CA",
+		Next: "unibusctl env", Kind: term.MissingProfile}
 }
 
 // APIClient returns a client of the membership APIs. If a setting is missing, the
@@ -72,7 +73,7 @@ func (a *App) recordClockOffset(ahead time.Duration) {
 		if ahead < 0 {
 			way = "ahead of"
 		}
-		a.Infof("WARNING: the clock of this machine is %s %s that of the cluster: run NTP", ahead.Abs().Round(time.Second), way)
+		a.Infof("WARNING: the clock of this machine is %s %s the cluster's clock. Synchronize it with NTP", ahead.Abs().Round(time.Second), way)
 	})
 }
 
@@ -80,7 +81,8 @@ func (a *App) recordClockOffset(ahead time.Duration) {
 func ReadSigner(path string) (*sig.Identity, error) {
 	data, err := bus.ReadSecret(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, bus.E(bus.Invalid, "there is no key in %s", path).WithHint("unibusctl env shows which setting names this file")
+		return nil, bus.E(bus.Invalid, "there is no key in %s: the file must contain an nkey seed",
+			path).WithHint("unibusctl env shows which setting names this file")
 	}
 	if err != nil && isReadOnce(path) {
 		return nil, bus.E(bus.Invalid, "%w", err).
@@ -123,7 +125,7 @@ func WatchAPI(ctx context.Context, a *App, show func(context.Context, *client.Cl
 // API.
 func RequireAPI(a *App) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: "this command must run as your own user, through the API: leave --direct out", Next: a.Command}
+		return &term.UsageError{Problem: "this command must run as your own user, through the API: run the command without --direct", Next: a.Command}
 	}
 	return nil
 }

@@ -82,7 +82,7 @@ func CheckConfirmed(c bus.Change, next string) error {
 			where = " on " + strings.Join(c.Unproven, ", ")
 		}
 		return &UnconfirmedError{bus.E(bus.Unavailable, "%s: %w%s: revision %d; %s", c.What, term.ErrNotConfirmed, where, c.Revision, c.Congestion).
-			WithHint("unibusctl conn list --busiest shows what fills it; %s", bus.ShellLiteral(next))}
+			WithHint("to find the clients that congest the link, run unibusctl conn list --busiest; %s", bus.ShellLiteral(next))}
 	case len(c.Unproven) > 0:
 		if node := c.Unproven[0]; node != bus.UnknownNodes {
 			next += bus.Command("; only if the node is switched off permanently: unibusctl cluster forget %s", node)

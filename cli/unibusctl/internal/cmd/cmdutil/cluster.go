@@ -45,8 +45,8 @@ func (a *App) FindCluster(r target.Request) (*target.Cluster, error) {
 		a.Infof("Note: this command uses the cluster in %s. Your selected profile %s is for another cluster.", c.Inventory, profile)
 		a.replaceProfile(c.Reach(c.Parsed))
 	default: // the profile may lead to the same cluster through a tunnel
-		a.Infof("Note: %s lists no address of your selected profile %s. The profile's settings are used anyway, because that "+
-			"file's directory has no cluster keys.",
+		a.Infof("Note: inventory file %s doesn't list any of the addresses in your selected profile %s. This command uses the profile's "+
+			"settings, because there are no cluster keys next to the inventory.",
 			c.Inventory, profile)
 	}
 	return c, nil

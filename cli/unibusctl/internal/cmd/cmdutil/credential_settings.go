@@ -54,7 +54,7 @@ type credentialInput struct {
 
 func (i *credentialInput) Read(b []byte) (int, error) {
 	if i.a.IsStdinTerminal() {
-		return 0, errors.New("it is a terminal: pipe the credential into the command")
+		return 0, errors.New("the input is a terminal: pipe the credential into the command instead")
 	}
 	if i.reader == nil {
 		i.reader = i.a.Stdin()
@@ -67,7 +67,8 @@ func (i *credentialInput) Read(b []byte) (int, error) {
 type spentInput struct{}
 
 func (spentInput) Read([]byte) (int, error) {
-	return 0, bus.E(bus.Invalid, "stdin was already read for the credential: give it in %s instead", client.CredentialVariable)
+	return 0, bus.E(bus.Invalid, "stdin was already read for the credential, and can't be read twice. Put the credential in the variable %s instead",
+		client.CredentialVariable)
 }
 
 // UsesCredentialKey reports whether the identity is that of a credential, and so has no file.

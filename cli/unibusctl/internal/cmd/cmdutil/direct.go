@@ -58,7 +58,8 @@ func RequireDirect(a *App) error {
 		return &term.UsageError{Problem: "this command needs --direct, which bypasses the API with the operator's key (the ops seed)", Next: next}
 	}
 	if a.Settings.OpsSeed == "" {
-		return &term.UsageError{Problem: "--direct needs the ops seed: set --ops-seed FILE or UNIBUS_OPS_SEED", Next: "unibusctl env"}
+		return &term.UsageError{Problem: "--direct needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Next: "unibusctl env"}
 	}
 	return nil
 }
@@ -109,7 +110,7 @@ func (a *App) OpenLive(ctx context.Context, l LiveOptions) (*DirectBackend, erro
 			}
 		},
 		Raised: func(name string, from, to int64) {
-			a.Infof("WARNING: %s was full; its limit is now %d bytes instead of %d", name, to, from)
+			a.Infof("WARNING: internal bucket %s was full, so its size limit was automatically raised to %d bytes (from %d)", name, to, from)
 		},
 	})
 	if err != nil {
@@ -127,7 +128,8 @@ func (d *DirectBackend) Close() {
 	for _, b := range d.View.State().UnreadableRecords() {
 		d.app.Warn(bus.E(bus.Internal, "%s: record %s (revision %d) cannot be read, so it grants no access: %w", b.Bucket,
 			b.Key, b.Revision, b.Err).
-			WithHint("nats --context unibus-ops kv history %s %s shows the last good revision, and nats kv revert restores it; not if unibusctl audit list shows a later change that took access away",
+			WithHint("to find the last good revision, run nats --context unibus-ops kv history %s %s, then restore it with nats kv revert. "+
+				"Don't restore it if unibusctl audit list shows a later change that removed access",
 				b.Bucket, b.Key))
 	}
 	d.Live.Close()
@@ -304,7 +306,7 @@ func FindBusSeed(given, beside, otherwise string) (string, error) {
 	switch _, err := os.Stat(file); {
 	case errors.Is(err, fs.ErrNotExist):
 		return "", &term.UsageError{
-			Problem: "messages and files of rooms need the key " + MembershipBusSeedFile + ", which is not beside " + beside + ": --bus-seed FILE",
+			Problem: "accessing the messages and files in rooms requires the key file " + MembershipBusSeedFile + ", which was not found next to " + beside + ": set --bus-seed FILE",
 			Next:    otherwise,
 		}
 	case err != nil:

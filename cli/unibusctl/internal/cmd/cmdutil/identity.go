@@ -30,7 +30,7 @@ func MakeIdentity(a *App, path string, force bool) (bus.UserKey, error) {
 			return bus.UserKey{}, err
 		}
 		if kept != "" {
-			a.Infof("%s keeps the former key. Delete it when you are sure that nothing needs it.", kept)
+			a.Infof("The previous key was saved in file %s. Delete that file when you are sure that nothing needs it.", kept)
 		}
 	}
 	// The file has no line feed at the end, because nats.js and older versions of

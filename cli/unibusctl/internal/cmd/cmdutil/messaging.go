@@ -17,10 +17,12 @@ func NewMessagingSession(a *App, m MemberClient, name string) *messaging.Session
 		URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: name, API: m.API,
 		Keys: m.Keys, Once: true,
 		OnRotated: func(to bus.UserKey) {
-			a.Infof("WARNING: your key was replaced by %s. If that is not your key, tell an admin at once: unibusctl user revoke YOU", to)
+			a.Infof("WARNING: your key was replaced by %s. If you don't recognize the new key, ask an admin immediately to run: "+
+				"unibusctl user revoke YOUR_USERNAME", to)
 		},
 		OnCrowded: func(most int) {
-			a.Infof("WARNING: you have more than %d connections, and the servers close the oldest: stop some of your programs that use this key, or ask an admin for keys of their own", most)
+			a.Infof("WARNING: you have more than %d connections, so the servers are closing the oldest. Stop some of the applications that "+
+				"use this key, or ask an admin to give each its own key", most)
 		},
 	}
 	return &messaging.Session{

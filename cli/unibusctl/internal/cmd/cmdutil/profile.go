@@ -14,11 +14,13 @@ var profileOverrideVars = []string{"UNIBUS_CREDENTIAL", "UNIBUS_PROFILE", "UNIBU
 // that fixes this.
 func PrintProfileStatus(a *App, name string) {
 	if set := filterSetEnvVars(a, profileOverrideVars); len(set) > 0 {
-		a.Infof("WARNING: profile %s is overridden by %s. To use all of it: unset %s", name, strings.Join(set, ", "), strings.Join(set, " "))
+		a.Infof("WARNING: profile %s is overridden by %s. To use only the profile's settings, run: unset %s",
+			name, strings.Join(set, ", "), strings.Join(set, " "))
 		return
 	}
 	if selected := client.SelectedProfile(a.Getenv); selected != name {
-		a.Infof("unibusctl and programs still use profile %s; to change that: %s", selected, bus.Command("unibusctl profile use %s", name))
+		a.Infof("unibusctl and SDK applications still use profile %s by default. To switch, run: %s",
+			selected, bus.Command("unibusctl profile use %s", name))
 		return
 	}
 	a.Infof("unibusctl and programs use profile %s from now on", name)

@@ -114,7 +114,8 @@ func RotateKey(ctx context.Context, a *App, b Backend, user string, to bus.UserK
 		}
 	}
 	if err == nil && len(rooms) > 0 {
-		a.Infof("the encrypted rooms %s are closed to the new key until %s, who still has the old one, runs: unibusctl room inherit OLD-KEY-FILE", strings.Join(rooms, ", "), u.Handle)
+		a.Infof("the new key can't read the encrypted rooms %s until user %s transfers access from their old key by running: "+
+			"unibusctl room inherit OLD-KEY-FILE", strings.Join(rooms, ", "), u.Handle)
 		a.Infof("if the old key is lost, ask an owner of each room to run: %s", RekeyAdmitCommand("ROOM", string(u.Handle)))
 	}
 	return change, err
@@ -131,7 +132,8 @@ func rotateContexts(a *App, from, to bus.UserKey) {
 		a.Infof("updated the nats context %s for the new key. It will work once you put the new key in its key file", name)
 	}
 	if err != nil {
-		a.Infof("WARNING: a nats context keeps the old key: %v; unibusctl user context --help", err)
+		a.Infof("WARNING: could not update a nats CLI context, so it is still set up for the old key: %v. To recreate it, see: "+
+			"unibusctl user context --help", err)
 	}
 }
 
@@ -161,7 +163,7 @@ func rotateOwnKey(ctx context.Context, a *App, api *client.Client, own *sig.Iden
 			strings.Join(rooms, ", "), a.Settings.Identity)
 	default:
 		a.Warn(kept)
-		a.Infof("keep the old key until you have taken over your encrypted rooms %s with the new one: unibusctl room inherit OLD-KEY-FILE",
+		a.Infof("keep the old key until you have transferred your encrypted rooms %s to the new key with: unibusctl room inherit OLD-KEY-FILE",
 			strings.Join(rooms, ", "))
 	}
 	return change, err
@@ -187,7 +189,7 @@ func admitSuccessor(ctx context.Context, a *App, api *client.Client, own seal.Id
 func savePreviousSeed(a *App) (forget func(), err error) {
 	path := a.Settings.Identity + previousSeedsSuffix
 	nothing := func() {}
-	if err := RequireProfileFiles(a, "taking over encrypted rooms"); a.UsesCredentialKey() {
+	if err := RequireProfileFiles(a, "transferring encrypted rooms to a new key"); a.UsesCredentialKey() {
 		return nothing, err
 	}
 	seed, err := bus.ReadSecret(a.Settings.Identity)

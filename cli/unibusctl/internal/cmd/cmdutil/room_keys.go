@@ -60,7 +60,7 @@ func NewMemberClient(a *App, api *client.Client) (m MemberClient, err error) {
 // that gives why as the reason.
 func WithMemberClient(a *App, why string, do func(m MemberClient) error) error {
 	if a.Settings.Direct {
-		return &term.UsageError{Problem: why + ": leave --direct out", Next: a.Command}
+		return &term.UsageError{Problem: why + ": run the command without --direct", Next: a.Command}
 	}
 	api, err := a.OpenAPI()
 	if err != nil {

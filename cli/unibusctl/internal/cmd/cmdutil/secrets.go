@@ -58,7 +58,7 @@ func misplacedSecretError(place string, takesFile bool) error {
 	if takesFile {
 		return term.Usagef("%s has a secret in place of a path: %s", place, secretAdvice)
 	}
-	return term.Usagef("%s has a secret in it, such as a key or token. This is no place for one, because it could be logged or shown to others", place)
+	return term.Usagef("%s has a secret in it, such as a key or token. Remove the secret, because it could be logged or shown to others", place)
 }
 
 func misplacedCredentialError(place string) error {
@@ -79,10 +79,12 @@ func hideSecretVariables(a *App) (err error) {
 		case bus.ContainsCredential(value), name == InviteVariable, !bus.ContainsSecret(value):
 		case name == client.CredentialVariable:
 			hidden[name] = bus.RedactSecrets(value)
-			a.Infof("WARNING: %s has a secret of another kind, such as a key, an invite or a token", name)
+			a.Infof("WARNING: %s has a secret in it, but of the wrong kind (such as a key, invite or token). Set this variable to the "+
+				"output of unibusctl credential create", name)
 		default:
 			hidden[name] = bus.RedactSecrets(value)
-			a.Infof("WARNING: %s has a secret, and is no place for one: %s. For a key in a variable, see: unibusctl help ci", name, secretAdvice)
+			a.Infof("WARNING: %s has a secret as its value, but this variable must not contain secrets: %s. For a key in a variable, see: "+
+				"unibusctl help ci", name, secretAdvice)
 		}
 	}
 	a.Getenv = func(name string) string {

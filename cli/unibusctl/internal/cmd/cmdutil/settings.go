@@ -120,7 +120,7 @@ func globalSettings(a *App) []globalSetting {
 			name: "kv-replicas", defaultValue: "3", usage: "number of replicas; must be `3`, so that data survives the loss of a node",
 			parse: func(v string) error {
 				if v != "3" {
-					return fmt.Errorf("%q is refused: unibus keeps three replicas of everything", v)
+					return fmt.Errorf("%q is refused: unibus keeps three replicas of everything, so the replica count must be 3", v)
 				}
 				return nil
 			},
@@ -219,7 +219,7 @@ func warnIfSSOExpiresSoon(a *App, p client.Profile) {
 	if s.Why != "" {
 		why = " (" + s.Why + ")"
 	}
-	a.Infof("WARNING: your access ends at %s%s: run unibusctl join", term.FormatTime(&s.Ends), why)
+	a.Infof("WARNING: your access ends at %s%s: run unibusctl join to sign in again and renew it", term.FormatTime(&s.Ends), why)
 }
 
 // openProfile loads a credential, the named profile or the selected one into a.settings. The commands join, local, profile
@@ -330,7 +330,8 @@ func warnIfWorldWritable(a *App, files ...string) {
 			continue
 		}
 		if info, err := os.Stat(file); err == nil && info.Mode().Perm()&0o002 != 0 {
-			a.Infof("WARNING: everybody on this machine can change %s, and so impersonate the cluster: %s", file,
+			a.Infof("WARNING: everybody on this machine can change %s, which would let them impersonate the cluster. To fix the file's "+
+				"permissions: %s", file,
 				bus.Command("chmod o-w %s", file))
 		}
 	}
@@ -345,7 +346,8 @@ var natsContextOverrideVars = []string{
 // WarnIfNATSVarsSet warns if any environment variable is set that would override a nats CLI context.
 func WarnIfNATSVarsSet(a *App) {
 	if set := filterSetEnvVars(a, natsContextOverrideVars); len(set) > 0 {
-		a.Infof("WARNING: the nats CLI prefers %s to its contexts: unset %s", strings.Join(set, ", "), strings.Join(set, " "))
+		a.Infof("WARNING: the environment sets %s, which overrides the nats CLI's contexts. To use a context, first run: unset %s",
+			strings.Join(set, ", "), strings.Join(set, " "))
 	}
 }
 

@@ -17,8 +17,9 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "import", Usage: "import users, rooms and members from another system", ArgsUsage: "FILE",
-		Description: "Creates users, rooms and memberships from FILE, or from stdin if FILE is -. To export them from another\n" +
-			"system with sqlite3, nats and jq, see `unibusctl help database-import`.\n\n" +
+		Description: "Creates users, rooms and memberships from FILE, or from stdin if FILE is -. You must use --direct, which\n" +
+			"logs in with the operator key (ops.nk). To export the records from another system with sqlite3, nats and\n" +
+			"jq, see `unibusctl help database-import`.\n\n" +
 			"Each line must be a JSON object with exactly the fields of one of these forms:\n\n" +
 			"   {\"kind\":\"user\",\"sign_pub\":KEY,\"handle\":NAME,\"role\":\"member|admin\",\n" +
 			"    \"status\":\"active|suspended|revoked\",\"expires_at\":TIME or null}\n" +
@@ -54,7 +55,8 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 			o.Timeout = cmp.Or(a.Timeout, term.ChangeTimeout)
 			docs, err := importer.Read(&a.Console, o)
 			if err != nil && filepath.Ext(o.File) == ".conf" {
-				return cmdutil.SuggestInstead(err, "import is for users and rooms; to convert a nats-server configuration, use the migrate command",
+				return cmdutil.SuggestInstead(err, "the import command only loads users and rooms. To convert a nats-server "+
+					"configuration, use the migrate command",
 					bus.Command("unibusctl migrate plan %s", o.File))
 			}
 			if err != nil {

@@ -45,7 +45,7 @@ func (o *oldClusterFlags) flags() []cli.Flag {
 // logins returns one login for each --from.
 func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err error) {
 	if len(o.from) == 0 && o.creds+o.ca != "" {
-		return nil, term.Usagef("--from-creds and --from-ca need --from")
+		return nil, term.Usagef("--from-creds and --from-ca need --from, which specifies the old cluster to connect to")
 	}
 	contexts, _ := join.ContextDir(a.Getenv) // without a home there are no contexts, and a URL needs none
 	for _, from := range o.from {
@@ -61,7 +61,8 @@ func (o *oldClusterFlags) logins(a *cmdutil.App) (logins []oldcluster.Login, err
 // login is like logins, for a command that needs exactly one.
 func (o *oldClusterFlags) login(a *cmdutil.App) (oldcluster.Login, error) {
 	if len(o.from) != 1 {
-		return oldcluster.Login{}, term.Usagef("this command needs one --from: a login to the account in the old cluster")
+		return oldcluster.Login{}, term.Usagef("this command needs one --from flag, set to a URL or nats CLI context that logs in " +
+			"to the account in the old cluster")
 	}
 	logins, err := o.logins(a)
 	if err != nil {

@@ -20,9 +20,9 @@ func migrateCheckCommand(a *cmdutil.App) *cli.Command {
 	var sides sidesFlags
 	return &cli.Command{
 		Name: "check", ArgsUsage: "ACCOUNT", Usage: "compare migrated streams and list users who haven't connected",
-		Description: "Run this after `unibusctl migrate copy`. For each stream, it shows the message counts and consumer\n" +
-			"positions in the old cluster and in unibus, and what each has stored since the copy. It also lists the\n" +
-			"account's users who haven't connected to unibus yet.\n\n" +
+		Description: "Checks that `unibusctl migrate copy` copied everything. For each stream, the command shows the message\n" +
+			"counts and consumer positions in the old cluster and in unibus, and what each has stored since the copy.\n" +
+			"It also lists the account's users who haven't connected to unibus yet.\n\n" +
 			"Exits with code 1 if anything is missing from unibus, or if applications are still using the old streams.\n\n" +
 			"   unibusctl migrate check shop --from nats://app:PASSWORD@old:4222",
 		Flags:  sides.flags(),
@@ -64,7 +64,7 @@ func runMigrateCheck(ctx context.Context, a *cmdutil.App, sides streamcopy.Sides
 	}
 	if failure == nil {
 		a.Printf("%s", summarizeComparisons(check.Streams, len(sides.Streams) > 0))
-		a.Infof("This check compared the counts of messages, the first and last message of each stream, and the consumers' positions.")
+		a.Infof("This check compared the message counts, the first and last message of each stream, and the consumers' positions.")
 	}
 	if err == nil {
 		printMovedUsers(a, check.Users)
@@ -147,6 +147,7 @@ func printMovedUsers(a *cmdutil.App, found streamcopy.Users) {
 	}
 	a.Printf("not yet connected: %s", strings.Join(absent, ", "))
 	if found.Partial {
-		a.WarnAlways("some of these users may have connected after all: a node does not answer, or only part of the audit log could be read")
+		a.WarnAlways("the list of users who haven't connected may include some who have, because a node isn't responding or only " +
+			"part of the audit log could be read")
 	}
 }

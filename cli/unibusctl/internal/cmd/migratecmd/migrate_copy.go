@@ -53,7 +53,7 @@ func migrateCopyCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "copy", ArgsUsage: "ACCOUNT", Usage: "copy an account's streams from the old cluster to unibus",
 		Description: "Copies streams, key-value buckets and object stores into ACCOUNT, along with their consumers and\n" +
-			"positions. The copies have three replicas.\n\n" +
+			"positions. The copies have three replicas, unless you use --keep-replicas.\n\n" +
 			"First rehearse without --final while your applications are still running. These copies are inactive: they\n" +
 			"don't accept or deliver messages. Then stop the applications, and run the command with --final to update\n" +
 			"and activate the copies.\n\n" +
@@ -85,8 +85,8 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 		return err
 	}
 	if a.UsesCredentialKey() {
-		return &term.UsageError{Problem: "this command saves its progress next to your key file, and a credential has none. Choose a personal " +
-			"profile with --profile NAME", Next: "unibusctl profile list"}
+		return &term.UsageError{Problem: "cannot migrate streams with a credential. This command saves its progress next to your key " +
+			"file, so log in with a profile that has one: add --profile NAME", Next: "unibusctl profile list"}
 	}
 	return cmdutil.WithMemberClient(a, "this command logs in to the account as your user", func(m cmdutil.MemberClient) error {
 		old := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) { return login.Connect(ctx) })
@@ -95,7 +95,8 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 			return err
 		}
 		if name := login.AccountName(ctx); name != "" && plan.AccountNameFor(name) != s.account {
-			a.WarnAlways("--from is a login to the old account %s, but the destination account is %s. Check that this is what you intended.", term.Quote(name), s.account)
+			a.WarnAlways("the account names differ: --from is a login to the old account %s, but you are copying into account %s. Check "+
+				"that this is what you intended.", term.Quote(name), s.account)
 		}
 		if err := ensureGrant(ctx, a, s.account); err != nil {
 			return err
@@ -170,7 +171,8 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 		return nil
 	}
 	if isGranted || me.Role != bus.Admin {
-		return bus.E(bus.Forbidden, "%s needs a full grant for account %s", me.Handle, account).
+		return bus.E(bus.Forbidden, "user %s needs a full grant for account %s (access to all its subjects and "+
+			"streams) to migrate streams", me.Handle, account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s --full --expires 7d", account, me.Handle)
 	}
 	if err := a.Confirm(fmt.Sprintf("this needs access to the streams: grant account %s to yourself for 7 days?", account)); err != nil {
@@ -225,13 +227,13 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 	case err != nil:
 		return err
 	case len(report.Streams) == 0:
-		a.Infof("this account of the old cluster has no streams")
+		a.Infof("nothing to copy: the account has no streams in the old cluster")
 	case report.IsLinked:
-		a.Infof("done in %s: run migrate check, restart the old servers without JetStream, and only then start the programs", took)
+		a.Infof("the copy took %s. Next, run `unibusctl migrate check`, restart the old servers without JetStream, and only then start your applications", took)
 	case o.Final:
-		a.Infof("done in %s: start the programs on unibus, and run migrate check", took)
+		a.Infof("the copy took %s. Next, start the programs on unibus (point your applications at the new cluster), and run `unibusctl migrate check`", took)
 	default:
-		a.Infof("rehearsed in %s; the copies are inert (they don't accept or deliver messages). To switch over, stop your "+
+		a.Infof("the rehearsal took %s, and the copies are inert (they don't accept or deliver messages). To switch over, stop your "+
 			"applications and run this command with --final", took)
 		if report.DowntimeMS > 0 {
 			downtime := (time.Duration(report.DowntimeMS) * time.Millisecond).Truncate(time.Second) + time.Second
@@ -261,6 +263,6 @@ func printCopyResult(a *cmdutil.App, r streamcopy.Result, isFinal bool) {
 	}
 	a.Printf("%s: %s, %s: %s", r.Stream, term.Pluralize(r.Messages, "message"), term.Pluralize(r.Consumers, "consumer"), outcome)
 	for _, note := range r.Notes {
-		a.WarnAlways("%s: %s", r.Stream, note)
+		a.WarnAlways("stream %s: %s", r.Stream, note)
 	}
 }

@@ -93,7 +93,7 @@ func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions
 	for _, rename := range o.renames {
 		at := strings.LastIndex(rename, "=") // the name of a certificate's user contains = too
 		if at < 1 || at == len(rename)-1 {
-			return nil, term.Usagef("--rename needs OLD=NEW, not %s", term.Quote(rename))
+			return nil, term.Usagef("--rename must have the form OLD=NEW, but got %s", term.Quote(rename))
 		}
 		options.Names[rename[:at]] = rename[at+1:]
 	}

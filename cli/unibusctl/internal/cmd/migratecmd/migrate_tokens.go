@@ -28,9 +28,10 @@ func migrateTokensCommand(a *cmdutil.App) *cli.Command {
 	var o migrateTokensOptions
 	return &cli.Command{
 		Name: "tokens", ArgsUsage: "FILE...", Usage: "create login tokens for migrated applications",
-		Description: "FILE is the access.yaml written by `unibusctl migrate plan`. Apply it first with `unibusctl apply`.\n\n" +
-			"This command creates a login token for each machine user that has generate_key in the file, and saves\n" +
-			"each token in a file that only you can read. It then shows the connection settings for each application.\n" +
+		Description: "Creates the tokens that your migrated applications use to log in to unibus. FILE is the access.yaml\n" +
+			"written by `unibusctl migrate plan`. Apply that file first with `unibusctl apply`.\n\n" +
+			"Each machine user (an application's identity) with the generate_key setting in FILE gets a token, saved\n" +
+			"in a file that only you can read. The command then shows the connection settings for each application.\n" +
 			"Running it again only creates the missing tokens.\n\n" +
 			"   unibusctl migrate tokens move/access.yaml --out tokens",
 		Flags: []cli.Flag{
@@ -90,7 +91,7 @@ func printTokenExpiry(a *cmdutil.App, logins []tokens.Login, hasExpires bool) {
 		a.Infof("The first token expires at %s. To see all expiry dates: unibusctl token list", term.FormatTime(first))
 	}
 	if hasExpires && len(kept) > 0 {
-		a.WarnAlways("--expires applies only to new tokens. These keep the expiry that they had: %s", strings.Join(kept, ", "))
+		a.WarnAlways("--expires applies only to new tokens. The existing tokens of these users keep the expiry that they had: %s", strings.Join(kept, ", "))
 	}
 }
 
@@ -119,7 +120,7 @@ func printProgramLogins(a *cmdutil.App, logins []tokens.Login) error {
 		a.Infof("An application that uses a creds file must include its public key in each server address, as KEY@HOST:PORT")
 	}
 	if slices.ContainsFunc(logins, func(l tokens.Login) bool { return l.NKey == "" && l.File == "" }) {
-		a.Infof("If the file of an earlier token is lost, revoke the token and repeat this command.")
+		a.Infof("If you have lost a token file from an earlier run, revoke that token and run this command again.")
 	}
 	if i := slices.IndexFunc(logins, func(l tokens.Login) bool { return l.File != "" }); i >= 0 {
 		a.Infof("If an application can't use TLS or log in, give it its own proxy. For example: %s",

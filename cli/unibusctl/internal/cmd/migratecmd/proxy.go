@@ -23,8 +23,8 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 	var check bool
 	return &cli.Command{
 		Name: "proxy", Usage: "connect applications that can't use TLS or log in",
-		Description: "Run the proxy next to your application, and point the application at it. The proxy forwards each NATS\n" +
-			"connection to one application account, adding TLS and one user's credentials.\n\n" +
+		Description: "Forwards plain NATS connections to one account in the cluster, adding TLS and one user's credentials. Run\n" +
+			"the proxy next to your application, and point the application at the proxy's port.\n\n" +
 			"Anyone who can reach the proxy's port gets that user's access, whatever password they send.\n\n" +
 			"Provide the login with --credential or --token-file. Your own profile is never used. The files are read\n" +
 			"again for each connection, so you can replace them without a restart. For a guide, see\n" +
@@ -74,7 +74,7 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 				Usage: "accept client certificates for `NAME`: a common name, full subject, DNS name, email address or URI (repeat)",
 			}},
 			&cli.BoolFlag{
-				Name: "check", Usage: "test the proxy already running at --listen; exit with code 0 if it works, and 1 otherwise", Destination: &check,
+				Name: "check", Usage: "test that the proxy running at --listen can log in; exit with code 0 if it works, and 1 otherwise", Destination: &check,
 			},
 		},
 		Action: func(c *cli.Context) (err error) {
@@ -135,7 +135,7 @@ func isSetForUnibus(a *cmdutil.App, name string) bool {
 func checkProxyLogin(c *cli.Context, login proxy.Login) error {
 	for _, name := range []string{"profile", "identity", "direct", "ops-seed"} {
 		if c.IsSet(name) {
-			return term.Usagef("the proxy takes no --%s, because every client would get that identity's access: use --credential or --token-file", name)
+			return term.Usagef("the proxy doesn't accept --%s, because every client would get that identity's access: use --credential or --token-file", name)
 		}
 	}
 	lacksCluster := len(login.URLs) == 0 || login.CA == ""

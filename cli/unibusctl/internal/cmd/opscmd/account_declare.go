@@ -56,7 +56,7 @@ func missingLimitError() error {
 	for _, key := range applimit.Keys() {
 		flags = append(flags, "--"+key)
 	}
-	return term.Usagef("nothing to change: name a limit to set with %s", term.JoinWithOr(flags))
+	return term.Usagef("there is nothing to change in the account. You must name a limit to set, using one of these flags: %s", term.JoinWithOr(flags))
 }
 
 func givenLimits(c *cli.Context) map[string]string {
@@ -79,9 +79,9 @@ func accountAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var name bus.AppAccount
 	return with(a, cli.Command{
 		Name: "add", ArgsUsage: "ACCOUNT", Usage: "create an application account",
-		Description: "Creates a NATS account with its own subjects, streams and limits. The command adds the account to the\n" +
-			"cluster's inventory (nodes.env) and applies the change. No clients are disconnected, unless this is the\n" +
-			"first account with --leaves.\n\n" +
+		Description: "Creates a NATS account with its own subjects, streams and limits. The command adds the account to the " +
+			"cluster's inventory (nodes.env) and applies the change. Clients stay connected. The exception is the first time you " +
+			"enable leaf nodes with --leaves, which restarts the nodes.\n\n" +
 			"If the account already exists, only the limits that you specify are changed.\n\n" +
 			"   unibusctl account add shop\n" +
 			"   unibusctl account add shop --disk 5GB --streams 100",
@@ -163,11 +163,12 @@ func accountImportCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var file string
 	return with(a, cli.Command{
 		Name: "import", ArgsUsage: "FILE", Usage: "add accounts and shares from a file",
-		Description: "Adds the application accounts in FILE to the cluster, along with anything they share with each other.\n" +
-			"FILE contains ACCOUNT and SHARE lines in the format of nodes.env, and is usually written by\n" +
-			"`unibusctl migrate plan`. Nothing is removed, and no clients are disconnected.\n\n" +
-			"The command asks for confirmation if the import would change an existing account's limits or shares, or\n" +
-			"let a third account read the requests sent to a shared service.\n\n" +
+		Description: "Adds the application accounts in FILE to the cluster, along with anything they share with each other. " +
+			"FILE contains ACCOUNT and SHARE lines in the format of nodes.env, and is usually written by `unibusctl migrate plan`. " +
+			"Nothing is removed. No clients are disconnected, unless the file enables leaf node connections for the first time, " +
+			"which restarts the nodes.\n\n" +
+			"The command asks for confirmation if the import would change an existing account's limits or shares. It also asks if " +
+			"overlapping shares would let one account read another account's service requests.\n\n" +
 			"   unibusctl account import move/accounts.env",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
 	}, func(c *cli.Context, cluster declare.Cluster) error {

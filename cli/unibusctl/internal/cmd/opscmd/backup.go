@@ -28,8 +28,8 @@ import (
 func BackupCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "backup", Usage: "schedule, create and test backups",
-		Description: "To schedule daily backups, use `unibusctl backup declare`. To check that you can restore one, use\n" +
-			"`unibusctl backup drill`.\n\n" +
+		Description: "Manages the cluster's encrypted backups. To schedule daily backups, use `unibusctl backup declare`. To\n" +
+			"check that you can restore one, use `unibusctl backup drill`.\n\n" +
 			"A backup starts with a consistent snapshot of users, usernames, rooms, members, encrypted room keys and\n" +
 			"the latest audit log hashes. Application streams, and the messages and files stored in rooms, are copied\n" +
 			"after that snapshot.\n\n" +
@@ -93,13 +93,13 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 			switch {
 			case (o.out == "") == (o.dir == ""):
 				return &term.UsageError{
-					Problem: "set either --out or --dir",
+					Problem: "set either --out or --dir (but not both) to choose where the backup is written",
 					Next:    "unibusctl backup create --help; to run the scheduled backups instead: unibusctl backup now",
 				}
 			case c.IsSet("keep") && (o.dir == "" || o.keepCount < 1):
-				return term.Usagef("--keep must be at least 1, and needs --dir")
+				return term.Usagef("--keep must be at least 1, and can only be used with --dir")
 			case o.every != 0 && o.every < time.Second:
-				return term.Usagef("--every must be a duration such as 24h, or 0 to turn the alert off")
+				return term.Usagef("--every must be a duration such as 24h, or 0 to turn off the alert about missed backups")
 			}
 			isTimerOfNode := o.membershipSeed != "" && o.dir != ""
 			o.setsTimer = c.IsSet("every") || isTimerOfNode
@@ -117,7 +117,7 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 	if file != "" {
 		data, err := bus.ReadText(file)
 		if err != nil {
-			return nil, fmt.Errorf("cannot read the recipients: %w", err)
+			return nil, fmt.Errorf("cannot read the recipients file (the age public keys to encrypt to): %w", err)
 		}
 		text += string(data)
 	}
@@ -129,7 +129,8 @@ func readRecipients(keys []string, file string) ([]age.Recipient, error) {
 	}
 	out, err := age.ParseRecipients(strings.NewReader(text))
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "the recipients cannot be used: %w", err).WithHint("unibusctl backup key --out backup.key")
+		return nil, bus.E(bus.Invalid, "the recipients cannot be used as age public "+
+			"keys for encryption: %w", err).WithHint("unibusctl backup key --out backup.key")
 	}
 	return out, nil
 }
@@ -210,10 +211,12 @@ func printBackup(a *cmdutil.App, summary backup.Summary, verb string) error {
 		a.Printf("removed %s", r)
 	}
 	for _, d := range summary.Differences {
-		a.Infof("WARNING: %s: %s. The backup has it from another node instead. To compare all replicas, run: unibusctl cluster check --deep", d.Stream, d.Found)
+		a.Infof("WARNING: the replicas differ in stream %s: %s. The affected data was backed up from another node instead. To "+
+			"compare all replicas, run: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
 	for _, u := range summary.Unreadable {
-		a.Infof("WARNING: the stored record %s cannot be read. It grants no access now, and won't after a restore either.", u)
+		a.Infof("WARNING: the stored record %s cannot be read from the user and permission database. Any access that it granted no "+
+			"longer works, and restoring this backup won't bring it back.", u)
 	}
 	return nil
 }
@@ -226,7 +229,7 @@ func readIdentities(file string) ([]age.Identity, error) {
 	defer clear(data)
 	out, err := age.ParseIdentities(bytes.NewReader(data))
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s does not contain an age key (AGE-SECRET-KEY-...)", file)
+		return nil, bus.E(bus.Invalid, "file %s does not contain an age key (AGE-SECRET-KEY-...)", file)
 	}
 	return out, nil
 }
@@ -295,7 +298,7 @@ func runBackupKey(a *cmdutil.App, path string) error {
 	pub := path + ".pub"
 	for _, file := range []string{pub, path} { // there is no --force: the old key is needed for the old backups
 		if term.Exists(file) {
-			return bus.E(bus.Conflict, "%s exists already", file).WithHint("choose another file name with --out")
+			return bus.E(bus.Conflict, "cannot write the backup key: file %s exists already", file).WithHint("choose another file name with --out")
 		}
 	}
 	if err := term.WriteFile(path, []byte(key.String()+"\n"), 0o600, false); err != nil {

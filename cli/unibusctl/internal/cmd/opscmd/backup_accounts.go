@@ -87,7 +87,7 @@ func runRestoreAccount(ctx context.Context, a *cmdutil.App, from backupSource, a
 func adviseRestart(a *cmdutil.App, report backup.Report) {
 	isBack := func(s *backup.StreamReport) bool { return s.Action == backup.ActionWrite && s.As == "" }
 	if !report.DryRun && slices.ContainsFunc(report.Streams, isBack) {
-		a.Infof("restart the programs that read these streams: a watcher started before the restore may miss updates " +
+		a.Infof("restart the programs that read these streams: a key-value watcher started before the restore may miss updates " +
 			"without reporting an error")
 	}
 }
@@ -137,7 +137,8 @@ func printStreams(a *cmdutil.App, report backup.Report) {
 		a.Printf("not in the backup: %s", o.Describe(o.Account))
 	}
 	for _, s := range report.MissingShares {
-		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. To add it: unibusctl help sharing", s)
+		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. Shares (exports from one account to another) "+
+			"aren't restored automatically. To add this one again, see: unibusctl help sharing", s)
 	}
 }
 

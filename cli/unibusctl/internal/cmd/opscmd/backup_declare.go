@@ -63,9 +63,9 @@ func (b *backupSetup) leavesSite() bool { return b.place != "" || b.command != "
 func (b *backupSetup) check() error {
 	switch {
 	case !b.leavesSite() && len(b.secrets.Value()) > 0:
-		return term.Usagef("--backup-secret needs --backup-command or --backup-place")
+		return term.Usagef("--backup-secret needs --backup-command or --backup-place, because the secret is only used to upload backups")
 	case b.place != "" && b.command != "":
-		return term.Usagef("set either --backup-place or --backup-command")
+		return term.Usagef("set either --backup-place or --backup-command, but not both")
 	case inventory.HasURLPassword(b.command):
 		return term.Usagef("the backup command has a password in a URL. The command is saved in nodes.env, so the password could end " +
 			"up in Git. Put the password in a file, and pass that file with --backup-secret")
@@ -118,7 +118,8 @@ func (b *backupSetup) site(inv *inventory.Inventory, files clusterFiles) (*remot
 
 func newSite(at place.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
 	if at.IsRemote() && secrets[place.RcloneConfig] == nil {
-		return nil, term.Usagef("%s is an rclone remote: define it in a file named %s, and add --backup-secret %[2]s", at, place.RcloneConfig)
+		return nil, term.Usagef("backup destination %s is an rclone remote: define the remote in a file named %s, and add "+
+			"--backup-secret %[2]s", at, place.RcloneConfig)
 	}
 	return &remote.Site{Place: at, Secrets: secrets, Hosts: hosts}, nil
 }
@@ -188,7 +189,8 @@ func (b *backupSetup) storeSecrets(secretsDir string) (string, error) {
 		case err != nil:
 			err = term.WriteFile(path, files[name], 0o600, false)
 		case !bytes.Equal(stored, files[name]):
-			err = bus.E(bus.Conflict, "%s exists already, with other contents", path).WithHint("edit that file, or move it away")
+			err = bus.E(bus.Conflict, "cannot save the backup credentials: file %s already exists "+
+				"with different contents", path).WithHint("edit the existing file, or move it elsewhere and run the command again")
 		}
 		if err != nil {
 			return "", err
@@ -222,7 +224,7 @@ func ensureBackupKey(secretsDir string) (string, error) {
 	case *age.X25519Identity:
 		return key.Recipient().String(), nil
 	}
-	return "", bus.E(bus.Invalid, "%s contains a type of age key that isn't supported for backups", path)
+	return "", bus.E(bus.Invalid, "key file %s contains a type of age key that isn't supported for backups", path)
 }
 
 func backupDeclareCommand(a *cmdutil.App) *cli.Command {
@@ -262,7 +264,7 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, 
 		before := d.Before.Backup
 		if before.IsOff { // the other lines may still be there, with a key that is not ours
 			return bus.E(bus.Conflict, "backups are turned off, because %s has BACKUP_EVERY=never", d.File.Path).
-				WithHint("remove that line, and repeat the command")
+				WithHint("remove the BACKUP_EVERY=never line, and run the command again")
 		}
 		outdatesRecovery = outdatesRecovery || !before.IsDeclared() || b.applyTo(before).Place != before.Place
 		if err := b.adoptPlace(ctx, a, d.Before, files); err != nil {

@@ -99,11 +99,12 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 	if !term.Exists(s.files.Inventory) {
 		return nil, &term.UsageError{
 			Problem: "cannot locate the backups: there is no " + s.files.Inventory + " to read the backup settings from",
-			Next:    "run it in the cluster directory, or add --backups DIR",
+			Next:    "run the command in the cluster directory (which contains nodes.env), or add --backups DIR",
 		}
 	}
 	if local.IsInventory(s.files.Inventory) {
-		return nil, &term.UsageError{Problem: "a cluster on one machine does not know where its backups are", Next: "add --backups DIR"}
+		return nil, &term.UsageError{Problem: "cannot locate the backups: a cluster on one machine doesn't record where " +
+			"its backups are stored", Next: "add --backups DIR"}
 	}
 	inv, err := inventory.Read(s.files.Inventory)
 	if err != nil {
@@ -125,13 +126,13 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 	case err != nil && isOnlySite:
 		return nil, err
 	case err != nil:
-		a.WarnAlways("only the nodes are searched: %v", err)
+		a.WarnAlways("cannot use the off-site backup destination, so only the nodes are searched: %v", err)
 	case site != nil && isOnlySite:
 		return []recovery.Source{site}, nil
 	case site != nil:
 		sources = append(sources, site)
 	case inv.Backup.Command != "":
-		a.Infof("Only the nodes are searched. To search the copies that BACKUP_COMMAND uploaded, give their location with " +
+		a.Infof("Only the nodes are searched for backups. To search the copies that BACKUP_COMMAND uploaded, give their location with " +
 			"--backups. See: unibusctl help restoring")
 	}
 	return sources, nil

@@ -81,7 +81,8 @@ func (v verifiedBackups) describe() term.Text {
 	case v.ReadBack:
 		return term.Textf("%s; copied off the site, read back and compared", made)
 	case v.Offsite:
-		return term.Reworded("%s; your command has taken it, and nothing was read back from the other site", "%s; copied off the site", made)
+		return term.Reworded("%s; your upload command succeeded, but nothing was read back from the "+
+			"destination to verify the copy", "%s; copied off the site", made)
 	}
 	return term.Textf("%s; it stays on the site", made)
 }
@@ -98,7 +99,8 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 		return result, errNoBackupTimers()
 	}
 	if !inv.Backup.IsDeclared() {
-		return result, bus.E(bus.Invalid, "no backups are scheduled in %s", inv.Path).WithHint("unibusctl backup declare")
+		return result, bus.E(bus.Invalid, "no backups are scheduled in %s. Set up scheduled backups before using this command",
+			inv.Path).WithHint("unibusctl backup declare")
 	}
 	for _, name := range files.Only {
 		if _, err := inv.Node(name); err != nil {
@@ -114,7 +116,7 @@ func makeVerifiedBackup(ctx context.Context, a *cmdutil.App, files clusterFiles)
 		return result, err
 	}
 	if keys == nil {
-		a.WarnAlways("%s has no backup.key, so this command can't check that you can decrypt the backups", files.Secrets)
+		a.WarnAlways("directory %s has no backup.key, so this command can't check that you can decrypt the backups", files.Secrets)
 	}
 	result.Offsite = inv.Backup.LeavesSite()
 	result.ReadBack = inv.Backup.Place != ""
@@ -149,7 +151,7 @@ func (v *verifiedBackups) backUpNode(ctx context.Context, a *cmdutil.App, h *rem
 			err = verifyStoredBackup(ctx, stored, secrets, keys)
 		}
 		if err != nil {
-			return fmt.Errorf("cannot verify the backup on %s: %w", h.Name, err)
+			return fmt.Errorf("cannot verify the backup on node %s: %w", h.Name, err)
 		}
 		v.Backups = append(v.Backups, verifiedBackup{h.Name, stored.Path, stored.Size, keys != nil})
 	}

@@ -48,8 +48,9 @@ func backupRunCommand(a *cmdutil.App) *cli.Command {
 	var j backupJob
 	return &cli.Command{
 		Name: "run", ArgsUsage: "JOB", Usage: "run any scheduled backup that is due (used by the nodes' timers)", Hidden: true,
-		Description: "The systemd timers on each node call this command. Set JOB to full for a complete backup, or to state for\n" +
-			"one without messages and files. Use full-now or state-now to run a backup even if it isn't due.\n\n" +
+		Description: "Takes this node's scheduled backup if one is due. The systemd timers on each node call this command. Set\n" +
+			"JOB to full for a complete backup, or to state for one without messages and files. Use full-now or\n" +
+			"state-now to run a backup even if it isn't due.\n\n" +
 			"   unibusctl backup run --node n1 --credentials DIR --work-dir DIR --dir DIR full",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "node", Required: true, Usage: "`NAME` of this node", Destination: &j.node},
@@ -127,7 +128,7 @@ func (j *backupJob) command(timeout time.Duration) backup.Command {
 		Environ:    cmdutil.CommandEnviron(),
 		Timeout:    timeout,
 		Supervisor: new(supervisor.Supervisor),
-		Hint:       "check the other site, its secrets, and BACKUP_PLACE or BACKUP_COMMAND; the node tries again",
+		Hint:       "check the backup destination, its credentials, and BACKUP_PLACE or BACKUP_COMMAND in nodes.env. The node retries the upload automatically",
 
 		ScratchDirs: j.scratchDirs,
 	}
@@ -143,7 +144,7 @@ func (j *backupJob) runFull(ctx context.Context, a *cmdutil.App) error {
 	isForced := j.name == remote.BackupJobFullNow
 	switch isListed := slices.Contains(j.declaration.Nodes, j.node); {
 	case !isListed && isForced:
-		return bus.E(bus.Conflict, "the cluster's current settings don't schedule full backups on %s", j.node).WithHint("unibusctl cluster apply")
+		return bus.E(bus.Conflict, "the cluster's current settings don't schedule full backups on node %s", j.node).WithHint("unibusctl cluster apply")
 	case !isListed:
 		return nil
 	}

@@ -121,7 +121,7 @@ func (s *backupSource) signers(a *cmdutil.App) (signers []string, _ error) {
 	if len(signers) == 0 {
 		return nil, &term.UsageError{
 			Problem: "cannot verify the backup, because the public key of the signer is missing: set --signer U...",
-			Next:    "run it in the cluster directory, which has the keys",
+			Next:    "run the command in the cluster directory, which contains nodes.env and the cluster's keys",
 		}
 	}
 	return signers, nil
@@ -162,7 +162,8 @@ func openVerifiedBackup(ctx context.Context, a *cmdutil.App, source backupSource
 	case slices.Contains(signers, head.Signer):
 		return backup.Open(ctx, file, head.Signer)
 	}
-	return nil, bus.E(bus.Invalid, "%s is refused: it is signed by %s, not by %s", file, term.Quote(head.Signer), cmp.Or(source.signer, "a key of your cluster")).
+	return nil, bus.E(bus.Invalid, "cannot trust backup file %s: it is "+
+		"signed by %s, not by %s", file, term.Quote(head.Signer), cmp.Or(source.signer, "a key of your cluster")).
 		WithHint("use the cluster directory and profile that this backup belongs to. Only if you are sure that the signer " +
 			"is an old key of your cluster, add --signer KEY")
 }
@@ -254,13 +255,14 @@ func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *reco
 	for _, r := range choice.PassedOver {
 		if s.isDrill && r.Err != nil {
 			choice.Close()
-			return nil, bus.E(bus.Invalid, "the drill has failed: %w", r.Err).WithHint("unibusctl backup now; to try the one before: unibusctl backup drill %s", choice.Full.Name)
+			return nil, bus.E(bus.Invalid, "the test restore failed: %w", r.Err).WithHint("unibusctl backup now; to test the previous "+
+				"backup: unibusctl backup drill %s", choice.Full.Name)
 		}
 	}
 	a.PrintHeading()
-	a.Infof("The backup of %s is %s.", describeTime(choice.CreatedAt, a.Now()), choice.Full)
+	a.Infof("Using the backup taken at %s: %s.", describeTime(choice.CreatedAt, a.Now()), choice.Full)
 	if choice.Full.Kind != recovery.State {
-		a.Infof("It holds %s.", choice.Count(s.wanted))
+		a.Infof("The backup contains %s.", choice.Count(s.wanted))
 	}
 	if s.path == "" {
 		a.Infof("To use an earlier backup, pass its name as an argument. To list them: %s", catalog.ListCommand())

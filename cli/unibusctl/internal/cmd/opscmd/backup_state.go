@@ -46,9 +46,10 @@ func backupStateCommand(a *cmdutil.App) *cli.Command {
 		Name: "state", Usage: "upload a backup of users and permissions if they have changed",
 		Description: "Creates a state backup: a small backup of users, rooms and permissions, without messages or files. It is\n" +
 			"piped to the --exec command, which gets the file name in UNIBUS_BACKUP_NAME.\n\n" +
-			"unibus-backup-state.timer runs this every minute on each node, so that losing the whole cluster loses at\n" +
-			"most five minutes of access changes. To restore those changes, pass the newest file to\n" +
-			"`unibusctl restore` with --state-backup.\n\n" +
+			"If you set up off-site backups with `unibusctl backup declare`, the nodes already take state backups. In\n" +
+			"a manual setup, enable unibus-backup-state.timer to run this command every minute on each node. If the\n" +
+			"whole cluster is lost, you then lose at most five minutes of changes to users and permissions. To restore\n" +
+			"a state backup, pass the newest file to `unibusctl restore` with --state-backup.\n\n" +
 			"   unibusctl --direct backup state --recipients-file backup.key.pub \\\n" +
 			"      --exec 'rclone rcat offsite:unibus/$UNIBUS_BACKUP_NAME'",
 		Flags: []cli.Flag{
@@ -59,7 +60,7 @@ func backupStateCommand(a *cmdutil.App) *cli.Command {
 			},
 			&cli.DurationFlag{
 				Name: "exec-timeout", Value: stateExecTimeout,
-				Usage: "stop the command after this `TIME`", Destination: &o.command.Timeout,
+				Usage: "stop the --exec command after this `TIME`", Destination: &o.command.Timeout,
 			},
 			&cli.StringFlag{
 				Name: "membership-seed", TakesFile: true,
@@ -83,7 +84,7 @@ func backupStateCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case o.disable && (c.IsSet("exec") || o.always):
-				return term.Usagef("--disable copies nothing: leave out --exec and --always")
+				return term.Usagef("--disable can't be combined with --exec or --always, which only apply when uploading a backup")
 			case !o.disable && strings.TrimSpace(o.command.Line) == "":
 				return term.Usagef("--exec COMMAND is missing or empty: specify the shell command that uploads the backup")
 			case o.command.Timeout <= 0:
@@ -150,8 +151,8 @@ func runBackupState(ctx context.Context, a *cmdutil.App, o backupStateOptions, r
 		return err
 	}
 	if v.Copied && level < stream.Level8 {
-		a.WarnAlways("this cluster still uses storage format version %d, so every node uploads each change and no alert reports "+
-			"missed uploads. To complete the upgrade, run: unibusctl cluster rollout finish", level)
+		a.WarnAlways("this cluster still uses storage format version %d, so the nodes upload duplicate backups, and you won't be "+
+			"alerted if an upload is missed. To complete the upgrade, run: unibusctl cluster rollout finish", level)
 	}
 	return printStateBackup(a, v)
 }
@@ -197,12 +198,12 @@ func printStateBackup(a *cmdutil.App, result backup.StateResult) error {
 	switch {
 	case result.Copied || a.JSON:
 		return a.PrintResult(result, "%s", a.ForStdout(term.Reworded(
-			"your command has taken %s: %d bytes, signed by %s; nothing was read back",
+			"your upload command accepted backup %s: %d bytes, signed by %s; nothing was read back to verify the copy",
 			"copied %s: %d bytes, signed by %s", result.Name, result.Bytes, result.Signer)))
 	case result.Name == "":
-		a.Infof("nothing to copy: the cluster has no users yet")
+		a.Infof("nothing to back up: the cluster has no users yet")
 	default:
-		a.Infof("nothing has changed since %s", result.Name)
+		a.Infof("no new backup is needed: nothing has changed since %s", result.Name)
 	}
 	return nil
 }
@@ -215,7 +216,7 @@ func stateBackupFlags(source *backupSource) []cli.Flag {
 			Action: func(_ *cli.Context, path string) error {
 				source.statePath = path
 				if path == "" { // an unset variable must not restore last night's access
-					return term.Usagef("--state-backup is empty: name a file, or leave the flag out")
+					return term.Usagef("--state-backup is empty: specify a backup file, or omit the flag")
 				}
 				return nil
 			},

@@ -34,7 +34,7 @@ func BootstrapCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "sign-pub", Usage: "public `KEY`, 64 hex digits or U...", Destination: &o.publicKey},
 			&cli.StringFlag{
 				Name: "out", TakesFile: true,
-				Usage: "make a key and write its seed to `FILE`; if the file exists, use its key", Destination: &o.seedFile,
+				Usage: "generate a key and write its seed to `FILE`; if the file exists, use its key", Destination: &o.seedFile,
 			},
 		},
 		Action: func(c *cli.Context) error {

@@ -48,11 +48,11 @@ func clusterReloadCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "reload", Usage: "reload the NATS servers' configuration, one at a time",
-		Description: "Tells each NATS server to reload the configuration already on its disk. To install a changed\n" +
+		Description: "Tells each NATS server to reload the configuration already on its disk. To install a changed " +
 			"configuration, use `unibusctl cluster apply` instead.\n\n" +
-			"If a server tag or a key in accounts.conf has changed, the reload disconnects that server's clients,\n" +
-			"which then reconnect. Before moving to the next server, the command waits until the configuration is\n" +
-			"loaded, all nodes are ready and the clients are back.\n\n" +
+			"Clients normally stay connected. They have to reconnect if you changed the server_tags setting, or an nkey in " +
+			"accounts.conf. Before moving to the next server, the command waits until the configuration is loaded, all nodes are " +
+			"ready and the clients are back.\n\n" +
 			"The command stops at the first failure. To resume, list the remaining nodes with --node.\n\n" +
 			"   unibusctl cluster reload --sys-seed secrets/sys.nk\n" +
 			"   unibusctl cluster reload --node n2 --node n3 --yes",
@@ -157,9 +157,9 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 	}
 	return &cli.Command{
 		Name: "rollout", Usage: "do a rolling restart or reload, or finish an upgrade",
-		Description: "Restarts or reloads the nodes one at a time over ssh, in the order listed in nodes.env. The rollout only\n" +
-			"touches a node if all the others are healthy, and stops if the cluster doesn't become healthy again\n" +
-			"afterwards. Without --yes, it only shows the plan.\n\n" +
+		Description: "Restarts or reloads the nodes one at a time over ssh, in the order listed in nodes.env. A node is only\n" +
+			"restarted or reloaded if all the others are healthy. The rollout stops if the cluster doesn't become\n" +
+			"healthy again afterwards. Without --yes, it only shows the plan.\n\n" +
 			"To change settings or install a new release, use `unibusctl cluster apply`, which reloads or restarts the\n" +
 			"nodes as needed.\n\n" +
 			"   unibusctl cluster rollout restart --yes\n" +
@@ -175,10 +175,10 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 					"node at a time. Without --yes, it only shows the plan.\n\n"+
 					"If the command is interrupted, run it again to continue."),
 			verb("reload", "reload configuration and certificates on every node",
-				"Reloads the nodes one at a time, skipping any configuration that is already loaded. Without --yes, it\n"+
+				"Reloads the nodes one at a time, skipping any configuration that is already loaded. Without --yes, it "+
 					"only shows the plan.\n\n"+
-					"If a server tag or a key in accounts.conf has changed, the reload disconnects that server's clients,\n"+
-					"which then reconnect."),
+					"Clients normally stay connected. They have to reconnect if you changed the server_tags setting, or an nkey in "+
+					"accounts.conf."),
 			clusterFinishCommand(a),
 		},
 	}

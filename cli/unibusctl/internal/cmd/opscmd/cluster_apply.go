@@ -49,13 +49,14 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 	}
 	return &cli.Command{
 		Name: "apply", Usage: "apply changes in nodes.env and nats.conf to the nodes",
-		Description: "Run this after editing nodes.env or nats.conf. It shows what will change and who will be disconnected,\n" +
-			"then asks for confirmation. Nodes are reloaded if possible, and otherwise restarted one at a time. If the\n" +
-			"command is interrupted, run it again. To upgrade unibus, add --programs.\n\n" +
+		Description: "Updates the nodes to match your local nodes.env (the cluster's nodes and accounts) and nats.conf (extra\n" +
+			"NATS server settings). The command shows what will change and who will be disconnected, then asks for\n" +
+			"confirmation. Nodes are reloaded if possible, and otherwise restarted one at a time. If the command is\n" +
+			"interrupted, run it again. To upgrade unibus, add --programs.\n\n" +
 			"The command won't undo changes that another operator has applied since you last fetched or applied the\n" +
 			"files. It tracks this in nodes.env.seen, so commit that file together with nodes.env.\n\n" +
 			"If a node is down, no nodes are restarted. The command then exits with code 3, unless your change only\n" +
-			"raises limits.\n\n" +
+			"raises limits or adds something new, such as an account.\n\n" +
 			"   unibusctl cluster apply\n" +
 			"   unibusctl cluster apply --check\n" +
 			"   unibusctl cluster apply --programs",
@@ -159,7 +160,8 @@ func reportApplied(a *cmdutil.App, o applyOptions, run *rollout.Application) err
 		return &term.OutcomeError{Err: err}
 	}
 	if behind := run.Plan.Behind(); len(behind) > 0 {
-		a.WarnAlways("%s is behind: this change couldn't be applied there. When it is back online, run: unibusctl cluster apply", strings.Join(behind, " and "))
+		a.WarnAlways("node %s is behind: this change couldn't be applied there. When the node is back online, run: "+
+			"unibusctl cluster apply", strings.Join(behind, " and "))
 	}
 	if run.AwaitsFinish() {
 		a.Infof("The upgrade is not finished, so you can still roll back. To finish it: unibusctl cluster rollout finish")

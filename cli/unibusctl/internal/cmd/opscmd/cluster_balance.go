@@ -19,9 +19,9 @@ func clusterBalanceCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "balance", Usage: "spread stream leaders evenly across the nodes",
-		Description: "Use this when one node leads most streams, for example after a restart. It covers application streams,\n" +
-			"rooms and unibus's internal streams, but doesn't move consumer leaders. You need the operator key\n" +
-			"(ops.nk).\n\n" +
+		Description: "Moves JetStream stream leaders so that each node leads a similar number of streams. Use this when one\n" +
+			"node leads most streams, for example after a restart. The command covers application streams, rooms and\n" +
+			"unibus's internal streams, but doesn't move consumer leaders. You need the operator key (ops.nk).\n\n" +
 			"Leaders move one at a time, and only to an up-to-date replica. Writes to a stream pause briefly while its\n" +
 			"leader moves.\n\n" +
 			"If a leader fails to move, the command exits with code 3. Run it again to retry.\n\n" +
@@ -56,7 +56,7 @@ func runClusterBalance(ctx context.Context, a *cmdutil.App, busSeed string, dryR
 	case failure != nil:
 		return failure
 	case result.Moves == 0:
-		a.Infof("The leaders are spread as evenly as their replicas allow.")
+		a.Infof("No stream leaders need to move: they are already spread as evenly as their replicas allow.")
 	case dryRun:
 		a.Infof("Dry run: %s would move.", term.Pluralize(result.Moves, "leader"))
 	default:

@@ -60,7 +60,7 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 	if busSeed, err = cmdutil.FindBusSeed(busSeed, a.Settings.OpsSeed, "unibusctl cluster convert --help"); err != nil {
 		return err
 	}
-	if err := a.Confirm("convert the data? You can only undo this if you have made a copy"); err != nil {
+	if err := a.Confirm("convert the cluster's data to the current storage format? You can only undo this if you have made a copy"); err != nil {
 		return err
 	}
 	rooms, err := cmdutil.DialMembership(a, busSeed)(ctx)

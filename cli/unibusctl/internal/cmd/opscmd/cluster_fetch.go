@@ -39,9 +39,9 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 	var o clusterFetchOptions
 	return &cli.Command{
 		Name: "fetch", Usage: "download the cluster's current settings and show who changed them",
-		Description: "Use this to pick up changes that another operator has applied. It downloads the most recently applied\n" +
-			"nodes.env and nats.conf from the nodes, and records their revision in nodes.env.seen. It keeps a copy of\n" +
-			"each local file that it replaces.\n\n" +
+		Description: "Downloads the cluster's current settings files (nodes.env and nats.conf) from the nodes. Use this to pick\n" +
+			"up changes that another operator has applied. The command records the downloaded revision in\n" +
+			"nodes.env.seen, and keeps a copy of each local file that it replaces.\n\n" +
 			"You only need ssh access. If you don't have nodes.env yet, specify a node with --from. The command\n" +
 			"doesn't download keys or change anything on the nodes.\n\n" +
 			"   unibusctl cluster fetch\n" +
@@ -60,7 +60,7 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 func fromFlag(logins *[]string) cli.Flag {
 	parse := func(login string) (string, error) {
 		if !inventory.IsLogin(login) {
-			return "", term.Usagef("--from %s is not [USER@]HOST", term.Quote(login))
+			return "", term.Usagef("--from %s is not an ssh login of the form [USER@]HOST", term.Quote(login))
 		}
 		return login, nil
 	}
@@ -105,8 +105,8 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 		result.Done = true
 	}
 	if last := record.Last().Changes; len(last) > 0 && last[0].Item.Kind() == applied.Rollback {
-		a.WarnAlways("the last change was a rollback, but the fetched files still contain the settings that were rolled back. " +
-			"Review them before you apply them.")
+		a.WarnAlways("someone has rolled back the last change, but the downloaded files still contain that change. Review them first, " +
+			"because applying them would undo the rollback.")
 	}
 	if a.JSON {
 		return a.Print(result, nil)
@@ -117,7 +117,7 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 func (o clusterFetchOptions) fetchRecord(ctx context.Context, a *cmdutil.App) (*applied.Record, error) {
 	if len(o.from) == 0 {
 		if _, _, err := o.ReadFiles(); err != nil {
-			return nil, bus.E(bus.Invalid, "%w", err).WithHint("name a node instead: unibusctl cluster fetch --from USER@HOST")
+			return nil, bus.E(bus.Invalid, "%w", err).WithHint("specify a node to download the settings from: unibusctl cluster fetch --from USER@HOST")
 		}
 		return deploy.FetchRecord(ctx, &a.Console, o.Options)
 	}

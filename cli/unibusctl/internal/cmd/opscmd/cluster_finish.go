@@ -31,9 +31,9 @@ func clusterFinishCommand(a *cmdutil.App) *cli.Command {
 	var without []string
 	return &cli.Command{
 		Name: "finish", Usage: "finalize an upgrade, after which you can't roll back",
-		Description: "After an upgrade, the cluster keeps using the old storage format so that you can roll back. Run this\n" +
-			"command when you are satisfied with the new release. It switches to the new format and enables the new\n" +
-			"features. You can't roll back any node afterwards.\n\n" +
+		Description: "Switches an upgraded cluster to the new storage format and enables the new release's features. Until\n" +
+			"then, the cluster keeps the old format so that you can roll back. Run this command only when you are\n" +
+			"satisfied with the new release, because you can't roll back any node afterwards.\n\n" +
 			"All nodes must be running the new release. Without --yes, the command only shows what would change.\n\n" +
 			"   unibusctl cluster rollout finish --yes",
 		Flags: []cli.Flag{
@@ -103,19 +103,19 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 // still runs an older release, which would then have to stop, or if a node is down and not named by --without.
 func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 	if len(upgrade.Older) > 0 {
-		return bus.E(bus.Conflict, "cannot finish the upgrade: %s run an older release, which would stop working", strings.Join(upgrade.Older, ", ")).
+		return bus.E(bus.Conflict, "cannot finish the upgrade: services %s run an older release, and would stop working", strings.Join(upgrade.Older, ", ")).
 			WithHint("unibusctl cluster apply --programs")
 	}
 	for _, n := range without {
 		if !slices.Contains(upgrade.Away, n) {
-			return term.Usagef("--without %s: that node is not down", n)
+			return term.Usagef("cannot use --without %s: that node is not down, and this flag only skips nodes that are offline", n)
 		}
 	}
 	left := slices.DeleteFunc(slices.Clone(upgrade.Away), func(n string) bool { return slices.Contains(without, n) })
 	if len(left) > 0 {
 		return bus.E(bus.Unavailable,
-			"%s is not serving, so its release is unknown. Start it first. To finish now and upgrade that node before "+
-				"it rejoins, add --without %s",
+			"cannot finish the upgrade: node %s is not serving, so its release is unknown. Start the node first. Alternatively, skip it "+
+				"with --without %s, and upgrade it before it rejoins",
 			strings.Join(left, ", "), strings.Join(left, " --without ")).WithHint("unibusctl cluster status")
 	}
 	return nil

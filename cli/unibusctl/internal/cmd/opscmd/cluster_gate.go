@@ -16,13 +16,13 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 	var o rolloutOptions
 	return &cli.Command{
 		Name: "gate", Usage: "wait until it is safe to take one node down",
-		Description: "Run this readiness check before maintenance on a node. It waits until all nodes are ready, every stream\n" +
-			"has three up-to-date replicas and accepts writes, no node reports corruption, and `unibusctl doctor`\n" +
-			"finds no failures.\n\n" +
-			"For application streams, it waits until each replica has the messages stored before the check began, or\n" +
-			"has made no progress for 30 seconds. If a replica is still behind then, the check passes with a warning.\n\n" +
-			"Exits with code 0 when the check passes, or prints the reason and exits with code 3 after --timeout. By\n" +
-			"default it waits 120 seconds, or for as long as a replica is making progress copying data.\n\n" +
+		Description: "Checks that the cluster can keep working without one node. Run this before maintenance. The command " +
+			"waits until all nodes are ready, unibus's own streams have three up-to-date replicas and accept writes, no node reports " +
+			"corruption, and `unibusctl doctor` finds no failures.\n\n" +
+			"It also waits for the replicas of application streams to catch up to where each stream was when the check began. If one " +
+			"of these replicas makes no progress for 30 seconds, the check passes with a warning.\n\n" +
+			"Exits with code 0 when the check passes, or prints the reason and exits with code 3 after --timeout. The default " +
+			"timeout is 120 seconds, and is extended while a replica is still copying data.\n\n" +
 			"   unibusctl cluster gate --inventory nodes.env",
 		Flags: gateFlags(&o),
 		Action: func(c *cli.Context) error {

@@ -78,7 +78,7 @@ func clusterInitCommand(a *cmdutil.App) *cli.Command {
 			case c.inventoryOnly && c.backups.leavesSite():
 				return term.Usagef("--inventory-only doesn't set up backups: pass --backup-place or --backup-command later, when you install the cluster")
 			case len(c.logins) > 0 && len(c.logins) < stream.Replicas:
-				return &term.UsageError{Problem: "a cluster needs three machines", Next: "on one machine: unibusctl local up"}
+				return &term.UsageError{Problem: "too few hosts: a cluster needs three machines", Next: "to run on one machine: unibusctl local up"}
 			}
 			c.files.Inventory = cmp.Or(c.files.Inventory, filepath.Join(c.dir, inventory.FileName))
 			if err := c.files.resolve(a, target.NewDirectory); err != nil {
@@ -119,14 +119,15 @@ func (c *clusterInit) run(ctx context.Context) error {
 	isUnfinished := term.Exists(c.unfinishedFile())
 	switch {
 	case c.cluster.HasStarted() && c.newInventory != nil:
-		return bus.E(bus.Conflict, "this cluster is installed already, but %s is missing", c.files.Inventory).
+		return bus.E(bus.Conflict, "this cluster is already installed, but its inventory file %s is missing", c.files.Inventory).
 			WithHint("restore the file from Git, or download it from a node: unibusctl cluster fetch --from USER@HOST")
 	case c.inventoryOnly:
 		return c.writeInventoryOnly()
 	case c.cluster.HasStarted() && !isUnfinished:
 		return c.reportInstalled(ctx)
 	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)):
-		return bus.E(bus.Conflict, "%s belongs to a cluster that was installed before, and these machines have none of its data", c.files.Inventory).
+		return bus.E(bus.Conflict, "cannot install: inventory file %s belongs to a cluster that was installed before. These machines "+
+			"have none of that cluster's data, so you may need to restore it instead", c.files.Inventory).
 			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
 				"unibusctl deploy start; to create a new cluster, choose another --dir")
 	}
@@ -209,7 +210,7 @@ func (c *clusterInit) findInventory(ctx context.Context) (err error) {
 func (c *clusterInit) checkWrittenInventory() error {
 	inv := c.cluster.Inventory
 	if len(inv.Nodes) < stream.Replicas {
-		return bus.E(bus.Invalid, "%s has %s, and a cluster needs three", inv.Path, term.Pluralize(len(inv.Nodes), "node"))
+		return bus.E(bus.Invalid, "inventory file %s lists only %s, but a cluster needs three", inv.Path, term.Pluralize(len(inv.Nodes), "node"))
 	}
 	var logins []string
 	for _, n := range inv.Nodes {
@@ -222,7 +223,7 @@ func (c *clusterInit) checkWrittenInventory() error {
 		{"the route network", c.routeNetwork, inv.RouteNetwork},
 	} {
 		if s.given != "" && s.given != s.written {
-			return bus.E(bus.Conflict, "%s exists already, and has %s %s", inv.Path, s.what, s.written).
+			return bus.E(bus.Conflict, "your arguments conflict with the inventory: file %s exists already, and has %s %s", inv.Path, s.what, s.written).
 				WithHint("edit that file to match your command, or use --dir DIR to create a separate cluster")
 		}
 	}
@@ -244,7 +245,7 @@ func (c *clusterInit) writeInventoryOnly() error {
 		return err
 	}
 	err := c.printResult(true, "Wrote %s.", path)
-	c.app.Infof("Next: edit it, and run %s", bus.Command("unibusctl cluster init --inventory %s", path))
+	c.app.Infof("Next: edit the inventory file, and run %s", bus.Command("unibusctl cluster init --inventory %s", path))
 	return err
 }
 
@@ -279,7 +280,7 @@ func (c *clusterInit) describeNodes() (lines []string) {
 func (c *clusterInit) reportInstalled(ctx context.Context) error {
 	name := c.cluster.Inventory.Cluster
 	if err := c.cluster.Reach().AllReady(ctx); err != nil {
-		return bus.E(bus.CodeOf(err), "the cluster %s is installed already, but not healthy: %w", name, err).WithHint("unibusctl status")
+		return bus.E(bus.CodeOf(err), "the cluster %s is already installed, but not healthy: %w", name, err).WithHint("unibusctl status")
 	}
 	err := c.printResult(false, "The cluster %s is installed already. Nothing was changed.", name)
 	c.app.Infof("To apply changes to %s, run: unibusctl cluster apply", c.files.Inventory)

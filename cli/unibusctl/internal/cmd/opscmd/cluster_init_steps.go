@@ -167,7 +167,7 @@ func verifyCluster(ctx context.Context, a *cmdutil.App, files clusterFiles) erro
 	}
 	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
 	if err == nil && me.Role != bus.Admin {
-		return bus.E(bus.Forbidden, "%s is not an admin", me.Handle).WithHint("unibusctl --direct user set %s --role admin", me.Handle)
+		return bus.E(bus.Forbidden, "user %s is not an admin", me.Handle).WithHint("unibusctl --direct user set %s --role admin", me.Handle)
 	}
 	return err
 }

@@ -32,10 +32,11 @@ func clusterLoginCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "login", ArgsUsage: "[NODE] [HOST]", Usage: "show or set how you log in to the nodes over ssh",
 		Description: "Without arguments, shows the ssh login that is used for each node.\n\n" +
-			"To use your own login instead of the ssh= setting in nodes.env, specify NODE and HOST. HOST is\n" +
-			"[USER@]HOST, or an alias from your ssh configuration if you need a port or jump host. The login is\n" +
-			"tested, then saved on this computer next to your profiles.\n\n" +
-			"For nodes without a saved login, the usernames from your other saved logins are tried first.\n\n" +
+			"To use your own login instead of the ssh= setting in nodes.env, specify NODE and HOST. HOST is [USER@]HOST, or an alias " +
+			"from your ssh configuration if you need a port or jump host. The login is tested, then saved on this computer next to " +
+			"your profiles.\n\n" +
+			"If you use the same username on every node, you only need to save one login: that username is also tried first on the " +
+			"other nodes.\n\n" +
 			"   unibusctl cluster login\n" +
 			"   unibusctl cluster login n1 bob@bus1",
 		Flags:  []cli.Flag{cmdutil.InventoryFlag(&o.Inventory), o.sshFlag()},

@@ -75,7 +75,7 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) error {
 	if !term.Exists(o.Inventory) {
 		return &term.UsageError{
-			Problem: "the servers' logs are on the nodes, and there is no inventory " + term.Quote(o.Inventory) + ": set --inventory FILE",
+			Problem: "cannot find the nodes to read their logs, because there is no inventory " + term.Quote(o.Inventory) + ": set --inventory FILE",
 			Next:    "unibusctl conn problems, for refused logins and slow consumers; unibusctl history ROOM, for messages",
 		}
 	}
@@ -84,7 +84,7 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 		return err
 	}
 	if o.account != "" && !slices.Contains(inventory.AccountNames(), o.account) { // a removed one may still be in the logs
-		a.WarnAlways("%s declares no account %s", o.Inventory, o.account)
+		a.WarnAlways("inventory file %s declares no account %s", o.Inventory, o.account)
 	}
 	hosts, err := remote.Hosts(inventory, o.Access)
 	if err != nil {
@@ -107,7 +107,7 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 	}
 	if readErr != nil {
 		a.Warn(readErr)
-		return bus.E(bus.Unavailable, "the results are incomplete, because the log of %s couldn't be read", strings.Join(report.Missing, ", "))
+		return bus.E(bus.Unavailable, "the results are incomplete, because the log of node %s couldn't be read", strings.Join(report.Missing, ", "))
 	}
 	return nil
 }
@@ -130,14 +130,14 @@ func readHandles(ctx context.Context, a *cmdutil.App, wanted string) (map[string
 	case err != nil:
 		a.Infof("WARNING: cannot look up usernames, so users are shown by their keys: %v", err)
 	case notHandle == nil && !isKnown:
-		return nil, bus.E(bus.NotFound, "no user %s", wanted).WithHint("unibusctl user list")
+		return nil, bus.E(bus.NotFound, "there is no user %s", wanted).WithHint("unibusctl user list")
 	}
 	return handles, nil
 }
 
 func printServerLogs(a *cmdutil.App, report serverlog.Report, handles map[string]bus.Handle, o clusterLogsOptions) error {
 	for _, node := range report.Cut {
-		a.Infof("WARNING: %s has too many matching log lines, so only the newest are counted", node)
+		a.Infof("WARNING: node %s has too many matching log lines, so only the newest are counted", node)
 	}
 	if a.JSON {
 		return a.Print(report, nil)
@@ -155,7 +155,7 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, handles map[string
 		a.Infof("no permission violations or slow consumers since %s, as far back as the nodes keep their logs", term.FormatTime(&o.since))
 	}
 	if len(leftOut) > 0 {
-		a.Infof("Some entries for %s are hidden. To see them, add --user USER.", term.JoinFirst(leftOut, 5, len(leftOut)))
+		a.Infof("Some log entries are hidden for these users: %s. To see them, add --user USER.", term.JoinFirst(leftOut, 5, len(leftOut)))
 	}
 	if slices.ContainsFunc(leftOut, selftest.IsUser) {
 		a.Infof("The doctor command creates test users named doctor-..., which cause permission violations on purpose.")

@@ -17,12 +17,14 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 	var node, name string
 	return &cli.Command{
 		Name: "recover", ArgsUsage: "NODE", Usage: "bring a corrupted stream back online while a node is down",
-		Description: "If a stream may be corrupted and a node is down, unibus keeps the stream offline, because that node may\n" +
-			"have the only good copy. Start the missing node if you can.\n\n" +
+		Description: "Forces a possibly corrupted stream back online without waiting for a node that is down. This can lose\n" +
+			"data.\n\n" +
+			"Normally, unibus keeps the stream offline, because the missing node may have the only good copy. Start\n" +
+			"the missing node if you can.\n\n" +
 			"If you can't, run this command as suggested by `unibusctl status`. NODE is the running node that is\n" +
-			"waiting, not the one that is down. The two remaining nodes continue with the better of their copies, and\n" +
-			"any data that only the missing node has is LOST. One of the two restarts its NATS server, which stops the\n" +
-			"cluster for a few seconds.\n\n" +
+			"keeping the stream offline, not the one that is down. The two remaining nodes continue with the better of\n" +
+			"their copies, and any data that only the missing node has is LOST. One of the two restarts its NATS\n" +
+			"server, which stops the cluster for a few seconds.\n\n" +
 			"   unibusctl cluster recover n1 --stream ROOM_ops\n" +
 			"   unibusctl cluster recover n1 --stream shop/ORDERS",
 		Flags: append(nodeAccessFlags(&o),

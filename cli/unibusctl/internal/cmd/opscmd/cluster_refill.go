@@ -17,14 +17,14 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 	var anyway bool
 	return &cli.Command{
 		Name: "refill", ArgsUsage: "NODE", Usage: "resync a corrupted node or replica from the other nodes",
-		Description: "Replaces a node's corrupted data with a copy from the other two nodes. The command first compares all\n" +
-			"replicas, and only continues if the other two are serving and have identical data. If NODE isn't\n" +
-			"corrupted, nothing changes. Its clients move to the other nodes during the resync. If the command is\n" +
-			"interrupted, run it again.\n\n" +
-			"To repair a single replica and clear the node's warning about it, use --stream. An application stream\n" +
-			"with fewer than three replicas can't be repaired, so only its warning is cleared.\n\n" +
-			"To resync every replica that may be missing messages, use --stream _in_doubt_ (or its alias _interest_).\n" +
-			"This includes interest streams on a node that started with an empty store.\n\n" +
+		Description: "Replaces a node's corrupted data with a copy from the other two nodes. The command first compares all " +
+			"replicas, and only continues if the other two are serving and have identical data. If NODE isn't corrupted, nothing " +
+			"changes. The node's clients move to the other nodes during the resync. If the command is interrupted, run it again.\n\n" +
+			"To repair a single replica and clear the node's warning about it, use --stream. An application stream with fewer than " +
+			"three replicas can't be repaired, so only its warning is cleared.\n\n" +
+			"To resync all replicas on NODE that may be missing messages, use --stream _in_doubt_. For example, streams with " +
+			"interest retention may be missing messages after a node starts with an empty store. _interest_ is an alias for " +
+			"_in_doubt_.\n\n" +
 			"   unibusctl cluster refill n3\n" +
 			"   unibusctl cluster refill n3 --stream ROOM_ops\n" +
 			"   unibusctl cluster refill n3 --stream shop/ORDERS",
@@ -51,7 +51,8 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--stream needs the name of a stream, such as ROOM_ops or shop/ORDERS, and can't be combined with --anyway")
 			}
 			if c.IsSet("from") && (o.Source == node || !strings.Contains(only, "/")) {
-				return term.Usagef("--from needs the name of another node, and --stream ACCOUNT/STREAM")
+				return term.Usagef("--from needs the name of another node to copy from (not the node being resynced), and can only be " +
+					"used with --stream ACCOUNT/STREAM")
 			}
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err

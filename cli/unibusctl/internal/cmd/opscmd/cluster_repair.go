@@ -41,7 +41,7 @@ func clusterReplicasCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&number)),
 		Action: func(c *cli.Context) error {
 			if number != "3" {
-				return bus.E(bus.Invalid, "%s is refused: unibus keeps three replicas of everything", term.Quote(number))
+				return bus.E(bus.Invalid, "replica count %s isn't supported: unibus keeps three replicas of each internal stream", term.Quote(number))
 			}
 			return runClusterReplicas(c.Context, a)
 		},
@@ -82,11 +82,14 @@ func runClusterReplicas(ctx context.Context, a *cmdutil.App) error {
 func clusterAcceptCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "accept", Usage: "resume service after user and permission records were lost",
-		Description: "The cluster can lose recent user and permission changes if two hosts are reverted to old snapshots, or if\n" +
-			"all replicas are corrupted. Revocations may be among them, so unibus blocks access when it detects this.\n\n" +
-			"If you reverted two hosts, first empty the third node's store. Next, restore a backup with --merge, and\n" +
-			"use --direct to redo every revocation or other removal of access since that backup. Finally, run this\n" +
-			"command to accept the current records and resume service.\n\n" +
+		Description: "Lets clients connect again after unibus has blocked access because user and permission records were lost.\n\n" +
+			"The cluster can lose recent user and permission changes if two hosts are reverted to old snapshots, or if\n" +
+			"all replicas are corrupted. Revocations may be among the lost changes, so unibus blocks access when it\n" +
+			"detects this.\n\n" +
+			"If you reverted two hosts, first empty the JetStream store of the host that you didn't revert. Next, restore the lost " +
+			"records from a backup with `unibusctl --direct restore FILE --merge`. If you removed anyone's access after that backup, " +
+			"remove it again, using --direct to log in with the operator key. Finally, run this command to accept the\n" +
+			"current records and resume service.\n\n" +
 			"For the full procedure, see `unibusctl help troubleshooting`.\n\n" +
 			"   unibusctl --direct user revoke mallory --yes\n" +
 			"   unibusctl --direct cluster accept",
@@ -124,9 +127,9 @@ func planAccept(ctx context.Context, a *cmdutil.App, d *cmdutil.DirectBackend) (
 	}
 	if node, in := findLaggingNode(ctx, d.Conn); node != "" {
 		return plan, bus.E(bus.Conflict,
-			"%s does not follow the others in stream %s. If the node has just started, try again in a minute. "+
-				"Otherwise its store has diverged, and must be moved aside first. Don't delete the store: it has the only "+
-				"copy of the node's newer messages, and of its streams and consumers with one replica", node, in).
+			"cannot resume service: node %s does not follow the leader of stream %s, so its replica is out of sync. If the node has just "+
+				"started, try again in a minute. Otherwise, move its JetStream store to another directory so that it can resync. Keep the "+
+				"old store: it has the only copy of the node's newer messages and of its single-replica streams and consumers", node, in).
 			WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 	}
 	plan.Question = "resume service? Any user whose revocation is lost will regain access, unless you have revoked them again"
@@ -165,14 +168,16 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 	var tokens rescue.TokenChoice
 	return &cli.Command{
 		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate an internal or room stream that is frozen or lost",
-		Description: "A frozen stream can be read but doesn't accept writes. First restart the NATS server that leads the\n" +
-			"stream, which often fixes it.\n\n" +
-			"If the stream is still frozen, use --save FILE. The command saves the most complete replica to FILE,\n" +
-			"deletes the stream, recreates it from FILE and verifies the result. New clients can't connect in the\n" +
-			"meantime. If it is interrupted after the deletion, resume with --from FILE. It won't recreate a stream\n" +
-			"that accepts writes.\n\n" +
-			"If an internal stream is lost, recreate it with --empty, then restore a backup with --merge. For a room's\n" +
-			"stream (ROOM_<room>), use --empty only if you have no backup.\n\n" +
+		Description: "Recreates one of unibus's own streams that is lost or frozen (readable, but not accepting writes). You\n" +
+			"must use --direct, which logs in with the operator key.\n\n" +
+			"For a frozen stream, first restart the NATS server that leads the stream, which is often enough.\n\n" +
+			"If an internal stream is still frozen, use --save FILE. The command saves the most complete replica to\n" +
+			"FILE, deletes the stream, recreates it from FILE and verifies the result. New clients can't connect in\n" +
+			"the meantime. If the command is interrupted after the deletion, resume with --from FILE. It won't recreate a\n" +
+			"stream that accepts writes.\n\n" +
+			"If an internal stream is lost, recreate it with --empty, then restore a backup with --merge. A room's\n" +
+			"stream (ROOM_<room>) doesn't support --save or --from. Restore the room from a backup, and use --empty\n" +
+			"only if you have none.\n\n" +
 			"   unibusctl --direct cluster repair users --save FILE\n" +
 			"   unibusctl --direct cluster repair users --from FILE",
 		Flags: []cli.Flag{
@@ -197,7 +202,7 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 			}
 			switch {
 			case o.reviveTokens != nil && o.sourceFile == "":
-				return term.Usagef("--revive-tokens needs --from")
+				return term.Usagef("--revive-tokens needs --from FILE, because it only applies to tokens restored from a saved copy")
 			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
 				return term.Usagef("--empty cannot be combined with --save or --from")
 			case ofRoom && !o.dryRun && !o.empty:
@@ -205,7 +210,8 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 			case ofRoom:
 				return runRoomRepair(c.Context, a, bus.RoomID(room), o)
 			case !o.dryRun && !o.empty && (o.saveFile == "") == (o.sourceFile == ""):
-				return term.Usagef("set exactly one of --save FILE and --from FILE")
+				return term.Usagef("set exactly one of --save FILE and --from FILE: --save recreates a stream that rejects writes, and " +
+					"--from restores a missing stream from a saved copy")
 			}
 			return runClusterRepair(c.Context, a, o)
 		},
@@ -232,7 +238,7 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 	defer d.Close()
 	room, _, ok := d.View.State().Room(id)
 	if !ok || !room.Durable || room.Purged {
-		return bus.E(bus.NotFound, "no room %s that stores messages", id).WithHint("unibusctl room list")
+		return bus.E(bus.NotFound, "there is no room %s that stores messages", id).WithHint("unibusctl room list")
 	}
 	seed, err := cmdutil.FindBusSeed(o.busSeed, a.Settings.OpsSeed, "")
 	if err != nil {
@@ -286,7 +292,7 @@ func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOption
 		err = r.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens)
 		if err != nil {
 			for _, t := range r.Tokens {
-				a.Infof("the copy has %s", describeRestoredToken(t))
+				a.Infof("restoring the stream from its saved copy failed; the copy has %s", describeRestoredToken(t))
 			}
 		}
 	default:
@@ -342,6 +348,6 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err
 	}
-	a.Infof("%s is not needed any more once every node is healthy: unibusctl cluster wait", repair.Copy)
+	a.Infof("You can delete the saved copy %s once every node is healthy. To check: unibusctl cluster wait", repair.Copy)
 	return err
 }

@@ -62,7 +62,7 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 
 func parseNodeAddress(s string) (string, error) {
 	if err := inventory.CheckHost(s); err != nil {
-		return "", bus.E(bus.Invalid, "%s %w", term.Quote(s), err)
+		return "", bus.E(bus.Invalid, "node address %s %w", term.Quote(s), err)
 	}
 	return s, nil
 }
@@ -72,7 +72,7 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 		return err
 	}
 	if local.IsInventory(o.Inventory) {
-		return bus.E(bus.Conflict, "%s is a cluster on one machine, so its nodes can't be replaced", o.dir()).
+		return bus.E(bus.Conflict, "directory %s contains a cluster on one machine, so its nodes can't be replaced", o.dir()).
 			WithHint("to move the cluster to three hosts, see: unibusctl local grow --help")
 	}
 	if o.Draft, err = inventory.Open(o.Inventory); err != nil {
@@ -97,10 +97,10 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 	o.Lost = old
 	o.Successor = next.Name
 	if o.Moves {
-		o.Question = fmt.Sprintf("move %s to %s? The node must never be started on the old host again", lost, next.SSHHost())
+		o.Question = fmt.Sprintf("move node %s to host %s? The node must never be started on the old host again", lost, next.SSHHost())
 		return applyCluster(ctx, a, o)
 	}
 	o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes // a person sees them before the question
-	o.Question = fmt.Sprintf("replace %s? Confirm that the old machine stays off, or that its disk is erased", lost)
+	o.Question = fmt.Sprintf("replace node %s? Confirm that the old machine stays off, or that its disk is erased", lost)
 	return applyCluster(ctx, a, o)
 }

@@ -27,9 +27,9 @@ import (
 func ConfigCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "config", Usage: "generate and check node configuration, and rotate keys",
-		Description: "You rarely need these commands, because `unibusctl cluster init` and `unibusctl cluster apply` generate\n" +
-			"the configuration for you. To change a setting, edit nodes.env or nats.conf and run\n" +
-			"`unibusctl cluster apply`.\n\n" +
+		Description: "Generates and checks the nodes' configuration files, and manages the cluster's keys. You rarely need\n" +
+			"these commands, because `unibusctl cluster init` and `unibusctl cluster apply` generate the configuration\n" +
+			"for you. To change a setting, edit nodes.env or nats.conf and run `unibusctl cluster apply`.\n\n" +
 			"For a manual installation, create the keys once on the operator's computer. Then render each node's\n" +
 			"configuration from the keys, nodes.env and the certificates. The same inputs always produce the same\n" +
 			"files.\n\n" +
@@ -66,7 +66,7 @@ func configInitCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			a.Infof("The seeds are in %s and nowhere else: back them up, and keep them off the nodes.", dir)
+			a.Infof("The cluster's private keys are in directory %s and nowhere else: back them up, and keep them off the nodes.", dir)
 			a.Infof("Next: unibusctl pki init --dir pki --inventory nodes.env")
 			return term.PrintRows(&a.Console, map[string]any{"dir": dir, "public_keys": public}, nodeconf.Keys(),
 				table.Row{"key", "public"}, func(k nodeconf.Key) table.Row {
@@ -82,7 +82,7 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 	var force bool
 	return &cli.Command{
 		Name: "recover", Usage: "recover lost keys and the route password from a node",
-		Description: "Copies the keys that are missing from your secrets directory from a running node.\n\n" +
+		Description: "Connects to a running node and downloads any cluster keys that are missing from your secrets directory.\n\n" +
 			"The operator key (ops.nk) and system account key (sys.nk) aren't stored on the nodes. If they are\n" +
 			"missing, new ones are generated. They work once you have deployed the configuration and restarted the\n" +
 			"servers.\n\n" +
@@ -154,7 +154,8 @@ func warnOfUnknownOperatorKeys(a *cmdutil.App, secrets string, accountsConf []by
 	for _, name := range []string{"ops.nk", "sys.nk"} {
 		path := filepath.Join(secrets, name)
 		if key, err := cmdutil.ReadKey(path); err == nil && !strings.Contains(string(accountsConf), key.NKey()) {
-			a.WarnAlways("the node does not know %s, so deploying this key would lock out the other operators. Unless you intend to "+
+			a.WarnAlways("key mismatch: the node does not know %s, your local key. Deploying that key would lock out the other "+
+				"operators. Unless you intend to "+
 				"replace the key, first get the right one from %s, or with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
 		}
 	}
@@ -178,7 +179,7 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 			},
 			secretsFlag(&n.Secrets), pkiSourceFlag(&n.PKI),
 			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &n.Name},
-			&cli.StringFlag{Name: "out", Required: true, Usage: "directory to write", Destination: &out},
+			&cli.StringFlag{Name: "out", Required: true, Usage: "directory in which to write the files", Destination: &out},
 			&cli.StringFlag{
 				Name:  "etc",
 				Usage: "path at which the files will be installed on the node (default: --out)", Destination: &n.Etc,
@@ -303,9 +304,9 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "rotate", Usage: "rotate a key or the route password, in three stages", ArgsUsage: "SECRET...",
 		Description: "Replaces a secret while the cluster is running. Run the command once for each --stage, in this order:\n\n" +
-			"  trust   accept the old and new keys; routes rely on certificates alone\n" +
+			"  trust   accept both keys; turn off the route password (TLS stays on)\n" +
 			"  issue   start using the new secret\n" +
-			"  retire  reject the old key; routes require the new password\n\n" +
+			"  retire  reject the old key; require the new route password\n\n" +
 			"SECRET is all, or one or more of: " + strings.Join(secretNames(), ", ") + ".\n\n" +
 			"Each stage only changes your secrets directory, so run `unibusctl cluster apply` after it. You can't\n" +
 			"start the next stage until every node has installed and loaded the previous one. Without --yes, the\n" +
@@ -342,7 +343,7 @@ func parseSecrets(name string) ([]nodeconf.Secret, error) {
 			return []nodeconf.Secret{s}, nil
 		}
 	}
-	return nil, term.Usagef("%s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
+	return nil, term.Usagef("secret name %s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
 }
 
 // rotatedSecret is one secret in the JSON output of config rotate.

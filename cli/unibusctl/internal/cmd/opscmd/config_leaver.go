@@ -21,7 +21,7 @@ func listMadeDirectly(ctx context.Context, a *cmdutil.App, o configRotateOptions
 	}
 	notes, err := findMadeDirectly(ctx, a, o)
 	if err != nil {
-		a.WarnAlways("cannot list what was created with --direct. That access stays valid after the rotation, so run this "+
+		a.WarnAlways("cannot list the access that operators granted with --direct. That access stays valid after the rotation, so run this "+
 			"command again to review it: %v", err)
 	}
 	if len(notes) > 0 {

@@ -15,8 +15,9 @@ import (
 func DeployCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "deploy", Usage: "run individual installation steps over ssh",
-		Description: "Normally, `unibusctl cluster init` and `unibusctl cluster apply` run these steps for you. Use them\n" +
-			"directly for a manual installation, or while the cluster is down.\n\n" +
+		Description: "Copies files to the nodes and starts their services, one step at a time. Normally,\n" +
+			"`unibusctl cluster init` and `unibusctl cluster apply` run these steps for you. Use them directly for a\n" +
+			"manual installation, or while the cluster is down.\n\n" +
 			"Nothing changes unless you add --yes. Only `unibusctl deploy start` starts services, and it doesn't\n" +
 			"restart those already running.\n\n" +
 			"You need ssh access as root or with passwordless sudo. To see which logins are used, run\n" +
@@ -43,8 +44,9 @@ func DeployCommand(a *cmdutil.App) *cli.Command {
 			}),
 			deployNodesCommand(a, deploy.Start, cli.Command{
 				Name: "start", Usage: "start the installed services and enable them at boot",
-				Description: "Run this after `unibusctl deploy stage`. Unless you use --node, it waits up to a minute for the nodes to\n" +
-					"be ready.\n\n" +
+				Description: "Starts the unibus services on each node and enables them at boot. Run this after\n" +
+					"`unibusctl deploy stage`. Without --yes, the command only shows the plan. When it starts all nodes, it\n" +
+					"waits up to a minute for the nodes to be ready.\n\n" +
 					"Services that are already running aren't restarted. To pick up new binaries or settings, restart them one\n" +
 					"node at a time.\n\n" +
 					"   unibusctl deploy start --yes",
@@ -102,9 +104,9 @@ func deployRollbackCommand(a *cmdutil.App) *cli.Command {
 	var uninstall bool
 	return &cli.Command{
 		Name: "rollback", Usage: "put back the files that the last deployment replaced",
-		Description: "Every deployment backs up the files that it replaces. This command restores the latest of those backups,\n" +
-			"starting with that of any interrupted deployment. It doesn't restart anything. A rollback is backed up\n" +
-			"too, so running it twice undoes the rollback.\n\n" +
+		Description: "Undoes the last deployment by restoring the nodes' previous files, which every deployment backs up. If a " +
+			"deployment stopped partway, the command starts by undoing its partial changes. Nothing is restarted. Running the\n" +
+			"command a second time undoes the rollback.\n\n" +
 			"If the last deployment wasn't the same on all nodes, choose the nodes with --node.\n\n" +
 			"To go further back, choose a backup with --to, which also undoes all later deployments. You must use --to\n" +
 			"if the last change installed new certificates.\n\n" +

@@ -48,7 +48,7 @@ func openCluster(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
 	switch {
 	case !isNamed && !term.Exists(files.Inventory):
 		return nil, bus.E(bus.NotFound, "this command edits the cluster's inventory file, and there is no %s here", inventory.FileName).
-			WithHint("run it in the cluster directory, or add --inventory FILE")
+			WithHint("run the command in the cluster directory (which contains nodes.env), or add --inventory FILE")
 	case local.IsInventory(files.Inventory):
 		return openLocalCluster(a, filepath.Dir(files.Inventory), !isNamed)
 	}
@@ -79,7 +79,8 @@ func (c deployedCluster) Loaded(ctx context.Context) (loaded inventory.AccountRo
 	for _, n := range inv.Nodes {
 		varz, err := c.files.reach(c.app, inv).VarzOf(ctx, n)
 		if err != nil {
-			return loaded, bus.E(bus.Unavailable, "the account or share isn't in %s, but %s may still have it and couldn't be checked: %w", inv.Path, n.Name, err).
+			return loaded, bus.E(bus.Unavailable, "the account or share isn't in inventory file %s, but may still be active on node "+
+				"%s, which couldn't be checked: %w", inv.Path, n.Name, err).
 				WithHint("unibusctl cluster apply")
 		}
 		loaded.AddLoaded(varz.Metadata)

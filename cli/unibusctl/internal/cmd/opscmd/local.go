@@ -63,8 +63,9 @@ func openLocalCluster(a *cmdutil.App, dir string, isInUse bool) (*local.Cluster,
 func localUpCommand(a *cmdutil.App) *cli.Command {
 	return withLocalCluster(a, cli.Command{
 		Name: "up", Usage: "start a three-node cluster on this machine",
-		Description: "The first run creates a cluster and makes you its admin. Run the command again after a reboot or upgrade:\n" +
-			"it starts any stopped processes and restarts those that have changed.\n\n" +
+		Description: "Starts three nodes as processes on this machine. The first run creates the cluster and makes you its\n" +
+			"admin. Run the command again after a reboot or upgrade: it starts any stopped processes and restarts\n" +
+			"those that have changed.\n\n" +
 			"Clients connect to NATS on ports 4250 to 4252, and to the API on ports 8470 to 8472. To accept clients\n" +
 			"from other hosts, set --host. The values of --host, --listen and --port-offset are remembered for later\n" +
 			"runs.\n\n" +
@@ -76,7 +77,7 @@ func localUpCommand(a *cmdutil.App) *cli.Command {
 			},
 			&cli.StringFlag{
 				Name:  "listen",
-				Usage: "`127.0.0.1|0.0.0.0`: address to listen on ($UNIBUS_LOCAL_LISTEN); default: all interfaces if --host is set",
+				Usage: "`127.0.0.1|0.0.0.0`: address to listen on ($UNIBUS_LOCAL_LISTEN); default: all interfaces if --host is not loopback",
 			},
 			&cli.StringFlag{Name: "port-offset", Usage: "add `N` to every port: 0, 100, ... 900 ($UNIBUS_PORT_OFFSET)"},
 			&cli.BoolFlag{Name: "no-admin", Usage: "don't create an admin, so that you can restore a backup into the new cluster"},
@@ -112,19 +113,20 @@ func parseLocalUpOptions(a *cmdutil.App, c *cli.Context) (o local.UpOptions, err
 			return o, term.Usagef("%s %v", given, err)
 		}
 		if ip, err := netip.ParseAddr(o.Host); err == nil && ip.IsLoopback() && o.Host != "127.0.0.1" {
-			return o, term.Usagef("%s: the only loopback address that works is 127.0.0.1", given)
+			return o, term.Usagef("cannot use %s: the only loopback address that works is 127.0.0.1", given)
 		}
 	}
 	if listen, given := setting("listen", "UNIBUS_LOCAL_LISTEN"); listen != "" {
 		o.Listen = listen
 		if listen != "127.0.0.1" && listen != "0.0.0.0" {
-			return o, term.Usagef("%s is neither 127.0.0.1 nor 0.0.0.0. Use one of these, because a node's services connect to each other over loopback", given)
+			return o, term.Usagef("invalid listen address: %s is neither 127.0.0.1 nor 0.0.0.0. Use one of these, because a node's "+
+				"services connect to each other over loopback", given)
 		}
 	}
 	if text, given := setting("port-offset", "UNIBUS_PORT_OFFSET"); text != "" {
 		offset, ok := local.ParsePortOffset(text)
 		if !ok {
-			return o, term.Usagef("%s is not one of 0, 100, 200, ... 900", given)
+			return o, term.Usagef("invalid port offset: %s is not one of 0, 100, 200, ... 900", given)
 		}
 		o.Ports = local.StandardPorts(offset)
 	}
@@ -143,7 +145,7 @@ func printLocalStart(a *cmdutil.App, s local.Started) error {
 		a.Infof("The cluster is up: three nodes on this machine, at %s.", s.APIURLs[0])
 		a.Infof("One machine is not highly available. To move to three hosts, see: unibusctl help one-machine")
 	} else {
-		a.Infof("The cluster is up: %s on this machine, and the others have moved.", term.Pluralize(len(s.Nodes), "node"))
+		a.Infof("The cluster is up: %s on this machine, and the others have moved to their own hosts.", term.Pluralize(len(s.Nodes), "node"))
 	}
 	if s.HostErr != nil {
 		a.Infof("WARNING: this machine can't reach the cluster at its --host address, so your admin commands will fail here: %v", s.HostErr)
@@ -160,13 +162,13 @@ func printLocalStart(a *cmdutil.App, s local.Started) error {
 		a.Infof("The cluster has no users. To restore a backup into it: %s",
 			bus.Command("unibusctl --profile %s --direct restore FILE --age-identity backup.key", s.Profile))
 	case a.Getenv(client.CredentialVariable) != "":
-		a.Infof("You still use the credential in %s. To act as the admin, add: %s", client.CredentialVariable, bus.Command("--profile %s", s.Profile))
+		a.Infof("You are still using the credential in %s. To act as the admin, add: %s", client.CredentialVariable, bus.Command("--profile %s", s.Profile))
 	case inUse == s.Profile || inUse == s.Dir:
-		a.Infof("You are its admin, with the profile %s.", s.Profile)
+		a.Infof("You are the cluster's admin, with the profile %s.", s.Profile)
 	case strings.Contains(s.Profile, "/") || a.Getenv("UNIBUS_PROFILE") != "":
-		a.Infof("To act as its admin: %s", bus.Command("export UNIBUS_PROFILE=%s", s.Profile))
+		a.Infof("To act as the cluster's admin: %s", bus.Command("export UNIBUS_PROFILE=%s", s.Profile))
 	default:
-		a.Infof("You still use the profile %s. To act as the admin: %s", inUse, bus.Command("unibusctl profile use %s", s.Profile))
+		a.Infof("You are still using the profile %s. To act as the admin: %s", inUse, bus.Command("unibusctl profile use %s", s.Profile))
 	}
 	if s.IsNew {
 		a.Infof("Next, for your NATS applications: unibusctl account add shop")
@@ -191,7 +193,7 @@ func localDownCommand(a *cmdutil.App) *cli.Command {
 		case err != nil:
 			return err
 		case wasRunning:
-			a.Infof("Stopped the cluster; its data stay in %s.", cluster.ShortDir())
+			a.Infof("Stopped the cluster; its data is kept in %s.", cluster.ShortDir())
 		default:
 			a.Infof("Nothing is running in %s.", cluster.ShortDir())
 		}
@@ -236,7 +238,7 @@ func localRestartCommand(a *cmdutil.App) *cli.Command {
 		if err := cluster.Restart(c.Context, node); err != nil {
 			return err
 		}
-		a.Infof("Restarted %s. Before you restart another node: unibusctl cluster wait", node)
+		a.Infof("Restarted %s. Before you restart another node, run: unibusctl cluster wait", node)
 		if a.JSON {
 			return a.Print(map[string]any{"dir": cluster.Dir, "node": node}, nil)
 		}
@@ -277,7 +279,7 @@ func localGrowCommand(a *cmdutil.App) *cli.Command {
 			return err
 		}
 		a.Infof("The cluster runs on three machines. Its keys are now beside %s: back them up.", o.Inventory)
-		a.Infof("%s has old copies of keys and messages, and is no longer needed.", cluster.Dir)
+		a.Infof("Directory %s has old copies of keys and messages, and is no longer needed.", cluster.Dir)
 		cmdutil.PrintProfileStatus(a, grown.Profile)
 		return err
 	})
@@ -289,8 +291,8 @@ func localNodeCommand(a *cmdutil.App) *cli.Command {
 	var words []string
 	return withLocalCluster(a, cli.Command{
 		Name: "node", Hidden: true, ArgsUsage: "ACTION [ARGUMENT...]", Usage: "control one local node (for internal use)",
-		Description: "unibus uses this command in place of systemd and ssh on a local cluster. Its actions may change in any\n" +
-			"release.\n\n" +
+		Description: "Stops, starts or repairs one node. unibus uses this command in place of systemd and ssh on a local\n" +
+			"cluster. Its actions may change in any release.\n\n" +
 			"The actions are: render, kill NODE, empty NODE, replace NODE STREAM, clear NODE STREAM, recover NODE\n" +
 			"STREAM, retire NODE ROW, show-disk NODE, accept-disk NODE, and server NODE stop or start.\n\n" +
 			"   unibusctl local node kill n3",

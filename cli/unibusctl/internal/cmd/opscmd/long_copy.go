@@ -24,8 +24,9 @@ func copyWhileAdvancing(ctx context.Context, a *cmdutil.App, upload uploadFunc, 
 	defer cancel()
 	err := upload(ctx, name, &copiedFile{ctx: ctx, file: file, left: size, sent: longwork.Counter{What: name + ": sent", Total: size}}, size)
 	if err != nil && longwork.HasStalled(ctx) {
-		return bus.E(bus.Unavailable, "%s was not copied: its command has not advanced for at least %s", name, term.FormatDuration(copyStallTimeout)).
-			WithHint("check the other site; the node tries again")
+		return bus.E(bus.Unavailable, "the off-site upload stalled, so backup "+
+			"%s was not copied: the upload command made no progress for at least %s", name, term.FormatDuration(copyStallTimeout)).
+			WithHint("check the backup destination. The node retries the upload automatically")
 	}
 	return err
 }

@@ -132,6 +132,6 @@ func repeatWithRawState(ctx context.Context, a *cmdutil.App, dial dialFunc, busS
 		if isLast || !mayBeOfNode || !mayRepeat() || stream.Pause(ctx, backupAttemptInterval) != nil {
 			return err
 		}
-		a.Infof("the backup begins again, because a node may have failed: %v", err)
+		a.Infof("retrying: the backup begins again from the start, because a node may have failed: %v", err)
 	}
 }

@@ -61,7 +61,7 @@ func TestCopyEndsWhenItStalls(t *testing.T) {
 			a.Quiet = true
 			began := time.Now()
 			err := copyWhileAdvancing(t.Context(), a, upload, "a.backup", strings.NewReader(strings.Repeat("x", size)), size)
-			if took := time.Since(began); took != want || !strings.Contains(err.Error(), "has not advanced") {
+			if took := time.Since(began); took != want || !strings.Contains(err.Error(), "upload command made no progress") {
 				t.Errorf("%d MiB: after %s: %v", megabytes, took, err)
 			}
 		})

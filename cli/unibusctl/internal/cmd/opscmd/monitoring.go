@@ -21,9 +21,9 @@ import (
 func MonitoringCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "monitoring", Usage: "set up Prometheus and Grafana",
-		Description: "Prometheus can scrape each node's API port, using a secret that only gives access to metrics. This is off\n" +
-			"by default. To turn it on, run `unibusctl monitoring config`. For the setup guide, see\n" +
-			"`unibusctl help monitoring`.",
+		Description: "Sets up monitoring with Prometheus and Grafana. Prometheus can scrape each node's API port, using a\n" +
+			"secret that only gives access to metrics. This is off by default. To turn it on, run\n" +
+			"`unibusctl monitoring config`. For the setup guide, see `unibusctl help monitoring`.",
 		Subcommands: []*cli.Command{monitoringConfigCommand(a), monitoringOffCommand(a)},
 	}
 }
@@ -124,15 +124,16 @@ func printMonitoringResult(a *cmdutil.App, r monitoringResult) error {
 		return err
 	}
 	if !r.HasSecret {
-		a.Warn(bus.E(bus.NotFound, "the cluster already has a secret for its metrics, and it is not in %s", r.Dir.Path(monitoring.SecretFile)).
-			WithHint("copy that file from your Prometheus, or repeat this with --add-secret or --new-secret"))
+		a.Warn(bus.E(bus.NotFound, "the cluster already has a secret for its metrics, but file %s doesn't contain that secret, so "+
+			"scraping can't be tested", r.Dir.Path(monitoring.SecretFile)).
+			WithHint("copy the secret file from your Prometheus server, or run this command again with --add-secret or --new-secret"))
 		return nil
 	}
 	failed := slices.DeleteFunc(slices.Clone(r.Targets), func(t monitoring.Target) bool { return t.Error == "" })
 	a.Infof("%d of %d targets answer from this machine.", len(r.Targets)-len(failed), len(r.Targets))
 	isRefused := false
 	for _, t := range slices.CompactFunc(failed, func(x, y monitoring.Target) bool { return x.Node == y.Node }) {
-		a.Warn(bus.E(bus.Unavailable, "%s: %s", t.Node, t.Error))
+		a.Warn(bus.E(bus.Unavailable, "cannot scrape node %s: %s", t.Node, t.Error))
 		isRefused = isRefused || t.IsRefused
 	}
 	if isRefused {
@@ -146,7 +147,7 @@ func printMonitoringSteps(a *cmdutil.App, r monitoringResult) {
 	config := r.Dir.Path(monitoring.ConfigFile)
 	switch {
 	case !r.Dir.HasJobs():
-		a.Infof("Next: add the jobs of %s and the rule file %s to your %s.", monitoring.JobsFile, monitoring.RulesFile, config)
+		a.Infof("Next: add the scrape jobs from %s and the rule file %s to your %s.", monitoring.JobsFile, monitoring.RulesFile, config)
 	case slices.Contains(r.Changed, monitoring.ConfigFile):
 		a.Infof("Next: add your Alertmanager to %s, import %s/ into Grafana, and run:", monitoring.ConfigFile, monitoring.DashboardsDir)
 		a.Infof("%s", bus.Command("prometheus --config.file %s", config))

@@ -15,9 +15,10 @@ import (
 func RecoveryCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "recovery", Usage: "save a cluster's keys in an encrypted file, and recover from it",
-		Description: "A recovery file is an encrypted copy of the cluster's secrets directory, including the backup key, and\n" +
-			"both CAs. Use it to manage the cluster from another computer or to add an operator. Together with your\n" +
-			"backups, it also lets you rebuild a lost cluster.\n\n" +
+		Description: "Creates and uses recovery files. A recovery file is an encrypted copy of the cluster's private keys\n" +
+			"(including the key that decrypts backups) and its two certificate authorities. Use it to manage the\n" +
+			"cluster from another computer or to add an operator. Together with your backups, it also lets you rebuild\n" +
+			"a lost cluster.\n\n" +
 			"`unibusctl status` warns you when your recovery file is out of date.",
 		Subcommands: []*cli.Command{recoveryCreateCommand(a), recoveryVerifyCommand(a), recoveryUseCommand(a), recoveryRestoreCommand(a)},
 	}
@@ -94,7 +95,7 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 		return err
 	}
 	if len(f.Secrets.BackupKeys()) == 0 {
-		a.WarnAlways("%s has no backup key, so you can't use it to decrypt your backups", source.path)
+		a.WarnAlways("recovery file %s has no backup key, so you can't use it to decrypt your backups", source.path)
 	}
 	result := map[string]any{"file": source.path, "created_at": f.CreatedAt, "keys": f.KeyNames(), "compared": compare}
 	if !compare {
@@ -105,7 +106,8 @@ func runRecoveryVerify(a *cmdutil.App, files clusterFiles, source recoverySource
 		return err
 	}
 	if differing := f.Differences(current); len(differing) > 0 {
-		return bus.E(bus.Conflict, "%s (created %s) differs from this directory in %s", source.path, term.FormatTime(&f.CreatedAt), strings.Join(differing, ", ")).
+		return bus.E(bus.Conflict, "recovery file %s (created %s) doesn't match the cluster directory. "+
+			"These keys differ: %s", source.path, term.FormatTime(&f.CreatedAt), strings.Join(differing, ", ")).
 			WithHint("if the recovery file is out of date, create a new one: unibusctl recovery create --out FILE")
 	}
 	noteRecoveryFile(a, f, files)

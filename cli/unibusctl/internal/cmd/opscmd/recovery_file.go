@@ -82,7 +82,7 @@ func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	case a.IsStdin(t.file):
 		return term.Usagef("--%s needs the name of a file", t.fileFlag())
 	case t.hasPublicKeys() && t.passphraseFile != "":
-		return term.Usagef("encrypt the recovery file with either a passphrase or recipients, not both")
+		return term.Usagef("encrypt the recovery file with either a passphrase or recipients (age public keys), not both")
 	case t.hasPublicKeys():
 		if t.recipients, err = readRecipients(t.publicKeys, t.recipientsFile); err != nil {
 			return bus.E(bus.Invalid, "cannot encrypt the recovery file: %w", err).
@@ -118,7 +118,7 @@ func askNewPassphrase(a *cmdutil.App) (string, error) {
 			a.Infof("The passphrase needs at least %d characters. Try six random words.", minPassphraseLength)
 			continue
 		}
-		repeated, err := a.ReadPassphrase("Repeat it")
+		repeated, err := a.ReadPassphrase("Repeat the passphrase")
 		if err != nil || repeated == passphrase {
 			return passphrase, err
 		}
@@ -155,7 +155,7 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 	}
 	noteRecoveryFile(a, f, files)
 	if len(f.Secrets.BackupKeys()) == 0 {
-		a.WarnAlways("%s has no backup key, so this recovery file can't decrypt your backups. If you have a backup key, move it "+
+		a.WarnAlways("directory %s has no backup key, so this recovery file can't decrypt your backups. If you have a backup key, move it "+
 			"into that directory and create a new file.", files.Secrets)
 	}
 	a.Infof("The recovery file %s holds all keys of the cluster. Keep a copy away from this machine, the nodes and the backups.", t.path(files))
@@ -164,7 +164,8 @@ func (t *recoveryTarget) write(a *cmdutil.App, files clusterFiles) error {
 
 func (t *recoveryTarget) refuseExisting(files clusterFiles) error {
 	if path := t.path(files); path != "-" && term.Exists(path) {
-		return bus.E(bus.Conflict, "%s exists already, and is not overwritten", path).WithHint("choose another file name with --%s FILE", t.fileFlag())
+		return bus.E(bus.Conflict, "recovery file %s already exists, and "+
+			"won't be overwritten", path).WithHint("choose another file name with --%s FILE", t.fileFlag())
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func changeKeysIf(a *cmdutil.App, mayReplace bool, dir string, change func() err
 func preserveKeys(a *cmdutil.App, dir string, change func() error) (isChanged bool, err error) {
 	result, err := recovery.Preserve(dir, a.Now(), change)
 	if len(result.Kept) > 0 {
-		a.Infof("%s contains the previous versions of %s. Delete that directory once you are sure that you no longer need them.",
+		a.Infof("Directory %s contains the previous versions of %s. Delete that directory once you are sure that you no longer need them.",
 			result.KeptIn, term.JoinFirst(result.Kept, 4, len(result.Kept)))
 	}
 	return result.IsChanged, err

@@ -119,7 +119,7 @@ func (o *newOperator) useProfile(inv *inventory.Inventory) error {
 		return useClusterProfile(a, o.files, inv)
 	}
 	if a.IsStdin(a.Settings.Identity) {
-		return term.Usagef("a profile stores file names, so --identity cannot be -")
+		return term.Usagef("--identity cannot be - (stdin), because the path of the key file must be saved in your profile")
 	}
 	if _, err := cmdutil.ReadKey(a.Settings.Identity); err != nil {
 		return err
@@ -152,7 +152,7 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
 	if own, err := direct.User(ctx, key.NKey()); err == nil && own.Status != bus.Revoked && own.Handle != o.handle {
-		return "", bus.E(bus.Conflict, "the key of this machine is already registered to user %s", own.Handle).
+		return "", bus.E(bus.Conflict, "the personal key on this computer is already registered to user %s", own.Handle).
 			WithHint("use --handle %s; or make a key for %s with unibusctl identity new --out FILE, and add --identity FILE", own.Handle, o.handle)
 	}
 	var holder *bus.UserInfo
@@ -175,7 +175,7 @@ func (o *newOperator) becomeAdmin(ctx context.Context, mayReplace bool) (recover
 		return "", err
 	}
 	if action == recovery.AdminReplaced {
-		a.Infof("The former key of %s is revoked. If someone else may have the computer with that key, act on any warnings "+
+		a.Infof("The previous key of user %s was revoked. If someone else may have the computer with that key, act on any warnings "+
 			"below about exposed secrets.", o.handle)
 	}
 	cmdutil.PrintExposedHooks(a, change)

@@ -47,8 +47,9 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 	r.options.Contents = backup.Contents{Messages: true, Files: true}
 	return &cli.Command{
 		Name: "restore", ArgsUsage: "FILE [HOST...]", Usage: "rebuild a lost cluster on new hosts from backups",
-		Description: "Use this when all nodes are lost. FILE is your recovery file, and each HOST is the ssh login of an empty\n" +
-			"host. The addresses can differ from the old ones.\n\n" +
+		Description: "Rebuilds a cluster from its backups after all nodes were lost. FILE is your recovery file (the encrypted\n" +
+			"copy of the cluster's keys), and each HOST is the ssh login of an empty host. The addresses can differ\n" +
+			"from the old ones.\n\n" +
 			"The new hosts download the backups from the cluster's backup destination (BACKUP_PLACE). Messages come\n" +
 			"from the newest complete backup. Users, permissions and nodes.env come from the newest backup of any\n" +
 			"kind.\n\n" +
@@ -100,7 +101,7 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	}
 	// Whoever was root on a node can sign a backup, so its hosts must not decide who gets the keys.
 	if len(r.logins) == 0 && !r.filesOnly && !term.Exists(r.files.Inventory) {
-		return term.Usagef("name the empty machines to restore onto: one USER@HOST for each node")
+		return term.Usagef("no hosts were given: name the empty machines to restore onto, with one USER@HOST argument for each node")
 	}
 	if err := r.loadProgress(); err != nil {
 		return err
@@ -144,7 +145,8 @@ func (r *clusterRestore) refuseOtherKeys() error {
 			return err
 		}
 		if names := keys.Conflicts(present); len(names) > 0 {
-			return bus.E(bus.Conflict, "%s differs from the recovery file in %s", dir, strings.Join(names, ", ")).
+			return bus.E(bus.Conflict, "cannot restore into directory %s, because these keys in it don't match the "+
+				"recovery file: %s", dir, strings.Join(names, ", ")).
 				WithHint("choose another --dir. If this directory's keys are newer, first save them in a new recovery file: " +
 					"unibusctl recovery create --out FILE")
 		}
@@ -157,7 +159,7 @@ func (r *clusterRestore) refuseOtherKeys() error {
 func (r *clusterRestore) chooseInventory() (err error) {
 	saved := r.backup.Applied()
 	if saved == nil {
-		r.app.WarnAlways("the backups hold no inventory (nodes.env), so a copy that may be outdated is used. Check that it lists " +
+		r.app.WarnAlways("the backups hold no inventory (nodes.env), so the restore uses a saved copy, which may be outdated. Check that it lists " +
 			"your latest accounts and shares.")
 		saved = map[string][]byte{inventory.FileName: r.file.Inventory, recovery.SettingsName: r.file.Settings}
 	}
@@ -189,7 +191,7 @@ func (r *clusterRestore) chooseInventory() (err error) {
 	for _, line := range changed {
 		r.app.Infof("%s", line)
 	}
-	return bus.E(bus.Conflict, "the files in this directory (+) differ from those that the cluster last had (-)").
+	return bus.E(bus.Conflict, "the settings in this directory (marked + above) differ from those that the cluster last had (marked -)").
 		WithHint("choose an empty --dir to use the backed-up files, or add --own-inventory to keep your changes")
 }
 
@@ -220,10 +222,11 @@ func (r *clusterRestore) findMachines(ctx context.Context) error {
 	}
 	switch {
 	case r.cluster.HasStarted() && !term.Exists(r.progressFile()):
-		return bus.E(bus.Conflict, "these machines have the cluster already, and a restore won't overwrite it").
-			WithHint("unibusctl status; to operate it from here: unibusctl recovery use FILE")
+		return bus.E(bus.Conflict, "these hosts have the cluster already installed, and a restore won't overwrite it").
+			WithHint("unibusctl status; to manage the cluster from this computer: unibusctl recovery use FILE")
 	case !r.cluster.HasStarted() && r.progress.IsRestored:
-		return bus.E(bus.Conflict, "%s is left from a restore on other machines. Resuming from it would ignore any backups taken since then", r.progressFile()).
+		return bus.E(bus.Conflict, "progress file %s is left from a restore on other machines. That earlier restore can't be resumed "+
+			"here, because it would miss any newer backups", r.progressFile()).
 			WithHint("choose an empty --dir")
 	}
 	if err := r.cluster.CheckPrograms(); err != nil || r.skipsChecks {

@@ -64,7 +64,7 @@ func (r *clusterRestore) listBackups(ctx context.Context) error {
 			Next:    "add --backups with a directory or an rclone REMOTE:BUCKET. See: unibusctl help recover",
 		}
 	case len(hosts) == 0:
-		return term.Usagef("name the empty machines to restore onto, so that they can download the backups from %s; or use local "+
+		return term.Usagef("no hosts were given: name the empty machines to restore onto, so that they can download the backups from %s; or use local "+
 			"backups with --backups DIR", site)
 	}
 	if unlisted := r.catalog.Add(ctx, site); len(unlisted) > 0 {
@@ -94,7 +94,7 @@ func (r *clusterRestore) namedMachines() ([]*remote.Host, error) {
 	inv.Nodes = inv.Nodes[:min(len(inv.Nodes), len(r.logins))]
 	for i := range inv.Nodes {
 		if !inventory.IsLogin(r.logins[i]) {
-			return nil, term.Usagef("%s is not [USER@]HOST", term.Quote(r.logins[i]))
+			return nil, term.Usagef("argument %s is not an ssh login of the form [USER@]HOST", term.Quote(r.logins[i]))
 		}
 		inv.Nodes[i].SSH = r.logins[i]
 	}

@@ -34,9 +34,11 @@ func recoveryUseCommand(a *cmdutil.App) *cli.Command {
 	t := &takeover{newOperator: newOperator{app: a}}
 	return &cli.Command{
 		Name: "use", ArgsUsage: "FILE", Usage: "set up this computer to manage a running cluster",
-		Description: "Use this on a new laptop, as an additional operator, or after someone has rotated the cluster's keys. It\n" +
-			"unpacks the keys from the recovery file FILE, and downloads nodes.env and the certificates over ssh. It\n" +
-			"then makes you an admin with your own key and profile.\n\n" +
+		Description: "Sets up this computer to manage a running cluster, using a recovery file (an encrypted copy of the\n" +
+			"cluster's keys). Use this on a new laptop, as an additional operator, or after someone has rotated the\n" +
+			"keys.\n\n" +
+			"The command unpacks the keys from FILE, and downloads nodes.env and the certificates over ssh. It then\n" +
+			"makes you an admin with your own key and profile.\n\n" +
 			"An existing nodes.env, such as one checked out from Git, is kept. The command fails if the keys in the\n" +
 			"recovery file have since been replaced.\n\n" +
 			"If you are already an admin but have lost your key, add --replace-key.\n\n" +

@@ -78,22 +78,22 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 					Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
 				}
 			case c.IsSet("stream") && (onlyStream == "" || !c.IsSet("account")):
-				return term.Usagef("--stream needs a name, and must be used with --account")
+				return term.Usagef("--stream needs a stream name, and must be used with --account")
 			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
-				return term.Usagef("--as needs --stream, and the two names must differ")
+				return term.Usagef("--as needs --stream, and the two names must differ: --as restores a copy of that stream under a new name")
 			case c.IsSet("account"):
 				for _, other := range []string{"room", "merge", "revoked", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
 					if c.IsSet(other) {
-						return term.Usagef("--account restores the streams of one account and nothing else: leave out --%s", other)
+						return term.Usagef("--account restores the streams of one account and nothing else, so it can't be combined with --%s", other)
 					}
 				}
 				return runRestoreAccount(c.Context, a, from, account, onlyStream, o)
 			case c.IsSet("room") && (o.Merge || len(o.Revoked) > 0):
-				return term.Usagef("--room restores no users: leave out --merge and --revoked")
+				return term.Usagef("--room doesn't restore users, so it can't be combined with --merge or --revoked")
 			case c.IsSet("room") && c.IsSet("revive-tokens"):
-				return term.Usagef("--room restores no users: leave out --revive-tokens")
+				return term.Usagef("--room doesn't restore users, so it can't be combined with --revive-tokens")
 			case c.IsSet("room") && from.statePath != "":
-				return term.Usagef("--room restores no users: leave out --state-backup")
+				return term.Usagef("--room doesn't restore users, so it can't be combined with --state-backup")
 			case c.IsSet("room"):
 				return runRestoreRoom(c.Context, a, from, room, o, busSeed)
 			}
@@ -120,12 +120,13 @@ func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup
 		if o.Contents.Any() {
 			return err
 		}
-		a.Infof("WARNING: archived rooms get no stream in this restore, because the key %s is missing. Later backups need "+
-			"those streams, so pass the key with --bus-seed FILE.",
+		a.Infof("WARNING: key file %s is missing, so archived rooms get no stream for their messages when they are restored. Future "+
+			"backups need those streams, so pass the key with --bus-seed FILE.",
 			cmdutil.MembershipBusSeedFile)
 	}
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("restore the state of %s? Keys that were revoked or replaced since then will work again, unless you list them with --revoked",
+		if err := a.Confirm(fmt.Sprintf("restore the cluster's data as it was at %s? Keys that were revoked or replaced since then "+
+			"will work again, unless you list them with --revoked",
 			r.StateAt().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
@@ -171,7 +172,8 @@ func runRestoreRoom(ctx context.Context, a *cmdutil.App, from backupSource, room
 	}
 	defer r.Close()
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("restore the contents of room %s from %s? Its last members can read it again afterwards", room,
+		if err := a.Confirm(fmt.Sprintf("restore the contents of room %s from the backup taken at %s? The room's most recent "+
+			"members will be able to read them again", room,
 			r.CreatedAt.UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
@@ -201,7 +203,7 @@ func backupExtractCommand(a *cmdutil.App) *cli.Command {
 		Name: "extract", ArgsUsage: "[FILE]", Usage: "extract one room's messages and files to a directory",
 		Description: "Reads a room from a backup without restoring it. Messages are written to DIR/messages.jsonl, in the\n" +
 			"format of `unibusctl room history --json`, and files to DIR/files/. This includes anything deleted since\n" +
-			"the backup. Only members can read an encrypted room.\n\n" +
+			"the backup. Encrypted rooms can't be extracted, because only their members can read them.\n\n" +
 			"By default, the newest backup that contains the room is used. To choose another, set FILE to a local file\n" +
 			"or a name from `unibusctl backup list`.\n\n" +
 			"   unibusctl backup extract --room ops --out ops",
@@ -256,13 +258,14 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 			}
 			defer r.Close()
 			if from.path == "" && a.CanAsk() { // a script needs no --yes for what changes nothing
-				if err := a.Confirm("restore it into three temporary servers on this machine?"); err != nil {
+				if err := a.Confirm("restore the backup into three temporary servers on this machine?"); err != nil {
 					return err
 				}
 			}
 			program, err := lint.FindServer(server)
 			if err != nil {
-				return bus.E(bus.NotFound, "there is no nats-server: %w", err).WithHint("give the path to the binary with --nats-server PROGRAM")
+				return bus.E(bus.NotFound, "cannot test the backup, because there "+
+					"is no nats-server: %w", err).WithHint("give the path to the binary with --nats-server PROGRAM")
 			}
 			var v backup.Report
 			err = whileAdvancing(c.Context, a, func(ctx context.Context) (err error) {
@@ -273,9 +276,9 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if err := v.StreamsError(); err != nil {
-				return cmp.Or(printRestore(a, v), error(bus.E(bus.Internal, "the drill has failed: %s", err.Error())))
+				return cmp.Or(printRestore(a, v), error(bus.E(bus.Internal, "the test restore failed: %s", err.Error())))
 			}
-			a.Infof("the restore worked; the three temporary servers are removed")
+			a.Infof("the restore worked; the three temporary servers have been removed")
 			return printRestore(a, v)
 		},
 	}
@@ -314,7 +317,7 @@ func mergeFlag(to *bool) cli.Flag {
 func revokedFlag(to *[]string) cli.Flag {
 	return &cli.StringSliceFlag{
 		Name:   "revoked",
-		Usage:  "keep out `USER` (username or key), who was revoked or got a new key after the backup (repeat)",
+		Usage:  "deny access to `USER` (username or key), who was revoked or got a new key after the backup (repeat)",
 		Action: cmdutil.ParseIntoList(to, cmdutil.ParseString),
 	}
 }
@@ -367,18 +370,19 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 		until := report.CreatedAt
 		if s := report.StateBackup; s != nil {
 			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
-			a.Infof("messages and files after %s are lost", until.UTC().Format(time.RFC3339))
+			a.Infof("messages and files stored after %s are lost", until.UTC().Format(time.RFC3339))
 			until = s.CreatedAt
 		}
-		a.Infof("changes after %s are lost; check the users: unibusctl user list", until.UTC().Format(time.RFC3339))
+		a.Infof("changes after %s are lost, because the backup was taken at that time. Review who has access: "+
+			"unibusctl user list", until.UTC().Format(time.RFC3339))
 	}
 	return err
 }
 
 func warnOfKnownMachines(a *cmdutil.App, machines []backup.KnownMachine) {
 	for _, m := range machines {
-		a.WarnAlways("%s has created the key of the machine %s (%s), and may have kept a copy. That key is still valid after "+
-			"the restore. Replace it: %s",
+		a.WarnAlways("revoked user %s has created the key of the machine %s (%s). If they kept a copy, they can still log in as that "+
+			"machine. To replace the key, run: %s",
 			m.KnownTo, m.Handle, m.Role, consequence.ReplaceCommand(m.UserInfo))
 	}
 }
@@ -389,7 +393,7 @@ func warnOfWiderAccess(a *cmdutil.App, wider []rescue.WiderAccess) {
 	if len(wider) == 0 {
 		return
 	}
-	a.WarnAlways("--merge doesn't change existing permissions, so this cluster grants more than the backup in %s. If the "+
+	a.WarnAlways("this cluster grants more than the backup in %s, because --merge leaves existing permissions unchanged. If the "+
 		"backup is more recent, run these commands to remove the extra access, or restore into an empty cluster:", term.Pluralize(len(wider), "place"))
 	for _, w := range wider {
 		a.WarnAlways("%s: %s", w.What, w.Next)

@@ -64,7 +64,7 @@ func hasWithheldTokens(tokens []rescue.RestoredToken) bool {
 func explainWithheldTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
 	if hasWithheldTokens(tokens) {
 		a.Infof("Restored tokens are disabled by default, because a token may have been revoked since the backup. To " +
-			"enable those that weren't revoked, repeat the restore with --merge and --revive-tokens ID, or all")
+			"enable those that weren't revoked, repeat the restore with --merge and --revive-tokens ID. To enable every token, use --revive-tokens all")
 	}
 }
 

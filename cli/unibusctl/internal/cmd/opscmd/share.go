@@ -18,8 +18,9 @@ import (
 func ShareCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "share", Usage: "share subjects, services and consumers between accounts",
-		Description: "Application accounts are isolated from each other. A share lets applications in one account use specific\n" +
-			"subjects, a service or a JetStream consumer in another.\n\n" +
+		Description: "Manages NATS exports and imports between application accounts, which are otherwise isolated from each\n" +
+			"other. A share lets applications in one account use specific subjects, a service or a JetStream consumer\n" +
+			"in another.\n\n" +
 			"Shares are stored in nodes.env, so only an operator can add or remove them. For a guide, see\n" +
 			"`unibusctl help sharing`.",
 		Subcommands: []*cli.Command{shareListCommand(a), shareAddCommand(a, withInventory), shareRemoveCommand(a, withInventory)},
@@ -40,8 +41,9 @@ func localShareCommand(a *cmdutil.App) *cli.Command {
 func shareListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list what accounts share with each other",
-		Description: "Lists the shares that are active on the servers. Admins see all shares, and other users see those that\n" +
-			"involve their accounts. Exits with code 3 if a node doesn't respond.\n\n" +
+		Description: "Lists the shares (exports from one account to another) that are active on the servers. Admins see all\n" +
+			"shares, and other users see those that involve their accounts. Exits with code 3 if a node doesn't\n" +
+			"respond.\n\n" +
 			"   unibusctl share list",
 		Action: func(c *cli.Context) error {
 			return a.WithBackend(c.Context, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) error {
@@ -58,7 +60,7 @@ func shareListCommand(a *cmdutil.App) *cli.Command {
 func printShareList(a *cmdutil.App, list bus.AppAccountList) error {
 	shares := append([]bus.AppShareInfo{}, cmdutil.SharesIn(list)...)
 	if len(shares) == 0 && !a.JSON {
-		a.Infof("There is no share that you may see. To add one: unibusctl share add --help")
+		a.Infof("No shares (exports from one account to another) are visible to you. To add one: unibusctl share add --help")
 		return nil
 	}
 	defer cmdutil.WarnAboutShares(a, shares, nil)
@@ -88,7 +90,7 @@ func (o *shareOptions) share() (bus.AppShare, error) {
 	s := bus.AppShare{From: o.from, To: o.to}
 	switch given := o.subjects + o.service + o.consumer; given {
 	case "":
-		return s, term.Usagef("say what is shared: --subjects, --service or --consumer")
+		return s, term.Usagef("use --subjects, --service or --consumer to say what is shared between the two accounts")
 	case o.subjects:
 		s.Kind, s.Subject = bus.ShareSubjects, given
 	case o.service:
@@ -112,10 +114,10 @@ func shareAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var o shareOptions
 	return with(a, cli.Command{
 		Name: "add", ArgsUsage: "FROM TO", Usage: "share subjects, a service or a consumer with another account",
-		Description: "Exports subjects, a service or a consumer from account FROM, and imports it into account TO. Applications\n" +
-			"in TO don't need their own access to FROM. No clients are disconnected.\n\n" +
-			"The command asks for confirmation if the change would let a third account read the requests sent to a\n" +
-			"shared service.\n\n" +
+		Description: "Exports subjects, a service or a consumer from account FROM, and imports it into account TO. " +
+			"Applications in TO don't need their own access to FROM. No clients are disconnected.\n\n" +
+			"If the new share overlaps an existing one, an account may be able to read requests that another account sends to a " +
+			"service. In that case, the command warns you and asks for confirmation.\n\n" +
 			"   unibusctl share add shop stats --subjects 'orders.>' --as 'shop.orders.>'\n" +
 			"   unibusctl share add shop stats --service 'prices.*'\n" +
 			"   unibusctl share add shop stats --consumer ORDERS/to-stats",
@@ -148,8 +150,9 @@ func shareRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 	var o shareOptions
 	return with(a, cli.Command{
 		Name: "remove", ArgsUsage: "FROM TO", Usage: "stop sharing subjects, a service or a consumer",
-		Description: "Removes a share from all nodes. Identify it with the accounts and flags that you used to add it. Messages\n" +
-			"that account TO has already copied aren't deleted, and no clients are disconnected.\n\n" +
+		Description: "Removes a share (an export from account FROM to account TO) from all nodes. Identify the share with the\n" +
+			"accounts and flags that you used to add it. Messages that account TO has already copied aren't deleted,\n" +
+			"and no clients are disconnected.\n\n" +
 			"   unibusctl share remove shop stats --subjects 'orders.>' --yes",
 		Flags: o.flags(), Before: o.parseAccounts(),
 	}, func(c *cli.Context, cluster declare.Cluster) error {

@@ -17,9 +17,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-const alertOperandHelp = "ALERT is an ID from `unibusctl alert list`, an alert name, or the sequence number of the alert's\n" +
-	"message. You can omit ALERT if the action applies to only one alert in the room, or omit ROOM if the\n" +
-	"alert is open in only one room.\n\n"
+const alertOperandHelp = "ALERT is an ID from `unibusctl alert list`, an alert name, or the sequence number of the alert's " +
+	"message. As a shortcut, you can give just the room or just the alert, provided that only one alert matches.\n\n"
 
 func AlertCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
@@ -31,14 +30,17 @@ func AlertCommand(a *cmdutil.App) *cli.Command {
 		Subcommands: []*cli.Command{
 			alertListCommand(a),
 			alertActionCommand(a, alerts.Ack, "acknowledge alerts to stop paging temporarily",
-				"Paging stops for the duration set by --for. If the alert is still firing after that, paging resumes.\n\n"+alertOperandHelp+
+				"Acknowledges an alert, which stops paging for the duration set by --for. If the alert is still firing\n"+
+					"after that, paging resumes.\n\n"+alertOperandHelp+
 					"   unibusctl alert ack alerts DiskFull\n   unibusctl alert ack alerts --all --for 12h"),
 			alertActionCommand(a, alerts.Unack, "undo an acknowledgement or snooze to resume paging",
-				alertOperandHelp+"   unibusctl alert unack alerts DiskFull"),
+				"Marks an alert as unacknowledged again, so that people are paged for it.\n\n"+
+					alertOperandHelp+"   unibusctl alert unack alerts DiskFull"),
 			alertActionCommand(a, alerts.Snooze, "pause paging for alerts without acknowledging them",
-				alertOperandHelp+"   unibusctl alert snooze alerts DiskFull --for 30m"),
+				"Stops paging for an alert for the duration set by --for, without marking it as acknowledged.\n\n"+
+					alertOperandHelp+"   unibusctl alert snooze alerts DiskFull --for 30m"),
 			alertActionCommand(a, alerts.Resolve, "mark alerts as resolved",
-				"If the monitoring system reports a resolved alert again, the alert reopens.\n\n"+alertOperandHelp+
+				"Closes an alert. If the monitoring system reports it again, the alert reopens.\n\n"+alertOperandHelp+
 					"   unibusctl alert resolve alerts DiskFull"),
 			alertTestCommand(a),
 		},
@@ -108,7 +110,7 @@ type alertActionOptions struct {
 func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description string) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: verb}}
 	var first string // a room, or an alert
-	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select every alert in the room that this action applies to", Destination: &o.all}}
+	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select every alert in the room that this command applies to", Destination: &o.all}}
 	if verb == alerts.Ack || verb == alerts.Snooze {
 		flags = append(flags, &cli.StringFlag{
 			Name: "for", Value: bus.BriefDuration(o.Duration()), Usage: "how long to stop paging: a `TIME` such as 30m, at most 7d",
@@ -161,7 +163,7 @@ func (o *alertActionOptions) findRoom(ctx context.Context, a *cmdutil.App, sessi
 	}
 	switch {
 	case len(found) > 1:
-		return bus.E(bus.Invalid, "%s is open in the rooms %s: specify which room you mean", term.Quote(first), strings.Join(found, ", ")).
+		return bus.E(bus.Invalid, "alert %s is open in the rooms %s: specify which room you mean", term.Quote(first), strings.Join(found, ", ")).
 			WithHint("%s %s %s", bus.ShellLiteral(a.Command), found[0], first)
 	case len(found) == 1:
 		o.room = bus.RoomID(found[0])

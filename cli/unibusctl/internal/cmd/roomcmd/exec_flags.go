@@ -16,7 +16,7 @@ const execTimeoutVariable = "UNIBUS_EXEC_TIMEOUT"
 
 // execTimeoutUsage is the help of --exec-timeout.
 func execTimeoutUsage(byDefault time.Duration) string {
-	return "stop the --exec command after `DURATION`; default: the flag --timeout, or " + bus.BriefDuration(byDefault) + " ($" + execTimeoutVariable + ")"
+	return "stop the --exec command after `DURATION`; default: --timeout if set, or " + bus.BriefDuration(byDefault) + " ($" + execTimeoutVariable + ")"
 }
 
 // execTimeoutFlag returns --exec-timeout. Call resolveExecTimeout afterwards.
@@ -33,7 +33,7 @@ func resolveExecTimeout(a *cmdutil.App, limit *time.Duration, byDefault time.Dur
 	}
 	if text := a.Getenv(execTimeoutVariable); *limit == 0 && text != "" {
 		if *limit, err = bus.ParseDuration(text); err != nil {
-			return term.Usagef("env %s: %v", execTimeoutVariable, err)
+			return term.Usagef("environment variable %s: %v", execTimeoutVariable, err)
 		}
 	}
 	*limit = cmp.Or(*limit, byDefault)

@@ -58,7 +58,7 @@ func hookExpiresFlag(a *cmdutil.App, o *hookOptions) cli.Flag {
 func hookOutFlag(o *hookOptions) cli.Flag {
 	return &cli.StringFlag{
 		Name: "out", TakesFile: true,
-		Usage:       "also save the secret in `FILE`.token, and a header for curl -H @FILE.auth in FILE.auth; use - to print only the secret",
+		Usage:       "also save the secret in `FILE`.token, and as an HTTP header in FILE.auth (for curl -H @FILE.auth); use - to print only the secret",
 		Destination: &o.out,
 	}
 }
@@ -132,7 +132,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, h bus.New
 	}
 	for _, file := range secretFiles(o.out) {
 		if term.Exists(file) {
-			return bus.E(bus.Conflict, "%s exists already, and may hold the secret of another hook", file).
+			return bus.E(bus.Conflict, "output file %s exists already, and may contain the secret of another hook", file).
 				WithHint("choose another name with --out, or move the existing file")
 		}
 	}
@@ -152,7 +152,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, h bus.New
 				"permanent access to renew it", term.FormatTime(end))
 		}
 		if err == nil && h.Expect > 0 {
-			a.Infof("an alert fires in room %s whenever the hook sends nothing for %s, from now on", o.room, bus.BriefDuration(h.Expect))
+			a.Infof("from now on, an alert fires in room %s whenever the hook sends nothing for %s", o.room, bus.BriefDuration(h.Expect))
 		}
 		return made, err
 	})
@@ -257,7 +257,7 @@ func issueHookSecret(
 			return err
 		}
 	}
-	lost := bus.Command("unibusctl hook renew %s %s: the new secret is lost, and an old one ends within an hour", o.room, o.name)
+	lost := bus.Command("unibusctl hook renew %s %s: the new secret is lost, and any previous secret expires within an hour", o.room, o.name)
 	return a.RunWithInterruptGrace(ctx, lost, func(ctx context.Context, b cmdutil.Backend) error {
 		made, err := do(ctx, b)
 		if err != nil {
@@ -284,7 +284,7 @@ func issueHookSecret(
 		}
 		if err == nil && !made.Change.Verified {
 			err = &cmdutil.UnconfirmedError{Err: bus.E(bus.Unavailable,
-				"%s: %w: a node may refuse it for a moment", made.Change.What, term.ErrNotConfirmed).WithHint("unibusctl hook list %s", made.Hook.Room)}
+				"%s: %w: a node may briefly reject the hook's new secret", made.Change.What, term.ErrNotConfirmed).WithHint("unibusctl hook list %s", made.Hook.Room)}
 		}
 		return err
 	})
@@ -302,7 +302,7 @@ func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error
 		}
 		return a.Print(out, nil)
 	case h.Reads:
-		a.Infof("hook %s reads room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
+		a.Infof("hook %s reads room %s, %s. Its secret is shown only once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
 		err = a.Printf("%s", curl)
 		a.Infof("The last line of each response contains the cursor for your next request. To poll without missing messages, see: " +
 			"unibusctl help webhooks")
@@ -313,7 +313,7 @@ func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error
 		err = errors.Join(a.Printf("%s", signedURL(url, made)), a.Printf("%s", bus.HookSigningKey(made.Secret)))
 		a.RevealSecretf("For senders that don't sign their requests: %s", curl)
 	default:
-		a.Infof("hook %s of room %s, %s. Its secret is shown this once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
+		a.Infof("hook %s of room %s, %s. Its secret is shown only once:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
 		err = a.Printf("%s", url)
 		a.RevealSecretf("%s", curl)
 		a.Infof("Use the URL with the secret only if the sender can't set a header. Proxies log URLs, and Alertmanager before 0.26 logs them on failure.")

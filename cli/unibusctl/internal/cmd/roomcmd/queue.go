@@ -69,7 +69,7 @@ func queueConfigFlags(cfg *client.QueueConfig, showDefaults bool) []cli.Flag {
 
 func parseQueueTopic(s string) (string, error) {
 	if s == "" {
-		return "", term.Usagef("--topic needs a topic")
+		return "", term.Usagef("--topic needs a topic, but its value is empty")
 	}
 	return s, nil
 }
@@ -188,7 +188,7 @@ func queueListCommand(a *cmdutil.App) *cli.Command {
 			return WithMessagingSession(a, func(session *messaging.Session) error {
 				return session.WatchQueues(c.Context, room, func(all []client.QueueInfo) error {
 					if len(all) == 0 && room == "" && !a.JSON {
-						defer a.Infof("This lists only the rooms of which you are a member.")
+						defer a.Infof("This lists only the queues in rooms of which you are a member.")
 					}
 					return printQueues(a, all)
 				})
@@ -202,7 +202,8 @@ func queueInfoCommand(a *cmdutil.App) *cli.Command {
 	var name string
 	return &cli.Command{
 		Name: "info", ArgsUsage: "ROOM NAME", Usage: "show a queue's settings and backlog",
-		Description: "Any member of the room can run this command.\n\n" +
+		Description: "Shows a work queue's settings, and how many jobs are waiting, running or failed. You must be a member\n" +
+			"of the room.\n\n" +
 			"   unibusctl queue info builds resize",
 		Flags:  []cli.Flag{a.WatchFlag()},
 		Before: queueArgs(&room, &name),

@@ -51,8 +51,8 @@ func queueDeadCommand(a *cmdutil.App) *cli.Command {
 		Name: "dead", ArgsUsage: "ROOM NAME", Usage: "list the jobs that have failed permanently, and why",
 		Description: "Lists the queue's permanently failed jobs (dead letters), oldest first. They stay on the list until a\n" +
 			"room owner retries or discards them.\n\n" +
-			"For a failed command's output, check the worker's log. For the job payloads, read the room's history, as\n" +
-			"in the second example.\n\n" +
+			"For a failed command's output, check the worker's log. To see the job payloads, run\n" +
+			"`unibusctl history ROOM --topic 'unibus.dead.NAME.*'`.\n\n" +
 			"   unibusctl queue dead builds resize\n" +
 			"   unibusctl history builds --topic 'unibus.dead.resize.*'",
 		Flags: []cli.Flag{
@@ -160,7 +160,8 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 	}
 	switch {
 	case len(result.Unconfirmed) > 0:
-		return bus.E(bus.Conflict, "%s not retried without a confirmation", term.CountWere(len(result.Unconfirmed), "job")).
+		return bus.E(bus.Conflict, "%s not retried, because confirmation is required if a job's sender is revoked or its headers are lost",
+			term.CountWere(len(result.Unconfirmed), "job")).
 			WithHint("add --yes to retry anyway, or drop the jobs with `unibusctl queue discard`")
 	case len(result.Refused) > 0:
 		return bus.E(bus.Conflict, "%s refused, and cannot be retried", term.CountWere(len(result.Refused), "job")).
@@ -223,7 +224,7 @@ func fetchQueueStatus(ctx context.Context, a *cmdutil.App, api *client.Client, r
 func queuePauseCommand(a *cmdutil.App) *cli.Command {
 	return pauseCommand(a, true, &cli.Command{
 		Name: "pause", Usage: "stop delivering jobs until the queue is resumed",
-		Description: "While a queue is paused, running jobs continue and new jobs are stored. Workers wait until you run\n" +
+		Description: "Pauses a queue. Running jobs continue and new jobs are stored, but workers get no more until you run\n" +
 			"`unibusctl queue resume`. You must own the room.\n\n" +
 			"   unibusctl queue pause builds resize",
 	})
@@ -232,7 +233,7 @@ func queuePauseCommand(a *cmdutil.App) *cli.Command {
 func queueResumeCommand(a *cmdutil.App) *cli.Command {
 	return pauseCommand(a, false, &cli.Command{
 		Name: "resume", Usage: "resume delivering jobs from a paused queue",
-		Description: "Waiting workers start taking jobs again automatically. You must own the room.\n\n" +
+		Description: "Resumes a paused queue. Waiting workers start taking jobs again automatically. You must own the room.\n\n" +
 			"   unibusctl queue resume builds resize",
 	})
 }

@@ -71,7 +71,7 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, parseRequestTopic), cmdutil.AppendArg(&words, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
 			if all && c.IsSet("count") {
-				return term.Usagef("--count can't be combined with --all, which waits for every machine")
+				return term.Usagef("--count can't be combined with --all, which waits for a response from every machine in the room")
 			}
 			if err := checkBatch(o, all, batch); err != nil {
 				return err
@@ -96,7 +96,8 @@ func checkBatch(o messaging.RequestOptions, all bool, batch messaging.BatchOptio
 	case batch.Size > 0 && !all:
 		return term.Usagef("--batch needs --all")
 	case batch.Size > 0 && !strings.Contains(o.Topic, bus.HandlePlaceholder):
-		return term.Usagef("%s reaches all machines at once; --batch needs a topic for each, such as 'cmd.{handle}.restart'", o.Topic)
+		return term.Usagef("topic %s reaches all machines at once. To use --batch, put {handle} in the topic as a placeholder for "+
+			"each machine's username, as in 'cmd.{handle}.restart'", o.Topic)
 	case !all:
 		_, err := bus.ParseTopic(o.Topic)
 		return err
@@ -130,7 +131,7 @@ func runRequest(ctx context.Context, a *cmdutil.App, o messaging.RequestOptions,
 	o.Data = []byte(text)
 	if text == "-" {
 		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
-			return bus.E(bus.Invalid, "stdin: %w", err)
+			return bus.E(bus.Invalid, "cannot read the request from stdin: %w", err)
 		}
 		if len(o.Data) > messaging.MaxMessageSize {
 			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a request")
@@ -159,8 +160,8 @@ func ReplyCommand(a *cmdutil.App) *cli.Command {
 			"To answer with a command's stdout instead, use --exec. The command gets the request on stdin, and\n" +
 			"UNIBUS_ROOM, UNIBUS_TOPIC, UNIBUS_SENDER and UNIBUS_SENDER_KEY in its environment. A non-zero exit code\n" +
 			"marks the response as a failure.\n\n" +
-			"The command is stopped after one minute. You can let it run longer with --exec-timeout, but a response\n" +
-			"that takes over a minute is lost.\n\n" +
+			"By default, the --exec command is stopped after one minute, which is the longest that a requester can wait. If you raise " +
+			"--exec-timeout, a slower command can finish its work, but the requester won't receive its output.\n\n" +
 			"   unibusctl reply ops ping pong\n" +
 			"   unibusctl reply ops uptime --exec uptime\n" +
 			"   unibusctl reply ops upper --queue workers --exec 'tr a-z A-Z'",
@@ -175,7 +176,7 @@ func ReplyCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			switch {
 			case (f.Command == "") == (len(words) == 0):
-				return term.Usagef("give either the TEXT of the response or --exec COMMAND")
+				return term.Usagef("after ROOM and TOPIC, give either the TEXT of the response or --exec COMMAND")
 			case o.Topic == "":
 				return term.Usagef("TOPIC is empty; to answer requests on all topics, use '>'")
 			case o.Count < 0 || o.Concurrency < 1:

@@ -147,8 +147,8 @@ func readRetention(c *cli.Context, keep *bus.Retention) (err error) {
 	}
 	if c.IsSet("jobs") {
 		if keep.Jobs && !c.Bool("jobs") {
-			return bus.E(bus.Conflict, "a job room cannot be changed back to a regular room: finished jobs have been removed, and "+
-				"subscribers would report them as lost messages")
+			return bus.E(bus.Conflict, "a room set up with --jobs cannot be changed back: finished jobs have been deleted from it, and "+
+				"subscribers would mistake the gaps for lost messages")
 		}
 		keep.Jobs = c.Bool("jobs")
 	}
@@ -254,8 +254,9 @@ func roomShowCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
 		Name: "show", ArgsUsage: "ROOM", Usage: "show a room, its retention and its members",
-		Description: "   unibusctl room show ops",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Description: "Shows a room's settings, including how long it keeps messages, and lists its members.\n\n" +
+			"   unibusctl room show ops",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			r, err := cmdutil.QueryBackend(c.Context, a, func(ctx context.Context, b cmdutil.Backend) (bus.RoomDetail, error) { return b.Room(ctx, id) })
 			if err != nil {
@@ -428,6 +429,8 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 		Name: "set", ArgsUsage: "ROOM", Usage: "change a room's description, retention or other settings",
 		Description: "Changes only the settings that you specify. Lowering a retention limit immediately deletes the oldest\n" +
 			"messages that exceed it.\n\n" +
+			"You can combine --durable, --jobs and the retention flags, but --description, --grant-to and\n" +
+			"--restrict-queues each need a separate command.\n\n" +
 			"To start storing messages in a plain room, use --durable. This needs no downtime, but cannot be undone.\n" +
 			"To make a durable room keep every job until its queues have finished it, use --jobs.\n\n" +
 			"To approve access requests automatically for the members of another room, use --grant-to OTHER_ROOM.\n" +
@@ -473,7 +476,11 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 					kinds++
 				}
 			}
-			if kinds != 1 {
+			if kinds > 1 {
+				return &term.UsageError{Problem: "these settings can't be changed together: --description, --grant-to and " +
+					"--restrict-queues each need a separate command", Next: bus.Command("unibusctl room show %s", id)}
+			}
+			if kinds == 0 {
 				return &term.UsageError{Problem: "nothing to change: set --description, --grant-to, --restrict-queues, --durable, " +
 					"--jobs, --max-age, --min-age, --max-bytes, --max-messages or --purge-after", Next: bus.Command("unibusctl room show %s", id)}
 			}
@@ -506,7 +513,7 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 				}
 				change, err := b.PatchRoom(ctx, id, p)
 				if err == nil && durable && !r.Durable {
-					a.Infof("Restart all programs that use this room. Until then, existing subscriptions go on as in a plain room, so " +
+					a.Infof("Restart all applications that use this room. Until then, existing subscriptions go on as in a plain room, so " +
 						"they can miss messages. Publishers from older releases don't wait for confirmation that a message was stored")
 				}
 				return change, err
@@ -521,7 +528,7 @@ func roomArchiveCommand(a *cmdutil.App) *cli.Command {
 	var dryRun bool
 	return &cli.Command{
 		Name: "archive", ArgsUsage: "ROOM", Usage: "close a room permanently",
-		Description: "Nobody can publish to an archived room, and its name can never be reused.\n\n" +
+		Description: "Closes a room permanently. Nobody can publish to an archived room, and its name can never be reused.\n\n" +
 			"Users who were members when the room was archived can still read its stored messages. To delete the\n" +
 			"messages and files instead, add --messages purge.\n\n" +
 			"   unibusctl room archive ops --yes",

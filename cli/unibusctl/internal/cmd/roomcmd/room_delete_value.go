@@ -22,8 +22,8 @@ func roomDeleteValueCommand(a *cmdutil.App) *cli.Command {
 	var topic string
 	return &cli.Command{
 		Name: "delete-value", ArgsUsage: "ROOM TOPIC", Usage: "delete the value of a topic in a state room",
-		Description: "A state room keeps each sender's latest message per topic. This command deletes every sender's message\n" +
-			"on TOPIC, so that an older value can't reappear.\n\n" +
+		Description: "Deletes a topic's value from a state room (one that keeps each sender's latest message per topic). Every\n" +
+			"sender's message on TOPIC is deleted, so that an older value can't reappear.\n\n" +
 			"Only room owners and admins can delete other users' values. If the command is interrupted, run it again.\n\n" +
 			"   unibusctl room delete-value config feature.x --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&topic, bus.ParseTopic)),
@@ -63,7 +63,7 @@ func runRoomDeleteValue(ctx context.Context, a *cmdutil.App, id bus.RoomID, topi
 // warnUnerased names the nodes that may still have deleted messages.
 func warnUnerased(a *cmdutil.App, nodes []string) {
 	for _, node := range nodes {
-		a.Infof("%s was down, so the deleted data may still be on its disk. When the node is back, run: %s", node,
+		a.Infof("node %s was down, so the deleted data may still be on its disk. When the node is back, run: %s", node,
 			bus.Command("unibusctl cluster refill %s --anyway", node))
 	}
 }

@@ -87,7 +87,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 		}
 		files = append(files, f)
 		if other, twice := from[f.name]; twice {
-			return bus.E(bus.Invalid, "%s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).
+			return bus.E(bus.Invalid, "files %s and %s have the same name; nothing was stored", term.Quote(other), term.Quote(path)).
 				WithHint("%s %s FILE --name NAME", bus.ShellLiteral(a.Command), o.room)
 		}
 		from[f.name] = path
@@ -104,7 +104,7 @@ func putFiles(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o roo
 		}
 		if err != nil {
 			if len(files) > 1 {
-				a.Infof("%d of %s stored before %s", n, term.CountWere(len(files), "file"), f.name)
+				a.Infof("%d of %s stored before file %s failed", n, term.CountWere(len(files), "file"), f.name)
 			}
 			return &term.OutcomeError{Err: err}
 		}
@@ -123,7 +123,7 @@ func openUpload(a *cmdutil.App, path, name string) (upload, error) {
 	parsed, err := bus.ParseBlobName(name)
 	if err != nil {
 		if e := new(bus.Error); errors.As(err, &e) {
-			return upload{}, e.WithHint("%s ROOM %s --name NAME gives it another name", bus.ShellLiteral(a.Command), path)
+			return upload{}, e.WithHint("%s ROOM %s --name NAME uploads the file under another name", bus.ShellLiteral(a.Command), path)
 		}
 		return upload{}, err
 	}
@@ -133,7 +133,7 @@ func openUpload(a *cmdutil.App, path, name string) (upload, error) {
 	}
 	f, err := os.Open(path)
 	if err != nil {
-		return upload{}, bus.E(bus.Invalid, "cannot read the file: %w", err)
+		return upload{}, bus.E(bus.Invalid, "cannot read the file to upload: %w", err)
 	}
 	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		_ = f.Close() // nothing was written
@@ -208,7 +208,7 @@ func getFile(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, o room
 	}
 	f, err := term.NewPendingFile(o.path, 0o600)
 	if err != nil {
-		return fmt.Errorf("write %s: %w", o.path, err)
+		return fmt.Errorf("cannot write file %s: %w", o.path, err)
 	}
 	defer f.Cleanup()
 	info, err := read(f)
@@ -229,8 +229,9 @@ func roomFilesCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
 		Name: "files", ArgsUsage: "ROOM", Usage: "list the files in a room",
-		Description: "   unibusctl room files ops --json",
-		Before:      cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
+		Description: "Lists the files that members have uploaded to the room, and how much of its file quota is used.\n\n" +
+			"   unibusctl room files ops --json",
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			return withFiles(a, func(m cmdutil.MemberClient) error { return listFiles(c.Context, a, m, id) })
 		},
@@ -278,7 +279,7 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 		},
 		Action: func(c *cli.Context) error {
 			return withFiles(a, func(m cmdutil.MemberClient) error {
-				if err := a.Confirm(fmt.Sprintf("delete %s of room %s for all its members?", name, id)); err != nil {
+				if err := a.Confirm(fmt.Sprintf("delete file %s from room %s for all its members?", name, id)); err != nil {
 					return err
 				}
 				ctx, cancel := a.WithTimeout(c.Context, term.ChangeTimeout)

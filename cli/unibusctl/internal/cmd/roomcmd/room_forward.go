@@ -92,7 +92,7 @@ func roomForwardersCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
 			if remove != "" && room == "" {
-				return term.Usagef("--remove needs the ROOM")
+				return term.Usagef("--remove needs the ROOM argument, to identify which room's forwarder to delete")
 			}
 			return cmdutil.WithMemberClient(a, "forwarders belong to users", func(m cmdutil.MemberClient) error {
 				ctx, cancel := a.WithTimeout(c.Context, term.ReadTimeout)
@@ -118,7 +118,7 @@ func removeForwarder(ctx context.Context, m cmdutil.MemberClient, room bus.RoomI
 	case f.Revision == 0 || f.Ended:
 		return bus.E(bus.NotFound, "you have no forwarder %s in room %s", name, room).WithHint("unibusctl room forwarders %s", room)
 	case f.Is != bus.ForwarderNoWorker:
-		return bus.E(bus.Conflict, "%s is running forwarder %s, and would recreate it after removal: stop that process first", f.Holder, name)
+		return bus.E(bus.Conflict, "process %s is running forwarder %s, and would recreate it after removal: stop that process first", f.Holder, name)
 	}
 	f.Ended = true
 	f.Holder = ""

@@ -14,9 +14,10 @@ func roomInheritCommand(a *cmdutil.App) *cli.Command {
 	var file string
 	return &cli.Command{
 		Name: "inherit", ArgsUsage: "FILE", Usage: "regain your encrypted rooms with your previous key",
-		Description: "Use this after your key was replaced, to transfer your access to encrypted rooms to the new key. FILE is\n" +
+		Description: "Use this after your key was replaced, to transfer your access to encrypted rooms to the new key. FILE is " +
 			"the seed file of your old key, which you no longer need afterwards.\n\n" +
-			"If you ran `unibusctl user rotate` with the old key, your next command does this automatically.\n\n" +
+			"You don't need this command if you replaced the key yourself with `unibusctl user rotate`. In that case, access is " +
+			"transferred automatically the next time you use unibusctl.\n\n" +
 			"   unibusctl room inherit old-identity.nk",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
 		Action: func(c *cli.Context) error {

@@ -39,7 +39,7 @@ func roomRekeyCommand(a *cmdutil.App) *cli.Command {
 			&cli.BoolFlag{Name: "force", Usage: "rotate the key even if the room doesn't need a new one", Destination: &o.Force},
 			&cli.StringFlag{
 				Name:   "appointment",
-				Usage:  "the `uba_...` token from room appoint, with which a trusted admin made you an owner",
+				Usage:  "become an owner with the `uba_...` token that a trusted admin created with room appoint",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.Appointment, client.ParseAppointment)),
 			},
 		},
@@ -113,7 +113,8 @@ func roomCheckCommand(a *cmdutil.App) *cli.Command {
 	var only bus.RoomID
 	return &cli.Command{
 		Name: "check", ArgsUsage: "[ROOM]", Usage: "find encrypted rooms that need a new key",
-		Description: "Checks ROOM, or all your encrypted rooms. You can use the exit code for monitoring.\n\n" +
+		Description: "Checks whether ROOM, or any of your encrypted rooms, needs a new encryption key. You can use the exit\n" +
+			"code for monitoring.\n\n" +
 			"Code 0 means that no action is needed. Code 1 means that a member is waiting for the room's key, or that\n" +
 			"an admin appointed an owner (review this with `unibusctl room verify`). Code 2 means that a room needs a\n" +
 			"new key. Code 3 means that the check couldn't be completed.\n\n" +
@@ -223,7 +224,7 @@ func verifyRoom(ctx context.Context, a *cmdutil.App, k *client.Keys, id bus.Room
 		return err
 	}
 	if s.Epoch == 0 {
-		return bus.E(bus.Conflict, "room %s has no key yet", id).WithHint("ask the room's creator to run: unibusctl room rekey %s", id)
+		return bus.E(bus.Conflict, "room %s has no encryption key yet", id).WithHint("ask the room's creator to run: unibusctl room rekey %s", id)
 	}
 	if err := a.Print(s, func(t table.Writer) {
 		t.AppendRows([]table.Row{
@@ -263,7 +264,7 @@ func roomGrantCommand(a *cmdutil.App) *cli.Command {
 			"read, use --from-epoch.\n\n" +
 			"   unibusctl room grant vault dave --from-epoch 3",
 		Flags: []cli.Flag{&cli.Uint64Flag{
-			Name: "from-epoch", Value: 1, Usage: "the first `EPOCH` that they may read",
+			Name: "from-epoch", Value: 1, Usage: "the first `EPOCH` that the member may read",
 			Destination: &first,
 		}},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.StringArg(&name)),

@@ -41,7 +41,7 @@ func ifLastFlag(to **uint64) cli.Flag {
 		Action: cmdutil.ParseIntoNew(to, func(s string) (uint64, error) {
 			seq, err := strconv.ParseUint(s, 10, 63)
 			if err != nil {
-				return 0, term.Usagef("--if-last needs a sequence number, or 0")
+				return 0, term.Usagef("--if-last needs a sequence number, or 0 if you expect no previous message")
 			}
 			return seq, nil
 		}),

@@ -23,10 +23,12 @@ func (o roomAddOptions) checkOnlyLimits(members []bus.MemberInfo, user string, u
 		if o.topics.Permissions().Validate(role) != nil {
 			role = bus.Writer
 		}
-		return bus.E(bus.Conflict, "the membership of %s in room %s has ended, and changing their topics doesn't add them back", user, o.room).
+		return bus.E(bus.Conflict, "the membership of user %s in room %s has ended. Add the user to the room again to change which topics they can use",
+			user, o.room).
 			WithHint("to add them again: unibusctl room add %s %s %s", o.room, user, o.flagsWith(role, until))
 	case isException && until != nil && until.After(*current.ExpiresAt):
-		return bus.E(bus.Conflict, "this would keep %s %s of room %s after %s, but the command does not name that role: confirm it with --role",
+		return bus.E(bus.Conflict, "user %s is a temporary %s of room %s until %s. Your command does not name that role, so add "+
+			"--role to confirm that you want to extend it",
 			user, current.Role, o.room, current.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("to extend the role with their current topics: unibusctl room add %s %s --role %s --expires %s",
 				o.room, user, current.Role, until.UTC().Format(time.RFC3339))

@@ -30,7 +30,8 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 	var o roomAddOptions
 	return &cli.Command{
 		Name: "add", ArgsUsage: "ROOM USER...", Usage: "add a user to a room, or change their role in it",
-		Description: "If you are an admin, the user becomes a member immediately. If you are a room owner, they get an\n" +
+		Description: "Gives each USER access to the room, or changes the role of an existing member.\n\n" +
+			"If you are an admin, the user becomes a member immediately. If you are a room owner, they get an\n" +
 			"invitation to accept with `unibusctl room accept`. In an encrypted room, they then receive the key as\n" +
 			"soon as an owner is online. An owner can add the same user at most three times in ten minutes.\n\n" +
 			"For temporary access, use --expires. When it expires, the user returns to their permanent role, or\n" +
@@ -91,7 +92,7 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 func warnIfPermanent(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string) {
 	members, _ := cmdutil.OwnersAndUser(ctx, b, id, user, false) // the change has succeeded
 	if has := cmdutil.FindMember(members, user); has.Role != "" && has.ExpiresAt == nil {
-		a.WarnAlways("--expires has no effect: %s is a permanent %s, and stays one. For a temporary membership, first run: %s",
+		a.WarnAlways("--expires has no effect: %s is a permanent %s of this room already. For a temporary membership, first run: %s",
 			user, has.Role, bus.Command("unibusctl room remove %s %s", id, user))
 	}
 }
@@ -241,11 +242,11 @@ func changeMembers(
 		isUnconfirmed := errors.As(err, new(*cmdutil.UnconfirmedError))
 		isRefused := !isUnconfirmed && slices.Contains([]bus.Code{bus.Conflict, bus.Invalid}, bus.CodeOf(err))
 		if isRefused && len(users) > 1 {
-			a.WarnAlways("the change of %s was refused", user)
+			a.WarnAlways("skipping one user: the change of %s was refused, so their room membership stays the same", user)
 		}
 		goesOn := (isUnconfirmed || isRefused) && parent.Err() == nil
 		if rest := users[i+1:]; !goesOn && len(rest) > 0 {
-			a.WarnAlways("the command has stopped at %s, and has not changed %s", user, strings.Join(rest, ", "))
+			a.WarnAlways("the command stopped after an error for user %s, so these remaining users were not updated: %s", user, strings.Join(rest, ", "))
 			break
 		}
 	}
@@ -303,9 +304,10 @@ func checkUsersExist(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 			return bus.E(bus.NotFound, "%s is not a member of room %s, and nothing was changed", user, id).
 				WithHint("unibusctl room members %s", id)
 		case u.Status != bus.Active:
-			return bus.E(bus.Conflict, "%s is %s, and nothing was changed", user, u.Status).WithHint("unibusctl user show %s", user)
+			return bus.E(bus.Conflict, "user %s is %s, and nothing was changed", user, u.Status).WithHint("unibusctl user show %s", user)
 		case u.DefaultAccount != "":
-			return bus.E(bus.Conflict, "%s has a default account and so cannot be in a room, and nothing was changed", user).
+			return bus.E(bus.Conflict, "user %s has a default account (an application account that they log in to), so they can't join "+
+				"rooms; nothing was changed", user).
 				WithHint("unibusctl user set %s --no-default-account", user)
 		}
 	}
@@ -330,7 +332,8 @@ func roomAcceptCommand(a *cmdutil.App) *cli.Command {
 	var from string
 	return &cli.Command{
 		Name: "accept", ArgsUsage: "[ROOM]", Usage: "accept an invitation to a room",
-		Description: "To see your pending invitations, run `unibusctl room list` or `unibusctl whoami`.\n\n" +
+		Description: "Makes you a member of a room that one of its owners invited you to.\n\n" +
+			"To see your pending invitations, run `unibusctl room list` or `unibusctl whoami`.\n\n" +
 			"To accept invitations from certain users or rooms automatically, list them with --auto-from. Each use\n" +
 			"replaces the previous list. To turn this off, use --auto-from ''.\n\n" +
 			"   unibusctl room accept ops\n" +
@@ -427,7 +430,7 @@ func roomDeclineCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	return &cli.Command{
 		Name: "decline", ArgsUsage: "ROOM", Usage: "decline an invitation to a room",
-		Description: "To see your pending invitations, run `unibusctl room list`.\n\n" +
+		Description: "Rejects an invitation to join a room. To see your pending invitations, run `unibusctl room list`.\n\n" +
 			"   unibusctl room decline ops",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -440,7 +443,7 @@ func roomDeclineCommand(a *cmdutil.App) *cli.Command {
 					return bus.Change{}, err
 				}
 				if slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id }) {
-					return bus.Change{}, bus.E(bus.Conflict, "you are in room %s already, so there is no "+
+					return bus.Change{}, bus.E(bus.Conflict, "you are already in room %s, so there is no "+
 						"invitation to decline", id).WithHint("unibusctl room leave %s", id)
 				}
 				return b.RemoveMember(ctx, id, me.NKey)

@@ -71,16 +71,18 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 	switch {
 	case piped && o.lines != "all":
 		if o.IfLast != nil {
-			return term.Usagef("--if-last applies to a single message: give its TEXT, or --lines all")
+			return term.Usagef("--if-last applies to a single message, but each line of stdin is sent separately. Pass the message as an " +
+				"argument, or add --lines all to send all of stdin as one message")
 		}
 		if o.ID != "" {
-			return term.Usagef("--id applies to a single message: give its TEXT, or use --lines all")
+			return term.Usagef("--id applies to a single message, but each line of stdin is sent separately. Pass the message as an " +
+				"argument, or add --lines all to send all of stdin as one message")
 		}
 		lines := messaging.LineOptions{Topic: o.Topic, AsJSON: o.lines == "json", ReplacesExportedTopic: o.hasTopic}
 		return WithMessagingSession(a, func(session *messaging.Session) error { return session.PublishLines(ctx, o.room, lines) })
 	case piped:
 		if o.Data, err = io.ReadAll(io.LimitReader(a.Stdin(), messaging.MaxMessageSize+1)); err != nil {
-			return bus.E(bus.Invalid, "stdin: %w", err)
+			return bus.E(bus.Invalid, "cannot read the message from stdin: %w", err)
 		}
 		if len(o.Data) > messaging.MaxMessageSize {
 			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a message: store it as a file").
@@ -91,8 +93,8 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 	}
 	if len(o.Data) == 0 {
 		return &term.UsageError{
-			Problem: "the message is empty, and is not sent",
-			Next:    bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if it is meant to be`, o.room),
+			Problem: "the message is empty, so it was not sent",
+			Next:    bus.Command(`echo '{"text":""}' | unibusctl room pub %s --lines json, if you meant to send an empty message`, o.room),
 		}
 	}
 	return WithMessagingSession(a, func(session *messaging.Session) error { return session.Publish(ctx, o.room, o.OutgoingMessage) })
@@ -230,7 +232,7 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 			return WithMessagingSession(a, func(session *messaging.Session) error {
 				printed, err := session.History(c.Context, id, from, want, limit)
 				if printed == limit && !c.IsSet("limit") {
-					a.Infof("the limit of %d was reached, and there may be more: --limit 0 prints all", limit)
+					a.Infof("the limit of %d was reached, and there may be more messages: --limit 0 prints all", limit)
 				}
 				return err
 			})

@@ -19,8 +19,10 @@ import (
 func roomMoveCommand(a *cmdutil.App) *cli.Command {
 	var from, to bus.RoomID
 	return &cli.Command{
-		Name: "move", ArgsUsage: "ROOM NEW", Usage: "copy a room's members and settings to another room",
-		Description: "Use this when you need a setting that can't be changed on an existing room, such as encryption. Create\n" +
+		Name: "move", ArgsUsage: "ROOM NEW", Usage: "copy a room's members and description to another room",
+		Description: "Copies the members of ROOM to the room NEW, along with its description if NEW has none. Messages, files\n" +
+			"and other settings are not copied.\n\n" +
+			"Use this when you need a setting that can't be changed on an existing room, such as encryption. Create\n" +
 			"the room NEW first. The members of ROOM are then added to it with the same roles, as if by `unibusctl\n" +
 			"room add`.\n\n" +
 			"Hooks, pending invitations, and members who have access through a single sign-on group or --grant-to are\n" +
@@ -39,15 +41,15 @@ func roomMoveCommand(a *cmdutil.App) *cli.Command {
 func grantAfterMove(m bus.MemberInfo) (grant bus.MemberGrant, skipReason string) {
 	switch {
 	case !m.Kind().MayJoinRooms():
-		return grant, "a hook belongs to its room"
+		return grant, "a hook belongs to its room, so create a new hook there"
 	case m.Status == bus.Invited:
-		return grant, "they are invited, and have not accepted"
+		return grant, "they are invited, but have not accepted yet"
 	case m.ByGroup:
-		return grant, "they are here through a single sign-on group"
+		return grant, "they have access through a single sign-on group"
 	case m.Afterwards != "":
 		return bus.MemberGrant{Role: m.Afterwards, Topics: m.Topics}, ""
 	case m.Through != "":
-		return grant, fmt.Sprintf("they are here only as a member of room %s", m.Through)
+		return grant, fmt.Sprintf("they have access only as a member of room %s", m.Through)
 	}
 	return bus.MemberGrant{Role: m.Role, ExpiresAt: m.ExpiresAt, Topics: m.Topics}, ""
 }
@@ -144,7 +146,7 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 	case m.Topics != nil && r.to.Encrypted:
 		skipReason = "they are limited to some topics, which an encrypted room does not allow"
 	case m.Topics != nil && there.Status != "" && !there.Topics.Equal(m.Topics): // the move must not change those
-		skipReason = fmt.Sprintf("they have other topics in room %s", r.to.Room)
+		skipReason = fmt.Sprintf("they have other topics in room %s, and those limits were kept", r.to.Room)
 	case status != string(bus.Active) && !mayAddInactive:
 		skipReason = "they are " + status
 	}
@@ -240,7 +242,8 @@ func (r roomMove) announce(ctx context.Context, a *cmdutil.App) error {
 			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
-		a.Infof("WARNING: room %s is not told of the move, because you don't have write access. Ask a writer to run: %s",
+		a.Infof("WARNING: room %s is not told that it has moved, because you don't have permission to post a notice there. Ask a "+
+			"member with write access to run: %s",
 			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
 	}
 	if err != nil {

@@ -56,7 +56,7 @@ func (p *pagerCommand) settings() []pagerSetting {
 		},
 		{"wait", "WAIT", "5m0s", "`TIME` until the next escalation step", cmdutil.ParseInto(&p.Wait, parseWait)},
 		{
-			"min-severity", "MIN_SEVERITY", alerts.DefaultThreshold.String(), "`info|warning|critical`: less severe alerts arrive silently",
+			"min-severity", "MIN_SEVERITY", alerts.DefaultThreshold.String(), "`info|warning|critical`: lowest severity that pages; others notify silently",
 			cmdutil.ParseInto(&p.MinSeverity, alerts.ParseSeverity),
 		},
 		{
@@ -93,13 +93,14 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	}
 	return &cli.Command{
 		Name: "pager", ArgsUsage: "[ROOM]", Usage: "run the pager: page people until an alert is acknowledged",
-		Description: "Watches ROOM for alerts and pages people in steps until someone acknowledges. It starts with the members\n" +
-			"of any rooms in --first. Next come the people on call, meaning temporary members of ROOM (added with\n" +
-			"--expires). Finally, it pages all the room's writers.\n\n" +
-			"To send push notifications, use --ntfy. Put the ntfy credentials in the --env-file, as NTFY_TOKEN, or\n" +
-			"NTFY_USER and NTFY_PASSWORD.\n\n" +
-			"To page through your own command, use --exec. It gets the text on stdin, and UNIBUS_TO, UNIBUS_OPEN and\n" +
-			"UNIBUS_RINGS in its environment. For details, run `unibusctl help pager`.\n\n" +
+		Description: "Watches ROOM for alerts and pages people in steps until someone acknowledges. It starts with the members " +
+			"of any rooms in --first. Next come the people on call, meaning temporary members of ROOM (added with --expires). " +
+			"Finally, it pages all the room's writers. If a room in --first has its own people on call, only they are paged in the " +
+			"first step.\n\n" +
+			"To send push notifications, use --ntfy. Put the ntfy credentials in the --env-file, as NTFY_TOKEN, or NTFY_USER and " +
+			"NTFY_PASSWORD.\n\n" +
+			"To page through your own command, use --exec. It gets the text on stdin, and UNIBUS_TO, UNIBUS_OPEN and UNIBUS_RINGS in " +
+			"its environment. For details, run `unibusctl help pager`.\n\n" +
 			"For failover, run the same command as the same user on two hosts. Only one is active at a time.\n\n" +
 			"   unibusctl room pager alerts --ntfy https://ntfy.example.org --link ann\n" +
 			"   unibusctl room pager alerts --ntfy https://ntfy.example.org",
@@ -162,7 +163,7 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
 		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
 	case (user == "") != (password == ""), token != "" && user != "":
-		return term.Usagef("the login to ntfy must be either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
+		return term.Usagef("to log in to ntfy, set either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
 	case p.server == nil:
 	case token+user != "":
 		p.server.User = url.UserPassword(user, cmp.Or(token, password))
@@ -221,8 +222,8 @@ func (p *pagerCommand) run(ctx context.Context, a *cmdutil.App) error {
 			return printNtfyLink(ctx, a, m, p.Options, p.link)
 		}
 		if p.MemoryFile == "" && a.UsesCredentialKey() {
-			return term.Usagef("the pager needs a file to save confirmed phones in, and has no default location when it runs with a " +
-				"credential: set --state FILE")
+			return term.Usagef("when the pager logs in with a credential, you must set --state FILE. The pager uses that file to " +
+				"remember which users have a working phone")
 		}
 		p.MemoryFile = cmp.Or(p.MemoryFile, fmt.Sprintf("%s.pager.%s.%s", a.Settings.Identity, p.Room, p.Name))
 		return pager.Run(ctx, cmdutil.NewMessagingSession(a, m, term.Program), p.Options)
@@ -237,11 +238,11 @@ func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, 
 		return err
 	}
 	if !slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Role.MayPublish() }) {
-		return bus.E(bus.NotFound, "%s may not write in room %s, and is not paged", who, c.Room).
+		return bus.E(bus.NotFound, "user %s may not write in room %s, and only members with write access are paged", who, c.Room).
 			WithHint("unibusctl room add %s %s --role writer", c.Room, who)
 	}
 	if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == who && m.Kind().IsMachine() }) {
-		return bus.E(bus.Conflict, "%s is a machine, and is not paged", who).WithHint("unibusctl user set %s --machine=false", who)
+		return bus.E(bus.Conflict, "%s is a machine user, and only people can be paged", who).WithHint("unibusctl user set %s --machine=false", who)
 	}
 	if err := pager.RequestConfirmation(ctx, c.Ntfy, c.Room, who, a.Now()); err != nil {
 		a.WarnAlways("couldn't send the confirmation request to the phone: %v", err)

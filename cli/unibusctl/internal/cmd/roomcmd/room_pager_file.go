@@ -51,8 +51,8 @@ func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 			line.Value = *line.BeforeComment
 		case line.Name == "COMMAND" && strings.HasPrefix(line.Value, *line.BeforeComment+" "): // the shell that runs COMMAND skips the comment
 		default:
-			a.WarnAlways("line %d of --env-file: # and what follows it are part of %s. Give a comment a line of its own, "+
-				"or put the whole value into quotes", line.Line, line.Name)
+			a.WarnAlways("line %d of --env-file: the # comment is treated as part of the value of %s. Put comments on a separate line, "+
+				"or quote the whole value", line.Line, line.Name)
 		}
 		if before, isSet := file[line.Name]; isSet {
 			a.WarnAlways("line %d of --env-file sets %s again, so line %d has no effect", line.Line, line.Name, before.Line)
@@ -69,14 +69,14 @@ func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
 	} else {
 		f, err := os.Open(path)
 		if err != nil {
-			return nil, bus.E(bus.Invalid, "--env-file: %w", err)
+			return nil, bus.E(bus.Invalid, "cannot open --env-file: %w", err)
 		}
 		defer f.Close() //nolint:errcheck // it is read only
 		in = f
 	}
 	data, err := io.ReadAll(io.LimitReader(in, maxEnvFileBytes+1))
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "--env-file: %w", err)
+		return nil, bus.E(bus.Invalid, "cannot read --env-file: %w", err)
 	}
 	if len(data) > maxEnvFileBytes {
 		return nil, term.Usagef("--env-file is larger than %s", term.FormatSize(maxEnvFileBytes))
@@ -87,9 +87,9 @@ func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
 // invalidValueError returns the error for the setting name, which comes from the file or else from the environment.
 func (f pagerFile) invalidValueError(name string, err error) error {
 	if line, ok := f[name]; ok {
-		return term.Usagef("%s of --env-file, line %d: %v", name, line.Line, err)
+		return term.Usagef("invalid setting %s of --env-file, line %d: %v", name, line.Line, err)
 	}
-	return term.Usagef("the variable %s: %v", name, err)
+	return term.Usagef("invalid value in the variable %s: %v", name, err)
 }
 
 // warnAboutNames names the variables of the file that have no visible use. A misspelt FIRST would page the wrong people.
@@ -104,7 +104,7 @@ func (p *pagerCommand) warnAboutNames(a *cmdutil.App, file pagerFile) {
 		if isForNetwork || slices.Contains(known, name) || strings.Contains(p.Forwarder.Command, name) {
 			continue
 		}
-		a.WarnAlways("%s in --env-file is not a setting of the pager, and COMMAND does not mention it (line %d)%s",
+		a.WarnAlways("%s in --env-file may be a typo: this variable isn't a pager setting, and doesn't appear in the --exec command (line %d)%s",
 			name, file[name].Line, term.DidYouMean(strings.ToUpper(name), known))
 	}
 }

@@ -37,7 +37,7 @@ func loadPresence(
 			return p, err
 		}
 		if code := bus.CodeOf(err); code != bus.NotFound && code != bus.Conflict { // these mean an older cluster
-			a.Infof("WARNING: it is unknown who is connected: %v", err)
+			a.Infof("WARNING: cannot find out which members are connected: %v", err)
 		}
 		return p, nil
 	}
@@ -67,7 +67,7 @@ func (p memberPresence) describe(a *cmdutil.App, m bus.MemberInfo) string {
 // explain prints why the presence of some of the listed members is incomplete.
 func (p memberPresence) explain(a *cmdutil.App, listed []bus.MemberInfo) {
 	if silent := p.report.Silent; len(silent) > 0 {
-		a.Infof("WARNING: %s did not respond, so it is unknown who is connected there", strings.Join(silent, " and "))
+		a.Infof("WARNING: %s did not respond, so members connected to those nodes may not be shown as connected", strings.Join(silent, " and "))
 	}
 	since := p.report.Since
 	if since != nil && slices.ContainsFunc(listed, func(m bus.MemberInfo) bool {

@@ -68,10 +68,10 @@ func printDeadLetters(a *cmdutil.App, list bus.DeadLetterList) error {
 		return table.Row{l.Job, cmdutil.AgeOf(a, l.Time), l.Deliveries, l.Topic, senderOf(l.JobInfo), strings.TrimPrefix(l.Reason, "terminated: ")}
 	})
 	if list.Next != 0 {
-		a.Infof("These are the oldest %d of %d; --limit 0 lists all.", len(list.DeadLetters), list.Total)
+		a.Infof("These are the oldest %d of %d failed jobs; --limit 0 lists all.", len(list.DeadLetters), list.Total)
 	}
 	if a.IsPretty() {
-		a.Infof("To run one again: %s", bus.Command("unibusctl queue retry %s %s %d", list.Room, list.Queue, list.DeadLetters[0].Job))
+		a.Infof("To retry a job: %s", bus.Command("unibusctl queue retry %s %s %d", list.Room, list.Queue, list.DeadLetters[0].Job))
 	}
 	return err
 }
@@ -89,7 +89,8 @@ func printClosedLetters(a *cmdutil.App, o deadLetterOptions, verb string, result
 	}
 	absent := absentJobs(o.which.Jobs, result)
 	for _, job := range absent[:min(len(absent), maxNamedJobs)] {
-		a.WarnAlways("job %d has no dead letter, or was retried or discarded before; see %s", job, o.listCommand())
+		a.WarnAlways("job %d has no dead letter (a record of permanent failure). Either the job hasn't failed permanently, or it was "+
+			"already retried or discarded; see %s", job, o.listCommand())
 	}
 	doc := map[string]any{"room": o.room, "name": o.name, "done": result.Done, "unconfirmed": result.Unconfirmed, "refused": result.Refused}
 	var counts []string

@@ -19,7 +19,7 @@ func countOf(n uint64, noun string) string { return term.Pluralize(int(n), noun)
 func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error {
 	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))
 	if err == nil && a.IsPretty() {
-		a.Infof("Its jobs have the topic %s.", strings.Join(q.Topics, " or "))
+		a.Infof("To add a job, publish a message with the topic %s.", strings.Join(q.Topics, " or "))
 		a.Infof("Next: %s", bus.Command("unibusctl queue work %s %s --exec COMMAND", q.Room, q.Name))
 	}
 	if err == nil && !isJobRoom {
@@ -85,7 +85,7 @@ const lostJobsWarningPeriod = 7 * 24 * time.Hour
 
 func warnOfLostJobs(a *cmdutil.App, q client.QueueInfo) {
 	if q.LostAt != nil && cmdutil.ClusterNow(a).Sub(*q.LostAt) < lostJobsWarningPeriod {
-		a.Warn(bus.E(bus.Conflict, "the retention of room %s has removed %s of queue %s, most recently %s ago. To keep unfinished jobs, "+
+		a.Warn(bus.E(bus.Conflict, "room %s reached its retention limit and has removed %s of queue %s, most recently %s ago. To keep unfinished jobs, "+
 			"set --jobs on the room",
 			q.Room, countOf(q.LostJobs, "unfinished job"), q.Name, cmdutil.AgeOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
 	}

@@ -205,7 +205,7 @@ func showForwarders(a *cmdutil.App, all []bus.ForwardInfo) error {
 		verdict.Line = "CRITICAL: " + term.Pluralize(unheld, "forwarder") + " without an active worker."
 	case stuck > 0:
 		verdict.Code = int(term.Warning)
-		verdict.Line = "WARNING: " + term.Pluralize(stuck, "forwarder") + " stalled: the command fails."
+		verdict.Line = "WARNING: " + term.Pluralize(stuck, "forwarder") + " stalled: the --exec command keeps failing."
 	case len(all) == 0:
 		verdict.Line = "No forwarders. To start one: unibusctl room forward --help"
 	}

@@ -53,7 +53,7 @@ func runCheck(ctx context.Context, a *cmdutil.App, o messaging.CheckOptions, roo
 	if err == nil {
 		o.Reach = a.Endpoints()
 		o.Rand = a.Rand
-		err = cmdutil.WithMemberClient(a, "check connects as a client",
+		err = cmdutil.WithMemberClient(a, "this check connects as an ordinary client",
 			func(m cmdutil.MemberClient) error {
 				return cmdutil.NewMessagingSession(a, m, "unibusctl check").Check(ctx, o)
 			})

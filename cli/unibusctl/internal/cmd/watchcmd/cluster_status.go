@@ -117,7 +117,7 @@ func printSingleReplicas(a *cmdutil.App, clusterReport *bus.Cluster) {
 		switch {
 		case n.SingleReplicaCount == 0:
 		case n.Status == bus.NodeUnresponsive:
-			a.Infof("Unavailable until %s is back, which has their only replica: %s", n.Node, names)
+			a.Infof("Unavailable until %s is back, because that node has the only replica of these streams: %s", n.Node, names)
 		default:
 			a.Infof("Note: %s has the only replica of %s.", n.Node, names)
 		}

@@ -32,7 +32,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 	ctx, cancel := a.WithTimeout(parent, 120*time.Second)
 	defer cancel()
 	if asked := len(a.Endpoints().API); asked < stream.Replicas && minReady <= 0 {
-		a.Infof("Note: this asks only %d of the %d nodes. To check them all, list their addresses in --api-url.", asked, stream.Replicas)
+		a.Infof("Note: this command checks only %d of the %d nodes. To check them all, list their addresses in --api-url.", asked, stream.Replicas)
 	}
 	lastStatus := ""
 	var log rollout.WaitLog
@@ -80,7 +80,7 @@ func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error 
 			if ready >= minReady {
 				hint = nodes.StatusCommand
 			}
-			return bus.E(bus.Unavailable, "not ready in time: %s", lastStatus).WithHint("%s", bus.ShellLiteral(hint))
+			return bus.E(bus.Unavailable, "the cluster was not ready in time: %s", lastStatus).WithHint("%s", bus.ShellLiteral(hint))
 		}
 	}
 }

@@ -27,13 +27,10 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the open connections on all nodes",
 		Description: "Shows who is connected to each node. Add --verbose for traffic: IN counts messages from the client, and\n" +
-			"OUT counts messages to it. A connection marked \"publish stream\" is only used to publish to durable\n" +
-			"rooms.\n\n" +
-			"If a server doesn't respond, the command reports it, lists the other servers' connections and exits with\n" +
-			"code 3.\n\n" +
-			"   unibusctl conn list --user alice\n" +
-			"   unibusctl conn list --room ops --server n2\n" +
-			"   unibusctl conn list --account shop",
+			"OUT counts messages to it. A connection marked \"publish stream\" (or \"line\" with --verbose) is only\n" +
+			"used to publish to durable rooms.\n\n" +
+			"If a server doesn't respond, the command reports it, lists the other servers' connections and exits with\ncode 3.\n\n" +
+			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "user", Usage: "show only connections from `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
@@ -76,7 +73,7 @@ func runConnList(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) err
 	}
 	for _, c := range list.Connections {
 		if i := slices.IndexFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey }); i >= 0 {
-			a.Infof("WARNING: %s has %s. Stop some of the clients, or give them users of their own",
+			a.Infof("WARNING: %s has %s. Too many clients are connecting as this user: stop some, or create a separate user for each",
 				connectionUserLabel(c), crowded[i].Detail)
 			crowded = slices.DeleteFunc(crowded, func(r bus.AuditRecord) bool { return r.User == c.NKey })
 		}
@@ -89,14 +86,14 @@ func checkAllServersResponded(list bus.ConnectionList) error {
 	if len(list.Missing) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "%s did not answer: its connections are unknown (servers %s)",
+	return bus.E(bus.Unavailable, "%s did not answer, so that server's connections are unknown (servers that responded: %s)",
 		strings.Join(list.Missing, ", "), list.Servers).
 		WithHint("unibusctl cluster status")
 }
 
 func printConnections(a *cmdutil.App, list bus.ConnectionList) error {
 	if len(list.Connections) == 0 && !a.JSON {
-		a.Infof("no matching connections (servers %s)", list.Servers)
+		a.Infof("no matching connections (servers that responded: %s)", list.Servers)
 	}
 	if a.IsBrief() {
 		return showConnections(a, list.Connections)
@@ -155,7 +152,7 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 			case c.IsSet("cid") && o.cid == 0:
 				return term.Usagef("--cid needs the number of a connection, as shown by unibusctl conn list")
 			case o.cid != 0 && o.server == "":
-				return term.Usagef("--cid also needs --server NODE: each server has its own numbers")
+				return term.Usagef("--cid also needs --server NODE, because connection IDs are only unique within one server")
 			}
 			return runConnKick(c.Context, a, o)
 		},

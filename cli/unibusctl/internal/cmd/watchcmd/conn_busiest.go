@@ -38,7 +38,7 @@ func runConnBusiest(ctx context.Context, a *cmdutil.App, q bus.ConnectionQuery) 
 		defer servers.Close()
 		list = servers.List
 	}
-	a.Infof("measuring for %s", busiest.Window)
+	a.Infof("measuring traffic for %s", busiest.Window)
 	ranked, last, err := busiest.Measure(ctx, list)
 	if err != nil {
 		return err
@@ -92,7 +92,7 @@ func printBusiest(a *cmdutil.App, conns []busiest.Connection, list bus.Connectio
 	err := cmdutil.ShowList(a, conns, header, row)
 	slices.Sort(shortened)
 	for _, key := range slices.Compact(shortened) {
-		a.Infof("whole key: %s", key)
+		a.Infof("full public key: %s", key)
 	}
 	return err
 }

@@ -140,5 +140,5 @@ func findConsumerUser(ctx context.Context, a *cmdutil.App, api *client.Client, r
 	case 1:
 		return users[0], nil
 	}
-	return "", term.Usagef("%d users have a consumer %s: name one with --user", len(users), name)
+	return "", term.Usagef("the consumer name is ambiguous, because %d users have a consumer %s: name one with --user", len(users), name)
 }

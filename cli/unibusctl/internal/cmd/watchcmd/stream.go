@@ -95,7 +95,7 @@ func parseStreamName(s string, q *bus.AppFiguresQuery) (err error) {
 		name = s
 	}
 	if name == "" || len(name) > maxStreamName || strings.ContainsAny(name, " \t\r\n.*>/") {
-		return bus.E(bus.Invalid, "%s is not the name of a stream, such as shop/ORDERS", term.Quote(s))
+		return bus.E(bus.Invalid, "%s is not a valid stream name: expected STREAM or ACCOUNT/STREAM, such as shop/ORDERS", term.Quote(s))
 	}
 	q.Stream = name
 	if hasAccount {
@@ -193,15 +193,17 @@ func findStream(ctx context.Context, a *cmdutil.App, api *client.Client, q bus.A
 	case len(list.Streams) == 1:
 		return list.Streams[0], nil
 	case len(list.Streams) > 1:
-		return bus.AppStreamInfo{}, term.Usagef("%d accounts have a stream %s: name one, as in %s", list.Total, term.Quote(q.Stream),
+		return bus.AppStreamInfo{}, term.Usagef("%d accounts have a stream %s: specify the account too, as in %s", list.Total, term.Quote(q.Stream),
 			bus.ShellQuote(streamFullName(list.Streams[0])))
 	}
 	if s, isBucket := findBucket(ctx, api, q); isBucket {
-		return bus.AppStreamInfo{}, bus.E(bus.NotFound, "%s is a bucket, whose stream is %s", term.Quote(q.Stream), term.Quote(s.Name)).
+		return bus.AppStreamInfo{}, bus.E(bus.NotFound, "%s is a bucket, not a stream. Its data is stored in stream %s",
+			term.Quote(q.Stream), term.Quote(s.Name)).
 			WithHint("unibusctl stream show %s", streamFullName(s))
 	}
 	noteCoverage(a, list.AppCoverage)
-	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s that you may see. A new stream takes about ten seconds to appear", term.Quote(q.Stream)).
+	return bus.AppStreamInfo{}, bus.E(bus.NotFound, "there is no stream %s, or you don't have permission to see it. A new stream takes about "+
+		"ten seconds to appear", term.Quote(q.Stream)).
 		WithHint("unibusctl stream list; if it was deleted, the audit log says by whom: unibusctl audit list --action 'stream.*'")
 }
 

@@ -41,8 +41,8 @@ func UICommand(a *cmdutil.App) *cli.Command {
 
 func runUI(ctx context.Context, a *cmdutil.App, listen string, open bool) error {
 	if a.UsesCredentialKey() {
-		return &term.UsageError{Problem: "the web UI needs a key file, and a credential has none. Use a personal profile, so that the UI can save " +
-			"your read positions next to its key file", Next: "unibusctl help ci"}
+		return &term.UsageError{Problem: "the web UI needs a key file, because it records which messages you have read next to that " +
+			"file. Log in with a personal profile instead of a credential", Next: "unibusctl help ci"}
 	}
 	return cmdutil.WithMemberClient(a, "the web UI needs a user's identity", func(m cmdutil.MemberClient) error {
 		starting, cancel := a.WithTimeout(ctx, term.ChangeTimeout)

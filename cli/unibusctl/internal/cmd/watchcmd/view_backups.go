@@ -48,7 +48,8 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 			"Next: unibusctl recovery create --out FILE; or, if another operator has a newer file: unibusctl recovery use FILE",
 		}
 	case err != nil && term.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
-		return []string{"It is not known whether your recovery file is current. To check it once: unibusctl recovery verify FILE"}
+		return []string{"Your recovery file hasn't been checked against this cluster, so it may be outdated. To check it: " +
+			"unibusctl recovery verify FILE"}
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ func noteAllExpiries(a *cmdutil.App, attention *bus.Attention) {
 	if len(expiries) == 0 {
 		return
 	}
-	a.Infof("What will expire:")
+	a.Infof("Upcoming expiries:")
 	for _, e := range expiries {
 		a.Infof("- %s", e.What)
 	}
@@ -32,7 +32,7 @@ func noteAllExpiries(a *cmdutil.App, attention *bus.Attention) {
 // failed check, because scripts take doctor's exit code for the health of the cluster. attention may be nil.
 func noteDoctorExpiries(a *cmdutil.App, attention *bus.Attention) {
 	if expiriesOf(attention) == nil {
-		a.Infof("Not checked: what will expire. This check needs you to be logged in with a profile, and a ready node of this release.")
+		a.Infof("Not checked: what will expire soon. To check that, log in with a profile while a node of this release is ready.")
 		return
 	}
 	if !a.IsBrief() {

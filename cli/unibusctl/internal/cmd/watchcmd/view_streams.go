@@ -52,7 +52,7 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 	if len(list.Streams) == 0 && !a.JSON {
 		a.Infof("No application account that you may see has a stream. To list the accounts: unibusctl account list")
 		a.Infof("A new stream appears here after about ten seconds.")
-		a.Infof("A durable room stores messages too: unibusctl room list")
+		a.Infof("Durable rooms store messages too, but aren't listed here. To see them: unibusctl room list")
 		return nil
 	}
 	header := table.Row{"stream", "status", term.MinorColumn("messages"), term.MinorColumn("size"), "full", term.MinorColumn("reserved"), "replicas"}
@@ -262,7 +262,7 @@ func consumerAdvice(c bus.AppConsumerInfo) string {
 
 func noteOmitted(a *cmdutil.App, listed, total int) {
 	if listed < total {
-		a.Infof("Showing %d of %d, most serious problems first. To see all, add --limit 0.", listed, total)
+		a.Infof("Showing only the worst %d of %d entries. To see all, add --limit 0.", listed, total)
 	}
 }
 

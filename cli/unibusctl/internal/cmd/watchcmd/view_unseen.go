@@ -57,6 +57,7 @@ func noteLateReports(a *cmdutil.App, v nodes.Verdict, witness string) {
 func noteConditions(a *cmdutil.App, conditions []nodes.Problem, report *bus.Cluster) {
 	cmdutil.WarnOfProblems(a, slices.DeleteFunc(slices.Clone(conditions), func(p nodes.Problem) bool { return p.IsOwnAnswer }))
 	if report == nil {
-		a.Infof("Not checked: full backups, and the details of node warnings. That needs the profile of an admin or auditor, and a ready node.")
+		a.Infof("Not checked: full backups, and the details of node warnings. To include them, log in as an admin or auditor while at least " +
+			"one node is ready.")
 	}
 }

@@ -116,7 +116,7 @@ func (v *accountValidator) beginPart(part string) error {
 		return err
 	}
 	if slices.ContainsFunc(v.accounts, func(a *AccountContents) bool { return a.Account == account }) {
-		return fmt.Errorf("it has the part %s twice", part)
+		return fmt.Errorf("the backup is invalid: section %s appears twice", part)
 	}
 	v.accounts = append(v.accounts, newAccountContents(account))
 	v.attempt = 0
@@ -156,7 +156,7 @@ func (v *accountValidator) enterAttempt(number uint64) error {
 		v.records = span{}
 	}
 	if number < v.attempt || v.read == nil {
-		return fmt.Errorf("a record of copy %d is out of order", number)
+		return fmt.Errorf("the backup is invalid: a stream's records are out of order (in copy attempt %d)", number)
 	}
 	return nil
 }
@@ -179,9 +179,9 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	case s.Stream == "" || s.Stream != s.settings.Name || strings.ContainsAny(s.Stream, ".*> \t\r\n"):
 		return fmt.Errorf("invalid stream name %.80q", s.Stream)
 	case slices.ContainsFunc(a.Streams, func(other StreamContents) bool { return other.Stream == s.Stream }):
-		return fmt.Errorf("it has stream %s twice", s.Stream)
+		return fmt.Errorf("the backup has stream %s twice", s.Stream)
 	case read.messages != s.Messages || read.digest() != s.SHA256 || !isInRange:
-		return fmt.Errorf("the messages of stream %s do not match its description", s.Stream)
+		return fmt.Errorf("the messages of stream %s do not match its description in the backup, so the backup may be corrupt", s.Stream)
 	}
 	a.addStream(s)
 	return nil

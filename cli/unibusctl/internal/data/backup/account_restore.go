@@ -217,7 +217,7 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	}
 	why := ""
 	if overrun := needs.Disk - usage.Limits.Disk; overrun > 0 && overrun <= max(maxDiskOverrun, usage.Limits.Disk/10) {
-		why = " (a full account exceeds its limit a little, which a restore may not)"
+		why = " (a full account exceeds its limit a little, but a restore must fit within the limit)"
 	}
 	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s%s",
 		account, strings.Join(lacking, " "), why, adviseHeadroom(streams, usage)).
@@ -228,7 +228,7 @@ func accountError(account bus.AppAccount, err error) error {
 	if errors.As(err, new(*bus.Error)) {
 		return err
 	}
-	return bus.E(bus.Unavailable, "account %s: %w", account, err).WithHint("repeat the command, or add --skip-account %s", account)
+	return bus.E(bus.Unavailable, "cannot restore account %s: %w", account, err).WithHint("repeat the command, or add --skip-account %s", account)
 }
 
 func (r *accountRestorer) planStream(ctx context.Context, c *streamio.Client, report *StreamReport, list streamio.Listing) error {
@@ -416,6 +416,6 @@ func (r *Restorable) selectStreams(account bus.AppAccount, onlyStream string) (*
 	if similar := r.FindSimilar(Wanted{Account: account, Stream: onlyStream}); similar != "" {
 		suggestion = "; did you mean " + similar + "?"
 	}
-	return nil, bus.E(bus.NotFound, "%s has no %s of account %s%s", r.path, what, account, suggestion).
+	return nil, bus.E(bus.NotFound, "cannot restore the requested streams: backup file %s has no %s of account %s%s", r.path, what, account, suggestion).
 		WithHint("list the streams in this file with unibusctl backup verify and --age-identity, or use an older backup")
 }

@@ -29,7 +29,7 @@ func readBatch(block []byte, each func(streamio.Message) error) error {
 	for r := bytes.NewBuffer(entries); r.Len() > 0; {
 		e, err := streamio.ReadMessage(r)
 		if err != nil {
-			return fmt.Errorf("a message cannot be read: %w", err)
+			return fmt.Errorf("a stream message cannot be read: %w", err)
 		}
 		if err := each(e); err != nil {
 			return err
@@ -61,7 +61,7 @@ func newTally() *tally {
 // add returns an error if the message is out of order, because nats-server would refuse to restore it.
 func (t *tally) add(e streamio.Message) error {
 	if e.Seq <= t.last {
-		return fmt.Errorf("message %d comes after message %d", e.Seq, t.last)
+		return fmt.Errorf("the stream's messages are out of order: message %d comes after message %d", e.Seq, t.last)
 	}
 	if t.messages == 0 {
 		t.first = e.Seq

@@ -124,7 +124,7 @@ func TestLimitsThatARestoreNeeds(t *testing.T) {
 		}
 	}
 	declared := map[string]sys.AppAccounts{"n1": {"shop": {}}, "n2": {}}
-	if err := checkDeclared("shop", declared, streams); !strings.Contains(fmt.Sprint(err), "n2 does not declare; they need disk=7MB") {
+	if err := checkDeclared("shop", declared, streams); !strings.Contains(fmt.Sprint(err), "n2 does not declare. These streams need the account limits disk=7MB") {
 		t.Errorf("an account that one server lacks: %v", err)
 	}
 	if got := adviseHeadroom(streams, jsapi.AccountInfo{}); !strings.Contains(got, "disk=17MB leaves the headroom") {

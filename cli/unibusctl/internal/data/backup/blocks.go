@@ -80,7 +80,7 @@ func (b *checkedBlocks) ReadAt(p []byte, off int64) (n int, err error) {
 				return n, err
 			}
 			if subtle.ConstantTimeCompare(tag, b.tags[number]) != 1 {
-				return n, bus.E(bus.Invalid, "%s was changed while it was read", b.f.Name())
+				return n, bus.E(bus.Invalid, "backup file %s was changed while it was read", b.f.Name())
 			}
 			b.block, b.number = block, number
 			if b.onRead != nil {

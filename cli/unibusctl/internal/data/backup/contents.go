@@ -85,7 +85,7 @@ func (v *roomValidator) beginPart(part string) error {
 		return err
 	}
 	if v.seenParts[part] {
-		return fmt.Errorf("it has the part %s twice", part)
+		return fmt.Errorf("the backup is invalid: section %s appears twice", part)
 	}
 	if v.seenParts == nil {
 		v.seenParts = map[string]bool{}
@@ -123,7 +123,7 @@ func (v *roomValidator) endPart(e stream.Extent) error {
 		v.contentsFor(v.files.Room).setFiles(v.files.Files)
 	case v.room != nil:
 		if !v.hasRead(e) {
-			return fmt.Errorf("the messages of room %s do not match its sequence range %d to %d", v.room.Room, e.FirstSeq, e.LastSeq)
+			return fmt.Errorf("the messages of room %s do not match its sequence range %d to %d, so the backup may be corrupt", v.room.Room, e.FirstSeq, e.LastSeq)
 		}
 		v.room.Extent = e
 	}
@@ -292,7 +292,7 @@ func withSkipFlagHint(err error, flag string) error {
 	if code == bus.NotFound { // NotFound would mean that the command's own object is missing, not a stream
 		code = bus.Internal
 	}
-	return bus.E(code, "%w", err).WithHint("repair it, or leave it out of the backup: %s", bus.ShellLiteral(flag))
+	return bus.E(code, "%w", err).WithHint("repair the unreadable data, or leave it out of the backup: %s", bus.ShellLiteral(flag))
 }
 
 // The values of RoomReport.Action.
@@ -367,7 +367,7 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	}
 	for _, report := range r.report {
 		if report.Action == ActionSkip {
-			return bus.E(bus.Conflict, "the cluster is not empty: %s of room %s: %s", report.Kind, report.Room, report.Reason).
+			return bus.E(bus.Conflict, "the cluster is not empty, so the %s of room %s cannot be restored: %s", report.Kind, report.Room, report.Reason).
 				WithHint("add --merge to write only what is missing; add --dry-run too, to see the differences first")
 		}
 	}

@@ -20,7 +20,7 @@ func SaveCopy(
 ) (extent stream.Extent, err error) {
 	f, err := term.NewPendingFile(path, 0o600)
 	if err != nil {
-		return extent, fmt.Errorf("write %s: %w", path, err)
+		return extent, fmt.Errorf("cannot write the stream's copy to file %s: %w", path, err)
 	}
 	defer f.Cleanup()
 	w := bufio.NewWriterSize(f, 64<<10)
@@ -50,18 +50,18 @@ func OpenCopy(path, name string) rescue.Copy {
 	return func(each func(stream.Record) error) error {
 		f, err := os.Open(path)
 		if err != nil {
-			return fmt.Errorf("read the copy: %w", err)
+			return fmt.Errorf("cannot read the saved copy of the stream: %w", err)
 		}
 		defer f.Close() //nolint:errcheck // nothing was written
 		begin := func(p rescue.Part) error {
 			if p.Name != name {
-				return bus.E(bus.Invalid, "%s is a copy of %s, not of %s", path, term.Quote(p.Name), name)
+				return bus.E(bus.Invalid, "file %s is a copy of stream %s, not of stream %s", path, term.Quote(p.Name), name)
 			}
 			return nil
 		}
 		_, counts, err := scanLines(f, lineHandler{onPartBegin: begin, onRecord: func(_ string, r stream.Record) error { return each(r) }})
 		if err == nil && len(counts) != 1 {
-			err = bus.E(bus.Invalid, "%s is not a copy of a stream", path)
+			err = bus.E(bus.Invalid, "file %s is not a copy of a stream", path)
 		}
 		return err
 	}

@@ -90,7 +90,7 @@ func (s *savedCursors) add(part string, r stream.Record) (err error) {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("the record %.80q of its %s cannot be read: %w", r.Key, part, err)
+		return fmt.Errorf("the record %.80q in the backup's %s section cannot be read: %w", r.Key, part, err)
 	}
 	return nil
 }
@@ -101,7 +101,7 @@ func cursorSources(ctx context.Context, view *lease.View, nc *nats.Conn, rooms [
 	var consumers []savedConsumer
 	err := runTogether(func() (err error) {
 		if forwarders, err = readForwarders(ctx, view); err != nil {
-			return fmt.Errorf("cannot read the cursors of forwarders: %w", err)
+			return fmt.Errorf("cannot read the saved positions of room forwarders: %w", err)
 		}
 		return nil
 	}, func() error {

@@ -18,7 +18,7 @@ func CheckDecryptable(name string, head []byte, keys []age.Identity) error {
 		_, err = io.CopyN(io.Discard, plain, 1)
 	}
 	if err != nil {
-		return bus.E(bus.Invalid, "%s cannot be decrypted: %w", name, err)
+		return bus.E(bus.Invalid, "backup %s cannot be decrypted: %w", name, err)
 	}
 	return nil
 }

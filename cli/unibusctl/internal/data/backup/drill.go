@@ -59,11 +59,11 @@ func (r *Restorable) drillInto(
 	}
 	if err := stream.Bootstrap(ctx, nc, drillStartTimeout, progress); err != nil {
 		nc.Close()
-		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
+		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
 	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
 	if err != nil {
-		return Report{}, fmt.Errorf("%w; the servers say:\n%s", err, c.logTails())
+		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
 	defer live.Close()
 	roomsConn, err := c.connect(ctx, "rooms")
@@ -126,7 +126,7 @@ func startCluster(ctx context.Context, program string, accounts sys.AppAccounts)
 		cmd.Env = []string{}
 		term.SetProcessGroup(cmd) // Ctrl-C reaches only unibusctl, which then stops the servers
 		if err := cmd.Start(); err != nil {
-			return nil, fmt.Errorf("start %s: %w", program, err)
+			return nil, fmt.Errorf("the restore drill cannot start %s: %w", program, err)
 		}
 		c.servers = append(c.servers, cmd)
 	}

@@ -197,7 +197,7 @@ func (to Target) write(
 	}
 	sealed, err := age.Encrypt(out, recipients...)
 	if err != nil {
-		return nil, head, bus.E(bus.Invalid, "cannot encrypt to these recipients: %w", err)
+		return nil, head, bus.E(bus.Invalid, "cannot encrypt the backup to the given age recipients: %w", err)
 	}
 	if counts, err = writeLines(sealed, from, sources); err == nil {
 		err = sealed.Close()
@@ -210,7 +210,7 @@ func (to Target) write(
 	}
 	sig, err := signer.Sign(hash.Sum([]byte(signatureDomain)))
 	if err != nil {
-		return nil, head, fmt.Errorf("sign the backup: %w", err)
+		return nil, head, fmt.Errorf("cannot sign the backup: %w", err)
 	}
 	_, err = fmt.Fprintf(w, "\n%s\n", base64.RawURLEncoding.EncodeToString(sig))
 	return counts, head, err
@@ -225,7 +225,7 @@ func (to Target) saveToFile(
 	dir := filepath.Dir(to.Path)
 	f, err := term.NewPendingFile(path, 0o600)
 	if err != nil {
-		return nil, nil, fmt.Errorf("write %s: %w", path, err)
+		return nil, nil, fmt.Errorf("cannot write backup file %s: %w", path, err)
 	}
 	defer f.Cleanup()
 	w := &diskReserveWriter{Writer: f, diskSpace: func() (free, size uint64, err error) { return term.DiskSpace(dir) }}
@@ -235,11 +235,11 @@ func (to Target) saveToFile(
 		err = f.Sync()
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("write %s: %w", path, err)
+		return nil, nil, fmt.Errorf("cannot write backup file %s: %w", path, err)
 	}
 	written, err := openSigned(f.Name(), head.Signer, func(int64) io.Writer { return io.Discard })
 	if err != nil {
-		return nil, nil, fmt.Errorf("the new backup in %s cannot be read back: %w", dir, err)
+		return nil, nil, fmt.Errorf("the new backup in directory %s cannot be read back: %w", dir, err)
 	}
 	defer written.Close()
 	return counts, written, commitFile(f.Name(), to.finalPath())
@@ -298,7 +298,7 @@ func (w *diskReserveWriter) Write(p []byte) (int, error) {
 		reserve = min(reserve, smallBackupReserveBytes)
 	}
 	if free < uint64(len(p))+reserve {
-		return 0, bus.E(bus.Conflict, "too little disk space: only %d MiB are free, which nats-server may need", free>>20).
+		return 0, bus.E(bus.Conflict, "too little disk space: only %d MiB are free, so the backup was stopped to leave room for nats-server", free>>20).
 			WithHint("add disk space, or remove old backups except the newest complete one, and lower BACKUP_KEEP or --keep")
 	}
 	n, err := w.Writer.Write(p)
@@ -310,9 +310,9 @@ func (w *diskReserveWriter) Write(p []byte) (int, error) {
 func commitFile(finished, path string) error {
 	switch err := os.Link(finished, path); {
 	case errors.Is(err, fs.ErrExist):
-		return bus.E(bus.Conflict, "%s exists already, and is not overwritten", path).WithHint("choose another name")
+		return bus.E(bus.Conflict, "output file %s exists already, and was not overwritten", path).WithHint("choose another name")
 	case err != nil:
-		return fmt.Errorf("write %s: %w", path, err)
+		return fmt.Errorf("cannot write file %s: %w", path, err)
 	}
 	return syncDir(filepath.Dir(path))
 }
@@ -354,7 +354,7 @@ func Open(ctx context.Context, path, signer string) (*File, error) {
 func openSigned(path, signer string, progress func(size int64) io.Writer) (*File, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("open the backup: %w", err)
+		return nil, fmt.Errorf("cannot open the backup: %w", err)
 	}
 	opened := &File{f: f}
 	if err := opened.verify(signer, progress); err != nil {
@@ -366,7 +366,7 @@ func openSigned(path, signer string, progress func(size int64) io.Writer) (*File
 
 func (f *File) verify(signer string, progress func(size int64) io.Writer) error {
 	refuse := func(why string) error {
-		return bus.E(bus.Invalid, "%s is refused: %s", f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
+		return bus.E(bus.Invalid, "backup file %s is refused: %s", f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
 	}
 	info, err := f.f.Stat()
 	if err != nil {
@@ -389,7 +389,7 @@ func (f *File) verify(signer string, progress func(size int64) io.Writer) error 
 	f.payloadStart = int64(len(magic) + len(line))
 	tail := make([]byte, trailerSize)
 	if _, err := f.f.ReadAt(tail, f.payloadEnd); err != nil {
-		return fmt.Errorf("read the backup: %w", err)
+		return fmt.Errorf("cannot read the backup: %w", err)
 	}
 	sig, err := base64.RawURLEncoding.Strict().DecodeString(string(tail[1 : trailerSize-1]))
 	if err != nil || tail[0] != '\n' || tail[trailerSize-1] != '\n' {
@@ -400,7 +400,7 @@ func (f *File) verify(signer string, progress func(size int64) io.Writer) error 
 	}
 	hash := sha256.New()
 	if f.blocks, err = readBlocks(f.f, f.payloadEnd, io.MultiWriter(hash, progress(f.Size))); err != nil {
-		return fmt.Errorf("read the backup: %w", err)
+		return fmt.Errorf("cannot read the backup: %w", err)
 	}
 	signed := hash.Sum([]byte(signatureDomain))
 	hash.Write(tail)
@@ -422,10 +422,10 @@ func (f *File) decrypt(identities []age.Identity) (*io.SectionReader, error) {
 	var none *age.NoIdentityMatchError
 	switch {
 	case errors.As(err, &none):
-		return nil, bus.E(bus.Invalid, "%s is not encrypted to this key",
+		return nil, bus.E(bus.Invalid, "backup file %s is not encrypted to this key",
 			f.f.Name()).WithHint("pass one of the keys that the backup was encrypted to with --age-identity FILE")
 	case err != nil:
-		return nil, bus.E(bus.Invalid, "%s cannot be decrypted: %w", f.f.Name(), err)
+		return nil, bus.E(bus.Invalid, "backup file %s cannot be decrypted: %w", f.f.Name(), err)
 	}
 	return io.NewSectionReader(r, 0, plainSize), nil
 }
@@ -457,7 +457,7 @@ func (f *File) decode(ctx context.Context, identities []age.Identity) (*decodedB
 		return nil, ctx.Err()
 	}
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s is refused: %w", f.f.Name(), err)
+		return nil, bus.E(bus.Invalid, "backup file %s is refused: %w", f.f.Name(), err)
 	}
 	in.payload = r
 	return in, nil
@@ -498,7 +498,7 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			}
 			size += int64(len(r.Key) + len(r.Value))
 			if size > maxSnapshotBytes {
-				return fmt.Errorf("its records exceed %d MiB", maxSnapshotBytes>>20)
+				return fmt.Errorf("the backup's records exceed %d MiB", maxSnapshotBytes>>20)
 			}
 			if part == appliedPart {
 				in.applied[r.Key] = bytes.Clone(r.Value)

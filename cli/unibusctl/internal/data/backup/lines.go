@@ -78,7 +78,7 @@ func sendLines(r io.Reader, groups chan<- []decodedLine, stopped <-chan struct{}
 	for n := 1; in.Scan() && in.Err() == nil; n++ {
 		l, err := decodeLine(in.Bytes())
 		if err != nil {
-			return fmt.Errorf("line %d cannot be read", n)
+			return fmt.Errorf("the backup is corrupt: line %d cannot be read as a backup record", n)
 		}
 		group = append(group, decodedLine{l, at})
 		if at.end-group[0].start < lineGroupBytes {
@@ -167,11 +167,12 @@ func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCoun
 		}
 		switch {
 		case ended:
-			return from, nil, fmt.Errorf("line %d comes after the end", n)
+			return from, nil, fmt.Errorf("the backup is corrupt: line %d comes after the end marker of its contents", n)
 		case n == 1 && levelForVersion(l.Snapshot) != 0:
 			from = snapshotInfo{at, levelForVersion(l.Snapshot)}
 		case n == 1:
-			return from, nil, fmt.Errorf("it has level %d, but this release supports %d to %d: use a newer unibusctl",
+			return from, nil, fmt.Errorf("the backup's storage format is unsupported: it has level %d, "+
+				"but this release supports %d to %d: use a newer unibusctl",
 				l.Snapshot, stream.FirstLevel, stream.NewestLevel)
 		case l.Part != "" && open == "":
 			open = l.Part
@@ -197,14 +198,14 @@ func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCoun
 		case l.End == "snapshot" && l.Count != nil && open == "" && *l.Count == len(counts):
 			ended = true
 		default:
-			return from, nil, fmt.Errorf("line %d is out of place", n)
+			return from, nil, fmt.Errorf("the backup is corrupt: line %d is out of place in its decrypted contents", n)
 		}
 		if err != nil || l.end == h.until {
 			return from, counts, err
 		}
 	}
 	if !ended {
-		return from, nil, errors.New("it is incomplete")
+		return from, nil, errors.New("the backup data ends too early, so it is incomplete")
 	}
 	return from, counts, nil
 }

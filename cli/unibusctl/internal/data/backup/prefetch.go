@@ -14,7 +14,7 @@ const (
 	prefetchBufferSize = 32
 )
 
-var errPrefetchCanceled = errors.New("the backup has failed elsewhere")
+var errPrefetchCanceled = errors.New("reading was canceled because another part of the backup failed")
 
 // prefetch wraps sources so that the next few are read concurrently while one is being written. The returned sources
 // must be consumed in order. Most rooms are small, and for those, locating the three replicas and their last sequences

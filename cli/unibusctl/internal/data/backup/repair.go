@@ -63,7 +63,7 @@ func (r *Repair) SaveAndRecreate(
 		return err
 	}
 	if r.Restart != "" {
-		return bus.E(bus.Conflict, "%s isn't accepting writes, but a restart of the nats-server of %s may cure that "+
+		return bus.E(bus.Conflict, "stream %s isn't accepting writes, but restarting nats-server on node %s may cure that "+
 			"without deleting anything", r.Stream, r.Restart).
 			WithHint("on %s: systemctl restart unibus-nats; then: unibusctl --direct cluster repair %s --dry-run", r.Restart, r.Stream)
 	}
@@ -74,7 +74,7 @@ func (r *Repair) SaveAndRecreate(
 		return err
 	}
 	con.Infof("copied %s, up to sequence %d, to %s", term.Pluralize(extent.Messages, "message"), extent.LastSeq, path)
-	if err := con.Confirm(fmt.Sprintf("delete %s and recreate it from that copy? New connections will fail until this finishes",
+	if err := con.Confirm(fmt.Sprintf("delete stream %s and recreate it from the saved copy? New connections will fail until this finishes",
 		r.Stream)); err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 			return err
 		}
 	}
-	if err := con.Confirm(fmt.Sprintf("recreate %s from %s? Everything written since that copy was made will be lost",
+	if err := con.Confirm(fmt.Sprintf("recreate stream %s from file %s? Everything written since that copy was made will be lost",
 		r.Stream, path)); err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 // RecreateEmpty recreates a missing stream as an empty one. It is the last resort when no copy of the stream exists.
 func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
 	if r.State != rescue.StreamMissing {
-		return bus.E(bus.Conflict, "stream %s exists, and stays as it is",
+		return bus.E(bus.Conflict, "stream %s exists, and stays as it is: --empty only recreates a missing stream",
 			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
 	}
 	started := con.Now()

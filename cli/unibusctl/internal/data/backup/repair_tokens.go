@@ -43,13 +43,14 @@ func withChosenTokens(from rescue.Copy, choice *rescue.TokenChoice, now time.Tim
 		tokens = append(tokens, byUser[user]...)
 	}
 	if choice == nil && len(tokens) > 0 {
-		return nil, tokens, bus.E(bus.Conflict, "the copy has %d login tokens, which may have been revoked since it was made", len(tokens)).
+		return nil, tokens, bus.E(bus.Conflict, "restoring this saved stream could undo revocations: "+
+			"the copy has %d login tokens, which may have been revoked since it was made", len(tokens)).
 			WithHint("if the copy comes from a repair that was just interrupted, add --revive-tokens all. Otherwise, " +
 				"set that flag to none or to the IDs of the tokens to keep")
 	}
 	for _, id := range revive.IDs {
 		if !slices.ContainsFunc(tokens, func(t rescue.RestoredToken) bool { return t.ID == id }) {
-			return nil, tokens, bus.E(bus.NotFound, "login token %s is not in the copy, or is expired or revoked in it", id)
+			return nil, tokens, bus.E(bus.NotFound, "login token %s is not in the copy being restored, or was already expired or revoked in that copy", id)
 		}
 	}
 	return func(each func(stream.Record) error) error {

@@ -204,7 +204,7 @@ func (r *Restorable) Restore(
 	})
 	if err != nil {
 		if written := out.Written(); written > 0 {
-			logf("%s written before that; repeat the command to continue", term.CountWere(written, "record"))
+			logf("%s written before the restore stopped; repeat the command to continue", term.CountWere(written, "record"))
 		}
 		return out, err
 	}
@@ -244,7 +244,8 @@ func checkReplicasCurrent(ctx context.Context, nc *nats.Conn) error {
 		case h.Err != nil:
 			return h.Err
 		case h.Leader == "" || h.FollowersCurrent < stream.Replicas-1:
-			return bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: a restore needs all three replicas", h.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
+			return bus.E(bus.Unavailable, "a restore needs all three replicas, but stream %s isn't ready (leader=%s followers_current=%d/%d)",
+				h.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
 				WithHint("unibusctl cluster wait")
 		}
 	}

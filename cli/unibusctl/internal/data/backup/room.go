@@ -30,7 +30,7 @@ import (
 func (r *Restorable) roomContents(id bus.RoomID) (*RoomContents, error) {
 	i := slices.IndexFunc(r.rooms, func(c *RoomContents) bool { return c.Room == id })
 	if i < 0 {
-		return nil, bus.E(bus.NotFound, "%s has no messages and no files of room %s", r.path, id).WithHint("use an older backup")
+		return nil, bus.E(bus.NotFound, "backup file %s has no messages and no files of room %s", r.path, id).WithHint("use an older backup")
 	}
 	return r.rooms[i], nil
 }
@@ -49,7 +49,7 @@ func (r *Restorable) RestoreRoom(
 	}
 	room, _, known := live.View.State().Room(id)
 	if !known {
-		return out, bus.E(bus.NotFound, "the cluster has no room %s, and --room does not restore its members",
+		return out, bus.E(bus.NotFound, "the cluster has no room %s to restore into, and --room cannot recreate a room and its members",
 			id).WithHint("restore the whole backup, without --room; --merge adds only what is missing")
 	}
 	// room keys are stored as records, which depend on the level
@@ -161,9 +161,9 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 				"unibusctl --direct restore %s --room %s", r.path, id)
 	}
 	if err := os.Mkdir(dir, 0o700); errors.Is(err, fs.ErrExist) {
-		return out, bus.E(bus.Conflict, "%s exists already", dir).WithHint("choose another directory with --out")
+		return out, bus.E(bus.Conflict, "output directory %s exists already", dir).WithHint("choose another directory with --out")
 	} else if err != nil {
-		return out, fmt.Errorf("make a directory: %w", err)
+		return out, fmt.Errorf("cannot create the output directory: %w", err)
 	}
 	e := &roomExtractor{dir: dir, room: id, names: map[string]bus.BlobName{}, nameOfUser: r.snap.Users().NameOf}
 	for _, s := range c.blobs {

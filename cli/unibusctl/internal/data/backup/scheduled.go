@@ -220,7 +220,7 @@ func LockDir(dir string) (io.Closer, error) {
 		return nil, err
 	}
 	if err := term.LockFile(f); err != nil {
-		return nil, errors.Join(fmt.Errorf("lock %s: %w", dir, err), f.Close())
+		return nil, errors.Join(fmt.Errorf("cannot lock backup directory %s: %w", dir, err), f.Close())
 	}
 	return f, nil
 }

@@ -161,13 +161,14 @@ func (s StateCopier) copyUntilNewest(
 		var newest bool
 		if cursor, newest, err = s.commitCursor(ctx, cursor, copied); err != nil {
 			return result, bus.E(bus.Unavailable,
-				"%s was copied, but the cursor could not be stored, so the next run copies it again: %w", copied.Name, err)
+				"state backup %s was copied, but the progress could not be stored, so the next run copies it again: %w", copied.Name, err)
 		}
 		if newest {
 			return result, nil
 		}
 	}
-	return StateResult{}, bus.E(bus.Unavailable, "other nodes keep copying the state at the same time; the next run copies it again")
+	return StateResult{}, bus.E(bus.Unavailable, "could not record this backup of the cluster's state, "+
+		"because other nodes kept making their backups at the same time; the next run will try again")
 }
 
 // markPending records in the cursor that an upload has begun. The upload command may deliver the file and still fail, so from
@@ -220,7 +221,7 @@ func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snaps
 		return StateResult{}, err
 	}
 	for _, d := range snap.Differences {
-		s.Warn("%s: %s. The backup has it from another node: unibusctl cluster check --deep", d.Stream, d.Found)
+		s.Warn("stream %s: %s. The backup used another node's replica instead. To investigate: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
 	var file bytes.Buffer
 	_, written, err := Target{Stdout: &file}.writeToStdout(snapshotInfo{
@@ -281,11 +282,11 @@ func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	}
 	data, readErr := os.ReadFile(string(f))
 	if err := cmp.Or(err, readErr); err != nil {
-		return c, bus.E(bus.Invalid, "read the cursor: %w", err)
+		return c, bus.E(bus.Invalid, "cannot read the progress file for state backups: %w", err)
 	}
 	isValid := len(data) == 0 || (json.Unmarshal(data, &c) == nil && isStateCursor(c))
 	if !isValid {
-		return c, bus.E(bus.Invalid, "%s is not a progress file for state backups, and is not overwritten",
+		return c, bus.E(bus.Invalid, "refusing to overwrite %s: it isn't a progress file written by an earlier backup run",
 			f).WithHint("choose another file with --state")
 	}
 	c.StoredAt = info.ModTime()

@@ -45,7 +45,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	// and the command sees no end of the file before the real one, also when it is stopped.
 	stdin, feed, err := os.Pipe()
 	if err != nil {
-		return fmt.Errorf("run the command: %w", err)
+		return fmt.Errorf("cannot run the upload command: %w", err)
 	}
 	defer stdin.Close() //nolint:errcheck // only read
 	steps := newStepLog()
@@ -67,10 +67,11 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	close(hasEnded)
 	switch {
 	case hasLeftovers:
-		err = errors.New("it left a process running, and must wait until the file is stored")
+		err = errors.New("the upload command left a process running in the background. The command must not exit until the upload is " +
+			"complete")
 	case err == nil:
 		if unread, _ := io.Copy(io.Discard, stdin); unread > 0 {
-			err = fmt.Errorf("it left %d of %d bytes in its stdin unread", unread, size)
+			err = fmt.Errorf("the upload command left %d of %d bytes in its stdin unread", unread, size)
 		}
 	}
 	err = cmp.Or(context.Cause(ctx), err, steps.check())
@@ -80,6 +81,6 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	if last := output.LastLine(); last != "" {
 		err = fmt.Errorf("%w: %s", err, last)
 	}
-	return bus.E(bus.Unavailable, "%s was not copied, because the command failed: %w", name, err).
-		WithHint("%s", bus.ShellLiteral(cmp.Or(c.Hint, "correct the command of --exec; the next run copies the state again")))
+	return bus.E(bus.Unavailable, "backup %s was not copied, because the command failed: %w", name, err).
+		WithHint("%s", bus.ShellLiteral(cmp.Or(c.Hint, "fix the --exec command; the next run copies the state again")))
 }

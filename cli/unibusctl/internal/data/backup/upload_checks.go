@@ -56,7 +56,7 @@ func (l stepLog) remove() { _ = os.Remove(string(l)) }
 func (l stepLog) check() error {
 	codes, _ := os.ReadFile(string(l)) // a command may clean its /tmp
 	if first, _, hasFailed := strings.Cut(string(codes), "\n"); hasFailed {
-		return fmt.Errorf("it has gone on after a step without || true had exit status %s", first)
+		return fmt.Errorf("one step of the upload command failed with exit status %s (add || true to a step that is allowed to fail)", first)
 	}
 	return nil
 }
@@ -109,9 +109,10 @@ func checkNotLeftIn(dirs []string, name string, size int64) error {
 			if info == nil || !info.Mode().IsRegular() || wasReadAfterWriting(info) || !isCopy(path, info.Size(), name, size) {
 				return nil
 			}
-			return bus.E(bus.Unavailable, "the command has left the backup in %s, which is deleted after each run, so it does not count as copied", path).
-				WithHint("check that the rclone or scp destination includes its colon. If the command does upload the backup, " +
-					"make it delete that local file afterwards")
+			return bus.E(bus.Unavailable, "the backup may not have been uploaded: your upload command has left the backup in %s, a "+
+				"temporary directory on the node", path).
+				WithHint("check that the rclone or scp destination includes its colon, as in offsite:backups. If your command uses a " +
+					"temporary copy on purpose, make it delete that copy")
 		})
 		if err != nil {
 			return err

@@ -41,7 +41,7 @@ func TestUploadToNowhereFails(t *testing.T) {
 		`mkdir offsite && cat >offsite/$N`:                          "has left the backup in",
 		`cat >latest`:                                               "has left the backup in",
 		`base64 >$N.txt`:                                            "has left the backup in",
-		`cat >$N && cp $N backup@host && rm $N`:                     "backup@host, which is deleted",
+		`cat >$N && cp $N backup@host && rm $N`:                     "backup@host, a temporary directory on the node",
 	} {
 		for _, size := range []int{1000, 1 << 20} { // smaller and larger than a pipe
 			if _, err := uploadWith(t, line, size); !strings.Contains(fmt.Sprint(err), want) {

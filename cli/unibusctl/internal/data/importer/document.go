@@ -74,7 +74,7 @@ func openDocuments(path string, stdin func() io.Reader) (*Documents, []lineError
 	}
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read the documents: %w", err)
+		return nil, nil, fmt.Errorf("cannot read the documents to import: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // nothing was written
 	return readDocuments(path, f)
@@ -86,7 +86,7 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 	d := &Documents{name: name}
 	from, err := decodeText(from)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read %s: %w", name, err)
+		return nil, nil, fmt.Errorf("cannot read import file %s: %w", name, err)
 	}
 	var refused []lineError
 	lineOf := map[string]int{} // key, handle, room or membership -> the line that has it
@@ -100,7 +100,7 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 			continue
 		}
 		if len(d.users)+len(d.rooms)+len(d.members) == maxDocuments {
-			return nil, nil, bus.E(bus.Invalid, "%s has more than %d documents", name, maxDocuments)
+			return nil, nil, bus.E(bus.Invalid, "import file %s has more than %d documents", name, maxDocuments)
 		}
 		uniqueIDs, problems := d.parseLine(line, n)
 		for _, what := range uniqueIDs {
@@ -115,9 +115,9 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
-		refused = append(refused, lineError{n + 1, fmt.Sprintf("it has more than %d bytes", maxLineBytes)})
+		refused = append(refused, lineError{n + 1, fmt.Sprintf("the line has more than %d bytes", maxLineBytes)})
 	case err != nil:
-		return nil, nil, fmt.Errorf("read %s: %w", name, err)
+		return nil, nil, fmt.Errorf("cannot read import file %s: %w", name, err)
 	}
 	return d, refused, nil
 }
@@ -194,10 +194,10 @@ type fieldParser struct {
 // takes the last of two roles.
 func parseFields(line []byte) (*fieldParser, error) {
 	if !utf8.Valid(line) {
-		return nil, errors.New("it is not UTF-8")
+		return nil, errors.New("the line is not UTF-8")
 	}
 	if line[0] != '{' || !json.Valid(line) {
-		return nil, errors.New("it is not one complete JSON object; jq -c writes one per line")
+		return nil, errors.New("the line is not one complete JSON object; jq -c writes one per line")
 	}
 	f := &fieldParser{remaining: map[string]any{}}
 	d := json.NewDecoder(bytes.NewReader(line))

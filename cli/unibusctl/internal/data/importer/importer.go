@@ -49,7 +49,7 @@ type Report struct {
 // contact the cluster.
 func Read(con *term.Console, o Options) (*Documents, error) {
 	if o.Write && o.Expect == nil {
-		return nil, term.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts of the other system")
+		return nil, term.Usagef("--yes needs --expect users=N,rooms=N,members=N with the counts from the system you are importing from")
 	}
 	docs, refused, err := openDocuments(o.File, con.Stdin)
 	if err != nil {
@@ -59,7 +59,7 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 		return nil, reportLineErrors(con, docs.name, refused)
 	}
 	if got := docs.counts(); o.Expect != nil && got.String() != o.Expect.String() {
-		return nil, bus.E(bus.Invalid, "nothing was changed: %s has %s, and --expect says %s", docs.name, got, o.Expect).
+		return nil, bus.E(bus.Invalid, "nothing was changed: import file %s has %s, and --expect says %s", docs.name, got, o.Expect).
 			WithHint("check the counts in the system you are importing from, and export the file again")
 	}
 	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // the report would show no conflict
@@ -103,14 +103,14 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	case failed != nil:
 		return failed
 	case noAdmin:
-		return bus.E(bus.Conflict, "nothing was changed: there is no first admin yet").
+		return bus.E(bus.Conflict, "nothing was changed: the cluster has no first admin yet, so bootstrap it before you import").
 			WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case conflicts > 0 && r.DryRun:
-		return bus.E(bus.Conflict, "nothing was changed: %s in conflict",
+		return bus.E(bus.Conflict, "nothing was changed: %s in conflict and cannot be imported",
 			term.CountAre(conflicts, "document")).WithHint("the report explains each conflict. " +
 			"To import only the documents without conflicts, add --partial")
 	case conflicts > 0 && !o.Partial:
-		return bus.E(bus.Conflict, "%s in conflict; the other documents were imported",
+		return bus.E(bus.Conflict, "the import is incomplete: %s in conflict; the other documents were imported",
 			term.CountAre(conflicts, "document")).WithHint("read the report, which explains each conflict")
 	case r.DryRun:
 		con.Infof("nothing was changed. Next: run the same command with --yes")
@@ -125,7 +125,7 @@ func reportLineErrors(con *term.Console, name string, refused []lineError) error
 		con.Infof("%s:%d: %s", name, r.line, r.reason)
 	}
 	if len(refused) == maxLineErrors {
-		con.Infof("%s: the lines after that were not read", name)
+		con.Infof("%s: too many errors, so the remaining lines were not read", name)
 	}
 	return bus.E(bus.Invalid, "nothing was changed: %s:%d: %s", name, refused[0].line,
 		refused[0].reason).WithHint("unibusctl import --help")
@@ -206,7 +206,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 				done++
 				if now := con.Now(); now.Sub(lastProgress) > progressInterval {
 					lastProgress = now
-					con.Infof("%d of %d done", done, total)
+					con.Infof("importing: %d of %d done", done, total)
 				}
 				switch {
 				case w.Verified:
@@ -218,7 +218,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 				return nil
 			})
 		if err != nil {
-			return bus.E(bus.CodeOf(err), "%d of %d done: %w", done, total, err).WithHint("repeat the command to continue")
+			return bus.E(bus.CodeOf(err), "the import stopped with %d of %d done: %w", done, total, err).WithHint("repeat the command to continue")
 		}
 	}
 	if len(unconfirmed) > 0 {

@@ -347,11 +347,11 @@ func TestDocuments(t *testing.T) {
 		mergeJSON(roomLine("Ops", 'a', ""), `"description":"a\nb"`):                         `"room": room id "Ops" is refused: a room id is 1 to 32 of a-z 0-9 - and starts with a letter or digit; ops would do; "description": a description must be one line of text, and character 2 of this one is a line break`,
 		mergeJSON(memberLine("ops", 'a', "write", ""),
 			`"status":"gone"`): `"role": room role "write" is refused: a room role is reader, writer or owner; "status": "gone" is not one of present removed`,
-		whole + whole:      "it is not one complete JSON object; jq -c writes one per line",
-		whole[:50]:         "it is not one complete JSON object; jq -c writes one per line",
-		"[" + whole + "]":  "it is not one complete JSON object; jq -c writes one per line",
-		"{\"a\":\"\xff\"}": "it is not UTF-8",
-		strings.Repeat(" ", maxLineBytes+1) + whole: "it has more than 16384 bytes",
+		whole + whole:      "the line is not one complete JSON object; jq -c writes one per line",
+		whole[:50]:         "the line is not one complete JSON object; jq -c writes one per line",
+		"[" + whole + "]":  "the line is not one complete JSON object; jq -c writes one per line",
+		"{\"a\":\"\xff\"}": "the line is not UTF-8",
+		strings.Repeat(" ", maxLineBytes+1) + whole: "the line has more than 16384 bytes",
 	} {
 		_, refused, err := readDocuments("f", strings.NewReader(in))
 		got := ""

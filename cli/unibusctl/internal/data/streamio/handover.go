@@ -67,7 +67,7 @@ func (w *Writer) choosePair() bool {
 
 func (w *Writer) tellSlow(why string) {
 	if w.Log != nil {
-		w.Log("it is written slowly, with a sync for each message, because " + why)
+		w.Log("this stream is written slowly, with a sync for each message, because " + why)
 	}
 }
 

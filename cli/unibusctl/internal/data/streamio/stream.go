@@ -128,7 +128,7 @@ func ParseStreamName(name string) (string, error) {
 	const maxNameBytes = 255
 	isForbidden := func(r rune) bool { return r <= ' ' || r == 0x7f || strings.ContainsRune(`.*>/\`, r) }
 	if name == "" || len(name) > maxNameBytes || strings.ContainsFunc(name, isForbidden) {
-		return "", bus.E(bus.Invalid, `the name of a stream has 1 to %d bytes, and no space or any of . * > / \`, maxNameBytes)
+		return "", bus.E(bus.Invalid, `a stream name must be 1 to %d bytes long, and can't contain spaces or any of . * > / \`, maxNameBytes)
 	}
 	return name, nil
 }

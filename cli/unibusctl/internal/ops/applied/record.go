@@ -53,7 +53,7 @@ func Parse(data []byte) (*Record, error) {
 	err := json.Unmarshal(data, &r)
 	switch {
 	case r.Version > recordVersion:
-		return nil, bus.E(bus.Conflict, "the record of applied changes was written by a newer release of unibusctl").
+		return nil, bus.E(bus.Conflict, "cannot read the record of applied changes, because it was written by a newer release of unibusctl").
 			WithHint("install the release that the nodes run")
 	case err != nil, r.Version < 1, len(r.History) == 0, r.Inventory == "":
 		return nil, bus.E(bus.Invalid, "the record of applied changes is damaged")

@@ -96,7 +96,7 @@ func (d *Draft) RequireAccount(name bus.AppAccount) error {
 }
 
 func (d *Draft) noAccountError(name bus.AppAccount) *bus.Error {
-	return bus.E(bus.NotFound, "there is no account %s in %s", name, d.Before.Path)
+	return bus.E(bus.NotFound, "there is no account %s in the inventory %s", name, d.Before.Path)
 }
 
 // PutAccount declares an account. limits maps keys of its row, such as disk, to their values. Of an account that exists, only
@@ -134,7 +134,7 @@ func (d *Draft) RemoveAccount(ctx context.Context, name bus.AppAccount) error {
 	}
 	for _, s := range d.Shares {
 		if s.Involves(name) {
-			return bus.E(bus.Conflict, "account %s cannot be removed while it has the share %q", name, s).
+			return bus.E(bus.Conflict, "account %s cannot be removed while it has the share %q (an export to or from another account)", name, s).
 				WithHint("%s", d.cluster.Command(bus.Command("share remove %s %s %s %s", s.From, s.To, "--"+string(s.Kind), s.Name())))
 		}
 	}

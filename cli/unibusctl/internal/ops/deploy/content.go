@@ -76,7 +76,7 @@ func (s Sources) commonFiles() (files []remote.File, arch string, err error) {
 	if bin == "" {
 		self, err := os.Executable()
 		if err != nil {
-			return nil, "", fmt.Errorf("find the programs: %w", err)
+			return nil, "", fmt.Errorf("cannot find the unibus binaries: %w", err)
 		}
 		bin = filepath.Dir(self)
 	}
@@ -106,7 +106,7 @@ func (s Sources) readPrograms(bin string) (files []remote.File, arch string, err
 		case err != nil:
 			return nil, "", bus.E(bus.Invalid, "%s: %w", filepath.Join(bin, name), err)
 		case arch != "" && machine != arch:
-			return nil, "", bus.E(bus.Invalid, "the binaries in %s are for different architectures (%s, %s)", bin, arch, machine)
+			return nil, "", bus.E(bus.Invalid, "the binaries in directory %s were built for different architectures (%s, %s)", bin, arch, machine)
 		}
 		arch = machine
 		files = append(files, f)
@@ -132,12 +132,13 @@ func (s Sources) readUnits(bin string) (files []remote.File, err error) {
 	for _, u := range unitFiles {
 		names, err := fs.Glob(units, u.pattern)
 		if err != nil {
-			return nil, fmt.Errorf("find the units: %w", err)
+			return nil, fmt.Errorf("cannot find the systemd unit files: %w", err)
 		}
 		hasUnit := func(f remote.File) bool { return f.Name+".d" == u.dir }
 		isOptional := (u.dir == stateBackupDropinDir || u.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, hasUnit)
 		if len(names) == 0 && !isOptional {
-			return nil, bus.E(bus.NotFound, "there is no %s", filepath.Join(dir, u.pattern)).WithHint("set --units DIR to the " +
+			return nil, bus.E(bus.NotFound, "cannot find the systemd unit files: there is no %s",
+				filepath.Join(dir, u.pattern)).WithHint("set --units DIR to the " +
 				"deploy/systemd directory of a release")
 		}
 		for _, name := range names {
@@ -190,5 +191,5 @@ func binaryArch(program []byte) (string, error) {
 	case elf.EM_AARCH64:
 		return "aarch64", nil
 	}
-	return "", fmt.Errorf("is for an architecture that unibus does not support (%s)", f.Machine)
+	return "", fmt.Errorf("the binary was built for an architecture that unibus does not support (%s)", f.Machine)
 }

@@ -211,10 +211,10 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, common []remote.Fi
 		switch f.Severity {
 		case term.Unknown: // the node checks its configuration before a restart
 			if !sources.KeepsPrograms { // or else its own server tries it
-				d.Infof("WARNING: the configuration of %s was not checked in full: %s", h.Name, f.Problem)
+				d.Infof("WARNING: the configuration of node %s could not be fully checked: %s", h.Name, f.Problem)
 			}
 		case term.Critical:
-			return bus.E(bus.Invalid, "the configuration of %s would not work: %s", h.Name, f.Text().Current()).
+			return bus.E(bus.Invalid, "the configuration of node %s would not work: %s", h.Name, f.Text().Current()).
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
 	}
@@ -246,8 +246,9 @@ func (d *deployment) preflight() error {
 			return err
 		}
 		if other := machines[h.probe.MachineID]; other != "" && h.probe.MachineID != "unknown" {
-			return bus.E(bus.Conflict, "%s and %s are the same machine (machine-id %s)", other, h.Name, h.probe.MachineID).
-				WithHint("correct the inventory; a cloned system needs a machine-id of its own")
+			return bus.E(bus.Conflict, "%s and %s are the same machine (machine-id %s), but each node needs its own host",
+				other, h.Name, h.probe.MachineID).
+				WithHint("correct the inventory. If one host is a clone of the other, give it a new /etc/machine-id")
 		}
 		machines[h.probe.MachineID] = h.Name
 	}

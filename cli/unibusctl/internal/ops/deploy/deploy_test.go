@@ -61,7 +61,7 @@ func TestDeployFit(t *testing.T) {
 		{"", func(*host) {}},
 		{"n3 has the architecture aarch64, but the programs are for x86_64", func(h *host) { h.probe.Arch = "aarch64" }},
 		{"n3 has no gzip, flock", func(h *host) { h.probe.MissingPrograms = []string{"gzip", "flock"} }},
-		{"is node n2 already, and nodes.env:5 calls it n3", func(h *host) { h.probe.Name = "n2" }},
+		{"is node n2 already, but the inventory at nodes.env:5 calls it n3", func(h *host) { h.probe.Name = "n2" }},
 		{"n1 and n3 are the same machine", func(h *host) { h.probe.MachineID = "machine-n1" }},
 		{"n3 has 63 MiB free in /var/lib", func(h *host) { h.probe.FreeBytes["/var/lib"] = 63 * mib }},
 	} {

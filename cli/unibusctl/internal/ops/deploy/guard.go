@@ -62,7 +62,7 @@ func withCAs(items applied.Items, dir pki.Dir) (applied.Items, error) {
 	for _, ca := range pki.CAs() {
 		bundle, err := bus.ReadText(dir.CACert(ca))
 		if err != nil {
-			return nil, fmt.Errorf("read a certificate: %w", err)
+			return nil, fmt.Errorf("cannot read a certificate: %w", err)
 		}
 		with[applied.CA.Item(ca.Name())] = applied.Digest(bundle)
 	}
@@ -98,7 +98,8 @@ func (d *deployment) checkSeen(sources Sources) error {
 	}
 	for _, h := range d.hosts {
 		if files := h.foreignChanges(sources.Bin != ""); len(files) > 0 {
-			return bus.E(bus.Conflict, "this would undo a change on %s that has no record, perhaps one by an older unibusctl: %s",
+			return bus.E(bus.Conflict, "this would undo a change on %s that has no record in the change history, perhaps because it was "+
+				"made with an older release. The affected files are: %s",
 				h.Name, nodes.NameFirst(files, len(files))).
 				WithHint("see the difference with unibusctl deploy plan. Make the same change in your files, " +
 					"or discard it with --overwrite")
@@ -133,9 +134,9 @@ func (d *deployment) undoError(undone []applied.Change) error {
 	if has(applied.Program, applied.Templates) {
 		ways = append(ways, "use the release that the nodes run")
 	}
-	problem := "this directory has not seen %s, and would undo it"
+	problem := "your cluster directory is out of date: it has not seen %s, and would undo it"
 	if d.seen == nil {
-		problem = "this directory does not say what it has seen, and differs from %s"
+		problem = "this directory does not say what it has seen of the cluster's change history, so your files may be outdated. It differs from %s"
 	}
 	return bus.E(bus.Conflict, problem+": %s", d.record.LastChangeOf(undone), strings.Join(applied.Texts(undone), "; ")).
 		WithHint("%s. If you mean to undo it: unibusctl cluster apply --overwrite", bus.ShellLiteral(strings.Join(ways, ", and ")))

@@ -73,7 +73,7 @@ func (s *Staging) FindPrograms(ctx context.Context, joining *remote.Machine) (Cl
 			continue
 		}
 		if h.probe.Arch != joining.Arch {
-			return found, bus.E(bus.Conflict, "%s has the architecture %s, but %s has %s",
+			return found, bus.E(bus.Conflict, "all nodes need the same CPU architecture: %s has the architecture %s, but %s has %s",
 				joining.Host.SSH, joining.Arch, h.Name, h.probe.Arch).
 				WithHint("choose a host with the same CPU architecture as the other nodes")
 		}
@@ -105,7 +105,7 @@ func programPatterns() []string {
 // agreedPrograms returns the files that every node lists. They must be the same on at least two, so that a node which somebody
 // has broken into cannot hand its programs to a new one.
 func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, error) {
-	const hint = "to give all nodes the programs of this release, repeat the command with --programs"
+	const hint = "to install this release's binaries on all nodes, repeat the command with --programs"
 	names := slices.Sorted(maps.Keys(lists))
 	if len(names) < 2 {
 		return nil, bus.E(bus.Unavailable, "cannot tell which binaries the cluster runs, because fewer than two nodes reported them").WithHint("check that you can log in to " +
@@ -116,7 +116,8 @@ func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, 
 		for _, f := range lists[name] {
 			differs := func(other remote.ListedFile) bool { return other.Path == f.Path && other != f }
 			if slices.ContainsFunc(agreed, differs) {
-				return nil, bus.E(bus.Conflict, "%s and %s have different versions of %s, so it isn't clear what a new node should get",
+				return nil, bus.E(bus.Conflict, "nodes %s and %s have different versions of %s, "+
+					"so it isn't clear which version to install on the new node",
 					names[0], name, f.Path).WithHint(hint)
 			}
 		}
@@ -125,7 +126,7 @@ func agreedPrograms(lists map[string][]remote.ListedFile) ([]remote.ListedFile, 
 	}
 	for _, program := range slices.Sorted(maps.Values(programPaths)) {
 		if !slices.ContainsFunc(agreed, func(f remote.ListedFile) bool { return f.Path == program }) {
-			return nil, bus.E(bus.Conflict, "not every node has %s", program).WithHint(hint)
+			return nil, bus.E(bus.Conflict, "cannot copy the cluster's binaries to the new node: not every node has %s", program).WithHint(hint)
 		}
 	}
 	return agreed, nil

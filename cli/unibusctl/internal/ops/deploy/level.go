@@ -84,7 +84,8 @@ func checkLevel(cluster stream.Level, programs programLevels, whose, hint string
 	}
 	for _, program := range slices.Sorted(maps.Keys(programs)) {
 		if programs[program] < cluster {
-			return bus.E(bus.Conflict, "%s %s cannot read the cluster's data: they have level %d, and it knows levels up to %d",
+			return bus.E(bus.Conflict, "the binary %s %s cannot read the cluster's data: they have level %d, "+
+				"and it knows levels up to %d (the level is the storage format version)",
 				path.Base(program), whose, cluster, programs[program]).WithHint("%s", bus.ShellLiteral(hint))
 		}
 	}

@@ -204,7 +204,7 @@ func (d *deployment) runDiff(ctx context.Context, label string, before, after []
 	out, err := exec.CommandContext(ctx, program, "-u", "--label", label, "--label", "new", a, b).Output()
 	var exit *exec.ExitError
 	if err != nil && (!errors.As(err, &exit) || exit.ExitCode() != 1) {
-		return "", fmt.Errorf("compare with diff: %w", err)
+		return "", fmt.Errorf("cannot compare the files with diff: %w", err)
 	}
 	return string(out), nil
 }

@@ -178,7 +178,7 @@ func (d *deployment) compare(ctx context.Context, sources Sources) error {
 		}
 	}
 	if now, err := applied.ReadFiles(d.inventory.Path); err != nil || now.NATSConf != d.texts.NATSConf {
-		return bus.E(bus.Conflict, "%s was changed while this command ran", nodeconf.CommonFile).WithHint("repeat the command")
+		return bus.E(bus.Conflict, "file %s was changed while this command was running", nodeconf.CommonFile).WithHint("repeat the command")
 	}
 	failures, _ := nodes.MapConcurrently(d.hosts, func(h *host) (error, error) { return d.examine(ctx, h), nil })
 	for _, err := range failures {
@@ -308,7 +308,7 @@ func (d *deployment) checkFit(ctx context.Context, sources Sources) error {
 func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []applied.Change) error {
 	for _, h := range d.reached() {
 		if !h.IsLocked(ctx) { // it has only begun to answer since
-			return bus.E(bus.Unavailable, "%s could not be locked against other runs, so no file was installed", h.Name).
+			return bus.E(bus.Unavailable, "node %s could not be locked against other deployments, so no file was installed", h.Name).
 				WithHint("repeat the command; if that does not help, see whether /run on %s is full", h.Name)
 		}
 	}

@@ -77,12 +77,12 @@ func (d *deployment) readNodes(ctx context.Context) error {
 		d.level = max(d.level, h.level)
 		if h.isRecordDamaged {
 			damaged = h.Name
-			d.Infof("WARNING: %s on %s is damaged", applied.Path, h.Name)
+			d.Infof("WARNING: the record of applied changes in %s on %s is damaged", applied.Path, h.Name)
 		}
 	}
 	if damaged != "" && d.record == nil && !d.options.Overwrite {
 		return bus.E(bus.Conflict, "no node has a readable record of the applied changes, "+
-			"so this command can't check whether this would undo a change by another operator").
+			"so this command can't check whether it would undo another operator's change").
 			WithHint("if you are sure that your files are up to date: unibusctl cluster apply --overwrite")
 	}
 	return ctx.Err()
@@ -100,7 +100,7 @@ func (d *deployment) adoptCertificates(dir pki.Dir) error {
 			return err
 		}
 		if hasChanged {
-			d.Infof("%s has newer certificates, which are now in %s too", h.Name, dir)
+			d.Infof("Node %s has newer certificates, which were copied to %s", h.Name, dir)
 		}
 	}
 	return nil

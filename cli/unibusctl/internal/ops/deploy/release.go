@@ -35,9 +35,10 @@ func checkArch(node, nodeArch, programsArch, version string) error {
 	case nodeArch == programsArch:
 		return nil
 	case releaseArchs[nodeArch] == "":
-		return bus.E(bus.Invalid, "%s has the architecture %s, which unibus does not support", node, nodeArch).WithHint("use amd64 or arm64")
+		return bus.E(bus.Invalid, "node %s has the architecture %s, which unibus does not support", node, nodeArch).WithHint("use amd64 or arm64")
 	}
-	err := bus.E(bus.Invalid, "%s has the architecture %s, but the programs are for %s", node, nodeArch, programsArch)
+	err := bus.E(bus.Invalid, "cannot install these binaries: node %s has the architecture %s, but the programs are for %s",
+		node, nodeArch, programsArch)
 	return withArchiveHint(unfitProgramsError{err}, version, nodeArch)
 }
 
@@ -46,7 +47,8 @@ func (s Sources) CheckPrograms(machines []*remote.Machine, version string) error
 	first := machines[0]
 	for _, m := range machines {
 		if m.Arch != first.Arch {
-			return bus.E(bus.Invalid, "%s has the architecture %s, but %s has %s", m.Host.Name, m.Arch, first.Host.Name, first.Arch).
+			return bus.E(bus.Invalid, "all nodes need the same CPU architecture: %s has the architecture %s, but %s has %s",
+				m.Host.Name, m.Arch, first.Host.Name, first.Arch).
 				WithHint("choose hosts that all have the same CPU architecture")
 		}
 	}

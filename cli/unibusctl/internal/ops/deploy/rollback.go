@@ -155,7 +155,9 @@ func (h *host) checkKeepsConfig(unit string, changes []fileChange) error {
 	if unit == "" || !slices.Contains(changes, fileChange{remote.EtcDir + "/node.env", "remove"}) {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s is running, and this would undo its initial installation, so %s could not start again", h.Name, unit).
+	return bus.E(bus.Conflict, "cannot roll back: node %s is running, and the rollback would remove its first installation, "+
+		"leaving service %s unable to restart",
+		h.Name, unit).
 		WithHint("choose a later backup with --to ID. To remove unibus from this node, "+
 			"run ssh %s systemctl disable --now unibus.target unibus-nats, then the same command. To skip this check, add --uninstall",
 			h.SSH)
@@ -170,7 +172,7 @@ func checkKeepsAccounts(entries remote.ScriptOutput) error {
 	}
 	text, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil {
-		return bus.E(bus.Internal, "cannot decode the earlier accounts.conf that the node has sent")
+		return bus.E(bus.Internal, "cannot decode the previous accounts.conf received from the node")
 	}
 	return remote.CheckAccountsKept(nodeconf.DeclaredAccounts(text), entries.AppStreams())
 }
@@ -191,6 +193,6 @@ func withResumeHint(err error, left []*host, o Options, uninstall bool) error {
 		next = append(next, bus.Command("unibusctl deploy rollback %s", options))
 	}
 	return &term.OutcomeError{Err: bus.E(bus.CodeOf(err),
-		"the rollback stopped at %s, and no node after it was touched: %w", left[0].Name, err).
+		"the rollback stopped at %s, and the remaining nodes were not changed: %w", left[0].Name, err).
 		WithHint("repair %s, then: %s", left[0].Name, bus.ShellLiteral(strings.Join(next, " && ")))}
 }

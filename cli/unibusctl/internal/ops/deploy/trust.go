@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-const newerKeysHint = "if another operator has replaced keys: unibusctl recovery use FILE, with their new file; or else: "
+const newerKeysHint = "if another operator has replaced keys, get their new recovery file and run unibusctl recovery use FILE. Otherwise: "
 
 // trustReport lists the secrets and CAs about to be deployed that one node does not recognize.
 type trustReport struct {
@@ -41,14 +41,17 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) er
 	}
 	reports = slices.DeleteFunc(reports, func(report *trustReport) bool { return report == nil })
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.unknownSecrets }); len(what) > 0 {
-		return bus.E(bus.Conflict, "%s has a different %s than %s: a node that restarts with it would be cut off", sources.Secrets,
+		return bus.E(bus.Conflict, "the secrets directory %s doesn't match the cluster (%s differs on nodes %s): "+
+			"a node that restarts with it would be cut off from the cluster", sources.Secrets,
 			strings.Join(what, ", "), strings.Join(by, ", ")).
 			WithHint(newerKeysHint+"unibusctl config recover --secrets %s --inventory %s --node %s --force", sources.Secrets, d.inventory.Path, by[0])
 	}
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.untrustedCAs }); len(what) > 0 {
-		return bus.E(bus.Conflict, "%s has the CA %s, which %s do not trust: it was replaced, perhaps because somebody stole its key",
+		return bus.E(bus.Conflict, "the PKI directory %s has the CA %s, which nodes %s do not trust: it was replaced, "+
+			"possibly because its key was stolen",
 			sources.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
-			WithHint(newerKeysHint+"use the directory of the last pki rotate-ca, and repeat that if it was interrupted. To compare: unibusctl pki status --dir %s --inventory %s --nodes",
+			WithHint(newerKeysHint+"use the directory where pki rotate-ca was last run, and run it again if it was interrupted. "+
+				"To compare the CAs: unibusctl pki status --dir %s --inventory %s --nodes",
 				sources.PKI, d.inventory.Path)
 	}
 	return nil

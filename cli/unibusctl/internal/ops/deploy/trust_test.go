@@ -77,7 +77,7 @@ sed -e "s|^base=.*|base=$NODE|" -e "s|/etc/unibus|$NODE/etc|g" | sh -s | sed "s|
 	check("a new cluster", other, "", "")
 	install(ours, "n1", "n2")
 	check("a new node", ours, "", "")
-	check("a new node, and other secrets", other, "a different authcallout-auth", "config recover --secrets "+other.Secrets)
+	check("a new node, and other secrets", other, "doesn't match the cluster (authcallout-auth", "config recover --secrets "+other.Secrets)
 	check("a new node, and another CA", Sources{Secrets: ours.Secrets, PKI: other.PKI}, "n1, n2 do not trust", "pki rotate-ca")
 	install(other, "n3")
 	check("a node that was away", ours, "", "")

@@ -112,7 +112,8 @@ func (d *deployment) reportUnits(ctx context.Context) error {
 			continue
 		}
 		if id := response.Get("unfinished"); id != "" {
-			d.Infof("WARNING: %s: stage %s was interrupted: stage again, or roll back", h.Name, id)
+			d.Infof("WARNING: %s: deployment %s was interrupted, so its files may be only partly installed. Run the interrupted command "+
+				"again, or roll back", h.Name, id)
 		}
 		for _, u := range response.Units() {
 			if u.State != "active" {

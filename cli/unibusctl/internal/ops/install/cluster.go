@@ -92,7 +92,7 @@ func checkOwners(machines []*remote.Machine, owners []owner) error {
 	// No node starts before all are installed, so this is not an interrupted installation.
 	if i := slices.Index(owners, nobody); i >= 0 && slices.ContainsFunc(machines, hasStore) {
 		h := machines[i].Host
-		return bus.E(bus.Conflict, "this cluster is installed already, but %s is an empty machine", h.Name).
+		return bus.E(bus.Conflict, "this cluster is already installed, but node %s has no unibus installation", h.Name).
 			WithHint("for a lost node: unibusctl cluster replace %s %s; for an added one: unibusctl cluster apply", h.Name, h.SSH)
 	}
 	return nil
@@ -100,10 +100,10 @@ func checkOwners(machines []*remote.Machine, owners []owner) error {
 
 func occupiedError(m *remote.Machine) error {
 	if m.Name == "" {
-		return bus.E(bus.Conflict, "%s has data or keys of another cluster, in %s or %s", m.Host.SSH, m.Host.State, m.Host.EtcDir).
+		return bus.E(bus.Conflict, "host %s has data or keys of another cluster, in %s or %s", m.Host.SSH, m.Host.State, m.Host.EtcDir).
 			WithHint("choose a host without unibus data, or move these directories elsewhere")
 	}
-	return bus.E(bus.Conflict, "%s is node %s of a cluster already, and is not overwritten", m.Host.SSH, m.Name).
+	return bus.E(bus.Conflict, "host %s is node %s of a cluster already, so it will not be overwritten", m.Host.SSH, m.Name).
 		WithHint("choose a host without unibus. To manage the existing cluster, use its cluster directory or recovery file")
 }
 
@@ -156,7 +156,7 @@ func (c *Cluster) Run(ctx context.Context, show func(), question string, steps f
 	plan := func(ctx context.Context) (operation.Plan, error) {
 		err := c.Inspect(ctx)
 		if err == nil && !slices.Equal(c.describeMachines(), inspected) {
-			err = bus.E(bus.Conflict, "the machines have changed since they were checked, so nothing was installed").WithHint("repeat the command")
+			err = bus.E(bus.Conflict, "the hosts have changed since they were checked, so nothing was installed").WithHint("repeat the command")
 		}
 		return operation.Plan{Show: show, Question: question, Act: act}, err
 	}
@@ -202,8 +202,8 @@ func (c *Cluster) Start(ctx context.Context) error {
 			return nil
 		}
 		if stream.Pause(wait, startPollInterval) != nil {
-			return bus.E(bus.Unavailable, "the nodes have not become ready: %w", err).
-				WithHint("check the firewalls, and: unibusctl deploy status --inventory %s", c.Inventory.Path)
+			return bus.E(bus.Unavailable, "the nodes did not become ready: %w", err).
+				WithHint("check the firewalls, then run: unibusctl deploy status --inventory %s", c.Inventory.Path)
 		}
 	}
 }

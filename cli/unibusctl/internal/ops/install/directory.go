@@ -97,19 +97,19 @@ func fillOnce(dir string, fill func(dir string) error) error {
 		return fill(dir)
 	}
 	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
-		return fmt.Errorf("make %s: %w", dir, err)
+		return fmt.Errorf("cannot create directory %s: %w", dir, err)
 	}
 	prefix := UnfinishedPrefix + filepath.Base(dir) + "~"
 	pending, err := os.MkdirTemp(filepath.Dir(dir), prefix)
 	if err != nil {
-		return fmt.Errorf("make %s: %w", dir, err)
+		return fmt.Errorf("cannot create directory %s: %w", dir, err)
 	}
 	defer os.RemoveAll(pending) //nolint:errcheck // nothing uses these keys
 	if err := fill(pending); err != nil {
 		return err
 	}
 	if err := os.Rename(pending, dir); err != nil {
-		return fmt.Errorf("make %s: %w", dir, err)
+		return fmt.Errorf("cannot create directory %s: %w", dir, err)
 	}
 	siblings, _ := os.ReadDir(filepath.Dir(dir))
 	for _, entry := range siblings {

@@ -62,7 +62,7 @@ func FindNodes(ctx context.Context, c *term.Console, by remote.Access, logins []
 			return Network{}, err
 		}
 		if len(blocked) > 0 {
-			c.Infof("The private network of %s is not used: %s.", addresses[0], blocked[0])
+			c.Infof("The private network with address %s can't be used for routes between the nodes: %s.", addresses[0], blocked[0])
 			continue
 		}
 		found.RouteNetwork = "private"
@@ -95,17 +95,17 @@ func FindNode(ctx context.Context, c *term.Console, by remote.Access, inv *inven
 			return n, nil
 		}
 	}
-	return n, bus.E(bus.NotFound, "found no address of %s in the private network of the other nodes", login)
+	return n, bus.E(bus.NotFound, "found no address for host %s in the private network of the other nodes", login)
 }
 
 // inspectNew describes machines that are in no inventory yet, and sets their public addresses.
 func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []inventory.Node) ([]*remote.Machine, error) {
 	for i, n := range list {
 		if !inventory.IsLogin(n.SSH) {
-			return nil, term.Usagef("%s is not [USER@]HOST", term.Quote(n.SSH))
+			return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(n.SSH))
 		}
 		if slices.ContainsFunc(list[:i], func(other inventory.Node) bool { return other.SSH == n.SSH }) {
-			return nil, term.Usagef("%s is named twice: each node needs its own machine", n.SSH)
+			return nil, term.Usagef("host %s is named twice: each node needs its own host", n.SSH)
 		}
 	}
 	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: list}, by.Typed())
@@ -121,7 +121,8 @@ func inspectNew(ctx context.Context, c *term.Console, by remote.Access, list []i
 				"To use another ssh port, set it in ~/.ssh/config")
 		}
 		if inventory.IsLoopback(h.Public) {
-			return nil, bus.E(bus.Invalid, "ssh reaches %s at %s, which other machines cannot use", h.SSH, h.Public).
+			return nil, bus.E(bus.Invalid, "the ssh login %s resolves to address %s, which other machines cannot use to reach that host",
+				h.SSH, h.Public).
 				WithHint("specify the host by an address that the other hosts can reach, or write the inventory (nodes.env) yourself")
 		}
 	}
@@ -158,7 +159,8 @@ func inspect(ctx context.Context, c *term.Console, hosts []*remote.Host) ([]*rem
 		}
 		for _, other := range machines {
 			if other.MachineID == r.machine.MachineID && other.MachineID != "unknown" {
-				return nil, bus.E(bus.Conflict, "%s and %s are the same machine", other.Host.SSH, hosts[i].SSH).
+				return nil, bus.E(bus.Conflict, "hosts %s and %s are the same machine, but each node needs its own host",
+					other.Host.SSH, hosts[i].SSH).
 					WithHint("choose a different host. If this one is a clone, give it an /etc/machine-id of its own")
 			}
 		}

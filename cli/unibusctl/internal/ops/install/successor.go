@@ -26,11 +26,12 @@ func FindSuccessor(
 		old = inventory.Node{Name: lost}
 		next = inv.Nodes[listed]
 	case listed >= 0 && inv.Nodes[listed].Name != lost:
-		return old, next, bus.E(bus.Conflict, "%s is node %s already", given.SSH, inv.Nodes[listed].Name).WithHint("choose a " +
+		return old, next, bus.E(bus.Conflict, "cannot use this host for a new node: %s is node %s already",
+			given.SSH, inv.Nodes[listed].Name).WithHint("choose a " +
 			"host without unibus data")
 	}
 	if !inventory.IsLogin(given.SSH) {
-		return old, next, term.Usagef("%s is not [USER@]HOST", term.Quote(given.SSH))
+		return old, next, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(given.SSH))
 	}
 	next.Name = cmp.Or(given.Name, next.Name)
 	next.SSH = given.SSH
@@ -62,7 +63,8 @@ func FindSuccessor(
 	case listed < 0: // also that of an abandoned replacement, which is out of date
 		err = hosts[0].StoreInUseError()
 	case old.SSH == "" && state.Replaces != lost:
-		err = bus.E(bus.NotFound, "%s has no node %s, and %s is node %s", inv.Path, lost, next.SSH, next.Name).WithHint("unibusctl cluster status")
+		err = bus.E(bus.NotFound, "the inventory %s has no node %s to replace, and host %s is already in use as node %s",
+			inv.Path, lost, next.SSH, next.Name).WithHint("unibusctl cluster status")
 	}
 	return old, next, err
 }

@@ -68,7 +68,7 @@ func ReadAccountRows(path string) (AccountRows, error) {
 		}
 	}
 	if len(rows.Accounts)+len(rows.Shares) == 0 {
-		return rows, bus.E(bus.Invalid, "%s has no ACCOUNT or SHARE row", path)
+		return rows, bus.E(bus.Invalid, "file %s has no ACCOUNT or SHARE row", path)
 	}
 	return rows, nil
 }

@@ -105,7 +105,7 @@ func parseAccountSize(key, value string) (int64, error) {
 	case err != nil, n == 0:
 		return 0, fmt.Errorf("%s must be from 1MB to %dGB, not %q", key, maxAccountNumber, value)
 	case n > maxAccountNumber<<20 && n%(1<<30) != 0: // earlier releases could not read the row
-		return 0, fmt.Errorf("%s must be in whole GB above %dMB, not %q", key, maxAccountNumber, value)
+		return 0, fmt.Errorf("%s: a size above %dMB must be a whole number of GB, not %q", key, maxAccountNumber, value)
 	}
 	return n, nil
 }
@@ -180,7 +180,8 @@ func (p *inventoryParser) finishAccounts() error {
 		return p.errorf(last, "there are %d accounts, but the limit is %d", len(p.inv.Accounts), MaxAccounts)
 	case diskGB > p.inv.AccountsDiskGB:
 		return p.errorf(p.seen[AccountsDiskKey],
-			"the accounts can put %d GB on one node, in addition to STORAGE_GB: set %s=%[1]d or more, or delete it to have it computed",
+			"the accounts can store up to %d GB on one node, in addition to STORAGE_GB: set %s=%[1]d or more, "+
+				"or delete the setting to have it computed",
 			diskGB, AccountsDiskKey)
 	case memoryMB > p.inv.AccountsMemoryMB:
 		return p.errorf(p.seen[AccountsMemoryKey],

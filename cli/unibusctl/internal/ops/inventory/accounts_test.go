@@ -73,7 +73,7 @@ func TestInventoryRefusesWrongAccounts(t *testing.T) {
 		`ACCOUNT_1="shop users=1"`:                           `unknown key "users"`,
 		"ACCOUNT_1=shop\nACCOUNT_2=shop":                     ":2: account shop is already listed on line 1",
 		`ACCOUNT_1=shop ACCOUNTS_DISK_GB=0`:                  "set ACCOUNTS_DISK_GB=1 or more",
-		"ACCOUNT_1='a disk=1025MB'\nACCOUNTS_DISK_GB=1":      ":2: the accounts can put 2 GB on one node",
+		"ACCOUNT_1='a disk=1025MB'\nACCOUNTS_DISK_GB=1":      ":2: the accounts can store up to 2 GB on one node",
 		"ACCOUNT_1='a memory=129MB'\nACCOUNTS_MEMORY_MB=128": "set ACCOUNTS_MEMORY_MB=129 or more",
 		"ACCOUNT_1=a ACCOUNTS_DISK_GB=1 ACCOUNTS_MEMORY_MB=": "placeholder",
 	} {

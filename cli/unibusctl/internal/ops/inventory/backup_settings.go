@@ -170,7 +170,8 @@ func CheckBackupCommand(command string) error {
 // CheckBackupSecretName returns an error unless name is a plain file name. A path could send a key of the operator to the nodes.
 func CheckBackupSecretName(name string) error {
 	if !wordPattern.MatchString(name) {
-		return fmt.Errorf("%q cannot name a file of secrets/offsite: begin with a letter or digit, and use only those, dots, dashes and underscores", name)
+		return fmt.Errorf("%q is not a valid file name for secrets/offsite: start with a letter or digit, and use only letters, digits, "+
+			"dots, dashes and underscores", name)
 	}
 	return nil
 }
@@ -181,7 +182,8 @@ func (b *BackupSettings) setRecipients(list string) error {
 	isForeign := func(word string) bool { return !strings.HasPrefix(word, "age1") }
 	recipients, err := age.ParseRecipients(strings.NewReader(strings.Join(b.Recipients, "\n"))) //nolint:staticcheck // operators may have X25519 keys
 	if err != nil || slices.ContainsFunc(b.Recipients, isForeign) {
-		return errors.New("BACKUP_RECIPIENTS must be public keys of age (age1...), such as the FILE.pub of unibusctl backup key")
+		return errors.New("BACKUP_RECIPIENTS must be public keys in age format (age1...). To create one, run: unibusctl backup key " +
+			"--out FILE")
 	}
 	if _, err := age.Encrypt(io.Discard, recipients...); err != nil {
 		return fmt.Errorf("BACKUP_RECIPIENTS: %w", err)
@@ -233,21 +235,21 @@ func (p *inventoryParser) finishBackup() error {
 	if !b.IsDeclared() {
 		for _, key := range slices.Sorted(maps.Keys(p.backupSetters())) {
 			if line, isSet := p.seen[key]; isSet {
-				return p.errorf(line, "%s needs BACKUP_RECIPIENTS, the public key for which backups are encrypted", key)
+				return p.errorf(line, "%s needs BACKUP_RECIPIENTS, the public key used to encrypt backups", key)
 			}
 		}
 		return nil
 	}
 	for _, name := range b.Nodes {
 		if _, err := p.inv.Node(name); err != nil {
-			return p.errorf(p.seen["BACKUP_NODES"], "BACKUP_NODES names %q, which is not a node in this file", name)
+			return p.errorf(p.seen["BACKUP_NODES"], "BACKUP_NODES lists %q, which is not a node in this file", name)
 		}
 	}
 	switch {
 	case len(b.Secrets) > 0 && !b.LeavesSite():
 		return p.errorf(p.seen[backupSecretsKey], "BACKUP_SECRETS needs BACKUP_COMMAND or BACKUP_PLACE")
 	case b.Place != "" && b.Command != "":
-		return p.errorf(p.seen[backupPlaceKey], "set either BACKUP_PLACE or BACKUP_COMMAND")
+		return p.errorf(p.seen[backupPlaceKey], "set either BACKUP_PLACE or BACKUP_COMMAND, but not both")
 	case b.Place.IsRemote() && !slices.Contains(b.Secrets, place.RcloneConfig):
 		return p.errorf(p.seen[backupPlaceKey], "BACKUP_PLACE is an rclone remote, so it needs BACKUP_SECRETS=%s", place.RcloneConfig)
 	}

@@ -62,7 +62,7 @@ func TestBackupSettings(t *testing.T) {
 		{declared + "BACKUP_KEEP=0", "from 1"},
 		{declared + "BACKUP_NODES=n4", "not a node in this file"},
 		{declared + "BACKUP_SECRETS=a", "needs BACKUP_COMMAND"},
-		{declared + withCommand + "BACKUP_SECRETS=../ops.nk", "cannot name a file"},
+		{declared + withCommand + "BACKUP_SECRETS=../ops.nk", "is not a valid file name"},
 		{declared + `BACKUP_COMMAND="put $UNIBUS_BACKUP_NAME"`, "single quotes"},
 		{declared + "BACKUP_COMMAND='put latest'", "would overwrite"},
 		{declared + "BACKUP_COMMAND='put $UNIBUS_BACKUP_NAME\x1b[2K'", "printable"},

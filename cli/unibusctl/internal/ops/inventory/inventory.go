@@ -125,7 +125,7 @@ func (inv *Inventory) Node(name string) (Node, error) {
 		}
 		names = append(names, n.Name)
 	}
-	return Node{}, bus.E(bus.NotFound, "there is no node %q in %s, only %s", name, inv.Path, strings.Join(names, ", "))
+	return Node{}, bus.E(bus.NotFound, "there is no node %q in %s, which lists only %s", name, inv.Path, strings.Join(names, ", "))
 }
 
 // Addresses returns the names and IP addresses of the node, without duplicates.
@@ -250,11 +250,11 @@ func splitAssignments(text string) ([]assignment, error) {
 			return nil, fmt.Errorf("expected KEY=VALUE, found %q", text)
 		}
 		if strings.ContainsAny(m[2], "\u201c\u201d\u201e\u2018\u2019\u201a") {
-			return nil, fmt.Errorf("%s: a shell takes only \" and ' for quotes, not those of a word processor", m[1])
+			return nil, fmt.Errorf("%s: the value uses typographic quotes, as from a word processor: use plain \" or ' instead", m[1])
 		}
 		text = text[len(m[0]):]
 		if text != "" && text[0] != ' ' && text[0] != '\t' {
-			return nil, fmt.Errorf("the value of %s is followed by %q: quote it", m[1], text)
+			return nil, fmt.Errorf("the value of %s is followed by %q: put the whole value in quotes", m[1], text)
 		}
 		value := unquote(m[2])
 		if m[1] == backupCommandKey && !strings.HasPrefix(m[2], "'") {
@@ -537,7 +537,7 @@ func checkAddress(s string) error {
 		return nil
 	}
 	if ip.IsUnspecified() || ip.IsMulticast() || ip.Zone() != "" {
-		return fmt.Errorf("is not the address of one machine")
+		return fmt.Errorf("is not the address of a single host")
 	}
 	for _, example := range []string{"192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32"} {
 		if netip.MustParsePrefix(example).Contains(ip) {

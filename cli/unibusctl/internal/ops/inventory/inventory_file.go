@@ -77,7 +77,8 @@ func (f *File) write() error {
 		return unreadableInventoryError(err)
 	}
 	if !bytes.Equal(current, f.onDisk) {
-		return bus.E(bus.Conflict, "%s was changed while this command ran, and is left as it is", f.Path).WithHint("repeat the command")
+		return bus.E(bus.Conflict, "the inventory %s was changed while this command was running, so it was not overwritten",
+			f.Path).WithHint("repeat the command")
 	}
 	if err := term.ReplaceSecret(target, f.Bytes()); err != nil { // it keeps owner and mode
 		return err

@@ -68,7 +68,7 @@ func (a *Account) setLeaves(value string) error {
 // CheckLeafShares returns an error if a share would let a leaf node reach more of another account than a client does. nats-server
 // does not check the reply subjects of a leaf node, and passes some of them on to the other account. It is a pure function.
 func CheckLeafShares(leafAccounts []bus.AppAccount, shares []bus.AppShare) error {
-	const refusal = "account %s cannot both allow leaf nodes and have the share %q: a site could then reach the JetStream of account %s"
+	const refusal = "account %s cannot both allow leaf nodes and have the share %q: a leaf node could then reach the JetStream API of account %s"
 	const hint = "an account with leaf nodes can import subjects and services, but can't export any. See unibusctl help leaf-nodes"
 	for _, s := range shares {
 		switch {
@@ -85,7 +85,8 @@ func CheckLeafShares(leafAccounts []bus.AppAccount, shares []bus.AppShare) error
 func (inv *Inventory) CheckLeafOrder(running AccountRows) error {
 	err := cmp.Or(CheckLeafShares(running.LeafAccounts(), inv.Shares), CheckLeafShares(inv.LeafAccounts(), running.Shares))
 	if err != nil {
-		return bus.E(bus.Conflict, "%w", err).WithHint("apply the end of the one first, and then add the other")
+		return bus.E(bus.Conflict, "%w", err).WithHint("use two steps: first remove the existing share or leaves=on setting and apply that " +
+			"change, then add the new one")
 	}
 	return nil
 }

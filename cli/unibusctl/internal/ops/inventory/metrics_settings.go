@@ -16,8 +16,8 @@ func (p *inventoryParser) setMetricsHashes(list string) error {
 	for hash := range strings.SplitSeq(strings.ToLower(list), ",") {
 		hash = strings.TrimSpace(hash)
 		if !metricsHashPattern.MatchString(hash) {
-			return fmt.Errorf("%s takes hashes of 64 hexadecimal digits, separated by commas, and never the secret itself: "+
-				"delete the line, and run unibusctl monitoring config", MetricsHashesKey)
+			return fmt.Errorf("%s takes hashes of 64 hexadecimal digits, separated by commas, not the secret itself: delete the line, "+
+				"and run unibusctl monitoring config", MetricsHashesKey)
 		}
 		p.inv.MetricsHashes = append(p.inv.MetricsHashes, hash)
 	}

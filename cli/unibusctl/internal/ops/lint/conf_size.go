@@ -13,7 +13,7 @@ const (
 	maxIncludeDepth = 16
 )
 
-var errTooLarge = fmt.Errorf("a configuration may have at most %d MiB, with all that it includes", maxConfSize>>20)
+var errTooLarge = fmt.Errorf("a configuration may have at most %d MiB, counting all included files", maxConfSize>>20)
 
 // ReadLimited reads a file, unless it is too large to be a part of a configuration.
 func ReadLimited(path string) ([]byte, error) {

@@ -30,7 +30,7 @@ func (e *UnsetVariableError) Error() string { return e.At + ": the variable on t
 func ParseForeignConf(path string, define func(variable string)) (tree map[string]any, err error) {
 	defer func() {
 		if recover() != nil { // the parser panics on some unbalanced brackets
-			err = bus.E(bus.Invalid, "%s: the parser of nats-server cannot read it or a file that it includes", path).
+			err = bus.E(bus.Invalid, "%s: the nats-server configuration parser cannot read this file, or a file that it includes", path).
 				WithHint("check its brackets and quotes")
 		}
 	}()
@@ -54,10 +54,10 @@ func ParseForeignConf(path string, define func(variable string)) (tree map[strin
 	case wrong.readErr != nil:
 		return nil, bus.E(bus.Invalid, "%w", wrong.readErr).WithHint("%s", bus.ShellLiteral(wrong.fix))
 	case numberErrorPattern.MatchString(wrong.problem): // the parser gives no line for these
-		return nil, bus.E(bus.Invalid, "%s: a value that begins like a number or a date is none, or is too large", wrong.pos.file).
-			WithHint("put it into quotes")
+		return nil, bus.E(bus.Invalid, "%s: a value starts like a number or a date, but is invalid or too large", wrong.pos.file).
+			WithHint("put the value in quotes")
 	case strings.HasPrefix(wrong.problem, "config is invalid"):
-		return nil, bus.E(bus.Invalid, "%s: its last setting has no value, or it is no configuration of nats-server", wrong.pos.file)
+		return nil, bus.E(bus.Invalid, "%s: the last setting has no value, or this is not a nats-server configuration file", wrong.pos.file)
 	}
 	return nil, bus.E(bus.Invalid, "%s: %s", at, quotedInputPattern.ReplaceAllString(wrong.problem, "")).WithHint("%s", bus.ShellLiteral(wrong.fix))
 }

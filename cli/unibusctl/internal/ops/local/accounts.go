@@ -95,7 +95,7 @@ func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bu
 	defer cancel()
 	streams, err := monitor.AppStreams(ctx)
 	if err != nil {
-		return nil, bus.E(bus.Unavailable, "cannot list the application streams on %s: %w", n.Name, err).
+		return nil, bus.E(bus.Unavailable, "cannot list the application streams on node %s: %w", n.Name, err).
 			WithHint("%s", c.withDir("unibusctl local status"))
 	}
 	return streams, nil
@@ -131,7 +131,8 @@ func (c *Cluster) loadAccounts(ctx context.Context) error {
 			return err
 		})
 		if err != nil {
-			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but the server of %s has not loaded it: %w", n.Name, err).
+			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but nats-server on node %s has not loaded "+
+				"the new configuration: %w", n.Name, err).
 				WithHint("%s, which restarts what has changed", c.withDir("unibusctl local up"))}
 		}
 	}
@@ -160,12 +161,12 @@ func reloadFailure(log string) string {
 func checkAccountsMove(current, target *inventory.Inventory) error {
 	for _, a := range current.Accounts {
 		if _, ok := target.Account(a.Name); !ok {
-			return bus.E(bus.Invalid, "%s lacks the account %s", target.Path, a.Name).
+			return bus.E(bus.Invalid, "the inventory %s lacks the account %s, which exists in the local cluster", target.Path, a.Name).
 				WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
 		}
 	}
 	if !slices.Equal(current.LeafAccounts(), target.LeafAccounts()) {
-		return bus.E(bus.Invalid, "%s and the local cluster differ in which accounts allow leaf nodes", target.Path).
+		return bus.E(bus.Invalid, "the inventory %s and the local cluster differ in which accounts allow leaf nodes", target.Path).
 			WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
 	}
 	return checkSharesMove(current, target)
@@ -188,6 +189,7 @@ func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
 	if len(single) == 0 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "a stream with one replica would not move with its node: %s", nodes.NameStreams(single)).
+	return bus.E(bus.Conflict, "cannot move the nodes, because a stream with one replica would not move with its node: %s",
+		nodes.NameStreams(single)).
 		WithHint(appstream.ScaleUpAdvice)
 }

@@ -63,7 +63,7 @@ func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 	if !term.Exists(c.adminSeedFile()) {
 		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, c.Rand)
 		if err != nil {
-			return bus.UserKey{}, fmt.Errorf("make a key: %w", err)
+			return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 		}
 		defer pair.Wipe()
 		seed, _ := pair.Seed() // a new pair has one

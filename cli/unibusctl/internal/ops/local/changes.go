@@ -78,7 +78,7 @@ func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, 
 	if err := c.checkDeclarations(ctx, inv); err != nil {
 		return err
 	}
-	plan := []string{"The files have other changes that were never applied. Together:"}
+	plan := []string{"The cluster's files contain other changes that were never applied. All of these will be applied together:"}
 	for _, change := range changes {
 		plan = append(plan, "- "+change.Text)
 	}

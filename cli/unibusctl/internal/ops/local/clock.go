@@ -16,7 +16,8 @@ func (c *Cluster) checkClock(node string) error {
 	if len(reason) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "the server of %s stays stopped. %s", node, strings.TrimSpace(string(reason))).
+	return bus.E(bus.Unavailable, "nats-server was not started on node %s, because the node's clock check failed. %s",
+		node, strings.TrimSpace(string(reason))).
 		WithHint("correct the clock, and the server starts automatically")
 }
 

@@ -82,7 +82,8 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *declare.Draft) error {
 	for _, name := range slices.DeleteFunc(d.Before.AccountNames(), d.Has) {
 		for _, n := range c.localNodes() {
 			if !c.isRunning(n.Name, natsServer) { // only a running server knows its memory streams
-				return bus.E(bus.Unavailable, "account %s cannot be removed while %s is stopped: it may have streams there", name, n.Name).
+				return bus.E(bus.Unavailable, "account %s cannot be removed while %s is stopped, because the account may have streams on that node",
+					name, n.Name).
 					WithHint("%s", c.withDir("unibusctl local up"))
 			}
 		}
@@ -181,6 +182,6 @@ func (c *Cluster) warnOfSpace(before *inventory.Inventory) {
 	earlierGB, _ := inventory.AccountsSpace(before.Accounts)
 	diskGB, _ := inventory.AccountsSpace(c.inventory.Accounts)
 	if freeGB, isKnown := freeDiskGB(c.Dir); isKnown && diskGB > max(earlierGB, freeGB) {
-		c.Infof("WARNING: the accounts may store %d GiB, and the disk of %s has %d GiB free", diskGB, c.ShortDir(), freeGB)
+		c.Infof("WARNING: the accounts may store %d GiB, but the disk that holds %s has only %d GiB free", diskGB, c.ShortDir(), freeGB)
 	}
 }

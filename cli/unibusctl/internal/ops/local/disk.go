@@ -64,8 +64,8 @@ func (c *Cluster) checkDisk(node string) error {
 		return err
 	}
 	reason, _, _ := strings.Cut(details, "\n")
-	return bus.E(bus.Unavailable, "the server of %s stays stopped. %s", node, reason).
-		WithHint("to see the details, and to accept the change if it is meant: unibusctl cluster accept-disk %s --local %s", node, c.Dir)
+	return bus.E(bus.Unavailable, "nats-server was not started on node %s, because the node's data disk check failed. %s", node, reason).
+		WithHint("to see the details, and to accept the change if it was intended: unibusctl cluster accept-disk %s --local %s", node, c.Dir)
 }
 
 func (c *Cluster) describeDisk(node string) (string, error) {
@@ -75,7 +75,7 @@ func (c *Cluster) describeDisk(node string) (string, error) {
 	}
 	details, err := exec.Command(cmd.path, cmd.args...).Output()
 	if err != nil {
-		return "", fmt.Errorf("cannot check the disk of %s: %w", node, err)
+		return "", fmt.Errorf("cannot check the disk of node %s: %w", node, err)
 	}
 	return string(details), nil
 }
@@ -91,7 +91,7 @@ func (c *Cluster) guardStore(node string) {
 		_, err = c.launchRecorded(node, storeGuard, cmd, "")
 	}
 	if err != nil {
-		c.Infof("WARNING: cannot guard the store of %s: %v", node, err)
+		c.Infof("WARNING: cannot start the process that monitors the JetStream store of node %s: %v", node, err)
 	}
 }
 

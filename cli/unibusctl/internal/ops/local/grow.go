@@ -113,7 +113,8 @@ func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
 		return nil, err
 	}
 	if term.IsSameFile(g.home, c.Dir) {
-		return nil, term.Usagef("the inventory of the three machines must be outside of %s, which is no longer needed afterwards", c.Dir)
+		return nil, term.Usagef("the inventory for the three hosts must be outside of %s, because that directory is no longer used after the move",
+			c.Dir)
 	}
 	if g.target, err = inventory.Read(o.Inventory); err != nil {
 		return nil, err
@@ -122,7 +123,7 @@ func (c *Cluster) planGrowth(o GrowOptions) (g *growth, err error) {
 		return nil, err
 	}
 	if o.Dead != "" && !slices.ContainsFunc(g.target.Nodes, func(n inventory.Node) bool { return n.Name == o.Dead }) {
-		return nil, term.Usagef("--dead needs the name of a node, and %s has no %s", o.Inventory, term.Quote(o.Dead))
+		return nil, term.Usagef("--dead needs the name of a node, but the inventory %s has no node %s", o.Inventory, term.Quote(o.Dead))
 	}
 	if g.hosts, err = remote.Hosts(g.target, remote.Access{SSHConfig: o.SSHConfig}); err != nil {
 		return nil, err
@@ -143,12 +144,13 @@ func checkTarget(current, target *inventory.Inventory) error {
 	}
 	switch {
 	case !slices.Equal(names(target), names(current)):
-		return bus.E(bus.Invalid, "%s has the nodes %s, but nodes cannot be renamed: they must be %s", target.Path,
+		return bus.E(bus.Invalid, "the inventory %s has the nodes %s, but nodes cannot be renamed: they must be %s", target.Path,
 			strings.Join(names(target), ", "), strings.Join(names(current), ", "))
 	case target.Cluster != current.Cluster:
-		return bus.E(bus.Invalid, "%s needs UNIBUS_CLUSTER=%s: a node with a different cluster name cannot join", target.Path, current.Cluster)
+		return bus.E(bus.Invalid, "the inventory %s needs UNIBUS_CLUSTER=%s: a node with a different cluster name cannot join",
+			target.Path, current.Cluster)
 	case target.StorageGB < current.StorageGB:
-		return bus.E(bus.Invalid, "%s needs STORAGE_GB=%d or more, or the data may not fit", target.Path, current.StorageGB)
+		return bus.E(bus.Invalid, "the inventory %s needs STORAGE_GB=%d or more, or the data may not fit", target.Path, current.StorageGB)
 	}
 	for _, n := range target.Nodes {
 		if inventory.IsLoopback(n.Public) || inventory.IsLoopback(target.RouteHost(n)) {
@@ -177,7 +179,8 @@ func (g *growth) checkMachines(ctx context.Context) error {
 			return err
 		}
 		if id := strings.TrimSpace(string(ownID)); id != "" && probe.MachineID == id && i < len(g.hosts)-1 {
-			return bus.E(bus.Invalid, "%s:%d: %s is this machine, and only n1 can stay here", g.target.Path, h.Line, h.SSH).
+			return bus.E(bus.Invalid, "%s:%d: host %s is the machine you are on, where only n1 can stay. The other nodes must move to other hosts",
+				g.target.Path, h.Line, h.SSH).
 				WithHint("swap the hosts of n1 and %s in the inventory", h.Name)
 		}
 		output, err := h.Run(ctx, "stored")
@@ -186,7 +189,7 @@ func (g *growth) checkMachines(ctx context.Context) error {
 		}
 		store := output.Get("store")
 		if store != "" && !g.hasMoved(h) {
-			return bus.E(bus.Conflict, "%s already has data of a node in %s, which would mix with those of this cluster", h.SSH, store).
+			return bus.E(bus.Conflict, "host %s already has data of a node in %s, which would get mixed up with this cluster's data", h.SSH, store).
 				WithHint("choose another machine, or remove unibus from it: unibusctl help uninstall")
 		}
 		earlier, _ := g.inventory.Node(h.Name)
@@ -211,7 +214,8 @@ func checkOneEmpty(empty []string) error {
 	if len(empty) < 2 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s would start without data at the same time, which can lose all data", strings.Join(empty, " and ")).
+	return bus.E(bus.Conflict, "nodes %s would start without data at the same time, which can lose all data in the cluster",
+		strings.Join(empty, " and ")).
 		WithHint("restore the previous rows in the inventory, start those hosts, and then change one row per run")
 }
 
@@ -220,12 +224,12 @@ func checkOneEmpty(empty []string) error {
 func checkStopped(earlier inventory.Node, connectErr error, isDeclaredDead bool) error {
 	switch {
 	case connectErr == nil:
-		return bus.E(bus.Conflict, "%s was already moved to %s, and is still running there", earlier.Name, earlier.SSH).
+		return bus.E(bus.Conflict, "node %s was already moved to %s, and is still running there", earlier.Name, earlier.SSH).
 			WithHint("ssh %s systemctl disable --now unibus.target", earlier.SSH)
 	case remote.IsRefused(connectErr), isDeclaredDead:
 		return nil
 	}
-	return bus.E(bus.Conflict, "%s was already moved to %s, and may still be running there: %w", earlier.Name, earlier.SSH, connectErr).
+	return bus.E(bus.Conflict, "node %s was already moved to %s, and may still be running there: %w", earlier.Name, earlier.SSH, connectErr).
 		WithHint("make sure that it never starts there again, then repeat the command with --dead %s", earlier.Name)
 }
 
@@ -248,15 +252,15 @@ func (g *growth) warnAboutLeftovers() {
 	}
 	for _, name := range g.inventory.APIAuthorities {
 		if !slices.Contains(g.target.APIAuthorities, name) {
-			g.Infof("WARNING: API_AUTHORITIES in %s lacks %s, so requests through that load balancer will be refused", g.target.Path, name)
+			g.Infof("WARNING: API_AUTHORITIES in %s doesn't include %s, so requests through that load balancer will be rejected", g.target.Path, name)
 		}
 	}
 	first, _ := g.inventory.Node("n1")
 	next, _ := g.target.Node("n1")
 	keepsAddress := slices.Contains(next.Addresses(), first.Public) && next.Ports.API == first.Ports.API
 	if isLocal(first) && !keepsAddress {
-		g.Infof("WARNING: no node will remain at %s. You will have to update the address in webhooks, "+
-			"and in any profile that isn't used during the move.",
+		g.Infof("WARNING: no node will remain at %s. Update this address in your webhook senders. Users who are offline during the "+
+			"move will also need to update their profiles.",
 			first.APIURL())
 	}
 }
@@ -298,7 +302,8 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 }
 
 func (g *growth) withResumeHint(err error, h *remote.Host) error {
-	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Internal), "the move stopped at %s; the other two nodes still serve: %w",
+	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Internal), "the move stopped at %s; "+
+		"the other two nodes still serve clients: %w",
 		h.Name, err).
 		WithHint("check that the machines reach each other's ports, read journalctl -u 'unibus-*' on %s, and repeat the command", h.SSH)}
 }
@@ -395,7 +400,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 			return err
 		}
 		if isLocal(old) && tryConnect(ctx, net.JoinHostPort(loopback, strconv.Itoa(old.Ports.Monitor))) == nil {
-			return errors.Join(bus.E(bus.Conflict, "a server is still listening on port %d of %s, but isn't listed in %s",
+			return errors.Join(bus.E(bus.Conflict, "port %d of node %s is still in use by an unknown process (one not recorded in %s)",
 				old.Ports.Monitor, node, c.path(stateFile)), c.writeRows(before))
 		}
 		if err := c.reloadRoutes(); err != nil {

@@ -96,7 +96,7 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 // own node has stopped. It holds the lock only while it looks at the processes.
 func (c *Cluster) waitHealthy(ctx context.Context) error {
 	timeout := cmp.Or(c.Timeout, healthyTimeout)
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("not healthy after %s", timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the cluster is still not healthy after %s", timeout))
 	defer cancel()
 	began := c.Now()
 	reported := ""

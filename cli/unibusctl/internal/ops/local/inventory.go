@@ -76,7 +76,8 @@ func (c *Cluster) localNode(name string) (inventory.Node, error) {
 			return n, nil
 		}
 	}
-	return inventory.Node{}, bus.E(bus.NotFound, "%s has no node %s", c.Dir, term.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
+	return inventory.Node{}, bus.E(bus.NotFound, "the local cluster in %s has no node %s",
+		c.Dir, term.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
 }
 
 // IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.
@@ -107,7 +108,7 @@ func (c *Cluster) loadInventory() error {
 		return err
 	}
 	if len(inv.Nodes) != stream.Replicas {
-		return bus.E(bus.Invalid, "%s lists %d nodes, but a local cluster must have %d", inv.Path, len(inv.Nodes), stream.Replicas)
+		return bus.E(bus.Invalid, "the inventory %s lists %d nodes, but a local cluster must have %d", inv.Path, len(inv.Nodes), stream.Replicas)
 	}
 	c.inventory = inv
 	return nil
@@ -125,7 +126,7 @@ func (c *Cluster) checkDirUnused() error {
 }
 
 func (c *Cluster) foreignFileError(name string) error {
-	return bus.E(bus.Conflict, "%s does not belong to a local cluster, and is left alone", c.path(name)).
+	return bus.E(bus.Conflict, "cannot use this directory: %s does not belong to a local cluster, so it is left alone", c.path(name)).
 		WithHint("choose an empty directory with --dir")
 }
 

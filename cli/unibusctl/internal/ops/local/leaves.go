@@ -39,7 +39,7 @@ func (c *Cluster) checkNewLeafListener(ctx context.Context, inv *inventory.Inven
 	for _, n := range c.localNodes() {
 		l, err := net.Listen("tcp", ":"+strconv.Itoa(n.Ports.LeafPort()))
 		if err != nil {
-			return bus.E(bus.Conflict, "%s cannot listen for leaf nodes: %w", n.Name, err).
+			return bus.E(bus.Conflict, "node %s cannot listen for leaf nodes: %w", n.Name, err).
 				WithHint("stop the other program, or add leaf=PORT to the row of %s in %s", n.Name, inv.Path)
 		}
 		_ = l.Close() // nothing was accepted
@@ -86,7 +86,7 @@ func (c *Cluster) confirmLeaves(ctx context.Context, inv *inventory.Inventory) e
 	}
 	for _, a := range inv.Accounts {
 		if !a.AllowsLeaves && slices.Contains(rendered.LeafAccounts(), a.Name) {
-			plan = append(plan, fmt.Sprintf("The leaf nodes of account %s lose their links.", a.Name))
+			plan = append(plan, fmt.Sprintf("The leaf nodes of account %s will be disconnected.", a.Name))
 		}
 	}
 	if len(plan) == 0 {
@@ -120,10 +120,10 @@ func (c *Cluster) planLeafRestarts(ctx context.Context, inv *inventory.Inventory
 	}
 	plan = []string{
 		fmt.Sprintf("The nodes %s their ports for leaf nodes: %s.", verb, strings.Join(ports, ", ")),
-		"They restart one at a time, and their clients reconnect.",
+		"The nodes will restart one at a time, and their clients will reconnect.",
 	}
 	if len(lost) > 0 {
-		plan = append(plan, "WARNING: that empties these memory streams with one replica: "+nodes.NameStreams(lost))
+		plan = append(plan, "WARNING: the restart empties these memory streams with one replica: "+nodes.NameStreams(lost))
 	}
 	return plan, c.findPrograms()
 }
@@ -132,7 +132,8 @@ func (c *Cluster) planLeafRestarts(ctx context.Context, inv *inventory.Inventory
 func (c *Cluster) restartForLeaves(ctx context.Context) error {
 	for _, n := range c.needingLeafRestart(ctx, c.inventory) {
 		if err := c.restartWhenCurrent(ctx, n.Name); err != nil {
-			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but the restarts stopped at %s: %w", n.Name, err).
+			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but the rolling restart stopped at node %s: %w",
+				n.Name, err).
 				WithHint("%s; then repeat the command", c.withDir("unibusctl local status"))}
 		}
 	}

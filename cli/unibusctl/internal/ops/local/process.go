@@ -38,14 +38,14 @@ func (p process) signal(sig syscall.Signal) error {
 	}
 	handle, err := os.FindProcess(p.PID)
 	if err != nil {
-		return fmt.Errorf("open process %d: %w", p.PID, err)
+		return fmt.Errorf("cannot open process %d: %w", p.PID, err)
 	}
 	defer handle.Release() //nolint:errcheck // it only closes a descriptor
 	if !p.isAlive() {
 		return nil
 	}
 	if err := handle.Signal(sig); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("signal process %d: %w", p.PID, err)
+		return fmt.Errorf("cannot signal process %d: %w", p.PID, err)
 	}
 	return nil
 }
@@ -128,7 +128,7 @@ func (c command) start() (*exec.Cmd, error) {
 	_ = rotateLog(c.log) // a full disk must not keep a service down
 	log, err := os.OpenFile(c.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("open a log: %w", err)
+		return nil, fmt.Errorf("cannot open a log file: %w", err)
 	}
 	defer log.Close() //nolint:errcheck // the child has its own copy
 	cmd := exec.Command(c.path, c.args...)
@@ -138,7 +138,7 @@ func (c command) start() (*exec.Cmd, error) {
 	cmd.Dir = filepath.Dir(c.log)
 	detach(cmd)
 	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start %s: %w", c.path, err)
+		return nil, fmt.Errorf("cannot start %s: %w", c.path, err)
 	}
 	return cmd, nil
 }

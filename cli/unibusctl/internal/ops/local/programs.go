@@ -57,12 +57,12 @@ func (c *Cluster) findPrograms() error {
 	}
 	self, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find the programs: %w", err)
+		return fmt.Errorf("cannot find the unibus binaries: %w", err)
 	}
 	found := map[service]string{}
 	for _, s := range services() {
 		if found[s], err = findProgram(programCandidates(filepath.Dir(self), s)); err != nil {
-			return bus.E(bus.NotFound, "%s is missing: it wasn't found in %s, %s or PATH",
+			return bus.E(bus.NotFound, "the binary %s is missing: it wasn't found in %s, %s or PATH",
 				filepath.Base(s.packagePath()), filepath.Dir(self), filepath.Dir(s.packagePath())).
 				WithHint("install the unibus package, or unpack the Linux release archive that contains all binaries")
 		}

@@ -153,7 +153,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 	for _, key := range keys {
 		for _, sig := range signals {
 			if err := c.state.Processes[key].signal(sig); err != nil {
-				return fmt.Errorf("stop %s: %w", key, err)
+				return fmt.Errorf("cannot stop %s: %w", key, err)
 			}
 		}
 	}
@@ -206,7 +206,7 @@ func (c *Cluster) Kill(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
 		keys := slices.DeleteFunc(nodeKeys(node), func(key string) bool { return !c.state.Processes[key].isAlive() })
 		if len(keys) == 0 {
-			return bus.E(bus.Conflict, "no process of %s is running", node).WithHint("%s", c.withDir("unibusctl local status"))
+			return bus.E(bus.Conflict, "node %s has no running processes", node).WithHint("%s", c.withDir("unibusctl local status"))
 		}
 		for _, key := range keys {
 			c.Infof("kill -9 %-14s pid %d", key, c.state.Processes[key].PID)

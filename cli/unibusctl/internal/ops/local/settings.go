@@ -70,7 +70,7 @@ func parseValue(key, text string) (value, doubt string) {
 		return value[1 : n-1], ""
 	}
 	if commentPattern.MatchString(text) && textSettingPattern.MatchString(key) {
-		return value, "# and what follows it are part of the value of " + key + ": put the value into quotes"
+		return value, "# and what follows it are part of the value of " + key + ": put the value in quotes"
 	}
 	value = strings.TrimSpace(commentPattern.ReplaceAllString(text, ""))
 	if secondAssignmentPattern.MatchString(value) {

@@ -53,7 +53,7 @@ UNIBUS_LOG_FORMAT=text
 	must(t, c.warnAboutSettings())
 	want := `:1: UNIBUS_MAX_WEBSOCKET is not a setting of unibus-membership, did you mean UNIBUS_MAX_WEBSOCKETS?
 :2: UNIBUS_USER_TTL is a setting of unibus-authcallout, and not of unibus-membership
-:3: # and what follows it are part of the value of UNIBUS_STATE_DIR: put the value into quotes
+:3: # and what follows it are part of the value of UNIBUS_STATE_DIR: put the value in quotes
 :4: a second setting is part of the value of UNIBUS_LOG_FORMAT: give it a line of its own
 :5: UNIBUS_LOG_FORMAT is set again, so line 4 has no effect
 `

@@ -49,7 +49,7 @@ func (c *Cluster) readServerMetadata(ctx context.Context) (all []map[string]stri
 		}
 		varz, err := monitor.Varz(ctx)
 		if err != nil {
-			return nil, bus.E(bus.Unavailable, "the server of %s does not list its accounts and shares: %w", n.Name, err).
+			return nil, bus.E(bus.Unavailable, "nats-server on node %s did not report its accounts and shares: %w", n.Name, err).
 				WithHint("%s", c.withDir("unibusctl local status"))
 		}
 		all = append(all, varz.Metadata)
@@ -97,7 +97,8 @@ func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) err
 		return rollout.CheckLiveShareLevel(ctx, c.Live, c.opsReach())
 	}
 	return bus.E(bus.Conflict, "shares between accounts need level %d of the storage format, "+
-		"and the stopped cluster is not known to have it", stream.Level10).
+		"and the cluster's level can't be checked while it is stopped",
+		stream.Level10).
 		WithHint("remove the SHARE rows from nodes.env for now and run %s; then unibusctl cluster rollout finish",
 			c.withDir("unibusctl local up"))
 }
@@ -124,11 +125,11 @@ func (c *Cluster) storedLevel() (highest stream.Level) {
 // during the move.
 func checkSharesMove(current, target *inventory.Inventory) error {
 	if lacking := inventory.SharesNotIn(target.Shares, current.Shares); len(lacking) > 0 {
-		return bus.E(bus.Invalid, "%s lacks the share %q", target.Path, lacking[0]).
+		return bus.E(bus.Invalid, "the inventory %s lacks the share %q, which exists in the local cluster", target.Path, lacking[0]).
 			WithHint("copy the lines that begin with SHARE from %s", current.Path)
 	}
 	if added := inventory.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
-		return bus.E(bus.Invalid, "%s has the share %q, which the local cluster lacks", target.Path, added[0]).
+		return bus.E(bus.Invalid, "the inventory %s has the share %q, which doesn't exist in the local cluster", target.Path, added[0]).
 			WithHint("add the share to the local cluster first with unibusctl share add, or leave it out until after the move")
 	}
 	return nil

@@ -46,7 +46,7 @@ func TestSharesMoveToThreeMachines(t *testing.T) {
 	}{
 		{with, with, "<nil>"},
 		{with, without, "lacks the share"},
-		{without, with, "which the local cluster lacks"},
+		{without, with, "which doesn't exist in the local cluster"},
 	} {
 		if err := checkAccountsMove(c.current, c.target); !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%v, want %q", err, c.want)

@@ -122,10 +122,10 @@ func (c *Cluster) lock(ctx context.Context) error {
 		return nil
 	})
 	if busy != nil {
-		return bus.E(bus.Unavailable, "another command is working on %s: wait until it is done", c.Dir)
+		return bus.E(bus.Unavailable, "another command is working on the cluster in %s: wait until it is done", c.Dir)
 	}
 	if err != nil {
-		return fmt.Errorf("lock %s: %w", f.Name(), err)
+		return fmt.Errorf("cannot lock %s: %w", f.Name(), err)
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func (c *Cluster) checkOwner() error {
 	if u, err := user.LookupId(owner[1:]); err == nil {
 		owner = u.Username
 	}
-	return bus.E(bus.Forbidden, "%s belongs to the user %s", c.Dir, owner).WithHint("repeat the command with sudo -u %s", owner)
+	return bus.E(bus.Forbidden, "the cluster directory %s belongs to the user %s", c.Dir, owner).WithHint("repeat the command with sudo -u %s", owner)
 }
 
 func (c *Cluster) noClusterError() error {

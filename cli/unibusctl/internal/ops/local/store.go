@@ -41,7 +41,7 @@ func (c *Cluster) runStoreCommand(node, verb string, args ...string) error {
 func (c *Cluster) checkStore(node string, args ...string) {
 	c.stopWatch(node)
 	if err := c.runStoreCommand(node, "check", args...); err != nil {
-		c.Infof("WARNING: cannot check the store of %s: %v", node, err)
+		c.Infof("WARNING: cannot check the JetStream store of node %s: %v", node, err)
 	}
 }
 
@@ -53,7 +53,7 @@ func (c *Cluster) watchStore(node string) {
 		_, err = c.launchRecorded(node, storeCheck, cmd, "")
 	}
 	if err != nil {
-		c.Infof("WARNING: cannot start the background check of the store of %s: %v", node, err)
+		c.Infof("WARNING: cannot start the background check of the JetStream store on node %s: %v", node, err)
 	}
 }
 

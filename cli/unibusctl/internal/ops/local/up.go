@@ -275,7 +275,7 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 	if err := cmp.Or(c.checkSettings(outdated), c.checkServersCanRestart(ctx, outdated)); err != nil {
 		return err
 	}
-	c.Infof("Restarting %d of the processes, because their program or configuration has changed.", len(outdated))
+	c.Infof("Restarting %d of the processes, because their binary or configuration has changed.", len(outdated))
 	return c.stop(ctx, outdated)
 }
 
@@ -347,6 +347,6 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 }
 
 func (c *Cluster) allMovedError() error {
-	return bus.E(bus.Conflict, "all nodes of %s have moved to machines of their own, and this directory is no longer needed", c.Dir).
+	return bus.E(bus.Conflict, "all nodes of the local cluster in %s have moved to their own hosts, and this directory is no longer needed", c.Dir).
 		WithHint("unibusctl cluster status")
 }

@@ -147,7 +147,7 @@ var (
 // ParseManualURL parses the address of the manual.
 func ParseManualURL(s string) (ManualURL, error) {
 	if !manualURLPattern.MatchString(s) {
-		return "", bus.E(bus.Invalid, "%s is not an address such as https://wiki.example.org/unibus", term.Quote(s))
+		return "", bus.E(bus.Invalid, "%s is not a valid URL: expected an address such as https://wiki.example.org/unibus", term.Quote(s))
 	}
 	return ManualURL(strings.TrimRight(s, "/")), nil
 }

@@ -89,14 +89,15 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 		size += len(data)
 		switch {
 		case err != nil:
-			return nil, bus.E(bus.Invalid, "cannot read a secret of the backup command: %w", err).
+			return nil, bus.E(bus.Invalid, "cannot read a secret file for the backup command: %w", err).
 				WithHint("get the missing file from the operator who added it, or from their recovery file")
 		case files[name] != nil:
-			return nil, bus.E(bus.Invalid, "two secrets of the backup command are named %s", name)
+			return nil, bus.E(bus.Invalid, "two secret files for the backup command have the same name, %s", name)
 		case size > maxOffsiteBytes:
-			return nil, bus.E(bus.Invalid, "with %s, the secrets of the backup command exceed %d KiB", path, maxOffsiteBytes>>10)
+			return nil, bus.E(bus.Invalid, "cannot add file %s: the secret files for uploading backups are limited to %d KiB in total",
+				path, maxOffsiteBytes>>10)
 		case bytes.Contains(data, []byte("AGE-SECRET-KEY-")):
-			return nil, bus.E(bus.Invalid, "%s contains a decryption key, which must not come onto the nodes", path).
+			return nil, bus.E(bus.Invalid, "file %s contains a decryption key, which must not be copied to the nodes", path).
 				WithHint("list only the credential files that the backup command needs to log in to the backup destination")
 		}
 		files[name] = data
@@ -112,7 +113,7 @@ func CheckBackupsApplied(ctx context.Context, h *remote.Host, inv *inventory.Inv
 	}
 	probe, err := h.Probe(ctx, files)
 	if err == nil && len(probe.Changes) > 0 {
-		return bus.E(bus.Conflict, "%s has other settings or secrets for backups than those in %s", h.Name, inv.Path).
+		return bus.E(bus.Conflict, "the backup settings or secrets on node %s differ from those in the inventory %s", h.Name, inv.Path).
 			WithHint("unibusctl cluster apply")
 	}
 	return err

@@ -41,7 +41,7 @@ func TestBackupFiles(t *testing.T) {
 		{"", "0 changes: ."},
 		{"login", `2 changes: {"login":"YWJj"}.`},
 		{"missing", "cannot read a secret"},
-		{"backup.key", "must not come onto the nodes"},
+		{"backup.key", "must not be copied to the nodes"},
 		{"", "2 changes: ."},
 	} {
 		if got := render(step[0]); !strings.Contains(got, step[1]) {

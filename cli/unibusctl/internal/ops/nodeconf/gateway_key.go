@@ -58,7 +58,7 @@ func deriveGatewaySeed(dir string) ([]byte, error) {
 	}
 	raw, err := hkdf.Key(sha256.New, material, nil, "unibus/v1/"+GatewayKey, 32)
 	if err != nil {
-		return nil, fmt.Errorf("derive %s: %w", gatewayKeyFile, err)
+		return nil, fmt.Errorf("cannot derive the key file %s: %w", gatewayKeyFile, err)
 	}
 	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, raw)
 	return append(seed, '\n'), err

@@ -108,7 +108,7 @@ func refuseExisting(dir string, names []string) error {
 		path := filepath.Join(dir, name)
 		switch _, err := os.Lstat(path); {
 		case err == nil:
-			return bus.E(bus.Conflict, "%s exists already; nothing was changed", path).
+			return bus.E(bus.Conflict, "key file %s already exists; nothing was changed", path).
 				WithHint("to use the existing keys: unibusctl config render --secrets %s ...; to replace a key in a running cluster: "+
 					"unibusctl config rotate --help", dir)
 		case !errors.Is(err, fs.ErrNotExist):
@@ -121,14 +121,15 @@ func refuseExisting(dir string, names []string) error {
 // makePrivateDir creates dir if necessary, and returns an error if other users can access it.
 func makePrivateDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make a directory: %w", err)
+		return fmt.Errorf("cannot create a directory: %w", err)
 	}
 	info, err := os.Stat(dir)
 	if err != nil {
-		return fmt.Errorf("make a directory: %w", err)
+		return fmt.Errorf("cannot create a directory: %w", err)
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 {
-		return bus.E(bus.Invalid, "%s is open to others (mode %04o), so keys cannot be stored in it", dir, mode).WithHint("chmod 700 %s", dir)
+		return bus.E(bus.Invalid, "directory %s is open to others (mode %04o), so keys cannot be stored in it",
+			dir, mode).WithHint("chmod 700 %s", dir)
 	}
 	return nil
 }
@@ -136,7 +137,7 @@ func makePrivateDir(dir string) error {
 func makeKey(path string, prefix nkeys.PrefixByte, random io.Reader, force bool) (public string, err error) {
 	pair, err := nkeys.CreatePairWithRand(prefix, random)
 	if err != nil {
-		return "", fmt.Errorf("make a key: %w", err)
+		return "", fmt.Errorf("cannot generate a key: %w", err)
 	}
 	defer pair.Wipe()
 	seed, _ := pair.Seed() // a new pair has both
@@ -215,7 +216,7 @@ func readSecrets(dir string) (*secrets, error) {
 	s.routePassword = strings.TrimSpace(string(raw))
 	if len(s.routePassword) < 32 || strings.Trim(s.routePassword,
 		"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-") != "" {
-		return nil, bus.E(bus.Invalid, "%s must hold at least 32 of the characters a-z A-Z 0-9 _ -", path).
+		return nil, bus.E(bus.Invalid, "the password in %s must have at least 32 characters, using only a-z A-Z 0-9 _ -", path).
 			WithHint("restore it from the backup of %s", dir)
 	}
 	return s, nil

@@ -106,12 +106,12 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 			continue
 		}
 		if _, err := k.Public(seed); k.OnNode && err != nil {
-			return nil, nil, bus.E(bus.NotFound, "the node has no valid %s", k.File()).WithHint("recover the keys from " +
+			return nil, nil, bus.E(bus.NotFound, "cannot recover the keys: the node has no valid %s", k.File()).WithHint("recover the keys from " +
 				"another node with --node")
 		}
 	}
 	if n[routePasswordFile] == nil {
-		return nil, nil, bus.E(bus.NotFound, "the node has no route password").WithHint("recover the password from " +
+		return nil, nil, bus.E(bus.NotFound, "cannot recover the keys: the node has no route password").WithHint("recover the password from " +
 			"another node with --node")
 	}
 	unknown, err := n.Unknown(dir)
@@ -125,8 +125,8 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 		}
 	}
 	if len(wrong) > 0 && !force {
-		return nil, nil, bus.E(bus.Conflict, "the node does not know %s of %s, "+
-			"so your secrets don't match the cluster's; nothing was changed", strings.Join(wrong, ", "), dir).
+		return nil, nil, bus.E(bus.Conflict, "your local secrets don't match the cluster's, so nothing was changed: "+
+			"the node does not know %s (your copy is in %s)", strings.Join(wrong, ", "), dir).
 			WithHint("to replace your local secrets with the ones on the node, add --force")
 	}
 	if err := makePrivateDir(dir); err != nil {

@@ -86,7 +86,7 @@ func (node Node) Files() ([]remote.File, error) {
 	}
 	common, err := bus.ReadText(filepath.Join(filepath.Dir(inv.Path), CommonFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, bus.E(bus.Invalid, "cannot read the settings of all nodes: %w", err)
+		return nil, bus.E(bus.Invalid, "cannot read the nats-server settings shared by all nodes: %w", err)
 	}
 	c.Common = strings.TrimSpace(string(common))
 	if node.Common != nil {
@@ -120,7 +120,7 @@ func (node Node) Files() ([]remote.File, error) {
 func ConfigPath(p string) (string, error) {
 	abs, err := filepath.Abs(p)
 	if err != nil {
-		return "", fmt.Errorf("find %s: %w", p, err)
+		return "", fmt.Errorf("cannot resolve the path %s: %w", p, err)
 	}
 	for _, c := range abs {
 		if c <= ' ' || c == 0x7f || strings.ContainsRune("\"'`\\$;#&|<>(){}*?!", c) {

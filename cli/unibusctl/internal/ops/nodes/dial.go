@@ -202,7 +202,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 	slices.Sort(failures)
 	causes := strings.Join(slices.Compact(failures), "; ")
 	if isRefused { // still unavailable, because a reload also refuses the logins that it interrupts
-		return nil, bus.E(bus.Unavailable, "the servers refuse the key: %s", causes).
+		return nil, bus.E(bus.Unavailable, "cannot log in to NATS, because the servers refuse the key: %s", causes).
 			WithHint("check that the seed file belongs to this cluster: unibusctl env; if another operator has replaced it: " +
 				"unibusctl recovery use FILE")
 	}

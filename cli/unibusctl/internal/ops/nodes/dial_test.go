@@ -15,8 +15,8 @@ import (
 func TestRefusedKeyIsNotReportedAsNoQuorum(t *testing.T) {
 	down := errors.New("connection refused")
 	for want, causes := range map[string]map[string]error{
-		"the servers refuse the key: ": {"n1": down, "n2": nats.ErrAuthorization},
-		"no quorum: ":                  {"n1": down, "n2": down},
+		"cannot log in to NATS, because the servers refuse the key: ": {"n1": down, "n2": nats.ErrAuthorization},
+		"no quorum: ": {"n1": down, "n2": down},
 	} {
 		reach := Reach{CA: "unused.crt", NATS: []string{"n1", "n2"}}
 		_, err := reach.dialFirst(t.Context(), func(url string, _ time.Duration) (*nats.Conn, error) {

@@ -105,6 +105,6 @@ func (op Operation) makePlan(ctx context.Context, confirmed *Plan) (Plan, error)
 
 // OutdatedPlanError refuses a plan that has changed while its question was open.
 func OutdatedPlanError() error {
-	return bus.E(bus.Conflict, "the cluster or the files have changed since that plan, so nothing was applied").
+	return bus.E(bus.Conflict, "the cluster or your files have changed since that plan was shown, so nothing was applied").
 		WithHint("repeat the command")
 }

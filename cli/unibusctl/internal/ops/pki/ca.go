@@ -250,7 +250,7 @@ func (p *KeyPair) write(certPath, keyPath string, force bool) error {
 func (p *KeyPair) writeKey(path string, force bool) error {
 	der, err := x509.MarshalPKCS8PrivateKey(p.Key)
 	if err != nil {
-		return fmt.Errorf("encode %s: %w", path, err)
+		return fmt.Errorf("cannot encode %s: %w", path, err)
 	}
 	return term.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600, force)
 }

@@ -23,7 +23,7 @@ func (d Dir) Init(issuer Issuer, client *KeyPair, force bool) error {
 		for _, path := range []string{d.CAKey(role), d.CACert(role)} {
 			if term.Exists(path) && !force {
 				return bus.E(bus.Conflict,
-					"%s exists already: a new CA would invalidate every certificate of the old one", path).
+					"%s already exists: creating a new CA would invalidate every certificate that the old one signed", path).
 					WithHint("unibusctl pki verify --dir %s, or the same command with --force", d)
 			}
 		}
@@ -68,11 +68,11 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	defer clear(data)
 	key, err := parseKey(data)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s has no readable private key: %w", keyFile, err).
-			WithHint("openssl pkey -in %s -out FILE, if it is encrypted", keyFile)
+		return nil, bus.E(bus.Invalid, "file %s has no readable private key: %w", keyFile, err).
+			WithHint("if the key is encrypted, decrypt it with: openssl pkey -in %s -out FILE", keyFile)
 	}
 	if !samePublicKey(cert.PublicKey, key.Public()) {
-		return nil, bus.E(bus.Invalid, "%s is not the key of %s", keyFile, certFile)
+		return nil, bus.E(bus.Invalid, "the private key in %s does not match the certificate in %s", keyFile, certFile)
 	}
 	return &KeyPair{Cert: cert, Key: key}, nil
 }
@@ -100,7 +100,7 @@ func parseKey(data []byte) (crypto.Signer, error) {
 		if signer, ok := key.(crypto.Signer); ok && err == nil {
 			return signer, nil
 		}
-		return nil, errors.Join(err, errors.New("it cannot sign"))
+		return nil, errors.Join(err, errors.New("this type of key cannot sign certificates"))
 	}
 }
 
@@ -155,7 +155,7 @@ func (d Dir) Issue(issuer Issuer, inventory string, to []inventory.Node, force b
 					check := &checker{dir: d, now: issuer.Now, inventory: inventory, trustedCAs: trustedCerts(cas)}
 					cert := check.checkLeaf(dir, role, n)
 					if f := check.firstCritical(); f != nil {
-						return nil, warnings, bus.E(bus.Conflict, "%s exists and is not replaced: %s %s", dir.Cert(role),
+						return nil, warnings, bus.E(bus.Conflict, "the existing certificate %s failed verification, and was not replaced: %s %s", dir.Cert(role),
 							f.File, f.ProblemText().Current()).WithHint("%s", bus.ShellLiteral(f.Fix))
 					}
 					warnings = append(warnings, check.Findings...)

@@ -21,11 +21,11 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 	for _, ca := range CAs() {
 		data, err := bus.ReadText(d.CACert(ca))
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, bus.E(bus.NotFound, "%s is missing", d.CACert(ca)).
+			return nil, bus.E(bus.NotFound, "the CA certificate %s is missing", d.CACert(ca)).
 				WithHint("for a new cluster: unibusctl cluster init; for an existing one: unibusctl recovery use FILE")
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read a certificate: %w", err)
+			return nil, fmt.Errorf("cannot read a certificate: %w", err)
 		}
 		out = append(out, remote.File{Name: caFile(ca), Mode: 0o644, Data: data})
 	}
@@ -37,7 +37,7 @@ func (d Dir) NodeFiles(inventory, node string) ([]remote.File, error) {
 			key, err = bus.ReadSecret(dir.Key(leaf))
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, bus.E(bus.NotFound, "node %s has no complete certificate %s", node, dir.Cert(leaf)).
+			return nil, bus.E(bus.NotFound, "node %s is missing the certificate %s or its private key", node, dir.Cert(leaf)).
 				WithHint("unibusctl pki issue --dir %s --inventory %s --node %s", d, inventory, node)
 		}
 		if err != nil {
@@ -126,7 +126,7 @@ func copyFile(from, to string, mode fs.FileMode) error {
 		err = os.MkdirAll(filepath.Dir(to), 0o700)
 	}
 	if err != nil {
-		return fmt.Errorf("copy a certificate: %w", err)
+		return fmt.Errorf("cannot copy a certificate: %w", err)
 	}
 	return term.WriteFile(to, data, mode, true)
 }

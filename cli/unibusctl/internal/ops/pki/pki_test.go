@@ -599,7 +599,7 @@ func TestInitReplacesNothing(t *testing.T) {
 			f.requireNoError(os.Mkdir(string(f.dir), 0o700))
 			f.write(filepath.Join(string(f.dir), left), []byte("precious"), 0o600)
 			before := f.snapshot()
-			if err := f.init(false); bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), left+" exists already") {
+			if err := f.init(false); bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), left+" already exists") {
 				t.Error(err)
 			}
 			f.wantUnchanged(before)
@@ -653,7 +653,7 @@ func TestIssueRefuses(t *testing.T) {
 			func(f *fixture) {
 				f.write(f.inventory, []byte(strings.ReplaceAll(inventoryText, "fd00::2", "fd00::3")), 0o644)
 			},
-			"n2/server.crt exists and is not replaced",
+			"n2/server.crt failed verification, and was not replaced",
 		},
 		{
 			"a certificate without its key",
@@ -743,7 +743,7 @@ func TestInitImportsExternalCA(t *testing.T) {
 
 	other := newIssuedFixture(t)
 	for _, c := range []struct{ cert, key, want string }{
-		{certFile, other.dir.CAKey(ClientCA), "is not the key of"},
+		{certFile, other.dir.CAKey(ClientCA), "does not match the certificate in"},
 		{other.dir.CACert(ClusterCA), other.dir.CAKey(ClusterCA), ""}, // the cluster CA must never become the client CA
 		{other.dir.Node("n1").Cert(ServerLeaf), other.dir.Node("n1").Key(ServerLeaf), "cannot sign"},
 	} {

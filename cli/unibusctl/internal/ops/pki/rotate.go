@@ -69,12 +69,14 @@ func PromoteNext(file, doing string) error {
 func CheckStageOrder(done, want, used, missing, unused string) error {
 	switch {
 	case want == StageTrust && done == StageIssue:
-		return bus.E(bus.Conflict, "%s: the issue stage has already run, so the next stage is retire",
-			used).WithHint("the same command with --stage retire")
+		return bus.E(bus.Conflict, "%s: this CA rotation has already completed --stage issue, so continue with --stage retire",
+			used).WithHint("run the same command with --stage retire")
 	case want == StageIssue && done == "":
-		return bus.E(bus.Conflict, "%s: the stage before is trust", missing).WithHint("first run the same command with --stage trust")
+		return bus.E(bus.Conflict, "%s: cannot run --stage issue of the CA rotation yet: the stage before is trust, so run --stage trust first",
+			missing).WithHint("first run the same command with --stage trust")
 	case want == StageRetire && done == StageTrust:
-		return bus.E(bus.Conflict, "%s: the stage before is issue", unused).WithHint("first run the same command with --stage issue")
+		return bus.E(bus.Conflict, "%s: cannot run --stage retire of the CA rotation yet: the stage before is issue, so run --stage issue first",
+			unused).WithHint("first run the same command with --stage issue")
 	}
 	return nil
 }
@@ -96,12 +98,13 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	signs := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return samePublicKey(c.PublicKey, key.Public()) })
 	switch {
 	case signs < 0:
-		return r, bus.E(bus.Invalid, "%s does not belong to %s", d.CAKey(role), d.CACert(role)).WithHint("unibusctl pki verify --dir %s", d)
+		return r, bus.E(bus.Invalid, "the private key %s does not belong to the CA certificate %s",
+			d.CAKey(role), d.CACert(role)).WithHint("unibusctl pki verify --dir %s", d)
 	case len(certs) == 1:
 		r.old = certs[0]
 		return r, nil
 	case len(certs) > 2:
-		return r, bus.E(bus.Invalid, "%s holds %d CAs, but at most two are allowed", d.CACert(role),
+		return r, bus.E(bus.Invalid, "file %s holds %d CAs, but at most two are allowed", d.CACert(role),
 			len(certs)).WithHint("unibusctl pki verify --dir %s", d)
 	}
 	signing := certs[signs]
@@ -123,7 +126,7 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 
 // CheckOrder returns an error if the stage want cannot follow the current one.
 func (r Rotation) CheckOrder(want string) error {
-	return CheckStageOrder(r.stage, want, fmt.Sprintf("the new %s signs already", r.Role),
+	return CheckStageOrder(r.stage, want, fmt.Sprintf("the new %s is already signing certificates", r.Role),
 		fmt.Sprintf("there is no new %s to issue from", r.Role), fmt.Sprintf("the new %s has signed nothing yet", r.Role))
 }
 
@@ -146,7 +149,7 @@ func (r Rotation) TrustAfter(stage string) (bundle []*x509.Certificate, signer *
 func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certificate, states []*State) error {
 	for _, s := range states {
 		if why := s.distrustReason(role, signer); why != "" {
-			e := bus.E(bus.Conflict, "%s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
+			e := bus.E(bus.Conflict, "node %s does not trust %s: %s", s.Node, signer.Subject.CommonName, why)
 			if signer.Equal(bundle[0]) { // signer is the current CA, not the new one of a rotation
 				return e.WithHint("this CA was replaced. Use the directory where pki rotate-ca was last run, or its recovery file. " +
 					"If you ran pki init by mistake, the previous CAs are in the subdirectory replaced/")
@@ -159,7 +162,7 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 			}
 			for what, cert := range map[string]*x509.Certificate{"presents": s.servedCerts[leaf], "has on its disk": s.diskCerts[leaf]} {
 				if cert != nil && !isSignedByAny(cert, bundle) {
-					return bus.E(bus.Conflict, "%s %s a %s certificate of %s, which would not be trusted any more",
+					return bus.E(bus.Conflict, "node %s %s a %s certificate issued by CA %s, which would no longer be trusted after this step",
 						s.Node, what, leaf, cert.Issuer.CommonName).
 						WithHint("unibusctl pki rotate-ca --authority %s --stage issue ... --yes", role.Name())
 				}

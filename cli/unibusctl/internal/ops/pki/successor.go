@@ -27,14 +27,16 @@ func (r Rotation) WithSuccessor(successor *KeyPair, stage string, issuer Issuer,
 	case cert.Equal(r.old) && stage == StageRetire && !r.IsUnderWay(): // the last stage is repeated
 		return r, nil
 	case cert.Equal(r.old):
-		return r, bus.E(bus.Conflict, "%s is the client CA already", name).WithHint("pass the new CA's certificate with --client-ca FILE")
+		return r, bus.E(bus.Conflict, "%s is already the client CA", name).WithHint("pass the new CA's certificate with --client-ca FILE")
 	case stage != StageTrust || r.stage == StageIssue:
-		return r, bus.E(bus.Conflict, "%s is not the CA that was given to --stage trust", name).WithHint("omit --client-ca, " +
+		return r, bus.E(bus.Conflict, "every stage of a CA rotation must use the same new CA, but "+
+			"%s is not the CA that was given to --stage trust", name).WithHint("omit --client-ca, " +
 			"or start with --stage trust")
 	case samePublicKey(cert.PublicKey, cas[ClusterCA].Cert.PublicKey):
-		return r, bus.E(bus.Invalid, "%s has the key of the %s: clients and routes must never share one", name, ClusterCA)
+		return r, bus.E(bus.Invalid, "the new client CA needs its own private key, but "+
+			"certificate %s uses the same key as the %s. Client and route CAs must use different keys", name, ClusterCA)
 	case samePublicKey(cert.PublicKey, r.old.PublicKey) && !hasSameName:
-		return r, bus.E(bus.Invalid, "%s uses the key of the current CA, but has another subject or key identifier", name).
+		return r, bus.E(bus.Invalid, "certificate %s uses the key of the current CA, but has a different subject or key identifier", name).
 			WithHint("renew the CA with the same subject and key identifier, or give it a new key")
 	}
 	for _, n := range known {

@@ -80,11 +80,11 @@ func TestExpiredCASignsNothing(t *testing.T) {
 func TestUnfitSuccessorIsRefused(t *testing.T) {
 	f := newCompanyFixture(t, 20*day)
 	for want, successor := range map[string]*KeyPair{
-		"client CA already":    f.ca(ClientCA),
-		"must never share one": f.companyCA("next", 99*day, f.ca(ClusterCA).Key),
-		"another subject":      f.companyCA("next", 99*day, f.ca(ClientCA).Key),
-		"not permitted":        f.companyCA("next", 99*day, nil, "other.test"),
-		"expired":              f.companyCA("next", -time.Hour, nil),
+		"already the client CA":   f.ca(ClientCA),
+		"must use different keys": f.companyCA("next", 99*day, f.ca(ClusterCA).Key),
+		"a different subject":     f.companyCA("next", 99*day, f.ca(ClientCA).Key),
+		"not permitted":           f.companyCA("next", 99*day, nil, "other.test"),
+		"expired":                 f.companyCA("next", -time.Hour, nil),
 	} {
 		if err := f.rotateTo(successor, StageTrust); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)

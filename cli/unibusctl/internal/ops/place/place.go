@@ -1,9 +1,8 @@
-// Package place represents an off-site backup destination: an rclone remote or a mounted directory. It also provides
-// the shell script that nodes use to upload, list and download backups there.
+// Package place represents an off-site backup destination: an rclone remote or a mounted directory. It also provides the
+// shell script that nodes use to upload, list and download backups there.
 //
-// The script is installed with the backup command's other files, and the scheduled backup command calls it. Uploads and
-// checks therefore work the same way on older releases that only support custom backup commands, and on hosts where
-// unibus isn't installed yet.
+// A script is used so that the same code works on hosts where unibus isn't installed yet, and on older releases, which can
+// only upload backups by running a custom command. It is installed on each node with the other files that uploads need.
 package place
 
 import (

@@ -24,14 +24,14 @@ func DecideAdmin(holder *bus.UserInfo, key bus.UserKey, mayReplace bool) (AdminA
 	case holder == nil:
 		return AdminAdded, nil
 	case holder.Status != bus.Active || holder.Expired:
-		return "", bus.E(bus.Conflict, "the access of %s has ended, or is suspended", holder.Handle).WithHint("choose another --handle")
+		return "", bus.E(bus.Conflict, "user %s no longer has access, or is suspended", holder.Handle).WithHint("choose another --handle")
 	case holder.Role != bus.Admin:
-		return "", bus.E(bus.Conflict, "%s exists, but is not an admin", holder.Handle).
+		return "", bus.E(bus.Conflict, "user %s exists, but is not an admin", holder.Handle).
 			WithHint("choose another --handle, or first: unibusctl --direct user set %s --role admin", holder.Handle)
 	case holder.SignPub == key:
 		return AdminKept, nil
 	case !mayReplace:
-		return "", bus.E(bus.Conflict, "the admin %s has another key than this machine", holder.Handle).
+		return "", bus.E(bus.Conflict, "the admin %s has another key registered, which doesn't match the key on this computer", holder.Handle).
 			WithHint("if you are that admin, pass your key with --identity FILE, or revoke the old key with --replace-key. Otherwise, " +
 				"choose another --handle")
 	}
@@ -58,5 +58,5 @@ func DescribeOtherAdmins(admins []bus.Handle, handle bus.Handle) string {
 	if len(others) == 0 {
 		return ""
 	}
-	return "these admins keep their keys, also if their machines are lost: " + strings.Join(others, ", ")
+	return "these admins keep their keys registered, even if their machines are lost: " + strings.Join(others, ", ")
 }

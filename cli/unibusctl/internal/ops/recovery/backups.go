@@ -161,7 +161,7 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		if b.fetchErr != nil && !hasOtherCopy {
 			return choice, b.fetchErr
 		}
-		c.Console.WarnAlways("passed over: %s", rejection)
+		c.Console.WarnAlways("an unusable backup was passed over: %s", rejection)
 		b.release()
 		if rejection.Similar != "" {
 			withSimilar++
@@ -213,8 +213,8 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 	for _, r := range passedOver {
 		suggestion = cmp.Or(suggestion, r.suggest())
 	}
-	return bus.E(bus.NotFound, "no backup since %s has all of that%s", term.FormatTime(&oldest.CreatedAt), suggestion).
-		WithHint("check the spelling; or add the name of an older or incomplete backup, from %s", c.ListCommand())
+	return bus.E(bus.NotFound, "no backup since %s contains everything that you asked to restore%s", term.FormatTime(&oldest.CreatedAt), suggestion).
+		WithHint("check the spelling, or specify an older or incomplete backup by name. To list the backups: %s", c.ListCommand())
 }
 
 // Open opens a file of this machine, or else the first good copy of the backup with this name.

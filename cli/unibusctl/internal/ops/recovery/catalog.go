@@ -251,7 +251,7 @@ func (d *download) Write(p []byte) (int, error) {
 	wanted := min(int64(len(p)), max(0, d.size-d.received))
 	d.received += int64(len(p))
 	if d.received > d.size+maxSurplusBytes {
-		return 0, errors.New("the file has grown since it was listed")
+		return 0, errors.New("stopped downloading the backup, because the file has grown since it was listed")
 	}
 	d.progress.Update(min(d.received, d.size), d.size)
 	_, err := d.file.Write(p[:wanted])

@@ -110,7 +110,7 @@ func Read(path string, identities []age.Identity) (*File, error) {
 		return nil, own.error
 	}
 	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
-		return nil, bus.E(bus.Invalid, "this passphrase or key does not open %s", path).
+		return nil, bus.E(bus.Invalid, "this passphrase or key does not open the recovery file %s", path).
 			WithHint("enter the passphrase that the file was created with, " +
 				"or pass a key that it was encrypted to with --age-identity FILE")
 	}
@@ -149,7 +149,8 @@ func decodeArmor(path, text string) (io.Reader, error) {
 	}
 	body, _, hasFooter := strings.Cut(body, withoutSpace(armor.Footer))
 	if !hasFooter {
-		return nil, bus.E(bus.Invalid, "%s is damaged: its end is cut off, perhaps because it was stored in a field with a length limit",
+		return nil, bus.E(bus.Invalid, "%s is damaged: its end is cut off. If you copied it from a password manager, check that it "+
+			"wasn't truncated there",
 			path).WithHint("use another copy")
 	}
 	return base64.NewDecoder(base64.StdEncoding, strings.NewReader(body)), nil
@@ -186,7 +187,7 @@ func parseArchive(r io.Reader) (*File, error) {
 		f.CreatedAt = header.ModTime.UTC()
 	}
 	if f.Inventory == nil || len(f.Secrets) == 0 || len(f.CAs) == 0 {
-		return nil, errors.New("the keys or the inventory are missing from it")
+		return nil, errors.New("the recovery file is incomplete: the keys or the inventory are missing from it")
 	}
 	return f, nil
 }
@@ -204,7 +205,7 @@ func (f *File) add(path string, data []byte) error {
 	case dir+"/" == pkiDir && isKeyName(name):
 		f.CAs[name] = data
 	default:
-		return fmt.Errorf("it holds %s, which does not belong in a cluster directory", term.Quote(path))
+		return fmt.Errorf("the recovery file contains %s, which does not belong in a cluster directory", term.Quote(path))
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ func ReadKeys(dir string) (Keys, error) {
 func readFiles(dir string) (Keys, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read the keys: %w", err)
+		return nil, fmt.Errorf("cannot read the keys: %w", err)
 	}
 	keys := Keys{}
 	for _, entry := range entries {
@@ -61,14 +61,14 @@ func readFiles(dir string) (Keys, error) {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("read the keys: %w", err)
+			return nil, fmt.Errorf("cannot read the keys: %w", err)
 		}
 		isRecoveryFile := filepath.Ext(path) == ".age"
 		if !info.Mode().IsRegular() || info.Size() > maxKeyBytes || !isKeyName(entry.Name()) || isRecoveryFile {
 			continue
 		}
 		if keys[entry.Name()], err = os.ReadFile(path); err != nil {
-			return nil, fmt.Errorf("read the keys: %w", err)
+			return nil, fmt.Errorf("cannot read the keys: %w", err)
 		}
 	}
 	return keys, nil

@@ -95,7 +95,7 @@ func PreserveFile(path string, now time.Time) (string, error) {
 	}
 	if err != nil {
 		return "", bus.E(bus.Conflict, "cannot keep a copy of %s, so it was not replaced: %w", path, err).
-			WithHint("copy it to a safe place yourself, and empty it")
+			WithHint("copy the file to a safe place yourself, then empty the original")
 	}
 	return kept, nil
 }

@@ -83,7 +83,7 @@ func (s *Site) Fetch(ctx context.Context, name string, w io.Writer) error {
 // Try has each machine write a small file, read it back, and read that of the machine before it. A machine that is down gets
 // only a warning, because backups matter most then.
 func (s *Site) Try(ctx context.Context, c *term.Console) error {
-	c.Infof("Trying %s from each machine.", s.Place)
+	c.Infof("Testing the backup destination %s from each host.", s.Place)
 	var previous string
 	var err error
 	for _, h := range s.Hosts {
@@ -137,7 +137,7 @@ func (h *Host) runAsBackupUser(ctx context.Context, command string, files map[st
 	defer stop(nil)
 	answer := &answerWriter{to: w, stop: stop, preamble: []byte("\n")}
 	answer.silence = time.AfterFunc(silenceTimeout, func() {
-		stop(bus.E(bus.Conflict, "%s: nothing has arrived for %s", h.Name, term.FormatDuration(silenceTimeout)))
+		stop(bus.E(bus.Conflict, "%s: the transfer stalled, and nothing has arrived for %s", h.Name, term.FormatDuration(silenceTimeout)))
 	})
 	defer answer.silence.Stop()
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
@@ -154,7 +154,7 @@ func (h *Host) runAsBackupUser(ctx context.Context, command string, files map[st
 	case code != 0:
 		said := strings.TrimSpace(stderr.String())
 		lastLine := said[strings.LastIndexByte(said, '\n')+1:]
-		return bus.E(bus.Conflict, "%s: %s", h.Name, cmp.Or(lastLine, "the command has failed; is this machine another node?"))
+		return bus.E(bus.Conflict, "%s: %s", h.Name, cmp.Or(lastLine, "the command failed; check that this host is the expected node"))
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) e
 	}
 	output, err := h.Run(ctx, "backup_units")
 	if err == nil && output.Get("release") == "old" {
-		return bus.E(bus.Conflict, "%s schedules backups, but the release on %s is too old to run them", inv.Path, h.Name).
+		return bus.E(bus.Conflict, "the inventory %s schedules backups, but the release on %s is too old to run them", inv.Path, h.Name).
 			WithHint("upgrade the nodes: unibusctl cluster apply --programs")
 	}
 	return err
@@ -69,7 +69,7 @@ func (h *Host) NewestBackup(ctx context.Context) (StoredBackup, error) {
 	size, sizeErr := strconv.ParseInt(output.Get("size"), 10, 64)
 	head, headErr := base64.StdEncoding.DecodeString(output.Get("head"))
 	if cmp.Or(sizeErr, headErr) != nil {
-		return StoredBackup{}, bus.E(bus.Internal, "%s: cannot decode the backup that the node has sent", h.Name)
+		return StoredBackup{}, bus.E(bus.Internal, "%s: cannot decode the backup received from the node", h.Name)
 	}
 	return StoredBackup{Path: output.Get("path"), Size: size, Head: head}, nil
 }

@@ -100,10 +100,10 @@ func (f File) write(etc, target string) error {
 		mode = 0o700
 	}
 	if err := os.MkdirAll(etc, 0o755); err != nil {
-		return fmt.Errorf("write the configuration: %w", err)
+		return fmt.Errorf("cannot write the configuration: %w", err)
 	}
 	if err := os.MkdirAll(filepath.Dir(target), mode); err != nil {
-		return fmt.Errorf("write the configuration: %w", err)
+		return fmt.Errorf("cannot write the configuration: %w", err)
 	}
 	return term.WriteFile(target, f.Data, f.Mode, true)
 }

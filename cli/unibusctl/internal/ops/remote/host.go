@@ -63,7 +63,8 @@ func Hosts(inv *inventory.Inventory, by Access) ([]*Host, error) {
 				n.Name).WithHint("add it to the node's row in the inventory")
 		}
 		if other := seen[n.SSH]; other != "" {
-			return nil, bus.E(bus.Invalid, "%s:%d: %s and %s are the same machine %s", inv.Path, n.Line, other, n.Name, n.SSH).
+			return nil, bus.E(bus.Invalid, "%s:%d: %s and %s are the same machine %s"+
+				", but each node needs its own host", inv.Path, n.Line, other, n.Name, n.SSH).
 				WithHint("give each node its own machine")
 		}
 		seen[n.SSH] = n.Name
@@ -74,7 +75,7 @@ func Hosts(inv *inventory.Inventory, by Access) ([]*Host, error) {
 // HostAt returns the machine at [USER@]HOST, for a caller that has no inventory yet.
 func HostAt(address string, by Access) (*Host, error) {
 	if !inventory.IsLogin(address) {
-		return nil, term.Usagef("%s is not [USER@]HOST", term.Quote(address))
+		return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(address))
 	}
 	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: by.Typed()}, nil
 }
@@ -101,7 +102,7 @@ func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 		return nil, err
 	}
 	if p.Name == "" {
-		return nil, bus.E(bus.Conflict, "%s was never deployed, but the inventory lists it as %s", h.SSH,
+		return nil, bus.E(bus.Conflict, "unibus was never deployed to host %s, but the inventory lists it as %s", h.SSH,
 			h.Name).WithHint("for a new cluster: unibusctl cluster init; for an added node: unibusctl cluster apply")
 	}
 	return p.Changes, h.CheckDeployable(p)
@@ -120,7 +121,7 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("cannot read the files of %s: %w", h.Name, err)
+			return nil, fmt.Errorf("cannot read the files of node %s: %w", h.Name, err)
 		}
 		out[name] = data
 	}
@@ -220,7 +221,7 @@ func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 		case len(f) == 3 && f[0] == "free":
 			kib, err := strconv.ParseInt(f[1], 10, 64)
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: cannot parse its free disk space: %s", h.Name, term.Quote(l))
+				return nil, bus.E(bus.Internal, "%s: cannot parse the free disk space that the node reported: %s", h.Name, term.Quote(l))
 			}
 			p.FreeBytes[f[2]] = kib << 10
 		case len(f) == 5 && f[0] == "file":
@@ -261,9 +262,11 @@ func diffFiles(files []File, existing map[string]remoteFile) []Change {
 func (h *Host) CheckDeployable(p *Probe) error {
 	switch {
 	case len(p.MissingPrograms) > 0:
-		return bus.E(bus.Invalid, "%s has no %s", h.Name, strings.Join(p.MissingPrograms, ", ")).WithHint("install that with its package manager")
+		return bus.E(bus.Invalid, "a required program is missing: node %s has no %s",
+			h.Name, strings.Join(p.MissingPrograms, ", ")).WithHint("install what is missing with " +
+			"the host's package manager")
 	case p.Name != "" && p.Name != h.Name:
-		return bus.E(bus.Conflict, "%s is node %s already, and %s:%d calls it %s: "+
+		return bus.E(bus.Conflict, "host %s is node %s already, but the inventory at %s:%d calls it %s: "+
 			"using the same data under two node names would split the cluster",
 			h.SSH, p.Name, h.inventoryPath, h.Line, h.Name).
 			WithHint("correct the rows of the inventory")
@@ -291,7 +294,7 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 	}
 	for _, dir := range []string{"/var/lib", "/usr", "/etc"} {
 		if want := need[dir]; want > 0 && p.FreeBytes[dir] < want+minFreeBytes {
-			return bus.E(bus.Conflict, "%s has %d MiB free in %s, but the new files need %d MiB", h.Name, p.FreeBytes[dir]>>20, dir,
+			return bus.E(bus.Conflict, "node %s has %d MiB free in %s, but the new files need %d MiB", h.Name, p.FreeBytes[dir]>>20, dir,
 				(want+minFreeBytes)>>20).
 				WithHint("free some disk space on %s", h.SSH)
 		}
@@ -302,7 +305,7 @@ func (h *Host) checkFreeSpace(p *Probe) error {
 func (h *Host) outputOfLocal(ctx context.Context, verb string, args ...string) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return "", fmt.Errorf("find unibusctl: %w", err)
+		return "", fmt.Errorf("cannot find the binary: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, self, append([]string{"local", "node", "--quiet", "--dir", h.transport.Local, verb, h.Name}, args...)...)
 	output, err := cmd.CombinedOutput()

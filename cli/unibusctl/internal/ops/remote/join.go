@@ -29,7 +29,7 @@ func (o ScriptOutput) JoinState() JoinState {
 
 // StoreInUseError refuses a machine as a new node, because its store is not empty.
 func (h *Host) StoreInUseError() error {
-	return bus.E(bus.Conflict, "%s has the data of a node in %s, which this command does not delete", h.SSH, h.State).
+	return bus.E(bus.Conflict, "host %s already has the data of a node in %s, which this command does not delete", h.SSH, h.State).
 		WithHint("choose a host without unibus data. To repair that node instead: unibusctl cluster status")
 }
 
@@ -71,7 +71,8 @@ func (h *Host) Download(ctx context.Context, listed []ListedFile) (files []File,
 	for _, want := range listed {
 		f := File{Name: want.Path, Data: []byte(rest[:min(want.Size, len(rest))])}
 		if f.checksum() != want.SHA256 {
-			return nil, bus.E(bus.Unavailable, "%s has sent a copy of %s that does not match its checksum", h.Name, want.Path).WithHint("repeat the command")
+			return nil, bus.E(bus.Unavailable, "node %s sent a copy of %s that does not match its checksum",
+				h.Name, want.Path).WithHint("repeat the command")
 		}
 		rest = rest[len(f.Data):]
 		files = append(files, f)

@@ -107,8 +107,8 @@ func (h *Host) takeLock(ctx context.Context, c *term.Console, holder string) (st
 			firstRenewal = renewal
 			c.Infof("%s is locked: %s. Waiting to see whether that command is still running", h.Name, output.Get("holder"))
 		case renewal != firstRenewal, c.Now().After(deadline):
-			return "", bus.E(bus.Unavailable, "another run is changing the nodes: %s", output.Get("holder")).
-				WithHint("repeat the command when the other run has finished")
+			return "", bus.E(bus.Unavailable, "only one command can deploy at a time, and another run is changing the nodes: %s", output.Get("holder")).
+				WithHint("repeat the command when the other one has finished")
 		}
 		if err := stream.Pause(ctx, lockPollInterval); err != nil {
 			return "", err

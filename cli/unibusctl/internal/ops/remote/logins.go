@@ -94,14 +94,14 @@ func SearchLogins(ctx context.Context, named []string) {
 // SetLogin saves a login as the operator's own, unless it fails or leads to another node.
 func (h *Host) SetLogin(ctx context.Context, login string) error {
 	if !inventory.IsLogin(login) {
-		return term.Usagef("%s is not [USER@]HOST", term.Quote(login))
+		return term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(login))
 	}
 	probe, err := h.At(login).Probe(ctx, nil)
 	if err != nil {
 		return err
 	}
 	if probe.Name != "" && probe.Name != h.Name {
-		return bus.E(bus.Conflict, "%s is node %s, and not %s", login, probe.Name, h.Name)
+		return bus.E(bus.Conflict, "the host at %s is node %s, not node %s", login, probe.Name, h.Name)
 	}
 	UseLogin(ctx, h.Node, login)
 	return SaveLogins(ctx)
@@ -140,7 +140,7 @@ func (o *ownLogins) write() error {
 func (o *ownLogins) read() (map[string]string, error) {
 	logins := map[string]string{}
 	if o.dir == "" {
-		return logins, errors.New("neither HOME nor XDG_CONFIG_HOME is set")
+		return logins, errors.New("cannot find your configuration directory: neither HOME nor XDG_CONFIG_HOME is set")
 	}
 	text, err := bus.ReadText(filepath.Join(o.dir, loginsFile))
 	if errors.Is(err, fs.ErrNotExist) {

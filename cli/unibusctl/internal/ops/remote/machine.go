@@ -147,7 +147,7 @@ func (h *Host) ReadClockOffset(ctx context.Context, now func() time.Time) (time.
 	}
 	unixSeconds, err := strconv.ParseInt(output.Get("time"), 10, 64)
 	if err != nil {
-		return 0, bus.E(bus.Internal, "%s: cannot parse its time: %w", h.Name, err)
+		return 0, bus.E(bus.Internal, "%s: cannot parse the time that the host reported: %w", h.Name, err)
 	}
 	return clockOffset(unixSeconds, began, now()), nil
 }

@@ -60,14 +60,14 @@ func (h *Host) sshOptions() []string {
 // Run refuses a function that changes the node: that is for LockedHost.Change.
 func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if !IsReadOnly(words[0]) {
-		return nil, bus.E(bus.Internal, "%s would change %s without the lock", words[0], h.Name)
+		return nil, bus.E(bus.Internal, "internal error: action %s would change node %s without the lock that prevents concurrent deployments", words[0], h.Name)
 	}
 	return h.call(ctx, words...)
 }
 
 func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if h.IsLocal() {
-		return nil, bus.E(bus.Invalid, "%s is a directory on this machine: it has no systemd units", h.Name)
+		return nil, bus.E(bus.Invalid, "node %s has no systemd units, because it is deployed to a local directory rather than a host", h.Name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
 	defer cancel()
@@ -82,7 +82,8 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 		err = nil
 	}
 	if stdout.overflowed {
-		return nil, bus.E(bus.Unavailable, "%s sends more than %d MiB, which no healthy node does", h.Name,
+		return nil, bus.E(bus.Unavailable, "the output of an ssh command is too large: node "+
+			"%s sends more than %d MiB, which no healthy node does", h.Name,
 			maxStdoutBytes>>20).WithHint("investigate the host %s: it may be compromised", h.SSH)
 	}
 	preamble, text, begun := strings.Cut("\n"+stdout.String(), beginMark)
@@ -168,7 +169,7 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 			WithHint("%s", h.loginHint(bus.Command("ssh %s true", login)))
 	}
 	return bus.E(bus.Unavailable, "%s: %s failed: %s", h.Name, program,
-		detail).WithHint("correct that on %s, and repeat the command to continue", h.Name)
+		detail).WithHint("fix the problem on %s, and repeat the command to continue", h.Name)
 }
 
 func (h *Host) loginHint(first string) bus.ShellLiteral {
@@ -201,7 +202,7 @@ func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte
 		if f := strings.Fields(l); len(f) >= 2 && f[0] == "content" {
 			data, err := base64.StdEncoding.DecodeString(strings.Join(f[2:], ""))
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: cannot decode the copy of %s that the node has sent", h.Name, f[1])
+				return nil, bus.E(bus.Internal, "%s: cannot decode the copy of %s received from the node", h.Name, f[1])
 			}
 			out[called[f[1]]] = data
 		}

@@ -47,6 +47,6 @@ func AcceptDisk(ctx context.Context, c *term.Console, node string, o Options) er
 	if len(details) == 0 {
 		return c.PrintResult(acceptDiskResult{Node: node, Details: []string{}}, "%s has its disk: nothing was changed", node)
 	}
-	c.Infof("Next, when %s serves again: unibusctl cluster check --deep", node)
+	c.Infof("Next, once node %s is serving again: unibusctl cluster check --deep", node)
 	return c.PrintResult(acceptDiskResult{node, details, true}, "%s goes on with the files that it finds now", node)
 }

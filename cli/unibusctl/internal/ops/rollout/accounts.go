@@ -27,7 +27,7 @@ func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) erro
 	for _, node := range names {
 		switch accounts, answered := servers[node]; {
 		case !answered:
-			return bus.E(bus.Unavailable, "the server of %s does not report its configuration", node).
+			return bus.E(bus.Unavailable, "nats-server on node %s does not report its configuration", node).
 				WithHint("unibusctl cluster status")
 		case accounts == nil:
 			return bus.E(bus.Conflict, "every node needs the configuration of this release first: the server of %s runs an older one", node).
@@ -90,7 +90,7 @@ func checkRemovable(node string, kept []bus.AppAccount, running bus.AppAccountLi
 			return err
 		}
 		if len(running.Missing) > 0 {
-			return bus.E(bus.Unavailable, "account %s cannot be removed while %s does not answer: it may have streams there",
+			return bus.E(bus.Unavailable, "account %s cannot be removed while %s does not answer, because the account may have streams on that node",
 				a.Name, strings.Join(running.Missing, " and ")).WithHint("unibusctl cluster status")
 		}
 	}
@@ -128,7 +128,7 @@ func lateAccounts(node string, before, after bus.AppAccountList) (names []string
 
 func warnOfLateAccounts(c *term.Console, node string, before, after bus.AppAccountList) {
 	for _, name := range lateAccounts(node, before, after) {
-		c.Infof("WARNING: account %s was in use before %s had it. Restart %[2]s: until then, "+
+		c.Infof("WARNING: account %s was in use before %s had it in its configuration. Restart node %[2]s. Until you do, "+
 			"clients of that node may not reach the account's existing subscribers and streams", name, node)
 	}
 }
@@ -187,7 +187,7 @@ func (g *healthGate) findLastCopies(ctx context.Context, h *remote.Host) ([]bus.
 		return nil, err
 	}
 	if len(list.Missing) > 0 || len(faults) < len(g.inventory.Nodes) {
-		return nil, bus.E(bus.Unavailable, "some servers didn't report their application streams, so the store of %s was not changed",
+		return nil, bus.E(bus.Unavailable, "some servers didn't report their application streams, so the JetStream store of node %s was not changed",
 			h.Name).
 			WithHint("repeat the command when the cluster is less busy")
 	}
@@ -225,16 +225,19 @@ func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warning
 			warnings = append(warnings, fmt.Sprintf("%s has the only copy of %s: those messages will be lost", node, nodes.NameStreams(only)))
 		}
 		if len(replicated) > 0 {
-			warnings = append(warnings, fmt.Sprintf("no other replica of %s works: what only %s has of it will be lost", nodes.NameStreams(replicated), node))
+			warnings = append(warnings, fmt.Sprintf("no other replica of %s works, so any messages stored only on node %s will be lost",
+				nodes.NameStreams(replicated), node))
 		}
 	case len(replicated) > 0:
-		return nil, bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, so a refill of %s could destroy the best one",
+		return nil, bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, "+
+			"so erasing node %s and refilling it from them could destroy the best remaining copy",
 			nodes.NameStreams(replicated), node).
 			WithHint("unibusctl account show %s; to delete this node's replica anyway, add --discard-last-copies",
 				replicated[0].Account)
 	case len(only) > 0:
-		return nil, bus.E(bus.Conflict, "%s has the only copy of %s, which a refill would destroy", node, nodes.NameStreams(only)).
-			WithHint(appstream.ScaleUpAdvice + ". Or give those messages up with --discard-last-copies")
+		return nil, bus.E(bus.Conflict, "node %s has the only copy of %s, which a refill would destroy by erasing the node's data",
+			node, nodes.NameStreams(only)).
+			WithHint(appstream.ScaleUpAdvice + ". To accept the loss of those messages, add --discard-last-copies")
 	}
 	return warnings, nil
 }

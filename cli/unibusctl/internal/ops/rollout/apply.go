@@ -134,7 +134,7 @@ func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
 		return err
 	}
 	if hasTwoRounds {
-		a.Infof("Every node has the new accounts. Their shares follow.")
+		a.Infof("Every node has the new accounts. Their shares follow in a second pass.")
 		if err := a.loadLateShares(ctx, lock); err != nil {
 			return err
 		}
@@ -225,7 +225,8 @@ func stoppedAt(node string, err error) error {
 	if known := (*bus.Error)(nil); errors.As(err, &known) && known.Hint != "" {
 		first = known.Hint
 	}
-	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, and is not on all nodes: %w", node, err).
+	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, "+
+		"and has not been applied to all nodes: %w", node, err).
 		WithHint("%s; then, to continue: unibusctl cluster apply", bus.ShellLiteral(first))}
 }
 
@@ -333,8 +334,8 @@ func (a *Application) reportAccounts(ctx context.Context) {
 	for _, account := range after.Accounts {
 		isNew := !slices.Contains(accountNames(a.facts.accounts), account.Name)
 		if isNew && account.Usage.Connections > 0 { // see lateAccounts
-			a.Infof("WARNING: applications connected to account %s while the nodes were loading it. Until they reconnect, "+
-				"their subscriptions may miss messages published on %s", account.Name, strings.Join(a.nodeNames()[1:], " and "))
+			a.Infof("WARNING: account %s accepted connections before every node had loaded it. Until those applications reconnect, "+
+				"their subscriptions may miss messages published through these nodes: %s", account.Name, strings.Join(a.nodeNames()[1:], " and "))
 		}
 	}
 }

@@ -129,7 +129,7 @@ func (p Plan) CheckDone() error {
 	case behind == "":
 		return nil
 	case len(lacking) > 0:
-		return bus.E(bus.Unavailable, "not done: the other nodes were updated, but %s lacks: %s",
+		return bus.E(bus.Unavailable, "the change is not done yet: the other nodes were updated, but node %s lacks: %s",
 			behind, strings.Join(applied.Texts(lacking), "; ")).
 			WithHint(hint, p.Behind()[0], p.Behind()[0])
 	case len(p.Changes) == 0:
@@ -269,16 +269,17 @@ func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 	isRestarted := func(unit string) bool { return slices.Contains(step.Restart, unit) }
 	switch {
 	case n.Trial.Invalid != "":
-		return bus.E(bus.Invalid, "the nats-server of %s refuses the configuration: %s", name, n.Trial.Invalid).
+		return bus.E(bus.Invalid, "nats-server on node %s rejects the configuration: %s", name, n.Trial.Invalid).
 			WithHint("correct nats.conf, or local.conf on %s", name)
 	case n.Trial.RenamesCluster:
-		return bus.E(bus.Conflict, "the name of the cluster cannot change: the other nodes would refuse %s", name).
+		return bus.E(bus.Conflict, "the name of the cluster cannot change: the other nodes would reject routes from node %s", name).
 			WithHint("restore the previous value of UNIBUS_CLUSTER in %s", f.inventory.Path)
 	case n.HasOlderPrograms:
-		return bus.E(bus.Conflict, "%s has an earlier release, which may not work with the configuration of this one", name).
+		return bus.E(bus.Conflict, "node %s has an earlier release, which may not work with the configuration that this release generates", name).
 			WithHint("to upgrade: unibusctl cluster apply --programs")
 	case slices.ContainsFunc(f.unaskedPrograms(n), isRestarted):
-		return bus.E(bus.Conflict, "%s must restart, and would then run other programs: those on its disk were replaced outside cluster apply", name).
+		return bus.E(bus.Conflict, "node %s must restart, but would then run different binaries, "+
+			"because those on its disk were replaced outside cluster apply", name).
 			WithHint("to install the binaries of this release: unibusctl cluster apply --programs")
 	}
 	return checkRemovable(name, f.inventory.AccountNames(), f.accounts)
@@ -296,7 +297,7 @@ func (f clusterFacts) checkMembers() error {
 		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n inventory.Node) bool { return isMember(name, n.Name) })
 		isReplaced := f.join != nil && f.join.lost != "" && isMember(name, f.join.lost)
 		if !hasRow && !isReplaced {
-			return bus.E(bus.Conflict, "%s is a node of the cluster, but has no row in %s", name, f.inventory.Path).
+			return bus.E(bus.Conflict, "%s is a node of the cluster, but has no row in the inventory %s", name, f.inventory.Path).
 				WithHint("put the row back. If the node is lost, then: unibusctl cluster replace %s HOST", name)
 		}
 	}
@@ -317,13 +318,14 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 		return nil
 	}
 	refuse := func(what string) error {
-		return bus.E(bus.Unavailable, "%s is down, and this needs all nodes: %s", strings.Join(down, " and "), what).
+		return bus.E(bus.Unavailable, "cannot apply the change, because node "+
+			"%s is down, and this needs all nodes: %s", strings.Join(down, " and "), what).
 			WithHint("postpone that change until %s is back. You can still change limits and remove shares. If it is lost: "+
 				"unibusctl cluster replace %s HOST",
 				down[0], down[0])
 	}
 	if 2*len(p.Behind()) >= len(p.Steps) {
-		return bus.E(bus.Unavailable, "too few nodes answer: %s cannot be reached", strings.Join(p.Behind(), " and ")).
+		return bus.E(bus.Unavailable, "too few nodes answer to apply changes: %s cannot be reached", strings.Join(p.Behind(), " and ")).
 			WithHint("unibusctl status. If the nodes are running, check that you can log in to them over ssh")
 	}
 	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 {

@@ -119,15 +119,15 @@ func addAccountWithShare(f *clusterFacts) {
 
 func TestPlanRefuses(t *testing.T) {
 	for want, f := range map[string]*clusterFacts{
-		"needs all nodes: restart":      matchingCluster().change("nats.conf", applied.Raises, deploy.ConfigMark).switchOff(2),
-		"needs all nodes: account chat": matchingCluster().change("account chat", applied.Adds).switchOff(2),
-		"needs all nodes: key ops":      matchingCluster().change("key ops", applied.Alters).switchOff(0),
-		"too few nodes":                 matchingCluster().switchOff(0).switchOff(1),
-		"would then run other programs": matchingCluster().change("setting X", applied.Alters, "unibus-membership").with(replaceProgram),
-		"n4 is a node of the cluster":   matchingCluster().with(func(f *clusterFacts) { f.members = append(f.members, "n4") }),
-		"n3 refuses the configuration":  matchingCluster().with(func(f *clusterFacts) { f.nodes[2].Trial.Invalid = "a typo" }),
-		"n2 has an earlier release":     matchingCluster().with(func(f *clusterFacts) { f.nodes[1].HasOlderPrograms = true }),
-		"need level 10":                 matchingCluster().with(addAccountWithShare).with(func(f *clusterFacts) { f.level = stream.Level9 }),
+		"needs all nodes: restart":          matchingCluster().change("nats.conf", applied.Raises, deploy.ConfigMark).switchOff(2),
+		"needs all nodes: account chat":     matchingCluster().change("account chat", applied.Adds).switchOff(2),
+		"needs all nodes: key ops":          matchingCluster().change("key ops", applied.Alters).switchOff(0),
+		"too few nodes":                     matchingCluster().switchOff(0).switchOff(1),
+		"would then run different binaries": matchingCluster().change("setting X", applied.Alters, "unibus-membership").with(replaceProgram),
+		"n4 is a node of the cluster":       matchingCluster().with(func(f *clusterFacts) { f.members = append(f.members, "n4") }),
+		"n3 rejects the configuration":      matchingCluster().with(func(f *clusterFacts) { f.nodes[2].Trial.Invalid = "a typo" }),
+		"n2 has an earlier release":         matchingCluster().with(func(f *clusterFacts) { f.nodes[1].HasOlderPrograms = true }),
+		"need level 10":                     matchingCluster().with(addAccountWithShare).with(func(f *clusterFacts) { f.level = stream.Level9 }),
 		"while it has streams": matchingCluster().with(func(f *clusterFacts) {
 			f.inventory.Accounts = nil
 			f.accounts.Accounts[0].Streams = []bus.AppStream{{Account: "shop", Name: "CACHE", Memory: true}}

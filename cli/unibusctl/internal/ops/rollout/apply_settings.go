@@ -130,7 +130,8 @@ func (a *Application) waitUntilSpared(ctx context.Context, load *serverLoad) err
 	}
 	for _, n := range a.facts.nodes {
 		if why := a.waitUntilReady(ctx, n.Host); why != "" {
-			return bus.E(bus.Unavailable, "an edit of nats.conf needs all nodes; %s: %s", n.Host.Name, why).WithHint("unibusctl status")
+			return bus.E(bus.Unavailable, "an edit of nats.conf needs all nodes to be healthy, but node %s is not: %s",
+				n.Host.Name, why).WithHint("unibusctl status")
 		}
 	}
 	return a.checkMayStop(ctx, load.host.Name)

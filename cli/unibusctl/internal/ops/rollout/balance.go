@@ -126,7 +126,7 @@ func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStre
 		for _, node := range servers.Nodes {
 			jsz, hasAnswered := byNode[node]
 			if !hasAnswered {
-				return nil, bus.E(bus.Unavailable, "%s does not answer, and stream leaders can only be moved while all nodes are running",
+				return nil, bus.E(bus.Unavailable, "node %s does not answer, and stream leaders can only be moved while all nodes are running",
 					node).WithHint("unibusctl cluster status")
 			}
 			streams = append(streams, jsz.ledBy(node, account)...)
@@ -177,7 +177,7 @@ func (m *leaderMover) moveAll(ctx context.Context, c *term.Console, moves []*led
 			continue
 		}
 		if ctx.Err() == nil {
-			c.Infof("WARNING: the leader of %s in %s did not move to %s: %v", bus.ShellQuote(s.name), s.account, s.target, err)
+			c.Infof("WARNING: the leader of stream %s in account %s did not move to node %s: %v", bus.ShellQuote(s.name), s.account, s.target, err)
 		}
 		s.target = s.leader
 		failed++

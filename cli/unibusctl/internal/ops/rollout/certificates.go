@@ -209,7 +209,7 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	case stage == pki.StageTrust:
 		d.Infof("Every node trusts both the old and the new CA. Next: --stage issue")
 	case stage == pki.StageIssue:
-		d.Infof("Every node uses certificates of the new CA. Next: --stage retire")
+		d.Infof("Every node uses certificates signed by the new CA. Next: --stage retire")
 	default:
 		d.Infof("No node trusts the old CA any more.")
 	}
@@ -400,7 +400,7 @@ func (d *certDeployer) updateNodes(ctx context.Context, lock remote.Lock) ([]nod
 		result, err := d.updateNode(ctx, lock, h, id)
 		out = append(out, result)
 		if err != nil {
-			return out, bus.E(bus.CodeOf(err), "%s: %w; no node after it was touched", h.Name,
+			return out, bus.E(bus.CodeOf(err), "%s: %w; the remaining nodes were not changed", h.Name,
 				err).WithHint("repair %s, then repeat the command", h.Name)
 		}
 	}

@@ -40,11 +40,11 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 	}
 	running := serverNames(answering)
 	if slices.Contains(running, node) {
-		return operation.Plan{}, bus.E(bus.Conflict, "%s is running: the other servers are connected to it",
+		return operation.Plan{}, bus.E(bus.Conflict, "cannot remove the node while %s is running: the other servers are connected to it",
 			node).WithHint("stop unibus-nats on %s first, if you want to remove it", node)
 	}
 	if len(running) < 2 {
-		return operation.Plan{}, bus.E(bus.Unavailable, "only %s answers, and removing a node needs a quorum of two",
+		return operation.Plan{}, bus.E(bus.Unavailable, "too few nodes are running: only %s answers, and removing a node needs a quorum of two",
 			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
 	}
 	accounts, _ := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}.Run(ctx) // only for a warning
@@ -55,15 +55,16 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 					"unibusctl cluster status lists these streams", node)
 			}
 		},
-		Question: fmt.Sprintf("forget %s permanently? It may come back only with an empty store", node),
-		Terms:    running,
-		Changes:  []string{"forget " + node},
+		Question: fmt.Sprintf("forget %s permanently? The node will be removed from the cluster, and can only rejoin with an empty JetStream store",
+			node),
+		Terms:   running,
+		Changes: []string{"forget " + node},
 		Act: func(ctx context.Context, _ remote.Lock) error {
 			if err := removePeer(ctx, reach, node, cmp.Or(c.Timeout, forgetTimeout)); err != nil {
 				return err
 			}
 			if !c.JSON {
-				defer c.Infof("the loss of one more node would stop the bus: start a new node with an empty store directory soon")
+				defer c.Infof("the loss of one more node would stop the cluster: start a new node with an empty store directory soon")
 			}
 			return c.PrintResult(map[string]any{"forgotten": node, "left": running}, "forgot %s: left are %s", node, strings.Join(running, ", "))
 		},

@@ -58,7 +58,7 @@ func (g *healthGate) checkNodes(ctx context.Context, except string) (gateCheck, 
 		case n.Ready && n.Node != name:
 			return gateCheck{why: fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node))}, nil
 		case n.DamagedReplicas > 0 && name != except && !g.isRepair: // waiting does not help: an operator must repair it
-			return gateCheck{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s of %s, which must be repaired first",
+			return gateCheck{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s on node %s, which must be repaired first",
 				term.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
 		case n.Ready:
 		case n.Hint != "": // its certificate is rejected, which waiting does not fix
@@ -208,7 +208,7 @@ func (g *healthGate) timeoutError(last gateCheck, isAdvancing bool) error {
 	switch {
 	case last.why == "":
 		return bus.E(bus.Unavailable, "%s: the time limit ran out before the readiness checks finished",
-			outcome).WithHint("a longer --timeout")
+			outcome).WithHint("run the command again with a longer --timeout")
 	case isAdvancing:
 		return bus.E(bus.Unavailable, "%s: %s", outcome, last.why).WithHint("run the command without --timeout, " +
 			"so that it waits for as long as copying makes progress")

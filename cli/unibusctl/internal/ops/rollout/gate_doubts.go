@@ -78,7 +78,8 @@ func judgeDoubts(health []nodes.Health, except string, isStrict bool) (why, warn
 func (g *healthGate) requireOthersWhole(ctx context.Context, node string) error {
 	health, err := g.endpoints.Health(ctx)
 	if why, _ := judgeDoubts(health, node, !g.DiscardsLastCopies); why != "" {
-		return bus.E(bus.Unavailable, "%s cannot be refilled yet: %s", node, why).WithHint("unibusctl cluster wait")
+		return bus.E(bus.Unavailable, "it isn't safe to copy data from the other nodes, so "+
+			"node %s cannot be refilled yet: %s", node, why).WithHint("unibusctl cluster wait")
 	}
 	return err
 }

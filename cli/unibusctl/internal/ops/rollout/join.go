@@ -201,7 +201,7 @@ func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	if j.lost == "" || !j.renames() { // a node that keeps its name keeps its place
 		return nil
 	}
-	a.Infof("%s: remove it from the cluster", j.lost)
+	a.Infof("%s: removing the node from the cluster", j.lost)
 	return forgetNode(ctx, a.endpoints, j.lost)
 }
 
@@ -222,7 +222,7 @@ func (a *Application) finishJoin(ctx context.Context, lock remote.Lock) error {
 		return nil
 	}
 	if len(a.inventory.MetricsHashes) > 0 {
-		a.Infof("If %s has a new address or name, tell Prometheus: unibusctl monitoring config", j.host.Name)
+		a.Infof("If node %s has a new address or name, update the Prometheus configuration: unibusctl monitoring config", j.host.Name)
 	}
 	return lock.On(j.host).EndJoin(ctx)
 }

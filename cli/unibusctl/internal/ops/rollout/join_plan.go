@@ -60,7 +60,8 @@ func findJoining(all []nodeFacts) (*nodeFacts, error) {
 		switch {
 		case n.Host.Name == name:
 		case n.Joins:
-			return nil, bus.E(bus.Conflict, "%s and %s would start without data at the same time, which can lose all data", name, n.Host.Name).
+			return nil, bus.E(bus.Conflict, "nodes %s and %s would start without data at the same time, which can lose all data in the cluster",
+				name, n.Host.Name).
 				WithHint("add one node to the inventory at a time. If two nodes are lost: unibusctl help when-something-is-wrong")
 		case n.whyDown != "":
 			return nil, unhealthyError(name, n.Host.Name+": "+n.whyDown)
@@ -70,7 +71,7 @@ func findJoining(all []nodeFacts) (*nodeFacts, error) {
 }
 
 func unhealthyError(joining, why string) error {
-	return bus.E(bus.Unavailable, "%s cannot join while another node is unhealthy: %s", joining, why).WithHint("unibusctl cluster status")
+	return bus.E(bus.Unavailable, "node %s cannot join while another node is unhealthy: %s", joining, why).WithHint("unibusctl cluster status")
 }
 
 // checkJoin returns an error unless the machine may start as a node.
@@ -92,11 +93,12 @@ func (f clusterFacts) checkJoin() error {
 	case f.members == nil:
 		return bus.E(bus.Unavailable, "the servers didn't report which nodes belong to the cluster").WithHint("unibusctl cluster status")
 	case !isConfirmed && f.hasMember(name):
-		return bus.E(bus.Conflict, "%s is an empty machine", name).WithHint("unibusctl cluster replace %s %s", name, j.host.SSH)
+		return bus.E(bus.Conflict, "node %s belongs to the cluster, but its host has no unibus data",
+			name).WithHint("unibusctl cluster replace %s %s", name, j.host.SSH)
 	case j.renames() && !j.hasStarted() && f.hasMember(name):
-		return bus.E(bus.Conflict, "the cluster has a node %s already", name).WithHint("choose another --name")
+		return bus.E(bus.Conflict, "the cluster already has a node named %s", name).WithHint("choose another --name")
 	case j.renames() && j.lost == "" && f.hasMember(old):
-		return bus.E(bus.Conflict, "the replacement of %s was interrupted", old).WithHint("unibusctl cluster replace %s %s", old, j.host.SSH)
+		return bus.E(bus.Conflict, "the replacement of node %s was interrupted", old).WithHint("unibusctl cluster replace %s %s", old, j.host.SSH)
 	case len(j.lostCopies) > 0 && !j.mayLose:
 		return bus.E(bus.Conflict, "%s", j.describeLosses()).
 			WithHint("if the old host's disk can be saved, start that host instead. To accept the loss of this data, " +
@@ -104,7 +106,7 @@ func (f clusterFacts) checkJoin() error {
 	}
 	for _, c := range f.changes {
 		if kind := c.Item.Kind(); kind == applied.Key || kind == applied.CA {
-			return bus.E(bus.Conflict, "%s cannot join the cluster in the same run as this change: %s",
+			return bus.E(bus.Conflict, "node %s cannot join the cluster in the same run as this change: %s",
 				name, c.Text).WithHint("use the keys that are " +
 				"currently installed on the nodes")
 		}
@@ -113,7 +115,7 @@ func (f clusterFacts) checkJoin() error {
 }
 
 func stillAnswersError(node, signOfLife string) error {
-	return bus.E(bus.Conflict, "%s still answers: %s", node, signOfLife).
+	return bus.E(bus.Conflict, "cannot replace the node while %s still answers: %s", node, signOfLife).
 		WithHint("to move the node to another address, add --move. To discard it, first power it off or run on its host: " +
 			"systemctl disable --now unibus.target unibus-nats")
 }
@@ -122,7 +124,7 @@ func stillAnswersError(node, signOfLife string) error {
 const howToSave = appstream.ScaleUpAdvice
 
 func leftBehindError(node string, streams []string) error {
-	return bus.E(bus.Conflict, "%s has the only copy of %s, which would not move with it", node, strings.Join(streams, ", ")).
+	return bus.E(bus.Conflict, "node %s has the only copy of %s, which would not move with it to the new host", node, strings.Join(streams, ", ")).
 		WithHint(howToSave + ". To accept the loss of those messages, add --discard-last-copies")
 }
 

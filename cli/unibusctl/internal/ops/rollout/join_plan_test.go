@@ -36,10 +36,10 @@ func TestWhoMayJoin(t *testing.T) {
 		"a move that may lose":   {"n1 n2 n3", joinFacts{lost: "n3", leaving: hostNamed("n3"), lostCopies: solo, mayLose: true}, allowed},
 		"a living node":          {"n1 n2 n4", joinFacts{lost: "n3", signOfLife: "it runs"}, "n3 still answers"},
 		"a machine with data":    {"n1 n2 n3", joinFacts{lost: "n3", JoinState: remote.JoinState{HasStore: true}}, "has the data of a node"},
-		"apply refills a node":   {"n1 n2 n3", joinFacts{}, "n3 is an empty machine"},
+		"apply refills a node":   {"n1 n2 n3", joinFacts{}, "n3 belongs to the cluster, but its host has no unibus data"},
 		"apply renames a node":   {"n1 n2 n4", joinFacts{}, "has no row"},
 		"apply forgets a node":   {"n1 n2 n4", joinFacts{JoinState: remote.JoinState{Replaces: "n3"}}, "was interrupted"},
-		"the name of a member":   {"n1 n2 n3", joinFacts{lost: "n9"}, "has a node n3 already"},
+		"the name of a member":   {"n1 n2 n3", joinFacts{lost: "n9"}, "already has a node named n3"},
 		"a second row is absent": {"n1 n4", joinFacts{lost: "n3"}, "n2 is a node of the cluster"},
 	} {
 		for _, third := range []string{"n3", "Server name unknown at this time (peerID: " + sys.PeerID("n3") + ")"} {

@@ -24,7 +24,8 @@ func CheckLeafLevel(level stream.Level) error {
 	if level >= stream.Level11 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "leaf nodes need level %d, and the cluster is not known to have that storage format version", stream.Level11).
+	return bus.E(bus.Conflict, "leaf nodes need level %d of the storage format, and this command could not confirm that the cluster has reached it",
+		stream.Level11).
 		WithHint("remove leaves=on for now, and finish the upgrade first: unibusctl cluster rollout finish")
 }
 
@@ -61,7 +62,7 @@ func (f clusterFacts) checkLeaves() error {
 			return err
 		}
 		if port := n.Host.Ports.LeafPort(); f.opensLeafPort(n) && slices.Contains(n.listening, port) {
-			return bus.E(bus.Conflict, "another program listens on port %d of %s, which leaf nodes need", port, n.Host.Name).
+			return bus.E(bus.Conflict, "another program listens on port %d of %s, which is needed for leaf node connections", port, n.Host.Name).
 				WithHint("stop that program, or set another LEAF_PORT in %s", f.inventory.Path)
 		}
 	}
@@ -111,7 +112,7 @@ func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links l
 	if len(links.Accounts) == 0 {
 		return nil
 	}
-	const failure = "leaf nodes may still have their previous access through %s: %w"
+	const failure = "leaf nodes connected to node %s may still have their previous access: %w"
 	nc, err := reach.DialOps(ctx)
 	if err != nil {
 		return bus.E(bus.Unavailable, failure, links.Node, err)
@@ -122,7 +123,8 @@ func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links l
 		return bus.E(bus.Unavailable, failure, links.Node, err).WithHint("unibusctl conn list")
 	}
 	if closed > 0 {
-		c.Infof("%s: closed %s of leaf nodes, to which a reload does not apply", links.Node, term.Pluralize(closed, "link"))
+		c.Infof("%s: closed %s from leaf nodes, because a reload does not update existing leaf node connections",
+			links.Node, term.Pluralize(closed, "link"))
 	}
 	return nil
 }

@@ -84,11 +84,11 @@ func findLeftovers(all []bus.AppAccountLeftovers, name bus.AppAccount) (bus.AppA
 // PrintLeftovers prints a line on stderr for each kind of leftover, with the command that ends the first one.
 func PrintLeftovers(c *term.Console, left bus.AppAccountLeftovers) {
 	if len(left.Grants) > 0 {
-		c.Infof("- grants and their tokens that stay valid: %s. To end one: %s", nameFirst(left.Grants),
+		c.Infof("- grants and their tokens that stay valid: %s. To revoke one: %s", nameFirst(left.Grants),
 			bus.Command("unibusctl account revoke %s %s", left.Account, left.Grants[0]))
 	}
 	if len(left.Tokens) > 0 {
-		c.Infof("- login tokens: %s. Each ends with its user's grant", nameFirst(left.Tokens))
+		c.Infof("- login tokens: %s. Each stops working when its user's grant expires or is revoked", nameFirst(left.Tokens))
 	}
 	if len(left.Workloads) > 0 {
 		c.Infof("- workload logins: %s. Each is valid for as long as its machine user's grant", nameFirst(left.Workloads))
@@ -98,13 +98,14 @@ func PrintLeftovers(c *term.Console, left bus.AppAccountLeftovers) {
 			bus.Command("unibusctl user set %s --no-default-account", left.Defaults[0]))
 	}
 	if len(left.Invites) > 0 {
-		c.Infof("- reusable invites: %s. To end one: %s", nameFirst(left.Invites), bus.Command("unibusctl invite withdraw %s", left.Invites[0]))
+		c.Infof("- reusable invites: %s. To withdraw one: %s", nameFirst(left.Invites), bus.Command("unibusctl invite withdraw %s", left.Invites[0]))
 	}
 	if len(left.Groups) > 0 {
 		c.Infof("- groups of single sign-on: %s. Remove the account from these groups in the access file", nameFirst(left.Groups))
 	}
 	if len(left.EndedGrants) > 0 {
-		c.Infof("- ended grants: %s. A new grant without rights of its own gets their rights, and a revoked user gets no access through a group",
+		c.Infof("- ended grants: %s. A new grant that specifies no permissions inherits those of the user's old grant, "+
+			"and a revoked user gets no access through a group",
 			nameFirst(left.EndedGrants))
 	}
 	if len(left.EndedInvites) > 0 {

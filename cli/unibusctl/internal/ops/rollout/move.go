@@ -60,7 +60,8 @@ func (g *healthGate) findCopiesLeftBehind(ctx context.Context, h *remote.Host) (
 	others := g.without(h.Name)
 	for _, name := range others.nodeNames() {
 		if _, hasAnswered := faults[name]; !hasAnswered || slices.Contains(list.Missing, name) {
-			return nil, bus.E(bus.Unavailable, "%s does not report its streams, so %s was not stopped", name, h.Name).WithHint("unibusctl status")
+			return nil, bus.E(bus.Unavailable, "node %s did not report its streams, so node %s was not stopped",
+				name, h.Name).WithHint("unibusctl status")
 		}
 	}
 	names := fullNames(lastCopies(h.Name, stored, list, faults))
@@ -97,6 +98,6 @@ func (a *Application) stopLeaving(ctx context.Context, lock remote.Lock, j *join
 	if unplanned := slices.DeleteFunc(last, func(name string) bool { return slices.Contains(j.lostCopies, name) }); len(unplanned) > 0 {
 		return leftBehindError(j.lost, unplanned)
 	}
-	a.Infof("%s: stop on %s", j.lost, j.leaving.SSHHost())
+	a.Infof("%s: stopping the node on host %s", j.lost, j.leaving.SSHHost())
 	return lock.On(j.leaving).Retire(ctx)
 }

@@ -75,8 +75,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	if !result.Done {
 		if health, err := r.endpoints.Health(ctx); err == nil &&
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
-			c.Infof("%s still reports damaged data. unibusctl cluster status lists the affected streams, "+
-				"and the command to repair each one", node)
+			c.Infof("Node %s still reports damaged data. To see the affected streams and how to repair each one, run unibusctl cluster status", node)
 		}
 		return false, c.PrintResult(result, "%s has the same data as the others: nothing was changed%s", node, result.caveat())
 	}
@@ -121,7 +120,7 @@ func (r *nodeRepair) printDamage(result refillResult) {
 		r.Infof("%s: %s", d.Stream, d.Found)
 	}
 	for _, name := range result.Missing {
-		r.Infof("%s: %s has no replica that can be read", name, result.Node)
+		r.Infof("%s: node %s has no readable replica of this stream", name, result.Node)
 	}
 }
 
@@ -142,7 +141,7 @@ func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillR
 	if err := lock.On(r.host).WipeStore(ctx); err != nil {
 		return err
 	}
-	r.Infof("%s is empty now; it starts, and copies the data of the other nodes", node)
+	r.Infof("The store of node %s is empty now. The node is starting, and will copy the data from the other nodes", node)
 	if err := r.waitUntilHealthy(ctx, ""); err != nil {
 		return err
 	}
@@ -150,7 +149,8 @@ func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillR
 	r.DiscardsLastCopies = true // the wiped node has no last copies, and a program that scales a stream must not fail the refill
 	left, err := r.findDamage(ctx, node, busSeed)
 	if err == nil && left.differs() {
-		err = bus.E(bus.Internal, "%s was refilled, but still differs from the other nodes", node).WithHint("unibusctl cluster check --deep")
+		err = bus.E(bus.Internal, "node %s copied its data from the other nodes, but still differs from them",
+			node).WithHint("unibusctl cluster check --deep")
 	}
 	if err == nil && !acceptsUnread {
 		err = requireAllRead(node, left.Unjudged)
@@ -176,7 +176,8 @@ func (g *healthGate) requireOthersReady(ctx context.Context, node string) error 
 	}
 	for i, n := range health {
 		if name := g.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
-			return bus.E(bus.Unavailable, "%s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
+			return bus.E(bus.Unavailable, "a refill copies a node's data from the other nodes, but "+
+				"node %s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
 				WithHint("unibusctl cluster status")
 		}
 	}
@@ -192,7 +193,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	if err := g.waitForCatchUp(ctx, node); err != nil {
 		return refillResult{}, err
 	}
-	g.Infof("comparing the data of the nodes")
+	g.Infof("comparing the data on all nodes")
 	progress := g.Progress("messages compared")
 	defer progress.Clear()
 	reach := g.endpoints
@@ -268,7 +269,7 @@ func checkReplicasLost(
 		hasWorkingReplica := hasReplica && !broken
 		if !answered || others < stream.Replicas-1 || hasWorkingReplica {
 			return bus.E(bus.Unavailable,
-				"%s did not answer in time about %s, and may be intact: its store was not changed", node, name).
+				"node %s did not answer in time when asked about stream %s. Its data may be intact, so its store was not changed", node, name).
 				WithHint("repeat the command when the cluster is less busy")
 		}
 	}
@@ -300,7 +301,7 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 			g.Infof("waiting until %s has caught up: %s", node, lacks)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return bus.E(bus.Unavailable, "%s is still copying data from the other nodes: %s", node, lacks).WithHint("repeat the command later")
+			return bus.E(bus.Unavailable, "node %s is still copying data from the other nodes: %s", node, lacks).WithHint("repeat the command later")
 		}
 	}
 }
@@ -310,7 +311,8 @@ func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, err error) {
 	faults, answered := stores[node]
 	if !answered {
-		return "", bus.E(bus.Unavailable, "the server of %s is not running, and its store may be intact", node).
+		return "", bus.E(bus.Unavailable, "nats-server on %s is not running, so its JetStream store can't be checked. "+
+			"The store may be intact, and was not erased", node).
 			WithHint("on %s: systemctl start unibus.target; then the same command", node)
 	}
 	for _, f := range faults {
@@ -329,13 +331,15 @@ func collectLosses(node string, compared []replica.Comparison) (refillResult, er
 		for _, d := range c.Differences {
 			if d.Node != node {
 				return result, bus.E(bus.Conflict,
-					"the other nodes do not have the same data, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
+					"cannot refill this node (replace its data with a copy from the other nodes). Their replicas differ, "+
+						"so one may have lost messages and a refill could spread a loss: %s: %s", d.Stream, d.Found).
 					WithHint("unibusctl --direct backup create, which reads damaged data from another node")
 			}
 			result.Differences = append(result.Differences, d)
 		}
 		if others := slices.DeleteFunc(slices.Clone(c.Missing), func(n string) bool { return n == node }); len(others) > 0 {
-			return result, bus.E(bus.Unavailable, "%s has no replica of %s to compare", strings.Join(others, " and "), c.Stream).
+			return result, bus.E(bus.Unavailable, "cannot check the data on the other nodes: %s has no replica of %s to compare",
+				strings.Join(others, " and "), c.Stream).
 				WithHint("unibusctl cluster status")
 		}
 		if len(c.Missing) > 0 {

@@ -29,15 +29,19 @@ func appLosses(node string, c compare.AppComparison, mayDiscard bool) (own []rep
 		case d.Node == node, lacksInPair, isSurplus && mayDiscard:
 			own = append(own, d)
 		case isSurplus:
-			return nil, bus.E(bus.Conflict, "%s has messages of %s that no other node has, which a refill would destroy: %s", node, c.Stream, d.Found).
+			return nil, bus.E(bus.Conflict, "cannot erase this node's data and copy it from its peers: "+
+				"node %s has messages of %s that no other node has, which a refill would destroy: %s",
+				node, c.Stream, d.Found).
 				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
 					bus.ShellLiteral(compare.DescribeRescue(d)))
 		case d.Lags && (hasOneHolder || mayDiscard): // a server that was killed may keep an expired message for ever
 		case d.Lags:
-			return nil, bus.E(bus.Unavailable, "the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
+			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
+				"the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
 				WithHint("repeat the command later. To continue anyway and risk losing messages, add --discard-last-copies")
 		default:
-			return nil, bus.E(bus.Conflict, "the other nodes do not have the same data, and a refill could spread a loss: %s: %s", c.Stream, d.Found).
+			return nil, bus.E(bus.Conflict, "cannot refill this node (replace its data with a copy from the other nodes). "+
+				"Their replicas differ, so one may have lost messages and a refill could spread a loss: %s: %s", c.Stream, d.Found).
 				WithHint("unibusctl cluster check --deep")
 		}
 	}
@@ -49,7 +53,8 @@ func appLosses(node string, c compare.AppComparison, mayDiscard bool) (own []rep
 func collectAppLosses(node string, compared []compare.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
 	for _, c := range compared {
 		if c.Replicas == 0 {
-			return nil, bus.E(bus.Unavailable, "%s cannot be compared: %s", c.Stream, c.Why).WithHint("repeat the command when the cluster is less busy")
+			return nil, bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared: %s",
+				c.Stream, c.Why).WithHint("repeat the command when the cluster is less busy")
 		}
 		if c.Replicas < stream.Replicas && !slices.Contains(c.Nodes, node) {
 			continue
@@ -61,7 +66,8 @@ func collectAppLosses(node string, compared []compare.AppComparison, mayDiscard 
 		// A stream without a leader has no replica that works, so it is left to checkLastCopies.
 		isUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedOthers(node, c)
 		if isUnchecked && !mayDiscard {
-			return nil, bus.E(bus.Unavailable, "the other nodes' replicas of %s could not be compared, and a refill could spread a loss", c.Stream).
+			return nil, bus.E(bus.Unavailable, "the other nodes' replicas of %s could not be compared, and a refill could spread a loss"+
+				" by overwriting this node's data with an incomplete copy", c.Stream).
 				WithHint("unibusctl cluster check --deep. To continue anyway and risk losing messages, " +
 					"repeat the command with --discard-last-copies")
 		}
@@ -81,7 +87,7 @@ func requireAllRead(node string, compared []compare.AppComparison) error {
 	for _, c := range compared {
 		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node)
 		if concernsNode && c.IsUnread() {
-			return bus.E(bus.Unavailable, "%s was not read, so it is not known whether %s has all data: %s", c.Stream, node, c.Why).
+			return bus.E(bus.Unavailable, "could not read stream %s to verify that the replica on node %s is complete: %s", c.Stream, node, c.Why).
 				WithHint("repeat the command; if this stream still can't be read: unibusctl cluster refill %s --stream %s", node, c.Stream)
 		}
 	}
@@ -97,7 +103,8 @@ func (g *healthGate) requireAppNotices(ctx context.Context) error {
 	defer nc.Close()
 	level, err := stream.ClusterLevel(ctx, stream.JetStream(nc))
 	if err == nil && level < stream.Level10 {
-		return bus.E(bus.Conflict, "the repair of one stream of an application account needs a cluster of level %d, and this one has level %d",
+		return bus.E(bus.Conflict, "repairing a single application stream needs a cluster of level %d, "+
+			"and this one has level %d (the level is its storage format version)",
 			stream.Level10, level).WithHint("unibusctl cluster rollout finish")
 	}
 	return err
@@ -147,14 +154,16 @@ func checkComparedWithOthers(node string, s bus.AppStream, c compare.AppComparis
 	case c.Replicas > 0 && c.Replicas < stream.Replicas:
 		return errFewReplicas
 	case c.Compared == compare.NotCompared, c.ReadFailed:
-		return bus.E(bus.Unavailable, "the replicas of %s cannot be compared, so none is replaced: %s", s.FullName(), c.Why).
+		return bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared, so none was replaced: %s", s.FullName(), c.Why).
 			WithHint("unibusctl account show %s", s.Account)
 	case !hasComparedOthers(node, c):
 		return bus.E(bus.Unavailable, "two other replicas of %s must agree before this one is replaced, "+
 			"but only those on %s could be compared", c.Stream,
 			strings.Join(c.Nodes, " and ")).WithHint("unibusctl account show %s", s.Account)
 	case !slices.Contains(c.Nodes, node) && !isStuck:
-		return bus.E(bus.Unavailable, "%s did not answer in time about %s, and may be intact: its store was not changed", node, c.Stream).
+		return bus.E(bus.Unavailable, "node %s did not answer in time when asked about stream %s. Its data may be intact, "+
+			"so its store was not changed",
+			node, c.Stream).
 			WithHint("repeat the command when the cluster is less busy")
 	}
 	return nil
@@ -171,7 +180,8 @@ func (g *healthGate) waitForAppReplica(ctx context.Context, id copying.ReplicaID
 			why = "the servers do not answer: " + err.Error()
 		}
 		if why != "" {
-			return false, bus.E(bus.Unavailable, "%s, and the store of %s may be intact", why, id.Node).WithHint("unibusctl cluster status")
+			return false, bus.E(bus.Unavailable, "%s. The JetStream store on node %s may be intact, so it was not erased",
+				why, id.Node).WithHint("unibusctl cluster status")
 		}
 		late = slices.DeleteFunc(late, func(r lateReplica) bool { return r.ReplicaID != id })
 		if len(late) == 0 || g.Now().Sub(wait.movedAt) >= accountsGracePeriod {
@@ -182,7 +192,7 @@ func (g *healthGate) waitForAppReplica(ctx context.Context, id copying.ReplicaID
 			g.Infof("waiting until %s has caught up: %s", id.Node, why)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return false, bus.E(bus.Unavailable, "%s has not caught up yet: %s", id.Node, why).WithHint("repeat the command later")
+			return false, bus.E(bus.Unavailable, "node %s has not caught up yet: %s", id.Node, why).WithHint("repeat the command later")
 		}
 	}
 }
@@ -191,7 +201,8 @@ func (s *streamRefill) planAcceptLoss(result refillResult) operation.Plan {
 	change := fmt.Sprintf("keep %s as it is, and end the warning of %s about it", result.Stream, s.host.Name)
 	return operation.Plan{
 		Show: func() {
-			s.Infof("%s has fewer than three replicas, so the nodes cannot repair it. Only a restore brings back what it has lost", result.Stream)
+			s.Infof("Stream %s has fewer than three replicas, so the nodes cannot repair it. "+
+				"Only a restore from a backup can bring back lost messages", result.Stream)
 		},
 		Question: change + "?",
 		Changes:  []string{change},
@@ -206,7 +217,8 @@ func (g *healthGate) acceptLoss(ctx context.Context, lock remote.Lock, h *remote
 		return err
 	}
 	if inUse {
-		return bus.E(bus.Conflict, "%s is about to replace its replica of %s, so its warning was not cleared", h.Name, result.Stream).
+		return bus.E(bus.Conflict, "cannot clear the stream's warning yet, because node %s is about to replace its replica of %s",
+			h.Name, result.Stream).
 			WithHint("unibusctl cluster status")
 	}
 	if len(result.holders) > 0 && !slices.Contains(result.holders, h.Name) {

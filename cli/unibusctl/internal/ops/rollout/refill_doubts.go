@@ -101,11 +101,12 @@ func (g *healthGate) waitForEndOfDoubts(ctx context.Context, node string) error 
 		case n.Doubts == nil:
 			return nil
 		case !n.Doubts.Waits:
-			return bus.E(bus.Unavailable, "%s was restarted, but %s", node, n.Doubts.What).WithHint("unibusctl cluster status")
+			return bus.E(bus.Unavailable, "node %s was restarted, but %s", node, n.Doubts.What).WithHint("unibusctl cluster status")
 		case n.Doubts.What != reported:
 			reported = n.Doubts.What
 			g.Infof("waiting for %s: %s", node, reported)
 		}
 	}
-	return bus.E(bus.Unavailable, "%s was restarted, but has not finished yet", node).WithHint("unibusctl cluster wait")
+	return bus.E(bus.Unavailable, "node %s was restarted, but has not finished checking and copying its replicas yet",
+		node).WithHint("unibusctl cluster wait")
 }

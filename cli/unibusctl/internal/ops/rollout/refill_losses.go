@@ -21,12 +21,12 @@ func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 	g.warnOfDuplicates(ctx, running)
 	for _, d := range r.Differences {
 		if r.loses(d) {
-			g.WarnAlways("the messages of %s that only %s has will be lost. %s", d.Stream, r.Node, compare.DescribeRescue(d))
+			g.WarnAlways("data loss in stream %s: any messages that only %s has will be lost. %s", d.Stream, r.Node, compare.DescribeRescue(d))
 		}
 	}
 	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
-		g.WarnAlways("cannot tell whether a consumer has its only replica on %s: %v", r.Node, err)
+		g.WarnAlways("cannot tell whether a consumer has its only replica on node %s: %v", r.Node, err)
 		return
 	}
 	defer nc.Close()
@@ -39,8 +39,8 @@ func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 		for _, name := range slices.Sorted(maps.Keys(lone)) {
 			if s := (bus.AppStream{Account: a.Name, Name: name}); isReplaced(s) {
 				g.WarnAlways("in %s, these consumers have their only replica on %s, and will get all messages again: %s. "+
-					"To keep their positions, first remove the number of replicas from the programs that declare them, "+
-					"and then run in that account, for each: %s", s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
+					"To keep their positions, first remove the replica count from the applications that create them. "+
+					"Then run this in that account for each consumer: %s", s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
 					bus.Command("nats consumer edit %s %s --replicas 3", name, lone[name][0]))
 			}
 		}

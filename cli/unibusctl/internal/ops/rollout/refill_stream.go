@@ -140,10 +140,10 @@ func (s *streamRefill) planClearDeleted(result refillResult) operation.Plan {
 	return operation.Plan{
 		Show: func() {
 			if !strings.Contains(result.Stream, "/") && !strings.HasPrefix(result.Stream, bus.RoomStream("")) {
-				s.Infof("a stream of an application account is named ACCOUNT/STREAM")
+				s.Infof("to specify a stream in an application account, use ACCOUNT/STREAM")
 			}
 		},
-		Question: fmt.Sprintf("there is no stream %s. Delete what %s has set aside of it, if anything?", result.Stream, s.host.Name),
+		Question: fmt.Sprintf("there is no stream %s. Delete any files from that stream that node %s has set aside?", result.Stream, s.host.Name),
 		Changes:  []string{fmt.Sprintf("delete what %s has set aside of %s", s.host.Name, result.Stream)},
 		Act: func(ctx context.Context, lock remote.Lock) error {
 			if _, err := lock.On(s.host).ClearDamage(ctx, result.Stream); err != nil {
@@ -159,7 +159,7 @@ func (s *streamRefill) planClearDeleted(result refillResult) operation.Plan {
 func (g *healthGate) verifyReplaced(ctx context.Context, lock remote.Lock, h *remote.Host, name, busSeed string) ([]compare.AppComparison, error) {
 	for g.endpoints.AllReady(ctx) != nil {
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return nil, bus.E(bus.Unavailable, "%s was restarted, but is not ready yet",
+			return nil, bus.E(bus.Unavailable, "node %s was restarted, but is not ready yet",
 				h.Name).WithHint("unibusctl cluster status; then the same command")
 		}
 	}
@@ -172,7 +172,7 @@ func (g *healthGate) verifyReplaced(ctx context.Context, lock remote.Lock, h *re
 		inUse, err = lock.On(h).ClearDamage(ctx, name)
 	}
 	if left.differs() || inUse {
-		return nil, bus.E(bus.Internal, "%s was restarted, and its replica of %s is still damaged", h.Name,
+		return nil, bus.E(bus.Internal, "node %s was restarted, but its replica of %s is still damaged", h.Name,
 			name).WithHint("journalctl -u unibus-nats -u unibus-store, on %s", h.Name)
 	}
 	return left.Unjudged, err

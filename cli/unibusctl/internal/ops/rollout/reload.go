@@ -157,7 +157,7 @@ func selectServers(named []string, running []sys.Server) ([]string, error) {
 	}
 	for _, n := range named {
 		if !slices.Contains(all, n) {
-			return nil, bus.E(bus.NotFound, "no server %s answers; the running servers are %s", term.Quote(n),
+			return nil, bus.E(bus.NotFound, "cannot reload the requested node: no server %s answers; the running servers are %s", term.Quote(n),
 				strings.Join(all, ", ")).WithHint("unibusctl cluster status")
 		}
 	}
@@ -249,7 +249,7 @@ func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	for i, s := range before {
 		if s.Name != node && s.Cluster != varz.Cluster.Name {
 			return bus.E(bus.Conflict,
-				"its cluster.name is %s now, and that of %s is %s: the others will refuse its routes; change it back",
+				"its cluster.name is %s now, and that of %s is %s, so the other servers will refuse routes from this node; change the name back",
 				term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
 		}
 		if i == 0 || s.MaxPayload < least {
@@ -258,7 +258,8 @@ func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	}
 	if varz.MaxPayload < least {
 		return bus.E(bus.Conflict,
-			"max_payload is %d now, not %d: the server closes each client that sends a larger message; change it back, or repeat the command to accept it",
+			"max_payload is %d now, not %d: the server will disconnect any client that sends a larger message; change it back, "+
+				"or repeat the command to accept it",
 			varz.MaxPayload, least)
 	}
 	return nil

@@ -213,7 +213,8 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, rolled
 			warnOfRestart(g.Console, running, h.Name)
 		}
 		if err := changes.noteChangesOn(ctx, h, running); err != nil {
-			g.Infof("WARNING: cannot tell whether %s gets an account that inherits from an earlier one: %v", h.Name, err)
+			g.Infof("WARNING: cannot tell whether a new account on node %s would inherit data or access from an earlier "+
+				"account with the same name: %v", h.Name, err)
 		}
 	}
 	if verb != "reload" {
@@ -253,7 +254,7 @@ func withResumeHint(err error, node, verb string, o Options) error {
 	if o.Access.SSHConfig != "" {
 		options = append(options, "--ssh-config", o.Access.SSHConfig)
 	}
-	return bus.E(bus.CodeOf(err), "the rollout stopped at %s, and no node after it was touched: %w", node, err).
+	return bus.E(bus.CodeOf(err), "the rollout stopped at %s, and the remaining nodes were not changed: %w", node, err).
 		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(first), verb, options)
 }
 
@@ -281,7 +282,7 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb stri
 			g.Infof("%s: its server %s", h.Name, why)
 			return []string{natsUnit}, nil
 		case why != "" && current:
-			g.Infof("%s: its server %s: unibusctl cluster rollout reload applies them without a restart", h.Name, why)
+			g.Infof("%s: its server %s. To load the new certificates without a restart, run unibusctl cluster rollout reload", h.Name, why)
 		}
 	}
 	output, err := h.Run(ctx, "report")
@@ -371,7 +372,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 	}
 	for _, u := range output.Units() {
 		if u.State != "active" {
-			return bus.E(bus.Unavailable, "%s: %s is %s after the restart", h.Name, u.Name,
+			return bus.E(bus.Unavailable, "a systemd unit did not start on node %s: %s is %s after the restart", h.Name, u.Name,
 				u.State).WithHint("on %s: journalctl -u %s", h.Name, u.Name)
 		}
 	}
@@ -386,7 +387,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 	case err != nil:
 		return err
 	case configDigest(varz) != output.Get("config"):
-		return bus.E(bus.Conflict, "the server of %s still runs its old configuration, because it rejected the new one", h.Name).
+		return bus.E(bus.Conflict, "nats-server on node %s still runs its old configuration, because it rejected the new one", h.Name).
 			WithHint("on %s: journalctl -u unibus-nats; if the setting requires a restart, use cluster rollout upgrade", h.Name)
 	}
 	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, former, varz), checkHarmfulReload(before, h.Name, varz)); err != nil {
@@ -398,7 +399,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 	}
 	why, err := g.describeStaleCerts(ctx, h)
 	if err == nil && why != "" {
-		err = bus.E(bus.Conflict, "the server of %s %s after the %s", h.Name, why,
+		err = bus.E(bus.Conflict, "the new TLS certificates were not loaded: nats-server on %s %s after the %s", h.Name, why,
 			verb).WithHint("on %s: journalctl -u unibus-nats", h.Name)
 	}
 	return err

@@ -47,7 +47,7 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, wa
 	}
 	const hint = "unibusctl cluster apply"
 	if len(changes) > 0 {
-		return bus.E(bus.Conflict, "%s does not have the files of the previous stage: %s", h.Name,
+		return bus.E(bus.Conflict, "node %s does not have the files of the previous stage of the key rotation: %s", h.Name,
 			strings.Join(remote.Names(changes), ", ")).WithHint(hint)
 	}
 	varz, err := reach.VarzOf(ctx, h.Node)
@@ -56,7 +56,7 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, wa
 	}
 	i := slices.IndexFunc(files, func(f remote.File) bool { return f.Name == nodeconf.NodeConf })
 	if digest := varz.Metadata["unibus_config"]; digest == "" || !strings.Contains(string(files[i].Data), digest) {
-		return bus.E(bus.Conflict, "the server of %s does not run the previous stage yet", h.Name).WithHint(hint)
+		return bus.E(bus.Conflict, "cannot continue the key rotation: the server of %s does not run the previous stage yet", h.Name).WithHint(hint)
 	}
 	if h.IsLocal() {
 		return nil
@@ -67,7 +67,7 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, wa
 	}
 	for _, u := range output.Units() {
 		if !u.IsCurrent() {
-			return bus.E(bus.Conflict, "on %s, %s has not been restarted with its new files yet", h.Name,
+			return bus.E(bus.Conflict, "on node %s, service %s has not been restarted with its new files yet", h.Name,
 				u.Name).WithHint(hint)
 		}
 	}

@@ -59,8 +59,8 @@ func CheckShareLevel(level stream.Level) error {
 	if level >= stream.Level10 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "shares between accounts need level %d, "+
-		"and the cluster has level %d (the level is its storage format version)", stream.Level10, level).
+	return bus.E(bus.Conflict, "shares between accounts need level %d of the storage format, but the cluster is still at level %d",
+		stream.Level10, level).
 		WithHint("remove the SHARE rows for now, and finish the upgrade first: unibusctl cluster rollout finish")
 }
 
@@ -104,7 +104,7 @@ func checkLoadedShares(
 		return bus.E(bus.Conflict, "%w: restart all nodes, one at a time, before applications use the share", err)
 	}
 	if err := CheckLiveShareLevel(ctx, open, reach); err != nil {
-		return bus.E(bus.CodeOf(err), "the server has loaded a share that you must remove again: %w", err)
+		return bus.E(bus.CodeOf(err), "the server has loaded a share that the cluster may not support yet, so you must remove the share: %w", err)
 	}
 	return nil
 }
@@ -151,7 +151,8 @@ func reportShares(c *term.Console, all []string, before, after bus.AppAccountLis
 		isChanged := !isKnown || len(was.MissingOn) > 0
 		switch {
 		case len(s.MissingOn) > 0:
-			c.Infof("WARNING: the share %q is missing on %s, and works on the other nodes", s.AppShare, strings.Join(s.MissingOn, " and "))
+			c.Infof("WARNING: the share %q is missing on %s, and works on the other nodes"+
+				" (a share is an export from one account to another)", s.AppShare, strings.Join(s.MissingOn, " and "))
 		case isChanged && len(after.Missing) == 0:
 			c.Infof("The share %q works on all %d nodes.", s.AppShare, len(all))
 		}
@@ -161,7 +162,8 @@ func reportShares(c *term.Console, all []string, before, after bus.AppAccountLis
 			continue
 		}
 		if len(after.Missing) > 0 {
-			c.Infof("WARNING: the share %q may still work on %s, which did not answer", s.AppShare, strings.Join(after.Missing, " and "))
+			c.Infof("WARNING: the share %q may still work on %s, which did not confirm its removal (a share is an export between accounts)",
+				s.AppShare, strings.Join(after.Missing, " and "))
 			continue
 		}
 		c.Infof("The share %q has ended on all %d nodes.", s.AppShare, len(all))

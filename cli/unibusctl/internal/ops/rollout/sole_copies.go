@@ -38,7 +38,8 @@ func (g *healthGate) checkSoleCopies(ctx context.Context, names []string, overri
 	}
 	d := found[0]
 	others := g.without(d.Holder).nodeNames()
-	return bus.E(bus.Unavailable, "%s has the only complete copy of %s, so consumers would skip messages while it is down (%s)", d.Holder, d.Stream, d.Found).
+	return bus.E(bus.Unavailable, "node %s has the only complete copy of %s, so consumers would skip messages while it is down (%s)",
+		d.Holder, d.Stream, d.Found).
 		WithHint("unibusctl cluster refill %s --stream %s --from %s; then the same for %s. To accept the loss instead, add %s",
 			others[0], d.Stream, d.Holder, others[1], bus.ShellLiteral(overrideFlag))
 }
@@ -80,7 +81,8 @@ func lossesAgainst(source, node string, c compare.AppComparison) (own []replica.
 		case d.Holder == source, d.Node == node, trailsSource:
 			own = append(own, d)
 		case d.Node == "", d.Node == source:
-			return nil, bus.E(bus.Conflict, "%s may be missing messages of %s too, so nothing was copied from it: %s", source, c.Stream, d.Found).
+			return nil, bus.E(bus.Conflict, "nothing was copied from node %s, because its own replica of stream %s may be incomplete too: %s",
+				source, c.Stream, d.Found).
 				WithHint("unibusctl cluster check --deep")
 		}
 	}
@@ -113,6 +115,6 @@ func (g *healthGate) requireSourceLeads(ctx context.Context, s bus.AppStream) er
 	if err != nil || slices.ContainsFunc(held[g.Source], func(r appstream.Replica) bool { return r.Name == s.Name && r.Leader == g.Source }) {
 		return err
 	}
-	return bus.E(bus.Conflict, "%s must be the leader of %s before the stream can be copied from it", g.Source, s.FullName()).
+	return bus.E(bus.Conflict, "node %s must be the leader of %s before the stream can be copied from it", g.Source, s.FullName()).
 		WithHint("in that account: nats stream cluster step-down %s --preferred %s; then run this command again", s.Name, g.Source)
 }

@@ -168,7 +168,7 @@ func (l *nodeLog) readFiles(path string) error {
 		err = l.readFile(path, zone)
 	}
 	if err != nil {
-		return bus.E(bus.Unavailable, "cannot read the log of %s: %w", l.node, err)
+		return bus.E(bus.Unavailable, "cannot read the log of node %s: %w", l.node, err)
 	}
 	return nil
 }

@@ -40,7 +40,8 @@ func checkLogSettings(ctx context.Context, h *remote.Host) error {
 					names = append(names, path.Join(path.Dir(name), value))
 				}
 				if hidesLines(key, value, h.IsLocal()) {
-					return bus.E(bus.Unavailable, "cannot read the log of %s, because its server has %s: %s", h.Name, key, term.OneLine(value)).
+					return bus.E(bus.Unavailable, "cannot read the log of node %s, because its nats-server is configured with %s: %s",
+						h.Name, key, term.OneLine(value)).
 						WithHint("search that log for Violation, or remove the setting from nats.conf or local.conf")
 				}
 			}

@@ -111,14 +111,15 @@ func (c *Cluster) check(s Settings, inUse *local.Cluster, scope Scope) error {
 	isBesideLocal := inUse != nil && !term.IsSameFile(c.Inventory, inUse.InventoryFile())
 	switch {
 	case c.IsProfileForeign && s.IsProfileNamed:
-		next := "leave out the profile, or name its inventory with --inventory FILE"
+		next := "run the command without the profile, or specify its inventory with --inventory FILE"
 		if own := inventoryBeside(s.Profile.OpsSeed); own != "" {
-			next = bus.Command("leave out the profile, or add --inventory %s", own)
+			next = bus.Command("run the command without the profile, or add --inventory %s", own)
 		}
 		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s", s.Profile.Name, addressesOf(s.Profile.APIURLs), c.Inventory, c.describe())
 		return &term.UsageError{Problem: problem, Next: next}
 	case isBesideLocal && !c.IsNamed && scope == AnyCluster:
-		return term.Usagef("your profile is for the cluster in %s, but %s here is for another cluster: choose one with --inventory FILE",
+		return term.Usagef("your profile is for the cluster in %s, but %s in the current directory is for another cluster: "+
+			"choose one with --inventory FILE",
 			inUse.ShortDir(), inventory.FileName)
 	case c.Local != nil && scope == Deployed:
 		return bus.E(bus.Conflict, "%s is %w, but this command needs a cluster on three hosts", c.Local.ShortDir(), ErrOneMachine).

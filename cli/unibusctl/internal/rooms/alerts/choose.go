@@ -45,7 +45,7 @@ func Find(open []Alert, word string) ([]Alert, error) {
 	var found []Alert
 	for _, these := range meanings {
 		if found != nil && !slices.EqualFunc(found, these, func(a, b Alert) bool { return a.ID() == b.ID() }) {
-			return nil, bus.E(bus.Invalid, "%.40q could mean different alerts: use a complete ID", word)
+			return nil, bus.E(bus.Invalid, "%.40q matches more than one alert: use a complete ID", word)
 		}
 		found = these
 	}

@@ -130,7 +130,7 @@ func (f *Forwarder) execute(
 	}
 	f.printTail("", stderr, math.MaxInt)
 	if hasLeftovers {
-		f.Infof("WARNING: the command has left a process running, whose further output is discarded; redirect it to a file")
+		f.Infof("WARNING: the command has left a process running, whose further output is discarded; to keep that output, redirect it to a file")
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (f *Forwarder) newSurvivorReporter(ctx context.Context) func([]int) bool {
 			return false
 		case !hasWarned:
 			hasWarned = true
-			f.WarnAlways("the command's processes %v cannot be killed; waiting until they have ended", pids)
+			f.WarnAlways("the command's processes %v cannot be killed; waiting until they exit", pids)
 		}
 		return true
 	}

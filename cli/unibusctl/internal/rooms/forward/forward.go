@@ -72,7 +72,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 		return 0, at, nil
 	}
 	if err != nil {
-		return 0, at, bus.E(bus.Invalid, "the cursor for room %s cannot be read: %w", room, err)
+		return 0, at, bus.E(bus.Invalid, "the saved position (cursor) for room %s cannot be read: %w", room, err)
 	}
 	if len(bytes.TrimSpace(raw)) == 0 { // pre-created for a container, which can only mount an existing file
 		return 0, at, nil
@@ -85,7 +85,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
 	case p.Room != room:
 		return 0, at, bus.E(bus.Conflict,
-			"%s contains a cursor for room %s, not for %s: each room needs a file of its own", f.CursorFile, p.Room, room)
+			"state file %s contains a cursor for room %s, not for %s: each room needs its own file", f.CursorFile, p.Room, room)
 	}
 	return p.Next, p.At, nil
 }
@@ -130,7 +130,7 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 		return err
 	})
 	if errors.Is(err, errDeleted) {
-		f.Infof("message %d of room %s was deleted meanwhile, and is not forwarded", m.Seq, m.Room)
+		f.Infof("message %d of room %s was deleted meanwhile, so it won't be forwarded", m.Seq, m.Room)
 		err = nil
 	}
 	if err != nil {

@@ -32,7 +32,7 @@ const (
 )
 
 // errLeaseLost cancels the work of a worker that another process has replaced.
-var errLeaseLost = errors.New("another process has taken over")
+var errLeaseLost = errors.New("another process has taken over this forwarder")
 
 // Lease elects one active worker among the processes with the same user, room and forwarder name, and stores the
 // forwarder's cursor on the bus.
@@ -156,7 +156,7 @@ func (l *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64
 			s.unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
 			s.unwritableSince = time.Time{}
 			if s.isNewNotice(string(code)) {
-				l.Infof("WARNING: cannot read which worker has forwarder %s: %v", l.Name, err)
+				l.Infof("WARNING: cannot find out which process is running forwarder %s: %v", l.Name, err)
 			}
 		default:
 			return err
@@ -186,7 +186,7 @@ func (l *Lease) takeOverIfFree(
 	isFree := f.Holder == "" || f.Holder == l.WorkerID || time.Since(s.unchangedSince) >= takeoverTimeout
 	if !isFree {
 		if s.isNewNotice(f.Holder) {
-			l.Infof("%s is running forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
+			l.Infof("process %s is running forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
 		}
 		return false, nil
 	}
@@ -260,9 +260,9 @@ func (l *Lease) tryAcquire(
 	case fresh:
 		l.Infof("forwarder %s of room %s is new, and begins with message %d", l.Name, l.Room, f.Next)
 	case previousWorker != "" && previousWorker != l.WorkerID:
-		l.Infof("%s stopped responding: this process takes over at message %d", previousWorker, f.Next)
+		l.Infof("forwarder process %s stopped responding: this process takes over at message %d", previousWorker, f.Next)
 	default:
-		l.Infof("this process works on forwarder %s of room %s, from message %d on", l.Name, l.Room, f.Next)
+		l.Infof("this process works on forwarder %s of room %s, starting at message %d", l.Name, l.Room, f.Next)
 	}
 	return nil
 }
@@ -334,7 +334,7 @@ func (l *Lease) renew(ctx context.Context) {
 func (l *Lease) recordWriteResult(err error) {
 	if err == nil {
 		if !l.warnedAt.IsZero() {
-			l.Infof("the cursor of forwarder %s is stored again", l.Name)
+			l.Infof("the cursor of forwarder %s is stored again, so a restart will resume from the current position", l.Name)
 		}
 		l.failingSince = time.Time{}
 		l.warnedAt = time.Time{}

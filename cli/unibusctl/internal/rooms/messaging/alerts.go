@@ -84,12 +84,13 @@ func (s *Session) loadAlerts(ctx context.Context, r *client.Room, now func() tim
 func requireAlertRoom(r *client.Room) error {
 	switch {
 	case r.IsState():
-		return bus.E(bus.Conflict, "room %s keeps only the latest state, so it has no alerts", r.ID()).
+		return bus.E(bus.Conflict, "room %s stores only the latest message of each topic, so it has no alerts", r.ID()).
 			WithRoomReason(bus.ReasonNotDurable, r.ID())
 	case r.Durable():
 		return nil
 	}
-	return bus.E(bus.Conflict, "room %s is not durable, so it has no alerts", r.ID()).WithHint("unibusctl room set %s --durable", r.ID())
+	return bus.E(bus.Conflict, "room %s is not durable (it stores no messages), so it has no alerts", r.ID()).
+		WithHint("unibusctl room set %s --durable", r.ID())
 }
 
 // ListAlerts returns the open alerts of each room.

@@ -71,7 +71,7 @@ type CheckOptions struct {
 // ValidateCheckOptions returns a usage error if rate, size or duration are out of range.
 func ValidateCheckOptions(o CheckOptions) error {
 	if o.Rate < 1 || o.Rate > 10_000 || o.Size < checkHeaderSize || o.Size > MaxMessageSize/2 || o.Duration <= 0 {
-		return term.Usagef("--rate must be 1 to 10000, --size %d to %d, and --duration positive", checkHeaderSize, MaxMessageSize/2)
+		return term.Usagef("--rate must be 1 to 10000, --size must be %d to %d bytes, and --duration must be positive", checkHeaderSize, MaxMessageSize/2)
 	}
 	return nil
 }
@@ -276,7 +276,7 @@ func (c *checker) dialNode(ctx context.Context, sub *nodeSubscriber, natsURL, ap
 	case !isOverWebSocket, strings.HasPrefix(natsURL, "wss://"):
 		return conn, nil
 	case apiURL == "":
-		c.Infof("Not checked: %s. Its row shows the results for %s, reached over WebSocket.", sub.name, server)
+		c.Infof("Not checked: %s. That row shows the results for node %s instead, reached over WebSocket.", sub.name, server)
 		return conn, nil
 	}
 	conn.CloseNow()

@@ -34,7 +34,8 @@ func parseCursor(text, next, at string) (From, error) {
 	seq, seqErr := strconv.ParseUint(next, 10, 62)
 	stored, timeErr := time.Parse(time.RFC3339Nano, at)
 	if seqErr != nil || timeErr != nil || seq == 0 {
-		return From{}, bus.E(bus.Invalid, "a cursor must be NEXT@TIME with the fields of the last message, such as 43@2027-01-31T12:00:00.123456789Z")
+		return From{}, bus.E(bus.Invalid, "a cursor must be NEXT@TIME, using the next and time fields of the last message you received, "+
+			"such as 43@2027-01-31T12:00:00.123456789Z")
 	}
 	return From{
 		text: text, start: client.FromCursor(seq, stored), query: client.MessageQuery{After: seq - 1},

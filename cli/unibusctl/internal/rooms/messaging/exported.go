@@ -44,7 +44,7 @@ func parseExported(line string) (o client.OutgoingMessage, err error) {
 		o, err = in.toOutgoing()
 	}
 	if err == nil && !utf8.ValidString(line) {
-		err = errors.New("it is not in UTF-8")
+		err = errors.New("the line is not in UTF-8")
 	}
 	if err != nil {
 		return o, bus.E(bus.Invalid, "message %d on stdin cannot be published again: %w", in.Seq, err)
@@ -61,12 +61,12 @@ func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	text, _ := bus.SplitOriginal(header.Get(bus.OriginalHeader), l.Data.value)
 	switch {
 	case !l.Data.present && !l.Text.present:
-		return o, errors.New("it has neither text nor data")
+		return o, errors.New("the message has no body: its JSON object has neither text nor data as a field")
 	case !l.Data.present:
 		o.Data = []byte(l.Text.value)
 		header.Del(bus.OriginalHeader) // the document is a part of data
 	case l.Text.present && l.Text.value != string(text):
-		return o, errors.New("text and data differ; remove the one that you have not changed")
+		return o, errors.New("the JSON fields text and data differ; keep the one you edited, and remove the other")
 	}
 	// With the original's ID, the room could drop the new message as a duplicate. And nobody waits for
 	// replies to the new message.
@@ -78,7 +78,7 @@ func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 		return o, nil
 	}
 	if header.Get(bus.DeadLetterOmittedHeader) == "payload" {
-		return o, errors.New("it is a dead letter without the payload of its job")
+		return o, errors.New("this dead letter doesn't include the payload of the failed job")
 	}
 	if client.TopicMatches(bus.DeadLetterTopics("*"), o.Topic) { // otherwise a filter has already changed the topic
 		o.Topic = header.Get(bus.DeadLetterTopicHeader)

@@ -32,9 +32,9 @@ func TestParseExported(t *testing.T) {
 		{export(ann, "hook", "full\n{}", "Unibus-Original=5"), `hook "full\n{}" map[Unibus-Original:[5]]`},
 		{export(nodes, dead, "job", "Unibus-Dead-Topic=q.x", "Unibus-Dead-Reason=r", "traceparent=t"), `q.x "job" map[traceparent:[t]]`},
 		{export(ann, dead, "job", "Unibus-Dead-Topic=q.x"), dead + ` "job" map[Unibus-Dead-Topic:[q.x]]`},
-		{export(nodes, dead, "", "Unibus-Dead-Topic=q", "Unibus-Dead-Omitted=payload"), "without the payload"},
+		{export(nodes, dead, "", "Unibus-Dead-Topic=q", "Unibus-Dead-Omitted=payload"), "doesn't include the payload"},
 		{`{"seq":7,"nkey":"U","topic":"a","text":"edited","later":1}`, `a "edited" map[]`},
-		{`{"seq":7,"nkey":"U","topic":"a","text":"edited","data":"aGk="}`, "message 7 on stdin cannot be published again: text and data differ"},
+		{`{"seq":7,"nkey":"U","topic":"a","text":"edited","data":"aGk="}`, "message 7 on stdin cannot be published again: the JSON fields text and data differ"},
 		{`{"seq":7,"nkey":"U","topic":"a"}`, "neither text nor data"},
 		{`{"seq":7,"nkey":"U","topic":"a","text":null}`, "cannot be null"},
 	} {

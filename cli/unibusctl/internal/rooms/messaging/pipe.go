@@ -204,7 +204,7 @@ func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) e
 		case line, more := <-lines:
 			if !more {
 				if err := readErr(); err != nil {
-					return bus.E(bus.Invalid, "stdin, after %s: %w", term.Pluralize(n-1, "line"), err)
+					return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", term.Pluralize(n-1, "line"), err)
 				}
 				return nil
 			}

@@ -76,7 +76,8 @@ func (s *Session) roomsWithStreams(ctx context.Context) (rooms []bus.RoomID, err
 		}
 	}
 	if len(limited) > 0 {
-		s.Infof("Skipped because you can read only some of their topics: the rooms %s.", term.JoinFirst(limited, maxNamedRooms, len(limited)))
+		s.Infof("Some rooms' queues aren't listed, because you can read only some of their topics: the rooms %s.",
+			term.JoinFirst(limited, maxNamedRooms, len(limited)))
 	}
 	return rooms, err
 }

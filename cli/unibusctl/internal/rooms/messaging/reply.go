@@ -106,7 +106,7 @@ func (r *responder) handleRequest(ctx context.Context, request client.Message) {
 		r.sendResponse(ctx, request, output, nil)
 		return
 	}
-	r.Infof("WARNING: the request %s of %s has failed: %v", request.Topic, sender, err)
+	r.Infof("WARNING: cannot handle a user's request: request %s of %s has failed: %v", request.Topic, sender, err)
 	r.opts.Command.PrintFailureOutput(request.Topic, err)
 	r.sendResponse(ctx, request, output, &responseFailure{http.StatusInternalServerError, describeCommandFailure(err)})
 }

@@ -42,7 +42,7 @@ func (s *Session) Request(ctx context.Context, o RequestOptions) error {
 		for m, err := range r.RequestMany(waiting, o.Topic, o.Data, o.RequestOptions) {
 			if errors.Is(err, client.ErrNoResponders) {
 				return bus.E(bus.Unavailable, "%w", err).
-					WithHint("check the topic, and that its responder runs. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
+					WithHint("check the topic, and that its responder is running. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
 			}
 			if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(s.Timeout, defaultRequestTimeout)), err).
@@ -69,7 +69,7 @@ func (s *Session) Request(ctx context.Context, o RequestOptions) error {
 func summarizeResponses(count, wanted, failed int, failure error) error {
 	switch {
 	case count < wanted:
-		return bus.E(bus.Unavailable, "only %d of %d responses have arrived in time", count, wanted).
+		return bus.E(bus.Unavailable, "only %d of %d responses arrived in time", count, wanted).
 			WithHint("if a responder is slow, wait longer with --timeout, up to 1m")
 	case failed > 0 && wanted == 1:
 		return bus.E(bus.Invalid, "%w", failure)

@@ -74,7 +74,8 @@ func (s *Session) loadExpected(ctx context.Context, o RequestOptions) (map[strin
 }
 
 func errNoMachines(o RequestOptions) error {
-	return bus.E(bus.NotFound, "no machine in room %s may respond to topic %s, so nothing was sent", o.Room, o.Topic).
+	return bus.E(bus.NotFound, "no machine in room %s may respond to topic %s, so nothing was sent "+
+		"(--all needs machine users with access to the topic)", o.Room, o.Topic).
 		WithHint("unibusctl room members %s --machines", o.Room)
 }
 

@@ -41,9 +41,9 @@ func (s *Session) RequestEach(ctx context.Context, o RequestOptions, batch Batch
 			return err
 		}
 		if reader := findReaderOfOthers(targets); reader != "" {
-			err := s.Confirm(fmt.Sprintf("%s can read other machines' topics, and could receive their requests too. Send anyway?", reader))
+			err := s.Confirm(fmt.Sprintf("machine user %s can read other machines' topics, and could receive their requests too. Send anyway?", reader))
 			if err != nil {
-				return fmt.Errorf("%s lacks topic permissions of its own, and could run every request meant for other machines: %w", reader, err)
+				return fmt.Errorf("machine user %s lacks topic permissions of its own, and could run every request meant for other machines: %w", reader, err)
 			}
 		}
 		summary, err := s.requestInBatches(ctx, r, o, batch, targets)
@@ -63,7 +63,7 @@ func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 	for _, m := range members {
 		if m.SignPub == s.API.Key() {
 			if m.Topics != nil { // a limited member does not see the topics of other members
-				return nil, bus.E(bus.Forbidden, "you are limited to some topics of room %s, and cannot see which machines may respond", o.Room)
+				return nil, bus.E(bus.Forbidden, "cannot list the machine users that could respond, because you are limited to some topics of room %s", o.Room)
 			}
 			continue
 		}

@@ -140,7 +140,7 @@ func (s *Session) senderName(ctx context.Context, k bus.UserKey, find func(conte
 	}
 	if name == "" {
 		s.WarnAlways("UNIBUS_SENDER is the key %s, because the sender's username couldn't be looked up: %v", k.NKey(),
-			cmp.Or(err, error(bus.E(bus.NotFound, "the room has no such member any more"))))
+			cmp.Or(err, error(bus.E(bus.NotFound, "the sender is no longer a member of the room"))))
 	}
 	return cmp.Or(name, k.NKey())
 }

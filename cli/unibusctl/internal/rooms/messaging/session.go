@@ -143,7 +143,7 @@ func (o *outageReporter) handleStatus(s client.Status) {
 // RevokedError returns the error that a command reports when the user's key has been revoked.
 func RevokedError() error {
 	return bus.E(bus.Unauthenticated, "your key is revoked permanently").
-		WithHint("ask an admin to let you in again; after a key rotation, use the new key")
+		WithHint("ask an admin to give you access again; after a key rotation, use the new key")
 }
 
 func (o *outageReporter) stopWarning() {
@@ -302,7 +302,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 		return err
 	}
 	if err := readErr(); err != nil {
-		return bus.E(bus.Invalid, "stdin, after %s: %w", term.Pluralize(p.sent, "message"), err)
+		return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", term.Pluralize(p.sent, "message"), err)
 	}
 	if p.sent == 0 {
 		p.Infof("stdin was empty: nothing was sent")
@@ -361,7 +361,7 @@ func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
 		}
 	case err != nil:
 	case room != "" && room != p.room.ID():
-		err = bus.E(bus.Invalid, "a line of stdin is for room %s, not for %s", room, p.room.ID()).
+		err = bus.E(bus.Invalid, "an input line names room %s, but this command publishes to room %s", room, p.room.ID()).
 			WithHint("to publish to several rooms, use: unibusctl room pipe --json")
 	case o.Data == nil:
 		err = errNoText

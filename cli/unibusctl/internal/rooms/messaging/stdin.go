@@ -115,14 +115,14 @@ type nonNull[T any] struct {
 
 func (n *nonNull[T]) UnmarshalJSON(b []byte) error {
 	if string(b) == "null" {
-		return errors.New("text and data cannot be null")
+		return errors.New("the JSON fields text and data cannot be null")
 	}
 	n.present = true
 	return json.Unmarshal(b, &n.value)
 }
 
 // errNoText is the error for an input line that has neither text nor data, and so would send an empty message by accident.
-var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data").
+var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data as a JSON field, so there is no message to send").
 	WithHint(`{"room":"ops","text":"disk full"}, or "text":"" for an empty message`)
 
 const exampleLine = `{"room":"ops","topic":"log.n1","text":"disk full"}`
@@ -150,7 +150,7 @@ func decodeOutgoing(line string, document any, in *outgoingLine) error {
 		err = errors.New("it ends too early")
 	case err != nil:
 	case d.More():
-		err = errors.New("something follows the first object: one line is one message")
+		err = errors.New("something follows the first object on this line: write each JSON message on a separate line")
 	case in.Text.present && in.Data.present && in.Text.value != string(in.Data.value):
 		err = errors.New("text and data differ")
 	}

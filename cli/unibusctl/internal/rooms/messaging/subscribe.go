@@ -84,7 +84,7 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 			o.subscribedRoom.Store(r)
 			started = true
 			if s.IsStderrBrief() {
-				s.Infof("Subscribed to room %s. Ctrl-C stops.", opts.Room)
+				s.Infof("Subscribed to room %s. Press Ctrl-C to stop.", opts.Room)
 			}
 		})
 		// a usage error, or systemd would restart until the room's sequence reaches the stale cursor
@@ -392,13 +392,14 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 		m.Infof("%s", RebuiltHostNotice(member))
 		return
 	}
-	m.Infof("WARNING: %s has given %s another key at %s, and whoever has it reads this room as %s. Ask %s whether they expected this", g.RotatedByName(),
+	m.Infof("WARNING: %s gave user %s another key at %s. Whoever holds the new key can read this room as %s. "+
+		"Ask %s whether they expected this", g.RotatedByName(),
 		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
 }
 
 // RebuiltHostNotice describes a member whose handle a new key has reclaimed with a reusable invite.
 func RebuiltHostNotice(member bus.MemberInfo) string {
-	return fmt.Sprintf("%s was rebuilt: it joined again through its invite, with a new key, at %s", member.Handle,
+	return fmt.Sprintf("host %s was rebuilt: it joined again through its invite, with a new key, at %s", member.Handle,
 		term.FormatTime(&member.KeyGiven.At))
 }
 

@@ -25,7 +25,7 @@ func (w *topicWatcher) handleRooms(grants []bus.RoomGrant) {
 			continue
 		}
 		if before, isKnown := w.known[g.Room]; isKnown && readsLess(g.Topics, before) {
-			w.WarnAlways("you may now read fewer topics of room %s, where your membership allows: %s", g.Room, g.Topics)
+			w.WarnAlways("your permissions changed: you may now read fewer topics of room %s. Your access is now: %s", g.Room, g.Topics)
 		}
 		w.known[g.Room] = g.Topics
 	}

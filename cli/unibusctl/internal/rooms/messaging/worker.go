@@ -97,13 +97,13 @@ func (w *worker) run(ctx context.Context) error {
 		return err
 	}
 	if w.IsStderrBrief() {
-		w.Infof("Working on queue %s of room %s. Ctrl-C stops.", w.Queue, w.Room)
+		w.Infof("Working on queue %s of room %s. Press Ctrl-C to stop.", w.Queue, w.Room)
 	}
 	go w.notePause(ctx) // in the background, so that a slow response does not delay the work
 	defer context.AfterFunc(ctx, func() {
 		isSignal := !errors.As(context.Cause(ctx), new(*bus.Error))
 		if n := w.running.Load(); n > 0 && isSignal {
-			w.Infof("taking no more jobs; waiting up to %s (--grace) for %d running to finish", w.Grace, n)
+			w.Infof("taking no more jobs; waiting up to %s (--grace) for %d running job(s) to finish", w.Grace, n)
 		}
 	})()
 	err := w.queue.Consume(ctx, client.ConsumeOptions{
@@ -136,7 +136,7 @@ func (w *worker) checkCommandAtStart(ctx context.Context) error {
 
 func (w *worker) reportStall(why error) {
 	if why == nil {
-		w.Infof("taking jobs again")
+		w.Infof("this worker is taking jobs again")
 		return
 	}
 	w.WarnAlways("%v; trying again", why)
@@ -288,14 +288,14 @@ func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, fai
 		return job.NakWithDelay(jobCtx, unstartedDelay)
 	default:
 		delay := retryDelay(w.RetryDelay, job.Deliveries)
-		w.Infof("WARNING: job %d has failed in delivery %d: %v; retrying in %s", job.Seq, job.Deliveries, failure, delay)
+		w.Infof("WARNING: job %d failed on delivery attempt %d: %v; retrying in %s", job.Seq, job.Deliveries, failure, delay)
 		return job.NakWithDelay(jobCtx, delay)
 	}
 	if err := job.Term(jobCtx, reason); err != nil {
 		w.Infof("WARNING: job %d has failed permanently: %v", job.Seq, failure)
 		return err
 	}
-	w.Infof("WARNING: job %d has failed permanently, and is a dead letter: %v", job.Seq, failure)
+	w.Infof("WARNING: job %d has failed permanently, and was set aside as a dead letter: %v", job.Seq, failure)
 	return nil
 }
 

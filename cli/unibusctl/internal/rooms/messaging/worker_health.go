@@ -19,7 +19,7 @@ const (
 	maxSuspicionPause = 10 * time.Second
 )
 
-var errMissingTools = fmt.Errorf("this worker takes jobs slowly, because %d jobs in a row failed with a missing or "+
+var errMissingTools = fmt.Errorf("this worker is slowing down, because %d jobs in a row failed with a missing or "+
 	"non-executable program", maxMissingTools)
 
 // workerHealth keeps a worker from taking jobs while it would fail every job. It is safe for concurrent use.

@@ -153,7 +153,7 @@ func (p *pager) handlePress(pressed ntfy.ButtonPress) {
 	p.mu.Unlock()
 	signal(p.pressed)
 	if isNew {
-		p.Infof("the phone of %s is confirmed", pressed.By)
+		p.Infof("the phone of %s is confirmed to receive pages", pressed.By)
 		p.review()
 		p.save()
 	}

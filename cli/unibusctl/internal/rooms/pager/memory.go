@@ -34,7 +34,8 @@ func (p *pager) load() {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil || m.Confirmed == nil || m.Announced == nil:
-		p.WarnAlways("%s cannot be read, so no phone counts as confirmed", p.opts.MemoryFile)
+		p.WarnAlways("the pager's state file %s cannot be read, so the pager no longer knows which users have confirmed that their "+
+			"phone receives pages", p.opts.MemoryFile)
 	default:
 		if m.Roster.Room != p.opts.Room || m.Roster.Pager != p.api.Key() {
 			m.Roster = roster{}

@@ -137,7 +137,7 @@ func checkSchedule(members roster, plan schedule, unconfirmed []bus.Handle) erro
 	var problems []string
 	for _, room := range members.First {
 		if room.Lost {
-			problems = append(problems, fmt.Sprintf("the step of room %s is left out, because the pager is not a member of it", room.Room))
+			problems = append(problems, fmt.Sprintf("the step of room %s is left out of the escalation, because the pager is not a member of that room", room.Room))
 		}
 	}
 	for _, k := range plan.skipped {
@@ -147,9 +147,10 @@ func checkSchedule(members roster, plan schedule, unconfirmed []bus.Handle) erro
 	}
 	switch first := plan.peopleAt(1); {
 	case first == nil:
-		problems = append(problems, fmt.Sprintf("nobody can be paged: room %s has no active writer but the pager", members.Room))
+		problems = append(problems, fmt.Sprintf("nobody can be paged: room %s has no active writer other than the pager", members.Room))
 	case !slices.ContainsFunc(first, func(h bus.Handle) bool { return !slices.Contains(unconfirmed, h) }):
-		problems = append(problems, fmt.Sprintf("nobody of step 1 has a confirmed phone: run room pager --link %s, and press Confirm", first[0]))
+		problems = append(problems, fmt.Sprintf("the first page may reach no one, because "+
+			"nobody of step 1 has a confirmed phone: run room pager --link %s, and press Confirm", first[0]))
 	}
 	if problems == nil {
 		return nil
@@ -340,7 +341,7 @@ func (p *pager) pingMonitor(ctx context.Context) {
 			failure = ""
 		} else if err.Error() != failure && ctx.Err() == nil {
 			failure = err.Error()
-			p.WarnAlways("the monitor of --ping %v", err)
+			p.WarnAlways("the external monitor set with --ping %v", err)
 		}
 	}
 }
@@ -361,7 +362,7 @@ func ping(ctx context.Context, u *url.URL) error {
 	}
 	defer resp.Body.Close() //nolint:errcheck // it is not read
 	if resp.StatusCode < http.StatusOK || resp.StatusCode >= http.StatusMultipleChoices {
-		return fmt.Errorf("answers %s", resp.Status)
+		return fmt.Errorf("returned HTTP status %s", resp.Status)
 	}
 	return nil
 }

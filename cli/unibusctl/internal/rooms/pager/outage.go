@@ -152,7 +152,7 @@ func (p *pager) sendNotice(
 		if h := deliveries[i].To; !via.isEmpty() {
 			told = append(told, h)
 			sent[h] = via
-			p.Infof("told %s: %s", h, n.Text)
+			p.Infof("notified user %s: %s", h, n.Text)
 		}
 	}
 	return told, sent

@@ -45,7 +45,7 @@ func (s *status) set(c check, problem error) {
 	s.problems[c] = problem
 	switch {
 	case problem == nil && was != nil:
-		s.Infof("solved: %v", was)
+		s.Infof("this problem is now solved: %v", was)
 	case problem != nil && s.isWorthLogging(c, was, problem):
 		s.loggedAt[c] = time.Now()
 		s.WarnAlways("%v", problem)

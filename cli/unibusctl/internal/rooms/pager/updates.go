@@ -149,8 +149,8 @@ func (s *scheduler) isWithinQuota(kind string, now time.Time) bool {
 	}
 	if now.Sub(s.quotaWarnedAt) >= time.Hour {
 		s.quotaWarnedAt = now
-		s.WarnAlways("silent notifications are being skipped to save the rest of the daily ntfy quota (%d messages) for pages; if your "+
-			"ntfy server has no limit, use --quota 0", s.opts.Quota)
+		s.WarnAlways("silent notifications are being skipped, so that enough of the daily ntfy quota (%d messages) is left for urgent "+
+			"pages; if your ntfy server has no limit, use --quota 0", s.opts.Quota)
 	}
 	return false
 }

@@ -48,7 +48,8 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 		return err
 	}
 	if room.IsState() { // only a warning: refusing would silence a pager that partly works there
-		p.WarnAlways("room %s is a state room, where a later message replaces an alert or its acknowledgement: use a durable room", room.ID())
+		p.WarnAlways("room %s is a state room, which keeps only the latest message per topic, "+
+			"so alerts and acknowledgements can be overwritten. Use a durable room instead", room.ID())
 	}
 	w := &worker{
 		pager: p, room: room, ownersByRoom: map[bus.RoomID][]bus.Handle{}, lookedUpAt: map[bus.UserKey]time.Time{},
@@ -188,7 +189,7 @@ func (w *worker) acknowledge(ctx context.Context, p press) error {
 		return err
 	}
 	if !slices.Contains(members.pageable(w.now()), p.By) {
-		w.WarnAlways("ignored a button press from %s, who may not write in room %s now", p.By, w.opts.Room)
+		w.WarnAlways("ignored a button press from the phone of user %s, who may not write in room %s any more", p.By, w.opts.Room)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
@@ -239,7 +240,7 @@ func (w *worker) publishRequests(ctx context.Context, all []bus.AccessRequestInf
 func (w *worker) currentRoster(ctx context.Context) roster {
 	members, err := w.refresh(ctx)
 	if err != nil && ctx.Err() == nil {
-		w.Infof("WARNING: using the last known members: %v", err)
+		w.Infof("WARNING: cannot refresh the room's member list, so the pager is using the last known members: %v", err)
 	}
 	return members
 }

@@ -76,8 +76,8 @@ func (s Source) Resolve(contexts string) (l Login, err error) {
 	}
 	l.settings.CA = cmp.Or(s.CA, l.settings.CA)
 	if len(l.servers()) == 0 {
-		return l, term.Usagef("--from needs a URL such as USER:PASSWORD@HOST:4222, or a context of the nats CLI; " +
-			"in a URL, write the characters / ? # %% , of a password as %%2F %%3F %%23 %%25 %%2C")
+		return l, term.Usagef("--from needs a URL such as USER:PASSWORD@HOST:4222, or a nats CLI context. " +
+			"Percent-encode special characters in the password: '/' as %%2F, '?' as %%3F, '#' as %%23, '%%' as %%25 and ',' as %%2C")
 	}
 	return l, nil
 }
@@ -92,9 +92,9 @@ func readContext(dir, name string) (s settings, err error) {
 	case err != nil:
 		return s, bus.E(bus.Invalid, "%w", err)
 	case json.Unmarshal(text, &s) != nil: // its error could quote a password
-		return s, bus.E(bus.Invalid, "the context %s in %s is not valid JSON", name, dir)
+		return s, bus.E(bus.Invalid, "the nats CLI context %s in directory %s is not valid JSON", name, dir)
 	case s.SocksProxy != "" || s.NSC != "":
-		return s, bus.E(bus.Invalid, "the context %s uses a SOCKS proxy or nsc, which this command doesn't support", name).
+		return s, bus.E(bus.Invalid, "the nats CLI context %s uses a SOCKS proxy or nsc, which this command doesn't support", name).
 			WithHint("the same command with --from URL --from-creds FILE")
 	}
 	s.URL = cmp.Or(s.URL, nats.DefaultURL)
@@ -198,7 +198,7 @@ func (l Login) options() ([]nats.Option, error) {
 	}
 	option, err := nats.NkeyOptionFromSeed(path)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "%s is neither a creds file nor the seed of a user's nkey", path)
+		return nil, bus.E(bus.Invalid, "%s is neither a creds file nor a user nkey seed file", path)
 	}
 	return append(options, option), nil
 }

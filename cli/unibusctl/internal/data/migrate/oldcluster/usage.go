@@ -100,7 +100,7 @@ func (l Login) ReadUsage(ctx context.Context) (Usage, error) {
 	}
 	u.ConnectionsErr = u.readConnections(ctx, nc, connz)
 	if u.StreamsErr != nil && u.ConnectionsErr != nil && ctx.Err() == nil {
-		return u, bus.E(bus.Invalid, "the login to %s sees neither streams nor connections: %w", l, u.StreamsErr).
+		return u, bus.E(bus.Invalid, "cannot inspect the old cluster: the login to %s sees neither streams nor connections: %w", l, u.StreamsErr).
 			WithHint("use --from with a user of the system account, or with one whose permissions are unrestricted")
 	}
 	return u, ctx.Err()

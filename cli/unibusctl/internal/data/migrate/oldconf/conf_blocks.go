@@ -74,7 +74,7 @@ func (r *reader) noteUnknownInside(v value, path, account string) {
 	for _, block := range r.items(v) {
 		fields, isBlock := block.raw.(map[string]any)
 		if r.innerValues += 1 + len(fields); r.innerValues > maxInnerValues {
-			r.fail(v, "the blocks of the server have more than %d settings", maxInnerValues)
+			r.fail(v, "the server configuration is too large: its blocks have more than %d settings", maxInnerValues)
 			return
 		}
 		if !isBlock {

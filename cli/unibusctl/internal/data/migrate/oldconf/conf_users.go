@@ -91,7 +91,7 @@ func (r *reader) readUsers(list value, defaults *Permissions, account string) (u
 			}
 		}
 		if u.Name == "" && u.NKey == "" {
-			r.fail(item, "an entry of users needs a user or an nkey")
+			r.fail(item, "each entry in the users list needs a user or an nkey field")
 		}
 		if !hasPermissions && defaults != nil {
 			u.Permissions = *defaults

@@ -36,7 +36,7 @@ type claims struct {
 func decodeJWT(v value, text string) (claims, error) {
 	parts := strings.Split(jwtPattern.FindString(text), ".")
 	if len(parts) != 3 {
-		return claims{}, errors.New("there is no JWT in it")
+		return claims{}, errors.New("there is no JWT in this file or setting")
 	}
 	payload, payloadErr := base64.RawURLEncoding.DecodeString(parts[1])
 	signature, signatureErr := base64.RawURLEncoding.DecodeString(parts[2])

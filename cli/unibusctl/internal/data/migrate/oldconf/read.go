@@ -76,9 +76,9 @@ func (r *reader) readConf(path string) {
 	if knowsNothing {
 		only := ""
 		if len(r.Settings) > 0 {
-			only = ", only such as " + term.Quote(r.Settings[0].Name)
+			only = ", only unknown settings such as " + term.Quote(r.Settings[0].Name)
 		}
-		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "%s has no setting of nats-server%s", path, only).
+		r.err = cmp.Or(r.err, error(bus.E(bus.Invalid, "file %s contains no nats-server settings%s", path, only).
 			WithHint("pass the server's main configuration file. If it runs without one, create a file with the line port: 4222")))
 	}
 }
@@ -144,7 +144,7 @@ func (r *reader) readJWTDirectory(dir string) {
 	switch {
 	case r.err != nil:
 	case err != nil:
-		r.err = bus.E(bus.Invalid, "in %s: %w", dir, err)
+		r.err = bus.E(bus.Invalid, "cannot read the JWTs in directory %s: %w", dir, err)
 	case !found:
 		r.err = bus.E(bus.Invalid, "the directory %s has no file that ends in .jwt or .creds", dir).WithHint("to read a server " +
 			"configuration, pass its main file instead of the directory")

@@ -97,7 +97,7 @@ func (r *reader) fail(v value, format string, args ...any) {
 // failType reports that v is not what its place needs. It never quotes v.
 func (r *reader) failType(v value, expected string) {
 	if !r.failIfUnset(v) {
-		r.fail(v, "%s must be %s", term.Quote(v.key), expected)
+		r.fail(v, "setting %s must be %s", term.Quote(v.key), expected)
 	}
 }
 
@@ -105,7 +105,7 @@ func (r *reader) failIfUnset(v value) bool {
 	text, _ := v.raw.(string)
 	name, isUnset := r.unset[text]
 	if isUnset && r.err == nil {
-		r.err = bus.E(bus.Invalid, "%s: the plan needs the variable %s, which neither the environment nor an earlier line of this file sets",
+		r.err = bus.E(bus.Invalid, "%s: the plan needs the variable %s, which isn't set in the environment or earlier in this file",
 			v.at(), term.Quote(name)).WithHint("export the variable with the value that the old server uses. " +
 			"Variables for passwords and tokens aren't needed")
 	}

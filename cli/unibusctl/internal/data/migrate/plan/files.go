@@ -78,13 +78,15 @@ func (p *Plan) Write(dir string, force bool) (paths []string, err error) {
 		switch {
 		case !term.Exists(path) || bytes.Equal(present, f.Text):
 		case !isOurs: // the old server's configuration is often called nats.conf too
-			return nil, bus.E(bus.Conflict, "nothing was written: %s exists, and is no file of a plan", path).WithHint("choose a new directory for --out")
+			return nil, bus.E(bus.Conflict, "nothing was written: %s exists, but was not created by unibusctl migrate plan", path).
+				WithHint("choose a new directory for --out")
 		default:
 			differing = append(differing, path)
 		}
 	}
 	if len(differing) > 0 && !force {
-		return nil, bus.E(bus.Conflict, "nothing was written: the plan differs from %s", strings.Join(differing, " and ")).
+		return nil, bus.E(bus.Conflict, "nothing was written: the new migration plan would overwrite %s with different content",
+			strings.Join(differing, " and ")).
 			WithHint("to compare the plans, or to plan another installation, choose another --out. --force replaces the files, " +
 				"including any edits you made")
 	}

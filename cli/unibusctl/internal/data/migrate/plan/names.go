@@ -95,7 +95,7 @@ func assignNames(wishes []nameWish, isFree func(string) bool) ([]string, error) 
 			return nil, term.Usagef("--rename: %v", err)
 		}
 		if taken[wish.chosen] || !isFree(wish.chosen) {
-			return nil, term.Usagef("--rename: the name %s is reserved, or would be given twice. "+
+			return nil, term.Usagef("--rename: the name %s is reserved, or two accounts or users would end up sharing it. "+
 				"To rename one of several users with the same name, write ACCOUNT/USER", wish.chosen)
 		}
 		names[i] = wish.chosen

@@ -146,13 +146,13 @@ func planCases() []planCase {
 		{"seed as nkey", "authorization {users: [{nkey: SUhunter2}]}", "public key of a user"},
 		{"space in password", "authorization {\nuser: u\npassword: a hunter2\n}", "nats-server.conf:"},
 		{"escape in password", "port: 1\ntoken: \"\\xhunter2\"", "nats-server.conf:2|!'hu'"},
-		{"number as password", "authorization {user: u, password: 9999999999999999999999}", "begins like a number|!99999"},
+		{"number as password", "authorization {user: u, password: 9999999999999999999999}", "starts like a number|!99999"},
 		{"byte order mark", "\uFEFFport: 1", "byte order mark"},
 		{"line ends of Windows", "authorization {\r\n users: [\r\n {user: u, permissions: {pub: a}}\r\n ]\r\n}\r\n", "u: allow publish a"},
 		{"cycle", "include nats-server.conf", "includes itself"},
 		{"missing include", "include other.conf", "other.conf does not exist"},
-		{"empty", "", "no setting of nats-server"},
-		{"operator without accounts", "operator: /nowhere/operator.jwt", "JWT of no account"},
+		{"empty", "", "no nats-server settings"},
+		{"operator without accounts", "operator: /nowhere/operator.jwt", "contain no account JWTs"},
 	}
 }
 

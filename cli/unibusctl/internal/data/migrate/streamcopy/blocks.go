@@ -51,7 +51,7 @@ func forEachFile(r io.Reader, each func(name string, content io.Reader) error) e
 			return fmt.Errorf("the snapshot is incomplete: %w", err)
 		case file.Name == "errors.txt":
 			text, _ := io.ReadAll(io.LimitReader(files, 200)) // a part of it says enough
-			return fmt.Errorf("the server has given up the snapshot: %s", text)
+			return fmt.Errorf("the old cluster's server aborted the stream snapshot: %s", text)
 		}
 		// A server on Windows writes the paths of consumers with backslashes.
 		if err := each(strings.ReplaceAll(file.Name, `\`, "/"), files); err != nil {

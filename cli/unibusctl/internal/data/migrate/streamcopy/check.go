@@ -219,12 +219,13 @@ func Differences(all []Comparison) error {
 		}
 	}
 	if len(differing) > 0 {
-		return bus.E(bus.Conflict, "not moved completely: %s", strings.Join(differing, ", ")).
+		return bus.E(bus.Conflict, "these streams have not moved completely: %s", strings.Join(differing, ", ")).
 			WithHint("stop the applications that still use the old cluster, and run migrate copy with --final. " +
 				"That won't replace any stream already used in unibus")
 	}
 	if len(unknown) > 0 {
-		return bus.E(bus.Unavailable, "not compared: %s", strings.Join(unknown, ", ")).WithHint("repeat the command")
+		return bus.E(bus.Unavailable, "these streams in the old cluster and their copies were not compared: %s", strings.Join(unknown, ", ")).
+			WithHint("repeat the command")
 	}
 	return nil
 }

@@ -141,7 +141,7 @@ func (r *reader) listDeleted(ctx context.Context) ([]uint64, error) {
 		return nil, err
 	}
 	if info.State.FirstSeq != state.FirstSeq && uint64(len(info.State.Deleted)) < state.NumDeleted {
-		return nil, errors.New("the list of deleted messages has lost its beginning")
+		return nil, errors.New("the stream's oldest messages were removed while it was being read, so the snapshot can't be used")
 	}
 	return slices.Sorted(slices.Values(info.State.Deleted)), nil
 }
@@ -181,7 +181,7 @@ func (r *reader) readOneByOne(ctx context.Context, next uint64, each func(stream
 			width += 2
 		}
 		if width == 0 {
-			return cmp.Or(ctx.Err(), errors.New("the server answers with earlier messages than it is asked for"))
+			return cmp.Or(ctx.Err(), errors.New("the old cluster's server returned an earlier message than the one requested"))
 		}
 	}
 	return nil

@@ -24,7 +24,7 @@ const (
 	// Streams above maxSharedBytes take turns. The server gives up an upload whose next chunk waits for 5 s behind those of others.
 	maxSharedBytes = 32 << 20
 
-	streamNamesHint = "the stream of a bucket is called KV_NAME, and that of an object store OBJ_NAME"
+	streamNamesHint = "use the stream name KV_NAME for a key-value bucket, or OBJ_NAME for an object store"
 )
 
 // Sides are one account in the old cluster and one in unibus.
@@ -101,15 +101,16 @@ func (r Report) Err() error {
 	}
 	switch {
 	case len(names[InUse]) > 0:
-		return bus.E(bus.Conflict, "programs still use %s in the old cluster", strings.Join(names[InUse], ", ")).
+		return bus.E(bus.Conflict, "cannot finish copying the streams, because programs still use %s in the old cluster", strings.Join(names[InUse], ", ")).
 			WithHint("stop all publishers and consumers, and repeat the command")
 	case len(names[Refused]) > 0:
-		return bus.E(bus.Conflict, "not copied: %s", strings.Join(names[Refused], ", ")).
+		return bus.E(bus.Conflict, "these streams were not copied: %s", strings.Join(names[Refused], ", ")).
 			WithHint("fix the cause, or select the other streams with --stream. " +
 				"You can delete a stream in unibus to have it copied again, " +
 				"but that loses everything applications have stored or acknowledged there, so first save it with nats backup stream")
 	case len(names[Failed]) > 0:
-		return bus.E(bus.Unavailable, "not finished: %s", strings.Join(names[Failed], ", ")).WithHint("repeat the command: it does only what is left")
+		return bus.E(bus.Unavailable, "the copy of these streams is not finished: %s", strings.Join(names[Failed], ", ")).
+			WithHint("repeat the command to copy the remaining streams")
 	}
 	return nil
 }
@@ -318,7 +319,7 @@ func (s Sides) listStreams(ctx context.Context) (old, here []string, err error) 
 	}
 	for _, name := range s.Streams {
 		if !slices.Contains(old, name) {
-			return nil, nil, bus.E(bus.NotFound, "this account of the old cluster has no stream %s", name).WithHint(streamNamesHint)
+			return nil, nil, bus.E(bus.NotFound, "the source account in the old cluster has no stream %s", name).WithHint(streamNamesHint)
 		}
 	}
 	if len(s.Streams) > 0 {
@@ -347,10 +348,10 @@ func (s Sides) checkOldLogin(ctx context.Context) error {
 	}
 	switch {
 	case errors.Is(err, nats.ErrNoResponders), response.Error.ErrCode == codeNoJetStream:
-		return bus.E(bus.Invalid, "this account of the old cluster has no JetStream, and so no streams").
+		return bus.E(bus.Invalid, "the source account in the old cluster has no JetStream, so there are no streams to copy").
 			WithHint("--from with a login to the account that has the streams")
 	case err != nil && errors.Is(nc.LastError(), nats.ErrPermissionViolation):
-		return bus.E(bus.Forbidden, "the old cluster: %w", nc.LastError()).
+		return bus.E(bus.Forbidden, "permission denied by the old cluster: %w", nc.LastError()).
 			WithHint("--from with a login that may publish to $JS.API.> and $JS.SNAPSHOT.>, and subscribe to its inbox")
 	}
 	return nil
@@ -373,5 +374,5 @@ func (s Sides) explainNew(err error) error {
 	if streamio.IsRefusal(err) {
 		code = bus.Conflict
 	}
-	return bus.E(code, "account %s: %w", s.Account, err).WithHint("unibusctl status")
+	return bus.E(code, "cannot use unibus account %s: %w", s.Account, err).WithHint("unibusctl status")
 }

@@ -13,7 +13,7 @@ import (
 // This file tells the messages that the old server writes by itself from those of programs. They go on when all programs have stopped, and
 // the requests of a copy cause some.
 
-var errProgramsMessage = errors.New("a program may have written it")
+var errProgramsMessage = errors.New("the message may have been published by an application rather than the server")
 
 func isServerSubject(subject string) bool {
 	return strings.HasPrefix(subject, "$JS.") || strings.HasPrefix(subject, "$SYS.")

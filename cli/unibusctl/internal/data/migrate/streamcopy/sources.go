@@ -66,7 +66,7 @@ func (j *job) findSources(ctx context.Context, r *reader) ([]streamio.SourcePosi
 
 // waitForOrigins waits a while until the stream has all messages of its origins that exist or are shared, and reports whether it has.
 func (j *job) waitForOrigins(ctx context.Context, c *streamio.Client, exists func(name string) bool) bool {
-	errBehind := errors.New("it is behind")
+	errBehind := errors.New("the mirror or source has not caught up with its origin stream")
 	return streamio.Retry(ctx, catchUpTimeout, func() error {
 		now, err := fetchState(ctx, c, j.name(), nil)
 		if err != nil {

@@ -174,11 +174,12 @@ func (i *issuer) findToken(l *Login, path string) error {
 		l.TokenID = id
 		l.ExpiresAt = i.tokens[inFile].ExpiresAt
 	case inFile >= 0:
-		return bus.E(bus.Conflict, "no token was created: %s exists, and its token has ended (%s)", path, i.tokens[inFile].Ended).
+		return bus.E(bus.Conflict, "no token was created: file %s already exists, and contains a token that is no longer valid (%s)",
+			path, i.tokens[inFile].Ended).
 			WithHint("for a new token, remove the file, or choose another --out")
 	default:
-		return bus.E(bus.Conflict, "no token was created: %s exists, and has no valid token of %s in this cluster", path, l.Handle).
-			WithHint("move it away, or choose another --out")
+		return bus.E(bus.Conflict, "no token was created: file %s exists, but has no valid token for user %s in this cluster", path, l.Handle).
+			WithHint("move the file elsewhere, or choose another --out")
 	}
 	return nil
 }
@@ -204,7 +205,8 @@ func (i *issuer) create(ctx context.Context, l *Login) error {
 	wanted := bus.NewLoginToken{Account: l.Account, Name: tokenName, TTL: i.TTL, Permanent: i.TTL == 0}
 	created, err := i.cluster.CreateLoginToken(ctx, string(l.Handle), wanted)
 	if err != nil {
-		return bus.E(bus.CodeOf(err), "the token of %s: %w", l.Handle, err).WithHint("the same command, which keeps the tokens so far")
+		return bus.E(bus.CodeOf(err), "cannot create a login token for user %s: %w", l.Handle, err).
+			WithHint("run the same command again; it keeps the tokens that were already created")
 	}
 	cause := term.WriteFile(l.File, []byte(created.Token+"\n"), 0o600, false)
 	if cause == nil {
@@ -213,8 +215,8 @@ func (i *issuer) create(ctx context.Context, l *Login) error {
 		return nil
 	}
 	if _, err := i.cluster.RevokeLoginToken(ctx, created.ID); err != nil {
-		return bus.E(bus.Invalid, "the token of %s was created, but its secret is lost: %w", l.Handle, cause).
+		return bus.E(bus.Invalid, "the token for user %s was created, but its secret is lost: %w", l.Handle, cause).
 			WithHint("unibusctl token revoke %s", created.ID)
 	}
-	return bus.E(bus.Invalid, "the token of %s cannot be written to its file, so it was revoked: %w", l.Handle, cause)
+	return bus.E(bus.Invalid, "the token for user %s cannot be written to its file, so it was revoked: %w", l.Handle, cause)
 }
