@@ -10,12 +10,27 @@ store=/var/lib/unibus/jetstream/jetstream
 scenario() {
 	install_cluster
 	ends 0 alice token create worker --account shop --out ../worker.token
+	slow_stop
 	only_complete_copy
 	untested_server
 }
 
 shop() { laptop alice nats --no-context --timeout 20s -s "$nats" --tlsca pki/client-ca.crt --token "$(<"$work/alice/worker.token")" "$@"; }
 leads() { [[ $(shop stream info ORDERS --json | jq -r .cluster.leader) == "$1" ]]; }
+
+has_restarted() { [[ $(started "$1" unibus-nats) != "$2" ]] && healthy "$1"; }
+
+# A repair restarts the server through unibus-halt. On a busy node, the store check that follows the stop can outlast that unit.
+slow_stop() {
+	local before dir=/run/systemd/system/unibus-nats.service.d
+	as_root 1 "mkdir -p $dir && { echo [Service]; echo ExecStopPost=/bin/sleep 25; } >$dir/slow.conf && systemctl daemon-reload"
+	before=$(started 1 unibus-nats)
+	as_root 1 'runuser -u unibus-membership -- touch /run/unibus-membership/stop'
+	within 40 has_restarted 1 "$before"
+	as_root 1 "rm $dir/slow.conf && systemctl daemon-reload"
+	ends 0 alice cluster gate
+	step "an automatic restart brings the server back even if its unit is slow to stop"
+}
 
 only_complete_copy() {
 	local n before
