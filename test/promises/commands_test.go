@@ -1,6 +1,7 @@
 package promises
 
 import (
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -72,7 +73,14 @@ func (f facts) addArguments(command, usage string) {
 		if strings.Contains(word, "...") {
 			f.promise("%s takes any number of arguments", command)
 		}
-		if !strings.HasPrefix(word, "[") {
+		switch choices := strings.Split(word, "|"); {
+		case strings.HasPrefix(word, "["):
+		case len(choices) > 1 && choicePattern.MatchString(choices[0]): // choices may be added, as for a flag
+			f.demand(command, fmt.Sprint("argument ", n+1))
+			for _, choice := range choices {
+				f.promise("%s accepts %s as argument %d", command, choice, n+1)
+			}
+		default:
 			f.demand(command, "argument "+strings.TrimSuffix(word, "..."))
 		}
 	}
@@ -121,6 +129,10 @@ what they may do ($UNIBUS_ROLE) (default member)
 .B "2"
 wrong usage
 `
+	withVerbs := func(verbs string) facts { return commandFacts(strings.Replace(page, "NAME", verbs, 1)) }
+	if got := brokenPromises(withVerbs("get|put"), withVerbs("get|list")); len(got) != 1 || !strings.Contains(got[0], "accepts put") {
+		t.Errorf("one verb added and one removed: %q", got)
+	}
 	old := commandFacts(page)
 	for what, c := range map[string]struct{ change, to, want string }{
 		"another command":      {".SH EXIT", ".SS \"unibusctl user list [flags]\"\nlist\n.TP\n.B \"\\-\\-all\"\nall (required)\n.SH EXIT", ""},
