@@ -275,6 +275,7 @@ func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
 	if err != nil {
 		return
 	}
+	s.hasAllNodes = len(list.Missing) == 0
 	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{}
 	for _, a := range list.Accounts {
 		if a.Declared {

@@ -234,6 +234,9 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err == nil {
 		err = a.checkIssuer(ctx, s.SSO)
 	}
+	if err == nil && a.ReadStreams != nil {
+		s.readTestedStreams(ctx, a.ReadStreams, a.file.Tests)
+	}
 	if err == nil && a.file.Version >= fullVersion { // last, because a broken stream may use up the time
 		err = s.ReadQueues(ctx, a.Queues)
 	}

@@ -227,10 +227,13 @@ func TestPlanComparesPatterns(t *testing.T) {
 		s.member("ops", "m", bus.Reader).Topics = &bus.TopicPermissions{Subscribe: []string{"a", "b"}}
 	}
 	const groups = shopSSO + "groups: {dev: {ops: writer}}}\n"
+	const staysOpen = "only publishing is restricted, so the user can still subscribe to every subject, including other clients' " +
+		`replies. If you intend that, add subscribe: {allow: [">"]}`
 	checkScreens(t, base, map[string]screenCase{
 		"one for another": {
 			file: "accounts: {shop: {users: {m: {publish: {allow: [c, a]}}}}}",
-			want: "~ change the grant of m for account shop  [widens access]  [narrows access]\n    - allow publish b\n    + allow publish c",
+			want: "~ change the grant of m for account shop  [widens access]  [narrows access]\n    - allow publish b\n    + allow publish c" +
+				"\nWARNING: account shop, user m: " + staysOpen,
 		},
 		"reordered for a user":   {file: "accounts: {shop: {users: {m: {publish: {allow: [b, a]}}}}}"},
 		"reordered for a group":  {file: groups + "accounts: {shop: {groups: {dev: {publish: {allow: [b, a]}}}}}"},
@@ -238,7 +241,8 @@ func TestPlanComparesPatterns(t *testing.T) {
 		"fewer for a group": {
 			file: groups + "accounts: {shop: {groups: {dev: {publish: {allow: [a]}}}}}",
 			want: "~ update the single sign-on settings  [narrows access]\n" +
-				"    group dev in account shop: - allow publish b\n    ann in account shop: - allow publish b",
+				"    group dev in account shop: - allow publish b\n    ann in account shop: - allow publish b" +
+				"\nWARNING: account shop, group dev: " + staysOpen,
 		},
 	})
 }

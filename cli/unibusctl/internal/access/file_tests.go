@@ -10,15 +10,17 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/internal/wildcard"
 )
 
 // This file has the section tests of an access file.
 
 // testSyntax is the form of a test, for error messages.
-const testSyntax = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT [queue GROUP] in ACCOUNT"
+const testSyntax = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT [queue GROUP] in ACCOUNT; " +
+	"or can|cannot read|write|delete SUBJECT in ACCOUNT, or stream NAME in ACCOUNT"
 
-// Test is an assertion in an access file that a user can, or cannot, publish or subscribe once the file is applied.
+// Test is an assertion in an access file that a user can, or cannot, do something once the file is applied.
 type Test struct {
 	User    bus.Handle
 	Allowed bool
@@ -30,6 +32,9 @@ type Test struct {
 	Account bus.AppAccount // empty in a test of a room
 	Subject string
 	Queue   string // the queue group of a subscription, if it has one
+
+	Verb   ability.Verb // empty for publish and subscribe
+	Stream string       // with Verb, an alternative to Subject
 
 	text string
 	line int
@@ -85,6 +90,9 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	w := strings.Fields(sentence)
+	if len(w) > 1 && ability.IsVerb(w[1]) {
+		return t.parseQuestion(user, w)
+	}
 	if namesQueue := len(w) == 7 && w[1] == "subscribe" && w[3] == "queue"; namesQueue {
 		t.Queue = w[4]
 		w = slices.Delete(w, 3, 5)
@@ -175,6 +183,10 @@ func (p *planner) runAccountTest(t Test) {
 			cmp.Or(suggestName(t.Account, p.DeclaredAccounts), p.suggestUser(t.User)))
 		return
 	}
+	if t.Verb != "" {
+		p.runQuestionTest(t)
+		return
+	}
 	rights, hasGrant := p.plannedRights(t.Account, t.User)
 	if !hasGrant || p.isLockedOut(t.User) {
 		if t.Allowed {
@@ -187,6 +199,8 @@ func (p *planner) runAccountTest(t Test) {
 	if d.Allowed != t.Allowed || isExposed {
 		verdict := map[bool]string{true: "accepts", false: "refuses"}[d.Allowed]
 		p.addTestProblem(t, strings.Join(append([]string{"fails: the server " + verdict + " it"}, d.Remarks()...), ", "))
+	} else if !t.Allowed {
+		p.noteAccessThroughStreams(t, rights)
 	}
 }
 

@@ -53,6 +53,15 @@ func TestFileTestsOfAccounts(t *testing.T) {
 		{test: "bob: cannot publish orders.* in shop", wrong: "you can't publish to a wildcard"},
 		{test: "bob: cannot subscribe orders* in shop", wrong: "needs one subject"},
 		{test: "bob: can publish $KV.carts.x", wrong: "write SUBJECT in ACCOUNT"},
+		{test: "bob: [can read a.> in shop, can write a in shop, can delete stream A in shop, cannot read a in billing]"},
+		{test: "carl: cannot write a in shop"},
+		{test: "carl: cannot read a in shop", wrong: "carl can, by subscribing to a"},
+		{file: star, test: "bob: cannot read a in shop", wrong: "bob possibly can"},
+		{file: star, test: "bob: can read a in shop", wrong: "bob possibly can"},
+		{file: "users: {bob: {status: suspended}}\n", test: "bob: cannot read a in shop"},
+		{test: "bob: can read ops", wrong: "invalid test"},
+		{test: "bob: cannot read stream a.b in shop", wrong: "invalid test"},
+		{test: "bob: cannot read a* in shop", wrong: "needs one subject"},
 		{test: "bob: can publish a on shop", wrong: "invalid test"},
 	} {
 		_, err := planSteps("version: 3\n"+c.file+"tests: {"+c.test+"}", s, Options{Prune: c.prune, MaxLosingAccess: 100})

@@ -13,6 +13,7 @@ import (
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -46,6 +47,8 @@ type State struct {
 
 	Level            stream.Level                          // 0: unknown
 	DeclaredAccounts map[bus.AppAccount]bus.AppAccountInfo // nil: unknown
+	hasAllNodes      bool                                  // every node contributed to DeclaredAccounts
+	Streams          map[bus.AppAccount]ability.Streams    // see readTestedStreams
 
 	// FormerMembers has the ended memberships of the rooms in Rooms. Their limits apply again when the user returns.
 	FormerMembers map[bus.RoomID][]bus.MemberInfo
@@ -98,7 +101,8 @@ type Options struct {
 	Queues   Queues // nil with --direct
 	Invites  InviteRenewer
 
-	Workloads Workloads
+	Workloads   Workloads
+	ReadStreams StreamReader // for the tests of the file; may be nil
 }
 
 // InviteRenewer gives a reusable invite a new token.

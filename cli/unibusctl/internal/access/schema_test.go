@@ -241,12 +241,12 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 	allowEmpty(sso.Properties["groups"].AdditionalProperties)
 
 	file := addEntry[File](g, fields{"version": enumOf(1, 2, fullVersion)})
-	sentence := &jsonschema.Schema{Type: "string", Pattern: `^can(not)? +(publish|subscribe) +\S+( +\S+|( +queue +\S+)? +in +\S+)?$`}
+	sentence := &jsonschema.Schema{Type: "string", Pattern: `^can(not)? +((publish|subscribe) +\S+( +\S+|( +queue +\S+)? +in +\S+)?|(read|write|delete)( +stream)? +\S+ +in +\S+)$`}
 	byUser := &jsonschema.Schema{
 		Type: "object", AdditionalProperties: anyOf(sentence, &jsonschema.Schema{Type: "array", Items: sentence.CloneSchemas()}),
 	}
 	file.Properties["tests"] = anyOf(byUser, &jsonschema.Schema{Type: "array", Items: byUser.CloneSchemas()})
-	file.Properties["tests"].Description = "USER: can|cannot publish|subscribe ROOM [TOPIC], or SUBJECT [queue GROUP] in ACCOUNT. If one fails, apply changes nothing."
+	file.Properties["tests"].Description = testSyntax + ". If one fails, apply changes nothing."
 	file.Schema = "http://json-schema.org/draft-07/schema#" // the draft that most editors know
 	file.Title = "unibus access file"
 	return file

@@ -112,8 +112,9 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 		Description: "Lets USER connect to an application account. By default, a new grant allows every subject and never expires. If " +
 			"the user already has a grant, only the settings you specify change.\n\n" +
 			"To restrict subjects, use NATS subject patterns. The allow flags replace the existing allow lists, the deny " +
-			"flags add to the deny lists, and --full clears all earlier patterns. Patterns guard against mistakes, but don't " +
-			"isolate the users of an account from each other.\n\n" +
+			"flags add to the deny lists, and --full clears all earlier patterns. Publishing and subscribing are restricted " +
+			"separately, so set both: a user with only --allow-subscribe can still delete streams. Patterns guard against " +
+			"mistakes, but don't isolate the users of an account from each other.\n\n" +
 			"To widen permissions temporarily, add --expires. The earlier grant applies again afterwards.\n\n" +
 			"When a user reaches --max-connections, new connections are closed and existing ones stay open.\n\n" +
 			"If the user's access comes from a single sign-on group and you only restrict it, they still lose access when " +

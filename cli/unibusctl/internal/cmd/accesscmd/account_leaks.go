@@ -6,8 +6,30 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
+
+// reportPermissions says what restricted permissions really allow, after a command has set them. named holds the permissions on
+// the command line.
+func reportPermissions(a *cmdutil.App, given bus.AccountAccess, named bus.AccountRights) {
+	if given.Mode != bus.AccountPatterns {
+		return
+	}
+	d := ability.Describe(given.AccountRights)
+	a.Infof("Permissions in account %s:", given.Account)
+	for _, field := range permissionFields(d) {
+		a.Infof("%s: %s", field[0], field[1])
+	}
+	// A script that just adds a deny rule gets no warning, as in earlier releases.
+	if direction, warning := ability.OpenDirection(given.AccountRights); direction != "" && (a.IsInteractive() || !hasOnlyDenies(named)) {
+		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", given.Account, warning, map[string]string{
+			"publish":   "--allow-publish PATTERN or --deny-publish '>'",
+			"subscribe": "--allow-subscribe PATTERN or --deny-subscribe '>'",
+		}[direction])
+	}
+	warnOfLeaks(a, given)
+}
 
 // warnOfLeaks tells of each pattern that delivers more than it names, of each preset that a deny breaks, and of an inbox or its
 // prefix, without which programs time out.
@@ -33,7 +55,7 @@ func lacksInbox(r bus.AccountRights) bool {
 	return len(r.Publish.Allow) > 0 && len(r.Subscribe.Allow) > 0 && !slices.ContainsFunc(subscribe.Allow, mayMatchInbox)
 }
 
-// warnOfGrantedLeaks calls warnOfLeaks for the user's grants after a command has changed them. named holds the rights on the
+// warnOfGrantedLeaks calls reportPermissions for the user's grants after a command has changed them. named holds the rights on the
 // command line, and may be nil. It reads the whole grants, because they keep the patterns that the command has not named. The
 // change is already made, so a failed read is not an error.
 func warnOfGrantedLeaks(ctx context.Context, a *cmdutil.App, user string, named *bus.AccountRights, accounts ...bus.AppAccount) {
@@ -48,6 +70,6 @@ func warnOfGrantedLeaks(ctx context.Context, a *cmdutil.App, user string, named 
 		if g, ok := cmdutil.FindGrant(grants, account); ok {
 			given = g.AccountAccess
 		}
-		warnOfLeaks(a, given)
+		reportPermissions(a, given, *named)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -131,8 +132,9 @@ func warnAboutHeadroom(a *cmdutil.App, name bus.AppAccount, resource string, r b
 // accountDetail is the result of account show.
 type accountDetail struct {
 	bus.AppAccountInfo
-	Grants  []bus.GrantInfo `json:"grants"`
-	Missing []string        `json:"missing"`
+	Grants    []bus.GrantInfo  `json:"-"`
+	Described []describedGrant `json:"grants"`
+	Missing   []string         `json:"missing"`
 }
 
 func accountShowCommand(a *cmdutil.App) *cli.Command {
@@ -165,7 +167,10 @@ func runAccountShow(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name
 		return err
 	}
 	if a.JSON {
-		detail.Grants = append([]bus.GrantInfo{}, detail.Grants...)
+		detail.Described = []describedGrant{}
+		for _, g := range detail.Grants {
+			detail.Described = append(detail.Described, describedGrant{g, ability.Describe(g.AccountRights)})
+		}
 		err = a.Print(detail, nil)
 	} else {
 		err = showAccount(a, detail)
@@ -247,6 +252,7 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 	var texts []string
 	users := map[string][]string{}
+	effective := map[string]ability.Description{}
 	for _, g := range grants {
 		if g.Mode != bus.AccountPatterns {
 			continue
@@ -254,11 +260,15 @@ func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 		text := g.String()
 		if users[text] == nil {
 			texts = append(texts, text)
+			effective[text] = ability.Describe(g.AccountRights)
 		}
 		users[text] = append(users[text], string(g.Handle))
 	}
 	for _, text := range texts {
 		if err := a.PrintWrapped("Patterns of %s: %s", strings.Join(users[text], ", "), text); err != nil {
+			return err
+		}
+		if err := a.PrintFields(permissionFields(effective[text])); err != nil {
 			return err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wildcard"
@@ -18,8 +19,8 @@ import (
 
 func ACLCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
-		Name: "acl", Usage: "inspect and test a user's NATS permissions",
-		Subcommands: []*cli.Command{aclExplainCommand(a), aclCanICommand(a)},
+		Name: "acl", Usage: "check what a user can do, or who has access",
+		Subcommands: []*cli.Command{aclExplainCommand(a), aclCanICommand(a), aclWhoCanCommand(a)},
 	}
 }
 
@@ -43,6 +44,11 @@ func aclExplainCommand(a *cmdutil.App) *cli.Command {
 			shares := readSharesOf(c.Context, a, user, x.Grants)
 			if err := printAccess(a, x, shares); err != nil || a.JSON {
 				return err
+			}
+			if a.IsPretty() {
+				if err := printEffectivePermissions(a, x.Grants); err != nil {
+					return err
+				}
 			}
 			return showShares(a, shares, x.Grants)
 		},
@@ -83,7 +89,7 @@ func printAccess(a *cmdutil.App, x bus.AccessInfo, shares []bus.AppShareInfo) er
 	if len(shares) > 0 {
 		result["shares"] = shares
 	}
-	return a.Print(result, func(t table.Writer) {
+	return a.Print(withEffectivePermissions(result, x.Grants), func(t table.Writer) {
 		t.AppendHeader(table.Row{"may", "subject", "because of"})
 		for _, r := range x.Publish {
 			t.AppendRow(table.Row{"publish", r.Subject, ruleReason(r)})
@@ -177,7 +183,7 @@ type aclCanIOptions struct {
 	user, verb, subject string
 	topic               string // if it is set, subject is a room
 	account             bus.AppAccount
-	queue               string
+	queue, stream       string
 }
 
 func (o aclCanIOptions) use() bus.SubjectUse {
@@ -189,18 +195,26 @@ type canIAnswer struct {
 	bus.SubjectDecision
 	Reason string           `json:"reason"`
 	Rule   *bus.SubjectRule `json:"rule"`
+
+	Verdict *ability.Verdict `json:"answer,omitempty"` // only for read, write and delete
 }
 
 func aclCanICommand(a *cmdutil.App) *cli.Command {
 	var o aclCanIOptions
 	return &cli.Command{
-		Name: "can-i", ArgsUsage: "USER publish|subscribe SUBJECT [TOPIC]", Usage: "check whether a user can publish or subscribe to a subject",
+		Name: "can-i", ArgsUsage: "USER publish|subscribe|read|write|delete [SUBJECT] [TOPIC]",
+		Usage: "check whether a user has access to a subject or stream",
 		Description: "Checks USER's permissions without sending anything. Exits with code 0 if the server would accept the " +
 			"message or subscription, and 1 if it wouldn't. Subscriptions can contain wildcards.\n\n" +
 			"To check a subject in an application account, add --account. For a wildcard subscription, the answer also warns you if " +
 			"some matching messages would be blocked, or if the user would receive more than their permissions list.\n\n" +
+			"To include access through JetStream, use read, write or delete with a SUBJECT or --stream. These verbs apply only " +
+			"to application accounts, and you can omit --account if the user has just one. The answer is yes (exit code 0), " +
+			"no (1) or possibly (3). Errors use the same codes, so a script that must prove a no should check the answer field " +
+			"of --json.\n\n" +
 			"To check a topic in a room, give the room's name as SUBJECT, followed by TOPIC. You can write the same checks as tests " +
 			"in the YAML file for `unibusctl apply`.\n\n" +
+			"   unibusctl acl can-i exporter read pay.salary --account shop\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n" +
 			"   unibusctl acl can-i web-1 publish fleet status.web-1.load",
 		Flags: []cli.Flag{
@@ -209,6 +223,7 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseInto(&o.account, bus.ParseAppAccount),
 			},
 			&cli.StringFlag{Name: "queue", Usage: "check a subscription in this queue `GROUP` (application accounts only)", Destination: &o.queue},
+			&cli.StringFlag{Name: "stream", Usage: "with read, write or delete: ask about the stream `NAME` instead of a subject", Destination: &o.stream},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName), cmdutil.StringArg(&o.verb), cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
 		Action: func(c *cli.Context) error {
@@ -216,7 +231,12 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--queue takes the name of one queue group. It only applies when checking subscribe permission, and " +
 					"can't be combined with the TOPIC argument")
 			}
-			if c.NArg() > 3 {
+			switch {
+			case ability.IsVerb(o.verb) || c.IsSet("stream"):
+				return runACLCanIInquiry(c.Context, a, o)
+			case c.NArg() < 3:
+				return term.MissingError("SUBJECT")
+			case c.NArg() > 3:
 				return runACLCanIInRoom(c.Context, a, o)
 			}
 			return runACLCanI(c.Context, a, o)
@@ -233,7 +253,11 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		return err
 	}
 	if o.account != "" || x.User.DefaultAccount != "" {
-		return reportCanI(a, decideWithServers(ctx, a, x, o))
+		answer := decideWithServers(ctx, a, x, o)
+		if !answer.Allowed {
+			noteAccessThroughStreams(a, x, o)
+		}
+		return reportCanI(a, answer)
 	}
 	if o.queue != "" {
 		return term.Usagef("--queue only applies to application accounts: add --account ACCOUNT")
@@ -269,6 +293,7 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	}
 	if !answer.Allowed && x.Admitted {
 		suggestOtherSubject(a, x, o)
+		noteAccessInAccounts(a, x, o)
 	}
 	return reportCanI(a, answer)
 }
@@ -312,7 +337,7 @@ func fetchAccountOfServers(ctx context.Context, a *cmdutil.App, name bus.AppAcco
 
 func checkCanI(verb, subject string) error {
 	if verb != "publish" && verb != "subscribe" {
-		return term.Usagef("invalid operation %s: expected publish or subscribe", term.Quote(verb))
+		return term.Usagef("invalid operation %s: expected publish, subscribe, read, write or delete", term.Quote(verb))
 	}
 	if !isValidSubject(subject, verb == "subscribe") {
 		return bus.E(bus.Invalid, "%s is not a valid subject to %s", term.Quote(subject), verb)
@@ -373,17 +398,27 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 	return answer
 }
 
-// decideInAccount answers acl can-i for an application account: the one that o names, or else the user's default account.
-func decideInAccount(info bus.AccessInfo, o aclCanIOptions, servers bus.AppAccountInfo) canIAnswer {
-	account := cmp.Or(o.account, info.User.DefaultAccount)
+// findUsableGrant returns the user's grant for the named account, or for their default account if named is empty. If they
+// can't log in there, refusal says why.
+func findUsableGrant(info bus.AccessInfo, named bus.AppAccount) (g bus.GrantInfo, refusal string) {
+	account := cmp.Or(named, info.User.DefaultAccount)
 	g, hasGrant := cmdutil.FindGrant(info.Grants, account)
 	// info.Admitted is about the user's bare nkey. Two of its refusals say nothing about a login that names the account.
-	isAmbiguousKey := info.Reason == "rooms_and_default_account" && o.account != ""
+	isAmbiguousKey := info.Reason == "rooms_and_default_account" && named != ""
 	switch {
 	case !info.Admitted && info.Reason != "no_grant" && !isAmbiguousKey:
-		return canIAnswer{Reason: fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)}
+		return g, fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
 	case !hasGrant:
-		return canIAnswer{Reason: fmt.Sprintf("%s has no grant for account %s", info.User.Handle, account)}
+		return g, fmt.Sprintf("%s has no grant for account %s", info.User.Handle, account)
+	}
+	return g, ""
+}
+
+// decideInAccount answers acl can-i for an application account: the one that o names, or else the user's default account.
+func decideInAccount(info bus.AccessInfo, o aclCanIOptions, servers bus.AppAccountInfo) canIAnswer {
+	g, refusal := findUsableGrant(info, o.account)
+	if refusal != "" {
+		return canIAnswer{Reason: refusal}
 	}
 	decision := g.CredentialPermissions().DecideIn(servers, o.use())
 	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, decision.Remarks()...)

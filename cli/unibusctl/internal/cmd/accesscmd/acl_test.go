@@ -39,7 +39,15 @@ func TestCanIFollowsTheLogin(t *testing.T) {
 func TestAccountShowPrintsPatterns(t *testing.T) {
 	a, screen := cmdtest.NewTerminalApp()
 	grants := []bus.GrantInfo{grantOfPatterns("web-2", "orders.*"), grantOfPatterns("web-1", "orders.*"), grantOfPatterns("zoe", "a", "b")}
-	const want = "Patterns of web-1, web-2: allow subscribe orders.*\nPatterns of zoe: allow subscribe a b\n"
+	const want = `Patterns of web-1, web-2: allow subscribe orders.*
+  Publish:    everything
+  Subscribe:  orders.*
+  Streams:    can read, create, change, purge and delete all streams
+Patterns of zoe: allow subscribe a b
+  Publish:    everything
+  Subscribe:  a, b
+  Streams:    can read, create, change, purge and delete all streams
+`
 	if err := showAccountUsers(a, grants); err != nil || !strings.HasSuffix(screen.String(), want) {
 		t.Errorf("%v:\n%s", err, screen)
 	}

@@ -108,7 +108,7 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error
 		return err
 	}
 	for _, given := range i.Accounts {
-		warnOfLeaks(a, given)
+		reportPermissions(a, given, given.AccountRights)
 	}
 	pin, err := cmdutil.CAPin(ctx, a)
 	if err != nil {

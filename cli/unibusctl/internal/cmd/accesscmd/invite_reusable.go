@@ -225,7 +225,12 @@ func inviteFields(a *cmdutil.App, i bus.InviteInfo, names map[string]string) (f 
 		f.Add("Room", room)
 	}
 	for _, granted := range i.Accounts {
-		f.Add("Account", string(granted.Account)+": "+describeGrant(bus.GrantInfo{AccountAccess: granted, Default: granted.Account == i.DefaultAccount}))
+		g := bus.GrantInfo{AccountAccess: granted, Default: granted.Account == i.DefaultAccount}
+		if a.IsPretty() {
+			addGrantFields(&f, g)
+		} else {
+			f.Add("Account", string(g.Account)+": "+describeGrant(g))
+		}
 	}
 	admin := cmp.Or(names[i.CreatedBy], i.CreatedBy)
 	if i.TakenOverFrom != "" {

@@ -268,7 +268,7 @@ func printUser(a *cmdutil.App, u bus.UserDetail, b *bus.Quota) error {
 	if a.IsBrief() {
 		return showUser(a, u, b)
 	}
-	out := map[string]any{"user": u}
+	out := withEffectivePermissions(map[string]any{"user": u}, u.Grants)
 	if b != nil {
 		out["budget"] = b
 	}

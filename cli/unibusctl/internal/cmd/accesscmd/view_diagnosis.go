@@ -19,7 +19,7 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, d bus.UserDiagnosis) e
 	case a.JSON && isEmpty: // as with --direct
 		return printUser(a, u, nil)
 	case a.JSON:
-		return a.Print(map[string]any{"user": u, "diagnosis": d}, nil)
+		return a.Print(withEffectivePermissions(map[string]any{"user": u, "diagnosis": d}, u.Grants), nil)
 	case a.IsBrief():
 		return a.PrintFields(append(userFields(a, u, nil), diagnosisFields(a, d)...))
 	}

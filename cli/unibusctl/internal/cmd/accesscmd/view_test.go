@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/join"
@@ -38,6 +39,15 @@ func TestTerminalScreens(t *testing.T) {
 					Rooms: bus.QuotaUsage{Used: 2, Limit: 500}, Changes: bus.QuotaUsage{Used: 9, Limit: 5000},
 					Reserved: bus.QuotaUsage{Limit: 512 << 20}, Stored: bus.QuotaUsage{Limit: 2 << 30},
 				})
+		},
+		"user show, with an account": func(a *cmdutil.App) error {
+			return printUser(a, bus.UserDetail{UserInfo: bob, Grants: []bus.GrantInfo{grantOfPatterns("bob", "orders.>")}}, nil)
+		},
+		"acl who-can": func(a *cmdutil.App) error {
+			return printWhoCan(a, whoCanResult{Review: ability.Review{Holders: []ability.Holder{
+				{Kind: "user", Name: "exporter", Tokens: 1, Answer: ability.Answer{Verdict: ability.Yes, How: "consuming from PAY/export"}},
+				{Kind: "invite", Name: "9f86d081884c7d65", Answer: ability.Answer{Verdict: ability.Possibly, How: "subscribing to pay.web-1, with the username web-1"}},
+			}}})
 		},
 		"user list": func(a *cmdutil.App) error {
 			return showUsers(a, []bus.UserInfo{ann, bob, cmdtest.User("contractor", bus.Member, bus.Suspended)})

@@ -59,7 +59,7 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (f cmdutil.F
 	}
 	f.Add("Rooms", cmdutil.JoinEach(u.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
 	for _, g := range u.Grants {
-		f.Add("Account", string(g.Account)+": "+describeGrant(g))
+		addGrantFields(&f, g)
 	}
 	for _, l := range u.GroupLimits {
 		f.Add("Account", string(l.Account)+": "+describeGroupLimit(l))

@@ -1,0 +1,87 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
+)
+
+// This file handles the tests with the verbs read, write and delete.
+
+// StreamReader returns what the caller can see of an account's streams, for questions about these subjects.
+type StreamReader func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) ability.Streams
+
+// parseQuestion completes t from a sentence whose second word is read, write or delete.
+func (t Test) parseQuestion(user string, words []string) (Test, error) {
+	t.Verb = ability.Verb(words[1])
+	t.Allowed = words[0] == "can"
+	hasForm := (t.Allowed || words[0] == "cannot") && words[len(words)-2] == "in"
+	var userErr, accountErr, subjectErr error
+	switch {
+	case hasForm && len(words) == 5:
+		t.Subject = words[2]
+		subjectErr = t.checkSubject()
+	case hasForm && len(words) == 6 && words[2] == "stream" && !strings.ContainsAny(words[3], ".*>/"):
+		t.Stream = words[3]
+	default:
+		return t, fmt.Errorf("invalid test %.80q: expected %s", t.text, testSyntax)
+	}
+	t.User, userErr = bus.ParseHandle(user)
+	t.Account, accountErr = bus.ParseAppAccount(words[len(words)-1])
+	return t, errors.Join(userErr, accountErr, subjectErr)
+}
+
+// readTestedStreams sets s.Streams. It connects only to the accounts that have such a test.
+func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests Tests) {
+	subjects := map[bus.AppAccount][]string{}
+	for _, t := range tests {
+		if t.Verb != "" {
+			subjects[t.Account] = append(subjects[t.Account], t.Subject)
+		}
+	}
+	s.Streams = map[bus.AppAccount]ability.Streams{}
+	for name := range subjects {
+		account, isDeclared := s.DeclaredAccounts[name]
+		account.Name = name
+		s.Streams[name] = read(ctx, account, isDeclared && s.hasAllNodes, subjects[name]...)
+	}
+}
+
+// runQuestionTest checks the planned permissions against the streams that exist now. "Possibly" proves neither can nor cannot.
+func (p *planner) runQuestionTest(t Test) {
+	account, streams := p.DeclaredAccounts[t.Account], p.Streams[t.Account]
+	account.Name = t.Account
+	inquiry, err := ability.NewInquiry(account, streams, ability.Question{Verb: t.Verb, Subject: t.Subject, Stream: t.Stream})
+	if err != nil {
+		p.addTestProblem(t, "fails: "+err.Error())
+		return
+	}
+	var answer ability.Answer
+	rights, hasGrant := p.plannedRights(t.Account, t.User)
+	if hasGrant && !p.isLockedOut(t.User) {
+		answer = inquiry.Answer(t.User, rights)
+	}
+	switch {
+	case answer.Verdict == ability.Possibly && streams.Problem != nil:
+		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s (can't read all stream settings: %v)", t.User, answer.How, streams.Problem))
+	case answer.Verdict == ability.Possibly:
+		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s", t.User, answer.How))
+	case answer.Verdict == ability.Yes && !t.Allowed:
+		p.addTestProblem(t, fmt.Sprintf("fails: %s can, by %s", t.User, answer.How))
+	case answer.Verdict == ability.No && t.Allowed:
+		p.addTestProblem(t, "fails")
+	case !t.Allowed && hasGrant && t.Verb != ability.Write && !inquiry.IsStored():
+		p.addNote("the test %q passes, but no stream stores %s yet, so check again if you add one", t.text, t.Subject)
+	}
+}
+
+// noteAccessThroughStreams follows a "cannot publish" or "cannot subscribe" test that passes, but may prove less than it seems to.
+func (p *planner) noteAccessThroughStreams(t Test, rights bus.AccountRights) {
+	if verb, ok := ability.WiderVerb(rights, bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue}); ok {
+		p.addNote("the test %q passes, but doesn't cover JetStream. To include it, write: cannot %s %s in %s", t.text, verb, t.Subject, t.Account)
+	}
+}

@@ -1,0 +1,168 @@
+package accesscmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/ability"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file handles questions with the verbs read, write and delete.
+
+const (
+	streamSettingsTimeout = 20 * time.Second
+	inquiryTimeout        = cmdutil.AccountsTimeout + streamSettingsTimeout
+)
+
+// parseQuestion also accepts a stream as ACCOUNT/STREAM, and then sets account.
+func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (ability.Question, error) {
+	if prefix, name, _ := strings.Cut(stream, "/"); name != "" {
+		named, err := bus.ParseAppAccount(prefix)
+		if err != nil {
+			return ability.Question{}, err
+		}
+		if *account != "" && *account != named {
+			return ability.Question{}, term.Usagef("--stream and --account specify different accounts")
+		}
+		*account, stream = named, name
+	}
+	q := ability.Question{Verb: ability.Verb(verb), Subject: subject, Stream: stream}
+	switch {
+	case !ability.IsVerb(verb):
+		return q, term.Usagef("expected read, write or delete, not %s", term.Quote(verb))
+	case (subject == "") == (stream == ""):
+		return q, term.Usagef("give either a SUBJECT or --stream NAME")
+	case subject != "" && !isValidSubject(subject, true):
+		return q, term.Usagef("%s is not a valid subject", term.Quote(subject))
+	case stream != "" && (!isValidSubject(stream, false) || strings.ContainsAny(stream, "./")):
+		return q, term.Usagef("--stream takes the name of one stream, not %s", term.Quote(stream))
+	}
+	return q, nil
+}
+
+// readStreams returns what the caller can see of an account's streams. A role only reveals their names, so the settings are
+// read with the caller's own grant. hasAllNodes says that every node contributed to account.
+func readStreams(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) ability.Streams {
+	ctx, cancel := context.WithTimeout(ctx, streamSettingsTimeout)
+	defer cancel()
+	streams := ability.NamedStreams(account, hasAllNodes && len(account.Streams) == account.Usage.Streams) // members may not see names
+	cfg, own, err := findOwnLogin(ctx, a, b, account.Name)
+	if streams.Problem = err; err == nil {
+		streams.ReadSettings(ctx, cfg, own, subjects)
+	}
+	return streams
+}
+
+func findOwnLogin(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccount) (cfg client.DialConfig, own bus.GrantInfo, err error) {
+	if a.Settings.Direct {
+		return cfg, own, errors.New("--direct doesn't connect to application accounts")
+	}
+	me, err := b.Me(ctx)
+	if err != nil {
+		return cfg, own, err
+	}
+	own, hasGrant := cmdutil.FindGrant(me.Grants, account)
+	if !hasGrant {
+		return cfg, own, fmt.Errorf("you have no access to account %s yourself", account)
+	}
+	identity, err := a.Signer()
+	return client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: identity, Name: "unibusctl acl"}, own, err
+}
+
+func warnOfUnreadStreams(a *cmdutil.App, streams ability.Streams) {
+	if streams.Problem != nil {
+		a.Infof("WARNING: can't read all stream settings (%v), so answers that depend on them are \"possibly\". See: unibusctl help access-reviews",
+			streams.Problem)
+	}
+}
+
+// runACLCanIInquiry answers acl can-i for read, write and delete.
+func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
+	q, err := parseQuestion(o.verb, o.subject, o.stream, &o.account)
+	if err != nil {
+		return err
+	}
+	if o.topic != "" || (o.account == "" && strings.HasPrefix(o.subject, "room.")) {
+		return term.Usagef("for a room, use publish or subscribe; for an application account, give one SUBJECT and --account")
+	}
+	return a.WithBackend(ctx, inquiryTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+		info, err := b.Access(ctx, o.user)
+		if err != nil {
+			return err
+		}
+		if o.account == "" && len(info.Grants) == 1 {
+			o.account = info.Grants[0].Account
+		}
+		if o.account = cmp.Or(o.account, info.User.DefaultAccount); o.account == "" {
+			return missingAccountError()
+		}
+		return answerForUser(ctx, a, b, info, o.account, q)
+	})
+}
+
+func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info bus.AccessInfo, name bus.AppAccount, q ability.Question) error {
+	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
+	if err != nil {
+		return err
+	}
+	account, err := chooseAccount(list, name)
+	if err != nil {
+		return err
+	}
+	g, refusal := findUsableGrant(info, name)
+	if refusal != "" {
+		return reportVerdict(a, ability.No, refusal)
+	}
+	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject)
+	inquiry, err := ability.NewInquiry(account, streams, q)
+	if err != nil {
+		return err
+	}
+	answer := inquiry.Answer(info.User.Handle, g.AccountRights)
+	reason := "by " + answer.How
+	switch {
+	case answer.Verdict == ability.Possibly:
+		warnOfUnreadStreams(a, streams)
+	case answer.Verdict == ability.No && q.Verb == ability.Delete && !inquiry.IsStored():
+		reason = "no stream stores " + q.Subject
+	case answer.Verdict == ability.No:
+		reason = describeGrant(g)
+	}
+	return reportVerdict(a, answer.Verdict, fmt.Sprintf("account %s: %s", name, reason))
+}
+
+func reportVerdict(a *cmdutil.App, v ability.Verdict, reason string) error {
+	codes := map[ability.Verdict]int{ability.Yes: term.ExitDone, ability.No: term.ExitFailed, ability.Possibly: term.ExitUnavailable}
+	answer := canIAnswer{SubjectDecision: bus.SubjectDecision{Allowed: v == ability.Yes}, Reason: reason, Verdict: &v}
+	return a.ReportCheck(answer, codes[v], v.String()+": "+reason)
+}
+
+// noteAccessThroughStreams follows a "no" for publish or subscribe, which people tend to take for "can't write" or "can't read".
+func noteAccessThroughStreams(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
+	g, refusal := findUsableGrant(info, o.account)
+	if refusal != "" {
+		return
+	}
+	if verb, ok := ability.WiderVerb(g.AccountRights, o.use()); ok {
+		a.Infof("Note: %s may still be able to %s these messages through JetStream. To check: %s", info.User.Handle, verb,
+			bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, verb, o.subject, g.Account))
+	}
+}
+
+// noteAccessInAccounts follows a "no" for rooms, in case the question was meant for an account.
+func noteAccessInAccounts(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
+	for _, g := range info.Grants {
+		if g.CredentialPermissions().Decide(o.use()).Allowed {
+			a.Infof("Note: this answer is only about rooms. To check account %s: %s", g.Account,
+				bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account))
+		}
+	}
+}

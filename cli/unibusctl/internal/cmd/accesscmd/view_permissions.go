@@ -1,0 +1,46 @@
+package accesscmd
+
+import (
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+)
+
+// addGrantFields adds a grant as it was given, followed by what it allows.
+func addGrantFields(f *cmdutil.FieldList, g bus.GrantInfo) {
+	f.Add("Account", string(g.Account)+": "+describeGrant(g))
+	*f = append(*f, permissionFields(ability.Describe(g.AccountRights))...)
+}
+
+func permissionFields(d ability.Description) cmdutil.FieldList {
+	return cmdutil.FieldList{{"  Publish", d.Publish}, {"  Subscribe", d.Subscribe}, {"  Streams", d.Streams}}
+}
+
+// printEffectivePermissions prints what each grant allows. Only call it at a terminal.
+func printEffectivePermissions(a *cmdutil.App, grants []bus.GrantInfo) error {
+	if len(grants) == 0 {
+		return nil
+	}
+	var f cmdutil.FieldList
+	for _, g := range grants {
+		addGrantFields(&f, g)
+	}
+	if err := a.PrintText("\n"); err != nil {
+		return err
+	}
+	return a.PrintFields(f)
+}
+
+// withEffectivePermissions adds the description of a user's grants to a JSON result.
+func withEffectivePermissions(result map[string]any, grants []bus.GrantInfo) map[string]any {
+	if len(grants) > 0 {
+		result["effective_permissions"] = ability.DescribeByAccount(grants)
+	}
+	return result
+}
+
+// describedGrant is a grant in the JSON result of account show.
+type describedGrant struct {
+	bus.GrantInfo
+	Effective ability.Description `json:"effective_permissions"`
+}
