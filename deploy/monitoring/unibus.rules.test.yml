@@ -931,6 +931,19 @@ tests:
               summary: "an application's login token or other access in c1 expires soon. Run unibusctl status for details"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+  # A consumer is positioned beyond the end of its stream.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_app_consumer_condition{cluster="c1",node="n1",app_account="shop",stream="JOBS",consumer="beyond",condition="ahead"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: UnibusAppConsumerStalled
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, consumer: beyond, severity: warning}
+            exp_annotations:
+              summary: "Consumer beyond of shop/JOBS has messages waiting but is not making progress"
+              runbook_url: docs/programs/streams-and-consumers.md#conditions
   # One consumer repeats its work once, and another keeps doing so.
   - interval: 1m
     input_series:

@@ -241,7 +241,7 @@ groups:
       # An account has series for 200 consumers, the faulty ones first. Beyond them, an alert names only the stream.
       - alert: UnibusAppConsumerStalled
         expr: >-
-          max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition="stalled"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
+          max by (cluster, app_account, stream, consumer) (unibus_app_consumer_condition{condition=~"stalled|ahead"} and present_over_time(unibus_app_consumer_condition[65s])) > 0
           or on (cluster, app_account, stream)
           max by (cluster, app_account, stream) (unibus_app_stream_faulty_consumers{condition="stalled"} and present_over_time(unibus_app_stream_faulty_consumers[65s])) > 0
         for: 5m

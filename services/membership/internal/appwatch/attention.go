@@ -168,6 +168,9 @@ func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 		item.Kind = bus.AttentionConsumerStalled
 		fault = fmt.Sprintf("is stalled: %d pending, %d unacknowledged, and no progress for %s", c.Pending, c.Unacked,
 			formatMinutes(c.MeasuredAt.Sub(c.StalledSince)))
+	case appAhead:
+		item.Kind = attentionConsumerAhead
+		fault = fmt.Sprintf("is ahead of its stream, and will miss all new messages up to sequence %d", c.Position)
 	case bus.AppRepeating:
 		item.Kind = bus.AttentionConsumerRepeating
 		item.Urgent = false

@@ -25,6 +25,8 @@ type consumerRecord struct {
 	Tally     *bus.AppRepeats `json:"tally,omitempty"`     // repeats that are no fault so far
 	Inherited *uint64         `json:"inherited,omitempty"` // see countInherited
 
+	AheadSince time.Time `json:"ahead_since,omitzero"` // see followAhead
+
 	Wait      wait       `json:"wait,omitzero"`
 	Retries   *retries   `json:"retries,omitempty"`
 	Growth    *growth    `json:"growth,omitempty"`
@@ -67,6 +69,7 @@ func judgeConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, l
 	}
 	if r.Durable {
 		r.followRepeats(c, last)
+		r.followAhead(s, last)
 	}
 	r.Condition = r.condition()
 	return r

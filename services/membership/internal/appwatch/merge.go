@@ -191,6 +191,10 @@ func (f *figures) addUp(streams map[streamKey]*streamRecord) {
 			c = new(*c)
 			c.Pending = s.Messages
 		}
+		if c.isAheadOf(s) {
+			c = new(*c)
+			c.Condition = appAhead
+		}
 		f.consumers = append(f.consumers, c)
 		s.Consumers++
 		if c.Durable {
@@ -238,7 +242,7 @@ func (f *figures) addFaults(current []nodeReport, now time.Time) {
 // conditionOrder has the worst condition first.
 var conditionOrder = []bus.AppCondition{
 	bus.AppLosing, bus.AppFull, bus.AppUnavailable, appRestoring, bus.AppOverloaded, bus.AppDiverged, bus.AppSilent, bus.AppStalled,
-	bus.AppUnmatched, bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppRepeating, bus.AppOK, bus.AppPaused, bus.AppIdle,
+	appAhead, bus.AppUnmatched, bus.AppConsumerVanished, bus.AppNearlyFull, bus.AppBehind, bus.AppRepeating, bus.AppOK, bus.AppPaused, bus.AppIdle,
 }
 
 func conditionRank(c bus.AppCondition) int { return slices.Index(conditionOrder, c) }

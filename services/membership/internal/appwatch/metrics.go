@@ -43,7 +43,7 @@ var (
 			"deleted them.", "consumer")
 	consumerConditionDesc = streamDesc("unibus_app_consumer_condition",
 		"1 while a durable consumer has this problem, and absent otherwise. The conditions are losing, stalled, behind, "+
-			"repeating, unavailable and vanished.", "consumer", "condition")
+			"ahead, repeating, unavailable and vanished.", "consumer", "condition")
 
 	omittedDesc = prometheus.NewDesc("unibus_app_account_omitted",
 		"Number of streams or consumers left out of the metrics because the account has too many.", []string{"app_account", "kind"}, nil)
