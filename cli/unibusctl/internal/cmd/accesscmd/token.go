@@ -93,6 +93,9 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			case c.IsSet("out") && o.out == "":
 				return term.Usagef("--out needs the name of a file")
 			}
+			if err := confirmSimilarMachine(c.Context, a, o.machine.handle); err != nil {
+				return err
+			}
 			if o.token.Leaf || o.hasMQTT {
 				return runLeafTokenCreate(c.Context, a, o)
 			}
@@ -314,7 +317,7 @@ func tokenRevokeCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl token revoke 9f86d081884c7d65 --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseTokenID)),
 		Action: func(c *cli.Context) error {
-			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke token %s permanently?", id),
+			return a.PromptAndMakeChange(c.Context, tokenRevokeQuestion(c.Context, a, id),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return b.RevokeLoginToken(ctx, id) })
 		},
 	}

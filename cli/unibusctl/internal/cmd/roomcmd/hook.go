@@ -58,7 +58,7 @@ func hookExpiresFlag(a *cmdutil.App, o *hookOptions) cli.Flag {
 func hookOutFlag(o *hookOptions) cli.Flag {
 	return &cli.StringFlag{
 		Name: "out", TakesFile: true,
-		Usage:       "also save the secret in `FILE`.token, and as an HTTP header in FILE.auth (for curl -H @FILE.auth); use - to print only the secret",
+		Usage:       "save the secret in `FILE`.token, and a header for curl -H @FILE.auth in FILE.auth; use - to print only the secret",
 		Destination: &o.out,
 	}
 }
@@ -71,7 +71,7 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Creates a webhook that lets an HTTP client publish to a durable room. Keep the URL private, because it\n" +
 			"contains the hook's secret.\n\n" +
 			"For Alertmanager, save the secret with --out FILE, and set credentials_file to FILE.token in its\n" +
-			"configuration.\n\n" +
+			"configuration. At a terminal, --out keeps the secret off the screen, unless you use --signed.\n\n" +
 			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n" +
 			"   unibusctl hook create alerts tickets --read --out tickets\n" +
 			"   unibusctl hook create alerts backup --expect 26h --out backup",
@@ -273,10 +273,13 @@ func issueHookSecret(
 			}
 			header = "@" + files[1]
 		}
-		if alone != nil {
+		switch {
+		case alone != nil:
 			_, err = fmt.Fprintln(alone, made.Secret)
 			a.Infof("hook %s of room %s, %s", made.Hook.Name, made.Hook.Room, describeHookExpiry(made.Hook.ExpiresAt))
-		} else {
+		case o.out != "" && a.IsPretty() && !made.Hook.Signed: // the files don't contain a signed hook's signing secret
+			err = printSavedHook(a, made, secretFiles(o.out))
+		default:
 			err = printSecret(a, made, header)
 		}
 		if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" { // stdout contains only the URL
@@ -288,6 +291,15 @@ func issueHookSecret(
 		}
 		return err
 	})
+}
+
+// printSavedHook shows how to use a hook whose secret is in files, without leaving the secret in the terminal's scrollback.
+func printSavedHook(a *cmdutil.App, made bus.HookCreated, files []string) error {
+	h := made.Hook
+	_, curl := cmdutil.HookURLAndCurl(a, made, "@"+files[1])
+	a.Infof("Saved the secret in %s.", strings.Join(files, " and "))
+	a.Infof("It is for hook %s of room %s, %s. To try it:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
+	return a.Printf("%s", curl)
 }
 
 func printSecret(a *cmdutil.App, made bus.HookCreated, header string) (err error) {

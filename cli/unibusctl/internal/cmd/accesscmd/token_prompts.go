@@ -1,0 +1,87 @@
+package accesscmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// confirmSimilarMachine asks before token create adds a machine whose name looks like a typo. A script that captures the
+// output is never asked, even if it was started from a terminal.
+func confirmSimilarMachine(ctx context.Context, a *cmdutil.App, name bus.Handle) error {
+	if name == "" || a.Yes || !a.CanAsk() || !a.IsPretty() {
+		return nil
+	}
+	users, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
+		// If the lookup fails for another reason, addTokenMachine repeats it and reports the error.
+		if _, err := b.User(ctx, string(name)); err == nil || bus.CodeOf(err) != bus.NotFound {
+			return nil, nil
+		}
+		return b.AllUsers(ctx, bus.UserQuery{})
+	})
+	if err != nil {
+		return err
+	}
+	for _, u := range users {
+		if u.Status != bus.Revoked && isLikelyTypo(string(name), string(u.Handle)) {
+			return a.ConfirmPlan([]string{fmt.Sprintf("There is no user %s. Did you mean %s?", name, u.Handle)},
+				fmt.Sprintf("add %s as a new machine user?", name))
+		}
+	}
+	return nil
+}
+
+// isLikelyTypo ignores numbered names such as worker1 and worker2, which are similar on purpose.
+func isLikelyTypo(name, existing string) bool {
+	withoutDigits := func(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "") }
+	return term.IsOneTypoApart(name, existing) && withoutDigits(name) != withoutDigits(existing)
+}
+
+// tokenRevokeQuestion returns the prompt of token revoke, with as much as it can find out about the token.
+func tokenRevokeQuestion(ctx context.Context, a *cmdutil.App, id string) string {
+	question := fmt.Sprintf("revoke token %s permanently?", id)
+	if a.Yes || !a.CanAsk() {
+		return question
+	}
+	// A failed lookup must not prevent a revocation.
+	_ = a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
+		tokens, err := b.LoginTokens(ctx, "")
+		i := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.ID == id })
+		if i < 0 {
+			return err
+		}
+		token := tokens[i]
+		question = fmt.Sprintf("revoke token %s of %s permanently?", id, token.Handle)
+		open, err := b.Connections(ctx, bus.ConnectionQuery{User: token.NKey})
+		if err != nil {
+			a.Infof("Couldn't check whether this token is in use: %v", err)
+			return err
+		}
+		printTokenConnections(a, token, open)
+		return nil
+	})
+	return question
+}
+
+func printTokenConnections(a *cmdutil.App, token bus.LoginTokenInfo, open bus.ConnectionList) {
+	const maxListed = 5
+	total := len(open.Connections)
+	using := slices.DeleteFunc(open.Connections, func(c bus.ConnectionInfo) bool { return c.Token != token.ID })
+	a.Infof("%s has %s. Revoking this token for %s will close %d.",
+		token.Handle, term.Pluralize(total, "open connection"), tokenTarget(token), len(using))
+	for _, c := range using[:min(len(using), maxListed)] {
+		a.Infof("- %s from %s", term.OneLine(cmdutil.DescribeClient(c)), c.Address)
+	}
+	if len(using) > maxListed {
+		a.Infof("- and %d more", len(using)-maxListed)
+	}
+	if len(open.Missing) > 0 {
+		a.Infof("There may be more, because %s didn't respond.", strings.Join(open.Missing, " and "))
+	}
+}
