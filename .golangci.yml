@@ -186,7 +186,7 @@ linters:
             - pkg: os/exec
               desc: commands run no program; supervisor, lint and remote do
         as-a-user:
-          files: ["**/cli/unibusctl/internal/{rooms,join,term,ui}/**"]
+          files: ["**/cli/unibusctl/internal/{rooms,join,streamclient,term,ui}/**"]
           list-mode: lax
           allow:
             - unibus.internal/cli/unibusctl/internal/ops/nodes # the web UI shows their health

@@ -196,7 +196,6 @@ func guessHints() map[string]term.UsageError {
 	add("to change or read the streams of an account, use the nats CLI with the context of that account",
 		"unibusctl account context --help", "stream add", "stream create", "stream edit", "stream update", "stream rm", "stream delete",
 		"stream purge", "stream view", "stream get", "stream subjects", "consumer next", "consumer pause", "consumer resume")
-	add("to see a stream's consumers, use 'consumer list' or 'stream show'", "unibusctl consumer list", "consumer info", "consumer show")
 	add("you don't need to create topics: choose one with --topic when you publish to a room", "unibusctl pub --help", "topic", "topics")
 	add("create consumers from your application or the nats CLI; room subscribers track their position with a cursor instead",
 		"unibusctl help programs", "consumer add", "consumer create")

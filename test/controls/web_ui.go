@@ -4,13 +4,13 @@ package controls
 var webUIControls = []Control{
 	{
 		"page-stream-name", "the name of a stream changes the request that the web UI sends with its user's grant",
-		[]Edit{{"cli/unibusctl/internal/ui/stream_reader.go", ` && !strings.ContainsAny(name, ".*>")`, ""}},
-		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestStreamNamesCannotChangeRequest"}},
+		[]Edit{{"cli/unibusctl/internal/streamclient/client.go", ` && !strings.ContainsAny(name, ".*>")`, ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/streamclient", Name: "TestStreamNamesCannotChangeRequest"}},
 	},
 	{
 		"page-inbox", "the messages that somebody reads in the web UI also reach the programs that subscribe to _INBOX.>",
-		[]Edit{{"cli/unibusctl/internal/ui/account_conns.go", "mode == bus.AccountFull", "false"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ui", Name: "TestInboxFollowsGrant"}},
+		[]Edit{{"cli/unibusctl/internal/streamclient/open.go", "mode == bus.AccountFull", "false"}},
+		[]Test{{Dir: "cli/unibusctl/internal/streamclient", Name: "TestInboxFollowsGrant"}},
 	},
 	{
 		"page-request-key", "the next listener on the port of the web UI can decrypt what was typed",

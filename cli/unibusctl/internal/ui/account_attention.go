@@ -24,6 +24,7 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionStreamSilent:      "silent",
 	bus.AttentionStreamDiverged:    "diverged",
 	bus.AttentionStreamBehind:      "behind",
+	"consumer_ahead":               "ahead",
 	"stream_restoring":             "restoring",
 	bus.AttentionStreamFull:        "stream full",
 	bus.AttentionStreamNearlyFull:  "nearly full",

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/streamclient"
 )
 
 const (
@@ -77,9 +78,9 @@ func (s *server) loadAccountFigures(ctx context.Context, account bus.AppAccount)
 func namedStreams(rights bus.AccountRights) []string {
 	names := []string{}
 	for _, pattern := range rights.CredentialPermissions().Publish.Allow {
-		for _, call := range []string{leaderGetPrefix, directGetPrefix} {
+		for _, call := range []string{streamclient.LeaderGetPrefix, streamclient.DirectGetPrefix} {
 			rest, isGet := strings.CutPrefix(pattern, call)
-			if name, _, _ := strings.Cut(rest, "."); isGet && isStreamName(name) {
+			if name, _, _ := strings.Cut(rest, "."); isGet && streamclient.IsName(name) {
 				names = append(names, name)
 			}
 		}

@@ -57,6 +57,9 @@ type actionRequest struct {
 	Rights    *bus.AccountRights `json:"rights"` // nil: unchanged
 	Permanent bool               `json:"permanent"`
 
+	Consumer  string    `json:"consumer"`
+	CreatedAt time.Time `json:"created_at"` // of the consumer that the page shows
+
 	Stream string `json:"stream"`
 	Filter string `json:"filter"` // a subject, which may have wildcards
 	Offset int    `json:"offset"`
@@ -251,6 +254,8 @@ var actionHandlers = map[string]actionFunc{
 	"consumers":  listConsumers,
 	"messages":   readStream(readStreamMessages),
 	"subjects":   readStream(readStreamSubjects),
+	"unacked":    readStream(readUnackedMessage),
+	"skip":       readStream(skipMessage),
 }
 
 // accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the

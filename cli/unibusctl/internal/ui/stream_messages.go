@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/streamclient"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -23,6 +24,18 @@ const (
 	maxListedSubjects = 100_000  // the server's limit for one response
 	streamReadTimeout = 20 * time.Second
 )
+
+// streamReader reads pages of a stream's messages and subjects.
+type streamReader struct{ *streamclient.Client }
+
+// get returns the message that q selects, or nil if there is none.
+func (r *streamReader) get(ctx context.Context, q streamclient.Query) (*storedMessage, error) {
+	m, err := r.Get(ctx, q)
+	if m == nil {
+		return nil, err
+	}
+	return newStoredMessage(m.Seq, m.Time, m.Subject, m.Header, m.Data), nil
+}
 
 // storedMessage is a message of an application account's stream, cut to what the page shows.
 type storedMessage struct {
@@ -74,15 +87,15 @@ type messagePage struct {
 // readMessages returns the newest messages that match filter, and whose sequence numbers are below before unless that is 0.
 func (r *streamReader) readMessages(ctx context.Context, filter string, before uint64) (messagePage, error) {
 	page := messagePage{Messages: []*storedMessage{}}
-	if !r.mayBrowse() {
+	if !r.MayBrowse() {
 		page.OnlyLast = true
-		last, err := r.get(ctx, messageQuery{LastOn: filter})
+		last, err := r.get(ctx, streamclient.Query{LastOn: filter})
 		if last != nil {
 			page.Messages = append(page.Messages, last)
 		}
 		return page, err
 	}
-	oldest, err := r.get(ctx, messageQuery{From: 1, NextOn: filter})
+	oldest, err := r.get(ctx, streamclient.Query{From: 1, NextOn: filter})
 	if err != nil || oldest == nil {
 		return page, err
 	}
@@ -98,7 +111,7 @@ func (r *streamReader) readMessages(ctx context.Context, filter string, before u
 
 // findEnd returns a sequence number after which no message matches filter. The message at known is known to match.
 func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64) (uint64, error) {
-	last, err := r.get(ctx, messageQuery{LastOn: filter})
+	last, err := r.get(ctx, streamclient.Query{LastOn: filter})
 	if err != nil {
 		return 0, err
 	}
@@ -107,7 +120,7 @@ func (r *streamReader) findEnd(ctx context.Context, filter string, known uint64)
 	}
 	// For the filter >, the server looks only at the stream's last sequence number, whose message may be gone.
 	for step := uint64(storedPageSize); ; step *= 4 {
-		next, err := r.get(ctx, messageQuery{From: known + step, NextOn: filter})
+		next, err := r.get(ctx, streamclient.Query{From: known + step, NextOn: filter})
 		if err != nil || next == nil {
 			return known + step, err
 		}
@@ -143,7 +156,7 @@ func (r *streamReader) readBackwards(ctx context.Context, filter string, first, 
 			missing := uint64(max(1, storedPageSize-len(page.Messages)))
 			span = max(1, min(2*span, span/uint64(len(found))*missing))
 		}
-		if r.received > maxBytesPerPage {
+		if r.Received > maxBytesPerPage {
 			break
 		}
 	}
@@ -163,7 +176,7 @@ func (r *streamReader) readSpan(ctx context.Context, filter string, begin, end u
 		if len(found) > storedPageSize {
 			return found, false, nil
 		}
-		m, err := r.get(ctx, messageQuery{From: begin, NextOn: filter})
+		m, err := r.get(ctx, streamclient.Query{From: begin, NextOn: filter})
 		if err != nil {
 			return nil, false, err
 		}
@@ -194,7 +207,7 @@ type subjectRow struct {
 // readSubjects returns a page of the subjects that match filter, each with its last message.
 func (r *streamReader) readSubjects(ctx context.Context, filter string, offset int) (subjectPage, error) {
 	page := subjectPage{Subjects: []subjectRow{}}
-	state, err := r.readState(ctx, "")
+	state, err := r.ReadState(ctx, "")
 	if err != nil {
 		return page, err
 	}
@@ -203,7 +216,7 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 		return page, nil
 	}
 	count := state.NumSubjects
-	if state, err = r.readState(ctx, filter); err != nil {
+	if state, err = r.ReadState(ctx, filter); err != nil {
 		return page, err
 	}
 	subjects := slices.Sorted(maps.Keys(state.Subjects))
@@ -224,10 +237,10 @@ func (r *streamReader) readSubjects(ctx context.Context, filter string, offset i
 
 // readLast returns the last message on a subject that the server has listed, or why it is not shown.
 func (r *streamReader) readLast(ctx context.Context, subject string) (last *storedMessage, unread string, err error) {
-	if r.received > maxBytesPerPage || !isSubjectFilter(subject) {
+	if r.Received > maxBytesPerPage || !streamclient.IsSubjectFilter(subject) {
 		return nil, "not loaded", nil
 	}
-	last, err = r.get(ctx, messageQuery{LastOn: subject})
+	last, err = r.get(ctx, streamclient.Query{LastOn: subject})
 	switch {
 	case err != nil && bus.CodeOf(err) == bus.Forbidden:
 		return nil, "not in your grant", nil
@@ -243,8 +256,8 @@ func (r *streamReader) readLast(ctx context.Context, subject string) (last *stor
 func readStream[T any](read func(context.Context, *streamReader, actionRequest) (T, error)) actionFunc {
 	return func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		in.Filter = cmp.Or(in.Filter, ">")
-		if !isSubjectFilter(in.Filter) {
-			return nil, bus.E(bus.Invalid, "invalid subject filter: spaces and empty tokens aren't allowed. Use * for one token, and a final > for the rest")
+		if !streamclient.IsSubjectFilter(in.Filter) {
+			return nil, bus.E(bus.Invalid, "invalid filter: use no spaces and no empty tokens, * for one token and a final > for the rest")
 		}
 		ctx, cancel := context.WithTimeout(ctx, streamReadTimeout)
 		defer cancel()

@@ -12,7 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/streamclient"
 	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/wildcard"
 )
@@ -22,7 +22,7 @@ import (
 func readerOf(subjects map[uint64]string, sorted []uint64, last uint64, requests *int) *streamReader {
 	respond := func(_ context.Context, _ string, data []byte) (*nats.Msg, error) {
 		*requests++
-		var q messageQuery
+		var q streamclient.Query
 		if err := json.Unmarshal(data, &q); err != nil {
 			return nil, err
 		}
@@ -43,7 +43,7 @@ func readerOf(subjects map[uint64]string, sorted []uint64, last uint64, requests
 		encoded, err := json.Marshal(body)
 		return &nats.Msg{Data: encoded}, err
 	}
-	return &streamReader{stream: "S", request: respond}
+	return &streamReader{&streamclient.Client{Stream: "S", Request: respond}}
 }
 
 // Paging backwards yields each matching message once, the newest first, with few requests, however the matches are spread.
@@ -104,53 +104,14 @@ func TestPayloadsAreBoundedText(t *testing.T) {
 	}
 }
 
-// A republished message has headers like those of the server, which come last.
-func TestDirectResponseTrustsOnlyServersHeaders(t *testing.T) {
-	m, err := parseDirectResponse(&nats.Msg{Header: nats.Header{nats.JSSequence: {"1", "7"}, nats.JSSubject: {"forged", "real"}, "Status": {"404"}}})
-	if err != nil || m == nil || m.Seq != 7 || m.Subject != "real" || len(m.Headers) != 3 {
-		t.Errorf("%+v: %v", m, err)
-	}
-	if m, err := parseDirectResponse(&nats.Msg{Header: nats.Header{"Status": {"404"}}}); m != nil || err != nil {
-		t.Errorf("without a message: %+v: %v", m, err)
-	}
-}
-
-func TestStreamNamesCannotChangeRequest(t *testing.T) {
-	for name, isValid := range map[string]bool{"ORDERS": true, `<b"x"`: true, "": false, "a.b": false, "*": false, "a b": false, "a\r\nPUB": false} {
-		if isStreamName(name) != isValid {
-			t.Errorf("%q is valid: %t", name, !isValid)
-		}
-	}
-}
-
-func TestInboxFollowsGrant(t *testing.T) {
-	subscribing := func(allow ...string) bus.AccountRights {
-		return bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: allow}}
-	}
-	for _, c := range []struct {
-		rights bus.AccountRights
-		want   string
-	}{
-		{bus.AccountRights{Mode: bus.AccountFull}, bus.CheckInboxPrefix + ".ui"},
-		{bus.AccountRights{Mode: bus.AccountSubscribeOnly}, ""},
-		{subscribing("_INBOX.>"), "_INBOX.ann"},
-		{subscribing("orders.>", "_INBOX_team.>"), "_INBOX_team"},
-		{subscribing("orders.>"), ""},
-	} {
-		if got, _ := chooseInbox(c.rights.Mode, c.rights.CredentialPermissions(), "ann"); got != c.want {
-			t.Errorf("%s: %q, want %q", c.rights, got, c.want)
-		}
-	}
-}
-
 // Any user of an account can respond in place of the server, and can store any bytes.
 func FuzzStreamResponses(f *testing.F) {
 	f.Add([]byte(`{"message":{"seq":1,"subject":"a","hdrs":"TkFUUy8xLjAgMQ0KDQo=","data":"/w=="}}`))
 	f.Add([]byte(`{"state":{"num_subjects":1,"subjects":{"a b":1}},"error":null}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		r := &streamReader{stream: "S", request: func(context.Context, string, []byte) (*nats.Msg, error) { return &nats.Msg{Data: data}, nil }}
+		r := &streamReader{&streamclient.Client{Stream: "S", Request: func(context.Context, string, []byte) (*nats.Msg, error) { return &nats.Msg{Data: data}, nil }}}
 		_, _ = r.readSubjects(t.Context(), ">", len(data))
-		_, _ = r.get(t.Context(), messageQuery{LastOn: ">"})
+		_, _ = r.get(t.Context(), streamclient.Query{LastOn: ">"})
 		if m := newStoredMessage(1, time.Time{}, "s", nil, data); !utf8.ValidString(m.Text) {
 			t.Errorf("the text is %q", m.Text)
 		}

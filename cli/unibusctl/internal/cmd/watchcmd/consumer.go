@@ -22,8 +22,9 @@ func ConsumerCommand(a *cmdutil.App) *cli.Command {
 			"consumers too, for their queues and for members' applications.\n\n" +
 			"Applications create their own consumers. See `unibusctl help clients`.\n\n" +
 			"   unibusctl consumer list\n" +
+			"   unibusctl consumer show shop/ORDERS billing\n" +
 			"   unibusctl consumer list orders",
-		Subcommands: []*cli.Command{consumerListCommand(a), consumerDeleteCommand(a)},
+		Subcommands: []*cli.Command{consumerListCommand(a), consumerShowCommand(a), consumerSkipCommand(a), consumerDeleteCommand(a)},
 	}
 }
 

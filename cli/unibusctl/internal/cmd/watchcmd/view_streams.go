@@ -201,12 +201,18 @@ func streamAdvice(d streamDetail) (lines []string) {
 	}
 	if len(d.Consumers) > 0 && d.Consumers[0].Condition.NeedsAttention() {
 		lines = append(lines, "Consumer "+bus.ShellQuote(d.Consumers[0].Name)+" "+consumerAdvice(d.Consumers[0]))
+		if worst := d.Consumers[0]; worst.Unacked > 0 && worst.Condition != bus.AppUnavailable {
+			lines = append(lines, "To see the message that it is waiting on: "+consumerCommandLine("show", streamFullName(s), worst.Name))
+		}
 	}
 	if s.StalledConsumers > 0 || s.LosingConsumers > 0 || s.RepeatingConsumers > 0 {
 		lines = append(lines, "If that is intended, you can silence this warning in the consumer's metadata. See: unibusctl help watching")
 	}
 	lines = append(lines, describeConsumerIntents(d)...)
 	read := bus.Command("stream view -- %s", s.Name)
+	if s.Retention != "limits" { // stream view fails on a work queue without allow_direct, and may create a consumer
+		read = bus.Command("stream get -- %s %s", s.Name, fmt.Sprint(max(s.FirstSeq, 1)))
+	}
 	if bucket, isBucket := strings.CutPrefix(s.Name, "KV_"); isBucket {
 		read = bus.Command("kv ls -- %s", bucket)
 	}
@@ -245,6 +251,9 @@ func consumerAdvice(c bus.AppConsumerInfo) string {
 		return "has no leader. To see which node is missing: unibusctl status"
 	case c.Condition == bus.AppLosing:
 		return lossAdvice(c, connections)
+	case c.Condition == "ahead":
+		return "is positioned beyond the end of the stream, so it misses new messages. For details: " +
+			consumerCommandLine("show", string(c.Account)+"/"+c.Stream, c.Name)
 	case c.Condition == bus.AppBehind:
 		return "gets messages faster than the application can process them. Run more instances. To see those connected now: " + connections
 	case c.Condition == bus.AppRepeating:

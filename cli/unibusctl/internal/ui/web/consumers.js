@@ -4,6 +4,7 @@ import { act } from "./call.js";
 import { ago, count, el, failures, foreign, graph, pager, periodOf, perSecond, ratesOf, rowLink, smallGraph, soft, table } from "./parts.js";
 import { intentOf } from "./faults.js";
 import { conditionPlate, historyOf, pointsOf, streamPage } from "./streams.js";
+import { offerUnacked } from "./unacked.js";
 
 /** @import {Column, Point} from "./parts.js" */
 /** @import {Intent, Stream} from "./streams.js" */
@@ -142,6 +143,7 @@ function draw() {
   put(section(
     consumers.length ? table(columns, consumers) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No application has created a consumer."),
     pager(id, page, pageSize, offset => load({ offset }))));
+  offerUnacked(drawn);
   put(el("div", { id: "consumer-graphs", class: "figures", hidden: !drawn }, drawn && graphsOf(drawn)));
 }
 

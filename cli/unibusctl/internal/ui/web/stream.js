@@ -10,7 +10,7 @@ import { againstLimit, gaps, historyOf, isBucket, kindOf, measured, pointsOf, re
 /** @import {Coverage, Stream} from "./streams.js" */
 /** @typedef {{stream: Stream | null, coverage: Coverage | null, has_grant: boolean}} Page */
 
-const figureSections = ["account-consumers", "consumer-graphs", "graphs"];
+const figureSections = ["account-consumers", "unacked", "consumer-graphs", "graphs"];
 /** The view is "messages", "subjects", or "" for the consumers. */
 let shown = { account: "", name: "", view: "" };
 let hasBegunReading = false;

@@ -20,7 +20,7 @@ import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } 
  */
 
 /** How grave each condition of a stream or consumer is. @type {Record<string, string>} */
-const severities = { unavailable: "bad", full: "bad", losing: "bad", stalled: "bad", unmatched: "bad", silent: "bad", diverged: "bad", restoring: "bad", paused: "", idle: "" };
+const severities = { unavailable: "bad", full: "bad", losing: "bad", stalled: "bad", ahead: "bad", unmatched: "bad", silent: "bad", diverged: "bad", restoring: "bad", paused: "", idle: "" };
 
 /** @param {string} condition */
 export const conditionPlate = condition => condition !== "ok" && condition !== "idle" &&

@@ -1,0 +1,136 @@
+package watchcmd
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/streamclient"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// consumerTarget holds the arguments of consumer show and consumer skip.
+type consumerTarget struct {
+	account          bus.AppAccount
+	stream, consumer string
+	seq              uint64 // 0: the oldest unacknowledged message
+}
+
+func (t *consumerTarget) fullStreamName() string { return string(t.account) + "/" + t.stream }
+
+func (t *consumerTarget) parseArgs() cli.BeforeFunc {
+	return cmdutil.ParseArgs(t.parseStream, cmdutil.ParseInto(&t.consumer, parseAppConsumerName), cmdutil.ParseInto(&t.seq, parseStreamSeq))
+}
+
+func (t *consumerTarget) parseStream(_ *cli.Context, name string) error {
+	var q bus.AppFiguresQuery
+	if err := parseStreamName(name, &q); err != nil {
+		return err
+	}
+	if q.Account == "" {
+		return &term.UsageError{Problem: "specify the stream with its account, such as shop/ORDERS", Next: "unibusctl consumer list"}
+	}
+	t.account, t.stream = q.Account, q.Stream
+	return nil
+}
+
+func parseAppConsumerName(s string) (string, error) {
+	if !streamclient.IsName(s) {
+		return "", bus.E(bus.Invalid, "%s is not the name of a consumer", term.Quote(s))
+	}
+	return s, nil
+}
+
+func parseStreamSeq(s string) (uint64, error) {
+	seq, err := strconv.ParseUint(s, 10, 64)
+	if err != nil || seq == 0 {
+		return 0, bus.E(bus.Invalid, "%s is not a message's sequence number, such as 37", term.Quote(s))
+	}
+	return seq, nil
+}
+
+func consumerShowCommand(a *cmdutil.App) *cli.Command {
+	var t consumerTarget
+	return &cli.Command{
+		Name: "show", ArgsUsage: "ACCOUNT/STREAM CONSUMER [SEQ]", Usage: "show a consumer and the message that it is stuck on",
+		Description: "Shows a consumer's position and its oldest unacknowledged message, without changing anything. To see\n" +
+			"another message that it is waiting on, add that message's stream sequence number as SEQ.\n\n" +
+			"You need access to the account, even if you are an admin. Long payloads are shortened, so use --json to\n" +
+			"save the whole message.\n\n" +
+			"   unibusctl consumer show shop/ORDERS billing\n" +
+			"   unibusctl consumer show shop/ORDERS billing 37 --json",
+		Before: t.parseArgs(),
+		Action: func(c *cli.Context) error {
+			return withConsumer(c.Context, a, t, func(stream *streamclient.Client, consumer *streamclient.Consumer) error {
+				return printConsumerDetail(a, t, consumer, stream.CheckSkip(consumer))
+			})
+		},
+	}
+}
+
+func consumerSkipCommand(a *cmdutil.App) *cli.Command {
+	var t consumerTarget
+	return &cli.Command{
+		Name: "skip", ArgsUsage: "ACCOUNT/STREAM CONSUMER SEQ", Usage: "stop a consumer from redelivering one message",
+		Description: "Unblocks a consumer whose application keeps failing on one message. SEQ is the message's stream sequence\n" +
+			"number, which `unibusctl consumer show` prints. Other messages and consumers aren't affected.\n\n" +
+			"Skipping can't be undone, so the command asks first. A work queue deletes the skipped message, and an\n" +
+			"interest stream deletes it once no other consumer needs it.\n\n" +
+			"The consumer must use explicit acks, and you need permission to read and acknowledge its messages.\n\n" +
+			"   unibusctl consumer skip shop/ORDERS billing 37",
+		Before: t.parseArgs(),
+		Action: func(c *cli.Context) error {
+			return withConsumer(c.Context, a, t, func(stream *streamclient.Client, consumer *streamclient.Consumer) error {
+				return runConsumerSkip(c.Context, a, t, stream, consumer)
+			})
+		},
+	}
+}
+
+// withConsumer connects to the account as the user, reads the consumer and calls do.
+func withConsumer(ctx context.Context, a *cmdutil.App, t consumerTarget, do func(*streamclient.Client, *streamclient.Consumer) error) error {
+	return cmdutil.WithMemberClient(a, "reading messages needs a user with access to the account", func(m cmdutil.MemberClient) error {
+		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+		defer cancel()
+		cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: a.Command, API: m.API}
+		var nc *nats.Conn
+		stream, err := streamclient.Open(ctx, m.API, t.account, t.stream, func(inbox string) (_ *nats.Conn, err error) {
+			nc, err = streamclient.Connect(cfg, t.account, inbox)
+			return nc, err
+		})
+		if err != nil {
+			return err
+		}
+		defer nc.Close()
+		consumer, err := stream.Inspect(ctx, t.consumer, t.seq)
+		if err != nil {
+			return err
+		}
+		return do(stream, consumer)
+	})
+}
+
+func runConsumerSkip(ctx context.Context, a *cmdutil.App, t consumerTarget, stream *streamclient.Client, consumer *streamclient.Consumer) error {
+	if err := stream.CheckSkip(consumer); err != nil {
+		return err
+	}
+	if err := a.ConfirmPlan(describeSkip(a, t, consumer), fmt.Sprintf("skip message %d?", t.seq)); err != nil {
+		return err
+	}
+	ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
+	defer cancel()
+	after, err := stream.Skip(ctx, t.consumer, consumer.CreatedAt, t.seq)
+	if err != nil {
+		return err
+	}
+	after.Message = consumer.Message
+	return a.PrintResult(consumerDetail{t.account, after}, "Skipped message %d. Consumer %s now has %s.",
+		t.seq, term.OneLine(t.consumer), term.Pluralize(after.Unacked, "unacknowledged message"))
+}

@@ -1,0 +1,114 @@
+package watchcmd
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/streamclient"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// maxPayloadPreview is the number of characters that consumer show prints of a payload.
+const maxPayloadPreview = 1000
+
+// consumerDetail is the result of consumer show and consumer skip.
+type consumerDetail struct {
+	Account bus.AppAccount `json:"app_account"`
+	*streamclient.Consumer
+}
+
+// consumerCommandLine returns a command for the user to copy. verb may include flags.
+func consumerCommandLine(verb bus.ShellLiteral, stream, consumer string) string {
+	if strings.HasPrefix(consumer, "-") {
+		verb += " --"
+	}
+	return bus.Command("unibusctl consumer %s %s %s", verb, stream, consumer)
+}
+
+func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer, cannotSkip error) error {
+	if a.JSON {
+		return a.Print(consumerDetail{t.account, c}, nil)
+	}
+	err := a.PrintFields(consumerFields(t, c))
+	if c.IsAhead {
+		a.WarnAlways("this consumer is ahead of its stream, and will miss all new messages up to sequence %d. Unless that is "+
+			"intended, recreate it with a start sequence no higher than %d.", c.Position, c.LastSeq+1)
+	}
+	if c.Note != "" {
+		a.Infof("%s", c.Note)
+	}
+	switch {
+	case c.Message == nil:
+	case cannotSkip != nil:
+		a.Infof("You can't skip this message: %v.", cannotSkip)
+	default:
+		a.Infof("If the application can never process this message, you can skip it: %s %d",
+			consumerCommandLine("skip", t.fullStreamName(), c.Name), c.Message.Seq)
+	}
+	return err
+}
+
+func consumerFields(t consumerTarget, c *streamclient.Consumer) [][2]string {
+	acks := c.AckPolicy
+	if c.AckWaitSeconds > 0 {
+		acks += ", due within " + time.Duration(c.AckWaitSeconds*float64(time.Second)).String()
+	}
+	unacked := fmt.Sprint(c.Unacked)
+	if c.MaxUnacked > 0 {
+		unacked += fmt.Sprintf(" (limit %d)", c.MaxUnacked)
+	}
+	fields := [][2]string{
+		{"Consumer", c.Name},
+		{"Stream", t.fullStreamName()},
+		{"Filter", strings.Join(c.Filters, " ")},
+		{"Acks", acks},
+		{"Position", fmt.Sprintf("%d (the stream ends at %d)", c.Position, c.LastSeq)},
+		{"Pending", fmt.Sprint(c.Pending)},
+		{"Unacked", unacked},
+		{"Redelivered", fmt.Sprint(c.Redelivered)},
+	}
+	m := c.Message
+	if m == nil {
+		return fields
+	}
+	fields = append(fields, [2]string{"Message", fmt.Sprint(m.Seq)}, [2]string{"Subject", m.Subject}, [2]string{"Stored", term.FormatTime(&m.Time)})
+	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
+		fields = append(fields, [2]string{"Header", name + ": " + strings.Join(m.Header[name], ", ")})
+	}
+	return append(fields, [2]string{"Payload", previewPayload(m.Data)})
+}
+
+func previewPayload(data []byte) string {
+	size := term.FormatSize(int64(len(data)))
+	switch {
+	case len(data) == 0:
+		return "(empty)"
+	case !utf8.Valid(data):
+		return fmt.Sprintf("(%s of binary data; use --json to get it)", size)
+	case utf8.RuneCount(data) > maxPayloadPreview:
+		return fmt.Sprintf("%.*s... (use --json to get all %s)", maxPayloadPreview, data, size)
+	}
+	return string(data)
+}
+
+// describeSkip returns what the user should know before confirming.
+func describeSkip(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer) []string {
+	lines := []string{term.OneLine(fmt.Sprintf("Consumer %s of %s will never deliver message %d (%s) again.",
+		c.Name, t.fullStreamName(), t.seq, c.Message.Subject))}
+	warning := c.DeletionWarning()
+	if warning == "" {
+		return append(lines, "The message stays in the stream.")
+	}
+	lines = append(lines, "WARNING: "+warning)
+	if !a.Yes {
+		show := consumerCommandLine("show --json", t.fullStreamName(), c.Name)
+		lines = append(lines, fmt.Sprintf("To save a copy first: %s %d > message-%d.json", show, t.seq, t.seq))
+	}
+	return lines
+}

@@ -1,0 +1,166 @@
+package streamclient
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/wildcard"
+)
+
+// Consumer is the current state of a consumer, with one of the messages that it has delivered.
+type Consumer struct {
+	Stream         string    `json:"stream"`
+	Name           string    `json:"name"`
+	CreatedAt      time.Time `json:"created_at"`
+	Filters        []string  `json:"filters"` // ">" if it has none
+	AckPolicy      string    `json:"ack_policy"`
+	AckWaitSeconds float64   `json:"ack_wait_seconds"`
+	MaxUnacked     int       `json:"max_unacked"` // 0: no limit
+
+	Position    uint64 `json:"position"` // the highest stream sequence that it has delivered or passed over
+	AckFloor    uint64 `json:"ack_floor"`
+	Pending     uint64 `json:"pending"`
+	Unacked     int    `json:"unacked"`
+	Redelivered int    `json:"redelivered"`
+
+	Retention string `json:"retention"`
+	LastSeq   uint64 `json:"last_seq"`
+	IsAhead   bool   `json:"ahead"`
+
+	Message *Message `json:"message"`        // nil if there is none, or the user can't read it
+	Note    string   `json:"note,omitempty"` // why Message is missing, or may not be the one that the consumer is waiting on
+
+	config   jsapi.ConsumerConfig
+	hasAcked bool // an ack has moved the ack floor
+}
+
+// Inspect returns a consumer with message seq, or with its oldest unacknowledged message if seq is 0.
+func (c *Client) Inspect(ctx context.Context, name string, seq uint64) (*Consumer, error) {
+	consumer, err := c.readConsumer(ctx, name)
+	switch {
+	case err != nil:
+		return nil, err
+	case seq != 0:
+		consumer.Message, err = c.getDelivered(ctx, consumer, seq)
+	case consumer.Unacked == 0:
+		consumer.Note = "No message is waiting for an acknowledgement."
+	case !c.MayBrowse():
+		consumer.Note = "To see the message, you need permission to publish to " + c.leaderSubject() + "."
+	default:
+		err = c.findOldestUnacked(ctx, consumer)
+	}
+	return consumer, err
+}
+
+func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, error) {
+	if !IsName(name) {
+		return nil, bus.E(bus.Invalid, "%s is not the name of a consumer", term.Quote(name))
+	}
+	var info jsapi.ConsumerInfo
+	if err := c.call(ctx, "$JS.API.CONSUMER.INFO."+c.Stream+"."+name, nil, &info); err != nil {
+		return nil, err
+	}
+	var config struct {
+		jsapi.ConsumerConfig
+		AckWait time.Duration `json:"ack_wait"`
+	}
+	if err := json.Unmarshal(info.Config, &config); err != nil {
+		return nil, bus.E(bus.Unavailable, "cannot read the configuration of consumer %s: %w", name, err)
+	}
+	// Read the stream second, or a busy consumer would seem to be ahead of it.
+	var stream jsapi.StreamInfo
+	if err := c.call(ctx, c.infoSubject(), nil, &stream); err != nil {
+		return nil, err
+	}
+	filters := config.Filters
+	if len(filters) == 0 {
+		filters = []string{cmp.Or(config.Filter, ">")}
+	}
+	return &Consumer{
+		Stream: c.Stream, Name: name, CreatedAt: info.Created, Filters: filters,
+		AckPolicy: config.AckPolicy, AckWaitSeconds: config.AckWait.Seconds(), MaxUnacked: max(config.MaxAckPending, 0),
+		Position: info.Delivered.Stream, AckFloor: info.AckFloor.Stream,
+		Pending: info.Pending, Unacked: info.Unacknowledged, Redelivered: info.Redelivered,
+		Retention: stream.Config.Retention, LastSeq: stream.State.LastSeq, IsAhead: info.Delivered.Stream > stream.State.LastSeq,
+		config: config.ConsumerConfig, hasAcked: info.AckFloor.Consumer > 0,
+	}, nil
+}
+
+// findOldestUnacked sets the consumer's Message and Note. The server doesn't list unacknowledged messages, so this takes the
+// first message above the ack floor that matches a filter.
+func (c *Client) findOldestUnacked(ctx context.Context, consumer *Consumer) error {
+	q, doubt := consumer.searchStart()
+	for _, filter := range consumer.Filters {
+		q.NextOn = filter
+		m, err := c.Get(ctx, q)
+		if err != nil {
+			return err
+		}
+		isDelivered := m != nil && m.Seq > consumer.AckFloor && m.Seq <= consumer.Position
+		if isDelivered && (consumer.Message == nil || m.Seq < consumer.Message.Seq) {
+			consumer.Message = m
+		}
+	}
+	switch {
+	case consumer.Message == nil:
+		consumer.Note = "The unacknowledged message wasn't found. It may just have been acknowledged or deleted, or the consumer's filter has changed."
+	case doubt != "" && consumer.Message.Seq < consumer.Position:
+		consumer.Note = fmt.Sprintf("The consumer may be waiting on a later message, because %s. Check the sequence number in your application's log.", doubt)
+	}
+	return nil
+}
+
+// searchStart returns where to look for the oldest unacknowledged message, and why the result could be too early, if it could.
+// The ack floor stays below messages that have reached max_deliver. Until the first ack, it can also be below the consumer's start.
+func (c *Consumer) searchStart() (q Query, doubt string) {
+	q.From = c.AckFloor + 1
+	const unknownStart = "the server doesn't report which messages it started with"
+	switch policy := c.config.DeliverPolicy; {
+	case policy == "last_per_subject":
+		doubt = unknownStart
+	case c.hasAcked, policy == "all":
+	case policy == "by_start_sequence":
+		q.From = max(q.From, c.config.StartSeq)
+	case policy == "by_start_time":
+		q = Query{Since: c.config.StartTime}
+	case policy == "new":
+		q, doubt = Query{Since: c.CreatedAt}, unknownStart
+	default:
+		doubt = unknownStart
+	}
+	if c.config.MaxDeliver > 0 {
+		doubt = "this one could have reached max_deliver already"
+	}
+	if doubt != "" && c.MaxUnacked == 1 && c.Unacked == 1 { // it can't have moved past the message
+		return Query{From: c.Position}, ""
+	}
+	return q, doubt
+}
+
+// getDelivered returns message seq, unless the consumer can't be waiting for its acknowledgement.
+func (c *Client) getDelivered(ctx context.Context, consumer *Consumer, seq uint64) (*Message, error) {
+	switch {
+	case seq > consumer.Position:
+		return nil, bus.E(bus.Conflict, "consumer %s hasn't delivered message %d yet", consumer.Name, seq)
+	case seq <= consumer.AckFloor, consumer.Unacked == 0:
+		return nil, bus.E(bus.Conflict, "consumer %s is no longer waiting on message %d", consumer.Name, seq)
+	}
+	m, err := c.Get(ctx, Query{From: seq})
+	switch {
+	case err != nil:
+		return nil, err
+	case m == nil || m.Seq != seq:
+		return nil, bus.E(bus.NotFound, "message %d is no longer in stream %s", seq, c.Stream)
+	case !slices.ContainsFunc(consumer.Filters, func(filter string) bool { return wildcard.Matches(filter, m.Subject) }):
+		// The server doesn't check this when it gets an ack. In a work queue, the message is another consumer's job.
+		return nil, bus.E(bus.Conflict, "message %d doesn't match the filter of consumer %s", seq, consumer.Name)
+	}
+	return m, nil
+}

@@ -1,0 +1,74 @@
+package streamclient
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Connect opens a connection to an account, with replies arriving below inbox. It never reconnects.
+func Connect(cfg client.DialConfig, account bus.AppAccount, inbox string) (*nats.Conn, error) {
+	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the default one writes to the terminal
+	nc, err := client.ConnectAccount(cfg, account, nats.NoReconnect(), nats.CustomInboxPrefix(inbox), quiet)
+	if err != nil {
+		return nil, bus.E(bus.Unavailable, "cannot connect to account %s: %w", account, err).WithHint("unibusctl cluster status")
+	}
+	return nc, nil
+}
+
+// Open looks up the user's current grant and returns a client with its permissions. The caller owns the connection that
+// connect returns.
+func Open(
+	ctx context.Context, api *client.Client, account bus.AppAccount, stream string, connect func(inbox string) (*nats.Conn, error),
+) (*Client, error) {
+	if !IsName(stream) {
+		return nil, bus.E(bus.Invalid, "%s is not the name of a stream", term.Quote(stream))
+	}
+	me, err := api.Me(ctx)
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(me.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
+	if i < 0 {
+		return nil, bus.E(bus.Forbidden, "messages are only for users with a grant for account %s", account).
+			WithHint("ask an admin to run: unibusctl account grant %s %s --expires 1h", account, me.Handle)
+	}
+	rights := me.Grants[i].AccountRights
+	c := &Client{Stream: stream, permissions: rights.CredentialPermissions()}
+	inbox, hasInbox := chooseInbox(rights.Mode, c.permissions, me.Handle)
+	if !hasInbox {
+		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't allow receiving responses", account)
+	}
+	nc, err := connect(inbox)
+	if err != nil {
+		return nil, err
+	}
+	c.Request = nc.RequestWithContext
+	return c, nil
+}
+
+// chooseInbox returns the prefix for responses that the grant allows, and that the fewest other users may subscribe to.
+func chooseInbox(mode bus.AccountMode, p bus.SubjectPermissions, user bus.Handle) (prefix string, ok bool) {
+	if mode == bus.AccountFull {
+		return bus.CheckInboxPrefix + ".ui", true // only users with a full grant can read this prefix
+	}
+	candidates := []string{"_INBOX." + string(user), "_INBOX"}
+	for _, pattern := range p.Subscribe.Allow {
+		own, isOpen := strings.CutSuffix(pattern, ".>")
+		if isOpen && strings.HasPrefix(own, "_INBOX") && !strings.Contains(own, "*") {
+			candidates = append(candidates, own)
+		}
+	}
+	for _, prefix := range candidates {
+		if p.Decide(bus.SubjectUse{Subject: prefix + ".random.*"}).Allowed {
+			return prefix, true
+		}
+	}
+	return "", false
+}

@@ -1,0 +1,35 @@
+package ui
+
+import (
+	"context"
+
+	"unibus.internal/cli/unibusctl/internal/streamclient"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// unackedMessage is a consumer with its oldest unacknowledged message. The complete message is included for downloading.
+type unackedMessage struct {
+	*streamclient.Consumer
+	Preview    *storedMessage `json:"preview"`
+	Warning    string         `json:"warning"`
+	CannotSkip string         `json:"cannot_skip"` // the reason, or "" if the user can skip the message
+}
+
+func readUnackedMessage(ctx context.Context, r *streamReader, in actionRequest) (unackedMessage, error) {
+	consumer, err := r.Inspect(ctx, in.Consumer, 0)
+	if err != nil {
+		return unackedMessage{}, err
+	}
+	out := unackedMessage{Consumer: consumer, Warning: consumer.DeletionWarning()}
+	if m := consumer.Message; m != nil {
+		out.Preview = newStoredMessage(m.Seq, m.Time, m.Subject, m.Header, m.Data)
+	}
+	if err := r.CheckSkip(consumer); err != nil {
+		out.CannotSkip = term.Printable(err.Error())
+	}
+	return out, nil
+}
+
+func skipMessage(ctx context.Context, r *streamReader, in actionRequest) (*streamclient.Consumer, error) {
+	return r.Skip(ctx, in.Consumer, in.CreatedAt, in.Seq)
+}
