@@ -66,7 +66,7 @@ func (u *uiSuite) checkTokenPrompts(t *testing.T) {
 	u.wantPiped(t, u.alice, "token revoke "+id, 2, "needs --yes", "!payroll")
 	u.wantAtTerminal(t, u.alice, "token revoke "+id, "y", 0, "of payroll permanently?", "2 open connections", "will close 1", "old-pod", "!new-pod")
 	own, _ := bus.LoginTokenID(strings.TrimSpace(u.runAs(t, u.bob, strings.Fields(create)...)))
-	u.wantAtTerminal(t, u.bob, "token revoke "+own, "y", 0, "of bob permanently?", "will close 0")
+	u.wantAtTerminal(t, u.bob, "token revoke "+own, "y", 0, "of bob permanently?", "Couldn't check") // members can't list connections
 }
 
 func (u *uiSuite) checkHookSecrets(t *testing.T) {

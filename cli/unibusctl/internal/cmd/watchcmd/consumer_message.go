@@ -51,7 +51,7 @@ func parseAppConsumerName(s string) (string, error) {
 func parseStreamSeq(s string) (uint64, error) {
 	seq, err := strconv.ParseUint(s, 10, 64)
 	if err != nil || seq == 0 {
-		return 0, bus.E(bus.Invalid, "%s is not a message's sequence number, such as 37", term.Quote(s))
+		return 0, term.Usagef("%s is not a message's sequence number, such as 37", term.Quote(s))
 	}
 	return seq, nil
 }
