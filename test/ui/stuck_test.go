@@ -187,7 +187,7 @@ func (s *stuckSuite) checkMisleadingAckFloor(t *testing.T) {
 	}
 	s.wantPiped(t, s.bob, "consumer show shop/LATE serial", 0, "Message: 2 ", "!later message")
 	s.wantPiped(t, s.bob, "consumer show shop/LATE parallel", 0, "may be waiting on a later message")
-	s.wantPiped(t, s.bob, "consumer skip shop/LATE parallel 1 --yes", 1, "wasn't waiting on it")
+	s.wantPiped(t, s.bob, "consumer skip shop/LATE parallel 1 --yes", 1, "a different message", "wasn't waiting on it")
 	s.wantPiped(t, s.bob, "consumer skip shop/LATE parallel 2 --yes", 0, "now has 0")
 }
 

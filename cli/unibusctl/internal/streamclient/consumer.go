@@ -14,6 +14,8 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
+const doubtNote = "The consumer may be waiting on a %s message, because %s. Check the sequence number in your application's log."
+
 // Consumer is the current state of a consumer, with one of the messages that it has delivered.
 type Consumer struct {
 	Stream         string    `json:"stream"`
@@ -49,6 +51,9 @@ func (c *Client) Inspect(ctx context.Context, name string, seq uint64) (*Consume
 		return nil, err
 	case seq != 0:
 		consumer.Message, err = c.getDelivered(ctx, consumer, seq)
+		if _, doubt := consumer.searchStart(); doubt != "" {
+			consumer.Note = fmt.Sprintf(doubtNote, "different", doubt)
+		}
 	case consumer.Unacked == 0:
 		consumer.Note = "No message is waiting for an acknowledgement."
 	case !c.MayBrowse():
@@ -112,7 +117,7 @@ func (c *Client) findOldestUnacked(ctx context.Context, consumer *Consumer) erro
 	case consumer.Message == nil:
 		consumer.Note = "The unacknowledged message wasn't found. It may just have been acknowledged or deleted, or the consumer's filter has changed."
 	case doubt != "" && consumer.Message.Seq < consumer.Position:
-		consumer.Note = fmt.Sprintf("The consumer may be waiting on a later message, because %s. Check the sequence number in your application's log.", doubt)
+		consumer.Note = fmt.Sprintf(doubtNote, "later", doubt)
 	}
 	return nil
 }
@@ -128,9 +133,9 @@ func (c *Consumer) searchStart() (q Query, doubt string) {
 	case c.hasAcked, policy == "all":
 	case policy == "by_start_sequence":
 		q.From = max(q.From, c.config.StartSeq)
-	case policy == "by_start_time":
+	case policy == "by_start_time" && c.AckFloor == 0:
 		q = Query{Since: c.config.StartTime}
-	case policy == "new":
+	case policy == "new" && c.AckFloor == 0:
 		q, doubt = Query{Since: c.CreatedAt}, unknownStart
 	default:
 		doubt = unknownStart

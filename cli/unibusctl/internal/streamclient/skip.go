@@ -64,7 +64,11 @@ func (c *Client) Skip(ctx context.Context, name string, createdAt time.Time, seq
 	case err != nil:
 		return nil, bus.E(bus.Unavailable, "the server accepted the request to skip message %d, but the result couldn't be checked: %w", seq, err)
 	case after.Unacked == before.Unacked && after.AckFloor == before.AckFloor && after.Position == before.Position:
-		return nil, bus.E(bus.Conflict, "message %d was marked as done, but consumer %s wasn't waiting on it and hasn't moved", seq, name).
+		outcome := "was marked as done"
+		if before.DeletionWarning() != "" {
+			outcome += " and may have been permanently deleted"
+		}
+		return nil, bus.E(bus.Conflict, "message %d %s, but consumer %s wasn't waiting on it and hasn't moved", seq, outcome, name).
 			WithHint("look up the sequence number of the failing message in your application's log")
 	}
 	return after, nil

@@ -101,6 +101,9 @@ func previewPayload(data []byte) string {
 func describeSkip(a *cmdutil.App, t consumerTarget, c *streamclient.Consumer) []string {
 	lines := []string{term.OneLine(fmt.Sprintf("Consumer %s of %s will never deliver message %d (%s) again.",
 		c.Name, t.fullStreamName(), t.seq, c.Message.Subject))}
+	if c.Note != "" {
+		lines = append(lines, "WARNING: "+c.Note)
+	}
 	warning := c.DeletionWarning()
 	if warning == "" {
 		return append(lines, "The message stays in the stream.")
