@@ -70,7 +70,7 @@ func (c *Client) MayBrowse() bool { return c.may(c.leaderSubject()) || c.may(c.d
 
 func (c *Client) checkPermission(subject string) error {
 	if !c.may(subject) {
-		return bus.E(bus.Forbidden, "your grant does not allow this: it needs to publish to %s", subject)
+		return bus.E(bus.Forbidden, "your grant does not allow this: you need permission to publish to %s", subject)
 	}
 	return nil
 }
@@ -108,7 +108,7 @@ func (c *Client) call(ctx context.Context, subject string, body, into any) error
 		Error *jsapi.Error `json:"error"`
 	}
 	if err := cmp.Or(json.Unmarshal(response.Data, &outcome), json.Unmarshal(response.Data, into)); err != nil {
-		return bus.E(bus.Unavailable, "stream %s has sent an unreadable response", c.Stream)
+		return bus.E(bus.Unavailable, "cannot parse the server's response for stream %s", c.Stream)
 	}
 	switch {
 	case outcome.Error == nil, outcome.Error.ErrCode == jsapi.CodeMessageNotFound:

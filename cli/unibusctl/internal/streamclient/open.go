@@ -28,7 +28,7 @@ func Open(
 	ctx context.Context, api *client.Client, account bus.AppAccount, stream string, connect func(inbox string) (*nats.Conn, error),
 ) (*Client, error) {
 	if !IsName(stream) {
-		return nil, bus.E(bus.Invalid, "%s is not the name of a stream", term.Quote(stream))
+		return nil, bus.E(bus.Invalid, "%s is not a valid stream name", term.Quote(stream))
 	}
 	me, err := api.Me(ctx)
 	if err != nil {
@@ -36,14 +36,15 @@ func Open(
 	}
 	i := slices.IndexFunc(me.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
 	if i < 0 {
-		return nil, bus.E(bus.Forbidden, "messages are only for users with a grant for account %s", account).
+		return nil, bus.E(bus.Forbidden, "you can't read this stream: its messages are only for users with a grant for account %s", account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s --expires 1h", account, me.Handle)
 	}
 	rights := me.Grants[i].AccountRights
 	c := &Client{Stream: stream, permissions: rights.CredentialPermissions()}
 	inbox, hasInbox := chooseInbox(rights.Mode, c.permissions, me.Handle)
 	if !hasInbox {
-		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't allow receiving responses", account)
+		return nil, bus.E(bus.Forbidden, "you can't read streams, because your grant for account %s doesn't let you subscribe to a reply inbox",
+			account)
 	}
 	nc, err := connect(inbox)
 	if err != nil {

@@ -316,9 +316,6 @@ func FindSimilar(word string, names []string) string {
 	return best
 }
 
-// IsOneTypoApart reports whether a and b differ by one added, missing or wrong character, or by two swapped neighbours.
-func IsOneTypoApart(a, b string) bool { return editDistance(a, b) == 1 }
-
 // editDistance returns the Levenshtein distance. It counts a swap of neighbours as one
 // edit.
 func editDistance(a, b string) int {

@@ -40,7 +40,19 @@ func confirmSimilarMachine(ctx context.Context, a *cmdutil.App, name bus.Handle)
 // isLikelyTypo ignores numbered names such as worker1 and worker2, which are similar on purpose.
 func isLikelyTypo(name, existing string) bool {
 	withoutDigits := func(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "") }
-	return term.IsOneTypoApart(name, existing) && withoutDigits(name) != withoutDigits(existing)
+	return isOneTypoApart(name, existing) && withoutDigits(name) != withoutDigits(existing)
+}
+
+// isOneTypoApart reports whether a and b differ by one added, missing or wrong character, or by two swapped neighbours.
+func isOneTypoApart(a, b string) bool {
+	for a != "" && b != "" && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	if a == "" || b == "" {
+		return len(a)+len(b) == 1
+	}
+	isSwap := len(a) > 1 && a[1:2]+a[:1]+a[2:] == b
+	return isSwap || a[1:] == b || a == b[1:] || a[1:] == b[1:]
 }
 
 // tokenRevokeQuestion returns the prompt of token revoke, with as much as it can find out about the token.

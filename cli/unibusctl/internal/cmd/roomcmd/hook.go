@@ -58,7 +58,7 @@ func hookExpiresFlag(a *cmdutil.App, o *hookOptions) cli.Flag {
 func hookOutFlag(o *hookOptions) cli.Flag {
 	return &cli.StringFlag{
 		Name: "out", TakesFile: true,
-		Usage:       "save the secret in `FILE`.token, and a header for curl -H @FILE.auth in FILE.auth; use - to print only the secret",
+		Usage:       "save the secret in `FILE`.token, and as an HTTP header in FILE.auth (for curl -H @FILE.auth); use - to print only the secret",
 		Destination: &o.out,
 	}
 }
