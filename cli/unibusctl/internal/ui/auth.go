@@ -83,7 +83,7 @@ func listenLoopback(ctx context.Context, at netip.AddrPort) (all []net.Listener,
 			return nil, err
 		}
 	}
-	return nil, errors.New("cannot start the web UI: no port is free on both loopback addresses")
+	return nil, errors.New("cannot start the web UI: found no port that is free on both 127.0.0.1 and ::1")
 }
 
 func addressOf(l net.Listener) netip.AddrPort { return l.Addr().(*net.TCPAddr).AddrPort() }

@@ -168,16 +168,15 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 	var tokens rescue.TokenChoice
 	return &cli.Command{
 		Name: "repair", ArgsUsage: "STREAM", Usage: "recreate an internal or room stream that is frozen or lost",
-		Description: "Recreates one of unibus's own streams that is lost or frozen (readable, but not accepting writes). You\n" +
-			"must use --direct, which logs in with the operator key.\n\n" +
+		Description: "Recreates one of unibus's own streams that is lost or frozen (readable, but not accepting writes). You must use " +
+			"--direct, which logs in with the operator key.\n\n" +
 			"For a frozen stream, first restart the NATS server that leads the stream, which is often enough.\n\n" +
-			"If an internal stream is still frozen, use --save FILE. The command saves the most complete replica to\n" +
-			"FILE, deletes the stream, recreates it from FILE and verifies the result. New clients can't connect in\n" +
-			"the meantime. If the command is interrupted after the deletion, resume with --from FILE. It won't recreate a\n" +
-			"stream that accepts writes.\n\n" +
-			"If an internal stream is lost, recreate it with --empty, then restore a backup with --merge. A room's\n" +
-			"stream (ROOM_<room>) doesn't support --save or --from. Restore the room from a backup, and use --empty\n" +
-			"only if you have none.\n\n" +
+			"If an internal stream is still frozen, use --save FILE. The command saves the most complete replica to FILE, deletes " +
+			"the stream, recreates it from FILE and verifies the result. New clients can't connect in the meantime. If the command " +
+			"is interrupted after the deletion, resume with --from FILE. It won't recreate a stream that accepts writes.\n\n" +
+			"If an internal stream is lost, recreate it with --empty, then run `unibusctl --direct restore FILE --merge`.\n\n" +
+			"If a room's stream (ROOM_<room>) is lost, restore the room from a backup. Use --empty only if you have none. Room " +
+			"streams don't support --save or --from.\n\n" +
 			"   unibusctl --direct cluster repair users --save FILE\n" +
 			"   unibusctl --direct cluster repair users --from FILE",
 		Flags: []cli.Flag{

@@ -304,9 +304,11 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "rotate", Usage: "rotate a key or the route password, in three stages", ArgsUsage: "SECRET...",
 		Description: "Replaces a secret while the cluster is running. Run the command once for each --stage, in this order:\n\n" +
-			"  trust   accept both keys; turn off the route password (TLS stays on)\n" +
+			"  trust   accept both the old and the new secret\n" +
 			"  issue   start using the new secret\n" +
-			"  retire  reject the old key; require the new route password\n\n" +
+			"  retire  reject the old secret\n\n" +
+			"A server can't accept two route passwords. While you rotate route-password, routes are therefore\n" +
+			"protected only by their TLS certificates.\n\n" +
 			"SECRET is all, or one or more of: " + strings.Join(secretNames(), ", ") + ".\n\n" +
 			"Each stage only changes your secrets directory, so run `unibusctl cluster apply` after it. You can't\n" +
 			"start the next stage until every node has installed and loaded the previous one. Without --yes, the\n" +

@@ -28,8 +28,8 @@ func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, 
 			continue
 		}
 		needs := needsOf(streams, jsapi.AccountInfo{})
-		return bus.E(bus.Conflict, "an account must exist on every node before it can be restored: "+
-			"the backup has streams of account %s, which %s does not declare. These streams need the account limits %s%s",
+		return bus.E(bus.Conflict, "create the missing account before you restore: the backup has streams of account %s, which %s "+
+			"does not declare. These streams need the account limits %s%s",
 			account, node, strings.Join(applimit.Lacking(jsapi.AccountLimits{}, needs, needs), " "), adviseHeadroom(streams, jsapi.AccountInfo{})).
 			WithHint("declare it "+declareHint, account)
 	}

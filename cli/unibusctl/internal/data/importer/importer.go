@@ -224,7 +224,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 	if len(unconfirmed) > 0 {
 		return bus.E(bus.Unavailable, "the import finished, but these revocations are not confirmed on every node: %s",
 			strings.Join(unconfirmed, ", ")).
-			WithHint("unibusctl user revoke %s --yes confirms the first one; do the same for any others", unconfirmed[0])
+			WithHint("repeat the revocation for each of these users, starting with: unibusctl user revoke %s --yes", unconfirmed[0])
 	}
 	return nil
 }

@@ -224,7 +224,7 @@ func Differences(all []Comparison) error {
 				"That won't replace any stream already used in unibus")
 	}
 	if len(unknown) > 0 {
-		return bus.E(bus.Unavailable, "these streams in the old cluster and their copies were not compared: %s", strings.Join(unknown, ", ")).
+		return bus.E(bus.Unavailable, "the check is incomplete, because these streams were not compared: %s", strings.Join(unknown, ", ")).
 			WithHint("repeat the command")
 	}
 	return nil
