@@ -147,7 +147,7 @@ func (s *shopSuite) checkMessages(t *testing.T) {
 	c.filterStored("*.rare")
 	c.wantTexts(storedValues, "the only one")
 	c.filterStored("a b")
-	c.see("Invalid subject filter")
+	c.see("Invalid filter")
 	c.visit("accounts/shop/ORDERS/subjects", "Newest payload")
 	c.wantTexts("#stored tbody tr > :is(:first-child, :last-child)", "orders.new."+secretWord, "50", "orders.rare", "1")
 

@@ -257,7 +257,7 @@ func readStream[T any](read func(context.Context, *streamReader, actionRequest) 
 	return func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		in.Filter = cmp.Or(in.Filter, ">")
 		if !streamclient.IsSubjectFilter(in.Filter) {
-			return nil, bus.E(bus.Invalid, "invalid subject filter: spaces and empty tokens aren't allowed. Use * for one token, and a final > for the rest")
+			return nil, bus.E(bus.Invalid, "invalid filter: spaces and empty tokens aren't allowed. Use * for one token, and a final > for the rest")
 		}
 		ctx, cancel := context.WithTimeout(ctx, streamReadTimeout)
 		defer cancel()
