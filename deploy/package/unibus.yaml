@@ -15,9 +15,9 @@ overrides:
   deb:
     # For rpm this would mean Obsoletes, with which dnf turns every client into a server.
     replaces: [unibusctl]
-    recommends: [ca-certificates, openssh-client]
+    recommends: [ca-certificates, nftables, openssh-client]
   rpm:
-    recommends: [ca-certificates, openssh-clients]
+    recommends: [ca-certificates, nftables, openssh-clients]
 # Only nodes need an SSH server, and apt would install and start a recommended one.
 suggests:
   - openssh-server

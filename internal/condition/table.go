@@ -55,6 +55,7 @@ const (
 	RestartAfterWait    bus.FaultCode = "restart_after_wait"
 
 	AuthServiceDown       bus.FaultCode = "auth_service_down"
+	LoginOverload         bus.FaultCode = "login_overload"
 	DisconnectUnconfirmed bus.FaultCode = "disconnect_unconfirmed"
 	DisconnectLate        bus.FaultCode = "disconnect_late"
 	RecordsUnreadable     bus.FaultCode = "records_unreadable"
@@ -122,6 +123,7 @@ var table = []Row{
 
 	// Access and the audit log
 	{AuthServiceDown, Warning, "UnibusCalloutWithoutLease", 0, "the node's auth service is not handling logins"},
+	{LoginOverload, Warning, RiskAlert, Advisory, "too many clients are connecting at once"},
 	{DisconnectUnconfirmed, Critical, "UnibusClosingUnproven", Advisory, "connections that have lost access may still be open"},
 	{DisconnectLate, Critical, "UnibusSweepFindings", Advisory, "a connection stayed open after losing access"},
 	{RecordsUnreadable, Warning, "UnibusBrokenRecords", ClusterWide | Advisory, "some access records cannot be read"},

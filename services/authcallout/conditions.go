@@ -33,6 +33,9 @@ func (p *process) relayConditions(ctx context.Context) {
 		if dropped.Observe(p.audit.Dropped(), now) {
 			add(condition.AuditIncomplete, "its auth service failed to write to the audit log within the last hour", "unibusctl audit verify")
 		}
+		if p.overload.IsOverloaded() {
+			add(condition.LoginOverload, "too many clients are connecting at once, so logins may be delayed", "journalctl -u unibus-pace")
+		}
 		if len(faults) > 0 {
 			data, _ := json.Marshal(faults)                                  // strings never fail
 			_ = p.ctrlConn.Publish(condition.RelaySubject(p.cfg.node), data) // a lost message is repeated

@@ -18,6 +18,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -30,6 +31,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/setting"
 	"unibus.internal/bus/sys"
+	"unibus.internal/internal/pacing"
 	"unibus.internal/services/authcallout/callout"
 )
 
@@ -67,6 +69,7 @@ type config struct {
 	stateDir                        string
 	maxUserConns                    int // limit of connections
 	rateLimit                       callout.RateLimit
+	pacingRate                      int // new connections per second during an overload; 0: unlimited
 	logFormat                       string
 	checkOnly                       bool
 }
@@ -108,7 +111,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 			"on closes old connections on all nodes ($UNIBUS_MACHINE_SESSIONS)")
 	fs.StringVar(&c.stateDir, "state-dir", env("UNIBUS_STATE_DIR", getenv("RUNTIME_DIRECTORY")),
 		"directory where the service records when it last reached a quorum, so that this survives a restart. Defaults to "+
-			"systemd's runtime directory ($UNIBUS_STATE_DIR, $RUNTIME_DIRECTORY)")
+			"systemd's runtime directory. Connection pacing only works with that default ($UNIBUS_STATE_DIR, $RUNTIME_DIRECTORY)")
 	fs.StringVar(&perUser, "user-connections",
 		env("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
 		"maximum connections per user, not counting application accounts. Above the limit, the user's oldest connections are "+
@@ -117,6 +120,9 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		"login rate limit per user or token on this node, as PER_SECOND:BURST, to slow down reconnect loops. You need not raise "+
 			"it for an application with many instances: the burst grows by 4 for each additional simultaneous connection to "+
 			"application accounts in the last ten minutes ($UNIBUS_USER_CONNECTS)")
+	pacingRate := fs.String("connection-pacing", env("UNIBUS_CONNECTION_PACING", pacing.Auto),
+		"how many new client connections per second the node accepts while it is overloaded by logins: auto (based on its CPUs), "+
+			"off, or a number from 20 to 10000. Set CONNECTION_PACING in nodes.env to change it on all nodes ($UNIBUS_CONNECTION_PACING)")
 	fs.StringVar(&c.logFormat, "log-format", env("UNIBUS_LOG_FORMAT", "text"), "log format: text or json ($UNIBUS_LOG_FORMAT)")
 	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
 	if err := setting.ParseFlags(fs, args, stderr); err != nil {
@@ -129,6 +135,9 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	var err error
 	if c.rateLimit, err = callout.ParseRateLimit(*connectRate); err != nil {
 		return c, err
+	}
+	if c.pacingRate, err = pacing.ParseRate(*pacingRate, runtime.NumCPU()); err != nil {
+		return c, fmt.Errorf("UNIBUS_CONNECTION_PACING %w", err)
 	}
 	c.maxUserConns, perUserErr = strconv.Atoi(perUser)
 	c.lease, leaseErr = time.ParseDuration(leaseText)
@@ -219,6 +228,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		return logStartupError(log, exitUnavailable, err)
 	}
 	defer func() { _ = admin.Close() }()
+	stopWatching := p.watchOverload(ctx) // before connecting, which an overload can prevent
+	defer stopWatching()
 	p.startAdmin(admin)
 	if err := p.inspectServer(ctx); err != nil {
 		return logStartupError(log, exitConfig, err)

@@ -35,6 +35,7 @@ import (
 	"unibus.internal/services/authcallout/callout"
 	"unibus.internal/services/authcallout/internal/connlimit"
 	"unibus.internal/services/authcallout/internal/lastlease"
+	"unibus.internal/services/authcallout/internal/overload"
 )
 
 // process is the running service.
@@ -46,6 +47,7 @@ type process struct {
 	status         atomic.Value // string, for systemd and /readyz
 	authConns      []*nats.Conn
 	ctrlConn       *nats.Conn
+	hasConns       atomic.Bool // authConns and ctrlConn are set
 	busConn        *nats.Conn
 	busKey         string // nkey of busConn
 	view           *lease.View
@@ -53,6 +55,7 @@ type process struct {
 	reports        connreport.Reporter
 	service        *callout.Service
 	enforcer       *callout.Enforcer
+	overload       overload.Watcher
 	ready          atomic.Bool
 	leaseChanges   chan bool
 	connErrors     chan error                // errors of permanently closed connections
@@ -153,6 +156,7 @@ func (p *process) connect() (err error) {
 	if p.ctrlConn, err = sys.Connect(p.connSettings(ctrlSeedFile, "control", 0)); err != nil {
 		return err
 	}
+	p.hasConns.Store(true)
 	p.view, err = lease.New(lease.Config{
 		Conn: p.ctrlConn, Service: "authcallout", Node: p.cfg.node, Lease: p.cfg.lease, Log: p.log,
 		OnLease:  func(held bool) { p.leaseChanges <- held },

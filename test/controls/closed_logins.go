@@ -48,6 +48,11 @@ var closedLoginControls = []Control{
 		[]Test{{Dir: calloutDir, Name: "TestTemporaryConditionsCloseTheLogin"}},
 	},
 	{
+		"pacing-after-a-pause", "one pause of the auth service makes its node pace new connections",
+		[]Edit{{"services/authcallout/internal/overload/sample.go", "before != nil && !before[peer]", "!before[peer]"}},
+		[]Test{{Dir: "services/authcallout/internal/overload", Name: "TestPacingFollowsTheOverload", WantMessage: "single pauses"}},
+	},
+	{
 		"restore-notice", "a restore that has written some users refuses the programs of the others",
 		[]Edit{{"bus/rescue/restore.go", "if len(plan.writes[PartUsers]) > 0 {", "if false {"}},
 		[]Test{{Dir: "test/accounts", Name: "TestProgramsOutlastARestore", WantMessage: "valid logins are refused"}},

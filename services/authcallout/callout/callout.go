@@ -305,7 +305,11 @@ func (s *Service) handleJob(ctx context.Context, j authJob) {
 	}
 	c, err := s.decoder.open(j.msg)
 	if err != nil {
-		s.recordOutcome(j, nil, noResponseOutcome("malformed", err), nil)
+		reason := "malformed"
+		if errors.Is(err, errLateRequest) {
+			reason = "late"
+		}
+		s.recordOutcome(j, nil, noResponseOutcome(reason, err), nil)
 		return
 	}
 	if s.closer.ended.has(c.key()) {

@@ -33,6 +33,9 @@ const (
 // maxSharedKeys bounds the cache of a requestDecoder, because a server makes a new key at every start.
 const maxSharedKeys = 64
 
+// errLateRequest means that a request is genuine, but too old to answer.
+var errLateRequest = errors.New("the request arrived too late")
+
 // authRequest is a verified authorization request from a nats-server. Only open returns one. Certificates are not copied
 // into it, because nothing needs them.
 type authRequest struct {
@@ -96,10 +99,10 @@ func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	case r.Server.XKey != serverKey:
 		return nil, errors.New("one server has signed the request, and another one has encrypted it")
 	case claims.Expires <= d.now().Unix():
-		return nil, errors.New("the request has expired")
+		return nil, fmt.Errorf("%w, and has expired", errLateRequest)
 	case d.now().Sub(time.Unix(claims.IssuedAt, 0)) > maxRequestAge:
-		return nil, fmt.Errorf("the request was made at %s: this process was paused, or a clock is off",
-			time.Unix(claims.IssuedAt, 0).UTC().Format(time.TimeOnly))
+		return nil, fmt.Errorf("%w (sent at %s): a node is overloaded, this process was paused, or the clocks differ",
+			errLateRequest, time.Unix(claims.IssuedAt, 0).UTC().Format(time.TimeOnly))
 	case !sys.VersionAllowed(r.Server.Version):
 		return nil, fmt.Errorf("server %.40q is older than allowed", r.Server.Version)
 	case !nkeys.IsValidPublicUserKey(r.UserNkey):

@@ -68,7 +68,7 @@ func (m *Metrics) startAtZero() {
 	for _, reason := range closed {
 		m.closedLogins.WithLabelValues(reason)
 	}
-	for _, reason := range append(closed, "malformed", "mint", "reply") {
+	for _, reason := range append(closed, "malformed", "late", "mint", "reply") {
 		m.requests.WithLabelValues("error", reason)
 	}
 	denied := []string{

@@ -352,6 +352,16 @@ func TestForgedRequestGetsNoResponse(t *testing.T) {
 	g.wantViewCalls(t, "")
 }
 
+func TestOldRequestCountsAsLate(t *testing.T) {
+	for _, claim := range []string{"iat", "exp"} {
+		g := newServiceFixture(t)
+		p := g.requestParts(t)
+		p.claims[claim] = testTime.Unix() - 5
+		g.handleAndWait(t, g.newJob(p.message(t)))
+		g.wantNoResponse(t, "late")
+	}
+}
+
 // TestHoldKeptUntilConnectEvent: a revoke of a user is not acknowledged
 // until the server has acted on the answer for that user.
 func TestHoldKeptUntilConnectEvent(t *testing.T) {

@@ -1,0 +1,171 @@
+package overload
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"testing/fstest"
+	"testing/synctest"
+	"time"
+)
+
+// phase is what happens on a simulated node for some seconds.
+type phase struct {
+	seconds         int
+	clients, others int // new connections per second to the client port, and to other ports
+	isSlow          bool
+}
+
+// simulatedNode plays the kernel and nats-server. It starts with 200 clients.
+type simulatedNode struct {
+	mu              sync.Mutex
+	clients, others int
+	isSlow          bool
+	logins          int
+}
+
+func (n *simulatedNode) Open(name string) (fs.File, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	var sockets []byte
+	for peer := range 200 {
+		sockets = fmt.Appendf(sockets, " 0: 0100000A:109A 0900000A:%04X 01\n 1: 0100000A:2116 0800000A:%04X 01\n", n.clients+peer, n.others+peer)
+	}
+	counters := fmt.Appendf(nil, "Tcp: ActiveOpens PassiveOpens\nTcp: 7 %d\n", n.clients+n.others)
+	return fstest.MapFS{"snmp": {Data: counters}, "tcp": {Data: sockets}}.Open(name)
+}
+
+func (n *simulatedNode) logIn(ctx context.Context) {
+	n.mu.Lock()
+	n.logins++
+	isSlow := n.isSlow
+	n.mu.Unlock()
+	if isSlow {
+		<-ctx.Done()
+	}
+}
+
+func (n *simulatedNode) advance(p phase) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.clients += p.clients
+	n.others += p.others
+	n.isSlow = p.isSlow
+}
+
+// simulate returns the rates that the request file has held, with 0 for no file, and the state at the end.
+func simulate(t *testing.T, maxRate int, phases ...phase) (rates []int, isOverloaded bool, logins int) {
+	dir := t.TempDir()
+	var node simulatedNode
+	var w Watcher
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		defer cancel()
+		watching.Go(func() {
+			w.Run(ctx, Config{ProcNet: &node, Port: 4250, LogIn: func() { node.logIn(ctx) }, MaxRate: maxRate, Dir: dir, Log: slog.New(slog.DiscardHandler)})
+		})
+		<-time.After(time.Second / 2)
+		reads := map[string]int{}
+		for _, p := range phases {
+			for range p.seconds {
+				node.advance(p)
+				<-time.After(time.Second)
+				request, _ := os.ReadFile(filepath.Join(dir, "pace"))
+				rate := 0
+				_, _ = fmt.Sscan(string(request), &rate)
+				if reads[string(request)]++; rate > 0 && reads[string(request)] > 2 {
+					t.Errorf("the request %q was not renewed", request)
+				}
+				rates = append(rates, rate)
+			}
+		}
+		isOverloaded = w.IsOverloaded()
+	})
+	if left, _ := os.ReadDir(dir); len(left) > 0 {
+		t.Errorf("the stopped watcher has left %v", left)
+	}
+	return slices.Compact(rates), isOverloaded, node.logins
+}
+
+func storm(seconds int) phase { return phase{seconds: seconds, clients: 150, isSlow: true} }
+
+func busy(seconds int) phase { return phase{seconds: seconds, clients: 150} }
+
+func TestPacingFollowsTheOverload(t *testing.T) {
+	for name, c := range map[string]struct {
+		phases []phase
+		want   []int
+	}{
+		"many prompt logins":             {[]phase{busy(30)}, []int{0}},
+		"single pauses":                  {[]phase{busy(3), storm(1), busy(3), storm(1), busy(3)}, []int{0}},
+		"a slow server and a busy API":   {[]phase{{seconds: 30, clients: 5, others: 150, isSlow: true}}, []int{0}},
+		"a lasting storm":                {[]phase{storm(200)}, []int{0, 20}},
+		"clients are still returning":    {[]phase{storm(3), busy(170)}, []int{0, 20, 26, 34, 45, 60, 80, 100}},
+		"the rate is too high":           {[]phase{storm(3), busy(20), storm(10)}, []int{0, 20, 26, 34, 45, 60, 80, 100, 50, 25, 20}},
+		"all clients are back":           {[]phase{storm(3), {seconds: 16}}, []int{0, 20, 26, 34, 45, 60, 80, 100, 0}},
+		"somebody keeps using the limit": {[]phase{storm(3), busy(182)}, []int{0, 20, 26, 34, 45, 60, 80, 100, 0}},
+	} {
+		if got, _, _ := simulate(t, 100, c.phases...); !slices.Equal(got, c.want) {
+			t.Errorf("%s: the rates are %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+func TestRateFallsBeforeLoginsAreLate(t *testing.T) {
+	for took, want := range map[time.Duration]int{400 * time.Millisecond: 50, 600 * time.Millisecond: 40} {
+		c := controller{maxRate: 100, isActive: true, rate: 50}
+		for range 2 {
+			c.observe(sample{opened: 50, loginTime: took})
+		}
+		if c.rate != want {
+			t.Errorf("logins take %s: the rate is %d, want %d", took, c.rate, want)
+		}
+	}
+}
+
+func TestOverloadIsReportedWithPacingOff(t *testing.T) {
+	if rates, isOverloaded, _ := simulate(t, 0, storm(20)); !isOverloaded || !slices.Equal(rates, []int{0}) {
+		t.Errorf("overloaded: %t, rates: %v", isOverloaded, rates)
+	}
+}
+
+func TestQuietNodeMakesNoTestLogins(t *testing.T) {
+	if _, _, logins := simulate(t, 100, phase{seconds: 30, clients: 10}); logins > 0 {
+		t.Errorf("%d test logins", logins)
+	}
+}
+
+// The real kernel shows a connection even if the server is too busy to accept it.
+func TestKernelCountsUnacceptedConnections(t *testing.T) {
+	procNet := os.DirFS(ProcNet)
+	before, err := countOpened(procNet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = ln.Close() }()
+	conn, err := net.Dial("tcp", ln.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	peer := fmt.Sprintf("0100007F:%04X", conn.LocalAddr().(*net.TCPAddr).Port)
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
+		if after, _ := countOpened(procNet); after > before && listPeers(procNet, ln.Addr().(*net.TCPAddr).Port)[peer] {
+			return
+		}
+	}
+	t.Error("the connection is not counted or not listed")
+}
