@@ -271,6 +271,9 @@ func (c *clusterInit) describeNodes() (lines []string) {
 			fmt.Sprintf("%s: %s, %s of memory, %s of disk", h.Name, cmp.Or(m.System, "Linux"),
 				term.FormatSize(m.MemoryBytes), term.FormatSize(m.Store.UsableBytes())))
 	}
+	if inv.AllowsPacing() {
+		lines = append(lines, inventory.PacingNote)
+	}
 	if note := nodes.ExtraNodesNote(len(inv.Nodes)); note != "" {
 		lines = append(lines, note)
 	}

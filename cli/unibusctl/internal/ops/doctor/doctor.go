@@ -64,6 +64,7 @@ func guaranteesByCheck() map[string]string {
 		"websocket":        "the same rights hold over WebSocket, where only users can log in",
 		"route.tls":        "a server cannot join the cluster without a certificate of the cluster CA",
 		"ports":            "no firewall keeps you or the other nodes from the node",
+		"pacing":           "the node can slow down new connections during a reconnect storm",
 		"cert.client":      "clients will trust the server tomorrow too",
 		"cert.api":         "clients and load balancers will trust the API tomorrow too",
 		"cert.route":       "the nodes will trust each other tomorrow too",
@@ -100,7 +101,7 @@ type Options struct {
 	Access remote.Access // for route ports that this machine does not reach
 	// MaySkipRoutes skips a route port that is out of reach without ssh. It is for a caller who has not asked for these checks.
 	MaySkipRoutes bool
-	ChecksPorts   bool // also try the ports between the nodes, which needs ssh
+	ChecksPorts   bool // also try the ports between the nodes and check connection pacing, which needs ssh
 
 	Backups func(context.Context) *bus.BackupStatus // it and its result may be nil
 }
@@ -161,6 +162,7 @@ type checker struct {
 	Options
 	isOutOfTime func() bool
 	roundTrip   atomic.Int64 // to the nearest server, in nanoseconds; 0 until one has answered
+	connections atomic.Int64 // on the servers that have reported their state
 
 	nodes   []*targetNode
 	mu      sync.Mutex
@@ -256,6 +258,7 @@ func (c *checker) runChecks(ctx context.Context) {
 		})
 		close(identified)
 		c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) })
+		c.checkPacing(ctx)
 	})
 	work.Go(func() { c.checkStreams(ctx) })
 	work.Go(func() { c.checkPorts(ctx) })

@@ -416,6 +416,7 @@ func (c *checker) checkVarz(ctx context.Context, n *targetNode) {
 			fmt.Errorf("the server does not report its state: %w", err))
 		return
 	}
+	c.connections.Add(int64(varz.Connections))
 	passed := "no leafnode, websocket, mqtt or gateway; the monitor on loopback"
 	foreignLeafPort := varz.Leaf.Port
 	if len(sys.LeafAccountsIn(varz.Metadata)) > 0 { // the node's health says whether that listener has logins of its own

@@ -27,6 +27,7 @@ const FileName = "nodes.env"
 //	ROUTE_NETWORK=private          # routes run over public or private addresses
 //	NATS_PORT=4250 API_PORT=8470   # optional; these are the defaults
 //	STORAGE_GB=16                  # optional; this is the default and the smallest value
+//	CONNECTION_PACING=auto         # optional; or off, or new connections per second during an overload
 //	API_AUTHORITIES=bus.corp.net   # optional; HOST or HOST:PORT of load balancers, a comma list
 //	NODE_1="n1 ssh=root@host1 public=198.18.0.1 private=10.0.0.1"
 //	NODE_2="n2 ssh=root@host2 public=198.18.0.2 private=10.0.0.2 also=bus2.lan nats=4251"
@@ -40,6 +41,8 @@ type Inventory struct {
 
 	APIAuthorities []string // names of load balancers: HOST, or HOST:PORT if the port is not 443
 	StorageGB      int      // what JetStream may store on each node, in GiB
+
+	ConnectionPacing string // see package pacing; empty if it isn't set
 
 	Accounts         []Account // application accounts, sorted by name
 	AccountsDiskGB   int       // disk of each node for all of them, in GiB, in addition to StorageGB
@@ -323,6 +326,7 @@ func (p *inventoryParser) assign(a assignment) error {
 		AccountsDiskKey:   intSetter(&p.inv.AccountsDiskGB, 0, maxAccountNumber, AccountsDiskKey+" must be a number of GB, not %q"),
 		AccountsMemoryKey: intSetter(&p.inv.AccountsMemoryMB, 0, maxAccountNumber, AccountsMemoryKey+" must be a number of MB, not %q"),
 	}
+	settings[PacingKey] = p.setPacing
 	settings[MetricsHashesKey] = p.setMetricsHashes
 	maps.Copy(settings, p.backupSetters())
 	for name, port := range p.defaults.ByName() {

@@ -167,6 +167,8 @@ type nodeConfig struct {
 	LeafListen, LeafAdvertise string // host:port
 	LeafAddresses             string // of all nodes, separated by spaces
 
+	ConnectionPacing string
+
 	Common string // the content of CommonFile
 	Digest string // SHA-256 of nats-server's rendered files, except local.conf
 }
@@ -237,7 +239,7 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 		RestoreKeys: strings.Join(s.backupLogins["ops"], ","),
 		Mappings:    Mappings(n.Name),
 		Users:       stream.Users, Audit: stream.Audit,
-		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv),
+		Caps: splitStorage(inv.StorageGB), Server: newServerLimits(inv), ConnectionPacing: inv.ConnectionPacing,
 		Accounts: inv.Accounts, AccountsList: listAccounts(inv.Accounts), Shares: inv.Shares,
 		LeafListen: hostPort(listenHost(n.Public), n.Ports.LeafPort()), LeafAdvertise: n.LeafAddress(), LeafAddresses: listLeafAddresses(inv),
 	}

@@ -38,6 +38,21 @@ machine_programs() {
 	done
 }
 
+# machine_pacing: prints whether unibus-pace.service has what it needs.
+machine_pacing() {
+	if [ ! -x /usr/sbin/nft ]; then
+		echo "pacing no-nft"
+	elif ! /usr/sbin/nft --check 'table inet unibus_check { chain c { limit rate over 1/second counter; }; }' >/dev/null 2>&1; then
+		echo "pacing no-kernel"
+	elif ! systemctl --quiet is-active unibus-pace.path; then
+		echo "pacing no-unit"
+	elif systemctl --quiet is-failed unibus-pace.service; then
+		echo "pacing failed"
+	else
+		echo "pacing ready"
+	fi
+}
+
 # machine_listen PORT...: accepts and closes connections until this shell ends. Only with a listener
 # does an open port differ from one that a firewall rejects.
 machine_listen() {

@@ -319,6 +319,8 @@ back() {
 			echo "restored $path"
 			;;
 		absent)
+			# systemd would keep these running without their files.
+			case $path in */unibus-pace.*) systemctl stop "${path##*/}" 2>/dev/null || true ;; esac
 			rm -f "$path"
 			echo "removed $path"
 			;;

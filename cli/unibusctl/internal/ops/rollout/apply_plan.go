@@ -56,6 +56,11 @@ type nodeFacts struct {
 	listening []int // the ports in use on its machine; known only if an account changes
 }
 
+// getsPacing reports whether an upgrade installs connection pacing on the node.
+func (n nodeFacts) getsPacing() bool {
+	return n.IsDeployed && slices.Contains(n.Files, "/usr/lib/systemd/system/unibus-pace.path")
+}
+
 // Plan is what `cluster apply` would do.
 type Plan struct {
 	Changes  []applied.Change `json:"changes"`
@@ -159,6 +164,9 @@ func makePlan(f clusterFacts) (Plan, error) {
 	p.Warnings = append(p.Warnings, f.accountWarnings()...)
 	if p.Server = f.serverVersions(); p.Server != nil {
 		p.Warnings = append(p.Warnings, p.Server.warnings()...)
+	}
+	if f.inventory.AllowsPacing() && slices.ContainsFunc(f.nodes, nodeFacts.getsPacing) {
+		p.Warnings = append(p.Warnings, inventory.PacingNote)
 	}
 	if f.isStopped {
 		p.Warnings = append(p.Warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")

@@ -1,0 +1,55 @@
+package doctor
+
+import (
+	"context"
+	"fmt"
+
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// manyConnections is the cluster size from which a reconnect storm can overload small nodes.
+const manyConnections = 1000
+
+// checkPacing finds out whether the nodes of a busy cluster can pace new connections. The cluster works without that, so a
+// problem is only a recommendation.
+func (c *checker) checkPacing(ctx context.Context) {
+	connections := c.connections.Load()
+	if connections < manyConnections || c.Inventory == nil || !c.ChecksPorts {
+		return
+	}
+	recommend := func(fix string) {
+		c.addRecommendation(fmt.Sprintf("%s. Without connection pacing, your %d clients may overload the cluster when they reconnect", fix, connections))
+	}
+	hosts, err := remote.Hosts(c.Inventory, c.Access)
+	switch {
+	case err != nil || hosts[0].IsLocal():
+		recommend("run the cluster on three hosts with nftables")
+		return
+	case !c.Inventory.AllowsPacing():
+		recommend("remove " + inventory.PacingKey + "=off from nodes.env")
+		return
+	}
+	states, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (string, error) {
+		output, _ := h.Run(ctx, "machine_pacing") // without an answer, the check is skipped
+		return output.Get("pacing"), nil
+	})
+	for i, h := range hosts {
+		switch states[i] {
+		case "ready":
+			c.addCheck(term.OK, h.Name, "pacing", "", "nftables works, and unibus-pace.path is active")
+		case "no-nft":
+			recommend("install the nftables package on " + h.Name)
+		case "no-kernel":
+			recommend("give " + h.Name + " a kernel or container that allows nftables")
+		case "no-unit":
+			recommend("upgrade " + h.Name + ", or run systemctl start unibus-pace.path there")
+		case "failed":
+			recommend("fix the error shown by journalctl -u unibus-pace on " + h.Name)
+		default:
+			c.addSkipped("connection pacing on " + h.Name + ": it needs your ssh login there")
+		}
+	}
+}
