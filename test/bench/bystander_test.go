@@ -59,15 +59,15 @@ func runBystander(ca string, urls []string) {
 	fmt.Fprintln(os.Stdout, tries, failures.Load())
 }
 
-// logInBeside runs a bystander while do runs.
-func (s *crowdedSite) logInBeside(do func()) (tries, failures int) {
+// logInBeside runs a bystander against some nodes while do runs.
+func (s *crowdedSite) logInBeside(nodes []int, do func()) (tries, failures int) {
 	must := func(err error) {
 		if err != nil {
 			s.T.Fatalf("the bystander: %v", err)
 		}
 	}
 	lines := []string{s.CA()}
-	for _, i := range s.Nodes() {
+	for _, i := range nodes {
 		lines = append(lines, strings.Replace(s.NATSURL(i), "://", "://"+s.other+"@", 1))
 	}
 	cmd := exec.CommandContext(s.T.Context(), os.Args[0])

@@ -1,10 +1,13 @@
 package bench
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -20,52 +23,53 @@ import (
 // nobody else out.
 func TestReplicasStopNoLogins(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	const size = 2000
-	s := startCrowdedUnibus(t, size, true)
+	s := startCrowdedUnibus(t, 2000, true)
 	var f crowdFigures
-	s.measure(size, &f)
+	s.measure(&f, func(_ string, step crowdStep) { step(s, &f) })
 	t.Logf("%+v", f)
-	t.Log(s.revokeCrowd())
 }
 
 // BenchmarkConnections compares many connections to an application account with as many to bare servers. Only one cluster runs at
-// a time. Each round has a new one, because a restart spreads the clients unevenly. It runs once, regardless of b.N.
+// a time. Each round has a new one, because a restart spreads the clients unevenly. It needs root, nftables and -benchtime 1x.
+//
+// The parts are named SIZE/USERS/SIDE/ROUND/STEP. To run one, use for example -bench Connections/10000/each/unibus/1/crash.
 func BenchmarkConnections(b *testing.B) {
-	rounds := sized(3, 1)
+	type scale struct{ size, rounds int }
 	out := table{os.Stdout}
-	out.head("%d clusters of each kind, with a crash and a restart.", rounds)
-	for _, size := range sized([]int{1000, 3000, 10_000}, []int{200}) {
+	out.head("Many connections, with a crash and a restart.")
+	for _, at := range sized([]scale{{1000, 3}, {3000, 3}, {10_000, 5}, {20_000, 1}}, []scale{{200, 1}}) {
 		for _, users := range []string{"shared", "each"} {
-			name := fmt.Sprintf("%d/%s", size, users)
+			name := fmt.Sprintf("%d/%s", at.size, users)
 			isShared := users == "shared"
+			if isShared && at.size > 3000 { // to limit the running time
+				continue
+			}
 			var bare, ours crowdFigures
-			for round := 1; round <= rounds; round++ {
-				b.Run(fmt.Sprint(name, "/bare/", round), func(b *testing.B) { startCrowdedBare(b, size, isShared).measure(size, &bare) })
-				b.Run(fmt.Sprint(name, "/unibus/", round), func(b *testing.B) {
-					s := startCrowdedUnibus(b, size, isShared)
-					s.measure(size, &ours)
-					if isShared {
-						out.row("revoke, "+name, "15 s", "%s", s.revokeCrowd())
-					}
-				})
+			for round := 1; round <= at.rounds; round++ {
+				b.Run(fmt.Sprint(name, "/bare/", round), func(b *testing.B) { startCrowdedBare(b, at.size, isShared).benchmark(b, &bare) })
+				b.Run(fmt.Sprint(name, "/unibus/", round), func(b *testing.B) { startCrowdedUnibus(b, at.size, isShared).benchmark(b, &ours) })
 			}
 			bare.print(out, "bare servers, "+name)
 			ours.print(out, "unibus, "+name)
-			if len(bare.restart) == rounds && len(ours.restart) == rounds {
-				out.ratioRow("all back after a crash / bare, "+name, "at most 2x", ours.crash, bare.crash)
+			if len(bare.restart) == at.rounds && len(ours.restart) == at.rounds {
 				out.ratioRow("all back after a restart / bare, "+name, "at most 3x", ours.restart, bare.restart)
+			}
+			if len(bare.crash) == at.rounds && len(ours.crash) == at.rounds {
+				out.ratioRow("all back after a crash / bare, "+name, "at most 2x", ours.crash, bare.crash)
 			}
 		}
 	}
 }
 
-// crowdedSite is a cluster with a crowd of clients, and one other user.
+// crowdedSite is a cluster with a crowd of clients, and two other users. A login is a token or USER:PASSWORD.
 type crowdedSite struct {
 	*world
 	services []cluster.Service
-	login    func(client int) nats.Option
-	other    string // the other user's part of a URL
+	logins   []string // one for each client of the crowd
+	other    string   // the bystander's login
 	crowd    *crowd
+
+	leaver, leaverToken string // the user who is revoked during a crash
 }
 
 func startCrowdedUnibus(t testing.TB, size int, isShared bool) *crowdedSite {
@@ -73,16 +77,20 @@ func startCrowdedUnibus(t testing.TB, size int, isShared bool) *crowdedSite {
 	if isShared {
 		users = 1
 	}
-	b := &bench{world: newWorld(t, cluster.Options{Accounts: []string{fmt.Sprint("shop connections=", size*5/4)}})}
+	b := &bench{world: newWorld(t, cluster.Options{Networks: true, Accounts: []string{fmt.Sprint("shop connections=", size*5/4)}})}
+	b.EnablePacing()
 	b.WriteAdminSeed(b.Admin)
 	b.seedRooms()
-	b.users = b.seedUsers(0, users+1, 0)
+	b.users = b.seedUsers(0, users+2, 0)
 	tokens := b.grantShop()
-	return &crowdedSite{
-		world: b.world, services: cluster.Services(),
-		login: func(client int) nats.Option { return nats.Token(tokens[b.users[client%users]]) },
-		other: tokens[b.users[users]],
+	s := &crowdedSite{
+		world: b.world, services: cluster.Services(), crowd: &crowd{}, other: tokens[b.users[users]],
+		leaver: b.users[users+1].Name, leaverToken: tokens[b.users[users+1]],
 	}
+	for n := range size {
+		s.logins = append(s.logins, tokens[b.users[n%users]])
+	}
+	return s
 }
 
 func startCrowdedBare(t testing.TB, size int, isShared bool) *crowdedSite {
@@ -98,25 +106,32 @@ func startCrowdedBare(t testing.TB, size int, isShared bool) *crowdedSite {
 		return fmt.Appendf(nil, "authorization {timeout: 25}\nsystem_account: SYS\naccounts {\nSYS {}\nAPP {users: [%s]}\n}\n", &list), nil
 	})
 	setDefaults := editConfig("local.conf", func([]byte) ([]byte, error) { return []byte("ping_interval: \"2m\"\nmax_connections: 65536\n"), nil })
-	c := cluster.Start(t, cluster.Options{Edit: func(l *cluster.Layout) error { return errors.Join(setAccounts(l), setDefaults(l)) }})
+	c := cluster.Start(t, cluster.Options{Networks: true, Edit: func(l *cluster.Layout) error { return errors.Join(setAccounts(l), setDefaults(l)) }})
 	trust, err := wire.LoadTLSConfig(c.CA())
 	if err != nil {
 		t.Fatal(err)
 	}
-	user := func(n int) nats.Option { return nats.UserInfo(fmt.Sprint("u", n), fmt.Sprint("p", n)) }
-	return &crowdedSite{
+	login := func(n int) string { return fmt.Sprintf("u%d:p%[1]d", n) }
+	s := &crowdedSite{
 		world: &world{&team.World{Cluster: c, T: t, TLSConfig: trust}}, services: []cluster.Service{cluster.NATS},
-		login: func(client int) nats.Option { return user(client % users) }, other: fmt.Sprintf("u%d:p%[1]d", users),
+		crowd: &crowd{}, other: login(users),
 	}
+	for n := range size {
+		s.logins = append(s.logins, login(n%users))
+	}
+	return s
 }
 
 func (s *crowdedSite) isBare() bool { return len(s.services) == 1 }
 
 type crowdFigures struct {
-	firstLogins, lag      []float64 // seconds, by round
+	firstLogins           []float64 // seconds, by round
 	percent, kib          []float64 // at rest, by service: of a processor on each node; of all nodes for each connection
 	crash, lease, restart []float64 // seconds, by round; restart counts from lease
-	refusals              int64
+	leaverClosed          []float64 // seconds from the crash, by round
+	sockets               []float64 // for each client that the crash has disconnected, by round
+	bystander, revoke     []string  // by round
+	refusals              int
 }
 
 func (f crowdFigures) print(out table, name string) {
@@ -127,54 +142,167 @@ func (f crowdFigures) print(out table, name string) {
 	out.row("  at rest, % of a processor: server, auth, membership", "services: 3", "%.1f", f.percent)
 	out.row("  KiB for each connection, on all nodes together", "", "%.0f", f.kib)
 	out.row("  all back after a crash", "", "%.1f s", f.crash)
+	out.row("    sockets for each returning client", "", "%.1f", f.sockets)
+	out.row("    failed logins of another user", "", "%s", f.bystander)
+	out.row("    a revoked user is disconnected", "20 s", "%.1f s", f.leaverClosed)
 	out.row("  after a restart: first lease; from then, all back", "", "%.1f; %.1f s", f.lease, f.restart)
-	out.row("  longest wait inside the clients' own process", "", "%.1f s", f.lag)
+	out.row("  revoke of all clients", "15 s", "%s", f.revoke)
 	out.row("  refusals", "0", "%d", f.refusals)
 }
 
+type crowdStep func(*crowdedSite, *crowdFigures)
+
+// benchmark is measure with a sub-benchmark for each step.
+func (s *crowdedSite) benchmark(b *testing.B, f *crowdFigures) {
+	s.measure(f, func(name string, step crowdStep) {
+		b.Run(name, func(b *testing.B) {
+			in := *s
+			in.world = &world{s.In(b)}
+			step(&in, f)
+			in.logPacing()
+		})
+	})
+}
+
 // measure adds one round to f. Only the first round measures the cluster at rest.
-func (s *crowdedSite) measure(size int, f *crowdFigures) {
+func (s *crowdedSite) measure(f *crowdFigures, run func(name string, step crowdStep)) {
+	command := crowdCommand(s.world)
 	empty := figures(s.services, s.memory)
 	began := time.Now()
-	s.crowd = connectCrowd(s.T, s.world, size, s.login)
+	s.crowd.add(s.T, command, s.logins)
 	f.firstLogins = append(f.firstLogins, time.Since(began).Seconds())
-	if f.percent == nil {
-		f.percent = s.measureRest()
+	if f.kib == nil {
+		run("rest", (*crowdedSite).measureRest)
 		for i, mib := range figures(s.services, s.memory) {
-			f.kib = append(f.kib, 3*1024*(mib-empty[i])/float64(size))
+			f.kib = append(f.kib, 3*1024*(mib-empty[i])/float64(s.crowd.size))
 		}
 	}
-	f.crash = append(f.crash, s.crowd.timeReturn(s.T, s.crowd.countOn(s.Node(stormNode)), func() { s.Kill(stormNode) }))
-	s.wantNobodyPaced()
-	f.restart = append(f.restart, s.crowd.timeReturn(s.T, size, func() { f.lease = append(f.lease, s.restartAll()) }))
-	s.wantNobodyPaced()
-	s.WaitHealthy(time.Minute)
-	f.lag = append(f.lag, s.crowd.lag.Seconds())
-	refusals := s.crowd.refusals.Load()
+	run("crash", (*crowdedSite).measureCrash)
+	run("restart", (*crowdedSite).measureRestart)
+	refusals := s.crowd.total().refusals
 	f.refusals += refusals
-	if refusals > 0 && !s.isBare() {
+	if s.isBare() {
+		return
+	}
+	if refusals > 0 {
 		s.T.Errorf("%d valid logins were refused", refusals)
 	}
-}
-
-func (s *crowdedSite) wantNobodyPaced() {
-	if n := s.Metric(cluster.Authcallout, `unibus_auth_requests_total{reason="pace",result="error"}`); n > 0 {
-		s.T.Errorf("%.0f logins of replicas were taken for a loop", n)
+	if isShared := s.logins[0] == s.logins[1]; isShared {
+		run("revoke", (*crowdedSite).measureRevoke)
 	}
 }
 
-// measureRest returns the percent of a processor that each service uses on one node during one period of the sweeps.
-func (s *crowdedSite) measureRest() (percent []float64) {
+// hasAuthMetric reports whether a series is above 0 in any auth service that responds.
+func (s *crowdedSite) hasAuthMetric(series string) bool {
+	isPositive := regexp.MustCompile("(?m)^" + regexp.QuoteMeta(series) + " [1-9]").MatchString
+	for _, i := range s.Nodes() {
+		if page, err := s.Metrics(s.T.Context(), i, cluster.Authcallout); err == nil && isPositive(page) {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *crowdedSite) wantNoUserRateLimited() {
+	if s.hasAuthMetric(`unibus_auth_requests_total{reason="pace",result="error"}`) {
+		s.T.Error("logins of replicas were taken for a loop")
+	}
+}
+
+// logPacing logs the rates that each node has loaded so far, and what became of its logins.
+func (s *crowdedSite) logPacing() {
+	for _, i := range s.Nodes() {
+		if log, err := os.ReadFile(s.LogFile(i, cluster.Pacer)); err == nil {
+			s.T.Logf("pacing rates of %s: %s", s.Node(i), regexp.MustCompile(`\d+`).FindAll(log, -1))
+			page, _ := s.Metrics(s.T.Context(), i, cluster.Authcallout) // the node may be down
+			s.T.Log(regexp.MustCompile(`(?m)^unibus_auth_\w+_total\S* [1-9].*`).FindAllString(page, -1))
+		}
+	}
+}
+
+// measureRest measures the percent of a processor that each service uses on one node during one period of the sweeps.
+func (s *crowdedSite) measureRest(f *crowdFigures) {
 	const period = 30 * time.Second
 	before := figures(s.services, s.cpu)
-	tries, failures := s.logInBeside(func() { cluster.Wait(s.T.Context(), period) })
+	tries, failures := s.logInBeside(s.Nodes(), func() { cluster.Wait(s.T.Context(), period) })
 	if failures > 0 {
 		s.T.Errorf("at rest, %d of %d logins of another user have failed", failures, tries)
 	}
 	for i, ms := range figures(s.services, s.cpu) {
-		percent = append(percent, 100*(ms-before[i])/3/float64(period.Milliseconds()))
+		f.percent = append(f.percent, 100*(ms-before[i])/3/float64(period.Milliseconds()))
 	}
-	return percent
+}
+
+// findLeader returns the node that leads the users' stream, on which all logins depend, and the other two.
+func (s *crowdedSite) findLeader() (leader int, others []int) {
+	leader = stormNode
+	if !s.isBare() {
+		cluster.WaitReady(s.T, cluster.Patience, "a leader of the users' stream", func() (err error) {
+			leader, err = team.UsersLeader(s.T.Context(), s.Cluster)
+			return err
+		})
+	}
+	return leader, []int{leader%3 + 1, (leader+1)%3 + 1}
+}
+
+// measureCrash kills the leader, and immediately tries to revoke a user who is connected to both other nodes.
+func (s *crowdedSite) measureCrash(f *crowdFigures) {
+	leader, survivors := s.findLeader()
+	revoke := func() {}
+	if !s.isBare() {
+		closed := s.connectLeaver(survivors)
+		revoke = func() { f.leaverClosed = append(f.leaverClosed, s.revokeLeaver(closed)) }
+	}
+	var revoking sync.WaitGroup
+	defer revoking.Wait()
+	before := s.crowd.total()
+	tries, failures := s.logInBeside(survivors, func() {
+		f.crash = append(f.crash, s.crowd.timeReturn(s.T, func() {
+			s.Kill(leader)
+			revoking.Go(revoke)
+		}))
+	})
+	after := s.crowd.total()
+	f.sockets = append(f.sockets, float64(after.sockets-before.sockets)/float64(after.drops-before.drops))
+	f.bystander = append(f.bystander, fmt.Sprintf("%d/%d", failures, tries))
+	s.wantNoUserRateLimited()
+}
+
+// connectLeaver returns a context that ends when the leaver's connections to all these nodes are closed.
+func (s *crowdedSite) connectLeaver(nodes []int) context.Context {
+	var open sync.WaitGroup
+	for _, i := range nodes {
+		open.Add(1)
+		if _, err := s.Dial(i, nats.Token(s.leaverToken), nats.NoReconnect(), nats.ClosedHandler(func(*nats.Conn) { open.Done() })); err != nil {
+			s.T.Fatal(err)
+		}
+	}
+	closed, cancel := context.WithTimeout(s.T.Context(), crowdPatience)
+	go func() {
+		defer cancel()
+		open.Wait()
+	}()
+	return closed
+}
+
+// revokeLeaver repeats the revocation until the leaver is disconnected, and returns how many seconds that took.
+func (s *crowdedSite) revokeLeaver(closed context.Context) float64 {
+	began := time.Now()
+	took := make(chan time.Duration, 1)
+	context.AfterFunc(closed, func() { took <- time.Since(began) })
+	for ; closed.Err() == nil; cluster.Wait(closed, time.Second) {
+		_ = s.CLICommand(nil, "user", "revoke", s.leaver, "--yes").Run() // it can't be confirmed while a node is down
+	}
+	if errors.Is(closed.Err(), context.DeadlineExceeded) {
+		s.T.Error("the revoked user is still connected")
+	}
+	return (<-took).Seconds()
+}
+
+func (s *crowdedSite) measureRestart(f *crowdFigures) {
+	f.restart = append(f.restart, s.crowd.timeReturn(s.T, func() { f.lease = append(f.lease, s.restartAll()) }))
+	s.wantNoUserRateLimited()
+	s.WaitHealthy(time.Minute)
 }
 
 // restartAll kills and starts all nodes. It returns the seconds from their start until an auth service has a lease.
@@ -190,7 +318,7 @@ func (s *crowdedSite) restartAll() float64 {
 	}
 	began := time.Now()
 	cluster.WaitFor(s.T, crowdPatience, "a lease", func() error {
-		if !s.isBare() && s.Metric(cluster.Authcallout, "unibus_lease_held") == 0 {
+		if !s.isBare() && !s.hasAuthMetric("unibus_lease_held") {
 			return errors.New("no auth service has one")
 		}
 		return nil
@@ -198,27 +326,32 @@ func (s *crowdedSite) restartAll() float64 {
 	return time.Since(began).Seconds()
 }
 
-// revokeCrowd revokes the user whom the whole crowd shares, and describes how that went.
-func (s *crowdedSite) revokeCrowd() string {
-	var r cluster.Result
-	var took time.Duration
-	want := s.crowd.drops.Load() + int64(len(s.crowd.conns))
-	tries, failures := s.logInBeside(func() {
+// measureRevoke revokes the user whom the whole crowd shares, and waits until its clients stop reconnecting.
+func (s *crowdedSite) measureRevoke(f *crowdFigures) {
+	var confirmed, ended time.Duration
+	tries, failures := s.logInBeside(s.Nodes(), func() {
 		began := time.Now()
-		r = s.CLI("user", "revoke", "bench-0", "--yes")
-		took = time.Since(began)
+		if r := s.CLI("user", "revoke", "bench-0", "--yes"); r.Code != 0 {
+			s.T.Errorf("the revoke is not confirmed: %s%s", r.Stdout, r.Stderr)
+		}
+		confirmed = time.Since(began)
+		cluster.WaitFor(s.T, cluster.Patience, "all clients to have lost their connections", func() error {
+			if left := s.crowd.total().connected; left > 0 {
+				return fmt.Errorf("%d have not", left)
+			}
+			return nil
+		})
+		cluster.WaitFor(s.T, crowdPatience, "all clients to give up", func() error {
+			if left := s.crowd.size - s.crowd.total().gaveUp; left > 0 {
+				return fmt.Errorf("%d have not", left)
+			}
+			return nil
+		})
+		ended = time.Since(began)
 	})
-	if r.Code != 0 {
-		s.T.Errorf("the revoke is not confirmed: %s%s", r.Stdout, r.Stderr)
-	}
 	if failures == tries {
 		s.T.Errorf("all %d logins of another user have failed during the revoke", tries)
 	}
-	cluster.WaitFor(s.T, cluster.Patience, "all clients to have lost their connections", func() error {
-		if left := want - s.crowd.drops.Load(); left > 0 {
-			return fmt.Errorf("%d have not", left)
-		}
-		return nil
-	})
-	return fmt.Sprintf("%.1f s; %d of %d other logins failed", took.Seconds(), failures, tries)
+	f.revoke = append(f.revoke, fmt.Sprintf("%.1f s; retries for %.0f s; %d of %d other logins failed",
+		confirmed.Seconds(), ended.Seconds(), failures, tries))
 }

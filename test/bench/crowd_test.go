@@ -1,128 +1,126 @@
 package bench
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
-	"net"
-	"runtime"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"unibus.internal/test/cluster"
 )
 
-// crowdPatience is how long a crowd may take to connect.
-const crowdPatience = 5 * time.Minute
+const (
+	// crowdPatience is how long a crowd may take to connect.
+	crowdPatience = 5 * time.Minute
+	// clientsPerProcess keeps a process below the limit on open files, and its clients from timing out behind each other's handshakes.
+	clientsPerProcess = 2500
+)
 
-// crowd is many nats.go clients with one subscription each. They have the default settings, except that they never stop reconnecting.
+// crowd is many clients, in processes that report as test/cmd/unibus-crowd does.
 type crowd struct {
-	conns []*nats.Conn
+	size int
 
-	drops, returns     atomic.Int64
-	failures, refusals atomic.Int64 // of attempts
-
-	// lag is the longest time that a goroutine of this process was seen to wait for a processor. The clients' timeouts run meanwhile.
-	lag time.Duration
+	mu     sync.Mutex
+	latest []crowdCounts // by process
 }
 
-// connectCrowd connects size clients, a few at a time, evenly to all nodes.
-func connectCrowd(t testing.TB, w *world, size int, login func(client int) nats.Option) *crowd {
-	c := &crowd{conns: make([]*nats.Conn, size)}
-	t.Cleanup(c.close)
-	deadline := time.Now().Add(crowdPatience)
-	var next atomic.Int64
-	var opening sync.WaitGroup
-	for range benchConcurrency {
-		opening.Go(func() {
-			for n := int(next.Add(1)) - 1; n < size; n = int(next.Add(1)) - 1 {
-				for c.conns[n] == nil && time.Now().Before(deadline) {
-					if err := c.connect(w, n, login(n)); err != nil {
-						c.noteAttempt(err)
-						cluster.Wait(t.Context(), 100*time.Millisecond)
-					}
-				}
-			}
-		})
+type crowdCounts struct{ connected, drops, gaveUp, refusals, sockets int }
+
+// crowdCommand builds unibus-crowd, and returns the command that connects it to all nodes.
+func crowdCommand(w *world) []string {
+	path := filepath.Join(w.Dir, "unibus-crowd")
+	if out, err := exec.Command("go", "build", "-o", path, "../cmd/unibus-crowd").CombinedOutput(); err != nil {
+		w.T.Fatalf("build unibus-crowd: %v\n%s", err, out)
 	}
-	opening.Wait()
-	if time.Now().After(deadline) {
-		t.Fatalf("not all of %d clients are in after %s", size, crowdPatience)
-	}
-	return c
+	return []string{path, "-servers", w.URLs(w.NATSURL), "-ca", w.CA()}
 }
 
-func (c *crowd) connect(w *world, n int, login nats.Option) (err error) {
-	c.conns[n], err = nats.Connect(w.URLs(w.NATSURL), login, nats.Secure(w.TLSConfig), nats.MaxReconnects(-1),
-		nats.NoCallbacksAfterClientClose(), nats.SetCustomDialer(&tidyDialer{}),
-		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}),
-		nats.DisconnectErrHandler(func(*nats.Conn, error) { c.drops.Add(1) }),
-		nats.ReconnectHandler(func(*nats.Conn) { c.returns.Add(1) }),
-		nats.ReconnectErrHandler(func(_ *nats.Conn, err error) { c.noteAttempt(err) }))
-	if err == nil {
-		_, err = c.conns[n].Subscribe(fmt.Sprint("pod.", n), func(*nats.Msg) {})
-	}
-	return err
-}
-
-// tidyDialer closes a client's last socket before it opens the next. nats.go leaves that of a failed attempt to the garbage
-// collector, and a process with a whole crowd would run out of files, which would ease the storm.
-type tidyDialer struct{ last net.Conn }
-
-func (d *tidyDialer) Dial(network, address string) (_ net.Conn, err error) {
-	if d.last != nil {
-		_ = d.last.Close()
-	}
-	d.last, err = (&net.Dialer{Timeout: nats.DefaultTimeout}).Dial(network, address)
-	return d.last, err
-}
-
-func (c *crowd) noteAttempt(err error) {
-	if err != nil {
-		c.failures.Add(1)
-	}
-	if errors.Is(err, nats.ErrAuthorization) {
-		c.refusals.Add(1)
-	}
-}
-
-func (c *crowd) close() {
-	var closing sync.WaitGroup
-	for _, nc := range c.conns {
-		if nc != nil {
-			closing.Go(nc.Close) // one that is reconnecting takes until its timeout
-		}
-	}
-	closing.Wait()
-}
-
-// countOn returns how many clients are connected to a node.
-func (c *crowd) countOn(node string) (n int) {
-	for _, nc := range c.conns {
-		if nc.ConnectedServerName() == node {
-			n++
-		}
-	}
-	return n
-}
-
-// timeReturn calls event, which drops so many clients, and returns the seconds from its end until all are connected again.
-func (c *crowd) timeReturn(t testing.TB, dropped int, event func()) float64 {
+// add starts a client for each login, and waits until all are connected.
+func (c *crowd) add(t testing.TB, command, logins []string) {
 	t.Helper()
-	want := c.returns.Load() + int64(dropped)
+	for part := range slices.Chunk(logins, clientsPerProcess) {
+		c.startProcess(t, command, part)
+	}
+	c.size += len(logins)
+	cluster.WaitFor(t, crowdPatience, "all clients to connect", c.checkConnected)
+}
+
+func (c *crowd) startProcess(t testing.TB, command, logins []string) {
+	cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+	cmd.Stdin = strings.NewReader(strings.Join(logins, "\n"))
+	cmd.Stderr = os.Stderr
+	output, err := cmd.StdoutPipe()
+	if err = errors.Join(err, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	process := len(c.latest)
+	c.latest = append(c.latest, crowdCounts{})
+	go func() {
+		lines := bufio.NewReader(output)
+		for isRunning := true; isRunning; {
+			var n crowdCounts // a process that has ended has no clients
+			_, err := fmt.Fscanln(lines, &n.connected, &n.drops, &n.gaveUp, &n.refusals, &n.sockets)
+			isRunning = err == nil
+			c.mu.Lock()
+			c.latest[process] = n
+			c.mu.Unlock()
+		}
+	}()
+}
+
+func (c *crowd) byProcess() []crowdCounts {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.latest)
+}
+
+func (c *crowd) total() (sum crowdCounts) {
+	for _, n := range c.byProcess() {
+		sum.connected += n.connected
+		sum.drops += n.drops
+		sum.gaveUp += n.gaveUp
+		sum.refusals += n.refusals
+		sum.sockets += n.sockets
+	}
+	return sum
+}
+
+func (c *crowd) checkConnected() error {
+	if out := c.size - c.total().connected; out > 0 {
+		return fmt.Errorf("%d are not connected: %+v", out, c.byProcess())
+	}
+	return nil
+}
+
+// timeReturn calls event, which must disconnect clients of every process. It returns the seconds from the end of event until all
+// clients are connected again.
+func (c *crowd) timeReturn(t testing.TB, event func()) float64 {
+	t.Helper()
+	before := c.byProcess()
 	event()
 	began := time.Now()
+	var course []int
+	defer func() { t.Logf("disconnected clients, every 5 s: %v", course) }()
 	cluster.WaitFor(t, crowdPatience, "all clients to be back", func() error {
-		yielded := time.Now()
-		runtime.Gosched()
-		c.lag = max(c.lag, time.Since(yielded))
-		if out := max(want, c.drops.Load()) - c.returns.Load(); out > 0 {
-			return fmt.Errorf("%d are not", out)
+		if time.Since(began) > time.Duration(len(course)+1)*5*time.Second {
+			course = append(course, c.size-c.total().connected)
 		}
-		return nil
+		for process, n := range c.byProcess() {
+			if n.drops == before[process].drops {
+				return fmt.Errorf("process %d has lost no connection", process)
+			}
+		}
+		return c.checkConnected()
 	})
 	return time.Since(began).Seconds()
 }

@@ -1,0 +1,62 @@
+package cluster
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Pacer is the script of unibus-pace.service. It runs only after EnablePacing.
+const Pacer Service = "pace"
+
+// EnablePacing does what unibus-pace.path does on each node: it runs the script of unibus-pace.service whenever the auth service
+// changes its request. It needs Options.Networks, and skips the test without nftables.
+func (c *Cluster) EnablePacing() {
+	c.t.Helper()
+	if c.network == nil {
+		c.t.Fatal("without Options.Networks, pacing would change this machine's firewall")
+	}
+	if _, err := exec.LookPath("/usr/sbin/nft"); err != nil {
+		c.t.Skip("there is no nft (Debian: apt-get install nftables)")
+	}
+	unit := strings.NewReplacer("\\\n", " ", "$$", "$", "%%", "%").Replace(ReadRepositoryFile(c.t, "deploy/systemd/unibus-pace.service"))
+	_, script, _ := strings.Cut(unit, "ExecStart=/bin/sh -c '")
+	script, _, _ = strings.Cut(script, "'\n")
+	var loops sync.WaitGroup
+	c.t.Cleanup(loops.Wait)
+	for _, i := range c.Nodes() {
+		auth, err := c.Command(i, Authcallout)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		cmd := Command{Path: "/bin/sh", Args: []string{"-c", `cd "$UNIBUS_STATE_DIR"; ` + script}, Env: auth.Env, Log: c.LogFile(i, Pacer)}
+		loops.Go(func() { c.runPacerOnRequest(c.t.Context(), i, cmd) })
+	}
+}
+
+func (c *Cluster) runPacerOnRequest(ctx context.Context, i int, cmd Command) {
+	for last := ""; ctx.Err() == nil; Wait(ctx, 100*time.Millisecond) {
+		request, _ := os.ReadFile(filepath.Join(c.NodeDir(i), "pace")) // usually there is none
+		if string(request) != last && !c.Alive(i, Pacer) {
+			if err := c.launch(procKey{i, Pacer}, cmd); err != nil {
+				c.t.Error(err)
+			}
+		}
+		last = string(request)
+	}
+}
+
+// IsPacing reports whether the kernel of node i has the pacing rule. It needs Options.Networks.
+func (c *Cluster) IsPacing(i int) bool {
+	return runIP("netns", "exec", c.network.namespaceName(i), "/usr/sbin/nft", "list", "chain", "inet", "unibus_pace", "input") == nil
+}
+
+// Metrics returns the metrics page of a service of node i, even if the node has its own network.
+func (l *Layout) Metrics(ctx context.Context, i int, s Service) (string, error) {
+	_, body, err := httpGet(ctx, l.probeClient(i), l.AdminURL(i, s)+"/metrics")
+	return string(body), err
+}
