@@ -34,7 +34,7 @@ func (p *process) relayConditions(ctx context.Context) {
 			add(condition.AuditIncomplete, "its auth service failed to write to the audit log within the last hour", "unibusctl audit verify")
 		}
 		if p.overload.IsOverloaded() {
-			add(condition.LoginOverload, "too many clients are connecting at once, so logins may be delayed", "journalctl -u unibus-pace")
+			add(condition.LoginOverload, "too many clients are connecting at once, so logins may be delayed", "unibusctl conn problems")
 		}
 		if len(faults) > 0 {
 			data, _ := json.Marshal(faults)                                  // strings never fail

@@ -29,7 +29,9 @@ type controller struct {
 	isActive bool
 	rate     int
 
-	sinceChange, fastLogins, sinceOverload, sinceBusy int
+	sinceChange, fastLogins, sinceOverload int
+
+	opened [endWhenQuietAfter]int // of the latest samples
 }
 
 func (c *controller) observe(s sample) {
@@ -43,9 +45,9 @@ func (c *controller) observe(s sample) {
 	c.sinceChange++
 	c.fastLogins = countSince(c.fastLogins, s.loginTime > fastLogin)
 	c.sinceOverload = countSince(c.sinceOverload, s.isOverloaded)
-	c.sinceBusy = countSince(c.sinceBusy, s.isOverloaded || s.opened >= max(c.rate/4, pacing.MinRate/2))
+	c.opened[c.sinceOverload%len(c.opened)] = s.opened
 	switch {
-	case c.sinceBusy >= endWhenQuietAfter || c.sinceOverload >= endAfter:
+	case c.isQuiet() || c.sinceOverload >= endAfter:
 		*c = controller{maxRate: c.maxRate}
 	case c.sinceChange < adjustAfter:
 	case s.loginTime >= lateAfter:
@@ -55,6 +57,16 @@ func (c *controller) observe(s sample) {
 	case c.fastLogins >= adjustAfter:
 		c.setRate(c.rate * 4 / 3)
 	}
+}
+
+// isQuiet reports whether clients have stopped using the rate. It takes an average, because health checks and monitoring open
+// connections in small bursts.
+func (c *controller) isQuiet() bool {
+	total := 0
+	for _, n := range c.opened {
+		total += n
+	}
+	return c.sinceOverload >= endWhenQuietAfter && total/len(c.opened) < max(c.rate/4, pacing.MinRate/2)
 }
 
 func (c *controller) setRate(rate int) {

@@ -38,6 +38,7 @@ func countOpened(procNet fs.FS) (int64, error) {
 // listPeers returns the remote addresses of the sockets on a local port, including those that wait to be accepted. It reads
 // every socket of the host, so call it only when an overload is likely.
 func listPeers(procNet fs.FS, port int) map[string]bool {
+	const synReceived = "03" // the state before the handshake is complete
 	peers := map[string]bool{}
 	suffix := fmt.Appendf(nil, ":%04X", port)
 	for _, name := range []string{"tcp", "tcp6"} {
@@ -46,7 +47,7 @@ func listPeers(procNet fs.FS, port int) map[string]bool {
 			continue
 		}
 		for lines := bufio.NewScanner(file); lines.Scan(); {
-			if fields := bytes.Fields(lines.Bytes()); len(fields) > 2 && bytes.HasSuffix(fields[1], suffix) {
+			if fields := bytes.Fields(lines.Bytes()); len(fields) > 3 && bytes.HasSuffix(fields[1], suffix) && string(fields[3]) != synReceived {
 				peers[string(fields[2])] = true
 			}
 		}

@@ -67,7 +67,7 @@ func (w *Watcher) Run(ctx context.Context, cfg Config) {
 			continue
 		}
 		if err := writeRequest(cfg.Dir, c.rate, serial); err != nil && c.rate != before.rate {
-			cfg.Log.Error("cannot update the request to pace new connections", "err", err)
+			cfg.Log.Warn("cannot update the request to pace new connections", "err", err)
 		}
 		w.isOverloaded.Store(c.isActive)
 		w.rate.Store(int64(c.rate))

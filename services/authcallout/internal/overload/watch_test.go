@@ -37,6 +37,7 @@ func (n *simulatedNode) Open(name string) (fs.File, error) {
 	var sockets []byte
 	for peer := range 200 {
 		sockets = fmt.Appendf(sockets, " 0: 0100000A:109A 0900000A:%04X 01\n 1: 0100000A:2116 0800000A:%04X 01\n", n.clients+peer, n.others+peer)
+		sockets = fmt.Appendf(sockets, " 2: 0100000A:109A 0700000A:%04X 03\n", n.others+peer) // only a SYN
 	}
 	counters := fmt.Appendf(nil, "Tcp: ActiveOpens PassiveOpens\nTcp: 7 %d\n", n.clients+n.others)
 	return fstest.MapFS{"snmp": {Data: counters}, "tcp": {Data: sockets}}.Open(name)
@@ -111,7 +112,7 @@ func TestPacingFollowsTheOverload(t *testing.T) {
 		"a lasting storm":                {[]phase{storm(200)}, []int{0, 20}},
 		"clients are still returning":    {[]phase{storm(3), busy(170)}, []int{0, 20, 26, 34, 45, 60, 80, 100}},
 		"the rate is too high":           {[]phase{storm(3), busy(20), storm(10)}, []int{0, 20, 26, 34, 45, 60, 80, 100, 50, 25, 20}},
-		"all clients are back":           {[]phase{storm(3), {seconds: 16}}, []int{0, 20, 26, 34, 45, 60, 80, 100, 0}},
+		"all clients are back":           {[]phase{storm(3), {seconds: 8}, {seconds: 1, others: 40}, {seconds: 7}}, []int{0, 20, 26, 34, 45, 60, 80, 100, 0}},
 		"somebody keeps using the limit": {[]phase{storm(3), busy(182)}, []int{0, 20, 26, 34, 45, 60, 80, 100, 0}},
 	} {
 		if got, _, _ := simulate(t, 100, c.phases...); !slices.Equal(got, c.want) {
