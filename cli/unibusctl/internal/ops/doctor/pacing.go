@@ -45,9 +45,9 @@ func (c *checker) checkPacing(ctx context.Context) {
 		case "no-kernel":
 			recommend("give " + h.Name + " a kernel or container that allows nftables")
 		case "no-unit":
-			recommend("upgrade " + h.Name + ", or run systemctl start unibus-pace.path there")
+			recommend("upgrade " + h.Name + ", or start the unit unibus-pace.path there")
 		case "failed":
-			recommend("fix the error shown by journalctl -u unibus-pace on " + h.Name)
+			recommend("fix the error in the journal of unibus-pace.service on " + h.Name)
 		default:
 			c.addSkipped("connection pacing on " + h.Name + ": it needs your ssh login there")
 		}
