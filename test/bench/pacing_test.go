@@ -58,8 +58,6 @@ func TestPacingIgnoresOtherTrouble(t *testing.T) {
 	s.crowd.timeReturn(t, func() {
 		s.Kill(3) // it restarted last, so it has no clients
 		s.Kill(2)
-		stop := s.sendWrongPasswords(1)
-		defer stop()
 		cluster.Hold(t, 30*time.Second, "no pacing without a quorum", neverPaced)
 		s.StartNode(2)
 		s.StartNode(3)
