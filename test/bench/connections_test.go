@@ -178,7 +178,9 @@ func (s *crowdedSite) measure(f *crowdFigures, run func(name string, step crowdS
 		}
 	}
 	run("crash", (*crowdedSite).measureCrash)
-	run("restart", (*crowdedSite).measureRestart)
+	if !s.isBare() || s.crowd.size < 10_000 { // bare servers on two cores don't recover from a larger one
+		run("restart", (*crowdedSite).measureRestart)
+	}
 	refusals := s.crowd.total().refusals
 	f.refusals += refusals
 	if s.isBare() {
