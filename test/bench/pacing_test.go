@@ -58,7 +58,11 @@ func TestPacingIgnoresOtherTrouble(t *testing.T) {
 	s.crowd.timeReturn(t, func() {
 		s.Kill(3) // it restarted last, so it has no clients
 		s.Kill(2)
-		cluster.Hold(t, 30*time.Second, "no pacing without a quorum", neverPaced)
+		cluster.Hold(t, 12*time.Second, "no pacing while the lease runs out", neverPaced)
+		stop := s.sendWrongPasswords(1) // these logins get no answer
+		defer stop()
+		cluster.Hold(t, 18*time.Second, "no pacing without a quorum", neverPaced)
+		stop()
 		s.StartNode(2)
 		s.StartNode(3)
 	})
