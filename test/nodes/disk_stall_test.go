@@ -23,7 +23,7 @@ import (
 
 const (
 	stallingNode = "n3"
-	// stallRecoveryTimeout is how long the manual says that a stalled disk can block the replicated streams of applications.
+	// stallRecoveryTimeout is how long a stalled disk may block replicated streams. The manual allows 5 s more for reconnecting.
 	stallRecoveryTimeout = 25 * time.Second
 )
 

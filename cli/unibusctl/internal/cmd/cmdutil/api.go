@@ -31,8 +31,10 @@ func (a *App) OpenAPI() (*client.Client, error) {
 }
 
 func MissingCAError() error {
-	return &term.UsageError{Problem: "the CA is not known, so the cluster's TLS certificates can't be verified: set --ca FILE or UNIBUS_CA",
-		Next: "unibusctl env", Kind: term.MissingProfile}
+	return &term.UsageError{
+		Problem: "the CA is not known, so the cluster's TLS certificates can't be verified: set --ca FILE or UNIBUS_CA",
+		Next:    "unibusctl env", Kind: term.MissingProfile,
+	}
 }
 
 // APIClient returns a client of the membership APIs. If a setting is missing, the

@@ -58,8 +58,10 @@ func RequireDirect(a *App) error {
 		return &term.UsageError{Problem: "this command needs --direct, which bypasses the API with the operator's key (the ops seed)", Next: next}
 	}
 	if a.Settings.OpsSeed == "" {
-		return &term.UsageError{Problem: "--direct needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
-			Next: "unibusctl env"}
+		return &term.UsageError{
+			Problem: "--direct needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Next:    "unibusctl env",
+		}
 	}
 	return nil
 }

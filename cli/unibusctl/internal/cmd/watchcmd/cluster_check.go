@@ -15,8 +15,10 @@ import (
 // says so.
 func fetchStreamHealth(ctx context.Context, reach nodes.Reach) ([]nodes.StreamHealth, error) {
 	if reach.OpsSeed == "" {
-		return nil, &term.UsageError{Problem: "--direct needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
-			Next: "unibusctl env"}
+		return nil, &term.UsageError{
+			Problem: "--direct needs the ops seed (the operator key, ops.nk): set --ops-seed FILE or UNIBUS_OPS_SEED",
+			Next:    "unibusctl env",
+		}
 	}
 	return reach.Streams(ctx)
 }
@@ -44,8 +46,10 @@ func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl cluster check\n" +
 			"   unibusctl cluster check --deep",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "deep", Usage: "compare the contents of all replicas; requires the key files ops.nk and membership-bus.nk",
-				Destination: &o.deep},
+			&cli.BoolFlag{
+				Name: "deep", Usage: "compare the contents of all replicas; requires the key files ops.nk and membership-bus.nk",
+				Destination: &o.deep,
+			},
 			cmdutil.BusSeedFlag(&o.busSeed),
 		},
 		Action: func(c *cli.Context) error { return runClusterCheck(c.Context, a, o) },
