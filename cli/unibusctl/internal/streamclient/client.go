@@ -207,3 +207,9 @@ func parseDirectResponse(response *nats.Msg) (*Message, error) {
 	at, _ := time.Parse(time.RFC3339Nano, takeLast(nats.JSTimeStamp)) // the message counts more than its time
 	return &Message{seq, at, takeLast(nats.JSSubject), header, response.Data}, nil
 }
+
+// consumerConfig is the configuration in a server's response about a consumer.
+type consumerConfig struct {
+	jsapi.ConsumerConfig
+	AckWait time.Duration `json:"ack_wait"`
+}

@@ -72,10 +72,7 @@ func (c *Client) readConsumer(ctx context.Context, name string) (*Consumer, erro
 	if err := c.call(ctx, "$JS.API.CONSUMER.INFO."+c.Stream+"."+name, nil, &info); err != nil {
 		return nil, err
 	}
-	var config struct {
-		jsapi.ConsumerConfig
-		AckWait time.Duration `json:"ack_wait"`
-	}
+	var config consumerConfig
 	if err := json.Unmarshal(info.Config, &config); err != nil {
 		return nil, bus.E(bus.Unavailable, "cannot read the configuration of consumer %s: %w", name, err)
 	}

@@ -49,7 +49,7 @@ func TestSenderNameOutlastsAnOutage(t *testing.T) {
 	}{
 		{20 * time.Second, 25 * time.Second, "web-1", "web-1", ""},
 		{time.Hour, 30 * time.Second, "web-1", key.NKey(), "no node answers"},
-		{0, 0, "", key.NKey(), "no such member"},
+		{0, 0, "", key.NKey(), "no longer a member of the room"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var stderr strings.Builder
