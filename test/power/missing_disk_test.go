@@ -109,7 +109,7 @@ func (l *mountedLocal) wantDiskAlert(want bool) {
 	const series = `unibus_node_condition{alert="UnibusNodeFaulty",condition="disk_refused",peer="n2",severity="critical"} 1`
 	response, err := http.Get(l.Describe().Nodes[1].AdminURL + "/metrics")
 	check(l.t, err)
-	defer response.Body.Close()
+	defer func() { _ = response.Body.Close() }()
 	if got := strings.Contains(string(must(io.ReadAll(response.Body))(l.t)), series); got != want {
 		l.t.Errorf("n2 exports %s: %t, want %t", series, got, want)
 	}

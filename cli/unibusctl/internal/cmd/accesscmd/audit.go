@@ -293,8 +293,8 @@ func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q 
 	if err != nil || isStillThere {
 		return err
 	}
-	a.WarnAlways("cannot resume from the last entry printed, because it is no longer in the audit log. The log may have been "+
-		"replaced by a restore. Continuing with all entries since %s",
+	a.WarnAlways("cannot resume from the last entry printed, because it is no longer in the audit log (such as after a restore). "+
+		"Continuing with all entries since %s",
 		term.FormatTime(&last.At))
 	q.After = ""
 	q.Since = last.At
