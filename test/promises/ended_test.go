@@ -59,8 +59,21 @@ var amendments = map[string][]amendment{
 		moreSubscriptions, auditorRoutes, commandWithM, separateMachines, fixedConnectionLimit,
 		longerAnswer("lease_fencing"), ownBackup("operate")),
 	cluster.Release10: slices.Concat([]amendment{finishReachesNewestLevel}, longerAnswer("lease_fencing"), ownBackup("operate"),
-		silentPlan, separateMachines, fixedConnectionLimit),
-	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress, unnamedAccess, ownBackup("backup"), unreadCopy),
+		silentPlan, separateMachines, fixedConnectionLimit, onlyCompleteCopy),
+	cluster.Release10b: slices.Concat(unconfirmedEdits, secondProxyAddress, unnamedAccess, ownBackup("backup"), unreadCopy, onlyCompleteCopy),
+	cluster.Release11:  onlyCompleteCopy,
+}
+
+var onlyCompleteCopy = []amendment{
+	{
+		"test/accounts/refill_test.go", "\"cluster wait\")\n\tl.run(0, \"cluster gate",
+		"\"cluster wait\")\n\tl.run(0, \"cluster gate --ignore-incomplete-replicas",
+		"the gate allowed stopping the node that had the only complete copy of a stream",
+	},
+	{
+		"test/accounts/refill_test.go", `l.loseBlock("n2", "SPREAD")`,
+		`l.loseBlock("n2", "SPREAD"); l.run(3, "cluster gate", "n3 has the only complete copy of shop/SPREAD")`, "the same",
+	},
 }
 
 func longerAnswer(file string) []amendment {

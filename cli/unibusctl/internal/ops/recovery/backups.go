@@ -213,7 +213,8 @@ func (c *Catalog) noChoiceError(passedOver []Rejection) error {
 	for _, r := range passedOver {
 		suggestion = cmp.Or(suggestion, r.suggest())
 	}
-	return bus.E(bus.NotFound, "no backup since %s contains everything that you asked to restore%s", term.FormatTime(&oldest.CreatedAt), suggestion).
+	return bus.E(bus.NotFound, "cannot find what you asked to restore: no backup since %s has all of that%s",
+		term.FormatTime(&oldest.CreatedAt), suggestion).
 		WithHint("check the spelling, or specify an older or incomplete backup by name. To list the backups: %s", c.ListCommand())
 }
 
