@@ -215,7 +215,7 @@ func (p *pool) checkStopInLastDelivery(t *testing.T) {
 	waitForLines(t, p.dir, "started", 2)
 	check(t, syscall.Kill(must(strconv.Atoi(readLines(p.dir, "pids")[1]))(t), syscall.SIGTERM))
 	worker.signal(t, syscall.SIGTERM)
-	worker.waitForOutput(t, "job 1 is in its last delivery attempt, so it may run")
+	worker.waitForOutput(t, "job 1 is in its last delivery, and may finish")
 	waitForLines(t, p.dir, "started", 3)
 	p.touch(t, "go")
 	worker.wantExit(t, 130, "")

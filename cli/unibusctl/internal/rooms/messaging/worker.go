@@ -163,7 +163,7 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 		if hasLostAccess(ctx) { // the job goes to another worker, whatever the grace period
 			time.AfterFunc(forward.DefaultGrace, cancel)
 		} else if isLast, _ := job.IsLastDelivery(jobCtx); isLast {
-			w.Infof("job %d is in its last delivery attempt, so it may run beyond --grace. Another signal would stop it and "+
+			w.Infof("job %d is in its last delivery, and may finish even after --grace has passed. Another signal would stop it and "+
 				"make it a dead letter", job.Seq)
 		}
 	})()
