@@ -181,7 +181,7 @@ node_down() {
 	for n in 1 2; do has_loaded $n shop:9216 || fail "n$n lacks the limit"; done
 	append alice 'API_AUTHORITIES=bus.fleet.test'
 	ends 3 alice cluster apply --yes
-	said 'n3 is down, and this needs all nodes'
+	said 'n3 is down. This change needs all nodes'
 	edit alice '/^API_AUTHORITIES/d; /^SHARE_1/d'
 	ends 3 alice cluster apply --yes
 	said 'not done' 'n3 lacks: end the share'

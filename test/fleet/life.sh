@@ -461,8 +461,8 @@ planted_after() {
 	# Secrets and CAs that the nodes do not know would cut them off.
 	ctl config init --dir "$work/other/secrets" >/dev/null 2>&1
 	ctl pki init --dir "$work/other/pki" --inventory "$work/nodes.env" >/dev/null
-	secrets=$work/other/secrets refuses 'a node that restarts with it would be cut off' deploy stage --yes
-	authorities=$work/other/pki refuses 'do not trust: it was replaced' deploy stage --yes
+	secrets=$work/other/secrets refuses 'a node that restarts with these secrets would be cut off' deploy stage --yes
+	authorities=$work/other/pki refuses 'do not trust. That CA was replaced' deploy stage --yes
 	# A new stage continues an interrupted one, and keeps its backup.
 	local stamp kept
 	stamp=$(date -u +%Y%m%dT%H%M%S.000Z) # the newest backup, because old ones are deleted

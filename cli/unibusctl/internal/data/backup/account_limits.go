@@ -28,10 +28,10 @@ func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, 
 			continue
 		}
 		needs := needsOf(streams, jsapi.AccountInfo{})
-		return bus.E(bus.Conflict, "create the missing account before you restore: the backup has streams of account %s, which %s "+
-			"does not declare. These streams need the account limits %s%s",
+		return bus.E(bus.Conflict, "create the missing account before you restore: the backup has streams of account %s, "+
+			"which %s does not declare. These streams need the account limits %s%s",
 			account, node, strings.Join(applimit.Lacking(jsapi.AccountLimits{}, needs, needs), " "), adviseHeadroom(streams, jsapi.AccountInfo{})).
-			WithHint("declare it "+declareHint, account)
+			WithHint("declare the account "+declareHint, account)
 	}
 	return nil
 }
@@ -99,7 +99,8 @@ func checkMaxPayload(ctx context.Context, c *streamio.Client, account bus.AppAcc
 	for _, report := range streams {
 		report.maxPayload = int(nc.MaxPayload())
 		if size := report.saved.sizes.published; report.Action == ActionWrite && int64(size) > nc.MaxPayload() {
-			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes: the servers need max_payload: %dMB",
+			return bus.E(bus.Conflict, "stream %s of account %s has a message of %d bytes, which is too large to restore: "+
+				"the servers need max_payload: %dMB",
 				report.Stream, account, size, (size+1<<20-1)>>20).
 				WithHint("raise max_payload in nats.conf and run unibusctl cluster apply. To restore without this account, "+
 					"add --skip-account %s", account)

@@ -156,7 +156,7 @@ func (v *accountValidator) enterAttempt(number uint64) error {
 		v.records = span{}
 	}
 	if number < v.attempt || v.read == nil {
-		return fmt.Errorf("the backup is invalid: a stream's records are out of order (in copy attempt %d)", number)
+		return fmt.Errorf("the backup is invalid: a stream's records are out of order (in attempt %d to back up that stream)", number)
 	}
 	return nil
 }
@@ -179,7 +179,7 @@ func (v *accountValidator) addStream(a *AccountContents, description []byte) err
 	case s.Stream == "" || s.Stream != s.settings.Name || strings.ContainsAny(s.Stream, ".*> \t\r\n"):
 		return fmt.Errorf("invalid stream name %.80q", s.Stream)
 	case slices.ContainsFunc(a.Streams, func(other StreamContents) bool { return other.Stream == s.Stream }):
-		return fmt.Errorf("the backup has stream %s twice", s.Stream)
+		return fmt.Errorf("the backup is invalid: it has stream %s twice", s.Stream)
 	case read.messages != s.Messages || read.digest() != s.SHA256 || !isInRange:
 		return fmt.Errorf("the messages of stream %s do not match its description in the backup, so the backup may be corrupt", s.Stream)
 	}

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 )
@@ -50,6 +51,7 @@ type StreamReport struct {
 
 	MissingConsumers []MissingConsumer `json:"missing_consumers,omitempty"`
 
+	reworded     string // Reason as a terminal shows it, if Action is ActionFail
 	saved        *savedStream
 	sources      []streamio.SourcePosition
 	maxPayload   int    // of the servers
@@ -178,6 +180,7 @@ func (r *StreamReport) fail(err error) {
 	r.Action = ActionFail
 	r.Verified = false
 	r.Reason = withHint(err)
+	r.reworded = strings.Replace(r.Reason, err.Error(), term.ErrorText(err).Current(), 1)
 }
 
 func (r *StreamReport) skip(format string, args ...any) {
@@ -307,8 +310,9 @@ func (r Report) StreamsError() error {
 		return nil
 	}
 	first := failed[0]
-	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %s",
-		len(failed), first.Stream, first.Account, first.Reason).
+	reason := term.Text{Released: first.Reason, Reworded: first.reworded}
+	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %w",
+		len(failed), first.Stream, first.Account, reason.Err()).
 		WithHint("stop the applications that use these streams, fix the cause, and repeat the restore with --account %s --replace-empty",
 			first.Account)
 }

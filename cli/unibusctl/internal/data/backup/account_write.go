@@ -184,7 +184,8 @@ func (j *streamJob) readBack(ctx context.Context) error {
 	case removesMessages:
 		j.Reason = describeRemoved(missing)
 	default:
-		return fmt.Errorf("it lacks %d of the backup's %d messages", missing, j.Messages)
+		return term.Reworded("the restored stream is missing %d of the backup's %d messages",
+			"it lacks %d of the backup's %d messages", missing, j.Messages).Err()
 	}
 	return nil
 }

@@ -366,7 +366,8 @@ func openSigned(path, signer string, progress func(size int64) io.Writer) (*File
 
 func (f *File) verify(signer string, progress func(size int64) io.Writer) error {
 	refuse := func(why string) error {
-		return bus.E(bus.Invalid, "backup file %s is refused: %s", f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
+		return bus.E(bus.Invalid, "cannot use backup file %s: %s",
+			f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
 	}
 	info, err := f.f.Stat()
 	if err != nil {
@@ -422,7 +423,7 @@ func (f *File) decrypt(identities []age.Identity) (*io.SectionReader, error) {
 	var none *age.NoIdentityMatchError
 	switch {
 	case errors.As(err, &none):
-		return nil, bus.E(bus.Invalid, "backup file %s is not encrypted to this key",
+		return nil, bus.E(bus.Invalid, "cannot decrypt the backup: file %s is not encrypted to this key",
 			f.f.Name()).WithHint("pass one of the keys that the backup was encrypted to with --age-identity FILE")
 	case err != nil:
 		return nil, bus.E(bus.Invalid, "backup file %s cannot be decrypted: %w", f.f.Name(), err)
@@ -498,7 +499,7 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			}
 			size += int64(len(r.Key) + len(r.Value))
 			if size > maxSnapshotBytes {
-				return fmt.Errorf("the backup's records exceed %d MiB", maxSnapshotBytes>>20)
+				return fmt.Errorf("the backup is too large to read: its records exceed %d MiB", maxSnapshotBytes>>20)
 			}
 			if part == appliedPart {
 				in.applied[r.Key] = bytes.Clone(r.Value)

@@ -171,8 +171,8 @@ func scanLines(r io.Reader, h lineHandler) (from snapshotInfo, counts []PartCoun
 		case n == 1 && levelForVersion(l.Snapshot) != 0:
 			from = snapshotInfo{at, levelForVersion(l.Snapshot)}
 		case n == 1:
-			return from, nil, fmt.Errorf("the backup's storage format is unsupported: it has level %d, "+
-				"but this release supports %d to %d: use a newer unibusctl",
+			return from, nil, fmt.Errorf("the backup has storage format version %d, but this release supports only versions %d to %d: "+
+				"use a newer unibusctl",
 				l.Snapshot, stream.FirstLevel, stream.NewestLevel)
 		case l.Part != "" && open == "":
 			open = l.Part

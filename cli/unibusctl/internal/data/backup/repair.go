@@ -63,8 +63,8 @@ func (r *Repair) SaveAndRecreate(
 		return err
 	}
 	if r.Restart != "" {
-		return bus.E(bus.Conflict, "stream %s isn't accepting writes, but restarting nats-server on node %s may cure that "+
-			"without deleting anything", r.Stream, r.Restart).
+		return bus.E(bus.Conflict, "stream %s isn't accepting writes. Restarting nats-server on node %s may cure that without deleting "+
+			"anything, so try a restart first", r.Stream, r.Restart).
 			WithHint("on %s: systemctl restart unibus-nats; then: unibusctl --direct cluster repair %s --dry-run", r.Restart, r.Stream)
 	}
 	extent, err := SaveCopy(path, r.Stream, con.Now().UTC(), func(emit func(stream.Record) error) (stream.Extent, error) {
@@ -106,7 +106,7 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 // RecreateEmpty recreates a missing stream as an empty one. It is the last resort when no copy of the stream exists.
 func (r *Repair) RecreateEmpty(ctx context.Context, con *term.Console, nc *nats.Conn) error {
 	if r.State != rescue.StreamMissing {
-		return bus.E(bus.Conflict, "stream %s exists, and stays as it is: --empty only recreates a missing stream",
+		return bus.E(bus.Conflict, "--empty only recreates a missing stream. Stream %s exists, so it stays as it is",
 			r.Stream).WithHint("unibusctl --direct cluster repair %s --dry-run", r.Stream)
 	}
 	started := con.Now()

@@ -156,7 +156,8 @@ func (r *Restorable) Extract(id bus.RoomID, dir string) (out Extracted, err erro
 		return out, err
 	}
 	if slices.ContainsFunc(r.snap.UnpurgedRooms(), func(room bus.Room) bool { return room.ID == id && room.Encrypted }) {
-		return out, bus.E(bus.Conflict, "room %s is encrypted: only its members can read it", id).
+		return out, bus.E(bus.Conflict, "cannot extract the messages from the backup, because room %s is encrypted: "+
+			"only its members can read it", id).
 			WithHint("if the room was purged, restore its messages so that its members can read them: "+
 				"unibusctl --direct restore %s --room %s", r.path, id)
 	}

@@ -168,7 +168,7 @@ func (s StateCopier) copyUntilNewest(
 		}
 	}
 	return StateResult{}, bus.E(bus.Unavailable, "could not record this backup of the cluster's state, "+
-		"because other nodes kept making their backups at the same time; the next run will try again")
+		"because other nodes were recording their own backups at the same time. The next run will try again")
 }
 
 // markPending records in the cursor that an upload has begun. The upload command may deliver the file and still fail, so from

@@ -71,7 +71,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 			"complete")
 	case err == nil:
 		if unread, _ := io.Copy(io.Discard, stdin); unread > 0 {
-			err = fmt.Errorf("the upload command left %d of %d bytes in its stdin unread", unread, size)
+			err = fmt.Errorf("the upload is incomplete: the upload command left %d of %d bytes in its stdin unread", unread, size)
 		}
 	}
 	err = cmp.Or(context.Cause(ctx), err, steps.check())

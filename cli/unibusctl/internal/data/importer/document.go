@@ -208,7 +208,7 @@ func parseFields(line []byte) (*fieldParser, error) {
 		name := token.(string)
 		value, _ := d.Token()
 		if _, nested := value.(json.Delim); nested {
-			return nil, fmt.Errorf("%s is a list or an object", term.Quote(name))
+			return nil, fmt.Errorf("field %s is a list or an object, but must be a single value", term.Quote(name))
 		}
 		if _, twice := f.remaining[name]; twice {
 			return nil, fmt.Errorf("%s appears twice", term.Quote(name))

@@ -1,12 +1,17 @@
-// Package importer imports users, rooms and memberships from another system.
+// Package importer implements "unibusctl import", which loads users, rooms (message channels) and room memberships from
+// another system, such as a database.
 //
 // The operator first exports the old data as one JSON object per line, using unibus field names and values (see
 // docs/access/database-import.md). If any line is invalid, the whole file is rejected.
 //
-// An import makes only two kinds of change. It creates records that have never existed in this cluster, directly in
-// their final state, and it revokes users who are revoked in the other system. A user who is revoked here stays
-// revoked, and users become admins only if the operator lists them. The plan depends only on the file and the cluster's
-// current state.
+// An import compares the file with the cluster, and makes only two kinds of change:
+//
+//   - It creates the users, rooms and memberships that have never existed in the cluster. Each is written just as the
+//     file describes it, so a user who is revoked in the file is never active, even briefly.
+//   - It revokes a user in the cluster if the file says that the user is revoked.
+//
+// An import never reactivates a user who is revoked in the cluster. It only makes a user an admin if the operator lists
+// that user with --admins. The same file and the same cluster state always lead to the same changes.
 package importer
 
 import (
@@ -59,11 +64,13 @@ func Read(con *term.Console, o Options) (*Documents, error) {
 		return nil, reportLineErrors(con, docs.name, refused)
 	}
 	if got := docs.counts(); o.Expect != nil && got.String() != o.Expect.String() {
-		return nil, bus.E(bus.Invalid, "nothing was changed: import file %s has %s, and --expect says %s", docs.name, got, o.Expect).
+		return nil, bus.E(bus.Invalid, "nothing was changed: the counts differ. The import file %s has %s, and --expect says %s",
+			docs.name, got, o.Expect).
 			WithHint("check the counts in the system you are importing from, and export the file again")
 	}
 	if o.Expect == nil && len(docs.users)+len(docs.rooms)+len(docs.members) == 0 { // the report would show no conflict
-		return nil, bus.E(bus.Invalid, "nothing was changed: %s has no documents", docs.name).WithHint("check the command " +
+		return nil, bus.E(bus.Invalid, "nothing was changed: import file %s has no documents (users, rooms or members)",
+			docs.name).WithHint("check the command " +
 			"that produced the file")
 	}
 	docs.admins, err = docs.resolveAdmins(o.Admins)

@@ -334,7 +334,7 @@ func TestDocuments(t *testing.T) {
 		strings.Replace(whole, `"role":"member",`, "", 1):                                   `"role": missing`,
 		mergeJSON(whole, `"role":"operator"`):                                               `"role": role "operator" is refused: a role is member or admin, or auditor`,
 		mergeJSON(whole, `"role":null`):                                                     `"role": not a string`,
-		mergeJSON(whole, `"role":["admin"]`):                                                `"role" is a list or an object`,
+		mergeJSON(whole, `"role":["admin"]`):                                                `field "role" is a list or an object, but must be a single value`,
 		mergeJSON(whole, `"status":"on"`):                                                   `"status": "on" is not one of active suspended revoked`,
 		mergeJSON(whole, `"handle":"Al"`):                                                   `"handle": handle "Al" is refused: a handle is 1 to 32 of a-z 0-9 _ - and starts with a letter; al would do`,
 		mergeJSON(whole, `"sign_pub":"x"`):                                                  `"sign_pub": a user key is 64 lower-case hex digits or an nkey U... of 56 characters`,

@@ -419,7 +419,7 @@ func (d *Documents) resolveAdmins(names []string) (map[bus.UserKey]bool, error) 
 		if !ok {
 			slices.Sort(handles)
 			return nil, bus.E(bus.Invalid, "--admins %s: there is no such active admin in %s", term.Quote(name), d.name).
-				WithHint("one of: %s", bus.ShellLiteral(cmp.Or(strings.Join(handles, ", "), "none")))
+				WithHint("choose one of: %s", bus.ShellLiteral(cmp.Or(strings.Join(handles, ", "), "none")))
 		}
 		out[k] = true
 	}

@@ -14,6 +14,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -29,7 +30,8 @@ const (
 // The errors of a stream or consumer that cannot be reached.
 var (
 	ErrNoResponse = errors.New("no server responds")
-	ErrNoLeader   = errors.New("it has no leader; its node may be down")
+	ErrNoLeader   = term.Reworded("the stream or consumer has no leader; the node that stores it may be down",
+		"it has no leader; its node may be down").Err()
 )
 
 // IsUnreachable reports whether err may come from a node that is lost, or has just come back.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -116,7 +117,8 @@ func (w *Writer) resumeConsumers(ctx context.Context) error {
 	return Retry(ctx, LeaderTimeout, func() error { // the servers respond before the pause has ended
 		paused, _, err := w.findDiffering(ctx, isPaused)
 		if len(paused) > 0 {
-			return fmt.Errorf("its consumer %s is still paused", paused[0].Name)
+			return term.Reworded("the stream's consumer %s could not be resumed, and is still paused",
+				"its consumer %s is still paused", paused[0].Name).Err()
 		}
 		return err
 	})

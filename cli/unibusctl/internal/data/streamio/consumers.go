@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -127,11 +128,13 @@ func (w *Writer) CheckPositions(present []jsapi.ConsumerInfo) error {
 	for _, want := range w.Consumers {
 		i := slices.IndexFunc(present, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
 		if i < 0 {
-			return fmt.Errorf("the copy lacks its consumer %s", want.Name)
+			return term.Reworded("consumer %s is missing from the new copy of the stream",
+				"the copy lacks its consumer %s", want.Name).Err()
 		}
 		c, placed := present[i], w.states[want.Name].Delivered
 		if c.Delivered.Consumer != placed.Consumer || !w.isPlaced(c.Name, c.Position) {
-			return fmt.Errorf("its consumer %s is at message %d in the copy, and should be at %d", c.Name, c.Delivered.Stream, placed.Stream)
+			return term.Reworded("consumer %s is at message %d in the new copy of the stream, but should be at message %d",
+				"its consumer %s is at message %d in the copy, and should be at %d", c.Name, c.Delivered.Stream, placed.Stream).Err()
 		}
 	}
 	return nil

@@ -3,7 +3,6 @@ package streamio
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -29,7 +28,8 @@ const (
 	minPollInterval = 50 * time.Millisecond
 )
 
-var errCopyStalled = errors.New("its other replicas have stopped copying it")
+var errCopyStalled = term.Reworded("the stream's new replicas have stopped copying messages from the leader",
+	"its other replicas have stopped copying it").Err()
 
 // waitForLeaderUntil asks the stream's leader until check returns nil. It gives up once the followers have not gained for CopyPatience.
 func (w *Writer) waitForLeaderUntil(ctx context.Context, check func(jsapi.StreamInfo) error) (jsapi.StreamInfo, error) {

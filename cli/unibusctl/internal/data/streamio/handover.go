@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -22,7 +23,8 @@ const (
 )
 
 // errNotHandedOver is worth another upload.
-var errNotHandedOver = errors.New("the node that has received it could not hand it over")
+var errNotHandedOver = term.Reworded("a second node could not take over the uploaded stream",
+	"the node that has received it could not hand it over").Err()
 
 // ErrShortFollower says that the second replica of an upload lacks messages. Another upload may succeed.
 var ErrShortFollower = fmt.Errorf("%w whole", errNotHandedOver)

@@ -2,10 +2,10 @@ package streamio
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
@@ -15,11 +15,13 @@ import (
 // MaxConcurrentStreams is how many streams are worth writing at once. Each waits for up to 20 s while it is scaled.
 const MaxConcurrentStreams = 32
 
-var errUnsettled = errors.New("the servers have not finished scaling it")
+var errUnsettled = term.Reworded("the servers have not finished adding the stream's replicas",
+	"the servers have not finished scaling it").Err()
 
 // ErrConsumerDropped is worth another upload. Once, 30 s after its start, a server deletes the consumers that the cluster does not know,
 // and the cluster learns those of an upload only at its end.
-var ErrConsumerDropped = errors.New("the servers have dropped it, as one does that has just started")
+var ErrConsumerDropped = term.Reworded("a server deleted the consumer, which can happen shortly after a server starts",
+	"the servers have dropped it, as one does that has just started").Err()
 
 // Replicate returns when the stream and its consumers have their own numbers of replicas. Only the leader has then said that these
 // have the messages of a large stream or an interest stream; those of others may still be copying.
@@ -109,7 +111,8 @@ func (w *Writer) CompareReplicas(byNode map[string]map[string]appstream.Holding)
 	whole := len(slices.DeleteFunc(slices.Clone(all), func(held appstream.Holding) bool { return !w.isWhole(held, all) }))
 	replicas := w.own().Replicas
 	if !isReplicated(whole, replicas, len(byNode)) {
-		return fmt.Errorf("only %d of its %d replicas have all its messages and the positions of its consumers", whole, replicas)
+		return term.Reworded("only %d of the stream's %d replicas have all messages and consumer positions",
+			"only %d of its %d replicas have all its messages and the positions of its consumers", whole, replicas).Err()
 	}
 	if whole < replicas {
 		w.note("it has %d of its %d replicas, until the node that does not answer is back: unibusctl cluster status", whole, replicas)

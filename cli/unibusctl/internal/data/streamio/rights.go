@@ -7,11 +7,14 @@ import (
 	"strings"
 
 	"github.com/nats-io/nats.go"
+
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // This file finds out what the auth services of earlier releases deny to a restore, so that it begins no step which it cannot end.
 
-var errTooOld = errors.New("the auth services are too old to allow it")
+var errTooOld = term.Reworded("the auth services run an older release, which does not allow this change to a stream or consumer",
+	"the auth services are too old to allow it").Err()
 
 type rights struct {
 	updatesStreams   bool // and pauses consumers

@@ -98,8 +98,8 @@ func (d *deployment) checkSeen(sources Sources) error {
 	}
 	for _, h := range d.hosts {
 		if files := h.foreignChanges(sources.Bin != ""); len(files) > 0 {
-			return bus.E(bus.Conflict, "this would undo a change on %s that has no record in the change history, perhaps because it was "+
-				"made with an older release. The affected files are: %s",
+			return bus.E(bus.Conflict, "this command would undo a change on %s that has no record in the change history. "+
+				"The change may have been made with an older release. The affected files are: %s",
 				h.Name, nodes.NameFirst(files, len(files))).
 				WithHint("see the difference with unibusctl deploy plan. Make the same change in your files, " +
 					"or discard it with --overwrite")

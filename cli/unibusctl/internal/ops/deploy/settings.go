@@ -71,8 +71,8 @@ func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) e
 	}
 	for _, h := range s.reached() {
 		if h.trial.Invalid != "" {
-			return bus.E(bus.Invalid, "nothing was changed: your other changes would be applied before your nats.conf edit, "+
-				"but they don't work with the current nats.conf on node %s: %s",
+			return bus.E(bus.Invalid, "nothing was changed: your nats.conf edit is applied last, "+
+				"and your other changes don't work with the current nats.conf on node %s: %s",
 				h.Name, h.trial.Invalid).WithHint("apply the nats.conf edit on its own first, " +
 				"or install everything together with unibusctl deploy stage")
 		}

@@ -42,12 +42,12 @@ func (d *deployment) checkSecretsAndCAs(ctx context.Context, sources Sources) er
 	reports = slices.DeleteFunc(reports, func(report *trustReport) bool { return report == nil })
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.unknownSecrets }); len(what) > 0 {
 		return bus.E(bus.Conflict, "the secrets directory %s doesn't match the cluster (%s differs on nodes %s): "+
-			"a node that restarts with it would be cut off from the cluster", sources.Secrets,
+			"a node that restarts with these secrets would be cut off from the cluster", sources.Secrets,
 			strings.Join(what, ", "), strings.Join(by, ", ")).
 			WithHint(newerKeysHint+"unibusctl config recover --secrets %s --inventory %s --node %s --force", sources.Secrets, d.inventory.Path, by[0])
 	}
 	if what, by := missingOnMajority(reports, func(report *trustReport) []string { return report.untrustedCAs }); len(what) > 0 {
-		return bus.E(bus.Conflict, "the PKI directory %s has the CA %s, which nodes %s do not trust: it was replaced, "+
+		return bus.E(bus.Conflict, "the PKI directory %s has the CA %s, which nodes %s do not trust. That CA was replaced, "+
 			"possibly because its key was stolen",
 			sources.PKI, strings.Join(what, ", "), strings.Join(by, ", ")).
 			WithHint(newerKeysHint+"use the directory where pki rotate-ca was last run, and run it again if it was interrupted. "+

@@ -56,7 +56,7 @@ func CheckShareOrder(added []bus.AppShare, isEverywhere func(bus.AppAccount) boo
 	for _, s := range added {
 		for _, side := range []bus.AppAccount{s.From, s.To} {
 			if !isEverywhere(side) {
-				return bus.E(bus.Conflict, "the share %q (an export between accounts) would lose messages, "+
+				return bus.E(bus.Conflict, "the share %q (an export between accounts) would lose messages if added now, "+
 					"because not every server has the account %s yet", s, side)
 			}
 		}

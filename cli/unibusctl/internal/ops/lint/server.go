@@ -195,7 +195,7 @@ func (l *linter) copyConfig(etc, to string) error {
 	for _, file := range l.conf.files {
 		name, err := filepath.Rel(l.dir, file)
 		if err != nil || !filepath.IsLocal(name) {
-			return fmt.Errorf("%s is included from outside of %s", file, l.dir)
+			return fmt.Errorf("the configuration includes the file %s, which is outside of its directory %s", file, l.dir)
 		}
 		data, err := os.ReadFile(file)
 		if err != nil {

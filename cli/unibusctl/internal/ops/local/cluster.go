@@ -51,8 +51,9 @@ type Cluster struct {
 // Open returns the cluster in a directory. It changes nothing.
 func Open(console *term.Console, o Options) (c *Cluster, err error) {
 	if runtime.GOOS != "linux" {
-		return nil, bus.E(bus.Invalid, "nodes run only on Linux, and this is %s: run the cluster in a container or on another machine, "+
-			"and join it from here", runtime.GOOS).WithHint("unibusctl help one-machine")
+		return nil, bus.E(bus.Invalid, "nodes run only on Linux, but this computer runs %s. "+
+			"Run the cluster in a container or on another machine, and join it from here",
+			runtime.GOOS).WithHint("unibusctl help one-machine")
 	}
 	if o.Dir == "" {
 		o.Dir = defaultDir(console.Getenv)

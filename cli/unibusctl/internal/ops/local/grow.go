@@ -179,7 +179,8 @@ func (g *growth) checkMachines(ctx context.Context) error {
 			return err
 		}
 		if id := strings.TrimSpace(string(ownID)); id != "" && probe.MachineID == id && i < len(g.hosts)-1 {
-			return bus.E(bus.Invalid, "%s:%d: host %s is the machine you are on, where only n1 can stay. The other nodes must move to other hosts",
+			return bus.E(bus.Invalid, "%s:%d: host %s is the machine you are on. When the cluster moves, "+
+				"only n1 can stay on this machine. The other nodes must move to other hosts",
 				g.target.Path, h.Line, h.SSH).
 				WithHint("swap the hosts of n1 and %s in the inventory", h.Name)
 		}

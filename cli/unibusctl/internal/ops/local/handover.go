@@ -70,7 +70,8 @@ func (g *growth) checkHome() error {
 			return err
 		}
 		if copied, _ := os.ReadFile(g.inHome(check.copied)); !bytes.Equal(copied, original) {
-			return bus.E(bus.Conflict, "%s does not belong to the cluster in %s, so it is left alone rather than overwritten",
+			return bus.E(bus.Conflict, "cannot copy the cluster's keys: %s already exists and does not belong to the cluster in %s, "+
+				"so it is left alone",
 				g.inHome(check.entry), g.Dir).
 				WithHint("put the inventory into an empty directory: the keys of the cluster are copied there")
 		}

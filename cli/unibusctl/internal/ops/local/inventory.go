@@ -126,7 +126,8 @@ func (c *Cluster) checkDirUnused() error {
 }
 
 func (c *Cluster) foreignFileError(name string) error {
-	return bus.E(bus.Conflict, "cannot use this directory: %s does not belong to a local cluster, so it is left alone", c.path(name)).
+	return bus.E(bus.Conflict, "cannot use this directory: %s already exists and does not belong to a local cluster, so it is left alone",
+		c.path(name)).
 		WithHint("choose an empty directory with --dir")
 }
 

@@ -96,10 +96,11 @@ func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) err
 	if len(c.runningServers()) > len(c.inventory.Nodes)/2 {
 		return rollout.CheckLiveShareLevel(ctx, c.Live, c.opsReach())
 	}
-	return bus.E(bus.Conflict, "shares between accounts need level %d of the storage format, "+
-		"and the cluster's level can't be checked while it is stopped",
+	return bus.E(bus.Conflict, "shares between accounts need storage format version %d, "+
+		"and the version can't be checked while the cluster is stopped",
 		stream.Level10).
-		WithHint("remove the SHARE rows from nodes.env for now and run %s; then unibusctl cluster rollout finish",
+		WithHint("remove the SHARE rows from nodes.env and run %s. Finish the upgrade with unibusctl cluster rollout finish. "+
+			"Then put the rows back and run the first command again",
 			c.withDir("unibusctl local up"))
 }
 
@@ -125,11 +126,13 @@ func (c *Cluster) storedLevel() (highest stream.Level) {
 // during the move.
 func checkSharesMove(current, target *inventory.Inventory) error {
 	if lacking := inventory.SharesNotIn(target.Shares, current.Shares); len(lacking) > 0 {
-		return bus.E(bus.Invalid, "the inventory %s lacks the share %q, which exists in the local cluster", target.Path, lacking[0]).
+		return bus.E(bus.Invalid, "the inventory %s lacks the share %q (an export between accounts), which exists in the local cluster",
+			target.Path, lacking[0]).
 			WithHint("copy the lines that begin with SHARE from %s", current.Path)
 	}
 	if added := inventory.SharesNotIn(current.Shares, target.Shares); len(added) > 0 {
-		return bus.E(bus.Invalid, "the inventory %s has the share %q, which doesn't exist in the local cluster", target.Path, added[0]).
+		return bus.E(bus.Invalid, "the inventory %s has the share %q (an export between accounts), "+
+			"which doesn't exist in the local cluster", target.Path, added[0]).
 			WithHint("add the share to the local cluster first with unibusctl share add, or leave it out until after the move")
 	}
 	return nil

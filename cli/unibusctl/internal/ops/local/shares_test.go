@@ -28,7 +28,7 @@ func TestStoppedClusterGetsSharesFromLevel10(t *testing.T) {
 		_, err := d.AddShare(ordersShare)
 		return err
 	}
-	if err := c.Change(t.Context(), add); !strings.Contains(fmt.Sprint(err), "need level 10") || len(c.inventory.Shares) > 0 {
+	if err := c.Change(t.Context(), add); !strings.Contains(fmt.Sprint(err), "need storage format version 10") || len(c.inventory.Shares) > 0 {
 		t.Errorf("at level 9: %v, and the shares %v", err, c.inventory.Shares)
 	}
 	must(t, os.WriteFile(levelFile, []byte("10\n"), 0o600))

@@ -188,7 +188,8 @@ func (c *Cluster) lockSupervisor() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, bus.E(bus.Conflict, "the cluster in %s already runs in the foreground, as a service or in a container", c.Dir).
+	return nil, bus.E(bus.Conflict, "another process is in charge of the cluster in %s: it already runs in the foreground, "+
+		"as a service or in a container", c.Dir).
 		WithHint("to apply a change, restart that service or container. To see its processes: %s", c.withDir("unibusctl local status"))
 }
 
@@ -216,7 +217,7 @@ func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err erro
 	defer cancel()
 	return true, poll(ctx, func() error {
 		if supervisor.isAlive() {
-			return bus.E(bus.Unavailable, "the supervisor (pid %d) is still running", supervisor.PID)
+			return bus.E(bus.Unavailable, "the process that supervises the local cluster (pid %d) is still running", supervisor.PID)
 		}
 		return nil
 	})

@@ -126,7 +126,7 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (out []Re
 	}
 	if len(wrong) > 0 && !force {
 		return nil, nil, bus.E(bus.Conflict, "your local secrets don't match the cluster's, so nothing was changed: "+
-			"the node does not know %s (your copy is in %s)", strings.Join(wrong, ", "), dir).
+			"the node does not know %s (your secrets are in %s)", strings.Join(wrong, ", "), dir).
 			WithHint("to replace your local secrets with the ones on the node, add --force")
 	}
 	if err := makePrivateDir(dir); err != nil {

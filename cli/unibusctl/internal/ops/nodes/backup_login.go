@@ -38,11 +38,12 @@ func (r Reach) DialForBackup(ctx context.Context, seedFile string, account bus.A
 	case err == nil:
 		return nc, nil
 	case full.Load():
-		return nil, bus.E(bus.Unavailable, "account %s has no connection left", account).
+		return nil, bus.E(bus.Unavailable, "account %s has no connection left for the backup login, "+
+			"because it has reached its connection limit", account).
 			WithHint("raise the account's connections= limit in nodes.env")
 	case refused.Load():
-		return nil, bus.E(bus.Forbidden, "account %s refuses the backup login %s: it has no connection left, "+
-			"or the auth services do not know that key", account, public).
+		return nil, bus.E(bus.Forbidden, "account %s refuses the backup login %s. Either the account has no connection left under its "+
+			"limit, or the auth services do not know that key", account, public).
 			WithHint("raise the account's connections= limit in nodes.env; or update the nodes' settings with unibusctl cluster apply")
 	}
 	return nil, err

@@ -162,7 +162,8 @@ func CheckTrustOverlap(role CA, bundle []*x509.Certificate, signer *x509.Certifi
 			}
 			for what, cert := range map[string]*x509.Certificate{"presents": s.servedCerts[leaf], "has on its disk": s.diskCerts[leaf]} {
 				if cert != nil && !isSignedByAny(cert, bundle) {
-					return bus.E(bus.Conflict, "node %s %s a %s certificate of %s, a CA that would no longer be trusted after this step",
+					return bus.E(bus.Conflict, "node %s %s a %s certificate of %s. That CA would no longer be trusted after this stage "+
+						"of the rotation",
 						s.Node, what, leaf, cert.Issuer.CommonName).
 						WithHint("unibusctl pki rotate-ca --authority %s --stage issue ... --yes", role.Name())
 				}

@@ -102,7 +102,7 @@ func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 		return nil, err
 	}
 	if p.Name == "" {
-		return nil, bus.E(bus.Conflict, "unibus was never deployed to host %s, but the inventory lists it as %s", h.SSH,
+		return nil, bus.E(bus.Conflict, "unibus was never deployed to host %s, but the inventory lists that host as %s", h.SSH,
 			h.Name).WithHint("for a new cluster: unibusctl cluster init; for an added node: unibusctl cluster apply")
 	}
 	return p.Changes, h.CheckDeployable(p)

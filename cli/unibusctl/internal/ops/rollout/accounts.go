@@ -30,7 +30,8 @@ func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) erro
 			return bus.E(bus.Unavailable, "nats-server on node %s does not report its configuration", node).
 				WithHint("unibusctl cluster status")
 		case accounts == nil:
-			return bus.E(bus.Conflict, "every node needs the configuration of this release first: the server of %s runs an older one", node).
+			return bus.E(bus.Conflict, "every node must first load the configuration of this release, "+
+				"but the server of %s runs an older one", node).
 				WithHint("unibusctl cluster apply --programs")
 		}
 	}
@@ -104,7 +105,8 @@ func checkNoAccountLost(node string, before, after bus.AppAccountList) error {
 			return b.Name == a.Name && !slices.Contains(b.MissingOn, node)
 		})
 		if !isKept && len(a.Streams) > 0 && !slices.Contains(a.MissingOn, node) {
-			return bus.E(bus.Conflict, "its configuration now lacks the account %s, which has streams: put the account back, and restart %s",
+			return bus.E(bus.Conflict, "the reloaded configuration now lacks the account %s, which has streams: put the account back, "+
+				"and restart %s",
 				a.Name, node)
 		}
 	}
@@ -187,7 +189,8 @@ func (g *healthGate) findLastCopies(ctx context.Context, h *remote.Host) ([]bus.
 		return nil, err
 	}
 	if len(list.Missing) > 0 || len(faults) < len(g.inventory.Nodes) {
-		return nil, bus.E(bus.Unavailable, "some servers didn't report their application streams, so the JetStream store of node %s was not changed",
+		return nil, bus.E(bus.Unavailable, "some servers didn't report their application streams, so it isn't safe to erase any data. "+
+			"The JetStream store of node %s was not changed",
 			h.Name).
 			WithHint("repeat the command when the cluster is less busy")
 	}

@@ -315,7 +315,7 @@ func refusedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error 
 		return err
 	}
 	return bus.E(bus.Conflict, "nats-server rejected the reload, perhaps because of a setting in the node's local.conf. "+
-		"The next apply will restart it instead").
+		"The next unibusctl cluster apply will restart the server instead").
 		WithHint("to see why, run on %s: journalctl -u unibus-nats", h.Name)
 }
 

@@ -138,7 +138,7 @@ func (p Plan) CheckDone() error {
 			behind, strings.Join(applied.Texts(lacking), "; ")).
 			WithHint(hint, p.Behind()[0], p.Behind()[0])
 	case len(p.Changes) == 0:
-		return bus.E(bus.Unavailable, "the other nodes match your files, but %s may be out of date",
+		return bus.E(bus.Unavailable, "could not confirm that %s is up to date. The other nodes match your configuration files",
 			behind).WithHint(hint, p.Behind()[0], p.Behind()[0])
 	}
 	return nil
@@ -286,8 +286,8 @@ func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 		return bus.E(bus.Conflict, "node %s has an earlier release, which may not work with the configuration that this release generates", name).
 			WithHint("to upgrade: unibusctl cluster apply --programs")
 	case slices.ContainsFunc(f.unaskedPrograms(n), isRestarted):
-		return bus.E(bus.Conflict, "node %s must restart, but would then run different binaries, "+
-			"because those on its disk were replaced outside cluster apply", name).
+		return bus.E(bus.Conflict, "this change restarts node %s, which would then run different binaries: "+
+			"the binaries on its disk were replaced without using cluster apply", name).
 			WithHint("to install the binaries of this release: unibusctl cluster apply --programs")
 	}
 	return checkRemovable(name, f.inventory.AccountNames(), f.accounts)
@@ -326,8 +326,8 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 		return nil
 	}
 	refuse := func(what string) error {
-		return bus.E(bus.Unavailable, "cannot apply the change, because node "+
-			"%s is down, and this needs all nodes: %s", strings.Join(down, " and "), what).
+		return bus.E(bus.Unavailable, "cannot apply your changes while node %s is down. This change needs all nodes: %s",
+			strings.Join(down, " and "), what).
 			WithHint("postpone that change until %s is back. You can still change limits and remove shares. If it is lost: "+
 				"unibusctl cluster replace %s HOST",
 				down[0], down[0])
@@ -391,24 +391,24 @@ func (f clusterFacts) accountWarnings() (warnings []string) {
 func (f clusterFacts) nodeWarnings(n nodeFacts, step Step) []string {
 	warnings := slices.Clone(n.warnings)
 	warnf := func(format string, args ...any) {
-		warnings = append(warnings, step.Node+" "+fmt.Sprintf(format, args...))
+		warnings = append(warnings, fmt.Sprintf(format, args...))
 	}
 	connections := term.Pluralize(n.clients, "connection")
 	switch {
 	case n.loadedDigest == "":
 	case slices.Contains(step.Restart, natsUnit):
-		warnf("closes its %s for the restart; clients move to the other nodes", connections)
+		warnf("%s closes its %s for the restart; clients move to the other nodes", step.Node, connections)
 		warnings = append(warnings, restartWarnings(f.accounts, step.Node)...)
 	case n.Trial.ClosesAllClients:
-		warnf("closes its %s at the reload; clients reconnect", connections)
+		warnf("%s closes its %s at the reload; clients reconnect", step.Node, connections)
 	case slices.Contains(step.Restart, "unibus-membership"):
-		warnf("closes its connections to the API and over WebSocket; clients move to the other nodes")
+		warnf("%s closes its connections to the API and over WebSocket; clients move to the other nodes", step.Node)
 	}
 	if limit := n.Trial.LowerPayload; limit > 0 {
-		warnf("will disconnect each client that sends more than %s at once", term.FormatSize(int64(limit)))
+		warnf("%s will disconnect each client that sends more than %s at once", step.Node, term.FormatSize(int64(limit)))
 	}
 	if limit := n.Trial.LowerConnections; limit > 0 && limit < n.clients {
-		warnf("closes %d of its %s, which are beyond max_connections", n.clients-limit, connections)
+		warnf("%s closes %d of its %s, which are beyond max_connections", step.Node, n.clients-limit, connections)
 	}
 	return warnings
 }

@@ -115,7 +115,7 @@ func (f clusterFacts) checkJoin() error {
 }
 
 func stillAnswersError(node, signOfLife string) error {
-	return bus.E(bus.Conflict, "cannot replace the node while %s still answers: %s", node, signOfLife).
+	return bus.E(bus.Conflict, "cannot replace a node that is running, and %s still answers: %s", node, signOfLife).
 		WithHint("to move the node to another address, add --move. To discard it, first power it off or run on its host: " +
 			"systemctl disable --now unibus.target unibus-nats")
 }

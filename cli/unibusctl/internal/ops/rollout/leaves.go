@@ -24,9 +24,11 @@ func CheckLeafLevel(level stream.Level) error {
 	if level >= stream.Level11 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "leaf nodes need level %d of the storage format, and this command could not confirm that the cluster has reached it",
+	return bus.E(bus.Conflict, "leaf nodes need storage format version %d, and this command could not confirm that the cluster has been "+
+		"upgraded to that version",
 		stream.Level11).
-		WithHint("remove leaves=on for now, and finish the upgrade first: unibusctl cluster rollout finish")
+		WithHint("remove leaves=on from nodes.env, and finish the upgrade with unibusctl cluster rollout finish. " +
+			"Then add leaves=on again")
 }
 
 // CheckLiveLeafLevel is CheckLeafLevel for a running cluster.

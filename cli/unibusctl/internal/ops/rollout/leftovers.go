@@ -55,7 +55,8 @@ func WarnOfLeftovers(ctx context.Context, c *term.Console, open doctor.OpenLiveF
 func (changes *AccountChanges) warn(c *term.Console, all []bus.AppAccountLeftovers) {
 	for _, name := range changes.Removed {
 		if left, ok := findLeftovers(all, name); ok {
-			c.Infof("WARNING: a new account with the name %s would inherit:", name)
+			c.Infof("WARNING: removing the account doesn't delete the following items, "+
+				"which a new account with the name %s would inherit:", name)
 			PrintLeftovers(c, left)
 		}
 	}
@@ -65,7 +66,7 @@ func (changes *AccountChanges) warn(c *term.Console, all []bus.AppAccountLeftove
 		if !ok && len(streams) == 0 {
 			continue
 		}
-		c.Infof("WARNING: account %s inherits from an earlier account with this name:", name)
+		c.Infof("WARNING: account %s inherits from an earlier account with this name, which left these items behind:", name)
 		PrintLeftovers(c, left)
 		if len(streams) > 0 {
 			c.Infof("- stored streams: %s", nodes.NameStreams(streams))

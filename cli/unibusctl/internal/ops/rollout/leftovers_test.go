@@ -15,7 +15,7 @@ func TestAddedAccountInheritsStoredStreams(t *testing.T) {
 	changes := AccountChanges{Stored: []bus.AppStream{{Account: "shop", Name: "ORDERS"}, {Account: "kept", Name: "BILLS"}}}
 	changes.note([]bus.AppAccount{"kept"}, []bus.AppAccount{"kept", "shop", "fresh"})
 	changes.warn(console, nil)
-	want := `WARNING: account shop inherits from an earlier account with this name:
+	want := `WARNING: account shop inherits from an earlier account with this name, which left these items behind:
 - stored streams: shop/ORDERS
 `
 	if got := stderr.String(); got != want {

@@ -27,7 +27,8 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Op
 	override := func(ctx context.Context, lock remote.Lock) error {
 		err := lock.On(r.host).OverrideWait(ctx, name)
 		if storefault.NotWaiting.Matches(err) {
-			return bus.E(bus.Conflict, "there is nothing to do: node %s does not wait for another node to recover %s",
+			return bus.E(bus.Conflict, "there is nothing to do: this command only ends a node's wait for its peers, "+
+				"and node %s does not wait for another node to recover stream %s",
 				node, name).WithHint("unibusctl cluster status")
 		}
 		return err

@@ -149,7 +149,8 @@ func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillR
 	r.DiscardsLastCopies = true // the wiped node has no last copies, and a program that scales a stream must not fail the refill
 	left, err := r.findDamage(ctx, node, busSeed)
 	if err == nil && left.differs() {
-		err = bus.E(bus.Internal, "node %s copied its data from the other nodes, but still differs from them",
+		err = bus.E(bus.Internal, "the resync failed: node %s copied the data of the other nodes, "+
+			"but its replicas still differ from theirs",
 			node).WithHint("unibusctl cluster check --deep")
 	}
 	if err == nil && !acceptsUnread {
@@ -269,7 +270,8 @@ func checkReplicasLost(
 		hasWorkingReplica := hasReplica && !broken
 		if !answered || others < stream.Replicas-1 || hasWorkingReplica {
 			return bus.E(bus.Unavailable,
-				"node %s did not answer in time when asked about stream %s. Its data may be intact, so its store was not changed", node, name).
+				"node %s did not answer in time when asked about stream %s. The node's data may be intact, so its store was not changed",
+				node, name).
 				WithHint("repeat the command when the cluster is less busy")
 		}
 	}
@@ -331,9 +333,10 @@ func collectLosses(node string, compared []replica.Comparison) (refillResult, er
 		for _, d := range c.Differences {
 			if d.Node != node {
 				return result, bus.E(bus.Conflict,
-					"cannot refill this node (replace its data with a copy from the other nodes). Their replicas differ, "+
-						"so one may have lost messages and a refill could spread a loss: %s: %s", d.Stream, d.Found).
-					WithHint("unibusctl --direct backup create, which reads damaged data from another node")
+					"cannot refill this node (replace its data with a copy from the other nodes). The other nodes' replicas differ, "+
+						"so one may have lost messages, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
+					WithHint("save the data first with unibusctl --direct backup create, " +
+						"which reads another node's replica where one is damaged")
 			}
 			result.Differences = append(result.Differences, d)
 		}

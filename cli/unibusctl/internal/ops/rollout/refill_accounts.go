@@ -41,7 +41,8 @@ func appLosses(node string, c compare.AppComparison, mayDiscard bool) (own []rep
 				WithHint("repeat the command later. To continue anyway and risk losing messages, add --discard-last-copies")
 		default:
 			return nil, bus.E(bus.Conflict, "cannot refill this node (replace its data with a copy from the other nodes). "+
-				"Their replicas differ, so one may have lost messages and a refill could spread a loss: %s: %s", c.Stream, d.Found).
+				"The other nodes' replicas differ, so one may have lost messages, and a refill could spread a loss: %s: %s",
+				c.Stream, d.Found).
 				WithHint("unibusctl cluster check --deep")
 		}
 	}
@@ -103,8 +104,8 @@ func (g *healthGate) requireAppNotices(ctx context.Context) error {
 	defer nc.Close()
 	level, err := stream.ClusterLevel(ctx, stream.JetStream(nc))
 	if err == nil && level < stream.Level10 {
-		return bus.E(bus.Conflict, "repairing a single application stream needs a cluster of level %d, "+
-			"and this one has level %d (the level is its storage format version)",
+		return bus.E(bus.Conflict, "the cluster's storage format version (its level) is too old: "+
+			"repairing a single application stream needs a cluster of level %d, and this one has level %d",
 			stream.Level10, level).WithHint("unibusctl cluster rollout finish")
 	}
 	return err
@@ -157,11 +158,11 @@ func checkComparedWithOthers(node string, s bus.AppStream, c compare.AppComparis
 		return bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared, so none was replaced: %s", s.FullName(), c.Why).
 			WithHint("unibusctl account show %s", s.Account)
 	case !hasComparedOthers(node, c):
-		return bus.E(bus.Unavailable, "two other replicas of %s must agree before this one is replaced, "+
-			"but only those on %s could be compared", c.Stream,
+		return bus.E(bus.Unavailable, "cannot replace this node's replica of %s: two other replicas must agree first, "+
+			"but only the replicas on %s could be compared", c.Stream,
 			strings.Join(c.Nodes, " and ")).WithHint("unibusctl account show %s", s.Account)
 	case !slices.Contains(c.Nodes, node) && !isStuck:
-		return bus.E(bus.Unavailable, "node %s did not answer in time when asked about stream %s. Its data may be intact, "+
+		return bus.E(bus.Unavailable, "node %s did not answer in time when asked about stream %s. The node's data may be intact, "+
 			"so its store was not changed",
 			node, c.Stream).
 			WithHint("repeat the command when the cluster is less busy")

@@ -38,9 +38,11 @@ func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 		lone, _ := appstream.LoneConsumers(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: []string{r.Node}}, a.Name, r.Node) // only for a warning
 		for _, name := range slices.Sorted(maps.Keys(lone)) {
 			if s := (bus.AppStream{Account: a.Name, Name: name}); isReplaced(s) {
-				g.WarnAlways("in %s, these consumers have their only replica on %s, and will get all messages again: %s. "+
-					"To keep their positions, first remove the replica count from the applications that create them. "+
-					"Then run this in that account for each consumer: %s", s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
+				g.WarnAlways("the refill will reset some consumers: in %s, these consumers have their only replica on %s, "+
+					"and will get all messages again: %s. To keep their positions, "+
+					"first change the applications that create these consumers so that they don't set a replica count. "+
+					"Then run this for each consumer, as a user of the stream's account: %s",
+					s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
 					bus.Command("nats consumer edit %s %s --replicas 3", name, lone[name][0]))
 			}
 		}

@@ -249,7 +249,8 @@ func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	for i, s := range before {
 		if s.Name != node && s.Cluster != varz.Cluster.Name {
 			return bus.E(bus.Conflict,
-				"its cluster.name is %s now, and that of %s is %s, so the other servers will refuse routes from this node; change the name back",
+				"the reloaded server's cluster.name is %s now, but %s uses %s, so the other servers will refuse routes from this node; "+
+					"change the name back",
 				term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
 		}
 		if i == 0 || s.MaxPayload < least {
@@ -259,7 +260,7 @@ func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	if varz.MaxPayload < least {
 		return bus.E(bus.Conflict,
 			"max_payload is %d now, not %d: the server will disconnect any client that sends a larger message; change it back, "+
-				"or repeat the command to accept it",
+				"or repeat the command to accept the lower limit",
 			varz.MaxPayload, least)
 	}
 	return nil

@@ -56,7 +56,8 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, wa
 	}
 	i := slices.IndexFunc(files, func(f remote.File) bool { return f.Name == nodeconf.NodeConf })
 	if digest := varz.Metadata["unibus_config"]; digest == "" || !strings.Contains(string(files[i].Data), digest) {
-		return bus.E(bus.Conflict, "cannot continue the key rotation: the server of %s does not run the previous stage yet", h.Name).WithHint(hint)
+		return bus.E(bus.Conflict, "cannot continue the key rotation: the server of %s does not run the previous stage yet (it has not "+
+			"loaded that stage's configuration)", h.Name).WithHint(hint)
 	}
 	if h.IsLocal() {
 		return nil

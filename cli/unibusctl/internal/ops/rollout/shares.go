@@ -59,9 +59,11 @@ func CheckShareLevel(level stream.Level) error {
 	if level >= stream.Level10 {
 		return nil
 	}
-	return bus.E(bus.Conflict, "shares between accounts need level %d of the storage format, but the cluster is still at level %d",
+	return bus.E(bus.Conflict, "the cluster's storage format version (its level) is too old: shares between accounts need level %d, "+
+		"but the cluster is still at level %d",
 		stream.Level10, level).
-		WithHint("remove the SHARE rows for now, and finish the upgrade first: unibusctl cluster rollout finish")
+		WithHint("remove the SHARE rows from nodes.env, and finish the upgrade with unibusctl cluster rollout finish. " +
+			"Then add the shares again")
 }
 
 // CheckLiveShareLevel is CheckShareLevel for a running cluster.
@@ -117,8 +119,9 @@ func WarnOfDeletions(ctx context.Context, c *term.Console, reach nodes.Reach, ru
 		}
 		retention := readRetention(ctx, reach, running, s)
 		if retention == "" {
-			c.Infof("WARNING: no server reports a stream %s in account %s. If it is a work queue or has interest retention, "+
-				"the acks of account %s will delete its messages", s.Stream, s.From, s.To)
+			c.Infof("WARNING: no server reports a stream %s in account %s, so the shared stream's retention could not be checked. "+
+				"If the stream is a work queue or has interest retention, the acks of account %s will delete its messages",
+				s.Stream, s.From, s.To)
 		} else if warning := appstream.DeletionWarning(s, retention); warning != "" {
 			c.Infof("WARNING: %s", warning)
 		}

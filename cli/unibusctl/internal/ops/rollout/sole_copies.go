@@ -81,7 +81,8 @@ func lossesAgainst(source, node string, c compare.AppComparison) (own []replica.
 		case d.Holder == source, d.Node == node, trailsSource:
 			own = append(own, d)
 		case d.Node == "", d.Node == source:
-			return nil, bus.E(bus.Conflict, "nothing was copied from node %s, because its own replica of stream %s may be incomplete too: %s",
+			return nil, bus.E(bus.Conflict, "nothing was copied from node %s, because that node's replica of stream %s may be "+
+				"incomplete too: %s",
 				source, c.Stream, d.Found).
 				WithHint("unibusctl cluster check --deep")
 		}

@@ -35,7 +35,8 @@ func (r *reader) readOperatorMode() {
 		r.err = bus.E(bus.Invalid, "the old cluster is in operator mode, but the paths you specified contain no account JWTs").
 			WithHint("also pass the operator's nsc directory, such as ~/.local/share/nats/nsc/stores/NAME")
 	case slices.ContainsFunc(r.Accounts, func(a *Account) bool { return len(a.Users) > 0 }):
-		r.err = bus.E(bus.Invalid, "the configuration defines users of its own, so that server doesn't accept JWTs").
+		r.err = bus.E(bus.Invalid, "cannot combine the JWTs with this configuration file: the file defines users of its own, "+
+			"so its server doesn't accept JWTs").
 			WithHint("pass either the configuration file or the JWTs, but not both")
 	case len(operators) > 1 && !r.isOperatorMode:
 		r.err = bus.E(bus.Invalid, "only one NATS operator can be migrated at a time, but %s and %s are different operators",

@@ -29,7 +29,7 @@ func Read(now time.Time, paths ...string) (*Installation, error) {
 		case info.IsDir():
 			r.readJWTDirectory(path)
 		case !info.Mode().IsRegular():
-			return nil, bus.E(bus.Invalid, "%s is not a regular file, so its includes can't be resolved",
+			return nil, bus.E(bus.Invalid, "%s is not a regular file, so the files that it includes can't be found",
 				path).WithHint("save the configuration to a " +
 				"file, and pass that file's path")
 		case hasJWTExtension(path):

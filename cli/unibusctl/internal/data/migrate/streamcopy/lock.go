@@ -33,7 +33,8 @@ func Lock(ctx context.Context, nc *nats.Conn, account bus.AppAccount) error {
 	case err != nil:
 		return bus.E(bus.Unavailable, "cannot find out whether another migrate copy is running: %w", err).WithHint("repeat the command")
 	case isTaken:
-		return bus.E(bus.Conflict, "another migrate copy into account %s is running", account).
+		return bus.E(bus.Conflict, "only one copy into an account can run at a time, and another migrate copy into account %s is running",
+			account).
 			WithHint("wait for that run to finish. To see who started it: unibusctl conn list")
 	}
 	return nil

@@ -1,5 +1,6 @@
-// Package tokens creates login tokens for migrated applications. It issues a token to each machine user that the access
-// file lists without a key, and saves each token in its own private file.
+// Package tokens creates login tokens for migrated applications. The migration's access file (a YAML list of users and
+// permissions) has a machine user for each application. Each machine user that has no key of its own gets a token,
+// which is saved in a separate file that only its owner can read.
 package tokens
 
 import (
@@ -145,8 +146,8 @@ func (i *issuer) checkApplied(f access.File, l Login) error {
 		return isCandidate && (l.NKey != "" || access.IsGeneratedKey(u.SignPub)) && !f.IsNamesake(u)
 	})
 	if !exists || !slices.ContainsFunc(i.grants, func(g bus.GrantInfo) bool { return g.Handle == l.Handle && g.Account == l.Account }) {
-		return bus.E(bus.Conflict, "no token was created: the file's machine user %s, or its grant for %s, "+
-			"doesn't exist in the cluster yet", l.Handle, l.Account).
+		return bus.E(bus.Conflict, "no token was created: the access file has not been fully applied. Its machine user %s, "+
+			"or that user's grant for account %s, doesn't exist in the cluster yet", l.Handle, l.Account).
 			WithHint("unibusctl apply FILE --yes")
 	}
 	return nil
