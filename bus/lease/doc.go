@@ -25,14 +25,15 @@
 // # Acknowledgements
 //
 // Deciding from memory is safe because an access change doesn't return until every lease holder has either acknowledged
-// it or lost its lease (see [Proof]). Each run of a service process, called a boot, counts as a holder if its last
-// barrier preceded the change by less than its lease duration plus two seconds.
+// it or lost its lease (see [Proof]). Each run of a service process is called a boot. A boot counts as a lease holder
+// if its last barrier was recent: less than the lease duration plus two seconds before the change.
 //
 // A holder acknowledges once its View has applied the change, all earlier decisions have finished (see [View.Hold]),
 // and the change has been enforced (see Config.OnChange).
 //
 // If a feed goes silent because its server or consumer has died, the View reloads the stream. In the meantime, it uses
-// its old data until the lease expires. It sends no acknowledgements, so writers wait.
+// its old data until the lease expires. It sends no acknowledgements during the reload, so calls that change access
+// have to wait.
 //
 // # Invariants
 //

@@ -5,8 +5,9 @@
 // This package is for server code only. Applications should use [unibus.internal/bus/client].
 //
 // The client sends a signed GET /v1/line, and the node upgrades the connection with status 101. The client then sends
-// message frames, and the node replies with acknowledgement frames. Frames don't identify their sender. The initial
-// signature authenticates all of them, so it is bound to the TLS connection (see ChannelBinding).
+// message frames, and the node replies with acknowledgement frames. Frames don't identify their sender, so the
+// signature of the GET request has to authenticate all of them. For that reason, the signature is bound to the TLS
+// connection (see ChannelBinding).
 //
 // Publish streams are only an optimization. If anything goes wrong, either side closes the stream, and the client
 // republishes its unacknowledged messages on the room's ordinary NATS subjects.

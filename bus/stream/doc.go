@@ -9,6 +9,6 @@
 //
 // A [Reader] delivers messages in order. It stops with an error rather than skip a message.
 //
-// Timeouts are reported as bus.Unavailable. A write that timed out may still have been stored. You can only be sure
-// that a failed write wasn't stored if [IsConflict] is true for its error.
+// Timeouts are reported as bus.Unavailable. A write that timed out may still have been stored. If [IsConflict] is true
+// for a write's error, the write definitely wasn't stored. After any other error, it may have been.
 package stream

@@ -1,6 +1,6 @@
-// Package backups detects failed and overdue backups, by comparing the backup schedule on each node (its declaration) with
-// the cluster's record of the backups that were made. It is shared by unibusctl, which makes backups, and the membership
-// service, which monitors them.
+// Package backups detects failed and overdue backups, by comparing the backup schedule on each node with the cluster's
+// record of the backups that were made. The code calls a schedule a declaration. It is shared by unibusctl, which makes
+// backups, and the membership service, which monitors them.
 //
 // None of this data affects access decisions. If the record can't be decoded, it is treated as empty, so backups are
 // reported as missing.

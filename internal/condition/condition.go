@@ -1,5 +1,5 @@
-// Package condition defines the health problems that unibus reports. /healthz, the metrics, unibusctl and the web UI all read the
-// same table.
+// Package condition defines the health problems that unibus reports. /healthz, the metrics, unibusctl and the web UI
+// all describe them using this package's table of conditions.
 //
 // To raise a condition, return a bus.NodeFault with one of this package's codes for as long as the problem lasts. Make decisions
 // by that code and never by the message, which may be reworded.

@@ -1,7 +1,7 @@
 // Package jsapi defines JetStream API types for packages that read or write the API's raw JSON.
 //
-// The equivalent types in nats.go would drop unknown fields or reject unknown values, and .golangci.yml allows only a few
-// packages to import them.
+// These packages don't use the equivalent types in nats.go, because those drop unknown fields or reject unknown values.
+// Also, the linter (.golangci.yml) allows only a few packages to import them.
 package jsapi
 
 import "errors"

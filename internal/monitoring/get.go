@@ -1,5 +1,5 @@
-// Package monitoring reads the nats-server monitoring endpoints that [sys.Monitor] doesn't cover. They are kept here because
-// package sys is public, so a method added there could never be removed.
+// Package monitoring reads the nats-server monitoring endpoints that [sys.Monitor] doesn't cover. These functions
+// belong with package sys, but that package is public, so a method added there could never be removed.
 package monitoring
 
 import (

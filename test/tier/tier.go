@@ -6,8 +6,8 @@
 // A test with no declaration is a quick test, and must not start a cluster. Pass only this package's constants as arguments,
 // because cmd/verify reads the declarations from the source code.
 //
-// The tier only controls when a test runs. To choose between a small and a large workload, a test checks cluster.Full, which is
-// true in "make soak" (all tests) and "make verify" (the tests listed in test/gate.txt).
+// The tier only controls when a test runs. To choose between a small and a large workload, a test checks cluster.Full.
+// That is true for every test in "make soak", and for the tests listed in test/gate.txt in "make verify".
 package tier
 
 import (

@@ -12,9 +12,11 @@
 // of these preserves the others, except that a reader never has publish patterns. Topic permissions are kept even after
 // a member leaves, so that nobody can escape them by leaving and rejoining.
 //
-// A grant has permissions, a connection limit and a term. The term changes implicitly in only one case: when a user is
-// given permissions beyond those of their single sign-on groups. Giving a member a different role has the same effect
-// on a membership.
+// A grant has permissions, a connection limit and a term. Setting one of these also preserves the others.
+//
+// There are two exceptions, in which a term can change although the caller didn't ask for that. A grant's term can
+// change when the user is given permissions beyond those of their single sign-on groups. Likewise, a membership's term
+// can change when the member is given a different role.
 //
 // For grants, this rule is also enforced at run time. Grant and CheckRename reject a result that adds a permission or a
 // period of access that wasn't requested (see grant_guard.go). Revocations, expiries, sign-ins and enrollments are

@@ -19,9 +19,10 @@
 // the other instances answer for its node (dispatch.go). Under overload, the newest requests are handled first and the
 // remaining connections are closed (queue.go).
 //
-// A login must not race with a revocation. The Service therefore places a hold on the user before reading the View, and
-// keeps it until its answer can have no further effect. Changes to that user aren't acknowledged during a hold, so once a
-// revocation returns, no earlier JWT can open a lasting connection.
+// A login must not race with a revocation. Before reading the View, the Service therefore marks the user as having a
+// login in progress, which is called a hold. It keeps the hold until its answer to nats-server can have no further
+// effect. A change to that user's access waits for the hold to end. So once a revocation returns, no JWT issued earlier
+// can open a lasting connection.
 //
 // An [Enforcer] closes connections that have lost access (enforce.go). It tracks all connections (connections.go) and
 // regularly checks its table against the servers' lists (sweep.go). It also renews sessions before they expire (renew.go),

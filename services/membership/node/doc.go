@@ -6,18 +6,21 @@
 // service only for a fault that already stops it from working: a failed or hung write, a missing stream, or a clock that
 // disagrees with both other nodes. Low disk space is only a warning, because it usually affects all nodes together.
 //
-// To preserve quorum, only one node can leave at a time, and only if both others are serving and agree. Its /healthz then
-// returns 503 and its services stop answering requests. If its nats-server is causing harm, it also runs the operator's
-// configured stop command. A faulty node that isn't allowed to leave stays in service and reports why. An unresponsive node
-// never counts as agreeing, or as healthy or faulty.
+// To preserve quorum, only one node can leave at a time, and only if both others are serving and agree. On the node
+// that leaves, /healthz returns 503 and the services stop answering requests. If its nats-server is causing harm, the
+// node also runs the operator's configured stop command. A faulty node that isn't allowed to leave stays in service and
+// reports why. An unresponsive node never counts as agreeing, or as healthy or faulty.
 //
-// No agreement is needed if the server is already unusable: either it has been frozen for 20 seconds while both others are
-// serving, or a full disk disabled JetStream and space has since been freed.
+// A node doesn't need the others' agreement if its nats-server is already unusable. This applies when the server has
+// been frozen for 20 seconds while both other nodes are serving. It also applies when a full disk disabled JetStream
+// and space has since been freed.
 //
-// A node with a corrupt replica immediately gives up leadership of that stream. It stays in service and warns until an
-// operator has repaired it. Moving the files aside takes a server restart, which needs the other nodes' agreement. So does a
-// restart to copy streams again when replicas are missing messages or the node started with an empty store (see package
-// doubt).
+// If one of a node's stream replicas is corrupt, the node immediately gives up leadership of that stream. The node
+// stays in service, and shows a warning until an operator has repaired the replica.
+//
+// Two repairs restart the node's nats-server, so they also need the other nodes' agreement. One moves the files of a
+// corrupt replica aside. The other copies streams again, because replicas are missing messages or the node started with
+// an empty store (see package doubt).
 //
 // If fewer than two nodes have a good copy of a stream, all three compare their copies and choose one (see planRecovery). It
 // is possible that no node is serving at that point, so these restarts need no agreement. They happen one at a time, and

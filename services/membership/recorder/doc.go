@@ -7,9 +7,9 @@
 // only to the sender's inbox.
 //
 // The recorders on all nodes form one queue group. A recorder leaves the group while it has no lease (a quorum's
-// confirmation that its access data is current). It checks write permission for every message, and delays acknowledging
-// changes to the sender's access until the message is stored or abandoned. So once a removal of write permission returns, no
-// more messages from that sender can be stored.
+// confirmation that its access data is current). It checks write permission for every message. A change to the sender's
+// access waits until any message in progress is stored or abandoned. So once a call that removes write permission
+// returns, no more messages from that sender can be stored.
 //
 // A message is acknowledged only after a quorum has stored it. If there is no response, it may or may not be stored, and the
 // sender should retry with the same ID, which the stream deduplicates for two minutes. The recorder never retries, because

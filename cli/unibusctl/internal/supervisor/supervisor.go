@@ -2,9 +2,10 @@
 // if unibusctl itself is killed, the supervisor terminates the processes that the command started. Background
 // processes left by a successful command keep running.
 //
-// On Linux, it finds the processes through /proc. Starting from the shell, it includes every process whose parent,
-// process group leader or session leader is already included. Only a daemon that detaches from all three survives.
-// Without /proc, it terminates the shell's process group. On Windows, it terminates only the shell.
+// On Linux, the supervisor finds those processes through /proc. It starts with the shell, and repeatedly adds any
+// process whose parent, process group leader or session leader it has already found. A daemon survives only if it has
+// detached from its parent, process group and session. Without /proc, it terminates the shell's process group. On
+// Windows, it terminates only the shell.
 package supervisor
 
 import (

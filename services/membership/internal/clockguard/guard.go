@@ -1,8 +1,10 @@
-// Package clockguard keeps nats-server from running on a clock that the other nodes contradict. Such a server deletes messages
-// that only seem to have expired, on all replicas if it is the leader, and accepts expired logins.
+// Package clockguard stops nats-server from running while its host's clock disagrees with the clocks of the other
+// nodes. A server with a wrong clock accepts expired logins, and deletes messages that haven't really expired. If it
+// leads the stream, those messages are deleted on all replicas.
 //
-// [Guard.Admit] checks the clock before the server starts, and [Guard.Watch] after each step. Both ask the other nodes over
-// HTTPS, which needs neither a key nor a running server. If those nodes cannot be reached, the server runs.
+// [Guard.Admit] checks the clock before the server starts. [Guard.Watch] checks it again whenever the clock jumps. Both
+// ask the other nodes for the time over HTTPS, which needs neither a key nor a running nats-server. If those nodes
+// can't be reached, the server is allowed to run.
 package clockguard
 
 import (

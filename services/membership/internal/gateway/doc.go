@@ -1,6 +1,6 @@
-// Package gateway lets unmodified NATS clients use JetStream in their rooms. It receives a user's API requests, pulls and
-// acks, checks them against the access records, and forwards them under its own key. nats-server delivers messages directly
-// to the user's inbox.
+// Package gateway lets unmodified NATS clients use JetStream in their rooms. It receives a user's JetStream API
+// requests, pull requests and acks, and checks that the user is allowed to make them. It then forwards them to
+// nats-server over its own connection. nats-server delivers messages directly to the user's inbox.
 //
 // Because deliveries bypass the gateway, it must actively stop them when a user loses access. This is called fencing the
 // room: the gateway deletes the user's consumers and cancels pending pulls on shared consumers.

@@ -1,9 +1,9 @@
 // Package shareaudit writes an audit entry when a share (an export from one application account to another) is added or
 // removed.
 //
-// Shares are set in the nats-server configuration, so there is no API request to audit. Instead, a share counts as added
-// once any server has it, and as removed once all servers are known not to. A stored list of the shares already audited
-// prevents duplicate entries from other nodes or after a restart.
+// Shares are set in the nats-server configuration, so there is no API request to audit. Instead, a share counts as
+// added once any server has it, and as removed once every server is known to have dropped it. A stored list of the
+// shares already audited prevents duplicate entries from other nodes or after a restart.
 package shareaudit
 
 import (

@@ -1,17 +1,22 @@
 // Package storecheck detects corruption in a nats-server's files, and quarantines a corrupt replica before the loss can
 // spread.
 //
-// nats-server treats lost messages as deleted. If it leads the stream, followers that catch up from its snapshot delete them
-// too. To detect a loss first, this package verifies the checksum of every record, Raft snapshot and index. It also keeps a
-// ledger with the Raft log position and a few sample messages from each block file. A missing sample counts as corruption
-// unless the Raft snapshot, the Raft log or a stream limit explains it.
+// If a server's files lose messages, nats-server treats those messages as deleted. If that server leads the stream,
+// followers that catch up from its snapshot delete them too. To detect a loss before it spreads, this package verifies
+// the checksum of every record, Raft snapshot and index. It also keeps a ledger with the Raft log position and a few
+// sample messages from each block file. A missing sample counts as corruption unless the Raft snapshot, the Raft log or
+// a stream limit explains it.
 //
-// [Store.Check] runs while the server is stopped, and moves corrupt files aside. Its verdict could be wrong, and the other
-// nodes could reach the same one, so it only takes reversible steps on its own. If only messages are corrupt, it leaves the
-// Raft log, so the replica can vote but can't be elected until it has copied the stream from the leader. If the log is
-// corrupt, it is moved too and the replica is "held", meaning that the server doesn't run it. The Raft term and vote are
-// always kept. Discarding a log or putting files back requires [Orders] from the membership service, which has reports from
-// all nodes. test/upstream verifies the server's behaviour in each case.
+// [Store.Check] runs while the server is stopped, and moves corrupt files aside. It could be wrong, and the other nodes
+// could make the same mistake, so on its own it only takes steps that can be undone:
+//
+//   - If only messages are corrupt, Check leaves the Raft log in place. The replica can then vote, but can't become the
+//     leader until it has copied the stream from the current leader.
+//   - If the Raft log is corrupt, Check moves the log too. The replica is then "held", meaning that the server doesn't
+//     run it.
+//
+// The Raft term and vote are always kept. Check discards a log or puts files back only on [Orders] from the membership
+// service, which has reports from all nodes. test/upstream verifies the server's behaviour in each case.
 //
 // [Store.Watch] runs while the server is up, and never moves a replica. It writes a [Report] for the membership service,
 // which then transfers leadership, restarts the server to carry out orders, and rewinds consumers that may have skipped a
@@ -25,10 +30,10 @@
 // crash.go repairs the rest. Files in an unknown format (encrypted files, compressed room files, or those from a newer
 // server) are reported as unchecked and left alone.
 //
-// Streams in application accounts are identified as ACCOUNT/STREAM and handled more cautiously (account_*.go). They aren't
-// sampled, only definite corruption counts, and the startup check reads a limited amount. Files are never moved if the
-// stream has fewer than three replicas. Crash repair works at every storage format version, while notices require version
-// 10.
+// Streams in application accounts are identified as ACCOUNT/STREAM and handled more cautiously (account_*.go). The
+// ledger keeps no sample messages for them, only definite corruption counts, and the startup check reads a limited
+// amount of their data. Files are never moved if the stream has fewer than three replicas. Crash repair works at every
+// storage format version, but a DamageNotice for such a stream requires version 10.
 //
 // The files doubt*.go replace replicas whose files are intact, but which may lack messages: see [Doubts].
 package storecheck

@@ -4,10 +4,11 @@
 // exports copies of delete and purge calls to CTRL, the services' account. An older accounts.conf must be regenerated and
 // reloaded before anything is recorded.
 //
-// A server only exports calls that arrive over a route, so every node sees a request except the one that received it from
-// the client (feed.go, request.go). Repeated requests are combined (fold.go). The first of these nodes by name writes the
-// entry and notifies the others, which write it themselves if no notification arrives (recorder.go). An entry is duplicated
-// only if a node fails or stalls between those two steps.
+// A server only exports calls that reach it from another server. So the node that the client is connected to doesn't
+// see the request, but all other nodes do (feed.go, request.go). Of those nodes, the one whose name sorts first writes
+// the audit entry and then notifies the others. If no notification arrives, they write the entry themselves
+// (recorder.go). An entry is duplicated only if a node fails or stalls between writing and notifying. Repeated requests
+// are combined into one entry (fold.go).
 //
 // The nodes don't see responses, so a recorded request may have failed. The body of a purge request is never recorded,
 // because it can contain a key from a key-value bucket.

@@ -1,10 +1,11 @@
-// Package convert upgrades data written by commit 3fdae2c to the storage format of the first release.
+// Package convert upgrades the data of a very early version of unibus (commit 3fdae2c) to the storage format of the
+// first release.
 //
 // The formats differ in two ways. At 3fdae2c, rooms and members had their own key-value buckets. Also, the streams of
 // durable rooms denied deletions, a setting that JetStream can't change on an existing stream.
 //
-// Call [Data] to convert a cluster. No service opens the data until it has finished. Each step detects work that is
-// already done, so you can run it again after any interruption.
+// Call [Data] to convert a cluster. No service opens the data until the conversion has finished. Each step detects work
+// that is already done, so you can run it again after any interruption.
 package convert
 
 import (

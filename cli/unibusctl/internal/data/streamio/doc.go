@@ -11,7 +11,7 @@
 //  4. [Writer.Open] restores the original settings and resumes the consumers.
 //  5. [Client.ReleaseConsumers] lets the consumers expire again. Call it once their applications can reconnect.
 //
-// The last three steps work from the servers' current state, so a later run can repeat them. Open a stream before you
-// upload any stream that mirrors or sources it (see [InWaves]). [Writer.Notes] reports anything that couldn't be
-// preserved.
+// Steps 3 to 5 start from the servers' current state, so they can be repeated after an interruption. Call [Writer.Open]
+// for a stream before you upload any stream that mirrors or sources it (see [InWaves]). [Writer.Notes] reports anything
+// that couldn't be preserved.
 package streamio

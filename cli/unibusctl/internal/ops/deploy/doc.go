@@ -4,6 +4,6 @@
 // Before changing any node, it checks that every node responds and has enough disk space, and that package lint finds
 // no error in the configuration.
 //
-// Each installation, called a stage, keeps a backup of the replaced files on the node so that it can be rolled back. To
-// finish an interrupted stage, run the same command again.
+// Installing files is called staging. Each node keeps a backup of the files that staging replaced, so that the operator
+// can roll back. If staging is interrupted, run the same command again to finish it.
 package deploy

@@ -1,4 +1,7 @@
 // Package monitoring generates the Prometheus and Grafana files for a cluster, and tests that its metrics can be
-// scraped. The nodes get the hashes of the scrape secrets from the inventory (nodes.env), so the secrets keep working
-// when another operator runs "cluster apply".
+// scraped.
+//
+// Prometheus needs a secret to scrape a node. Only the hash of that secret is stored, in the cluster's inventory file
+// (nodes.env), from which the nodes are configured. The secret therefore keeps working when another operator runs
+// "cluster apply".
 package monitoring

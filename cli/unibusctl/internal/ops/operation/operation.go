@@ -1,6 +1,6 @@
-// Package operation runs every change to a cluster's nodes through the same steps. It takes the lock, makes a plan and
-// asks for confirmation. It then plans again in case anything has changed, writes to the audit log, and finally makes
-// the change.
+// Package operation runs every change to a cluster's nodes through the same steps. It locks the nodes against other
+// commands, plans the change, and asks the operator to confirm the plan. It then plans again, in case anything changed
+// while it waited for the answer. Finally, it writes to the audit log and makes the change.
 package operation
 
 import (

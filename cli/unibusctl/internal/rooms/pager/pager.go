@@ -1,12 +1,13 @@
 // Package pager notifies people about a room's alerts, and escalates until someone acknowledges them.
 //
-// A missed page is worse than an extra one, so the pager sends a page when in doubt. If it can't do its job, it
-// reports that in its status, notifies the phones, and stops pinging its external monitor.
+// A missed page is worse than an extra one, so the pager sends a page when in doubt. If the pager can't do its job, it
+// reports that in its status and notifies people's phones. It also stops sending heartbeats to its external monitoring
+// service.
 //
-// For failover, several processes can run as the same user. All of them watch the cluster and listen for button
-// presses (monitor.go, outage.go, buttons.go). Only the process that holds the lease reads the room (worker.go) and
-// sends alert notifications (scheduler.go, updates.go). It tracks what each phone is showing (lane.go), and records
-// each page so that another process can take over (records.go).
+// For failover, several processes can run as the same user. All of them watch the cluster and listen for button presses
+// (monitor.go, outage.go, buttons.go). One process at a time is active, which it claims by holding a lease. Only the
+// active process reads the room (worker.go) and sends alert notifications (scheduler.go, updates.go). It tracks what
+// each phone is showing (lane.go), and records each page so that another process can take over (records.go).
 //
 // Pure functions decide whom to page (roster.go), when (escalation.go) and with what text (notification.go).
 package pager

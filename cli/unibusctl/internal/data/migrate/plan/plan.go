@@ -1,10 +1,12 @@
 // Package plan translates an existing NATS installation into unibus accounts and users, and writes the files needed to
 // create them.
 //
-// Users keep exactly the permissions they had. If unibus can't express those permissions, the user gets fewer. Every
-// difference, and everything that can't be migrated, is reported as a [Finding].
+// A migrated user never gains permissions. Where unibus can express the old permissions exactly, the user keeps them.
+// Otherwise, the user gets narrower ones. The plan reports every such difference, and everything that can't be
+// migrated, as a [Finding].
 //
-// The same input always produces the same plan, except for the ID generated for a new installation.
+// The same input always produces the same plan, apart from one ID that is generated the first time an installation is
+// planned.
 package plan
 
 import (
