@@ -154,7 +154,7 @@ type apiResponse struct {
 
 func (r settingsReader) request(ctx context.Context, endpoint string, request apiRequest) (response apiResponse, err error) {
 	if r.calls(endpoint) == No { // the server wouldn't respond
-		return response, fmt.Errorf("your own permissions don't allow %s", apiPrefix+endpoint)
+		return response, fmt.Errorf("your own permissions don't allow publishing to %s", apiPrefix+endpoint)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

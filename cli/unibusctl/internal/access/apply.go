@@ -342,8 +342,8 @@ func (a *applier) printPlan(p Plan) error {
 	case p.Incomplete != nil:
 		return p.Incomplete
 	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
-		return bus.E(bus.Conflict, "the cluster differs from the file in %s. This command can't make those changes, so you must make "+
-			"them manually",
+		return bus.E(bus.Conflict, "the cluster differs from the file in %s. This command can't fix those differences, so you must "+
+			"fix them manually",
 			term.Pluralize(p.ManualFixes, "place")).
 			WithHint("run the commands above, or correct the file")
 	case len(p.Steps) == 0:
@@ -534,8 +534,8 @@ func (a *applier) unconfirmedError() error {
 // secrets that cannot be shown again.
 func (a *applier) reportFailure(err error) error {
 	if len(a.LostSecrets) > 0 {
-		a.Infof("WARNING: %s may have been created, but its secret was lost. Withdraw an invite with unibusctl invite withdraw, or renew a "+
-			"webhook with unibusctl hook renew",
+		a.Infof("WARNING: %s may have been created, but its secret was lost. For an invite, cancel it with unibusctl invite withdraw. "+
+			"For a webhook, get a new secret with unibusctl hook renew",
 			strings.Join(a.LostSecrets, ", "))
 	}
 	if unconfirmed := a.unconfirmedError(); unconfirmed != nil {

@@ -45,11 +45,11 @@ func (f File) checkGeneratedKeys() error {
 		case u.Key != "":
 			return fmt.Errorf("user %.40s: set either `key` or `generate_key`, not both", h)
 		case u.Machine == nil || !*u.Machine:
-			return fmt.Errorf("%.40s: generate_key needs machine: true, because the user would log in with a token, and admins can "+
-				"create those only for machine users", h)
+			return fmt.Errorf("%.40s: generate_key needs machine: true, because a user with a generated key logs in with a token, and "+
+				"admins can create tokens only for machine users (applications and hosts)", h)
 		case u.Role != "" && u.Role != bus.Member:
-			return fmt.Errorf("%.40s: generate_key is only for the role member. A user with a generated key logs in with a token, and "+
-				"tokens can't be used for administration", h)
+			return fmt.Errorf("%.40s: generate_key is only for the role member, not for admins or auditors. A user with a generated key "+
+				"logs in with a token, and tokens can't be used for administration", h)
 		}
 	}
 	return nil

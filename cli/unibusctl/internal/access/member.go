@@ -51,11 +51,12 @@ func (f memberFields) membership() (m membership, err error) {
 	hasPatterns := f.Subscribe != nil || f.Publish != nil
 	switch {
 	case f.Role == "":
-		return m, errors.New("a member needs role: reader, writer or owner")
+		return m, errors.New("a member needs role: reader, writer or owner. Add the `role` field to this entry")
 	case f.Then != "" && f.Until == "":
 		return m, errors.New("`then` requires `until`, the time at which the role changes")
 	case f.Topics != "" && f.Topics != "all" && f.Topics != "none":
-		return m, fmt.Errorf("topics must be all or none, not %.40q: list patterns under subscribe and publish", f.Topics)
+		return m, fmt.Errorf("topics must be all or none, not %.40q. To allow only some topics, list their patterns under `subscribe` "+
+			"and `publish` instead", f.Topics)
 	case f.Topics != "" && hasPatterns:
 		return m, errors.New("use either `topics`, or `subscribe` and `publish`, but not both")
 	case hasPatterns, f.Topics == "none":

@@ -126,7 +126,7 @@ func parseSeconds(s string) (int64, error) {
 func parseCount(s string) (int64, error) {
 	n, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || n < 1 {
-		return 0, fmt.Errorf("%.40q is neither a positive number nor unlimited", s)
+		return 0, fmt.Errorf("%.40q is neither a positive number nor the word unlimited", s)
 	}
 	return n, nil
 }

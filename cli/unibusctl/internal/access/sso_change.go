@@ -87,8 +87,8 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSett
 	p.addNote("  previous: [{issuer: %q, client: %q, same_provider: true}]", account.Issuer, account.Client)
 	if len(restricted) > 0 {
 		p.refusal = bus.E(bus.Invalid,
-			"nothing was changed: the file changes the identity provider's issuer or client, but does not say whether the provider is the "+
-				"same. Users %s could sign in under a new name, and so bypass their restrictions",
+			"nothing was changed: the file changes the identity provider's issuer or client, but does not say whether the provider is "+
+				"the same. Without that information, users %s could sign in as new users, and so bypass their restrictions",
 			formatNameList(restricted)).
 			WithHint("add the `previous` line shown above to the file's sso section")
 	}

@@ -26,7 +26,7 @@ func (a *applier) checkIssuer(ctx context.Context, have bus.SSOSettings) error {
 		return err
 	}
 	if u, err := url.Parse(want.Issuer); err == nil && exampleHost.MatchString(u.Hostname()) {
-		a.Infof("WARNING: sso: issuer %s is an example address, at which nobody can sign in", want.Issuer)
+		a.Infof("WARNING: sso: issuer %s is an example address, so nobody can sign in. Set sso.issuer to your identity provider's URL", want.Issuer)
 		return nil
 	}
 	_, err = client.FindProvider(ctx, want.ClientConfig())

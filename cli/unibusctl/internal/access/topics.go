@@ -51,7 +51,7 @@ func parsePatterns(words []string) ([]string, error) {
 	patterns := make([]string, len(words))
 	for i, word := range words {
 		if mistake := likelyMistake(word, len(words)); mistake != "" {
-			return nil, bus.E(bus.Invalid, "%s; if it is meant as a pattern, write %q", mistake, word)
+			return nil, bus.E(bus.Invalid, "%s; if you meant this word as a topic pattern, write %q", mistake, word)
 		}
 		patterns[i] = unquotePattern(word)
 	}

@@ -73,7 +73,8 @@ func sharesURL(a, b []string) bool {
 // errNoPinnedCA returns the error for a server that does not present the CA whose fingerprint came with the invite. join never
 // falls back to the system's CAs, because that is the inviter's decision.
 func errNoPinnedCA(host, pin string, isPublic bool) error {
-	err := bus.E(bus.Unauthenticated, "server %s does not show a CA with the fingerprint %s, so it can't be trusted", host, pin)
+	err := bus.E(bus.Unauthenticated, "server %s does not show a CA with the fingerprint %s in its TLS certificate chain, so the server "+
+		"can't be trusted", host, pin)
 	if isPublic {
 		return err.WithHint("the server has a certificate that this system trusts. If the person who invited you confirms that it is the " +
 			"cluster's load balancer, use --ca system in place of --ca-pin")

@@ -145,9 +145,10 @@ func (s *Session) CheckCA() error {
 	if pin == "" {
 		if s.CA == "" {
 			return &term.UsageError{
-				Problem: "the CA is not known, so the server can't be verified: set --ca FILE, or --ca-pin HEX with the fingerprint from your invite",
-				Next:    "ask the person who invited you for the whole command",
-				Kind:    term.MissingProfile,
+				Problem: "no CA certificate is configured, so the server can't be verified: set --ca FILE, or --ca-pin HEX with the " +
+					"fingerprint from your invite",
+				Next: "ask the person who invited you for the whole command",
+				Kind: term.MissingProfile,
 			}
 		}
 		if s.CA == bus.SystemCA {
@@ -367,7 +368,8 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	}
 	isDefault := func(g bus.GrantInfo) bool { return g.Default }
 	if account := r.User.DefaultAccount; connectErr != nil && account != "" && !slices.ContainsFunc(r.User.Grants, isDefault) {
-		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because it no longer has access to its default account %s",
+		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because they no longer have access to their "+
+			"default account %s",
 			r.User.Handle, account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s", account, r.User.Handle)
 	}

@@ -189,7 +189,7 @@ func (a *Authorization) probeLoginPage(ctx context.Context) error {
 	if response.StatusCode != http.StatusBadRequest && response.StatusCode != http.StatusNotFound {
 		return nil
 	}
-	rejected := bus.E(bus.Invalid, "the provider rejects the client %.200q or its redirect URI %s, with status %d",
+	rejected := bus.E(bus.Invalid, "the identity provider rejects the client %.200q or its redirect URI %s (HTTP status %d)",
 		a.provider.ClientID, listener.uri, response.StatusCode)
 	if listener.uri == a.clientConfig.Redirect {
 		return rejected.WithHint("check sso.client, and register exactly this redirect URI at the provider")

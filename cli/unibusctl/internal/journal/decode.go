@@ -31,7 +31,7 @@ func Decode(file io.Reader) (io.Reader, error) {
 		"PK\x03\x04": "unzip -p",
 	} {
 		if startsWith(in, magic) {
-			return nil, fmt.Errorf("only gzip compression is supported: unpack it with %s", program)
+			return nil, fmt.Errorf("only gzip compression is supported: unpack the file with %s", program)
 		}
 	}
 	switch {

@@ -257,7 +257,7 @@ func TestDecodeHandlesCompressionAndEncodings(t *testing.T) {
 		"being written":       {text + `{"seq":3,`, text + `{"seq":3,`},
 		"a blank line within": {text + "\n" + text, text + "\n" + text},
 		"gzip, cut off":       {zipped.String()[:zipped.Len()-9], "unexpected EOF"},
-		"xz":                  {"\xfd7zXZ\x00", "only gzip compression is supported: unpack it with xzcat"},
+		"xz":                  {"\xfd7zXZ\x00", "only gzip compression is supported: unpack the file with xzcat"},
 		"the cursor":          {"00000000000000000012\n", "this is an export's progress file, not an audit log: specify only the exported log files"},
 	} {
 		var got []byte

@@ -30,15 +30,16 @@ func Check(ctx context.Context, address netip.AddrPort) (Health, error) {
 	greeting, err := readGreeting(in)
 	switch {
 	case isClosed(err):
-		return Health{}, errors.New("the proxy closed the connection, because it reaches no node, cannot log in, or cannot read its files: see its log")
+		return Health{}, errors.New("the proxy closed the connection, because it reaches no node, cannot log in, or cannot read its " +
+			"login files. Check the proxy's log for the cause")
 	case err != nil, greeting.Nonce != proxyNonce:
-		return Health{}, errors.New("another program is using this port")
+		return Health{}, errors.New("another program is using this port, not a unibus proxy")
 	case greeting.TLSRequired:
 		return Health{Node: greeting.Name}, nil
 	}
 	facts, err := sendConnect(socket, in, formatConnect(programOptions{Name: checkName}, loginFields{}))
 	if err != nil {
-		return Health{}, errors.New("the proxy cannot log in to the cluster: see its log")
+		return Health{}, errors.New("the proxy cannot log in to the cluster: check the proxy's log for the cause")
 	}
 	account, isApp := bus.AppAccountOf(facts.Account)
 	if !isApp {

@@ -108,8 +108,8 @@ func parseNodeURLs(urls []string) (addresses []string, err error) {
 	return addresses, nil
 }
 
-var errNoNonce = errors.New("the proxy refused to sign the server's login challenge, because it is not a nonce in the standard " +
-	"format")
+var errNoNonce = errors.New("the proxy refused to sign the server's login challenge, because the challenge is not a nonce in the " +
+	"standard NATS format")
 
 // prove returns the login for a node that has sent nonce.
 func (c credential) prove(nonce string) (loginFields, error) {

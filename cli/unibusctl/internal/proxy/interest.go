@@ -75,8 +75,8 @@ func (u *interestUpdate) next(refused *refusal) []byte {
 	switch {
 	case refused == nil:
 		if kept := u.guesses[0].replicas; kept < RaisedReplicas {
-			u.log.warn(replicaErrors, "interest stream %.100q keeps its replica count of %d, because raising it in an update can lose messages; "+
-				"to scale it up safely, see unibusctl help stream-failures", u.call.stream, kept)
+			u.log.warn(replicaErrors, "interest stream %.100q keeps its replica count of %d, because adding replicas in a stream update "+
+				"can lose messages; to add replicas safely, see unibusctl help stream-failures", u.call.stream, kept)
 		}
 	case u.isSent:
 	case refused.Code == codeMoveAndScale && len(u.guesses) > 1:

@@ -165,5 +165,5 @@ func checkClientName(certificate *x509.Certificate, listed []string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("the client's certificate is for %.100q, which --client-name does not list", names)
+	return fmt.Errorf("the client's certificate is for %.100q, which --client-name does not list as an allowed name", names)
 }

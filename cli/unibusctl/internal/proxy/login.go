@@ -24,9 +24,8 @@ const (
 )
 
 var (
-	errLoginClosed = errors.New("the node didn't accept the proxy: it has closed the login connection. " +
-		"The node may be without a quorum, at a limit of connections or logins, or not yet able to verify the token. " +
-		"An admin can find the cause with: " +
+	errLoginClosed = errors.New("the node didn't accept the proxy's login: it has closed the login connection. The node may be without a " +
+		"quorum, at a limit of connections or logins, or not yet able to verify the token. An admin can find the cause with: " +
 		"unibusctl conn problems")
 	errLoginTimeout = errors.New("the login timed out: check the auth services with unibusctl status")
 	errSuspended    = errors.New("the proxy's user is suspended, so applications can't publish or receive messages")

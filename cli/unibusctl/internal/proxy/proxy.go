@@ -90,7 +90,7 @@ func (p *Proxy) URL() string {
 
 // Serve serves programs until ctx ends. It then closes the port, passes on what they have sent, and closes their connections.
 func (p *Proxy) Serve(ctx context.Context) {
-	p.log.WarnAlways("%s acts as the proxy's user in account %s, with any password or none: the proxy doesn't check passwords.",
+	p.log.WarnAlways("%s acts as the proxy's user in account %s, with any password or none, because the proxy doesn't check passwords.",
 		p.listener.describeClients(), p.login.Account)
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)
 	serving, abort := context.WithCancel(context.WithoutCancel(ctx))

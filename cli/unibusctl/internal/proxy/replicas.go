@@ -127,9 +127,10 @@ func (r *raiser) rewrite(call request) []byte {
 		switch {
 		case call.reply == "":
 			r.log.warn(replicaErrors, "an update of interest stream %.100q was not applied, because the application expects no reply; "+
-				"send it as a request", call.stream)
+				"send the update as a request, with a reply subject", call.stream)
 		case !r.remember(call, update): // the application gets the probe's error
-			r.log.warn(replicaErrors, "an update of interest stream %.100q will fail, because too many requests await a response", call.stream)
+			r.log.warn(replicaErrors, "an update of interest stream %.100q will fail, because too many requests through the proxy are "+
+				"waiting for a response", call.stream)
 		}
 		return probe
 	}
@@ -226,8 +227,8 @@ func (r *raiser) judge(line []byte, refused *refusal) (isHidden bool, operations
 
 func (f *fallback) report() {
 	if f.isForConsumer {
-		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream (the same count), "+
-			"because the server rejected a single-replica consumer", f.stream)
+		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream (the same replica count) instead of one "+
+			"replica, because the server rejected a single-replica consumer", f.stream)
 		return
 	}
 	f.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused by the server: %.200s (%d); "+

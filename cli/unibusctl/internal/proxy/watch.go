@@ -85,7 +85,8 @@ func (s *session) watch(ctx context.Context, l *link) {
 		program.measure()
 		switch intervals := int(program.silence / programPingInterval); {
 		case intervals > s.proxy.options.PingMax:
-			s.reportProgram(fmt.Errorf("the subscriber hasn't answered a ping for %s: see --ping-max", program.silence))
+			s.reportProgram(fmt.Errorf("the subscriber hasn't answered a ping for %s, so the proxy is disconnecting it. To wait longer, "+
+				"raise --ping-max", program.silence))
 			s.closeProgram()
 		case intervals > 0 && program.silence%programPingInterval == 0:
 			pingProgram.start(func() { s.toProgram.insert(fixed(pingLine)) })

@@ -89,8 +89,8 @@ func (c *Client) send(ctx context.Context, subject string, body any) (*nats.Msg,
 	isSilent := errors.Is(err, nats.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded)
 	switch {
 	case isSilent && strings.HasPrefix(subject, c.directSubject()):
-		return nil, bus.E(bus.Unavailable, "your grant allows only direct gets, and stream %s does not respond to them: check that it "+
-			"has allow_direct enabled", c.Stream)
+		return nil, bus.E(bus.Unavailable, "your grant allows only direct gets (JetStream's Direct Get API), but stream %s does not "+
+			"respond to them: check that the stream has allow_direct enabled", c.Stream)
 	case err != nil:
 		return nil, bus.E(bus.Unavailable, "stream %s does not respond: %w", c.Stream, err).WithHint("unibusctl cluster status")
 	}

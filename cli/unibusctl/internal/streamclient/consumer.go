@@ -152,7 +152,7 @@ func (c *Client) getDelivered(ctx context.Context, consumer *Consumer, seq uint6
 	case seq > consumer.Position:
 		return nil, bus.E(bus.Conflict, "consumer %s hasn't delivered message %d yet", consumer.Name, seq)
 	case seq <= consumer.AckFloor, consumer.Unacked == 0:
-		return nil, bus.E(bus.Conflict, "consumer %s is no longer waiting on message %d", consumer.Name, seq)
+		return nil, bus.E(bus.Conflict, "consumer %s is no longer waiting on message %d to be acknowledged", consumer.Name, seq)
 	}
 	m, err := c.Get(ctx, Query{From: seq})
 	switch {

@@ -36,7 +36,8 @@ func Open(
 	}
 	i := slices.IndexFunc(me.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
 	if i < 0 {
-		return nil, bus.E(bus.Forbidden, "you can't read this stream: its messages are only for users with a grant for account %s", account).
+		return nil, bus.E(bus.Forbidden, "you can't read this stream: its messages are only for users with a grant for account %s, and "+
+			"you don't have one", account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s --expires 1h", account, me.Handle)
 	}
 	rights := me.Grants[i].AccountRights

@@ -68,7 +68,8 @@ func (c *Client) Skip(ctx context.Context, name string, createdAt time.Time, seq
 		if before.DeletionWarning() != "" {
 			outcome += " and may have been permanently deleted"
 		}
-		return nil, bus.E(bus.Conflict, "message %d %s, but consumer %s wasn't waiting on it and hasn't moved", seq, outcome, name).
+		return nil, bus.E(bus.Conflict, "message %d %s, but consumer %s wasn't waiting on it, so the consumer's "+
+			"position hasn't changed", seq, outcome, name).
 			WithHint("look up the sequence number of the failing message in your application's log")
 	}
 	return after, nil

@@ -11,7 +11,8 @@ import (
 // promptInterval is the time between two looks for a command that waits for the terminal.
 const promptInterval = time.Second
 
-var errPrompt = errors.New("the command asks for input at the terminal, as sudo and ssh do, and cannot get any; try sudo -n or ssh -o BatchMode=yes")
+var errPrompt = errors.New("the command asks for input at the terminal (such as a sudo or ssh password), but it runs in the background " +
+	"and can't be answered; try sudo -n or ssh -o BatchMode=yes")
 
 // watchForPrompt calls giveUp if a process of the attempt with the shell root reads from the terminal, and returns when ctx ends.
 // Commands run in the background, where the kernel stops such a process until the timeout. It finds nothing without Linux's /proc.

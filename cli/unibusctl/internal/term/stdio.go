@@ -139,7 +139,7 @@ func resolveStdinFlags(c *Console, command *cli.Command, values *cli.Context) er
 		case !ok || !s.TakesFile || slices.Contains(outputFileFlags, s.Name) || values.String(s.Name) != "-":
 			continue
 		case slices.Contains(persistentFileFlags, s.Name):
-			return Usagef("--%s needs the name of a file, because it is read again later and stdin can only be read once", s.Name)
+			return Usagef("--%s needs the name of a file, not - (stdin), because the file must be read again later", s.Name)
 		case c.stdinSpool != nil:
 			return Usagef("--%s cannot read from stdin, because another flag already does", s.Name)
 		}

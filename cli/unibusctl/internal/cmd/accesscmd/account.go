@@ -86,8 +86,7 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	case 1:
 		return &named[0], named[0].Validate()
 	}
-	return nil, term.Usagef("--subscribe-only excludes the use of other permission flags: " +
-		"remove --full, subject patterns, --preset, " +
+	return nil, term.Usagef("--subscribe-only can't be combined with other permission flags: remove --full, subject patterns, --preset, " +
 		"--allow-responses or --private-inbox")
 }
 
@@ -115,10 +114,11 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"flags add to the deny lists, and --full clears all earlier patterns. Publishing and subscribing are restricted " +
 			"separately, so set both: a user with only --allow-subscribe can still delete streams. Patterns guard against " +
 			"mistakes, but don't isolate the users of an account from each other.\n\n" +
-			"To widen permissions temporarily, add --expires. The earlier grant applies again afterwards.\n\n" +
+			"To give a user more permissions temporarily, add --expires. When that time is up, the user's previous permissions " +
+			"apply again.\n\n" +
 			"When a user reaches --max-connections, new connections are closed and existing ones stay open.\n\n" +
-			"If the user's access comes from a single sign-on group and you only restrict it, they still lose access when " +
-			"they leave the group.\n\n" +
+			"If the user has access through a single sign-on group and you only narrow their permissions, the access stays tied to the " +
+			"group and ends when they leave it.\n\n" +
 			"For common tasks, use --preset instead of writing patterns. The presets you specify replace any earlier ones:\n" +
 			"  publish:SUBJECT         consume:STREAM/CONSUMER\n" +
 			"  read-bucket:BUCKET      write-bucket:BUCKET\n" +
@@ -161,8 +161,8 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			o.change.Rights = named.Rights
 			o.change.Amend = named.Amend
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
-				return term.Usagef("--follow-groups excludes the use of other flags. Run the command with only --follow-groups, then run " +
-					"it again to set any limits")
+				return term.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
+					"run it again to set any limits")
 			}
 			if o.change.FollowGroups {
 				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account),

@@ -38,8 +38,8 @@ func warnOfLeaks(a *cmdutil.App, given bus.AccountAccess) {
 		a.Infof("WARNING: account %s: %s", given.Account, warning)
 	}
 	if lacksInbox(given.AccountRights) && a.IsInteractive() {
-		a.Infof("WARNING: account %s: these permissions allow no replies, so requests and JetStream calls will time out. If the "+
-			"application needs them, allow it to subscribe to '_INBOX.>' or use a preset: unibusctl help account-rights", given.Account)
+		a.Infof("WARNING: account %s: these permissions allow no replies to reach the user, so requests and JetStream calls will time "+
+			"out. If the application needs them, allow it to subscribe to '_INBOX.>' or use a preset: unibusctl help account-rights", given.Account)
 	}
 	if given.Inbox != "" {
 		a.Infof("In account %s, programs must set the inbox prefix %s, or their requests time out.", given.Account, given.Inbox)

@@ -206,12 +206,14 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 		Usage: "check whether a user has access to a subject or stream",
 		Description: "Checks USER's permissions without sending anything. Exits with code 0 if the server would accept the " +
 			"message or subscription, and 1 if it wouldn't. Subscriptions can contain wildcards.\n\n" +
-			"To check a subject in an application account, add --account. For a wildcard subscription, the answer also warns you if " +
-			"some matching messages would be blocked, or if the user would receive more than their permissions list.\n\n" +
-			"To include access through JetStream, use read, write or delete with a SUBJECT or --stream. These verbs apply only " +
-			"to application accounts, and you can omit --account if the user has just one. The answer is yes (exit code 0), " +
-			"no (1) or possibly (3). Errors use the same codes, so a script that must prove a no should check the answer field " +
-			"of --json.\n\n" +
+			"To check a subject in an application account, add --account. For a wildcard subscription, the command also warns you if " +
+			"some matching messages would be blocked. It warns too if the subscription would deliver messages on subjects outside the " +
+			"user's allow list.\n\n" +
+			"A user may also be able to reach messages through JetStream. To check for that too, use read, write or delete instead of " +
+			"publish or subscribe, with a SUBJECT or --stream. These three checks apply only to application accounts, and you can omit " +
+			"--account if the user has just one. The answer is \"yes\" (exit code 0), \"no\" (code 1) or \"possibly\" (code 3). The " +
+			"command can also exit with code 1 or 3 when it fails. To tell a real answer from a failure in a script, add --json and read " +
+			"the \"answer\" field.\n\n" +
 			"To check a topic in a room, give the room's name as SUBJECT, followed by TOPIC. You can write the same checks as tests " +
 			"in the YAML file for `unibusctl apply`.\n\n" +
 			"   unibusctl acl can-i exporter read pay.salary --account shop\n" +

@@ -91,7 +91,8 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 		return err
 	}
 	if o.topic != "" || (o.account == "" && strings.HasPrefix(o.subject, "room.")) {
-		return term.Usagef("for a room, use publish or subscribe; for an application account, give one SUBJECT and --account")
+		return term.Usagef("read, write and delete only apply to application accounts: give one SUBJECT and --account. For a room, use " +
+			"publish or subscribe")
 	}
 	return a.WithBackend(ctx, inquiryTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		info, err := b.Access(ctx, o.user)

@@ -21,10 +21,10 @@ func aclWhoCanCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "who-can", ArgsUsage: "read|write|delete [SUBJECT]", Usage: "list who can read, write or delete a subject or stream",
 		Description: "Lists the users, single sign-on groups, open invites, leaf nodes and other accounts that have access to messages " +
-			"in an application account, either directly or through JetStream. With a wildcard or --stream, access to any one of " +
-			"the messages counts. You must be an admin or auditor.\n\n" +
+			"in an application account, either directly or through JetStream. If you give a wildcard or --stream, the list includes " +
+			"everyone who has access to at least one matching message. You must be an admin or auditor.\n\n" +
 			"The answer is \"possibly\" if it depends on something that the command can't check. You get more definite answers if " +
-			"you have access to the account yourself, so that it can read the stream settings.\n\n" +
+			"you have access to the account yourself, because the command can then read the stream settings.\n\n" +
 			"   unibusctl acl who-can read pay.salary --account shop\n" +
 			"   unibusctl acl who-can delete --stream ORDERS --account shop",
 		Flags: []cli.Flag{
@@ -107,7 +107,8 @@ func chooseAccount(list bus.AppAccountList, name bus.AppAccount) (bus.AppAccount
 	case name == "":
 		return bus.AppAccountInfo{}, missingAccountError()
 	}
-	return bus.AppAccountInfo{}, bus.E(bus.NotFound, "there is no account %s that you may see", name).WithHint("unibusctl account list")
+	return bus.AppAccountInfo{}, bus.E(bus.NotFound, "there is no account %s, or you don't have "+
+		"permission to see it", name).WithHint("unibusctl account list")
 }
 
 func missingAccountError() error {

@@ -146,7 +146,7 @@ func (p *pruneFlag) Set(s string) (err error) {
 	}
 	p.enabled = true
 	if p.maxUsers, err = strconv.Atoi(s); err != nil || p.maxUsers < 0 {
-		return fmt.Errorf("%q is not a number: expected the maximum number of people who may lose access", s)
+		return fmt.Errorf("%q is not a number of users: expected the maximum number of people who may lose access", s)
 	}
 	return nil
 }

@@ -43,8 +43,9 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 		Name: "create", ArgsUsage: "HANDLE", Usage: "create a machine user, and print its credential once",
 		Description: "Creates a machine user called HANDLE for a CI job or script. Its credential is one line containing its " +
 			"private key and connection settings. Nothing else goes to stdout, so you can pipe it into a secret store.\n\n" +
-			"To rotate a credential, or to finish a run that failed partway, add --replace. This revokes the old key and keeps any " +
-			"settings you don't specify. If the user has been removed from an account or room, --replace doesn't add them back.\n\n" +
+			"To rotate a credential, or to try again after this command failed partway, add --replace. This revokes the old key and " +
+			"keeps any settings you don't specify. If the user has been removed from an account or room, --replace doesn't " +
+			"add them back.\n\n" +
 			"   unibusctl credential create ci --room builds --expires 365d\n" +
 			"   unibusctl credential create orders --account shop --out orders.credential\n" +
 			"   unibusctl credential create ci --replace --yes",
@@ -189,8 +190,8 @@ func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDe
 		a.Infof("The machine user has access to account %s: %s.", g.Account, describeGrant(g))
 	}
 	if isNew && o.expires == nil && machine.ExpiresAt != nil {
-		a.WarnAlways("the credential expires at %s, together with your own access. To extend it, ask an admin whose access doesn't "+
-			"expire to run: %s",
+		a.WarnAlways("the credential expires at %s, together with your own access. To extend the credential, ask an admin whose access "+
+			"doesn't expire to run: %s",
 			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.handle))
 	}
 }

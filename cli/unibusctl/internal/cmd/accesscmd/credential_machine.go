@@ -95,7 +95,8 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 			"only printed when they are created", m.handle).
 			WithHint("the same command with --replace, which revokes the old credential")
 	case former.SignPub == me.SignPub:
-		return nil, bus.E(bus.Forbidden, "user %s cannot replace its own credential, because a failure would lock it out", m.handle).
+		return nil, bus.E(bus.Forbidden, "user %s cannot replace its own credential: you are logged in as that user, and a failure "+
+			"would lock you out", m.handle).
 			WithHint("ask another admin to run the command")
 	case former.ExpiresAt != nil && !cmdutil.ClusterNow(a).Before(*former.ExpiresAt) && m.expires == nil:
 		return nil, bus.E(bus.Conflict, "machine user %s has expired, so a new credential would not work", m.handle).
@@ -126,8 +127,8 @@ func (m *machineAccess) checkSteps(ctx context.Context, a *cmdutil.App, b cmduti
 		return err
 	}
 	if replace && len(m.rooms)+len(m.accounts) > 0 {
-		a.WarnAlways("this node's release is too old to check in advance whether the new credential can be given access to its rooms " +
-			"and accounts. If that step fails, the old credential will still be revoked")
+		a.WarnAlways("the new credential's access to rooms and accounts can't be checked in advance, because this node's release is too " +
+			"old. The old credential will be revoked even if granting that access fails")
 	}
 	return nil
 }

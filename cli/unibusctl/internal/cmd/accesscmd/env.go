@@ -20,7 +20,8 @@ func EnvCommand(a *cmdutil.App) *cli.Command {
 			"Settings are taken from these sources, highest priority first: flags, UNIBUS_ variables, your profile or " +
 			"credential, NATS_ variables, defaults. With --profile NAME, variables for addresses and keys are ignored.\n\n" +
 			"To configure a standard NATS client, use --shell. It prints the addresses, the CA, your key file, and your " +
-			"inbox and JetStream API prefixes. With --json, these are in the client field. See `unibusctl help clients`.\n\n" +
+			"inbox and JetStream API prefixes. With --json, the same settings are in the \"client\" field. See `unibusctl " +
+			"help clients`.\n\n" +
 			"   unibusctl env --json\n" +
 			"   eval \"$(unibusctl env --shell)\"",
 		Flags: []cli.Flag{

@@ -48,8 +48,8 @@ func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Creates a login rule called NAME for the machine user USER, and prints the audience that its tokens must have. " +
 			"A token is accepted if it comes from --issuer, has only that audience, and matches every --claim exactly. " +
 			"Tokens issued before you created the rule are rejected.\n\n" +
-			"The claims must include sub or, for CI, the ID of the repository, project or pipeline. If a value contains a " +
-			"comma, quote it and write the comma as \\, instead. See `unibusctl help workload-logins`.\n\n" +
+			"The claims must include sub or, for CI, the ID of the repository, project or pipeline. If a claim's value contains a comma, " +
+			"put the value in quotes and a backslash before the comma (\\,). See `unibusctl help workload-logins`.\n\n" +
 			"   unibusctl workload create billing k8s --issuer prod --account shop --claim sub=system:serviceaccount:shop:billing\n" +
 			"   unibusctl workload create deploy main --issuer github --account shop --claim repository_id=74 --claim ref=refs/heads/main --claim event_name=push",
 		Flags: []cli.Flag{
@@ -156,8 +156,8 @@ func workloadListCommand(a *cmdutil.App) *cli.Command {
 		Name: "list", Usage: "list workload logins",
 		Description: "Lists the rules that let pods and CI jobs log in with their platform's tokens. To see each rule's " +
 			"audience, add --verbose.\n\n" +
-			"The list also shows the most recent rules that no longer work, and why. If you reuse a name, the new rule replaces the " +
-			"old entry.\n\n" +
+			"Rules that recently stopped working, for example because they were revoked, are listed too, with the reason. If you create " +
+			"a new rule with the same name as one of these, only the new rule is listed.\n\n" +
 			"   unibusctl workload list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{

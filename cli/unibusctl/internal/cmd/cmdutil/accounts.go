@@ -39,7 +39,8 @@ func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 	isShown := map[string]bool{} // two shares can have the same warning
 	for _, s := range shares {
 		if len(s.MissingOn) > 0 {
-			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes (a share is an export from one account to another): %s",
+			a.Infof("WARNING: the share %q is missing on %s, and works on the other nodes only. A share is an export from one account to "+
+				"another. To add it everywhere, run: %s",
 				s.AppShare, strings.Join(s.MissingOn, " and "), ApplyHint(a))
 		}
 		for _, warning := range s.Warnings {

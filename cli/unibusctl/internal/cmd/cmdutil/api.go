@@ -32,7 +32,7 @@ func (a *App) OpenAPI() (*client.Client, error) {
 
 func MissingCAError() error {
 	return &term.UsageError{
-		Problem: "the CA is not known, so the cluster's TLS certificates can't be verified: set --ca FILE or UNIBUS_CA",
+		Problem: "no CA certificate is configured, so the cluster's TLS certificates can't be verified: set --ca FILE or UNIBUS_CA",
 		Next:    "unibusctl env", Kind: term.MissingProfile,
 	}
 }

@@ -67,7 +67,8 @@ func (i *credentialInput) Read(b []byte) (int, error) {
 type spentInput struct{}
 
 func (spentInput) Read([]byte) (int, error) {
-	return 0, bus.E(bus.Invalid, "stdin was already read for the credential, and can't be read twice. Put the credential in the variable %s instead",
+	return 0, bus.E(bus.Invalid, "stdin was already read for the credential, so the command can't read any other input from stdin. Put "+
+		"the credential in the variable %s instead",
 		client.CredentialVariable)
 }
 

@@ -203,7 +203,7 @@ func (r *roomStorage) withConn(ctx context.Context, left string, do func(nc *nat
 		return err
 	}
 	if nc == nil {
-		r.app.Infof("WARNING: %s: %s does not exist", left, r.seed)
+		r.app.Infof("WARNING: %s. This command can't do that itself, because key file %s does not exist", left, r.seed)
 		return nil
 	}
 	defer nc.Close()

@@ -53,7 +53,7 @@ func CAPin(ctx context.Context, a *App) (string, error) {
 			return join.Fingerprint(h.CA), nil
 		}
 	}
-	return "", bus.E(bus.Unavailable, "file %s contains %d CAs, and no node confirmed which one is in use: %s",
+	return "", bus.E(bus.Unavailable, "file %s contains %d CAs, and no node confirmed which CA the cluster uses: %s",
 		file, len(certs), health[0].Error).
 		WithHint("unibusctl cluster status")
 }

@@ -17,8 +17,8 @@ func NewMessagingSession(a *App, m MemberClient, name string) *messaging.Session
 		URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: name, API: m.API,
 		Keys: m.Keys, Once: true,
 		OnRotated: func(to bus.UserKey) {
-			a.Infof("WARNING: your key was replaced by %s. If you don't recognize the new key, ask an admin immediately to run: "+
-				"unibusctl user revoke YOUR_USERNAME", to)
+			a.Infof("WARNING: your key was replaced by the new key %s. If you don't recognize the new key, ask an admin immediately to "+
+				"run: unibusctl user revoke YOUR_USERNAME", to)
 		},
 		OnCrowded: func(most int) {
 			a.Infof("WARNING: you have more than %d connections, so the servers are closing the oldest. Stop some of the applications that "+

@@ -56,7 +56,7 @@ func refuseSecrets(c *cli.Context) error {
 
 func misplacedSecretError(place string, takesFile bool) error {
 	if takesFile {
-		return term.Usagef("%s has a secret in place of a path: %s", place, secretAdvice)
+		return term.Usagef("%s has a secret in place of a file path: %s", place, secretAdvice)
 	}
 	return term.Usagef("%s has a secret in it, such as a key or token. Remove the secret, because it could be logged or shown to others", place)
 }
@@ -79,7 +79,7 @@ func hideSecretVariables(a *App) (err error) {
 		case bus.ContainsCredential(value), name == InviteVariable, !bus.ContainsSecret(value):
 		case name == client.CredentialVariable:
 			hidden[name] = bus.RedactSecrets(value)
-			a.Infof("WARNING: %s has a secret in it, but of the wrong kind (such as a key, invite or token). Set this variable to the "+
+			a.Infof("WARNING: %s has a secret in it that isn't a credential (it may be a key, invite or token). Set this variable to the "+
 				"output of unibusctl credential create", name)
 		default:
 			hidden[name] = bus.RedactSecrets(value)

@@ -21,7 +21,7 @@ func migrateCheckCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "check", ArgsUsage: "ACCOUNT", Usage: "compare migrated streams and list users who haven't connected",
 		Description: "Checks that `unibusctl migrate copy` copied everything. For each stream, the command shows the message\n" +
-			"counts and consumer positions in the old cluster and in unibus, and what each has stored since the copy.\n" +
+			"counts and consumer positions in the old cluster and in unibus, and what each cluster has stored since the copy.\n" +
 			"It also lists the account's users who haven't connected to unibus yet.\n\n" +
 			"Exits with code 1 if anything is missing from unibus, or if applications are still using the old streams.\n\n" +
 			"   unibusctl migrate check shop --from nats://app:PASSWORD@old:4222",

@@ -95,8 +95,8 @@ func (s *sidesFlags) open(ctx context.Context, a *cmdutil.App, do func(streamcop
 			return err
 		}
 		if name := login.AccountName(ctx); name != "" && plan.AccountNameFor(name) != s.account {
-			a.WarnAlways("the account names differ: --from is a login to the old account %s, but you are copying into account %s. Check "+
-				"that this is what you intended.", term.Quote(name), s.account)
+			a.WarnAlways("the account names differ: --from is a login to the old account %s, but you are copying into the unibus account "+
+				"%s. Check that this is what you intended.", term.Quote(name), s.account)
 		}
 		if err := ensureGrant(ctx, a, s.account); err != nil {
 			return err
@@ -211,7 +211,8 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 	report, err := streamcopy.Copy(longwork.WithLog(ctx, o.Log), o)
 	bar.Clear()
 	if ctx.Err() != nil {
-		return &term.OutcomeError{Err: errors.New("interrupted: completed copies are kept, and running the same command does the rest")}
+		return &term.OutcomeError{Err: errors.New("interrupted: the streams that were fully copied are kept, and running the same " +
+			"command does the rest of the copying")}
 	}
 	if err != nil {
 		return err

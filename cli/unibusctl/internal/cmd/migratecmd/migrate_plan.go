@@ -29,8 +29,8 @@ func migratePlanCommand(a *cmdutil.App) *cli.Command {
 		Description: "Shows what can be migrated to unibus and what can't. FILE can be a nats-server.conf (at most 8 MiB with\n" +
 			"its includes), a JWT, a creds file or an nsc directory. You don't need a unibus cluster or your users'\n" +
 			"passwords, and nothing is changed. To write the files for the next steps, add --out.\n\n" +
-			"To base the account limits on actual usage, connect to the old cluster with --from. Give a system account\n" +
-			"login, or repeat the flag with a login for each account.\n\n" +
+			"To base the account limits on actual usage, connect to the old cluster with --from. Give --from a login for the system " +
+			"account, or repeat --from with one login for each account.\n\n" +
 			"   unibusctl migrate plan nats-server.conf --from nats://sys:PASSWORD@old:4222 --out move\n" +
 			"   unibusctl migrate plan ~/.local/share/nats/nsc/stores/acme --from old-sys",
 		Flags: append(o.old.flags(),

@@ -188,8 +188,9 @@ func clusterForgetCommand(a *cmdutil.App) *cli.Command {
 	var node, sysSeed string
 	return &cli.Command{
 		Name: "forget", ArgsUsage: "NODE", Usage: "remove a dead node from the cluster",
-		Description: "Removes a permanently failed node, so that revocations no longer wait for that node to confirm them. Only\n" +
-			"do this if you are sure that the node is off. If it is still running, revoked clients may stay connected\n" +
+		Description: "Removes a permanently failed node from the cluster. Until the node is removed, commands that revoke access keep " +
+			"waiting for it to confirm each revocation. Only use this command if you are sure that the node is off. If it is still " +
+			"running, revoked clients may stay connected\n" +
 			"to it.\n\n" +
 			"With two nodes left, one more failure stops the cluster, so add a replacement soon. The new node can\n" +
 			"reuse the old name, but its store directory must be EMPTY.\n\n" +

@@ -14,9 +14,9 @@ func clusterAcceptDiskCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "accept-disk", ArgsUsage: "NODE", Usage: "let a node start after its data disk was removed or swapped",
 		Description: "Starts a node that unibus is keeping stopped because its data disk is missing or was swapped.\n\n" +
-			"To protect your data, a node won't start if its separate data disk isn't mounted. Usually you only need\n" +
-			"to mount the disk, or a new one, and the node starts automatically. A node also kills its NATS server and\n" +
-			"keeps it stopped if the store is swapped while it is running.\n\n" +
+			"To protect your data, a node won't start if its separate data disk isn't mounted. Usually you only need to mount the disk, " +
+			"or a new one, and the node starts automatically. If the JetStream store directory is swapped while the node is running, " +
+			"unibus also kills the node's NATS server and keeps it stopped.\n\n" +
 			"Use this command to start the node anyway, with the files that are there now. It shows what happened and\n" +
 			"which streams may be affected, then asks for confirmation. No files are moved or deleted.\n\n" +
 			"   unibusctl cluster accept-disk n2",

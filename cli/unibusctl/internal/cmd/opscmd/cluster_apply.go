@@ -53,8 +53,8 @@ func clusterApplyCommand(a *cmdutil.App) *cli.Command {
 			"NATS server settings). The command shows what will change and who will be disconnected, then asks for\n" +
 			"confirmation. Nodes are reloaded if possible, and otherwise restarted one at a time. If the command is\n" +
 			"interrupted, run it again. To upgrade unibus, add --programs.\n\n" +
-			"The command won't undo changes that another operator has applied since you last fetched or applied the\n" +
-			"files. It tracks this in nodes.env.seen, so commit that file together with nodes.env.\n\n" +
+			"The command won't undo changes that another operator has applied since you last fetched or applied the files. To detect " +
+			"such changes, it records the last revision you saw in nodes.env.seen, so commit that file together with nodes.env.\n\n" +
 			"If a node is down, no nodes are restarted. The command then exits with code 3, unless your change only\n" +
 			"raises limits or adds something new, such as an account.\n\n" +
 			"   unibusctl cluster apply\n" +
@@ -160,7 +160,7 @@ func reportApplied(a *cmdutil.App, o applyOptions, run *rollout.Application) err
 		return &term.OutcomeError{Err: err}
 	}
 	if behind := run.Plan.Behind(); len(behind) > 0 {
-		a.WarnAlways("node %s is behind: this change couldn't be applied there. When the node is back online, run: "+
+		a.WarnAlways("node %s is behind: this change couldn't be applied to that node. When the node is back online, run: "+
 			"unibusctl cluster apply", strings.Join(behind, " and "))
 	}
 	if run.AwaitsFinish() {

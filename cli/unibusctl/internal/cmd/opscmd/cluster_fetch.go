@@ -85,7 +85,8 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 		return err
 	}
 	if record == nil {
-		return bus.E(bus.NotFound, "nothing to fetch: the nodes have no record yet of what was applied to them").
+		return bus.E(bus.NotFound, "nothing to fetch: the nodes have no record yet of the cluster's settings files "+
+			"(nodes.env and nats.conf)").
 			WithHint("ask the operator with the newest nodes.env to run: unibusctl cluster apply")
 	}
 	recorded, err := inventory.Parse("the recorded inventory", []byte(record.Inventory))
@@ -105,8 +106,8 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 		result.Done = true
 	}
 	if last := record.Last().Changes; len(last) > 0 && last[0].Item.Kind() == applied.Rollback {
-		a.WarnAlways("someone has rolled back the last change, but the downloaded files still contain that change. Review them first, " +
-			"because applying them would undo the rollback.")
+		a.WarnAlways("someone has rolled back the last change, but the downloaded files still contain that change. Applying these files " +
+			"would undo the rollback, so review them first.")
 	}
 	if a.JSON {
 		return a.Print(result, nil)

@@ -103,7 +103,8 @@ func runClusterFinish(ctx context.Context, a *cmdutil.App, without []string) err
 // still runs an older release, which would then have to stop, or if a node is down and not named by --without.
 func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 	if len(upgrade.Older) > 0 {
-		return bus.E(bus.Conflict, "cannot finish the upgrade: services %s run an older release, and would stop working", strings.Join(upgrade.Older, ", ")).
+		return bus.E(bus.Conflict, "cannot finish the upgrade: services %s run an older release, and would stop working with the "+
+			"new storage format", strings.Join(upgrade.Older, ", ")).
 			WithHint("unibusctl cluster apply --programs")
 	}
 	for _, n := range without {
@@ -114,8 +115,8 @@ func checkCanFinishUpgrade(upgrade lease.Upgrade, without []string) error {
 	left := slices.DeleteFunc(slices.Clone(upgrade.Away), func(n string) bool { return slices.Contains(without, n) })
 	if len(left) > 0 {
 		return bus.E(bus.Unavailable,
-			"cannot finish the upgrade: node %s is not serving, so its release is unknown. Start the node first. Alternatively, skip it "+
-				"with --without %s, and upgrade it before it rejoins",
+			"cannot finish the upgrade: node %s is not serving, so this command can't check which release it runs. Start the node first. "+
+				"Alternatively, skip the node with --without %s, and upgrade it before it rejoins",
 			strings.Join(left, ", "), strings.Join(left, " --without ")).WithHint("unibusctl cluster status")
 	}
 	return nil

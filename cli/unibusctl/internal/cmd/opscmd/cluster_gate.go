@@ -19,8 +19,8 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Checks that the cluster can keep working without one node. Run this before maintenance. The command " +
 			"waits until all nodes are ready, unibus's own streams have three up-to-date replicas and accept writes, no node reports " +
 			"corruption, and `unibusctl doctor` finds no failures.\n\n" +
-			"It also waits for the replicas of application streams to catch up to where each stream was when the check began. If one " +
-			"of these replicas makes no progress for 30 seconds, the check passes with a warning.\n\n" +
+			"The command also waits until the replicas of application streams have all the messages that were stored before the check " +
+			"began. If one of these replicas makes no progress for 30 seconds, the check passes with a warning.\n\n" +
 			"Exits with code 0 when the check passes, or prints the reason and exits with code 3 after --timeout. The default " +
 			"timeout is 120 seconds, and is extended while a replica is still copying data.\n\n" +
 			"   unibusctl cluster gate --inventory nodes.env",

@@ -126,8 +126,8 @@ func (c *clusterInit) run(ctx context.Context) error {
 	case c.cluster.HasStarted() && !isUnfinished:
 		return c.reportInstalled(ctx)
 	case !isUnfinished && term.Exists(applied.SeenPath(c.files.Inventory)):
-		return bus.E(bus.Conflict, "cannot install: inventory file %s belongs to a cluster that was installed before. These machines "+
-			"have none of that cluster's data, so you may need to restore it instead", c.files.Inventory).
+		return bus.E(bus.Conflict, "cannot install: inventory file %s belongs to a cluster that was installed before. The hosts have "+
+			"none of that cluster's data, so you may need to restore the cluster from a backup instead", c.files.Inventory).
 			WithHint("to restore that cluster: unibusctl recovery restore; to continue after deploy stage: " +
 				"unibusctl deploy start; to create a new cluster, choose another --dir")
 	}
@@ -191,7 +191,7 @@ func (c *clusterInit) findInventory(ctx context.Context) (err error) {
 	}
 	if len(c.logins) == 0 {
 		return &term.UsageError{
-			Problem: fmt.Sprintf("there is no %s, so you must list the three hosts to install on", c.files.Inventory),
+			Problem: fmt.Sprintf("there is no inventory file %s, so you must list the three hosts to install on", c.files.Inventory),
 			Next:    "unibusctl cluster init USER@HOST USER@HOST USER@HOST",
 		}
 	}
@@ -223,7 +223,8 @@ func (c *clusterInit) checkWrittenInventory() error {
 		{"the route network", c.routeNetwork, inv.RouteNetwork},
 	} {
 		if s.given != "" && s.given != s.written {
-			return bus.E(bus.Conflict, "your arguments conflict with the inventory: file %s exists already, and has %s %s", inv.Path, s.what, s.written).
+			return bus.E(bus.Conflict, "your arguments conflict with the inventory: file %s exists already, and has %s %s, which differs "+
+				"from what you specified", inv.Path, s.what, s.written).
 				WithHint("edit that file to match your command, or use --dir DIR to create a separate cluster")
 		}
 	}

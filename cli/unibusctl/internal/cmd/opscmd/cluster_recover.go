@@ -19,9 +19,9 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 		Name: "recover", ArgsUsage: "NODE", Usage: "bring a corrupted stream back online while a node is down",
 		Description: "Forces a possibly corrupted stream back online without waiting for a node that is down. This can lose\n" +
 			"data.\n\n" +
-			"Normally, unibus keeps the stream offline, because the missing node may have the only good copy. Start\n" +
-			"the missing node if you can.\n\n" +
-			"If you can't, run this command as suggested by `unibusctl status`. NODE is the running node that is\n" +
+			"When a stream may be corrupted and a node is down, unibus keeps the stream offline, because the missing node may have the " +
+			"only good copy. The safe fix is to start the missing node.\n\n" +
+			"If you can't start that node, run this command as suggested by `unibusctl status`. NODE is the running node that is\n" +
 			"keeping the stream offline, not the one that is down. The two remaining nodes continue with the better of\n" +
 			"their copies, and any data that only the missing node has is LOST. One of the two restarts its NATS\n" +
 			"server, which stops the cluster for a few seconds.\n\n" +

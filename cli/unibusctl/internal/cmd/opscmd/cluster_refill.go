@@ -22,9 +22,8 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			"changes. The node's clients move to the other nodes during the resync. If the command is interrupted, run it again.\n\n" +
 			"To repair a single replica and clear the node's warning about it, use --stream. An application stream with fewer than " +
 			"three replicas can't be repaired, so only its warning is cleared.\n\n" +
-			"To resync all replicas on NODE that may be missing messages, use --stream _in_doubt_. For example, streams with " +
-			"interest retention may be missing messages after a node starts with an empty store. _interest_ is an alias for " +
-			"_in_doubt_.\n\n" +
+			"Some replicas may be missing messages, such as those of streams with interest retention after a node starts with an empty " +
+			"store. To resync all such replicas on NODE, pass the special value _in_doubt_ (or its alias _interest_) to --stream.\n\n" +
 			"   unibusctl cluster refill n3\n" +
 			"   unibusctl cluster refill n3 --stream ROOM_ops\n" +
 			"   unibusctl cluster refill n3 --stream shop/ORDERS",

@@ -128,8 +128,9 @@ func planAccept(ctx context.Context, a *cmdutil.App, d *cmdutil.DirectBackend) (
 	if node, in := findLaggingNode(ctx, d.Conn); node != "" {
 		return plan, bus.E(bus.Conflict,
 			"cannot resume service: node %s does not follow the leader of stream %s, so its replica is out of sync. If the node has just "+
-				"started, try again in a minute. Otherwise, move its JetStream store to another directory so that it can resync. Keep the "+
-				"old store: it has the only copy of the node's newer messages and of its single-replica streams and consumers", node, in).
+				"started, try again in a minute. Otherwise, move its JetStream store to another directory so that it can resync. Keep "+
+				"the old store, because some data exists only there: the node's newer messages, and its single-replica "+
+				"streams and consumers", node, in).
 			WithHint("systemctl stop unibus-nats; mv /var/lib/unibus/jetstream /var/lib/unibus/jetstream.lost; systemctl start unibus-nats, on %s", node)
 	}
 	plan.Question = "resume service? Any user whose revocation is lost will regain access, unless you have revoked them again"

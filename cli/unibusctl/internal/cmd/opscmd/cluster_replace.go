@@ -72,7 +72,8 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 		return err
 	}
 	if local.IsInventory(o.Inventory) {
-		return bus.E(bus.Conflict, "directory %s contains a cluster on one machine, so its nodes can't be replaced", o.dir()).
+		return bus.E(bus.Conflict, "directory %s contains a cluster on one machine, and this command can't replace the nodes "+
+			"of such a cluster", o.dir()).
 			WithHint("to move the cluster to three hosts, see: unibusctl local grow --help")
 	}
 	if o.Draft, err = inventory.Open(o.Inventory); err != nil {

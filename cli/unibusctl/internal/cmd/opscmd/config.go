@@ -154,9 +154,9 @@ func warnOfUnknownOperatorKeys(a *cmdutil.App, secrets string, accountsConf []by
 	for _, name := range []string{"ops.nk", "sys.nk"} {
 		path := filepath.Join(secrets, name)
 		if key, err := cmdutil.ReadKey(path); err == nil && !strings.Contains(string(accountsConf), key.NKey()) {
-			a.WarnAlways("key mismatch: the node does not know %s, your local key. Deploying that key would lock out the other "+
-				"operators. Unless you intend to "+
-				"replace the key, first get the right one from %s, or with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
+			a.WarnAlways("key mismatch: the node does not know %s, your local key file. Deploying that key would lock out the other "+
+				"operators. Unless you intend to replace the key, first copy the cluster's current key from directory %s, or get it with "+
+				"unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
 		}
 	}
 }
@@ -233,7 +233,8 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 	var o lint.Options
 	return &cli.Command{
 		Name: "check", Usage: "check a node's configuration before a server loads it",
-		Description: "Runs `nats-server -t`, then looks for mistakes that it misses: settings that prevent startup, let clients\n" +
+		Description: "Runs `nats-server -t`, then looks for mistakes that nats-server doesn't detect: settings that prevent " +
+			"startup, let clients\n" +
 			"bypass the auth callout, risk data loss, or don't match the keys and certificates. Each problem is\n" +
 			"printed with its file, line and fix.\n\n" +
 			"To check a change, pass the running configuration with --against. The command then also reports changes\n" +

@@ -107,8 +107,8 @@ func deployRollbackCommand(a *cmdutil.App) *cli.Command {
 		Description: "Undoes the last deployment by restoring the nodes' previous files, which every deployment backs up. If a " +
 			"deployment stopped partway, the command starts by undoing its partial changes. Nothing is restarted. Running the\n" +
 			"command a second time undoes the rollback.\n\n" +
-			"If the last deployment wasn't the same on all nodes, choose the nodes with --node.\n\n" +
-			"To go further back, choose a backup with --to, which also undoes all later deployments. You must use --to\n" +
+			"If the nodes were last changed by different deployments, use --node to choose which nodes to roll back.\n\n" +
+			"To roll back an earlier deployment and all the ones after it, pass that deployment's backup to --to. You must use --to\n" +
 			"if the last change installed new certificates.\n\n" +
 			"   unibusctl deploy rollback --node n1 --yes",
 		Flags: append(f.flags(),

@@ -47,7 +47,8 @@ func openCluster(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
 	isNamed := a.Cluster.IsNamed
 	switch {
 	case !isNamed && !term.Exists(files.Inventory):
-		return nil, bus.E(bus.NotFound, "this command edits the cluster's inventory file, and there is no %s here", inventory.FileName).
+		return nil, bus.E(bus.NotFound, "this command edits the cluster's inventory file, but there is no %s in the "+
+			"current directory", inventory.FileName).
 			WithHint("run the command in the cluster directory (which contains nodes.env), or add --inventory FILE")
 	case local.IsInventory(files.Inventory):
 		return openLocalCluster(a, filepath.Dir(files.Inventory), !isNamed)

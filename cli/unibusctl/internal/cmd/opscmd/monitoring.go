@@ -137,7 +137,8 @@ func printMonitoringResult(a *cmdutil.App, r monitoringResult) error {
 		isRefused = isRefused || t.IsRefused
 	}
 	if isRefused {
-		return bus.E(bus.Unavailable, "Prometheus cannot scrape every node yet").WithHint("unibusctl help monitoring")
+		return bus.E(bus.Unavailable, "Prometheus cannot scrape every node yet: at least one node "+
+			"rejected a test scrape").WithHint("unibusctl help monitoring")
 	}
 	printMonitoringSteps(a, r)
 	return nil

@@ -40,12 +40,12 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			"under another name.\n\n" +
 			"To restore one room's messages and files into a running cluster, use --room. This works even if the room\n" +
 			"was purged.\n\n" +
-			"To restore everything into an empty cluster, pass FILE without --account or --room. Changes made after\n" +
-			"the backup are lost, including revocations, so use --revoked to list users who have since been revoked or\n" +
-			"given a new key. If you have a newer state backup (users, rooms, members and room keys), add\n" +
+			"To restore everything into an empty cluster, pass FILE without --account or --room. Changes made after the backup are lost, " +
+			"including revocations. If any users were revoked or given a new key after the backup, pass them to --revoked so that their " +
+			"old keys don't work again. If you have a newer state backup (users, rooms, members and room keys), add\n" +
 			"--state-backup.\n\n" +
-			"Users who are revoked in either the cluster or the backup stay revoked, and usernames keep their current\n" +
-			"owners. Login tokens are listed, but stay disabled unless you use --revive-tokens.\n\n" +
+			"Users who are revoked in either the cluster or the backup stay revoked. A username that is already in use stays with its " +
+			"current user. The backup's login tokens are listed, but they won't work unless you use --revive-tokens.\n\n" +
 			"   unibusctl restore --account shop --stream ORDERS\n" +
 			"   unibusctl restore unibus-20261226T020005Z-n1.backup --room ops\n" +
 			"   unibusctl --direct restore unibus.backup --dry-run",
@@ -120,8 +120,8 @@ func runRestore(ctx context.Context, a *cmdutil.App, from backupSource, o backup
 		if o.Contents.Any() {
 			return err
 		}
-		a.Infof("WARNING: key file %s is missing, so archived rooms get no stream for their messages when they are restored. Future "+
-			"backups need those streams, so pass the key with --bus-seed FILE.",
+		a.Infof("WARNING: key file %s is missing, so archived rooms get no stream for storing their messages in this restore. Future "+
+			"backups need those streams. To create them, pass the key with --bus-seed FILE.",
 			cmdutil.MembershipBusSeedFile)
 	}
 	if !o.DryRun {
@@ -381,8 +381,8 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 
 func warnOfKnownMachines(a *cmdutil.App, machines []backup.KnownMachine) {
 	for _, m := range machines {
-		a.WarnAlways("revoked user %s has created the key of the machine %s (%s). If they kept a copy, they can still log in as that "+
-			"machine. To replace the key, run: %s",
+		a.WarnAlways("revoked user %s has created the key of the machine %s (%s). If they kept a copy of the key, they can still log in "+
+			"as that machine user. To replace the key, run: %s",
 			m.KnownTo, m.Handle, m.Role, consequence.ReplaceCommand(m.UserInfo))
 	}
 }
@@ -393,8 +393,9 @@ func warnOfWiderAccess(a *cmdutil.App, wider []rescue.WiderAccess) {
 	if len(wider) == 0 {
 		return
 	}
-	a.WarnAlways("this cluster grants more than the backup in %s, because --merge leaves existing permissions unchanged. If the "+
-		"backup is more recent, run these commands to remove the extra access, or restore into an empty cluster:", term.Pluralize(len(wider), "place"))
+	a.WarnAlways("this cluster grants more than the backup in %s, because --merge never removes existing permissions. If the backup's "+
+		"permissions are the correct ones, restore into an empty cluster instead, or remove the extra access with "+
+		"these commands:", term.Pluralize(len(wider), "place"))
 	for _, w := range wider {
 		a.WarnAlways("%s: %s", w.What, w.Next)
 	}

@@ -23,7 +23,7 @@ func reviveTokensFlag(choice *rescue.TokenChoice) cli.Flag {
 			for _, word := range words {
 				id, err := bus.ParseLoginTokenID(word)
 				if err != nil {
-					return term.Usagef("--revive-tokens takes all, none, or IDs of 16 hex digits")
+					return term.Usagef("--revive-tokens takes all, none, or IDs of login tokens (16 hex digits each)")
 				}
 				choice.IDs = append(choice.IDs, id)
 			}

@@ -71,7 +71,8 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Creates a webhook that lets an HTTP client publish to a durable room. Keep the URL private, because it\n" +
 			"contains the hook's secret.\n\n" +
 			"For Alertmanager, save the secret with --out FILE, and set credentials_file to FILE.token in its\n" +
-			"configuration. At a terminal, --out keeps the secret off the screen, unless you use --signed.\n\n" +
+			"configuration. When you use --out in a terminal, the secret isn't printed. The exception is a hook created with --signed, " +
+			"whose signing secret isn't saved in the files.\n\n" +
 			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n" +
 			"   unibusctl hook create alerts tickets --read --out tickets\n" +
 			"   unibusctl hook create alerts backup --expect 26h --out backup",

@@ -160,11 +160,13 @@ func runQueueRetry(ctx context.Context, a *cmdutil.App, api *client.Client, o de
 	}
 	switch {
 	case len(result.Unconfirmed) > 0:
-		return bus.E(bus.Conflict, "%s not retried, because confirmation is required if a job's sender is revoked or its headers are lost",
+		return bus.E(bus.Conflict, "%s not retried, because you must confirm the retry of a job whose sender has been revoked or whose "+
+			"headers were lost",
 			term.CountWere(len(result.Unconfirmed), "job")).
 			WithHint("add --yes to retry anyway, or drop the jobs with `unibusctl queue discard`")
 	case len(result.Refused) > 0:
-		return bus.E(bus.Conflict, "%s refused, and cannot be retried", term.CountWere(len(result.Refused), "job")).
+		return bus.E(bus.Conflict, "%s refused, and cannot be retried, because the job data was "+
+			"lost or deleted", term.CountWere(len(result.Refused), "job")).
 			WithHint("unibusctl queue discard %s %s %d", o.room, o.name, result.Refused[0].Job)
 	}
 	return nil

@@ -434,9 +434,10 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 			"To start storing messages in a plain room, use --durable. This needs no downtime, but cannot be undone.\n" +
 			"To make a durable room keep every job until its queues have finished it, use --jobs.\n\n" +
 			"To approve access requests automatically for the members of another room, use --grant-to OTHER_ROOM.\n" +
-			"They get at most the writer role, and lose it when they leave the other room.\n\n" +
-			"To keep readers out of other members' NATS queue groups, use --restrict-queues. Readers are forced to\n" +
-			"reconnect, and can then join only groups named after their own key. Undo this with\n" +
+			"These users get at most the writer role, and lose their access when they leave OTHER_ROOM.\n\n" +
+			"A reader who joins another member's NATS queue group can take messages away from that member. To prevent this, use " +
+			"--restrict-queues. Readers are forced to reconnect, and can then join only queue groups named after their own key. " +
+			"Undo this with\n" +
 			"--restrict-queues=false.\n\n" +
 			"   unibusctl room set ops --description 'on call: alice'\n" +
 			"   unibusctl room set ops --max-age 720h --max-bytes 64MiB\n" +

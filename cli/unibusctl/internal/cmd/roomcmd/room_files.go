@@ -270,7 +270,8 @@ func roomRemoveFileCommand(a *cmdutil.App) *cli.Command {
 		Before: func(c *cli.Context) error {
 			if c.NArg() == 1 {
 				return &term.UsageError{
-					Problem: "NAME is missing: specify the file to delete. Note that rm only deletes files, while archive closes the room",
+					Problem: "NAME is missing: specify the file to delete. Note that the command room rm only deletes files, while room " +
+						"archive closes the room itself",
 					Next: bus.Command("unibusctl room files %s, or unibusctl room archive %s", c.Args().First(),
 						c.Args().First()),
 				}

@@ -78,8 +78,8 @@ func roomForwardersCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "forwarders", ArgsUsage: "[ROOM]", Usage: "list forwarders with their status and position",
 		Description: "A forwarder passes a room's messages to a command (see `unibusctl room forward`).\n\n" +
-			"For monitoring, this exits with code 1 if a forwarder is stalled because its command keeps failing, or\n" +
-			"code 2 if no process is running a forwarder.\n\n" +
+			"You can use the exit code for monitoring. Code 1 means that a forwarder is stalled because its command keeps failing. Code " +
+			"2 means that a forwarder isn't running on any host.\n\n" +
 			"   unibusctl room forwarders alerts\n" +
 			"   unibusctl room forwarders alerts --remove forward",
 		Flags: []cli.Flag{

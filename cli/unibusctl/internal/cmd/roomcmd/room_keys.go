@@ -26,8 +26,9 @@ func roomRekeyCommand(a *cmdutil.App) *cli.Command {
 		Name: "rekey", ArgsUsage: "ROOM", Usage: "rotate an encrypted room's key if needed",
 		Description: "Creates a new encryption key if the room needs one, for example after a member has left. You must own\n" +
 			"the room.\n\n" +
-			"The key goes to current members who are already on the room's signed member list. To give it to another\n" +
-			"member, specify them with --admit. This prevents a compromised server from deciding who gets the key.\n\n" +
+			"The new key is only given to current members who are on the member list that the room's owners have signed. This prevents a " +
+			"compromised server from adding someone who would then get the key. To give the key to a member who isn't on that list yet, " +
+			"specify them with --admit.\n\n" +
 			"   unibusctl room rekey vault\n" +
 			"   unibusctl room rekey vault --admit bob --admit carol:reader",
 		Flags: []cli.Flag{

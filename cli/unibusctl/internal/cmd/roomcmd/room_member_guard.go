@@ -27,8 +27,8 @@ func (o roomAddOptions) checkOnlyLimits(members []bus.MemberInfo, user string, u
 			user, o.room).
 			WithHint("to add them again: unibusctl room add %s %s %s", o.room, user, o.flagsWith(role, until))
 	case isException && until != nil && until.After(*current.ExpiresAt):
-		return bus.E(bus.Conflict, "user %s is a temporary %s of room %s until %s. Your command does not name that role, so add "+
-			"--role to confirm that you want to extend it",
+		return bus.E(bus.Conflict, "user %s is a temporary %s of room %s until %s. Your command does not name that role. To extend the "+
+			"temporary role, specify it with --role",
 			user, current.Role, o.room, current.ExpiresAt.UTC().Format(time.RFC3339)).
 			WithHint("to extend the role with their current topics: unibusctl room add %s %s --role %s --expires %s",
 				o.room, user, current.Role, until.UTC().Format(time.RFC3339))

@@ -38,9 +38,10 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 			"leaves the room if they had none. A temporary role never lowers a permanent one. If you use --expires\n" +
 			"without --role, a temporary member keeps their role and anyone else becomes a writer. Using --role\n" +
 			"without --expires makes the role permanent.\n\n" +
-			"To limit a member to certain topics, use --subscribe and --publish. They replace all previous limits, so\n" +
-			"setting only --subscribe allows no publishing, and vice versa. If you set neither, current and former\n" +
-			"members keep their limits. To add a former member back with new limits, you must also set --role.\n\n" +
+			"To limit a member to certain topics, use --subscribe and --publish. These flags replace all previous topic limits: with " +
+			"only --subscribe the member can't publish, and with only --publish they can't subscribe. If you set neither flag, the user " +
+			"keeps any topic limits they had in this room, even if they have since left it. To add a former member back with new limits, " +
+			"you must also set --role.\n\n" +
 			"   unibusctl room add ops alice --role writer\n" +
 			"   unibusctl room add oncall bob --role writer --expires 8h\n" +
 			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
@@ -242,7 +243,8 @@ func changeMembers(
 		isUnconfirmed := errors.As(err, new(*cmdutil.UnconfirmedError))
 		isRefused := !isUnconfirmed && slices.Contains([]bus.Code{bus.Conflict, bus.Invalid}, bus.CodeOf(err))
 		if isRefused && len(users) > 1 {
-			a.WarnAlways("skipping one user: the change of %s was refused, so their room membership stays the same", user)
+			a.WarnAlways("skipping one user's room membership update: the change of %s was refused by the cluster, so that user's "+
+				"membership stays the same", user)
 		}
 		goesOn := (isUnconfirmed || isRefused) && parent.Err() == nil
 		if rest := users[i+1:]; !goesOn && len(rest) > 0 {

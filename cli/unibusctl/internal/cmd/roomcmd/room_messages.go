@@ -85,7 +85,7 @@ func runRoomPub(ctx context.Context, a *cmdutil.App, o roomPubOptions) (err erro
 			return bus.E(bus.Invalid, "cannot read the message from stdin: %w", err)
 		}
 		if len(o.Data) > messaging.MaxMessageSize {
-			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a message: store it as a file").
+			return bus.E(bus.Invalid, "stdin exceeds the 1 MiB limit of a message: upload the data to the room as a file instead").
 				WithHint("unibusctl room put %s - --name NAME", o.room)
 		}
 	default:

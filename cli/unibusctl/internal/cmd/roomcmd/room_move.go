@@ -25,8 +25,8 @@ func roomMoveCommand(a *cmdutil.App) *cli.Command {
 			"Use this when you need a setting that can't be changed on an existing room, such as encryption. Create\n" +
 			"the room NEW first. The members of ROOM are then added to it with the same roles, as if by `unibusctl\n" +
 			"room add`.\n\n" +
-			"Hooks, pending invitations, and members who have access through a single sign-on group or --grant-to are\n" +
-			"not copied. The command lists them.\n\n" +
+			"The command also lists what else it doesn't copy: webhooks, pending invitations, and members whose access comes from a " +
+			"single sign-on group or from another room (`unibusctl room set --grant-to`).\n\n" +
 			"The old room's description is changed to point to NEW, and a notice is posted there if you have write\n" +
 			"access. The old room stays open until you archive it. If the command is interrupted, run it again.\n\n" +
 			"   unibusctl room create vault --durable --encrypted\n" +
@@ -65,7 +65,7 @@ type roomMove struct {
 // last, so that everyone who reads it is already in the new room.
 func runRoomMove(ctx context.Context, a *cmdutil.App, from, to bus.RoomID) error {
 	if from == to {
-		return term.Usagef("ROOM and NEW are the same room")
+		return term.Usagef("ROOM and NEW are the same room: specify a different room as NEW")
 	}
 	var move roomMove
 	if err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) (err error) {
@@ -112,7 +112,7 @@ func (r roomMove) check(direct bool) error {
 	if direct || r.caller.Role == bus.Admin || isOwner {
 		return nil
 	}
-	return bus.E(bus.Forbidden, "only an owner of room %s or an admin may move it, and nothing was changed", r.from.Room).
+	return bus.E(bus.Forbidden, "only an owner of room %s or an admin may move the room, so nothing was changed", r.from.Room).
 		WithHint("unibusctl room members %s", r.from.Room)
 }
 
@@ -242,8 +242,8 @@ func (r roomMove) announce(ctx context.Context, a *cmdutil.App) error {
 			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
-		a.Infof("WARNING: room %s is not told that it has moved, because you don't have permission to post a notice there. Ask a "+
-			"member with write access to run: %s",
+		a.Infof("WARNING: no notice about the move was posted in room %s, because you don't have write access to that room. Ask a member "+
+			"with write access to run: %s",
 			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
 	}
 	if err != nil {

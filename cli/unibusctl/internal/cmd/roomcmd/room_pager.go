@@ -95,8 +95,8 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 		Name: "pager", ArgsUsage: "[ROOM]", Usage: "run the pager: page people until an alert is acknowledged",
 		Description: "Watches ROOM for alerts and pages people in steps until someone acknowledges. It starts with the members " +
 			"of any rooms in --first. Next come the people on call, meaning temporary members of ROOM (added with --expires). " +
-			"Finally, it pages all the room's writers. If a room in --first has its own people on call, only they are paged in the " +
-			"first step.\n\n" +
+			"Finally, it pages all the room's writers. If a room in --first has temporary members, the first step pages only those " +
+			"members instead of the whole room.\n\n" +
 			"To send push notifications, use --ntfy. Put the ntfy credentials in the --env-file, as NTFY_TOKEN, or NTFY_USER and " +
 			"NTFY_PASSWORD.\n\n" +
 			"To page through your own command, use --exec. It gets the text on stdin, and UNIBUS_TO, UNIBUS_OPEN and UNIBUS_RINGS in " +

@@ -27,7 +27,7 @@ func loadPresence(
 	api, isAPI := b.(*client.Client)
 	switch {
 	case isRequired && !isAPI:
-		return p, term.Usagef("--presence is for owners of the room, and does not work with --direct")
+		return p, term.Usagef("--presence is for owners of the room, and does not work with --direct: log in as an owner instead")
 	case isRequired:
 	case !isAPI || !a.IsBrief() || !isOwnerAmong(members, api.Key()): // the audit log would record a denial
 		return p, nil

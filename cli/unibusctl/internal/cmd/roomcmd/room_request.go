@@ -18,8 +18,8 @@ func roomRequestCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "request", ArgsUsage: "ROOM", Usage: "request temporary access to a room",
 		Description: "Asks the room's owners for access. They see your request in `unibusctl room requests`, and are paged if\n" +
-			"a pager is set up for them. You become a member as soon as it is approved.\n\n" +
-			"A request expires after 12 hours, and you can make five in that period. Check the room's name carefully:\n" +
+			"a pager is set up for them. You become a member as soon as your request is approved.\n\n" +
+			"A request expires after 12 hours, and you can make at most five requests in 12 hours. Check the room's name carefully:\n" +
 			"the command doesn't reveal whether the room exists.\n\n" +
 			"   unibusctl room request ops --for 2h --why 'restore db1'",
 		Flags: []cli.Flag{

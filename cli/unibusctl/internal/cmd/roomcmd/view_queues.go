@@ -85,8 +85,8 @@ const lostJobsWarningPeriod = 7 * 24 * time.Hour
 
 func warnOfLostJobs(a *cmdutil.App, q client.QueueInfo) {
 	if q.LostAt != nil && cmdutil.ClusterNow(a).Sub(*q.LostAt) < lostJobsWarningPeriod {
-		a.Warn(bus.E(bus.Conflict, "room %s reached its retention limit and has removed %s of queue %s, most recently %s ago. To keep unfinished jobs, "+
-			"set --jobs on the room",
+		a.Warn(bus.E(bus.Conflict, "room %s reached its retention limit and has removed %s of queue %s. The last removal was %s ago. To "+
+			"keep unfinished jobs, set --jobs on the room",
 			q.Room, countOf(q.LostJobs, "unfinished job"), q.Name, cmdutil.AgeOf(a, *q.LostAt)).WithHint("unibusctl room set %s --help", q.Room))
 	}
 }

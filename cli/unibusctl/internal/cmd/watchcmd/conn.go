@@ -27,8 +27,8 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list the open connections on all nodes",
 		Description: "Shows who is connected to each node. Add --verbose for traffic: IN counts messages from the client, and\n" +
-			"OUT counts messages to it. A connection marked \"publish stream\" (or \"line\" with --verbose) is only\n" +
-			"used to publish to durable rooms.\n\n" +
+			"OUT counts messages to it. Some connections are only used to publish to rooms that store messages. These are marked " +
+			"\"publish stream\", or \"line\" if you use --verbose.\n\n" +
 			"If a server doesn't respond, the command reports it, lists the other servers' connections and exits with\ncode 3.\n\n" +
 			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop",
 		Flags: []cli.Flag{
@@ -86,7 +86,7 @@ func checkAllServersResponded(list bus.ConnectionList) error {
 	if len(list.Missing) == 0 {
 		return nil
 	}
-	return bus.E(bus.Unavailable, "%s did not answer, so that server's connections are unknown (servers that responded: %s)",
+	return bus.E(bus.Unavailable, "%s did not answer, so the connections to that server are not listed (servers that responded: %s)",
 		strings.Join(list.Missing, ", "), list.Servers).
 		WithHint("unibusctl cluster status")
 }

@@ -28,11 +28,11 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 		Description: "Tests a running cluster and suggests a fix for each problem. You need the operator key (--ops-seed) and\n" +
 			"CA certificate (--ca), which an operator's profile already provides. In a terminal, add --verbose to see\n" +
 			"the checks that passed.\n\n" +
-			"More checks run if sys.nk is next to the operator key. Route ports, route certificates and monitoring\n" +
-			"ports are checked too if the current directory or the cluster directory has a nodes.env that matches your\n" +
-			"profile's addresses.\n\n" +
-			"The first run creates a test room and three test users, one of them revoked. Later runs reuse them. Their\n" +
-			"access expires a minute after each run.\n\n" +
+			"More checks run if the system account key (sys.nk) is in the same directory as the operator key. To also check route ports, " +
+			"route certificates and monitoring ports, the command needs the cluster's nodes.env. It looks in the current directory and " +
+			"the cluster directory for one that matches your profile's addresses.\n\n" +
+			"The first run creates a test room and three test users, one of them revoked. Later runs reuse the room and users. The test " +
+			"users' access expires a minute after each run.\n\n" +
 			"Exit codes: 0 OK, 1 warnings, 2 something is broken, 3 a check got no response.\n\n   unibusctl doctor\n" +
 			"   unibusctl doctor --inventory nodes.env --json",
 		Flags: []cli.Flag{

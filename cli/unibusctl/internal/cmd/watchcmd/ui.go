@@ -22,8 +22,8 @@ func UICommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "ui", Usage: "open the web UI in your browser",
 		Description: "Serves a web interface for accounts, rooms, queues, users and cluster health until you stop the command.\n" +
-			"It is only reachable from this machine. It acts with your permissions, and your key never leaves the\n" +
-			"command's own process.\n\n" +
+			"It is only reachable from this machine. The web UI has the same permissions as you, but your key is never sent to " +
+			"the browser.\n\n" +
 			"The first line on stdout is a sign-in link, which works once and expires after a minute. On a remote\n" +
 			"host, use --no-open and forward the port over ssh.\n\n" +
 			"   unibusctl ui\n" +

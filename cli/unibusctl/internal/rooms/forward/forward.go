@@ -81,7 +81,8 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 	switch err := json.Unmarshal(raw, &p); {
 	case err != nil || p.Next == 0:
 		return 0, at, bus.E(bus.Invalid,
-			"%s contains no cursor (saved position). If you move the file away, forwarding starts with new messages and skips any backlog", f.CursorFile).
+			"state file %s contains no cursor (saved position), so forwarding can't resume. To start again with new messages only, "+
+				"skipping any backlog, move the file away", f.CursorFile).
 			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
 	case p.Room != room:
 		return 0, at, bus.E(bus.Conflict,

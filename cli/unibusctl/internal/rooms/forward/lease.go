@@ -255,7 +255,8 @@ func (l *Lease) tryAcquire(
 	l.mu.Unlock()
 	switch {
 	case cursorLost:
-		l.WarnAlways("the saved position of forwarder %s is gone (such as after a restore): this process continues with message %d, where it left off",
+		l.WarnAlways("the saved position of forwarder %s is gone from the cluster (such as after a restore). This process remembers the "+
+			"position, and continues with message %d",
 			l.Name, f.Next)
 	case fresh:
 		l.Infof("forwarder %s of room %s is new, and begins with message %d", l.Name, l.Room, f.Next)

@@ -56,6 +56,6 @@ func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (c
 	if err != nil || rewound == next {
 		return from.query, err
 	}
-	s.WarnAlways("an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", id, rewound)
+	s.WarnAlways("an older state of room %s was restored: newer messages are lost, and sequence numbers will be reused, starting at %d", id, rewound)
 	return client.MessageQuery{After: rewound - 1}, nil
 }

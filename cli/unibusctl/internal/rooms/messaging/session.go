@@ -209,7 +209,8 @@ func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 		s.Infof("room %s ends with message %d, so assuming that %s is a date rather than a sequence number", r.ID(), next-1, from.text)
 		return From{text: from.text, start: client.FromTime(day), query: client.MessageQuery{Since: day}}, nil
 	}
-	s.Infof("WARNING: room %s ends with message %d, and has no message %d yet", r.ID(), next-1, seq)
+	s.Infof("WARNING: room %s ends with message %d, and has no message %d yet. Check the sequence number that you "+
+		"asked to start from", r.ID(), next-1, seq)
 	return from, nil
 }
 
@@ -361,7 +362,7 @@ func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
 		}
 	case err != nil:
 	case room != "" && room != p.room.ID():
-		err = bus.E(bus.Invalid, "an input line names room %s, but this command publishes to room %s", room, p.room.ID()).
+		err = bus.E(bus.Invalid, "an input line is addressed to room %s, but this command publishes to room %s", room, p.room.ID()).
 			WithHint("to publish to several rooms, use: unibusctl room pipe --json")
 	case o.Data == nil:
 		err = errNoText

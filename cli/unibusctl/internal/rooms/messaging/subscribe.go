@@ -157,7 +157,7 @@ func (s *Session) resumeCursor(
 	case f.CursorFile == "":
 		return from, nil
 	case !r.Durable():
-		s.Infof("WARNING: room %s does not store messages: those sent while this command is not running are not forwarded", r.ID())
+		s.Infof("WARNING: room %s does not store messages, so messages that are sent while this command is not running are not forwarded", r.ID())
 		return from, nil
 	case next == 0:
 		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
@@ -392,7 +392,7 @@ func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
 		m.Infof("%s", RebuiltHostNotice(member))
 		return
 	}
-	m.Infof("WARNING: %s gave user %s another key at %s. Whoever holds the new key can read this room as %s. "+
+	m.Infof("WARNING: %s gave user %s another key at %s, replacing their old key. Whoever holds the new key can read this room as %s. "+
 		"Ask %s whether they expected this", g.RotatedByName(),
 		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
 }
