@@ -280,7 +280,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		IssuerKeys: issuerKeys, NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
 		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
-		ConnEvents: connEvents, StreamAudit: streamAudit,
+		ConnEvents: connEvents, StreamAudit: streamAudit, IsClockContradicted: self.IsClockContradicted,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
 		AppReservations: self.AppReservations, AppFigures: figures,
 		Scrapes: exposition.New(scrapeAccess, promhttp.HandlerFor(registry, promhttp.HandlerOpts{}), log),

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
@@ -125,4 +127,61 @@ func TestFastClockKeepsConsumers(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// A change to a machine records which of its tokens have expired, so a node with a fast clock must leave changes to the others.
+func TestFastClockEndsNoToken(t *testing.T) {
+	tier.Long(t)
+	const ahead = 100 * day // certificates stay valid
+	w := startWithUnguardedLeader(t)
+	token := w.AddOldMachine("billing", "shop", 30*day)
+	w.run("token create billing --account shop")
+	api := w.API(3, w.Admin)
+
+	w.setClock(ahead, 3)
+	cluster.Hold(t, 3*time.Second, "n3 to reject a change", func() error {
+		r, err := api.Send(t.Context(), team.Request{
+			Method: http.MethodPost, Path: "/v1/users/billing/tokens", Body: []byte(`{"account":"shop"}`), Created: time.Now().Add(ahead),
+		})
+		t.Log(r, err)
+		if err == nil && r.Status != http.StatusServiceUnavailable {
+			return fmt.Errorf("n3 has handled it on the wrong clock: %s", r)
+		}
+		return nil
+	})
+	w.setClock(0, 3)
+	w.retry("the token to work", func(context.Context) error {
+		_, err := w.Dial(1, nats.Token(token))
+		return err
+	})
+}
+
+// The node that runs the background tasks ends no grant and purges no room by a clock that no other node confirms.
+func TestFastClockPurgesNothing(t *testing.T) {
+	tier.Long(t)
+	w := startWithUnguardedLeader(t)
+	w.addUserAndRooms()
+	w.run("account grant shop temp --expires 30m")
+	w.run("room add ops temp --role reader --expires 30m")
+	rooms := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster))
+
+	for _, i := range []int{1, 2} { // n3 takes over the tasks, and without peers it stays in service
+		w.unsupervise[i]()
+		w.Kill(i, cluster.Membership)
+	}
+	w.setClock(100*day, 3)
+	cluster.Hold(t, 3*lease.MaxLease, "the archived room", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		s, err := rooms.Stream(ctx, bus.RoomStream("old"))
+		if errors.Is(err, jetstream.ErrStreamNotFound) || (err == nil && s.CachedInfo().State.Msgs == 0) {
+			return errors.New("one fast clock has purged it")
+		}
+		return nil
+	})
+	w.setClock(0, 3)
+	w.StartNode(1, cluster.Membership)
+	w.StartNode(2, cluster.Membership)
+	w.waitForRecovery(w.Nodes()...)
+	w.wantTemporaryAccess()
 }

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -76,6 +77,10 @@ func TestAccessSurvivesWithoutTheGuard(t *testing.T) {
 // runFaults uses one cluster, so each fault also meets whatever the earlier ones have left behind. UNIBUS_CLOCK_ONLY selects
 // the faults whose names contain it, such as "1h0m0s,leader".
 func runFaults(t *testing.T, faults ...clockFault) {
+	faults = slices.DeleteFunc(faults, func(f clockFault) bool { return !strings.Contains(f.String(), os.Getenv("UNIBUS_CLOCK_ONLY")) })
+	if len(faults) == 0 {
+		t.Fatal("UNIBUS_CLOCK_ONLY matches none of this test's faults")
+	}
 	w := startWorld(t, skewedPrograms(t))
 	w.addUserAndRooms()
 	w.addStream(jetstream.StreamConfig{Name: "KEYS", Replicas: 3, AllowMsgTTL: true, SubjectDeleteMarkerTTL: time.Second})
@@ -84,10 +89,8 @@ func runFaults(t *testing.T, faults ...clockFault) {
 		single += "X"
 	}
 	for _, f := range faults {
-		if strings.Contains(f.String(), os.Getenv("UNIBUS_CLOCK_ONLY")) {
-			t.Log(f)
-			w.runFault(f, w.storeExpiringMessages(single))
-		}
+		t.Log(f)
+		w.runFault(f, w.storeExpiringMessages(single))
 	}
 }
 
@@ -119,7 +122,9 @@ func (w *world) runFault(f clockFault, subjects []string) {
 		w.boot(3)
 	}
 	countLogins := w.keepLoggingIn(expired)
-	w.revokeDuringFault(victim, sessions)
+	if isStored := w.revokeDuringFault(victim, sessions); !isStored && !f.isUnguarded {
+		w.t.Error("no node has stored the revocation while one clock was wrong")
+	}
 	accepted := countLogins()
 	w.setClock(0, 3)
 	w.waitForRecovery(w.Nodes()...)
@@ -144,7 +149,7 @@ func (w *world) runFault(f clockFault, subjects []string) {
 
 // revokeDuringFault repeats a revocation until it is stored, and checks as much as the response claims. While a server is down,
 // the response can confirm that no service accepts the user, but not that all connections are closed.
-func (w *world) revokeDuringFault(victim *team.Person, sessions []*wire.Conn) {
+func (w *world) revokeDuringFault(victim *team.Person, sessions []*wire.Conn) (isStored bool) {
 	for began, n := time.Now(), 0; time.Since(began) < 3*lease.MaxLease; n++ {
 		request := team.Request{Method: http.MethodPost, Path: "/v1/users/" + victim.Name + "/revoke"}
 		r, err := w.API(3-n%3, w.Admin).Send(w.t.Context(), request)
@@ -161,8 +166,9 @@ func (w *world) revokeDuringFault(victim *team.Person, sessions []*wire.Conn) {
 		if len(change.Waiting) == 0 {
 			w.wantNoLogin(victim)
 		}
-		return
+		return true
 	}
+	return false
 }
 
 func (w *world) wantNoLogin(p *team.Person) {

@@ -72,6 +72,8 @@ type Config struct {
 	Blobs   *files.Store
 	Lease   time.Duration
 	Cluster func() bus.Cluster // state of all nodes, as this node knows it
+	// IsClockContradicted reports whether the other nodes find this node's clock wrong. It may be nil.
+	IsClockContradicted func() bool
 
 	AppReservations func(bus.AppAccount) *bus.AppReservations // returns nil if they are unknown
 	AppFigures      *appwatch.Watcher
@@ -143,7 +145,7 @@ func NewServer(cfg Config) *Server {
 	forecaster := &capacityForecaster{cfg: cfg, metrics: m}
 	a := &api{
 		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
-		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit,
+		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit, isClockContradicted: cfg.IsClockContradicted,
 		admin: admin.New(admin.Config{
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
 			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store},

@@ -69,6 +69,8 @@ type api struct {
 	audit    *denialAuditor
 	cluster  func() bus.Cluster
 
+	isClockContradicted func() bool
+
 	reservations func(bus.AppAccount) *bus.AppReservations
 	figures      *appwatch.Watcher
 
@@ -269,6 +271,11 @@ func writeOperation[In, Out any](s operationSpec, successStatus int, act action,
 func (a *api) applyChange(x *exchange, successStatus int, act action, do func(ctx context.Context) (any, error)) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
 	defer cancel()
+	// A change stores the time, and permanently ends those of the user's tokens that have expired by it.
+	if a.isClockContradicted != nil && a.isClockContradicted() {
+		return x.markNoEffect(bus.E(bus.Unavailable, "this node rejects changes because its clock differs from both other nodes").
+			WithHint("unibusctl help clocks"))
+	}
 	if err := a.quotas.chargeChange(x.caller, act, len(x.body)); err != nil {
 		return x.markNoEffect(err)
 	}

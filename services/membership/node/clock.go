@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/internal/condition"
+	"unibus.internal/services/membership/internal/clockguard"
 )
 
 // updateClockOffset computes the peer's clock offset from its last report, which has just arrived at the node self. isSkewed
@@ -73,8 +74,28 @@ func (n *Node) IsClockConfirmed() bool {
 	return slices.ContainsFunc(n.allNodes, func(p peer) bool { return p.Node != n.cfg.Node && p.confirmsTime(now) })
 }
 
-// confirmsTime advances the time of the peer's last report by the monotonic clock, so a local step shows before the next report.
+// IsClockContradicted reports whether both other nodes are far from this node's clock right now, and the operator has not chosen
+// to trust it. The health check takes such a node out of service, but needs several seconds for that.
+func (n *Node) IsClockContradicted() bool {
+	n.mu.Lock()
+	now := n.cfg.Now()
+	contradicting := 0
+	for _, p := range n.allNodes {
+		if skew, isRecent := p.skewAt(now); p.Node != n.cfg.Node && isRecent && skew > clockguard.LargeSkew {
+			contradicting++
+		}
+	}
+	n.mu.Unlock()
+	return contradicting >= minServingPeers && !n.cfg.Clock.IsOverridden()
+}
+
 func (p *peer) confirmsTime(now time.Time) bool {
+	skew, isRecent := p.skewAt(now)
+	return isRecent && skew <= stream.ClockTolerance
+}
+
+// skewAt advances the time of the peer's last report by the monotonic clock, so a local step shows before the next report.
+func (p *peer) skewAt(now time.Time) (skew time.Duration, isRecent bool) {
 	age := now.Sub(p.lastSeen)
-	return age < silenceTimeout && p.Time.Add(age).Sub(now.Round(0)).Abs() <= stream.ClockTolerance
+	return p.Time.Add(age).Sub(now.Round(0)).Abs(), age < silenceTimeout
 }

@@ -57,3 +57,25 @@ func TestOnlyARecentPeerConfirmsTheClock(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyBothPeersContradictTheClock(t *testing.T) {
+	for _, c := range []struct {
+		age, n2, n3 time.Duration
+		want        bool
+	}{
+		{time.Second, time.Hour, time.Hour, true},
+		{time.Second, -time.Hour, -time.Hour, true},
+		{time.Second, 5 * time.Second, 5 * time.Second, false},
+		{time.Second, time.Hour, 0, false},
+		{time.Minute, time.Hour, time.Hour, false},
+	} {
+		seen := testStart.Add(-c.age)
+		n := Node{cfg: Config{Node: "n1", Now: func() time.Time { return testStart }}}
+		for name, ahead := range map[string]time.Duration{"n1": time.Hour, "n2": c.n2, "n3": c.n3} {
+			n.allNodes = append(n.allNodes, peer{lastSeen: seen, NodeReport: bus.NodeReport{Node: name, Time: seen.Add(ahead)}})
+		}
+		if n.IsClockContradicted() != c.want {
+			t.Errorf("%+v: got the opposite", c)
+		}
+	}
+}

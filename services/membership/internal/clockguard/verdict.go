@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// largeSkew is the skew from which protecting the data matters more than keeping the quorum.
-const largeSkew = time.Minute
+// LargeSkew is the skew from which protecting the data matters more than keeping the quorum.
+const LargeSkew = time.Minute
 
 // Skew describes a clock that other nodes contradict.
 type Skew struct {
@@ -42,7 +42,7 @@ func (s Skew) String() string {
 	return strings.Join([]string{amount, direction, others}, " ")
 }
 
-func (s Skew) isLarge() bool { return s.Ahead.Abs() > largeSkew }
+func (s Skew) isLarge() bool { return s.Ahead.Abs() > LargeSkew }
 
 // reading is one peer's response.
 type reading struct {
