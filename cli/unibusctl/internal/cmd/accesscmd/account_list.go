@@ -101,8 +101,8 @@ func warnAboutAccount(a *cmdutil.App, i bus.AppAccountInfo) {
 			"account. To list them: %s",
 			i.Name, bus.Command("unibusctl account show %s", i.Name))
 	case len(i.MissingOn) > 0:
-		a.Infof("WARNING: account %s is missing on %s. To add the "+
-			"account there, run: %s", i.Name, strings.Join(i.MissingOn, " and "), cmdutil.ApplyHint(a))
+		a.Infof("WARNING: account %s is missing on %s: to add the "+
+			"account there, run %s", i.Name, strings.Join(i.MissingOn, " and "), cmdutil.ApplyHint(a))
 	}
 	if i.Reservations != nil {
 		warnAboutHeadroom(a, i.Name, "disk", i.Reservations.Disk, i.Limits.Disk)

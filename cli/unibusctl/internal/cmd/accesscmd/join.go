@@ -424,8 +424,7 @@ func loadContextUser(ctx context.Context, a *cmdutil.App, who string) (u bus.Use
 	}
 	u, err = readUser(ctx, a, who)
 	if err == nil && own != u.SignPub {
-		err = bus.E(bus.Forbidden, "key file %s belongs to someone else: its public key is %s, which is not "+
-			"the key of user %s", a.Settings.Identity, own, u.Handle).
+		err = bus.E(bus.Forbidden, "key file %s belongs to someone else: its public key is %s, not that of %s", a.Settings.Identity, own, u.Handle).
 			WithHint("%s %s --identity FILE, with the seed of %s", bus.ShellLiteral(a.Command), u.Handle, u.Handle)
 	}
 	return u, err

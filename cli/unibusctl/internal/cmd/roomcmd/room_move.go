@@ -242,8 +242,8 @@ func (r roomMove) announce(ctx context.Context, a *cmdutil.App) error {
 			return session.PublishQuietly(ctx, from, client.OutgoingMessage{Topic: "moved", Data: []byte(text)})
 		})
 	} else {
-		a.Infof("WARNING: no notice about the move was posted in room %s, because you don't have write access to that room. Ask a member "+
-			"with write access to run: %s",
+		a.Infof("WARNING: no notice was posted in the old room, because you don't have write access there, so anyone reading room %s is "+
+			"not told about the move. Ask a member with write access to run: %s",
 			from, bus.Command("unibusctl room pub %s --topic moved %s", from, text))
 	}
 	if err != nil {

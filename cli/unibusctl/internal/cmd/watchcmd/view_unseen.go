@@ -15,7 +15,7 @@ import (
 
 func noteClosedPorts(a *cmdutil.App, closed []nodes.ClosedPort) {
 	for _, port := range closed {
-		a.Infof("WARNING: this machine reaches the API of %s, but not its client port %s (the port for NATS connections): %s",
+		a.Infof("WARNING: this machine reaches the API of %s, but not its client port %s: %s",
 			cmp.Or(port.Node, "the cluster"), port.Address, port.Error)
 	}
 	if len(closed) > 0 {
