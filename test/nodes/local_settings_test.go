@@ -34,6 +34,9 @@ func TestLocalUpRollsBackABadSetting(t *testing.T) {
 	r.CLI(r.Home, 1, "The previous one was restored", "local", "up")
 	r.CLI(r.Home, 0, "shop", "account", "list")
 
+	setConf("max_control_line: 16") // the server keeps running, but rejects every connection
+	r.CLI(r.Home, 1, "maximum control line exceeded", "local", "up")
+
 	setConf("max_payload: 2MB")
 	r.CLI(r.Home, 0, "Restarting the server of n3", "local", "up")
 	r.CLI(r.Home, 0, "There was nothing to do", "local", "up")

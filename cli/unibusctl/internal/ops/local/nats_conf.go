@@ -143,8 +143,14 @@ func (c *Cluster) confirmConf(ctx context.Context, names ...string) (err error) 
 		return cause
 	}
 	for _, node := range names {
-		log := strings.Split(lastLines(c.logFile(node, natsServer), 2), "\n")
-		if message := serverlog.FindFailure(log); message != "" && !c.isRunning(node, natsServer) {
+		findFailure := func(lines int) string {
+			return serverlog.FindFailure(strings.Split(lastLines(c.logFile(node, natsServer), lines), "\n"))
+		}
+		if c.isRunning(node, natsServer) {
+			if message := findFailure(50); message != "" { // a running server keeps logging after the error
+				cause = fmt.Errorf("%w (server log of %s: %s)", cause, node, message)
+			}
+		} else if message := findFailure(2); message != "" {
 			cause = fmt.Errorf("nats-server of %s exited (server log: %s)", node, message)
 		}
 	}
