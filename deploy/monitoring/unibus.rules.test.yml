@@ -765,6 +765,45 @@ tests:
             exp_annotations:
               summary: "the auth service on n2 cannot confirm that its access data is current, so it is leaving logins to the other nodes"
               runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
+  # A storm pages once, whether it lasts 30 seconds (c1) or two minutes on two nodes (c2). The second storm also
+  # interrupts the scrapes and leaves logins unanswered. Without a storm (c3), unanswered logins still page.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_auth_overloaded{cluster="c1",node="n1"}'
+        values: '0x3 1 1 0x80'
+      - series: 'unibus_auth_overloaded{cluster="c2",node="n1"}'
+        values: '0x3 1 stale _ 1x4 0x80'
+      - series: 'unibus_auth_overloaded{cluster="c2",node="n2"}'
+        values: '0x3 1x7 0x80'
+      - series: 'unibus_auth_closed_total{cluster="c2",node="n1",reason="no_lease"}'
+        values: '0x3 100+100x7 800x80'
+      - series: 'unibus_node_condition{cluster="c2",node="n1",peer="n2",condition="login_overload",severity="warning",alert="UnibusLoginOverload"}'
+        values: '_x4 1x7 stale'
+      - series: 'unibus_auth_overloaded{cluster="c3",node="n1"}'
+        values: '0x90'
+      - series: 'unibus_auth_closed_total{cluster="c3",node="n1",reason="no_lease"}'
+        values: '0x3 100x80'
+    alert_rule_test:
+      - {eval_time: 45s, alertname: UnibusLoginOverload, exp_alerts: []}
+      - eval_time: 5m
+        alertname: UnibusLoginOverload
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "within the last ten minutes, clients have connected to c1 faster than it could log them in"
+              runbook_url: docs/operate/conditions.md#login_overload
+          - exp_labels: {cluster: c2, severity: warning}
+            exp_annotations:
+              summary: "within the last ten minutes, clients have connected to c2 faster than it could log them in"
+              runbook_url: docs/operate/conditions.md#login_overload
+      - {eval_time: 14m, alertname: UnibusLoginOverload, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (cluster, alertname) (max_over_time(ALERTS{alertstate="firing",alertname=~"Unibus(LoginOverload|ConnectsUnanswered|NodeAtRisk)"}[1h]))
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{cluster="c1",alertname="UnibusLoginOverload"}', value: 1}
+          - {labels: '{cluster="c2",alertname="UnibusLoginOverload"}', value: 1}
+          - {labels: '{cluster="c3",alertname="UnibusConnectsUnanswered"}', value: 1}
   # Connects that nobody answers: some are no alert, and neither are those over a limit.
   - interval: 15s
     input_series:

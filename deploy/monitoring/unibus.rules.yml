@@ -474,15 +474,27 @@ groups:
           summary: "the auth service on {{ $labels.node }} cannot confirm that its access data is current, so it is leaving logins to the other nodes"
           runbook_url: docs/operate/when-something-is-wrong.md#no-quorum
 
+      # A reconnect storm is often over within a minute, so this has no "for" and looks back instead.
+      # One storm usually overloads two nodes, but pages once.
+      - alert: UnibusLoginOverload
+        expr: max by (cluster) (max_over_time(unibus_auth_overloaded[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "within the last ten minutes, clients have connected to {{ $labels.cluster }} faster than it could log them in"
+          runbook_url: docs/operate/conditions.md#login_overload
+
       # A service without a lease takes no request, and counts only the logins that it closes.
+      # An overload also leaves logins unanswered, but UnibusLoginOverload already fires for that.
       - alert: UnibusConnectsUnanswered
         expr: >-
-          sum by (cluster, node) (increase(unibus_auth_shed_total[10m]))
+          (sum by (cluster, node) (increase(unibus_auth_shed_total[10m]))
           + sum by (cluster, node) (increase(unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|no_leaves|pace|workload_.*"}[10m])) > 10
           or sum by (cluster, node) (unibus_auth_shed_total and on (cluster, node, job) process_start_time_seconds > time() - 600)
           + sum by (cluster, node) (unibus_auth_requests_total{result="error", reason!~"account_full|grant_full|no_leaves|pace|workload_.*"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10
           or sum by (cluster, node) (increase(unibus_auth_closed_total{reason="no_lease"}[10m])) > 10
-          or sum by (cluster, node) (unibus_auth_closed_total{reason="no_lease"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10
+          or sum by (cluster, node) (unibus_auth_closed_total{reason="no_lease"} and on (cluster, node, job) process_start_time_seconds > time() - 600) > 10)
+          unless on (cluster) max_over_time(unibus_auth_overloaded[10m]) > 0
         labels:
           severity: warning
         annotations:

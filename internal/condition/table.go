@@ -123,7 +123,7 @@ var table = []Row{
 
 	// Access and the audit log
 	{AuthServiceDown, Warning, "UnibusCalloutWithoutLease", 0, "the node's auth service is not handling logins"},
-	{LoginOverload, Warning, RiskAlert, Advisory, "too many clients are connecting at once"},
+	{LoginOverload, Warning, "UnibusLoginOverload", Advisory, "too many clients are connecting at once"},
 	{DisconnectUnconfirmed, Critical, "UnibusClosingUnproven", Advisory, "connections that have lost access may still be open"},
 	{DisconnectLate, Critical, "UnibusSweepFindings", Advisory, "a connection stayed open after losing access"},
 	{RecordsUnreadable, Warning, "UnibusBrokenRecords", ClusterWide | Advisory, "some access records cannot be read"},

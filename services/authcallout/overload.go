@@ -26,6 +26,14 @@ func (p *process) watchOverload(ctx context.Context) (stop func()) {
 	p.reg.MustRegister(newGaugeFunc("unibus_auth_pacing_rate",
 		"Limit on new client connections per second that the node has requested because it is overloaded, or 0 if there is none. "+
 			"The limit only takes effect on nodes with nftables.", func() float64 { return float64(p.overload.Rate()) }))
+	p.reg.MustRegister(newGaugeFunc("unibus_auth_overloaded",
+		"1 while clients are connecting faster than the node can log them in, and until it has recovered. It is also set if pacing is off.",
+		func() float64 {
+			if p.overload.IsOverloaded() {
+				return 1
+			}
+			return 0
+		}))
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
