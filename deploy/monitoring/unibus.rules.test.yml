@@ -1179,6 +1179,36 @@ tests:
             exp_annotations:
               summary: "n1 is failing to store more than half of the messages it receives for durable rooms"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
+  # A lost room with a publisher pages once, also after its repair (c1). It hides no other failure (c2).
+  # An older release has no condition for the room, so its rejected messages still page (c3).
+  - interval: 15s
+    input_series:
+      - series: 'unibus_node_condition{cluster="c1",node="n1",condition="room_lost",severity="critical",alert="UnibusNodeAtRisk"}'
+        values: '1x40 stale'
+      - series: 'unibus_recorder_refused_total{cluster="c1",node="n1",why="lost"}'
+        values: '0+10x40 405x40'
+      - series: 'unibus_recorder_refused_total{cluster="c1",node="n1",why="unknown"}'
+        values: '0x80'
+      - series: 'unibus_recorder_messages_total{cluster="c1",node="n1"}'
+        values: '1x80'
+      - series: 'unibus_node_condition{cluster="c2",node="n1",condition="room_lost",severity="critical",alert="UnibusNodeAtRisk"}'
+        values: '1x80'
+      - series: 'unibus_recorder_refused_total{cluster="c2",node="n1",why="unknown"}'
+        values: '0+10x80'
+      - series: 'unibus_recorder_messages_total{cluster="c2",node="n1"}'
+        values: '1x80'
+      - series: 'unibus_recorder_refused_total{cluster="c3",node="n1",why="lost"}'
+        values: '0+10x80'
+      - series: 'unibus_recorder_messages_total{cluster="c3",node="n1"}'
+        values: '1x80'
+    promql_expr_test:
+      - expr: count by (cluster, alertname) (max_over_time(ALERTS{alertstate="firing",alertname=~"Unibus(MessagesNotStored|NodeAtRisk)"}[1h]))
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{cluster="c1",alertname="UnibusNodeAtRisk"}', value: 1}
+          - {labels: '{cluster="c2",alertname="UnibusNodeAtRisk"}', value: 1}
+          - {labels: '{cluster="c2",alertname="UnibusMessagesNotStored"}', value: 1}
+          - {labels: '{cluster="c3",alertname="UnibusMessagesNotStored"}', value: 1}
   # Rooms whose stream a node does not get; an election is no alert.
   - interval: 15s
     input_series:

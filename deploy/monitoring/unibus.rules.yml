@@ -659,10 +659,13 @@ groups:
   - name: unibus-rooms
     rules:
       # Not one that fails beside many that are stored: senders repeat what was not
-      # stored, and an election is over in seconds.
+      # stored, and an election is over in seconds. Messages to a lost room don't count if
+      # UnibusNodeAtRisk has reported that room, which older releases cannot do.
       - alert: UnibusMessagesNotStored
         expr: >-
-          sum by (cluster, node) (increase(unibus_recorder_refused_total{why=~"unavailable|not_sent|no_leader|not_stored|lost|unknown"}[5m]))
+          sum by (cluster, node) (increase(unibus_recorder_refused_total{why=~"unavailable|not_sent|no_leader|not_stored|unknown"}[5m])
+          or (increase(unibus_recorder_refused_total{why="lost"}[5m])
+          unless on (cluster) max_over_time(unibus_node_condition{condition="room_lost"}[5m]) > 0))
           > sum by (cluster, node) (increase(unibus_recorder_messages_total[5m]))
         for: 1m
         labels:

@@ -2,6 +2,7 @@ package monitoring
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"path/filepath"
 	"slices"
@@ -65,14 +66,29 @@ func TestLostRoomIsCritical(t *testing.T) {
 	m.waitForOutput(t, 3, "status", lostRoomText)
 	m.waitForOutput(t, 2, "cluster check --json", `"streams_fail"`, `"room_lost"`)
 	m.waitForOutput(t, 2, "cluster check --deep", "ROOM_orders")
-	cluster.WaitFor(t, 2*time.Minute, "exactly one alert for the room", func() error {
+	pagesOnce := func() error {
 		firing, err := p.firing()
-		want := []string{"unibus reports room_lost: run unibusctl status for details"}
-		if err == nil && !slices.Equal(slices.Concat(firing["UnibusNodeAtRisk"], firing["UnibusRoomsUnrecorded"]), want) {
+		want := map[string][]string{"UnibusNodeAtRisk": {"unibus reports room_lost: run unibusctl status for details"}}
+		if err == nil && !maps.EqualFunc(firing, want, slices.Equal) {
 			err = fmt.Errorf("firing: %v", firing)
 		}
 		return err
+	}
+	cluster.WaitFor(t, 2*time.Minute, "exactly one alert for the room", pagesOnce)
+	for _, i := range m.Nodes() {
+		m.waitForConditions(t, i, condition.RoomLost)
+	}
+	cluster.WaitFor(t, time.Minute, "the room to reject more messages than it has stored", func() error {
+		r := m.CLI("pub", "orders", "rejected")
+		if r.Code == 0 {
+			t.Fatal("the lost room has accepted a message")
+		}
+		if n := m.Metric(cluster.Membership, `unibus_recorder_refused_total{why="lost"}`); n < 6 {
+			return fmt.Errorf("it has rejected %v: %s", n, r.Stderr)
+		}
+		return nil
 	})
+	cluster.Hold(t, 8*time.Second, "exactly one alert for a room with a publisher", pagesOnce)
 
 	m.Term(2, cluster.Authcallout)
 	m.waitForConditions(t, 2, condition.RoomLost, condition.AuthServiceDown)
