@@ -29,6 +29,7 @@ const (
 	RoomLost                bus.FaultCode = "room_lost"
 	RoomReset               bus.FaultCode = "room_reset"
 	RoomsUnrecorded         bus.FaultCode = "rooms_unrecorded"
+	MessagesNotStored       bus.FaultCode = "messages_not_stored"
 	StreamsUnavailable      bus.FaultCode = "streams_unavailable"
 	InternalStreamFails     bus.FaultCode = "internal_stream_fails"
 	AccountStreamLeaderless bus.FaultCode = "account_stream_leaderless"
@@ -56,6 +57,7 @@ const (
 
 	AuthServiceDown       bus.FaultCode = "auth_service_down"
 	LoginOverload         bus.FaultCode = "login_overload"
+	ServerSilent          bus.FaultCode = "server_silent"
 	DisconnectUnconfirmed bus.FaultCode = "disconnect_unconfirmed"
 	DisconnectLate        bus.FaultCode = "disconnect_late"
 	RecordsUnreadable     bus.FaultCode = "records_unreadable"
@@ -95,6 +97,7 @@ var table = []Row{
 	{RoomLost, Critical, RiskAlert, ClusterWide | Outage, "a durable room has lost its stream and rejects messages"},
 	{RoomReset, Critical, RiskAlert, ClusterWide, "a durable room has lost stored messages"},
 	{RoomsUnrecorded, Warning, "UnibusRoomsUnrecorded", Advisory, "the node cannot store messages for some durable rooms"},
+	{MessagesNotStored, Critical, "UnibusMessagesNotStored", Advisory, "the node fails to store most messages for durable rooms"},
 	{StreamsUnavailable, Critical, "UnibusStreamUnavailable", ClusterWide | Outage, "a room or file stream has no quorum"},
 	{InternalStreamFails, Critical, "UnibusNoNodeReady", ClusterWide, "an internal stream does not work"},
 	{AccountStreamLeaderless, Critical, "UnibusAppStreamLeaderless", AboutReplica, "an application stream has no leader"},
@@ -124,6 +127,7 @@ var table = []Row{
 	// Access and the audit log
 	{AuthServiceDown, Warning, "UnibusCalloutWithoutLease", 0, "the node's auth service is not handling logins"},
 	{LoginOverload, Warning, "UnibusLoginOverload", Advisory, "too many clients are connecting at once"},
+	{ServerSilent, Warning, "UnibusServerSilent", Advisory, "the auth service cannot list the connections of a nats-server"},
 	{DisconnectUnconfirmed, Critical, "UnibusClosingUnproven", Advisory, "connections that have lost access may still be open"},
 	{DisconnectLate, Critical, "UnibusSweepFindings", Advisory, "a connection stayed open after losing access"},
 	{RecordsUnreadable, Warning, "UnibusBrokenRecords", ClusterWide | Advisory, "some access records cannot be read"},

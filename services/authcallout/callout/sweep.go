@@ -309,6 +309,19 @@ func (e *Enforcer) setFaults(node string, change func(*serverFaults)) {
 	}
 }
 
+// SilentServers returns the sorted names of the nodes whose servers currently fail to list their connections.
+func (e *Enforcer) SilentServers() (nodes []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for node, s := range e.sweeps {
+		if s.isSilent {
+			nodes = append(nodes, node)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
 // knownNodes returns the names of the nodes that must list their connections. The caller must hold mu.
 func (e *Enforcer) knownNodes() []string {
 	nodes := map[string]bool{e.cfg.Node: true} // after a start without a quorum, no other node is known

@@ -147,6 +147,21 @@ func TestBusyServerIsJoinedWithoutItsList(t *testing.T) {
 	}
 }
 
+func TestSilentServerIsNamedUntilItAnswers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, _ := runWithSilence(t, 15*time.Second)
+		f.Resync()
+		pass(10 * time.Second)
+		if got := f.SilentServers(); !slices.Equal(got, []string{"n1"}) {
+			t.Errorf("during the silence: %q, want n1", got)
+		}
+		pass(10 * time.Second)
+		if got := f.SilentServers(); len(got) > 0 {
+			t.Errorf("after the silence: %q, want none", got)
+		}
+	})
+}
+
 func TestSlowKickStopsNoLogins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, servers := runWithSilence(t, 2*time.Second)

@@ -193,5 +193,12 @@ func (r *Recorder) Conditions() (out []bus.NodeFault) {
 			Next: "journalctl -u unibus-membership",
 		})
 	}
+	if r.outcomes.isMostlyFailing(r.cfg.Now()) {
+		out = append(out, bus.NodeFault{
+			Code: condition.MessagesNotStored,
+			What: "it has failed to store more than half of the messages for durable rooms in the last five minutes",
+			Next: "journalctl -u unibus-membership",
+		})
+	}
 	return out
 }

@@ -96,6 +96,7 @@ type Recorder struct {
 
 	unrecorded    atomic.Int64 // rooms that the last sync could not record, including lost ones
 	unrecordedFor condition.Lasting
+	outcomes      storeOutcomes
 	contention    contentionTracker
 	fileBytes     int64         // bytes that the files reserve on a node
 	storageLimit  int64         // bytes that all streams of the account may reserve on a node; 0: unknown

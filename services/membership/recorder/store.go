@@ -167,7 +167,7 @@ func (r *Recorder) publishToStream(n *room, m Message, onResult func(bus.Recorde
 
 // reject counts a rejected message in the metrics under the label why, and returns the result to send to its sender.
 func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorded {
-	r.metrics.rejected.WithLabelValues(why).Inc()
+	r.countRejection(why)
 	return &bus.Recorded{Code: code, Detail: detail}
 }
 
@@ -356,6 +356,7 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		p.onResult(*r.reject("not_stored", bus.Unavailable, "not stored; try again"))
 	default:
 		r.metrics.recorded.Inc()
+		r.outcomes.stored.Add(1)
 		if ack.Duplicate {
 			r.metrics.duplicates.Inc()
 			r.refundShare(p)

@@ -60,7 +60,7 @@ func (r *Recorder) expirePending(now time.Time) {
 	for _, token := range late {
 		if p := r.removePending(token); p != nil {
 			p.release()
-			r.metrics.rejected.WithLabelValues("unknown").Inc()
+			r.countRejection("unknown")
 		}
 	}
 }
