@@ -121,13 +121,13 @@ func (s *Store) Enroll(ctx context.Context, p *EnrollmentPlan) (Result, error) {
 	res.Already = already
 	res.What = fmt.Sprintf("registered %s as %s, %s", p.key, u.Handle, u.Role)
 	if already {
-		res.What = "already_" + res.What
+		res.What = "already_" + res.What // frozen text
 	}
 	if p.replaces.Handle == "" {
 		return res, err
 	}
 	res.Ended = p.replaces.Key
-	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, p.replaces.Key)
+	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, p.replaces.Key) // frozen text
 	return b.closeStaleConnections(ctx, res, err, p.replaces.Key)
 }
 

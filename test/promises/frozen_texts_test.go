@@ -21,6 +21,9 @@ var frozenTexts = []struct{ file, text string }{
 	{"services/membership/internal/gateway/ask.go", `you may not write into room %s`},
 	{"services/membership/internal/storecheck/commands.go", `does not wait for another node`},
 	{"services/membership/internal/storecheck/commands.go", `still uses the damaged files`},
+	// unibusctl join takes the node's description of the change apart.
+	{"bus/change/enroll.go", `"already_" + `},
+	{"bus/change/enroll.go", `"%s, in place of the key %s"`},
 	// These are stored in audit entries and room messages, which every release must be able to read.
 	{"bus/admin/users.go", `"expiry never"`},
 	{"bus/admin/users.go", `"expiry", `},
@@ -29,6 +32,9 @@ var frozenTexts = []struct{ file, text string }{
 	{"bus/admin/consequences.go", `:= "account " + `},
 	{"bus/admin/logins.go", `"account %.32s"`},
 	{"bus/hook/hook.go", `, no longer reported since `},
+	{"cli/unibusctl/internal/rooms/alerts/actions.go", `"alert %s of #%d"`},
+	{"cli/unibusctl/internal/rooms/alerts/actions.go", `"%d alerts of #%d"`},
+	{"cli/unibusctl/internal/rooms/alerts/actions.go", `Ack: "acknowledged", Unack: "unacknowledged", Resolve: "resolved", Snooze: "snoozed"`},
 	{"services/membership/api/webhook.go", `[this hook expires at `},
 	{"services/authcallout/callout/audit.go", `", calls itself "`},
 	{"services/membership/node/node.go", `" serves again"`},

@@ -64,7 +64,9 @@ func (e *auditEvent) explainRefusal(handle string) {
 	explanation := refusal.Explain()
 	e.Detail = explanation.Summary
 	e.Hint = explanation.Next
-	if strings.HasPrefix(e.Hint, "unibusctl token create --user ") { // the entry does not say whether the token was a leaf node's
+	hasWrongSecret := reason == "token" && refusal.Token != ""
+	if hasWrongSecret || reason == "token_ended" || reason == "malformed_token" {
+		// The usual hint creates a client's token, but the entry does not say whether this one was a leaf node's.
 		e.Hint = bus.Command("unibusctl user show %s", handle)
 	}
 	if login != "" {

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // rightsView is what a grant allows, with one preset or pattern to a line.
@@ -35,8 +36,7 @@ func describeRights(r bus.AccountRights) rightsView {
 	add("allow subscribe", nameQueueGroups(r.Subscribe.Allow)...)
 	add("deny subscribe", nameQueueGroups(r.Subscribe.Deny)...)
 	if !r.Responses.IsZero() {
-		amount, _, _ := strings.Cut(r.Responses.String(), " to any subject") // the warning says the rest
-		add("may send", amount)
+		add("may send", describeResponseLimit(r.Responses))
 		view.Warnings = append(view.Warnings, "a response may go to any subject that the caller names, even a denied one")
 	}
 	if r.Inbox != "" {
@@ -46,6 +46,18 @@ func describeRights(r bus.AccountRights) rightsView {
 		view.Warnings = append(view.Warnings, "with the default inbox, this user can read everybody's replies")
 	}
 	return view
+}
+
+// describeResponseLimit returns words such as "1 response within 2m".
+func describeResponseLimit(r bus.Responses) string {
+	text := "unlimited responses"
+	if r.Max != bus.UnlimitedResponses {
+		text = term.Pluralize(r.Max, "response")
+	}
+	if r.TTLMillis > 0 {
+		text += " within " + bus.BriefDuration(r.TTL())
+	}
+	return text
 }
 
 // nameQueueGroups spells out the queue group of a pattern, which would otherwise look like a second subject.

@@ -1,7 +1,6 @@
 package connevents
 
 import (
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -54,11 +53,22 @@ func explainForLink(e bus.ConnectionEvent) bus.Explanation {
 		return x
 	}
 	x := e.Explanation
-	if strings.HasPrefix(x.Next, "unibusctl token create ") {
+	if needsNewToken(e) {
 		x.Advice = "Give the site the link.conf of a new token."
 		x.Next = bus.Command("unibusctl token create %s --account %s --leaf --out DIR", e.Handle, e.Account)
 	}
 	return x
+}
+
+// needsNewToken reports whether a new login token would fix the cause of e.
+func needsNewToken(e bus.ConnectionEvent) bool {
+	switch e.Reason {
+	case "token_ended", "malformed_token", "not_a_leaf":
+		return true
+	case "token": // with a known ID, the secret is wrong
+		return e.Token != ""
+	}
+	return false
 }
 
 // isOfLink reports whether e is about the token of a leaf node, and not about a client that has sent one.

@@ -316,9 +316,9 @@ func (s *State) encodeAction(act Action, all []*Alert, which string) (out []clie
 // describeAction returns the text of an action for the room's history. It does not quote the alerts, whose messages may be
 // deleted later.
 func describeAction(act Action, all []*Alert) string {
-	what := fmt.Sprintf("alert %s of #%d", all[0].shortID, all[0].Seq)
+	what := fmt.Sprintf("alert %s of #%d", all[0].shortID, all[0].Seq) // frozen text
 	if len(all) > 1 {
-		what = fmt.Sprintf("%d alerts of #%d", len(all), all[0].Seq)
+		what = fmt.Sprintf("%d alerts of #%d", len(all), all[0].Seq) // frozen text
 		if last := all[len(all)-1].Seq; last != all[0].Seq {
 			what += fmt.Sprintf(" to #%d", last)
 		}
@@ -332,7 +332,7 @@ func describeAction(act Action, all []*Alert) string {
 
 // Past returns the verb in the past tense.
 func (v Verb) Past() string {
-	return map[Verb]string{Ack: "acknowledged", Unack: "unacknowledged", Resolve: "resolved", Snooze: "snoozed"}[v]
+	return map[Verb]string{Ack: "acknowledged", Unack: "unacknowledged", Resolve: "resolved", Snooze: "snoozed"}[v] // frozen text
 }
 
 // TestMessage returns a message that raises a test alert, for checking that paging works.
