@@ -168,6 +168,10 @@ type Unit struct {
 // IsCurrent reports whether the unit is running with the files that are on disk.
 func (u Unit) IsCurrent() bool { return u.State == "active" && u.StaleReason == "" }
 
+// IsPacingPending reports whether connection pacing is installed on the node, but has not been started yet. o must be the output of the
+// script's report or due function.
+func (o ScriptOutput) IsPacingPending() bool { return o.Get("pacing") == "pending" }
+
 // Units returns the units in the output of the script's report, start or restart function.
 func (o ScriptOutput) Units() []Unit {
 	var out []Unit

@@ -346,6 +346,8 @@ start() {
 # started.
 report() {
 	[ ! -e "$base/unfinished" ] || echo "unfinished $(cat "$base/unfinished")"
+	# After an upgrade has installed this unit, the next start of the auth service activates it.
+	[ ! -e /usr/lib/systemd/system/unibus-pace.path ] || systemctl --quiet is-active unibus-pace.path || echo "pacing pending"
 	for unit in nats authcallout membership; do
 		pid=$(systemctl show -P MainPID "unibus-$unit.service")
 		old=no

@@ -90,6 +90,7 @@ func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (
 	n.units = output.Units()
 	n.due = output.All("due")
 	n.replaced = output.All("replaced")
+	n.isPacingPending = output.IsPacingPending() && !a.options.Sources.KeepsPrograms
 	if output.Get("packaged") != "" && !a.options.Sources.KeepsPrograms {
 		for _, u := range n.units {
 			n.due = append(n.due, u.Name)

@@ -53,12 +53,14 @@ type nodeFacts struct {
 	replaced []string // the units whose program on disk is not the one that runs
 	warnings []string
 
+	isPacingPending bool // see remote.ScriptOutput.IsPacingPending
+
 	listening []int // the ports in use on its machine; known only if an account changes
 }
 
-// getsPacing reports whether an upgrade installs connection pacing on the node.
+// getsPacing reports whether an upgrade brings connection pacing to the node. A package may have installed the unit already.
 func (n nodeFacts) getsPacing() bool {
-	return n.IsDeployed && slices.Contains(n.Files, "/usr/lib/systemd/system/unibus-pace.path")
+	return n.isPacingPending || (n.IsDeployed && slices.Contains(n.Files, "/usr/lib/systemd/system/unibus-pace.path"))
 }
 
 // Plan is what `cluster apply` would do.

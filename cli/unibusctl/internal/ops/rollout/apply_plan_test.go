@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -209,5 +210,25 @@ func TestNodesThatKeepAFailedEdit(t *testing.T) {
 	p.Steps[2].TriesSettings = false
 	if got := strings.Join(p.nodesWithEdit("n1"), " "); got != "n3" {
 		t.Errorf("n3 had the edit from an earlier run: got %q", got)
+	}
+}
+
+func TestPlanMentionsNewPacing(t *testing.T) {
+	for name, c := range map[string]struct {
+		edit func(*clusterFacts)
+		want bool
+	}{
+		"it is already active":       {func(*clusterFacts) {}, false},
+		"apply copies the unit":      {func(f *clusterFacts) { f.nodes[1].Files = []string{"/usr/lib/systemd/system/unibus-pace.path"} }, true},
+		"a package brought the unit": {func(f *clusterFacts) { f.nodes[1].isPacingPending = true }, true},
+		"it is turned off": {func(f *clusterFacts) {
+			f.nodes[1].isPacingPending = true
+			f.inventory.ConnectionPacing = "off"
+		}, false},
+	} {
+		p, _ := makePlan(*matchingCluster().with(c.edit))
+		if got := slices.Contains(p.Warnings, inventory.PacingNote); got != c.want {
+			t.Errorf("%s: the plan mentions pacing: %t, want %t", name, got, c.want)
+		}
 	}
 }

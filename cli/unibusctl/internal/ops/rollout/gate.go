@@ -33,6 +33,8 @@ type healthGate struct {
 
 	isRepair    bool   // if set, damage on other nodes does not fail the health check
 	timeoutText string // if set, it begins the error of a wait that has timed out
+
+	hasNotedPacing bool // a rollout mentions connection pacing once, rather than for each node
 }
 
 // gateCheck is the result of checking the cluster's health once.

@@ -289,6 +289,10 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb stri
 	if err != nil {
 		return nil, err
 	}
+	if output.IsPacingPending() && g.inventory.AllowsPacing() && !g.hasNotedPacing {
+		g.hasNotedPacing = true
+		g.Infof("WARNING: %s", inventory.PacingNote)
+	}
 	units := []string{}
 	for _, u := range output.Units() {
 		hasOldConfig := u.Name == natsUnit && !current
