@@ -35,9 +35,7 @@ func clusterGateCommand(a *cmdutil.App) *cli.Command {
 			started := a.Now()
 			gate, err := rollout.WaitHealthy(c.Context, &a.Console, o.Options)
 			if err != nil {
-				if !a.JSON {
-					cmdutil.WarnOfProblems(a, gate.Conditions)
-				}
+				cmdutil.WarnOfProblems(a, gate.Conditions) // also with --json, because a closed gate prints no document
 				return err
 			}
 			return printOpenGate(a, gate, a.Now().Sub(started))

@@ -53,9 +53,9 @@ func noteLateReports(a *cmdutil.App, v nodes.Verdict, witness string) {
 	}
 }
 
-// noteConditions prints the problems of the cluster that doctor's own checks have not shown. report may be nil.
+// noteConditions prints every problem of the cluster with its code, which doctor's own checks don't show. report may be nil.
 func noteConditions(a *cmdutil.App, conditions []nodes.Problem, report *bus.Cluster) {
-	cmdutil.WarnOfProblems(a, slices.DeleteFunc(slices.Clone(conditions), func(p nodes.Problem) bool { return p.IsOwnAnswer }))
+	cmdutil.WarnOfProblems(a, conditions)
 	if report == nil {
 		a.Infof("Not checked: full backups, and the details of node warnings. To include them, log in as an admin or auditor while at least " +
 			"one node is ready.")

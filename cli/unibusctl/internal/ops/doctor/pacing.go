@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
@@ -17,7 +18,11 @@ const manyConnections = 1000
 // problem is only a recommendation.
 func (c *checker) checkPacing(ctx context.Context) {
 	connections := c.connections.Load()
-	if connections < manyConnections || c.Inventory == nil || !c.ChecksPorts {
+	if connections < manyConnections || !c.ChecksPorts {
+		return
+	}
+	if c.Inventory == nil {
+		c.addMissingFlag("connection pacing", "--inventory")
 		return
 	}
 	recommend := func(fix string) {
@@ -25,11 +30,14 @@ func (c *checker) checkPacing(ctx context.Context) {
 	}
 	hosts, err := remote.Hosts(c.Inventory, c.Access)
 	switch {
-	case err != nil || hosts[0].IsLocal():
+	case c.Access.Local != "" || isOnOneMachine(c.Inventory):
 		recommend("run the cluster on three hosts with nftables")
 		return
 	case !c.Inventory.AllowsPacing():
 		recommend("remove " + inventory.PacingKey + "=off from nodes.env")
+		return
+	case err != nil:
+		c.addSkipped("connection pacing: " + err.Error())
 		return
 	}
 	states, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (string, error) {
@@ -52,4 +60,11 @@ func (c *checker) checkPacing(ctx context.Context) {
 			c.addSkipped("connection pacing on " + h.Name + ": it needs your ssh login there")
 		}
 	}
+}
+
+// isOnOneMachine reports whether all nodes share a host, as those of `local up` do.
+func isOnOneMachine(inv *inventory.Inventory) bool {
+	return !slices.ContainsFunc(inv.Nodes, func(n inventory.Node) bool {
+		return n.SSH != "" || (n.Public != inv.Nodes[0].Public && !inventory.IsLoopback(n.Public))
+	})
 }
