@@ -178,7 +178,8 @@ func (s *crowdedSite) measure(f *crowdFigures, run func(name string, step crowdS
 		}
 	}
 	run("crash", (*crowdedSite).measureCrash)
-	if !s.isBare() || s.crowd.size < 10_000 { // bare servers on two cores don't recover from a larger one
+	// On two cores, bare servers don't recover from a full restart at 10,000 connections, and unibus needs half of the time limit.
+	if size := s.crowd.size; size < 10_000 || (size == 10_000 && !s.isBare()) {
 		run("restart", (*crowdedSite).measureRestart)
 	}
 	refusals := s.crowd.total().refusals
