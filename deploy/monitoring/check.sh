@@ -25,7 +25,7 @@ check promtool check rules unibus.rules.yml
 check promtool test rules unibus.rules.test.yml
 linked=$(./link-runbooks.sh https://wiki.example.org/unibus/ <unibus.rules.yml)
 check promtool check rules <(echo "$linked")
-if grep 'runbook_url:' <<<"$linked" | grep -vE ': https://wiki\.example\.org/unibus/[a-z]+/[a-z-]+\.html#([a-z0-9-]+|\{\{ .* \}\})$' >&2; then
+if grep 'runbook_url:' <<<"$linked" | grep -vE ': https://wiki\.example\.org/unibus/[a-z]+/[a-z-]+\.html#([a-z0-9_-]+|\{\{ .* \}\})$' >&2; then
 	echo "link-runbooks.sh makes no web address of these" >&2
 	exit 1
 fi
