@@ -19,8 +19,13 @@ var recoveryControls = []Control{
 	},
 	{
 		"recovery-newest", "a damaged state backup is passed over, with its revokes",
-		[]Edit{{"cli/unibusctl/internal/ops/recovery/backups.go", `case newest.CreatedAt.After(full.CreatedAt):`, `case false:`}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/access.go", `case isFromOldKey || !s.mayBeNewer(b):`, `case isFromOldKey || true:`}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestChoiceOfBackups"}},
+	},
+	{
+		"recovery-future", "a backup that is dated in the future outranks a later revocation",
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/access.go", `return includesBest, nil`, `return isDatedLater, nil`}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestRevocationsSurviveTheChoice"}},
 	},
 	{
 		"recovery-handle", "a mistyped handle revokes the key of a colleague",

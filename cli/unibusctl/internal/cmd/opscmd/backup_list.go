@@ -170,12 +170,12 @@ func runBackupList(ctx context.Context, a *cmdutil.App, s backupSearch, all bool
 	if err := s.files.resolve(a, target.AnyCluster); err != nil {
 		return err
 	}
-	var catalog recovery.Catalog
+	catalog := recovery.Catalog{Console: &a.Console}
 	unlisted, err := s.search(ctx, a, &catalog)
 	if err != nil {
 		return err
 	}
-	rows := mergeCopies(catalog.List, all)
+	rows := mergeCopies(&catalog, all)
 	err = term.PrintRows(&a.Console, map[string]any{"backups": rows}, rows, table.Row{"name", "kind", "age", "size", "where"}, func(b listedBackup) table.Row {
 		age := term.FormatDuration(max(time.Second, a.Now().Sub(b.CreatedAt)))
 		return table.Row{b.Name, string(b.Kind), age, term.FormatSize(b.Bytes), strings.Join(b.Where, ", ")}
@@ -184,7 +184,7 @@ func runBackupList(ctx context.Context, a *cmdutil.App, s backupSearch, all bool
 }
 
 // mergeCopies gives the copies of a backup one row, unless their sizes differ. The newest is last.
-func mergeCopies(list []*recovery.Candidate, allStates bool) []listedBackup {
+func mergeCopies(catalog *recovery.Catalog, allStates bool) []listedBackup {
 	type file struct {
 		name  string
 		bytes int64
@@ -192,11 +192,11 @@ func mergeCopies(list []*recovery.Candidate, allStates bool) []listedBackup {
 	rows := []listedBackup{}
 	rowOf := map[file]int{}
 	hasState := false
-	for _, c := range list {
+	for _, c := range catalog.List {
 		if c.Kind == recovery.State && hasState && !allStates {
 			continue
 		}
-		hasState = hasState || c.Kind == recovery.State
+		hasState = hasState || (c.Kind == recovery.State && !catalog.IsInFuture(c))
 		if i, exists := rowOf[file{c.Name, c.Bytes}]; exists {
 			rows[i].Where = append(rows[i].Where, c.Where)
 			continue

@@ -33,7 +33,8 @@ type backupSource struct {
 	statePath, stateSigner string // optional state backup, whose records replace those of the main backup
 
 	backupSearch
-	wanted backup.Wanted
+	wanted  backup.Wanted
+	ignored []string // the values of --ignore-backup
 }
 
 func backupReadFlags(source *backupSource) []cli.Flag {
@@ -243,20 +244,25 @@ func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *reco
 		return nil, err
 	}
 	catalog.Trust = recovery.Trust{Signers: signers, Keys: s.keys, Origin: "your cluster"}
+	for _, name := range s.ignored {
+		catalog.Ignore(name)
+	}
 	var choice recovery.Choice
-	if s.path == "" {
-		choice, err = catalog.Choose(ctx, s.wanted)
-	} else {
+	switch {
+	case s.path != "":
 		choice, err = catalog.Open(ctx, s.path)
+	case s.isDrill && s.statePath == "":
+		choice, err = catalog.ChooseForCluster(ctx, "")
+	default:
+		choice, err = catalog.Choose(ctx, s.wanted)
 	}
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range choice.PassedOver {
-		if s.isDrill && r.Err != nil {
+	if s.isDrill && s.path == "" {
+		if err := checkDrillChoice(choice); err != nil {
 			choice.Close()
-			return nil, bus.E(bus.Invalid, "the test restore failed: %w", r.Err).WithHint("unibusctl backup now; to test the previous "+
-				"backup: unibusctl backup drill %s", choice.Full.Name)
+			return nil, err
 		}
 	}
 	a.PrintHeading()
@@ -264,10 +270,29 @@ func (s *backupSource) choose(ctx context.Context, a *cmdutil.App, catalog *reco
 	if choice.Full.Kind != recovery.State {
 		a.Infof("The backup contains %s.", choice.Count(s.wanted))
 	}
+	if choice.Access != choice.Full {
+		a.Infof("Users and permissions come from the backup taken at %s: %s.", term.FormatTime(&choice.Access.CreatedAt), choice.Access)
+	}
 	if s.path == "" {
 		a.Infof("To use an earlier backup, pass its name as an argument. To list them: %s", catalog.ListCommand())
 	}
 	return choice.Restorable, nil
+}
+
+// checkDrillChoice returns an error if a recovery would have to fall back on an older or incomplete backup. A recovery continues
+// in that case, but the purpose of a drill is to find such problems in time.
+func checkDrillChoice(choice recovery.Choice) error {
+	for _, r := range choice.PassedOver {
+		if r.Err != nil {
+			return bus.E(bus.Invalid, "the test restore failed: %w", r.Err).WithHint("unibusctl backup now; to test the previous "+
+				"backup: unibusctl backup drill %s", choice.Full.Name)
+		}
+	}
+	if choice.Full.Kind == recovery.Incomplete || choice.Lacks(backup.Wanted{}) != "" {
+		return bus.E(bus.NotFound, "there is no complete backup, so a recovery would use the incomplete backup %s", choice.Full).
+			WithHint("unibusctl backup now; to test the incomplete backup: unibusctl backup drill %s", choice.Full.Name)
+	}
+	return nil
 }
 
 func describeTime(at, now time.Time) string {

@@ -62,11 +62,7 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 				Usage:       "restore messages from this backup `FILE` or backup name instead of the newest",
 				Destination: &r.fullBackup,
 			},
-			&cli.StringSliceFlag{
-				Name:   "ignore-backup",
-				Usage:  "skip backup `NAME` if it is corrupted or from another cluster; revocations recorded only there are lost (repeat)",
-				Action: cmdutil.ParseIntoList(&r.ignored, cmdutil.ParseString),
-			},
+			ignoreBackupFlag(&r.ignored),
 			&cli.StringSliceFlag{
 				Name: "signer", Usage: "also accept backups signed by the cluster's old public key `U...` (repeat)",
 				Action: cmdutil.ParseIntoList(&r.signers, cmdutil.ParseString),
@@ -276,6 +272,7 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 		add("%s: %s, with the addresses %s", n.Name, n.SSH, strings.Join(n.Addresses(), ", "))
 	}
 	if r.filesOnly {
+		add("the newest backup is %s", r.backup.Access)
 		return fmt.Sprintf("write %s, %s and %s", r.files.Inventory, r.files.Secrets, r.files.PKI), details
 	}
 	details = append(details, r.describeBackups()...)

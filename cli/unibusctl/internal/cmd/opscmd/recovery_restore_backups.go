@@ -33,7 +33,7 @@ func (r *clusterRestore) openBackups(ctx context.Context) error {
 	// The other site may have new credentials by now, which the operator has put here.
 	r.secrets = maps.Clone(r.file.Secrets)
 	r.secrets.TakeOffsiteFrom(present)
-	r.catalog = recovery.Catalog{Console: &r.app.Console, Trust: trust}
+	r.catalog = recovery.Catalog{Console: &r.app.Console, Trust: trust, Named: r.site.named}
 	if err := r.listBackups(ctx); err != nil {
 		return err
 	}
@@ -156,6 +156,9 @@ func (r *clusterRestore) describeBackups() (details []string) {
 		if newer.Err == nil {
 			add("that one holds %s. To take it, and restore what it lacks afterwards, add: %s", newer.Holds, bus.Command("--backup %s", newer.Name))
 		}
+	}
+	if names := r.catalog.FutureDated(); len(names) > 0 {
+		add("dated in the FUTURE: %s. To restore the messages in one of them, add --backup NAME", term.JoinFirst(names, shownEarlier, len(names)))
 	}
 	var earlier []string
 	for _, c := range r.catalog.List {

@@ -22,19 +22,26 @@ import (
 
 // restoreProgress is what a repeated recovery restore must know of the earlier run.
 type restoreProgress struct {
-	LostBy     time.Time `json:"lost_by"` // the lost cluster has made no later backup
-	IsRestored bool      `json:"restored"`
+	LostBy time.Time `json:"lost_by"` // the lost cluster has made no later backup
+	// FutureDated lists the lost cluster's backups that a wrong clock has dated after LostBy.
+	FutureDated []string `json:"future_dated,omitempty"`
+	IsRestored  bool     `json:"restored"`
 }
 
-// withoutOwnBackups removes from a sorted list what the half-restored cluster has sent to the other site.
+// withoutOwnBackups removes the backups that the half-restored cluster has uploaded. The first run of a restore removes nothing,
+// and records what later runs need to recognise those backups.
 func (p *restoreProgress) withoutOwnBackups(list []*recovery.Candidate, now time.Time) []*recovery.Candidate {
 	if p.LostBy.IsZero() {
 		p.LostBy = now
-		if len(list) > 0 && list[0].CreatedAt.After(now) {
-			p.LostBy = list[0].CreatedAt
+		for _, c := range list {
+			if c.CreatedAt.After(now) {
+				p.FutureDated = append(p.FutureDated, filepath.Base(c.Name))
+			}
 		}
 	}
-	return slices.DeleteFunc(list, func(c *recovery.Candidate) bool { return c.CreatedAt.After(p.LostBy) })
+	return slices.DeleteFunc(list, func(c *recovery.Candidate) bool {
+		return c.CreatedAt.After(p.LostBy) && !slices.Contains(p.FutureDated, filepath.Base(c.Name))
+	})
 }
 
 // progressFile exists from the first change of a machine to the last. Without it, a cluster that has started is left alone.

@@ -241,15 +241,16 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 		Name: "drill", ArgsUsage: "[FILE]", Usage: "test a backup by restoring it into a temporary cluster",
 		Description: "Starts three temporary NATS servers on localhost, restores a backup into them, verifies the data and\n" +
 			"removes the servers. Your real cluster isn't changed.\n\n" +
-			"Run it in the cluster directory to test the newest complete backup at the backup destination\n" +
-			"(BACKUP_PLACE), or on the nodes if there is no destination. To test another backup, set FILE to a local\n" +
-			"file or a name from `unibusctl backup list`.\n\n" +
+			"Run it in the cluster directory to test the backups that `unibusctl recovery restore` would choose: the\n" +
+			"newest complete backup, with the newest users and permissions from any backup. They come from the backup\n" +
+			"destination (BACKUP_PLACE), or from the nodes if there is no destination.\n\n" +
+			"To test a single backup, set FILE to a local file or a name from `unibusctl backup list`.\n\n" +
 			"   unibusctl backup drill\n" +
 			"   unibusctl backup drill unibus.backup --signer U... --age-identity backup.key",
 		Flags: slices.Concat(backupReadFlags(&from), from.searchFlags(), stateBackupFlags(&from), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{&cli.StringFlag{
 			Name: "nats-server", TakesFile: true,
 			Usage: "nats-server `PROGRAM` to run; default: search next to unibusctl, /usr/lib/unibus and PATH", Destination: &server,
-		}}),
+		}, ignoreBackupFlag(&from.ignored)}),
 		Before: cmdutil.ParseArgs(from.fileArg()),
 		Action: func(c *cli.Context) error {
 			r, err := openRestorableBackup(c.Context, a, from)
@@ -307,6 +308,14 @@ func replaceEmptyFlag(accounts *backup.AccountOptions) cli.Flag {
 	return &cli.BoolFlag{
 		Name: "replace-empty", Usage: "replace existing application streams that have never stored a message",
 		Destination: &accounts.ReplaceEmpty,
+	}
+}
+
+func ignoreBackupFlag(to *[]string) cli.Flag {
+	return &cli.StringSliceFlag{
+		Name:   "ignore-backup",
+		Usage:  "skip backup `NAME` if it is corrupted, archived or from another cluster; revocations recorded only there are lost (repeat)",
+		Action: cmdutil.ParseIntoList(to, cmdutil.ParseString),
 	}
 }
 

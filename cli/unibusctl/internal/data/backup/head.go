@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"unibus.internal/bus"
 )
@@ -23,4 +24,16 @@ func ReadHead(path string) (Head, error) {
 		return Head{}, bus.E(bus.Invalid, "file %s is incomplete, or not a backup", path)
 	}
 	return head, nil
+}
+
+// IsOtherFormat reports whether the file at path begins with something that no backup begins with. It returns false for a file
+// that is empty or can't be read, because that could be a damaged backup.
+func IsOtherFormat(path string) bool {
+	f, err := os.Open(path)
+	if err != nil {
+		return false
+	}
+	defer f.Close() //nolint:errcheck // nothing was written
+	start, _ := io.ReadAll(io.LimitReader(f, int64(len("unibus-backup "))))
+	return !strings.HasPrefix(magic, string(start))
 }

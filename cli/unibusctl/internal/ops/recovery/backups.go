@@ -132,8 +132,10 @@ const maxSearched = 12
 // had a sibling with a similar name.
 const maxWithSimilar = 3
 
-// Choose opens the newest correctly signed backup that has all that is wanted. It warns of each newer one.
+// Choose opens the newest correctly signed backup that has all that is wanted. It warns of each newer one. A backup that is dated in
+// the future could be of any age, so it is only used if there is no other.
 func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choice, err error) {
+	c.warnOfFutureDates()
 	wantsAll := wanted == backup.Wanted{}
 	isLeft := func(b *Candidate) bool {
 		return b.Kind != State && !slices.ContainsFunc(choice.PassedOver, func(r Rejection) bool {
@@ -144,7 +146,10 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 	}
 	withSimilar := 0
 	for range maxSearched {
-		b := c.fetchNewest(ctx, isLeft)
+		b := c.fetchNewest(ctx, func(b *Candidate) bool { return isLeft(b) && !c.IsInFuture(b) })
+		if b == nil {
+			b = c.fetchNewest(ctx, isLeft)
+		}
 		if b == nil || ctx.Err() != nil {
 			break
 		}
@@ -171,6 +176,23 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		}
 	}
 	return choice, cmp.Or(ctx.Err(), c.noChoiceError(choice.PassedOver))
+}
+
+// FutureDated returns the names of the backups that are dated in the future.
+func (c *Catalog) FutureDated() (names []string) {
+	for _, b := range c.List {
+		if c.IsInFuture(b) {
+			names = append(names, b.Name)
+		}
+	}
+	return slices.Compact(names)
+}
+
+func (c *Catalog) warnOfFutureDates() {
+	if names := c.FutureDated(); len(names) > 0 {
+		c.Console.WarnAlways("these backups are dated in the future, so their dates can't be trusted: %s. Check this host's clock. "+
+			"If it is correct, the nodes' clocks were ahead.", term.JoinFirst(names, 3, len(names)))
+	}
 }
 
 func (c *Catalog) examine(ctx context.Context, b *Candidate, wanted backup.Wanted) (*backup.Restorable, Rejection) {
@@ -247,18 +269,11 @@ func (c *Catalog) Open(ctx context.Context, name string) (Choice, error) {
 	}
 }
 
-// ChooseForCluster opens the named backup, or the newest complete one, or else the newest incomplete one. It has the users and
-// rights of the newest file of any kind.
-func (c *Catalog) ChooseForCluster(ctx context.Context, name string) (choice Choice, err error) {
-	if name == "" {
-		choice, err = c.Choose(ctx, backup.Wanted{})
-		if i := slices.IndexFunc(choice.PassedOver, isUsable); i >= 0 && bus.CodeOf(err) == bus.NotFound {
-			name = choice.PassedOver[i].Name
-		}
-	}
-	if name != "" {
-		choice, err = c.Open(ctx, name)
-	}
+// ChooseForCluster chooses the backups from which to rebuild a lost cluster. It opens the named backup, or the newest complete one,
+// or else the newest incomplete one, and gives it the newest users and permissions of any backup. Its hints suggest
+// --ignore-backup, so the calling command must have that flag.
+func (c *Catalog) ChooseForCluster(ctx context.Context, name string) (Choice, error) {
+	choice, err := c.chooseMessages(ctx, name)
 	if err != nil {
 		return choice, err
 	}
@@ -268,34 +283,23 @@ func (c *Catalog) ChooseForCluster(ctx context.Context, name string) (choice Cho
 	return choice, err
 }
 
-// takeNewestAccess never passes over a newer file that it cannot use, because that file may hold a revoke.
-func (c *Catalog) takeNewestAccess(ctx context.Context, choice *Choice) error {
-	full := choice.Full
-	// The clocks of the nodes differ, so a state backup that seems older is tried too. Overlay compares revisions.
-	newest := c.fetchNewest(ctx, func(b *Candidate) bool { return b.Kind == State || b.CreatedAt.After(full.CreatedAt) })
-	if newest == nil {
-		return nil
+func (c *Catalog) chooseMessages(ctx context.Context, name string) (Choice, error) {
+	if name != "" {
+		c.warnOfFutureDates()
+		return c.Open(ctx, name)
 	}
-	switch err := c.overlay(ctx, choice.Restorable, newest); {
-	case err == nil:
-		choice.Access = newest
-	case newest.fetchErr != nil, ctx.Err() != nil:
-		return err
-	case newest.CreatedAt.After(full.CreatedAt):
-		return bus.E(bus.Invalid, "%w", err).WithHint("use the newest recovery file. To continue without that backup, "+
-			"add --ignore-backup %s, and use --revoked to list the users revoked since the previous backup; "+signerHint, newest.Name)
+	choice, err := c.Choose(ctx, backup.Wanted{})
+	rejected := choice.PassedOver
+	if err == nil || ctx.Err() != nil || len(rejected) == 0 {
+		return choice, err
 	}
-	return nil
-}
-
-func (c *Catalog) overlay(ctx context.Context, r *backup.Restorable, b *Candidate) error {
-	state, err := c.check(ctx, b)
-	if err != nil {
-		return err
+	if i := slices.IndexFunc(rejected, isUsable); i >= 0 && bus.CodeOf(err) == bus.NotFound {
+		choice, err = c.Open(ctx, rejected[i].Name)
+		choice.PassedOver = rejected[:i]
+		return choice, err
 	}
-	defer state.Close()
-	if err := r.Overlay(state); err != nil {
-		return fmt.Errorf("%s: %w", b, err)
+	if last := rejected[len(rejected)-1]; last.fetchErr != nil {
+		err = bus.E(bus.Unavailable, "%w", last.fetchErr).WithHint("%s. %s", bus.ShellLiteral(fetchHint), ignoreHint(last.Candidate))
 	}
-	return nil
+	return choice, err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,15 +24,42 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// emptyBackup returns the backup of a cluster without records, in the format of docs/design/backup-format.md.
+// emptyBackup returns the backup of a cluster without records.
 func (d directory) emptyBackup(at time.Time, signerFile string) []byte {
+	return d.backupWith(at, signerFile, contents{})
+}
+
+// contents describes the records in a backup.
+type contents struct {
+	user      bus.Status // of the only user, an admin; there is none if it is empty
+	revision  int        // of that user's record
+	audit     int        // the length of the audit log
+	clusterID int        // the year in which the cluster was created, after 2020
+}
+
+// backupWith returns a backup in the format of docs/design/backup-format.md.
+func (d directory) backupWith(at time.Time, signerFile string, c contents) []byte {
 	signer := must(bus.ReadSeed(filepath.Join(d.secrets, signerFile)))
 	var file bytes.Buffer
 	fmt.Fprintf(&file, "unibus-backup 1\n"+`{"created_at":%q,"signer":%q}`+"\n", at.Format(time.RFC3339), must(signer.PublicKey()))
 	w := must(age.Encrypt(&file, d.backupKey.Recipient()))
 	fmt.Fprintf(w, `{"unibus_snapshot":1,"at":%q}`+"\n", at.Format(time.RFC3339))
+	records := map[string]string{}
+	if c.user != "" {
+		key := must(bus.ParseUserKey(must(must(bus.ReadSeed(filepath.Join(d.secrets, "sys.nk"))).PublicKey())))
+		user := bus.User{V: 1, Key: key, Handle: "mallory", Role: bus.Admin, Status: c.user, CreatedAt: noon}
+		if c.user == bus.Revoked {
+			user.RevokedAt = &noon
+		}
+		records["users"] = fmt.Sprintf(`{"key":"%x","rev":%d,"data":%q,"at":"2026-01-01T00:00:00Z"}`+"\n",
+			key[:], c.revision, base64.StdEncoding.EncodeToString(must(json.Marshal(user))))
+	}
+	if c.audit > 0 {
+		records["audit"] = fmt.Sprintf(`{"key":"n1","rev":%d,"data":"e30=","at":"2026-01-01T00:00:00Z"}`+"\n", c.audit)
+	}
 	for _, part := range []string{"users", "rooms", "members", "handles", "room_keys", "audit"} {
-		fmt.Fprintf(w, `{"part":%q,"stream":"S","at":"2026-01-01T00:00:00Z"}`+"\n"+`{"end":%[1]q,"count":0}`+"\n", part)
+		fmt.Fprintf(w, `{"part":%q,"stream":"S","at":"%d-01-01T00:00:00Z"}`+"\n%s"+`{"end":%[1]q,"count":%[4]d}`+"\n",
+			part, 2020+c.clusterID, records[part], strings.Count(records[part], "\n"))
 	}
 	fmt.Fprintln(w, `{"end":"snapshot","count":6}`)
 	check(w.Close())
@@ -58,10 +86,15 @@ func TestChoiceOfBackups(t *testing.T) {
 		"an older state":    {files: Keys{"a.state": signed(-1, node)}, want: "full.backup full.backup"},
 		"incomplete":        {files: Keys{"a.incomplete.backup": signed(2, node), "a.state": signed(1, node)}, want: "full.backup a.incomplete.backup"},
 		"old debris":        {files: Keys{"unibus-20260101T000000Z.state": nil, "notes.txt": nil}, want: "full.backup full.backup"},
-		"a foreign backup":  {files: Keys{"a.backup": signed(1, "sys.nk")}, refusal: "is not signed by a key of the recovery file"},
-		"a foreign state":   {files: Keys{"a.state": signed(1, "sys.nk")}, refusal: "is not signed by a key of the recovery file"},
-		"a cut state":       {files: Keys{"a.state": signed(1, node)[:600]}, refusal: "incomplete"},
-		"an empty state":    {files: Keys{"unibus-20260302T000000Z.state": nil}, refusal: "is not a backup"},
+		"unrelated files": {
+			files: Keys{"other/terraform.tfstate.backup": []byte("{}"), "db-20260302T000000Z.state": []byte("rows")}, want: "full.backup full.backup",
+		},
+		"an overwritten state": {files: Keys{"unibus-20260302T000000Z.state": []byte("{}")}, refusal: "is not a backup"},
+		"a cut header":         {files: Keys{"a.state": signed(1, node)[:20]}, refusal: "is not a backup"},
+		"a foreign backup":     {files: Keys{"a.backup": signed(1, "sys.nk")}, refusal: "is not signed by a key of the recovery file"},
+		"a foreign state":      {files: Keys{"a.state": signed(1, "sys.nk")}, refusal: "is not signed by a key of the recovery file"},
+		"a cut state":          {files: Keys{"a.state": signed(1, node)[:600]}, refusal: "incomplete"},
+		"an empty state":       {files: Keys{"unibus-20260302T000000Z.state": nil}, refusal: "is not a backup"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -85,8 +118,10 @@ func TestChoiceOfBackups(t *testing.T) {
 	}
 }
 
+// newConsole returns a console whose clock shows 48 hours after noon.
 func newConsole(stderr io.Writer) *term.Console {
-	return &term.Console{Err: term.NewScreen(stderr), Getenv: func(string) string { return "" }, Now: time.Now}
+	now := func() time.Time { return noon.Add(48 * time.Hour) }
+	return &term.Console{Err: term.NewScreen(stderr), Getenv: func(string) string { return "" }, Now: now}
 }
 
 // shelf is a Source. The link breaks while a file without contents is fetched.

@@ -58,8 +58,9 @@ type Candidate struct {
 	CreatedAt time.Time // by its header, and by its name until it is fetched
 	Signer    string
 
-	source   Source // nil on this machine
-	path     string // empty until it is fetched
+	namedAt  time.Time // zero if its name contains no time
+	source   Source    // nil on this machine
+	path     string    // empty until it is fetched
 	fetchErr error
 }
 
@@ -68,6 +69,14 @@ func (c *Candidate) String() string {
 		return c.Name
 	}
 	return c.Name + " at " + c.Where
+}
+
+// latestDate returns the later of the times in the backup's name and header.
+func (c *Candidate) latestDate() time.Time {
+	if c.namedAt.After(c.CreatedAt) {
+		return c.namedAt
+	}
+	return c.CreatedAt
 }
 
 func (c *Candidate) hasName(name string) bool { return c.Name == name || filepath.Base(c.Name) == name }
@@ -94,18 +103,34 @@ func (c *Candidate) readHead() error {
 	return err
 }
 
+// readCandidate describes a local file. If neither its header nor its name provides a date, the modification time is used.
 func readCandidate(path string) (*Candidate, error) {
 	info, err := os.Stat(path)
+	if err != nil { // a link to a file that has been archived must not go unnoticed
+		info, err = os.Lstat(path)
+	}
 	if err != nil {
 		return nil, err
 	}
-	named, nameErr := timeOfName(path)
-	c := &Candidate{Name: path, Where: "this machine", Kind: kindOf(path), Bytes: info.Size(), CreatedAt: named, path: path}
-	if err := c.readHead(); err != nil && nameErr != nil {
-		return nil, err
+	c := &Candidate{Name: path, Where: "this machine", Kind: kindOf(path), Bytes: info.Size(), CreatedAt: info.ModTime(), path: path}
+	if named, err := timeOfName(path); err == nil {
+		c.namedAt = named
+		c.CreatedAt = named
 	}
+	_ = c.readHead() // without a signer it is rejected
 	return c, nil
 }
+
+// isUnrelated reports whether a local file is certainly not a unibus backup, rather than a damaged one.
+func isUnrelated(path string) bool {
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
+		return true
+	}
+	return !IsBackupName(filepath.Base(path)) && backup.IsOtherFormat(path)
+}
+
+// maxClockError is how far apart two dates must be before we rely on their order, because they come from different clocks.
+const maxClockError = 5 * time.Minute
 
 // Catalog is the backups that a command can choose from. Call Close afterwards.
 type Catalog struct {
@@ -114,8 +139,14 @@ type Catalog struct {
 	Named   string       // the value of --backups, if any
 	List    []*Candidate // the newest first; of two copies, the one that was added first
 
-	searched []string // the directories and sources that could be listed
-	tempDir  string
+	searched     []string // the directories and sources that could be listed
+	unlistedDirs []string // subdirectories that could not be listed
+	tempDir      string
+}
+
+// IsInFuture reports whether a backup is dated later than now, which means that a clock is or was wrong.
+func (c *Catalog) IsInFuture(b *Candidate) bool {
+	return b.CreatedAt.After(c.Console.Now().Add(maxClockError))
 }
 
 // Close removes what was fetched.
@@ -135,21 +166,30 @@ func (c *Catalog) sort() {
 	slices.SortStableFunc(c.List, func(a, b *Candidate) int { return b.CreatedAt.Compare(a.CreatedAt) })
 }
 
-// AddDirectory adds the backups in a directory of this machine, and below it.
+// AddDirectory adds the backups in a local directory and its subdirectories. It warns about other programs' files with a
+// backup's extension, and about subdirectories that it can't list.
 func (c *Catalog) AddDirectory(dir string) error {
 	defer c.sort()
 	err := fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() || strings.HasPrefix(entry.Name(), ".") {
+		path := filepath.Join(dir, name)
+		switch ext := filepath.Ext(name); {
+		case name == ".":
 			return err
-		}
-		if ext := filepath.Ext(name); ext != ".backup" && ext != ".state" {
-			return nil
-		}
-		found, err := readCandidate(filepath.Join(dir, name))
-		if err == nil {
+		case err != nil && entry.Name() == "lost+found": // only root can read it
+		case err != nil:
+			c.Console.WarnAlways("cannot look for backups in %s: %v", path, err)
+			c.unlistedDirs = append(c.unlistedDirs, path)
+		case entry.IsDir(), strings.HasPrefix(entry.Name(), "."), ext != ".backup" && ext != ".state":
+		case isUnrelated(path):
+			c.Console.WarnAlways("ignoring %s, which is not a unibus backup", path)
+		default:
+			found, err := readCandidate(path)
+			if err != nil {
+				return err
+			}
 			c.List = append(c.List, found)
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("cannot look for backups in %s: %w", dir, err)
@@ -178,16 +218,19 @@ func (c *Catalog) Add(ctx context.Context, sources ...Source) (failures []error)
 		}
 		for _, name := range slices.Sorted(maps.Keys(l.sizes)) {
 			if at, err := timeOfName(name); err == nil && IsBackupName(name) {
-				c.List = append(c.List, &Candidate{Name: name, Where: source.String(), Kind: kindOf(name), Bytes: l.sizes[name], CreatedAt: at, source: source})
+				c.List = append(c.List, &Candidate{
+					Name: name, Where: source.String(), Kind: kindOf(name), Bytes: l.sizes[name], CreatedAt: at, namedAt: at, source: source,
+				})
 			}
 		}
 	}
 	return failures
 }
 
-// Ignore takes a backup out of the list.
+// Ignore leaves a backup, or a subdirectory that could not be listed, out of the choice.
 func (c *Catalog) Ignore(name string) {
 	c.List = slices.DeleteFunc(c.List, func(b *Candidate) bool { return b.hasName(name) })
+	c.unlistedDirs = slices.DeleteFunc(c.unlistedDirs, func(dir string) bool { return dir == filepath.Clean(name) })
 }
 
 // fetchNewest returns the newest backup that fits, or nil. Anybody who can write to a source can give an old backup a new name, so
@@ -202,11 +245,21 @@ func (c *Catalog) fetchNewest(ctx context.Context, fits func(*Candidate) bool) *
 		if b.path != "" || b.fetchErr != nil {
 			return b
 		}
-		if err := c.fetch(ctx, b); err != nil {
-			b.fetchErr = bus.E(bus.Unavailable, "cannot fetch %s: %w", b, err).WithHint("repeat the command; TMPDIR needs space for the backup")
-		}
-		c.sort()
+		c.fetchOnce(ctx, b)
 	}
+}
+
+const fetchHint = "if the backup is in cold storage, retrieve it first. Otherwise, check that TMPDIR has space for it, and repeat the command"
+
+// fetchOnce downloads a backup, unless it is already here or has failed before. It records a failure in b.
+func (c *Catalog) fetchOnce(ctx context.Context, b *Candidate) {
+	if b.path != "" || b.fetchErr != nil {
+		return
+	}
+	if err := c.fetch(ctx, b); err != nil {
+		b.fetchErr = bus.E(bus.Unavailable, "cannot fetch %s: %w", b, err).WithHint(fetchHint)
+	}
+	c.sort()
 }
 
 func (c *Catalog) fetch(ctx context.Context, b *Candidate) (err error) {
