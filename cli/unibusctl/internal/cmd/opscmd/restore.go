@@ -277,10 +277,10 @@ func backupDrillCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			if err := v.StreamsError(); err != nil {
-				return cmp.Or(printRestore(a, v), error(bus.E(bus.Internal, "the test restore failed: %s", err.Error())))
+				return cmp.Or(printRestoreReport(a, v), error(bus.E(bus.Internal, "the test restore failed: %s", err.Error())))
 			}
 			a.Infof("the restore worked; the three temporary servers have been removed")
-			return printRestore(a, v)
+			return printRestoreReport(a, v)
 		},
 	}
 }
@@ -334,9 +334,27 @@ func revokedFlag(to *[]string) cli.Flag {
 // skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
 const skipRoomDataHint = "to skip messages and files, add --without-messages --without-files"
 
+// printRestore prints the result of a restore into a real cluster, and what the operator must review.
 func printRestore(a *cmdutil.App, report backup.Report) error {
 	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
 	defer warnOfKnownMachines(a, report.Machines)
+	if !a.JSON && !report.DryRun {
+		defer explainLostChanges(a, report)
+	}
+	return printRestoreReport(a, report)
+}
+
+func explainLostChanges(a *cmdutil.App, report backup.Report) {
+	until := report.CreatedAt
+	if s := report.StateBackup; s != nil {
+		a.Infof("messages and files stored after %s are lost", until.UTC().Format(time.RFC3339))
+		until = s.CreatedAt
+	}
+	a.Infof("changes after %s are lost, because the backup was taken at that time. Review who has access: "+
+		"unibusctl user list", until.UTC().Format(time.RFC3339))
+}
+
+func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 	if a.JSON {
 		return a.Print(report, nil)
 	}
@@ -376,14 +394,9 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 	default:
 		a.Reportf("restored the backup of %s: %s written, %d read back as they must be, in %d ms",
 			report.CreatedAt.UTC().Format(time.RFC3339), term.ReleasedCount(report.Written(), "record"), report.Verified, report.ElapsedMS)
-		until := report.CreatedAt
 		if s := report.StateBackup; s != nil {
 			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
-			a.Infof("messages and files stored after %s are lost", until.UTC().Format(time.RFC3339))
-			until = s.CreatedAt
 		}
-		a.Infof("changes after %s are lost, because the backup was taken at that time. Review who has access: "+
-			"unibusctl user list", until.UTC().Format(time.RFC3339))
 	}
 	return err
 }
