@@ -137,6 +137,11 @@ func (c *clusterInit) run(ctx context.Context) error {
 			return err
 		}
 	}
+	if c.needsRecoveryFile() && (c.recovery.passphraseFile != "" || c.recovery.hasPublicKeys()) { // a prompt waits until after the plan
+		if err := c.recovery.prepare(a); err != nil {
+			return err
+		}
+	}
 	if c.addsBackups() { // the checks of the machines count them
 		c.cluster.Inventory.Backup.Keep = inventory.DefaultBackupKeep
 		c.cluster.Inventory.Backup.Command = c.backups.command

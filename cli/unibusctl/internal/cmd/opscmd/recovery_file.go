@@ -79,6 +79,8 @@ func (t *recoveryTarget) hasPublicKeys() bool { return len(t.publicKeys) > 0 || 
 func (t *recoveryTarget) prepare(a *cmdutil.App) (err error) {
 	var passphrase string
 	switch {
+	case t.recipients != nil: // a pipe can only be read once
+		return nil
 	case a.IsStdin(t.file):
 		return term.Usagef("--%s needs the name of a file", t.fileFlag())
 	case t.hasPublicKeys() && t.passphraseFile != "":
