@@ -99,9 +99,13 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 	o.Successor = next.Name
 	if o.Moves {
 		o.Question = fmt.Sprintf("move node %s to host %s? The node must never be started on the old host again", lost, next.SSHHost())
-		return applyCluster(ctx, a, o)
+	} else {
+		o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes // a person sees them before the question
+		o.Question = fmt.Sprintf("replace node %s? Confirm that the old machine stays off, or that its disk is erased", lost)
 	}
-	o.DiscardsLastCopies = o.DiscardsLastCopies || !a.Yes // a person sees them before the question
-	o.Question = fmt.Sprintf("replace node %s? Confirm that the old machine stays off, or that its disk is erased", lost)
-	return applyCluster(ctx, a, o)
+	if err := applyCluster(ctx, a, o); err != nil || o.DryRun {
+		return err
+	}
+	a.Infof("The replacement is finished: node %s runs on host %s. To check the cluster: unibusctl status", next.Name, next.SSHHost())
+	return nil
 }
