@@ -233,7 +233,8 @@ func backupDeclareCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "declare", Usage: "schedule daily backups, or change their destination",
 		Description: "Turns on daily backups. The command generates the backup key (secrets/backup.key) if there isn't one,\n" +
-			"adds BACKUP_ settings to nodes.env and applies them. The nodes then take their first backups.\n\n" +
+			"adds BACKUP_ settings to nodes.env and applies them. The nodes then take their first backups, and\n" +
+			"from then on take turns through the day.\n\n" +
 			"To upload backups off-site, add --backup-place. The destination is tested from every node first.\n\n" +
 			"To change the schedule or the number of backups to keep, edit the BACKUP_ settings. See\n" +
 			"`unibusctl help backups`.\n\n" +
@@ -318,6 +319,9 @@ func (b *backupSetup) editInventory(file *inventory.File, before inventory.Backu
 	}
 	recipient, err := ensureBackupKey(secretsDir)
 	if err != nil {
+		return err
+	}
+	if err := file.Set("BACKUP_SPREAD", "yes"); err != nil {
 		return err
 	}
 	return file.Set("BACKUP_RECIPIENTS", recipient)
