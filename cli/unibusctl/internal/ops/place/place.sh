@@ -25,8 +25,9 @@ patient_retries=10
 large_bytes=$((16 << 20))
 
 # rclone would create a bucket whose name is mistyped, and fail with credentials that may not.
+# Don't add --quiet, with which newer versions of rclone hide their final error.
 run_rclone() {
-	rclone --config rclone.conf --ask-password=false --s3-no-check-bucket --quiet \
+	rclone --config rclone.conf --ask-password=false --s3-no-check-bucket \
 		--retries 1 --low-level-retries "$retries" --contimeout 10s "$@" 2>.said && return
 	# Its last message begins with the time, and may have several lines.
 	fail "rclone: $(tr -s '\n\t' ' ' <.said | sed -E 's|.*[0-9/]{10} [0-9:]{8} ||' | cut -c 1-400)"
@@ -39,9 +40,11 @@ remote_check() {
 	[[ $features != *'"IsLocal": true'* ]] || fail "$place is on this node's own disk: rclone.conf defines it as a local path"
 }
 
+# rclone can't rewind stdin, so it sends a single S3 request without a checksum and never retries it. With a cutoff of 0, it
+# uploads in buffered parts, which get both. AWS requires the checksum in a bucket with Object Lock.
 remote_write() {
 	(($2 < large_bytes)) || retries=$patient_retries
-	run_rclone rcat --s3-no-head --size "$2" "$prefix$1"
+	run_rclone rcat --s3-no-head --s3-upload-cutoff 0 --size "$2" "$prefix$1"
 }
 
 remote_size() { run_rclone lsf --files-only --format s "$prefix$1"; }
