@@ -27,7 +27,6 @@ type inventoryUse int
 const (
 	findsIt        inventoryUse = iota // by flag, variable, directory or profile
 	takesNamed                         // only by flag or variable; otherwise it follows the profile
-	takesFlag                          // only by its flag
 	makesDirectory                     // never by the profile
 	onlyReadsFile                      // it means no running cluster by it
 )
@@ -72,9 +71,9 @@ var operatorCommands = map[string]operatorCommand{
 	"cluster rollout restart": {"", findsIt, locks},
 	"cluster rollout upgrade": {"", findsIt, locks},
 	"config check":            {"", onlyReadsFile, changesNoNode},
-	"config recover":          {"--secrets none --node n1", takesFlag, changesNoNode},
-	"config render":           {"", onlyReadsFile, changesNoNode},
-	"config rotate":           {"issuer --stage trust --secrets none --pki none", takesFlag, changesNoNode},
+	"config recover":          {"--node n1", findsIt, changesNoNode},
+	"config render":           {"--node n1 --out none --dry-run", findsIt, changesNoNode},
+	"config rotate":           {"issuer --stage trust", findsIt, changesNoNode},
 	"deploy plan":             {"", findsIt, changesNoNode},
 	"deploy rollback":         {"", findsIt, locks},
 	"deploy stage":            {"", findsIt, locks},
@@ -85,11 +84,11 @@ var operatorCommands = map[string]operatorCommand{
 	"monitoring config":       {"", findsIt, locks},
 	"monitoring off":          {"", findsIt, locks},
 	"pki init":                {"", onlyReadsFile, changesNoNode},
-	"pki issue":               {"", onlyReadsFile, changesNoNode},
+	"pki issue":               {"", findsIt, changesNoNode},
 	"pki renew":               {"", findsIt, locks},
 	"pki rotate-ca":           {"--authority cluster --stage trust", findsIt, locks},
-	"pki status":              {"--nodes", takesFlag, changesNoNode},
-	"pki verify":              {"", onlyReadsFile, changesNoNode},
+	"pki status":              {"--nodes", findsIt, changesNoNode},
+	"pki verify":              {"", findsIt, changesNoNode},
 	"recovery create":         {"", findsIt, changesNoNode},
 	"recovery restore":        {"none.age --handle ann --backups none --dry-run", makesDirectory, locksAfterChecks},
 	"recovery use":            {"none.age --handle ann", makesDirectory, changesNoNode},
@@ -211,12 +210,13 @@ func TestCommandsPickTheSameCluster(t *testing.T) {
 		}
 		t.Setenv("UNIBUS_INVENTORY", "") // flags read their variables from the process
 		if mix.variable != "" {
-			t.Setenv("UNIBUS_INVENTORY", l.path(mix.variable+"/nodes.env"))
+			env["UNIBUS_INVENTORY"] = l.path(mix.variable + "/nodes.env")
+			t.Setenv("UNIBUS_INVENTORY", env["UNIBUS_INVENTORY"])
 		}
 		eachOperatorCommand(t, func(name string, c operatorCommand) {
 			want := mix.want
 			switch {
-			case c.inventory == onlyReadsFile, c.inventory == takesFlag && mix.flag == "", c.inventory == takesNamed && mix.flag+mix.variable == "":
+			case c.inventory == onlyReadsFile, c.inventory == takesNamed && mix.flag+mix.variable == "":
 				return
 			case c.inventory == makesDirectory:
 				want = cmp.Or(mix.flag, mix.variable, mix.dir)
@@ -272,7 +272,8 @@ func TestCommandsRespectTheLock(t *testing.T) {
 		if c.lock != changesNoNode && !strings.Contains(scenario, name) {
 			t.Errorf("test/fleet/lock.sh lacks %s", name)
 		}
-		if c.lock == locksAfterChecks || c.inventory != findsIt {
+		// With --yes, config rotate changes the keys that the other commands are reading.
+		if c.lock == locksAfterChecks || c.inventory != findsIt || name == "config rotate" {
 			return
 		}
 		line := name + " " + c.args + " --yes"

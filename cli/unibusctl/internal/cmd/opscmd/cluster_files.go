@@ -1,6 +1,7 @@
 package opscmd
 
 import (
+	"cmp"
 	"path/filepath"
 
 	"github.com/urfave/cli/v2"
@@ -13,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // clusterFiles names the files from which an operator manages a cluster. By default they are in one directory, the cluster
@@ -28,10 +30,18 @@ type clusterFiles struct {
 func (f *clusterFiles) flags() []cli.Flag {
 	return []cli.Flag{
 		cmdutil.InventoryFlag(&f.Inventory),
-		&cli.StringFlag{Name: "secrets", Usage: "`DIR` containing the cluster's keys; default: secrets, next to nodes.env", Destination: &f.Secrets},
-		&cli.StringFlag{Name: "pki", Usage: "`DIR` containing the certificates; default: pki, next to nodes.env", Destination: &f.PKI},
+		secretsFlag(&f.Secrets),
+		pkiSourceFlag(&f.PKI),
 		f.sshFlag(),
 	}
+}
+
+func secretsFlag(to *string) cli.Flag {
+	return &cli.StringFlag{Name: "secrets", Usage: "`DIR` containing the cluster's keys; default: secrets, next to nodes.env", Destination: to}
+}
+
+func pkiSourceFlag(to *string) cli.Flag {
+	return &cli.StringFlag{Name: "pki", Usage: "`DIR` containing the certificates; default: pki, next to nodes.env", Destination: to}
 }
 
 func (f *clusterFiles) sshFlag() cli.Flag {
@@ -85,6 +95,23 @@ func newAuditLog(a *cmdutil.App, reach nodes.Reach) *operation.Log {
 
 // dir returns the cluster directory.
 func (f *clusterFiles) dir() string { return filepath.Dir(f.Inventory) }
+
+// findClusterFiles finds the cluster directory, and fills in the paths that named leaves empty. It reads UNIBUS_INVENTORY itself,
+// because the pki commands ignore that variable when they have --dir.
+func findClusterFiles(a *cmdutil.App, named target.Files) (target.Files, error) {
+	named.Inventory = cmp.Or(named.Inventory, a.Getenv("UNIBUS_INVENTORY"))
+	c, err := a.FindCluster(target.Request{Files: named})
+	if err != nil {
+		return named, err
+	}
+	if c.Parsed == nil && !c.IsNamed && !term.Exists(c.Inventory) {
+		return named, &term.UsageError{
+			Problem: "cannot find the cluster directory: there is no " + inventory.FileName + " here, and your profile doesn't lead to one",
+			Next:    "run the command in the cluster directory, or add --inventory FILE",
+		}
+	}
+	return c.Files, nil
+}
 
 // resolveNamed is for a command that reaches the nodes of an inventory only if a flag names one. It completes by.
 func resolveNamed(a *cmdutil.App, inventoryPath string, by *remote.Access) error {

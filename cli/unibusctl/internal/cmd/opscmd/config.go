@@ -21,6 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -34,7 +35,7 @@ func ConfigCommand(a *cmdutil.App) *cli.Command {
 			"configuration from the keys, nodes.env and the certificates. The same inputs always produce the same\n" +
 			"files.\n\n" +
 			"   unibusctl config init --dir secrets\n" +
-			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
+			"   unibusctl config render --node n1 --out n1 --etc /etc/unibus",
 		Subcommands: []*cli.Command{
 			configInitCommand(a), configRecoverCommand(a), configRenderCommand(a),
 			configCheckCommand(a), configRotateCommand(a),
@@ -86,22 +87,23 @@ func configRecoverCommand(a *cmdutil.App) *cli.Command {
 			"The operator key (ops.nk) and system account key (sys.nk) aren't stored on the nodes. If they are\n" +
 			"missing, new ones are generated. They work once you have deployed the configuration and restarted the\n" +
 			"servers.\n\n" +
-			"   unibusctl config recover --secrets secrets --inventory nodes.env --node n1",
+			"   unibusctl config recover --node n1",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "secrets", Required: true, Usage: "secrets `DIR` in which to save the recovered keys", Destination: &secrets},
-			&cli.StringFlag{
-				Name: "inventory", Required: true, TakesFile: true, Usage: "inventory file that lists the nodes (nodes.env)", Destination: &inventoryPath,
-			},
+			&cli.StringFlag{Name: "secrets", Usage: "`DIR` in which to save the recovered keys; default: secrets, next to nodes.env", Destination: &secrets},
+			cmdutil.InventoryFlag(&inventoryPath),
 			&cli.StringFlag{Name: "node", Required: true, Usage: "running `NODE` to copy the keys from", Destination: &node},
 			&cli.BoolFlag{Name: "force", Usage: "also replace local keys that don't match the node's", Destination: &force},
 			cmdutil.SSHConfigFlag(&by),
 			localFlag(&by),
 		},
 		Action: func(c *cli.Context) error {
-			if err := resolveNamed(a, inventoryPath, &by); err != nil {
+			found, err := findClusterFiles(a, target.Files{Inventory: inventoryPath, Secrets: secrets, LocalDir: by.Local})
+			if err != nil {
 				return err
 			}
-			inv, err := inventory.Read(inventoryPath)
+			secrets = found.Secrets
+			by.Local = found.LocalDir
+			inv, err := inventory.Read(found.Inventory)
 			if err != nil {
 				return err
 			}
@@ -163,6 +165,7 @@ func warnOfUnknownOperatorKeys(a *cmdutil.App, secrets string, accountsConf []by
 
 func configRenderCommand(a *cmdutil.App) *cli.Command {
 	var n nodeconf.Node
+	var files target.Files
 	var out string
 	var dryRun bool
 	return &cli.Command{
@@ -171,13 +174,9 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 			"services' environment files.\n\n" +
 			"Only files that have changed are written and listed. Your own settings in nats/conf.d/local.conf are\n" +
 			"never overwritten.\n\n" +
-			"   unibusctl config render --inventory nodes.env --secrets secrets --pki pki --node n1 --out n1 --etc /etc/unibus",
+			"   unibusctl config render --node n1 --out n1 --etc /etc/unibus",
 		Flags: []cli.Flag{
-			&cli.StringFlag{
-				Name: "inventory", Required: true, TakesFile: true, Usage: "inventory file that lists the nodes (nodes.env)",
-				Action: cmdutil.ParseInto(&n.Inventory, inventory.Read),
-			},
-			secretsFlag(&n.Secrets), pkiSourceFlag(&n.PKI),
+			cmdutil.InventoryFlag(&files.Inventory), secretsFlag(&files.Secrets), pkiSourceFlag(&files.PKI),
 			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &n.Name},
 			&cli.StringFlag{Name: "out", Required: true, Usage: "directory in which to write the files", Destination: &out},
 			&cli.StringFlag{
@@ -187,7 +186,17 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &n.State},
 			&cli.BoolFlag{Name: "dry-run", Usage: "list the files that would change, without writing them", Destination: &dryRun},
 		},
-		Action: func(*cli.Context) error {
+		Action: func(*cli.Context) (err error) {
+			if files.Inventory == "" || files.Secrets == "" || files.PKI == "" { // with all three, the profile doesn't matter
+				if files, err = findClusterFiles(a, files); err != nil {
+					return err
+				}
+			}
+			if n.Inventory, err = inventory.Read(files.Inventory); err != nil {
+				return err
+			}
+			n.Secrets = files.Secrets
+			n.PKI = pki.Dir(files.PKI)
 			n.Etc = cmp.Or(n.Etc, out)
 			return runConfigRender(a, n, out, dryRun)
 		},
@@ -274,14 +283,6 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func secretsFlag(to *string) cli.Flag {
-	return &cli.StringFlag{Name: "secrets", Required: true, Usage: "directory containing the cluster's keys", Destination: to}
-}
-
-func pkiSourceFlag(to *pki.Dir) cli.Flag {
-	return &cli.StringFlag{Name: "pki", Required: true, Usage: "directory containing the CAs and node certificates", Destination: (*string)(to)}
-}
-
 func secretNames() []string {
 	var out []string
 	for _, s := range nodeconf.Secrets() {
@@ -314,23 +315,26 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 			"Each stage only changes your secrets directory, so run `unibusctl cluster apply` after it. You can't\n" +
 			"start the next stage until every node has installed and loaded the previous one. Without --yes, the\n" +
 			"command only shows the plan.\n\n" +
-			"   unibusctl config rotate issuer --stage trust --secrets secrets --pki pki --inventory nodes.env --sys-seed secrets/sys.nk --yes",
+			"   unibusctl config rotate issuer --stage trust --yes",
 		Flags: []cli.Flag{
-			secretsFlag(&o.node.Secrets),
 			stageFlag(&o.stage),
-			pkiSourceFlag(&o.node.PKI),
-			&cli.StringFlag{
-				Name: "inventory", Required: true, TakesFile: true, Usage: "inventory file that lists the nodes (nodes.env)", Destination: &o.inventory,
-			},
+			cmdutil.InventoryFlag(&o.inventory),
+			secretsFlag(&o.node.Secrets),
+			pkiSourceFlag((*string)(&o.node.PKI)),
 			cmdutil.SysSeedFlag(&o.sysSeed),
 			cmdutil.SSHConfigFlag(&o.access),
 			localFlag(&o.access),
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&named, parseSecrets)),
 		Action: func(c *cli.Context) error {
-			if err := resolveNamed(a, o.inventory, &o.access); err != nil {
+			files, err := findClusterFiles(a, target.Files{Inventory: o.inventory, Secrets: o.node.Secrets, PKI: string(o.node.PKI), LocalDir: o.access.Local})
+			if err != nil {
 				return err
 			}
+			o.inventory = files.Inventory
+			o.node.Secrets = files.Secrets
+			o.node.PKI = pki.Dir(files.PKI)
+			o.access.Local = files.LocalDir
 			o.secrets = slices.Concat(named...)
 			return runConfigRotate(c.Context, a, o)
 		},

@@ -29,7 +29,7 @@ func PKICommand(a *cmdutil.App) *cli.Command {
 			"Both CAs' private keys are stored in the pki directory (--dir), so keep that directory off the nodes.\n\n" +
 			"Example:\n" +
 			"  unibusctl pki status --live\n" +
-			"  unibusctl pki renew --dir pki --inventory nodes.env",
+			"  unibusctl pki renew",
 		Subcommands: []*cli.Command{
 			pkiInitCommand(a), pkiIssueCommand(a), pkiVerifyCommand(a), pkiStatusCommand(a), pkiRenewCommand(a), pkiRotateCommand(a),
 		},
@@ -43,11 +43,23 @@ func pkiDirFlag(to *pki.Dir, required bool) cli.Flag {
 	}
 }
 
-func pkiInventoryFlag(to *string, required bool) cli.Flag {
+func pkiInventoryFlag(to *string) cli.Flag {
 	return &cli.StringFlag{
-		Name: "inventory", Required: required, TakesFile: true,
+		Name: "inventory", TakesFile: true,
 		Usage: "inventory file that lists the nodes and their addresses (`nodes.env`)", Destination: to,
 	}
+}
+
+// findPKIFiles sets dir and inventoryPath to those of the cluster directory, unless --dir was given. That directory may be a
+// node's, or belong to another cluster, so it is never paired with an inventory that the operator hasn't named.
+func findPKIFiles(a *cmdutil.App, dir *pki.Dir, inventoryPath *string) error {
+	if *dir != "" {
+		return nil
+	}
+	files, err := findClusterFiles(a, target.Files{Inventory: *inventoryPath})
+	*dir = pki.Dir(files.PKI)
+	*inventoryPath = files.Inventory
+	return err
 }
 
 func newMinter(a *cmdutil.App) pki.Issuer { return pki.Issuer{Now: a.Now(), Rand: a.Rand} }
@@ -96,7 +108,7 @@ func pkiInitCommand(a *cmdutil.App) *cli.Command {
 			"Example:\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env\n" +
 			"  unibusctl pki init --dir pki --inventory nodes.env --client-ca ca.crt --client-ca-key ca.key",
-		Flags: append([]cli.Flag{pkiDirFlag(&o.dir, true), pkiInventoryFlag(&o.inventory, false), cmdutil.ForceFlag(&o.force)},
+		Flags: append([]cli.Flag{pkiDirFlag(&o.dir, true), pkiInventoryFlag(&o.inventory), cmdutil.ForceFlag(&o.force)},
 			o.clientCA.flags("use the existing CA certificate in `FILE` as the client CA")...),
 		Action: func(*cli.Context) error { return runPKIInit(a, o) },
 	}
@@ -156,17 +168,18 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 	var force bool
 	return &cli.Command{
 		Name: "issue", Usage: "issue TLS certificates for the nodes",
-		Description: "Creates any missing node certificates in --dir and keeps the valid ones. If an existing certificate is\n" +
-			"invalid, the command fails without changing anything.\n\n" +
+		Description: "Creates any missing node certificates and keeps the valid ones. If an existing certificate is invalid,\n" +
+			"the command fails without changing anything. It uses the cluster directory, unless you set --dir and\n" +
+			"--inventory.\n\n" +
 			"Use --force to replace the existing certificates and their keys, including valid ones. To limit this to\n" +
 			"one node, add --node.\n\n" +
 			"This command only writes local files. To renew certificates on a running cluster, use\n" +
 			"`unibusctl pki renew`.\n\n" +
 			"Example:\n" +
-			"  unibusctl pki issue --dir pki --inventory nodes.env\n" +
-			"  unibusctl pki issue --dir pki --inventory nodes.env --node n1 --force",
+			"  unibusctl pki issue\n" +
+			"  unibusctl pki issue --node n1 --force",
 		Flags: []cli.Flag{
-			pkiDirFlag(&dir, true), pkiInventoryFlag(&inventory, true),
+			pkiDirFlag(&dir, false), pkiInventoryFlag(&inventory),
 			&cli.StringFlag{
 				Name:        "node",
 				Usage:       "issue certificates only for `NODE`",
@@ -180,6 +193,15 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			if c.IsSet("node") && only == "" { // an empty variable in a script must not mean all nodes
 				return term.Usagef("--node needs the name of a node")
+			}
+			if dir != "" && inventory == "" {
+				return term.Usagef("--inventory is missing: set it together with --dir, or omit both to use the cluster directory")
+			}
+			if err := findPKIFiles(a, &dir, &inventory); err != nil {
+				return err
+			}
+			if a.Cluster != nil { // the profile may have chosen it
+				a.PrintHeading()
 			}
 			return runPKIIssue(a, dir, inventory, only, force)
 		},
@@ -214,23 +236,29 @@ func runPKIIssue(a *cmdutil.App, dir pki.Dir, inventoryPath, only string, force 
 
 func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 	var dir pki.Dir
-	var inv *inventory.Inventory
+	var inventoryPath string
 	return &cli.Command{
 		Name: "verify", Usage: "check certificate and key files for problems",
 		Description: "Checks each certificate's issuer, host names, purpose, private key, validity dates and file permissions.\n" +
-			"--dir can be your pki directory or a node's tls directory. To check that the certificates cover each\n" +
-			"node's addresses, add --inventory.\n\n" +
+			"By default, it checks the cluster directory, including whether the certificates cover the addresses in\n" +
+			"nodes.env.\n\n" +
+			"To check another pki directory or a node's tls directory, use --dir. The addresses are then only checked\n" +
+			"if you add --inventory.\n\n" +
 			"Exit codes: 0 OK, 1 warning, 2 critical.\n\n" +
 			"Example:\n" +
-			"  unibusctl pki verify --dir pki --inventory nodes.env",
-		Flags: []cli.Flag{
-			pkiDirFlag(&dir, true),
-			&cli.StringFlag{
-				Name: "inventory", TakesFile: true, Usage: "inventory file that lists the nodes and their addresses (`nodes.env`)",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&inv, inventory.Read)),
-			},
-		},
-		Action: func(*cli.Context) error {
+			"  unibusctl pki verify\n" +
+			"  unibusctl pki verify --dir /etc/unibus/tls",
+		Flags: []cli.Flag{pkiDirFlag(&dir, false), pkiInventoryFlag(&inventoryPath)},
+		Action: func(*cli.Context) (err error) {
+			if err := findPKIFiles(a, &dir, &inventoryPath); err != nil {
+				return err
+			}
+			var inv *inventory.Inventory
+			if inventoryPath != "" {
+				if inv, err = inventory.Read(inventoryPath); err != nil {
+					return err
+				}
+			}
 			report := pki.Verify(dir, inv, a.Now())
 			s := report.Findings.Worst()
 			summary := "all right"
@@ -272,17 +300,17 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 	var o pkiStatusOptions
 	return &cli.Command{
 		Name: "status", Usage: "show when certificates expire",
-		Description: "Lists certificates with their expiry dates. Use --dir for local files, --nodes for the files on the\n" +
-			"nodes, and --live or --connect for the certificates that running servers present. For route ports, it\n" +
-			"also shows which CAs they trust.\n\n" +
+		Description: "Lists certificates with their expiry dates. By default, it checks the files in the cluster directory.\n\n" +
+			"Use --dir for other local files, --nodes for the files on the nodes, and --live or --connect for the\n" +
+			"certificates that running servers present. For route ports, it also shows which CAs they trust.\n\n" +
 			"Exit codes: 0 OK, 1 a certificate expires within 30 days, 2 one expires within 7 days or is invalid, 3 a\n" +
 			"port or node didn't respond.\n\n" +
 			"Example:\n" +
-			"  unibusctl pki status --dir pki\n" +
+			"  unibusctl pki status\n" +
 			"  unibusctl pki status --connect host:4250 --connect host:8470\n" +
-			"  unibusctl pki status --dir pki --inventory nodes.env --live --nodes",
+			"  unibusctl pki status --live --nodes",
 		Flags: []cli.Flag{
-			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory, false),
+			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory),
 			&cli.StringSliceFlag{
 				Name: "connect", Usage: "check the certificate served at `HOST:PORT`, a NATS, route or API port (repeat)",
 				Action: cmdutil.ParseIntoList(&o.extraPorts, func(s string) (remote.Port, error) { return remote.Port{Address: s}, nil }),
@@ -292,24 +320,32 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 				Usage:       "check every TLS port in --inventory, or else those in --nats-url and --api-url",
 				Destination: &o.probePorts,
 			},
-			&cli.BoolFlag{Name: "nodes", Usage: "check the files on every node in --inventory, over ssh", Destination: &o.onNodes},
+			&cli.BoolFlag{Name: "nodes", Usage: "check the files on every node, over ssh", Destination: &o.onNodes},
 			cmdutil.SSHConfigFlag(&o.access),
 			localFlag(&o.access),
 		},
 		Action: func(c *cli.Context) error {
 			o.onNodes = o.onNodes || o.access.Local != ""
-			if o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes {
-				return term.Usagef("pki status needs --dir, --connect, --live or --nodes to select which certificates to check")
-			}
-			if o.onNodes && o.inventory == "" {
-				return term.Usagef("--nodes needs --inventory FILE, which lists the nodes to check")
-			}
-			if err := resolveNamed(a, o.inventory, &o.access); err != nil {
+			if err := o.findFiles(a); err != nil {
 				return err
 			}
 			return runPKIStatus(c.Context, a, o)
 		},
 	}
+}
+
+// findFiles uses the cluster directory if the flags select nothing to check, or select the nodes without listing them.
+func (o *pkiStatusOptions) findFiles(a *cmdutil.App) error {
+	selectsNothing := o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes
+	lacksNodes := o.onNodes && o.inventory == ""
+	if !selectsNothing && !lacksNodes {
+		return resolveNamed(a, o.inventory, &o.access)
+	}
+	files, err := findClusterFiles(a, target.Files{Inventory: o.inventory, PKI: string(o.dir), LocalDir: o.access.Local})
+	o.inventory = files.Inventory
+	o.dir = pki.Dir(files.PKI)
+	o.access.Local = files.LocalDir
+	return err
 }
 
 // runPKIStatus shows when certificates expire, and whether files, nodes and live ports
