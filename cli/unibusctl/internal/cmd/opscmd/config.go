@@ -327,7 +327,8 @@ func configRotateCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&named, parseSecrets)),
 		Action: func(c *cli.Context) error {
-			files, err := findClusterFiles(a, target.Files{Inventory: o.inventory, Secrets: o.node.Secrets, PKI: string(o.node.PKI), LocalDir: o.access.Local})
+			given := target.Files{Inventory: o.inventory, Secrets: o.node.Secrets, PKI: string(o.node.PKI), LocalDir: o.access.Local}
+			files, err := findClusterFiles(a, given)
 			if err != nil {
 				return err
 			}

@@ -76,7 +76,9 @@ func TestRevocationsSurviveTheChoice(t *testing.T) {
 		"a wrong date that has passed, or a rollback": {
 			files: shelf{state(day): active(day), state(hour): revoked(hour)}, stopsAt: state(day), says: "cannot tell which backup is newer",
 		},
-		"clocks that differ slightly": {files: shelf{state(hour): active(hour), state(hour - 2): revoked(hour - 2)}, access: state(hour - 2), isRevoked: true},
+		"clocks that differ slightly": {
+			files: shelf{state(hour): active(hour), state(hour - 2): revoked(hour - 2)}, access: state(hour - 2), isRevoked: true,
+		},
 		"the same users, and a longer audit log without the future date": {
 			files: shelf{state(future): logged(future, 5), state(hour): logged(hour, 6)}, access: state(hour),
 		},
