@@ -139,13 +139,18 @@ func TestFastClockEndsNoToken(t *testing.T) {
 	api := w.API(3, w.Admin)
 
 	w.setClock(ahead, 3)
-	cluster.Hold(t, 3*time.Second, "n3 to reject a change", func() error {
+	// The jump costs n3 its lease for a moment, and its health check ends the window a few seconds later.
+	cluster.WaitReady(t, lease.MaxLease, "n3 to reject a change because of its clock", func() error {
 		r, err := api.Send(t.Context(), team.Request{
-			Method: http.MethodPost, Path: "/v1/users/billing/tokens", Body: []byte(`{"account":"shop"}`), Created: time.Now().Add(ahead),
+			Method: http.MethodPost, Path: "/v1/users/billing/tokens", Body: []byte(`{"app_account":"shop"}`), Created: time.Now().Add(ahead),
 		})
-		t.Log(r, err)
-		if err == nil && r.Status != http.StatusServiceUnavailable {
-			return fmt.Errorf("n3 has handled it on the wrong clock: %s", r)
+		switch {
+		case err != nil:
+			return err
+		case r.Status != http.StatusServiceUnavailable:
+			t.Fatalf("n3 has handled a change on the wrong clock: %s", r)
+		case !strings.Contains(r.String(), "its clock differs from both other nodes"):
+			return errors.New(r.String())
 		}
 		return nil
 	})
