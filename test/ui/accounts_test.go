@@ -38,7 +38,8 @@ func TestUILoginToken(t *testing.T) {
 		c.fill("dialog [name=mode]", "full")
 		c.fill("dialog [name=hours]", "0")
 		c.confirm()
-		c.wantTexts("#grants tbody tr > :nth-child(-n+3)", "alice", "full", "never")
+		c.wantTexts("#grants tbody tr > :nth-child(-n+3)", "alice",
+			"full Publish: everything. Subscribe: everything. Streams: can read, create, change, purge and delete all streams.", "never")
 		c.click("#new-token")
 		c.fill("dialog [name=name]", "laptop")
 		c.click("dialog[open] .main")
@@ -59,7 +60,7 @@ func TestUILoginToken(t *testing.T) {
 		if r := cli.Run(append(login, "kv", "ls")...); r.Code == 0 || !strings.Contains(r.Stderr, "Authorization Violation") {
 			t.Errorf("with a revoked token: %+v", r)
 		}
-		c.click("#grants .acts button")
+		c.click("#grants .acts .bad")
 		c.confirm()
 		c.see("Nobody may use this account yet.")
 	})
@@ -119,7 +120,7 @@ func TestUIAccounts(t *testing.T) {
 	member := console{his.Tab, t}
 	member.visit("accounts", "1 of 1 account needs attention.")
 	member.visit("accounts/shop", "Your access")
-	member.wantTexts("#grants tbody th, main button", "bob", "Create a token", "Revoke")
+	member.wantTexts("#grants tbody th, main button:not(.sort)", "bob", "Create a token", "Revoke")
 	member.visit("accounts/ci", "This account is not available.")
 }
 
@@ -148,7 +149,7 @@ func TestUIAuditor(t *testing.T) {
 		{"queues/secrets/jobs", "This queue is not available."},
 	} {
 		c.visit(view[0], view[1])
-		c.wantCount("main button:not([data-copy])", 0)
+		c.wantCount("main button:not([data-copy], .sort)", 0)
 	}
 	c.visit("people/audrey", "Auditor since")
 	c.visit("happened", "alice granted bob an application account")

@@ -77,7 +77,7 @@ func TestUIFleets(t *testing.T) {
 	c.wantTexts("#users table:last-of-type td:nth-child(-n+2)", "web-* (2 of 2 uses) into fleet", "used up")
 	c.visit("people", "Invites")
 	page.SetViewport(browser.Phone)
-	c.Wait(time.Second, `[...document.querySelectorAll("#users td:first-child bdi")].filter(e => e.closest("a")).every(e => e.getClientRects().length === 1)`)
+	c.Wait(time.Second, `[...document.querySelectorAll("#users tbody th bdi")].filter(e => e.closest("a")).every(e => e.getClientRects().length === 1)`)
 	f.checkLook(t, page, "users", 700)
 
 	f.Connect(t, f.bob, func(c *sdk.DialConfig) { c.Name = markup })

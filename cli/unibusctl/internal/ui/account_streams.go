@@ -141,6 +141,9 @@ func listConsumers(ctx context.Context, s *server, in actionRequest) (any, error
 
 func (s *server) loadConsumerPage(ctx context.Context, in actionRequest) (consumerPage, error) {
 	q := bus.AppFiguresQuery{Account: in.Account, Stream: in.Stream, Name: in.Text, Offset: max(0, in.Offset), Limit: consumersPerPage}
+	if in.Order != nil {
+		return s.loadSortedConsumers(ctx, q, *in.Order)
+	}
 	list, err := s.API.AppConsumers(ctx, q)
 	if err == nil && q.Offset > 0 && q.Offset >= list.Total { // consumers have gone
 		q.Offset = clampOffset(q.Offset, list.Total, consumersPerPage)

@@ -175,10 +175,17 @@ func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 
 // grantAccount changes only what the form names, as unibusctl account grant does.
 func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-	change := bus.GrantChange{Rights: in.Rights, Expires: in.Hours != 0 || in.Permanent}
+	change := bus.GrantChange{Expires: in.Hours != 0 || in.Permanent}
+	if in.Permissions != nil {
+		rights, err := in.Permissions.rights()
+		if err != nil {
+			return bus.Change{}, err
+		}
+		change.Rights = &rights
+	}
 	if in.Hours != 0 {
 		change.ExpiresAt = new(s.now().Add(time.Duration(in.Hours) * time.Hour))
-		change.Temporary = in.Rights != nil
+		change.Temporary = change.Rights != nil
 	}
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
 }

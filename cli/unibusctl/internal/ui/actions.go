@@ -53,9 +53,10 @@ type actionRequest struct {
 	CID      uint64          `json:"cid"`
 	Reusable bus.InviteReuse `json:"reusable"`
 
-	Account   bus.AppAccount     `json:"account"`
-	Rights    *bus.AccountRights `json:"rights"` // nil: unchanged
-	Permanent bool               `json:"permanent"`
+	Account     bus.AppAccount   `json:"account"`
+	Permissions *permissionsForm `json:"permissions"` // nil: unchanged
+	Shown       string           `json:"shown"`       // summary of the permissions that the form started from
+	Permanent   bool             `json:"permanent"`
 
 	Consumer  string    `json:"consumer"`
 	CreatedAt time.Time `json:"created_at"` // of the consumer that the page shows
@@ -63,6 +64,8 @@ type actionRequest struct {
 	Stream string `json:"stream"`
 	Filter string `json:"filter"` // a subject, which may have wildcards
 	Offset int    `json:"offset"`
+
+	Order *sortOrder `json:"order"` // nil: the worst first
 }
 
 // actionFunc handles one kind of POST request from the browser. ctx is canceled when the browser closes the request, unless
@@ -256,6 +259,11 @@ var actionHandlers = map[string]actionFunc{
 	"subjects":   readStream(readStreamSubjects),
 	"unacked":    readStream(readUnackedMessage),
 	"skip":       readStream(skipMessage),
+
+	"names":            listNames,
+	"onboard":          accessChange(onboardService),
+	"permissions":      previewPermissions,
+	"edit-permissions": accessChange(editPermissions),
 }
 
 // accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the

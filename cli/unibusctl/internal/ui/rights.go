@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
 )
 
 // rightsView is what a grant allows, with one preset or pattern to a line.
@@ -11,6 +12,8 @@ type rightsView struct {
 	Summary  string        `json:"summary"` // all of it in one line, as the command line prints it
 	Groups   []rightsGroup `json:"groups"`  // none if the mode says it all
 	Warnings []string      `json:"warnings"`
+
+	Effective ability.Description `json:"effective"`
 }
 
 type rightsGroup struct {
@@ -19,7 +22,7 @@ type rightsGroup struct {
 }
 
 func describeRights(r bus.AccountRights) rightsView {
-	view := rightsView{Summary: r.String(), Warnings: r.Warnings()}
+	view := rightsView{Summary: r.String(), Warnings: r.Warnings(), Effective: ability.Describe(r)}
 	add := func(label string, values ...string) {
 		if len(values) > 0 {
 			view.Groups = append(view.Groups, rightsGroup{label, values})
@@ -42,6 +45,9 @@ func describeRights(r bus.AccountRights) rightsView {
 	if r.Inbox != "" {
 		add("private inbox", r.Inbox)
 	}
+	if _, warning := ability.OpenDirection(r); warning != "" {
+		view.Warnings = append(view.Warnings, warning)
+	}
 	if r.UsesDefaultInbox() {
 		view.Warnings = append(view.Warnings, "with the default inbox, this user can read everybody's replies")
 	}
@@ -59,14 +65,15 @@ func nameQueueGroups(patterns []string) (lines []string) {
 // grantRow is a grant with its rights in words.
 type grantRow struct {
 	bus.GrantInfo
-	Rights     rightsView `json:"rights"`
-	NextRights string     `json:"afterwards_rights,omitempty"`
+	Rights     rightsView      `json:"rights"`
+	Form       permissionsForm `json:"form"`
+	NextRights string          `json:"afterwards_rights,omitempty"`
 }
 
 func describeGrants(grants []bus.GrantInfo) []grantRow {
 	rows := []grantRow{}
 	for _, g := range grants {
-		row := grantRow{GrantInfo: g, Rights: describeRights(g.AccountRights)}
+		row := grantRow{GrantInfo: g, Rights: describeRights(g.AccountRights), Form: fillPermissionsForm(g.AccountRights)}
 		if g.Afterwards != nil {
 			row.NextRights = g.Afterwards.String()
 		}

@@ -1,15 +1,19 @@
 // Grants and login tokens: those of one account by user, or those of one user by account.
 import { choice, cmd, doubt, field, suggest, when } from "./dom.js";
 import { act } from "./call.js";
-import { ago, ask, button, dangerButton, el, foreign, reveal, rowLink, showList, soft, valueOf } from "./parts.js";
+import { ago, ask, button, dangerButton, el, foreign, lifetime, openChoice, reveal, rowLink, showList, soft, tokenLifetimes, valueOf } from "./parts.js";
 import { consequences, previewRevoke } from "./consequences.js";
+import { onboardButton } from "./onboarding.js";
+import { editPermissions, permissionFields } from "./permissions.js";
 import { remark, showRights } from "./rights.js";
+import { byAge, byTime } from "./sorting.js";
 
 /** @import {Column, Top} from "./parts.js" */
 /** @import {Note} from "./consequences.js" */
+/** @import {Form} from "./permissions.js" */
 /** @import {Rights} from "./rights.js" */
 /**
- * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, user_status: string, expires_at: string | null,
+ * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, form: Form, user_status: string, expires_at: string | null,
  *   default: boolean, granted_by: string, max_connections?: number, ended?: boolean, limited?: boolean, afterwards_rights?: string}} Access
  * @typedef {{id: string, name?: string, nkey: string, handle: string, app_account?: string, expires_at: string | null,
  *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean}} Token
@@ -25,8 +29,8 @@ const expiry = at => at ? when(at) : soft("never");
  * @returns {Column<{handle: string, app_account?: string, user_status?: string}>}
  */
 export function ownerColumn(account, top) {
-  if (!account) return { title: "Account", class: "handle", cell: row => row.app_account ? rowLink("accounts/" + row.app_account, row.app_account) : "the rooms" };
-  return { title: "User", class: "handle", cell: row => [top.inspects ? rowLink("people/" + row.handle, row.handle) : row.handle, " ",
+  if (!account) return { title: "Account", class: "handle", sort: row => row.app_account, cell: row => row.app_account ? rowLink("accounts/" + row.app_account, row.app_account) : "the rooms" };
+  return { title: "User", class: "handle", sort: row => row.handle, cell: row => [top.inspects ? rowLink("people/" + row.handle, row.handle) : row.handle, " ",
     row.user_status && row.user_status !== "active" && el("span", { class: "plate" }, row.user_status)] };
 }
 
@@ -44,14 +48,15 @@ export function showGrants(grants, account, top) {
   /** @type {Column<Access>[]} */
   const columns = [
     ownerColumn(account, top),
-    { title: "Rights", class: "text", cell: g => g.ended ? [el("span", { class: "plate" }, "ended"), remark((g.limited ? "limits: " : "was: ") + g.rights.summary)] : [showRights(g.rights), remarksOf(g)] },
-    { title: "Expires", class: "wide narrow", cell: g => g.ended ? soft("–") : expiry(g.expires_at) },
+    { title: "Permissions", class: "text", sort: g => g.rights.summary, cell: g => g.ended ? [el("span", { class: "plate" }, "ended"), remark((g.limited ? "limits: " : "was: ") + g.rights.summary)] : [showRights(g.rights), remarksOf(g)] },
+    { title: "Expires", class: "wide narrow", sort: g => g.ended ? null : byTime(g.expires_at), cell: g => g.ended ? soft("–") : expiry(g.expires_at) },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: g => !g.ended && dangerButton(`end-${g.nkey}-${g.app_account}`, "End access", () => endAccess(g)) });
+  if (top.admin) columns.push({ title: "", class: "acts", cell: g => !g.ended && [
+    button(`edit-${g.nkey}-${g.app_account}`, "Edit", () => editPermissions(g), "small"), dangerButton(`end-${g.nkey}-${g.app_account}`, "End access", () => endAccess(g))] });
   showList({
     id: "grants", title: !account ? "Accounts" : top.inspects ? "Who has access" : "Your access", rows: grants, columns,
     words: g => `${g.handle} ${g.app_account} ${g.rights.summary}`,
-    beside: top.admin && account !== "" && button("grant", "Grant access", () => grantAccess(account, grants)),
+    beside: top.admin && account !== "" && [onboardButton([account]), button("grant", "Grant access", () => grantAccess(account, grants))],
     empty: account ? "Nobody may use this account yet." : "No grant for an application account.",
   });
 }
@@ -70,10 +75,10 @@ export function showTokens({ tokens, grants }, account, top) {
   /** @type {Column<Token>[]} */
   const columns = [
     { ...ownerColumn(account, top), class: "" },
-    { title: "Name", class: "text", cell: tokenName },
+    { title: "Name", class: "text", sort: t => t.name, cell: tokenName },
     { title: "ID", class: "wide", cell: t => el("code", {}, t.id) },
-    { title: "Expires", class: "wide", cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
-    { title: "Last used", class: "wide", cell: t => ago(t.last_used) },
+    { title: "Expires", class: "wide", sort: t => t.ended ? null : byTime(t.ends_at ?? t.expires_at), cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
+    { title: "Last used", class: "wide", sort: t => byAge(t.last_used), cell: t => ago(t.last_used) },
   ];
   if (tokens.some(mayChange)) columns.push({ title: "", class: "acts", cell: t => mayChange(t) && !t.ended && dangerButton("revoke-" + t.id, "Revoke", () => revokeToken(t)) });
   showList({
@@ -96,38 +101,22 @@ export async function change(out, action, about) {
   return left.length > 0;
 }
 
-/** @param {string} hours "0": never; empty: unchanged */
-const lifetime = hours => ({ for: Number(hours), permanent: hours === "0" });
-
-/** Returns a list whose first option is empty, and selected. @param {string} name @param {Record<string, string>} options */
-function openChoice(name, options) {
-  const select = choice(name, options, "");
-  select.prepend(el("option", { value: "" }));
-  select.selectedIndex = 0;
-  return select;
-}
-
-/** The form sends no rights unless the admin chooses some, so presets and patterns stay. @param {string} account @param {Access[]} grants */
+/** For an existing grant, the form sends no permissions unless the admin chooses some. @param {string} account @param {Access[]} grants */
 function grantAccess(account, grants) {
   const [user, names] = userInput();
-  const mode = openChoice("mode", { full: "full: every subject, with JetStream", "subscribe-only": "subscribe only" });
+  const fields = permissionFields(() => user.value.trim());
   const hours = openChoice("hours", { 0: "never", 8: "in 8 hours", 720: "in 30 days" });
-  const present = el("div", { id: "present-grant", "aria-live": "polite" });
-  const explain = () => {
+  user.oninput = () => {
     const grant = grants.find(g => g.handle === user.value.trim().toLowerCase() || g.nkey === user.value.trim());
-    for (const select of [mode, hours]) {
+    for (const select of [fields.mode, hours]) {
       select.required = !grant;
       select.options[0].text = grant ? "unchanged" : "choose…";
     }
-    const isReplaced = mode.value !== "" && Boolean(grant?.rights.groups?.length);
-    present.replaceChildren(grant ? el("div", {}, remark(`${grant.handle} has now:`), showRights(grant.rights), isReplaced && remark("the permissions you selected will replace all of these.", true)) :
-      remark("For presets and subject patterns, use unibusctl account grant."));
+    fields.startFrom(grant);
   };
-  user.oninput = mode.onchange = explain;
-  explain();
   ask({
-    title: "Grant access to " + account, yes: "Grant", fields: [field("User", [user, names]), field("Rights", mode), field("Expires", hours), present],
-    act: (form, out) => change(out, "grant", { account, user: valueOf(form, "user"), rights: mode.value ? { mode: mode.value } : null, ...lifetime(hours.value) }),
+    title: "Grant access to " + account, yes: "Grant", fields: [field("User", [user, names]), fields.element, field("Expires", hours)],
+    act: (form, out) => change(out, "grant", { account, user: valueOf(form, "user"), permissions: fields.read(), ...lifetime(hours.value) }),
   });
 }
 
@@ -146,7 +135,7 @@ function createToken(account, top) {
   ask({
     title: "Create a login token for " + account, yes: "Create token", text: top.admin ? "You can create a token for yourself, or for a machine user with access." : undefined,
     fields: [top.admin && field("User", userInput(top.me)), field("Name, to tell what it is for", el("input", { name: "name", autocomplete: "off" })),
-      field("Expires", choice("hours", { 24: "in a day", 2160: "in 90 days", 8760: "in a year", 0: "never" }, "2160"))],
+      field("Expires", choice("hours", tokenLifetimes, "2160"))],
     act: async (form, out) => {
       const made = await act("token", { account, user: valueOf(form, "user") || top.nkey, text: valueOf(form, "name"), ...lifetime(valueOf(form, "hours")) });
       return reveal(form, out, el("p", {}, `This is shown only now. To connect as ${made.handle}, use it as the NATS client's token or password, or put it in the URL.`), cmd(made.token));

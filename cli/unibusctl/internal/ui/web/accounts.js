@@ -2,6 +2,7 @@
 import { cmd } from "./dom.js";
 import { count, el, headline, layOut, plate, plural, rowLink, showList, silentNodes, soft, unavailable } from "./parts.js";
 import * as account from "./account.js";
+import { onboardButton } from "./onboarding.js";
 import * as stream from "./stream.js";
 import { showIssuers } from "./workloads.js";
 
@@ -26,27 +27,28 @@ export function heard(update, top) {
   if (update.is === "stream") stream.heard(update);
   if (update.is === "issuers") showIssuers(update.data ?? []);
   if (update.is !== "accounts") return;
-  if (update.data) draw(update.data);
+  if (update.data) draw(update.data, top);
   else unavailable("The accounts are not available.", update.fault, "accounts");
 }
 
-/** @param {{accounts: Account[], missing: string[]}} page */
-function draw({ accounts, missing }) {
+/** @param {{accounts: Account[], missing: string[]}} page @param {Top} top */
+function draw({ accounts, missing }, top) {
   const troubled = accounts.filter(a => a.finding.label).length;
   const all = plural(accounts.length, "account");
   if (troubled) headline(`${count(troubled)} of ${all} ${troubled === 1 ? "needs" : "need"} attention.`);
   else headline(accounts.length ? `${all}, with ${plural(accounts.reduce((sum, a) => sum + a.usage.streams, 0), "stream")}.` : "There is no application account.");
   showList({
     id: "accounts", title: "Accounts", rows: accounts, words: a => a.name, below: silentNodes(missing, "its connections and streams are not counted"),
+    beside: top.admin && onboardButton(accounts.filter(a => a.declared).map(a => a.name)),
     empty: [el("p", {}, "An application account is an ordinary NATS account, which applications use with standard NATS clients. An operator can create one:"),
       cmd("unibusctl help declare-accounts")],
     columns: [
-      { title: "Account", cell: a => [rowLink("accounts/" + a.name, a.name), " ", plate(a.finding), a.problems > 1 && soft(` and ${count(a.problems - 1)} more`)] },
-      { title: "Disk", cell: a => account.usage(a, "disk") },
-      { title: "Memory", class: "wide", cell: a => account.usage(a, "memory") },
-      { title: "Streams", class: "wide", cell: a => account.usage(a, "streams") },
-      { title: "Connections", class: "wide", cell: a => account.usage(a, "connections") },
-      { title: "Users", class: "n", cell: a => count(a.users) },
+      { title: "Account", sort: a => a.name, cell: a => [rowLink("accounts/" + a.name, a.name), " ", plate(a.finding), a.problems > 1 && soft(` and ${count(a.problems - 1)} more`)] },
+      { title: "Disk", sort: a => a.usage.disk, cell: a => account.usage(a, "disk") },
+      { title: "Memory", class: "wide", sort: a => a.usage.memory, cell: a => account.usage(a, "memory") },
+      { title: "Streams", class: "wide", sort: a => a.usage.streams, cell: a => account.usage(a, "streams") },
+      { title: "Connections", class: "wide", sort: a => a.usage.connections, cell: a => account.usage(a, "connections") },
+      { title: "Users", class: "n", sort: a => a.users, cell: a => count(a.users) },
     ],
   });
 }

@@ -13,7 +13,9 @@ import * as accounts from "./accounts.js";
 import * as fleets from "./fleets.js";
 import * as connections from "./connections.js";
 import * as directory from "./directory.js";
+import * as named from "./names.js";
 import * as notes from "./notes.js";
+import { foreign } from "./parts.js";
 import { watched } from "./said.js";
 
 const pages = { rooms, queues, accounts, cluster, people, happened, search, fleets, connections, directory };
@@ -219,19 +221,19 @@ document.addEventListener("click", e => { const b = e.target.closest("[data-copy
 
 // -- Jump: find a room, person or page by a few letters --
 
-const find = el("input", { type: "search", placeholder: "Room, user, page, or words to search", "aria-label": "Jump to", autocomplete: "off" });
+const find = el("input", { type: "search", placeholder: "Account, stream, user, room, page or words", "aria-label": "Jump to", autocomplete: "off" });
 const found = el("ul"), jump = el("dialog", {}, find, found);
 function list() {
-  const places = [...top.rooms.map(r => [r.room, "room", "#/rooms/" + r.room]), ...may().flatMap(p => pages[p].places?.() ?? []), ...may().map(p => [names[p], "page", "#/" + p])];
-  const hits = places.filter(([name]) => name.toLowerCase().includes(find.value.toLowerCase())).slice(0, 8);
-  found.replaceChildren(...hits.map(([name, kind, href]) => el("li", {}, el("a", { href, onclick: () => jump.close() }, el("bdi", {}, name), el("small", {}, kind)))));
-  if (find.value.trim()) found.append(el("li", {}, el("a", { href: "#/search", onclick: () => { jump.close(); search.seek(find.value.trim()); } }, el("bdi", {}, find.value), el("small", {}, "search in all rooms"))));
+  const places = [...top.rooms.map(r => [r.room, "room", "#/rooms/" + r.room]), ...may().flatMap(p => pages[p].places?.() ?? []), ...may().map(p => [names[p], "page", "#/" + p]), ...named.places()];
+  const hits = named.matching(places, find.value).slice(0, 8);
+  found.replaceChildren(...hits.map(([name, kind, href]) => el("li", {}, el("a", { href, onclick: () => jump.close() }, foreign(name), el("small", {}, kind)))));
+  if (find.value.trim()) found.append(el("li", {}, el("a", { href: "#/search", onclick: () => { jump.close(); search.seek(find.value.trim()); } }, el("bdi", {}, find.value), el("small", {}, "search everywhere"))));
 }
 find.oninput = list;
 
 // -- Keys, which people who use speech input can switch off --
 
-const keys = { "1 2 3 4": "rooms, overview, users, audit log", "5 6": "queues, accounts", "/": "jump to a room, user or page, or search", "j k": "next, previous row", "w": "write", "c": "copy the suggested command", "Esc": "leave a field or box", "?": "this list" };
+const keys = { "1 2 3 4": "rooms, overview, users, audit log", "5 6": "queues, accounts", "/": "jump to an account, stream, user, room or page", "j k": "next, previous row", "w": "write", "c": "copy the suggested command", "Esc": "leave a field or box", "?": "this list" };
 const off = el("input", { type: "checkbox", onchange: () => act("keys", { keys: off.checked ? "off" : "on" }) });
 const help = el("dialog", {}, el("h2", {}, "Keyboard shortcuts"), el("dl", {}, Object.entries(keys).map(([k, what]) => el("div", {}, el("dt", {}, what), el("dd", {}, el("kbd", {}, k))))), el("label", {}, off, " Disable single-key shortcuts"));
 
@@ -240,7 +242,7 @@ function step(by) {
   rows[i < 0 ? (by > 0 ? 0 : rows.length - 1) : Math.min(rows.length - 1, Math.max(0, i + by))]?.focus();
 }
 const acts = {
-  "/": () => { find.value = ""; list(); jump.showModal(); }, "?": () => help.showModal(),
+  "/": () => { find.value = ""; list(); jump.showModal(); named.load().then(() => document.activeElement === find && list()); }, "?": () => help.showModal(),
   j: () => step(1), k: () => step(-1), w: () => $("#write")?.focus(), c: () => $("[data-copy]")?.click(),
 };
 document.addEventListener("keydown", e => {

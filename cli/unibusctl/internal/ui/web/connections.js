@@ -3,6 +3,7 @@ import { doubt } from "./dom.js";
 import { act } from "./call.js";
 import { age, ask, count, dangerButton, el, foreign, headline, layOut, plural, rowLink, showList, silentNodes, sizeOf, soft, unavailable } from "./parts.js";
 import { remark } from "./rights.js";
+import { byAge } from "./sorting.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
 /**
@@ -55,18 +56,18 @@ const pending = c => c.pending_bytes >= slowBytes ? el("b", { class: "failed" },
  */
 export function showConnections({ connections, missing }, top, { ofAccount, ofUser, unlisted = 0 } = {}) {
   /** @type {Column<Connection>} */
-  const user = { title: "User", cell: c => [rowLink("people/" + (c.handle || c.nkey), userOf(c)), !ofAccount && c.app_account && soft(" in " + c.app_account), c.suspended && soft(" suspended")] };
+  const user = { title: "User", sort: userOf, cell: c => [rowLink("people/" + (c.handle || c.nkey), userOf(c)), !ofAccount && c.app_account && soft(" in " + c.app_account), c.suspended && soft(" suspended")] };
   /** @type {Column<Connection>[]} */
   const columns = [
-    ofUser ? { title: "Account", cell: c => c.app_account ?? "the rooms" } : user,
-    { title: "Client", class: "text", cell: clientOf },
-    { title: "Node", cell: c => c.server },
-    { title: "Address", class: "wide", cell: c => c.address },
-    { title: "Messages in", class: "n wide traffic", cell: c => traffic(c.in_msgs, c.in_bytes) },
-    { title: "Messages out", class: "n wide traffic", cell: c => traffic(c.out_msgs, c.out_bytes) },
-    { title: "Pending", class: "n wide", cell: pending },
-    { title: "Subscriptions", class: "n wide traffic", cell: c => count(c.subscriptions) },
-    { title: "Open for", class: "n wide", cell: c => age(c.since) },
+    ofUser ? { title: "Account", sort: c => c.app_account, cell: c => c.app_account ?? "the rooms" } : user,
+    { title: "Client", class: "text", sort: c => c.name, cell: clientOf },
+    { title: "Node", sort: c => c.server, cell: c => c.server },
+    { title: "Address", class: "wide", sort: c => c.address, cell: c => c.address },
+    { title: "Messages in", class: "n wide traffic", sort: c => c.in_msgs, cell: c => traffic(c.in_msgs, c.in_bytes) },
+    { title: "Messages out", class: "n wide traffic", sort: c => c.out_msgs, cell: c => traffic(c.out_msgs, c.out_bytes) },
+    { title: "Pending", class: "n wide", sort: c => c.pending_bytes, cell: pending },
+    { title: "Subscriptions", class: "n wide traffic", sort: c => c.subscriptions, cell: c => count(c.subscriptions) },
+    { title: "Open for", class: "n wide", sort: c => byAge(c.since), cell: c => age(c.since) },
   ];
   if (top.admin) columns.push({ title: "", class: "acts", cell: c => dangerButton(`close-${c.server}-${c.cid}`, "Close", () => close(c)) });
   showList({

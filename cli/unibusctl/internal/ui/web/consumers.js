@@ -7,18 +7,21 @@ import { conditionPlate, historyOf, pointsOf, streamPage } from "./streams.js";
 import { offerUnacked } from "./unacked.js";
 
 /** @import {Column, Point} from "./parts.js" */
+/** @import {Order, Sorting} from "./sorting.js" */
 /** @import {Intent, Stream} from "./streams.js" */
 /**
  * @typedef {Intent & {app_account: string, stream: string, name: string, condition: string, durable: boolean, push: boolean, connected: boolean,
  *   pending: number, unacked: number, max_unacked: number, redelivered: number, deliveries: number, lost: number,
  *   last_delivery_at?: string, measured_at: string, backlog?: number[], delivery_history?: number[], given_up?: number, paused?: boolean}} Consumer
- * @typedef {{account: string, stream: string, text: string, offset: number, revision?: string}} Query
+ * @typedef {{account: string, stream: string, text: string, offset: number, revision?: string, order?: Order}} Query
  * @typedef {{consumers: Consumer[], offset: number, total: number}} Page
  */
 
 const id = "account-consumers";
 const pageSize = 25;
 const typingPause = 300;
+/** The columns that unibusctl can sort by: see sortConsumers in figure_pages.go. */
+const sortable = ["Name", "Pending", "Unacked", "Redelivered", "Lost", "Last delivery"];
 
 /** What is listed. Each change makes a new object, so a late response can tell that it is outdated. @type {Query} */
 let query = { account: "", stream: "", text: "", offset: 0 };
@@ -140,8 +143,10 @@ function draw() {
     { title: "Last delivery", class: "n wide", cell: c => ago(c.last_delivery_at, "–") },
   ];
   if (query.stream) columns.push({ title: "Backlog", class: "wide", cell: c => smallGraph("Backlog", backlogOf(c), period()) });
+  /** @type {Sorting} */
+  const sorting = { id, columns: sortable, order: query.order, onsort: order => load({ order, offset: 0 }) };
   put(section(
-    consumers.length ? table(columns, consumers) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No application has created a consumer."),
+    consumers.length ? table(columns, consumers, sorting) : el("div", { class: "nothing" }, query.text ? "Nothing matches." : "No application has created a consumer."),
     pager(id, page, pageSize, offset => load({ offset }))));
   offerUnacked(drawn);
   put(el("div", { id: "consumer-graphs", class: "figures", hidden: !drawn }, drawn && graphsOf(drawn)));

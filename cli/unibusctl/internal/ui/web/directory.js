@@ -43,12 +43,12 @@ function showRooms(rooms, own) {
   showList({
     id: "directory", title: "Rooms", rows: rooms, words: r => `${r.room} ${kindOf(r)} ${r.status} ${r.description}`, empty: "Nobody has created a room yet.",
     columns: [
-      { title: "Room", cell: r => [rowLink("directory/" + r.room, r.room), " ", r.status !== "active" && el("span", { class: "plate" }, r.status)] },
-      { title: "Kind", cell: kindOf },
+      { title: "Room", sort: r => r.room, cell: r => [rowLink("directory/" + r.room, r.room), " ", r.status !== "active" && el("span", { class: "plate" }, r.status)] },
+      { title: "Kind", sort: kindOf, cell: kindOf },
       { title: "Description", class: "text wide", cell: r => foreign(r.description) },
-      { title: "Your role", class: "wide", cell: r => own.get(r.room) ?? soft("none") },
-      { title: "Members", class: "n", cell: r => count(r.members) },
-      { title: "Reserved", class: "n wide", cell: r => r.reserved ? sizeOf(r.reserved) : soft("–") },
+      { title: "Your role", class: "wide", sort: r => own.get(r.room), cell: r => own.get(r.room) ?? soft("none") },
+      { title: "Members", class: "n", sort: r => r.members, cell: r => count(r.members) },
+      { title: "Reserved", class: "n wide", sort: r => r.reserved, cell: r => r.reserved ? sizeOf(r.reserved) : soft("–") },
     ],
   });
 }
@@ -60,8 +60,8 @@ function showMembers(room, members, isMember) {
   showList({
     id: "directory", title: "Members", rows: members, words: m => `${m.handle} ${m.role}`, empty: "The room has no members.",
     columns: [
-      { title: "Member", cell: m => [rowLink("people/" + m.handle, m.hook ?? m.handle), m.hook ? soft(" hook") : m.machine && soft(" machine")] },
-      { title: "Role", cell: m => m.role + (m.expires_at ? " until " + when(m.expires_at) : "") },
+      { title: "Member", sort: m => m.hook ?? m.handle, cell: m => [rowLink("people/" + m.handle, m.hook ?? m.handle), m.hook ? soft(" hook") : m.machine && soft(" machine")] },
+      { title: "Role", sort: m => m.role, cell: m => m.role + (m.expires_at ? " until " + when(m.expires_at) : "") },
       { title: "Topics", class: "text", cell: m => m.topics ? describeTopics(m.topics) : "all" },
     ],
   });

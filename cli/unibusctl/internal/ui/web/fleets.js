@@ -3,6 +3,7 @@ import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
 import { age, ask, button, count, dangerButton, el, foreign, headline, layOut, plural, reveal, rowLink, showList, silentNodes, soft, unavailable, userTabs, valueOf } from "./parts.js";
 import { showRights } from "./rights.js";
+import { byAge, byTime } from "./sorting.js";
 import { describeTopics, readTopics, topicFields } from "./topics.js";
 
 /** @import {Column, Top, Update} from "./parts.js" */
@@ -41,10 +42,10 @@ export function heard(update, top) {
     id: "hosts", title: "Hosts", rows: hosts, words: h => `${h.handle} ${h.state} ${h.node}`,
     empty: "Hosts that join with a reusable invite are listed here, offline hosts first.", below: silentNodes(missing, "who is connected there is not known"),
     columns: [
-      { title: "Host", cell: h => rowLink("people/" + h.handle, h.handle) },
-      { title: "State", cell: h => h.state === "connected" ? "connected to " + h.node : el("span", { class: "plate" + (h.state === "absent" ? " warn" : "") }, h.state) },
-      { title: "Invite", class: "wide", cell: h => patterns.get(h.invite) ?? soft("–") },
-      { title: "Absent for", class: "n", cell: h => age(h.last_seen) },
+      { title: "Host", sort: h => h.handle, cell: h => rowLink("people/" + h.handle, h.handle) },
+      { title: "State", sort: h => h.state, cell: h => h.state === "connected" ? "connected to " + h.node : el("span", { class: "plate" + (h.state === "absent" ? " warn" : "") }, h.state) },
+      { title: "Invite", class: "wide", sort: h => patterns.get(h.invite), cell: h => patterns.get(h.invite) ?? soft("–") },
+      { title: "Absent for", class: "n", sort: h => byAge(h.last_seen), cell: h => age(h.last_seen) },
     ],
   });
 }
@@ -55,14 +56,14 @@ function showInvites(invites, hosts, top) {
   const hostsOf = invite => hosts.filter(h => h.invite === invite.id);
   /** @type {Column<Invite>[]} */
   const columns = [
-    { title: "Handles", cell: i => [el("code", {}, i.reusable.handles), " ", i.state !== "open" && el("span", { class: "plate" }, foreign(i.state))] },
+    { title: "Handles", sort: i => i.reusable.handles, cell: i => [el("code", {}, i.reusable.handles), " ", i.state !== "open" && el("span", { class: "plate" }, foreign(i.state))] },
     { title: "Access", class: "wide", cell: i => [
       i.rooms.map(r => el("div", {}, r.room, " ", soft(r.role + (r.topics ? ", " + describeTopics(r.topics) : "")))),
       i.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights)))] },
-    { title: "Uses", class: "n", cell: i => `${count(i.uses ?? 0)} of ${count(i.reusable.max_uses)}` },
-    { title: "Hosts", class: "n wide", cell: i => count(hostsOf(i).length) },
-    { title: "Absent", class: "n", cell: i => count(hostsOf(i).filter(h => h.state === "absent").length) },
-    { title: "Valid until", class: "n wide", cell: i => i.status === "open" ? when(i.expires_at) : soft("–") },
+    { title: "Uses", class: "n", sort: i => i.uses ?? 0, cell: i => `${count(i.uses ?? 0)} of ${count(i.reusable.max_uses)}` },
+    { title: "Hosts", class: "n wide", sort: i => hostsOf(i).length, cell: i => count(hostsOf(i).length) },
+    { title: "Absent", class: "n", sort: i => hostsOf(i).filter(h => h.state === "absent").length, cell: i => count(hostsOf(i).filter(h => h.state === "absent").length) },
+    { title: "Valid until", class: "n wide", sort: i => i.status === "open" ? byTime(i.expires_at) : null, cell: i => i.status === "open" ? when(i.expires_at) : soft("–") },
   ];
   if (top.admin) columns.push({ title: "", class: "acts", cell: i => i.status === "open" && dangerButton("withdraw-" + i.id, "Withdraw", () => withdraw(i)) });
   showList({

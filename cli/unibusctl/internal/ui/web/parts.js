@@ -1,12 +1,14 @@
-// What the pages of the console share: tables that are searched and paged, figures, and graphs.
+// What the pages of the console share: tables that are searched, sorted and paged, figures, and graphs.
 import * as dom from "./dom.js";
+import { sortableHeading, sortRows } from "./sorting.js";
 
+/** @import {Order, Sorting, SortKey} from "./sorting.js" */
 /** @typedef {{code: string, say: string, next?: string}} Fault */
 /** @typedef {{label: string, text: string, bad: boolean}} Finding */
 /** @typedef {{room: string, role: string, durable: boolean, encrypted: boolean, state?: boolean}} Grant */
 /** @typedef {{me: string, nkey: string, admin: boolean, inspects: boolean, accounts: boolean, rooms: Grant[]}} Top */
 /** @template T @typedef {{is: string, data?: T, fault?: Fault}} Update */
-/** @template T @typedef {{title: string, cell: (row: T) => unknown, class?: string}} Column */
+/** @template T @typedef {{title: string, cell: (row: T) => unknown, class?: string, sort?: (row: T) => SortKey}} Column */
 
 /** @type {(tag: string, props?: object, ...children: unknown[]) => HTMLElement} */
 export const el = dom.el;
@@ -46,6 +48,20 @@ export function exactTime(at) {
 }
 /** @param {HTMLFormElement} form @param {string} name */
 export const valueOf = (form, name) => String(new FormData(form).get(name) ?? "").trim();
+
+/** Returns a required list that starts with nothing selected. @param {string} name @param {Record<string, string>} options @returns {HTMLSelectElement} */
+export function openChoice(name, options) {
+  const select = dom.choice(name, options, "");
+  select.prepend(el("option", { value: "" }, "choose…"));
+  select.selectedIndex = 0;
+  select.required = true;
+  return select;
+}
+
+/** The lifetimes of a login token, in hours. */
+export const tokenLifetimes = { 24: "in a day", 2160: "in 90 days", 8760: "in a year", 0: "never" };
+/** @param {string} hours "0": never; empty: unchanged */
+export const lifetime = hours => ({ for: Number(hours), permanent: hours === "0" });
 
 /** @type {(bytes: number) => string} */
 export const sizeOf = dom.size;
@@ -105,15 +121,18 @@ export function userTabs(current) {
  * @template T
  * @param {Column<T>[]} columns
  * @param {T[]} rows
+ * @param {Sorting} [sorting] makes headings clickable; the caller sorts the rows
  */
-export function table(columns, rows) {
+export function table(columns, rows, sorting) {
+  /** @param {Column<T>} c */
+  const heading = c => sorting?.columns.includes(c.title) ? sortableHeading(c, sorting) : el("th", { class: c.class, scope: "col" }, c.title || el("span", { class: "sr" }, "Actions"));
   return el("table", { class: "grid" },
-    el("thead", {}, el("tr", {}, columns.map(c => el("th", { class: c.class, scope: "col" }, c.title || el("span", { class: "sr" }, "Actions"))))),
+    el("thead", {}, el("tr", {}, columns.map(heading))),
     el("tbody", {}, rows.map(row => el("tr", {}, columns.map((c, i) => el(i ? "td" : "th", { class: c.class, scope: i ? null : "row" }, c.cell(row)))))));
 }
 
 const rowsPerPage = 25;
-/** What the person has searched for in each list, and their page. @type {Map<string, {search: string, page: number}>} */
+/** What the person has searched for in each list, and their page and order. @type {Map<string, {search: string, page: number, order?: Order}>} */
 const places = new Map();
 
 /** Starts lists at their beginning, when they are about something else. @param {string[]} ids */
@@ -124,27 +143,29 @@ export function forgetPlaces(...ids) {
 /**
  * Shows a section with one page of a list. A longer list gets a search field, and buttons for the other pages.
  * @template T
- * @param {{id: string, title: string, rows: T[], columns: Column<T>[], words: (row: T) => string, empty: unknown, beside?: unknown,
- *   below?: unknown}} list words are what a search looks at
+ * @param {{id: string, title: string, rows: T[], columns: Column<T>[], words?: (row: T) => string, empty: unknown, beside?: unknown,
+ *   below?: unknown}} list words are what a search looks at; without them there is no search field
  */
 export function showList(list) {
-  const { id, title, rows } = list;
+  const { id, title, rows, words } = list;
   const place = places.get(id) ?? { search: "", page: 0 };
   places.set(id, place);
   lists.set(id, () => showList(list));
   const sought = place.search.trim().toLowerCase();
-  const found = sought ? rows.filter(row => list.words(row).toLowerCase().includes(sought)) : rows;
+  const found = sortRows(sought && words ? rows.filter(row => words(row).toLowerCase().includes(sought)) : rows, list.columns, place.order);
   place.page = Math.max(0, Math.min(place.page, Math.ceil(found.length / rowsPerPage) - 1));
   const first = place.page * rowsPerPage;
   const shown = found.slice(first, first + rowsPerPage);
   const label = "Search " + title.toLowerCase();
   /** @param {{target: HTMLInputElement}} e */
   const oninput = e => move(id, { search: e.target.value, page: 0 });
-  const isSearchable = rows.length > 10 || place.search !== "";
+  const isSearchable = words && (rows.length > 10 || place.search !== "");
+  /** @type {Sorting} */
+  const sorting = { id, columns: list.columns.filter(c => c.sort).map(c => c.title), order: place.order, onsort: order => move(id, { order, page: 0 }) };
   dom.put(el("section", { id, class: "part", "aria-label": title },
     el("header", {}, el("h2", {}, title), list.beside,
       isSearchable && el("input", { id: id + "-search", type: "search", placeholder: label, "aria-label": label, autocomplete: "off", value: place.search, oninput })),
-    shown.length ? table(list.columns, shown) : el("div", { class: "nothing" }, rows.length ? "Nothing matches." : list.empty),
+    shown.length ? table(list.columns, shown, sorting) : el("div", { class: "nothing" }, rows.length ? "Nothing matches." : list.empty),
     pager(id, { offset: first, total: found.length }, rowsPerPage, offset => move(id, { page: offset / rowsPerPage })),
     list.below));
 }
@@ -152,7 +173,7 @@ export function showList(list) {
 /** Draws each list with its newest rows: a control that put has kept was made with older ones. @type {Map<string, () => void>} */
 const lists = new Map();
 
-/** @param {string} id @param {{search?: string, page: number}} to */
+/** @param {string} id @param {{search?: string, page: number, order?: Order}} to */
 function move(id, to) {
   Object.assign(places.get(id) ?? {}, to);
   lists.get(id)?.();

@@ -6,6 +6,7 @@ import { consequences, previewRevoke } from "./consequences.js";
 import * as diagnosis from "./diagnosis.js";
 import { userTabs } from "./parts.js";
 import { describeTopics } from "./topics.js";
+import { groupsOf, hasExpired, nameOf, showUsers } from "./users.js";
 
 let top, all, one = "", detail;
 let proof; // the last change: what was done to whom, and its result
@@ -43,35 +44,15 @@ function unknown(fault) {
 
 // -- For admins --
 
-// called shows a person's handle, or the name and room of a hook.
-const called = u => { const [room, hook] = u.hook?.split("/") ?? []; return hook ? [el("bdi", {}, hook), el("small", {}, " hook of " + room)] : [el("bdi", {}, u.handle), u.machine && el("small", {}, " machine")]; };
-const first = (a, b) => new Date(a.since) - new Date(b.since);
-const where = on => [...new Set(on.map(c => c.server))].join(" and ") + ", since " + when([...on].sort(first)[0].since);
-const over = u => u.expires_at && new Date(u.expires_at) < Date.now();
-const ends = u => u.status !== "active" ? el("span", { class: "plate" }, u.status) : !u.expires_at ? "" : el("span", { class: over(u) ? "plate warn" : "" }, (over(u) ? "expired " : "") + when(u.expires_at));
-
-// vouched says from which groups of the company somebody has their rooms.
-const vouched = a => (a.groups.join(", ") || "no group that grants room access") + (a.lacks_at && a.groups.length ? "; no longer reported by the provider" : "");
-
-let sought = ""; // a part of the names that are listed
-const manyUsers = 12, maxMachines = 10;
-
 function users() {
   put(userTabs("people"));
-  const found = all.users.filter(u => (u.handle + " " + (u.hook ?? "")).toLowerCase().includes(sought.trim().toLowerCase()));
-  const machines = found.filter(u => u.machine), listed = [...found.filter(u => !u.machine), ...machines.slice(0, maxMachines)];
   put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, one ? diagnosis.summary(one) : all.say), top.admin && !one && el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
-  put(el("section", { id: "users", class: "part" },
-    (all.users.length > manyUsers || sought || machines.length > maxMachines) && el("input", { id: "seek", type: "search", placeholder: "Find a user", "aria-label": "Find a user", autocomplete: "off", value: sought, oninput: e => { sought = e.target.value; users(); } }),
-    el("table", {}, el("thead", {}, el("tr", {}, el("th", {}, "Name"), el("th", { class: "wide" }, "Role"), el("th", {}, "Connected"), el("th", {}, "Expires"))),
-      el("tbody", {}, listed.map(u => el("tr", {}, el("td", {}, el("a", { href: "#/people/" + u.handle, "aria-current": u.handle === one && "true", data: { row: "" } }, called(u))),
-        el("td", { class: "wide" }, u.role), el("td", {}, u.on?.length ? where(u.on) : el("span", { class: "soft" }, u.hook ? "by HTTP" : "no")), el("td", {}, ends(u), u.account && el("small", {}, " SSO groups: ", el("bdi", {}, vouched(u.account)))))))),
-    machines.length > maxMachines && el("p", { class: "soft" }, `${machines.length - maxMachines} more machines are not listed. Search for a name to find them.`),
+  showUsers(all.users, [
     all.missing.length > 0 && el("p", { class: "soft" }, `${all.missing.join(" and ")} did not answer: who is connected there is not known.`),
     el("h2", {}, "Invites"),
     all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.reusable ? `${i.reusable.handles} (${i.uses || 0} of ${i.reusable.max_uses} uses)` : i.handle || "any name"), el("small", {}, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : "")),
       el("td", { class: "soft" }, i.state !== "open" ? el("bdi", {}, i.state) : (i.uses ? "" : "not used yet, ") + "valid until " + when(i.expires_at)), el("td", {}, top.admin && el("button", { id: "withdraw-" + i.id, class: "btn small bad", onclick: e => withdraw(e.target, i.id) }, "Withdraw")))))) :
-      el("p", { class: "soft" }, "None is open.")));
+      el("p", { class: "soft" }, "None is open.")]);
 }
 
 async function withdraw(button, id) {
@@ -100,14 +81,14 @@ function invite() {
 function person(fault) {
   const u = all?.users.find(u => u.handle === one), d = detail, here = u?.on ?? [];
   const box = el("aside", { id: "person", class: "person", "aria-label": one, hidden: !one, data: one ? { open: "" } : {} });
-  if (one) box.append(el("a", { class: "back", href: "#/people" }, "‹ Users"), el("header", {}, el("h2", {}, u ? called(u) : el("bdi", {}, one)),
-    d && el("p", { class: "soft" }, `${{ admin: "Admin", auditor: "Auditor" }[d.role] ?? "Member"} since ${when(d.created_at)}.` + (d.expires_at ? ` Access ${over(d) ? "expired" : "expires"} ${when(d.expires_at)}.` : ""))));
+  if (one) box.append(el("a", { class: "back", href: "#/people" }, "‹ Users"), el("header", {}, el("h2", {}, u ? nameOf(u) : el("bdi", {}, one)),
+    d && el("p", { class: "soft" }, `${{ admin: "Admin", auditor: "Auditor" }[d.role] ?? "Member"} since ${when(d.created_at)}.` + (d.expires_at ? ` Access ${hasExpired(d) ? "expired" : "expires"} ${when(d.expires_at)}.` : ""))));
   if (fault && !proof) box.append(trouble(fault));
   if (d && !proof) {
     const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
     box.append(el("dl", {}, row("Connected", here.length ? [here.slice(0, 3).map(c => el("div", {}, `${c.server} from ${c.address}`, el("small", {}, " ", el("bdi", {}, c.client)))), here.length > 3 && `and ${here.length - 3} more`] : "no"),
       row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reader", writer: "writer", owner: "owner" }[r.role], r.topics && ", " + describeTopics(r.topics)), r.encrypted && [" ", lock()])) : "none"),
-      d.account && row("Single sign-on", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, vouched(d.account)))),
+      d.account && row("Single sign-on", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, groupsOf(d.account)))),
       row("Key", el("code", {}, d.nkey.slice(0, 4) + " " + d.nkey.slice(4, 8) + " … " + d.nkey.slice(-4)))));
   }
   if (proof) box.append(proven());

@@ -2,6 +2,7 @@
 import { cmd, past } from "./dom.js";
 import { age, count, el, failures, foreign, headline, layOut, perSecond, plate, plural, rowLink, showList, smallGraph, soft, unavailable } from "./parts.js";
 import * as queue from "./queue.js";
+import { byAge } from "./sorting.js";
 
 /** @import {Finding, Top, Update} from "./parts.js" */
 /** @import {Queue} from "./queue.js" */
@@ -51,14 +52,14 @@ function draw(page, hasAccounts) {
     beside: hasAccounts && el("a", { href: "#/accounts" }, "Work queues of accounts"),
     below: page.failed.slice(0, 5).map(why => el("p", { class: "soft" }, "Not listed: ", foreign(why))),
     columns: [
-      { title: "Queue", cell: q => [rowLink(`queues/${q.room}/${q.name}`, [soft(q.room + "/"), q.name]), " ", plate(q.finding)] },
-      { title: "Waiting", class: "n", cell: q => count(q.waiting) },
-      { title: "Oldest", class: "n", cell: q => age(q.oldest_at) },
-      { title: "Running", class: "n wide", cell: q => count(q.running) },
-      { title: "Idle workers", class: "n wide", cell: q => count(q.idle_workers) },
-      { title: "Deliveries/s", class: "n wide", cell: q => q.history.length > 1 ? perSecond(q.history[q.history.length - 1].rate) : soft("–") },
-      { title: "Retrying", class: "n wide", cell: q => count(q.delayed) },
-      { title: "Dead", class: "n", cell: q => failures(q.dead_letters) },
+      { title: "Queue", sort: q => `${q.room}/${q.name}`, cell: q => [rowLink(`queues/${q.room}/${q.name}`, [soft(q.room + "/"), q.name]), " ", plate(q.finding)] },
+      { title: "Waiting", class: "n", sort: q => q.waiting, cell: q => count(q.waiting) },
+      { title: "Oldest", class: "n", sort: q => byAge(q.oldest_at), cell: q => age(q.oldest_at) },
+      { title: "Running", class: "n wide", sort: q => q.running, cell: q => count(q.running) },
+      { title: "Idle workers", class: "n wide", sort: q => q.idle_workers, cell: q => count(q.idle_workers) },
+      { title: "Deliveries/s", class: "n wide", sort: q => q.history.at(-1)?.rate, cell: q => q.history.length > 1 ? perSecond(q.history[q.history.length - 1].rate) : soft("–") },
+      { title: "Retrying", class: "n wide", sort: q => q.delayed, cell: q => count(q.delayed) },
+      { title: "Dead", class: "n", sort: q => q.dead_letters, cell: q => failures(q.dead_letters) },
       { title: "Backlog", class: "wide", cell: q => smallGraph("Waiting jobs", q.history.map(s => [s.at, s.waiting])) },
     ],
   });
@@ -66,12 +67,12 @@ function draw(page, hasAccounts) {
     id: "consumers", title: "Consumers", rows: page.consumers, words: c => `${c.room}/${c.name} ${c.handle ?? c.nkey}`,
     empty: "No program has a JetStream consumer of its own in the rooms that you own.",
     columns: [
-      { title: "Consumer", cell: c => [soft(c.room + "/"), foreign(c.name), " ", plate(c.finding)] },
-      { title: "User", cell: c => c.handle ?? c.nkey.slice(0, 8) },
-      { title: "Kind", class: "wide", cell: c => c.silent ? "no response" : c.kind },
-      { title: "Lag", class: "n", cell: c => c.silent ? "?" : count(c.lag) },
-      { title: "Unacknowledged", class: "n wide", cell: c => c.silent ? "?" : count(c.unacked) },
-      { title: "Idle for", class: "n wide", cell: c => c.last_at ? past(c.last_at) : soft("–") },
+      { title: "Consumer", sort: c => `${c.room}/${c.name}`, cell: c => [soft(c.room + "/"), foreign(c.name), " ", plate(c.finding)] },
+      { title: "User", sort: c => c.handle, cell: c => c.handle ?? c.nkey.slice(0, 8) },
+      { title: "Kind", class: "wide", sort: c => c.kind, cell: c => c.silent ? "no response" : c.kind },
+      { title: "Lag", class: "n", sort: c => c.silent ? null : c.lag, cell: c => c.silent ? "?" : count(c.lag) },
+      { title: "Unacknowledged", class: "n wide", sort: c => c.silent ? null : c.unacked, cell: c => c.silent ? "?" : count(c.unacked) },
+      { title: "Idle for", class: "n wide", sort: c => byAge(c.last_at), cell: c => c.last_at ? past(c.last_at) : soft("–") },
     ],
   });
 }

@@ -2,6 +2,8 @@
 // so the servers need no index and learn nothing.
 import { el, field, trouble, who, when, midnight } from "./dom.js";
 import { act } from "./call.js";
+import * as named from "./names.js";
+import { hiddenSection } from "./parts.js";
 import { links } from "./text.js";
 
 export const hidden = true; // it has a link of its own at the top, and / leads here
@@ -17,8 +19,9 @@ form.elements.room.setAttribute("list", names.id);
 let round = 0;
 
 export function show(main) {
-  main.className = "page search";
-  main.replaceChildren(el("h1", { class: "sr" }, "Search"), form, names, hits);
+  main.className = "page search console";
+  main.replaceChildren(el("h1", { class: "sr" }, "Search"), form, names, hiddenSection("named"), hits);
+  named.draw();
   form.elements.words.focus();
   if (!round) search();
 }
@@ -32,11 +35,12 @@ export function heard(e, top) {
 async function search() {
   const { words, by, room, since, until } = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim() || undefined]));
   const mine = ++round, say = (...what) => mine === round && hits.replaceChildren(...what.filter(Boolean));
-  if (!words && !by && !room && !since && !until) return say(el("p", { class: "soft" }, "Finds messages that contain all the words you enter. By and Room are optional."));
+  named.search(by || room || since || until ? "" : words ?? "");
+  if (!words && !by && !room && !since && !until) return say(el("p", { class: "soft" }, "Finds accounts, streams and users by name, and room messages that contain all your words. The other fields limit the search to messages."));
   say(el("p", { class: "soft" }, "Searching stored messages."));
   try {
     const found = await act("search", { text: words, user: by, room, since: since && midnight(since), until: until && midnight(until, 1) });
-    say(el("h2", {}, found.hits.length ? `${found.hits.length}${found.more ? " newest" : ""} message${found.hits.length === 1 ? "" : "s"}` : "Nothing was found."),
+    say(el("h2", {}, found.hits.length ? `${found.hits.length}${found.more ? " newest" : ""} message${found.hits.length === 1 ? "" : "s"}` : "No room messages were found."),
       found.wrong.length > 0 && el("p", { class: "fault" }, `Only partly searched: ${found.wrong.join(", ")}. Search one room at a time, or choose a later start date.`),
       el("ol", {}, found.hits.map(h => el("li", {}, el("a", { href: `#/rooms/${h.room}/${h.seq}`, data: { row: "" } }, h.room, ", ", el("time", { dateTime: h.at }, when(h.at))), " ", el("b", {}, who(h.name)),
         el("p", { dir: "auto" }, part(h.text, words))))),

@@ -24,7 +24,7 @@ export function showShares(shares, account, top) {
   showList({
     id: "shares", title: "Shares", rows: shares, empty: "", words: s => [s.from, s.to, s.kind, s.subject, s.as, s.stream, s.consumer].join(" "),
     columns: [
-      { title: "With", class: "handle", cell: s => [s.from === account ? ["exported to ", link(s.to)] : ["imported from ", link(s.from)], " ",
+      { title: "With", class: "handle", sort: s => s.from === account ? s.to : s.from, cell: s => [s.from === account ? ["exported to ", link(s.to)] : ["imported from ", link(s.from)], " ",
         Boolean(s.missing_on?.length) && el("span", { class: "plate warn" }, "not on " + s.missing_on?.join(" "))] },
       { title: "What", class: "text fill", cell: contentOf },
     ],

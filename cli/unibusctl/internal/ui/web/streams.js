@@ -87,14 +87,14 @@ function plates(stream) {
 
 /** @param {boolean} withAccount @returns {Column<Stream>[]} */
 export const streamColumns = withAccount => [
-  { title: "Name", class: "name", cell: s => [rowLink(streamPage(s.app_account, s.name), [withAccount && soft(s.app_account + "/"), foreign(s.name)]), " ", plates(s)] },
-  { title: "Kind", class: "wide", cell: kindOf },
-  { title: "Replicas", class: "wide", cell: replicas },
-  { title: "Size", class: "limited", cell: s => againstLimit(s, "bytes") },
-  { title: "Messages", class: "limited wide", cell: s => againstLimit(s, "messages") },
-  { title: "Reserved", class: "n wide", cell: s => s.reserved > 0 ? sizeOf(s.reserved) : soft("–") },
-  { title: "Consumers", class: "n wide", cell: s => count(s.consumers) },
-  { title: "Pending", class: "n", cell: s => s.consumers ? count(s.max_pending) : soft("–") },
+  { title: "Name", class: "name", sort: s => s.name, cell: s => [rowLink(streamPage(s.app_account, s.name), [withAccount && soft(s.app_account + "/"), foreign(s.name)]), " ", plates(s)] },
+  { title: "Kind", class: "wide", sort: kindOf, cell: kindOf },
+  { title: "Replicas", class: "wide", sort: s => s.replicas, cell: replicas },
+  { title: "Size", class: "limited", sort: s => s.bytes, cell: s => againstLimit(s, "bytes") },
+  { title: "Messages", class: "limited wide", sort: s => s.messages, cell: s => againstLimit(s, "messages") },
+  { title: "Reserved", class: "n wide", sort: s => s.reserved, cell: s => s.reserved > 0 ? sizeOf(s.reserved) : soft("–") },
+  { title: "Consumers", class: "n wide", sort: s => s.consumers, cell: s => count(s.consumers) },
+  { title: "Pending", class: "n", sort: s => s.consumers ? s.max_pending : null, cell: s => s.consumers ? count(s.max_pending) : soft("–") },
 ];
 
 /** @param {{measured_at?: string}} coverage */

@@ -51,10 +51,10 @@ export function showIssuers(issuers) {
   showList({
     id: "issuers", title: "Issuers of workload logins", rows: issuers, empty: "", words: i => `${i.name} ${i.url}`,
     columns: [
-      { title: "Issuer", class: "handle", cell: i => [i.name, " ", i.fetch_error && el("span", { class: "plate warn" }, "fetch failed")] },
-      { title: "URL", class: "text", cell: i => [code(i.url), i.fetch_error && remark(i.fetch_error, true)] },
+      { title: "Issuer", class: "handle", sort: i => i.name, cell: i => [i.name, " ", i.fetch_error && el("span", { class: "plate warn" }, "fetch failed")] },
+      { title: "URL", class: "text", sort: i => i.url, cell: i => [code(i.url), i.fetch_error && remark(i.fetch_error, true)] },
       { title: "Keys", class: "wide", cell: keysOf },
-      { title: "Logins", class: "n wide", cell: i => count(i.workload_logins) },
+      { title: "Logins", class: "n wide", sort: i => i.workload_logins, cell: i => count(i.workload_logins) },
     ],
   });
 }

@@ -1,0 +1,76 @@
+package ui
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// loadAllFigures calls load for every page of a list of streams or consumers. New figures change the order of the list, so it
+// starts again if they arrive between two pages.
+func loadAllFigures[T any](
+	q bus.AppFiguresQuery, load func(bus.AppFiguresQuery) (page []T, total int, revision string, err error),
+) (all []T, revision string, err error) {
+	q.Limit = bus.MaxAppFigures
+	err = loadUntilAgreed(func() (isAgreed bool, err error) {
+		all = []T{}
+		isAgreed = true
+		for {
+			q.Offset = len(all)
+			page, total, current, err := load(q)
+			isAgreed = isAgreed && (q.Offset == 0 || current == revision)
+			revision = current
+			all = append(all, page...)
+			if err != nil || len(page) == 0 || len(all) >= total {
+				return isAgreed, err
+			}
+		}
+	})
+	return all, revision, err
+}
+
+// sortOrder is the column by which the user has sorted a table.
+type sortOrder struct {
+	Column     string `json:"column"` // its title
+	Descending bool   `json:"descending"`
+}
+
+// loadSortedConsumers is loadConsumerPage for another order than the API's. It has to read all matching consumers.
+func (s *server) loadSortedConsumers(ctx context.Context, q bus.AppFiguresQuery, order sortOrder) (consumerPage, error) {
+	all, revision, err := loadAllFigures(q, func(q bus.AppFiguresQuery) ([]bus.AppConsumerInfo, int, string, error) {
+		list, err := s.API.AppConsumers(ctx, q)
+		return list.Consumers, list.Total, list.Revision, err
+	})
+	if err = cmp.Or(err, sortConsumers(all, order)); err != nil {
+		return consumerPage{}, err
+	}
+	first := clampOffset(q.Offset, len(all), q.Limit)
+	return consumerPage{Consumers: all[first:min(len(all), first+q.Limit)], Offset: first, Total: len(all), revision: revision}, nil
+}
+
+func sortConsumers(all []bus.AppConsumerInfo, order sortOrder) error {
+	type consumer = bus.AppConsumerInfo
+	compare, isKnown := map[string]func(a, b consumer) int{
+		"Name": func(a, b consumer) int {
+			return strings.Compare(strings.ToLower(a.Stream+" "+a.Name), strings.ToLower(b.Stream+" "+b.Name))
+		},
+		"Pending":       func(a, b consumer) int { return cmp.Compare(a.Pending, b.Pending) },
+		"Unacked":       func(a, b consumer) int { return cmp.Compare(a.Unacked, b.Unacked) },
+		"Redelivered":   func(a, b consumer) int { return cmp.Compare(a.Redelivered, b.Redelivered) },
+		"Lost":          func(a, b consumer) int { return cmp.Compare(a.Lost, b.Lost) },
+		"Last delivery": func(a, b consumer) int { return b.LastDeliveryAt.Compare(a.LastDeliveryAt) }, // the column shows an age
+	}[order.Column]
+	if !isKnown {
+		return bus.E(bus.Invalid, "consumers can't be sorted by %q", order.Column)
+	}
+	slices.SortStableFunc(all, func(a, b consumer) int {
+		if order.Descending {
+			return compare(b, a)
+		}
+		return compare(a, b)
+	})
+	return nil
+}

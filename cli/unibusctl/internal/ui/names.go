@@ -1,0 +1,62 @@
+package ui
+
+import (
+	"context"
+	"slices"
+
+	"unibus.internal/bus"
+)
+
+// namedItem is an account, stream or user that the search can find.
+type namedItem struct {
+	Kind    string         `json:"kind"` // account, stream or user
+	Name    string         `json:"name"`
+	Account bus.AppAccount `json:"account,omitempty"` // of a stream
+	Machine bool           `json:"machine,omitempty"`
+}
+
+// listNames returns every account, stream and user whose page the user may open. The browser does the matching, because the
+// same words are used to search encrypted rooms, and so must not reach the servers.
+func listNames(ctx context.Context, s *server, _ actionRequest) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	me, err := s.API.Me(ctx)
+	if err != nil {
+		return nil, err
+	}
+	items := []namedItem{}
+	if !me.Role.MayInspect() && len(me.Grants) == 0 {
+		return items, nil
+	}
+	accounts, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{})
+	if err != nil && bus.CodeOf(err) != bus.NotFound { // a node of an earlier release has no accounts
+		return nil, err
+	}
+	for _, a := range accounts.Accounts {
+		items = append(items, namedItem{Kind: "account", Name: string(a.Name)})
+		for _, name := range visibleStreams(a, me.Grants) {
+			items = append(items, namedItem{Kind: "stream", Name: name, Account: a.Name})
+		}
+	}
+	if !me.Role.MayInspect() {
+		return items, nil
+	}
+	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
+	for _, u := range users {
+		if u.Status != bus.Revoked && !u.Kind().IsHook() {
+			items = append(items, namedItem{Kind: "user", Name: string(u.Handle), Machine: u.Machine})
+		}
+	}
+	return items, err
+}
+
+// visibleStreams returns the streams that the API has listed for an account, or else those that the user's grant mentions.
+func visibleStreams(account bus.AppAccountInfo, grants []bus.GrantInfo) (names []string) {
+	for _, stream := range account.Streams {
+		names = append(names, stream.Name)
+	}
+	if i := slices.IndexFunc(grants, func(g bus.GrantInfo) bool { return g.Account == account.Name }); i >= 0 && len(names) == 0 {
+		return namedStreams(grants[i].AccountRights)
+	}
+	return names
+}

@@ -1,0 +1,122 @@
+package ui
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// onboardedService is what a new service needs to connect. The browser receives the token's secret only in this response.
+type onboardedService struct {
+	bus.LoginTokenCreated
+	URL         string     `json:"url"`
+	CA          string     `json:"ca"` // path of the CA file; empty if there is none to copy
+	Rights      rightsView `json:"rights"`
+	Inbox       string     `json:"inbox"` // the prefix that the client must set, if any
+	IsConfirmed bool       `json:"confirmed"`
+}
+
+// onboardService adds a machine user with access to one account and creates its token, like "unibusctl token create MACHINE".
+// These are separate changes, so everything that can be checked is checked before the first one takes the username.
+func onboardService(ctx context.Context, s *server, in actionRequest) (service onboardedService, err error) {
+	rights, err := in.Permissions.rights()
+	if err != nil {
+		return service, err
+	}
+	handle, err := bus.ParseHandle(in.User)
+	if err != nil {
+		return service, err
+	}
+	token := bus.NewLoginToken{Account: in.Account, TTL: time.Duration(in.Hours) * time.Hour, Permanent: in.Permanent}
+	if err := token.Validate(); err != nil {
+		return service, err
+	}
+	if err := s.checkNewService(ctx, handle, in.Account, rights); err != nil {
+		return service, err
+	}
+	key, err := s.newDiscardedKey()
+	if err != nil {
+		return service, err
+	}
+	if service.IsConfirmed, err = s.addMachine(ctx, key, handle, in.Account, rights); err != nil {
+		return service, err
+	}
+	if service.LoginTokenCreated, err = s.API.CreateLoginToken(ctx, key.NKey(), token); err != nil {
+		return service, bus.E(bus.CodeOf(err), "machine user %s was added and has access, but creating its token failed: %w", handle, err).
+			WithHint("unibusctl token create %s --account %s", handle, in.Account)
+	}
+	rights = rights.For(handle)
+	service.Rights = describeRights(rights)
+	service.Inbox = rights.Inbox
+	service.URL = nodes.WithoutUserinfo(strings.Join(s.Bus.URLs, ","))
+	if ca := s.Bus.CAFile; ca != bus.SystemCA && !bus.IsInlineCA(ca) {
+		service.CA = ca
+	}
+	return service, nil
+}
+
+func (s *server) checkNewService(ctx context.Context, handle bus.Handle, account bus.AppAccount, rights bus.AccountRights) error {
+	if _, err := bus.ParseAppAccount(string(account)); err != nil {
+		return err
+	}
+	err := s.API.CheckMachineSetup(ctx, bus.MachineSetup{Handle: handle, Accounts: []bus.AppAccount{account}, Rights: &rights})
+	if err != nil && bus.CodeOf(err) != bus.NotFound { // a node of an earlier release doesn't have this check
+		return err
+	}
+	switch _, err := s.API.User(ctx, string(handle)); {
+	case err == nil:
+		return bus.E(bus.Conflict, "user %s already exists", handle).
+			WithHint("choose another name. For an existing machine user, use \"Grant access\" and \"Create a token\" on the account's page")
+	case bus.CodeOf(err) != bus.NotFound:
+		return err
+	}
+	switch list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{Account: account}); {
+	case err != nil:
+		return err
+	case len(list.Accounts) == 0 || !list.Accounts[0].Declared:
+		return bus.E(bus.NotFound, "cannot grant access, because no server has the account %s", account).WithHint("unibusctl account list")
+	case len(list.Accounts[0].MissingOn) > 0:
+		return bus.E(bus.Conflict, "cannot grant access, because account %s is not yet configured on %s",
+			account, strings.Join(list.Accounts[0].MissingOn, " and ")).WithHint("unibusctl cluster apply")
+	}
+	return nil
+}
+
+// newDiscardedKey returns a new public key whose private key nobody keeps, for a machine user that logs in only with tokens.
+func (s *server) newDiscardedKey() (bus.UserKey, error) {
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, s.Rand)
+	if err != nil {
+		return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
+	}
+	defer pair.Wipe()
+	public, err := pair.PublicKey()
+	if err != nil {
+		return bus.UserKey{}, fmt.Errorf("cannot derive the public key: %w", err)
+	}
+	return bus.ParseUserKey(public)
+}
+
+// addMachine registers a machine user and grants it access. isConfirmed reports whether every node has confirmed the grant.
+func (s *server) addMachine(
+	ctx context.Context, key bus.UserKey, handle bus.Handle, account bus.AppAccount, rights bus.AccountRights,
+) (isConfirmed bool, err error) {
+	if _, err := s.API.AddUser(ctx, key, handle, bus.Member); err != nil {
+		return false, err
+	}
+	if _, err := s.API.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: new(true)}); err != nil {
+		return false, bus.E(bus.CodeOf(err), "user %s was added without access, and couldn't be marked as a machine user: %w", handle, err).
+			WithHint("run `unibusctl user set %s --machine`, then use \"Grant access\" and \"Create a token\" on the account's page", handle)
+	}
+	done, err := s.API.GrantAccount(ctx, account, key.NKey(), bus.GrantChange{Rights: &rights})
+	if err != nil {
+		return false, bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", handle, err).
+			WithHint("use \"Grant access\" and then \"Create a token\" on the account's page")
+	}
+	return done.Verified, nil
+}

@@ -1,0 +1,115 @@
+package ui
+
+import (
+	"context"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// permissionsForm holds the fields in which an admin chooses permissions. Each list has one entry per line. Only the mode
+// "patterns" uses the other fields.
+type permissionsForm struct {
+	Mode           string `json:"mode"`
+	Presets        string `json:"presets"`
+	AllowPublish   string `json:"allow_publish"`
+	DenyPublish    string `json:"deny_publish"`
+	AllowSubscribe string `json:"allow_subscribe"`
+	DenySubscribe  string `json:"deny_subscribe"`
+	Responses      string `json:"responses"` // see bus.ParseResponses
+	Inbox          string `json:"inbox"`     // see bus.AccountRights.Inbox
+}
+
+// fillPermissionsForm returns the form that gives the permissions r, if it is saved unchanged.
+func fillPermissionsForm(r bus.AccountRights) permissionsForm {
+	return permissionsForm{
+		Mode: string(r.Mode), Presets: joinLines(r.Presets), Responses: r.Responses.Text(), Inbox: r.Inbox,
+		AllowPublish: joinLines(r.Publish.Allow), DenyPublish: joinLines(r.Publish.Deny),
+		AllowSubscribe: joinLines(r.Subscribe.Allow), DenySubscribe: joinLines(r.Subscribe.Deny),
+	}
+}
+
+func joinLines[T ~string](entries []T) string {
+	var lines []string
+	for _, entry := range entries {
+		lines = append(lines, string(entry))
+	}
+	return strings.Join(lines, "\n")
+}
+
+func splitLines[T ~string](text string) (entries []T) {
+	for line := range strings.Lines(text) {
+		if line = strings.TrimSpace(line); line != "" {
+			entries = append(entries, T(line))
+		}
+	}
+	return entries
+}
+
+// rights returns the chosen permissions. There is no default, so a missing or empty form is an error.
+func (f *permissionsForm) rights() (r bus.AccountRights, err error) {
+	if f == nil || f.Mode == "" {
+		return r, bus.E(bus.Invalid, "choose the user's permissions")
+	}
+	if r.Mode = bus.AccountMode(f.Mode); r.Mode != bus.AccountPatterns {
+		return r, r.Validate()
+	}
+	r.Presets = splitLines[bus.Preset](f.Presets)
+	r.Publish = bus.SubjectPatterns{Allow: splitLines[string](f.AllowPublish), Deny: splitLines[string](f.DenyPublish)}
+	r.Subscribe = bus.SubjectPatterns{Allow: splitLines[string](f.AllowSubscribe), Deny: splitLines[string](f.DenySubscribe)}
+	r.Inbox = f.Inbox
+	if limit := strings.TrimSpace(f.Responses); limit != "" {
+		if r.Responses, err = bus.ParseResponses(limit); err != nil {
+			return r, err
+		}
+	}
+	if r.Equal(bus.AccountRights{Mode: bus.AccountPatterns}) {
+		return r, bus.E(bus.Invalid, "enter at least one preset or subject pattern")
+	}
+	return r, r.Validate()
+}
+
+// previewPermissions describes what the form would allow. It doesn't contact the cluster.
+func previewPermissions(_ context.Context, _ *server, in actionRequest) (any, error) {
+	rights, err := in.Permissions.rights()
+	if err != nil {
+		return nil, err
+	}
+	if handle, err := bus.ParseHandle(in.User); err == nil { // otherwise the username hasn't been entered yet
+		inbox := rights.Inbox
+		if rights = rights.For(handle); inbox != bus.PrivateInbox {
+			rights.Inbox = inbox // a renamed user keeps their earlier inbox
+		}
+	}
+	return describeRights(rights), nil
+}
+
+// editedGrant is the result of editPermissions.
+type editedGrant struct {
+	bus.Change
+	Grant *grantRow `json:"grant"` // nil if it couldn't be read after the change
+}
+
+// editPermissions replaces the permissions of an existing grant, and keeps its expiry and connection limit. It first checks that
+// the grant is still the one that the form showed, so that a form that was left open doesn't undo another admin's change.
+func editPermissions(ctx context.Context, s *server, in actionRequest) (edited editedGrant, err error) {
+	rights, err := in.Permissions.rights()
+	if err != nil {
+		return edited, err
+	}
+	query := bus.GrantQuery{Account: in.Account, User: in.User}
+	switch grants, err := s.API.Grants(ctx, query); {
+	case err != nil:
+		return edited, err
+	case len(grants) != 1 || grants[0].AccountRights.String() != in.Shown:
+		return edited, bus.E(bus.Conflict, "nothing was saved, because this user's access has changed or ended since you opened the form").
+			WithHint("close the form, and check the user's current permissions")
+	}
+	if edited.Change, err = s.API.GrantAccount(ctx, in.Account, in.User, bus.GrantChange{Rights: &rights}); err != nil {
+		return edited, err
+	}
+	if grants, _ := s.API.Grants(ctx, query); len(grants) == 1 { // the change is made, so a failed read is not an error
+		edited.Grant = &describeGrants(grants)[0]
+	}
+	return edited, nil
+}

@@ -1,0 +1,51 @@
+// The form that onboards a service: it adds a machine user with access to one account, and shows its token once.
+import { choice, cmd, field, when } from "./dom.js";
+import { act } from "./call.js";
+import { ask, button, code, el, lifetime, openChoice, reveal, tokenLifetimes, valueOf } from "./parts.js";
+import { permissionFields, side } from "./permissions.js";
+import { remark, showEffect } from "./rights.js";
+
+/** @import {Rights} from "./rights.js" */
+/**
+ * @typedef {{handle: string, app_account: string, token: string, expires_at: string | null, ends_at?: string, url: string, ca: string,
+ *   inbox: string, rights: Rights, confirmed: boolean}} Service
+ */
+
+/** @param {string[]} accounts those to choose from @param {string} [kind] of button */
+export const onboardButton = (accounts, kind) => accounts.length > 0 && button("onboard", "Onboard a service", () => onboard(accounts), kind);
+
+/** @param {string[]} accounts */
+function onboard(accounts) {
+  const name = /** @type {HTMLInputElement} */ (el("input", { name: "user", required: true, autocomplete: "off", autocapitalize: "off", placeholder: "such as billing" }));
+  const fields = permissionFields(() => name.value.trim());
+  const isOnly = accounts.length === 1;
+  name.oninput = fields.refreshSoon;
+  ask({
+    title: "Onboard a service" + (isOnly ? " in " + accounts[0] : ""), yes: "Create service",
+    text: "This adds a machine user for your application, and creates a token that it can log in with.",
+    fields: [
+      field("Username", name), !isOnly && field("Account", openChoice("account", Object.fromEntries(accounts.map(a => [a, a])))),
+      fields.element, field("Token expires", choice("hours", tokenLifetimes, "2160")),
+    ],
+    act: async (form, out) => {
+      const service = await act("onboard", {
+        account: isOnly ? accounts[0] : valueOf(form, "account"), user: name.value.trim(), permissions: fields.read(), ...lifetime(valueOf(form, "hours")),
+      });
+      fields.element.remove();
+      return reveal(form, out, describe(service));
+    },
+  });
+}
+
+/** @param {Service} service */
+function describe(service) {
+  const end = service.ends_at ?? service.expires_at;
+  return el("div", { class: "permissions" },
+    el("p", { role: "status" }, `Added machine user ${service.handle} to account ${service.app_account}. `, el("b", {}, "Copy the token now, because it won't be shown again.")),
+    el("div", { id: "service-token" }, side("Token", cmd(service.token),
+      remark("Use it as the NATS client's token or password. " + (end ? `It expires ${when(end)}, and isn't renewed automatically.` : "It never expires.")))),
+    el("div", { id: "service-url" }, side("URL", cmd(service.url), service.ca && el("p", { class: "remark" }, "The client must trust the CA certificate in ", code(service.ca), "."))),
+    service.inbox && el("div", { id: "service-inbox" }, side("Inbox prefix", cmd(service.inbox), remark("Set this in the client, or its requests time out."))),
+    el("div", { class: "comparison" }, side("What this allows", showEffect(service.rights))),
+    !service.confirmed && remark("not every node has confirmed the new user yet, so some may reject the token for now.", true));
+}
