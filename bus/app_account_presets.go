@@ -10,6 +10,7 @@ import (
 //
 //	publish:SUBJECT           publish to a stream, and get its acknowledgements
 //	consume:STREAM/CONSUMER   take and acknowledge the messages of a consumer that exists
+//	read-stream:STREAM        inspect a stream and its consumers, and get its messages; * means all streams
 //	read-bucket:BUCKET        get, list and watch the keys of a key-value bucket
 //	write-bucket:BUCKET       that, and put and delete keys
 //	read-objects:STORE        get, list and watch the objects of an object store
@@ -25,6 +26,7 @@ const (
 	anyInbox      = "_INBOX.>"
 	importReplies = "_R_.>" // the reply subjects of requests that come from another account
 	accountInfo   = "$JS.API.INFO"
+	streamList    = "$JS.API.STREAM.LIST"
 )
 
 // presetKind is the part of a Preset before the colon.
@@ -41,6 +43,7 @@ func presetKinds() []presetKind {
 	return []presetKind{
 		{name: "publish", target: "SUBJECT", subjects: publisherSubjects},
 		{name: "consume", target: "STREAM/CONSUMER", subjects: consumerSubjects, readsStream: true},
+		{name: readStreamKind, target: "STREAM or read-stream:*", subjects: streamInspectorSubjects, readsStream: true},
 		{name: "read-bucket", target: "BUCKET", subjects: bucketReaderSubjects, readsStream: true},
 		{name: "write-bucket", target: "BUCKET", subjects: bucketWriterSubjects, readsStream: true},
 		{name: "read-objects", target: "STORE", subjects: objectReaderSubjects, readsStream: true},
@@ -124,6 +127,23 @@ func consumerSubjects(target string) (publish, subscribe []string, ok bool) {
 		"$JS.ACK." + both + ".>", // acks have this form because the servers' configuration pins js_ack_fc_v2
 		"$JS.FC." + both + ".>",
 	}, nil, isJetStreamName(stream) && isJetStreamName(consumer)
+}
+
+// streamInspectorSubjects returns the subjects for reading a stream without changing it. They don't allow creating consumers: that
+// can block a work queue or make an interest stream keep messages, and the same subject also updates other clients' consumers.
+func streamInspectorSubjects(stream string) (publish, subscribe []string, ok bool) {
+	publish = []string{
+		accountInfo,
+		"$JS.API.STREAM.INFO." + stream,
+		"$JS.API.STREAM.MSG.GET." + stream,
+		"$JS.API.CONSUMER.NAMES." + stream,
+		"$JS.API.CONSUMER.LIST." + stream,
+		"$JS.API.CONSUMER.INFO." + stream + ".*",
+	}
+	if stream == "*" {
+		return append(publish, "$JS.API.DIRECT.GET.>", StreamLookupSubject, streamList), nil, true
+	}
+	return append(publish, "$JS.API.DIRECT.GET."+stream, "$JS.API.DIRECT.GET."+stream+".>"), nil, isJetStreamName(stream)
 }
 
 // streamReaderSubjects returns the subjects for getting the messages of a stream, and for following it with consumers of one's own.

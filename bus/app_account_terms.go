@@ -14,16 +14,21 @@ import (
 const DefaultInboxTerm = "default inbox (can read everybody's replies)"
 
 // String returns the mode, or all that the rights name, as in "allow publish orders.> _INBOX.>, deny subscribe audit.>".
+// It abbreviates the parts of [ReadOnlyRights] as "read-only", but still names the inbox, because clients must set it.
 func (r AccountRights) String() string {
 	if r.Mode != AccountPatterns {
 		return string(r.Mode)
+	}
+	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
+		extra.Inbox = r.Inbox
+		return "read-only, " + extra.String()
 	}
 	return strings.Join(r.describe(func(words string, values []string) []string {
 		return []string{words + " " + strings.Join(values, " ")}
 	}), ", ")
 }
 
-// Terms is like String, with one preset or pattern to an entry, as in "allow publish orders.>".
+// Terms is like String, with one preset or pattern to an entry, as in "allow publish orders.>". It abbreviates nothing.
 func (r AccountRights) Terms() []string {
 	if r.Mode != AccountPatterns {
 		return []string{string(r.Mode)}
@@ -105,6 +110,9 @@ func (r AccountRights) Warnings() (warnings []string) {
 		publish, subscribe := p.Subjects(r.Inboxes())
 		check("publish to", publish, r.Publish.Deny)
 		check("subscribe to", subscribe, r.Subscribe.inAnyQueue().Deny)
+		if strings.HasPrefix(string(p), "serve:") && slices.Contains(r.Subscribe.Deny, anyQueueGroup) { // left over from read-only access
+			warnings = append(warnings, fmt.Sprintf("the preset %s usually needs to join a queue group, which the grant denies", p))
+		}
 	}
 	return warnings
 }

@@ -34,3 +34,20 @@ func TestExtendedRightsNeedLevel10(t *testing.T) {
 		}
 	}
 }
+
+// A service of level 11 rejects a record with a preset that it doesn't know, which would lock the user out.
+func TestReadStreamNeedsLevel12(t *testing.T) {
+	for _, rights := range []bus.AccountRights{bus.ReadOnlyRights(), {Mode: bus.AccountPatterns, Presets: []bus.Preset{"read-stream:ORDERS"}}} {
+		given := []bus.AccountAccess{{Account: "shop", AccountRights: rights}}
+		for level, isRejected := range map[stream.Level]bool{stream.Level9: true, stream.Level11: true, stream.Level12: false} {
+			state := access.State{Level: level}
+			_, grantErr := grantAccount(state, "direct", bus.User{Handle: "bob", Status: bus.Active}, "shop", bus.GrantChange{Rights: &rights})
+			groupErr := checkSSOLevel(state, bus.SSOSettings{Groups: []bus.SSOGroup{{Group: "dev", Accounts: given}}}, bus.SSOSettings{})
+			for _, err := range []error{grantErr, groupErr} {
+				if (err != nil) != isRejected || (isRejected && !strings.Contains(err.Error(), "read-stream preset need a cluster of level 12")) {
+					t.Errorf("%s at level %d: %v", rights, level, err)
+				}
+			}
+		}
+	}
+}

@@ -23,6 +23,9 @@ const maxGrantsInSequence = 4
 // patterns, which may allow more.
 const extendedRightsNeed = "presets, responses, private inboxes, queue groups and {handle} in a grant need"
 
+// readStreamNeed begins the error that refuses the read-stream preset below level 12. An older service would reject the whole record.
+const readStreamNeed = "read-only access and the read-stream preset need"
+
 // grantAccount returns u with the grant that the admin by asks for.
 func grantAccount(state access.State, by string, u bus.User, account bus.AppAccount, c bus.GrantChange) (bus.User, error) {
 	if err := cmp.Or(requireLevel(state, stream.Level9, "application accounts need"), checkUserMutable(u)); err != nil {
@@ -30,6 +33,11 @@ func grantAccount(state access.State, by string, u bus.User, account bus.AppAcco
 	}
 	if c.FollowGroups {
 		return returnToGroups(state, by, u, account)
+	}
+	if c.Rights != nil && c.Rights.HasReadStreamPreset() {
+		if err := requireLevel(state, stream.Level12, readStreamNeed); err != nil {
+			return u, err
+		}
 	}
 	if c.Rights != nil && c.Rights.IsExtended() {
 		if err := requireLevel(state, stream.Level10, extendedRightsNeed); err != nil {
@@ -82,12 +90,15 @@ func checkGrantLevel(state access.State, u bus.User, account bus.AppAccount) err
 	return nil
 }
 
-// checkGivenAccounts returns an error if a group or a reusable invite cannot give these accounts.
+// checkGivenAccounts returns an error if a group or an invite cannot give these accounts.
 func checkGivenAccounts(state access.State, accounts []bus.AccountAccess) error {
 	for _, given := range accounts {
 		if given.Inbox != "" && given.Inbox != bus.PrivateInbox {
 			return bus.E(bus.Invalid, "the private inbox of a group or an invite must be %s", bus.PrivateInbox)
 		}
+	}
+	if slices.ContainsFunc(accounts, bus.AccountAccess.HasReadStreamPreset) {
+		return requireLevel(state, stream.Level12, readStreamNeed)
 	}
 	if slices.ContainsFunc(accounts, bus.AccountAccess.IsExtended) {
 		return requireLevel(state, stream.Level10, extendedRightsNeed)

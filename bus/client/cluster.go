@@ -548,7 +548,7 @@ func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *ht
 		req.Header[k] = v
 	}
 	req.Header.Set("Accept", "application/json, application/problem+json")
-	req.Header.Set(bus.FeaturesHeader, bus.TopicsFeature+","+bus.AuditorFeature+","+bus.RightsFeature)
+	req.Header.Set(bus.FeaturesHeader, bus.TopicsFeature+","+bus.AuditorFeature+","+bus.RightsFeature+","+bus.ReadStreamFeature)
 	if len(r.body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}

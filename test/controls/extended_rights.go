@@ -62,7 +62,7 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"extended-rights-kept", "an older unibusctl replaces presets that it cannot show",
-		[]Edit{{"services/membership/api/extended_rights.go", "c.knowsRights || !have.IsExtended()", "true"}},
+		[]Edit{{"services/membership/api/extended_rights.go", "c.understands(have)", "true"}},
 		[]Test{{Dir: "services/membership/api", Name: "TestOlderClientKeepsExtendedRights"}},
 	},
 }

@@ -6,7 +6,7 @@ const appwatchDir = "services/membership/internal/appwatch"
 var figuresControls = []Control{
 	{
 		"figures-need-full-rights", "a user who is limited to some subjects learns the names of all streams and consumers",
-		[]Edit{{"services/membership/api/app_figures.go", "(isGranted && grant.Mode == bus.AccountFull)", `(isGranted && grant.Mode != "")`}},
+		[]Edit{{"services/membership/api/app_figures.go", "(isGranted && grant.MayInspectStreams())", `(isGranted && grant.Mode != "")`}},
 		[]Test{{Dir: "services/membership/api", Name: "TestMaySeeFigures"}},
 	},
 	{

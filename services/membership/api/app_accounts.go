@@ -51,7 +51,7 @@ func appAccountOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAppAccounts", method: http.MethodGet, path: "/v1/app-accounts", tag: "cluster", summary: "List the application accounts",
-			detail: "Admins and auditors see all. Others see those that they may use, and the streams only with full rights. " +
+			detail: "Admins and auditors see all. Others see those that they may use, and the streams only with full or read-only access. " +
 				"The nodes in missing did not answer, so their connections and the streams that only they have are not counted.",
 			response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},

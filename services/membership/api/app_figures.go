@@ -41,11 +41,11 @@ func unquoteName(s string) string {
 }
 
 // maySeeFigures reports whether a user with this role may see the names and figures of an account's streams and consumers. A
-// member needs full rights in the account, with which they could ask the servers themselves. Admins and auditors need no grant,
-// so the figures must never reveal the content of a stream.
+// member needs full or read-only access to the account, with which they could ask the servers themselves. Admins and auditors
+// need no grant, so the figures must never reveal the content of a stream.
 func maySeeFigures(role bus.Role, u bus.User, account bus.AppAccount, now time.Time) bool {
 	grant, isGranted := u.GrantFor(account, now)
-	return role.MayInspect() || (isGranted && grant.Mode == bus.AccountFull)
+	return role.MayInspect() || (isGranted && grant.MayInspectStreams())
 }
 
 func (c *caller) figuresVisibility() appwatch.Visibility {
@@ -81,7 +81,7 @@ func urgentFirst(items []bus.AttentionItem, coverage bus.AppCoverage) bus.Attent
 
 // appFiguresOperations returns the routes for the figures of the streams and consumers of application accounts.
 func appFiguresOperations() []operation {
-	const whoAndHowOld = "Admins and auditors see every account, and others those in which they have full rights. " +
+	const whoAndHowOld = "Admins and auditors see every account, and others those in which they have full or read-only access. " +
 		"The figures are a copy from measured_at, and have no subject, key, header or payload."
 	at := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 	coverage := bus.AppCoverage{MeasuredAt: at, Missing: []string{}, Incomplete: []bus.AppAccount{}}

@@ -25,6 +25,9 @@ func TestMaySeeFigures(t *testing.T) {
 		{"full rights", bus.Member, granted("shop", bus.AccountFull, nil), true},
 		{"full rights that have expired", bus.Member, granted("shop", bus.AccountFull, new(now.Add(-time.Second))), false},
 		{"full rights in another account", bus.Member, granted("ci", bus.AccountFull, nil), false},
+		{"read-only", bus.Member, bus.User{}.WithAccountGrants([]bus.AccountGrant{
+			{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.ReadOnlyRights()}},
+		}), true},
 		{"patterns", bus.Member, granted("shop", bus.AccountPatterns, nil), false},
 		{"subscribe only", bus.Member, granted("shop", bus.AccountSubscribeOnly, nil), false},
 	} {

@@ -48,7 +48,7 @@ type caller struct {
 
 	knowsTopics   bool                           // the client has sent bus.TopicsFeature
 	knowsAuditors bool                           // the client has sent bus.AuditorFeature
-	knowsRights   bool                           // the client has sent bus.RightsFeature
+	rightsSupport                                // which account permissions the client understands
 	reauthorize   func(state access.State) error // authorizes the caller again for the same request
 }
 
@@ -99,7 +99,7 @@ func (e *exchange) newCaller() *caller {
 	return &caller{
 		key: e.key, requestID: e.id, remoteAddr: e.remoteAddr.String(),
 		knowsTopics: hasFeature(e.r.Header, bus.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, bus.AuditorFeature),
-		knowsRights: hasFeature(e.r.Header, bus.RightsFeature),
+		rightsSupport: rightsSupportOf(e.r.Header),
 	}
 }
 
@@ -496,10 +496,7 @@ func (e *exchange) writeError(err error) {
 func (e *exchange) writeResponse(status int, v any) {
 	e.discardBody()
 	e.status = status
-	if !hasFeature(e.r.Header, bus.RightsFeature) {
-		v = maskExtendedRights(v)
-	}
-	writeJSON(e.w, status, v)
+	writeJSON(e.w, status, rightsSupportOf(e.r.Header).maskUnknownRights(v))
 }
 
 // logRequest writes the log line of the request. It also recovers from a panic, so that

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"net/http"
 	"reflect"
 	"slices"
 	"sync"
@@ -9,31 +10,48 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// This file keeps a client that has not sent bus.RightsFeature from misreading presets, responses and the like, and from dropping
-// them. Without its presets a grant has no allow list, and so would read as allowing everything.
+// This file keeps an older client from misreading presets, responses and the like, and from dropping them. Without its presets a
+// grant has no allow list, and so would read as allowing everything.
 
-// maskExtendedRights returns a response in which all extended rights have the mode bus.AccountExtended. It finds them by their type,
-// so that no route can be forgotten. It does not modify response, which may share memory with the view.
-func maskExtendedRights(response any) any {
+// rightsSupport says which account permissions a client understands, according to its bus.FeaturesHeader.
+type rightsSupport struct {
+	knowsRights     bool // bus.RightsFeature
+	knowsReadStream bool // bus.ReadStreamFeature
+}
+
+func rightsSupportOf(h http.Header) rightsSupport {
+	return rightsSupport{hasFeature(h, bus.RightsFeature), hasFeature(h, bus.ReadStreamFeature)}
+}
+
+func (s rightsSupport) understands(r bus.AccountRights) bool {
+	if !s.knowsRights {
+		return !r.IsExtended()
+	}
+	return s.knowsReadStream || !r.HasReadStreamPreset()
+}
+
+// maskUnknownRights returns a response in which all rights that the client doesn't understand have the mode bus.AccountExtended. It
+// finds them by their type, so that no route can be forgotten. It does not modify response, which may share memory with the view.
+func (s rightsSupport) maskUnknownRights(response any) any {
 	v := reflect.ValueOf(response)
-	if !hasExtendedRights(v) {
+	if (s.knowsRights && s.knowsReadStream) || !s.hasUnknownRights(v) {
 		return response
 	}
 	masked := reflect.New(v.Type()).Elem()
 	masked.Set(v)
-	maskInPlace(masked)
+	s.maskInPlace(masked)
 	return masked.Interface()
 }
 
-func hasExtendedRights(v reflect.Value) bool {
+func (s rightsSupport) hasUnknownRights(v reflect.Value) bool {
 	if !v.IsValid() || !canHoldRights(v.Type()) {
 		return false
 	}
 	if v.Type() == reflect.TypeFor[bus.AccountRights]() {
 		rights, _ := reflect.TypeAssert[bus.AccountRights](v)
-		return rights.IsExtended()
+		return !s.understands(rights)
 	}
-	return slices.ContainsFunc(partsOf(v), hasExtendedRights)
+	return slices.ContainsFunc(partsOf(v), s.hasUnknownRights)
 }
 
 // holdsRights caches the results of canHoldRights, by reflect.Type.
@@ -72,9 +90,9 @@ func reachesRights(t reflect.Type, visited map[reflect.Type]bool) bool {
 }
 
 // maskInPlace changes v itself, but only copies of what v points to.
-func maskInPlace(v reflect.Value) {
+func (s rightsSupport) maskInPlace(v reflect.Value) {
 	switch {
-	case !hasExtendedRights(v):
+	case !s.hasUnknownRights(v):
 		return
 	case v.Type() == reflect.TypeFor[bus.AccountRights]():
 		v.FieldByName("Mode").SetString(string(bus.AccountExtended))
@@ -87,7 +105,7 @@ func maskInPlace(v reflect.Value) {
 		v.Set(reflect.AppendSlice(reflect.MakeSlice(v.Type(), 0, v.Len()), v))
 	}
 	for _, part := range partsOf(v) {
-		maskInPlace(part)
+		s.maskInPlace(part)
 	}
 }
 
@@ -113,15 +131,19 @@ func partsOf(v reflect.Value) (parts []reflect.Value) {
 // checkKeepsRights returns an error if the caller's client would put plain patterns in the place of rights that it cannot read.
 // Other modes say all that results, and may replace them.
 func (c *caller) checkKeepsRights(holder string, have, next bus.AccountRights) error {
-	if c.knowsRights || !have.IsExtended() || next.Mode != bus.AccountPatterns || next.IsExtended() {
+	if c.understands(have) || next.Mode != bus.AccountPatterns || !c.understands(next) {
 		return nil
 	}
 	return unreadRightsError(holder, have)
 }
 
 func unreadRightsError(holder string, have bus.AccountRights) error {
+	features := bus.RightsFeature
+	if have.HasReadStreamPreset() {
+		features += "," + bus.ReadStreamFeature
+	}
 	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, have).
-		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, bus.RightsFeature)
+		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, features)
 }
 
 // checkKeepsGrant is checkKeepsRights for a user's grant, and for those that follow it.
@@ -134,13 +156,13 @@ func (c *caller) checkKeepsGrant(in *grantRequest) error {
 }
 
 func (c *caller) checkKeepsGrantOf(u bus.User, in *grantRequest) error {
-	if in.Rights == nil || c.knowsRights {
+	if in.Rights == nil {
 		return nil
 	}
 	isForGood := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns // the request says all that results
 	dropsLater := in.ExpiresAt.set && !in.Temporary && !isForGood
 	for _, p := range u.GrantPeriods(in.Account, c.state.Now) {
-		if dropsLater && p.From.After(c.state.Now) && !p.IsByGroup() && p.IsExtended() {
+		if dropsLater && p.From.After(c.state.Now) && !p.IsByGroup() && !c.understands(p.AccountRights) {
 			return unreadRightsError(string(u.Handle), p.AccountRights)
 		}
 	}

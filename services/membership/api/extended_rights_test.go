@@ -2,6 +2,7 @@ package api
 
 import (
 	"encoding/json"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -31,14 +32,34 @@ func TestMaskExtendedRights(t *testing.T) {
 		}
 		return strings.Count(string(encoded), `"mode":"`+mode+`"`)
 	}
-	if masked := maskExtendedRights(response); count(masked, "extended") != 3 || count(masked, "patterns") != 1 {
+	if masked := (rightsSupport{}).maskUnknownRights(response); count(masked, "extended") != 3 || count(masked, "patterns") != 1 {
 		t.Errorf("an older client sees %+v", masked)
 	}
 	if count(response, "patterns") != 4 {
 		t.Errorf("the original has changed: %+v", response)
 	}
-	if maskExtendedRights(nil) != nil {
+	if (rightsSupport{}).maskUnknownRights(nil) != nil {
 		t.Error("no response has become one")
+	}
+}
+
+// A client that knows presets, but not read-stream, can neither misread a read-only grant nor replace it by accident.
+func TestOlderClientKeepsReadOnly(t *testing.T) {
+	bucket := bus.AccountRights{Mode: bus.AccountPatterns, Presets: []bus.Preset{"read-bucket:carts"}}
+	for features, want := range map[string][2]bus.AccountMode{
+		"":                   {"extended", "extended"},
+		"topics,rights":      {"extended", "patterns"},
+		"rights,read-stream": {"patterns", "patterns"},
+	} {
+		c := &caller{rightsSupport: rightsSupportOf(http.Header{bus.FeaturesHeader: {features}})}
+		seen := c.maskUnknownRights([]bus.AccountRights{bus.ReadOnlyRights(), bucket}).([]bus.AccountRights)
+		if got := [2]bus.AccountMode{seen[0].Mode, seen[1].Mode}; got != want {
+			t.Errorf("features %q: the client sees the modes %v, want %v", features, got, want)
+		}
+		plain := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}}}
+		if err := c.checkKeepsRights("web", bus.ReadOnlyRights(), plain); (err != nil) != (want[0] == "extended") {
+			t.Errorf("features %q: replacing read-only access returns %v", features, err)
+		}
 	}
 }
 
@@ -56,7 +77,7 @@ func TestOlderClientKeepsExtendedRights(t *testing.T) {
 		"subscribe-only replaces them": {false, responder, bus.AccountRights{Mode: bus.AccountSubscribeOnly}, false},
 		"the request has responses":    {false, responder, responder, false},
 	} {
-		if err := (&caller{knowsRights: c.knowsRights}).checkKeepsRights("web", c.have, c.next); (err != nil) != c.isRefused {
+		if err := (&caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}).checkKeepsRights("web", c.have, c.next); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -81,7 +102,7 @@ func TestOlderClientKeepsLaterPresets(t *testing.T) {
 		"only the expiry":              {grantRequest{ExpiresAt: later}, false, false},
 		"full for good":                {grantRequest{Rights: full, ExpiresAt: patchTime{set: true}}, false, false},
 	} {
-		client := &caller{knowsRights: c.knowsRights}
+		client := &caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}
 		client.state.Now, c.request.Account = now, "shop"
 		if err := client.checkKeepsGrantOf(u, &c.request); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)

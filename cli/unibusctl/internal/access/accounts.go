@@ -20,6 +20,9 @@ type Account struct {
 	Groups map[string]Grant            `yaml:"groups,omitempty" json:"groups,omitempty"` // by the name of a group in the section sso
 }
 
+// readOnlyAccess is the value of the field access that stands for bus.ReadOnlyRights. The cluster has no such mode.
+const readOnlyAccess bus.AccountMode = "read-only"
+
 // Grant is what a user or group may do in an account. A file writes it as a mapping, or for short as just the value of the field access.
 type Grant struct {
 	Access    bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"` // empty if there are patterns
@@ -97,12 +100,16 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
-		return r, errors.New("the entry needs access settings: add `access: full`, `access: subscribe-only`, `presets`, or patterns under " +
-			"`publish` or `subscribe`")
+		return r, errors.New("the entry needs access settings: add `access: full`, `access: read-only`, `access: subscribe-only`, " +
+			"`presets`, or patterns under `publish` or `subscribe`")
 	case g.Presets != nil && len(g.Presets) == 0:
 		return r, errors.New("`presets` is an empty list, which wouldn't restrict anything: list a preset or remove the field")
 	case g.Access == "":
 		r.Mode = bus.AccountPatterns
+	case g.Access != bus.AccountExtended && !slices.Contains([]bus.AccountMode{
+		bus.AccountFull, readOnlyAccess, bus.AccountSubscribeOnly, bus.AccountPatterns,
+	}, g.Access):
+		return r, bus.E(bus.Invalid, "invalid permission mode %.40q: it must be full, read-only, subscribe-only or patterns", g.Access)
 	default:
 		r.Mode = g.Access
 	}
@@ -118,6 +125,11 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	}
 	if g.Responses != "" {
 		if r.Responses, err = bus.ParseResponses(g.Responses); err != nil {
+			return r, err
+		}
+	}
+	if g.Access == readOnlyAccess {
+		if r, err = bus.ReadOnlyRightsWith(r); err != nil {
 			return r, err
 		}
 	}
@@ -150,6 +162,10 @@ func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 }
 
 func exportGrant(r bus.AccountRights, expires string) Grant {
+	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
+		r = extra
+		r.Mode = readOnlyAccess
+	}
 	g := Grant{
 		Access: omitDefault(r.Mode, bus.AccountPatterns), Presets: r.Presets, Responses: r.Responses.Text(), PrivateInbox: r.Inbox != "",
 		Expires: expires,

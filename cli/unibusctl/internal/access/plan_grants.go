@@ -199,7 +199,9 @@ func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
 	if next == nil {
 		return
 	}
-	p.checkLevel(stream.Level10, "then in the grant of "+string(key.user))
+	if p.checkLevel(stream.Level10, "then in the grant of "+string(key.user)) {
+		p.checkRightsLevel(next.AccountRights, string(key.user))
+	}
 	if next.Includes(want.AccountRights) && next.MaxConnections.Includes(want.MaxConnections) {
 		p.addProblem("account %s, user %s: the `then` grant must drop at least one permission of the grant that it follows", key.account, key.user)
 	}
@@ -207,7 +209,10 @@ func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
 
 // checkRightsLevel records a problem unless the cluster can store the rights of a holder, such as "group ops".
 func (p *planner) checkRightsLevel(rights bus.AccountRights, holder string) {
-	if rights.IsExtended() {
+	switch {
+	case rights.HasReadStreamPreset():
+		p.checkLevel(stream.Level12, "read-only access or the read-stream preset in the grant of "+holder)
+	case rights.IsExtended():
 		p.checkLevel(stream.Level10, "a preset, responses, a private inbox, a queue group or {handle} in the grant of "+holder)
 	}
 }

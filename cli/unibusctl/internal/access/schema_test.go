@@ -114,7 +114,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 	},
 	reflect.TypeFor[Account](): {"users": "Grants by handle.", "groups": "Grants by group of the section sso."},
 	reflect.TypeFor[grantFields](): {
-		"access":    "Leave it out if there are patterns.",
+		"access":    "Leave it out if there are patterns. Only read-only can be combined with subscriptions, deny rules and presets for reading.",
 		"publish":   "NATS patterns for publishing.",
 		"subscribe": "NATS patterns for subscribing. A queue group may follow a pattern after a space.",
 		"expires":   "A date or time. Default: never.",
@@ -128,7 +128,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"then": "The lesser grant that takes the place of this one when it expires. Not for groups and invites. Default: none.",
 	},
 	reflect.TypeFor[LaterGrant](): {
-		"access":          "Leave it out if there are patterns.",
+		"access":          "As above.",
 		"publish":         "NATS patterns for publishing.",
 		"subscribe":       "NATS patterns for subscribing.",
 		"presets":         "As above.",
@@ -205,7 +205,7 @@ func allowEmpty(s *jsonschema.Schema) {
 func generateSchema(t *testing.T) *jsonschema.Schema {
 	type fields = map[string]*jsonschema.Schema
 	roomRole := enumOf(bus.Reader, bus.Writer, bus.Owner)
-	mode := enumOf(bus.AccountFull, bus.AccountSubscribeOnly)
+	mode := enumOf(bus.AccountFull, readOnlyAccess, bus.AccountSubscribeOnly)
 	count := anyOf(&jsonschema.Schema{Type: "integer"}, &jsonschema.Schema{Type: "string", Examples: []any{unlimited}})
 	g := schemaGenerator{t, map[reflect.Type]*jsonschema.Schema{
 		reflect.TypeFor[bus.Role]():        enumOf(bus.Member, bus.Auditor, bus.Admin),

@@ -35,6 +35,7 @@ type rightsFlags struct {
 	presets             []bus.Preset
 	responses           bus.Responses
 	privateInbox        bool
+	readOnly            bool
 }
 
 func (r *rightsFlags) flags() []cli.Flag {
@@ -43,6 +44,10 @@ func (r *rightsFlags) flags() []cli.Flag {
 	}
 	return []cli.Flag{
 		&cli.BoolFlag{Name: "full", Usage: "allow all subjects, including JetStream", Destination: &r.full},
+		&cli.BoolFlag{
+			Name: "read-only", Usage: "allow only inspecting streams and getting stored messages; implies --private-inbox",
+			Destination: &r.readOnly,
+		},
 		&cli.BoolFlag{Name: "subscribe-only", Usage: "allow subscribing only, which rules out requests and JetStream", Destination: &r.subscribeOnly},
 		&cli.StringSliceFlag{
 			Name: "preset", Usage: "allow only what the task `KIND:TARGET` needs, such as read-bucket:carts (repeat)",
@@ -70,6 +75,9 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	if r.privateInbox {
 		limited.Inbox = bus.PrivateInbox
 	}
+	if r.readOnly {
+		return r.readOnlyRights(limited)
+	}
 	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero() || limited.IsExtended()
 	if r.full && !hasPatterns { // together with patterns, the flag only drops the earlier patterns
 		named = append(named, bus.AccountRights{Mode: bus.AccountFull})
@@ -91,10 +99,20 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 		"--allow-responses or --private-inbox")
 }
 
-// change returns what the flags do to an existing grant.
+// readOnlyRights returns the rights of --read-only, with extra from the other flags.
+func (r *rightsFlags) readOnlyRights(extra bus.AccountRights) (*bus.AccountRights, error) {
+	if r.full || r.subscribeOnly {
+		return nil, term.Usagef("--read-only can't be combined with --full or --subscribe-only. To let a read-only user subscribe " +
+			"to live messages, add --allow-subscribe PATTERN")
+	}
+	rights, err := bus.ReadOnlyRightsWith(extra)
+	return &rights, err
+}
+
+// change returns what the flags do to an existing grant. --read-only replaces it, or the user could still publish as before.
 func (r *rightsFlags) change() (bus.GrantChange, error) {
 	named, err := r.rights()
-	return bus.ChangeRights(named, r.full), err
+	return bus.ChangeRights(named, r.full || r.readOnly), err
 }
 
 type accountGrantOptions struct {
@@ -111,6 +129,10 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "give a user access to an account, or change their permissions",
 		Description: "Lets USER connect to an application account. By default, a new grant allows every subject and never expires. If " +
 			"the user already has a grant, only the settings you specify change.\n\n" +
+			"To let someone inspect streams and get stored messages, use --read-only, which replaces their earlier permissions. " +
+			"They can't create consumers, so `nats stream view` won't work. To list or watch a bucket's keys, they also need " +
+			"--preset read-bucket:BUCKET, and for live messages, --allow-subscribe. Read-only access protects against " +
+			"mistakes: give an untrusted reader a separate account.\n\n" +
 			"To restrict subjects, use NATS subject patterns. The allow flags replace the existing allow lists, the deny " +
 			"flags add to the deny lists, and --full clears all earlier patterns. Publishing and subscribing are restricted " +
 			"separately, so set both: a user with only --allow-subscribe can still delete streams. Patterns guard against " +
@@ -123,8 +145,10 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"  publish:SUBJECT         consume:STREAM/CONSUMER\n" +
 			"  read-bucket:BUCKET      write-bucket:BUCKET\n" +
 			"  read-objects:STORE      write-objects:STORE\n" +
-			"  serve:NAME[/SUBJECT]    call:NAME[/SUBJECT]\n\n" +
+			"  serve:NAME[/SUBJECT]    call:NAME[/SUBJECT]\n" +
+			"  read-stream:STREAM\n\n" +
 			"   unibusctl account grant shop alice\n" +
+			"   unibusctl account grant shop carol --read-only\n" +
 			"   unibusctl account grant shop web --preset read-bucket:carts --private-inbox\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",

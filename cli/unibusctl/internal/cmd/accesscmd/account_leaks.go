@@ -21,6 +21,9 @@ func reportPermissions(a *cmdutil.App, given bus.AccountAccess, named bus.Accoun
 	for _, field := range permissionFields(d) {
 		a.Infof("%s: %s", field[0], field[1])
 	}
+	if given.IsReadOnly() {
+		a.Infof("Read-only access protects against mistakes. If you don't trust a reader, give them a separate account.")
+	}
 	// A script that just adds a deny rule gets no warning, as in earlier releases.
 	if direction, warning := ability.OpenDirection(given.AccountRights); direction != "" && (a.IsInteractive() || !hasOnlyDenies(named)) {
 		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", given.Account, warning, map[string]string{

@@ -19,7 +19,7 @@ func StreamCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "stream", Usage: "inspect streams and buckets in application accounts",
 		Description: "Shows the usage and health of JetStream streams. Admins and auditors can see every account. Other users\n" +
-			"see the accounts in which they have full permissions.\n\n" +
+			"see the accounts in which they have full or read-only access.\n\n" +
 			"To change a stream or read its messages, use the nats CLI. See `unibusctl help accounts`.\n\n" +
 			"   unibusctl stream list\n" +
 			"   unibusctl stream show shop/ORDERS",

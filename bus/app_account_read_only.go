@@ -1,0 +1,98 @@
+package bus
+
+import (
+	"slices"
+	"strings"
+
+	"unibus.internal/bus/internal/wildcard"
+)
+
+// This file defines read-only access. It isn't a stored mode, but a combination of a preset, a private inbox and a deny rule.
+
+// ReadAllStreams is the preset for inspecting every stream and consumer of an account, and getting stored messages.
+const ReadAllStreams Preset = readStreamKind + ":*"
+
+// ReadStreamFeature is the entry of FeaturesHeader with which a client says that it knows the read-stream preset. Other clients
+// see the mode of permissions that contain this preset as [AccountExtended].
+const ReadStreamFeature = "read-stream"
+
+const (
+	readStreamKind = "read-stream"
+	anyQueueGroup  = "> >" // matches every queue subscription, but no plain one
+)
+
+// ReadOnlyRights returns the permissions of a read-only user, who can inspect streams and get stored messages, but can't publish
+// or create consumers. Clients must use the user's private inbox. The cluster must have storage level 12.
+//
+// These permissions protect against mistakes. A malicious client can still write to a stream by choosing a reply subject.
+//
+// To make an existing user read-only, don't set [GrantChange.Amend], which would keep the subjects that they can publish to.
+func ReadOnlyRights() AccountRights {
+	return AccountRights{
+		Mode: AccountPatterns, Presets: []Preset{ReadAllStreams}, Inbox: PrivateInbox, Subscribe: SubjectPatterns{Deny: []string{anyQueueGroup}},
+	}
+}
+
+// ReadOnlyRightsWith returns [ReadOnlyRights] plus the subscriptions, deny rules and presets for reading that extra contains. It
+// ignores the mode and inbox of extra, and returns an [Invalid] error if extra would let the user write.
+func ReadOnlyRightsWith(extra AccountRights) (AccountRights, error) {
+	if conflict := extra.readOnlyConflict(); conflict != "" {
+		return AccountRights{}, E(Invalid, "read-only access can't be combined with %s", conflict).
+			WithHint("to allow more than reading, use the preset %s instead of read-only", ReadAllStreams)
+	}
+	r := ReadOnlyRights()
+	r.Presets = withoutRepetitions(slices.Concat(r.Presets, extra.Presets))
+	r.Publish = extra.Publish
+	r.Subscribe = SubjectPatterns{Allow: extra.Subscribe.Allow, Deny: withoutRepetitions(slices.Concat(r.Subscribe.Deny, extra.Subscribe.Deny))}
+	return r, r.Validate()
+}
+
+// readOnlyConflict describes the first part of r that a read-only user can't have, or returns "".
+func (r AccountRights) readOnlyConflict() string {
+	doesMoreThanRead := func(p Preset) bool { return !strings.HasPrefix(string(p), "read-") }
+	switch i := slices.IndexFunc(r.Presets, doesMoreThanRead); {
+	case i >= 0:
+		return "the preset " + quoteInput(string(r.Presets[i]))
+	case len(r.Publish.Allow) > 0:
+		return "permission to publish"
+	case !r.Responses.IsZero():
+		return "permission to send responses"
+	case slices.ContainsFunc(r.Subscribe.Allow, hasQueue):
+		return "permission to join a queue group"
+	}
+	return ""
+}
+
+// CutReadOnly is the inverse of [ReadOnlyRightsWith]. If r is read-only, it returns what r has in addition to [ReadOnlyRights].
+// Otherwise it returns r and false.
+func (r AccountRights) CutReadOnly() (extra AccountRights, isReadOnly bool) {
+	hasAllParts := slices.Contains(r.Presets, ReadAllStreams) && r.Inbox != "" && slices.Contains(r.Subscribe.Deny, anyQueueGroup)
+	if r.Mode != AccountPatterns || !hasAllParts || r.readOnlyConflict() != "" {
+		return r, false
+	}
+	r.Presets = selectWhere(r.Presets, func(p Preset) bool { return p != ReadAllStreams })
+	r.Subscribe.Deny = selectWhere(r.Subscribe.Deny, func(pattern string) bool { return pattern != anyQueueGroup })
+	r.Inbox = ""
+	return r, true
+}
+
+// IsReadOnly reports whether r is a result of [ReadOnlyRights] or [ReadOnlyRightsWith], for any user.
+func (r AccountRights) IsReadOnly() bool {
+	_, isReadOnly := r.CutReadOnly()
+	return isReadOnly
+}
+
+// HasReadStreamPreset reports whether r contains a read-stream preset, which needs storage level 12.
+func (r AccountRights) HasReadStreamPreset() bool {
+	return slices.ContainsFunc(r.Presets, func(p Preset) bool { return strings.HasPrefix(string(p), readStreamKind+":") })
+}
+
+// MayInspectStreams reports whether unibus shows a user with these permissions the names and statistics of all the account's streams
+// and consumers. That takes full access, or [ReadAllStreams] without a deny rule that hides any of them.
+func (r AccountRights) MayInspectStreams() bool {
+	hides := func(deny string) bool {
+		return wildcard.Overlaps(deny, streamList) || wildcard.Overlaps(deny, "$JS.API.CONSUMER.LIST.*")
+	}
+	readsAll := r.Mode == AccountPatterns && slices.Contains(r.Presets, ReadAllStreams) && !slices.ContainsFunc(r.Publish.Deny, hides)
+	return r.Mode == AccountFull || readsAll
+}
