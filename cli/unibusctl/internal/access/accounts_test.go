@@ -91,7 +91,7 @@ func TestPlanAccounts(t *testing.T) {
 		"missing allow":     {file: v3 + "accounts: {shop: {users: {ann: {publish: {allow: , deny: [a]}}}}}", wrong: "allow has no value"},
 		"missing comma":     {file: v3 + "accounts: {shop: {users: {ann: {publish: {deny: [a b]}}}}}", wrong: "must be one subject"},
 		"misspelt field":    {file: v3 + "accounts: {shop: {users: {ann: {access: full, expire: 2027-01-01}}}}", wrong: "did you mean expires"},
-		"misspelt mode":     {file: v3 + "accounts: {shop: {users: {ann: read-only}}}", wrong: "full, subscribe-only or patterns"},
+		"misspelt mode":     {file: v3 + "accounts: {shop: {users: {ann: readonly}}}", wrong: "full, read-only, subscribe-only or patterns"},
 		"full and patterns": {file: v3 + "accounts: {shop: {users: {ann: {access: full, publish: {deny: [a]}}}}}", wrong: "can't be combined with subject patterns"},
 		"unknown user":      {file: v3 + "accounts: {shop: {users: {nobody: full}}}", wrong: "who is not a user"},
 		"unlisted group":    {file: v3 + "accounts: {shop: {groups: {dev: full}}}", wrong: "missing from sso.groups"},
