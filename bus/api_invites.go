@@ -37,7 +37,7 @@ type InviteInfo struct {
 	Uses          int          `json:"uses,omitempty"`
 	TakenOverFrom string       `json:"taken_over_from,omitempty"`
 
-	Accounts       []AccountAccess `json:"app_accounts,omitempty"`        // what each host of a reusable invite is granted
+	Accounts       []AccountAccess `json:"app_accounts,omitempty"`        // what each user who joins is granted
 	DefaultAccount AppAccount      `json:"default_app_account,omitempty"` // see User.DefaultAccount
 
 	IsAuditor bool `json:"auditor,omitempty"` // see AuditorFeature

@@ -14,7 +14,7 @@ const (
 	maxAccountAccessBytes = 12 << 10
 )
 
-// AccountAccess is an application account with the rights in it, as a single sign-on group or a reusable invite gives them.
+// AccountAccess is an application account with the rights in it, as a single sign-on group or an invite gives them.
 type AccountAccess struct {
 	Account AppAccount `json:"app_account"`
 	AccountRights

@@ -196,7 +196,8 @@ type NewInvite struct {
 
 	Reusable *InviteReuse // nil for an invite that works once
 
-	// Accounts are granted to each host of a reusable invite. DefaultAccount is empty or one of them: see User.DefaultAccount.
+	// Accounts are granted to each user who joins. Unless the invite is reusable, they need storage level 12. DefaultAccount is
+	// empty or one of them: see User.DefaultAccount.
 	Accounts       []AccountAccess
 	DefaultAccount AppAccount
 }

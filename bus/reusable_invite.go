@@ -82,9 +82,6 @@ func (i NewInvite) validateReusable() error {
 func (i NewInvite) validateAccounts() error {
 	isDefault := func(a AccountAccess) bool { return a.Account == i.DefaultAccount }
 	switch {
-	case i.Reusable == nil && len(i.Accounts) > 0:
-		return E(Invalid, "only a reusable invite can include access to application accounts").
-			WithHint("grant access after the user has joined: unibusctl account grant ACCOUNT USER")
 	case i.DefaultAccount != "" && !slices.ContainsFunc(i.Accounts, isDefault):
 		return E(Invalid, "an invite's default account must be one of the accounts that it gives access to")
 	case i.DefaultAccount != "" && len(i.Rooms) > 0:

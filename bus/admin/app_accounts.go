@@ -72,6 +72,19 @@ func (l *Live) checkAccountDeclared(ctx context.Context, account bus.AppAccount,
 	return l.declared.check(account, l.Now, func() error { return l.checkRunningServersHave(ctx, account) })
 }
 
+// checkInvitedAccounts is checkAccountDeclared for a personal invite. A reusable invite may be created before its account.
+func (l *Live) checkInvitedAccounts(ctx context.Context, i bus.NewInvite) error {
+	if err := i.Validate(); err != nil || i.Reusable != nil || l.View.Level() < stream.Level12 {
+		return err // nil if the level is too low: the Store refuses that, and says why
+	}
+	for _, given := range i.Accounts {
+		if err := l.declared.check(given.Account, l.Now, func() error { return l.checkRunningServersHave(ctx, given.Account) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // declaredTTL is how long the servers' word that they have an account serves further grants. It is shorter than a grant may
 // wait between its check and its write anyway.
 const declaredTTL = 250 * time.Millisecond

@@ -221,8 +221,10 @@ func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.I
 		}
 	}
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
-		var err error
-		created, err = l.Store.CreateInvite(ctx, i)
+		err := l.checkInvitedAccounts(ctx, i)
+		if err == nil {
+			created, err = l.Store.CreateInvite(ctx, i)
+		}
 		return bus.Change{Revision: created.Revision, Verified: true}, err
 	})
 	return created, err

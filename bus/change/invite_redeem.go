@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/transition"
 	"unibus.internal/bus/stream"
 )
 
@@ -28,7 +29,7 @@ func (s *Store) inviterAsCaller(i invite) Caller {
 	return c
 }
 
-// RedeemInvite registers key as a new user with the role and rooms of the invite that token identifies. It first binds the
+// RedeemInvite registers key as a new user with the role, rooms and accounts of the invite that token identifies. It first binds the
 // invite to key, which grants nothing yet but excludes all other keys. Then it writes the user and the memberships, like
 // AddUser and SetMember. After an interruption, calling it again with the same key completes the work, even with another
 // handle.
@@ -108,16 +109,21 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 func (s *Store) registerInvitedUser(ctx context.Context, i invite, key bus.UserKey, handle bus.Handle) (Result, error) {
 	u, _, known := s.core.State().User(key)
 	if !known {
-		return s.addUser(ctx, key, handle, i.Handle == handle, i.Role, func(now time.Time) *time.Time {
-			if i.Access == 0 {
-				return i.Until
-			}
-			end := now.Add(time.Duration(i.Access) * time.Second)
-			return &end
-		})
+		return s.addUser(ctx, key, handle, i.Handle == handle, i.Role, i.applyTo)
 	}
 	if u.Status != bus.Active {
 		return Result{}, invalidInviteError("the user is " + string(u.Status))
 	}
 	return s.updateUser(ctx, key, "registered", func(access.State, *bus.User) (bool, error) { return false, nil })
+}
+
+// applyTo returns the new user u with the invite's expiry and accounts. The grants are part of the write that creates the user,
+// so that joining again can't bring back a grant that an admin has revoked.
+func (i invite) applyTo(state access.State, u bus.User) bus.User {
+	u.ExpiresAt = i.Until
+	if i.Access != 0 {
+		u.ExpiresAt = new(u.CreatedAt.Add(time.Duration(i.Access) * time.Second))
+	}
+	u.DefaultAccount = i.DefaultAccount
+	return transition.New(i.CreatedBy, state.Now, state.Level).GrantToHost(u, i.Accounts, bus.User{})
 }

@@ -34,6 +34,10 @@ type invite struct {
 	CreatedBy string            `json:"created_by"`
 	UsedBy    *bus.UserKey      `json:"used_by,omitempty"`
 	UsedAt    *time.Time        `json:"used_at,omitempty"`
+
+	// Accounts and DefaultAccount are stored from level 12 on.
+	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty"`
+	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty"`
 }
 
 func (i invite) info(rev uint64) bus.InviteInfo {
@@ -44,7 +48,7 @@ func (i invite) info(rev uint64) bus.InviteInfo {
 	return bus.InviteInfo{
 		ID: i.ID, Status: i.Status, Role: i.Role, Handle: i.Handle, Rooms: rooms,
 		ExpiresAt: i.ExpiresAt, Access: i.Access, Until: i.Until, CreatedAt: i.CreatedAt, CreatedBy: i.CreatedBy,
-		UsedBy: i.UsedBy, Revision: rev,
+		UsedBy: i.UsedBy, Revision: rev, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount,
 	}
 }
 
@@ -58,6 +62,7 @@ func (i invite) validate() error {
 		_, err2 := bus.ParseRoomRole(string(r.Role))
 		err = errors.Join(err, err1, err2)
 	}
+	err = errors.Join(err, bus.NewInvite{Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate())
 	if i.V != 1 || err != nil {
 		return bus.E(bus.Internal, "invite %s cannot be read: version %d: %w", i.ID, i.V, err)
 	}
@@ -82,7 +87,7 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 	a := s.newAttempt()
 	defer a.End()
 	state := a.State()
-	if err := checkInvitedRooms(state, r.Rooms); err != nil {
+	if err := cmp.Or(checkInvitedRooms(state, r.Rooms), checkInvitedAccounts(state, r.Accounts)); err != nil {
 		return bus.InviteCreated{}, err
 	}
 	if r.Handle != "" {
@@ -95,7 +100,7 @@ func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCr
 		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: r.Role, Handle: r.Handle, Rooms: r.Rooms,
 		ExpiresAt: a.timestamp().Add(cmp.Or(r.TTL,
 			bus.DefaultInviteTTL)), Access: int64(r.Access / time.Second), CreatedBy: a.caller.Name,
-		CreatedAt: access.GrantTimestamp(state, a.caller.Key, ""),
+		CreatedAt: access.GrantTimestamp(state, a.caller.Key, ""), Accounts: r.Accounts, DefaultAccount: r.DefaultAccount,
 	}
 	if r.Until == nil && r.Access == 0 {
 		r.Until = newUserExpiry(state, a.caller, r.Role, nil)
@@ -138,6 +143,20 @@ func checkInvitedRooms(state access.State, rooms []bus.InvitedRoom) error {
 		}
 	}
 	return nil
+}
+
+// checkInvitedAccounts returns an error if a personal invite cannot grant these accounts. An older service would register the
+// user without them.
+func checkInvitedAccounts(state access.State, accounts []bus.AccountAccess) error {
+	if len(accounts) == 0 {
+		return nil
+	}
+	if state.Level < stream.Level12 {
+		return bus.E(bus.Conflict, "a personal invite that grants an account needs a cluster of level %d, and this one has level %d",
+			stream.Level12, state.Level).
+			WithHint("unibusctl cluster rollout finish; or omit --account, and run unibusctl account grant after the user has joined")
+	}
+	return checkGivenAccounts(state, accounts)
 }
 
 // Invites returns all invites whose records still exist, newest first. If an open invite is no longer valid, Dead has

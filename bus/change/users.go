@@ -50,18 +50,18 @@ func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus
 // condition that no user record has changed since the check. If key was ever registered, it returns a bus.Conflict error and
 // changes nothing. A non-admin user's access expires no later than that of the admin who adds them.
 func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (Result, error) {
-	return s.addUser(ctx, key, handle, false, role, func(time.Time) *time.Time { return nil })
+	return s.addUser(ctx, key, handle, false, role, func(_ access.State, u bus.User) bus.User { return u })
 }
 
-// addUser implements AddUser, with an optional expiry. end maps the user's creation time to the expiry, or to nil for none.
+// addUser implements AddUser. prepare can add an expiry and grants to the new record, and may be called more than once.
 // invited says that the user has an invite that names the handle.
 func (s *Store) addUser(
-	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, end func(time.Time) *time.Time,
+	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, prepare func(access.State, bus.User) bus.User,
 ) (Result, error) {
 	note := ""
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
-		u := a.newUser(key, handle, role)
-		requested := end(u.CreatedAt)
+		u := prepare(a.State(), a.newUser(key, handle, role))
+		requested := u.ExpiresAt
 		u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested)
 		if u.ExpiresAt != requested {
 			note = fmt.Sprintf(", until %s like the admin who let them in", formatExpiry(u.ExpiresAt))

@@ -23,7 +23,7 @@ func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccou
 	return u, expired
 }
 
-// GrantToHost returns host with the accounts of the reusable invite that enrols it. former is the user whose handle it reclaims,
+// GrantToHost returns host, a new user, with the accounts of the invite that it joins with. former is the user whose handle it reclaims,
 // or zero. A rebuilt host gets no more than former had, so that a reclaim does not undo what an admin has narrowed or revoked.
 func (c Change) GrantToHost(host bus.User, accounts []bus.AccountAccess, former bus.User) bus.User {
 	for _, given := range accounts {

@@ -34,8 +34,8 @@ type createInviteRequest struct {
 
 	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"lets max_uses hosts join, with handles that match a pattern such as web-*"`
 
-	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"only with reusable: each host is granted these application accounts"`
-	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"one of them, to which a host's bare nkey leads; not with rooms"`
+	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"each user who joins is granted these application accounts"`
+	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"one of them, to which the user's bare nkey leads; not with rooms"`
 }
 
 func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {

@@ -307,6 +307,18 @@ func describeGrant(g bus.GrantInfo) string {
 	return text
 }
 
+// describeAccountAccess returns a phrase such as "read-only access to account shop".
+func describeAccountAccess(given bus.AccountAccess) string {
+	extent := string(given.Mode)
+	switch {
+	case given.IsReadOnly():
+		extent = "read-only"
+	case given.Mode == bus.AccountPatterns:
+		extent = "restricted"
+	}
+	return fmt.Sprintf("%s access to account %s", extent, given.Account)
+}
+
 // describeGroupLimit returns what holds a user's groups back in an account, on one line.
 func describeGroupLimit(l bus.GroupLimit) string {
 	text := "revoked, whatever their groups give"

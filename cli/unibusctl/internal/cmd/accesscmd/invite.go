@@ -44,8 +44,10 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 		Name: name, Usage: usage,
 		Description: "Prints a join command for the new user to run. It contains everything they need: the API address, the secret " +
 			"invite and the CA fingerprint. Send it over a channel you trust.\n\n" +
-			"To enroll many hosts with one invite, set --uses and --handles. Only these reusable invites accept --account. " +
-			"To give a person access to an account, run `unibusctl account grant` after they have joined.\n\n" +
+			"To give the user access to an application account as they join, add --account. They get full access, unless you " +
+			"restrict it with --read-only or the other permission flags, which `unibusctl account grant --help` explains.\n\n" +
+			"To enroll many hosts with one invite, set --uses and --handles.\n\n" +
+			"   unibusctl invite create carol --account shop --read-only\n" +
 			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h\n" +
 			"   unibusctl invite create --uses 400 --handles 'web-*' --room fleet --expires 90d",
 		Flags: slices.Concat([]cli.Flag{
@@ -108,6 +110,9 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error
 		return err
 	}
 	for _, given := range i.Accounts {
+		if i.Handle != "" {
+			given.AccountRights = given.For(i.Handle)
+		}
 		reportPermissions(a, given, given.AccountRights)
 	}
 	pin, err := cmdutil.CAPin(ctx, a)
@@ -123,14 +128,22 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error
 			a.Infof("Created invite %s for %s, valid for %s. Each host runs:", made.ID, cmdutil.DescribeHosts(*made.Reusable),
 				term.FormatDuration(i.TTL))
 		} else if a.IsBrief() {
-			a.Infof("Created an invite for %s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo),
-				term.FormatDuration(i.TTL))
+			a.Infof("Created an invite for %s%s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo),
+				describeInvitedAccounts(made.Accounts), term.FormatDuration(i.TTL))
 		} else if !a.JSON {
 			a.Infof("invite %s for %s, until %s; the newcomer runs:", made.ID, cmdutil.DescribeInvite(made.InviteInfo),
 				term.FormatTime(&made.ExpiresAt))
 		}
 		return printJoinCommand(ctx, a, b, made, pin)
 	})
+}
+
+// describeInvitedAccounts returns a clause such as ", with full access to account shop", or "" if there are no accounts.
+func describeInvitedAccounts(accounts []bus.AccountAccess) string {
+	if len(accounts) == 0 {
+		return ""
+	}
+	return ", with " + cmdutil.JoinEach(accounts, describeAccountAccess)
 }
 
 func printJoinCommand(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, made bus.InviteCreated, pin string) error {

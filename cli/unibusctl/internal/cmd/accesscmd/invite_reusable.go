@@ -77,11 +77,11 @@ type invitedAccountFlags struct {
 func (f *invitedAccountFlags) flags() []cli.Flag {
 	return append([]cli.Flag{
 		&cli.StringSliceFlag{
-			Name: "account", Usage: "with --uses: grant each host the application `ACCOUNT` (repeat)",
+			Name: "account", Usage: "give the new user access to the application `ACCOUNT` (repeat)",
 			Action: cmdutil.ParseIntoList(&f.accounts, bus.ParseAppAccount),
 		},
 		&cli.BoolFlag{
-			Name: "default", Usage: "use the account when a host logs in with only an nkey; requires exactly one --account and no rooms",
+			Name: "default", Usage: "use the account when the user logs in with only an nkey; requires exactly one --account and no rooms",
 			Destination: &f.isDefault,
 		},
 	}, f.rights.flags()...)

@@ -291,7 +291,9 @@ func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
 	}
 	if r.Context != "" {
 		cmdutil.WarnIfNATSVarsSet(a)
-		a.Infof("%s", nextStepAfterJoin(r))
+		for _, step := range nextStepsAfterJoin(r) {
+			a.Infof("%s", step)
+		}
 	}
 	if !r.Change.Verified {
 		return bus.E(bus.Unavailable, "%s: %w", r.Change.What, term.ErrNotConfirmed).WithHint("repeat %s to confirm it",
@@ -300,15 +302,18 @@ func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
 	return nil
 }
 
-// nextStepAfterJoin tells a new user how to use the access they have, or how to get some.
-func nextStepAfterJoin(r join.Result) string {
-	switch {
-	case len(r.User.Rooms) > 0:
-		return "the stock nats CLI works: " + natsExampleCommand(r)
-	case len(r.User.Grants) > 0:
-		return bus.Command("To use your application account with the nats CLI: unibusctl account context %s", r.User.Grants[0].Account)
+// nextStepsAfterJoin tells a new user how to use the access they have, or how to get some.
+func nextStepsAfterJoin(r join.Result) (steps []string) {
+	if len(r.User.Rooms) > 0 {
+		steps = append(steps, "the stock nats CLI works: "+natsExampleCommand(r))
 	}
-	return bus.Command("To get access to an application account, an admin must run: unibusctl account grant ACCOUNT %s", r.User.Handle)
+	for _, g := range r.User.Grants {
+		steps = append(steps, bus.Command("To use your application account with the nats CLI: unibusctl account context %s", g.Account))
+	}
+	if len(steps) == 0 {
+		return []string{bus.Command("To get access to an application account, an admin must run: unibusctl account grant ACCOUNT %s", r.User.Handle)}
+	}
+	return steps
 }
 
 // natsExampleCommand returns a command of the nats CLI that this user has the right to run.

@@ -13,7 +13,7 @@ func TestNextStepAfterJoinFitsTheUsersAccess(t *testing.T) {
 	r.User.Handle = "bob"
 	check := func(want string) {
 		t.Helper()
-		if got := nextStepAfterJoin(r); !strings.Contains(got, want) {
+		if got := strings.Join(nextStepsAfterJoin(r), "\n"); !strings.Contains(got, want) {
 			t.Errorf("got %q, want %q in it", got, want)
 		}
 	}

@@ -183,5 +183,8 @@ func showJoinResult(a *cmdutil.App, r join.Result) error {
 	if len(r.User.Rooms) > 0 {
 		line += ", in " + cmdutil.JoinEach(r.User.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("room %s as %s", g.Room, g.Role) })
 	}
+	if len(r.User.Grants) > 0 {
+		line += ", with " + cmdutil.JoinEach(r.User.Grants, func(g bus.GrantInfo) string { return describeAccountAccess(g.AccountAccess) })
+	}
 	return a.PrintWrapped("%s.", line)
 }

@@ -3,6 +3,7 @@ package rollout
 import (
 	"context"
 	"slices"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
@@ -42,31 +43,57 @@ func WarnOfLeftovers(ctx context.Context, c *term.Console, open doctor.OpenLiveF
 		return
 	}
 	var all []bus.AppAccountLeftovers
-	if live, err := open(ctx, reach); err != nil {
-		c.Infof("WARNING: cannot check which grants, invites and groups refer to account %s: %v",
-			slices.Concat(changes.Added, changes.Removed)[0], err)
-	} else {
+	var invites []bus.InviteInfo
+	live, err := open(ctx, reach)
+	if err == nil {
 		all = live.AppAccountLeftovers()
+		invites, err = live.Invites(ctx) // the leftovers omit personal invites, which are stored separately
 		live.Close()
 	}
-	changes.warn(c, all)
+	if err != nil {
+		c.Infof("WARNING: cannot check which grants, invites and groups refer to account %s: %v",
+			slices.Concat(changes.Added, changes.Removed)[0], err)
+	}
+	changes.warn(c, all, personalInvitesByAccount(invites, c.Now()))
 }
 
-func (changes *AccountChanges) warn(c *term.Console, all []bus.AppAccountLeftovers) {
+// personalInvitesByAccount returns the IDs of the personal invites that can still be used, by the account that they grant.
+func personalInvitesByAccount(invites []bus.InviteInfo, now time.Time) map[bus.AppAccount][]string {
+	ids := map[bus.AppAccount][]string{}
+	for _, i := range invites {
+		if i.Reusable != nil || i.Status != bus.InviteOpen || !now.Before(i.ExpiresAt) {
+			continue
+		}
+		for _, given := range i.Accounts {
+			ids[given.Account] = append(ids[given.Account], i.ID)
+		}
+	}
+	return ids
+}
+
+func printPersonalInvites(c *term.Console, ids []string) {
+	if len(ids) > 0 {
+		c.Infof("- personal invites: %s. To withdraw one: %s", nameFirst(ids), bus.Command("unibusctl invite withdraw %s", ids[0]))
+	}
+}
+
+func (changes *AccountChanges) warn(c *term.Console, all []bus.AppAccountLeftovers, invites map[bus.AppAccount][]string) {
 	for _, name := range changes.Removed {
-		if left, ok := findLeftovers(all, name); ok {
+		if left, ok := findLeftovers(all, name); ok || len(invites[name]) > 0 {
 			c.Infof("WARNING: a new account with the name %s would inherit:", name)
 			PrintLeftovers(c, left)
+			printPersonalInvites(c, invites[name])
 		}
 	}
 	for _, name := range changes.Added {
 		left, ok := findLeftovers(all, name)
 		streams := slices.DeleteFunc(slices.Clone(changes.Stored), func(s bus.AppStream) bool { return s.Account != name })
-		if !ok && len(streams) == 0 {
+		if !ok && len(streams)+len(invites[name]) == 0 {
 			continue
 		}
 		c.Infof("WARNING: account %s inherits from an earlier account with this name:", name)
 		PrintLeftovers(c, left)
+		printPersonalInvites(c, invites[name])
 		if len(streams) > 0 {
 			c.Infof("- stored streams: %s", nodes.NameStreams(streams))
 		}
