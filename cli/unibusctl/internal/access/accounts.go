@@ -200,29 +200,30 @@ func exportUserGrant(g bus.GrantInfo) Grant {
 // exportAccounts adds the grants of f's users and of the groups to f. If there are no grants, f keeps the version that
 // earlier releases can read.
 func exportAccounts(f *File, s State) {
-	accounts := map[bus.AppAccount]Account{}
-	entry := func(name bus.AppAccount) Account {
-		if _, exists := accounts[name]; !exists {
-			accounts[name] = Account{Users: map[bus.Handle]Grant{}, Groups: map[string]Grant{}}
-		}
-		return accounts[name]
-	}
 	for _, g := range s.Grants {
 		if _, named := f.Users[g.Handle]; named {
-			entry(g.Account).Users[g.Handle] = exportUserGrant(g)
+			f.ensureAccount(g.Account).Users[g.Handle] = exportUserGrant(g)
 		}
 	}
 	for _, group := range s.SSO.Groups {
 		for _, given := range group.Accounts {
-			entry(given.Account).Groups[group.Group] = exportGrant(given.AccountRights, "")
+			f.ensureAccount(given.Account).Groups[group.Group] = exportGrant(given.AccountRights, "")
 		}
-	}
-	if len(accounts) > 0 {
-		f.Accounts = accounts
 	}
 	if f.namesAccounts() {
 		f.Version = fullVersion
 	}
+}
+
+// ensureAccount returns an account's entry in an export, and adds it if it is missing.
+func (f *File) ensureAccount(name bus.AppAccount) Account {
+	if f.Accounts == nil {
+		f.Accounts = map[bus.AppAccount]Account{}
+	}
+	if _, exists := f.Accounts[name]; !exists {
+		f.Accounts[name] = Account{Users: map[bus.Handle]Grant{}, Groups: map[string]Grant{}}
+	}
+	return f.Accounts[name]
 }
 
 // UnstatedGrants returns a sentence for each part of a grant in s that its entry in the export f cannot state.

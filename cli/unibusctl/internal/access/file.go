@@ -443,7 +443,7 @@ func exportHooks(f *File, s State) {
 	}
 }
 
-// exportInvitedUsers adds each user who has a usable invite to f, without a key, and to the rooms of that invite.
+// exportInvitedUsers adds each user who has a usable invite to f, without a key, and to the rooms and accounts of that invite.
 func exportInvitedUsers(f *File, s State) {
 	for _, i := range s.Invites {
 		_, named := f.Users[i.Handle]
@@ -451,11 +451,14 @@ func exportInvitedUsers(f *File, s State) {
 		if i.Handle == "" || named || !isOpen || s.isInviteInvalidated(i) {
 			continue
 		}
-		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until)}
+		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until), DefaultAccount: i.DefaultAccount}
 		if i.Access != 0 {
 			entry.ExpiresAfter = formatSeconds(i.Access)
 		}
 		f.Users[i.Handle] = entry
+		for _, given := range i.Accounts {
+			f.ensureAccount(given.Account).Users[i.Handle] = exportGrant(given.AccountRights, "")
+		}
 		for _, r := range i.Rooms {
 			if room, exists := f.Rooms[r.Room]; exists {
 				room.Members[i.Handle] = Member(membership{role: r.Role, topics: r.Topics}.String())

@@ -69,6 +69,11 @@ func (s State) presentRights() map[grantHolder]bus.AccountRights {
 	for _, i := range s.Invites {
 		if i.Reusable != nil && i.Status == bus.InviteOpen {
 			add("invite for", i.Reusable.Handles, i.Accounts...)
+		} else if i.Handle != "" && i.Status == bus.InviteOpen {
+			for _, given := range i.Accounts {
+				key := grantHolder{given.Account, "user", string(i.Handle)}
+				present[key] = given.For(i.Handle)
+			}
 		}
 	}
 	return present

@@ -179,6 +179,7 @@ type planner struct {
 	handlesByKey   map[bus.UserKey]bus.Handle  // handles of all users, including revoked ones
 	choseOwnHandle map[bus.Handle]bool         // users who have chosen their handle themselves, with any of their keys
 	wasInvited     map[bus.Handle]bool         // users who have joined with an invite for their handle
+	keptInvites    []bus.InviteInfo            // the open personal invites that the plan doesn't withdraw
 	invitedRooms   hostInvites
 	rooms          map[bus.RoomID]bus.RoomDetail
 	roles          map[bus.RoomID]map[bus.Handle]bus.RoomRole

@@ -107,6 +107,7 @@ func (p *planner) canHaveGrant(key grantKey) bool {
 		p.addProblem("account %s lists user %s, who is revoked; to record that, write %s: {status: revoked} under users", key.account, key.user, key.user)
 	case exists:
 		return true
+	case p.isGrantedByInvite(key):
 	case named || p.invited[key.user]:
 		p.awaitsInvitee = true
 		p.addNote("%s gets account %s when you apply the file after they have joined", key.user, key.account)

@@ -42,6 +42,7 @@ func (p *planner) planOpenInvite(i bus.InviteInfo) {
 		p.lastStep().Irreversible = !isDead
 		return
 	}
+	p.keptInvites = append(p.keptInvites, i)
 	for _, r := range i.Rooms {
 		if p.roles[r.Room] != nil && p.users[h].Handle == "" {
 			p.roles[r.Room][h] = r.Role
@@ -62,7 +63,7 @@ func inviteLabel(h bus.Handle) string { return "the invite of " + string(h) }
 
 // inviteContradictsFile reports whether an open invite must be withdrawn. That is the case if its grants differ from the
 // file's, Options.Prune would remove one of them, its token was lost, or it is invalidated. An invite that merely lacks a room
-// listed in the file is kept, because a later run adds the user to that room.
+// or account listed in the file is kept, because a later run adds it.
 func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 	want, named := p.file.Users[i.Handle]
 	switch {
@@ -83,7 +84,7 @@ func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 	}
 	end, err := parseExpiry(want.Expires)
 	hasSameExpiry := err == nil && i.Access == 0 && sameExpiry(i.Until, end)
-	if want.Expires != "" && !hasSameExpiry {
+	if (want.Expires != "" && !hasSameExpiry) || p.invitedAccountsContradictFile(i) {
 		return true
 	}
 	return slices.ContainsFunc(i.Rooms, func(r bus.InvitedRoom) bool {
@@ -97,13 +98,18 @@ func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
 	})
 }
 
-// planInvite plans an invite for a user who does not exist yet and has no key in the file.
-// The invite has only rooms that exist already. A later run adds the user to the
-// others.
+// needsInvite reports whether the file lists h as an active user without a key, who neither exists nor has a suitable invite.
+func (p *planner) needsInvite(h bus.Handle) bool {
+	want, named := p.file.Users[h]
+	isActive := want.Status != bus.Suspended && want.Status != bus.Revoked && !p.noAccess[h]
+	return named && isActive && want.Key == "" && !p.invited[h] && p.users[h].Handle == ""
+}
+
+// planInvite plans an invite for a user who needs one. The invite has only rooms that exist already, and grants that an invite can
+// store. A later run adds the rest.
 func (p *planner) planInvite(h bus.Handle, want User) {
 	end, err := parseExpiry(want.Expires)
-	if p.invited[h] || want.Key != "" || want.Status == bus.Suspended || want.Status == bus.Revoked ||
-		p.users[h].Handle != "" || err != nil || p.noAccess[h] {
+	if !p.needsInvite(h) || err != nil {
 		return
 	}
 	if end != nil {
@@ -117,6 +123,7 @@ func (p *planner) planInvite(h bus.Handle, want User) {
 			i.Rooms = append(i.Rooms, bus.InvitedRoom{Room: id, Role: m.permanentRole(), Topics: m.topics})
 		}
 	}
+	p.addInvitedAccounts(&i)
 	what := term.Reworded("invite %s as %s", "invite %s, %s", h, i.Role)
 	if i.Until != nil {
 		what = term.Textf("%s until %s", what, i.Until.Format(time.RFC3339))
