@@ -148,6 +148,10 @@ type User struct {
 	// paged. It requires storage level 8.
 	Machine bool `json:"machine,omitempty"`
 
+	// KeyDisabled means that the key of a machine can neither connect to NATS nor sign API requests, so the machine logs in only
+	// with tokens and workload logins. Only an admin who replaces the key can undo this. It requires storage level 12.
+	KeyDisabled bool `json:"key_disabled,omitempty"`
+
 	Enrollment *Enrollment `json:"enrollment,omitempty"` // nil unless a reusable invite enrolled the user; from level 8 on
 
 	Hook *Hook `json:"hook,omitempty"` // nil if the user is not a hook

@@ -26,7 +26,7 @@ func TestLevels(t *testing.T) {
 			}
 		}
 	}
-	users.Metadata = map[string]string{"unibus-layout": "12"}
+	users.Metadata = map[string]string{"unibus-layout": "13"}
 	if err := Check(users); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a cluster of a later release is opened: %v", err)
 	}
@@ -53,7 +53,7 @@ func TestRaisedSettings(t *testing.T) {
 	if got := configAtLevel(FirstLevel.Definition(Name(RoomKeys)), NewestLevel); got.MaxBytes != 640<<20 {
 		t.Errorf("the keys of rooms, whose size nobody has chosen, get %d MiB", got.MaxBytes>>20)
 	}
-	if got := configAtLevel(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "11" {
+	if got := configAtLevel(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "12" {
 		t.Errorf("a stream without metadata gets %v", got.Metadata)
 	}
 }

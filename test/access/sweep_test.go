@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -79,7 +80,7 @@ func TestSweepsCoverAFailedAuthService(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster.Released(t, cluster.Release11) // build it before any connection can time out
-			w := newWorld(t, cluster.Options{Long: true, Edit: dropConnectionEvents})
+			w := newWorld(t, cluster.Options{Bin: cluster.BinariesAtLevel(t, stream.Level11), Long: true, Edit: dropConnectionEvents})
 			revoked, expired, other := w.AddUser("revoked"), w.AddUser("expired"), w.AddUser("other")
 			cluster.Wait(t.Context(), 6*time.Second) // the services list all nodes just after they start
 			lost := []*wire.Conn{w.ConnectRaw(3, revoked), w.ConnectRaw(3, expired)}

@@ -29,6 +29,9 @@ var ended = map[string]map[string]string{
 		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
 	},
 	cluster.Release10b: endedSince10b,
+	cluster.Release11: {
+		"unibus.internal/bus/stream: NewestLevel: another value": "the same",
+	},
 }
 
 const goneFromPlan = "stdout of unibusctl migrate plan old.conf --out plan: gone: "

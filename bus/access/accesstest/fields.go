@@ -117,6 +117,7 @@ var Fields = []Field{
 	{"User.EncryptionKey", droppedPersonal, droppedPersonal, Kept, unaffected, boundToKey},
 	{"User.Budget", Kept, notImportable, Kept, unaffected, Kept},
 	{"User.Machine", Kept, notImportable, Kept, unaffected, Kept},
+	{"User.KeyDisabled", Kept, notImportable, Kept, unaffected, boundToKey},
 	{"User.Consent", droppedPersonal, droppedPersonal, Kept, unaffected, Kept},
 	{"User.Asks", droppedPersonal, droppedPersonal, Kept, unaffected, Kept},
 	{"User.Grants", Kept, notImportable, Kept, unaffected, Kept},

@@ -165,6 +165,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	limited.TopicsChangedAt = &past
 	program := user("program")
 	program.Machine = true
+	program.KeyDisabled = true
 	program.DefaultAccount = "shop"
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"orders.old"}}}
 	rights.Presets = []bus.Preset{"read-bucket:carts"}

@@ -23,6 +23,7 @@ var levelMarks = map[stream.Level]string{
 	stream.Level9:  `json:"default_app_account,omitempty"`,
 	stream.Level10: `json:"workload_logins,omitempty"`,
 	stream.Level11: `json:"leaf_node,omitempty"`,
+	stream.Level12: `json:"key_disabled,omitempty"`,
 }
 
 // recordReaders are the programs on a node that read the cluster's records. unibusctl makes the backups there.
