@@ -22,6 +22,9 @@ type HookInfo struct {
 	Revision uint64 `json:"revision"`
 
 	ExpectSeconds int64 `json:"expect_seconds,omitempty"` // see Hook.ExpectSeconds
+
+	// SeenThrough is set only in a list of the credentials that a user may know, if the user has not seen this secret themselves.
+	SeenThrough Handle `json:"seen_through,omitempty" doc:"the machine that has seen the secret, and whose key the user may have"`
 }
 
 // HookSecretInfo describes one secret of a webhook: who was shown it, and when it expires.

@@ -25,6 +25,8 @@ type UserInfo struct {
 
 	DefaultAccount AppAccount `json:"default_app_account,omitempty"` // see User.DefaultAccount; visible only to admins and the user
 
+	KeyDisabled bool `json:"key_disabled,omitempty" doc:"the machine logs in only with tokens and workload logins"`
+
 	RoleGroup string `json:"role_group,omitempty"` // the single sign-on group that gives Role; the user's own role is then Member
 	IsAuditor bool   `json:"auditor,omitempty"`    // see AuditorFeature
 }

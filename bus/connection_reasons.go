@@ -59,6 +59,9 @@ func accessReasons() map[string]Explanation {
 			"unibusctl account grant {account} {user}",
 		},
 		"token_ended": {"the login token has ended", "Give the application a new token.", nextCreateToken},
+		"key_disabled": {
+			"the client used the machine's key, which is disabled", "Give the application a login token instead.", nextCreateToken,
+		},
 		"default_account": {
 			"the credential is for rooms, but the user has a default account", "Use a token for that account, or another user for rooms.", "",
 		},

@@ -154,9 +154,10 @@ func (a UserAccess) exceeds(other UserAccess, now time.Time) bool {
 		return !ok || g.Role.Rank() > old.Role.Rank() || !old.Topics.Includes(g.Topics)
 	}
 	isOnlyActive := a.isActive(now) && !other.isActive(now)
+	hasOnlyKey := !a.User.KeyDisabled && other.User.KeyDisabled
 	escapesProvider := other.User.Kind().UsesSSO() && !a.User.Kind().UsesSSO()
-	return isOnlyActive || other.User.Status == Revoked || escapesProvider || outlasts(a.User.FixedExpiry(), other.User.FixedExpiry()) ||
-		!other.User.Role.Includes(a.User.Role) || slices.ContainsFunc(a.Rooms, hasMoreInRoom)
+	return isOnlyActive || hasOnlyKey || other.User.Status == Revoked || escapesProvider ||
+		outlasts(a.User.FixedExpiry(), other.User.FixedExpiry()) || !other.User.Role.Includes(a.User.Role) || slices.ContainsFunc(a.Rooms, hasMoreInRoom)
 }
 
 // tokenEnd returns why t does not work at now, or "". It asks User.TokenEnd, which also decides each login, so that
@@ -176,7 +177,7 @@ func (a UserAccess) record(now time.Time) User {
 	for _, g := range a.validGrants(now) {
 		grants = append(grants, AccountGrant{AccountAccess: g.AccountAccess})
 	}
-	u := User{Key: a.User.SignPub, Status: a.User.Status, ExpiresAt: a.User.ExpiresAt, Machine: a.User.Machine}
+	u := User{Key: a.User.SignPub, Status: a.User.Status, ExpiresAt: a.User.ExpiresAt, Machine: a.User.Machine, KeyDisabled: a.User.KeyDisabled}
 	return u.WithAccountGrants(grants)
 }
 
@@ -321,12 +322,15 @@ func (s userStep) endsHook(h HookInfo) bool {
 		g, isMember := a.room(h.Room)
 		return a.isActive(s.now) && isMember && g.Topics == nil
 	}
-	return h.Reads && s.isWorking(h) && readsAll(s.before) && !readsAll(s.after)
+	return h.Reads && h.SeenThrough == "" && s.isWorking(h) && readsAll(s.before) && !readsAll(s.after)
 }
 
 // leavesHook reports whether the hook h still gives access that the user loses. A read token ends when the user loses the room,
 // but keeps working when their key is replaced.
 func (s userStep) leavesHook(h HookInfo) bool {
+	if h.SeenThrough != "" {
+		return s.isWorking(h) && !s.staysAdmin()
+	}
 	if h.Reads {
 		return s.isWorking(h) && s.replacesKey() && !s.endsHook(h)
 	}

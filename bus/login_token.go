@@ -37,6 +37,7 @@ const (
 	TokenInterrupted TokenEnd = "access interrupted" // its user was suspended, revoked or expired, or has a new key
 	TokenGrantEnded  TokenEnd = "grant ended"        // its user lost the account
 	TokenNoMachine   TokenEnd = "no machine"         // an admin created it for a machine, and its user is no longer a machine
+	TokenKeyDisabled TokenEnd = "key disabled"       // the machine created it with its own key, which is now disabled
 	TokenRestored    TokenEnd = "restored"           // it comes from a backup, and the operator has not revived it
 )
 
@@ -145,6 +146,8 @@ func (u User) TokenEnd(t LoginToken, now time.Time) TokenEnd {
 		return TokenGrantEnded
 	case !u.Kind().IsMachine() && t.CreatedBy != u.Key.NKey():
 		return TokenNoMachine
+	case u.KeyDisabled && t.CreatedBy == u.Key.NKey():
+		return TokenKeyDisabled
 	}
 	return ""
 }

@@ -26,6 +26,10 @@ type UserPatch struct {
 	Revision  uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
 
 	NoDefaultAccount bool // the user's bare nkey leads to the rooms again: see User.DefaultAccount
+
+	// DisableKey permanently disables the key of a machine: see User.KeyDisabled. It closes the connections that use the key, and
+	// ends the login tokens that were created with it.
+	DisableKey bool
 }
 
 // Validate checks the patch's quota and expiry. A new expiry must be after now, and no later than the year 9999.

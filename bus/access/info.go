@@ -22,6 +22,7 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 		Invite: invite, Hook: hook, SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Role: u.Role, Status: u.Status,
 		ExpiresAt: u.ExpiresAt, CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Budget: u.Budget, Revision: u.Revision,
 		Expired: u.ExpiredAt(now), Account: u.Account, Machine: u.Machine, DefaultAccount: u.DefaultAccount,
+		KeyDisabled: u.KeyDisabled,
 	}
 }
 
@@ -140,7 +141,9 @@ func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
 		return bus.AccessInfo{}, err
 	}
 	admitted, reason := a.Admitted(s.Now)
-	bareKey, refusal := a.ForKey("", s.Now)
+	withKey := *a
+	withKey.User.KeyDisabled = false // the machine's tokens still have these permissions
+	bareKey, refusal := withKey.ForKey("", s.Now)
 	if admitted && refusal != "" {
 		admitted, reason = false, refusal
 	}

@@ -20,6 +20,9 @@ type Login struct {
 // ForLogin returns the part of a that a connection with this login gets at now. If it gets nothing, reason is a short label for
 // logs, metrics and the audit log. The caller must also check Admitted.
 func (a *Access) ForLogin(login Login, now time.Time) (part *Access, reason string) {
+	if usesKey := login.Token == "" && login.Workload == (WorkloadSession{}); usesKey && a.User.KeyDisabled {
+		return nil, "key_disabled"
+	}
 	if login.Account == "" && a.User.DefaultAccount != "" {
 		return nil, "default_account"
 	}

@@ -125,3 +125,28 @@ func TestRightsDigestStaysTheSame(t *testing.T) {
 		t.Errorf("the digest is %s", got)
 	}
 }
+
+// Disabling a key ends its sessions and the tokens that it created, but not the tokens that an admin created.
+func TestDisabledKeyEndsOnlyItsOwnLogins(t *testing.T) {
+	now := time.Now()
+	a := accessWithLogins(now)
+	a.User.Machine = true
+	a.User = a.User.WithLoginTokens(append(a.User.LoginTokens(), bus.LoginToken{ID: "3", CreatedBy: "direct", Account: "shop"}))
+	disabled := *a
+	disabled.User.KeyDisabled = true
+	for login, want := range map[Login]string{
+		{}:                            "key_disabled",
+		{Account: "shop"}:             "key_disabled",
+		{Account: "shop", Token: "2"}: "token_ended",
+		{Account: "shop", Token: "3"}: "",
+	} {
+		if _, reason := disabled.ForLogin(login, now); reason != want {
+			t.Errorf("%+v: got the reason %q, want %q", login, reason, want)
+		}
+		part, _ := a.ForLogin(login, now)
+		tags, _ := json.Marshal(part.Tags())
+		if isClosed := (State{Now: now}).Exceeds(ReadSession(tags, now, false), &disabled); isClosed != (want != "") {
+			t.Errorf("%+v: the open session is closed: %t", login, isClosed)
+		}
+	}
+}

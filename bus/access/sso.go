@@ -197,6 +197,8 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 	case u.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle).
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
+	case u.KeyDisabled: // a linked account could replace the key
+		return bus.E(bus.Forbidden, "the key of %s is disabled", u.Handle)
 	case u.Status == bus.Suspended && u.Becomes != bus.Active:
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
 	case u.Account != nil && !linked && u.Account.BelongsTo(sso.SSOSettings):

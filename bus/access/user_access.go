@@ -2,6 +2,7 @@ package access
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"unibus.internal/bus"
@@ -22,19 +23,22 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 }
 
 // SeenBy returns the machines, login tokens and hooks whose secret user k may know, because they made or saw it with this key or
-// an earlier one. The result lists no invites, because most of them are not part of the State.
+// an earlier one. They may also have kept the key of a machine that they added, so the result includes what was made or seen
+// with such a key. It lists no invites, because most of them are not part of the State.
 func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
-	isTheirs := map[string]bool{}
-	for u, _, ok := s.User(k); ok && !isTheirs[u.Key.NKey()]; { // damaged records may form a cycle
-		isTheirs[u.Key.NKey()] = true
+	isOwn := map[string]bool{}
+	for u, _, ok := s.User(k); ok && !isOwn[u.Key.NKey()]; { // damaged records may form a cycle
+		isOwn[u.Key.NKey()] = true
 		if u.Rotates != nil {
 			u, _, ok = s.User(*u.Rotates)
 		}
 	}
 	person := s.Person(k)
-	for u := range UsersAfter(s, "") {
-		isOtherMachine := u.Kind().IsMachine() && !person.HasKey(u.Key)
-		if isOtherMachine && u.Status != bus.Revoked && isTheirs[s.creatorOfKey(u.User)] {
+	isTheirs := maps.Clone(isOwn)
+	machines := s.machinesAddedBy(person, isOwn)
+	for _, u := range machines {
+		isTheirs[u.Key.NKey()] = true
+		if u.Status != bus.Revoked && !u.KeyDisabled {
 			seen.Keys = append(seen.Keys, s.UserInfo(u))
 		}
 	}
@@ -56,15 +60,39 @@ func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 			seen.Issuers = append(seen.Issuers, i.Name)
 		}
 	}
-	hooks, _ := s.Hooks(bus.HookQuery{SeenBy: k.NKey()}) // SeenBy is a key, and only an unknown handle causes an error
+	hooks, _ := s.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
 		room, _, _ := s.Room(h.Room)
-		isKnown := slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return isTheirs[secret.SeenBy] })
-		if isKnown && room.Status == bus.RoomActive {
-			seen.Hooks = append(seen.Hooks, h)
+		i := slices.IndexFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return isTheirs[secret.SeenBy] })
+		if i < 0 || room.Status != bus.RoomActive {
+			continue
 		}
+		if !slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return isOwn[secret.SeenBy] }) {
+			h.SeenThrough = h.Secrets[i].Handle
+		}
+		seen.Hooks = append(seen.Hooks, h)
 	}
 	return seen
+}
+
+// machinesAddedBy returns the machines whose key was registered with one of the person's nkeys, or with the key of such a machine.
+// It includes keys that are now revoked or disabled, because what was created with them may still work.
+func (s State) machinesAddedBy(person Person, nkeys map[string]bool) (added []UserRevision) {
+	byCreator := map[string][]UserRevision{}
+	for u := range UsersAfter(s, "") {
+		if u.Kind().IsMachine() && !person.HasKey(u.Key) {
+			creator := s.creatorOfKey(u.User)
+			byCreator[creator] = append(byCreator[creator], u)
+		}
+	}
+	for creators := slices.Sorted(maps.Keys(nkeys)); len(creators) > 0; creators = creators[1:] {
+		for _, u := range byCreator[creators[0]] {
+			added = append(added, u)
+			creators = append(creators, u.Key.NKey())
+		}
+		delete(byCreator, creators[0])
+	}
+	return added
 }
 
 // creatorOfKey returns who registered u's key. No record says whether they also generated it. If the user has replaced their

@@ -142,6 +142,9 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 	if p.NoDefaultAccount {
 		words = append(words, "no default account")
 	}
+	if p.DisableKey {
+		words = append(words, "key disabled")
+	}
 	return l.changeUser(ctx, UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
 		return l.Store.PatchUser(ctx, k, p)
 	})

@@ -192,7 +192,8 @@ func hasLostLogin(was, u bus.User, now time.Time) bool {
 			return true
 		}
 	}
-	return countValidTokens(u, now) < countValidTokens(was, now) || hasLostWorkloadLogin(was, u, now)
+	hasLostKey := u.KeyDisabled && !was.KeyDisabled
+	return hasLostKey || countValidTokens(u, now) < countValidTokens(was, now) || hasLostWorkloadLogin(was, u, now)
 }
 
 // truncateTime returns a copy of t as records store it: in UTC, truncated to milliseconds. It returns nil for nil.

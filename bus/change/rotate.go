@@ -129,6 +129,9 @@ func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.
 	u.RevokedAt = nil
 	u.RotatedTo = nil
 	u.Tokens = nil // a thief of the old key may have created them
+	if by != old.Key.NKey() {
+		u.KeyDisabled = false // the holder of a disabled key must not be able to get a working one
+	}
 	u.Status = bus.Suspended
 	u.Rotates = &old.Key
 	u.Becomes = bus.Active

@@ -237,6 +237,9 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 				return Result{}, err
 			}
 		}
+		if err := checkDisabledKey(state, oldUser, u); err != nil {
+			return Result{}, err
+		}
 		if u.Handle != oldUser.Handle {
 			err := cmp.Or(checkRename(state, oldUser, u), checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key}))
 			if err == nil && *reserved == (reservedHandle{}) {
@@ -253,7 +256,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		res.OldUser, res.NewUser = oldUser, u
 		unlinksAccount := p.NoAccount && oldUser.Account != nil
 		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
-			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && !unlinksAccount && u.DefaultAccount == oldUser.DefaultAccount
+			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && !unlinksAccount && u.DefaultAccount == oldUser.DefaultAccount &&
+			u.KeyDisabled == oldUser.KeyDisabled
 		role, _ := state.RoleOf(u)
 		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, role, formatExpiry(u.ExpiresAt))
 		if res.Already {
@@ -264,6 +268,13 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		}
 		if p.NoDefaultAccount {
 			res.What += ", no default account"
+		}
+		if p.DisableKey {
+			res.What += ", key disabled"
+		}
+		// A repeated request must confirm that the key's connections are closed.
+		if p.DisableKey && oldUser.KeyDisabled {
+			return a.closeStaleConnections(ctx, res, retryOnConflict(err), key)
 		}
 		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, u)
 	})
@@ -298,6 +309,9 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 	}
 	if p.Machine != nil {
 		u.Machine = *p.Machine
+	}
+	if p.DisableKey {
+		u.KeyDisabled = true
 	}
 	if p.NoDefaultAccount {
 		u.DefaultAccount = ""

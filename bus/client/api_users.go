@@ -62,11 +62,19 @@ func (c *Client) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle
 // undo a change that somebody else made in between.
 func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
 	in := nonZeroParams("handle", p.Handle, "role", p.Role, "budget", p.Budget, "machine", p.Machine, "no_account", p.NoAccount,
-		"no_default_app_account", p.NoDefaultAccount)
+		"no_default_app_account", p.NoDefaultAccount, "disable_key", p.DisableKey)
 	if p.Expires {
 		in["expires_at"] = p.ExpiresAt
 	}
 	return patchRecord(ctx, c, userPath(user), in, p.Revision)
+}
+
+// CanDisableKeys reports whether the cluster accepts UserPatch.DisableKey, which needs a finished upgrade to storage level 12. Only
+// admins and auditors may call it.
+func (c *Client) CanDisableKeys(ctx context.Context) (bool, error) {
+	const firstLevel = 12
+	cluster, err := c.Cluster(ctx)
+	return cluster.Level >= firstLevel, err
 }
 
 // RevokeUser revokes a user's access permanently. It also revokes any keys that have since replaced the user's key; see

@@ -149,6 +149,7 @@ func TestMergeReportsWiderGrantsAndTokens(t *testing.T) {
 		"grant ended":     {endGrant, []string{"account revoke shop bot", "token revoke " + shopToken}},
 		"grant narrower":  {func(u *bus.User) { (*u.Grants)[0].Mode = bus.AccountSubscribeOnly }, revoke},
 		"grant temporary": {func(u *bus.User) { (*u.Grants)[0].ExpiresAt = &nextYear }, revoke},
+		"key disabled":    {func(u *bus.User) { u.KeyDisabled = true }, []string{"user set bot --no-key", "token revoke " + roomsToken}},
 		"grant by group":  {func(u *bus.User) { (*u.Grants)[0].GrantedBy = bus.SSOActor }, revoke},
 		"grant limited":   {func(u *bus.User) { (*u.Grants)[0].MaxConnections = 5 }, []string{"account grant shop bot --max-connections 5"}},
 		"token revoked":   {func(u *bus.User) { (*u.Tokens)[1].Ended = bus.TokenRevoked }, []string{"token revoke " + roomsToken}},

@@ -79,6 +79,9 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, add r
 	if !saved.Role.Includes(live.Role) {
 		add(bus.Command("unibusctl user set %s --role %s", name, saved.Role), "%s is an %s here, and not in the backup", name, live.Role)
 	}
+	if saved.KeyDisabled && !live.KeyDisabled {
+		add(bus.Command("unibusctl user set %s --no-key", name), "the key of %s works here, and is disabled in the backup", name)
+	}
 	reportWiderLogins(*saved, *live, now, add)
 	savedEnd := saved.ExpiresAt
 	liveEnd := live.ExpiresAt

@@ -74,7 +74,7 @@ func (m *Metrics) startAtZero() {
 	denied := []string{
 		reasonUnknown, "hook", "revoked", "suspended", "expired", "unknown_status", "broken_record", "too_many_rooms", "too_large", "kind",
 		"anonymous", "jwt", "key", "nonce", "signature", "ambiguous", "token", reasonMalformedToken, "token_ended", "no_grant",
-		reasonNotALeaf, reasonLeafToken, "leaf_rights",
+		reasonNotALeaf, reasonLeafToken, "leaf_rights", "key_disabled",
 		"default_account", "rooms_and_default_account", "backup_without_account",
 		workload.Malformed, workload.NoLogin, workload.Issuer, workload.Signature, workload.Claim, workload.Ended, workload.Lifetime,
 		workload.Expired,

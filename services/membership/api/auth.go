@@ -295,7 +295,7 @@ func (m *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error
 
 // lookupCaller looks up the user whose key signed the request, and returns the key's status as reason. If the View does
 // not show the user as active, lookupCaller brings the View up to date and checks once more, because a confirmed grant
-// may not have reached this node yet. A revocation is final, so it is not checked again.
+// may not have reached this node yet. A revocation is final, and so is disabling a key, so these are not checked again.
 func (m *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, reason string, err error) {
 	c = x.newCaller()
 	for retried := false; ; retried = true {
@@ -308,7 +308,7 @@ func (m *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *call
 		if err != nil {
 			return nil, "", err
 		}
-		if reason == keyStatusActive || reason == keyStatusRevoked || retried {
+		if reason == keyStatusActive || reason == keyStatusRevoked || reason == keyStatusDisabled || retried {
 			return c, reason, nil
 		}
 		if err := m.cfg.View.Barrier(ctx); err != nil {
@@ -317,10 +317,11 @@ func (m *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *call
 	}
 }
 
-// Two results of keyStatus. The auth service uses the same values.
+// Some results of keyStatus. The auth service uses the same values.
 const (
-	keyStatusActive  = "active"
-	keyStatusRevoked = "revoked"
+	keyStatusActive   = "active"
+	keyStatusRevoked  = "revoked"
+	keyStatusDisabled = "key_disabled"
 )
 
 // keyStatus returns keyStatusActive if the user with access a may call the API, and otherwise the reason why not. A
@@ -331,6 +332,8 @@ func keyStatus(a *access.Access, err error, now time.Time) string {
 		return "broken_record"
 	case a == nil:
 		return "unknown"
+	case a.User.KeyDisabled && a.User.Status != bus.Revoked:
+		return keyStatusDisabled
 	}
 	ok, reason := a.Admitted(now)
 	if ok || reason == "too_many_rooms" {
@@ -379,6 +382,9 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Ve
 // the invite is verified every failure gets the same 401 response, so the route cannot be used to guess
 // tokens.
 func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange, v sig.Verified) error {
+	if u, _, _ := m.cfg.View.State().User(x.key); u.KeyDisabled {
+		return x.rejectAuth(keyStatusDisabled, nil)
+	}
 	var in enrollRequest
 	if !isJSON(x.r.Header.Values("Content-Type")) {
 		return x.rejectAuth("enroll", nil)

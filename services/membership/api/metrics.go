@@ -205,9 +205,9 @@ func newMetrics(reg prometheus.Registerer, dropped func() uint64) *metrics {
 		authRejected: counters("unibus_auth_refused_total",
 			"API requests that failed authentication. Reasons about the request are body, signature, skew (wrong clock), replay, run "+
 				"(signed for another service process), enroll, account (invalid single sign-on token) and hook (invalid webhook secret, "+
-				"answered with 404). Reasons about the user are unknown, revoked, suspended, expired and broken_record.", "reason",
+				"answered with 404). Reasons about the user are unknown, revoked, suspended, expired, key_disabled and broken_record.", "reason",
 			"body", "signature", "skew", "replay", "run", "enroll", "unknown", keyStatusRevoked, "suspended", "expired",
-			"broken_record", "hook", "account"),
+			"broken_record", "hook", "account", keyStatusDisabled),
 		noncesRejected: counters("unibus_nonce_rejected_total",
 			"Signed API requests rejected because their nonce was already used (replay) or could not be stored (unavailable).", "reason", "replay", "unavailable"),
 		rateLimited: counters("unibus_rate_limited_total",

@@ -203,10 +203,12 @@ type patchUserRequest struct {
 	NoAccount bool        `json:"no_account,omitempty" doc:"the user is an ordinary one from now on: single sign-on no longer ends or prolongs their access"`
 
 	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"the user's bare nkey leads to the rooms again"`
+	DisableKey       bool `json:"disable_key,omitempty" doc:"permanently disable the key of a machine, and end the login tokens that it created with that key"`
 }
 
 func (r *patchUserRequest) check(*caller) error {
-	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.set && r.Budget == nil && r.Machine == nil && !r.NoAccount && !r.NoDefaultAccount {
+	removesSomething := r.NoAccount || r.NoDefaultAccount || r.DisableKey
+	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.set && r.Budget == nil && r.Machine == nil && !removesSomething {
 		return invalidf("nothing to change: set at least one of handle, role, expires_at, budget, machine or no_account")
 	}
 	return nil
@@ -215,7 +217,8 @@ func (r *patchUserRequest) check(*caller) error {
 func (a *api) patchUser(ctx context.Context, c *caller, in *patchUserRequest) (bus.Change, error) {
 	return c.admin.PatchUser(ctx, string(in.User), bus.UserPatch{
 		Handle: in.Handle, Role: in.Role, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Budget: in.Budget,
-		Machine: in.Machine, NoAccount: in.NoAccount, NoDefaultAccount: in.NoDefaultAccount, Revision: in.IfMatch.revision(),
+		Machine: in.Machine, NoAccount: in.NoAccount, NoDefaultAccount: in.NoDefaultAccount, DisableKey: in.DisableKey,
+		Revision: in.IfMatch.revision(),
 	})
 }
 
