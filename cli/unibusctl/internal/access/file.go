@@ -74,6 +74,9 @@ type User struct {
 	// GenerateKey gives a new machine a key that nobody holds, in place of an invite. It then logs in only with login tokens.
 	GenerateKey bool `yaml:"generate_key,omitempty" json:"generate_key,omitempty"`
 
+	// KeyDisabled disables a machine's key. In every file version, nil leaves the key as it is, because enabling it grants access.
+	KeyDisabled *bool `yaml:"key_disabled,omitempty" json:"key_disabled,omitempty"`
+
 	// DefaultAccount is where the user's bare nkey leads. If it is empty, the nkey leads to the rooms; in a file older than
 	// fullVersion, empty means no change.
 	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
@@ -397,6 +400,9 @@ func exportUsers(f *File, s State) {
 		}
 		if u.Machine {
 			entry.Machine = &u.Machine
+		}
+		if u.KeyDisabled {
+			entry.KeyDisabled = &u.KeyDisabled
 		}
 		f.Users[u.Handle] = entry
 	}

@@ -37,10 +37,12 @@ func keyMark(key bus.UserKey) []byte {
 // IsGeneratedKey reports whether generate_key has made a key, so that nobody holds it.
 func IsGeneratedKey(key bus.UserKey) bool { return bytes.Equal(key[keyHalf:], keyMark(key)) }
 
-// checkGeneratedKeys refuses generate_key beside a setting that needs somebody to hold the key.
+// checkGeneratedKeys refuses generate_key beside a setting that needs somebody to hold the key, and key_disabled without a key.
 func (f File) checkGeneratedKeys() error {
 	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
 		switch u := f.Users[h]; {
+		case u.KeyDisabled != nil && *u.KeyDisabled && u.Key == "" && !u.GenerateKey:
+			return fmt.Errorf("user %.40s: key_disabled needs `key` or `generate_key`, because an invited user chooses their own key", h)
 		case !u.GenerateKey:
 		case u.Key != "":
 			return fmt.Errorf("user %.40s: set either `key` or `generate_key`, not both", h)

@@ -155,6 +155,7 @@ func (p *planner) planUser(h bus.Handle, want User) {
 	}
 	p.planQuota(have, want)
 	p.planMachine(have, want)
+	p.planDisabledKey(have, want)
 	if want.Expires != "" && !p.planExpiry(h, have, want, end) {
 		return
 	}
@@ -235,6 +236,39 @@ func (p *planner) planMachine(have bus.UserInfo, want User) {
 			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
 		})
 	p.predictFor(have.Handle, subjectLogin, edit)
+}
+
+// planDisabledKey plans to disable a machine's key. No file can enable a key again.
+func (p *planner) planDisabledKey(have bus.UserInfo, want User) {
+	h := have.Handle
+	disables := want.KeyDisabled != nil && *want.KeyDisabled
+	isMachine, isStated := settingOrDefault(p.file, want.Machine, false)
+	if !isStated {
+		isMachine = have.Machine
+	}
+	switch {
+	case (disables || have.KeyDisabled) && want.Role == bus.Admin:
+		p.addProblem("%s can't be an admin and have a disabled key, because an admin needs a key to use the API", h)
+	case have.KeyDisabled && want.KeyDisabled != nil && !disables:
+		p.addProblem("the key of %s is disabled permanently; remove key_disabled: false, or give the user a new key: %s", h,
+			bus.Command("unibusctl credential create %s --replace", h))
+	case have.KeyDisabled || !disables:
+	case !isMachine || have.Kind().UsesSSO():
+		p.addProblem("%s: key_disabled is only for a user with machine: true who doesn't use single sign-on", h)
+	case h == p.Caller:
+		p.addProblem("%s: you can't disable the key with which you are applying this file; ask another admin to apply it", h)
+	case p.checkLevel(stream.Level12, "key_disabled of "+string(h)):
+		stepPhase := phaseUsers // a new machine's key must be disabled before the machine gets any access
+		if _, exists := p.existingUsers[h]; exists {
+			stepPhase = p.revokePhaseFor(h)
+		}
+		p.addStep(stepPhase, h, "disable the key of "+string(h), bus.Command("unibusctl user set %s --no-key", h),
+			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+				// The step that marks the user as a machine may be in a later phase.
+				return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Machine: new(true), DisableKey: true})
+			})
+		p.predictFor(h, subjectLogin, func(u *holdings) { u.User.KeyDisabled = true })
+	}
 }
 
 // planNewUser adds the step that creates a user. It returns false if the user cannot be added, or will be added by an invite

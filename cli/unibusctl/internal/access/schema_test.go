@@ -42,6 +42,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"budget":          "The factor of the user's quota. Default: 1.",
 		"machine":         "The user is a host or a program.",
 		"generate_key":    "With machine, in place of key: the machine gets a key that nobody holds, and logs in with login tokens.",
+		"key_disabled":    "With machine: the key can't be used, so it logs in only with tokens or workload logins. Default: unchanged.",
 		"default_account": "The application account to which the user's bare nkey leads.",
 		"expires_after":   "How long an invited user's access lasts, such as 30d.",
 		"workload_logins": "Which pods or jobs log in as this machine, by name.",

@@ -17,6 +17,7 @@ type Note struct {
 	Text      string `json:"say"`
 	Command   string `json:"next,omitempty"` // what deals with it
 	IsWarning bool   `json:"warning,omitempty"`
+	IsStep    bool   `json:"step,omitempty"` // it is one of the steps that deal with the preceding warning
 }
 
 // String returns the note as one line for a terminal.
@@ -27,6 +28,9 @@ func (n Note) String() string {
 	}
 	if n.IsWarning {
 		return "WARNING: " + line
+	}
+	if n.IsStep {
+		return "  " + line
 	}
 	return line
 }
@@ -110,11 +114,12 @@ func describeLeft(left bus.Credentials) (notes []Note) {
 	warn := func(command, format string, args ...any) {
 		notes = append(notes, Note{Text: fmt.Sprintf(format, args...), Command: command, IsWarning: true})
 	}
-	for _, u := range left.Keys {
-		warn(ReplaceCommand(u), "this user created the key of machine user %s (%s), which stays valid. Replace it", u.Handle, u.Role)
-	}
+	// Tokens come first, because disabling a key also ends the tokens that were created with it.
 	for _, t := range left.Tokens {
-		warn(bus.Command("unibusctl token revoke %s", t.ID), "this user has seen the %s, which stays valid. Replace it, then revoke it", nameToken(t))
+		notes = append(notes, describeTokenReplacement(t)...)
+	}
+	for _, u := range left.Keys {
+		notes = append(notes, describeKeyReplacement(u)...)
 	}
 	for _, w := range left.Workloads {
 		warn(bus.Command("unibusctl workload show %s %s", w.Handle, w.Name), "this user created the %s, which stays valid. Check who can log "+
@@ -128,7 +133,11 @@ func describeLeft(left bus.Credentials) (notes []Note) {
 		if h.Reads {
 			kind = "read token"
 		}
-		warn(renewHookCommand(h), "this user has seen the secret of %s %s of room %s, which stays valid. Replace it", kind, h.Name, h.Room)
+		knows := "this user has seen"
+		if h.SeenThrough != "" {
+			knows = fmt.Sprintf("with the key of %s, this user may have seen", h.SeenThrough)
+		}
+		warn(renewHookCommand(h), "%s the secret of %s %s of room %s, which stays valid. Replace it", knows, kind, h.Name, h.Room)
 	}
 	for _, i := range left.Invites {
 		warn(renewInviteCommand(i), "this user may know the token of invite %s, which another admin has taken over. Replace it", i.ID)

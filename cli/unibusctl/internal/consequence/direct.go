@@ -17,12 +17,13 @@ func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
 	var notes []Note
 	for u := range access.UsersAfter(state, "") {
 		for _, t := range u.LoginTokens() {
-			if t.CreatedBy == admin.Direct && u.TokenEnd(t, state.Now) == "" {
+			isMadeWithDirectKey := t.CreatedBy == u.Key.NKey() && u.Kind().IsMachine() && isDirectKey(state, u.User)
+			if (t.CreatedBy == admin.Direct || isMadeWithDirectKey) && u.TokenEnd(t, state.Now) == "" {
 				left.Tokens = append(left.Tokens, access.TokenInfo(u.User, t, state.Now))
 			}
 		}
 		switch {
-		case u.Status == bus.Revoked, u.Hook != nil, isTestUser(u.User, state.Now), !isDirectKey(state, u.User):
+		case u.Status == bus.Revoked, u.KeyDisabled, u.Hook != nil, isTestUser(u.User, state.Now), !isDirectKey(state, u.User):
 		case u.Kind().IsMachine():
 			left.Keys = append(left.Keys, state.UserInfo(u))
 		default:

@@ -42,6 +42,9 @@ func Patch(p bus.UserPatch) Edit {
 		if p.Machine != nil {
 			a.User.Machine = *p.Machine
 		}
+		if p.DisableKey {
+			a.User.KeyDisabled = true
+		}
 		switch {
 		case !p.Expires:
 		case a.User.Account == nil:

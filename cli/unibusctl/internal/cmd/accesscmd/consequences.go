@@ -77,17 +77,23 @@ func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit c
 // those whose result lists only some of these credentials.
 func withoutLeft(c *bus.Consequences) { c.Left = bus.Credentials{} }
 
-// withoutHooks removes the hooks from a preview, for a command that prints them itself.
+// withoutHooks removes from a preview the hooks that the user has seen, for a command that prints them itself.
 func withoutHooks(c *bus.Consequences) {
-	c.Left.Hooks = nil
+	c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, isSeenDirectly)
 	c.Ended.Hooks = nil
 }
 
-// withRevokedHooks adjusts the preview of user revoke --hooks, which leaves no hook behind, and no read token to renew.
+// withRevokedHooks adjusts the preview of user revoke --hooks, which revokes the hooks and read tokens that the user has seen.
 func withRevokedHooks(c *bus.Consequences) {
-	c.Ended.Hooks = slices.Concat(c.Ended.Hooks, c.Left.Hooks)
-	c.Left.Hooks = nil
+	for _, h := range c.Left.Hooks {
+		if isSeenDirectly(h) {
+			c.Ended.Hooks = append(c.Ended.Hooks, h)
+		}
+	}
+	c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, isSeenDirectly)
 	for i := range c.Ended.Hooks {
 		c.Ended.Hooks[i].Reads = false
 	}
 }
+
+func isSeenDirectly(h bus.HookInfo) bool { return h.SeenThrough == "" }

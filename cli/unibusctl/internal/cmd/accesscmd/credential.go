@@ -32,6 +32,7 @@ func CredentialCommand(a *cmdutil.App) *cli.Command {
 type credentialOptions struct {
 	machineAccess
 	replace bool
+	like    string
 	out     string
 }
 
@@ -45,8 +46,11 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 			"private key and connection settings. Nothing else goes to stdout, so you can pipe it into a secret store.\n\n" +
 			"To rotate a credential, or to finish a run that failed partway, add --replace. This revokes the old key and keeps any " +
 			"settings you don't specify. If the user has been removed from an account or room, --replace doesn't add them back.\n\n" +
+			"To rotate a credential without an outage, create a second machine user with --like. Switch the application to it, and " +
+			"then revoke the first one.\n\n" +
 			"   unibusctl credential create ci --room builds --expires 365d\n" +
 			"   unibusctl credential create orders --account shop --out orders.credential\n" +
+			"   unibusctl credential create orders-2 --like orders\n" +
 			"   unibusctl credential create ci --replace --yes",
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringSliceFlag{
@@ -67,6 +71,10 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
 			&cli.BoolFlag{Name: "replace", Usage: "revoke an existing machine user's key and print a new credential", Destination: &o.replace},
+			&cli.StringFlag{
+				Name: "like", Usage: "copy the role, expiry, rooms and account permissions of the machine `USER`",
+				Action: cmdutil.ParseInto(&o.like, cmdutil.ParseUserName),
+			},
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write the credential to `FILE`, readable only by you", Destination: &o.out},
 		}, topics.Flags(), rights.flags()),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.handle, bus.ParseHandle)),
@@ -76,6 +84,10 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 			}
 			if err := o.limit(topics.Permissions(), &rights); err != nil {
 				return err
+			}
+			if namesAccess := o.role != "" || len(o.rooms)+len(o.accounts) > 0; o.like != "" && (namesAccess || o.replace) {
+				return term.Usagef("--like copies another user's access to a new user, so it can't be combined with --room, --account, " +
+					"--role or --replace")
 			}
 			if o.out == "-" {
 				o.out = ""
@@ -95,6 +107,11 @@ func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOption
 		return err
 	}
 	former, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (*bus.UserDetail, error) {
+		if o.like != "" {
+			if err := o.copyAccess(ctx, a, b, o.like); err != nil {
+				return nil, err
+			}
+		}
 		former, err := o.check(ctx, a, b, o.replace)
 		if err != nil {
 			return nil, err

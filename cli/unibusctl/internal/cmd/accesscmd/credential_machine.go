@@ -24,6 +24,9 @@ type machineAccess struct {
 	hasNoRole  map[bus.RoomID]bool       // the rooms whose flag names no role
 	roomExpiry map[bus.RoomID]*time.Time // of the memberships that stay temporary
 	grants     []bus.GrantInfo           // of the existing machine
+
+	isCopy       bool            // the access is that of the machine that --like names
+	copiedGrants []bus.GrantInfo // of that machine
 }
 
 // parseRoom parses a value of --room.
@@ -250,6 +253,8 @@ type machineSetup struct {
 	backend cmdutil.Backend
 	key     bus.UserKey
 
+	disablesKey bool // nobody keeps the key, so record that it can't be used
+
 	rotation   bus.Change         // the result of replacing the key
 	stillEnded []bus.WorkloadInfo // see bus.Consequences
 
@@ -305,7 +310,13 @@ func (s *machineSetup) grant(ctx context.Context, a *cmdutil.App) error {
 	if isLowered {
 		patch.Role = &s.role
 	}
-	if err := s.record(b.PatchUser(ctx, user, patch)); err != nil {
+	patch.DisableKey = s.disablesKey
+	marked, err := b.PatchUser(ctx, user, patch)
+	if s.disablesKey { // the key has never been used, so a server that is down has no connection to close
+		marked.Unproven = nil
+		marked.Congestion = ""
+	}
+	if err := s.record(marked, err); err != nil {
 		return err
 	}
 	s.isMarked = true
@@ -319,6 +330,11 @@ func (s *machineSetup) grant(ctx context.Context, a *cmdutil.App) error {
 			continue // if it has ended since the check, a request would bring it back
 		}
 		if err := s.record(b.GrantAccount(ctx, account, user, s.change)); err != nil {
+			return err
+		}
+	}
+	for _, g := range s.copiedGrants {
+		if err := s.record(b.GrantAccount(ctx, g.Account, user, copyOfGrant(g))); err != nil {
 			return err
 		}
 	}
@@ -348,6 +364,9 @@ func (s *machineSetup) unfinishedError(cause error) error {
 	}
 	if !s.isMarked {
 		next = bus.Command("unibusctl user set %s --machine; then %s", s.handle, bus.ShellLiteral(next))
+	}
+	if s.isCopy { // --replace would not copy the missing access
+		next = bus.Command("unibusctl user revoke %s; then repeat the command with another username", s.handle)
 	}
 	code := bus.CodeOf(cause)
 	if term.ExitCode(cause) == term.ExitUnavailable {

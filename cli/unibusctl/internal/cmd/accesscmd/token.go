@@ -44,7 +44,8 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Creates a token that a NATS client can use to log in.\n\n" +
 			"To connect an application, give a username for it as MACHINE. You must be an admin. If that machine user doesn't exist, " +
 			"it is created with full access to the account, unless you restrict it with the permission flags. The command also shows " +
-			"the URL and CA that the application needs.\n\nTo create a token for yourself, omit MACHINE.\n\n" +
+			"the URL and CA that the application needs.\n\nA machine user that is added this way has its key disabled, so it can't " +
+			"log in with an nkey or use the HTTP API.\n\nTo create a token for yourself, omit MACHINE.\n\n" +
 			"Tokens expire after 90 days by default and aren't renewed automatically. Use --expires never for a service that must stay " +
 			"connected.\n\nTo rotate a token, create a second one, deploy it, and then revoke the first.\n\n" +
 			"   unibusctl token create billing --account shop --expires never\n   unibusctl token create --account shop --name laptop\n" +

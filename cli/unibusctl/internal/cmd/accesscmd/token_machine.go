@@ -29,12 +29,16 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	if err := m.checkSteps(ctx, a, b, false); err != nil {
 		return err
 	}
+	canDisableKey, err := b.CanDisableKeys(ctx)
+	if err != nil {
+		return err
+	}
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
 	if err != nil {
 		return fmt.Errorf("cannot generate a key: %w", err)
 	}
 	defer pair.Wipe() // nobody keeps the seed: the machine logs in only with tokens
-	setup := machineSetup{machineAccess: m, backend: b}
+	setup := machineSetup{machineAccess: m, backend: b, disablesKey: canDisableKey}
 	if setup.key, err = cmdutil.UserKeyOf(pair); err != nil {
 		return err
 	}

@@ -82,18 +82,23 @@ func tokenRevokeQuestion(ctx context.Context, a *cmdutil.App, id string) string 
 }
 
 func printTokenConnections(a *cmdutil.App, token bus.LoginTokenInfo, open bus.ConnectionList) {
-	const maxListed = 5
 	total := len(open.Connections)
 	using := slices.DeleteFunc(open.Connections, func(c bus.ConnectionInfo) bool { return c.Token != token.ID })
 	a.Infof("%s has %s. Revoking this token for %s will close %d.",
 		token.Handle, term.Pluralize(total, "open connection"), tokenTarget(token), len(using))
+	printConnectionsToClose(a, using, open.Missing)
+}
+
+// printConnectionsToClose lists the first few connections. missing names the nodes whose connections are unknown.
+func printConnectionsToClose(a *cmdutil.App, using []bus.ConnectionInfo, missing []string) {
+	const maxListed = 5
 	for _, c := range using[:min(len(using), maxListed)] {
 		a.Infof("- %s from %s", term.OneLine(cmdutil.DescribeClient(c)), c.Address)
 	}
 	if len(using) > maxListed {
 		a.Infof("- and %d more", len(using)-maxListed)
 	}
-	if len(open.Missing) > 0 {
-		a.Infof("There may be more, because %s didn't respond.", strings.Join(open.Missing, " and "))
+	if len(missing) > 0 {
+		a.Infof("There may be more, because %s didn't respond.", strings.Join(missing, " and "))
 	}
 }

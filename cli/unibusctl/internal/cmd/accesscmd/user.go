@@ -367,6 +367,8 @@ func userRevokeCommand(a *cmdutil.App) *cli.Command {
 			"someone temporarily, use `unibusctl user suspend` instead.\n\n" +
 			"If USER is a username, their current key is revoked. If it is a public key, any keys that the user rotated to " +
 			"from that key are revoked too, so a thief can't keep access by rotating a stolen key.\n\n" +
+			"Credentials that the user created for applications keep working. The command lists them, with the steps to replace " +
+			"each one without an outage. Run it again afterwards to check that none are left.\n\n" +
 			"The command waits until every node rejects the user. You can safely run it again to confirm this.\n\n" +
 			"   unibusctl user revoke alice --yes",
 		Flags: []cli.Flag{
@@ -541,8 +543,12 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 		Name: "set", ArgsUsage: "USER", Usage: "change a user's name, role, expiry or quota",
 		Description: "Changes only the settings you specify. The command fails if someone else changes the user at the same time. You " +
 			"can't demote the last active admin.\n\n" +
+			"To make sure that a machine user logs in only with tokens or workload logins, disable its key with --no-key. This " +
+			"disconnects the clients that use the key, and revokes any tokens that were created with it. The command lists these " +
+			"and asks first. You can't enable the same key again.\n\n" +
 			"   unibusctl user set alice --role admin\n" +
-			"   unibusctl user set contractor --expires 30d",
+			"   unibusctl user set contractor --expires 30d\n" +
+			"   unibusctl user set billing --no-key",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "handle", Usage: "rename the user to `NAME`; the old username stays reserved",
@@ -570,6 +576,10 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 				Name: "no-default-account", Usage: "clear the default account, so that logging in with only an nkey connects to rooms again",
 				Destination: &o.patch.NoDefaultAccount,
 			},
+			&cli.BoolFlag{
+				Name: "no-key", Usage: "permanently disable a machine user's key, so that it logs in only with tokens or workload logins",
+				Destination: &o.patch.DisableKey,
+			},
 			term.DryRunFlag(&o.dryRun),
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
@@ -582,9 +592,9 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 			if c.IsSet("machine") {
 				p.Machine = &isMachine
 			}
-			if p.Handle == nil && p.Role == nil && !p.Expires && p.Budget == nil && p.Machine == nil && !p.NoAccount && !p.NoDefaultAccount {
-				return term.Usagef("nothing to change: specify at least one of --handle, --role, --expires, --quota, --machine, --no-sso or " +
-					"--no-default-account")
+			if *p == (bus.UserPatch{}) {
+				return term.Usagef("nothing to change: specify at least one of --handle, --role, --expires, --quota, --machine, --no-key, " +
+					"--no-sso or --no-default-account")
 			}
 			return runUserSet(c.Context, a, o)
 		},
@@ -613,10 +623,13 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 					withoutLeft(c)
 				}
 			})
+			if o.patch.DisableKey {
+				printKeyConnections(ctx, a, b, u.UserInfo)
+			}
 			return a.PrintPlan("change "+string(u.Handle), describePatch(u.UserInfo, o.patch)...)
 		})
 	}
-	if err := confirmEndedLogins(ctx, a, o.user, consequence.Patch(o.patch), fmt.Sprintf("change %s?", o.user)); err != nil {
+	if err := confirmUserSet(ctx, a, o); err != nil {
 		return err
 	}
 	return a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
@@ -624,9 +637,21 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 		if err != nil {
 			return bus.Change{}, err
 		}
+		if o.patch.DisableKey && !u.KeyDisabled { // a node of an older release would only report an unknown field
+			if err := requireDisabledKeys(ctx, b); err != nil {
+				return bus.Change{}, err
+			}
+		}
 		o.patch.Revision = u.Revision
 		return b.PatchUser(ctx, u.NKey, o.patch)
 	})
+}
+
+func confirmUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
+	if o.patch.DisableKey {
+		return confirmDisablingKey(ctx, a, o)
+	}
+	return confirmEndedLogins(ctx, a, o.user, consequence.Patch(o.patch), fmt.Sprintf("change %s?", o.user))
 }
 
 // describePatch lists the values that a patch would change.
@@ -651,6 +676,9 @@ func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
 	}
 	if p.Machine != nil {
 		differ("machine", fmt.Sprint(u.Machine), fmt.Sprint(*p.Machine))
+	}
+	if p.DisableKey && !u.KeyDisabled {
+		differ("key", "enabled", "disabled")
 	}
 	if p.NoAccount && u.Account != nil {
 		differ("account", u.Account.Subject, "none")
@@ -677,6 +705,9 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 	if u.Status == bus.Revoked && !revokes {
 		return bus.E(bus.Conflict, "user %s is revoked, which is final, so the user can't be changed", u.Handle).
 			WithHint("to restore access with a new key: unibusctl user rotate %s --sign-pub KEY", u.Handle)
+	}
+	if err := validateDisabledKey(ctx, b, u, p); err != nil {
+		return err
 	}
 	if p.Handle != nil && *p.Handle != u.Handle {
 		if err := checkHandleAvailable(ctx, a, b, u, *p.Handle); err != nil {

@@ -41,7 +41,11 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (f cmdutil.F
 	}
 	f.Add("Role", role)
 	f.Add("Status", effectiveStatus(a, u.UserInfo))
-	f.Add("Key", u.NKey)
+	if u.KeyDisabled {
+		f.Add("Key", u.NKey+" (disabled)")
+	} else {
+		f.Add("Key", u.NKey)
+	}
 	f.Add("Created", term.FormatTime(&u.CreatedAt))
 	f.Add("Invite", u.Invite)
 	if u.ExpiresAt != nil {

@@ -27,6 +27,8 @@ type Backend interface {
 	UserAccess(ctx context.Context, user string) (bus.UserAccess, error)
 	// CheckMachineSetup returns the error with which a step of credential create would be refused.
 	CheckMachineSetup(ctx context.Context, setup bus.MachineSetup) error
+	// CanDisableKeys reports whether the cluster's storage level allows bus.UserPatch.DisableKey.
+	CanDisableKeys(ctx context.Context) (bool, error)
 	// FormerNames returns the previous handles of renamed users, for --dry-run.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 	Close()

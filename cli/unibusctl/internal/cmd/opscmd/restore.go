@@ -328,6 +328,7 @@ const skipRoomDataHint = "to skip messages and files, add --without-messages --w
 func printRestore(a *cmdutil.App, report backup.Report) error {
 	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
 	defer warnOfKnownMachines(a, report.Machines)
+	defer warnOfEnabledKeys(a, report.EnabledKeys)
 	if a.JSON {
 		return a.Print(report, nil)
 	}
@@ -382,9 +383,22 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 func warnOfKnownMachines(a *cmdutil.App, machines []backup.KnownMachine) {
 	for _, m := range machines {
 		a.WarnAlways("revoked user %s has created the key of the machine %s (%s). If they kept a copy, they can still log in as that "+
-			"machine. To replace the key, run: %s",
-			m.KnownTo, m.Handle, m.Role, consequence.ReplaceCommand(m.UserInfo))
+			"machine. For the steps to retire the key without an outage, run: %s. To replace it immediately, run: %s",
+			m.KnownTo, m.Handle, m.Role, bus.Command("unibusctl user revoke %s", m.KnownTo), consequence.ReplaceCommand(m.UserInfo))
 	}
+}
+
+func warnOfEnabledKeys(a *cmdutil.App, machines []bus.Handle) {
+	const maxListed = 10
+	if len(machines) == 0 {
+		return
+	}
+	names := cmdutil.JoinEach(machines[:min(len(machines), maxListed)], func(h bus.Handle) string { return string(h) })
+	if len(machines) > maxListed {
+		names += fmt.Sprintf(" and %d more (--json lists them all)", len(machines)-maxListed)
+	}
+	a.WarnAlways("restoring this backup enables the keys of these machine users: %s. If you disabled one of these keys after the "+
+		"backup was made, disable it again with `unibusctl user set USER --no-key`, or apply your access file.", names)
 }
 
 // warnOfWiderAccess warns about the grants that `restore --merge` has kept although the backup revokes them. It prints even

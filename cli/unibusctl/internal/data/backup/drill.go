@@ -74,7 +74,9 @@ func (r *Restorable) drillInto(
 	defer rooms.Close()
 	o.Accounts.Login = c.accountLogin()
 	o.Accounts.anyPlacement = true
-	return r.Restore(ctx, live, rooms, o, logf)
+	report, err := r.Restore(ctx, live, rooms, o, logf)
+	report.EnabledKeys = nil // nobody can log in to the temporary servers
+	return report, err
 }
 
 // accountLogin returns the way into the drill's application accounts. A drill has no auth service, so each

@@ -94,6 +94,8 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 		if records, r.Tokens, err = withChosenTokens(records, revive, started); err != nil {
 			return err
 		}
+		con.WarnAlways("if you disabled the key of a machine user after this copy was made, that key will work again. Disable it again " +
+			"afterwards with `unibusctl user set USER --no-key`.")
 	}
 	if err := con.Confirm(fmt.Sprintf("recreate stream %s from file %s? Everything written since that copy was made will be lost",
 		r.Stream, path)); err != nil {

@@ -101,6 +101,9 @@ type Report struct {
 
 	Machines []KnownMachine `json:"machines,omitempty"`
 
+	// EnabledKeys lists the restored machines whose key may have been disabled after the backup was made.
+	EnabledKeys []bus.Handle `json:"enabled_keys,omitempty"`
+
 	StateBackup *StateFile `json:"state_backup,omitempty"` // the state backup that supplied the records, if any
 
 	Streams []*StreamReport   `json:"streams,omitempty"` // of application accounts
@@ -151,6 +154,7 @@ func (r *Restorable) Restore(
 	if len(records.Revoked) > 0 {
 		out.Machines = findKnownMachines(r.snap.Users(), records.Revoked)
 	}
+	out.EnabledKeys = findEnabledKeys(r.snap.Users(), live.View.State(), records)
 	contents := &contentRestorer{live: live, logf: logf, rooms: rooms, backup: r, merge: o.Merge}
 	if rooms != nil {
 		if err := rooms.files.Bootstrap(ctx); err != nil {

@@ -1,0 +1,82 @@
+package accesscmd
+
+import (
+	"context"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+)
+
+// This file has credential create --like. A user has only one key, so an application that changes its key without an outage
+// needs a second machine user with the same access.
+
+// copyAccess gives m the role, rooms and grants that the machine user has now, and its expiry unless m has one. It never gives
+// more access than the original has, and warns about whatever it leaves out.
+func (m *machineAccess) copyAccess(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) error {
+	original, err := b.User(ctx, user)
+	switch {
+	case err != nil:
+		return err
+	case !original.Kind().IsMachine():
+		return bus.E(bus.Conflict, "--like only copies the access of a machine user, and %s isn't one", original.Handle).
+			WithHint("unibusctl user list --machines")
+	case effectiveStatus(a, original.UserInfo) != string(bus.Active):
+		return bus.E(bus.Conflict, "can't copy the access of %s, because that user is %s", original.Handle, effectiveStatus(a, original.UserInfo)).
+			WithHint("unibusctl user show %s", original.Handle)
+	}
+	m.isCopy = true
+	m.role = original.Role
+	if m.expires == nil && original.ExpiresAt != nil {
+		end, err := a.ParseDeadline(original.ExpiresAt.UTC().Format(time.RFC3339))
+		if err != nil {
+			return err
+		}
+		m.expires = &end
+	}
+	m.copiedGrants = original.Grants
+	for _, g := range original.Grants {
+		if g.Inbox != "" {
+			a.WarnAlways("each user has its own private inbox, so in account %s the application must change its inbox prefix from %s to %s",
+				g.Account, g.Inbox, g.For(m.handle).Inbox)
+		}
+		if g.Afterwards != nil {
+			a.WarnAlways("the grant of %s for account %s is temporary, and the permissions that follow it aren't copied", original.Handle, g.Account)
+		}
+	}
+	return m.copyRooms(ctx, a, b, original)
+}
+
+func (m *machineAccess) copyRooms(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, original bus.UserDetail) error {
+	m.roomExpiry = map[bus.RoomID]*time.Time{}
+	for _, r := range original.Rooms {
+		if r.Encrypted {
+			a.WarnAlways("room %s is encrypted, so only its owners can add the new user: %s", r.Room,
+				bus.Command("unibusctl room add %s %s --role %s", r.Room, m.handle, r.Role))
+			continue
+		}
+		members, err := cmdutil.OwnersAndUser(ctx, b, r.Room, original.NKey, false)
+		if err != nil {
+			return err
+		}
+		member := cmdutil.FindMember(members, original.NKey)
+		if member.Status != bus.Present { // the membership has just ended
+			continue
+		}
+		if member.Afterwards != "" {
+			a.WarnAlways("the role of %s in room %s is temporary, and the role that follows it isn't copied", original.Handle, r.Room)
+		}
+		m.rooms = append(m.rooms, bus.InvitedRoom{Room: r.Room, Role: member.Role, Topics: r.Topics})
+		m.roomExpiry[r.Room] = member.ExpiresAt
+	}
+	return nil
+}
+
+// copyOfGrant returns the request that gives another user the grant g.
+func copyOfGrant(g bus.GrantInfo) bus.GrantChange {
+	change := bus.GrantChange{Rights: &g.AccountRights, Expires: g.ExpiresAt != nil, ExpiresAt: g.ExpiresAt, Default: g.Default}
+	if g.MaxConnections != 0 {
+		change.MaxConnections = &g.MaxConnections
+	}
+	return change
+}

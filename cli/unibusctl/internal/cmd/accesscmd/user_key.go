@@ -1,0 +1,81 @@
+package accesscmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// This file has the preview of user set --no-key.
+
+// confirmDisablingKey shows what would stop working, and asks whether to disable the key.
+func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
+	if !a.Yes && a.CanConfirm() {
+		err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
+			u, err := b.User(ctx, o.user)
+			if err != nil {
+				return err
+			}
+			if err := validateDisabledKey(ctx, b, u.UserInfo, o.patch); err != nil {
+				return err
+			}
+			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), withoutLeft)
+			printKeyConnections(ctx, a, b, u.UserInfo)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return a.Confirm(fmt.Sprintf("disable the key of %s permanently?", o.user))
+}
+
+// validateDisabledKey returns an error if the cluster would reject p because it disables u's key, or because that key is disabled.
+func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo, p bus.UserPatch) error {
+	isMachine := u.Machine
+	if p.Machine != nil {
+		isMachine = *p.Machine
+	}
+	switch {
+	case !p.DisableKey && !u.KeyDisabled:
+		return nil
+	case applyUserPatch(u, p).Role == bus.Admin:
+		return bus.E(bus.Conflict, "%s can't be an admin and have a disabled key, because an admin needs a key to use the API", u.Handle)
+	case u.KeyDisabled:
+		return nil
+	case !isMachine:
+		return bus.E(bus.Conflict, "can't disable the key of %s, who is not a machine user", u.Handle).
+			WithHint("if this user is an application: unibusctl user set %s --machine --no-key", u.Handle)
+	case u.Kind().UsesSSO() && !p.NoAccount:
+		return bus.E(bus.Conflict, "can't disable the key of %s, because single sign-on needs it to renew their access", u.Handle).
+			WithHint("unibusctl user set %s --no-sso --no-key", u.Handle)
+	}
+	return requireDisabledKeys(ctx, b)
+}
+
+func requireDisabledKeys(ctx context.Context, b cmdutil.Backend) error {
+	isSupported, err := b.CanDisableKeys(ctx)
+	if err != nil || isSupported {
+		return err
+	}
+	return bus.E(bus.Conflict, "disabling a key needs a cluster of level 12, so you must finish the upgrade first").
+		WithHint("unibusctl cluster rollout finish")
+}
+
+// printKeyConnections lists the open connections that logged in with u's key.
+func printKeyConnections(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo) {
+	open, err := b.Connections(ctx, bus.ConnectionQuery{User: u.NKey})
+	if err != nil {
+		a.Infof("Couldn't check whether this key is in use: %v", err)
+		return
+	}
+	using := slices.DeleteFunc(open.Connections, func(c bus.ConnectionInfo) bool { return c.Token != "" || c.Workload != "" })
+	a.Infof("The key of %s has %s. Applications that only use it from time to time aren't shown.",
+		u.Handle, term.Pluralize(len(using), "open connection"))
+	printConnectionsToClose(a, using, open.Missing)
+}

@@ -1,0 +1,75 @@
+package consequence
+
+import (
+	"fmt"
+	"math"
+
+	"unibus.internal/bus"
+)
+
+// This file has the steps that replace a credential which a former admin may know. The new credential always works before the
+// old one stops, so that no application is locked out.
+
+func describeTokenReplacement(t bus.LoginTokenInfo) []Note {
+	warning := fmt.Sprintf("this user has seen the %s, which stays valid", nameToken(t))
+	if t.CreatedBy == t.NKey {
+		warning = fmt.Sprintf("this user may know the %s, which was created with that machine's key and stays valid", nameToken(t))
+	}
+	return []Note{
+		{Text: warning + ". To replace it without an outage, follow these steps", IsWarning: true},
+		{Text: "1. Create a second token", Command: createTokenCommand(t), IsStep: true},
+		{Text: "2. Switch the application to it, then revoke the old one", Command: bus.Command("unibusctl token revoke %s", t.ID), IsStep: true},
+	}
+}
+
+// createTokenCommand returns the command that creates a token with the same user, account, name and lifetime as t.
+func createTokenCommand(t bus.LoginTokenInfo) string {
+	command := bus.Command("unibusctl token create --user %s", t.Handle)
+	if t.Account == "" {
+		command += " --rooms"
+	} else {
+		command += bus.Command(" --account %s", t.Account)
+	}
+	if t.Name != "" {
+		command += bus.Command(" --name %s", t.Name)
+	}
+	if t.ExpiresAt == nil {
+		command += " --expires never"
+	} else {
+		command += fmt.Sprintf(" --expires %.0fd", max(1, math.Round(t.ExpiresAt.Sub(t.CreatedAt).Hours()/24)))
+	}
+	if t.Leaf {
+		command += bus.Command(" --leaf --out %s-new", t.Handle)
+	}
+	return command
+}
+
+func describeKeyReplacement(u bus.UserInfo) []Note {
+	move := "1. If an application logs in with this key, switch it to a token, or to a second machine user"
+	last := Note{Text: "2. After replacing any of its tokens listed above, disable the key", Command: DisableKeyCommand(u), IsStep: true}
+	if u.Role == bus.Admin || u.Kind().UsesSSO() { // their keys can't be disabled
+		move = "1. Switch all its applications to a second machine user"
+		last = Note{Text: "2. Revoke the first one", Command: bus.Command("unibusctl user revoke %s", u.Handle), IsStep: true}
+	}
+	return []Note{
+		{
+			Text: fmt.Sprintf("this user may have the key of machine %s (%s), which stays valid. To retire it without an outage, follow "+
+				"these steps", u.Handle, u.Role),
+			IsWarning: true,
+		},
+		{Text: move, Command: bus.Command("unibusctl credential create %s --like %s", secondHandle(u.Handle), u.Handle), IsStep: true},
+		last,
+		{Text: "In an emergency, lock out the key and all its tokens immediately instead", Command: ReplaceCommand(u), IsStep: true},
+	}
+}
+
+// secondHandle suggests a username for the machine that takes over from h.
+func secondHandle(h bus.Handle) bus.Handle {
+	const maxPrefix = 30 // a username has at most 32 characters
+	return h[:min(len(h), maxPrefix)] + "-2"
+}
+
+// DisableKeyCommand returns the command that disables the key of a machine.
+func DisableKeyCommand(machine bus.UserInfo) string {
+	return bus.Command("unibusctl user set %s --no-key", machine.Handle)
+}

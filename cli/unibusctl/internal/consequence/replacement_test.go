@@ -1,0 +1,42 @@
+package consequence
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Each new credential is created before the old one ends, and tokens are replaced before a key that they may depend on.
+func TestStepsOverlapOldAndNewCredentials(t *testing.T) {
+	created := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	left := bus.Credentials{
+		Keys: []bus.UserInfo{{Handle: "orders", Role: bus.Member}, {Handle: "deploy", Role: bus.Admin}},
+		Tokens: []bus.LoginTokenInfo{
+			{ID: "01", Handle: "orders", Name: "prod", CreatedAt: created, ExpiresAt: new(created.AddDate(0, 0, 30))},
+			{ID: "02", Handle: "site", Account: "edge", Leaf: true},
+		},
+	}
+	var got []string
+	for _, note := range Describe(bus.Consequences{Left: left}) {
+		if note.IsStep {
+			got = append(got, note.Command)
+		}
+	}
+	want := []string{
+		"unibusctl token create --user orders --rooms --name prod --expires 30d",
+		"unibusctl token revoke 01",
+		"unibusctl token create --user site --account edge --expires never --leaf --out site-new",
+		"unibusctl token revoke 02",
+		"unibusctl credential create orders-2 --like orders",
+		"unibusctl user set orders --no-key",
+		"unibusctl credential create orders --replace",
+		"unibusctl credential create deploy-2 --like deploy",
+		"unibusctl user revoke deploy",
+		"unibusctl credential create deploy --replace",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q\nwant %q", got, want)
+	}
+}

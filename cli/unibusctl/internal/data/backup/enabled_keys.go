@@ -1,0 +1,28 @@
+package backup
+
+import (
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/rescue"
+	"unibus.internal/bus/stream"
+)
+
+// findEnabledKeys returns the machines whose key works after restoring saved into live, but might have been disabled since. A backup
+// can't show that. The restore doesn't disable these keys, because applications may depend on them and that can't be undone.
+func findEnabledKeys(saved, live access.State, o rescue.RestoreOptions) (machines []bus.Handle) {
+	if live.Level < stream.Level12 { // this cluster can't disable keys
+		return nil
+	}
+	for u := range access.UsersAfter(saved, "") {
+		_, _, exists := live.User(u.Key)
+		keepsLiveRecord := exists && o.Merge // without Merge, it exists because of an interrupted restore
+		isRevoked := u.Status == bus.Revoked || slices.Contains(o.Revoked, u.Key)
+		if u.Kind().IsMachine() && !u.KeyDisabled && !isRevoked && !keepsLiveRecord {
+			machines = append(machines, u.Handle)
+		}
+	}
+	slices.Sort(machines)
+	return slices.Compact(machines)
+}
