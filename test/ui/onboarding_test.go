@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -55,6 +56,7 @@ func TestUIOnboarding(t *testing.T) {
 		{"search", s.checkNameSearch},
 		{"rejected forms", s.checkRejectedOnboarding},
 		{"presets", s.checkPresetService},
+		{"read-only", s.checkReadOnly},
 		{"outdated form", s.checkOutdatedForm},
 		{"only admins", s.checkOnlyAdmins},
 	} {
@@ -65,6 +67,29 @@ func TestUIOnboarding(t *testing.T) {
 		})
 	}
 	s.inBothBrowsers(t, s.checkOnboardAndEdit)
+}
+
+// Until the cluster has storage format version 12, a service is onboarded without disabling its key, and read-only access is
+// rejected before the username is taken.
+func TestUIOnboardingBeforeLevel12(t *testing.T) {
+	tier.Long(t)
+	f := newUISuite(t, cluster.Options{Accounts: []string{"shop"}, Bin: cluster.BinariesAtLevel(t, stream.Level11)})
+	page, _ := f.page(t, f.alice)
+	c := console{page.Tab, t}
+	c.Wait(consoleTimeout, `location.hash === "#/cluster"`)
+	c.visit("accounts/shop", "Who has access")
+	c.click("#onboard")
+	c.fillDialog("user", "billing", "mode", "read-only")
+	c.click("dialog[open] .main")
+	if fault := c.text("dialog .fault"); !strings.Contains(fault, "12") {
+		t.Errorf("the form says %q", fault)
+	}
+	c.fillDialog("mode", "full")
+	c.click("dialog[open] .main")
+	f.connectWithToken(t, c.text("#service-url code"), c.text("#service-token code"))
+	if user := f.showUser(t, "billing"); !user.Machine || user.KeyDisabled {
+		t.Errorf("the service is %+v", user)
+	}
 }
 
 func (c console) text(css string) string {
@@ -156,14 +181,14 @@ func (s *teamSuite) checkSorting(t *testing.T) {
 	c.wantTexts(firstUsers, "admin", "alice", "bob")
 	c.wantCount("[aria-sort]", 0)
 
-	stream, err := s.js.Stream(t.Context(), "ORDERS")
+	orders, err := s.js.Stream(t.Context(), "ORDERS")
 	noFailure(t, err)
 	for n := range 30 {
 		config := jetstream.ConsumerConfig{Durable: fmt.Sprintf("worker-%02d", n)}
 		if n == 17 {
 			config.DeliverPolicy = jetstream.DeliverNewPolicy
 		}
-		_, err := stream.CreateConsumer(t.Context(), config)
+		_, err := orders.CreateConsumer(t.Context(), config)
 		noFailure(t, err)
 	}
 	c.visit("accounts/shop", "1 to 25 of 30")
@@ -273,6 +298,7 @@ func (s *teamSuite) checkPresetService(t *testing.T) {
 		"--max-connections", "3", "--expires", "30d")
 	before := s.showUser(t, "intake").Grants[0]
 	c.visit("people/intake", "jobs in queue group workers")
+	c.wantTexts("#key-disabled", "disabled")
 	c.click("#grants [id^=edit-]")
 	c.fillDialog("deny_publish", "size.10")
 	c.see("size.2000 (except size.10)")
@@ -287,6 +313,37 @@ func (s *teamSuite) checkPresetService(t *testing.T) {
 	if after := s.showUser(t, "intake").Grants[0]; !after.Equal(want) || after.MaxConnections != 3 || !after.ExpiresAt.Equal(*before.ExpiresAt) {
 		t.Errorf("the grant was %+v, and is %+v", before, after)
 	}
+}
+
+// checkReadOnly checks that a person who is given read-only access can find and browse streams, consumers and messages.
+func (s *teamSuite) checkReadOnly(t *testing.T) {
+	carol := s.RegisterViaAPI(t, "carol", bus.Member)
+	c := inFront(t, s.admin)
+	c.visit("accounts/shop", "Who has access")
+	c.click("#grant")
+	c.fillDialog("user", "carol", "mode", "read-only", "hours", "8")
+	c.see("Give an untrusted reader a separate account.")
+	c.wantTexts("#permissions-preview dl > :last-child dd", "can read all streams")
+	s.checkLook(t, s.admin, "grant-read-only", 800)
+	c.confirm()
+	granted := s.showUser(t, "carol")
+	if granted.KeyDisabled || len(granted.Grants) != 1 || !granted.Grants[0].Equal(bus.ReadOnlyRights().For("carol")) {
+		t.Errorf("carol is %+v", granted)
+	}
+	c.click("#edit-" + granted.NKey + "-shop")
+	c.wantTexts("dialog[open] option:checked", "Read-only: inspect streams and read stored messages")
+
+	page, _ := s.page(t, carol)
+	reader := inFront(t, page)
+	reader.visit("accounts/shop", "ORDERS/worker-")
+	reader.wantCount("#streams tbody tr", 3)
+	s.checkLook(t, page, "account-read-only", 1700)
+	reader.visit("search", "Finds accounts, streams and users")
+	reader.searchFor("orders")
+	reader.click("#named tbody a")
+	reader.see("Backlog of worker-")
+	reader.visit("accounts/shop/ORDERS/messages", "an order")
+	reader.visit("accounts/shop/ORDERS/subjects", "size.2000")
 }
 
 // checkOutdatedForm checks that a form that was left open undoes neither a restriction nor a revocation.
@@ -342,7 +399,7 @@ func (s *teamSuite) checkOnboardAndEdit(t *testing.T, c console, name string) {
 	nc := s.connectWithToken(t, url, token)
 	wantPublishing(t, nc, "invoices."+name, "refunds")
 	user := s.showUser(t, name)
-	if !user.Machine || user.Role != bus.Member || len(user.Grants) != 1 {
+	if !user.Machine || !user.KeyDisabled || user.Role != bus.Member || len(user.Grants) != 1 {
 		t.Errorf("the service is %+v", user)
 	}
 

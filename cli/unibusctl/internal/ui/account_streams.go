@@ -18,7 +18,7 @@ const (
 // request, which the audit log would record.
 func (rm *roomManager) maySeeFigures(account bus.AppAccount) bool {
 	grant, hasGrant := rm.grantFor(account)
-	return rm.mayInspect() || (hasGrant && grant.Mode == bus.AccountFull)
+	return rm.mayInspect() || (hasGrant && grant.MayInspectStreams())
 }
 
 func (rm *roomManager) grantFor(account bus.AppAccount) (bus.GrantInfo, bool) {

@@ -102,14 +102,19 @@ func (s *server) newDiscardedKey() (bus.UserKey, error) {
 	return bus.ParseUserKey(public)
 }
 
-// addMachine registers a machine user and grants it access. isConfirmed reports whether every node has confirmed the grant.
+// addMachine registers a machine user, disables its key if the cluster supports that, and grants it access. isConfirmed reports
+// whether every node has confirmed the grant.
 func (s *server) addMachine(
 	ctx context.Context, key bus.UserKey, handle bus.Handle, account bus.AppAccount, rights bus.AccountRights,
 ) (isConfirmed bool, err error) {
+	canDisableKey, err := s.API.CanDisableKeys(ctx)
+	if err != nil {
+		return false, err
+	}
 	if _, err := s.API.AddUser(ctx, key, handle, bus.Member); err != nil {
 		return false, err
 	}
-	if _, err := s.API.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: new(true)}); err != nil {
+	if _, err := s.API.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: new(true), DisableKey: canDisableKey}); err != nil {
 		return false, bus.E(bus.CodeOf(err), "user %s was added without access, and couldn't be marked as a machine user: %w", handle, err).
 			WithHint("run `unibusctl user set %s --machine`, then use \"Grant access\" and \"Create a token\" on the account's page", handle)
 	}

@@ -1,14 +1,18 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"strings"
 
 	"unibus.internal/bus"
 )
 
+// readOnlyMode is the mode of a permissionsForm that stands for bus.ReadOnlyRights.
+const readOnlyMode = "read-only"
+
 // permissionsForm holds the fields in which an admin chooses permissions. Each list has one entry per line. Only the mode
-// "patterns" uses the other fields.
+// "patterns" uses the lists and responses.
 type permissionsForm struct {
 	Mode           string `json:"mode"`
 	Presets        string `json:"presets"`
@@ -22,12 +26,18 @@ type permissionsForm struct {
 
 // fillPermissionsForm returns the form that gives the permissions r, if it is saved unchanged.
 func fillPermissionsForm(r bus.AccountRights) permissionsForm {
+	mode := string(r.Mode)
+	if extra, isReadOnly := r.CutReadOnly(); isReadOnly && isEmpty(extra) {
+		mode = readOnlyMode
+	}
 	return permissionsForm{
-		Mode: string(r.Mode), Presets: joinLines(r.Presets), Responses: r.Responses.Text(), Inbox: r.Inbox,
+		Mode: mode, Presets: joinLines(r.Presets), Responses: r.Responses.Text(), Inbox: r.Inbox,
 		AllowPublish: joinLines(r.Publish.Allow), DenyPublish: joinLines(r.Publish.Deny),
 		AllowSubscribe: joinLines(r.Subscribe.Allow), DenySubscribe: joinLines(r.Subscribe.Deny),
 	}
 }
+
+func isEmpty(r bus.AccountRights) bool { return r.Equal(bus.AccountRights{Mode: bus.AccountPatterns}) }
 
 func joinLines[T ~string](entries []T) string {
 	var lines []string
@@ -51,6 +61,11 @@ func (f *permissionsForm) rights() (r bus.AccountRights, err error) {
 	if f == nil || f.Mode == "" {
 		return r, bus.E(bus.Invalid, "choose the user's permissions")
 	}
+	if f.Mode == readOnlyMode {
+		r = bus.ReadOnlyRights()
+		r.Inbox = cmp.Or(f.Inbox, r.Inbox)
+		return r, r.Validate()
+	}
 	if r.Mode = bus.AccountMode(f.Mode); r.Mode != bus.AccountPatterns {
 		return r, r.Validate()
 	}
@@ -63,7 +78,7 @@ func (f *permissionsForm) rights() (r bus.AccountRights, err error) {
 			return r, err
 		}
 	}
-	if r.Equal(bus.AccountRights{Mode: bus.AccountPatterns}) {
+	if isEmpty(r) {
 		return r, bus.E(bus.Invalid, "enter at least one preset or subject pattern")
 	}
 	return r, r.Validate()

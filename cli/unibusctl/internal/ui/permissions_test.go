@@ -14,6 +14,11 @@ func TestPermissionsFormKeepsEverything(t *testing.T) {
 	for _, rights := range []bus.AccountRights{
 		{Mode: bus.AccountFull},
 		{Mode: bus.AccountSubscribeOnly},
+		bus.ReadOnlyRights().For("earlier-name"),
+		{
+			Mode: bus.AccountPatterns, Presets: []bus.Preset{bus.ReadAllStreams}, Inbox: "_INBOX.ann",
+			Subscribe: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"> >"}},
+		},
 		{
 			Mode: bus.AccountPatterns, Presets: []bus.Preset{"read-bucket:carts", "call:prices"}, Inbox: "_INBOX.earlier-name",
 			Publish:   bus.SubjectPatterns{Allow: []string{"a.>", "b"}, Deny: []string{"a.secret"}},

@@ -23,10 +23,18 @@ type rightsGroup struct {
 
 func describeRights(r bus.AccountRights) rightsView {
 	view := rightsView{Summary: r.String(), Warnings: r.Warnings(), Effective: ability.Describe(r)}
+	if _, warning := ability.OpenDirection(r); warning != "" {
+		view.Warnings = append(view.Warnings, warning)
+	}
 	add := func(label string, values ...string) {
 		if len(values) > 0 {
 			view.Groups = append(view.Groups, rightsGroup{label, values})
 		}
+	}
+	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
+		add("access", readOnlyMode)
+		extra.Inbox = r.Inbox
+		r = extra
 	}
 	var presets []string
 	for _, p := range r.Presets {
@@ -44,9 +52,6 @@ func describeRights(r bus.AccountRights) rightsView {
 	}
 	if r.Inbox != "" {
 		add("private inbox", r.Inbox)
-	}
-	if _, warning := ability.OpenDirection(r); warning != "" {
-		view.Warnings = append(view.Warnings, warning)
 	}
 	if r.UsesDefaultInbox() {
 		view.Warnings = append(view.Warnings, "with the default inbox, this user can read everybody's replies")

@@ -132,7 +132,7 @@ function showStreamNames(account, { data, fault }) {
   };
   showList({
     id: "streams", title: "Streams and buckets", rows, words: s => s.name,
-    empty: account.usage.streams ? "Only users with full access see their names." : "No application has created a stream in this account yet.",
+    empty: account.usage.streams ? "Only users with full or read-only access see their names." : "No application has created a stream in this account yet.",
     columns: [
       { title: "Name", class: "name", sort: s => s.name, cell: s => rowLink(messagesOf(s.name), foreign(s.name)) },
       { title: "Kind", sort: kindOf, cell: kindOf },

@@ -89,7 +89,8 @@ function person(fault) {
     box.append(el("dl", {}, row("Connected", here.length ? [here.slice(0, 3).map(c => el("div", {}, `${c.server} from ${c.address}`, el("small", {}, " ", el("bdi", {}, c.client)))), here.length > 3 && `and ${here.length - 3} more`] : "no"),
       row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reader", writer: "writer", owner: "owner" }[r.role], r.topics && ", " + describeTopics(r.topics)), r.encrypted && [" ", lock()])) : "none"),
       d.account && row("Single sign-on", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, groupsOf(d.account)))),
-      row("Key", el("code", {}, d.nkey.slice(0, 4) + " " + d.nkey.slice(4, 8) + " … " + d.nkey.slice(-4)))));
+      row("Key", el("code", {}, d.nkey.slice(0, 4) + " " + d.nkey.slice(4, 8) + " … " + d.nkey.slice(-4)),
+        d.key_disabled && [" ", el("span", { id: "key-disabled", class: "plate" }, "disabled"), el("small", { class: "remark" }, "Logs in only with tokens or workload logins.")])));
   }
   if (proof) box.append(proven());
   else if (top.admin && d && d.nkey !== top.nkey && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },

@@ -9,11 +9,12 @@ import { remark, showEffect } from "./rights.js";
 /** @typedef {Record<string, string>} Form see permissionsForm in permissions.go */
 
 const modes = {
+  "read-only": "Read-only: inspect streams and read stored messages",
   "subscribe-only": "Subscribe only: live messages, without JetStream",
   patterns: "Custom: presets and subject patterns",
   full: "Full: everything, including deleting streams",
 };
-const presets = ["publish:SUBJECT", "consume:STREAM/CONSUMER", "read-bucket:BUCKET", "write-bucket:BUCKET", "read-objects:STORE",
+const presets = ["publish:SUBJECT", "consume:STREAM/CONSUMER", "read-stream:STREAM", "read-bucket:BUCKET", "write-bucket:BUCKET", "read-objects:STORE",
   "write-objects:STORE", "serve:NAME", "call:NAME"];
 const patternFields = { allow_publish: "Allow publishing to", allow_subscribe: "Allow subscribing to", deny_publish: "Deny publishing to", deny_subscribe: "Deny subscribing to" };
 const previewDelay = 200;
@@ -39,6 +40,7 @@ export function permissionFields(username) {
     el("p", { class: "remark whole-row" }, "Enter one subject pattern per line, such as ", code("orders.>"), ". To block a direction completely, deny ", code(">"), "."),
     field("Replies per request, to any subject (COUNT/TIME)", texts.responses),
     el("label", {}, inbox, " Receive replies only in a private inbox"));
+  const caution = remark("Read-only access protects against mistakes, but a malicious client can still write. Give an untrusted reader a separate account.");
   const preview = el("div", { id: "permissions-preview", class: "comparison", "aria-live": "polite" });
   /** @type {Access | undefined} */
   let current;
@@ -55,6 +57,7 @@ export function permissionFields(username) {
     const mine = ++requests;
     const permissions = read();
     custom.hidden = mode.value !== "patterns";
+    caution.hidden = mode.value !== "read-only";
     preview.setAttribute("aria-busy", "true");
     /** @param {Fault} fault */
     const showFault = fault => el("p", { class: "remark warn" }, foreign(sentence(fault.say)));
@@ -80,7 +83,7 @@ export function permissionFields(username) {
     refresh();
   }
   refresh();
-  return { element: el("div", { class: "permissions" }, field("Permissions", mode), custom, preview), mode, read, refresh, refreshSoon, startFrom };
+  return { element: el("div", { class: "permissions" }, field("Permissions", mode), caution, custom, preview), mode, read, refresh, refreshSoon, startFrom };
 }
 
 /** @param {Access} grant */
