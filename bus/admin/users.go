@@ -142,6 +142,9 @@ func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus
 	if p.NoDefaultAccount {
 		words = append(words, "no default account")
 	}
+	if p.DisableKey {
+		words = append(words, "key disabled")
+	}
 	return l.changeUser(ctx, UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
 		return l.Store.PatchUser(ctx, k, p)
 	})
@@ -221,8 +224,10 @@ func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.I
 		}
 	}
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
-		var err error
-		created, err = l.Store.CreateInvite(ctx, i)
+		err := l.checkInvitedAccounts(ctx, i)
+		if err == nil {
+			created, err = l.Store.CreateInvite(ctx, i)
+		}
 		return bus.Change{Revision: created.Revision, Verified: true}, err
 	})
 	return created, err

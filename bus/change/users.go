@@ -50,18 +50,18 @@ func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus
 // condition that no user record has changed since the check. If key was ever registered, it returns a bus.Conflict error and
 // changes nothing. A non-admin user's access expires no later than that of the admin who adds them.
 func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (Result, error) {
-	return s.addUser(ctx, key, handle, false, role, func(time.Time) *time.Time { return nil })
+	return s.addUser(ctx, key, handle, false, role, func(_ access.State, u bus.User) bus.User { return u })
 }
 
-// addUser implements AddUser, with an optional expiry. end maps the user's creation time to the expiry, or to nil for none.
+// addUser implements AddUser. prepare can add an expiry and grants to the new record, and may be called more than once.
 // invited says that the user has an invite that names the handle.
 func (s *Store) addUser(
-	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, end func(time.Time) *time.Time,
+	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, prepare func(access.State, bus.User) bus.User,
 ) (Result, error) {
 	note := ""
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
-		u := a.newUser(key, handle, role)
-		requested := end(u.CreatedAt)
+		u := prepare(a.State(), a.newUser(key, handle, role))
+		requested := u.ExpiresAt
 		u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested)
 		if u.ExpiresAt != requested {
 			note = fmt.Sprintf(", until %s like the admin who let them in", formatExpiry(u.ExpiresAt))
@@ -237,6 +237,9 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 				return Result{}, err
 			}
 		}
+		if err := checkDisabledKey(state, oldUser, u); err != nil {
+			return Result{}, err
+		}
 		if u.Handle != oldUser.Handle {
 			err := cmp.Or(checkRename(state, oldUser, u), checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key}))
 			if err == nil && *reserved == (reservedHandle{}) {
@@ -253,7 +256,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		res.OldUser, res.NewUser = oldUser, u
 		unlinksAccount := p.NoAccount && oldUser.Account != nil
 		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
-			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && !unlinksAccount && u.DefaultAccount == oldUser.DefaultAccount
+			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && !unlinksAccount && u.DefaultAccount == oldUser.DefaultAccount &&
+			u.KeyDisabled == oldUser.KeyDisabled
 		role, _ := state.RoleOf(u)
 		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, role, formatExpiry(u.ExpiresAt))
 		if res.Already {
@@ -264,6 +268,13 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		}
 		if p.NoDefaultAccount {
 			res.What += ", no default account"
+		}
+		if p.DisableKey {
+			res.What += ", key disabled"
+		}
+		// A repeated request must confirm that the key's connections are closed.
+		if p.DisableKey && oldUser.KeyDisabled {
+			return a.closeStaleConnections(ctx, res, retryOnConflict(err), key)
 		}
 		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, u)
 	})
@@ -298,6 +309,9 @@ func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
 	}
 	if p.Machine != nil {
 		u.Machine = *p.Machine
+	}
+	if p.DisableKey {
+		u.KeyDisabled = true
 	}
 	if p.NoDefaultAccount {
 		u.DefaultAccount = ""

@@ -20,6 +20,9 @@ type Account struct {
 	Groups map[string]Grant            `yaml:"groups,omitempty" json:"groups,omitempty"` // by the name of a group in the section sso
 }
 
+// readOnlyAccess is the value of the field access that stands for bus.ReadOnlyRights. The cluster has no such mode.
+const readOnlyAccess bus.AccountMode = "read-only"
+
 // Grant is what a user or group may do in an account. A file writes it as a mapping, or for short as just the value of the field access.
 type Grant struct {
 	Access    bus.AccountMode `yaml:"access,omitempty" json:"access,omitempty"` // empty if there are patterns
@@ -97,12 +100,16 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
-		return r, errors.New("the entry needs access settings: add `access: full`, `access: subscribe-only`, `presets`, or patterns under " +
-			"`publish` or `subscribe`")
+		return r, errors.New("the entry needs access settings: add `access: full`, `access: read-only`, `access: subscribe-only`, " +
+			"`presets`, or patterns under `publish` or `subscribe`")
 	case g.Presets != nil && len(g.Presets) == 0:
 		return r, errors.New("`presets` is an empty list, which wouldn't restrict anything: list a preset or remove the field")
 	case g.Access == "":
 		r.Mode = bus.AccountPatterns
+	case g.Access != bus.AccountExtended && !slices.Contains([]bus.AccountMode{
+		bus.AccountFull, readOnlyAccess, bus.AccountSubscribeOnly, bus.AccountPatterns,
+	}, g.Access):
+		return r, bus.E(bus.Invalid, "invalid permission mode %.40q: it must be full, read-only, subscribe-only or patterns", g.Access)
 	default:
 		r.Mode = g.Access
 	}
@@ -118,6 +125,11 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	}
 	if g.Responses != "" {
 		if r.Responses, err = bus.ParseResponses(g.Responses); err != nil {
+			return r, err
+		}
+	}
+	if g.Access == readOnlyAccess {
+		if r, err = bus.ReadOnlyRightsWith(r); err != nil {
 			return r, err
 		}
 	}
@@ -150,6 +162,10 @@ func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 }
 
 func exportGrant(r bus.AccountRights, expires string) Grant {
+	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
+		r = extra
+		r.Mode = readOnlyAccess
+	}
 	g := Grant{
 		Access: omitDefault(r.Mode, bus.AccountPatterns), Presets: r.Presets, Responses: r.Responses.Text(), PrivateInbox: r.Inbox != "",
 		Expires: expires,
@@ -184,29 +200,30 @@ func exportUserGrant(g bus.GrantInfo) Grant {
 // exportAccounts adds the grants of f's users and of the groups to f. If there are no grants, f keeps the version that
 // earlier releases can read.
 func exportAccounts(f *File, s State) {
-	accounts := map[bus.AppAccount]Account{}
-	entry := func(name bus.AppAccount) Account {
-		if _, exists := accounts[name]; !exists {
-			accounts[name] = Account{Users: map[bus.Handle]Grant{}, Groups: map[string]Grant{}}
-		}
-		return accounts[name]
-	}
 	for _, g := range s.Grants {
 		if _, named := f.Users[g.Handle]; named {
-			entry(g.Account).Users[g.Handle] = exportUserGrant(g)
+			f.ensureAccount(g.Account).Users[g.Handle] = exportUserGrant(g)
 		}
 	}
 	for _, group := range s.SSO.Groups {
 		for _, given := range group.Accounts {
-			entry(given.Account).Groups[group.Group] = exportGrant(given.AccountRights, "")
+			f.ensureAccount(given.Account).Groups[group.Group] = exportGrant(given.AccountRights, "")
 		}
-	}
-	if len(accounts) > 0 {
-		f.Accounts = accounts
 	}
 	if f.namesAccounts() {
 		f.Version = fullVersion
 	}
+}
+
+// ensureAccount returns an account's entry in an export, and adds it if it is missing.
+func (f *File) ensureAccount(name bus.AppAccount) Account {
+	if f.Accounts == nil {
+		f.Accounts = map[bus.AppAccount]Account{}
+	}
+	if _, exists := f.Accounts[name]; !exists {
+		f.Accounts[name] = Account{Users: map[bus.Handle]Grant{}, Groups: map[string]Grant{}}
+	}
+	return f.Accounts[name]
 }
 
 // UnstatedGrants returns a sentence for each part of a grant in s that its entry in the export f cannot state.

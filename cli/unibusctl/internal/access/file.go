@@ -74,6 +74,9 @@ type User struct {
 	// GenerateKey gives a new machine a key that nobody holds, in place of an invite. It then logs in only with login tokens.
 	GenerateKey bool `yaml:"generate_key,omitempty" json:"generate_key,omitempty"`
 
+	// KeyDisabled disables a machine's key. In every file version, nil leaves the key as it is, because enabling it grants access.
+	KeyDisabled *bool `yaml:"key_disabled,omitempty" json:"key_disabled,omitempty"`
+
 	// DefaultAccount is where the user's bare nkey leads. If it is empty, the nkey leads to the rooms; in a file older than
 	// fullVersion, empty means no change.
 	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
@@ -398,6 +401,9 @@ func exportUsers(f *File, s State) {
 		if u.Machine {
 			entry.Machine = &u.Machine
 		}
+		if u.KeyDisabled {
+			entry.KeyDisabled = &u.KeyDisabled
+		}
 		f.Users[u.Handle] = entry
 	}
 }
@@ -443,7 +449,7 @@ func exportHooks(f *File, s State) {
 	}
 }
 
-// exportInvitedUsers adds each user who has a usable invite to f, without a key, and to the rooms of that invite.
+// exportInvitedUsers adds each user who has a usable invite to f, without a key, and to the rooms and accounts of that invite.
 func exportInvitedUsers(f *File, s State) {
 	for _, i := range s.Invites {
 		_, named := f.Users[i.Handle]
@@ -451,11 +457,14 @@ func exportInvitedUsers(f *File, s State) {
 		if i.Handle == "" || named || !isOpen || s.isInviteInvalidated(i) {
 			continue
 		}
-		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until)}
+		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until), DefaultAccount: i.DefaultAccount}
 		if i.Access != 0 {
 			entry.ExpiresAfter = formatSeconds(i.Access)
 		}
 		f.Users[i.Handle] = entry
+		for _, given := range i.Accounts {
+			f.ensureAccount(given.Account).Users[i.Handle] = exportGrant(given.AccountRights, "")
+		}
 		for _, r := range i.Rooms {
 			if room, exists := f.Rooms[r.Room]; exists {
 				room.Members[i.Handle] = Member(membership{role: r.Role, topics: r.Topics}.String())

@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -12,6 +13,8 @@ type rightsView struct {
 	Summary  string        `json:"summary"` // all of it in one line, as the command line prints it
 	Groups   []rightsGroup `json:"groups"`  // none if the mode says it all
 	Warnings []string      `json:"warnings"`
+
+	Effective ability.Description `json:"effective"`
 }
 
 type rightsGroup struct {
@@ -20,11 +23,19 @@ type rightsGroup struct {
 }
 
 func describeRights(r bus.AccountRights) rightsView {
-	view := rightsView{Summary: r.String(), Warnings: r.Warnings()}
+	view := rightsView{Summary: r.String(), Warnings: r.Warnings(), Effective: ability.Describe(r)}
+	if _, warning := ability.OpenDirection(r); warning != "" {
+		view.Warnings = append(view.Warnings, warning)
+	}
 	add := func(label string, values ...string) {
 		if len(values) > 0 {
 			view.Groups = append(view.Groups, rightsGroup{label, values})
 		}
+	}
+	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
+		add("access", readOnlyMode)
+		extra.Inbox = r.Inbox
+		r = extra
 	}
 	var presets []string
 	for _, p := range r.Presets {
@@ -71,14 +82,15 @@ func nameQueueGroups(patterns []string) (lines []string) {
 // grantRow is a grant with its rights in words.
 type grantRow struct {
 	bus.GrantInfo
-	Rights     rightsView `json:"rights"`
-	NextRights string     `json:"afterwards_rights,omitempty"`
+	Rights     rightsView      `json:"rights"`
+	Form       permissionsForm `json:"form"`
+	NextRights string          `json:"afterwards_rights,omitempty"`
 }
 
 func describeGrants(grants []bus.GrantInfo) []grantRow {
 	rows := []grantRow{}
 	for _, g := range grants {
-		row := grantRow{GrantInfo: g, Rights: describeRights(g.AccountRights)}
+		row := grantRow{GrantInfo: g, Rights: describeRights(g.AccountRights), Form: fillPermissionsForm(g.AccountRights)}
 		if g.Afterwards != nil {
 			row.NextRights = g.Afterwards.String()
 		}

@@ -41,7 +41,11 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (f cmdutil.F
 	}
 	f.Add("Role", role)
 	f.Add("Status", effectiveStatus(a, u.UserInfo))
-	f.Add("Key", u.NKey)
+	if u.KeyDisabled {
+		f.Add("Key", u.NKey+" (disabled)")
+	} else {
+		f.Add("Key", u.NKey)
+	}
 	f.Add("Created", term.FormatTime(&u.CreatedAt))
 	f.Add("Invite", u.Invite)
 	if u.ExpiresAt != nil {
@@ -182,6 +186,9 @@ func showJoinResult(a *cmdutil.App, r join.Result) error {
 	line := fmt.Sprintf("Joined as %s (%s)", r.User.Handle, r.User.Role)
 	if len(r.User.Rooms) > 0 {
 		line += ", in " + cmdutil.JoinEach(r.User.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("room %s as %s", g.Room, g.Role) })
+	}
+	if len(r.User.Grants) > 0 {
+		line += ", with " + cmdutil.JoinEach(r.User.Grants, func(g bus.GrantInfo) string { return describeAccountAccess(g.AccountAccess) })
 	}
 	return a.PrintWrapped("%s.", line)
 }

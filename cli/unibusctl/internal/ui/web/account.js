@@ -132,12 +132,12 @@ function showStreamNames(account, { data, fault }) {
   };
   showList({
     id: "streams", title: "Streams and buckets", rows, words: s => s.name,
-    empty: account.usage.streams ? "Only users with full access see their names." : "No application has created a stream in this account yet.",
+    empty: account.usage.streams ? "Only users with full or read-only access see their names." : "No application has created a stream in this account yet.",
     columns: [
-      { title: "Name", class: "name", cell: s => rowLink(messagesOf(s.name), foreign(s.name)) },
-      { title: "Kind", cell: kindOf },
-      { title: "Messages", class: "n", cell: s => s.messages === undefined ? soft("–") : count(s.messages) },
-      { title: "Size", class: "n wide", cell: s => s.bytes === undefined ? soft("–") : sizeOf(s.bytes) },
+      { title: "Name", class: "name", sort: s => s.name, cell: s => rowLink(messagesOf(s.name), foreign(s.name)) },
+      { title: "Kind", sort: kindOf, cell: kindOf },
+      { title: "Messages", class: "n", sort: s => s.messages, cell: s => s.messages === undefined ? soft("–") : count(s.messages) },
+      { title: "Size", class: "n wide", sort: s => s.bytes, cell: s => s.bytes === undefined ? soft("–") : sizeOf(s.bytes) },
     ],
     below: [fault && trouble(fault), silentNodes(account.missing, "its replicas and connections are not counted"),
       data?.has_grant && !account.streams?.length && account.usage.streams > 0 && el("form", { class: "row", onsubmit },
