@@ -2,6 +2,7 @@ package accesscmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -106,6 +107,9 @@ func (r *rightsFlags) readOnlyRights(extra bus.AccountRights) (*bus.AccountRight
 			"to live messages, add --allow-subscribe PATTERN")
 	}
 	rights, err := bus.ReadOnlyRightsWith(extra)
+	if invalid, ok := errors.AsType[*bus.Error](err); ok {
+		return nil, &term.UsageError{Problem: invalid.Error(), Next: invalid.Hint}
+	}
 	return &rights, err
 }
 
