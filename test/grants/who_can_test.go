@@ -73,15 +73,17 @@ func checkKindsOfAccess(w team.GrantWorld, _ jetstream.JetStream) {
 	out := w.Want(0, "invite create --json --uses 2 --handles edge-* --account shop --preset publish:jobs.{handle} --private-inbox")
 	team.NoError(w.T, json.Unmarshal([]byte(out), &made))
 	invite := "invite " + made.Invite.ID
+	team.NoError(w.T, json.Unmarshal([]byte(w.Want(0, "invite create colleague --json --account shop --read-only")), &made))
+	personal := "invite " + made.Invite.ID
 	for question, want := range map[string]map[string]string{
 		"read orders.new": {
 			"user dana": "yes", "group dev": "yes", "account stats": "yes",
-			"group staff": "", "leaf store7": "", "user paused": "", "account bank": "", invite: "",
+			"group staff": "", "leaf store7": "", "user paused": "", "account bank": "", invite: "", personal: "yes",
 		},
 		"read orders.eu.card": {"account stats": ""},
 		"delete jobs.a":       {"account bank": "yes", "account stats": ""},
 		"delete jobs.b":       {"account bank": ""},
-		"write --stream JOBS": {invite: "yes"},
+		"write --stream JOBS": {invite: "yes", personal: ""},
 		"write jobs.edge-1":   {invite: "possibly"},
 		"write jobs.web-1":    {invite: ""},
 	} {
@@ -141,7 +143,7 @@ func checkQuestionsAboutOneUser(w team.GrantWorld, _ jetstream.JetStream) {
 
 // A stream keeps its messages when their subject is removed from its settings.
 func checkMessagesFromEarlierSettings(w team.GrantWorld, owner jetstream.JetStream) {
-	grantNew(w, "archivist", readOnlyFlags()...)
+	grantNew(w, "archivist", "--read-only")
 	_, err := owner.Publish(w.T.Context(), "jobs.b", nil)
 	team.NoError(w.T, err)
 	team.EditStream(w.T, owner.Conn(), "JOBS", func(c *jetstream.StreamConfig) { c.Subjects = []string{"jobs.a"} })
@@ -149,17 +151,8 @@ func checkMessagesFromEarlierSettings(w team.GrantWorld, owner jetstream.JetStre
 	w.Want(1, "acl can-i archivist read jobs.c")
 }
 
-func readOnlyFlags() []string {
-	flags := []string{"--private-inbox", "--deny-subscribe", "> >"}
-	const endpoints = "INFO STREAM.NAMES STREAM.LIST STREAM.INFO.* STREAM.MSG.GET.* DIRECT.GET.> CONSUMER.NAMES.* CONSUMER.LIST.* CONSUMER.INFO.*.*"
-	for endpoint := range strings.FieldsSeq(endpoints) {
-		flags = append(flags, "--allow-publish", "$JS.API."+endpoint)
-	}
-	return flags
-}
-
 var samplePresets = strings.Fields(`publish:orders.> publish:pay.salary publish:jobs.* consume:ORDERS/new consume:PAY/export consume:JOBS/worker
-	consume:PAY/absent read-bucket:carts write-bucket:carts write-objects:absent serve:chat serve:feed call:chat`)
+	consume:PAY/absent read-bucket:carts write-bucket:carts write-objects:absent serve:chat serve:feed call:chat read-stream:COPY read-stream:JOBS`)
 
 // randomGrantFlags returns flags for account grant, and whether they use only presets.
 func randomGrantFlags(random *rand.Rand) (flags []string, isPreset bool) {
@@ -210,7 +203,9 @@ func checkRandomGrants(w team.GrantWorld, owner jetstream.JetStream) {
 		users[name] = candidate{flags, isDefinite, probeUser(w, owner, grantNew(w, name, flags...))}
 	}
 	try([]string{"--full"}, true)
-	try(readOnlyFlags(), true)
+	try([]string{"--read-only"}, true)
+	try([]string{"--read-only", "--preset", "read-bucket:carts"}, true)
+	try([]string{"--read-only", "--allow-subscribe", "chat.>", "--deny-publish", "$JS.API.STREAM.MSG.GET.JOBS"}, true)
 	try([]string{"--subscribe-only"}, false)
 	try([]string{"--preset", "call:chat"}, true)
 	for _, preset := range samplePresets {

@@ -160,6 +160,9 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	visit := member(ops, visitor, bus.Reader)
 	visit.ExpiresAt = &future
 	agent := user("agent")
+	agent.Grants = &[]bus.AccountGrant{{
+		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.ReadOnlyRights().For(agent.Handle)}, GrantedAt: past, GrantedBy: "direct",
+	}}
 	limited := member(ops, agent, bus.Writer)
 	limited.Topics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.{handle}.>"}}
 	limited.TopicsChangedAt = &past
