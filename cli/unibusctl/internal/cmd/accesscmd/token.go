@@ -215,10 +215,10 @@ func tokenListCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "list", Usage: "list login tokens, and when they were last used",
 		Description: "Lists your login tokens, or everyone's if you are an admin or auditor. EXPIRES shows when the token will " +
-			"stop working. This can be before its own expiry date, if the user or their account access expires first. With --direct, " +
-			"the time of last use isn't shown.\n\n" +
-			"The list also shows the most recent tokens that no longer work, and why. These entries are cleared if the user gets a " +
-			"new key.\n\n" +
+			"stop working. This can be before its own expiry date, if the user or their account access expires first.\n\n" +
+			"Tokens that recently stopped working, for example because they were revoked, are listed too, with the reason. They " +
+			"disappear from the list if their user gets a new key.\n\n" +
+			"If you bypass the API with --direct, the list can't show when each token was last used.\n\n" +
 			"   unibusctl token list --account shop",
 		Flags: []cli.Flag{
 			&cli.StringFlag{

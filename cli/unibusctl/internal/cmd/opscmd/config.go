@@ -156,9 +156,9 @@ func warnOfUnknownOperatorKeys(a *cmdutil.App, secrets string, accountsConf []by
 	for _, name := range []string{"ops.nk", "sys.nk"} {
 		path := filepath.Join(secrets, name)
 		if key, err := cmdutil.ReadKey(path); err == nil && !strings.Contains(string(accountsConf), key.NKey()) {
-			a.WarnAlways("key mismatch: the node does not know %s, your local key file. Deploying that key would lock out the other "+
-				"operators. Unless you intend to replace the key, first copy the cluster's current key from directory %s, or get it with "+
-				"unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
+			a.WarnAlways("the node's configuration does not know %s: the key in that file on your computer isn't the one that the cluster "+
+				"uses. Deploying it would lock out the other operators. Unless you intend to replace the key, first overwrite the file with "+
+				"the cluster's current key from your directory %s, or get that key with unibusctl recovery use FILE", path, filepath.Join(secrets, "replaced"))
 		}
 	}
 }

@@ -129,10 +129,11 @@ func queueRetryCommand(a *cmdutil.App) *cli.Command {
 	var o deadLetterOptions
 	return o.command(&cli.Command{
 		Name: "retry", Usage: "retry failed jobs, or run a delayed job now",
-		Description: "Runs permanently failed jobs (dead letters) again, or skips a job's retry delay. You must own the room.\n" +
+		Description: "Runs permanently failed jobs (dead letters) of the queue NAME again, or skips a job's retry delay.\n" +
+			"You must own the room.\n\n" +
 			"Get the JOB numbers from `unibusctl queue dead` or `unibusctl queue jobs`. --all selects only dead\n" +
 			"letters.\n\n" +
-			"The job keeps its original topic, sender and UNIBUS_SEQ, and is not delivered to other queues. If its\n" +
+			"The job keeps its original topic, sender and sequence number, and is not delivered to other queues. If its\n" +
 			"sender has been revoked, you must confirm the retry or pass --yes. It is safe to run the command again.\n\n" +
 			"   unibusctl queue retry builds resize 17\n" +
 			"   unibusctl queue retry builds resize --all",
