@@ -25,6 +25,8 @@ MOVED = {link.relative_to(DOCS): link.resolve().relative_to(DOCS) for link in DO
 
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.M | re.S)
 LINK = re.compile(r"\[([^\]]*)\]\(([^):#]+)(#[^)]*)?\)")
+# A numbered step, with the indented paragraphs and code blocks that belong to it.
+STEP = re.compile(r"^\d+\. .*\n(?:\n* {3}.*\n)*", re.M)
 PICTURE = re.compile(r'\b(src|srcset)="([^":]+)"')
 
 
@@ -38,6 +40,12 @@ def site_path(file):
     if path.parts[0] == "docs":
         return path.relative_to("docs")
     return path if path.suffix == ".md" else Path(f"{path}.txt")  # a browser shows it, and does not download it
+
+
+def indent_step(match: re.Match[str]) -> str:
+    """Python-Markdown needs four spaces inside a step, and a blank line after one that has several paragraphs."""
+    step = re.sub(r"^ {3}(?! *$)", "    ", match[0], flags=re.M)
+    return f"{step}\n" if "\n\n" in step else step
 
 
 def convert_page(page, source_dir):
@@ -68,7 +76,7 @@ def convert_page(page, source_dir):
         # A repository browser needs \| for a pipe in a table's code, and Python-Markdown would show the backslash.
         return re.sub(r"`[^`\n]*`", lambda m: m[0].replace(r"\|", "|"), text)
 
-    parts = CODE_BLOCK.split(page.read_text(encoding="utf-8"))
+    parts = CODE_BLOCK.split(STEP.sub(indent_step, page.read_text(encoding="utf-8")))
     return "".join(part if i % 2 else convert_prose(part) for i, part in enumerate(parts))
 
 
