@@ -332,7 +332,7 @@ func TestSchemaFindsMistakes(t *testing.T) {
 	for _, text := range []string{
 		"users: {ann: {default_account: SHOP}}", "user: {}", "version: 4", "users: {ann: {role: owner}}", "users: {ann: {expires: }}", "rooms: {ops: {durable: maybe}}",
 		"rooms: {ops: {members: {ann: admin}}}", "rooms: {ops: {members: {ann: {rol: reader}}}}", "rooms: {ops: {queues: {a: {topics: a}}}}",
-		"invites: [{handles: web-*}]", "accounts: {shop: {users: {ann: read-only}}}", "tests: {ann: may publish ops}",
+		"invites: [{handles: web-*}]", "accounts: {shop: {users: {ann: readonly}}}", "tests: {ann: may publish ops}",
 		"tests: {ann: can publish orders.new on shop}",
 	} {
 		if validateBySchema(t, text) == nil {
