@@ -50,7 +50,11 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 			WithHint("unibusctl user set %s --machine; unibusctl account grant %s %s; then repeat the command", m.handle, account, m.handle)
 	}
 	extent := "full"
-	if m.change.Rights != nil && !m.change.Rights.Equal(bus.AccountRights{}) {
+	switch rights := m.change.Rights; {
+	case rights == nil:
+	case rights.IsReadOnly():
+		extent = "read-only"
+	case !rights.Equal(bus.AccountRights{}):
 		extent = "limited"
 	}
 	a.Infof("Added machine user %s, with %s access to account %s.", m.handle, extent, account)
