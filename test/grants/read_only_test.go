@@ -193,17 +193,23 @@ func checkReadOnlyCalls(w team.GrantWorld, _ jetstream.JetStream) {
 		config := stream.CachedInfo().Config
 		config.MaxMsgs = 1
 		for call, try := range map[string]func(context.Context) error{
-			"Publish":         func(ctx context.Context) error { return errorOf(js.Publish(ctx, config.Subjects[0], nil)) },
-			"UpdateStream":    func(ctx context.Context) error { return errorOf(js.UpdateStream(ctx, config)) },
-			"DeleteMsg":       func(ctx context.Context) error { return stream.DeleteMsg(ctx, 1) },
-			"Purge":           func(ctx context.Context) error { return stream.Purge(ctx) },
-			"DeleteStream":    func(ctx context.Context) error { return js.DeleteStream(ctx, name) },
-			"CreateConsumer":  func(ctx context.Context) error { return errorOf(stream.CreateConsumer(ctx, jetstream.ConsumerConfig{})) },
-			"UpdateConsumer":  func(ctx context.Context) error { return errorOf(stream.UpdateConsumer(ctx, consumer.Config)) },
-			"DeleteConsumer":  func(ctx context.Context) error { return stream.DeleteConsumer(ctx, consumer.Name) },
-			"PauseConsumer":   func(ctx context.Context) error { return errorOf(stream.PauseConsumer(ctx, consumer.Name, time.Now().Add(time.Hour))) },
-			"OrderedConsumer": func(ctx context.Context) error { return errorOf(stream.OrderedConsumer(ctx, jetstream.OrderedConsumerConfig{})) },
-			"Fetch":           func(context.Context) error { return errorOf(existing.FetchNoWait(1)) },
+			"Publish":      func(ctx context.Context) error { return errorOf(js.Publish(ctx, config.Subjects[0], nil)) },
+			"UpdateStream": func(ctx context.Context) error { return errorOf(js.UpdateStream(ctx, config)) },
+			"DeleteMsg":    func(ctx context.Context) error { return stream.DeleteMsg(ctx, 1) },
+			"Purge":        func(ctx context.Context) error { return stream.Purge(ctx) },
+			"DeleteStream": func(ctx context.Context) error { return js.DeleteStream(ctx, name) },
+			"CreateConsumer": func(ctx context.Context) error {
+				return errorOf(stream.CreateConsumer(ctx, jetstream.ConsumerConfig{}))
+			},
+			"UpdateConsumer": func(ctx context.Context) error { return errorOf(stream.UpdateConsumer(ctx, consumer.Config)) },
+			"DeleteConsumer": func(ctx context.Context) error { return stream.DeleteConsumer(ctx, consumer.Name) },
+			"PauseConsumer": func(ctx context.Context) error {
+				return errorOf(stream.PauseConsumer(ctx, consumer.Name, time.Now().Add(time.Hour)))
+			},
+			"OrderedConsumer": func(ctx context.Context) error {
+				return errorOf(stream.OrderedConsumer(ctx, jetstream.OrderedConsumerConfig{}))
+			},
+			"Fetch": func(context.Context) error { return errorOf(existing.FetchNoWait(1)) },
 		} {
 			ctx, cancel := context.WithTimeout(w.T.Context(), 200*time.Millisecond) // the server doesn't reply to a rejected request
 			if (probe{GrantWorld: w, user: nc}).isAccepted(func() error { _ = try(ctx); return nil }) {

@@ -77,7 +77,8 @@ func TestOlderClientKeepsExtendedRights(t *testing.T) {
 		"subscribe-only replaces them": {false, responder, bus.AccountRights{Mode: bus.AccountSubscribeOnly}, false},
 		"the request has responses":    {false, responder, responder, false},
 	} {
-		if err := (&caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}).checkKeepsRights("web", c.have, c.next); (err != nil) != c.isRefused {
+		client := &caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}
+		if err := client.checkKeepsRights("web", c.have, c.next); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

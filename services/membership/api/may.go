@@ -132,7 +132,8 @@ func may(s subject, act action, t target) error {
 		// The Store checks that an admin creates tokens only for machines.
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this for another user")
 	case figuresList:
-		return forbidUnless(!t.hidesFigures, "only admins, auditors and users with full or read-only access to an account may view its streams and consumers")
+		return forbidUnless(!t.hidesFigures,
+			"only admins, auditors and users with full or read-only access to an account may view its streams and consumers")
 	case admin.RoomCreate:
 		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may create a room for another user")
 	case roomShow, memberList, forwardList, roomKeys:
