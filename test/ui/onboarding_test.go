@@ -19,7 +19,7 @@ import (
 const (
 	previewedEffect = "#permissions-preview:not([aria-busy]) :is(h3, dd)"
 	allStreams      = "can read, create, change, purge and delete all streams"
-	noStreams       = "can't fetch, change or delete stored messages"
+	onlyWrites      = "can write to streams by publishing"
 )
 
 // teamSuite is a cluster with 300 users. bob has full access to the account shop, and alice is an admin without access.
@@ -38,7 +38,7 @@ func TestUIOnboarding(t *testing.T) {
 	var err error
 	s.js, err = jetstream.New(s.connectToAccount(t, 1, s.bob, "checkout"), jetstream.WithDefaultTimeout(cluster.Patience))
 	noFailure(t, err)
-	for name, size := range map[string]int{"ORDERS": 2000, "KV_carts": 900, oddStream: 10} {
+	for name, size := range map[string]int{"ORDERS": 2000, "KV_carts": 10, oddStream: 900} {
 		subject := fmt.Sprint("size.", size)
 		_, err := s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: name, Subjects: []string{subject}})
 		noFailure(t, err)
@@ -193,7 +193,7 @@ func (s *teamSuite) checkSorting(t *testing.T) {
 	}
 	c.visit("accounts/shop", "1 to 25 of 30")
 	c.click("#streams-by-size") // as text, 2.0 KiB would come before 900 B
-	c.wantTexts("#streams tbody a", "<img#src=x%41\ufffd", "KV_carts", "ORDERS")
+	c.wantTexts("#streams tbody a", "KV_carts", "<img#src=x%41\ufffd", "ORDERS")
 	c.click("#account-consumers-by-pending")
 	c.wantTexts("#account-consumers tbody tr:first-child a", "ORDERS/worker-17")
 	c.click("#account-consumers-by-name")
@@ -283,7 +283,7 @@ func (s *teamSuite) checkPresetService(t *testing.T) {
 	s.admin.Click("dialog [name=presets]")
 	s.admin.Type("publish:size.2000")
 	s.admin.Click("dialog [name=inbox]")
-	c.wantTexts(previewedEffect, "What this allows", "size.2000", "_INBOX.intake.>", noStreams)
+	c.wantTexts(previewedEffect, "What this allows", "size.2000", "_INBOX.intake.>", onlyWrites)
 	s.checkLook(t, s.admin, "onboard", 900)
 	s.admin.Click("dialog[open] .main")
 	c.see("It never expires.")
@@ -390,7 +390,7 @@ func (s *teamSuite) checkOnboardAndEdit(t *testing.T, c console, name string) {
 	c.fillDialog("mode", "patterns", "allow_subscribe", "prices.>")
 	c.see("can still publish to every subject and delete any stream")
 	c.fillDialog("allow_publish", " invoices.{handle}\n\n<b&lt\n")
-	first := []string{"invoices." + name + ", <b&lt", "prices.>", noStreams}
+	first := []string{"invoices." + name + ", <b&lt", "prices.>", onlyWrites}
 	c.wantTexts(previewedEffect, append([]string{"What this allows"}, first...)...)
 	c.click("dialog[open] .main")
 	url, token := c.text("#service-url code"), c.text("#service-token code")
@@ -405,9 +405,9 @@ func (s *teamSuite) checkOnboardAndEdit(t *testing.T, c console, name string) {
 
 	c.click("#edit-" + user.NKey + "-shop")
 	c.fillDialog("allow_publish", "refunds")
-	c.wantTexts(previewedEffect, "Before", first[0], first[1], first[2], "After", "refunds", "prices.>", noStreams)
+	c.wantTexts(previewedEffect, "Before", first[0], first[1], first[2], "After", "refunds", "prices.>", onlyWrites)
 	c.click("dialog[open] .main")
-	c.wantTexts("dialog[open] :is(h3, dd)", "Before", first[0], first[1], first[2], "Now", "refunds", "prices.>", noStreams)
+	c.wantTexts("dialog[open] :is(h3, dd)", "Before", first[0], first[1], first[2], "Now", "refunds", "prices.>", onlyWrites)
 	c.finishDialog()
 	cluster.WaitFor(t, consoleTimeout, "the old connection to close", func() error {
 		if !nc.IsClosed() {

@@ -113,7 +113,7 @@ function drawFigures(account) {
 function showStreams(account, list) {
   showList({
     id: "streams", title: "Streams and buckets", rows: list.streams, columns: streamColumns(false), words: s => `${s.name} ${kindOf(s)} ${s.condition}`,
-    beside: list.total > 0 && el("span", { class: "soft wide" }, "problems first; the leader is in bold"),
+    beside: list.total > 0 && el("span", { class: "soft wide" }, "the leader is in bold"),
     below: [gaps(list), list.total > list.streams.length && el("p", { class: "soft" }, `These are the worst ${count(list.streams.length)} of ${count(list.total)}.`)],
     empty: account.usage.streams ? "Statistics have not been collected yet." : "No application has created a stream in this account yet.",
   });
