@@ -263,14 +263,11 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 }
 
 // restoredHooks returns the snapshot's webhooks that a restore makes usable again. It also returns, with KnownTo set,
-// those that must be revoked because a user in revoked knows their secret.
+// those that must be revoked because a user in revoked may know their secret.
 func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time.Time) (out []RestoredHook) {
 	was := s.Users()
 	was.Now = now
-	gone := make([]access.Person, len(revoked))
-	for i, k := range revoked {
-		gone[i] = was.Person(k)
-	}
+	gone := findRevokedPeople(was, revoked)
 	hooks, _ := was.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
 		there, exists := live[PartUsers][h.SignPub.Hex()]
@@ -280,12 +277,7 @@ func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time
 			continue // the cluster keeps its own record
 		}
 		back := RestoredHook{Room: h.Room, Name: h.Name, Key: h.SignPub}
-		for _, secret := range h.Secrets {
-			k, err := bus.ParseUserKey(secret.SeenBy)
-			if i := slices.IndexFunc(gone, func(p access.Person) bool { return p.HasKey(k) }); err == nil && i >= 0 {
-				back.KnownTo = cmp.Or(back.KnownTo, gone[i].Handle)
-			}
-		}
+		back.KnownTo, _ = gone.whoKnowsHook(h)
 		if back.KnownTo != "" || !exists {
 			out = append(out, back)
 		}

@@ -32,7 +32,8 @@ type RestoredToken struct {
 	Account   bus.AppAccount `json:"app_account,omitempty"`
 	ExpiresAt *time.Time     `json:"expires_at"`
 	Revived   bool           `json:"revived"`
-	// KnownTo is the user in RestoreOptions.Revoked who has created the token, and so has seen it. TokenChoice.All leaves it out.
+	// KnownTo is the user in RestoreOptions.Revoked who created the token, or may have the key of the machine that did.
+	// TokenChoice.All leaves such a token out.
 	KnownTo bus.Handle `json:"known_to,omitempty"`
 }
 
@@ -42,20 +43,20 @@ func WithholdTokens(r stream.Record, revive TokenChoice, now time.Time) (stream.
 	return withholdTokens(r, revive, nil, now)
 }
 
-func withholdTokens(r stream.Record, revive TokenChoice, revoked []access.Person, now time.Time) (stream.Record, []RestoredToken) {
+func withholdTokens(r stream.Record, revive TokenChoice, revoked revokedPeople, now time.Time) (stream.Record, []RestoredToken) {
 	r = endWorkloads(r)
 	u, err := valueOrZero(access.DecodeUser(r))
 	if err != nil || len(u.LoginTokens()) == 0 {
 		return r, nil
 	}
-	_, isRevoked := personWithKey(revoked, u.Key.NKey())
+	_, isRevoked := revoked.find(func(p revokedPerson) bool { return p.HasKey(u.Key) })
 	var listed []RestoredToken
 	tokens := slices.Clone(u.LoginTokens())
 	for i, t := range tokens {
 		back := RestoredToken{ID: t.ID, Name: t.Name, Handle: u.Handle, Account: t.Account, ExpiresAt: t.ExpiresAt}
 		if u.TokenEnd(t, now) == "" && !isRevoked {
-			creator, isKnown := personWithKey(revoked, t.CreatedBy)
-			back.KnownTo = creator.Handle
+			knownTo, isKnown := revoked.whoKnowsToken(t)
+			back.KnownTo = knownTo
 			back.Revived = slices.Contains(revive.IDs, t.ID) || (revive.All && !isKnown)
 			listed = append(listed, back)
 		}
@@ -65,15 +66,6 @@ func withholdTokens(r stream.Record, revive TokenChoice, revoked []access.Person
 	}
 	r.Value, _ = json.Marshal(u.WithLoginTokens(tokens)) // what was decoded can be encoded
 	return r, listed
-}
-
-func personWithKey(people []access.Person, nkey string) (access.Person, bool) {
-	k, err := bus.ParseUserKey(nkey)
-	i := slices.IndexFunc(people, func(p access.Person) bool { return p.HasKey(k) })
-	if err != nil || i < 0 {
-		return access.Person{}, false
-	}
-	return people[i], true
 }
 
 // differsOnlyInWithheldTokens reports whether two records of a user are equal, except that a restore has withheld tokens in one.
@@ -99,10 +91,8 @@ func withAllRevived(u bus.User) bus.User {
 // restore has withheld. It returns a bus.NotFound error if o names a token that it cannot revive.
 func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, o RestoreOptions) error {
 	users := snap.Users()
-	revoked := make([]access.Person, len(o.Revoked))
-	for i, k := range o.Revoked {
-		revoked[i] = users.Person(k)
-	}
+	users.Now = p.now
+	revoked := findRevokedPeople(users, o.Revoked)
 	for _, saved := range snap.Part(PartUsers).Records {
 		if planned, isWritten := p.writes[PartUsers][saved.Key]; isWritten {
 			var tokens []RestoredToken
