@@ -230,6 +230,9 @@ func (p *planner) isLockedOut(h bus.Handle) bool {
 // plannedRights returns the rights that a user's grant for an account has once the file is applied.
 func (p *planner) plannedRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, hasGrant bool) {
 	if _, isUser := p.users[h]; !isUser { // an invited user gets the grant after joining
+		if rights, isInvited := p.keptInviteRights(name, h); isInvited {
+			return rights, true
+		}
 		entry, isListed := p.file.Accounts[name].Users[h]
 		want, hasEnded, _ := entry.terms(h, p.Now) // planGrant reports the entry's mistakes
 		return want.AccountRights, isListed && !hasEnded

@@ -74,6 +74,24 @@ func TestFileTestsOfAccounts(t *testing.T) {
 	}
 }
 
+// An open invite that stays valid gives its user access, even if the file doesn't list that account.
+func TestFileTestsCountKeptInvites(t *testing.T) {
+	s := stateWithInvitedReader(t)
+	s.Invites[0].Accounts[0].AccountRights = bus.AccountRights{Mode: bus.AccountFull}
+	for _, c := range []struct{ file, test, wrong string }{
+		{test: "zoe: cannot publish a in shop", wrong: "the server accepts it"},
+		{test: "zoe: cannot read a in shop", wrong: "zoe can"},
+		{test: "zoe: [can publish a in shop, cannot publish a in billing]"},
+		{file: "users: {zoe: {default_account: shop}}\n", test: "zoe: cannot publish a in shop", wrong: "the server accepts it"},
+		{file: "users: {zoe: {}}\n", test: "zoe: cannot publish a in shop"}, // the plan replaces the invite
+	} {
+		_, err := planSteps("version: 3\n"+c.file+"tests: {"+c.test+"}", s, Options{})
+		if (err != nil) != (c.wrong != "") || (err != nil && !strings.Contains(err.Error(), c.wrong)) {
+			t.Errorf("%s%s: %v, want %q", c.file, c.test, err, c.wrong)
+		}
+	}
+}
+
 // Where versions of nats-server differ, a test is about those that the cluster runs.
 func TestFileTestsFollowTheServers(t *testing.T) {
 	s, _ := stateWithGrants(t)

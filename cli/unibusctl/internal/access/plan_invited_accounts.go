@@ -47,6 +47,18 @@ func (p *planner) isGrantedByInvite(key grantKey) bool {
 	})
 }
 
+// keptInviteRights returns the permissions that h gets for an account from an open invite that the plan keeps.
+func (p *planner) keptInviteRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, ok bool) {
+	for _, i := range p.keptInvites {
+		for _, given := range i.Accounts {
+			if i.Handle == h && given.Account == name {
+				return given.For(h), true
+			}
+		}
+	}
+	return bus.AccountRights{}, false
+}
+
 func (p *planner) matchesEntry(given bus.AccountAccess, h bus.Handle) bool {
 	rights, ok := p.invitableRights(grantKey{given.Account, h})
 	return ok && rights.For(h).Equal(given.For(h))
