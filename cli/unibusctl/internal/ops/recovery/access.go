@@ -50,14 +50,14 @@ func (c *Catalog) takeNewestAccess(ctx context.Context, choice *Choice) error {
 	return nil
 }
 
-// run examines every file that isn't clearly older than the best one. It then examines the next older state backup too, which
-// reveals a wrong date that is no longer in the future.
+// run examines every file that isn't clearly older than the best one. It then examines one older backup too, which reveals a
+// wrong date that is no longer in the future.
 func (s *accessSearch) run(ctx context.Context) error {
 	for {
 		b := s.next(s.mayBeNewer)
 		isExtra := b == nil
 		if isExtra {
-			b = s.next(func(b *Candidate) bool { return b.Kind == State })
+			b = s.next(s.canRevealWrongDate)
 		}
 		if b == nil {
 			return nil
@@ -66,6 +66,15 @@ func (s *accessSearch) run(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// canRevealWrongDate reports whether b is worth opening although it is dated before the best file. State backups are small, so a
+// full one is only used if there are none. It must be clearly older, because backups that were taken together have the same records.
+func (s *accessSearch) canRevealWrongDate(b *Candidate) bool {
+	if slices.ContainsFunc(s.List, func(other *Candidate) bool { return other.Kind == State }) {
+		return b.Kind == State
+	}
+	return b.latestDate().Before(s.coveredUntil.Add(-maxClockError))
 }
 
 // next removes the first file that fits from the queue and returns it, or returns nil.
@@ -119,7 +128,7 @@ func (s *accessSearch) examine(ctx context.Context, b *Candidate) error {
 func (s *accessSearch) skipUnusable(b *Candidate, cause error) error {
 	hasOtherCopy := slices.ContainsFunc(s.queue, func(other *Candidate) bool { return other.Name == b.Name })
 	// After a key rotation, the last backups that the old key signed can be only seconds older than the chosen one.
-	isFromOldKey := b.Signer != "" && !slices.Contains(s.Trust.Signers, b.Signer) && !b.CreatedAt.After(s.coveredUntil)
+	isFromOldKey := b.Signer != "" && !slices.Contains(s.Trust.Signers, b.Signer) && !b.latestDate().After(s.coveredUntil)
 	switch {
 	case hasOtherCopy:
 		s.Console.WarnAlways("trying another copy of the backup: %v", cause)

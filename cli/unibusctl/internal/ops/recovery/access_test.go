@@ -76,6 +76,16 @@ func TestRevocationsSurviveTheChoice(t *testing.T) {
 		"a wrong date that has passed, or a rollback": {
 			files: shelf{state(day): active(day), state(hour): revoked(hour)}, stopsAt: state(day), says: "cannot tell which backup is newer",
 		},
+		"a wrong date that has passed, and no state backups": {
+			files: shelf{full(-1): active(-1), full(-hour): revoked(-hour)}, stopsAt: full(0), says: "cannot tell which backup is newer",
+		},
+		"only full backups": {
+			files: shelf{full(-1): active(-1), full(-hour): active(-hour), full(-day): active(-day)}, access: full(0), maxFetches: 2,
+		},
+		"only full backups, and the previous one is archived": {files: shelf{full(-day): archived}, access: full(0), says: "Skipping"},
+		"an unknown key, a later name and a slow clock": {
+			files: shelf{state(hour): d.emptyBackup(at(-1), "sys.nk")}, stopsAt: state(hour), says: "is not signed by",
+		},
 		"clocks that differ slightly": {
 			files: shelf{state(hour): active(hour), state(hour - 2): revoked(hour - 2)}, access: state(hour - 2), isRevoked: true,
 		},
