@@ -339,6 +339,10 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 	defer warnOfWiderAccess(a, report.Wider) // last, so that it does not scroll away
 	defer warnOfKnownMachines(a, report.Machines)
 	defer warnOfEnabledKeys(a, report.EnabledKeys)
+	if report.CanDisableKeys {
+		defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
+			"user in the backup. To disable such a key again, run `unibusctl user set USER --machine --no-key`.")
+	}
 	if !a.JSON && !report.DryRun {
 		defer explainLostChanges(a, report)
 	}

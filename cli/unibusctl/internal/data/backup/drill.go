@@ -76,6 +76,7 @@ func (r *Restorable) drillInto(
 	o.Accounts.anyPlacement = true
 	report, err := r.Restore(ctx, live, rooms, o, logf)
 	report.EnabledKeys = nil // nobody can log in to the temporary servers
+	report.CanDisableKeys = false
 	return report, err
 }
 

@@ -103,6 +103,9 @@ type Report struct {
 
 	// EnabledKeys lists the restored machines whose key may have been disabled after the backup was made.
 	EnabledKeys []bus.Handle `json:"enabled_keys,omitempty"`
+	// CanDisableKeys is true if the cluster supports disabled keys. EnabledKeys may then be incomplete, because a user can become a
+	// machine after the backup.
+	CanDisableKeys bool `json:"-"`
 
 	StateBackup *StateFile `json:"state_backup,omitempty"` // the state backup that supplied the records, if any
 
@@ -155,6 +158,7 @@ func (r *Restorable) Restore(
 		out.Machines = findKnownMachines(r.snap.Users(), records.Revoked)
 	}
 	out.EnabledKeys = findEnabledKeys(r.snap.Users(), live.View.State(), records)
+	out.CanDisableKeys = live.View.State().Level >= stream.Level12
 	contents := &contentRestorer{live: live, logf: logf, rooms: rooms, backup: r, merge: o.Merge}
 	if rooms != nil {
 		if err := rooms.files.Bootstrap(ctx); err != nil {
