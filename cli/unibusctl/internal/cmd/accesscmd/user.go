@@ -544,8 +544,9 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 		Description: "Changes only the settings you specify. The command fails if someone else changes the user at the same time. You " +
 			"can't demote the last active admin.\n\n" +
 			"To make sure that a machine user logs in only with tokens or workload logins, disable its key with --no-key. This " +
-			"disconnects the clients that use the key, and revokes any tokens that were created with it. The command lists these " +
-			"and asks first. You can't enable the same key again.\n\n" +
+			"disconnects the clients that use the key, and revokes the tokens that the user created for itself with it. Anything " +
+			"else that was created with the key, such as webhooks or other users' tokens, keeps working. The command shows what " +
+			"stops working and asks first. You can't enable the same key again.\n\n" +
 			"   unibusctl user set alice --role admin\n" +
 			"   unibusctl user set contractor --expires 30d\n" +
 			"   unibusctl user set billing --no-key",
@@ -619,7 +620,7 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 				return err
 			}
 			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), func(c *bus.Consequences) {
-				if o.patch.Role == nil && !o.patch.Expires {
+				if o.patch.Role == nil && !o.patch.Expires && !o.patch.DisableKey {
 					withoutLeft(c)
 				}
 			})

@@ -13,7 +13,7 @@ import (
 
 // This file has the preview of user set --no-key.
 
-// confirmDisablingKey shows what would stop working, and asks whether to disable the key.
+// confirmDisablingKey shows what would stop working and what would be left, and asks whether to disable the key.
 func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 	if !a.Yes && a.CanConfirm() {
 		err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
@@ -24,7 +24,7 @@ func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) 
 			if err := validateDisabledKey(ctx, b, u.UserInfo, o.patch); err != nil {
 				return err
 			}
-			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), withoutLeft)
+			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), nil)
 			printKeyConnections(ctx, a, b, u.UserInfo)
 			return nil
 		})
