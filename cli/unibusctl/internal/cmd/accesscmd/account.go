@@ -69,6 +69,35 @@ func (r *rightsFlags) flags() []cli.Flag {
 	}
 }
 
+// commandLine returns the flags that were given, each after a space, for use in a suggested command.
+func (r *rightsFlags) commandLine() (line string) {
+	addSwitch := func(name string, isSet bool) {
+		if isSet {
+			line += " --" + name
+		}
+	}
+	addValues := func(name string, values ...string) {
+		for _, value := range values {
+			line += " --" + name + bus.Command(" %s", value)
+		}
+	}
+	addSwitch("full", r.full)
+	addSwitch("read-only", r.readOnly)
+	addSwitch("subscribe-only", r.subscribeOnly)
+	addSwitch("private-inbox", r.privateInbox)
+	for _, preset := range r.presets {
+		addValues("preset", string(preset))
+	}
+	if !r.responses.IsZero() {
+		addValues("allow-responses", r.responses.Text())
+	}
+	addValues("allow-publish", r.publish.Allow...)
+	addValues("deny-publish", r.publish.Deny...)
+	addValues("allow-subscribe", r.subscribe.Allow...)
+	addValues("deny-subscribe", r.subscribe.Deny...)
+	return line
+}
+
 // rights returns nil if no flag was given.
 func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 	var named []bus.AccountRights

@@ -73,7 +73,7 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 			},
 			&cli.BoolFlag{Name: "replace", Usage: "revoke an existing machine user's key and print a new credential", Destination: &o.replace},
 			&cli.StringFlag{
-				Name: "like", Usage: "copy the role, expiry, rooms and account permissions of the machine `USER`",
+				Name: "like", Usage: "copy the role, expiry, quota, rooms and account permissions of the machine `USER`",
 				Action: cmdutil.ParseInto(&o.like, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write the credential to `FILE`, readable only by you", Destination: &o.out},

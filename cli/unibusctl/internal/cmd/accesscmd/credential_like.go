@@ -11,8 +11,8 @@ import (
 // This file has credential create --like. A user has only one key, so an application that changes its key without an outage
 // needs a second machine user with the same access.
 
-// copyAccess gives m the role, rooms and grants that the machine user has now, and its expiry unless m has one. It never gives
-// more access than the original has, and warns about whatever it leaves out.
+// copyAccess gives m the role, quota, rooms and grants that the machine user has now, and its expiry unless m has one. The
+// deadline for the next single sign-on doesn't count as an expiry. copyAccess warns about whatever it leaves out.
 func (m *machineAccess) copyAccess(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) error {
 	original, err := b.User(ctx, user)
 	switch {
@@ -27,8 +27,14 @@ func (m *machineAccess) copyAccess(ctx context.Context, a *cmdutil.App, b cmduti
 	}
 	m.isCopy = true
 	m.role = original.Role
-	if m.expires == nil && original.ExpiresAt != nil {
-		end, err := a.ParseDeadline(original.ExpiresAt.UTC().Format(time.RFC3339))
+	if original.Budget > 1 {
+		m.copiedQuota = &original.Budget
+	}
+	if original.Kind().UsesSSO() {
+		a.WarnAlways("%s uses single sign-on, but the new user won't, so your identity provider can't remove its access", original.Handle)
+	}
+	if fixed := original.FixedExpiry(); m.expires == nil && fixed != nil {
+		end, err := a.ParseDeadline(fixed.UTC().Format(time.RFC3339))
 		if err != nil {
 			return err
 		}

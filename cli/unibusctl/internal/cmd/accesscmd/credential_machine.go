@@ -21,12 +21,15 @@ type machineAccess struct {
 	accounts []bus.AppAccount
 	change   bus.GrantChange // for each of the accounts
 
+	permissionFlags string // the flags of token create that change comes from, for hints
+
 	hasNoRole  map[bus.RoomID]bool       // the rooms whose flag names no role
 	roomExpiry map[bus.RoomID]*time.Time // of the memberships that stay temporary
 	grants     []bus.GrantInfo           // of the existing machine
 
 	isCopy       bool            // the access is that of the machine that --like names
 	copiedGrants []bus.GrantInfo // of that machine
+	copiedQuota  *int            // of that machine; nil if it has the default
 }
 
 // parseRoom parses a value of --room.
@@ -237,14 +240,14 @@ func (m *machineAccess) hasGrant(ctx context.Context, b cmdutil.Backend, account
 	return len(grants) > 0
 }
 
-// patch returns the change that marks the user as a machine, and sets its expiry.
+// patch returns the change that marks the user as a machine, and sets its expiry and quota.
 func (m *machineAccess) patch(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (_ bus.UserPatch, err error) {
 	isMachine := true
 	var end *time.Time
 	if m.expires != nil {
 		end, err = m.expires.ResolveTime(ctx, a, b)
 	}
-	return bus.UserPatch{Machine: &isMachine, Expires: m.expires != nil, ExpiresAt: end}, err
+	return bus.UserPatch{Machine: &isMachine, Expires: m.expires != nil, ExpiresAt: end, Budget: m.copiedQuota}, err
 }
 
 // machineSetup makes the changes of credential create. They are not atomic, and need not be: until the credential is printed,

@@ -76,6 +76,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.handle, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
 			var err error
+			o.machine.permissionFlags = rights.commandLine()
 			if o.machine.change, err = rights.change(); err != nil {
 				return err
 			}

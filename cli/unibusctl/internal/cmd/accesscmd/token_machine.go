@@ -47,7 +47,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	}
 	if err := setup.grant(ctx, a); err != nil {
 		return bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", m.handle, err).
-			WithHint("unibusctl user set %s --machine; unibusctl account grant %s %s; then repeat the command", m.handle, account, m.handle)
+			WithHint("%s", setup.finishTokenMachineHint())
 	}
 	extent := "full"
 	if m.change.Rights != nil && !m.change.Rights.Equal(bus.AccountRights{}) {
@@ -58,6 +58,20 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 		a.WarnAlways("%v", setup.unconfirmed)
 	}
 	return nil
+}
+
+// finishTokenMachineHint returns the commands that give a half-created machine exactly the access that was requested.
+func (s *machineSetup) finishTokenMachineHint() bus.ShellLiteral {
+	mark := bus.Command("unibusctl user set %s --machine", s.handle)
+	if s.disablesKey {
+		mark += " --no-key"
+	}
+	grant := bus.Command("unibusctl account grant %s %s", s.accounts[0], s.handle) + s.permissionFlags
+	repeat := "then repeat the command"
+	if s.permissionFlags != "" {
+		repeat += " without the permission flags"
+	}
+	return bus.ShellLiteral(mark + "; " + grant + "; " + repeat)
 }
 
 // printConnectionSettings tells what a program needs besides its token.
