@@ -41,7 +41,9 @@ func (p *planner) isGrantedByInvite(key grantKey) bool {
 		return ok
 	}
 	wantsDefault := p.file.Users[key.user].DefaultAccount == key.account
-	matches := func(given bus.AccountAccess) bool { return given.Account == key.account && p.matchesEntry(given, key.user) }
+	matches := func(given bus.AccountAccess) bool {
+		return given.Account == key.account && p.matchesEntry(given, key.user)
+	}
 	return slices.ContainsFunc(p.keptInvites, func(i bus.InviteInfo) bool {
 		return i.Handle == key.user && slices.ContainsFunc(i.Accounts, matches) && (!wantsDefault || i.DefaultAccount == key.account)
 	})
