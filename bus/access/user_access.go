@@ -75,6 +75,18 @@ func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 	return seen
 }
 
+// KeysHeldBy returns the nkeys whose seed the person may have: their own, and those of the machines that SeenBy follows.
+func KeysHeldBy(s State, person Person) map[string]bool {
+	held := map[string]bool{}
+	for k := range person.keys {
+		held[k.NKey()] = true
+	}
+	for _, u := range s.machinesAddedBy(person, held) {
+		held[u.Key.NKey()] = true
+	}
+	return held
+}
+
 // machinesAddedBy returns the machines whose key was registered with one of the person's nkeys, or with the key of such a machine.
 // It includes keys that are now revoked or disabled, because what was created with them may still work.
 func (s State) machinesAddedBy(person Person, nkeys map[string]bool) (added []UserRevision) {

@@ -12,7 +12,7 @@ import (
 // revokedPerson is a user in RestoreOptions.Revoked.
 type revokedPerson struct {
 	access.Person
-	seen bus.Credentials // includes what was created with the keys of machines that they added
+	held map[string]bool // their own nkeys, and those of machines that they added
 }
 
 type revokedPeople []revokedPerson
@@ -20,14 +20,9 @@ type revokedPeople []revokedPerson
 func findRevokedPeople(users access.State, keys []bus.UserKey) (people revokedPeople) {
 	for _, k := range keys {
 		person := users.Person(k)
-		people = append(people, revokedPerson{person, access.SeenBy(users, person.Key)})
+		people = append(people, revokedPerson{person, access.KeysHeldBy(users, person)})
 	}
 	return people
-}
-
-func (p revokedPerson) hasNKey(nkey string) bool {
-	k, err := bus.ParseUserKey(nkey)
-	return err == nil && p.HasKey(k)
 }
 
 // find returns the username of the first person who fits.
@@ -40,14 +35,11 @@ func (people revokedPeople) find(fits func(revokedPerson) bool) (_ bus.Handle, i
 }
 
 func (people revokedPeople) whoKnowsToken(t bus.LoginToken) (_ bus.Handle, isKnown bool) {
-	return people.find(func(p revokedPerson) bool {
-		return p.hasNKey(t.CreatedBy) || slices.ContainsFunc(p.seen.Tokens, func(seen bus.LoginTokenInfo) bool { return seen.ID == t.ID })
-	})
+	return people.find(func(p revokedPerson) bool { return p.held[t.CreatedBy] })
 }
 
 func (people revokedPeople) whoKnowsHook(h bus.HookInfo) (_ bus.Handle, isKnown bool) {
 	return people.find(func(p revokedPerson) bool {
-		return slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return p.hasNKey(secret.SeenBy) }) ||
-			slices.ContainsFunc(p.seen.Hooks, func(seen bus.HookInfo) bool { return seen.SignPub == h.SignPub })
+		return slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return p.held[secret.SeenBy] })
 	})
 }

@@ -91,7 +91,6 @@ func withAllRevived(u bus.User) bus.User {
 // restore has withheld. It returns a bus.NotFound error if o names a token that it cannot revive.
 func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, o RestoreOptions) error {
 	users := snap.Users()
-	users.Now = p.now
 	revoked := findRevokedPeople(users, o.Revoked)
 	for _, saved := range snap.Part(PartUsers).Records {
 		if planned, isWritten := p.writes[PartUsers][saved.Key]; isWritten {
