@@ -116,7 +116,7 @@ func editPermissions(ctx context.Context, s *server, in actionRequest) (edited e
 	switch grants, err := s.API.Grants(ctx, query); {
 	case err != nil:
 		return edited, err
-	case len(grants) != 1 || grants[0].AccountRights.String() != in.Shown:
+	case len(grants) != 1 || grants[0].String() != in.Shown:
 		return edited, bus.E(bus.Conflict, "nothing was saved, because this user's access has changed or ended since you opened the form").
 			WithHint("close the form, and check the user's current permissions")
 	}
