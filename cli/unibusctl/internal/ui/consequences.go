@@ -2,6 +2,7 @@ package ui
 
 import (
 	"context"
+	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/consequence"
@@ -23,7 +24,8 @@ func explained(do func(context.Context, *server, actionRequest) (bus.Change, err
 		}
 		c.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
 		if len(change.Hooks) > 0 {    // the page shows the hooks separately
-			c.Left.Hooks = nil
+			// That list omits the hooks that the user only knows through a machine's key.
+			c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
 			c.Ended.Hooks = nil
 		}
 		return explainedChange{change, consequence.Describe(c)}, err
