@@ -366,7 +366,7 @@ func openSigned(path, signer string, progress func(size int64) io.Writer) (*File
 
 func (f *File) verify(signer string, progress func(size int64) io.Writer) error {
 	refuse := func(why string) error {
-		return bus.E(bus.Invalid, "cannot use backup file %s: %s",
+		return bus.E(bus.Invalid, "backup file %s was refused: %s",
 			f.f.Name(), why).WithHint("use another backup; nothing was restored from this one")
 	}
 	info, err := f.f.Stat()

@@ -30,7 +30,7 @@ func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) erro
 			return bus.E(bus.Unavailable, "nats-server on node %s does not report its configuration", node).
 				WithHint("unibusctl cluster status")
 		case accounts == nil:
-			return bus.E(bus.Conflict, "every node must first load the configuration of this release, "+
+			return bus.E(bus.Conflict, "every node needs the configuration of this release first, "+
 				"but the server of %s runs an older one", node).
 				WithHint("unibusctl cluster apply --programs")
 		}

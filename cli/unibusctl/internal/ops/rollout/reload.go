@@ -249,8 +249,7 @@ func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
 	for i, s := range before {
 		if s.Name != node && s.Cluster != varz.Cluster.Name {
 			return bus.E(bus.Conflict,
-				"the reloaded server's cluster.name is %s now, but %s uses %s, so the other servers will refuse routes from this node; "+
-					"change the name back",
+				"its cluster.name is %s now, and that of %s is %s, so the other servers will refuse routes from this node; change the name back",
 				term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
 		}
 		if i == 0 || s.MaxPayload < least {
