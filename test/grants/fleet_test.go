@@ -374,6 +374,9 @@ func (w fleetWorld) startAbsence(t *testing.T) (check func(*testing.T)) {
 	reclaiming, _ := w.createInvite(t, "old-", 2, "--reclaim-after", "10s")
 	expiring, _ := w.createInvite(t, "spot-", 2, "--expire-absent", "10s")
 	conns := []*wire.Conn{w.ConnectRaw(2, w.enrol(t, reclaiming, "old-1")), w.ConnectRaw(3, w.enrol(t, expiring, "spot-1"))}
+	for _, c := range conns {
+		c.KeepAlive() // on a busy machine, the other subtests take longer than the server waits for a pong
+	}
 	dead, gone := w.enrol(t, reclaiming, "old-2"), w.enrol(t, expiring, "spot-2")
 	return func(t *testing.T) {
 		in := w.In(t)
