@@ -27,6 +27,7 @@ type inventoryUse int
 const (
 	findsIt        inventoryUse = iota // by flag, variable, directory or profile
 	takesNamed                         // only by flag or variable; otherwise it follows the profile
+	takesFlag                          // only by its flag
 	makesDirectory                     // never by the profile
 	onlyReadsFile                      // it means no running cluster by it
 )
@@ -87,7 +88,7 @@ var operatorCommands = map[string]operatorCommand{
 	"pki issue":               {"", findsIt, changesNoNode},
 	"pki renew":               {"", findsIt, locks},
 	"pki rotate-ca":           {"--authority cluster --stage trust", findsIt, locks},
-	"pki status":              {"--nodes", findsIt, changesNoNode},
+	"pki status":              {"--nodes", takesFlag, changesNoNode},
 	"pki verify":              {"", findsIt, changesNoNode},
 	"recovery create":         {"", findsIt, changesNoNode},
 	"recovery restore":        {"none.age --handle ann --backups none --dry-run", makesDirectory, locksAfterChecks},
@@ -216,7 +217,7 @@ func TestCommandsPickTheSameCluster(t *testing.T) {
 		eachOperatorCommand(t, func(name string, c operatorCommand) {
 			want := mix.want
 			switch {
-			case c.inventory == onlyReadsFile, c.inventory == takesNamed && mix.flag+mix.variable == "":
+			case c.inventory == onlyReadsFile, c.inventory == takesFlag && mix.flag == "", c.inventory == takesNamed && mix.flag+mix.variable == "":
 				return
 			case c.inventory == makesDirectory:
 				want = cmp.Or(mix.flag, mix.variable, mix.dir)

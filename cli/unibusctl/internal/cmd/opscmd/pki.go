@@ -300,15 +300,15 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 	var o pkiStatusOptions
 	return &cli.Command{
 		Name: "status", Usage: "show when certificates expire",
-		Description: "Lists certificates with their expiry dates. By default, it checks the files in the cluster directory.\n\n" +
-			"Use --dir for other local files, --nodes for the files on the nodes, and --live or --connect for the\n" +
-			"certificates that running servers present. For route ports, it also shows which CAs they trust.\n\n" +
+		Description: "Lists certificates with their expiry dates. Use --dir for local files, --nodes for the files on the\n" +
+			"nodes, and --live or --connect for the certificates that running servers present. For route ports, it\n" +
+			"also shows which CAs they trust.\n\n" +
 			"Exit codes: 0 OK, 1 a certificate expires within 30 days, 2 one expires within 7 days or is invalid, 3 a\n" +
 			"port or node didn't respond.\n\n" +
 			"Example:\n" +
-			"  unibusctl pki status\n" +
+			"  unibusctl pki status --dir pki\n" +
 			"  unibusctl pki status --connect host:4250 --connect host:8470\n" +
-			"  unibusctl pki status --live --nodes",
+			"  unibusctl pki status --dir pki --inventory nodes.env --live --nodes",
 		Flags: []cli.Flag{
 			pkiDirFlag(&o.dir, false), pkiInventoryFlag(&o.inventory),
 			&cli.StringSliceFlag{
@@ -320,32 +320,24 @@ func pkiStatusCommand(a *cmdutil.App) *cli.Command {
 				Usage:       "check every TLS port in --inventory, or else those in --nats-url and --api-url",
 				Destination: &o.probePorts,
 			},
-			&cli.BoolFlag{Name: "nodes", Usage: "check the files on every node, over ssh", Destination: &o.onNodes},
+			&cli.BoolFlag{Name: "nodes", Usage: "check the files on every node in --inventory, over ssh", Destination: &o.onNodes},
 			cmdutil.SSHConfigFlag(&o.access),
 			localFlag(&o.access),
 		},
 		Action: func(c *cli.Context) error {
 			o.onNodes = o.onNodes || o.access.Local != ""
-			if err := o.findFiles(a); err != nil {
+			if o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes {
+				return term.Usagef("pki status needs --dir, --connect, --live or --nodes to select which certificates to check")
+			}
+			if o.onNodes && o.inventory == "" {
+				return term.Usagef("--nodes needs --inventory FILE, which lists the nodes to check")
+			}
+			if err := resolveNamed(a, o.inventory, &o.access); err != nil {
 				return err
 			}
 			return runPKIStatus(c.Context, a, o)
 		},
 	}
-}
-
-// findFiles uses the cluster directory if the flags select nothing to check, or select the nodes without listing them.
-func (o *pkiStatusOptions) findFiles(a *cmdutil.App) error {
-	selectsNothing := o.dir == "" && len(o.extraPorts) == 0 && !o.probePorts && !o.onNodes
-	lacksNodes := o.onNodes && o.inventory == ""
-	if !selectsNothing && !lacksNodes {
-		return resolveNamed(a, o.inventory, &o.access)
-	}
-	files, err := findClusterFiles(a, target.Files{Inventory: o.inventory, PKI: string(o.dir), LocalDir: o.access.Local})
-	o.inventory = files.Inventory
-	o.dir = pki.Dir(files.PKI)
-	o.access.Local = files.LocalDir
-	return err
 }
 
 // runPKIStatus shows when certificates expire, and whether files, nodes and live ports
