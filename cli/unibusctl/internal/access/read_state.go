@@ -129,7 +129,7 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
 	needsStorage := s.mayReserveStorage(f)
-	if needsCluster := needsStorage || f.Version >= fullVersion; !needsCluster || !ok {
+	if needsCluster := needsStorage || f.Version >= fullVersion || f.mentionsDisabledKeys(); !needsCluster || !ok {
 		return nil
 	}
 	current, err := reporter.Cluster(ctx)
@@ -140,6 +140,16 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 		return nil
 	}
 	return err
+}
+
+// mentionsDisabledKeys reports whether f uses key_disabled, which is valid in every version of the file.
+func (f File) mentionsDisabledKeys() bool {
+	for _, u := range f.Users {
+		if u.KeyDisabled != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // mayReserveStorage reports whether f has a new durable room, or sets the retention of one.
