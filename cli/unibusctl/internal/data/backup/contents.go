@@ -367,7 +367,7 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 	}
 	for _, report := range r.report {
 		if report.Action == ActionSkip {
-			return bus.E(bus.Conflict, "the cluster is not empty, so the %s of room %s cannot be restored: %s",
+			return bus.E(bus.Conflict, "the cluster is not empty, so the restore cannot write the %s of room %s: %s",
 				report.Kind, report.Room, report.Reason).
 				WithHint("add --merge to write only what is missing; add --dry-run too, to see the differences first")
 		}
