@@ -59,8 +59,10 @@ func (r Reach) ForInventory(inv *inventory.Inventory) Reach {
 // requireCA returns a usage error if no CA is set.
 func (r Reach) requireCA() error {
 	if r.CA == "" {
-		return &term.UsageError{Problem: "cannot verify the servers, because the CA is not known: set --ca FILE or UNIBUS_CA",
-			Next: "unibusctl env", Kind: term.MissingProfile}
+		return &term.UsageError{
+			Problem: "cannot verify the servers, because the CA is not known: set --ca FILE or UNIBUS_CA",
+			Next:    "unibusctl env", Kind: term.MissingProfile,
+		}
 	}
 	return nil
 }
