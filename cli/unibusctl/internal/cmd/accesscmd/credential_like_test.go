@@ -17,8 +17,8 @@ type oneUser struct {
 	user bus.UserInfo
 }
 
-func (b oneUser) User(context.Context, string) (bus.UserDetail, error) {
-	return bus.UserDetail{UserInfo: b.user}, nil
+func (u oneUser) User(context.Context, string) (bus.UserDetail, error) {
+	return bus.UserDetail{UserInfo: u.user}, nil
 }
 
 // A copy gets the original's quota and the expiry that an admin has set, but not the deadline for its next single sign-on.
