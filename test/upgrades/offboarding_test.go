@@ -87,7 +87,7 @@ func (w offboardingWorld) runAs(p *team.Person, line string) string {
 	return strings.TrimSpace(team.MustSucceed(w.T, result))
 }
 
-var stepPattern = regexp.MustCompile(`(?m)^  \d\. .*: unibusctl (.*)$`)
+var stepPattern = regexp.MustCompile(`(?m)^ *\d\. .*: unibusctl (.*)$`)
 
 // followSteps runs the numbered steps of advice in order. services has each service under the ID of its token, or under its
 // username if it logs in with its key.
