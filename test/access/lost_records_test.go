@@ -50,6 +50,22 @@ func (w *world) loseRevoke(p *team.Person) {
 	if err != nil {
 		w.T.Fatal(err)
 	}
+	// The room's records raise the sum of revisions by more than the loss lowers it. So a service that starts now can only
+	// detect the loss once a running service has stored the new sum, which it does within a second.
+	sum := w.View.PersistedState().Checkpoint.Sum
+	cluster.WaitFor(w.T, time.Minute, "a service to store the sum of revisions", func() error {
+		m, err := s.GetLastMsgForSubject(w.T.Context(), stream.Subject(stream.Users, stream.BarrierPrefix+"shared.*"))
+		if err != nil {
+			return err
+		}
+		var barrier struct {
+			Sum uint64 `json:"sum"`
+		}
+		if err = json.Unmarshal(m.Data, &barrier); err == nil && barrier.Sum < sum {
+			err = fmt.Errorf("the stored sum is %d, want %d", barrier.Sum, sum)
+		}
+		return err
+	})
 	cluster.WaitFor(w.T, time.Minute, "the revoke to be gone", func() error {
 		m, err := s.GetLastMsgForSubject(w.T.Context(), subject)
 		if err == nil && m.Sequence >= revoke.Sequence {
