@@ -115,8 +115,12 @@ func (s *server) addMachine(
 		return false, err
 	}
 	if _, err := s.API.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: new(true), DisableKey: canDisableKey}); err != nil {
+		mark := bus.Command("unibusctl user set %s --machine", handle)
+		if canDisableKey {
+			mark += " --no-key"
+		}
 		return false, bus.E(bus.CodeOf(err), "user %s was added without access, and couldn't be marked as a machine user: %w", handle, err).
-			WithHint("run `unibusctl user set %s --machine`, then use \"Grant access\" and \"Create a token\" on the account's page", handle)
+			WithHint("run `%s`, then use \"Grant access\" and \"Create a token\" on the account's page", bus.ShellLiteral(mark))
 	}
 	done, err := s.API.GrantAccount(ctx, account, key.NKey(), bus.GrantChange{Rights: &rights})
 	if err != nil {
