@@ -53,6 +53,7 @@ var guideTopics = map[string][]string{
 	"install":                 {"install", "install-options", "uninstall", "remove"},
 	"load-balancer":           {"load-balancer", "failover", "networks", "proxies", "firewall", "websocket", "browsers"},
 	"moving-an-application":   {"migration", "moving"},
+	"one-machine":             {"one-machine", "testing"},
 	"paging":                  {"paging", "pager", "on-call", "oncall", "escalation", "calls", "alerts", "alerting", "severity"},
 	"proxy":                   {"sidecar"},
 	"recover":                 {"recover", "restoring"},

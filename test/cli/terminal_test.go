@@ -52,6 +52,8 @@ func TestTerminalOutput(t *testing.T) {
 		{admin, "user ls -o json", 0, `^\{\n  "users"`},
 		{admin, "invite create cat --room log", 0, `^Created an invite for cat, valid for 1d\.[^\n]*\nunibusctl join \S+ ubi_[^\n]*\n$`},
 		{admin, "invite ls", 0, `open +cat +member +in 1d`},
+		{admin, "invite create fay --expires 8h", 0, `valid for 8h\.(?s:.*)Their\s+access\s+will\s+be\s+permanent\.`},
+		{admin, "invite create gus --expires-after 8h", 0, `valid for 1d\.(?s:.*)Their access will expire 8h after they join\.\n$`},
 		{admin, "hook create log backup", 0, `/hooks/ubh_`},
 		{admin, "hook ls", 0, `log +backup +backup +never`},
 		{admin, "pub log 'deploy begins'", 0, `^Stored message #1 in room log\.\n$`},

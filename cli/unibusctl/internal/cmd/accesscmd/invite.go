@@ -46,9 +46,11 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 			"invite and the CA fingerprint. Send it over a channel you trust.\n\n" +
 			"To give the user access to an application account as they join, add --account. They get full access, unless you " +
 			"restrict it with --read-only or the other permission flags, which `unibusctl account grant --help` explains.\n\n" +
-			"To enroll many hosts with one invite, set --uses and --handles.\n\n" +
+			"The user's access is permanent unless you add --expires-after. To enroll many hosts with one invite, set --uses and " +
+			"--handles.\n\n" +
 			"   unibusctl invite create carol --account shop --read-only\n" +
-			"   unibusctl invite create bob --room ops:writer --room dev:reader --expires 24h\n" +
+			"   unibusctl invite create dave --account shop --expires-after 8h\n" +
+			"   unibusctl invite create bob --room ops:writer --room dev:reader\n" +
 			"   unibusctl invite create --uses 400 --handles 'web-*' --room fleet --expires 90d",
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{
@@ -65,7 +67,7 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 				Action: cmdutil.ParseIntoList(&i.Rooms, parseInvitedRoom),
 			},
 			&cli.StringFlag{
-				Name: "expires", Value: "24h", Usage: "`DURATION` for which the invite is valid, 1m to 30d, or to 365d with --uses",
+				Name: "expires", Value: "24h", Usage: "`DURATION` in which the invite can be used, 1m to 30d, or to 365d with --uses",
 				Action: func(c *cli.Context, s string) error {
 					if c.IsSet("uses") {
 						return cmdutil.ParseInto(&i.TTL, bus.ParseSeconds)(c, s)
@@ -92,7 +94,11 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 			if err := accounts.addTo(&i); err != nil {
 				return err
 			}
-			return runInviteCreate(c.Context, a, i)
+			if err := runInviteCreate(c.Context, a, i); err != nil {
+				return err
+			}
+			noteInvitedAccessDuration(a, i, c.IsSet("expires"))
+			return nil
 		},
 	}
 }
@@ -136,6 +142,19 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error
 		}
 		return printJoinCommand(ctx, a, b, made, pin)
 	})
+}
+
+// noteInvitedAccessDuration says at a terminal when the new user's access will expire, because the invite's own expiry is easily
+// mistaken for that.
+func noteInvitedAccessDuration(a *cmdutil.App, i bus.NewInvite, hasExpiresFlag bool) {
+	switch {
+	case !a.IsBrief() || i.Reusable != nil:
+	case i.Access > 0:
+		a.Infof("Their access will expire %s after they join.", term.FormatDuration(i.Access))
+	case hasExpiresFlag:
+		a.Infof("Note: --expires only limits how long the invite can be used. Their access will be permanent. To limit it, " +
+			"withdraw this invite and create one with --expires-after.")
+	}
 }
 
 // describeInvitedAccounts returns a clause such as ", with full access to account shop", or "" if there are no accounts.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
@@ -301,11 +302,25 @@ func describeTokenEnd(end bus.TokenEnd) string {
 // noteEndedTokens tells an admin who has resumed a user that their programs are still locked out.
 func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
 	tokens, _ := b.LoginTokens(ctx, user) // only for a note, and an older cluster has none
-	hasEnded := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
+	ended := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
 	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
-	if hasEnded && !hasValid && !a.JSON {
-		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: unibusctl token create --help", user)
+	if ended < 0 || hasValid || a.JSON {
+		return
 	}
+	a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user, createTokenLike(tokens[ended]))
+}
+
+// createTokenLike returns the command that creates a replacement for a token. Other kinds than a client's token for an account
+// need more choices, so for those it refers to the help.
+func createTokenLike(t bus.LoginTokenInfo) string {
+	if t.Account == "" || t.Leaf {
+		return "unibusctl token create --help"
+	}
+	lifetime := "never"
+	if t.ExpiresAt != nil {
+		lifetime = term.FormatDuration(t.ExpiresAt.Sub(t.CreatedAt).Round(time.Minute))
+	}
+	return bus.Command("unibusctl token create %s --account %s --expires %s", t.Handle, t.Account, lifetime)
 }
 
 func tokenRevokeCommand(a *cmdutil.App) *cli.Command {

@@ -190,5 +190,8 @@ func showJoinResult(a *cmdutil.App, r join.Result) error {
 	if len(r.User.Grants) > 0 {
 		line += ", with " + cmdutil.JoinEach(r.User.Grants, func(g bus.GrantInfo) string { return describeAccountAccess(g.AccountAccess) })
 	}
+	if r.User.ExpiresAt != nil {
+		line += ". Your access expires at " + term.FormatTime(r.User.ExpiresAt)
+	}
 	return a.PrintWrapped("%s.", line)
 }

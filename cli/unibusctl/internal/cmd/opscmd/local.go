@@ -26,6 +26,8 @@ func LocalCommand(a *cmdutil.App) *cli.Command {
 			"directory.\n\n" +
 			"A single machine isn't highly available. You can later move the cluster to three hosts, without losing\n" +
 			"data, using `unibusctl local grow`.\n\n" +
+			"You can also use it to test your own application, for example in CI. For a complete script, see " +
+			"`unibusctl help testing`.\n\n" +
 			"   unibusctl local up\n" +
 			"   unibusctl local status\n" +
 			"   unibusctl local down",

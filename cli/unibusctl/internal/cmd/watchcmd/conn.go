@@ -29,6 +29,8 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 		Description: "Shows who is connected to each node. Add --verbose for traffic: IN counts messages from the client, and\n" +
 			"OUT counts messages to it. Some connections are only used to publish to rooms that store messages. These are marked " +
 			"\"publish stream\", or \"line\" if you use --verbose.\n\n" +
+			"To see who is subscribed to a subject, connect the nats CLI to the account (`unibusctl account context ACCOUNT`) and run " +
+			"`nats account report connections --subject SUBJECT`. Then look up the server and CID that it shows in this list.\n\n" +
 			"If a server doesn't respond, the command reports it, lists the other servers' connections and exits with\ncode 3.\n\n" +
 			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop",
 		Flags: []cli.Flag{
