@@ -81,9 +81,13 @@ func refusalReasons() map[string]Explanation {
 	restoring := Explanation{"the cluster had no users yet, or was being restored", adviceRetries, nextStatus}
 	faulty := Explanation{"the auth service cannot use the user's record", "Check the cluster.", "unibusctl doctor"}
 	return map[string]Explanation{
-		"anonymous": {"the client sent neither a key nor a login token", "Give it one. NATS passwords don't work here.", "unibusctl help account-logins"},
-		"unknown":   {"the key belongs to no user", "Register the key, or check the client's key or cluster address.", "unibusctl user add --help"},
-		"token":     {"no user has this login token", "It may be mistyped, from another cluster, or long expired or revoked.", "unibusctl token list"},
+		"anonymous": {
+			"the client sent neither a key nor a login token",
+			"If it did send a token, check that it's a unibus login token, which starts with ubt_. NATS passwords don't work here.",
+			"unibusctl help account-logins",
+		},
+		"unknown": {"the key belongs to no user", "Register the key, or check the client's key or cluster address.", "unibusctl user add --help"},
+		"token":   {"no user has this login token", "It may be mistyped, from another cluster, or long expired or revoked.", "unibusctl token list"},
 
 		"malformed_token": {"the login token is mistyped or cut off", adviceCopyToken, nextCreateToken},
 		"ambiguous":       {"the client sent two credentials, or named two accounts", "Give it either a key or one token.", "unibusctl help account-logins"},

@@ -74,7 +74,7 @@ func commandGroups() map[string][]term.Group {
 			group("Applications", "account", "token", "workload", "issuer", "share", "stream", "consumer", "proxy", "migrate"),
 			group("Users and access", "user", "invite", "credential", "conn", "acl", "audit", "apply", "access", "sso"),
 			group("Rooms and messages", "room", "pub", "sub", "history", "queue", "request", "reply", "hook", "alert"),
-			group("Operate the cluster", "cluster", "status", "doctor", "monitoring", "backup", "restore", "recovery", "pki"),
+			group("Operate the cluster", "cluster", "status", "logs", "doctor", "monitoring", "backup", "restore", "recovery", "pki"),
 			group("Building blocks", "config", "deploy", "bootstrap", "check", "import"),
 			group("Settings and tools", "profile", "identity", "env", "api", "completion", "version"),
 		},
@@ -196,6 +196,8 @@ func guessHints() map[string]term.UsageError {
 	add("to change or read the streams of an account, use the nats CLI with the context of that account",
 		"unibusctl account context --help", "stream add", "stream create", "stream edit", "stream update", "stream rm", "stream delete",
 		"stream purge", "stream view", "stream get", "stream subjects", "consumer next", "consumer pause", "consumer resume")
+	add("to deliver messages again, run 'nats consumer reset STREAM CONSUMER --sequence SEQ' with the context of the account",
+		"unibusctl account context --help", "consumer replay", "consumer reset")
 	add("you don't need to create topics: choose one with --topic when you publish to a room", "unibusctl pub --help", "topic", "topics")
 	add("create consumers from your application or the nats CLI; room subscribers track their position with a cursor instead",
 		"unibusctl help programs", "consumer add", "consumer create")

@@ -175,7 +175,7 @@ func (l *commandLine) candidates(partial string) []candidate {
 	}
 	for _, g := range l.syntax.Groups[l.syntaxKey()] { // the aliases that the help lists
 		for _, name := range g.Commands {
-			if target := l.syntax.Aliases[l.syntaxKey(name)]; target != "" {
+			if target := l.syntax.listedAlias(l.syntaxKey(name)); target != "" {
 				out = append(out, candidate{name, lookupCommand(l.path[0], target).Usage})
 			}
 		}

@@ -72,6 +72,9 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	}
 }
 
+// listedAlias returns the command that an alias in the help's list of commands stands for, or "" if key is not an alias.
+func (s Syntax) listedAlias(key string) string { return cmp.Or(s.BareAliases[key], s.Aliases[key]) }
+
 // writeCommands writes the help's list of subcommands, grouped as in Syntax.Groups. Ungrouped commands come last.
 func writeCommands(h *helpWriter, l *commandLine) {
 	groups := slices.Clone(l.syntax.Groups[l.syntaxKey()])
@@ -84,7 +87,7 @@ func writeCommands(h *helpWriter, l *commandLine) {
 	lists := make([][][2]string, len(groups))
 	for i, g := range groups {
 		for _, name := range g.Commands {
-			command := lookupCommand(l.path[0], cmp.Or(l.syntax.Aliases[l.syntaxKey(name)], l.syntaxKey(name)))
+			command := lookupCommand(l.path[0], cmp.Or(l.syntax.listedAlias(l.syntaxKey(name)), l.syntaxKey(name)))
 			lists[i] = append(lists[i], [2]string{name, command.Usage})
 		}
 	}

@@ -27,8 +27,9 @@ func reportPermissions(a *cmdutil.App, given bus.AccountAccess, named bus.Accoun
 	// A script that just adds a deny rule gets no warning, as in earlier releases.
 	if direction, warning := ability.OpenDirection(given.AccountRights); direction != "" && (a.IsInteractive() || !hasOnlyDenies(named)) {
 		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", given.Account, warning, map[string]string{
-			"publish":   "--allow-publish PATTERN or --deny-publish '>'",
-			"subscribe": "--allow-subscribe PATTERN or --deny-subscribe '>'",
+			"publish": "--allow-publish PATTERN or --deny-publish '>'",
+			"subscribe": "--allow-subscribe PATTERN. If it only publishes, use --private-inbox and set that inbox prefix in the client, " +
+				"or --deny-subscribe '>' if it needs no replies or JetStream acknowledgements",
 		}[direction])
 	}
 	warnOfLeaks(a, given)

@@ -161,9 +161,12 @@ func noteAccessThroughStreams(a *cmdutil.App, info bus.AccessInfo, o aclCanIOpti
 // noteAccessInAccounts follows a "no" for rooms, in case the question was meant for an account.
 func noteAccessInAccounts(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
 	for _, g := range info.Grants {
-		if len(info.Rooms) == 0 || g.CredentialPermissions().Decide(o.use()).Allowed {
-			a.Infof("Note: this answer is only about rooms. To check account %s: %s", g.Account,
-				bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account))
+		check := bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account)
+		switch {
+		case g.CredentialPermissions().Decide(o.use()).Allowed:
+			a.Infof("Note: this answer is only about rooms. The user's permissions in account %s do allow this. To confirm: %s", g.Account, check)
+		case len(info.Rooms) == 0:
+			a.Infof("Note: this answer is only about rooms. Account %s doesn't allow this either. To see why: %s", g.Account, check)
 		}
 	}
 }

@@ -307,10 +307,15 @@ func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, use
 	if ended < 0 || hasValid || a.JSON {
 		return
 	}
-	a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user, createTokenLike(tokens[ended]))
+	if u, err := b.User(ctx, user); err == nil && u.Machine {
+		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user, createTokenLike(tokens[ended]))
+		return
+	}
+	a.Infof("The earlier login tokens of %s are permanently invalid. They can create new ones with `unibusctl token create` or "+
+		"`unibusctl account context`.", user)
 }
 
-// createTokenLike returns the command that creates a replacement for a token. Other kinds than a client's token for an account
+// createTokenLike returns the command that creates a replacement for a machine user's token. Tokens for rooms and leaf nodes
 // need more choices, so for those it refers to the help.
 func createTokenLike(t bus.LoginTokenInfo) string {
 	if t.Account == "" || t.Leaf {

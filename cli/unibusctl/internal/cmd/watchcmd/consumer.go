@@ -37,6 +37,8 @@ func consumerListCommand(a *cmdutil.App) *cli.Command {
 			"specify ACCOUNT/STREAM or --account. To see the consumers of a room that you own, specify ROOM.\n\n" +
 			"PENDING and LAG count messages that haven't been delivered yet. UNACKED counts those awaiting\n" +
 			"acknowledgement. DELIVERED and IDLE show the time since the last delivery.\n\n" +
+			"The figures for accounts are cached, and it takes about a minute for a consumer to be marked as stalled. If one\n" +
+			"seems stuck, `unibusctl consumer show ACCOUNT/STREAM CONSUMER` shows its current state and the reason.\n\n" +
 			"   unibusctl consumer list --account shop\n" +
 			"   unibusctl consumer list shop/ORDERS\n" +
 			"   unibusctl consumer list orders --watch",

@@ -84,6 +84,8 @@ func consumerSkipCommand(a *cmdutil.App) *cli.Command {
 			"Skipping can't be undone, so the command asks first. A work queue deletes the skipped message, and an\n" +
 			"interest stream deletes it once no other consumer needs it.\n\n" +
 			"The consumer must use explicit acks, and you need permission to read and acknowledge its messages.\n\n" +
+			"To replay messages instead, run `nats consumer reset STREAM CONSUMER --sequence SEQ`. The consumer then delivers " +
+			"every stored message from SEQ onwards again.\n\n" +
 			"   unibusctl consumer skip shop/ORDERS billing 37",
 		Before: t.parseArgs(),
 		Action: func(c *cli.Context) error {

@@ -40,6 +40,12 @@ func printConsumerDetail(a *cmdutil.App, t consumerTarget, c *streamclient.Consu
 		a.WarnAlways("this consumer is ahead of its stream, and will miss all new messages up to sequence %d. Unless that is "+
 			"intended, recreate it with a start sequence no higher than %d.", c.Position, c.LastSeq+1)
 	}
+	if c.MaxUnacked > 0 && c.Unacked >= c.MaxUnacked && c.Pending > 0 {
+		a.Infof("This consumer has reached its limit of unacknowledged messages, so it delivers no new ones until one is acknowledged.")
+	}
+	if c.Redelivered > 0 && c.Unacked > 0 {
+		a.Infof("Messages are being redelivered, which means that the application rejects them or doesn't acknowledge them in time.")
+	}
 	if c.Note != "" {
 		a.Infof("%s", c.Note)
 	}
