@@ -34,7 +34,7 @@ type clusterLogsOptions struct {
 func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 	var o clusterLogsOptions
 	return &cli.Command{
-		Name: "logs", Usage: "show permission violations and slow consumers from the server logs",
+		Name: "logs", Usage: "show permission violations and slow consumers on the servers",
 		Description: "Summarizes client problems in the NATS server logs: permission violations, slow consumers, failed TLS\n" +
 			"handshakes, exceeded subscription limits, and messages dropped by overloaded streams.\n\n" +
 			"It reads each node's journal over ssh, or the log files of a local cluster. If a node's log can't be\n" +
