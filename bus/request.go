@@ -319,6 +319,9 @@ type ConnectionQuery struct {
 	Server string // name of a node
 
 	Account AppAccount // select only connections to this application account
+	// Subject selects only connections with a subscription that matches it. It may contain wildcards, and requires Account.
+	// Services of earlier releases reject it with an Invalid error.
+	Subject string
 }
 
 // AuditQuery selects a page of audit entries, oldest first.

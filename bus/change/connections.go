@@ -153,6 +153,9 @@ func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Con
 		}
 	}
 	lists, err := s.core.servers.listConnections(ctx, user, q.Server, sweepTimeout)
+	if err == nil && q.Subject != "" {
+		lists, err = s.core.servers.keepSubscribers(ctx, lists, q)
+	}
 	if err != nil {
 		return bus.ConnectionList{}, err
 	}

@@ -25,7 +25,7 @@ func (c *Client) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.Co
 	after := ""
 	connections, err := readAllPages(&after, func() (_ []bus.ConnectionInfo, _ string, err error) {
 		last, err = getJSON[bus.ConnectionList](ctx, c, pathOf("/v1/connections").withQuery("user", q.User, "room",
-			q.Room, "server", q.Server, "app_account", q.Account, "after", after, "limit", maxPageSize))
+			q.Room, "server", q.Server, "app_account", q.Account, "subject", q.Subject, "after", after, "limit", maxPageSize))
 		for _, m := range last.Missing {
 			missing[m] = true
 		}

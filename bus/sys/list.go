@@ -29,6 +29,7 @@ type listRequest struct {
 	Auth       bool   `json:"auth"`
 	User       string `json:"user,omitempty"`
 	Account    string `json:"acc,omitempty"`
+	Subject    string `json:"filter_subject,omitempty"` // needs Account
 	CID        uint64 `json:"cid,omitempty"`
 	Limit      int    `json:"limit"`
 	Offset     int    `json:"offset"`
@@ -72,6 +73,11 @@ func ListNode(ctx context.Context, nc *nats.Conn, node string, pageTimeout time.
 	return list(ctx, nc, []string{node}, listRequest{ServerName: node}, time.Now, func() { timeout.Reset(pageTimeout) })
 }
 
+// ListSubscribers is like List, but requests the connections to a NATS account that have a subscription overlapping subject.
+func ListSubscribers(ctx context.Context, nc *nats.Conn, nodes []string, account, subject string) ConnectionLists {
+	return list(ctx, nc, nodes, listRequest{Account: account, Subject: subject}, time.Now, func() {})
+}
+
 // list asks for the connections that filter selects. Without a ServerName it asks every server.
 func list(ctx context.Context, nc *nats.Conn, nodes []string, filter listRequest, now func() time.Time, onPage func()) ConnectionLists {
 	out := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
@@ -87,7 +93,8 @@ func list(ctx context.Context, nc *nats.Conn, nodes []string, filter listRequest
 	defer func() { _ = sub.Unsubscribe() }()
 	next := func(node string, offset int) error {
 		return sendListRequest(nc, inbox, listRequest{
-			User: filter.User, Account: filter.Account, CID: filter.CID, Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != "",
+			User: filter.User, Account: filter.Account, Subject: filter.Subject, CID: filter.CID,
+			Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != "",
 		})
 	}
 	if next(filter.ServerName, 0) != nil {

@@ -20,6 +20,7 @@ var newServerNames = map[string]string{
 	"bus/access.KeysHeldBy":          "bus/rescue calls it, so that a restore follows the same keys as a revocation",
 	"bus/stream.Level12":             "each storage level has a constant, which every module uses",
 	"bus/lease.View.HiddenLeasesEnd": "bus/change calls it, and it reads the View's private state",
+	"bus/sys.ListSubscribers":        "bus/change calls it, and it uses the private CONNZ request and parser",
 	"bus/sys.Listing.Time":           "bus/lease compares it with the writer's clock",
 	"bus/sys.PeerConfirmsTime":       "the gateway calls it, and it uses the private CONNZ request and parser",
 }

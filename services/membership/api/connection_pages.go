@@ -38,7 +38,9 @@ type pagedList struct {
 func (p *connectionPages) read(
 	caller bus.UserKey, in *connectionQuery, fetch func(bus.ConnectionQuery) (bus.ConnectionList, error),
 ) (list bus.ConnectionList, err error) {
-	key := pagedListKey{caller, bus.ConnectionQuery{User: string(in.User), Room: in.Room, Server: string(in.Server), Account: in.Account}}
+	key := pagedListKey{caller, bus.ConnectionQuery{
+		User: string(in.User), Room: in.Room, Server: string(in.Server), Account: in.Account, Subject: in.Subject,
+	}}
 	isAfter := func(bus.ConnectionInfo) bool { return true }
 	isKept := false
 	if in.After != "" {

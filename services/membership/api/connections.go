@@ -16,6 +16,7 @@ type connectionQuery struct {
 	Limit  int        `query:"limit" minimum:"1" maximum:"500" default:"100"`
 
 	Account bus.AppAccount `query:"app_account" doc:"only connections to this application account"`
+	Subject string         `query:"subject" doc:"only connections with a subscription that matches this subject; needs app_account"`
 }
 
 type userConnectionsQuery struct {

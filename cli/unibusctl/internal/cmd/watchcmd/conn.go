@@ -29,10 +29,11 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 		Description: "Shows who is connected to each node. Add --verbose for traffic: IN counts messages from the client, and\n" +
 			"OUT counts messages to it. Some connections are only used to publish to rooms that store messages. These are marked " +
 			"\"publish stream\", or \"line\" if you use --verbose.\n\n" +
-			"To see who is subscribed to a subject, connect the nats CLI to the account (`unibusctl account context ACCOUNT`) and run " +
-			"`nats account report connections --subject SUBJECT`. Then look up the server and CID that it shows in this list.\n\n" +
+			"To see who is subscribed to a subject, add --account and --subject. This doesn't find clients that read the subject " +
+			"from a stream: for those, see `unibusctl consumer list`.\n\n" +
 			"If a server doesn't respond, the command reports it, lists the other servers' connections and exits with\ncode 3.\n\n" +
-			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop",
+			"   unibusctl conn list --user alice\n   unibusctl conn list --room ops --server n2\n   unibusctl conn list --account shop\n" +
+			"   unibusctl conn list --account shop --subject orders.new",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "user", Usage: "show only connections from `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
@@ -45,10 +46,16 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 				Name: "account", Usage: "show only connections to the application account `ACCOUNT`",
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
 			},
+			&cli.StringFlag{
+				Name: "subject", Usage: "show only connections that are subscribed to `SUBJECT`; requires --account", Destination: &q.Subject,
+			},
 			&cli.StringFlag{Name: "server", Usage: "show only connections to `NODE`", Destination: &q.Server},
 			&cli.BoolFlag{Name: "busiest", Usage: "measure traffic for 5 seconds, and show the ten connections that transfer the most bytes"},
 		},
 		Action: func(c *cli.Context) error {
+			if c.IsSet("subject") && (q.Subject == "" || q.Account == "") {
+				return term.Usagef("--subject needs a subject, and --account ACCOUNT to say which account it is in")
+			}
 			if c.Bool("busiest") {
 				return runConnBusiest(c.Context, a, q)
 			}
