@@ -103,8 +103,7 @@ func joinAsReader(w team.GrantWorld, name, moreFlags string) (*team.Newcomer, *t
 	w.T.Helper()
 	command := strings.Fields(w.Want(0, "invite create "+name+" --account shop --read-only "+moreFlags, "separate account", "_INBOX."+name))
 	colleague := &team.Newcomer{World: w.World, Home: w.T.TempDir(), Line: command[1:]}
-	colleague.Join(w.T, 0, "unibusctl account context shop")
-	colleague.Run(w.T, 0, "unibus-shop", "account", "context", "shop", "--select")
+	colleague.Join(w.T, 0, "nats --context unibus-shop") // the returned CLI relies on that being the default context
 	cli := team.NewNATSCLI(w.World)
 	cli.Config["XDG_CONFIG_HOME"] = filepath.Join(colleague.Home, ".config")
 	return colleague, cli

@@ -125,8 +125,22 @@ func (n NATSContext) Write(con *term.Console, label, name string, selected bool)
 	return name, path, nil
 }
 
-// WouldChangeUser reports whether Write would replace a context of this cluster that names another key file.
-func (n NATSContext) WouldChangeUser(con *term.Console, label string) bool {
+// ForAccount returns a copy of n's connection settings that logs in to the account of grant, and the label for Write. The label
+// avoids the contexts of other users, and those that `unibusctl user context` writes.
+func (n NATSContext) ForAccount(con *term.Console, user bus.Handle, grant bus.GrantInfo) (_ NATSContext, label string) {
+	n = NATSContext{URL: n.URL, CA: n.CA, NKey: n.NKey, Token: grant.Account.NATSAccount(), InboxPrefix: grant.Inbox}
+	label = string(grant.Account)
+	if label == string(user) || label == "ops" || label == "sys" {
+		label += "-account"
+	}
+	if n.wouldChangeUser(con, label) {
+		label += "-" + string(user)
+	}
+	return n, label
+}
+
+// wouldChangeUser reports whether Write would replace a context of this cluster that names another key file.
+func (n NATSContext) wouldChangeUser(con *term.Console, label string) bool {
 	dir, err := natsConfigDir(con.Getenv)
 	if err != nil {
 		return false

@@ -324,6 +324,8 @@ type Result struct {
 	Context     string         `json:"context"`
 	ContextFile string         `json:"context_file"`
 	Server      string         `json:"server"` // the nats-server that accepted the connection
+
+	AccountContext string `json:"account_context,omitempty"` // see Session.writeAccountContext
 }
 
 // Redeem uses the invite to register the profile's key as a new user, and then gives the profile its final name.
@@ -362,8 +364,10 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	server, urls, connectErr := s.connectOnce(ctx, id)
 	c := NATSContext{URL: urls, NKey: r.Identity, CA: r.CA}
 	c.SetUserUnlessInAccount(r.User.UserInfo, r.User.Grants...)
+	r.AccountContext = s.writeAccountContext(c, r.User)
+	isSelected := s.SelectContext && r.AccountContext == ""
 	// unibusctl and Go programs need no context
-	if r.Context, r.ContextFile, err = c.Write(s.Console, string(r.User.Handle), s.Context, s.SelectContext); err != nil {
+	if r.Context, r.ContextFile, err = c.Write(s.Console, string(r.User.Handle), s.Context, isSelected); err != nil {
 		s.Infof("WARNING: the nats CLI gets no context, because it couldn't be written: %v", err)
 	}
 	isDefault := func(g bus.GrantInfo) bool { return g.Default }
@@ -379,6 +383,19 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 	}
 	r.Server = server
 	return nil
+}
+
+// writeAccountContext writes a nats CLI context for a person who was invited to just one application account and to no room, and
+// returns its name, or "" for anyone else. It must be written first so that it becomes the default, because the context for
+// rooms would show that person no streams.
+func (s *Session) writeAccountContext(base NATSContext, u bus.UserDetail) string {
+	isPersonalInvite := s.Token != "" && u.Invite == ""
+	if !isPersonalInvite || s.Context != "" || len(u.Rooms) > 0 || len(u.Grants) != 1 || u.DefaultAccount != "" {
+		return ""
+	}
+	c, label := base.ForAccount(s.Console, u.Handle, u.Grants[0])
+	name, _, _ := c.Write(s.Console, label, "", s.SelectContext) // the caller reports the same failure for the next context
+	return name
 }
 
 // renameAndSelectProfile renames a temporary profile to the user's handle, appending a server address if that name is taken.

@@ -303,16 +303,7 @@ func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOpti
 		return bus.E(bus.Forbidden, "user %s has no grant for account %s, and so can't connect to it", me.Handle, o.account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
 	}
-	label := string(o.account)
-	if label == string(me.Handle) || label == "ops" || label == "sys" { // the command user context uses these labels
-		label += "-account"
-	}
-	n := join.NATSContext{
-		URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity, Token: o.account.NATSAccount(), InboxPrefix: grant.Inbox,
-	}
-	if o.name == "" && n.WouldChangeUser(&a.Console, label) {
-		label += "-" + string(me.Handle)
-	}
+	n, label := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity}.ForAccount(&a.Console, me.Handle, grant)
 	return writeNATSContext(a, n, label, o.name, o.makeDefault)
 }
 

@@ -304,6 +304,9 @@ func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
 
 // nextStepsAfterJoin tells a new user how to use the access they have, or how to get some.
 func nextStepsAfterJoin(r join.Result) (steps []string) {
+	if r.AccountContext != "" {
+		return []string{bus.Command("To use account %s with the nats CLI: nats --context %s stream ls", r.User.Grants[0].Account, r.AccountContext)}
+	}
 	if len(r.User.Rooms) > 0 {
 		steps = append(steps, "the stock nats CLI works: "+natsExampleCommand(r))
 	}
