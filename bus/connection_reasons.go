@@ -86,12 +86,15 @@ func refusalReasons() map[string]Explanation {
 		"token":     {"no user has this login token", "It may be mistyped, from another cluster, or long expired or revoked.", "unibusctl token list"},
 
 		"malformed_token": {"the login token is mistyped or cut off", adviceCopyToken, nextCreateToken},
-		"ambiguous":       {"the client sent two credentials, or named two accounts", "Give it either a key or one token.", "unibusctl help account-logins"},
 		"key":             {"the client sent no valid public key", "With a creds file, the key must also be in the URL.", "unibusctl help account-logins"},
 		"signature":       {"the signature does not match the key", "Give the client the seed that belongs to its public key.", ""},
 		"jwt":             {"the client sent the JWT of a NATS operator", "Give it a key or a login token instead.", "unibusctl help account-logins"},
 		"kind":            {"the client is no ordinary NATS client", "Connect MQTT devices to a leaf node.", "unibusctl help leaf-nodes"},
 		"hook":            {"the user is a hook, which cannot connect", "Create a separate user for the application.", "unibusctl credential create --help"},
+		"ambiguous": {
+			"the client sent two credentials, or named two accounts, or its token is for another account",
+			"Give it either a key or one token. A proxy needs a token for the account in its --account flag.", "unibusctl help account-logins",
+		},
 		"rooms_and_default_account": {
 			"the user has both rooms and a default account", "Remove the user from its rooms, or make the client specify the account.", "",
 		},

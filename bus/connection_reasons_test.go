@@ -27,6 +27,10 @@ func TestExplanationsFitTheEvent(t *testing.T) {
 			ConnectionEvent{Kind: Refusal, Reason: "no_grant", Handle: "billing", Account: "a;b"},
 			"the user has no grant for the account", "unibusctl account grant 'a;b' billing",
 		},
+		{
+			ConnectionEvent{Kind: Refusal, Reason: "ambiguous", Handle: "billing"},
+			"the client sent two credentials, or named two accounts, or its token is for another account", "unibusctl help account-logins",
+		},
 		{ConnectionEvent{Kind: Refusal, Reason: "from_a_later_release"}, "from a later release", ""},
 	} {
 		if got := c.event.Explain(); got.Summary != c.summary || got.Next != c.next {
