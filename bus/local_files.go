@@ -87,9 +87,10 @@ func CertificateError(address string, err error) *Error {
 	return explained
 }
 
-// ReadText reads a text file and normalizes it with [NormalizeText]. Errors are those of os.ReadFile.
+// ReadText reads a text file and normalizes it with [NormalizeText]. Errors are those of [ReadFile], with the limit
+// [MaxFileSize].
 func ReadText(path string) ([]byte, error) {
-	data, err := os.ReadFile(path)
+	data, err := ReadFile(path, MaxFileSize)
 	return NormalizeText(data), err
 }
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -44,12 +43,12 @@ func ReadSecret(path string) ([]byte, error) {
 	if err := checkSecretFileMode(path, info); err != nil {
 		return nil, err
 	}
-	data, err := io.ReadAll(io.LimitReader(f, maxSecretFileSize+1))
+	data, err := ReadAll(f, maxSecretFileSize)
+	if errors.Is(err, ErrFileTooLarge) {
+		return nil, E(Invalid, "%s is too large for a key: it has %d bytes, and the limit is %d KiB", path, info.Size(), maxSecretFileSize>>10)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("read a secret: %w", err)
-	}
-	if len(data) > maxSecretFileSize {
-		return nil, E(Invalid, "%s is too large for a key: it has %d bytes", path, info.Size())
 	}
 	text := bytes.Clone(NormalizeText(data)) // an editor of Windows may have saved it
 	clear(data)

@@ -74,17 +74,12 @@ func isCredentialFile(name string) bool {
 func readCredentialFile(path string, stdin io.Reader) ([]byte, error) {
 	const limit = 4 * maxCredentialSize // room for the text as UTF-16, with line breaks
 	if path == "-" || path == "/dev/stdin" {
-		return io.ReadAll(io.LimitReader(stdin, limit))
+		return bus.ReadAll(stdin, limit)
 	}
 	if info, err := os.Stat(path); err != nil || info.Mode()&fs.ModeNamedPipe == 0 {
 		return bus.ReadSecret(path)
 	}
-	pipe, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer pipe.Close() //nolint:errcheck // nothing was written
-	return io.ReadAll(io.LimitReader(pipe, limit))
+	return bus.ReadFile(path, limit)
 }
 
 func parseCredentialFrom(source string, text []byte) (*Credential, error) {

@@ -215,7 +215,7 @@ func (ft *fileTrust) read() ([]byte, error) {
 		return nil, bus.E(bus.Forbidden, "the trust file %s is unsafe, because it is writable by others",
 			ft.path).WithHint("chmod 600 %s", ft.path)
 	}
-	b, err := os.ReadFile(ft.path)
+	b, err := bus.ReadFile(ft.path, bus.MaxFileSize)
 	if err != nil {
 		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 	}

@@ -196,13 +196,13 @@ func Parse(r io.Reader) (File, error) {
 
 // parse implements Parse, and also stores the file's YAML tree in whole.
 func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
-	text, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
+	text, err := bus.ReadAll(r, maxFileBytes)
 	switch {
-	case err != nil:
-		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
-	case len(text) > maxFileBytes:
+	case errors.Is(err, bus.ErrFileTooLarge):
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is larger than %d MiB", maxFileBytes>>20).
 			WithHint("split the file, and pass all the parts to one apply command")
+	case err != nil:
+		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	}
 	text = bus.NormalizeText(text)
 	d := yaml.NewDecoder(bytes.NewReader(text))

@@ -3,9 +3,7 @@ package access
 import (
 	"cmp"
 	"context"
-	"io"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -76,13 +74,7 @@ func (f File) readKeyFiles(dir string) error {
 // readKeyFile returns the text of a file, or an error unless it is a valid key set. An empty file must not pass, because empty
 // keys mean that the nodes fetch them.
 func readKeyFile(path string) (string, error) {
-	const maxSize = 1 << 20
-	file, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer file.Close() //nolint:errcheck // read only
-	text, err := io.ReadAll(io.LimitReader(file, maxSize))
+	text, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil {
 		return "", err
 	}

@@ -59,7 +59,7 @@ func Protect(inventory string, secrets Secrets) error {
 		return fmt.Errorf("cannot create the cluster directory: %w", err)
 	}
 	file := filepath.Join(dir, ignoreFile)
-	text, err := os.ReadFile(file)
+	text, err := bus.ReadFile(file, bus.MaxFileSize)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cannot set up the .gitignore that keeps the keys out of Git: %w", err)
 	}

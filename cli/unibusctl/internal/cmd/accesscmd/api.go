@@ -3,10 +3,9 @@ package accesscmd
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"io"
 	"net/http"
-	"os"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -66,23 +65,24 @@ func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
 // requestBody returns the request body given by --data: literal text, @FILE, or "-" for stdin. Like the API, it rejects
 // anything but JSON.
 func requestBody(a *cmdutil.App, data string) (body []byte, err error) {
+	const maxInput = 4 * sig.MaxBody // room for the body as UTF-16, with CRLF line endings
 	name, isFile := strings.CutPrefix(data, "@")
 	switch {
 	case data == "":
 		return nil, nil
 	case data == "-":
-		body, err = io.ReadAll(io.LimitReader(a.Stdin(), sig.MaxBody+1))
+		body, err = bus.ReadAll(a.Stdin(), maxInput)
 	case isFile:
-		body, err = os.ReadFile(name)
+		body, err = bus.ReadFile(name, maxInput)
 	default:
 		body = []byte(data)
 	}
 	body = bus.NormalizeText(body) // PowerShell pipes and saves UTF-16
 	switch {
+	case len(body) > sig.MaxBody, errors.Is(err, bus.ErrFileTooLarge):
+		return nil, bus.E(bus.Invalid, "the request body is larger than 64 KiB")
 	case err != nil:
 		return nil, fmt.Errorf("cannot read the request body: %w", err)
-	case len(body) > sig.MaxBody:
-		return nil, bus.E(bus.Invalid, "the request body is larger than 64 KiB")
 	case !json.Valid(body):
 		return nil, term.Usagef("--data is not valid JSON")
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -74,7 +73,7 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 // readSettingFile reads the file that a flag names. It refuses an empty file, such as a failed command leaves, because an
 // empty setting would mean the default.
 func readSettingFile(flag, path string) (string, error) {
-	text, err := os.ReadFile(path)
+	text, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "--%s: %w", flag, err)
 	}

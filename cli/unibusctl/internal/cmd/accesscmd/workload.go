@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -321,18 +319,7 @@ func checkWorkloadAccount(ctx context.Context, a *cmdutil.App, result bus.Worklo
 // file was named by mistake, so that this is never sent to a node.
 func readWorkloadToken(a *cmdutil.App, name string) (string, error) {
 	const maxSize = 32 << 10
-	var in io.Reader
-	if name == "-" {
-		in = a.Stdin()
-	} else {
-		file, err := os.Open(name)
-		if err != nil {
-			return "", bus.E(bus.Invalid, "%w", err)
-		}
-		defer file.Close() //nolint:errcheck // read only
-		in = file
-	}
-	text, err := io.ReadAll(io.LimitReader(in, maxSize))
+	text, err := a.ReadFileOrStdin(name, maxSize)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "%w", err)
 	}

@@ -184,7 +184,7 @@ func (b *backupSetup) storeSecrets(secretsDir string) (string, error) {
 	names := slices.Sorted(maps.Keys(files))
 	for _, name := range names {
 		path := filepath.Join(dir, name)
-		stored, err := os.ReadFile(path)
+		stored, err := bus.ReadFile(path, bus.MaxFileSize)
 		switch {
 		case err != nil:
 			err = term.WriteFile(path, files[name], 0o600, false)

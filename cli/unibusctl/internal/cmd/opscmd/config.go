@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -204,7 +203,7 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 }
 
 func runConfigRender(a *cmdutil.App, r nodeconf.Node, out string, dryRun bool) error {
-	if former, err := os.ReadFile(filepath.Join(out, nodeconf.JetStreamConf)); err == nil {
+	if former, err := bus.ReadFile(filepath.Join(out, nodeconf.JetStreamConf), bus.MaxFileSize); err == nil {
 		r.Inventory = nodeconf.KeepSpace(r.Inventory, former)
 	}
 	files, err := r.Files()

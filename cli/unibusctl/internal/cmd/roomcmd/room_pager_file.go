@@ -1,9 +1,8 @@
 package roomcmd
 
 import (
-	"io"
+	"errors"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 
@@ -63,23 +62,12 @@ func readPagerFile(a *cmdutil.App, path string) (pagerFile, error) {
 }
 
 func readEnvFile(a *cmdutil.App, path string) ([]byte, error) {
-	var in io.Reader
-	if path == "-" {
-		in = a.Stdin()
-	} else {
-		f, err := os.Open(path)
-		if err != nil {
-			return nil, bus.E(bus.Invalid, "cannot open --env-file: %w", err)
-		}
-		defer f.Close() //nolint:errcheck // it is read only
-		in = f
-	}
-	data, err := io.ReadAll(io.LimitReader(in, maxEnvFileBytes+1))
-	if err != nil {
-		return nil, bus.E(bus.Invalid, "cannot read --env-file: %w", err)
-	}
-	if len(data) > maxEnvFileBytes {
+	data, err := a.ReadFileOrStdin(path, maxEnvFileBytes)
+	if errors.Is(err, bus.ErrFileTooLarge) {
 		return nil, term.Usagef("--env-file is larger than %s", term.FormatSize(maxEnvFileBytes))
+	}
+	if err != nil {
+		return nil, bus.E(bus.Invalid, "cannot open --env-file: %w", err)
 	}
 	return data, nil
 }

@@ -280,7 +280,7 @@ func (f FileCursor) Load(context.Context) (c rescue.StateCursor, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return c, nil
 	}
-	data, readErr := os.ReadFile(string(f))
+	data, readErr := bus.ReadFile(string(f), bus.MaxFileSize)
 	if err := cmp.Or(err, readErr); err != nil {
 		return c, bus.E(bus.Invalid, "cannot read the progress file for state backups: %w", err)
 	}

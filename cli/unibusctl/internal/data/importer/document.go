@@ -14,6 +14,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"golang.org/x/text/encoding/unicode"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/change"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -84,13 +86,9 @@ func openDocuments(path string, stdin func() io.Reader) (*Documents, []lineError
 // and which are ignored.
 func readDocuments(name string, from io.Reader) (*Documents, []lineError, error) {
 	d := &Documents{name: name}
-	from, err := decodeText(from)
-	if err != nil {
-		return nil, nil, fmt.Errorf("cannot read import file %s: %w", name, err)
-	}
 	var refused []lineError
 	lineOf := map[string]int{} // key, handle, room or membership -> the line that has it
-	lines := bufio.NewScanner(from)
+	lines := bufio.NewScanner(decodeText(from))
 	lines.Buffer(nil, maxLineBytes)
 	n := 0
 	for lines.Scan() && len(refused) < maxLineErrors {
@@ -122,15 +120,21 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 	return d, refused, nil
 }
 
-// decodeText normalizes the encoding as bus.NormalizeText does. Only files with a byte order mark or in UTF-16 are read into
-// memory; large files come from programs, which write neither.
-func decodeText(from io.Reader) (io.Reader, error) {
+// decodeText converts UTF-16 to UTF-8 and drops a byte order mark. It recognizes the same encodings as bus.NormalizeText, but
+// converts while the caller reads, so the file can have any size.
+func decodeText(from io.Reader) io.Reader {
 	in := bufio.NewReader(from)
-	if first, _ := in.Peek(2); !slices.ContainsFunc(first, func(b byte) bool { return b == 0 || b >= 0x80 }) {
-		return in, nil // the next read returns any error of Peek
+	first, _ := in.Peek(len("\uFEFF")) // the next read returns any error
+	switch start := string(first); {
+	case start == "\uFEFF":
+		_, _ = in.Discard(len(start)) // cannot fail: the bytes are buffered
+	case len(start) < 2:
+	case start[:2] == "\xfe\xff", start[0] == 0:
+		return unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder().Reader(in)
+	case start[:2] == "\xff\xfe", start[1] == 0:
+		return unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().Reader(in)
 	}
-	data, err := io.ReadAll(in)
-	return bytes.NewReader(bus.NormalizeText(data)), err
+	return in
 }
 
 // parseLine parses line number n of an import file and adds its document to d. problems lists the line's errors. uniqueIDs

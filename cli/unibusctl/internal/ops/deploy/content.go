@@ -170,8 +170,11 @@ func (s Sources) installedPath(target string) string {
 	return filepath.Join(cmp.Or(s.root, "/"), target)
 }
 
+// maxProgramSize limits a binary to deploy, in bytes. Those of a release have less than 100 MiB.
+const maxProgramSize = 1 << 30
+
 func readFile(name, target string, mode fs.FileMode) (remote.File, error) {
-	data, err := os.ReadFile(name)
+	data, err := bus.ReadFile(name, maxProgramSize)
 	if err != nil {
 		return remote.File{}, fmt.Errorf("cannot read a file to deploy: %w", err)
 	}

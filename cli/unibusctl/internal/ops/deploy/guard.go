@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -34,7 +33,7 @@ func (d *deployment) readDirectory(sources Sources, programs []remote.File) (err
 		items[applied.Key.Item(name)] = digest
 	}
 	for _, name := range d.inventory.Backup.Secrets {
-		secret, err := os.ReadFile(filepath.Join(sources.Secrets, nodeconf.OffsiteDir, name))
+		secret, err := bus.ReadFile(filepath.Join(sources.Secrets, nodeconf.OffsiteDir, name), bus.MaxFileSize)
 		if err != nil {
 			return fmt.Errorf("cannot read a file listed in BACKUP_SECRETS: %w", err)
 		}

@@ -3,7 +3,6 @@ package inventory
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -72,7 +71,7 @@ func (f *File) write() error {
 	if err != nil {
 		return unreadableInventoryError(err)
 	}
-	current, err := os.ReadFile(target)
+	current, err := bus.ReadFile(target, bus.MaxFileSize)
 	if err != nil {
 		return unreadableInventoryError(err)
 	}

@@ -4,6 +4,8 @@ import (
 	"io/fs"
 	"os"
 	"sync"
+
+	"unibus.internal/bus"
 )
 
 // lastPipe has what an inventory such as <(sops -d nodes.env) has delivered. A command reads its inventory to choose the cluster,
@@ -18,12 +20,12 @@ var lastPipe struct {
 func ReadBytes(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().IsRegular() {
-		return os.ReadFile(path)
+		return bus.ReadFile(path, bus.MaxFileSize)
 	}
 	lastPipe.Lock()
 	defer lastPipe.Unlock()
 	if !os.SameFile(info, lastPipe.info) {
-		data, err := os.ReadFile(path)
+		data, err := bus.ReadFile(path, bus.MaxFileSize)
 		if err != nil {
 			return nil, err
 		}

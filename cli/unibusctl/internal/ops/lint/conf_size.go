@@ -1,9 +1,10 @@
 package lint
 
 import (
+	"errors"
 	"fmt"
-	"io"
-	"os"
+
+	"unibus.internal/bus"
 )
 
 // These bounds keep the time for a configuration linear. A file is parsed again with each file above it, and as often as it is included.
@@ -17,13 +18,8 @@ var errTooLarge = fmt.Errorf("a configuration may have at most %d MiB, counting 
 
 // ReadLimited reads a file, unless it is too large to be a part of a configuration.
 func ReadLimited(path string) ([]byte, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close() //nolint:errcheck // nothing was written
-	data, err := io.ReadAll(io.LimitReader(file, maxConfSize+1))
-	if len(data) > maxConfSize {
+	data, err := bus.ReadFile(path, maxConfSize)
+	if errors.Is(err, bus.ErrFileTooLarge) {
 		return nil, fmt.Errorf("%s: %w", path, errTooLarge)
 	}
 	return data, err

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -46,7 +45,7 @@ func (l *linter) checkManualEdits() {
 		return
 	}
 	for _, name := range nodeconf.TemplateNames() {
-		data, err := os.ReadFile(l.path(name))
+		data, err := bus.ReadFile(l.path(name), bus.MaxFileSize)
 		if edited, _ := nodeconf.Edited(data); err == nil && edited {
 			l.addFinding(term.Warning, confPos{file: l.path(name)}, "was edited after it was rendered, and the next render takes that back",
 				"move it to "+nodeconf.LocalConf+" or nodes.env, and render again")
@@ -56,7 +55,7 @@ func (l *linter) checkManualEdits() {
 
 // checkEnvFile reports leftover placeholders and nkey seeds in a file of KEY=VALUE lines.
 func (l *linter) checkEnvFile(path string) {
-	data, err := os.ReadFile(path)
+	data, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil {
 		l.addFinding(term.Unknown, confPos{file: path}, err.Error(), "run as a user who may read it, such as root")
 		return
@@ -85,7 +84,7 @@ func (l *linter) checkEnvFile(path string) {
 func (l *linter) seedNames() map[string]string {
 	names := map[string]string{}
 	for _, k := range nodeconf.Keys() {
-		if data, err := os.ReadFile(l.seedPath(k)); err == nil {
+		if data, err := bus.ReadFile(l.seedPath(k), bus.MaxFileSize); err == nil {
 			if public, err := k.Public(data); err == nil {
 				names[public] = k.Name
 			}
@@ -123,7 +122,7 @@ func (l *linter) checkKeys() {
 // checkSeedFile validates the seed file of key k, named by at, and returns its public key. missing describes the consequence
 // of an absent file, or is "" if the file is optional.
 func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, missing string) (public string, ok bool) {
-	data, err := os.ReadFile(at.file)
+	data, err := bus.ReadFile(at.file, bus.MaxFileSize)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		if missing != "" {

@@ -2,7 +2,6 @@ package lint
 
 import (
 	"fmt"
-	"os"
 	"slices"
 
 	"unibus.internal/bus"
@@ -52,7 +51,7 @@ func (l *linter) checkLeaves() {
 
 // isRenderedIn reports whether a value stands in the generated file with this name, and nobody has edited that file.
 func (l *linter) isRenderedIn(name string, v *confValue) bool {
-	text, _ := os.ReadFile(l.path(name)) // an unreadable file is not a rendered one
+	text, _ := bus.ReadFile(l.path(name), bus.MaxFileSize) // an unreadable file is not a rendered one
 	edited, rendered := nodeconf.Edited(text)
 	return rendered && !edited && sameFile(v.pos.file, l.path(name))
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -197,7 +198,7 @@ func (l *linter) copyConfig(etc, to string) error {
 		if err != nil || !filepath.IsLocal(name) {
 			return fmt.Errorf("the configuration includes the file %s, which is outside of its directory %s", file, l.dir)
 		}
-		data, err := os.ReadFile(file)
+		data, err := bus.ReadFile(file, bus.MaxFileSize)
 		if err != nil {
 			return err
 		}

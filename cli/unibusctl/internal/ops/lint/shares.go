@@ -3,7 +3,6 @@ package lint
 import (
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 
 	"unibus.internal/bus"
@@ -30,7 +29,7 @@ func (l *linter) checkSharesList() []bus.AppShare {
 	if l.setting(sharesListPath) == nil {
 		return nil
 	}
-	text, _ := os.ReadFile(l.path(nodeconf.NodeConf)) // an unreadable file is not a rendered one
+	text, _ := bus.ReadFile(l.path(nodeconf.NodeConf), bus.MaxFileSize) // an unreadable file is not a rendered one
 	if edited, rendered := nodeconf.Edited(text); edited || !rendered || !slices.Equal(shares, nodeconf.DeclaredShares(text)) {
 		l.addCritical(at, sharesListPath+" is not as unibus has rendered it: a share by hand would bypass the grants",
 			"give each share a row in nodes.env; "+hintRenderAgain)

@@ -137,7 +137,7 @@ func (c *Cluster) unlock() { _ = c.lockFile.Close() } // nothing was written
 func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
 	read := func() string {
 		state, _ := os.ReadFile(c.path(stateFile)) // a file that has vanished is a change too
-		declared, _ := os.ReadFile(c.path(inventory.FileName))
+		declared, _ := bus.ReadFile(c.path(inventory.FileName), bus.MaxFileSize)
 		return fmt.Sprint(string(state), string(declared), len(c.runningServers()))
 	}
 	before := read()

@@ -82,7 +82,7 @@ func (d Dir) create() error {
 	}
 	const pattern = SecretFile + "*"
 	path := d.Path(".gitignore")
-	ignored, err := os.ReadFile(path)
+	ignored, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil && term.Exists(path) {
 		return err
 	}

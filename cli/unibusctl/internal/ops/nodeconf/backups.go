@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"os"
+	"errors"
 	"path/filepath"
 
 	"unibus.internal/bus"
@@ -85,17 +85,17 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 		if err := inventory.CheckBackupSecretName(name); err != nil {
 			return nil, bus.E(bus.Invalid, "%w", err)
 		}
-		data, err := os.ReadFile(path)
+		data, err := bus.ReadFile(path, maxOffsiteBytes)
 		size += len(data)
 		switch {
+		case size > maxOffsiteBytes, errors.Is(err, bus.ErrFileTooLarge):
+			return nil, bus.E(bus.Invalid, "cannot add file %s: the secret files for uploading backups are limited to %d KiB in total",
+				path, maxOffsiteBytes>>10)
 		case err != nil:
 			return nil, bus.E(bus.Invalid, "cannot read a secret file for the backup command: %w", err).
 				WithHint("get the missing file from the operator who added it, or from their recovery file")
 		case files[name] != nil:
 			return nil, bus.E(bus.Invalid, "two secret files for the backup command have the same name, %s", name)
-		case size > maxOffsiteBytes:
-			return nil, bus.E(bus.Invalid, "cannot add file %s: the secret files for uploading backups are limited to %d KiB in total",
-				path, maxOffsiteBytes>>10)
 		case bytes.Contains(data, []byte("AGE-SECRET-KEY-")):
 			return nil, bus.E(bus.Invalid, "file %s contains a decryption key, which must not be copied to the nodes", path).
 				WithHint("list only the credential files that the backup command needs to log in to the backup destination")

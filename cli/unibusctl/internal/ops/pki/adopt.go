@@ -4,6 +4,8 @@ import (
 	"crypto/x509"
 	"fmt"
 	"os"
+
+	"unibus.internal/bus"
 )
 
 // LeafFiles returns the names of a node's files with its own certificates and their keys.
@@ -60,8 +62,8 @@ func isLeafOf(pair *KeyPair, node string, role LeafRole, trusted []*x509.Certifi
 
 // read returns a certificate with its key, or nil if one of them is missing or damaged.
 func (d LeafDir) read(role LeafRole) *KeyPair {
-	cert, _ := os.ReadFile(d.Cert(role))
-	key, _ := os.ReadFile(d.Key(role))
+	cert, _ := bus.ReadFile(d.Cert(role), bus.MaxFileSize)
+	key, _ := bus.ReadFile(d.Key(role), bus.MaxFileSize)
 	return parseLeaf(cert, key)
 }
 

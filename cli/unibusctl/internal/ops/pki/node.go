@@ -121,7 +121,7 @@ func copyLeaf(from, to LeafDir, role LeafRole) error {
 }
 
 func copyFile(from, to string, mode fs.FileMode) error {
-	data, err := os.ReadFile(from)
+	data, err := bus.ReadFile(from, bus.MaxFileSize)
 	if err == nil {
 		err = os.MkdirAll(filepath.Dir(to), 0o700)
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -36,7 +35,7 @@ func (f *File) Trust() Trust {
 // SignersIn returns the keys in a directory of secrets that sign backups: the operator's, and that of the nodes.
 func SignersIn(secrets string) []string {
 	return signersOf(func(name string) []byte {
-		seed, _ := os.ReadFile(filepath.Join(secrets, name)) // a key that cannot be read vouches for nothing
+		seed, _ := bus.ReadFile(filepath.Join(secrets, name), bus.MaxFileSize) // a key that cannot be read vouches for nothing
 		return seed
 	})
 }

@@ -89,7 +89,7 @@ func PreserveFile(path string, now time.Time) (string, error) {
 		return "", nil
 	}
 	kept := freeName(now, func(suffix string) string { return pki.GenerationPath(path, replacedDir+"-"+suffix) })
-	data, err := os.ReadFile(path)
+	data, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err == nil {
 		err = term.WriteFile(kept, data, 0o600, false)
 	}

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -67,7 +66,7 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 	if f.CursorFile == "" {
 		return 0, at, nil
 	}
-	raw, err := os.ReadFile(f.CursorFile)
+	raw, err := bus.ReadFile(f.CursorFile, bus.MaxFileSize)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, at, nil
 	}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
-	"os"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -27,7 +26,7 @@ func (p *pager) load() {
 		return
 	}
 	m := newMemory()
-	raw, err := os.ReadFile(p.opts.MemoryFile)
+	raw, err := bus.ReadFile(p.opts.MemoryFile, bus.MaxFileSize)
 	if err == nil {
 		err = json.Unmarshal(bus.NormalizeText(raw), &m)
 	}

@@ -6,8 +6,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/url"
 	"os"
@@ -136,7 +139,7 @@ func (l Login) String() string {
 
 // user returns the public key or the name of the login's user, if it has either.
 func (l Login) user() string {
-	text, _ := os.ReadFile(cmp.Or(l.settings.Creds, l.settings.NKey)) // Connect reports an unreadable file
+	text, _ := bus.ReadFile(cmp.Or(l.settings.Creds, l.settings.NKey), bus.MaxFileSize) // Connect reports an unreadable file
 	if pair, err := nkeys.ParseDecoratedUserNKey(text); err == nil {
 		public, _ := pair.PublicKey() // a seed has one
 		return public
@@ -167,6 +170,15 @@ func (l Login) Connect(ctx context.Context, more ...nats.Option) (*nats.Conn, er
 	return nil, bus.E(bus.Invalid, "cannot connect to the old cluster at %s: %w", l, err).WithHint("check the address in --from")
 }
 
+func (l Login) loadCertificate() (tls.Certificate, error) {
+	cert, certErr := bus.ReadText(l.settings.Cert)
+	key, keyErr := bus.ReadText(l.settings.Key)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return tls.Certificate{}, fmt.Errorf("cannot read the client certificate: %w", err)
+	}
+	return tls.X509KeyPair(cert, key)
+}
+
 func (l Login) options() ([]nats.Option, error) {
 	s := l.settings
 	options := []nats.Option{
@@ -181,15 +193,22 @@ func (l Login) options() ([]nats.Option, error) {
 	add(s.User != "" && s.Password != "", nats.UserInfo(s.User, s.Password))
 	add(s.User != "" && s.Password == "" && s.Token == "", nats.Token(s.User)) // as the nats CLI does
 	add(s.Token != "", nats.Token(s.Token))
-	add(s.Cert != "", nats.ClientCert(s.Cert, s.Key))
-	add(s.CA != "", nats.RootCAs(s.CA))
+	var loadCert nats.TLSCertHandler // nats.ClientCert and nats.RootCAs would read files of any size
+	var loadCAs nats.RootCAsHandler
+	if s.Cert != "" {
+		loadCert = l.loadCertificate
+	}
+	if s.CA != "" {
+		loadCAs = func() (*x509.CertPool, error) { return bus.LoadRootCAs(s.CA) }
+	}
+	add(s.Cert != "" || s.CA != "", nats.ClientTLSConfig(loadCert, loadCAs))
 	add(s.TLSFirst, nats.TLSHandshakeFirst())
 	add(s.InboxPrefix != "", nats.CustomInboxPrefix(s.InboxPrefix))
 	path := cmp.Or(s.Creds, s.NKey)
 	if path == "" {
 		return options, nil
 	}
-	text, err := os.ReadFile(path)
+	text, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the credential for the old cluster cannot be read: %w", err)
 	}

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io/fs"
-	"os"
 	"sync"
 	"time"
 
@@ -55,7 +54,7 @@ func (r record) describes(s *streamInfo) bool {
 // OpenLedger reads a ledger. A missing file is an empty one.
 func OpenLedger(path string) (*Ledger, error) {
 	l := &Ledger{path: path}
-	data, err := os.ReadFile(path)
+	data, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err == nil {
 		err = json.Unmarshal(data, &l.records)
 	}
