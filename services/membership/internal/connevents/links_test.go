@@ -70,8 +70,8 @@ func TestWhichLinksKeepFailing(t *testing.T) {
 
 func TestNewTokenIsOfTheSameKind(t *testing.T) {
 	for isLeaf, want := range map[bool]string{
-		true:  "unibusctl token create store7 --account shop --leaf --out DIR",
-		false: "unibusctl token create --user store7 --account shop",
+		true:  "unibusctl token create store7 --account shop --leaf --out DIR --expires never",
+		false: "unibusctl token create --user store7 --account shop --expires never",
 	} {
 		for _, reason := range []string{"token_ended", "token"} {
 			f := newFixture(t)

@@ -53,6 +53,7 @@ func describe(state access.State, e event) bus.ConnectionEvent {
 	if isOfLink(state, e) {
 		out.Explanation = explainForLink(out)
 	}
+	out.Explanation = adviseOnToken(out, u, state.Now)
 	detail := e.Detail
 	if token, ok := u.LoginToken(e.Token); ok && e.Reason == "token_ended" {
 		detail = string(u.TokenEnd(token, state.Now))
