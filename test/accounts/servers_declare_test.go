@@ -195,7 +195,7 @@ func TestLocalAccounts(t *testing.T) {
 	ctl := l.run
 	processes := ctl(0, "local status")
 
-	ctl(0, "local account add shop --disk 3GB", "added shop disk=3GB memory=128MB")
+	ctl(0, "local account add shop --disk 3GB", "added shop disk=3GB memory=128MB", "token create NAME --account shop --expires never")
 	ctl(0, "local account add shop --memory 200MB", "account shop disk=3GB memory=200MB")
 	ctl(2, "local account add ci --streams 0", "--streams must be a number from 1")
 	settings := filepath.Join(l.dir, "nats.conf")

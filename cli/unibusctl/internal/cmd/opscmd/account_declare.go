@@ -128,14 +128,14 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster declare.Cluster, name
 		result["leaves"] = true
 	}
 	if c.Bool(inventory.LeavesKey) {
-		defer a.Infof("To connect a leaf node: %s", bus.Command("unibusctl token create SITE --account %s --leaf --out DIR", name))
+		defer a.Infof("To connect a leaf node: %s", bus.Command("unibusctl token create SITE --account %s --leaf --out DIR --expires never", name))
 	}
 	if !isNew {
 		return a.PrintResult(result, "account %s", account.Row())
 	}
 	defer func() {
 		a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER", name))
-		a.Infof("Or for an application: %s", bus.Command("unibusctl token create NAME --account %s", name))
+		a.Infof("Or for an application: %s", bus.Command("unibusctl token create NAME --account %s --expires never", name))
 	}()
 	return a.PrintResult(result, "added %s", account.Row())
 }
