@@ -235,11 +235,11 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		if g.Default {
 			notes = append(notes, "default")
 		}
-		if g.Afterwards != nil {
-			notes = append(notes, "then "+g.Afterwards.String())
-		}
 		if g.Mode == bus.AccountPatterns && !a.IsPretty() { // a pipe has no width, and gets one line for each user
 			notes = append(notes, g.String())
+		}
+		if g.Afterwards != nil { // last, because all that follows "then" describes the later grant
+			notes = append(notes, "then "+g.Afterwards.String())
 		}
 		return table.Row{g.Handle, g.Mode, cmdutil.ExpiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
 	})

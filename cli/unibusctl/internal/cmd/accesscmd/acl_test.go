@@ -93,3 +93,14 @@ func TestRuleCoversSubject(t *testing.T) {
 		}
 	}
 }
+
+// In a pipe, the patterns of a temporary grant come before "then", so that they can't be taken for those of the later grant.
+func TestPipedAccountUsersListCurrentPatternsFirst(t *testing.T) {
+	grant := grantOfPatterns("web", "orders.*")
+	grant.Afterwards = &bus.NextGrant{AccountRights: grantOfPatterns("web", "news").AccountRights}
+	a, out, _ := cmdtest.NewApp()
+	const want = "allow subscribe orders.*, then allow subscribe news\n"
+	if err := showAccountUsers(a, []bus.GrantInfo{grant}); err != nil || !strings.HasSuffix(out.String(), want) {
+		t.Errorf("got %q, %v", out, err)
+	}
+}
