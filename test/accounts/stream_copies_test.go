@@ -173,6 +173,7 @@ func TestOriginsAndReadersAreRestoredApart(t *testing.T) {
 
 	s.delete("REPORTS", "ORDERS") // and a program makes another ORDERS, of which nothing may be skipped
 	fillStream(t, s.here, jetstream.StreamConfig{Name: "ORDERS"}, 0)
+	s.want(t, 0, s.restoreStream("shop.backup", "REPORTS", "--dry-run"), "it may get all messages of ORDERS again")
 	s.want(t, 0, s.restoreStream("shop.backup", "REPORTS"), "it may get all messages of ORDERS again")
 	s.wantNextOrder(7, "REPORTS")
 }

@@ -75,6 +75,17 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 	return ctx.Err()
 }
 
+// warnOfDuplicates gives a dry run the warnings about sources that a real restore gets while it writes the streams.
+func (r *accountRestorer) warnOfDuplicates() {
+	for _, report := range r.report {
+		for _, p := range report.sources {
+			if warning := p.DuplicatesWarning(); warning != "" {
+				report.note("%s", warning)
+			}
+		}
+	}
+}
+
 // listImporters finds the streams of the other accounts that may mirror a stream.
 func (r *accountRestorer) listImporters(ctx context.Context, origin *StreamReport) {
 	isOfOrigin := func(s bus.AppShare) bool {

@@ -348,8 +348,12 @@ func (r *Restorable) RestoreAccount(
 	streams := &accountRestorer{backup: r, options: o.Accounts, merge: true, logf: logf}
 	streams.interruptedSince = func(ctx context.Context) (time.Time, error) { return r.findUnfinishedRestore(ctx, live, detail) }
 	defer streams.close()
-	if err := streams.plan(ctx, []*AccountContents{selected}, &out); err != nil || o.DryRun {
+	if err := streams.plan(ctx, []*AccountContents{selected}, &out); err != nil {
 		return out, err
+	}
+	if o.DryRun {
+		streams.warnOfDuplicates()
+		return out, nil
 	}
 	var failure error
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {

@@ -190,6 +190,7 @@ func (r *Restorable) Restore(
 		return out, err
 	}
 	if o.DryRun {
+		streams.warnOfDuplicates()
 		return out, cursors.restore(ctx, &out)
 	}
 	records.DryRun = false

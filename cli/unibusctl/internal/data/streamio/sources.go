@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -176,17 +177,27 @@ func (p SourcePosition) start(carrierExpires bool) uint64 {
 	return next
 }
 
+// DuplicatesWarning explains why the stream may copy messages from this source a second time once it is written. It returns "" if
+// the position is known.
+func (p SourcePosition) DuplicatesWarning() string {
+	switch {
+	case p.IsOtherOrigin && p.Reached > 0:
+		return fmt.Sprintf("it may get all messages of %s again, because that is not known to be the stream which it has read up to %d",
+			p.Name, p.Reached)
+	case !p.IsExact && p.Consumer == nil:
+		return fmt.Sprintf("it may get messages of %s again that it has removed, because it was not known to have all of them", p.Name)
+	}
+	return ""
+}
+
 // startSources puts the positions that no message carries into the stream's settings.
 func (w *Writer) startSources() {
 	replicated := time.Now().Add(2 * TransferTimeout(w.Bytes)) // by then each replica has seen the carrier
 	configs := make([]json.RawMessage, len(w.Sources))
 	for i, p := range w.Sources {
 		configs[i] = p.Raw
-		switch {
-		case p.IsOtherOrigin && p.Reached > 0:
-			w.note("it may get all messages of %s again, because that is not known to be the stream which it has read up to %d", p.Name, p.Reached)
-		case !p.IsExact && p.Consumer == nil:
-			w.note("it may get messages of %s again that it has removed, because it was not known to have all of them", p.Name)
+		if warning := p.DuplicatesWarning(); warning != "" {
+			w.note("%s", warning)
 		}
 		if start := p.start(p.carried.IsExpired(w.Config, replicated)); start > 0 {
 			configs[i] = jsapi.WithFields(p.Raw, jsapi.Fields{"opt_start_seq": start, "opt_start_time": nil})
