@@ -306,7 +306,8 @@ func TestSharesSurviveFailures(t *testing.T) {
 	}
 	s.RenderShares(allShares()[1:]...)
 	s.loseAllDisks(t)
-	r := s.want(t, 0, s.restore("site.backup", s.opsSigner(t)...), fmt.Sprintf("lacks a share that it had at the backup: %q", subjectsShare))
+	r := s.want(t, 0, s.restore("site.backup", s.opsSigner(t)...), fmt.Sprintf("lacks a share that it had at the backup: %q", subjectsShare),
+		"If you removed this one on purpose")
 	if strings.Count(r.Stderr, "lacks a share") != 1 {
 		t.Errorf("the restore misses shares that are there: %s", r.Stderr)
 	}

@@ -138,7 +138,8 @@ func printStreams(a *cmdutil.App, report backup.Report) {
 	}
 	for _, s := range report.MissingShares {
 		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. Shares (exports from one account to another) "+
-			"aren't restored automatically. To add this one again, see: unibusctl help sharing", s)
+			"aren't restored automatically. If you removed this one on purpose, you can ignore this warning. Otherwise, to add it "+
+			"again, see: unibusctl help sharing", s)
 	}
 }
 
