@@ -285,6 +285,11 @@ func (r *clusterRestore) describePlan() (what string, details []string) {
 	default:
 		add("no login token works, unless --revive-tokens names it")
 	}
+	if r.dryRun { // there may be thousands, which would bury the question before a real restore
+		for _, t := range r.backup.LoginTokens(r.options.Revoked, r.app.Now()) {
+			add("the backup contains %s", describeRestoredToken(t))
+		}
+	}
 	admins := r.admins()
 	add("%s", recovery.DescribeTakeover(admins, r.handle))
 	if others := recovery.DescribeOtherAdmins(admins, r.handle); others != "" {

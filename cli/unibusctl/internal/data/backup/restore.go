@@ -77,6 +77,20 @@ func (r *Restorable) Admins(revoked []string, now time.Time) (admins []bus.Handl
 	return admins
 }
 
+// LoginTokens returns the tokens that Options.ReviveTokens can choose from at that time, sorted by username. It leaves out those
+// of the users in revoked.
+func (r *Restorable) LoginTokens(revoked []string, now time.Time) (tokens []rescue.RestoredToken) {
+	revokedKeys, _ := resolveRevokedKeys(r.snap, revoked) // CheckUsersExist reports unknown names
+	for _, u := range r.snap.Users().Users() {
+		for _, t := range u.LoginTokens() {
+			if u.TokenEnd(t, now) == "" && !slices.Contains(revokedKeys, u.Key) {
+				tokens = append(tokens, rescue.RestoredToken{ID: t.ID, Name: t.Name, Handle: u.Handle, Account: t.Account, ExpiresAt: t.ExpiresAt})
+			}
+		}
+	}
+	return tokens
+}
+
 // Options say how a backup is restored.
 type Options struct {
 	Merge    bool     // write only records that are missing; otherwise the cluster must be empty

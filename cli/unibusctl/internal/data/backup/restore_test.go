@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
 )
 
 // The plan of a recovery names the admins whose keys will work, and nobody else.
@@ -40,5 +41,30 @@ func TestAdminsAfterARestore(t *testing.T) {
 				t.Errorf("the admins are %v, want %v", got, tc.want)
 			}
 		})
+	}
+}
+
+// The preview of a recovery lists the tokens that the operator can re-enable, and no others.
+func TestLoginTokensOfABackup(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	c := newOneUserCluster(t)
+	c.setRole(bus.Admin)
+	by := c.user.Key.NKey()
+	c.user = c.user.WithLoginTokens([]bus.LoginToken{
+		{ID: "00000000000000a1", CreatedBy: by, Ended: bus.TokenRevoked},
+		{ID: "00000000000000a2", CreatedBy: by, ExpiresAt: &now},
+		{ID: "00000000000000a3", CreatedBy: by, Name: "laptop"},
+	})
+	snap, err := c.Snapshot(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	backup := Restorable{decodedBackup: decodedBackup{snap: snap}}
+	want := []rescue.RestoredToken{{ID: "00000000000000a3", Name: "laptop", Handle: "ann"}}
+	if got := backup.LoginTokens(nil, now); !slices.Equal(got, want) {
+		t.Errorf("the tokens are %+v, want %+v", got, want)
+	}
+	if got := backup.LoginTokens([]string{"ann"}, now); len(got) > 0 {
+		t.Errorf("a revoked user has the tokens %+v", got)
 	}
 }
