@@ -143,8 +143,14 @@ func (c *checker) checkConnectionRefused(n *targetNode, check, next string, with
 	case errors.Is(err, nats.ErrAuthorization):
 		c.addCheck(term.OK, n.name, check, "", "refused in %s", took)
 	default:
-		c.addError(term.Critical, n.name, check, next, fmt.Errorf("was not refused, but got no answer: %w", err))
+		c.addError(term.Critical, n.name, check, next, unansweredLoginError(err))
 	}
+}
+
+// unansweredLoginError describes a test login that should have been rejected, but failed in another way. It must not read as if
+// the server had accepted the login.
+func unansweredLoginError(err error) error {
+	return fmt.Errorf("was not refused, but got no answer, so it didn't get in either (the node may be overloaded): %w", err)
 }
 
 // checkMembership checks the /healthz endpoint of a node's membership service, and compares the response's Date header with

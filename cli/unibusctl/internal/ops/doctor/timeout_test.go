@@ -2,9 +2,14 @@ package doctor
 
 import (
 	"context"
+	"fmt"
 	"io"
+	"net"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -33,5 +38,20 @@ func TestTimeLimitIsNoDiagnosis(t *testing.T) {
 		if got.Status != tc.want || !strings.Contains(got.Detail, tc.words) || got.TimedOut != tc.timedOut || namesFlag != tc.timedOut {
 			t.Errorf("%s: %+v", name, got)
 		}
+	}
+}
+
+// A test login that gets no answer fails its check, and the message says that the login didn't succeed.
+func TestUnansweredLoginIsNoBreach(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close() //nolint:errcheck // nothing was sent
+	c := &checker{isOutOfTime: func() bool { return false }}
+	c.Now = time.Now
+	c.checkConnectionRefused(&targetNode{name: "n1", natsURL: "tls://" + silent.Addr().String()}, "deny.anonymous", "", nats.Timeout(time.Millisecond))
+	if got := c.checks[0]; got.Status != term.Critical || !strings.Contains(fmt.Sprint(got), "it didn't get in") {
+		t.Errorf("%+v", got)
 	}
 }

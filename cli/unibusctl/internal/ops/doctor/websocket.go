@@ -76,7 +76,7 @@ func (c *checker) tryRefusedLogin(url, who string, login nats.Option) error {
 		nc.Close()
 		return newViolation(who + " is ADMITTED")
 	case !errors.Is(err, nats.ErrAuthorization):
-		return fmt.Errorf("%s was not refused, but got no answer: %w", who, err)
+		return fmt.Errorf("%s %w", who, unansweredLoginError(err))
 	}
 	return nil
 }
