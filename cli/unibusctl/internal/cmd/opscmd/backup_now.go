@@ -31,7 +31,9 @@ func backupNowCommand(a *cmdutil.App) *cli.Command {
 		Name: "now", Usage: "run the scheduled backups now and verify them",
 		Description: "Connects to each node over ssh and runs its scheduled backup immediately, including any off-site upload.\n" +
 			"It also starts the node's backup timers if they have stopped.\n\n" +
-			"The command checks that secrets/backup.key can decrypt each backup. If nodes.env sets a destination in\n" +
+			"If you upload backups off-site, each node also uploads a state backup, which contains the latest access\n" +
+			"changes. The command waits for that upload, so run it after an urgent revocation.\n\n" +
+			"The command checks that secrets/backup.key can decrypt each full backup. If nodes.env sets a destination in\n" +
 			"BACKUP_PLACE, the uploaded copy is downloaded again and compared with the original.\n\n" +
 			"If you interrupt the command, a backup that has started continues on its node.\n\n" +
 			"   unibusctl backup now\n" +
