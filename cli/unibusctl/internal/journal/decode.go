@@ -86,7 +86,9 @@ func (r *lineReader) Read(p []byte) (int, error) {
 			r.blankLines = 0
 		}
 	}
-	if err := r.lines.Err(); err != nil {
+	if err := r.lines.Err(); errors.Is(err, bufio.ErrTooLong) {
+		return 0, fmt.Errorf("a line is longer than %d MiB, so this isn't an exported audit log", 2*maxMessageBytes>>20)
+	} else if err != nil {
 		return 0, err
 	}
 	return r.pending.Read(p)
