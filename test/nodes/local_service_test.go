@@ -165,6 +165,28 @@ func TestLocalClusterOfARelease(t *testing.T) {
 	r.Env = append(r.Env, "UNIBUS_RUN_DIR="+r.Dir)
 }
 
+// Until the upgrade is finished, a single-machine cluster can return to the previous release by the manual's steps, and keeps
+// the messages that the newer release has stored.
+func TestLocalClusterRollsBack(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	r := cluster.NewLocalRunner(t)
+	today, previous := r.Bin, cluster.Released(t, cluster.Release11)
+	r.Bin = previous
+	r.CLI(r.Home, 0, "", "local", "up")
+	r.CLI(r.Home, 0, "", "room", "create", "ops", "--durable")
+
+	r.Bin = today
+	r.CLI(r.Home, 0, "unibusctl cluster rollout finish", "local", "up")
+	r.CLI(r.Home, 0, "", "room", "pub", "ops", "after-the-upgrade")
+	r.CLI(r.Home, 0, "", "local", "down")
+
+	r.Bin = previous
+	r.CLI(r.Home, 0, "", "local", "up")
+	r.CLI(r.Home, 0, "after-the-upgrade", "history", "ops")
+	r.CLI(r.Home, 0, "", "room", "pub", "ops", "after-the-rollback")
+}
+
 // The certificates follow the public name, and keep an earlier one for those who have joined under it.
 func TestLocalCertificatesFollowTheHost(t *testing.T) {
 	tier.Slow(t)
