@@ -300,8 +300,11 @@ func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOpti
 	}
 	grant, ok := cmdutil.FindGrant(me.Grants, o.account)
 	if !ok {
-		return bus.E(bus.Forbidden, "user %s has no grant for account %s, and so can't connect to it", me.Handle, o.account).
-			WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
+		noGrant := bus.E(bus.Forbidden, "user %s has no grant for account %s, and so can't connect to it", me.Handle, o.account)
+		if me.Role == bus.Admin {
+			return noGrant.WithHint("unibusctl account grant %s %s", o.account, me.Handle)
+		}
+		return noGrant.WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
 	}
 	n, label := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity}.ForAccount(&a.Console, me.Handle, grant)
 	return writeNATSContext(a, n, label, o.name, o.makeDefault)

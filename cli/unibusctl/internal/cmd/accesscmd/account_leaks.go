@@ -43,7 +43,7 @@ func warnOfLeaks(a *cmdutil.App, given bus.AccountAccess) {
 	}
 	if lacksInbox(given.AccountRights) && a.IsInteractive() {
 		a.Infof("WARNING: account %s: these permissions allow no replies to reach the user, so requests and JetStream calls will time "+
-			"out. If the application needs them, allow it to subscribe to '_INBOX.>' or use a preset: unibusctl help account-rights", given.Account)
+			"out. If the application needs them, add --private-inbox, which keeps the other permissions. See: unibusctl help account-rights", given.Account)
 	}
 	if given.Inbox != "" {
 		a.Infof("In account %s, programs must set the inbox prefix %s, or their requests time out.", given.Account, given.Inbox)

@@ -216,7 +216,7 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 			"the \"answer\" field.\n\n" +
 			"To check a topic in a room, give the room's name as SUBJECT, followed by TOPIC. You can write the same checks as tests " +
 			"in the YAML file for `unibusctl apply`.\n\n" +
-			"To see which messages and subscriptions the servers have actually denied, run `unibusctl cluster logs --user USER`.\n\n" +
+			"To see which messages and subscriptions the servers have actually denied, run `unibusctl logs --user USER`.\n\n" +
 			"   unibusctl acl can-i web publish orders.new --account shop\n" +
 			"   unibusctl acl can-i exporter read pay.salary --account shop\n" +
 			"   unibusctl acl can-i alice subscribe 'room.ops.>'\n" +

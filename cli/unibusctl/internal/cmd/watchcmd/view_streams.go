@@ -81,8 +81,8 @@ func printAppStreams(a *cmdutil.App, list bus.AppStreamList) error {
 func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
 	defer noteCoverage(a, list.AppCoverage)
 	if len(list.Consumers) == 0 && !a.JSON {
-		a.Infof("No matching consumer was found in an application account that you may see. To list a room's consumers: " +
-			"unibusctl consumer list ROOM")
+		a.Infof("No matching consumer was found in an application account that you may see. The list is cached, so a new consumer " +
+			"may not appear yet. To list a room's consumers: unibusctl consumer list ROOM")
 		return nil
 	}
 	err := term.PrintRows(&a.Console, list, list.Consumers, append(table.Row{"stream"}, consumerHeader()...), func(c bus.AppConsumerInfo) table.Row {
@@ -92,6 +92,9 @@ func printAppConsumers(a *cmdutil.App, list bus.AppConsumerList) error {
 	if !a.JSON && list.Consumers[0].Condition.NeedsAttention() {
 		worst := list.Consumers[0]
 		a.Infof("Next: %s", bus.Command("unibusctl stream show %s", string(worst.Account)+"/"+worst.Stream))
+	} else if a.IsBrief() {
+		a.Infof("This list is cached, and a stuck consumer can show as ok for a minute or two. To check one now: " +
+			"unibusctl consumer show ACCOUNT/STREAM CONSUMER")
 	}
 	return err
 }
