@@ -31,7 +31,8 @@ func AuditCommand(a *cmdutil.App) *cli.Command {
 		Name: "audit", Usage: "read, export and verify the audit log",
 		Description: "The audit log records changes, denied requests, logins, and requests to delete or purge an account's " +
 			"streams.\n\n" +
-			"Each change has two entries: the attempt and its outcome. To see both in a terminal, add --verbose.",
+			"Each change has two entries: the attempt and its outcome. To see both in a terminal, add --verbose. A stream " +
+			"that an application deletes or purges has only the attempt, so check the result with `unibusctl stream list`.",
 		Subcommands: []*cli.Command{auditListCommand(a), auditTailCommand(a), auditExportCommand(a), auditVerifyCommand(a)},
 	}
 }

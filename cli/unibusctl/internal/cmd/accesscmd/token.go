@@ -311,8 +311,7 @@ func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, use
 		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user, createTokenLike(tokens[ended]))
 		return
 	}
-	a.Infof("The earlier login tokens of %s are permanently invalid. They can create new ones with `unibusctl token create` or "+
-		"`unibusctl account context`.", user)
+	a.Infof("The earlier login tokens of %s are permanently invalid. They can create new ones with `unibusctl token create`.", user)
 }
 
 // createTokenLike returns the command that creates a replacement for a machine user's token. Tokens for rooms and leaf nodes

@@ -37,7 +37,7 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 			userShowCommand(a),
 			userSetCommand(a),
 			userChangeCommand(a, cmdutil.Backend.SuspendUser, consequence.Suspend, cli.Command{
-				Name: "suspend", Usage: "block a user until they are resumed",
+				Name: "suspend", Usage: "block a user until resumed, and revoke their tokens",
 				Description: "Disconnects the user and blocks their access until you run `unibusctl user resume`. Their login tokens are " +
 					"revoked permanently, so in a terminal you are asked to confirm if they have any.\n\n" +
 					"Many NATS client libraries stop reconnecting after two rejected logins. The user may need to restart their " +
@@ -45,7 +45,7 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 					"   unibusctl user suspend alice",
 			}),
 			userChangeCommand(a, resume, func(*bus.UserAccess) {}, cli.Command{
-				Name: "resume", Usage: "give a suspended user their access back",
+				Name: "resume", Usage: "unblock a suspended user; their old tokens stay revoked",
 				Description: "Lets a suspended user connect again. Login tokens from before the suspension stay revoked, so replace them with " +
 					"`unibusctl token create`.\n\n" +
 					"   unibusctl user resume alice",
