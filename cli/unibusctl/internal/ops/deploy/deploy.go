@@ -47,7 +47,7 @@ type deployment struct {
 	isApply  bool          // the caller activates the files, and can do without a node that does not answer
 	programs []remote.File // with the units; nil if the nodes keep theirs
 	withheld []bus.AppShare
-	draftPKI pki.Dir // the certificates, while a node joins
+	draftPKI pki.Dir // the certificates, while a node joins or changes its addresses
 	runID    string  // names the backups, so that one rollback undoes all installs of a run
 
 	serverVersion string // of the nats-server in programs
@@ -68,6 +68,7 @@ type host struct {
 
 	installation
 	joins        bool // it is to become a node of a running cluster
+	hasNewNames  bool // its row has other addresses than its certificates in the operator's directory
 	trial        Trial
 	keptPrograms programLevels // those that the run does not replace
 	versions     programVersions

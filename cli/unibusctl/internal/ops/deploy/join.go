@@ -16,8 +16,8 @@ import (
 
 // This file gives a machine that joins a running cluster its certificates and programs.
 
-// findJoining marks the machines that are to become nodes. Their certificates stay out of the operator's directory until
-// SaveFiles, because those for a change that is refused would not fit the inventory.
+// findJoining marks the machines that are to become nodes, and issues certificates for them and for nodes with new addresses.
+// These stay out of the operator's directory until SaveFiles, because those for a change that is refused would not fit the inventory.
 func (d *deployment) findJoining(dir pki.Dir) error {
 	if !d.isApply || !slices.ContainsFunc(d.hosts, func(h *host) bool { return h.isDeployed() }) {
 		return nil
@@ -25,7 +25,8 @@ func (d *deployment) findJoining(dir pki.Dir) error {
 	changesNodes := d.lacksRecordedNode()
 	for _, h := range d.reached() {
 		h.joins = !h.isDeployed() || h.join.Replaces != "" || h.Name == d.options.Successor
-		changesNodes = changesNodes || h.joins
+		h.hasNewNames = dir.HasOtherNames(h.Node, pki.APILeaf) // unlike the server certificate, it lists no other node
+		changesNodes = changesNodes || h.joins || h.hasNewNames || dir.HasOtherNames(h.Node, pki.ServerLeaf)
 	}
 	if !changesNodes {
 		return nil

@@ -63,6 +63,7 @@ type NodeState struct {
 
 	HasOlderPrograms bool // those that it keeps know fewer levels than this build
 	HasOtherSettings bool // the nats.conf on its disk is not the wanted one
+	HasNewNames      bool // the run issues certificates for new addresses in its row
 }
 
 // Prepare compares the nodes with the operator's files, and changes no node. Unlike Stage, it does without nodes that do not answer.
@@ -114,7 +115,7 @@ func (s *Staging) Nodes() (all []NodeState) {
 			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.versions.unibus, Files: remote.Names(h.probe.Changes),
 			Marks: h.restartMarks(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.joins, Join: h.join,
 			HasOtherSettings: s.hasOtherSettings(h), ServerVersion: h.versions.server, NextServerVersion: s.nextServerVersion(h),
-			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil,
+			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil, HasNewNames: h.hasNewNames,
 		})
 	}
 	return all

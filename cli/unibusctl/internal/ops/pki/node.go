@@ -61,6 +61,14 @@ func (d Dir) Ensure(issuer Issuer, inv *inventory.Inventory, n inventory.Node) (
 	return err == nil, err
 }
 
+// HasOtherNames reports whether a node's certificate in d is for other addresses than the inventory now gives it. It returns
+// false if the certificate can't be read.
+func (d Dir) HasOtherNames(n inventory.Node, role LeafRole) bool {
+	cert, err := ReadCert(d.Node(n.Name).Cert(role))
+	wanted := NodeNames(n, role)
+	return err == nil && (len(subtract(wanted, Names(cert))) > 0 || len(subtract(Names(cert), wanted)) > 0)
+}
+
 // Draft fills another directory with the certificates that the nodes of inv need, and leaves d as it is. It copies those that
 // are right, and issues the others: a server certificate may name every node, so a new node outdates them all.
 func (d Dir) Draft(issuer Issuer, inv *inventory.Inventory, draft Dir) error {

@@ -56,6 +56,11 @@ func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Applicati
 		a.Close()
 		return nil, cmp.Or(a.Refusal, err) // outdated keys explain a failed login
 	}
+	for _, n := range a.facts.nodes {
+		if a.facts.isReaddressed(n) {
+			gate.readdressed = n.Host.Name
+		}
+	}
 	a.Plan, err = makePlan(a.facts)
 	a.Refusal = cmp.Or(a.Refusal, err)
 	return a, nil

@@ -189,7 +189,7 @@ func makePlan(f clusterFacts) (Plan, error) {
 		p.Drift = append(p.Drift, f.driftOf(n)...)
 		refusal = cmp.Or(refusal, f.checkNode(n, step))
 	}
-	return p, cmp.Or(f.checkJoin(), f.checkMembers(), refusal, f.checkWithNodesDown(p), f.checkShares(), f.checkLeaves())
+	return p, cmp.Or(f.checkJoin(), f.checkMembers(), f.checkAddresses(), refusal, f.checkWithNodesDown(p), f.checkShares(), f.checkLeaves())
 }
 
 func (f clusterFacts) hasBrokenServer() bool {
@@ -214,6 +214,9 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 		step.Why = fmt.Sprintf("account %s was in use before this node had it", account)
 	}
 	step.Why = cmp.Or(f.whyLeafRestart(n), step.Why)
+	if f.isReaddressed(n) {
+		step.Why = "it doesn't answer at the address in its changed row yet"
+	}
 	if step.revives = n.isBroken; step.revives {
 		step.Why = "its server is not working with the files that it has now"
 	}

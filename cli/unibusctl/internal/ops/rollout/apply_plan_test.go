@@ -104,6 +104,29 @@ func TestPlanChoosesTheMildestAction(t *testing.T) {
 	}
 }
 
+// A node that doesn't answer at its new address is restarted first. That is refused for a dead host, and for two nodes at once.
+func TestPlanForNewAddresses(t *testing.T) {
+	move := func(f *clusterFacts, i int) *clusterFacts {
+		f.change(applied.Node.Item(f.nodes[i].Host.Name), applied.Alters)
+		f.nodes[i].HasNewNames = true
+		f.nodes[i].loadedDigest = ""
+		f.nodes[i].whyDown = "its server does not answer"
+		return f
+	}
+	if p, err := makePlan(*move(matchingCluster(), 1)); err != nil || summarizeSteps(p) != "n2:nats n1:reload n3:reload" {
+		t.Errorf("one node: %q, %v", summarizeSteps(p), err)
+	}
+	for want, f := range map[string]*clusterFacts{
+		"addresses of n2 and n3": move(move(matchingCluster(), 1), 2),
+		"while node n2 is down":  move(matchingCluster(), 1).switchOff(1),
+		"while node n3 is down":  move(matchingCluster(), 1).switchOff(2),
+	} {
+		if _, err := makePlan(*f); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
 // --restart affects only the servers that have yet to load the edited nats.conf.
 func TestRestartFlagNeedsAnEdit(t *testing.T) {
 	f := matchingCluster().change("account shop", applied.Raises)

@@ -33,6 +33,7 @@ type healthGate struct {
 
 	isRepair    bool   // if set, damage on other nodes does not fail the health check
 	timeoutText string // if set, it begins the error of a wait that has timed out
+	readdressed string // the node that may present a certificate for its old address until it restarts
 
 	hasNotedPacing bool // a rollout mentions connection pacing once, rather than for each node
 }
@@ -63,6 +64,8 @@ func (g *healthGate) checkNodes(ctx context.Context, except string) (gateCheck, 
 			return gateCheck{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s on node %s, which must be repaired first",
 				term.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
 		case n.Ready:
+		case name == except && name == g.readdressed:
+			excepted = true
 		case n.Hint != "": // its certificate is rejected, which waiting does not fix
 			return gateCheck{}, bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.ShellLiteral(n.Hint))
 		case name == except:

@@ -1,0 +1,33 @@
+package rollout
+
+import (
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+)
+
+// isReaddressed reports whether a node's row has changed, and its server can't be reached at the address in the new row. That
+// is expected while it still presents a certificate for its old address, so the plan restarts the node instead of leaving it behind.
+func (f clusterFacts) isReaddressed(n nodeFacts) bool {
+	return n.Err == nil && !n.Joins && n.loadedDigest == "" && slices.ContainsFunc(f.changes, func(c applied.Change) bool {
+		return c.Item == applied.Node.Item(n.Host.Name) && c.Effect == applied.Alters
+	})
+}
+
+// checkAddresses refuses to move several servers to new addresses in one run. The first to restart would look for the others
+// at addresses on which they don't listen yet.
+func (f clusterFacts) checkAddresses() error {
+	var moving []string
+	for _, n := range f.nodes {
+		if n.HasNewNames && (n.Trial.WhyRestart != "" || f.isReaddressed(n)) {
+			moving = append(moving, n.Host.Name)
+		}
+	}
+	if len(moving) < 2 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "cannot change the addresses of %s in one run, because the nodes could lose contact", strings.Join(moving, " and ")).
+		WithHint("change one node's row in %s at a time, and apply each change", f.inventory.Path)
+}
