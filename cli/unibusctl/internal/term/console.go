@@ -49,10 +49,13 @@ type Console struct {
 
 	Command     string          // the command as typed, such as "unibusctl user revoke"; for hints
 	Args        []string        // the arguments of Command, without flags
+	Argv        []string        // the whole command line, without the program's name
 	Interrupted <-chan struct{} // closed by SIGINT, SIGTERM and SIGHUP
 
 	// Heading names the cluster and its hosts. It precedes the first plan or question.
 	Heading string
+	// InventoryPath is the path of the cluster's inventory file, next to which unfinished changes are noted. If it is empty, none are.
+	InventoryPath string
 	// AroundQuestion lets a command free its lock while ask waits for the answer. It may be nil.
 	AroundQuestion func(ask func() error) error
 
@@ -78,6 +81,7 @@ func (c *Console) WithTimeout(ctx context.Context, limit time.Duration) (context
 // parsed and before the command.
 func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, before cli.BeforeFunc) error {
 	c.Command = root.Name
+	c.Argv = slices.Clone(argv)
 	c.Out.interrupted = c.Interrupted
 	c.Err.interrupted = c.Interrupted
 	if words, ok := completionRequest(argv); ok {

@@ -35,6 +35,10 @@ func (a *App) FindCluster(r target.Request) (*target.Cluster, error) {
 		return nil, err
 	}
 	a.Cluster = c
+	a.InventoryPath = ""
+	if c.LocalDir == "" && r.Scope != target.NewDirectory { // an installation keeps its own note
+		a.InventoryPath = c.Inventory
+	}
 	a.Heading = ""
 	if c.Parsed != nil {
 		a.Heading = c.Parsed.Heading()

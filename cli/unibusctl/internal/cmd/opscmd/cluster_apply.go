@@ -28,6 +28,9 @@ type applyOptions struct {
 	Edit     *applied.Edit // of a command that has edited the inventory; a plan that is only this, and harmless, needs no confirmation
 	NoResult bool          // stdout is the caller's
 
+	IsConfirmed bool                     // the caller has already asked the operator
+	Allows      func(rollout.Plan) error // if set, an error from it refuses the plan
+
 	Question           string         // in place of the usual one
 	Lost               inventory.Node // the node that Successor replaces
 	DiscardsLastCopies bool
@@ -78,26 +81,33 @@ func overwriteFlag(to *bool) cli.Flag {
 	}
 }
 
-// applyCluster plans, asks and applies.
-func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
-	o.KeepsPrograms = !o.Programs && o.Bin == "" && o.Units == ""
+// rolloutOptions reads the inventory, and returns the options for rollout.PlanApply and the nodes to lock.
+func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptions, hosts []*remote.Host, err error) {
 	inv, _, err := o.ReadFiles()
 	if err != nil {
-		return err
+		return options, nil, err
 	}
 	access := remote.Access{SSHConfig: o.SSHConfig}
-	hosts, err := remote.Hosts(inv, access)
-	if err != nil {
-		return err
-	}
-	log := newAuditLog(a, o.reach(a, inv))
-	options := rollout.ApplyOptions{
-		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: log.Reach, GateTimeout: a.Timeout, Live: a.OpenPatiently},
+	options = rollout.ApplyOptions{
+		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: o.reach(a, inv), GateTimeout: a.Timeout, Live: a.OpenPatiently},
 		Files:   o.Options, Sources: o.Sources, Lost: o.Lost, Moves: o.Moves, SkipsChecks: o.SkipsChecks,
 	}
+	options.Sources.KeepsPrograms = !o.Programs && o.Bin == "" && o.Units == ""
 	options.DiscardsLastCopies = o.DiscardsLastCopies
 	options.IgnoresIncomplete = o.IgnoresIncomplete
 	options.RestartsForSettings = o.Restart
+	hosts, err = remote.Hosts(inv, access)
+	return options, hosts, err
+}
+
+// applyCluster plans, asks and applies.
+func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
+	options, hosts, err := o.rolloutOptions(a)
+	if err != nil {
+		return err
+	}
+	o.Sources = options.Sources
+	log := newAuditLog(a, options.Endpoints)
 	a.PrintHeading()
 	if o.DryRun || o.Check {
 		return previewApply(ctx, a, o, options)
@@ -118,7 +128,8 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 		}
 		return o.planOf(ctx, a, run), nil
 	}
-	if err := operation.Run(ctx, &a.Console, operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: log, Plan: plan}); err != nil {
+	op := operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: log, Plan: plan, Finishes: []string{"cluster.apply", "cluster.stage"}}
+	if err := operation.Run(ctx, &a.Console, op); err != nil {
 		return err
 	}
 	return reportApplied(a, o, run)
@@ -135,6 +146,9 @@ func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.A
 		IsUnproven: run.Plan.CheckDone() != nil,
 		Act:        run.Run,
 	}
+	if o.Allows != nil {
+		plan.Refusal = cmp.Or(plan.Refusal, o.Allows(run.Plan))
+	}
 	if !run.Plan.HasWork() {
 		return plan
 	}
@@ -149,7 +163,7 @@ func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.A
 	if len(plan.Changes) == 0 {
 		plan.Changes = []string{"activate the files that the nodes have"}
 	}
-	if isHarmlessEdit := o.Edit != nil && run.IsOnlyEdit(*o.Edit) && run.Plan.IsHarmless(); !isHarmlessEdit {
+	if isHarmlessEdit := o.Edit != nil && run.IsOnlyEdit(*o.Edit) && run.Plan.IsHarmless(); !isHarmlessEdit && !o.IsConfirmed {
 		plan.Question = cmp.Or(o.Question, "apply this?")
 	}
 	return plan

@@ -179,7 +179,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 
 // unfinishedFile exists from the first change to the last. Without it, a cluster that has started is left alone.
 func (c *clusterInit) unfinishedFile() string {
-	return filepath.Join(c.files.dir(), install.UnfinishedPrefix+filepath.Base(c.files.Inventory))
+	return install.UnfinishedInitFile(c.files.Inventory)
 }
 
 // findInventory reads the inventory, or asks the machines for what a new one needs.

@@ -46,7 +46,7 @@ func (p *restoreProgress) withoutOwnBackups(list []*recovery.Candidate, now time
 
 // progressFile exists from the first change of a machine to the last. Without it, a cluster that has started is left alone.
 func (r *clusterRestore) progressFile() string {
-	return filepath.Join(r.files.dir(), install.UnfinishedPrefix+"restore-"+filepath.Base(r.files.Inventory))
+	return install.UnfinishedRestoreFile(r.files.Inventory)
 }
 
 func (r *clusterRestore) loadProgress() error {

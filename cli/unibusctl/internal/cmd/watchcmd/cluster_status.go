@@ -36,6 +36,7 @@ func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 }
 
 func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
+	defer noteUnfinished(a)
 	e, attention, err := fetchStatus(ctx, a)
 	if err != nil {
 		return err

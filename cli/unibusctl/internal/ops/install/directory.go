@@ -7,12 +7,20 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// UnfinishedPrefix begins the names of what an installation keeps in the cluster directory until it is done.
-const UnfinishedPrefix = ".unfinished-"
+// UnfinishedInitFile returns the path of the file that exists while `cluster init` hasn't finished with an inventory.
+func UnfinishedInitFile(inventory string) string {
+	return filepath.Join(filepath.Dir(inventory), operation.UnfinishedPrefix+filepath.Base(inventory))
+}
+
+// UnfinishedRestoreFile is like UnfinishedInitFile, for `recovery restore`.
+func UnfinishedRestoreFile(inventory string) string {
+	return filepath.Join(filepath.Dir(inventory), operation.UnfinishedPrefix+"restore-"+filepath.Base(inventory))
+}
 
 const inventoryFormat = `# The inventory of this cluster. It holds no secret: keep it in Git.
 # After a change, run: unibusctl cluster apply
@@ -99,7 +107,7 @@ func fillOnce(dir string, fill func(dir string) error) error {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
 		return fmt.Errorf("cannot create directory %s: %w", dir, err)
 	}
-	prefix := UnfinishedPrefix + filepath.Base(dir) + "~"
+	prefix := operation.UnfinishedPrefix + filepath.Base(dir) + "~"
 	pending, err := os.MkdirTemp(filepath.Dir(dir), prefix)
 	if err != nil {
 		return fmt.Errorf("cannot create directory %s: %w", dir, err)

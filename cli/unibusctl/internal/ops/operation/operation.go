@@ -18,6 +18,8 @@ type Operation struct {
 	Hosts     []*remote.Host // all nodes, whichever of them change; none for a command that needs no ssh
 	Log       *Log           // nil: nothing is audited
 	OnlyPlans bool           // Run ends after the plan, and takes no lock
+	// Finishes lists the actions whose interrupted work this operation also completes, so that its success clears their notes.
+	Finishes []string
 
 	// Plan checks the cluster, and changes no node. After a question it is called again.
 	Plan func(context.Context) (Plan, error)
@@ -75,8 +77,11 @@ func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Pla
 	}
 	defer unlock()
 	plan, err := op.makePlan(ctx, confirmed)
-	if err != nil || plan.Act == nil {
+	if err != nil {
 		return nil, err
+	}
+	if plan.Act == nil { // an interrupted run may have done everything but remove its note
+		return nil, op.actWithNote(ctx, c, plan, func(context.Context) error { return nil })
 	}
 	if confirmed == nil && plan.Question != "" && !c.Yes {
 		return &plan, nil
@@ -86,7 +91,9 @@ func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Pla
 			return nil, err
 		}
 	}
-	return nil, op.Log.Record(ctx, op.Action, plan, func() error { return plan.Act(ctx, lock) })
+	return nil, op.Log.Record(ctx, op.Action, plan, func() error {
+		return op.actWithNote(ctx, c, plan, func(ctx context.Context) error { return plan.Act(ctx, lock) })
+	})
 }
 
 func (op Operation) makePlan(ctx context.Context, confirmed *Plan) (Plan, error) {

@@ -1,0 +1,87 @@
+package operation
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// UnfinishedPrefix begins the names of the files that a command keeps in the cluster directory until it is done. Git ignores them.
+const UnfinishedPrefix = ".unfinished-"
+
+// Note records a command that began to change the nodes and hasn't finished. It is a file next to the inventory, so it
+// survives a killed process. Notes are only reminders: a command finds out what is left to do from the nodes.
+type Note struct {
+	Action string    `json:"action"` // see Operation
+	Args   []string  `json:"args"`   // the command line, without the program's name
+	Dir    string    `json:"dir"`    // the working directory, on which relative paths in Args depend
+	Began  time.Time `json:"began"`
+	Path   string    `json:"-"`
+}
+
+// Command returns the shell command that runs the noted command again.
+func (n Note) Command() string {
+	command := bus.Command(term.Program+" %s", n.Args)
+	if n.Dir == "" || term.IsSameFile(n.Dir, ".") {
+		return command
+	}
+	return bus.Command("cd %s && ", n.Dir) + command
+}
+
+func notePrefix(inventory string) string { return UnfinishedPrefix + filepath.Base(inventory) + "~" }
+
+// Unfinished returns the notes next to an inventory file, oldest first. It skips any that it can't read.
+func Unfinished(inventory string) (notes []Note) {
+	dir := filepath.Dir(inventory)
+	entries, _ := os.ReadDir(dir)
+	for _, entry := range entries {
+		if !strings.HasPrefix(entry.Name(), notePrefix(inventory)) {
+			continue
+		}
+		note := Note{Path: filepath.Join(dir, entry.Name())}
+		if data, err := bus.ReadText(note.Path); err == nil && json.Unmarshal(data, &note) == nil && len(note.Args) > 0 {
+			notes = append(notes, note)
+		}
+	}
+	slices.SortFunc(notes, func(a, b Note) int { return a.Began.Compare(b.Began) })
+	return notes
+}
+
+type notedKey struct{}
+
+// actWithNote carries out a plan, and keeps a Note from its start until it succeeds. An operation that runs inside another
+// one gets no note of its own.
+func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan, act func(context.Context) error) error {
+	if c.InventoryPath == "" || op.Action == "" || ctx.Value(notedKey{}) != nil {
+		return act(ctx)
+	}
+	id := sha256.Sum256([]byte(op.Action + " " + c.Command))
+	note := Note{Action: op.Action, Args: c.Argv, Began: c.Now()}
+	note.Path = filepath.Join(filepath.Dir(c.InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.InventoryPath), id[:4]))
+	note.Dir, _ = os.Getwd() // if this fails, the reminder only lacks its cd
+	if data, err := json.Marshal(note); err == nil {
+		_ = term.WriteFile(note.Path, data, 0o600, true) // a read-only directory must not stop the change
+	}
+	if err := act(context.WithValue(ctx, notedKey{}, true)); err != nil {
+		if outcome := new(term.OutcomeError); errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, &outcome) {
+			c.Infof("The change is not finished. To continue, run the command again: %s", note.Command())
+		}
+		return err
+	}
+	for _, other := range Unfinished(c.InventoryPath) {
+		if other.Path == note.Path || (!plan.IsUnproven && slices.Contains(op.Finishes, other.Action)) {
+			_ = os.Remove(other.Path) // a note that stays only causes a needless reminder
+		}
+	}
+	return nil
+}
