@@ -17,6 +17,11 @@ func TestFleetFinishesKilledApply(t *testing.T) {
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply-killed")
 }
 
+func TestFleetChangesAddresses(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=address")
+}
+
 func TestFleetUpgradesByApply(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply-upgrade")

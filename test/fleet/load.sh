@@ -3,13 +3,13 @@
 # Clients that use a cluster while it is changed. They need the room ops, and the user alice, whose
 # public key is in the variable alice. fleet.sh sources this file.
 
-# Start the load: stock clients on all nodes, which reconnect by themselves.
+# load_begins [CLIENTS] starts the load: stock clients on all nodes, which reconnect by themselves.
 load_begins() {
 	ctl identity new --out "$work/load.nk" >/dev/null 2>&1
 	ctl user add --handle load --sign-pub "$(ctl identity show "$work/load.nk" --json | grep -o 'U[A-Z2-7]\{55\}')" --role member >/dev/null
 	ctl room add ops load --role writer >/dev/null
 	ip netns exec "$id-op" "$bin/unibus-load" --nats-url "$nats" --ca "$work/pki/client-ca.crt" --identity "$work/load.nk" --room ops \
-		--clients 30 >"$work/load.json" 2>"$work/load.err" &
+		--clients "${1:-30}" >"$work/load.json" 2>"$work/load.err" &
 	loader=$!
 	within 20 grep -q 'clients talk' "$work/load.err"
 	# Start the check too: a program that publishes into a durable room, waits for
