@@ -28,9 +28,6 @@ type applyOptions struct {
 	Edit     *applied.Edit // of a command that has edited the inventory; a plan that is only this, and harmless, needs no confirmation
 	NoResult bool          // stdout is the caller's
 
-	IsConfirmed bool                     // the caller has already asked the operator
-	Allows      func(rollout.Plan) error // if set, an error from it refuses the plan
-
 	Question           string         // in place of the usual one
 	Lost               inventory.Node // the node that Successor replaces
 	DiscardsLastCopies bool
@@ -146,9 +143,6 @@ func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.A
 		IsUnproven: run.Plan.CheckDone() != nil,
 		Act:        run.Run,
 	}
-	if o.Allows != nil {
-		plan.Refusal = cmp.Or(plan.Refusal, o.Allows(run.Plan))
-	}
 	if !run.Plan.HasWork() {
 		return plan
 	}
@@ -163,7 +157,7 @@ func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.A
 	if len(plan.Changes) == 0 {
 		plan.Changes = []string{"activate the files that the nodes have"}
 	}
-	if isHarmlessEdit := o.Edit != nil && run.IsOnlyEdit(*o.Edit) && run.Plan.IsHarmless(); !isHarmlessEdit && !o.IsConfirmed {
+	if isHarmlessEdit := o.Edit != nil && run.IsOnlyEdit(*o.Edit) && run.Plan.IsHarmless(); !isHarmlessEdit {
 		plan.Question = cmp.Or(o.Question, "apply this?")
 	}
 	return plan
