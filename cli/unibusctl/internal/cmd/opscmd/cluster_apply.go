@@ -125,7 +125,12 @@ func applyCluster(ctx context.Context, a *cmdutil.App, o applyOptions) error {
 		}
 		return o.planOf(ctx, a, run), nil
 	}
-	op := operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: log, Plan: plan, Finishes: []string{"cluster.apply", "cluster.stage"}}
+	op := operation.Operation{Action: "cluster.apply", Hosts: hosts, Log: log, Plan: plan}
+	op.Finishes = []string{"cluster.apply", "cluster.stage", "cluster.rollback"} // repeating a rollback now would undo this run
+	if !options.Sources.KeepsPrograms {
+		op.NotedAs = "cluster.apply-programs"
+		op.Finishes = append(op.Finishes, op.NotedAs)
+	}
 	if err := operation.Run(ctx, &a.Console, op); err != nil {
 		return err
 	}

@@ -20,6 +20,8 @@ type Operation struct {
 	OnlyPlans bool           // Run ends after the plan, and takes no lock
 	// Finishes lists the actions whose interrupted work this operation also completes, so that its success clears their notes.
 	Finishes []string
+	// NotedAs replaces Action in the operation's note, if a run with other flags wouldn't complete its work.
+	NotedAs string
 
 	// Plan checks the cluster, and changes no node. After a question it is called again.
 	Plan func(context.Context) (Plan, error)

@@ -1,6 +1,7 @@
 package operation
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -65,8 +66,9 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 	if c.InventoryPath == "" || op.Action == "" || ctx.Value(notedKey{}) != nil {
 		return act(ctx)
 	}
-	id := sha256.Sum256([]byte(op.Action + " " + c.Command))
-	note := Note{Action: op.Action, Args: c.Argv, Began: c.Now()}
+	action := cmp.Or(op.NotedAs, op.Action)
+	id := sha256.Sum256(fmt.Appendf(nil, "%s %s %q", action, c.Command, c.Args))
+	note := Note{Action: action, Args: c.Argv, Began: c.Now()}
 	note.Path = filepath.Join(filepath.Dir(c.InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.InventoryPath), id[:4]))
 	note.Dir, _ = os.Getwd() // if this fails, the reminder only lacks its cd
 	if data, err := json.Marshal(note); err == nil {

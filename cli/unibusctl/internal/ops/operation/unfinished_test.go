@@ -22,7 +22,7 @@ func TestUnfinishedCommandsAreNoted(t *testing.T) {
 		words := strings.Fields(line)
 		console := &term.Console{
 			Now: func() time.Time { return now }, Err: term.NewScreen(io.Discard),
-			InventoryPath: inventory, Command: strings.Join(words[:2], " "), Argv: words,
+			InventoryPath: inventory, Command: strings.Join(words[:2], " "), Args: words[2:], Argv: words,
 		}
 		op.Plan = func(context.Context) (Plan, error) { return plan, nil }
 		return Run(ctx, console, op)
@@ -48,6 +48,11 @@ func TestUnfinishedCommandsAreNoted(t *testing.T) {
 		{"cluster apply", apply, Plan{Act: succeeds, IsUnproven: true}, replacing + ", " + rotating},
 		{"cluster apply", apply, Plan{Act: succeeds}, rotating},
 		{"config rotate all", rotate, Plan{}, ""},
+		{"cluster refill n1", Operation{Action: "refill"}, Plan{Act: fails}, "unibusctl cluster refill n1"},
+		{"cluster refill n2", Operation{Action: "refill"}, Plan{}, "unibusctl cluster refill n1"},
+		{"cluster refill n1", Operation{Action: "refill"}, Plan{Act: succeeds}, ""},
+		{"cluster apply --programs", Operation{Action: "apply", NotedAs: "upgrade"}, Plan{Act: fails}, "unibusctl cluster apply --programs"},
+		{"cluster apply", apply, Plan{Act: succeeds}, "unibusctl cluster apply --programs"},
 	} {
 		err := run(t.Context(), step.line, step.op, step.plan)
 		var commands []string
