@@ -2,7 +2,7 @@ package consequence
 
 import (
 	"fmt"
-	"math"
+	"time"
 
 	"unibus.internal/bus"
 )
@@ -17,13 +17,13 @@ func describeTokenReplacement(t bus.LoginTokenInfo) []Note {
 	}
 	return []Note{
 		{Text: warning + ". To replace it without an outage, follow these steps", IsWarning: true},
-		{Text: "1. Create a second token", Command: createTokenCommand(t), IsStep: true},
+		{Text: "1. Create a second token", Command: CreateTokenCommand(t), IsStep: true},
 		{Text: "2. Switch the application to it, then revoke the old one", Command: bus.Command("unibusctl token revoke %s", t.ID), IsStep: true},
 	}
 }
 
-// createTokenCommand returns the command that creates a token with the same user, account, name and lifetime as t.
-func createTokenCommand(t bus.LoginTokenInfo) string {
+// CreateTokenCommand returns the command that creates a token with the same user, account, name and lifetime as t.
+func CreateTokenCommand(t bus.LoginTokenInfo) string {
 	command := bus.Command("unibusctl token create --user %s", t.Handle)
 	if t.Account == "" {
 		command += " --rooms"
@@ -33,10 +33,13 @@ func createTokenCommand(t bus.LoginTokenInfo) string {
 	if t.Name != "" {
 		command += bus.Command(" --name %s", t.Name)
 	}
+	const day = 24 * time.Hour
 	if t.ExpiresAt == nil {
 		command += " --expires never"
+	} else if lifetime := max(time.Minute, t.ExpiresAt.Sub(t.CreatedAt).Round(time.Minute)); lifetime < day {
+		command += " --expires " + bus.BriefDuration(lifetime)
 	} else {
-		command += fmt.Sprintf(" --expires %.0fd", max(1, math.Round(t.ExpiresAt.Sub(t.CreatedAt).Hours()/24)))
+		command += fmt.Sprintf(" --expires %dd", lifetime.Round(day)/day)
 	}
 	if t.Leaf {
 		command += bus.Command(" --leaf --out %s-new", t.Handle)

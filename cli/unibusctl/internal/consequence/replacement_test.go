@@ -40,3 +40,14 @@ func TestStepsOverlapOldAndNewCredentials(t *testing.T) {
 		t.Errorf("got %q\nwant %q", got, want)
 	}
 }
+
+func TestReplacementTokenKeepsItsLifetime(t *testing.T) {
+	const day = 24 * time.Hour
+	created := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
+	for lifetime, want := range map[time.Duration]string{time.Hour: "1h", day - time.Second: "1d", 57*day + 9*time.Hour: "57d"} {
+		got := CreateTokenCommand(bus.LoginTokenInfo{Handle: "web", Account: "shop", CreatedAt: created, ExpiresAt: new(created.Add(lifetime))})
+		if got != "unibusctl token create --user web --account shop --expires "+want {
+			t.Errorf("for a lifetime of %s: %s", lifetime, got)
+		}
+	}
+}

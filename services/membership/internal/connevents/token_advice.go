@@ -21,8 +21,11 @@ func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explana
 		return x
 	}
 	x.Next += lifetimeFlag(old)
+	if u.TokenEnd(old, now) == "" { // the client sent a wrong secret for a token that still works
+		return x
+	}
 	for _, t := range u.LoginTokens() {
-		isSuccessor := t.Account == old.Account && t.Leaf == old.Leaf && t.CreatedAt.After(old.CreatedAt)
+		isSuccessor := t.Account == old.Account && t.Name == old.Name && t.Leaf == old.Leaf && t.CreatedAt.After(old.CreatedAt)
 		if isSuccessor && u.TokenEnd(t, now) == "" {
 			x.Advice = fmt.Sprintf("The user already has the newer token %s. Switch to it, or create another if it is lost.", t.ID)
 		}
@@ -30,13 +33,18 @@ func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explana
 	return x
 }
 
-// lifetimeFlag returns the flag of "token create" that gives a token the lifetime of t, in whole days, or "" for the default.
+// lifetimeFlag returns the flag of "token create" that gives a token the lifetime of t, or "" for the default. It rounds
+// to whole days, unless the lifetime is shorter than one.
 func lifetimeFlag(t bus.LoginToken) string {
 	if t.ExpiresAt == nil {
 		return " --expires never"
 	}
 	const day = 24 * time.Hour
-	lifetime := max(day, t.ExpiresAt.Sub(t.CreatedAt).Round(day))
+	lifetime := max(time.Minute, t.ExpiresAt.Sub(t.CreatedAt).Round(time.Minute))
+	if lifetime < day {
+		return " --expires " + bus.BriefDuration(lifetime)
+	}
+	lifetime = lifetime.Round(day)
 	if lifetime == bus.DefaultLoginTokenTTL {
 		return ""
 	}

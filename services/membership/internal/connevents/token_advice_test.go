@@ -22,10 +22,11 @@ func TestTokenAdviceFitsTheUsersTokens(t *testing.T) {
 	}{
 		"permanent":           {wantFlag: " --expires never"},
 		"a year":              {lifetime: 365 * day, wantFlag: " --expires 365d"},
-		"an hour":             {lifetime: time.Hour, wantFlag: " --expires 1d"},
+		"an hour":             {lifetime: time.Hour, wantFlag: " --expires 1h"},
 		"the default":         {lifetime: 90*day - time.Second},
 		"a newer token":       {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now}, mentionsOther: true},
 		"a revoked newer one": {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Ended: bus.TokenRevoked}},
+		"another name":        {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Name: "staging"}},
 		"one for a leaf node": {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Leaf: true}},
 		"one for another use": {lifetime: 90 * day, other: bus.LoginToken{CreatedAt: now, Account: "shop"}},
 	} {

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -308,23 +308,11 @@ func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, use
 		return
 	}
 	if u, err := b.User(ctx, user); err == nil && u.Machine {
-		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user, createTokenLike(tokens[ended]))
+		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user,
+			consequence.CreateTokenCommand(tokens[ended]))
 		return
 	}
 	a.Infof("The earlier login tokens of %s are permanently invalid. They can create new ones with `unibusctl token create`.", user)
-}
-
-// createTokenLike returns the command that creates a replacement for a machine user's token. Tokens for rooms and leaf nodes
-// need more choices, so for those it refers to the help.
-func createTokenLike(t bus.LoginTokenInfo) string {
-	if t.Account == "" || t.Leaf {
-		return "unibusctl token create --help"
-	}
-	lifetime := "never"
-	if t.ExpiresAt != nil {
-		lifetime = term.FormatDuration(t.ExpiresAt.Sub(t.CreatedAt).Round(time.Minute))
-	}
-	return bus.Command("unibusctl token create %s --account %s --expires %s", t.Handle, t.Account, lifetime)
 }
 
 func tokenRevokeCommand(a *cmdutil.App) *cli.Command {

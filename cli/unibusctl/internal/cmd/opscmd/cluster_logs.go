@@ -161,15 +161,19 @@ func printServerLogs(a *cmdutil.App, report serverlog.Report, handles map[string
 		a.Infof("The doctor command creates test users named doctor-..., which cause permission violations on purpose.")
 	}
 	if i := slices.IndexFunc(shown, func(e serverlog.Entry) bool { return e.Subject != "" }); i >= 0 {
-		a.Infof("Next: %s", explainViolationCommand(shown[i], nameOf(shown[i].NKey)))
+		user := nameOf(shown[i].NKey)
+		a.Infof("Next: %s", bus.Command("unibusctl acl explain %s", user))
+		if check := checkViolationCommand(shown[i], user); check != "" {
+			a.Infof("Or, for just this subject: %s", check)
+		}
 	}
 	return err
 }
 
-// explainViolationCommand returns the command that shows why a server denied user the subject in e.
-func explainViolationCommand(e serverlog.Entry, user string) string {
+// checkViolationCommand returns the command that shows why user may not publish to e's subject in an account, or "" for other entries.
+func checkViolationCommand(e serverlog.Entry, user string) string {
 	if e.Account == "" || e.Kind != serverlog.Publish || strings.HasPrefix(e.Subject, "-") {
-		return bus.Command("unibusctl acl explain %s", user)
+		return ""
 	}
 	return term.OneLine(bus.Command("unibusctl acl can-i %s publish %s --account %s", user, e.Subject, e.Account))
 }

@@ -10,9 +10,9 @@ func TestViolationHintAsksAboutTheDeniedSubject(t *testing.T) {
 	for want, e := range map[string]serverlog.Entry{
 		"unibusctl acl can-i web publish pay.a --account shop":             {Kind: serverlog.Publish, Account: "shop", Subject: "pay.a"},
 		"unibusctl acl can-i web publish '$JS.API.INFO;id' --account shop": {Kind: serverlog.Publish, Account: "shop", Subject: "$JS.API.INFO;id"},
-		"unibusctl acl explain web":                                        {Kind: serverlog.Publish, Account: "shop", Subject: "--json"},
+		"": {Kind: serverlog.Publish, Account: "shop", Subject: "--json"},
 	} {
-		if got := explainViolationCommand(e, "web"); got != want {
+		if got := checkViolationCommand(e, "web"); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
