@@ -110,7 +110,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"ability/streams.go", "ops/compare/app_info.go", "ops/compare/app_losses.go", "ops/rollout/balance.go", // responses of servers and nodes
 		"proxy/protocol.go", "proxy/replicas.go", "proxy/credential.go", "streamclient/client.go", // NATS, and the claims of a token
 		"ops/applied/items.go", "ops/applied/record.go", "ops/deploy/level.go", "cmd/opscmd/recovery_restore_steps.go", // stored on nodes, in programs, between runs
-		"data/migrate/streamcopy/shared.go", "data/migrate/streamcopy/downtime.go",
+		"ops/operation/unfinished.go", "data/migrate/streamcopy/shared.go", "data/migrate/streamcopy/downtime.go",
 		"data/migrate/oldcluster/", "data/migrate/streamcopy/stream.go",
 		"data/backup/cursors.go", "data/backup/restore_cursors.go", "join/sso_inspect.go", "ops/local/configure.go", "ops/local/describe.go", "ops/local/process.go", "ops/local/state.go",
 	}
