@@ -151,11 +151,14 @@ type AppOverload struct {
 type AppOrigin struct {
 	Name        string       `json:"name"`
 	Mirror      bool         `json:"mirror" doc:"false if it is a source"`
-	External    bool         `json:"external" doc:"it is in another account"`
+	External    bool         `json:"external" doc:"it is in another account, or at a remote site"`
 	Condition   AppCondition `json:"condition" doc:"ok, behind, silent or diverged"`
 	Lag         uint64       `json:"lag" doc:"messages that were still to be copied when the last one arrived"`
 	SilentSince time.Time    `json:"silent_since,omitzero"`
 	ErrorCode   int          `json:"error_code,omitzero" doc:"JetStream's err_code of the last attempt to reach it, such as 10059 if it does not exist"`
+
+	Site     Handle `json:"site,omitempty" doc:"the remote site that has the stream"`
+	SiteAway bool   `json:"site_away,omitzero" doc:"that site isn't linked, or has only just come back"`
 }
 
 // AppVanishedConsumer is a durable consumer that was removed while it had messages.

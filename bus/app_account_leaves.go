@@ -10,6 +10,7 @@ const HubDomain = "hub"
 type LeafSettings struct {
 	Addresses  []string `json:"addresses" doc:"host:port of each node's listener for leaf nodes"`
 	MaxPayload int64    `json:"max_payload" doc:"bytes; a larger message from a leaf node ends its link"`
+	CA         string   `json:"ca,omitempty" doc:"the CA certificates that a leaf node must trust, as PEM; only if the request names one account"`
 }
 
 // MayBeLeaf reports whether u's tokens for leaf nodes admit one to an account at now. That needs full rights, because patterns do

@@ -9,6 +9,8 @@ type Attention struct {
 
 	Expiries    []UpcomingExpiry `json:"expiries,omitzero" doc:"at most 1000: first those that are soon, and then by time; absent if the node runs an earlier release"`
 	ExpiryTotal int              `json:"expiry_total,omitzero"`
+
+	Sites []SiteStatus `json:"sites,omitzero" doc:"the remote sites that connect as leaf nodes, by name; absent if the node runs an earlier release"`
 }
 
 // AttentionItem is one thing that somebody should look at. The field What contains names that programs have

@@ -1548,3 +1548,39 @@ tests:
               summary: "nats-server of n2 has a leafnode listener, which bypasses access control"
               runbook_url: docs/operate/when-something-is-wrong.md#a-listener-bypasses-access-control
       - {eval_time: 4m, alertname: UnibusForeignListener, exp_alerts: []}
+
+  - name: each site has its own alerts, and one that is away raises no alert for its stream
+    interval: 30s
+    input_series:
+      - {series: 'unibus_site_linked{cluster="c1",node="n1",app_account="shop",site="ship"}', values: 0x40}
+      - {series: 'unibus_site_linked{cluster="c1",node="n1",app_account="shop",site="store"}', values: 1x40}
+      - {series: 'unibus_site_problem{cluster="c1",node="n1",app_account="shop",site="store",problem="flapping"}', values: 1x40}
+      - {series: 'unibus_site_problem{cluster="c1",node="n1",app_account="shop",site="twin",problem="cloned"}', values: 1x40}
+      - {series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="SALES",condition="silent"}', values: 1x40}
+      - {series: 'unibus_app_stream_condition{cluster="c1",node="n1",app_account="shop",stream="SALES",condition="sites_away"}', values: 1x40}
+    alert_rule_test:
+      - {eval_time: 16m, alertname: UnibusAppStreamNotCopying, exp_alerts: []}
+      - {eval_time: 14m, alertname: UnibusSiteAway, exp_alerts: []}
+      - eval_time: 16m
+        alertname: UnibusSiteAway
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, site: ship, severity: warning}
+            exp_annotations:
+              summary: "Site ship of account shop is not connected to the cluster"
+              runbook_url: docs/programs/site-problems.md#a-site-is-away
+      - {eval_time: 1m, alertname: UnibusSiteFlapping, exp_alerts: []}
+      - eval_time: 4m
+        alertname: UnibusSiteFlapping
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, site: store, severity: warning}
+            exp_annotations:
+              summary: "The link of site store keeps failing. Run unibusctl user show store for the reason"
+              runbook_url: docs/programs/site-problems.md#a-link-keeps-failing
+      - {eval_time: 0m, alertname: UnibusSiteAtRisk, exp_alerts: []}
+      - eval_time: 4m
+        alertname: UnibusSiteAtRisk
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, site: twin, problem: cloned, severity: warning}
+            exp_annotations:
+              summary: "Messages to or from site twin can be skipped or repeated: cloned. Run unibusctl status for details"
+              runbook_url: docs/programs/site-problems.md#monitor-and-repair-sites

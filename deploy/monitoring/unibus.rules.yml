@@ -342,14 +342,45 @@ groups:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has jobs that no consumer matches"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
 
+      # A stream that only waits for remote sites is left to UnibusSiteAway, which can be silenced for one site.
       - alert: UnibusAppStreamNotCopying
-        expr: max by (cluster, app_account, stream, condition) (unibus_app_stream_condition{condition=~"silent|diverged|behind"} and present_over_time(unibus_app_stream_condition[65s])) > 0
+        expr: >-
+          max by (cluster, app_account, stream, condition) ((unibus_app_stream_condition{condition=~"diverged|behind"}
+          or (unibus_app_stream_condition{condition="silent"} unless ignoring (condition) unibus_app_stream_condition{condition="sites_away"}))
+          and present_over_time(unibus_app_stream_condition[65s])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} does not keep up with a stream that it mirrors or sources: {{ $labels.condition }}"
           runbook_url: docs/programs/streams-and-consumers.md#conditions
+
+      - alert: UnibusSiteAway
+        expr: max by (cluster, app_account, site) (unibus_site_linked and present_over_time(unibus_site_linked[65s])) == 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Site {{ $labels.site }} of account {{ $labels.app_account }} is not connected to the cluster"
+          runbook_url: docs/programs/site-problems.md#a-site-is-away
+
+      - alert: UnibusSiteFlapping
+        expr: max by (cluster, app_account, site) (unibus_site_problem{problem="flapping"} and present_over_time(unibus_site_problem[65s])) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The link of site {{ $labels.site }} keeps failing. Run unibusctl user show {{ $labels.site }} for the reason"
+          runbook_url: docs/programs/site-problems.md#a-link-keeps-failing
+
+      - alert: UnibusSiteAtRisk
+        expr: max by (cluster, app_account, site, problem) (unibus_site_problem{problem!="flapping"} and present_over_time(unibus_site_problem[65s])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Messages to or from site {{ $labels.site }} can be skipped or repeated: {{ $labels.problem }}. Run unibusctl status for details"
+          runbook_url: docs/programs/site-problems.md#monitor-and-repair-sites
 
       - alert: UnibusAppStreamRestoring
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="restoring"} and present_over_time(unibus_app_stream_condition[65s])) > 0

@@ -42,6 +42,7 @@ import (
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/setting"
+	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/backuplogin"
 	"unibus.internal/internal/condition"
@@ -199,6 +200,11 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	if _, err := nc.Subscribe(condition.RelaySubject(c.node), func(m *nats.Msg) { authConditions.Receive(m.Data, time.Now()) }); err != nil {
 		return startupFailure(log, exitUnavailable, err)
 	}
+	dialAccount := func(account bus.AppAccount) (*nats.Conn, error) {
+		options := control
+		options.Lost = nil // the service keeps running without this connection
+		return backuplogin.Connect(options, account)
+	}
 	var health *api.Health
 	var workQueues *queues.Service
 	self := node.New(node.Config{
@@ -213,11 +219,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		},
 		Audit: auditWriter.RecordAsync, OnServiceChange: view.SetOutOfService, Log: log, Now: time.Now,
 		Level: view.Level, Clock: newClockGuard(c.storeReport),
-		DialAccount: func(account bus.AppAccount) (*nats.Conn, error) {
-			options := control
-			options.Lost = nil // the connection is for one request
-			return backuplogin.Connect(options, account)
-		},
+		DialAccount:  dialAccount,
 		CheckSkips:   func(ctx context.Context, d *queues.Damage) bool { return workQueues.CheckSkips(ctx, d) },
 		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },
 	})
@@ -267,6 +269,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	})
 	figures := appwatch.New(appwatch.Config{
 		Node: c.node, Conn: nc, Monitor: c.monitor, Cluster: self.Cluster, Reservations: self.AppReservations, Log: log, Now: time.Now,
+		Sites:       func() []appwatch.KnownSite { return listSites(view.State(), tracker, connEvents) },
+		MayAskSites: func() bool { return view.Level() >= stream.Level12 }, DialAccount: dialAccount,
 	})
 	registry.MustRegister(figures)
 	issuerKeys := newIssuerKeys(nc, view, store, auditWriter, log)
@@ -282,7 +286,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
 		ConnEvents: connEvents, StreamAudit: streamAudit, IsClockContradicted: self.IsClockContradicted,
 		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
-		AppReservations: self.AppReservations, AppFigures: figures,
+		AppReservations: self.AppReservations, AppFigures: figures, ClientCA: certs.ClientCA,
 		Scrapes: exposition.New(scrapeAccess, promhttp.HandlerFor(registry, promhttp.HandlerOpts{}), log),
 	})
 	ln, err := net.Listen("tcp", c.listen)

@@ -48,25 +48,33 @@ func (c *Cluster) StartLink(roundTrip time.Duration, bitsPerSecond int64) *Link 
 		up:   &direction{delay: roundTrip / 2, bitsPerSecond: bitsPerSecond},
 		down: &direction{delay: roundTrip / 2, bitsPerSecond: bitsPerSecond},
 	}
-	ctx := c.t.Context()
 	for _, i := range c.Nodes() {
-		listener, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(c.Host(i), "0"))
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		c.t.Cleanup(func() { _ = listener.Close() })
-		l.urls[i] = "tls://" + listener.Addr().String()
-		go func() {
-			for {
-				client, err := listener.Accept()
-				if err != nil {
-					return
-				}
-				go l.relay(ctx, client, c.hostPort(i, c.Ports[i-1].NATS))
-			}
-		}()
+		l.urls[i] = "tls://" + l.RelayTo(c.hostPort(i, c.Ports[i-1].NATS))
 	}
 	return l
+}
+
+// RelayTo returns an address, on the same host, that leads to target through the link.
+func (l *Link) RelayTo(target string) (address string) {
+	t := l.c.t
+	t.Helper()
+	ctx := t.Context()
+	host, _, _ := net.SplitHostPort(target)
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = listener.Close() })
+	go func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			go l.relay(ctx, client, target)
+		}
+	}()
+	return listener.Addr().String()
 }
 
 // NATSURL returns the address of node i behind the link. A client needs nats.IgnoreDiscoveredServers to stay on it.

@@ -84,9 +84,27 @@ func (s *Site) WaitForLink() (node string) {
 // Freeze makes the site stop reading, as behind a link that has failed without a reset.
 func (s *Site) Freeze() {
 	s.t.Helper()
+	s.Signal(syscall.SIGSTOP)
+}
+
+// Stop shuts the site's server down, and waits until it has closed its files.
+func (s *Site) Stop() {
+	s.t.Helper()
+	s.Signal(syscall.SIGINT)
+	cluster.WaitFor(s.t, time.Minute, "the site's server to stop", func() error {
+		if lines := cluster.Tail(s.Log, 20); !strings.Contains(lines, "Server Exiting") {
+			return errors.New(lines)
+		}
+		return nil
+	})
+}
+
+// Signal sends a signal to the site's server.
+func (s *Site) Signal(signal syscall.Signal) {
+	s.t.Helper()
 	pid, err := strconv.Atoi(strings.TrimSpace(cluster.Tail(s.pidFile, 1)))
 	if err == nil {
-		err = syscall.Kill(pid, syscall.SIGSTOP)
+		err = syscall.Kill(pid, signal)
 	}
 	if err != nil {
 		s.t.Fatal(err)

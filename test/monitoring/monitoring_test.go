@@ -253,6 +253,7 @@ func TestAlertRules(t *testing.T) {
 	tests := cluster.ReadRepositoryFile(t, "deploy/monitoring/unibus.rules.test.yml")
 	live := []string{congestionAlert}
 	live = append(live, lossAlerts...)
+	live = append(live, siteAlerts...)
 	live = append(live, overloadAlert, loginOverloadAlert, repeatingAlert, condition.RiskAlert)
 	for _, f := range alertFaults() {
 		live = append(live, f.allAlerts()...)

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/backuplogin"
+	"unibus.internal/internal/sites"
 )
 
 // This file admits backups and restores to application accounts. Their keys come from the configuration and belong
@@ -41,9 +42,10 @@ func decideBackup(keys BackupKeys, req Request) (backupLogin, outcome) {
 	publish := []string{
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*",
 		"$JS.API.STREAM.SNAPSHOT.*", "$JS.SNAPSHOT.ACK.>",
-		"$JS.API.STREAM.MSG.GET.*",             // a snapshot lacks the keys of a bucket that are written meanwhile
-		"$JS.API.STREAM.LEADER.STEPDOWN.*",     // readers and new replicas copy from the leader, so a damaged replica must not lead
-		"$JS.API.CONSUMER.LEADER.STEPDOWN.*.*", // a consumer skips the messages that its leader lacks
+		"$JS.API.STREAM.MSG.GET.*",                // a snapshot lacks the keys of a bucket that are written meanwhile
+		"$JS.API.STREAM.LEADER.STEPDOWN.*",        // readers and new replicas copy from the leader, so a damaged replica must not lead
+		"$JS.API.CONSUMER.LEADER.STEPDOWN.*.*",    // a consumer skips the messages that its leader lacks
+		sites.ListPermission, sites.GetPermission, // restores and the nodes compare remote sites' streams with the cluster's
 	}
 	subscribe := []string{bus.BackupInboxPrefix + ".>"}
 	reason := "backup"

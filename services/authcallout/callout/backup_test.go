@@ -40,6 +40,7 @@ func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 	snapshot := []string{
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*", "$JS.API.STREAM.SNAPSHOT.*",
 		"$JS.SNAPSHOT.ACK.>", "$JS.API.STREAM.MSG.GET.*", "$JS.API.STREAM.LEADER.STEPDOWN.*", "$JS.API.CONSUMER.LEADER.STEPDOWN.*.*",
+		"$JS.*.API.STREAM.LIST", "$JS.*.API.STREAM.MSG.GET.*",
 	}
 	restore := slices.Concat(snapshot, []string{
 		"$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*",

@@ -77,6 +77,7 @@ type Config struct {
 
 	AppReservations func(bus.AppAccount) *bus.AppReservations // returns nil if they are unknown
 	AppFigures      *appwatch.Watcher
+	ClientCA        func() string // the CA certificates that clients must trust, as PEM
 
 	Presence *presence.Tracker // who is connected, and who has been absent
 	Queues   *queues.Service
@@ -158,6 +159,7 @@ func NewServer(cfg Config) *Server {
 		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,
 		reservations:   cfg.AppReservations,
 		figures:        cfg.AppFigures,
+		clientCA:       cfg.ClientCA,
 		changeTimeout:  cfg.Lease + ProofMargin,
 		auditVerifySem: make(chan struct{}, 1), metrics: m,
 		quotas: &quotaManager{

@@ -21,6 +21,9 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 			list.Accounts[i].Reservations = a.reservations(account.Name)
 			a.addShareWarnings(account.Shares)
 		}
+		if account.Leaves != nil && in.Account != "" {
+			account.Leaves.CA = a.clientCA()
+		}
 	}
 	if err != nil || c.mayInspect() {
 		return list, err

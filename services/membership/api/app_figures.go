@@ -68,6 +68,7 @@ func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.At
 	attention := urgentFirst(slices.Concat(items, a.programAttention(ctx, c), expiring), coverage)
 	attention.Expiries = expiries[:min(len(expiries), maxExpiries)]
 	attention.ExpiryTotal = len(expiries)
+	attention.Sites = a.figures.Sites(c.figuresVisibility())
 	return attention, ctx.Err()
 }
 
@@ -114,7 +115,7 @@ func appFiguresOperations() []operation {
 		}, figuresList, (*api).listAppConsumers),
 		queryOperation(operationSpec{
 			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
-			summary:  "List what needs attention in application accounts, the worst first, and what will expire",
+			summary:  "List what needs attention in application accounts, the worst first, what will expire, and the remote sites",
 			detail:   whoAndHowOld + " Admins and auditors see every expiry, and others their own.",
 			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
 		}, figuresList, (*api).listAttention),

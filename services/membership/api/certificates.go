@@ -74,6 +74,22 @@ func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
 	}
 }
 
+// ClientCA returns the certificates in the node's CA file as PEM, or "" if the file is unreadable. During a CA rotation, they include
+// both the old and the new CA. Anything else in the file is left out, in case it is a key.
+func (c *Certificates) ClientCA() string {
+	rest, _ := os.ReadFile(c.caFile)
+	var certificates []byte
+	for {
+		var block *pem.Block
+		if block, rest = pem.Decode(rest); block == nil {
+			return string(certificates)
+		}
+		if block.Type == "CERTIFICATE" {
+			certificates = append(certificates, pem.EncodeToMemory(block)...)
+		}
+	}
+}
+
 // newestModTime returns the newest modification time of the files.
 func (c *Certificates) newestModTime() time.Time {
 	var newest time.Time

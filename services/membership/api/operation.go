@@ -73,6 +73,7 @@ type api struct {
 
 	reservations func(bus.AppAccount) *bus.AppReservations
 	figures      *appwatch.Watcher
+	clientCA     func() string
 
 	forecaster *capacityForecaster
 	presence   *presence.Tracker

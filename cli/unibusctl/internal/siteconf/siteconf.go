@@ -35,8 +35,12 @@ type Site struct {
 	HasMQTT bool
 }
 
-// ReadCA returns Site.CA for the setting UNIBUS_CA.
-func ReadCA(setting string) ([]byte, error) {
+// ReadCA returns Site.CA. The admin's own setting, UNIBUS_CA, may be for a load balancer, so it only counts if the cluster
+// hasn't sent its CA, as with --direct or an earlier release.
+func ReadCA(cluster bus.LeafSettings, setting string) ([]byte, error) {
+	if cluster.CA != "" {
+		return []byte(cluster.CA), nil
+	}
 	if setting == "" || setting == bus.SystemCA {
 		return nil, nil
 	}

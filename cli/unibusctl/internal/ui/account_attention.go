@@ -33,6 +33,10 @@ var attentionLabels = map[bus.AttentionKind]string{
 	bus.AttentionAccountReserved:   "reserved",
 	bus.AttentionLoginRefused:      "refused",
 	bus.AttentionSlowConsumer:      "too slow",
+	"site_cloned":                  "site cloned",
+	"site_rewound":                 "site rewound",
+	"site_stale_mirror":            "stale mirror",
+	"site_outdated":                "site outdated",
 	"link_failing":                 "link failing",
 	bus.AttentionStreamRemoved:     "removed",
 	bus.AttentionExpiring:          "expiring",
@@ -44,6 +48,7 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 	switch {
 	case item.Kind == bus.AttentionStreamRemoved:
 		page = "happened/24///" + string(item.Account) + "/delete"
+	case strings.HasPrefix(string(item.Kind), "site_"): // the account's page lists the sites
 	case item.User != "":
 		page = "people/" + string(item.User)
 	case item.Room != "":

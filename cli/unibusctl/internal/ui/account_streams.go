@@ -54,6 +54,7 @@ type accountFigures struct {
 	Attention []attentionItem    `json:"attention"`
 	Readable  []string           `json:"readable"` // the streams that a limited grant names
 	HasGrant  bool               `json:"has_grant"`
+	Sites     []bus.SiteStatus   `json:"sites,omitempty"`
 }
 
 func (s *server) loadAccountFigures(ctx context.Context, account bus.AppAccount) (figures accountFigures, err error) {
@@ -65,6 +66,7 @@ func (s *server) loadAccountFigures(ctx context.Context, account bus.AppAccount)
 	list, found, err := s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Account: account, Limit: bus.MaxAppFigures}, nil)
 	figures.List = list
 	if found != nil {
+		figures.Sites = slices.DeleteFunc(slices.Clone(found.Sites), func(s bus.SiteStatus) bool { return s.Account != account })
 		for _, item := range found.Items {
 			if item.Account == account {
 				figures.Attention = append(figures.Attention, newAttentionItem(item))

@@ -29,12 +29,17 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 		faulty[key] = append(faulty[key], c)
 	}
 	var items []bus.AttentionItem
+	for _, s := range f.sites {
+		if visible[s.Account] {
+			items = append(items, s.items...)
+		}
+	}
 	for _, condition := range conditionOrder {
 		for _, s := range f.streams {
 			if !visible[s.Account] || !condition.NeedsAttention() {
 				continue
 			}
-			if slices.Contains(s.Faults, condition) {
+			if isExpected := condition == bus.AppSilent && isOnlyAwaitingSites(s); slices.Contains(s.Faults, condition) && !isExpected {
 				items = append(items, streamItem(s, condition))
 			}
 			// An unavailable consumer gets no item: the health of the nodes already reports the cause.
@@ -80,7 +85,7 @@ func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem 
 	case bus.AppSilent:
 		o := originWith(s, fault)
 		item.Kind = bus.AttentionStreamSilent
-		item.What = fmt.Sprintf("%s has heard nothing from its origin %s for %s.", name, bus.ShellQuote(o.Name),
+		item.What = fmt.Sprintf("%s has heard nothing from its origin %s for %s.", name, describeOrigin(o),
 			formatMinutes(s.MeasuredAt.Sub(o.SilentSince)))
 	case bus.AppDiverged:
 		item.Kind = bus.AttentionStreamDiverged
@@ -90,7 +95,7 @@ func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem 
 		o := originWith(s, fault)
 		item.Kind = bus.AttentionStreamBehind
 		item.Urgent = false
-		item.What = fmt.Sprintf("%s falls behind its origin %s: %d messages are still to be copied.", name, bus.ShellQuote(o.Name), o.Lag)
+		item.What = fmt.Sprintf("%s falls behind its origin %s: %d messages are still to be copied.", name, describeOrigin(o), o.Lag)
 	case bus.AppFull:
 		item.Kind = bus.AttentionStreamFull
 		item.What = name + " is full, and refuses new messages."
@@ -115,10 +120,17 @@ func streamItem(s *bus.AppStreamInfo, fault bus.AppCondition) bus.AttentionItem 
 	return item
 }
 
-// originWith returns the first origin of s that has the condition.
+func describeOrigin(o bus.AppOrigin) string {
+	if o.Site != "" {
+		return fmt.Sprintf("%s at site %s", bus.ShellQuote(o.Name), o.Site)
+	}
+	return bus.ShellQuote(o.Name)
+}
+
+// originWith returns the first origin of s that has the condition. Silence doesn't count if the origin's site is away.
 func originWith(s *bus.AppStreamInfo, condition bus.AppCondition) bus.AppOrigin {
 	for _, o := range s.Origins {
-		if o.Condition == condition {
+		if isExpected := o.SiteAway && condition == bus.AppSilent; o.Condition == condition && !isExpected {
 			return o
 		}
 	}

@@ -9,6 +9,8 @@
 // Each cached record includes the history needed to evaluate the next reading. All nodes therefore report the same problems,
 // even after a leader change or a node restart. Nothing is stored on disk.
 //
+// The same reports give each remote site a status: see the files named site_*.go.
+//
 // Subjects, filters and descriptions are never decoded, so they can't leak into a response. The same goes for metadata,
 // apart from unibus's own keys (intent.go).
 package appwatch

@@ -36,6 +36,7 @@ type figures struct {
 	streams   []*bus.AppStreamInfo // the worst first, as are the consumers
 	consumers []*consumerRecord
 	missing   []string
+	sites     []*site
 
 	byKey        map[consumerKey]*consumerRecord // as their leaders have read them
 	streamsByKey map[streamKey]*streamRecord

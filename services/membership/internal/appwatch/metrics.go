@@ -30,7 +30,8 @@ var (
 	maxPendingDesc = streamDesc("unibus_app_stream_max_pending", "Largest backlog of undelivered messages among a stream's durable consumers.")
 	conditionDesc  = streamDesc("unibus_app_stream_condition",
 		"1 if a stream has this problem. The conditions full, nearly_full and unavailable are always exported. The others appear "+
-			"only while they apply: losing, unmatched, silent, diverged, behind, consumer_vanished, restoring and overloaded.", "condition")
+			"only while they apply: losing, unmatched, silent, diverged, behind, consumer_vanished, restoring and overloaded. "+
+			"The condition sites_away accompanies silent if the only silent origins are at sites that are away.", "condition")
 	faultyDesc = streamDesc("unibus_app_stream_faulty_consumers",
 		"Number of a stream's durable consumers that are losing messages, stalled or behind. Includes consumers that are not "+
 			"exported individually.", "condition")
@@ -58,6 +59,7 @@ func (w *Watcher) Describe(to chan<- *prometheus.Desc) {
 	for _, desc := range []*prometheus.Desc{
 		messagesDesc, bytesDesc, storedDesc, fillDesc, maxPendingDesc, conditionDesc, faultyDesc,
 		pendingDesc, unackedDesc, redeliveredDesc, lostDesc, consumerConditionDesc, omittedDesc, ageDesc, incompleteDesc,
+		siteLinkedDesc, siteSinceDesc, siteInfoDesc, siteBacklogDesc, siteProblemDesc,
 	} {
 		to <- desc
 	}
@@ -80,6 +82,9 @@ func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 		}
 	}
 	out := exporter(to)
+	for _, s := range f.sites {
+		out.site(s.SiteStatus)
+	}
 	for name, a := range f.accounts {
 		out.streams(name, streams[name])
 		out.consumers(name, consumers[name])
@@ -117,6 +122,9 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 			if hasFault := slices.Contains(s.Faults, condition); hasFault || isAlwaysExported {
 				e.gauge(conditionDesc, oneIf(hasFault), account, stream, string(condition))
 			}
+		}
+		if isOnlyAwaitingSites(s) {
+			e.gauge(conditionDesc, 1, account, stream, "sites_away")
 		}
 		e.gauge(faultyDesc, float64(s.LosingConsumers), account, stream, string(bus.AppLosing))
 		e.gauge(faultyDesc, float64(s.StalledConsumers), account, stream, string(bus.AppStalled))

@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/sites"
 )
 
 const (
-	// maxOrigins bounds the origins that are kept of one stream.
-	maxOrigins = 50
+	// maxOrigins bounds the origins that are kept of one stream. A stream can have one for each remote site.
+	maxOrigins = 1000
 	// heartbeatTimeout is well above the second after which an origin without messages sends a heartbeat.
 	heartbeatTimeout = 5 * time.Second
 )
@@ -20,8 +21,10 @@ const (
 type originRecord struct {
 	bus.AppOrigin
 	// QuietSince is by the watcher's clock, because a new leader does not know when its predecessor has heard of the origin.
-	QuietSince time.Time `json:"quiet_since,omitzero"`
-	Growth     *growth   `json:"growth,omitempty"`
+	QuietSince time.Time  `json:"quiet_since,omitzero"`
+	Growth     *growth    `json:"growth,omitempty"`
+	Domain     bus.Handle `json:"domain,omitempty"`  // the site or account that has the origin
+	Position   uint64     `json:"position,omitzero"` // the stream ignores the origin's messages up to this one
 }
 
 // followOrigins judges the origins in the leader's reading of a stream.
@@ -53,7 +56,7 @@ func (r *streamRecord) followOrigins(s *serverStream, last *streamRecord) {
 }
 
 func (o *originRecord) isSameAs(other originRecord) bool {
-	return o.Name == other.Name && o.External == other.External
+	return o.Name == other.Name && o.External == other.External && o.Domain == other.Domain
 }
 
 // describeOrigins takes sources together that differ only in their subjects.
@@ -62,13 +65,12 @@ func describeOrigins(s *serverStream, now time.Time) []originRecord {
 	if s.Mirror != nil {
 		reported = []serverOrigin{*s.Mirror}
 	}
-	origins := map[bus.AppOrigin]originRecord{}
+	origins := map[originRecord]originRecord{}
 	for _, source := range reported {
-		key := bus.AppOrigin{Name: source.Name, Mirror: s.Mirror != nil, External: source.External != nil, Condition: bus.AppOK}
-		o, isKnown := origins[key]
-		if !isKnown {
-			o.AppOrigin = key
-		}
+		key := originRecord{Domain: sites.DomainOf(source.External)}
+		key.AppOrigin = bus.AppOrigin{Name: source.Name, Mirror: s.Mirror != nil, External: source.External != nil, Condition: bus.AppOK}
+		o := cmp.Or(origins[key], key)
+		o.Position = max(o.Position, s.positionIn(source))
 		o.Lag += source.Lag
 		o.ErrorCode = max(o.ErrorCode, source.Error.Code)
 		if source.Silence < 0 || source.Silence > heartbeatTimeout || source.Error.Code != 0 {
@@ -79,6 +81,21 @@ func describeOrigins(s *serverStream, now time.Time) []originRecord {
 	return slices.Collect(maps.Values(origins))
 }
 
+func (s *serverStream) positionIn(origin serverOrigin) (position uint64) {
+	switch {
+	case s.Mirror != nil:
+		return s.State.LastSeq
+	case origin.Seq > 0:
+		return origin.Seq
+	}
+	for _, source := range s.Config.Sources {
+		if source.Name == origin.Name && sites.DomainOf(source.External) == sites.DomainOf(origin.External) {
+			position = max(position, excess(source.StartSeq, 1))
+		}
+	}
+	return position
+}
+
 // compareOrigins puts the faults first, and then the origins that may become one.
 func compareOrigins(a, b originRecord) int {
 	return cmp.Or(
@@ -86,6 +103,7 @@ func compareOrigins(a, b originRecord) int {
 		b.QuietSince.Compare(a.QuietSince),
 		cmp.Compare(b.Lag, a.Lag),
 		cmp.Compare(a.Name, b.Name),
+		cmp.Compare(a.Domain, b.Domain),
 	)
 }
 

@@ -30,6 +30,7 @@ type accountReport struct {
 	Limits      bus.AppAccountLimits `json:"limits"`
 	Connections int                  `json:"connections"`       // to this node
 	Reading     *reading             `json:"reading,omitempty"` // nil: the previous reading is still valid
+	Sites       *siteReport          `json:"sites,omitempty"`
 }
 
 // page is one part of a compressed report.

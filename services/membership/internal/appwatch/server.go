@@ -35,6 +35,8 @@ type serverStream struct {
 		Sealed            bool     `json:"sealed"`
 		RefusesPerSubject bool     `json:"discard_new_per_subject"`
 		Metadata          metadata `json:"metadata"`
+
+		Sources []serverSource `json:"sources"`
 	} `json:"config"`
 	State     jsapi.StreamState `json:"state"`
 	Consumers []serverConsumer  `json:"consumer_detail"`
@@ -49,11 +51,19 @@ func (s *serverStream) hasLimits() bool {
 // isRemovingAcked reports whether an acknowledgement can remove a message.
 func (s *serverStream) isRemovingAcked() bool { return s.Config.Retention != "limits" }
 
+// serverSource is the configuration of a source.
+type serverSource struct {
+	Name     string          `json:"name"`
+	External *jsapi.External `json:"external"`
+	StartSeq uint64          `json:"opt_start_seq"`
+}
+
 type serverOrigin struct {
-	Name     string        `json:"name"`
-	External *struct{}     `json:"external"`
-	Lag      uint64        `json:"lag"`
-	Silence  time.Duration `json:"active"` // negative if this server has never heard of it
+	Name     string          `json:"name"`
+	External *jsapi.External `json:"external"`
+	Seq      uint64          `json:"seq"` // of a source: the last message that was copied
+	Lag      uint64          `json:"lag"`
+	Silence  time.Duration   `json:"active"` // negative if this server has never heard of it
 	Error    struct {
 		Code int `json:"err_code"` // its description can name a subject
 	} `json:"error"`

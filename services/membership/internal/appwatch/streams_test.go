@@ -135,7 +135,7 @@ func TestMirrorConditions(t *testing.T) {
 		{"a steady lag", func(m, _ *serverStream) { m.Mirror.Lag = 5000 }, bus.AppOK},
 		{"a new origin with fewer messages", func(_, o *serverStream) { again(o, 20) }, bus.AppDiverged},
 		{"a new origin that has caught up", func(m, o *serverStream) { again(o, 76); m.State.LastSeq, m.State.LastTime = 76, later }, bus.AppDiverged},
-		{"a namesake of an origin elsewhere", func(m, o *serverStream) { again(o, 20); m.Mirror.External = &struct{}{} }, bus.AppOK},
+		{"a namesake of an origin elsewhere", func(m, o *serverStream) { again(o, 20); m.Mirror.External = &jsapi.External{} }, bus.AppOK},
 		{"a restored origin", func(_, o *serverStream) { o.Created = later }, bus.AppOK},
 		{"a restored origin that keeps less", func(_, o *serverStream) { again(o, 60); o.State.FirstSeq = 51 }, bus.AppOK},
 		{"an unfinished restore", func(m, _ *serverStream) { m.Config.Metadata.IsRestoring = true }, appRestoring},

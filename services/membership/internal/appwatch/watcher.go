@@ -32,14 +32,20 @@ type Config struct {
 	Cluster func() bus.Cluster
 	// Reservations returns nil if they are unknown.
 	Reservations func(bus.AppAccount) *bus.AppReservations
-	Log          *slog.Logger
-	Now          func() time.Time
+	// Sites returns the remote sites, without a request.
+	Sites func() []KnownSite
+	// MayAskSites reports whether every auth service runs a release that permits requests to sites.
+	MayAskSites func() bool
+	DialAccount func(bus.AppAccount) (*nats.Conn, error)
+	Log         *slog.Logger
+	Now         func() time.Time
 }
 
 // Watcher has one node's copy of the figures. Its methods make no requests, apart from Run, and may be called concurrently.
 type Watcher struct {
 	cfg    Config
 	server source
+	links  linkSource
 
 	// Only Run uses these.
 	readers map[bus.AppAccount]*accountReader
@@ -51,6 +57,9 @@ type Watcher struct {
 	received map[string]receivedReport // by node
 	merged   *figures                  // nil if a report has arrived since
 	mergedAt time.Time
+
+	knownSites []KnownSite
+	siteChecks map[siteKey]*siteCheck
 }
 
 type receivedReport struct {
@@ -61,9 +70,9 @@ type receivedReport struct {
 // New returns a Watcher without figures.
 func New(cfg Config) *Watcher {
 	w := &Watcher{
-		cfg: cfg, server: monitorSource{cfg.Monitor},
+		cfg: cfg, server: monitorSource{cfg.Monitor}, links: &monitorLinks{monitor: cfg.Monitor},
 		readers: map[bus.AppAccount]*accountReader{}, received: map[string]receivedReport{},
-		history: newHistory(),
+		history: newHistory(), siteChecks: map[siteKey]*siteCheck{},
 	}
 	w.samples.Store(&samples{})
 	return w
@@ -89,6 +98,9 @@ func (w *Watcher) Run(ctx context.Context) {
 		return
 	}
 	defer func() { _ = sub.Unsubscribe() }()
+	var checking sync.WaitGroup
+	defer checking.Wait()
+	checking.Go(func() { w.checkSites(ctx) })
 	for {
 		if r, err := w.readServer(ctx); err == nil { // the node's health tells of a server that does not answer
 			w.send(r)
@@ -130,8 +142,11 @@ func (w *Watcher) readServer(ctx context.Context) (report, error) {
 		if err != nil {
 			return report{}, err
 		}
-		r.Accounts[name] = accountReport{limit, connections[name], read}
+		r.Accounts[name] = accountReport{Limits: limit, Connections: connections[name], Reading: read}
 	}
+	linking, cancel := context.WithTimeout(ctx, readInterval/2)
+	defer cancel()
+	w.addSites(linking, r)
 	w.receive(w.cfg.Node, r)
 	return r, nil
 }
@@ -158,6 +173,11 @@ func (w *Watcher) receive(node string, r report) {
 			account.Reading = w.received[node].Accounts[name].Reading
 		}
 		whole.Accounts[name] = account
+		if account.Sites != nil {
+			for site, check := range account.Sites.Checks {
+				w.keepNewerCheck(siteKey{name, site}, check)
+			}
+		}
 	}
 	w.received[node] = receivedReport{whole, w.cfg.Now()}
 	w.merged = nil
@@ -182,6 +202,7 @@ func (w *Watcher) current() *figures {
 		reports = append(reports, nodeReport{r.report, node, !isSilent[node] && now.Sub(r.at) < maxReportAge})
 	}
 	w.merged, w.mergedAt = merge(reports, now), now
+	w.merged.addSites(reports, w.knownSites, w.siteChecks, now)
 	return w.merged
 }
 

@@ -24,6 +24,7 @@ type heldServer struct {
 	isTooLarge bool // with consumers
 	fullReads  int
 	queued     map[string]serverQueue
+	linked     []siteLink
 }
 
 func (h *heldServer) accounts(context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error) {
@@ -48,6 +49,7 @@ type trio struct {
 	now      time.Time
 	servers  map[string]*heldServer
 	watchers map[string]*Watcher
+	sites    []KnownSite
 }
 
 var trioNodes = []string{"n1", "n2", "n3"}
@@ -64,11 +66,13 @@ func newTrio(t *testing.T) *trio {
 func (tr *trio) restart(node string) {
 	w := New(Config{
 		Node: node, Now: func() time.Time { return tr.now }, Reservations: func(bus.AppAccount) *bus.AppReservations { return nil },
+		Sites: func() []KnownSite { return tr.sites },
 		Cluster: func() bus.Cluster {
 			return bus.Cluster{Nodes: []bus.ClusterNode{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}}}
 		},
 	})
 	w.server = tr.servers[node]
+	w.links = tr.servers[node]
 	tr.watchers[node] = w
 }
 

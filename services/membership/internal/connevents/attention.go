@@ -45,7 +45,7 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 	events, _ := t.ledger.find(now, func(e event) bool {
 		if e.Kind == bus.Disconnect {
 			hasLostMessages := e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow // although it reconnects at once
-			return hasLostMessages || isFailingLink(e, now)
+			return hasLostMessages || (isFailingLink(e) && e.isCurrent(now))
 		}
 		return isOwnFault(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
 	})

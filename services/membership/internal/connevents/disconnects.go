@@ -42,7 +42,7 @@ func disconnectReason(serverWords string) string {
 func isRoutine(e event) bool {
 	switch e.Reason {
 	case "client_closed", "session", "widened", "resumed", "shares_changed", "server_shutdown":
-		return e.Kind == bus.Disconnect
+		return e.Kind == bus.Disconnect && !isFailingLink(e)
 	}
 	return false
 }

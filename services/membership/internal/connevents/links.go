@@ -22,7 +22,7 @@ func linkFault(reason string) (x bus.Explanation, isFault bool) {
 		x.Advice = "Delete that message from the site's stream, and give the site the cluster's max_payload."
 	case reasonSlowConsumer:
 		x.Summary = "the site read too slowly, and lost the messages that waited for it"
-		x.Advice = "Subscribe to fewer subjects at the site, or mirror a stream there."
+		x.Advice = "Subscribe to fewer subjects at the site. If it mirrors or sources a stream, see the steps for a slow link in unibusctl help site-streams."
 	case "duplicate_remote_leafnode_connection":
 		x.Summary = "a server with the same name has replaced the link"
 		x.Advice = "If this repeats, two servers have the same server_name. Give each its own."
@@ -84,8 +84,8 @@ func isOfLink(state access.State, e event) bool {
 
 // isFailingLink reports whether the disconnect e ends a link again and again. The count alone does not show that, because one
 // fault ends the links of all servers of a site.
-func isFailingLink(e event, now time.Time) bool {
+func isFailingLink(e event) bool {
 	_, isFault := linkFault(e.Reason)
 	isRepeated := e.RunCount >= minRunCount && e.LinkStart.After(e.RunStart)
-	return isFault && isRepeated && e.isCurrent(now)
+	return isFault && isRepeated
 }

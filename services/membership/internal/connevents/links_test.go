@@ -82,3 +82,19 @@ func TestNewTokenIsOfTheSameKind(t *testing.T) {
 		}
 	}
 }
+
+// The warning about a flapping site points to user show, which leaves out routine disconnects.
+func TestSiteThatKeepsRestartingShowsItsReason(t *testing.T) {
+	f := newFixture(t)
+	login := f.addTokenUser(true, "Client Closed")
+	for _, want := range []int{0, 0, 1} {
+		opened := f.records.T
+		f.serverEvent(login.User, 1, "")
+		f.pass(time.Second)
+		f.disconnect(login, opened)
+		f.pass(time.Second)
+		if got := f.Find(f.state(), Query{}, 10); got.Total != want {
+			t.Errorf("%d events are listed, want %d: %+v", got.Total, want, got.Events)
+		}
+	}
+}

@@ -42,7 +42,7 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 			if site.Cluster, err = readLeafSettings(ctx, b, o.token.Account); err != nil {
 				return err
 			}
-			if site.CA, err = siteconf.ReadCA(a.Settings.CA); err != nil {
+			if site.CA, err = siteconf.ReadCA(site.Cluster, a.Settings.CA); err != nil {
 				return err
 			}
 			if o.machine.handle != "" {
@@ -83,6 +83,7 @@ func reportSite(a *cmdutil.App, site siteconf.Site, dir string) error {
 	a.Infof("Created token %s of %s for a leaf node, %s.", token.ID, token.Handle, describeTokenExpiry(token))
 	a.Infof("Copy directory %s to the leaf node's host, and run this inside it: nats-server -c %s", dir, siteconf.MainFile)
 	a.Infof("If the leaf node is already running, replace only link.conf and ca.crt, then restart it.")
+	a.Infof("To keep messages while the link is down, the site needs nats-server 2.15 or later. See: unibusctl help site-streams")
 	if site.IsOnLoopback() {
 		a.Infof("The cluster is only reachable from this host. To let other hosts connect: unibusctl local up --host NAME")
 	}

@@ -21,11 +21,12 @@ import (
 func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "status", Usage: "show cluster health and how to fix any problems",
-		Description: "Shows the state of each node, any problems, and what to run next. To also check the replicas of every\n" +
-			"stream, add --direct. To list everything in use that has an expiry date, add --verbose.\n\n" +
+		Description: "Shows the state of each node and remote site, any problems, and what to run next. To also check the\n" +
+			"replicas of every stream, add --direct. To list everything in use that has an expiry date, add\n" +
+			"--verbose.\n\n" +
 			"Exits with code 0 if all nodes are ready and every stream works, and 3 otherwise. Some warnings don't\n" +
-			"affect the exit code: problems inside application accounts, upcoming expiries, and client ports that this\n" +
-			"host can't reach.\n\n" +
+			"affect the exit code: problems inside application accounts or at remote sites, upcoming expiries, and\n" +
+			"client ports that this host can't reach.\n\n" +
 			"   unibusctl status\n" +
 			"   unibusctl cluster status --verbose --direct",
 		Flags: []cli.Flag{a.WatchFlag()},
@@ -89,6 +90,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	}
 	if !a.JSON {
 		printClusterNotes(a, health, clusterReport)
+		noteSites(a, attention)
 		noteAttention(a, attention)
 	}
 	return cmp.Or(err, checkAllServing(a, verdict, health))

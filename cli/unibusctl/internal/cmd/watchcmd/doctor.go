@@ -114,6 +114,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	conditions := nodes.Assess(nodes.Evidence{Health: r.Health, Report: reports.Cluster}, a.Now()).Conditions()
 	if !a.JSON {
 		defer noteDoctorExpiries(a, reports.Attention)
+		defer noteSiteProblems(a, reports.Attention)
 		defer noteConditions(a, conditions, reports.Cluster)
 	}
 	rewrite := cmdutil.NewHintRewriter(a)

@@ -141,7 +141,7 @@ func showClusterStatus(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 	for _, step := range nextSteps(a, v, health) {
 		err = errors.Join(err, a.PrintWrapped("Next: %s", step))
 	}
-	err = errors.Join(err, showAttention(a, attention))
+	err = errors.Join(err, showSites(a, attention), showAttention(a, attention))
 	if err == nil && checkAllServing(a, v, health) != nil {
 		return &term.CheckResult{Code: term.ExitUnavailable}
 	}

@@ -53,13 +53,17 @@ func streamExtraFields(a *cmdutil.App, s bus.AppStreamInfo) (fields [][2]string)
 func describeOrigin(a *cmdutil.App, o bus.AppOrigin) string {
 	const streamNotFound = 10059
 	text := term.OneLine(o.Name)
-	if o.External {
+	if o.Site != "" {
+		text += " at site " + string(o.Site)
+	} else if o.External {
 		text += " of another account"
 	}
-	switch o.Condition {
-	case bus.AppSilent:
+	switch {
+	case o.SiteAway:
+		text += ", waiting for the site"
+	case o.Condition == bus.AppSilent:
 		text += ", silent for " + cmdutil.AgeOf(a, o.SilentSince)
-	case bus.AppDiverged:
+	case o.Condition == bus.AppDiverged:
 		text += ", which was deleted and recreated"
 	default:
 		text += fmt.Sprintf(", %d to copy", o.Lag)
@@ -106,8 +110,8 @@ func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 		return "The stream is overloaded. Make publishers wait for JetStream's acknowledgements, because a core NATS " +
 			"publish gets no error when it is dropped. To see when messages were dropped: unibusctl logs"
 	case bus.AppSilent:
-		return "The origin stream isn't responding. Check that it exists and has a leader. If it is on a leaf node, check " +
-			"that the leaf is connected (unibusctl conn list). If it is in another account, check that it is still " +
+		return "The origin stream isn't responding. Check that it exists and has a leader. If it is at a remote site, check " +
+			"that the site is linked (unibusctl status). If it is in another account, check that it is still " +
 			"shared: unibusctl share list"
 	case bus.AppDiverged:
 		return "The origin stream was recreated, so this mirror skips new messages whose sequence numbers it already has. " +

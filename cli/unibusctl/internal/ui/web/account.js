@@ -9,6 +9,7 @@ import { itemList } from "./attention.js";
 import { showConnections } from "./connections.js";
 import * as consumers from "./consumers.js";
 import { showShares } from "./shares.js";
+import { showSites } from "./sites.js";
 import { gaps, kindOf, measured, pointsOf, streamColumns, streamPage } from "./streams.js";
 import { showWorkloads } from "./workloads.js";
 
@@ -17,6 +18,7 @@ import { showWorkloads } from "./workloads.js";
 /** @import {Item} from "./attention.js" */
 /** @import {Connections} from "./connections.js" */
 /** @import {Share} from "./shares.js" */
+/** @import {Site} from "./sites.js" */
 /** @import {StreamList} from "./streams.js" */
 /** @import {Workload} from "./workloads.js" */
 /**
@@ -27,10 +29,10 @@ import { showWorkloads } from "./workloads.js";
  * @typedef {{name: string, memory: boolean, messages?: number, bytes?: number}} ListedStream
  * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], grants: Access[], tokens: Token[], workloads: Workload[] | null,
  *   connections: Connections | null, missing: string[]}} Page
- * @typedef {{list: StreamList | null, attention: Item[], readable: string[], has_grant: boolean}} Figures
+ * @typedef {{list: StreamList | null, attention: Item[], readable: string[], has_grant: boolean, sites?: Site[]}} Figures
  */
 
-const sections = ["usage", "attention", "streams", "account-consumers", "graphs", "shares", "grants", "tokens", "workloads", "connections"];
+const sections = ["usage", "attention", "streams", "account-consumers", "graphs", "sites", "shares", "grants", "tokens", "workloads", "connections"];
 /** The two halves of the page, which arrive separately. @type {Page | undefined} */
 let page;
 /** @type {Update<Figures> | undefined} */
@@ -97,7 +99,7 @@ function stateOf(account, problems) {
 
 /** @param {Page} account */
 function drawFigures(account) {
-  const { list, attention = [] } = figures?.data ?? {};
+  const { list, attention = [], sites = [] } = figures?.data ?? {};
   const history = list?.history ?? [];
   headline([`${account.name} ${stateOf(account, attention.length)}.`, !figures && [" ", el("span", { class: "also checking" }, "Checking the rest…")]],
     list && measured(list));
@@ -105,6 +107,7 @@ function drawFigures(account) {
   put(list?.total ? el("div", { id: "graphs", class: "figures" },
     graph("New messages per second", ratesOf(pointsOf(history, "last_seq")), perSecond),
     graph("Largest consumer backlog", pointsOf(history, "max_pending"), count)) : hiddenSection("graphs"));
+  showSites(sites);
   if (list) showStreams(account, list);
   else if (figures) showStreamNames(account, figures);
 }

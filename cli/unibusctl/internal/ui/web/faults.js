@@ -17,6 +17,7 @@ export const intentOf = intent => [
 /** @param {Origin} origin */
 function stateOf(origin) {
   if (origin.condition === "diverged") return "it was recreated, and this mirror skips messages that reuse earlier sequence numbers";
+  if (origin.site_away) return "waiting for the site";
   if (origin.error_code === streamNotFound) return "there is no such stream";
   if (origin.condition === "silent") return ["nothing heard for ", age(origin.silent_since)];
   return plural(origin.lag, "message") + " to copy";
@@ -24,7 +25,8 @@ function stateOf(origin) {
 
 /** @param {Stream} stream @param {Origin} origin */
 function originLine(stream, origin) {
-  const name = origin.external ? [code(origin.name), " of another account"] : el("a", { href: "#/" + streamPage(stream.app_account, origin.name) }, foreign(origin.name));
+  const place = origin.site ? " at site " + origin.site : " of another account";
+  const name = origin.external ? [code(origin.name), place] : el("a", { href: "#/" + streamPage(stream.app_account, origin.name) }, foreign(origin.name));
   return el("p", {}, conditionPlate(origin.condition), origin.mirror ? " Mirror of " : " Source ", name, ": ", stateOf(origin), ".");
 }
 

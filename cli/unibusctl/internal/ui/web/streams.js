@@ -5,7 +5,8 @@ import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } 
 /** @import {Column, Point} from "./parts.js" */
 /**
  * @typedef {{max_rest_seconds?: number, losses_intended?: boolean, invalid_metadata?: string}} Intent
- * @typedef {{name: string, mirror: boolean, external: boolean, condition: string, lag: number, silent_since?: string, error_code?: number}} Origin
+ * @typedef {{name: string, mirror: boolean, external: boolean, condition: string, lag: number, silent_since?: string, error_code?: number,
+ *   site?: string, site_away?: boolean}} Origin
  * @typedef {{name: string, last_seen_at: string, backlog: number}} Vanished
  * @typedef {Intent & {app_account: string, name: string, kind: string, condition: string, memory: boolean, retention: string, discard: string,
  *   max_bytes: number, max_messages: number, max_age_seconds: number, reserved: number, messages: number, bytes: number,
