@@ -27,7 +27,7 @@ func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
 		case u.Kind().IsMachine():
 			left.Keys = append(left.Keys, state.UserInfo(u))
 		default:
-			text := fmt.Sprintf("they have registered the key of %s (%s). Check that the key really belongs to that person", u.Handle, u.Role)
+			text := fmt.Sprintf("an operator registered the key of %s (%s). Check that the key really belongs to that person", u.Handle, u.Role)
 			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl user show %s", u.Handle), IsWarning: true})
 		}
 	}

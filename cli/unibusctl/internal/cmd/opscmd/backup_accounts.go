@@ -136,6 +136,12 @@ func printStreams(a *cmdutil.App, report backup.Report) {
 	for _, o := range report.Omitted {
 		a.Printf("not in the backup: %s", o.Describe(o.Account))
 	}
+	if len(report.UncheckedSites) > 0 {
+		names := cmdutil.JoinEach(report.UncheckedSites, func(s backup.UncheckedSite) string { return string(s.Account) + "/" + string(s.Site) })
+		a.WarnAlways("these remote sites couldn't be asked about their streams: %s. At each one, delete and recreate any mirror of a "+
+			"restored stream, or it may miss new messages. A stream there that sources a restored stream may get its messages again. "+
+			"See: unibusctl help site-problems", names)
+	}
 	for _, s := range report.MissingShares {
 		a.Infof("WARNING: the cluster lacks a share that it had at the backup: %q. Shares (exports from one account to another) "+
 			"aren't restored automatically. If you removed this one on purpose, you can ignore this warning. Otherwise, to add it "+

@@ -60,15 +60,24 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	r.askSites(ctx)
 	for _, report := range r.report {
-		if report.Action == ActionWrite {
-			r.listImporters(ctx, report)
-			r.continueAfterReaders(report)
-			r.noteLivingSources(report)
+		if report.Action != ActionWrite {
+			continue
+		}
+		r.listImporters(ctx, report)
+		r.continueAfterReaders(report)
+		r.noteLivingSources(report)
+		if err := r.noteSiteSources(report); err != nil {
+			return err
 		}
 	}
 	for _, report := range r.report {
 		for i, p := range report.sources {
+			if site := r.siteOf(report.Account, p.Origin); site != nil {
+				site.placeSource(report, &report.sources[i], r.backup.CreatedAt)
+				continue
+			}
 			report.sources[i].IsOtherOrigin = !r.isRestoredOrigin(report.Account, p) && !r.isLivingOrigin(ctx, report.Account, p)
 		}
 	}
@@ -115,10 +124,10 @@ func (r *accountRestorer) hasLivingImporter(origin *StreamReport) bool {
 }
 
 // continueAfterReaders makes a stream give its next message a number that none of its readers has had, because they take no number twice.
-// A mirror that the cluster still has can be ahead of the backup. So can the copy of any reader of a stream that removes consumed
+// A mirror that the cluster or a site still has can be ahead of the backup. So can the copy of any reader of a stream that removes consumed
 // messages, because it was made later (see isCopiedAfter).
 func (r *accountRestorer) continueAfterReaders(origin *StreamReport) {
-	last := origin.LastSeq
+	last := max(origin.LastSeq, r.lastReadAtSites(origin))
 	if origin.saved.settings.RemovesConsumed() {
 		last = max(last, r.lastReadInBackup(origin))
 	}

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/sites"
 )
 
 // This file decides which streams of application accounts a restore writes, and writes them.
@@ -106,6 +107,9 @@ type accountRestorer struct {
 	living  map[bus.AppAccount][]jsapi.StreamInfo // the streams that the cluster had, and that stay
 	report  []*StreamReport
 
+	knownSites []sites.Site
+	sites      []*askedSite // those of the accounts in which a stream is written
+
 	up, down link
 	logMu    sync.Mutex
 }
@@ -172,6 +176,7 @@ func (r *accountRestorer) plan(ctx context.Context, accounts []*AccountContents,
 	if err != nil {
 		return err
 	}
+	out.UncheckedSites = r.uncheckedSites()
 	out.MissingShares, err = r.findMissingShares(ctx, accounts)
 	return err
 }
@@ -345,7 +350,7 @@ func (r *Restorable) RestoreAccount(
 	if onlyStream != "" {
 		detail += fmt.Sprintf(", only %q", cmp.Or(o.Accounts.As, onlyStream))
 	}
-	streams := &accountRestorer{backup: r, options: o.Accounts, merge: true, logf: logf}
+	streams := &accountRestorer{backup: r, options: o.Accounts, merge: true, logf: logf, knownSites: r.listSites(live.View.State())}
 	streams.interruptedSince = func(ctx context.Context) (time.Time, error) { return r.findUnfinishedRestore(ctx, live, detail) }
 	defer streams.close()
 	if err := streams.plan(ctx, []*AccountContents{selected}, &out); err != nil {

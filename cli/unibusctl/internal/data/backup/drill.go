@@ -77,6 +77,7 @@ func (r *Restorable) drillInto(
 	report, err := r.Restore(ctx, live, rooms, o, logf)
 	report.EnabledKeys = nil // nobody can log in to the temporary servers
 	report.CanDisableKeys = false
+	report.UncheckedSites = nil // nor can a site link to them
 	return report, err
 }
 

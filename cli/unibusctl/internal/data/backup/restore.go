@@ -127,6 +127,8 @@ type Report struct {
 	Omitted []AccountOmission `json:"omitted,omitempty"`
 
 	MissingShares []bus.AppShare `json:"missing_shares,omitempty"` // shares that the backup's cluster had, and that this cluster lacks
+
+	UncheckedSites []UncheckedSite `json:"unchecked_sites,omitempty"`
 }
 
 // Written returns the number of written records.
@@ -183,7 +185,7 @@ func (r *Restorable) Restore(
 		}
 		out.Contents = append(out.Contents, contents.report...)
 	}
-	streams := &accountRestorer{backup: r, options: o.Accounts, merge: o.Merge, logf: logf}
+	streams := &accountRestorer{backup: r, options: o.Accounts, merge: o.Merge, logf: logf, knownSites: r.listSites(live.View.State())}
 	defer streams.close()
 	if o.Contents.Messages {
 		if err := streams.plan(ctx, r.accounts, &out); err != nil {

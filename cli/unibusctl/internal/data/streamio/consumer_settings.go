@@ -34,6 +34,12 @@ func (w *Writer) interimConsumer(c Consumer, isPaused bool) json.RawMessage {
 	if isPaused {
 		changes["pause_until"] = time.Now().Add(holdTime).UTC()
 	}
+	// A source that has outlived the original may still listen on the old subject. It would take the written stream for the
+	// original, and acknowledge new messages below its old position without copying them. Instead, it now has to request the
+	// consumer again, which compares the identities and sets a new subject.
+	if own.Sourcing && own.Durable != "" {
+		changes["deliver_subject"] = "$JS.S.restored." + c.Name
+	}
 	if w.rights.updatesConsumers && needsHold(own.InactiveThreshold) {
 		changes["inactive_threshold"] = own.InactiveThreshold + holdTime
 	}

@@ -83,7 +83,7 @@ func (w *Writer) PlaceConsumers(exact map[string]jsapi.ConsumerState, read ReadF
 		if doubt != "" {
 			w.note("consumer %s %s", s.Name, doubt)
 		}
-		if s.Unacknowledged > 0 && !s.settings.Sourcing { // a mirror or source drops what it has had
+		if s.Unacknowledged > 0 && !s.feedsStream() { // a mirror or source drops what it has had
 			w.note("consumer %s %s", s.Name, s.describeRewind(w.Config))
 		}
 	}
@@ -120,7 +120,18 @@ func (w *Writer) hasPendingMessages() bool {
 // isPlaced reports whether a consumer of the stream has come as far as it was placed. A server may move it on, past messages that it
 // does not select or that are gone.
 func (w *Writer) isPlaced(name string, now jsapi.Position) bool {
-	return now.Delivered.Stream >= min(w.states[name].Delivered.Stream, w.LastSeq)
+	placed := w.states[name].Delivered
+	if slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.Name == name && c.feedsStream() }) {
+		placed = w.states[name].AckFloor
+	}
+	return now.Delivered.Stream >= min(placed.Stream, w.LastSeq)
+}
+
+// feedsStream reports whether a mirror or source reads the consumer. nats-server resets such a consumer to its ack floor, and
+// restarts its count of deliveries, so only the floor says where it is.
+func (c Consumer) feedsStream() bool {
+	settings := c.settings()
+	return settings.Sourcing || settings.AckPolicy == "flow_control"
 }
 
 // CheckPositions returns an error unless each consumer is among those of the paused stream, and where it was placed.
@@ -132,7 +143,8 @@ func (w *Writer) CheckPositions(present []jsapi.ConsumerInfo) error {
 				"the copy lacks its consumer %s", want.Name).Err()
 		}
 		c, placed := present[i], w.states[want.Name].Delivered
-		if c.Delivered.Consumer != placed.Consumer || !w.isPlaced(c.Name, c.Position) {
+		hasSameDeliveries := c.Delivered.Consumer == placed.Consumer || want.feedsStream()
+		if !hasSameDeliveries || !w.isPlaced(c.Name, c.Position) {
 			return term.Reworded("consumer %s is at message %d in the new copy of the stream, but should be at message %d",
 				"its consumer %s is at message %d in the copy, and should be at %d", c.Name, c.Delivered.Stream, placed.Stream).Err()
 		}

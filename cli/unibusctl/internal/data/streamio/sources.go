@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/jsapi"
 )
@@ -68,6 +69,9 @@ type SourcePosition struct {
 	carrier uint64   // 0 if there is none
 	carried Message  // the carrier's time and header
 	hasGap  bool     // messages after the latest have been removed
+
+	site      bus.Handle // see SetSite
+	mayRepeat bool       // the site's messages up to Reached may be copied again
 }
 
 // headerWordsOf returns the name, filter and transform by which a sourceHeader names an origin (nats-server stream.go, composeIName).
@@ -181,11 +185,13 @@ func (p SourcePosition) start(carrierExpires bool) uint64 {
 // the position is known.
 func (p SourcePosition) DuplicatesWarning() string {
 	switch {
+	case p.site != "" && p.IsOtherOrigin && p.IsExact:
+		return p.siteWarning()
 	case p.IsOtherOrigin && p.Reached > 0:
 		return fmt.Sprintf("it may get all messages of %s again, because that is not known to be the stream which it has read up to %d",
-			p.Name, p.Reached)
+			p.describe(), p.Reached)
 	case !p.IsExact && p.Consumer == nil:
-		return fmt.Sprintf("it may get messages of %s again that it has removed, because it was not known to have all of them", p.Name)
+		return fmt.Sprintf("it may get messages of %s again that it has removed, because it was not known to have all of them", p.describe())
 	}
 	return ""
 }
@@ -202,7 +208,10 @@ func (w *Writer) startSources() {
 		if start := p.start(p.carried.IsExpired(w.Config, replicated)); start > 0 {
 			configs[i] = jsapi.WithFields(p.Raw, jsapi.Fields{"opt_start_seq": start, "opt_start_time": nil})
 			w.Changes["sources"] = configs
-			w.noteStart(p.Name, start)
+			w.noteStart(p.describe(), start)
+			if p.site != "" && start > 1 {
+				w.note("after that, set opt_start_seq back to 1, or the source will skip messages if site %s replaces its disk", p.site)
+			}
 		}
 	}
 }
@@ -225,6 +234,9 @@ func withPositions(m Message, positions []SourcePosition) Message {
 	p := positions[i]
 	switch {
 	case p.IsOtherOrigin && len(words) == sourceHeaderWords: // the server compares the identity itself
+		if p.site != "" && p.carrier == m.Seq {
+			m.Header = p.withPosition(m.Header, p.Reached)
+		}
 		return m
 	case p.IsOtherOrigin && p.carrier == m.Seq: // an earlier copy has removed the identity, and the position could skip messages
 		m.Header = withUnknownIdentity(m.Header)
