@@ -3,10 +3,12 @@ package opscmd
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -27,6 +29,8 @@ type applyOptions struct {
 
 	Edit     *applied.Edit // of a command that has edited the inventory; a plan that is only this, and harmless, needs no confirmation
 	NoResult bool          // stdout is the caller's
+	// Confirmed selects the changes that the operator has already agreed to. If it is set, a plan with any other change is refused.
+	Confirmed func(applied.Change) bool
 
 	Question           string         // in place of the usual one
 	Lost               inventory.Node // the node that Successor replaces
@@ -147,6 +151,12 @@ func (o applyOptions) planOf(ctx context.Context, a *cmdutil.App, run *rollout.A
 		NeedsAudit: !endsAccessOnly(run.Plan.Changes) && !run.IsClusterStopped(),
 		IsUnproven: run.Plan.CheckDone() != nil,
 		Act:        run.Run,
+	}
+	if o.Confirmed != nil && plan.Refusal == nil {
+		if others := slices.DeleteFunc(slices.Clone(run.Plan.Changes), o.Confirmed); len(others) > 0 {
+			plan.Refusal = bus.E(bus.Conflict, "your files have other changes that the nodes don't have yet: %s",
+				strings.Join(applied.Texts(others), "; ")).WithHint("undo them, or first run: unibusctl cluster apply")
+		}
 	}
 	if !run.Plan.HasWork() {
 		return plan

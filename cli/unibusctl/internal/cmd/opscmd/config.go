@@ -2,7 +2,6 @@ package opscmd
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -19,7 +18,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -280,153 +278,4 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 				int(s), fmt.Sprintf("CONFIG %s - %s: %s", strings.ToUpper(s.String()), dir, findings.Summary()))
 		},
 	}
-}
-
-func secretNames() []string {
-	var out []string
-	for _, s := range nodeconf.Secrets() {
-		out = append(out, s.Name)
-	}
-	return out
-}
-
-type configRotateOptions struct {
-	secrets   []nodeconf.Secret
-	stage     string
-	node      nodeconf.Node // the settings of every node; Name is not set
-	inventory string
-	sysSeed   string
-	access    remote.Access
-}
-
-func configRotateCommand(a *cmdutil.App) *cli.Command {
-	var o configRotateOptions
-	var named [][]nodeconf.Secret
-	return &cli.Command{
-		Name: "rotate", Usage: "rotate a key or the route password, in three stages", ArgsUsage: "SECRET...",
-		Description: "Replaces a secret while the cluster is running. Run the command once for each --stage, in this order:\n\n" +
-			"  trust   accept both the old and the new secret\n" +
-			"  issue   start using the new secret\n" +
-			"  retire  reject the old secret\n\n" +
-			"A server can't accept two route passwords. While you rotate route-password, routes are therefore\n" +
-			"protected only by their TLS certificates.\n\n" +
-			"SECRET is all, or one or more of: " + strings.Join(secretNames(), ", ") + ".\n\n" +
-			"Each stage only changes your secrets directory, so run `unibusctl cluster apply` after it. You can't\n" +
-			"start the next stage until every node has installed and loaded the previous one. Without --yes, the\n" +
-			"command only shows the plan.\n\n" +
-			"   unibusctl config rotate issuer --stage trust --yes",
-		Flags: []cli.Flag{
-			stageFlag(&o.stage),
-			cmdutil.InventoryFlag(&o.inventory),
-			secretsFlag(&o.node.Secrets),
-			pkiSourceFlag((*string)(&o.node.PKI)),
-			cmdutil.SysSeedFlag(&o.sysSeed),
-			cmdutil.SSHConfigFlag(&o.access),
-			localFlag(&o.access),
-		},
-		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&named, parseSecrets)),
-		Action: func(c *cli.Context) error {
-			given := target.Files{Inventory: o.inventory, Secrets: o.node.Secrets, PKI: string(o.node.PKI), LocalDir: o.access.Local}
-			files, err := findClusterFiles(a, given)
-			if err != nil {
-				return err
-			}
-			o.inventory = files.Inventory
-			o.node.Secrets = files.Secrets
-			o.node.PKI = pki.Dir(files.PKI)
-			o.access.Local = files.LocalDir
-			o.secrets = slices.Concat(named...)
-			return runConfigRotate(c.Context, a, o)
-		},
-	}
-}
-
-func parseSecrets(name string) ([]nodeconf.Secret, error) {
-	if name == "all" {
-		return nodeconf.Secrets(), nil
-	}
-	for _, s := range nodeconf.Secrets() {
-		if s.Name == name {
-			return []nodeconf.Secret{s}, nil
-		}
-	}
-	return nil, term.Usagef("secret name %s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
-}
-
-// rotatedSecret is one secret in the JSON output of config rotate.
-type rotatedSecret struct {
-	Secret         string `json:"secret"`
-	AlreadyAtStage bool   `json:"already"` // the secret had reached this stage before the command ran
-}
-
-func applySecretsStage(a *cmdutil.App, o configRotateOptions) error {
-	for _, s := range o.secrets {
-		if err := s.ApplyStage(o.node.Secrets, o.stage, a.Rand); err != nil {
-			return err
-		}
-		if s.Name == "membership-ctrl" && o.stage == pki.StageRetire {
-			a.Infof("Existing backups were signed with the old membership-ctrl key, which a new recovery file won't trust, so " +
-				"make a new full backup.")
-		}
-	}
-	return nil
-}
-
-func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
-	stage := o.stage
-	dir := o.node.Secrets
-	if err := nodeconf.Check(dir); err != nil {
-		return err
-	}
-	var out []rotatedSecret
-	begins := false
-	for _, s := range o.secrets {
-		due, err := s.IsStagePending(dir, stage)
-		if err != nil {
-			return err
-		}
-		out = append(out, rotatedSecret{s.Name, !due})
-		begins = begins || due
-	}
-	if begins && stage != pki.StageTrust { // trust is the first stage: the nodes need none before it
-		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
-		if err != nil {
-			return err
-		}
-		if o.node.Inventory, err = inventory.Read(o.inventory); err != nil {
-			return err
-		}
-		if err := rollout.CheckDeployed(ctx, reach, o.access, o.node); err != nil {
-			return err
-		}
-	}
-	a.PrintHeading()
-	act := ""
-	for _, s := range o.secrets {
-		act = max(act, s.ApplyCommand) // a restart also applies everything that a reload would
-	}
-	if a.Yes {
-		if err := changeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
-			return err
-		}
-	}
-	listMadeDirectly(ctx, a, o)
-	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
-	if a.Yes {
-		a.Infof("Next: unibusctl cluster apply. Then run the next stage, unless this was the last one (retire).")
-	} else {
-		a.Infof("Nothing was changed. To go ahead, run the same command with --yes")
-	}
-	if a.IsPretty() {
-		return cmdutil.ShowList(a, out, table.Row{"secret", "stage", "state"}, func(s rotatedSecret) table.Row {
-			if a.Yes || s.AlreadyAtStage {
-				return table.Row{s.Secret, stage, "done in this directory"}
-			}
-			return table.Row{s.Secret, stage, "planned"}
-		})
-	}
-	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out,
-		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
-			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, next}
-		})
 }

@@ -51,6 +51,21 @@ func (s Secret) completedStage(dir string) string {
 	return ""
 }
 
+// IsBeingRotated reports whether dir has both an old and a new value of the secret.
+func (s Secret) IsBeingRotated(dir string) bool { return s.completedStage(dir) != "" }
+
+// ResumeStage returns the stage at which a whole rotation begins or continues. isUnapplied says that some node lacks the secret's
+// current files, which is all that shows an interrupted retire stage.
+func (s Secret) ResumeStage(dir string, isUnapplied bool) string {
+	switch done := s.completedStage(dir); {
+	case done != "":
+		return done
+	case isUnapplied:
+		return pki.StageRetire
+	}
+	return pki.StageTrust
+}
+
 // IsStagePending reports whether the given stage of the secret's rotation has yet to be applied. It returns a bus.Conflict
 // error if another stage must come first.
 func (s Secret) IsStagePending(dir, stage string) (bool, error) {

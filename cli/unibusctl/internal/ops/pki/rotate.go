@@ -25,6 +25,12 @@ const (
 	StageRetire = "retire"
 )
 
+// Stages returns the stages of a rotation, in order.
+func Stages() []string { return []string{StageTrust, StageIssue, StageRetire} }
+
+// StagesFrom returns first and the stages that follow it.
+func StagesFrom(first string) []string { return Stages()[slices.Index(Stages(), first):] }
+
 // Rotation is the state of the replacement of one CA. It is read from the files of the
 // PKI directory. Each step is one rename, so a crash always leaves one of these
 // states:
@@ -122,6 +128,20 @@ func (d Dir) Rotation(role CA) (Rotation, error) {
 	r.old = other
 	r.next = signing
 	return r, nil
+}
+
+// ResumeStage returns the stage at which a whole rotation begins or continues. A stage that has begun is repeated, because it
+// may not have reached every node.
+func (r Rotation) ResumeStage(states []*State) string {
+	// After the retire stage, the directory shows no rotation. A node that missed it still has the former CA, followed by ours.
+	missesRetire := func(s *State) bool { return len(s.trustedCAs[r.Role]) == 2 && s.trustedCAs[r.Role][1].Equal(r.old) }
+	switch {
+	case r.stage != "":
+		return r.stage
+	case slices.ContainsFunc(states, missesRetire):
+		return StageRetire
+	}
+	return StageTrust
 }
 
 // CheckOrder returns an error if the stage want cannot follow the current one.

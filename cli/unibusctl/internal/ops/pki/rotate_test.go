@@ -248,3 +248,26 @@ func TestServerBehind(t *testing.T) {
 		}
 	}
 }
+
+// A whole rotation continues where it stopped. Another operator's rotation must not look like the end of ours.
+func TestRotationResumesAtItsStage(t *testing.T) {
+	f := newIssuedFixture(t)
+	want := func(stage string, onNode ...*x509.Certificate) {
+		t.Helper()
+		node := &State{trustedCAs: map[CA][]*x509.Certificate{ClientCA: onNode}}
+		if got := f.rotation(ClientCA).ResumeStage([]*State{node}); got != stage {
+			t.Errorf("it resumes at %s, want %s", got, stage)
+		}
+	}
+	old := f.ca(ClientCA).Cert
+	want(StageTrust, old)
+	want(StageTrust, old, f.ca(ClusterCA).Cert)
+	f.advanceRotation(ClientCA, StageTrust)
+	next := f.rotation(ClientCA).next
+	want(StageTrust, old)
+	f.advanceRotation(ClientCA, StageIssue)
+	want(StageIssue, old, next)
+	f.advanceRotation(ClientCA, StageRetire)
+	want(StageRetire, old, next)
+	want(StageTrust, next)
+}

@@ -35,6 +35,7 @@ type CertificateOptions struct {
 	Rand io.Reader
 
 	Successor *pki.KeyPair // an existing CA that follows the client CA; nil: RotateCA makes one
+	NoResult  bool         // stdout is the caller's
 }
 
 // certDeployer copies the certificates of a PKI directory to all nodes, and checks
@@ -45,7 +46,8 @@ type certDeployer struct {
 	issuer pki.Issuer
 	hosts  []*remote.Host
 
-	planned certRunResult
+	noResult bool
+	planned  certRunResult
 }
 
 func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
@@ -55,7 +57,7 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 	}
 	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
 	hosts, err := remote.Hosts(g.inventory, o.Access)
-	return &certDeployer{healthGate: g, dir: o.Dir, issuer: pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts: hosts}, err
+	return &certDeployer{healthGate: g, dir: o.Dir, issuer: pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts: hosts, noResult: o.NoResult}, err
 }
 
 // Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every
@@ -198,22 +200,21 @@ func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role p
 	if err != nil {
 		return err
 	}
-	err = d.operate(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planStage(ctx, role, stage, o.Successor) })
-	if err != nil || !d.Yes {
-		return err
+	return d.operate(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planStage(ctx, role, stage, o.Successor) })
+}
+
+// ResumeStage returns the stage at which a whole CA rotation begins or continues. It changes nothing.
+func ResumeStage(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA) (string, error) {
+	d, err := newCertDeployer(c, o)
+	if err != nil {
+		return "", err
 	}
-	switch {
-	case stage == pki.StageTrust && role == pki.ClientCA:
-		d.Infof("Every node trusts both the old and the new CA. Give client-ca.crt to all users and load balancers, " +
-			"and reload the load balancers. Once they all have it, continue with --stage issue")
-	case stage == pki.StageTrust:
-		d.Infof("Every node trusts both the old and the new CA. Next: --stage issue")
-	case stage == pki.StageIssue:
-		d.Infof("Every node uses certificates signed by the new CA. Next: --stage retire")
-	default:
-		d.Infof("No node trusts the old CA any more.")
+	rotation, err := d.dir.Rotation(role)
+	if err != nil {
+		return "", err
 	}
-	return nil
+	states, err := nodes.MapConcurrently(d.hosts, func(h *remote.Host) (*pki.State, error) { return readDiskCerts(ctx, h) })
+	return rotation.ResumeStage(states), err
 }
 
 func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string, successor *pki.KeyPair) (operation.Plan, error) {
@@ -328,6 +329,9 @@ type certRunResult struct {
 }
 
 func (d *certDeployer) print(run certRunResult) error {
+	if d.noResult {
+		return nil
+	}
 	return d.Print(run, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "files", "server", "done"})
 		for _, n := range run.Nodes {
@@ -429,9 +433,9 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 	if err != nil {
 		return result, err
 	}
-	if why := s.StaleServerCerts(); why != "" {
+	if s.StaleServerCerts() != "" {
 		result.Reload = true
-		d.Infof("%s: its server %s: reload", h.Name, why)
+		d.Infof("%s: reloading nats-server, so that it uses the new certificates", h.Name)
 		if err := d.endpoints.AllReady(ctx); err != nil {
 			return result, err
 		}

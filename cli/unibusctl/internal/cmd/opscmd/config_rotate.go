@@ -1,0 +1,270 @@
+package opscmd
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v2"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/pki"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+func secretNames() []string {
+	var out []string
+	for _, s := range nodeconf.Secrets() {
+		out = append(out, s.Name)
+	}
+	return out
+}
+
+type configRotateOptions struct {
+	secrets   []nodeconf.Secret
+	stage     string
+	node      nodeconf.Node // the settings of every node; Name is not set
+	inventory string
+	sysSeed   string
+	access    remote.Access
+}
+
+func configRotateCommand(a *cmdutil.App) *cli.Command {
+	var o configRotateOptions
+	var named [][]nodeconf.Secret
+	return &cli.Command{
+		Name: "rotate", Usage: "replace keys or the route password without downtime", ArgsUsage: "SECRET...",
+		Description: "Replaces secrets while the cluster is running. The command asks for confirmation, and then applies three\n" +
+			"stages to the nodes, which reload or restart one at a time. If it is interrupted, run it again.\n\n" +
+			"  trust   accept both the old and the new secret\n" +
+			"  issue   start using the new secret\n" +
+			"  retire  reject the old secret\n\n" +
+			"SECRET is all, or one or more of: " + strings.Join(secretNames(), ", ") + ".\n\n" +
+			"A server can't accept two route passwords. While you rotate route-password, routes are therefore\n" +
+			"protected only by their TLS certificates.\n\n" +
+			"To run a single stage, add --stage and --yes. That only changes your secrets directory, so run\n" +
+			"`unibusctl cluster apply` before the next stage.\n\n" +
+			"   unibusctl config rotate all\n" +
+			"   unibusctl config rotate issuer --stage trust --yes",
+		Flags: []cli.Flag{
+			stageFlag(&o.stage),
+			cmdutil.InventoryFlag(&o.inventory),
+			secretsFlag(&o.node.Secrets),
+			pkiSourceFlag((*string)(&o.node.PKI)),
+			cmdutil.SysSeedFlag(&o.sysSeed),
+			cmdutil.SSHConfigFlag(&o.access),
+			localFlag(&o.access),
+		},
+		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&named, parseSecrets)),
+		Action: func(c *cli.Context) error {
+			given := target.Files{Inventory: o.inventory, Secrets: o.node.Secrets, PKI: string(o.node.PKI), LocalDir: o.access.Local}
+			files, err := findClusterFiles(a, given)
+			if err != nil {
+				return err
+			}
+			o.inventory = files.Inventory
+			o.node.Secrets = files.Secrets
+			o.node.PKI = pki.Dir(files.PKI)
+			o.access.Local = files.LocalDir
+			o.secrets = slices.Concat(named...)
+			if o.stage == "" {
+				return rotateSecrets(c.Context, a, o)
+			}
+			return runConfigRotate(c.Context, a, o)
+		},
+	}
+}
+
+func parseSecrets(name string) ([]nodeconf.Secret, error) {
+	if name == "all" {
+		return nodeconf.Secrets(), nil
+	}
+	for _, s := range nodeconf.Secrets() {
+		if s.Name == name {
+			return []nodeconf.Secret{s}, nil
+		}
+	}
+	return nil, term.Usagef("secret name %s is not one of %s", term.Quote(name), strings.Join(secretNames(), ", "))
+}
+
+// rotatedSecret is one secret in the JSON output of config rotate.
+type rotatedSecret struct {
+	Secret         string `json:"secret"`
+	AlreadyAtStage bool   `json:"already"` // the secret had reached this stage before the command ran
+}
+
+func applySecretsStage(a *cmdutil.App, o configRotateOptions) error {
+	for _, s := range o.secrets {
+		if err := s.ApplyStage(o.node.Secrets, o.stage, a.Rand); err != nil {
+			return err
+		}
+		if s.Name == "membership-ctrl" && o.stage == pki.StageRetire {
+			a.Infof("Existing backups were signed with the old membership-ctrl key, which a new recovery file won't trust, so " +
+				"make a new full backup.")
+		}
+	}
+	return nil
+}
+
+func runConfigRotate(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
+	stage := o.stage
+	dir := o.node.Secrets
+	if err := nodeconf.Check(dir); err != nil {
+		return err
+	}
+	var out []rotatedSecret
+	begins := false
+	for _, s := range o.secrets {
+		due, err := s.IsStagePending(dir, stage)
+		if err != nil {
+			return err
+		}
+		out = append(out, rotatedSecret{s.Name, !due})
+		begins = begins || due
+	}
+	if begins && stage != pki.StageTrust { // trust is the first stage: the nodes need none before it
+		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
+		if err != nil {
+			return err
+		}
+		if o.node.Inventory, err = inventory.Read(o.inventory); err != nil {
+			return err
+		}
+		if err := rollout.CheckDeployed(ctx, reach, o.access, o.node); err != nil {
+			return err
+		}
+	}
+	a.PrintHeading()
+	act := ""
+	for _, s := range o.secrets {
+		act = max(act, s.ApplyCommand) // a restart also applies everything that a reload would
+	}
+	if a.Yes {
+		if err := changeKeys(a, dir, func() error { return applySecretsStage(a, o) }); err != nil {
+			return err
+		}
+	}
+	listMadeDirectly(ctx, a, o)
+	next := fmt.Sprintf("unibusctl deploy stage ... --yes, and %s ... --yes", act)
+	if a.Yes {
+		a.Infof("Next: unibusctl cluster apply. Then run the next stage, unless this was the last one (retire).")
+	} else {
+		a.Infof("Nothing was changed. To go ahead, run the same command with --yes")
+	}
+	if a.IsPretty() {
+		return cmdutil.ShowList(a, out, table.Row{"secret", "stage", "state"}, func(s rotatedSecret) table.Row {
+			if a.Yes || s.AlreadyAtStage {
+				return table.Row{s.Secret, stage, "done in this directory"}
+			}
+			return table.Row{s.Secret, stage, "planned"}
+		})
+	}
+	return term.PrintRows(&a.Console, map[string]any{"stage": stage, "done": a.Yes, "secrets": out}, out,
+		table.Row{"secret", "stage", "done", "then"}, func(s rotatedSecret) table.Row {
+			return table.Row{s.Secret, stage, a.Yes || s.AlreadyAtStage, next}
+		})
+}
+
+// rotateSecrets runs every remaining stage of the secrets' rotation, and applies each one to the nodes.
+func rotateSecrets(ctx context.Context, a *cmdutil.App, o configRotateOptions) error {
+	dir := o.node.Secrets
+	if o.access.Local != "" {
+		return &term.UsageError{
+			Problem: "on a single-machine cluster, rotate keys one stage at a time",
+			Next:    "run this command with --yes and --stage trust, issue and retire in turn, and run unibusctl local up after each",
+		}
+	}
+	if err := nodeconf.Check(dir); err != nil {
+		return err
+	}
+	var names []string
+	for _, s := range o.secrets {
+		names = append(names, s.Name)
+	}
+	apply := applyOptions{NoResult: true, Confirmed: func(c applied.Change) bool {
+		// The digests of off-site secrets are salted with the xkey, so they change with it.
+		isResalted := c.Item.Kind() == applied.Offsite && slices.Contains(names, "xkey")
+		// An interrupted run can leave generated files out of date.
+		return isResalted || c.Item.Kind() == applied.Templates || (c.Item.Kind() == applied.Key && slices.Contains(names, c.Item.Name()))
+	}}
+	apply.Inventory = o.inventory
+	apply.Secrets = dir
+	apply.PKI = string(o.node.PKI)
+	apply.SSHConfig = o.access.SSHConfig
+	if err := apply.resolve(a, target.Deployed); err != nil {
+		return err
+	}
+	unapplied, drift, err := planUnapplied(ctx, a, apply)
+	if err != nil {
+		return err
+	}
+	r := rotation{subject: strings.Join(names, ", "), details: append(drift, "In each stage, the nodes reload or restart one at a time.")}
+	if len(slices.Compact(slices.Sorted(slices.Values(names)))) == len(nodeconf.Secrets()) {
+		r.subject = "all keys and the route password"
+	}
+	// Each secret repeats the stage that its files have reached, because the nodes may not have all of it.
+	first := map[string]string{}
+	for _, s := range o.secrets {
+		first[s.Name] = s.ResumeStage(dir, slices.Contains(unapplied, s.Name))
+		if s.IsBeingRotated(dir) || first[s.Name] != pki.StageTrust {
+			r.resumed = append(r.resumed, s.Name)
+		}
+	}
+	takesPart := func(s nodeconf.Secret, stage string) bool {
+		return slices.Contains(pki.StagesFrom(first[s.Name]), stage)
+	}
+	for _, stage := range pki.Stages() {
+		if slices.ContainsFunc(o.secrets, func(s nodeconf.Secret) bool { return takesPart(s, stage) }) {
+			r.stages = append(r.stages, stage)
+		}
+	}
+	r.runStage = func(ctx context.Context, stage string) error {
+		step := o
+		step.stage = stage
+		step.secrets = slices.DeleteFunc(slices.Clone(o.secrets), func(s nodeconf.Secret) bool { return !takesPart(s, stage) })
+		if _, err := preserveKeys(a, dir, func() error { return applySecretsStage(a, step) }); err != nil {
+			return err
+		}
+		return applyCluster(ctx, a, apply)
+	}
+	if err := r.run(ctx, a); err != nil {
+		return err
+	}
+	o.stage = pki.StageRetire
+	listMadeDirectly(ctx, a, o)
+	return r.reportDone(a)
+}
+
+// planUnapplied returns the names of the secrets that the nodes don't have in their current form, and the drift that the first
+// stage will report. It returns an error if the files can't be applied, or have other changes.
+func planUnapplied(ctx context.Context, a *cmdutil.App, o applyOptions) (names, drift []string, err error) {
+	options, _, err := o.rolloutOptions(a)
+	if err != nil {
+		return nil, nil, err
+	}
+	run, err := rollout.PlanApply(ctx, &a.Console, options)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer run.Close()
+	if err := o.planOf(ctx, a, run).Refusal; err != nil {
+		return nil, nil, err
+	}
+	if len(run.Plan.Behind()) > 0 {
+		return nil, nil, bus.E(bus.Unavailable, "a key rotation needs all nodes, but %s can't be reached", strings.Join(run.Plan.Behind(), " and ")).
+			WithHint("unibusctl status")
+	}
+	for _, c := range run.Plan.Changes {
+		names = append(names, c.Item.Name())
+	}
+	return names, run.Plan.Drift, nil
+}
