@@ -16,7 +16,7 @@ const (
 
 	// budget is how long make verify may take on budgetProcessors. Of that, reserve is for builds and second tries.
 	budget           = 90 * time.Minute
-	reserve          = 20 * time.Minute
+	reserve          = 18 * time.Minute
 	budgetProcessors = 2
 )
 

@@ -46,11 +46,11 @@ func readSampleGate(t *testing.T, text string) (*gate, error) {
 }
 
 func TestGateRefusesWrongRowsAndTooMany(t *testing.T) {
-	const full = "600 a\n600 b\n600 c\n600 d\n3600 timed\n"
+	const full = "600 a\n600 b\n600 c\n600 d\n3720 timed\n"
 	for text, want := range map[string]string{
 		full:                         "<nil>",
 		full + "240 e":               "is 1m0s over its budget",
-		"4260 a":                     "is 1m0s over its budget",
+		"4380 a":                     "is 1m0s over its budget",
 		"\ufeff# why\r\n5 a # b\r\n": "<nil>",
 		"5 a\n5 gone":                "gate.txt:2: there is no job gone",
 		"5 a\n6 a":                   "a is listed twice",

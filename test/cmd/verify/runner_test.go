@@ -119,24 +119,24 @@ func TestBroken(t *testing.T) { tier.Long(t); ran(t); t.Error("the guard lets a 
 	s.write(strings.Replace(tests, "t.Error", "t.Log", 1))
 	s.commit = "second"
 	s.expect(runner{selection: only("Broken")}, nil, "TestGood TestBroken TestBroken", "a release needs all of make verify at one commit")
-	s.expect(runner{}, nil, "TestGood TestBroken TestBroken TestGood", "all jobs have passed at commit second")
+	s.expect(runner{}, nil, "TestGood TestBroken TestBroken TestGood", "all jobs of test/gate.txt have passed at commit second")
 }
 
 func only(pattern string) selection { return selection{only: regexp.MustCompile(pattern)} }
 
 func TestReleaseNeedsOneCommit(t *testing.T) {
 	s := newSample(t, `func TestA(t *testing.T) { tier.Long(t); ran(t) }`)
-	s.expect(runner{}, nil, "TestA", "all jobs have passed at commit first")
+	s.expect(runner{}, nil, "TestA", "all jobs of test/gate.txt have passed at commit first")
 	s.commit = "second"
 	s.expect(runner{listOnly: true}, errNotPassed, "TestA", `pending +test/sample/TestA`)
-	s.expect(runner{}, nil, "TestA TestA", "all jobs have passed at commit second")
+	s.expect(runner{}, nil, "TestA TestA", "all jobs of test/gate.txt have passed at commit second")
 
 	s.commit = "second+edit"
 	s.expect(runner{}, errUncommitted, "TestA TestA TestA", "this run cannot verify a release", ": 1 passed\n")
 	s.expect(runner{listOnly: true}, errUncommitted, "TestA TestA TestA")
 	s.expect(runner{selection: only("A")}, nil, "TestA TestA TestA")
 	s.commit = "second"
-	s.expect(runner{listOnly: true}, nil, "TestA TestA TestA", "all jobs have passed at commit second")
+	s.expect(runner{listOnly: true}, nil, "TestA TestA TestA", "all jobs of test/gate.txt have passed at commit second")
 }
 
 func TestResultOfAChangingSourceCountsForNoCommit(t *testing.T) {
@@ -196,7 +196,7 @@ func first(t *testing.T) bool { return os.Mkdir(t.Name(), 0o700) == nil }
 func TestA(t *testing.T) { tier.Long(t); if first(t) { defer t.Log("the nodes' logs"); tier.GiveUp(t, "no leader") } }
 func TestB(t *testing.T) { tier.Long(t); if first(t) { t.Run("part", func(t *testing.T) { tier.GiveUp(t, "no port") }) } }`)
 	const report = `second try +\S+/TestA, because of\n +TestA: no leader\n.*\.log\nsecond try +\S+/TestB, because of\n +TestB/part: no port\n`
-	s.expect(runner{parallel: 4}, nil, "", `inconclusive.*\ninconclusive.*\nstart.*\npassed.*\nstart.*\npassed`, report, "all jobs have passed")
+	s.expect(runner{parallel: 4}, nil, "", `inconclusive.*\ninconclusive.*\nstart.*\npassed.*\nstart.*\npassed`, report, "all jobs of test/gate.txt have passed")
 	s.expect(runner{listOnly: true}, nil, "", report)
 }
 
@@ -240,7 +240,7 @@ func TestRandom(t *testing.T) { tier.Long(t); if tier.Seed(t) == 7 { t.Error("me
 	s.expect(runner{}, errSoakFailure, "", `blocked by +\S+/TestRandom, which failed at first with seed 7`)
 
 	s.list = list + "excuse test/sample/TestRandom first the test miscounts"
-	s.expect(runner{}, nil, "", `excused +\S+/TestRandom`, "results for 2 of the 2 other jobs")
+	s.expect(runner{}, nil, "", `excused +\S+/TestRandom`, "2 of the 2 other jobs have no passing result")
 	again := runner{soakTime: time.Hour, seed: 8, selection: only("Random")}
 	s.expect(again, errNotPassed, "", `failed +\S+ at second with seed 7`)
 	s.expect(runner{}, errSoakFailure, "")
@@ -251,7 +251,7 @@ func TestRandom(t *testing.T) { tier.Long(t); if tier.Seed(t) == 7 { t.Error("me
 	s.expect(again, errNotPassed, "", `passed +\S+/TestRandom in`)
 	s.commit = "third"
 	s.expect(again, nil, "")
-	s.expect(runner{}, nil, "", "all jobs have passed at commit third")
+	s.expect(runner{}, nil, "", "all jobs of test/gate.txt have passed at commit third", "1 of the 2 other jobs have no passing result")
 }
 
 func TestInterruptedRunResumes(t *testing.T) {

@@ -24,6 +24,9 @@ func (r *runner) summarizeGate(commit string) error {
 	counts := r.printResults(r.selected, func(j job) result { return r.history.at(j, commit) })
 	r.printSecondTries(func(first result) bool { return first.Commit == commit })
 	isBlocked := r.selection.isWhole() && r.printOpenFailures()
+	if r.selection.isWhole() {
+		defer r.printUnseen()
+	}
 	fmt.Fprintf(r.out, "%d jobs at %s: %s\n", len(r.selected), commit, formatCounts(counts))
 	if r.listOnly {
 		fmt.Fprintf(r.out, "they take about %s without builds, %d at a time\n", formatMinutes(r.gate.estimate(r.selected, r.parallel)), r.parallel)
@@ -40,7 +43,7 @@ func (r *runner) summarizeGate(commit string) error {
 	case isBlocked:
 		return errSoakFailure
 	default:
-		fmt.Fprintf(r.out, "all jobs have passed at commit %s\n", commit)
+		fmt.Fprintf(r.out, "all jobs of %s have passed at commit %s\n", gateFile, commit)
 	}
 	return nil
 }
@@ -70,11 +73,7 @@ func (r *runner) summarizeSoak() error {
 
 // printOpenFailures prints the failures of any job that are not mended, and reports whether one of them lacks an excuse.
 func (r *runner) printOpenFailures() (isBlocked bool) {
-	soaked := 0
 	for _, j := range r.all {
-		if !r.gate.has(j.name) && r.history.last(j).Status != pending {
-			soaked++
-		}
 		for _, failure := range r.history.openFailures(j) {
 			verdict := "excused"
 			if !r.gate.isExcused(failure) {
@@ -85,8 +84,21 @@ func (r *runner) printOpenFailures() (isBlocked bool) {
 			fmt.Fprintf(r.out, "%14s %s\n", "", filepath.Join(r.resultsDir, failure.Log))
 		}
 	}
-	fmt.Fprintf(r.out, "the soak has results for %d of the %d other jobs in %s\n", soaked, len(r.all)-len(r.gate.jobs), r.resultsDir)
 	return isBlocked
+}
+
+// printUnseen says how many jobs outside the gate have never passed, so that a green gate claims no more than it has seen.
+func (r *runner) printUnseen() {
+	unseen := 0
+	for _, j := range r.all {
+		if !r.gate.has(j.name) && r.history.lastPass(j).Status == pending {
+			unseen++
+		}
+	}
+	fmt.Fprintf(r.out, "%d of the %d other jobs have no passing result in %s\n", unseen, len(r.all)-len(r.gate.jobs), r.resultsDir)
+	if unseen > 0 {
+		fmt.Fprintln(r.out, "make soak runs those jobs first, and make soak LIST=1 lists them")
+	}
 }
 
 // printResults prints the results that need attention, or all for a list, and counts them.
