@@ -31,6 +31,14 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/cache@v5 # Go finds its results by their sources, so an older cache only saves less time
+        with:
+          path: |
+            ~/.cache/go-build
+            ~/.cache/golangci-lint
+            /go/pkg/mod
+          key: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-${{ github.sha }}
+          restore-keys: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-
       - run: .ci/run
 
   soak:
@@ -49,6 +57,14 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/cache@v5 # Go finds its results by their sources, so an older cache only saves less time
+        with:
+          path: |
+            ~/.cache/go-build
+            ~/.cache/golangci-lint
+            /go/pkg/mod
+          key: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-${{ github.sha }}
+          restore-keys: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-
       - uses: actions/cache/restore@v5 # each night goes on where the last has ended
         with:
           path: bin/verify
