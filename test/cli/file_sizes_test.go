@@ -90,8 +90,8 @@ var untriedInputs = map[string]string{
 	"room put":        "it is streamed",
 
 	// "cluster init" reads these only after it has logged in to the hosts.
-	"--recovery-passphrase-file": "it shares its code with recovery create --passphrase-file",
-	"--recovery-recipients-file": "it shares its code with recovery create --recipients-file",
+	"--recovery-passphrase-file": "test/fleet/init.sh tries it",
+	"--recovery-recipients-file": "test/fleet/init.sh tries it",
 
 	"--backup": "backups can have any size", "--state-backup": "a backup", "--from": "a backup of one stream",
 	"backup drill": "a backup", "backup extract": "a backup", "backup verify": "a backup", "cluster convert": "a backup",

@@ -37,6 +37,19 @@ empty_machines() {
 # occupy N PORT: lets the unit occupy-PORT.socket listen.
 occupy() { on "$1" "systemd-run -q --unit occupy-$2 --socket-property ListenStream=127.0.0.1:$2 sleep infinity"; }
 
+# cluster init reads these files only after it has logged in to the hosts, so test/cli can't try them.
+oversized_files() {
+	local capped=(laptop alice sh -c 'ulimit -v 2097152 && ulimit -t 5 && exec unibusctl cluster init "$@" --yes' sh "${logins[@]}")
+	another_build "$work/huge-programs"
+	truncate -s 3G "$work/huge" "$work/huge-programs/nats-server"
+	chmod 600 "$work/huge"
+	refuses 'too large' "${capped[@]}" --recovery-passphrase-file "$work/huge"
+	refuses 'too large' "${capped[@]}" --recovery-recipients-file "$work/huge"
+	refuses 'too large' "${capped[@]}" --recovery-passphrase-file "$work/passphrase" --bin "$work/huge-programs"
+	rm -rf "$work/huge" "$work/huge-programs" "$work/alice"
+	step "oversized files are rejected"
+}
+
 unfit_machines() {
 	prints 'for clients 10.77.0.2, for nodes 10.88.0.2' init alice "${logins[@]}" --dry-run
 	refuses 'needs --yes' laptop alice unibusctl cluster init "${logins[@]}" </dev/null
@@ -211,6 +224,7 @@ from_a_written_inventory() {
 scenario() {
 	local answers=(--yes --recovery-passphrase-file "$work/passphrase")
 	(umask 077 && echo 'a passphrase for this test' >"$work/passphrase")
+	oversized_files
 	unfit_machines
 	by_the_manual
 	token_gives_no_access_back

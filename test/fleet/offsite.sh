@@ -7,18 +7,20 @@ rclone=$(command -v rclone) || skip "there is no rclone: make fleet installs it"
 # shellcheck disable=SC2016 # the node expands it
 offsite_command='rclone --config rclone.conf rcat offsite:$UNIBUS_BACKUP_NAME'
 
-# other_site: starts the server, which stores its files in $work/offsite. $work/rclone.conf logs in to it.
+# other_site [PORT PASSWORD]: starts the server, which stores its files in $work/offsite. $work/rclone.conf logs in to it.
+# shellcheck disable=SC2120 # most scenarios use the defaults
 other_site() {
+	local port=${1:-8080} password=${2:-offsite-password}
 	mkdir -p "$work/offsite"
-	operator "$rclone" --config /dev/null serve webdav "$work/offsite" --addr 10.77.0.9:8080 --dir-cache-time 0 \
-		--user unibus --pass offsite-password >"$work/offsite.log" 2>&1 &
-	offsite_login offsite-password >"$work/rclone.conf"
-	within 20 operator curl -sSf --noproxy '*' -u unibus:offsite-password http://10.77.0.9:8080/
+	operator "$rclone" --config /dev/null serve webdav "$work/offsite" --addr "10.77.0.9:$port" --dir-cache-time 0 \
+		--user unibus --pass "$password" >"$work/offsite-$port.log" 2>&1 &
+	offsite_login "$password" "$port" >"$work/rclone.conf"
+	within 20 operator curl -sSf --noproxy '*' -u "unibus:$password" "http://10.77.0.9:$port/"
 }
 
-# offsite_login PASSWORD: prints a configuration of rclone.
+# offsite_login PASSWORD [PORT]: prints a configuration of rclone.
 offsite_login() {
-	printf '[offsite]\ntype = webdav\nurl = http://10.77.0.9:8080\nuser = unibus\npass = %s\n' "$("$rclone" obscure "$1")"
+	printf '[offsite]\ntype = webdav\nurl = http://10.77.0.9:%s\nuser = unibus\npass = %s\n' "${2:-8080}" "$("$rclone" obscure "$1")"
 }
 
 # install_rclone N...: does what apt-get would do on machines that reach a mirror.

@@ -31,3 +31,8 @@ func TestFleetCopiesToAPlaceAfterGoingBack(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place-upgrade", "FLEET_FROM="+cluster.Release10b) // the last release without places
 }
+
+func TestFleetRemovesAnOperator(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=leaver")
+}

@@ -34,10 +34,7 @@ func testForwarding(t *testing.T, servers int) {
 	w := start(t, cluster.Options{Long: true})
 	dir := w.siteDir("store7")
 	var line cuttableLine
-	for _, node := range w.Nodes() {
-		external.EditSiteFile(t, dir, "link.conf", w.LeafAddress(node), line.relayTo(t, w.LeafAddress(node)))
-	}
-	external.EditSiteFile(t, dir, "link.conf", "# account: APP", "ignore_discovered_servers: true")
+	w.reroute(dir, func(target string) string { return line.relayTo(t, target) })
 	site := w.startSiteCluster(dir, servers)
 	local := newJetStream(t, site.Connect())
 	createStream(t, local, jetstream.StreamConfig{Name: "SALES", Subjects: []string{"sales.store7.>"}, Replicas: servers})

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -14,8 +15,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A site keeps its files through an access file, new certificates, new keys and the restore of the whole cluster. A revoke still
-// ends its links afterwards.
+// A site keeps its files through an access file, new certificates, a new CA, new keys and the restore of the whole cluster. A
+// revoke still ends its links afterwards.
 func TestSiteOutlastsMaintenance(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -42,6 +43,18 @@ func TestSiteOutlastsMaintenance(t *testing.T) {
 	c.run(0, "pki renew --all --yes", "")
 	wantSiteWorks("new certificates")
 
+	const rotate = "pki rotate-ca --authority client --yes"
+	c.run(2, rotate+" --clients-ready", "none is under way")
+	c.run(3, rotate, "reload nats-server: site (")
+	c.run(3, rotate, "--clients-ready") // --yes never skips the pause
+	bothCAs, err := os.ReadFile(c.Describe().CA)
+	must(t, err)
+	must(t, os.WriteFile(filepath.Join(siteDir, "ca.crt"), bothCAs, 0o600))
+	site.Signal(syscall.SIGHUP)
+	c.run(0, rotate+" --clients-ready", "Replaced the client CA")
+	wantSiteWorks("a new CA")
+
+	c.run(2, "config rotate all --yes", "one stage at a time")
 	for _, stage := range []string{"trust", "issue", "retire"} {
 		c.run(0, fmt.Sprintf("config rotate all --stage %s --secrets %s/secrets --pki %[2]s/pki --inventory %[2]s/nodes.env --yes", stage, c.Dir), "")
 		c.Must(0, "up")
