@@ -345,9 +345,11 @@ groups:
       # A stream that only waits for remote sites is left to UnibusSiteAway, which can be silenced for one site.
       - alert: UnibusAppStreamNotCopying
         expr: >-
-          max by (cluster, app_account, stream, condition) ((unibus_app_stream_condition{condition=~"diverged|behind"}
-          or (unibus_app_stream_condition{condition="silent"} unless ignoring (condition) unibus_app_stream_condition{condition="sites_away"}))
-          and present_over_time(unibus_app_stream_condition[65s])) > 0
+          max by (cluster, app_account, stream, condition) (
+          (unibus_app_stream_condition{condition=~"diverged|behind"} and present_over_time(unibus_app_stream_condition[65s]))
+          or ((unibus_app_stream_condition{condition="silent"} and present_over_time(unibus_app_stream_condition[65s]))
+          unless ignoring (condition)
+          (unibus_app_stream_condition{condition="sites_away"} and present_over_time(unibus_app_stream_condition[65s])))) > 0
         for: 5m
         labels:
           severity: warning
