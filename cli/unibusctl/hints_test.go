@@ -164,7 +164,7 @@ var supersededPattern = regexp.MustCompile(`\b(deploy (?:plan|stage|start|status
 var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"config init, pki init, pki issue, deploy stage, deploy start, rollout upgrade, rollout reload, cluster reload, cluster convert",
-		"opscmd/config.go opscmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go opscmd/cluster_convert.go",
+		"opscmd/config.go opscmd/config_rotate.go opscmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go opscmd/cluster_convert.go",
 		"a building block names its own input or next step",
 	},
 	{"deploy stage", "operation/log.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},

@@ -266,6 +266,7 @@ var knownSetups = []struct{ pattern, page, words string }{
 	{`^unibusctl account add stats$`, "docs/operate/change.md", "$ unibusctl account add stats"},
 	{`^unibusctl account grant shop admin$`, "docs/programs/accounts.md", "$ unibusctl account grant shop admin"},
 	{`^unibusctl account context shop$`, "docs/programs/accounts.md", "$ unibusctl account context shop"},
+	{`^unibusctl token create store7 `, "docs/programs/leaf-nodes.md", "$ unibusctl token create store7"},
 	{`^person `, "docs/access/users.md", "$ unibusctl invite create"},
 }
 
