@@ -37,4 +37,19 @@ var leafControls = []Control{
 		[]Edit{{"services/authcallout/callout/leaves.go", "case isLeaf && !token.Leaf:", "case false:"}},
 		[]Test{{Dir: leavesDir, Name: "TestLeafAccess/other_credentials", WantMessage: "a program's token is admitted"}},
 	},
+	{
+		"site-rewritten", "a re-imaged site that has written past its old position skips messages without a warning",
+		[]Edit{{appwatchDir + "/site_check.go", "if !isRewound && !s.Since.Equal(last.LinkStart) {", "if false {"}},
+		[]Test{{Dir: appwatchDir, Name: "TestRewoundSiteIsFoundAfterARollingRestart", WantMessage: "passed its old position"}},
+	},
+	{
+		"site-lead", "one site's implausible answer uses up the sequence numbers of a restored stream",
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_sites.go", "case end-origin.LastSeq > maxSiteLead:", "case false:"}},
+		[]Test{{Dir: leavesDir, Name: "TestRestoreWithSites", WantMessage: "4611686018427387904"}},
+	},
+	{
+		"client-ca-pause", "a CA rotation replaces the nodes' certificates before clients and sites trust the new CA",
+		[]Edit{{"cli/unibusctl/internal/cmd/opscmd/pki_rotate.go", "first == pki.StageTrust && !areClientsReady", "false"}},
+		[]Test{{Dir: leavesDir, Name: "TestSiteOutlastsMaintenance", WantMessage: "want exit 3"}},
+	},
 }
