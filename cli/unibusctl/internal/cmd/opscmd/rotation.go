@@ -70,8 +70,8 @@ func (r rotation) run(ctx context.Context, a *cmdutil.App) error {
 // reportDone prints the result, and what the operator must still do.
 func (r rotation) reportDone(a *cmdutil.App) error {
 	if len(r.resumed) > 0 {
-		a.WarnAlways("an earlier run created the replacement for %s. If someone who must lose access may have copied it since then, "+
-			"run this command again for a new one", strings.Join(r.resumed, ", "))
+		a.WarnAlways("an earlier run created the replacement for %s. If someone who should no longer have access may have copied it, "+
+			"run this command again to generate another replacement", strings.Join(r.resumed, ", "))
 	}
 	a.Infof("Your recovery file is outdated now, and doesn't work with the new keys. Finish with these commands, and give the new file " +
 		"to the other operators:")

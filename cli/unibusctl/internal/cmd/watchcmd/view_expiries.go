@@ -32,7 +32,7 @@ func noteAllExpiries(a *cmdutil.App, attention *bus.Attention) {
 // failed check, because scripts take doctor's exit code for the health of the cluster. attention may be nil.
 func noteDoctorExpiries(a *cmdutil.App, attention *bus.Attention) {
 	if expiriesOf(attention) == nil {
-		a.Infof("Not checked: what will expire soon. To check that, log in with a profile while a node of this release is ready.")
+		a.Infof("Not checked: what will expire soon. This check needs your profile, and a ready node that runs this release.")
 		return
 	}
 	if !a.IsBrief() {

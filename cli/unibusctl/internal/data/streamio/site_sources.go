@@ -51,6 +51,7 @@ func (p SourcePosition) siteWarning() string {
 			p.describe(), p.Reached)
 	}
 	return fmt.Sprintf("it may get the messages of %s up to %d again, because the site couldn't confirm that it still has the same stream. "+
-		"If it does, set opt_start_seq %d for that source before the site reconnects, and set it back to 1 once a new message has arrived",
+		"If the site's stream wasn't recreated, set opt_start_seq %d for that source before the site reconnects, "+
+		"and set it back to 1 once a new message has arrived",
 		p.describe(), p.Reached, p.Reached+1)
 }

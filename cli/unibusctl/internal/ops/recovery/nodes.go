@@ -63,7 +63,8 @@ func (f *File) CheckCurrent(all NodeFiles) error {
 		return nil
 	}
 	slices.Sort(differing)
-	return bus.E(bus.Conflict, "the recovery file of %s is outdated, or from another cluster. These items differ from those on the nodes: %s",
+	return bus.E(bus.Conflict, "the recovery file (created %s) is outdated, or from another cluster. "+
+		"These items differ from those on the nodes: %s",
 		term.FormatTime(&f.CreatedAt), strings.Join(slices.Compact(differing), ", ")).
 		WithHint("ask the operator who last replaced a key for a new file, once they have applied that change. If you can't get one: " +
 			"unibusctl help certificates")

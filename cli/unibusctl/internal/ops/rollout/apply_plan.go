@@ -215,7 +215,7 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 	}
 	step.Why = cmp.Or(f.whyLeafRestart(n), step.Why)
 	if f.isReaddressed(n) {
-		step.Why = "it doesn't answer at the address in its changed row yet"
+		step.Why = "its address has changed in the inventory, and it doesn't answer at the new one yet"
 	}
 	if step.revives = n.isBroken; step.revives {
 		step.Why = "its server is not working with the files that it has now"
