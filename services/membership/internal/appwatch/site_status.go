@@ -152,7 +152,8 @@ func (s *site) addProblems(k KnownSite, now time.Time) {
 	}
 	for _, name := range s.faultyStreams(true, now) {
 		s.addProblem(bus.SiteStaleMirror, "Mirror %s at site %s misses new messages, because the cluster's stream was restored or recreated "+
-			"and reuses sequence numbers. Recreate the mirror at the site, and also its consumer in the cluster if you created one.", bus.ShellQuote(name), s.Name)
+			"and reuses sequence numbers. Back up the mirror first, because it may hold the only copy of some messages. "+
+			"Then recreate it at the site, and also its consumer in the cluster if you created one.", bus.ShellQuote(name), s.Name)
 	}
 	if copiesStreams := len(s.readers) > 0 || len(s.check.Streams) > 0; copiesStreams && isOutdated(s.Version) {
 		s.addProblem(bus.SiteOutdated, "Site %s runs nats-server %s, which can lose messages that are copied to or from its streams. "+
