@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // Several runs changes concurrently, keeps the order within a group, and reports all results in index order.
@@ -45,30 +47,31 @@ func TestSeveralKeepsOrderWithinGroups(t *testing.T) {
 
 // After an error nothing more begins, and everything that has begun is reported.
 func TestSeveralStopsAtAnError(t *testing.T) {
+	const limit, lastQuick = 4, 100
 	broken := errors.New("broken")
 	for _, failInReport := range []bool{false, true} {
-		var begun atomic.Int64
-		reported, failed := 0, make(chan struct{})
-		err := RunConcurrently(1000, 4, strconv.Itoa, func(i int) (int, error) {
-			begun.Add(1)
-			if i > 100 { // or a busy machine would finish the rest before the error
-				<-failed
+		synctest.Test(t, func(t *testing.T) {
+			var begun atomic.Int64
+			reported := 0
+			err := RunConcurrently(1000, limit, strconv.Itoa, func(i int) (int, error) {
+				begun.Add(1)
+				if i > lastQuick { // the fake clock only moves once the error has been handled
+					<-time.After(time.Second)
+				}
+				if i == 20 && !failInReport {
+					return i, broken
+				}
+				return i, nil
+			}, func(i, _ int) error {
+				reported++
+				if i == 20 && failInReport {
+					return broken
+				}
+				return nil
+			})
+			if !errors.Is(err, broken) || int64(reported) != begun.Load() || reported > lastQuick+1+limit {
+				t.Errorf("%v: %d begun, %d reported", err, begun.Load(), reported)
 			}
-			if i == 20 && !failInReport {
-				close(failed)
-				return i, broken
-			}
-			return i, nil
-		}, func(i, _ int) error {
-			reported++
-			if i == 20 && failInReport {
-				close(failed)
-				return broken
-			}
-			return nil
 		})
-		if !errors.Is(err, broken) || int64(reported) != begun.Load() || reported == 1000 {
-			t.Errorf("%v: %d begun, %d said", err, begun.Load(), reported)
-		}
 	}
 }
