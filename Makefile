@@ -21,9 +21,12 @@ export GOFLAGS += -trimpath -buildvcs=false -tags=urfave_cli_no_docs,urfave_cli_
 # What is built, checked and linted is compiled once; only the race detector needs cgo.
 export CGO_ENABLED := 0
 
+# The compiler spends about a tenth of its time collecting garbage. This setting trades that for memory: up to 2 GiB for nats-server.
+# Keep it away from clusters, which should run as they do in production.
+LESS_GC := GOGC=400
 # -w leaves out what only a debugger reads, a quarter of each program. Stack traces
 # and profiles need none of it.
-GO_BUILD := go build -ldflags "-w -X main.version=$(VERSION)"
+GO_BUILD := $(LESS_GC) go build -ldflags "-w -X main.version=$(VERSION)"
 # Tests neither need nor see a local cluster or an operator's settings.
 CLEAN_ENV = env $$(env | sed -n 's/^\(UNIBUS_[A-Z0-9_]*\)=.*/-u \1/p')
 IN_TEST   = cd test && $(CLEAN_ENV) UNIBUS_FULL=1 UNIBUS_TIER=long
@@ -36,7 +39,7 @@ RACE     := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(RACE_FLAGS) -vet=of
 # $(call pinned,BINARY,MODULE,VERSION): true if it is there at that version.
 pinned  = go version -m $(1) 2>/dev/null | grep -qE '^[[:space:]]+mod[[:space:]]+$(2)[[:space:]]+$(3)[[:space:]]'
 # $(call install,DIR,BINARY,PACKAGE,MODULE,VERSION)
-install = @$(call pinned,$(1)/$(2),$(4),$(5)) || { echo "install $(2) $(5)"; GOBIN=$(1) go install $(3)@$(5); }
+install = @$(call pinned,$(1)/$(2),$(4),$(5)) || { echo "install $(2) $(5)"; GOBIN=$(1) $(LESS_GC) go install $(3)@$(5); }
 # $(call need,PROGRAM...): install what is missing from Debian, or fail.
 need = @test/tools.sh install $(1)
 # $(call want,PROGRAM...): the same, but go on without: what needs it says SKIP.
@@ -68,7 +71,14 @@ ifdef WITH_SERVER
 else
 	$(call install,$(BIN),nats-server,github.com/nats-io/nats-server/v2,github.com/nats-io/nats-server/v2,$(NATS_SERVER_VERSION))
 endif
-	$(call install,$(BIN),nats,github.com/nats-io/natscli/nats,github.com/nats-io/natscli,$(NATSCLI_VERSION))
+	@$(call pinned,$(BIN)/nats,github.com/nats-io/natscli,$(NATSCLI_VERSION)) || { echo "install nats $(NATSCLI_VERSION)"; $(BUILD_NATS); }
+
+# The nats CLI contains nats-server as a library. go install would compile that again, at another patch version, so this builds
+# the CLI in a temporary module that requires our version. Releases contain the CLI as go install builds it.
+BUILD_NATS = tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; cd $$tmp; \
+	go mod init nats 2>/dev/null; \
+	go mod edit -require github.com/nats-io/natscli@$(NATSCLI_VERSION) -require github.com/nats-io/nats-server/v2@$(NATS_SERVER_VERSION); \
+	$(LESS_GC) go build -mod=mod -o $(BIN)/nats github.com/nats-io/natscli/nats
 
 # The nats-server of a release. Go fetches the toolchain that it needs, for this one program.
 SHIPPED := $(TOOLS)/shipped/nats-server
@@ -132,25 +142,26 @@ clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeo
 # $(call declaring,REGEXP): the packages in test/ that have such a declaration.
 declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sort -u)
 
-# These unit tests try thousands of inputs in one goroutine, which is a third of the time of all. The race detector
-# could find nothing in them. make test ALL=1 runs them, and so .ci/run.
+# These unit tests try thousands of inputs in one goroutine, and take longer than all the others together. The race detector
+# could find nothing in them. make test ALL=1 runs them, and so does .ci/run.
 EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEveryCharacter CommandNamesAreValidArguments \
-	CommandsPickTheSameCluster \
-	DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFiringAlertIsHandledOrDue FileDetectsEveryChange \
-	GrantSequences HelpOfEveryCommand HintsCanBeFollowed LinksLeadSomewhere NoArgumentPrintsASecret NoFlagPrintsASecret \
-	NotificationFitsAfterEscaping ReportsEachInjectedFault RostersAreStoredAsDeltas SchemaAcceptsManualAndExport
-# These are of the same kind, but quick enough for each make test.
-SEQUENTIAL := GrantModel HandMadeSharing HelpUsesTheGlossary HintsNameTheNewestCommand MessagesNameRealFlags PlanChecksLimits \
-	SharesAreOnlyAsRendered SyntaxMatchesTheCommands WarnsOfDisruptiveReloads WorkloadModel WrappedExamplesCanBePasted
+	CommandsPickTheSameCluster ComparisonsFollowDeliveries ConsequencesAgreeWithTheStore CredentialDeliversWhatIsNamed \
+	CredentialStaysSmall DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFileToReadMayBeStdin \
+	EveryFiringAlertIsHandledOrDue EverydayHelpNamesTheNewestCommand ExtendedRightsKeepTheRules FileDetectsEveryChange GrantModel \
+	GrantSequences HandMadeSharing HelpOfEveryCommand HelpUsesTheGlossary HintsCanBeFollowed HintsNameTheNewestCommand \
+	IncludesFollowsDelivery LinksLeadSomewhere LookupsAgreeWithScans MessagesNameRealFlags NoArgumentPrintsASecret \
+	NoFlagPrintsASecret NotificationFitsAfterEscaping PlanChecksLimits ReportsEachInjectedFault RostersAreStoredAsDeltas \
+	SchemaAcceptsManualAndExport SharesAreOnlyAsRendered SyntaxMatchesTheCommands WarnsOfDisruptiveReloads WorkloadModel \
+	WrappedExamplesCanBePasted
 # $(call skip,TESTS)
 skip = -skip "^Test($$(tr ' ' '|' <<<'$(1)'))$$"
 
 test-units: report
-	$(call units,nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(call skip,$(EXHAUSTIVE))))
+	$(call units,$(LESS_GC) nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(call skip,$(EXHAUSTIVE))))
 
 QUICK = $(call declaring,tier\.Quick)
 test-clusters: binaries report
-	@cd test && go list -export -test $(QUICK) >/dev/null
+	@cd test && $(LESS_GC) go list -export -test $(QUICK) >/dev/null
 	$(call clusters,$(QUICK_TEST),$(QUICK))
 	$(if $(ALL),@$(MAKE) --no-print-directory -o binaries -o report test-short)
 QUICK_TEST = UNIBUS_TIER=quick UNIBUS_TEST_PROGRAMS=$(BIN) go test -vet=off
@@ -178,7 +189,7 @@ race-compile:
 	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
 race-units: tools report
-	$(call units,$(RACE) -count=1 $(call skip,$(EXHAUSTIVE) $(SEQUENTIAL)))
+	$(call units,$(RACE) -count=1 $(call skip,$(EXHAUSTIVE)))
 
 # A service that has a race goes on, and so its test can pass. Each report is a file in RACES.
 RACES := $(BIN)/races
