@@ -208,6 +208,10 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			if file != "" {
 				target = filepath.Join(filepath.Dir(path), file)
 			}
+			// The old name of a moved page is a symbolic link. make site rejects links to it.
+			if moved, err := os.Readlink(target); err == nil {
+				t.Errorf("%s links to %s, which is now %s", strings.TrimPrefix(path, "../../"), file, moved)
+			}
 			there, err := os.ReadFile(target)
 			if info, is := os.Stat(target); is == nil && info.IsDir() && anchor == "" {
 				err = nil

@@ -37,7 +37,7 @@ func TestLocalClusterMakesNoDeclaredBackups(t *testing.T) {
 	r.sh("full", "unibusctl backup list --backups kept")
 }
 
-// A local cluster is restored as restoring.md says, with and without a state backup. The admin has their rooms again, even
+// A local cluster is restored as recover.md says, with and without a state backup. The admin has their rooms again, even
 // if their key was lost. Hosts keep their topics, their invite admits nobody, and nobody's absence is counted from before.
 func TestLocalClusterRestore(t *testing.T) {
 	tier.Long(t)
