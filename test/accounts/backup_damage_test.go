@@ -180,7 +180,7 @@ func TestBackupBesideDamage(t *testing.T) {
 		}
 		// The membership service also compares the replicas, and may have moved the leader first.
 		if !strings.Contains(s.LogTail(3, cluster.Membership, 1000), `damaged replica" stream=shop/`+c.name+" ") {
-			wantOutput(t, r, 0, "WARNING: shop/"+c.name+": n3 ")
+			wantOutput(t, r, 0, "WARNING: the replicas differ in stream shop/"+c.name+": n3 ")
 		}
 	}
 	for _, name := range []string{"BUSY_FLIPPED", "BUSY_DELETED"} {
