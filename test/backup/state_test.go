@@ -405,7 +405,7 @@ func TestStateBackupAtLevel7(t *testing.T) {
 	s.CopyCommand = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
 	s.Want(t, 0, "", "backup", "key", "--out", s.KeyFile)
 	s.Want(t, 0, "", "--direct", "bootstrap", "--handle", "admin", "--out", filepath.Join(c.Dir, "admin.nk"))
-	if r := s.RunTimer(t, 1, true); !strings.Contains(r.Stderr, "level 7") {
+	if r := s.RunTimer(t, 1, true); !strings.Contains(r.Stderr, "storage format version 7") {
 		t.Errorf("no word of the missing alert: %q", r.Stderr)
 	}
 	s.RunTimer(t, 1, false)

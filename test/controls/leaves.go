@@ -45,7 +45,7 @@ var leafControls = []Control{
 	{
 		"site-lead", "one site's implausible answer uses up the sequence numbers of a restored stream",
 		[]Edit{{"cli/unibusctl/internal/data/backup/account_sites.go", "case end-origin.LastSeq > maxSiteLead:", "case false:"}},
-		[]Test{{Dir: leavesDir, Name: "TestRestoreWithSites", WantMessage: "4611686018427387904"}},
+		[]Test{{Dir: leavesDir, Name: "TestRestoreWithSites", WantMessage: `the restore doesn't say "at site liar`}},
 	},
 	{
 		"client-ca-pause", "a CA rotation replaces the nodes' certificates before clients and sites trust the new CA",
