@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -178,8 +179,10 @@ func TestBackupBesideDamage(t *testing.T) {
 		if !strings.HasPrefix(c.name, "BUSY") {
 			wantOutput(t, verified, 0, "stream "+c.name+": 100 messages")
 		}
-		// The membership service also compares the replicas, and may have moved the leader first.
-		if !strings.Contains(s.LogTail(3, cluster.Membership, 1000), `damaged replica" stream=shop/`+c.name+" ") {
+		// The membership service also compares the replicas, and may have moved the leader first. It does that for a replica
+		// that it finds corrupt, and for one with missing messages.
+		noticed := regexp.MustCompile(`(damaged replica|replica of a stream is short)" stream=shop/` + c.name + " ")
+		if !noticed.MatchString(s.LogTail(3, cluster.Membership, 1000)) {
 			wantOutput(t, r, 0, "WARNING: the replicas differ in stream shop/"+c.name+": n3 ")
 		}
 	}
@@ -208,18 +211,25 @@ func TestBackupBesideDamage(t *testing.T) {
 	}
 	makeLeader(t, shop, "FOLLOWER", 1)
 	makeLeader(t, shop, "SPREAD", 3)
+	// The leader is listed first, and a node steps down when it notices that its replica is missing messages.
+	sortNodes := func(r cluster.Result) cluster.Result {
+		sorted := strings.NewReplacer("n3 and n2", "n2 and n3")
+		r.Stdout, r.Stderr = sorted.Replace(r.Stdout), sorted.Replace(r.Stderr)
+		return r
+	}
 	lacks := []string{
 		"not in the backup: some messages of stream " + single + " of account shop: n3 cannot read 1 of the messages that it counts",
-		"not in the backup: some messages of stream SPREAD of account shop: n1 holds messages that n3 and n2 lack",
+		"not in the backup: some messages of stream SPREAD of account shop: n1 holds messages that n2 and n3 lack",
 	}
 	for range 2 {
-		wantOutput(t, s.runNightly(t), 3, lacks...)
+		wantOutput(t, sortNodes(s.runNightly(t)), 3, lacks...)
 	}
 	left := s.nightlyBackups(t)
 	if len(left) != 2 || left[0] != complete || !strings.HasSuffix(left[1], ".incomplete.backup") {
 		t.Fatalf("--keep 1 has left %q, want %s and one that is incomplete", left, complete)
 	}
-	s.want(t, 0, s.read("verify", left[1], s.signer(t)...), append(lacks, "stream "+single+": 99 messages")...)
+	verified = s.want(t, 0, s.read("verify", left[1], s.signer(t)...), "stream "+single+": 99 messages")
+	wantOutput(t, sortNodes(verified), 0, lacks...)
 }
 
 // nightlyBackups returns the files of runNightly, oldest first.
