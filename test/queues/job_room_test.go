@@ -2,6 +2,7 @@ package queues
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -27,11 +28,30 @@ func nameOf(payload []byte) string {
 	return string(name)
 }
 
+// isStored reports whether a job is among the room's newest messages.
+func isStored(t *testing.T, room *sdk.Room, name string) bool {
+	t.Helper()
+	messages, _, err := room.HistoryPage(timeout(t), sdk.MessageQuery{Newest: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.ContainsFunc(messages, func(m sdk.Message) bool { return nameOf(m.Data) == name })
+}
+
 // fill publishes big jobs until the room refuses one, and returns the names of those that it has confirmed.
 func fill(t *testing.T, room *sdk.Room, topic, prefix string) (names []string) {
 	t.Helper()
 	for _, name := range numbered(prefix, 100) {
-		if _, err := room.Publish(timeout(t), topic, []byte(bigJob(name))); err != nil {
+		_, err := room.Publish(timeout(t), topic, []byte(bigJob(name)))
+		// On a busy machine, an attempt can time out before the retries find the room full. The SDK then can't tell whether
+		// this job was stored. The next job must still be rejected.
+		if bus.CodeOf(err) == bus.Unavailable && errors.Is(err, sdk.ErrRoomFull) {
+			if isStored(t, room, name) {
+				names = append(names, name)
+			}
+			continue
+		}
+		if err != nil {
 			wantCode(t, "a job for a full room", err, bus.Conflict, "the job room is full")
 			return names
 		}
