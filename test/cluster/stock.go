@@ -17,8 +17,8 @@ import (
 // ServerEnv is the environment variable with the path of a nats-server that tests run instead of the pinned one.
 const ServerEnv = "UNIBUS_TEST_SERVER"
 
-// stockProgram is a third-party program. It is built as a release builds it: outside of our modules, and so with the
-// versions of the dependencies that its authors have chosen.
+// stockProgram is a third-party program, built unmodified and outside of our modules. The nats CLI in bin/ has newer
+// dependencies than the one in a release: see BUILD_NATS in the Makefile.
 type stockProgram struct {
 	name     string
 	pkg      string
