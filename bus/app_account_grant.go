@@ -286,7 +286,7 @@ type GrantInfo struct {
 	Handle    Handle     `json:"handle"`
 	Status    Status     `json:"user_status"`
 	ExpiresAt *time.Time `json:"expires_at"`
-	Default   bool       `json:"default"` // the user's bare nkey leads here
+	Default   bool       `json:"default"` // this is the user's default account: see User.DefaultAccount
 	GrantedAt time.Time  `json:"granted_at"`
 	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", "sso" or "invite"
 

@@ -25,7 +25,7 @@ type UserPatch struct {
 	NoAccount bool       // unlink the single sign-on account, so that it no longer controls access
 	Revision  uint64     // revision of the record that the caller has read: Conflict if it has changed since; 0 accepts any
 
-	NoDefaultAccount bool // the user's bare nkey leads to the rooms again: see User.DefaultAccount
+	NoDefaultAccount bool // clears the user's default account: see User.DefaultAccount
 
 	// DisableKey permanently disables the key of a machine: see User.KeyDisabled. It closes the connections that use the key, and
 	// ends the login tokens that were created with it.

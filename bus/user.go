@@ -166,8 +166,8 @@ type User struct {
 	// Workloads are a machine's workload logins. They require storage level 10. Read them with WorkloadLogins.
 	Workloads *[]WorkloadLogin `json:"workload_logins,omitempty"`
 
-	// DefaultAccount is the application account to which the user's bare nkey leads, instead of the rooms. It stays when the
-	// grant ends, so that the login is then refused. A user who has one cannot join a room.
+	// DefaultAccount is the application account that the user connects to, instead of the rooms, when logging in with only
+	// their nkey. It stays set when the grant ends, so that such a login is then rejected. A user who has one cannot join a room.
 	DefaultAccount AppAccount `json:"default_app_account,omitempty"`
 
 	// RotatedTo, Rotates and Becomes track a key rotation, which moves a user's handle, role and rooms to a new key. In

@@ -35,7 +35,7 @@ type createInviteRequest struct {
 	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"lets max_uses hosts join, with handles that match a pattern such as web-*"`
 
 	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"each user who joins is granted these application accounts"`
-	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"one of them, to which the user's bare nkey leads; not with rooms"`
+	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"the account that the user connects to when logging in with only their nkey; it must be one of the invite's accounts, and the invite must have no rooms"`
 }
 
 func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {

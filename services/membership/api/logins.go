@@ -23,7 +23,7 @@ type grantRequest struct {
 	grantPath
 	Rights    *bus.AccountRights `json:"rights" doc:"if absent, those that the user has or had last, or else full"`
 	ExpiresAt patchTime          `json:"expires_at" doc:"null: no expiry; if absent, unchanged, and none for a new grant"`
-	Default   bool               `json:"default,omitempty" doc:"the user's bare nkey leads to this account; refused for a user with rooms"`
+	Default   bool               `json:"default,omitempty" doc:"connects the user to this account when they log in with only their nkey; rejected if the user is a member of any room"`
 	Amend     bool               `json:"amend,omitempty" doc:"the patterns in rights amend the present rights: allow replaces that list, and deny is added"`
 
 	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"the most connections of the user to the account; 0: no limit; if absent, unchanged"`

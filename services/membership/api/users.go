@@ -202,7 +202,7 @@ type patchUserRequest struct {
 	Machine   *bool       `json:"machine" doc:"whether the user is a host or program: machines are listed apart, and never paged"`
 	NoAccount bool        `json:"no_account,omitempty" doc:"the user is an ordinary one from now on: single sign-on no longer ends or prolongs their access"`
 
-	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"the user's bare nkey leads to the rooms again"`
+	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"clears the default account, so that logging in with only the nkey connects the user to the rooms again"`
 	DisableKey       bool `json:"disable_key,omitempty" doc:"permanently disable the key of a machine, and end the login tokens that it created with that key"`
 }
 

@@ -77,8 +77,8 @@ type User struct {
 	// KeyDisabled disables a machine's key. In every file version, nil leaves the key as it is, because enabling it grants access.
 	KeyDisabled *bool `yaml:"key_disabled,omitempty" json:"key_disabled,omitempty"`
 
-	// DefaultAccount is where the user's bare nkey leads. If it is empty, the nkey leads to the rooms; in a file older than
-	// fullVersion, empty means no change.
+	// DefaultAccount is the account that the user connects to when logging in with only their nkey. If it is empty, they
+	// connect to the rooms. In a file older than fullVersion, empty means no change.
 	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
 
 	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
