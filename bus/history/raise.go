@@ -13,11 +13,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file raises the limits of a room's stream on all nodes, or on none.
+// This file raises the limits of a room's stream, and checks that all nodes have applied them.
 //
-// Settings reach a server apart from the messages. One that has missed higher limits drops messages by the former ones when it
-// catches up, and is short from then on. Lower limits do no such harm, and neither do those of a stream that refuses new messages,
-// because only its leader applies them.
+// A server receives settings separately from messages. If it has missed higher limits, it applies the old ones while it catches up,
+// and its replica is missing messages from then on. Lower limits can't cause that. Neither can the limits of a stream that rejects
+// new messages when it is full, because only its leader applies them.
 
 const (
 	// raiseTimeout is how long the nodes have to show that they run the new limits.
@@ -26,8 +26,8 @@ const (
 	maxFollowerSilence = 3 * time.Second
 )
 
-// ErrLimitsWait is wrapped in the error returned when a room keeps its former limits, because a node could miss higher ones. The
-// stream takes messages as before.
+// ErrLimitsWait is wrapped in the error returned when a node could miss a room's higher limits. The stream still accepts messages,
+// and may have either the old or the new limits. A caller that gives up should set the limits in the room's record again.
 var ErrLimitsWait = errors.New("it would drop messages by the former limits")
 
 func limitsWaitError(room bus.RoomID, nodes []string) error {
@@ -59,12 +59,13 @@ func higherLimit[T ~int64](was, wanted T) T {
 	return wanted
 }
 
-// raiseLimits gives a stream the higher limits, unless a node does not show that it has them. The former limits then return, by which
-// all nodes drop the same messages.
+// raiseLimits gives a stream the higher limits, and returns ErrLimitsWait unless all nodes show that they have them.
+//
+// It never goes back to the limits in s. They may come from a server that has just woken up and missed an earlier increase, and
+// setting them again would delete acknowledged messages on every node.
 func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s jetstream.Stream, raised jetstream.StreamConfig) error {
-	former := s.CachedInfo()
 	isSilent := func(p *jetstream.PeerInfo) bool { return p.Offline || p.Active > maxFollowerSilence }
-	if silent := followers(former.Cluster, isSilent); len(silent) > 0 {
+	if silent := followers(s.CachedInfo().Cluster, isSilent); len(silent) > 0 {
 		return limitsWaitError(room, silent)
 	}
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
@@ -78,11 +79,6 @@ func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s
 		if behind, err = waitForSettings(ctx, s); err == nil {
 			return nil
 		}
-	}
-	back, cancel := context.WithTimeout(context.WithoutCancel(ctx), ensureTimeout)
-	defer cancel()
-	if _, err := js.UpdateStream(back, former.Config); err != nil {
-		return wrapStreamError(room, err)
 	}
 	return limitsWaitError(room, behind)
 }

@@ -217,34 +217,6 @@ func TestShortReplicasBesideEarlierRelease(t *testing.T) {
 	s.waitForOutput(0, "cluster check --deep")
 }
 
-// A room's limits rise only while all nodes have them. They fall at any time, and those of a job room change at any time.
-func TestRoomKeepsItsLimitsWhileANodeIsAway(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	s := startShortSite(t, cluster.Options{})
-	room := s.prepareRooms(1, 0, 1)[0]
-	mustRun(t, s.World, "room", "create", "jobs", "--jobs", "--max-bytes", "1MiB")
-	s.leadRoomFrom(room, 1)
-	s.Pause(3)
-	if s.raiseAndPublish(1, room) { // at once, while n3 still looks current
-		t.Error("the limit was raised")
-	}
-	set := "--api-url " + s.APIURL(1) + " room set --yes "
-	for _, flags := range []string{"--max-messages 3", "--max-bytes 2MiB", "--jobs --max-messages 0"} {
-		s.waitForOutput(3, set+string(room.id)+" "+flags, "cannot keep more messages while n3 is away or behind", "cluster wait")
-	}
-	s.waitForOutput(0, "--api-url "+s.APIURL(1)+" room show --json "+string(room.id), fmt.Sprintf(`"max_messages": %d`, roomLimit))
-	s.waitForOutput(0, set+string(room.id)+" --max-messages 1")
-	s.waitForOutput(0, set+"jobs --max-bytes 2MiB")
-	s.publishToRoom(room, 5)
-	s.Resume(3)
-	s.waitForOutput(0, set+string(room.id)+" --max-messages 100")
-	s.publishToRoom(room, 5)
-	if counts := s.counts("BUS", room.stream); counts != [3]uint64{6, 6, 6} {
-		t.Errorf("the replicas have %v messages, want 6", counts)
-	}
-}
-
 // A node does not restart by itself while it has the only copy of a memory stream. The gate then warns, and names one command.
 func TestShortReplicaIsLeftToTheOperator(t *testing.T) {
 	tier.Long(t)

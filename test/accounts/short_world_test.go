@@ -214,20 +214,22 @@ func (s shortSite) publishToRoom(room changedRoom, messages int) {
 	}
 }
 
+// connectAsService logs in with one of the membership service's keys.
+func (s shortSite) connectAsService(key, inbox, url string) jetstream.JetStream {
+	s.t.Helper()
+	nc, err := sys.Connect(sys.ConnectOptions{URL: url, SeedFile: s.Seed(key), CAFile: s.CA(), Name: "test", Inbox: inbox, Timeout: 10 * time.Second})
+	noError(s.t, err)
+	js, err := jetstream.New(nc)
+	noError(s.t, err)
+	return js
+}
+
 // leadRoomFrom makes a node the leader of a room and of its consumer, with the keys of the services.
 func (s shortSite) leadRoomFrom(room changedRoom, node int) {
 	s.t.Helper()
-	connect := func(key, inbox string) jetstream.JetStream {
-		nc, err := sys.Connect(sys.ConnectOptions{
-			URL: s.URLs(s.NATSURL), SeedFile: s.Seed(key), CAFile: s.CA(), Name: "test", Inbox: inbox, Timeout: 10 * time.Second,
-		})
-		noError(s.t, err)
-		js, err := jetstream.New(nc)
-		noError(s.t, err)
-		return js
-	}
-	streams, consumers := connect("membership-bus", "_INBOX_membership"), connect("membership-gateway", "_INBOX_gateway")
+	streams := s.connectAsService("membership-bus", "_INBOX_membership", s.URLs(s.NATSURL))
 	defer streams.Conn().Close()
+	consumers := s.connectAsService("membership-gateway", "_INBOX_gateway", s.URLs(s.NATSURL))
 	defer consumers.Conn().Close()
 	moveLeader(s.t, streams, room.stream, s.Node(node))
 	moveConsumerLeader(s.t, consumers, room.stream, s.Admin.Key().NKey()+"~c", s.Node(node))

@@ -93,4 +93,10 @@ var doubtControls = []Control{
 		[]Edit{{"bus/history/raise.go", "if got.Discard != jetstream.DiscardOld {", "if true {"}},
 		[]Test{{Dir: accountsDir, Name: "TestRoomKeepsItsLimitsWhileANodeIsAway", WantMessage: "the limit was raised"}},
 	},
+	{
+		"room-limit-returns", "a service that has read outdated limits sets them again, which deletes messages on every node",
+		[]Edit{before("bus/history/raise.go", "return limitsWaitError(room, behind)",
+			"_, _ = js.UpdateStream(context.WithoutCancel(ctx), s.CachedInfo().Config)")},
+		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "limit went back to 2"}},
+	},
 }

@@ -325,7 +325,7 @@ func (r *Recorder) recordRoom(ctx context.Context, rec bus.Room) bool {
 	lost := errors.Is(err, history.ErrLost)
 	limitsWait := errors.Is(err, history.ErrLimitsWait)
 	if limitsWait { // the next sync tries again
-		r.cfg.Log.Warn("a durable room keeps its former limits for now", "room", id, "err", err)
+		r.cfg.Log.Warn("a durable room's higher limits are not confirmed on all nodes yet", "room", id, "err", err)
 	} else if err != nil {
 		r.metrics.streamErrors.Inc()
 		if !lost {
