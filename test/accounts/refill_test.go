@@ -17,8 +17,9 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// loseBlock restarts a node whose replicas of the streams have lost a block. It also removes all that names the block, so that no
-// check of that node alone can know, and the node does not repair itself.
+// loseBlock restarts a node whose replicas of the streams have lost a block, and leaves the repair to the operator. It removes
+// every reference to the block, so that the check before the start finds nothing. The node still notices the loss when it compares
+// its counts with the other nodes, so it comes back without the command that it needs to restart its server.
 func (l localCluster) loseBlock(node string, names ...string) {
 	l.t.Helper()
 	l.run(0, "cluster gate")
@@ -28,6 +29,7 @@ func (l localCluster) loseBlock(node string, names ...string) {
 		noError(l.t, errors.Join(os.Remove(messageFile(store, name, "2.blk")), os.Remove(messageFile(store, name, "index.db"))))
 	}
 	noError(l.t, os.RemoveAll(filepath.Join(store, "jetstream", "_unibus", "ledger")))
+	noError(l.t, os.WriteFile(filepath.Join(l.dir, "membership.env"), []byte("UNIBUS_STOP_SERVER=\n"), 0o600))
 	l.run(0, "local restart "+node)
 	l.run(0, "cluster wait")
 	l.run(0, "cluster gate --ignore-incomplete-replicas") // this may be the second node to lose the block
@@ -110,7 +112,8 @@ func TestRefillSpreadsNoLossOfAnAccount(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "key")
 	l.run(0, "backup key --out "+key)
 	backUp := "--direct backup create --dir " + t.TempDir() + " --recipients-file " + key + ".pub"
-	l.run(3, backUp, "not in the backup: some messages of stream SPREAD of account shop: n3 holds messages that") // although n3 has led
+	l.run(3, backUp, "not in the backup: some messages of stream SPREAD of account shop: n3 holds messages that n1 and n2 lack",
+		"The backup has the copy from n3", "with 200 messages")
 	l.run(0, "cluster refill n3 --stream shop/SPREAD --yes --discard-last-copies", "that only n3 has will be lost", rescue, "n3 has the same messages")
 }
 

@@ -330,6 +330,11 @@ func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
 	by := c.followersBy(now)
 	opposed := slices.Sorted(slices.Values(slices.Concat(by[holdsMore], by[differs])))
 	found.isOutvoted = len(opposed) > 1 && len(by[agrees]) == 0
+	own := countsOf(now.leader.State)
+	hasLess := func(node string) bool {
+		held := now.replicas[node].State
+		return excess(own.Messages, held.Messages) > c.unread+distance(own, held)
+	}
 	var candidates []string
 	switch {
 	case c.isLeaderSuspect:
@@ -338,24 +343,26 @@ func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
 	case len(by[holdsMore]) > 0 && len(by[agrees]) > 0:
 		// Damage can also bring deleted messages back. So a replica that two others contradict is not made the leader.
 		found.what = fmt.Sprintf("%s holds messages that %s and %s lack", by[holdsMore][0], leader, by[agrees][0])
+	case found.isOutvoted && len(by[holdsMore]) == 0 && hasLess(opposed[0]) && hasLess(opposed[1]):
+		// The leader may have the only complete replica, so it stays the leader and its copy is kept.
+		return gap{what: fmt.Sprintf("%s holds messages that %s lack. The backup has the copy from %[1]s, which could not be confirmed as complete",
+			leader, strings.Join(opposed, " and "))}
 	case len(by[holdsMore]) > 0, found.isOutvoted:
 		found.what = fmt.Sprintf("%s lacks messages that are on %s", leader, strings.Join(opposed, " and "))
 		candidates = opposed
 	case len(now.replicas) < 2 && slices.ContainsFunc(now.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return f.Current }):
 		found.what = fmt.Sprintf("its copy from %s could not be compared, because the other servers do not report their replicas", leader)
 	}
-	own := countsOf(now.leader.State)
 	for _, node := range candidates {
-		held := now.replicas[node].State
-		hasLess := !slices.Contains(opposed, node) && excess(own.Messages, held.Messages) > c.unread+distance(own, held)
-		isBest := found.better == "" || held.Messages > now.replicas[found.better].State.Messages
-		if isBest && !hasLess && !slices.Contains(abandoned, node) {
+		isWorse := !slices.Contains(opposed, node) && hasLess(node)
+		isBest := found.better == "" || now.replicas[node].State.Messages > now.replicas[found.better].State.Messages
+		if isBest && !isWorse && !slices.Contains(abandoned, node) {
 			found.better = node
 		}
 	}
 	// A leader that holds more than the replica which takes over may be the only whole one. It then still counts against the next copy,
 	// as it would if it had followed from the start.
-	if held := now.replicas[found.better].State; excess(own.Messages, held.Messages) > c.unread+distance(own, held) {
+	if hasLess(found.better) {
 		found.isOutvoted = false
 	}
 	return found

@@ -89,7 +89,8 @@ func TestGapVerdicts(t *testing.T) {
 	}
 }
 
-// A leader that both followers contradict is left out of the next comparison, unless it holds more: its messages may be the last ones.
+// A leader that both followers contradict is replaced, and left out of the next comparison. But if it holds more than they do, it may
+// have the last copy of some messages, so the backup keeps its copy and leaves it the leader.
 func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 	for followersHold, want := range map[uint64]bool{70: false, 95: true} {
 		made := &streamCopy{start: jsapi.StreamState{Messages: 90, LastSeq: 100}, ofSnapshot: 90}
@@ -109,7 +110,9 @@ func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 		}
 		check := newCopyCheck(made, nil)
 		check.update(now)
-		if found := check.verdict(now, nil); found.isOutvoted != want || found.better == "" {
+		found := check.verdict(now, nil)
+		isKept := found.better == "" && strings.HasPrefix(found.what, "n1 holds messages that n2 and n3 lack")
+		if found.isOutvoted != want || isKept == want {
 			t.Errorf("the followers hold %d messages: %+v", followersHold, found)
 		}
 	}
