@@ -219,7 +219,7 @@ func Differences(all []Comparison) error {
 		}
 	}
 	if len(differing) > 0 {
-		return bus.E(bus.Conflict, "these streams have not moved completely from the old cluster to unibus: %s",
+		return bus.E(bus.Conflict, "these streams have not moved completely: %s",
 			strings.Join(differing, ", ")).
 			WithHint("stop the applications that still use the old cluster, and run migrate copy with --final. " +
 				"That won't replace any stream already used in unibus")
