@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -152,6 +151,8 @@ func TestBackupBesideDamage(t *testing.T) {
 	}
 	s.damageMessage(t, 3, "FOLLOWER", 50, deleteBlock)
 	s.startWithoutStoreCheck(t, 3)
+	// The membership service also compares the replicas, and would move the leaders away before the backup reads them.
+	s.Term(3, cluster.Membership)
 	for _, c := range onLeader {
 		makeLeader(t, shop, c.name, 3)
 	}
@@ -179,12 +180,7 @@ func TestBackupBesideDamage(t *testing.T) {
 		if !strings.HasPrefix(c.name, "BUSY") {
 			wantOutput(t, verified, 0, "stream "+c.name+": 100 messages")
 		}
-		// The membership service also compares the replicas, and may have moved the leader first. It does that for a replica
-		// that it finds corrupt, and for one with missing messages.
-		noticed := regexp.MustCompile(`(damaged replica|replica of a stream is short)" stream=shop/` + c.name + " ")
-		if !noticed.MatchString(s.LogTail(3, cluster.Membership, 1000)) {
-			wantOutput(t, r, 0, "WARNING: the replicas differ in stream shop/"+c.name+": n3 ")
-		}
+		wantOutput(t, r, 0, "WARNING: the replicas differ in stream shop/"+c.name+": n3 ")
 	}
 	for _, name := range []string{"BUSY_FLIPPED", "BUSY_DELETED"} {
 		s.want(t, 0, s.restore(complete, append(s.signer(t), "--account", "shop", "--stream", name, "--as", name+"_COPY")...))
@@ -198,6 +194,7 @@ func TestBackupBesideDamage(t *testing.T) {
 		t.Errorf("a damaged follower has disturbed the backup:\n%s", r.Stderr)
 	}
 
+	s.StartNode(3, cluster.Membership)
 	for _, node := range []int{2, 3} {
 		s.Term(node)
 		s.damageMessage(t, node, "SPREAD", 50, deleteBlock)
@@ -206,30 +203,24 @@ func TestBackupBesideDamage(t *testing.T) {
 		}
 		s.startWithoutStoreCheck(t, node)
 	}
+	s.Term(3, cluster.Membership)
 	for _, c := range onLeader {
 		noError(t, shop.DeleteStream(t.Context(), c.name))
 	}
 	makeLeader(t, shop, "FOLLOWER", 1)
 	makeLeader(t, shop, "SPREAD", 3)
-	// The leader is listed first, and a node steps down when it notices that its replica is missing messages.
-	sortNodes := func(r cluster.Result) cluster.Result {
-		sorted := strings.NewReplacer("n3 and n2", "n2 and n3")
-		r.Stdout, r.Stderr = sorted.Replace(r.Stdout), sorted.Replace(r.Stderr)
-		return r
-	}
 	lacks := []string{
 		"not in the backup: some messages of stream " + single + " of account shop: n3 cannot read 1 of the messages that it counts",
-		"not in the backup: some messages of stream SPREAD of account shop: n1 holds messages that n2 and n3 lack",
+		"not in the backup: some messages of stream SPREAD of account shop: n1 holds messages that n3 and n2 lack",
 	}
 	for range 2 {
-		wantOutput(t, sortNodes(s.runNightly(t)), 3, lacks...)
+		wantOutput(t, s.runNightly(t), 3, lacks...)
 	}
 	left := s.nightlyBackups(t)
 	if len(left) != 2 || left[0] != complete || !strings.HasSuffix(left[1], ".incomplete.backup") {
 		t.Fatalf("--keep 1 has left %q, want %s and one that is incomplete", left, complete)
 	}
-	verified = s.want(t, 0, s.read("verify", left[1], s.signer(t)...), "stream "+single+": 99 messages")
-	wantOutput(t, sortNodes(verified), 0, lacks...)
+	s.want(t, 0, s.read("verify", left[1], s.signer(t)...), append(lacks, "stream "+single+": 99 messages")...)
 }
 
 // nightlyBackups returns the files of runNightly, oldest first.
