@@ -113,6 +113,12 @@ func buildWithClockSkew(t testing.TB, tree, dir string, services []Service) map[
 	if err := errors.Join(err, err2, os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o600)); err != nil {
 		t.Fatal(err)
 	}
+	// Changing package time recompiles nearly everything. Tests take turns, so that only the first one does that work.
+	_, unlock, err := lockUserCache("clock-skew")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unlock()
 	out := map[Service]string{}
 	for _, service := range services {
 		out[service] = filepath.Join(dir, cmp.Or(binaryNames[service], string(service)))
