@@ -539,8 +539,11 @@ func (e *edgeSuite) checkExpiredCerts(t *testing.T) {
 		t.Errorf("cluster status: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	t.Logf("%s%s", r.Stdout, r.Stderr)
-	// What waits for healthy nodes does not wait for this.
-	e.wantFailure(t, 3, "has expired on ", "pki renew", nil, "cluster gate --inventory "+e.Inventory())
+	// The readiness check fails immediately, because waiting won't help. It lists each node's condition before its error.
+	r = e.run(t, 3, "has expired on ", nil, "cluster", "gate", "--inventory", e.Inventory())
+	if strings.Count(r.Stderr, "(not_ready)") != len(e.Nodes()) || !strings.Contains(r.Stderr, "\nTry: unibusctl pki renew ") {
+		t.Errorf("cluster gate: want the condition not_ready for each node, and pki renew as the next step:\n%s", r.Stderr)
+	}
 
 	// One command brings all nodes back. Here it has no ssh to reload a server.
 	renew := e.CLICommand(nil, "pki", "renew", "--dir", e.PKI(), "--inventory", e.Inventory(), "--local", e.Dir, "--yes")

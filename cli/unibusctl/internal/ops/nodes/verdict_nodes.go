@@ -261,6 +261,8 @@ func (n NodeVerdict) firstProblem(why string, heard healthz.Node, now time.Time)
 	case own.isSilent():
 		cause := own.Error[strings.LastIndex(own.Error, ": ")+1:] // of an error of package net
 		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: "no answer: " + strings.TrimSpace(cause)}
+	case !own.Reached: // the node is there, but its certificate is not acceptable
+		return ProblemNotReady, bus.NodeFault{Code: condition.NotReady, What: own.Error, Next: own.Hint}
 	case own.lacksServer():
 		return ProblemNoServer, own.fault()
 	case !own.Ready:
