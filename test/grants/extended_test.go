@@ -115,7 +115,7 @@ func checkResponses(w team.GrantWorld) {
 	w.Want(1, "acl can-i responder-0 subscribe prices.get --account shop", "in queue group workers")
 	w.Want(0, "acl can-i responder-0 subscribe prices.get --account shop --queue workers")
 	w.Want(0, "acl explain responder-0", "respond", "also a denied one", "prices.> workers")
-	w.Want(2, "account grant shop responder-0 --subscribe-only --allow-responses 1/2m", "excludes")
+	w.Want(2, "account grant shop responder-0 --subscribe-only --allow-responses 1/2m", "can't be combined")
 	w.Want(0, "account grant shop responder-0 --subscribe-only")
 	if shown := w.Want(0, "user show responder-0"); strings.Contains(shown, "responses") {
 		w.T.Errorf("subscribe-only keeps the responses: %s", shown)
