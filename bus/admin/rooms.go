@@ -12,7 +12,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
-	"unibus.internal/bus/history"
 	"unibus.internal/bus/stream"
 )
 
@@ -194,7 +193,7 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 				room.Retention.Jobs = false // the stream of a job room cannot be changed back, and the write of the record may still fail
 			}
 			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {
-				return bus.Change{}, cmp.Or(l.undoUnconfirmedRaise(ctx, id, err), err)
+				return bus.Change{}, err
 			}
 		}
 		c, err := l.toChange(l.Store.PatchRoom(ctx, id, p))
@@ -209,17 +208,6 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 		}
 		return c, err
 	})
-}
-
-// undoUnconfirmedRaise gives a room's stream the limits in its record again, if failure says that a node may have missed higher ones.
-// It reads the record now, because another request may have raised the limits in the meantime.
-func (l *Live) undoUnconfirmedRaise(ctx context.Context, id bus.RoomID, failure error) error {
-	room, _, _ := l.View.State().Room(id)
-	if !errors.Is(failure, history.ErrLimitsWait) || !room.Durable {
-		return nil
-	}
-	_, err := l.ensureStream(context.WithoutCancel(ctx), id, room.Retention, room.Hidden)
-	return err
 }
 
 // withHigherLimits returns was with those limits of next that keep more messages.

@@ -113,8 +113,11 @@ func EnsureUnlessLost(
 	level stream.Level, recorded bool,
 ) error {
 	r, _, _ := state.Room(room)
-	return ensureStream(ctx, nc, room, keep, hidden, level, !r.Durable ||
-		mayCreateStream(r, access.OldestRecordTime(state, room), state.Now, recorded))
+	_, exceedsRecord := withHigherLimits(Stream(room, r.Retention, level), Stream(room, keep, level))
+	return ensureStream(ctx, nc, room, keep, hidden, level, ensureOptions{
+		mayCreate:   !r.Durable || mayCreateStream(r, access.OldestRecordTime(state, room), state.Now, recorded),
+		mustConfirm: r.Durable && exceedsRecord,
+	})
 }
 
 // RecreateEmpty creates an empty stream for a room whose stream was lost, after an operator has accepted the loss.
@@ -148,11 +151,18 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 // Ensure returns a bus.Conflict error if the account has no space left, or if the existing stream is not configured as
 // a room's stream. Any other failure is a bus.Unavailable error. It wraps ErrLimitsWait if a node could miss higher limits.
 func Ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level) error {
-	return ensureStream(ctx, nc, room, keep, hidden, level, true)
+	return ensureStream(ctx, nc, room, keep, hidden, level, ensureOptions{mayCreate: true})
+}
+
+type ensureOptions struct {
+	mayCreate bool // a missing stream is created, instead of being reported as lost
+	// mustConfirm makes all nodes confirm the limits even if the stream already has them. An earlier attempt may have set them while
+	// a node was away.
+	mustConfirm bool
 }
 
 func ensureStream(
-	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level, mayCreate bool,
+	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level, o ensureOptions,
 ) error {
 	js := stream.JetStream(nc)
 	limited, cancel := context.WithTimeout(ctx, ensureTimeout)
@@ -161,7 +171,7 @@ func ensureStream(
 	if hidden != "" {
 		want.FirstSeq = hidden.Last() + 1
 	}
-	s, err := findOrCreateStream(limited, nc, room, want, mayCreate)
+	s, err := findOrCreateStream(limited, nc, room, want, o.mayCreate)
 	if err != nil {
 		return err
 	}
@@ -174,7 +184,7 @@ func ensureStream(
 		want = Stream(room, keep, has)
 	}
 	want = keepSparse(want, got)
-	if raised, isRaised := withHigherLimits(got, want); isRaised {
+	if raised, isRaised := withHigherLimits(got, want); isRaised || o.mustConfirm {
 		if err := raiseLimits(ctx, js, room, s, raised); err != nil {
 			return err
 		}

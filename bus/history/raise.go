@@ -27,7 +27,7 @@ const (
 )
 
 // ErrLimitsWait is wrapped in the error returned when a node could miss a room's higher limits. The stream still accepts messages,
-// and may have either the old or the new limits. A caller that gives up should set the limits in the room's record again.
+// and may have either the old or the new limits.
 var ErrLimitsWait = errors.New("it would drop messages by the former limits")
 
 func limitsWaitError(room bus.RoomID, nodes []string) error {
@@ -61,8 +61,8 @@ func higherLimit[T ~int64](was, wanted T) T {
 
 // raiseLimits gives a stream the higher limits, and returns ErrLimitsWait unless all nodes show that they have them.
 //
-// It never goes back to the limits in s. They may come from a server that has just woken up and missed an earlier increase, and
-// setting them again would delete acknowledged messages on every node.
+// It never undoes the increase. The limits in s may come from a server that has just woken up, or another request may have raised
+// them since. Setting them again would then delete acknowledged messages on every node.
 func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s jetstream.Stream, raised jetstream.StreamConfig) error {
 	isSilent := func(p *jetstream.PeerInfo) bool { return p.Offline || p.Active > maxFollowerSilence }
 	if silent := followers(s.CachedInfo().Cluster, isSilent); len(silent) > 0 {

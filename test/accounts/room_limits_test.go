@@ -44,9 +44,8 @@ func TestRoomKeepsItsLimitsWhileANodeIsAway(t *testing.T) {
 	}
 }
 
-// A node that wakes up can read a room's old limits from its own server, although the room already has higher ones. Its membership
-// service then raises them again. If a node doesn't confirm that, the old limits must not return, because every replica would
-// delete the messages that exceed them.
+// A service reads outdated limits, as it can from a server that has just woken up, and raises them while a node is frozen. Going back
+// to what it has read would delete messages, so the stream keeps the higher limits. That must not make a second attempt succeed.
 func TestUnconfirmedRaiseDeletesNoMessage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -60,19 +59,29 @@ func TestUnconfirmedRaiseDeletesNoMessage(t *testing.T) {
 	s.leadRoomFrom(room, leader)
 	service := s.connectAsService("membership-bus", "_INBOX_membership", s.NATSURL(leader))
 	defer service.Conn().Close()
+	// This calls the service's code directly, because the API could wait for the audit log until the frozen node is known to be away.
+	setLimit := func(messages int64) error {
+		return history.Ensure(t.Context(), service.Conn(), room.id, bus.Retention{MaxBytes: 1 << 20, MaxMessages: messages}, "", stream.NewestLevel)
+	}
+	s.waitForOutput(0, "room set --yes "+string(room.id)+" --max-messages 100")
+	noError(t, setLimit(roomLimit)) // the outdated limit, while the room promises 100
+
 	frozen := leader%3 + 1
 	s.Pause(frozen)
 	defer s.Resume(frozen)
-
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	promised := bus.Retention{MaxBytes: 1 << 20, MaxMessages: 1000}
-	if err := history.Ensure(ctx, service.Conn(), room.id, promised, "", stream.NewestLevel); !errors.Is(err, history.ErrLimitsWait) {
+	began := time.Now()
+	if err := setLimit(1000); !errors.Is(err, history.ErrLimitsWait) {
 		t.Fatalf("raising the limit beside a frozen node: %v, want ErrLimitsWait", err)
 	}
-	held, err := service.Stream(ctx, room.stream)
-	noError(t, err)
-	if limit := held.CachedInfo().Config.MaxMsgs; limit != promised.MaxMessages {
-		t.Errorf("the stream's limit went back to %d", limit)
+	if time.Since(began) < 4*time.Second {
+		tier.GiveUp(t, "n%d was already known to be away, so the stream was not changed", frozen)
+	}
+
+	s.publishToRoom(room, 10)
+	if lost := room.drain(t); len(lost) > 0 {
+		t.Errorf("the old limit has deleted the messages %v", lost)
+	}
+	if s.raiseAndPublish(leader, room) {
+		t.Error("the second attempt succeeded while a node was away")
 	}
 }

@@ -97,6 +97,11 @@ var doubtControls = []Control{
 		"room-limit-returns", "a service that has read outdated limits sets them again, which deletes messages on every node",
 		[]Edit{before("bus/history/raise.go", "return limitsWaitError(room, behind)",
 			"_, _ = js.UpdateStream(context.WithoutCancel(ctx), s.CachedInfo().Config)")},
-		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "limit went back to 2"}},
+		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "the old limit has deleted"}},
+	},
+	{
+		"room-limit-repeated", "a second request raises a room's limit although a node has missed it",
+		[]Edit{{"bus/history/history.go", "isRaised || o.mustConfirm", "isRaised"}},
+		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "the second attempt succeeded"}},
 	},
 }

@@ -263,6 +263,10 @@ func (r *Recorder) recordAll(ctx context.Context, want map[bus.RoomID]bus.Room) 
 		wg.Go(func() {
 			sem <- struct{}{}
 			defer func() { <-sem }()
+			// The room may have waited seconds for its turn. Applying outdated limits could delete messages.
+			if current, _, _ := r.cfg.View.State().Room(rec.ID); current.Durable {
+				rec.Retention = current.Retention
+			}
 			if !r.recordRoom(ctx, rec) {
 				unrecorded.Add(1)
 			}
