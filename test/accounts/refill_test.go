@@ -113,7 +113,7 @@ func TestRefillSpreadsNoLossOfAnAccount(t *testing.T) {
 	l.run(0, "backup key --out "+key)
 	backUp := "--direct backup create --dir " + t.TempDir() + " --recipients-file " + key + ".pub"
 	l.run(3, backUp, "not in the backup: some messages of stream SPREAD of account shop: n3 holds messages that n1 and n2 lack",
-		"The backup has the copy from n3", "with 200 messages")
+		"the backup used the replica on n3", "with 200 messages")
 	l.run(0, "cluster refill n3 --stream shop/SPREAD --yes --discard-last-copies", "that only n3 has will be lost", rescue, "n3 has the same messages")
 }
 

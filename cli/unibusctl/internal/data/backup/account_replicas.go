@@ -345,8 +345,8 @@ func (c *copyCheck) verdict(now observation, abandoned []string) (found gap) {
 		found.what = fmt.Sprintf("%s holds messages that %s and %s lack", by[holdsMore][0], leader, by[agrees][0])
 	case found.isOutvoted && len(by[holdsMore]) == 0 && hasLess(opposed[0]) && hasLess(opposed[1]):
 		// The leader may have the only complete replica, so it stays the leader and its copy is kept.
-		return gap{what: fmt.Sprintf("%s holds messages that %s lack. The backup has the copy from %[1]s, which could not be confirmed as complete",
-			leader, strings.Join(opposed, " and "))}
+		return gap{what: fmt.Sprintf("%s holds messages that %s lack; the backup used the replica on %[1]s, but no other "+
+			"replica confirms that it is complete", leader, strings.Join(opposed, " and "))}
 	case len(by[holdsMore]) > 0, found.isOutvoted:
 		found.what = fmt.Sprintf("%s lacks messages that are on %s", leader, strings.Join(opposed, " and "))
 		candidates = opposed

@@ -92,7 +92,11 @@ func TestGapVerdicts(t *testing.T) {
 // A leader that both followers contradict is replaced, and left out of the next comparison. But if it holds more than they do, it may
 // have the last copy of some messages, so the backup keeps its copy and leaves it the leader.
 func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
-	for followersHold, want := range map[uint64]bool{70: false, 95: true} {
+	for followersHold, want := range map[[2]uint64]gap{
+		{70, 70}: {what: "n1 holds messages that n2 and n3 lack"},
+		{95, 95}: {what: "n1 lacks", better: "n2", isOutvoted: true},
+		{70, 95}: {what: "n1 lacks", better: "n3", isOutvoted: true},
+	} {
 		made := &streamCopy{start: jsapi.StreamState{Messages: 90, LastSeq: 100}, ofSnapshot: 90}
 		for seq := uint64(1); seq <= 100; seq++ {
 			if seq <= 40 || seq > 50 {
@@ -103,7 +107,7 @@ func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 		now.leader.Config.Retention = "limits"
 		now.leader.State = jsapi.StreamState{Messages: 90, FirstSeq: 1, LastSeq: 100}
 		now.leader.Cluster = jsapi.Cluster{Leader: "n1", Replicas: []jsapi.Peer{{Node: "n2", Current: true}, {Node: "n3", Current: true}}}
-		for node, messages := range map[string]uint64{"n1": 90, "n2": followersHold, "n3": followersHold} {
+		for node, messages := range map[string]uint64{"n1": 90, "n2": followersHold[0], "n3": followersHold[1]} {
 			held := appstream.Replica{State: sys.ReplicaState{Messages: messages, FirstSeq: 1, LastSeq: 100}}
 			held.Bytes = 1000 * messages
 			now.replicas[node] = held
@@ -111,8 +115,7 @@ func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 		check := newCopyCheck(made, nil)
 		check.update(now)
 		found := check.verdict(now, nil)
-		isKept := found.better == "" && strings.HasPrefix(found.what, "n1 holds messages that n2 and n3 lack")
-		if found.isOutvoted != want || isKept == want {
+		if found.isOutvoted != want.isOutvoted || found.better != want.better || !strings.HasPrefix(found.what, want.what) {
 			t.Errorf("the followers hold %d messages: %+v", followersHold, found)
 		}
 	}
