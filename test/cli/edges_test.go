@@ -541,8 +541,8 @@ func (e *edgeSuite) checkExpiredCerts(t *testing.T) {
 	t.Logf("%s%s", r.Stdout, r.Stderr)
 	// The readiness check fails immediately, because waiting won't help. It lists each node's condition before its error.
 	r = e.run(t, 3, "has expired on ", nil, "cluster", "gate", "--inventory", e.Inventory())
-	if strings.Count(r.Stderr, "(not_ready)") != len(e.Nodes()) || !strings.Contains(r.Stderr, "\nTry: unibusctl pki renew ") {
-		t.Errorf("cluster gate: want the condition not_ready for each node, and pki renew as the next step:\n%s", r.Stderr)
+	if r.Stdout != "" || strings.Count(r.Stderr, "(not_ready)") != len(e.Nodes()) || !strings.Contains(r.Stderr, "\nTry: unibusctl pki renew ") {
+		t.Errorf("cluster gate: want the condition not_ready for each node, and pki renew as the next step:\n%s%s", r.Stdout, r.Stderr)
 	}
 
 	// One command brings all nodes back. Here it has no ssh to reload a server.
