@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -84,4 +86,45 @@ func TestUnconfirmedRaiseDeletesNoMessage(t *testing.T) {
 	if s.raiseAndPublish(leader, room) {
 		t.Error("the second attempt succeeded while a node was away")
 	}
+}
+
+// After an unconfirmed increase, a room's stream can contain more than the limits in the room's record allow. A backup that is taken
+// then must still be restorable.
+func TestRoomAboveItsLimitsIsRestored(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startShortSite(t, cluster.Options{})
+	rooms := s.prepareRooms(1, 0, 2)
+	byCount, bySize := rooms[0], rooms[1]
+	s.waitForOutput(0, "room set --yes "+string(bySize.id)+" --max-messages 0 --min-age 1s")
+	s.publishToRoom(byCount, 1)
+	s.publishToRoom(bySize, 1)
+	service := s.connectAsService("membership-bus", "_INBOX_membership", s.NATSURL(1))
+	defer service.Conn().Close()
+	for _, room := range rooms {
+		eventually(t, "higher limits", func(ctx context.Context) error {
+			return history.Ensure(ctx, service.Conn(), room.id, bus.Retention{MaxBytes: 4 << 20}, "", stream.NewestLevel)
+		})
+	}
+	s.publishToRoom(byCount, 10)
+	for n := range 8 {
+		cluster.WaitFor(t, time.Minute, "a large message", func() error {
+			recorded, err := team.PublishDurable(bySize.js.Conn(), bySize.id, s.Admin, "text", fmt.Sprint("large", n), strings.Repeat("x", 200_000), nil)
+			if err == nil && recorded.Seq == 0 {
+				err = fmt.Errorf("%+v", recorded)
+			}
+			return err
+		})
+	}
+	// The senders' limits still follow the record.
+	tooLarge, err := team.PublishDurable(bySize.js.Conn(), bySize.id, s.Admin, "text", "", strings.Repeat("x", 400_000), nil)
+	if err != nil || !strings.Contains(tooLarge.Detail, "larger than a quarter of the room's size limit") {
+		t.Errorf("a message of 400 kB in a room of 1 MiB: %+v, %v", tooLarge, err)
+	}
+
+	b := &backupSite{World: s.World, dir: t.TempDir()}
+	b.key = filepath.Join(b.dir, "backup.key")
+	mustRun(t, s.World, "backup", "key", "--out", b.key)
+	b.want(t, 0, b.create("rooms.backup"))
+	b.want(t, 0, b.read("drill", "rooms.backup", "--nats-server", filepath.Join(s.Bin, "nats-server")), "the restore worked", "20 messages")
 }

@@ -217,7 +217,7 @@ func TestBackupVector(t *testing.T) {
 	room.blobs = nil
 	if w := (RoomContents{
 		Room: "ops", Extent: stream.Extent{Messages: 2, FirstSeq: 41, LastSeq: 44}, Files: 1,
-		Bytes: 5,
+		Bytes: 5, streamBytes: 321,
 	}); len(got.rooms) != 1 || fmt.Sprint(room) != fmt.Sprint(w) {
 		t.Errorf("read %+v, want %+v", room, w)
 	}

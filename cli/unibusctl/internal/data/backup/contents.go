@@ -40,7 +40,8 @@ type RoomContents struct {
 	Files         int        `json:"files"`
 	Bytes         int64      `json:"file_bytes"`
 
-	blobs []bus.StoredBlob
+	blobs       []bus.StoredBlob
+	streamBytes int64 // what the messages count towards a stream's max_bytes
 }
 
 func (r *RoomContents) setFiles(files []bus.StoredBlob) {
@@ -114,7 +115,23 @@ func (v *roomValidator) addRecord(r stream.Record) error {
 		v.room.FirstSeq = r.Revision
 	}
 	v.lastSeq = r.Revision
+	v.room.streamBytes += storedSize(r)
 	return nil
+}
+
+// storedSize returns the size of a message in nats-server's file store.
+func storedSize(r stream.Record) int64 {
+	const messageFraming, headersFraming = 30, 4 + len("NATS/1.0\r\n\r\n")
+	size := messageFraming + len(r.Key) + len(r.Value)
+	if len(r.Header) > 0 {
+		size += headersFraming
+	}
+	for name, values := range r.Header {
+		for _, value := range values {
+			size += len(name) + len(value) + len(": \r\n")
+		}
+	}
+	return int64(size)
 }
 
 func (v *roomValidator) endPart(e stream.Extent) error {

@@ -3,7 +3,9 @@ package backup
 import (
 	"cmp"
 	"context"
+	"slices"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/rescue"
@@ -150,4 +152,22 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 		return err
 	}
 	return history.Ensure(ctx, r.rooms.nc, report.Room, retention, hidden, r.rooms.view.Level())
+}
+
+// retentionToFit raises retention so that it fits all of a room's messages in the backup. Otherwise the stream would drop messages
+// while it is filled, and the restore could not verify what it has written. The limits may have been lowered since the backup, or the
+// stream may have had higher limits than the room's record, for example after an increase that not all nodes confirmed.
+func (r *Restorable) retentionToFit(id bus.RoomID, retention bus.Retention) bus.Retention {
+	i := slices.IndexFunc(r.rooms, func(c *RoomContents) bool { return c.Room == id })
+	if i < 0 {
+		return retention
+	}
+	contents := r.rooms[i]
+	if contents.streamBytes >= retention.WithDefaults().MaxBytes {
+		retention.MaxBytes = contents.streamBytes + 1 // a stream that rejects messages when it is full never reaches its limit
+	}
+	if retention.MaxMessages != 0 && contents.Messages > uint64(retention.MaxMessages) {
+		retention.MaxMessages = 0
+	}
+	return retention
 }

@@ -20,8 +20,7 @@ type StateFile struct {
 // stateOverlay records that Overlay replaced a backup's records with those of a newer state backup.
 type stateOverlay struct {
 	StateFile
-	replaced *rescue.Snapshot // the records of the backup itself
-	skipped  []*RoomReport    // contents of rooms that were purged between the two files
+	skipped []*RoomReport // contents of rooms that were purged between the two files
 }
 
 // Overlay replaces the backup's control-plane records with those of state, a newer records-only backup. The file of state may
@@ -34,7 +33,7 @@ func (r *Restorable) Overlay(state *Restorable) error {
 	if err != nil {
 		return err
 	}
-	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}, replaced: r.snap}
+	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}}
 	r.snap = snap
 	if state.applied != nil {
 		r.applied = state.applied
@@ -67,27 +66,4 @@ func (r *Restorable) StateAt() time.Time {
 		return r.state.CreatedAt
 	}
 	return r.CreatedAt
-}
-
-// retentionToFit raises retention so that it fits all of a room's messages in the backup. The retention may have been
-// reduced since; the stream would then drop messages while it is filled, and the restore could not verify what it has
-// written.
-func (r *Restorable) retentionToFit(id bus.RoomID, retention bus.Retention) bus.Retention {
-	own := r.snap
-	if r.state != nil {
-		own = r.state.replaced
-	}
-	rooms := own.UnpurgedRooms()
-	i := slices.IndexFunc(rooms, func(room bus.Room) bool { return room.ID == id })
-	if i < 0 {
-		return retention
-	}
-	was := rooms[i]
-	if size := was.ReservedBytes(); size > retention.WithDefaults().MaxBytes {
-		retention.MaxBytes = size
-	}
-	if limit := was.Retention.MaxMessages; retention.MaxMessages != 0 && (limit == 0 || limit > retention.MaxMessages) {
-		retention.MaxMessages = limit
-	}
-	return retention
 }
