@@ -150,6 +150,15 @@ func (s *senderUsage) reserve(size int64, retention bus.Retention, now time.Time
 	return true
 }
 
+// shareExceededText explains why reserve has rejected a message of the given size.
+func shareExceededText(id bus.RoomID, retention bus.Retention, size int64) string {
+	reason := "you have filled your part of this room with messages that are too recent to be removed"
+	if size > retention.MaxBytes/senderShareDivisor { // waiting would not help
+		reason = "the message is larger than a quarter of the room's size limit"
+	}
+	return reason + "; an owner can add space with: unibusctl room set " + string(id) + " --max-bytes SIZE"
+}
+
 // refund undoes a reservation of size bytes made at the time taken.
 func (s *senderUsage) refund(size int64, taken time.Time) {
 	period := &s.current

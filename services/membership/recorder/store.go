@@ -255,9 +255,7 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	p.share = n.shareFor(m.RateKey, r.firstKeyOf)
 	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
 	if !n.retention.IsSparse() && !p.share.reserve(p.storedSize, n.retention.WithDefaults(), p.sentAt) {
-		return "", r.reject("share", bus.Conflict,
-			"you have filled your part of this room with messages that are too recent to be removed; "+
-				"an owner can add space with: unibusctl room set "+string(n.id)+" --max-bytes SIZE")
+		return "", r.reject("share", bus.Conflict, shareExceededText(n.id, n.retention.WithDefaults(), p.storedSize))
 	}
 	p.lastSeqAtSend = n.lastSeq
 	n.pendingMsgs++
