@@ -197,6 +197,10 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (b
 			}
 		}
 		c, err := l.toChange(l.Store.PatchRoom(ctx, id, p))
+		if bus.CodeOf(err) == bus.Unavailable {
+			// The write may have succeeded although the view doesn't show it yet. Lowering the limits could then delete messages.
+			return c, err
+		}
 		if err != nil { // restore the stream's limits from the record
 			next, _, _ = l.View.State().Room(id)
 			if !next.Durable { // the stream stays for the next attempt
