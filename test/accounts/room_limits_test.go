@@ -126,5 +126,6 @@ func TestRoomAboveItsLimitsIsRestored(t *testing.T) {
 	b.key = filepath.Join(b.dir, "backup.key")
 	mustRun(t, s.World, "backup", "key", "--out", b.key)
 	b.want(t, 0, b.create("rooms.backup"))
-	b.want(t, 0, b.read("drill", "rooms.backup", "--nats-server", filepath.Join(s.Bin, "nats-server")), "the restore worked", "20 messages")
+	b.want(t, 0, b.read("drill", "rooms.backup", "--nats-server", filepath.Join(s.Bin, "nats-server")),
+		"the restore worked", "r0-0: 11 messages written", "r0-1: 9 messages written")
 }

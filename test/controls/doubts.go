@@ -104,4 +104,9 @@ var doubtControls = []Control{
 		[]Edit{{"bus/history/history.go", "isRaised || o.mustConfirm", "isRaised"}},
 		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "the second attempt succeeded"}},
 	},
+	{
+		"room-above-limits", "the backup of a room that holds more than its limits allow cannot be restored",
+		[]Edit{{"cli/unibusctl/internal/data/backup/contents_write.go", "if contents.streamBytes >= ", "if false && contents.streamBytes >= "}},
+		[]Test{{Dir: accountsDir, Name: "TestRoomAboveItsLimitsIsRestored", WantMessage: "r0-1"}},
+	},
 }
