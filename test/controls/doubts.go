@@ -107,6 +107,6 @@ var doubtControls = []Control{
 	{
 		"room-above-limits", "the backup of a room that holds more than its limits allow cannot be restored",
 		[]Edit{{"cli/unibusctl/internal/data/backup/contents_write.go", "if contents.streamBytes >= ", "if false && contents.streamBytes >= "}},
-		[]Test{{Dir: accountsDir, Name: "TestRoomAboveItsLimitsIsRestored", WantMessage: "r0-1"}},
+		[]Test{{Dir: accountsDir, Name: "TestRoomAboveItsLimitsIsRestored", WantMessage: ", want 0:"}},
 	},
 }
