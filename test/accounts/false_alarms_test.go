@@ -23,6 +23,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -282,13 +283,17 @@ func (s *churnSite) findVerdict() error {
 	return nil
 }
 
-// findWarning returns an error if status would show a fault or a warning.
+// findWarning returns an error if status would show a fault or a warning. One warning is no false alarm: the programs of shop scale
+// their memory stream down to one replica at times, and a restart then does empty it.
 func (s *churnSite) findWarning() error {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 20*time.Second)
 	defer cancel()
 	report, err := s.api.Cluster(ctx)
 	for _, n := range report.Nodes {
 		for _, f := range slices.Concat(n.Faults, n.Warnings) {
+			if f.Code == condition.MemoryStreamEmptied && strings.Contains(f.What, " emptied shop/") {
+				continue
+			}
 			err = errors.Join(err, fmt.Errorf("%s: %s", n.Node, f.What))
 		}
 	}
