@@ -3,6 +3,7 @@ package storecheck
 import (
 	"cmp"
 	"errors"
+	"io/fs"
 	"path/filepath"
 	"time"
 )
@@ -62,11 +63,19 @@ func (s *Store) readDoubts() *Doubts {
 	return &Doubts{}
 }
 
+// saveDoubts writes the first file in the state directory of a new store. When nats-server starts or reloads, it removes every empty
+// directory in the store. That can happen just after ours was created, so the write gets a second try.
 func (s *Store) saveDoubts(d *Doubts) error {
-	if err := s.mkdir(s.stateDir); err != nil {
+	write := func() error {
+		if err := s.mkdir(s.stateDir); err != nil {
+			return err
+		}
+		return errors.Join(writeJSON(doubtsPath(s.root), d, 0o600, true), syncDir(s.stateDir))
+	}
+	if err := write(); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return errors.Join(writeJSON(doubtsPath(s.root), d, 0o600, true), syncDir(s.stateDir))
+	return write()
 }
 
 // noteEmptyStart records that the store is new. It must come before the first ledger is written.

@@ -3,7 +3,10 @@ package storecheck
 import (
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -38,6 +41,27 @@ func TestOnlyANewStoreIsAnEmptyStart(t *testing.T) {
 	f.check()
 	if e := f.open().readDoubts(); e != nil {
 		t.Errorf("an upgraded store: %+v", e)
+	}
+}
+
+// A starting nats-server removes every empty directory in its store, and so can remove ours just before it gets its first file.
+func TestEmptyStartIsRecordedWhileTheServerStarts(t *testing.T) {
+	for range 20 {
+		f := newFixture(t, "")
+		s := f.open()
+		var isSaved atomic.Bool
+		var server sync.WaitGroup
+		server.Go(func() {
+			for os.Remove(s.stateDir) != nil && !isSaved.Load() {
+				runtime.Gosched()
+			}
+		})
+		err := s.noteEmptyStart()
+		isSaved.Store(true)
+		server.Wait()
+		if err != nil || !exists(doubtsPath(s.root)) {
+			t.Fatalf("the empty start was not recorded: %v", err)
+		}
 	}
 }
 
