@@ -72,7 +72,7 @@ func checkShortGrantOverRevoke(w team.GrantWorld) {
 	w.SignIn(ann, "dev")
 	w.WaitForRights(team.KeyOfPerson(ann), "refused")
 
-	w.Want(2, "account grant shop ann --follow-groups --full", "excludes")
+	w.Want(2, "account grant shop ann --follow-groups --full", "can't be combined")
 	w.Want(1, "account grant shop admin --follow-groups", "does not use single sign-on")
 	w.Want(0, "account grant shop ann --follow-groups", "to ann: full", "loses it with the group")
 	w.WaitForRights(team.KeyOfPerson(ann), team.ShopSubjects)
@@ -82,7 +82,7 @@ func checkShortGrantOverLasting(w team.GrantWorld) {
 	bob := w.AddUser("bob")
 	w.Want(0, "account grant shop bob --allow-publish orders.>")
 	token := strings.TrimSpace(w.Want(0, "token create --account shop --identity "+bob.SeedFile(w.T)))
-	w.Want(0, "account grant shop bob --full --expires 1h", "bob has: allow publish orders.>")
+	w.Want(0, "account grant shop bob --full --expires 1h", "user bob will have these permissions: allow publish orders.>")
 	w.Want(0, "account grant shop bob --deny-publish orders.cancel")
 	w.WaitForRights(team.KeyOfPerson(bob), "orders.new payments.new")
 	nc, err := w.Dial(2, nats.Token(token), nats.NoReconnect())
@@ -107,7 +107,7 @@ func checkShortGrantOverLasting(w team.GrantWorld) {
 
 func checkShortGrantOverGroup(w team.GrantWorld) {
 	cat := w.AddMember("cat")
-	w.Want(0, "account grant shop cat --subscribe-only --expires 1h", "loses it with the group", "cat has: full, through a group")
+	w.Want(0, "account grant shop cat --subscribe-only --expires 1h", "loses it with the group", "user cat will have these permissions: full, through a group")
 	w.WaitForRights(team.KeyOfPerson(cat), "")
 	w.SignIn(cat, "staff")
 	w.WaitForRights(team.KeyOfPerson(cat), "refused")
@@ -116,7 +116,7 @@ func checkShortGrantOverGroup(w team.GrantWorld) {
 	w.Want(0, "account grant shop cat --full --allow-publish orders.new --expires never", "does not end with their single sign-on group")
 	expireGrant(w, "cat", "--allow-publish payments.new")
 	w.WaitForRights(team.KeyOfPerson(cat), "orders.new")
-	w.Want(0, "account grant shop cat --expires 1h", "cat has: allow publish orders.new, through a group")
+	w.Want(0, "account grant shop cat --expires 1h", "user cat will have these permissions: allow publish orders.new, through a group")
 }
 
 func checkLimitedMember(w team.GrantWorld) {
@@ -205,7 +205,7 @@ func checkTemporaryAdmin(w team.GrantWorld) {
 	w.AddMember("eve")
 	w.Want(0, "account grant shop eve --subscribe-only"+asTess)
 	w.Want(1, "account grant shop eve --follow-groups"+asTess, "cannot grant access beyond")
-	w.Want(0, "account grant shop eve --full --expires 1h"+asTess, "eve has: subscribe-only, through a group")
+	w.Want(0, "account grant shop eve --full --expires 1h"+asTess, "user eve will have these permissions: subscribe-only, through a group")
 }
 
 // checkGrantsOutlastEvents ends with the loss of all disks.

@@ -88,7 +88,7 @@ func useGrantsOfLevel9(w team.GrantWorld, now string) (check func()) {
 		w.WaitForRights(team.KeyOfPerson(revoked), "refused")
 		w.Want(0, "account grant shop revoked --subscribe-only --expires 1h")
 		w.Want(0, "account grant shop on-call --subscribe-only --expires never")
-		w.Want(0, "account grant shop on-call --full --expires 1h", "on-call has: subscribe-only")
+		w.Want(0, "account grant shop on-call --full --expires 1h", "user on-call will have these permissions: subscribe-only")
 	}
 }
 
