@@ -33,7 +33,7 @@ func (w ciWorld) testAsksFirst() {
 	for _, c := range []struct{ line, want string }{
 		{"user suspend asked", "Ends permanently: login token " + id},
 		{"user set asked --machine=false", "Ends permanently: workload login main of asked"},
-		{"workload create asked main --replace --issuer ci --account shop --claim repository_id=75", "only with claim repository_id=75"},
+		{"workload create asked main --replace --issuer ci --account shop --claim repository_id=75", "tokens have claim repository_id=75"},
 		{"issuer set ci --keys " + external.StartIssuer(w.t).KeysFile, "tokens signed with key first stop working"},
 	} {
 		terminal.wantText(terminal.decline(c.line), c.want)
