@@ -164,7 +164,7 @@ func (r *Restorable) retentionToFit(id bus.RoomID, retention bus.Retention) bus.
 	}
 	contents := r.rooms[i]
 	if contents.streamBytes >= retention.WithDefaults().MaxBytes {
-		retention.MaxBytes = contents.streamBytes + 1 // a stream that rejects messages when it is full never reaches its limit
+		retention.MaxBytes = contents.streamBytes + 1<<20 // with space for messages that arrive before the others are read back
 	}
 	if retention.MaxMessages != 0 && contents.Messages > uint64(retention.MaxMessages) {
 		retention.MaxMessages = 0
