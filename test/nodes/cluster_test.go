@@ -267,7 +267,12 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *team.World, alic
 	c.StartNode(2)
 	refuses := func() error {
 		const why = "n3 remembers records"
-		return errors.Join(cluster.CheckUnavailable(t.Context(), c, 1, why), cluster.CheckUnavailable(t.Context(), c, 2, why), cluster.CheckUnavailable(t.Context(), c, 3, why))
+		third := cluster.CheckUnavailable(t.Context(), c, 3, why)
+		// If n3's replica doesn't follow the others, its service has only seen that their replicas lack records.
+		if third != nil && cluster.CheckUnavailable(t.Context(), c, 3, "the replica has lost records") == nil {
+			third = nil
+		}
+		return errors.Join(cluster.CheckUnavailable(t.Context(), c, 1, why), cluster.CheckUnavailable(t.Context(), c, 2, why), third)
 	}
 	cluster.WaitFor(t, cluster.StartTimeout, "all nodes to notice what is lost", refuses)
 	if r := c.CLI("cluster", "status"); r.Code != 3 || !strings.Contains(r.Stderr, "unibusctl --direct cluster accept") {
