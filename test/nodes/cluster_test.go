@@ -221,18 +221,56 @@ func storeDir(c *cluster.Cluster, i int) string {
 	return filepath.Join(c.NodeDir(i), "state", "jetstream")
 }
 
-// twoDisksLost starts two nodes empty. Although they are a majority, the third one fills them.
+// twoDisksLost follows "Replace two dead nodes" in docs/operate/replace-a-node.md. The two empty servers can elect one of themselves
+// before the survivor asks for their votes. The guide then starts again from a copy of the survivor's store, and so does this.
 func twoDisksLost(t *testing.T, c *cluster.Cluster, w *team.World, alice *team.Person) {
-	for _, i := range []int{1, 2} {
-		c.Kill(i)
-		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
+	const attempts = 12
+	saved := t.TempDir()
+	c.Kill(1)
+	c.Kill(2)
+	c.Term(3)
+	if err := os.CopyFS(saved, os.DirFS(storeDir(c, 3))); err != nil {
+		t.Fatal(err)
+	}
+	for attempt := 1; ; attempt++ {
+		leader := startBesideEmptyNodes(t, c)
+		t.Logf("attempt %d: n%d was elected", attempt, leader)
+		if leader == 3 {
+			break
+		}
+		if attempt == attempts {
+			t.Fatal("the survivor was never elected")
+		}
+		for _, i := range c.Nodes() {
+			c.Kill(i)
+		}
+		if err := errors.Join(os.RemoveAll(storeDir(c, 3)), os.CopyFS(storeDir(c, 3), os.DirFS(saved))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.StartNode(1)
-	c.StartNode(2)
 	c.WaitHealthy(10 * time.Minute)
 	w.WaitForLogin(alice, c.Nodes()...)
+}
+
+// startBesideEmptyNodes starts n3, and then n1 and n2 with empty disks. It returns the JetStream meta leader that they elect.
+func startBesideEmptyNodes(t *testing.T, c *cluster.Cluster) (leader int) {
+	t.Helper()
+	c.StartNode(3)
+	cluster.WaitFor(t, cluster.StartTimeout, "the survivor to run", func() error {
+		_, err := c.Monitor(t.Context(), 3, "/jsz")
+		return err
+	})
+	for _, i := range []int{1, 2} {
+		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
+			t.Fatal(err)
+		}
+		c.StartNode(i)
+	}
+	cluster.WaitFor(t, 2*time.Minute, "a meta leader", func() (err error) {
+		leader, err = team.MetaLeader(t.Context(), c)
+		return err
+	})
+	return leader
 }
 
 // twoNodesFromSnapshots revokes alice, and brings two machines back to an older state. As a
