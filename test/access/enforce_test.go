@@ -519,7 +519,8 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	}
 	next, told, hinted := 0, 0, 0
 	for next < messages || told == 0 || hinted == 0 {
-		m := l.await(t, cluster.Patience, "a message or a notice", func(m *nats.Msg) bool { return !strings.HasSuffix(m.Subject, ".x") })
+		what := fmt.Sprintf("after %d messages, %d notices of the room and %d of new rights", next, told, hinted)
+		m := l.await(t, cluster.Patience, what, func(m *nats.Msg) bool { return !strings.HasSuffix(m.Subject, ".x") })
 		if m.Subject == bus.NoticeSubject(p.Key(), bus.NoticeAdded) {
 			if told++; string(m.Data) != `{"v":1,"room":"dev","role":"reader","durable":false}` {
 				t.Errorf("the notice says %s", m.Data)
