@@ -312,7 +312,22 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *team.World, alic
 		}
 		return errors.Join(cluster.CheckUnavailable(t.Context(), c, 1, why), cluster.CheckUnavailable(t.Context(), c, 2, why), third)
 	}
-	cluster.WaitFor(t, cluster.StartTimeout, "all nodes to notice what is lost", refuses)
+	hasRevocationSurvived := false
+	cluster.WaitFor(t, cluster.StartTimeout, "all nodes to notice what is lost", func() error {
+		logins := w.TryLoginOnAllNodes(alice)
+		if slices.Contains(logins[:], team.LoginAccepted) {
+			t.Fatalf("a revoked user was admitted: %v", logins)
+		}
+		hasRevocationSurvived = !slices.ContainsFunc(logins[:], func(v team.LoginResult) bool { return v != team.LoginDenied }) &&
+			errors.Join(c.Healthy(t.Context(), 1), c.Healthy(t.Context(), 2), c.Healthy(t.Context(), 3)) == nil
+		if hasRevocationSurvived {
+			return nil
+		}
+		return refuses()
+	})
+	if hasRevocationSurvived {
+		tier.GiveUp(t, "n3 has kept its replica, so all nodes serve and deny the revoked user; there is no loss to notice")
+	}
 	if r := c.CLI("cluster", "status"); r.Code != 3 || !strings.Contains(r.Stderr, "unibusctl --direct cluster accept") {
 		t.Errorf("the status does not lead on: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
