@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -221,56 +222,42 @@ func storeDir(c *cluster.Cluster, i int) string {
 	return filepath.Join(c.NodeDir(i), "state", "jetstream")
 }
 
-// twoDisksLost follows "Replace two dead nodes" in docs/operate/replace-a-node.md. The two empty servers can elect one of themselves
-// before the survivor asks for their votes. The guide then starts again from a copy of the survivor's store, and so does this.
+// twoDisksLost starts two nodes empty, as "Replace two dead nodes" in docs/operate/replace-a-node.md says. Although they are a
+// majority, the third one fills them.
 func twoDisksLost(t *testing.T, c *cluster.Cluster, w *team.World, alice *team.Person) {
-	const attempts = 12
-	saved := t.TempDir()
-	c.Kill(1)
-	c.Kill(2)
-	c.Term(3)
-	if err := os.CopyFS(saved, os.DirFS(storeDir(c, 3))); err != nil {
-		t.Fatal(err)
-	}
-	for attempt := 1; ; attempt++ {
-		leader := startBesideEmptyNodes(t, c)
-		t.Logf("attempt %d: n%d was elected", attempt, leader)
-		if leader == 3 {
-			break
-		}
-		if attempt == attempts {
-			t.Fatal("the survivor was never elected")
-		}
-		for _, i := range c.Nodes() {
-			c.Kill(i)
-		}
-		if err := errors.Join(os.RemoveAll(storeDir(c, 3)), os.CopyFS(storeDir(c, 3), os.DirFS(saved))); err != nil {
+	for _, i := range []int{1, 2} {
+		c.Kill(i)
+		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
 			t.Fatal(err)
 		}
+		defer addRouteToSelf(t, c, i)()
 	}
+	c.StartNode(1)
+	c.StartNode(2)
 	c.WaitHealthy(10 * time.Minute)
 	w.WaitForLogin(alice, c.Nodes()...)
 }
 
-// startBesideEmptyNodes starts n3, and then n1 and n2 with empty disks. It returns the JetStream meta leader that they elect.
-func startBesideEmptyNodes(t *testing.T, c *cluster.Cluster) (leader int) {
+// addRouteToSelf gives node i a third route. An empty server takes the number of its routes as the size of the cluster, and becomes the
+// leader only if that many servers vote for it. With two routes, two empty servers can elect one of themselves.
+func addRouteToSelf(t *testing.T, c *cluster.Cluster, i int) (undo func()) {
 	t.Helper()
-	c.StartNode(3)
-	cluster.WaitFor(t, cluster.StartTimeout, "the survivor to run", func() error {
-		_, err := c.Monitor(t.Context(), 3, "/jsz")
-		return err
-	})
-	for _, i := range []int{1, 2} {
-		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
+	path := filepath.Join(c.Etc(i), "nats", "conf.d", "secrets.conf")
+	write := func(text []byte) {
+		if err := os.WriteFile(path, text, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		c.StartNode(i)
 	}
-	cluster.WaitFor(t, 2*time.Minute, "a meta leader", func() (err error) {
-		leader, err = team.MetaLeader(t.Context(), c)
-		return err
-	})
-	return leader
+	original, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	firstRoute := regexp.MustCompile(`ROUTES: \[(\n[^@]*@)`)
+	write(firstRoute.ReplaceAll(original, []byte("${0}"+cluster.Loopback(c.Ports[i-1].Route)+`"${1}`)))
+	return func() {
+		write(original)
+		c.ReloadServer(i)
+	}
 }
 
 // twoNodesFromSnapshots revokes alice, and brings two machines back to an older state. As a
@@ -284,6 +271,11 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *team.World, alic
 		}
 	}
 	ops := c.Ops()
+	for range 200 { // so that the old data cannot reach n3's last sequence number before n3 returns, and seem to continue its replica
+		if err := writeProbeRecord(ops); err != nil {
+			t.Fatal(err)
+		}
+	}
 	must("revoked", "--direct", "user", "revoke", "alice", "--yes")
 	c.Kill(3, cluster.NATS) // otherwise it might win the election, and nothing would be lost
 	for _, i := range []int{1, 2} {
