@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -499,6 +500,36 @@ func (e *enforceWorld) testConnectionLimitClosesOldest(t *testing.T) {
 	})
 }
 
+// waitUntilConnectionsAreKnown waits until every auth service has seen the open connections of all users. A service that first sees a
+// connection after a change cannot tell which room is new, and only asks the client to reconnect.
+func (e *enforceWorld) waitUntilConnectionsAreKnown(t *testing.T) {
+	t.Helper()
+	cluster.WaitReady(t, cluster.Patience, "the auth services to know all connections", func() error {
+		open := 0
+		for _, i := range e.Nodes() {
+			var list struct {
+				Connections []struct {
+					User string `json:"authorized_user"`
+				}
+			}
+			body, err := e.Monitor(t.Context(), i, "/connz?auth=1&acc=BUS")
+			if err := errors.Join(err, json.Unmarshal(body, &list)); err != nil {
+				return err
+			}
+			for _, c := range list.Connections {
+				key, _ := bus.ParseUserKey(c.User) // the services' own connections are not those of a user
+				if _, _, isUser := e.View.State().User(key); isUser {
+					open++
+				}
+			}
+		}
+		if known := int(e.Metric(cluster.Authcallout, "unibus_enforce_connections")); known != open*len(e.Nodes()) {
+			return fmt.Errorf("%d are open, and the services together know %d", open, known)
+		}
+		return nil
+	})
+}
+
 // testJoinKeepsConnection adds a connected user to a room. The connection must stay open without losing a
 // message, and the user must be notified once.
 func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
@@ -506,16 +537,23 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 	e.Join("ops", p, bus.Writer)
 	l := e.listen(t, 3, p, "room.ops.>", bus.NoticeSubscribe(p.Key()))
 	before := e.OpenConnections(e.sys, p)
-	const messages = 300
+	e.waitUntilConnectionsAreKnown(t)
 	e.waitForDelivery(t, l, "ops")
-	began := time.Now()
-	for n := range messages {
-		if n == messages/3 {
-			go e.Join("dev", p, bus.Reader)
-		}
-		if err := e.bystanders[0].Pub("room.ops."+e.owner.Key().NKey()+".n", "", fmt.Sprint(n)); err != nil {
+	messages := 0
+	publishNext := func() {
+		if err := e.bystanders[0].Pub("room.ops."+e.owner.Key().NKey()+".n", "", fmt.Sprint(messages)); err != nil {
 			t.Fatal(err)
 		}
+		messages++
+	}
+	for messages < 100 {
+		publishNext()
+	}
+	began := time.Now()
+	go e.Join("dev", p, bus.Reader)
+	// The listener ignores the hint to reconnect, so it is disconnected five seconds later. A slow machine must not publish that long.
+	for messages < 300 && time.Since(began) < time.Second {
+		publishNext()
 	}
 	next, told, hinted := 0, 0, 0
 	for next < messages || told == 0 || hinted == 0 {
