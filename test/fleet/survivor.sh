@@ -20,7 +20,7 @@ scenario() {
 		power_off $n
 		anew $n
 	done
-	on 3 'sudo systemctl stop unibus.target && sudo cp -a /var/lib/unibus /root/unibus-copy'
+	on 3 'sudo systemctl stop unibus.target && sudo cp -a /var/lib/unibus /var/tmp/unibus-copy'
 	on 3 'sudo systemctl start --no-block unibus.target'
 	for n in 1 2; do
 		comes_up $n || fail "machine $n does not boot"
