@@ -53,8 +53,12 @@ func testChangesDuringAbsences(s shortSite) {
 		t.Logf("%s was %s; %d rooms were raised meanwhile; the gate opened after %s; short replicas so far: %d (%d before the gate); restarts: %v\n%s",
 			s.Node(node), away.name, raised, time.Since(returnedAt).Round(time.Second), s.countLogLines("replica of a stream is short"),
 			shortBefore, s.restarts, warnings)
-		if warnings != "" {
-			t.Errorf("the gate has opened with warnings:\n%s", warnings)
+		// If the absent node led the audit log's stream, a request during the election really could not be recorded.
+		hasAuditFailed := s.countLogLines("attempt not recorded") > 0
+		for warning := range strings.Lines(warnings) {
+			if !hasAuditFailed || !strings.Contains(warning, "(audit_incomplete)") {
+				t.Errorf("the gate has opened with a warning: %s", warning)
+			}
 		}
 
 		var all []*consumption

@@ -72,12 +72,7 @@ func (s shortSite) passGate() (warnings string) {
 	if r.Code != 0 {
 		s.t.Fatalf("the gate stays closed: %+v", r)
 	}
-	// If the absent node led the audit log's stream, a request during the election really could not be recorded.
-	hasAuditFailed := s.countLogLines("attempt not recorded") > 0
 	for line := range strings.Lines(r.Stderr) {
-		if hasAuditFailed && strings.Contains(line, "(audit_incomplete)") {
-			continue
-		}
 		if strings.Contains(line, "WARNING") {
 			warnings += line
 		}
