@@ -7,6 +7,21 @@
 source "$repo/test/fleet/replace.sh"
 
 routes_file=/etc/unibus/nats/conf.d/secrets.conf
+leader_in_log="journalctl -u unibus-nats -q -g 'Self is new JetStream cluster metadata leader' | grep -q ."
+
+has_elected() { on 1 "$leader_in_log" || on 2 "$leader_in_log"; }
+
+# The operator starts the new nodes without the third route, and then follows "Start again from the copy".
+start_too_early() {
+	local n
+	for n in 1 2; do on $n 'systemctl start --no-block unibus.target'; done
+	within 30 has_elected
+	step "two empty machines have elected a leader without the survivor"
+
+	for n in 1 2; do on $n 'systemctl stop unibus.target && rm -rf /var/lib/unibus/* /var/lib/unibus-membership/*'; done
+	on 3 "sudo sh -c 'test -d /var/tmp/unibus-copy/jetstream && rm -rf /var/lib/unibus/* && cp -a /var/tmp/unibus-copy/. /var/lib/unibus'"
+	on 3 'sudo systemctl start --no-block unibus.target'
+}
 
 scenario() {
 	local n
@@ -19,9 +34,12 @@ scenario() {
 
 	for n in 1 2; do empty_machine $n; done
 	on 3 'sudo systemctl stop unibus.target && sudo cp -a /var/lib/unibus /var/tmp/unibus-copy'
-	on 3 'sudo systemctl start --no-block unibus.target'
 	does deploy stage --node n1 --node n2 --yes
-	for n in 1 2; do on $n "sed -i '/^ROUTES/{n;p;s/@[^:]*:/@10.77.0.$n:/}' $routes_file"; done
+	start_too_early
+	for n in 1 2; do
+		on $n "sed -i '/^ROUTES/{n;p;s/@[^:]*:/@10.77.0.$n:/}' $routes_file"
+		on $n "grep -q '@10.77.0.$n:' $routes_file" || fail "n$n has no route to itself"
+	done
 	does deploy start --node n1 --node n2 --yes
 	does cluster wait --timeout 10m
 	step "two empty machines have joined the survivor"

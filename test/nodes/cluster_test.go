@@ -253,6 +253,9 @@ func addRouteToSelf(t *testing.T, c *cluster.Cluster, i int) (undo func()) {
 		t.Fatal(err)
 	}
 	firstRoute := regexp.MustCompile(`ROUTES: \[(\n[^@]*@)`)
+	if !firstRoute.Match(original) {
+		t.Fatalf("%s has no list of routes", path)
+	}
 	write(firstRoute.ReplaceAll(original, []byte("${0}"+cluster.Loopback(c.Ports[i-1].Route)+`"${1}`)))
 	return func() {
 		write(original)
