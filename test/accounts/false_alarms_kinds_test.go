@@ -63,7 +63,8 @@ type churnStream struct {
 	name   string
 	prefix string // of its subjects; for a bucket or an object store, its name
 
-	mayWatch bool // a watch makes a consumer with one replica
+	mayWatch   bool // a watch makes a consumer with one replica
+	isRestored bool // from a snapshot
 }
 
 func (s *churnStream) create(ctx context.Context, replicas int, origin string) (err error) {

@@ -104,6 +104,7 @@ func (p *churnProgram) create(ctx context.Context, s *churnStream) error {
 	if p.scales {
 		replicas = pickOne(p.random, 3, 3, 3, 1, 2)
 	}
+	s.isRestored = false
 	return try(ctx, func(ctx context.Context) error { return s.create(ctx, replicas, p.streams[0].name) })
 }
 
@@ -308,12 +309,20 @@ func (p *churnProgram) reconfigure(ctx context.Context, _ *churnStream, handle j
 }
 
 // scale goes from three replicas to one, to two, and to three again.
-func (p *churnProgram) scale(ctx context.Context, _ *churnStream, handle jetstream.Stream) error {
+func (p *churnProgram) scale(ctx context.Context, s *churnStream, handle jetstream.Stream) error {
 	if !p.scales {
 		return errNotApplicable
 	}
 	config := handle.CachedInfo().Config
 	config.Replicas = config.Replicas%3 + 1
+	// The stream would really stall, and the warning would be right: see TestRestoredStreamStallsWhenScaledDownAndUp in test/upstream.
+	if config.Replicas == 1 && s.isRestored {
+		return errNotApplicable
+	}
+	// The new replica could really lose messages: see "Scale up an interest stream" in docs/programs/stream-failures.md.
+	if config.Replicas > 1 && config.Retention == jetstream.InterestPolicy {
+		return errNotApplicable
+	}
 	err := p.update(ctx, config)
 	p.count(fmt.Sprint("scale to ", config.Replicas), err)
 	return err
@@ -370,6 +379,7 @@ func (p *churnProgram) snapshotAndRestore(ctx context.Context, s *churnStream, h
 	if err := p.deleteForSure(ctx, s); err != nil {
 		return err
 	}
+	s.isRestored = true
 	if err := p.restoreSnapshot(ctx, s.name, snapshot); err != nil {
 		return errors.Join(err, p.deleteForSure(ctx, s)) // a half-restored stream would rightly cause a warning
 	}

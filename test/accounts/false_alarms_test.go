@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -233,13 +232,6 @@ func (s *churnSite) isStuck(i int) bool {
 	return bytes.Contains(sinceStart, []byte("catchup aborted, no leader")) && bytes.Contains(sinceServing, []byte("has started without a leader"))
 }
 
-// hasStalledReplica reports whether node i warns of a replica in shop that its server's own health check calls unhealthy too. That is no
-// false alarm either: nats-server can stall while it scales a stream up from one replica, until it restarts.
-func (s *churnSite) hasStalledReplica(i int) bool {
-	warning := regexp.MustCompile(s.Node(i) + `: its replica of shop/.* does not work: group node unhealthy`)
-	return warning.MatchString(fmt.Sprint(s.findWarning())) && s.NATSHealthy(s.t.Context(), i) != nil
-}
-
 // waitServing waits for the services alone, because the health check of a server fails
 // whenever a program is changing a stream.
 func (s *churnSite) waitServing(nodes []int) {
@@ -312,8 +304,8 @@ func (s *churnSite) waitWithoutWarning() {
 	s.t.Helper()
 	cluster.WaitFor(s.t, 2*time.Minute, "the warnings to end", func() error {
 		for _, i := range s.Nodes() {
-			if s.isStuck(i) || s.hasStalledReplica(i) { // as the advice for both warnings says
-				s.t.Logf("%s restarts, because of the warning: %v", s.Node(i), s.findWarning())
+			if s.isStuck(i) { // as its warning advises
+				s.t.Logf("%s restarts, because a replica has started without a leader", s.Node(i))
 				s.Term(i)
 				s.StartNode(i)
 				s.waitServing(s.Nodes())
