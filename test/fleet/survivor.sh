@@ -33,7 +33,8 @@ scenario() {
 	step "the cluster is installed"
 
 	for n in 1 2; do empty_machine $n; done
-	on 3 'sudo systemctl stop unibus.target && sudo cp -a /var/lib/unibus /var/tmp/unibus-copy'
+	on 3 'sudo systemctl stop unibus.target && sudo cp -aT /var/lib/unibus /var/tmp/unibus-copy.part'
+	on 3 'sudo mv -T /var/tmp/unibus-copy.part /var/tmp/unibus-copy'
 	does deploy stage --node n1 --node n2 --yes
 	start_too_early
 	for n in 1 2; do
