@@ -24,7 +24,11 @@ func TestEmptyServersWithTwoRoutesElectALeader(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.configure(t, i, strings.Replace(string(config), fmt.Sprintf("%q, ", "nats://"+r.address(10+i)), "", 1))
+		before, after, found := strings.Cut(string(config), fmt.Sprintf("%q, ", "nats://"+r.address(10+i)))
+		if !found {
+			t.Fatalf("server %d has no route to itself", i)
+		}
+		r.configure(t, i, before+after)
 		r.restart(i)
 	}
 	cluster.WaitFor(t, time.Minute, "the empty servers to elect a leader", func() error {

@@ -3,6 +3,7 @@ package upstream
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,7 +14,7 @@ import (
 )
 
 // A restored stream can't be scaled down to one replica and up again on the server that received the upload. Seen with nats-server
-// 2.15.4.
+// 2.15.3 and 2.15.4.
 //
 // Steps:
 //  1. Restore a stream with three replicas.
@@ -56,8 +57,12 @@ func TestRestoredStreamStallsWhenScaledDownAndUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	cluster.Hold(t, 15*time.Second, "no second replica", func() error {
-		if state, _ := c.readReplica(t.Context(), (uploader+1)%3, "JOBS"); state.Messages > 0 {
-			return errors.New("the stream was scaled up, so the bug is fixed")
+		state, err := c.readReplica(t.Context(), (uploader+1)%3, "JOBS")
+		if err != nil && !strings.Contains(err.Error(), "has no stream") {
+			return err
+		}
+		if state.Messages > 0 {
+			return errors.New("the messages were copied, so the bug is fixed")
 		}
 		return nil
 	})
