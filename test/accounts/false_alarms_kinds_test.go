@@ -94,6 +94,10 @@ func (s *churnStream) payload() []byte {
 // publish stores a message. header has names and values in turn.
 func (s *churnStream) publish(ctx context.Context, subject string, data []byte, header ...string) error {
 	_, err := s.js.PublishMsg(ctx, newChurnMessage(subject, data, header...), jetstream.WithRetryAttempts(0))
+	// nats-server quotes the stream's name by Go's rules, so its acknowledgement is invalid JSON if the name has a control character.
+	if errors.Is(err, jetstream.ErrInvalidJSAck) && strings.Contains(s.name, "\x1b") {
+		return nil
+	}
 	return err
 }
 
