@@ -315,7 +315,8 @@ func (p *churnProgram) scale(ctx context.Context, s *churnStream, handle jetstre
 	}
 	config := handle.CachedInfo().Config
 	config.Replicas = config.Replicas%3 + 1
-	// The stream would really stall, and the warning would be right: see TestRestoredStreamStallsWhenScaledDownAndUp in test/upstream.
+	// The next scale-up would really stall, and the warning would be right. The server that received a restore never starts another
+	// monitor for that stream until it restarts (monitorStream in nats-server 2.15.3 and 2.15.4).
 	if config.Replicas == 1 && s.isRestored {
 		return errNotApplicable
 	}
