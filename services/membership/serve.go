@@ -27,10 +27,10 @@ import (
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
-	"unibus.internal/services/membership/internal/cutoff"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/leafguard"
+	"unibus.internal/services/membership/internal/partition"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/internal/streamaudit"
@@ -106,7 +106,7 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	background.Go(func() { p.health.Run(workCtx) })
 	background.Go(func() { p.node.Run(workCtx) })
 	background.Go(func() {
-		cutoff.Watch(workCtx, cutoff.Config{
+		partition.Watch(workCtx, partition.Config{
 			Node: c.node, Conn: p.ctrlConn, Monitor: c.monitor, Lease: p.view.Lease, PeersAreServing: p.node.PeersAreServing,
 			Log: log, Now: time.Now,
 		})

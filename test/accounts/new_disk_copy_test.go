@@ -16,7 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
-	"unibus.internal/internal/copying"
+	"unibus.internal/internal/copyprogress"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -61,9 +61,9 @@ func TestNewDiskOverSlowLinkFailsNoWrite(t *testing.T) {
 	system := w.Sys()
 	isWhole := func() bool {
 		survey := sys.AppSurvey{Conn: system, IsSystem: true, Nodes: []string{"n3"}}
-		var positions copying.Positions
+		var positions copyprogress.Positions
 		eventually(t, "the replicas of n3", func(ctx context.Context) (err error) {
-			if positions, err = copying.Read(ctx, survey); len(positions) == 0 {
+			if positions, err = copyprogress.Read(ctx, survey); len(positions) == 0 {
 				return fmt.Errorf("no response (%w)", err)
 			}
 			return nil

@@ -56,7 +56,7 @@ func TestS3UploadsHaveChecksumsAndAreRetried(t *testing.T) {
 		return err
 	})
 
-	script := cluster.RepositoryFile("cli/unibusctl/internal/ops/place/place.sh")
+	script := cluster.RepositoryFile("cli/unibusctl/internal/ops/offsite/place.sh")
 	for name, size := range map[string]int{"small.state": 2000, "large.backup": 20 << 20} {
 		data := bytes.Repeat([]byte("data"), size/4)
 		bucket.failsNext.Store(true)

@@ -44,7 +44,7 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-gate-progress", "a replica that does not advance counts as being copied",
-		[]Edit{{"internal/copying/progress.go", "return lastSeq > before.lastSeq", "return true"}},
+		[]Edit{{"internal/copyprogress/progress.go", "return lastSeq > before.lastSeq", "return true"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 	{

@@ -164,8 +164,8 @@ var backupControls = []Control{
 	},
 	{
 		"export-restore", "an export skips the start of the audit log of a restored cluster",
-		[]Edit{{"cli/unibusctl/internal/journal/journal.go", "case j.wasLogReplaced(check):", "case false:"}},
-		[]Test{{Dir: "cli/unibusctl/internal/journal", Name: "TestExportStartsAgainAfterARestore"}},
+		[]Edit{{"cli/unibusctl/internal/auditexport/export.go", "case j.wasLogReplaced(check):", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/auditexport", Name: "TestExportStartsAgainAfterARestore"}},
 	},
 	{
 		"export-restart", "a forged line hides that the end of an exported audit log was cut off",
@@ -174,8 +174,8 @@ var backupControls = []Control{
 	},
 	{
 		"export-neighbours", "an export cuts a file beside its own",
-		[]Edit{{"cli/unibusctl/internal/journal/cursor.go", "!rotatedSuffix.MatchString(suffix) ||", `suffix == "" ||`}},
-		[]Test{{Dir: "cli/unibusctl/internal/journal", Name: "TestExportLeavesNeighboursAlone"}},
+		[]Edit{{"cli/unibusctl/internal/auditexport/cursor.go", "!rotatedSuffix.MatchString(suffix) ||", `suffix == "" ||`}},
+		[]Test{{Dir: "cli/unibusctl/internal/auditexport", Name: "TestExportLeavesNeighboursAlone"}},
 	},
 	{
 		"special-files", "root replaces /dev/null by a file with a secret",

@@ -1,6 +1,6 @@
 package controls
 
-const doubtDir = "services/membership/internal/doubt"
+const doubtDir = "services/membership/internal/suspect"
 
 // doubtControls has the controls for short replicas, and for a node that begins with an empty store.
 var doubtControls = []Control{

@@ -23,7 +23,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
-	"unibus.internal/services/membership/internal/doubt"
+	"unibus.internal/services/membership/internal/suspect"
 )
 
 const (
@@ -63,7 +63,7 @@ type HealthConfig struct {
 	UnavailableStreams func() int             // the number of streams of rooms and files that work on too few nodes; may be nil
 	AuditDropped       func() uint64          // the number of entries that the audit writer has dropped
 	// Doubts says why replicas of this node may lack messages, and whether it has yet to compare them. It may be nil.
-	Doubts func() (status *doubt.Status, isComparing bool)
+	Doubts func() (status *suspect.Status, isComparing bool)
 	// OnMeasured is called with the health of all streams after each probe.
 	OnMeasured func(at time.Time, reports []stream.Health)
 	Log        *slog.Logger
@@ -337,8 +337,8 @@ type Report struct {
 
 	NoAuthService bool `json:"no_auth_service,omitempty"` // no node's auth service holds a lease, so nobody can connect
 
-	Doubts      *doubt.Status `json:"empty_start,omitempty"` // while replicas may lack messages; it has the name of the first known cause
-	IsComparing bool          `json:"comparing,omitempty"`   // a node has been away, and this one has not compared all its replicas since
+	Doubts      *suspect.Status `json:"empty_start,omitempty"` // while replicas may lack messages; it has the name of the first known cause
+	IsComparing bool            `json:"comparing,omitempty"`   // a node has been away, and this one has not compared all its replicas since
 
 	Reason string `json:"reason,omitempty"` // the code of Error: the check of /readyz that has failed, "fault" or "warning"
 	Fix    string `json:"fix,omitempty"`    // the command with which Error ends
@@ -462,7 +462,7 @@ func (h *Health) damagedReplicas() int {
 	return h.cfg.DamagedReplicas()
 }
 
-func (h *Health) doubts() (status *doubt.Status, isComparing bool) {
+func (h *Health) doubts() (status *suspect.Status, isComparing bool) {
 	if h.cfg.Doubts == nil {
 		return nil, false
 	}

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/appstream"
-	"unibus.internal/services/membership/internal/doubt"
+	"unibus.internal/services/membership/internal/suspect"
 )
 
 // This file exchanges the periodic counts of the replicas between the nodes.
@@ -21,8 +21,8 @@ var leaderlessStreamsDesc = prometheus.NewDesc("unibus_app_account_leaderless_st
 // accountCounts is a node's message about its replicas of application accounts. It is separate from nodeStats, so that programs
 // cannot make the stats too large. It uses the same subject, but lacks the field "node", so earlier releases ignore it.
 type accountCounts struct {
-	Node     string                  `json:"accounts_of"`
-	Replicas map[string]doubt.Counts `json:"account_replicas"` // by countsKey
+	Node     string                    `json:"accounts_of"`
+	Replicas map[string]suspect.Counts `json:"account_replicas"` // by countsKey
 }
 
 // accountsState is what a node knows about the replicas of application accounts. Node.mu guards it.
@@ -31,7 +31,7 @@ type accountsState struct {
 	hasOnlyCopyInMemory bool
 }
 
-func countsKey(r appstream.Replica) string { return doubt.Key(r.FullName(), r.Group) }
+func countsKey(r appstream.Replica) string { return suspect.Key(r.FullName(), r.Group) }
 
 // countReplicas returns the message of a node about its replicas of those streams that have more than one.
 func countReplicas(node string, replicas []appstream.Replica, faults []sys.StoreFault, now time.Time) accountCounts {
@@ -39,12 +39,12 @@ func countReplicas(node string, replicas []appstream.Replica, faults []sys.Store
 	for _, f := range faults {
 		isFaulty[f.Stream] = true
 	}
-	out := accountCounts{Node: node, Replicas: map[string]doubt.Counts{}}
+	out := accountCounts{Node: node, Replicas: map[string]suspect.Counts{}}
 	for _, r := range replicas {
-		if r.SingleReplica || len(out.Replicas) == doubt.MaxCounts {
+		if r.SingleReplica || len(out.Replicas) == suspect.MaxCounts {
 			continue
 		}
-		counts := doubt.Counts{
+		counts := suspect.Counts{
 			Messages: r.State.Messages, FirstSeq: r.State.FirstSeq, LastSeq: r.State.LastSeq,
 			Leads: r.Leader == node, IsBehind: r.Leader == "" || isFaulty[r.FullName()],
 		}
@@ -66,7 +66,7 @@ func (n *Node) publishAccountCounts(replicas []appstream.Replica, faults []sys.S
 	n.counts.AddPeriodic(n.cfg.Node, counts.Replicas, n.cfg.Now())
 	for _, r := range replicas {
 		if _, isCounted := counts.Replicas[countsKey(r)]; isCounted {
-			n.doubts.replicas[countsKey(r)] = doubt.Replica{ID: r.FullName(), Created: r.Created, Replicas: r.Replicas}
+			n.doubts.replicas[countsKey(r)] = suspect.Replica{ID: r.FullName(), Created: r.Created, Replicas: r.Replicas}
 		}
 	}
 	n.mu.Unlock()
@@ -91,15 +91,15 @@ func (n *Node) recordAccountCounts(data []byte) bool {
 
 // recordRoomCountsLocked stores the counts of the rooms in a node's stats.
 func (n *Node) recordRoomCountsLocked(stats *nodeStats) {
-	counts := map[string]doubt.Counts{}
+	counts := map[string]suspect.Counts{}
 	for name, r := range stats.Replicas {
-		if !doubt.IsRoomStream(name) {
+		if !suspect.IsRoomStream(name) {
 			continue
 		}
-		key := doubt.Key(name, "")
-		counts[key] = doubt.Counts{Messages: r.Messages, FirstSeq: r.FirstSeq, LastSeq: r.LastSeq, IsBehind: r.IsBehind, IsOverdue: r.IsOverdue}
+		key := suspect.Key(name, "")
+		counts[key] = suspect.Counts{Messages: r.Messages, FirstSeq: r.FirstSeq, LastSeq: r.LastSeq, IsBehind: r.IsBehind, IsOverdue: r.IsOverdue}
 		if _, isKnown := n.doubts.replicas[key]; !isKnown && stats.Node == n.cfg.Node {
-			n.doubts.replicas[key] = doubt.Replica{ID: name, Replicas: stream.Replicas}
+			n.doubts.replicas[key] = suspect.Replica{ID: name, Replicas: stream.Replicas}
 		}
 	}
 	n.counts.AddPeriodic(stats.Node, counts, n.cfg.Now())

@@ -20,7 +20,7 @@
 //
 // Two repairs restart the node's nats-server, so they also need the other nodes' agreement. One moves the files of a
 // corrupt replica aside. The other copies streams again, because replicas are missing messages or the node started with
-// an empty store (see package doubt).
+// an empty store (see package suspect).
 //
 // If fewer than two nodes have a good copy of a stream, all three compare their copies and choose one (see planRecovery). It
 // is possible that no node is serving at that point, so these restarts need no agreement. They happen one at a time, and

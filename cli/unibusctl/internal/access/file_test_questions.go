@@ -7,17 +7,17 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
 // This file handles the tests with the verbs read, write and delete.
 
 // StreamReader returns what the caller can see of an account's streams, for questions about these subjects.
-type StreamReader func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) ability.Streams
+type StreamReader func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams
 
 // parseQuestion completes t from a sentence whose second word is read, write or delete.
 func (t Test) parseQuestion(user string, words []string) (Test, error) {
-	t.Verb = ability.Verb(words[1])
+	t.Verb = grantcheck.Verb(words[1])
 	t.Allowed = words[0] == "can"
 	hasForm := (t.Allowed || words[0] == "cannot") && words[len(words)-2] == "in"
 	var userErr, accountErr, subjectErr error
@@ -43,7 +43,7 @@ func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests 
 			subjects[t.Account] = append(subjects[t.Account], t.Subject)
 		}
 	}
-	s.Streams = map[bus.AppAccount]ability.Streams{}
+	s.Streams = map[bus.AppAccount]grantcheck.Streams{}
 	for name := range subjects {
 		account, isDeclared := s.DeclaredAccounts[name]
 		account.Name = name
@@ -55,33 +55,33 @@ func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests 
 func (p *planner) runQuestionTest(t Test) {
 	account, streams := p.DeclaredAccounts[t.Account], p.Streams[t.Account]
 	account.Name = t.Account
-	inquiry, err := ability.NewInquiry(account, streams, ability.Question{Verb: t.Verb, Subject: t.Subject, Stream: t.Stream})
+	inquiry, err := grantcheck.NewInquiry(account, streams, grantcheck.Question{Verb: t.Verb, Subject: t.Subject, Stream: t.Stream})
 	if err != nil {
 		p.addTestProblem(t, "fails: "+err.Error())
 		return
 	}
-	var answer ability.Answer
+	var answer grantcheck.Answer
 	rights, hasGrant := p.plannedRights(t.Account, t.User)
 	if hasGrant && !p.isLockedOut(t.User) {
 		answer = inquiry.Answer(t.User, rights)
 	}
 	switch {
-	case answer.Verdict == ability.Possibly && streams.Problem != nil:
+	case answer.Verdict == grantcheck.Possibly && streams.Problem != nil:
 		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s (can't read all stream settings: %v)", t.User, answer.How, streams.Problem))
-	case answer.Verdict == ability.Possibly:
+	case answer.Verdict == grantcheck.Possibly:
 		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s", t.User, answer.How))
-	case answer.Verdict == ability.Yes && !t.Allowed:
+	case answer.Verdict == grantcheck.Yes && !t.Allowed:
 		p.addTestProblem(t, fmt.Sprintf("fails: %s can, by %s", t.User, answer.How))
-	case answer.Verdict == ability.No && t.Allowed:
+	case answer.Verdict == grantcheck.No && t.Allowed:
 		p.addTestProblem(t, "fails")
-	case !t.Allowed && hasGrant && t.Verb != ability.Write && !inquiry.IsStored():
+	case !t.Allowed && hasGrant && t.Verb != grantcheck.Write && !inquiry.IsStored():
 		p.addNote("the test %q passes, but no stream stores %s yet, so check again if you add one", t.text, t.Subject)
 	}
 }
 
 // noteAccessThroughStreams follows a "cannot publish" or "cannot subscribe" test that passes, but may prove less than it seems to.
 func (p *planner) noteAccessThroughStreams(t Test, rights bus.AccountRights) {
-	if verb, ok := ability.WiderVerb(rights, bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue}); ok {
+	if verb, ok := grantcheck.WiderVerb(rights, bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue}); ok {
 		p.addNote("the test %q passes, but doesn't cover JetStream. To include it, write: cannot %s %s in %s", t.text, verb, t.Subject, t.Account)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/internal/wildcard"
 )
 
@@ -33,8 +33,8 @@ type Test struct {
 	Subject string
 	Queue   string // the queue group of a subscription, if it has one
 
-	Verb   ability.Verb // empty for publish and subscribe
-	Stream string       // with Verb, an alternative to Subject
+	Verb   grantcheck.Verb // empty for publish and subscribe
+	Stream string          // with Verb, an alternative to Subject
 
 	text string
 	line int
@@ -90,7 +90,7 @@ func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
 	w := strings.Fields(sentence)
-	if len(w) > 1 && ability.IsVerb(w[1]) {
+	if len(w) > 1 && grantcheck.IsVerb(w[1]) {
 		return t.parseQuestion(user, w)
 	}
 	if namesQueue := len(w) == 7 && w[1] == "subscribe" && w[3] == "queue"; namesQueue {

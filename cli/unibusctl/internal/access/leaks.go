@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
 // warnOfLeaks notes each pattern of the file that delivers more than it names, and each preset that a deny breaks. It also notes
@@ -27,7 +27,7 @@ func (p *planner) warnOfLeaks() {
 		if h.kind == "user" {
 			rights = rights.For(bus.Handle(h.name))
 		}
-		if direction, warning := ability.OpenDirection(rights); direction != "" && !rights.Equal(present[h]) {
+		if direction, warning := grantcheck.OpenDirection(rights); direction != "" && !rights.Equal(present[h]) {
 			p.addNote(`WARNING: %s: %s. If you intend that, add %s: {allow: [">"]}`, holder, warning, direction)
 		}
 	}

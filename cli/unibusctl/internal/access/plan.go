@@ -13,7 +13,7 @@ import (
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ability"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -48,7 +48,7 @@ type State struct {
 	Level            stream.Level                          // 0: unknown
 	DeclaredAccounts map[bus.AppAccount]bus.AppAccountInfo // nil: unknown
 	hasAllNodes      bool                                  // every node contributed to DeclaredAccounts
-	Streams          map[bus.AppAccount]ability.Streams    // see readTestedStreams
+	Streams          map[bus.AppAccount]grantcheck.Streams // see readTestedStreams
 
 	// FormerMembers has the ended memberships of the rooms in Rooms. Their limits apply again when the user returns.
 	FormerMembers map[bus.RoomID][]bus.MemberInfo

@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -14,7 +14,7 @@ type rightsView struct {
 	Groups   []rightsGroup `json:"groups"`  // none if the mode says it all
 	Warnings []string      `json:"warnings"`
 
-	Effective ability.Description `json:"effective"`
+	Effective grantcheck.Description `json:"effective"`
 }
 
 type rightsGroup struct {
@@ -23,8 +23,8 @@ type rightsGroup struct {
 }
 
 func describeRights(r bus.AccountRights) rightsView {
-	view := rightsView{Summary: r.String(), Warnings: r.Warnings(), Effective: ability.Describe(r)}
-	if _, warning := ability.OpenDirection(r); warning != "" {
+	view := rightsView{Summary: r.String(), Warnings: r.Warnings(), Effective: grantcheck.Describe(r)}
+	if _, warning := grantcheck.OpenDirection(r); warning != "" {
 		view.Warnings = append(view.Warnings, warning)
 	}
 	add := func(label string, values ...string) {

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
 // reportPermissions says what restricted permissions really allow, after a command has set them. named holds the permissions on
@@ -16,7 +16,7 @@ func reportPermissions(a *cmdutil.App, given bus.AccountAccess, named bus.Accoun
 	if given.Mode != bus.AccountPatterns {
 		return
 	}
-	d := ability.Describe(given.AccountRights)
+	d := grantcheck.Describe(given.AccountRights)
 	a.Infof("Permissions in account %s:", given.Account)
 	for _, field := range permissionFields(d) {
 		a.Infof("%s: %s", field[0], field[1])
@@ -25,7 +25,7 @@ func reportPermissions(a *cmdutil.App, given bus.AccountAccess, named bus.Accoun
 		a.Infof("Read-only access protects against mistakes. If you don't trust a reader, give them a separate account.")
 	}
 	// A script that just adds a deny rule gets no warning, as in earlier releases.
-	if direction, warning := ability.OpenDirection(given.AccountRights); direction != "" && (a.IsInteractive() || !hasOnlyDenies(named)) {
+	if direction, warning := grantcheck.OpenDirection(given.AccountRights); direction != "" && (a.IsInteractive() || !hasOnlyDenies(named)) {
 		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", given.Account, warning, map[string]string{
 			"publish": "--allow-publish PATTERN or --deny-publish '>'",
 			"subscribe": "--allow-subscribe PATTERN. If it only publishes, use --private-inbox and set that inbox prefix in the client, " +

@@ -12,8 +12,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/applimit"
@@ -170,7 +170,7 @@ func runAccountShow(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name
 	if a.JSON {
 		detail.Described = []describedGrant{}
 		for _, g := range detail.Grants {
-			detail.Described = append(detail.Described, describedGrant{g, ability.Describe(g.AccountRights)})
+			detail.Described = append(detail.Described, describedGrant{g, grantcheck.Describe(g.AccountRights)})
 		}
 		err = a.Print(detail, nil)
 	} else {
@@ -253,7 +253,7 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 	var texts []string
 	users := map[string][]string{}
-	effective := map[string]ability.Description{}
+	effective := map[string]grantcheck.Description{}
 	for _, g := range grants {
 		if g.Mode != bus.AccountPatterns {
 			continue
@@ -261,7 +261,7 @@ func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 		text := g.String()
 		if users[text] == nil {
 			texts = append(texts, text)
-			effective[text] = ability.Describe(g.AccountRights)
+			effective[text] = grantcheck.Describe(g.AccountRights)
 		}
 		users[text] = append(users[text], string(g.Handle))
 	}

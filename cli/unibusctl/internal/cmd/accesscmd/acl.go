@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/wildcard"
 )
@@ -196,7 +196,7 @@ type canIAnswer struct {
 	Reason string           `json:"reason"`
 	Rule   *bus.SubjectRule `json:"rule"`
 
-	Verdict *ability.Verdict `json:"answer,omitempty"` // only for read, write and delete
+	Verdict *grantcheck.Verdict `json:"answer,omitempty"` // only for read, write and delete
 }
 
 func aclCanICommand(a *cmdutil.App) *cli.Command {
@@ -236,7 +236,7 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 					"can't be combined with the TOPIC argument")
 			}
 			switch {
-			case ability.IsVerb(o.verb) || c.IsSet("stream"):
+			case grantcheck.IsVerb(o.verb) || c.IsSet("stream"):
 				return runACLCanIInquiry(c.Context, a, o)
 			case c.NArg() < 3:
 				return term.MissingError("SUBJECT")

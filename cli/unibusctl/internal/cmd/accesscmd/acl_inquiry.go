@@ -10,8 +10,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -23,20 +23,20 @@ const (
 )
 
 // parseQuestion also accepts a stream as ACCOUNT/STREAM, and then sets account.
-func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (ability.Question, error) {
+func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (grantcheck.Question, error) {
 	if prefix, name, _ := strings.Cut(stream, "/"); name != "" {
 		named, err := bus.ParseAppAccount(prefix)
 		if err != nil {
-			return ability.Question{}, err
+			return grantcheck.Question{}, err
 		}
 		if *account != "" && *account != named {
-			return ability.Question{}, term.Usagef("--stream and --account specify different accounts")
+			return grantcheck.Question{}, term.Usagef("--stream and --account specify different accounts")
 		}
 		*account, stream = named, name
 	}
-	q := ability.Question{Verb: ability.Verb(verb), Subject: subject, Stream: stream}
+	q := grantcheck.Question{Verb: grantcheck.Verb(verb), Subject: subject, Stream: stream}
 	switch {
-	case !ability.IsVerb(verb):
+	case !grantcheck.IsVerb(verb):
 		return q, term.Usagef("expected read, write or delete, not %s", term.Quote(verb))
 	case (subject == "") == (stream == ""):
 		return q, term.Usagef("give either a SUBJECT or --stream NAME")
@@ -50,10 +50,10 @@ func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (abili
 
 // readStreams returns what the caller can see of an account's streams. A role only reveals their names, so the settings are
 // read with the caller's own grant. hasAllNodes says that every node contributed to account.
-func readStreams(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) ability.Streams {
+func readStreams(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams {
 	ctx, cancel := context.WithTimeout(ctx, streamSettingsTimeout)
 	defer cancel()
-	streams := ability.NamedStreams(account, hasAllNodes && len(account.Streams) == account.Usage.Streams) // members may not see names
+	streams := grantcheck.NamedStreams(account, hasAllNodes && len(account.Streams) == account.Usage.Streams) // members may not see names
 	cfg, own, err := findOwnLogin(ctx, a, b, account.Name)
 	if streams.Problem = err; err == nil {
 		streams.ReadSettings(ctx, cfg, own, subjects)
@@ -77,7 +77,7 @@ func findOwnLogin(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, accoun
 	return client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: identity, Name: "unibusctl acl"}, own, err
 }
 
-func warnOfUnreadStreams(a *cmdutil.App, streams ability.Streams) {
+func warnOfUnreadStreams(a *cmdutil.App, streams grantcheck.Streams) {
 	if streams.Problem != nil {
 		a.Infof("WARNING: can't read all stream settings (%v), so answers that depend on them are \"possibly\". See: unibusctl help access-reviews",
 			streams.Problem)
@@ -109,7 +109,7 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 	})
 }
 
-func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info bus.AccessInfo, name bus.AppAccount, q ability.Question) error {
+func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info bus.AccessInfo, name bus.AppAccount, q grantcheck.Question) error {
 	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
 	if err != nil {
 		return err
@@ -120,29 +120,29 @@ func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info 
 	}
 	g, refusal := findUsableGrant(info, name)
 	if refusal != "" {
-		return reportVerdict(a, ability.No, refusal)
+		return reportVerdict(a, grantcheck.No, refusal)
 	}
 	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject)
-	inquiry, err := ability.NewInquiry(account, streams, q)
+	inquiry, err := grantcheck.NewInquiry(account, streams, q)
 	if err != nil {
 		return err
 	}
 	answer := inquiry.Answer(info.User.Handle, g.AccountRights)
 	reason := "by " + answer.How
 	switch {
-	case answer.Verdict == ability.Possibly:
+	case answer.Verdict == grantcheck.Possibly:
 		warnOfUnreadStreams(a, streams)
-	case answer.Verdict == ability.No && q.Verb == ability.Delete && !inquiry.IsStored():
+	case answer.Verdict == grantcheck.No && q.Verb == grantcheck.Delete && !inquiry.IsStored():
 		reason = "no stream stores " + q.Subject
-	case answer.Verdict == ability.No:
+	case answer.Verdict == grantcheck.No:
 		reason = describeGrant(g)
 	}
 	return reportVerdict(a, answer.Verdict, fmt.Sprintf("account %s: %s", name, reason))
 }
 
-func reportVerdict(a *cmdutil.App, v ability.Verdict, reason string) error {
-	codes := map[ability.Verdict]int{ability.Yes: term.ExitDone, ability.No: term.ExitFailed, ability.Possibly: term.ExitUnavailable}
-	answer := canIAnswer{SubjectDecision: bus.SubjectDecision{Allowed: v == ability.Yes}, Reason: reason, Verdict: &v}
+func reportVerdict(a *cmdutil.App, v grantcheck.Verdict, reason string) error {
+	codes := map[grantcheck.Verdict]int{grantcheck.Yes: term.ExitDone, grantcheck.No: term.ExitFailed, grantcheck.Possibly: term.ExitUnavailable}
+	answer := canIAnswer{SubjectDecision: bus.SubjectDecision{Allowed: v == grantcheck.Yes}, Reason: reason, Verdict: &v}
 	return a.ReportCheck(answer, codes[v], v.String()+": "+reason)
 }
 
@@ -152,7 +152,7 @@ func noteAccessThroughStreams(a *cmdutil.App, info bus.AccessInfo, o aclCanIOpti
 	if refusal != "" {
 		return
 	}
-	if verb, ok := ability.WiderVerb(g.AccountRights, o.use()); ok {
+	if verb, ok := grantcheck.WiderVerb(g.AccountRights, o.use()); ok {
 		a.Infof("Note: %s may still be able to %s these messages through JetStream. To check: %s", info.User.Handle, verb,
 			bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, verb, o.subject, g.Account))
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -50,12 +50,12 @@ func aclWhoCanCommand(a *cmdutil.App) *cli.Command {
 // whoCanResult is the result of acl who-can.
 type whoCanResult struct {
 	Account bus.AppAccount `json:"app_account"`
-	ability.Question
-	ability.Review
+	grantcheck.Question
+	grantcheck.Review
 	HasSettings bool `json:"stream_settings_read"`
 }
 
-func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name bus.AppAccount, q ability.Question) error {
+func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name bus.AppAccount, q grantcheck.Question) error {
 	if err := requireInspector(ctx, a, b); err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 		return err
 	}
 	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject)
-	inquiry, err := ability.NewInquiry(account, streams, q)
+	inquiry, err := grantcheck.NewInquiry(account, streams, q)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func missingAccountError() error {
 	return &term.UsageError{Problem: "choose an application account with --account", Next: "unibusctl account list"}
 }
 
-func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, accounts bus.AppAccountList) (r ability.Records, err error) {
+func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, accounts bus.AppAccountList) (r grantcheck.Records, err error) {
 	if r.Users, err = b.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return r, err
 	}
@@ -147,7 +147,7 @@ func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, a
 
 func printWhoCan(a *cmdutil.App, r whoCanResult) error {
 	header := table.Row{"kind", "name", "answer", "tokens", "how"}
-	err := term.PrintRows(&a.Console, r, r.Holders, header, func(h ability.Holder) table.Row {
+	err := term.PrintRows(&a.Console, r, r.Holders, header, func(h grantcheck.Holder) table.Row {
 		tokens := "-"
 		if h.Kind == "user" {
 			tokens = strconv.Itoa(h.Tokens + h.Workloads)

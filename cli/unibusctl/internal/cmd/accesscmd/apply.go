@@ -13,9 +13,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -113,7 +113,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			o.Workloads = b
 			o.Invites = b
 			o.Queues = queuesOf(b)
-			o.ReadStreams = func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) ability.Streams {
+			o.ReadStreams = func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams {
 				return readStreams(ctx, a, b, account, hasAllNodes, subjects...)
 			}
 			o.AfterWrite = func(ctx context.Context) string { return cmdutil.ReplicaStatusLine(ctx, b) }

@@ -20,8 +20,8 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/auditexport"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/journal"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -378,7 +378,7 @@ func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursor string, on
 		return err
 	}
 	defer b.Close()
-	var source journal.Source
+	var source auditexport.Source
 	switch b := b.(type) {
 	case *cmdutil.DirectBackend:
 		source = func(ctx context.Context, after uint64) (bus.AuditBlocks, error) {
@@ -397,15 +397,15 @@ func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursor string, on
 	return j.Follow(ctx, &a.Console, source, once)
 }
 
-func openJournal(ctx context.Context, a *cmdutil.App, file, cursor string) (*journal.Journal, error) {
+func openJournal(ctx context.Context, a *cmdutil.App, file, cursor string) (*auditexport.Journal, error) {
 	if file != "-" {
-		return journal.Open(ctx, &a.Console, file)
+		return auditexport.Open(ctx, &a.Console, file)
 	}
 	out, err := a.Stdout()
 	if err != nil {
 		return nil, err
 	}
-	return journal.OpenStream(ctx, &a.Console, out, cursor)
+	return auditexport.OpenStream(ctx, &a.Console, out, cursor)
 }
 
 func auditVerifyCommand(a *cmdutil.App) *cli.Command {
@@ -451,7 +451,7 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 		f, err := os.Open(path)
 		if err == nil {
 			var lines io.Reader
-			if lines, err = journal.Decode(f); err == nil {
+			if lines, err = auditexport.Decode(f); err == nil {
 				err = proof.Read(name, lines)
 			}
 			err = errors.Join(err, f.Close())

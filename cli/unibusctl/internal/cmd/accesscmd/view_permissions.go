@@ -2,17 +2,17 @@ package accesscmd
 
 import (
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
 // addGrantFields adds a grant as it was given, followed by what it allows.
 func addGrantFields(f *cmdutil.FieldList, g bus.GrantInfo) {
 	f.Add("Account", string(g.Account)+": "+describeGrant(g))
-	*f = append(*f, permissionFields(ability.Describe(g.AccountRights))...)
+	*f = append(*f, permissionFields(grantcheck.Describe(g.AccountRights))...)
 }
 
-func permissionFields(d ability.Description) cmdutil.FieldList {
+func permissionFields(d grantcheck.Description) cmdutil.FieldList {
 	return cmdutil.FieldList{{"  Publish", d.Publish}, {"  Subscribe", d.Subscribe}, {"  Streams", d.Streams}}
 }
 
@@ -34,7 +34,7 @@ func printEffectivePermissions(a *cmdutil.App, grants []bus.GrantInfo) error {
 // withEffectivePermissions adds the description of a user's grants to a JSON result.
 func withEffectivePermissions(result map[string]any, grants []bus.GrantInfo) map[string]any {
 	if len(grants) > 0 {
-		result["effective_permissions"] = ability.DescribeByAccount(grants)
+		result["effective_permissions"] = grantcheck.DescribeByAccount(grants)
 	}
 	return result
 }
@@ -42,5 +42,5 @@ func withEffectivePermissions(result map[string]any, grants []bus.GrantInfo) map
 // describedGrant is a grant in the JSON result of account show.
 type describedGrant struct {
 	bus.GrantInfo
-	Effective ability.Description `json:"effective_permissions"`
+	Effective grantcheck.Description `json:"effective_permissions"`
 }

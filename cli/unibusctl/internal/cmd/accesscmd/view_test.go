@@ -5,9 +5,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/cli/unibusctl/internal/ability"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/join"
 )
 
@@ -44,9 +44,9 @@ func TestTerminalScreens(t *testing.T) {
 			return printUser(a, bus.UserDetail{UserInfo: bob, Grants: []bus.GrantInfo{grantOfPatterns("bob", "orders.>")}}, nil)
 		},
 		"acl who-can": func(a *cmdutil.App) error {
-			return printWhoCan(a, whoCanResult{Review: ability.Review{Holders: []ability.Holder{
-				{Kind: "user", Name: "exporter", Tokens: 1, Answer: ability.Answer{Verdict: ability.Yes, How: "consuming from PAY/export"}},
-				{Kind: "invite", Name: "9f86d081884c7d65", Answer: ability.Answer{Verdict: ability.Possibly, How: "subscribing to pay.web-1, with the username web-1"}},
+			return printWhoCan(a, whoCanResult{Review: grantcheck.Review{Holders: []grantcheck.Holder{
+				{Kind: "user", Name: "exporter", Tokens: 1, Answer: grantcheck.Answer{Verdict: grantcheck.Yes, How: "consuming from PAY/export"}},
+				{Kind: "invite", Name: "9f86d081884c7d65", Answer: grantcheck.Answer{Verdict: grantcheck.Possibly, How: "subscribing to pay.web-1, with the username web-1"}},
 			}}})
 		},
 		"user list": func(a *cmdutil.App) error {

@@ -5,8 +5,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/applimit"
 )
@@ -87,7 +87,7 @@ func accountAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 			"   unibusctl account add shop --disk 5GB --streams 100",
 		Flags:  limitFlags(true),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
-	}, func(c *cli.Context, cluster declare.Cluster) error {
+	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
 		return runAccountPut(c, a, cluster, name, true)
 	})
 }
@@ -102,7 +102,7 @@ func accountSetCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl account set shop --leaves",
 		Flags:  limitFlags(false),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
-	}, func(c *cli.Context, cluster declare.Cluster) error {
+	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
 		if len(givenLimits(c)) == 0 {
 			return missingLimitError()
 		}
@@ -110,10 +110,10 @@ func accountSetCommand(a *cmdutil.App) *cli.Command {
 	})
 }
 
-func runAccountPut(c *cli.Context, a *cmdutil.App, cluster declare.Cluster, name bus.AppAccount, mayAdd bool) error {
+func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster, name bus.AppAccount, mayAdd bool) error {
 	var account inventory.Account
 	var isNew bool
-	err := cluster.Change(c.Context, func(d *declare.Draft) (err error) {
+	err := cluster.Change(c.Context, func(d *inventoryedit.Draft) (err error) {
 		if isNew = !d.Has(name); isNew && !mayAdd {
 			return d.RequireAccount(name)
 		}
@@ -151,8 +151,8 @@ func accountRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 			"them.\n\n" +
 			"   unibusctl account remove shop --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseAppAccount)),
-	}, func(c *cli.Context, cluster declare.Cluster) error {
-		if err := cluster.Change(c.Context, func(d *declare.Draft) error { return d.RemoveAccount(c.Context, name) }); err != nil {
+	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
+		if err := cluster.Change(c.Context, func(d *inventoryedit.Draft) error { return d.RemoveAccount(c.Context, name) }); err != nil {
 			return err
 		}
 		return a.PrintResult(map[string]any{"name": name, "removed": true}, "removed account %s", name)
@@ -171,12 +171,12 @@ func accountImportCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 			"overlapping shares would let one account read another account's service requests.\n\n" +
 			"   unibusctl account import move/accounts.env",
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
-	}, func(c *cli.Context, cluster declare.Cluster) error {
+	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
 		rows, err := inventory.ReadAccountRows(file)
 		if err != nil {
 			return err
 		}
-		if err := cluster.Change(c.Context, func(d *declare.Draft) error { return d.Import(rows) }); err != nil {
+		if err := cluster.Change(c.Context, func(d *inventoryedit.Draft) error { return d.Import(rows) }); err != nil {
 			return err
 		}
 		return printImportedRows(a, rows)

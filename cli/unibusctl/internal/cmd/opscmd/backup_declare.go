@@ -15,11 +15,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/place"
+	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -27,7 +27,7 @@ import (
 
 // backupSetup turns declared backups on, in a new inventory or an existing one.
 type backupSetup struct {
-	place   place.Place
+	place   offsite.Place
 	command string
 	secrets cli.StringSlice
 }
@@ -49,8 +49,8 @@ func (b *backupSetup) flags() []cli.Flag {
 	}
 }
 
-func parsePlace(text string) (place.Place, error) {
-	p, err := place.Parse(text)
+func parsePlace(text string) (offsite.Place, error) {
+	p, err := offsite.Parse(text)
 	if err != nil {
 		return "", &term.UsageError{Problem: err.Error(), Next: "unibusctl help backups"}
 	}
@@ -116,10 +116,10 @@ func (b *backupSetup) site(inv *inventory.Inventory, files clusterFiles) (*remot
 	return newSite(wanted.Place, secrets, hosts)
 }
 
-func newSite(at place.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
-	if at.IsRemote() && secrets[place.RcloneConfig] == nil {
+func newSite(at offsite.Place, secrets map[string][]byte, hosts []*remote.Host) (*remote.Site, error) {
+	if at.IsRemote() && secrets[offsite.RcloneConfig] == nil {
 		return nil, term.Usagef("backup destination %s is an rclone remote: define the remote in a file named %s, and add "+
-			"--backup-secret %[2]s", at, place.RcloneConfig)
+			"--backup-secret %[2]s", at, offsite.RcloneConfig)
 	}
 	return &remote.Site{Place: at, Secrets: secrets, Hosts: hosts}, nil
 }
@@ -261,7 +261,7 @@ func runBackupDeclare(ctx context.Context, a *cmdutil.App, files *clusterFiles, 
 		return errNoBackupTimers()
 	}
 	outdatesRecovery := len(b.secrets.Value()) > 0
-	err = cluster.Change(ctx, func(d *declare.Draft) error {
+	err = cluster.Change(ctx, func(d *inventoryedit.Draft) error {
 		before := d.Before.Backup
 		if before.IsOff { // the other lines may still be there, with a key that is not ours
 			return bus.E(bus.Conflict, "backups are turned off, because %s has BACKUP_EVERY=never", d.File.Path).

@@ -17,7 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/place"
+	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
@@ -44,7 +44,7 @@ func (o *otherSite) flags() []cli.Flag {
 
 // isHere reports whether --backups means a directory of this machine.
 func (o *otherSite) isHere() bool {
-	_, err := place.Parse(o.named)
+	_, err := offsite.Parse(o.named)
 	return o.named != "" && (term.Exists(o.named) || err != nil)
 }
 

@@ -9,24 +9,24 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // inventoryFinder completes a command that changes an inventory with the flags that say whose, and with its action.
-type inventoryFinder func(a *cmdutil.App, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command
+type inventoryFinder func(a *cmdutil.App, command cli.Command, run func(*cli.Context, inventoryedit.Cluster) error) *cli.Command
 
 // withLocalInventory is the inventoryFinder for the subcommands of local.
-func withLocalInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command {
+func withLocalInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, inventoryedit.Cluster) error) *cli.Command {
 	command.Description = strings.ReplaceAll(command.Description, "   unibusctl ", "   unibusctl local ")
 	return withLocalCluster(a, command, func(c *cli.Context, cluster *local.Cluster) error { return run(c, cluster) })
 }
 
 // withInventory is the inventoryFinder for the cluster in use, on one machine or on three.
-func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, declare.Cluster) error) *cli.Command {
+func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, inventoryedit.Cluster) error) *cli.Command {
 	var files clusterFiles
 	command.Flags = append(command.Flags, files.flags()...)
 	command.Action = func(c *cli.Context) error {
@@ -40,7 +40,7 @@ func withInventory(a *cmdutil.App, command cli.Command, run func(*cli.Context, d
 }
 
 // openCluster completes files, and returns the cluster to which they belong.
-func openCluster(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
+func openCluster(a *cmdutil.App, files *clusterFiles) (inventoryedit.Cluster, error) {
 	if err := files.resolve(a, target.AnyCluster); err != nil {
 		return nil, err
 	}
@@ -56,14 +56,14 @@ func openCluster(a *cmdutil.App, files *clusterFiles) (declare.Cluster, error) {
 	return deployedCluster{a, files}, nil
 }
 
-// deployedCluster is a declare.Cluster whose nodes have machines of their own.
+// deployedCluster is a inventoryedit.Cluster whose nodes have machines of their own.
 type deployedCluster struct {
 	app   *cmdutil.App
 	files *clusterFiles
 }
 
-func (c deployedCluster) Change(ctx context.Context, edit func(*declare.Draft) error) error {
-	d, err := declare.Edit(&c.app.Console, c, c.files.Inventory, edit)
+func (c deployedCluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) error) error {
+	d, err := inventoryedit.Edit(&c.app.Console, c, c.files.Inventory, edit)
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/monitoring"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -165,9 +165,9 @@ func monitoringOffCommand(a *cmdutil.App) *cli.Command {
 		Description: "Revokes all scrape secrets by removing their hashes from nodes.env and applying the change. Monitoring\n" +
 			"agents that run on the nodes don't need a secret, so they keep working.\n\n" +
 			"   unibusctl monitoring off",
-	}, func(c *cli.Context, cluster declare.Cluster) error {
+	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
 		ended := 0
-		err := cluster.Change(c.Context, func(d *declare.Draft) error {
+		err := cluster.Change(c.Context, func(d *inventoryedit.Draft) error {
 			ended = len(d.Before.MetricsHashes)
 			d.File.Delete(inventory.MetricsHashesKey)
 			return nil

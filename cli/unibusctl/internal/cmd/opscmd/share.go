@@ -10,7 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -122,13 +122,13 @@ func shareAddCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 			"   unibusctl share add shop stats --service 'prices.*'\n" +
 			"   unibusctl share add shop stats --consumer ORDERS/to-stats",
 		Flags: o.flags(), Before: o.parseAccounts(),
-	}, func(c *cli.Context, cluster declare.Cluster) error {
+	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
 		s, err := o.share()
 		if err != nil {
 			return err
 		}
 		var isNew bool
-		err = cluster.Change(c.Context, func(d *declare.Draft) (err error) {
+		err = cluster.Change(c.Context, func(d *inventoryedit.Draft) (err error) {
 			isNew, err = d.AddShare(s)
 			return err
 		})
@@ -155,12 +155,12 @@ func shareRemoveCommand(a *cmdutil.App, with inventoryFinder) *cli.Command {
 			"and no clients are disconnected.\n\n" +
 			"   unibusctl share remove shop stats --subjects 'orders.>' --yes",
 		Flags: o.flags(), Before: o.parseAccounts(),
-	}, func(c *cli.Context, cluster declare.Cluster) error {
+	}, func(c *cli.Context, cluster inventoryedit.Cluster) error {
 		s, err := o.share()
 		if err != nil {
 			return err
 		}
-		if err := cluster.Change(c.Context, func(d *declare.Draft) error { return d.RemoveShare(c.Context, s) }); err != nil {
+		if err := cluster.Change(c.Context, func(d *inventoryedit.Draft) error { return d.RemoveShare(c.Context, s) }); err != nil {
 			return err
 		}
 		defer rollout.WarnOfOpenPulls(&a.Console, s)

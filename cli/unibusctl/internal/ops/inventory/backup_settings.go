@@ -15,7 +15,7 @@ import (
 
 	"filippo.io/age"
 
-	"unibus.internal/cli/unibusctl/internal/ops/place"
+	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -34,7 +34,7 @@ type BackupSettings struct {
 	Keep       int
 	Nodes      []string // empty: all
 	IsSpread   bool
-	Place      place.Place
+	Place      offsite.Place
 	Command    string
 	Secrets    []string
 
@@ -94,7 +94,7 @@ func (p *inventoryParser) backupSetters() map[string]func(string) error {
 		},
 		"BACKUP_SPREAD": b.setSpread,
 		backupPlaceKey: func(text string) (err error) {
-			b.Place, err = place.Parse(text)
+			b.Place, err = offsite.Parse(text)
 			return err
 		},
 		backupSecretsKey: func(list string) (err error) {
@@ -250,8 +250,8 @@ func (p *inventoryParser) finishBackup() error {
 		return p.errorf(p.seen[backupSecretsKey], "BACKUP_SECRETS needs BACKUP_COMMAND or BACKUP_PLACE")
 	case b.Place != "" && b.Command != "":
 		return p.errorf(p.seen[backupPlaceKey], "set either BACKUP_PLACE or BACKUP_COMMAND, but not both")
-	case b.Place.IsRemote() && !slices.Contains(b.Secrets, place.RcloneConfig):
-		return p.errorf(p.seen[backupPlaceKey], "BACKUP_PLACE is an rclone remote, so it needs BACKUP_SECRETS=%s", place.RcloneConfig)
+	case b.Place.IsRemote() && !slices.Contains(b.Secrets, offsite.RcloneConfig):
+		return p.errorf(p.seen[backupPlaceKey], "BACKUP_PLACE is an rclone remote, so it needs BACKUP_SECRETS=%s", offsite.RcloneConfig)
 	}
 	b.Every = cmp.Or(b.Every, oneDay)
 	b.Keep = cmp.Or(b.Keep, DefaultBackupKeep)

@@ -7,13 +7,13 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 )
 
 func putAccount(t *testing.T, c *Cluster, name bus.AppAccount, limits map[string]string) (account inventory.Account) {
 	t.Helper()
-	must(t, c.Change(t.Context(), func(d *declare.Draft) (err error) {
+	must(t, c.Change(t.Context(), func(d *inventoryedit.Draft) (err error) {
 		account, err = d.PutAccount(name, limits)
 		return err
 	}))

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -36,7 +36,7 @@ func (c *Cluster) unrenderedChanges(inv *inventory.Inventory) ([]applied.Change,
 }
 
 // planDraft returns all that a draft changes on the nodes. It asks if that is more than the command's own edit.
-func (c *Cluster) planDraft(ctx context.Context, d *declare.Draft) ([]applied.Change, error) {
+func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]applied.Change, error) {
 	inv, err := d.File.Parse()
 	if err != nil {
 		return nil, err

@@ -8,14 +8,14 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Change implements declare.Cluster. It returns when every running server has the change.
-func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) error {
+// Change implements inventoryedit.Cluster. It returns when every running server has the change.
+func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) error) error {
 	return c.withLock(ctx, func() error {
 		if c.inventory == nil {
 			return c.noClusterError()
@@ -29,7 +29,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 		c.AroundQuestion = func(ask func() error) error { return c.askUnlocked(ctx, ask) }
 		defer func() { c.AroundQuestion = nil }()
 		c.warnOfEditedShares()
-		d, err := declare.Edit(c.Console, c, c.inventory.Path, edit)
+		d, err := inventoryedit.Edit(c.Console, c, c.inventory.Path, edit)
 		if err != nil {
 			return err
 		}
@@ -55,7 +55,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*declare.Draft) error) e
 	})
 }
 
-// Loaded implements declare.Cluster.
+// Loaded implements inventoryedit.Cluster.
 func (c *Cluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err error) {
 	servers, err := c.readServerMetadata(ctx)
 	for _, metadata := range servers {
@@ -64,7 +64,7 @@ func (c *Cluster) Loaded(ctx context.Context) (loaded inventory.AccountRows, err
 	return loaded, err
 }
 
-// Command implements declare.Cluster.
+// Command implements inventoryedit.Cluster.
 func (c *Cluster) Command(words string) bus.ShellLiteral {
 	if c.IsInUse {
 		return bus.ShellLiteral(term.Program + " " + words)
@@ -73,7 +73,7 @@ func (c *Cluster) Command(words string) bus.ShellLiteral {
 }
 
 // confirmRemovals asks before a share or an account ends. It refuses an account that may have streams.
-func (c *Cluster) confirmRemovals(ctx context.Context, d *declare.Draft) error {
+func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) error {
 	for _, s := range inventory.SharesNotIn(d.Shares, d.Before.Shares) {
 		if err := c.Confirm(fmt.Sprintf("end the share %q?", s)); err != nil {
 			return err
@@ -101,7 +101,7 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *declare.Draft) error {
 }
 
 // applyDraft applies new accounts before new shares: a share that arrives together with its account would lose messages.
-func (c *Cluster) applyDraft(ctx context.Context, d *declare.Draft) error {
+func (c *Cluster) applyDraft(ctx context.Context, d *inventoryedit.Draft) error {
 	if len(d.AddedShares()) == 0 || len(d.Accounts) == len(d.Before.Accounts) {
 		return c.applyFile(ctx, d.File)
 	}

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 )
 
 var ordersShare = bus.AppShare{From: "shop", To: "stats", Kind: bus.ShareSubjects, Subject: "orders.>"}
@@ -24,7 +24,7 @@ func TestStoppedClusterGetsSharesFromLevel10(t *testing.T) {
 	levelFile := filepath.Join(c.storeDir("n2"), "jetstream", "_unibus", "level")
 	must(t, os.MkdirAll(filepath.Dir(levelFile), 0o700))
 	must(t, os.WriteFile(levelFile, []byte("9\n"), 0o600))
-	add := func(d *declare.Draft) error {
+	add := func(d *inventoryedit.Draft) error {
 		_, err := d.AddShare(ordersShare)
 		return err
 	}

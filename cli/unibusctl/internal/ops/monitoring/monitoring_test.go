@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/scrape"
@@ -68,15 +68,15 @@ func TestPlanSecret(t *testing.T) {
 
 // failingCluster fails each change, before or after the inventory is saved.
 type failingCluster struct {
-	declare.Cluster
+	inventoryedit.Cluster
 	inventory string
 	saves     bool
 }
 
 var errApply = errors.New("the change has failed")
 
-func (c failingCluster) Change(_ context.Context, edit func(*declare.Draft) error) error {
-	draft, err := declare.Edit(nil, c, c.inventory, edit)
+func (c failingCluster) Change(_ context.Context, edit func(*inventoryedit.Draft) error) error {
+	draft, err := inventoryedit.Edit(nil, c, c.inventory, edit)
 	if err == nil && c.saves {
 		err = draft.File.Save()
 	}

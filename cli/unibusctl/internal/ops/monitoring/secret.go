@@ -13,8 +13,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/cli/unibusctl/internal/ops/declare"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/scrape"
 )
@@ -37,10 +37,10 @@ type Secret struct {
 
 // ApplySecret makes the nodes accept the secret of d. A change that is refused leaves the former secret in d. One that has
 // reached the inventory leaves the new one even if it then fails, as with a node down, because the other nodes may demand it.
-func (d Dir) ApplySecret(ctx context.Context, cluster declare.Cluster, change SecretChange, rand io.Reader) (Secret, error) {
+func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, change SecretChange, rand io.Reader) (Secret, error) {
 	var s Secret
 	var inventoryPath string
-	applyErr := cluster.Change(ctx, func(draft *declare.Draft) (err error) {
+	applyErr := cluster.Change(ctx, func(draft *inventoryedit.Draft) (err error) {
 		inventoryPath = draft.File.Path
 		draft.AskFor(applied.Setting, inventory.MetricsHashesKey)
 		s, err = d.planSecret(draft.Before.MetricsHashes, change, rand)

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/ops/place"
+	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/backups"
 )
@@ -27,9 +27,9 @@ const maxOffsiteBytes = 256 << 10
 func backupFiles(inv *inventory.Inventory, secretsDir string) ([]remote.File, error) {
 	b := inv.Backup
 	declaration := remote.File{Name: backups.DeclarationFile, Mode: 0o644, ReplaceOnly: !b.IsDeclared()}
-	offsite := remote.File{Name: remote.OffsiteSecretsFile, Mode: 0o600, ReplaceOnly: !b.IsDeclared()}
+	secretsFile := remote.File{Name: remote.OffsiteSecretsFile, Mode: 0o600, ReplaceOnly: !b.IsDeclared()}
 	if !b.IsDeclared() {
-		return []remote.File{declaration, offsite}, nil
+		return []remote.File{declaration, secretsFile}, nil
 	}
 	d := backups.Declaration{
 		EveryMinutes: int(b.Every.Minutes()),
@@ -62,10 +62,10 @@ func backupFiles(inv *inventory.Inventory, secretsDir string) ([]remote.File, er
 		return nil, err
 	}
 	if b.Place != "" {
-		files = place.Files(files)
+		files = offsite.Files(files)
 	}
-	offsite.Data, err = json.Marshal(files)
-	return []remote.File{declaration, offsite}, err
+	secretsFile.Data, err = json.Marshal(files)
+	return []remote.File{declaration, secretsFile}, err
 }
 
 // OffsitePaths returns where a cluster directory has the files of BACKUP_SECRETS.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/place"
+	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -51,7 +51,7 @@ func (n NodeBackups) infix() string { return "-" + n.Host.Name + "." }
 
 // Site is the other site, as some machines reach it. They need not be nodes yet.
 type Site struct {
-	Place   place.Place
+	Place   offsite.Place
 	Secrets map[string][]byte
 	Hosts   []*Host
 
@@ -63,7 +63,7 @@ func (s *Site) String() string { return string(s.Place) }
 // List returns the size of each file, through the first machine that reaches the place.
 func (s *Site) List(ctx context.Context) (files map[string]int64, failure error) {
 	for _, h := range s.Hosts {
-		files, err := h.listFiles(ctx, s.Place.Command("list"), place.Files(s.Secrets))
+		files, err := h.listFiles(ctx, s.Place.Command("list"), offsite.Files(s.Secrets))
 		if err == nil {
 			s.via = h
 			return files, nil
@@ -77,7 +77,7 @@ func (s *Site) List(ctx context.Context) (files map[string]int64, failure error)
 
 // Fetch writes a file of List to w.
 func (s *Site) Fetch(ctx context.Context, name string, w io.Writer) error {
-	return s.via.runAsBackupUser(ctx, s.Place.Command("fetch", name), place.Files(s.Secrets), w)
+	return s.via.runAsBackupUser(ctx, s.Place.Command("fetch", name), offsite.Files(s.Secrets), w)
 }
 
 // Try has each machine write a small file, read it back, and read that of the machine before it. A machine that is down gets
@@ -88,7 +88,7 @@ func (s *Site) Try(ctx context.Context, c *term.Console) error {
 	var err error
 	for _, h := range s.Hosts {
 		name := fmt.Sprintf("unibus-%s-%s.tried", BackupID(c.Now()), h.Name)
-		err = h.runAsBackupUser(ctx, s.Place.Command("try", name, previous), place.Files(s.Secrets), io.Discard)
+		err = h.runAsBackupUser(ctx, s.Place.Command("try", name, previous), offsite.Files(s.Secrets), io.Discard)
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/internal/copying"
+	"unibus.internal/internal/copyprogress"
 )
 
 // This file lets a wait last for as long as a copy needs, but not for as long as a program writes or creates streams: only those
@@ -28,9 +28,9 @@ func (o Options) withLimit(parent context.Context, byDefault time.Duration) (con
 type copyWait struct {
 	goals      map[string]uint64 // by Raft group: the last sequence number when the wait began
 	goalsUntil time.Time         // later streams get no goal
-	progress   copying.Progress
-	isPending  map[copying.ReplicaID]bool // of the replicas with a goal that have been late: false once one has been current
-	hasMoved   map[copying.ReplicaID]bool
+	progress   copyprogress.Progress
+	isPending  map[copyprogress.ReplicaID]bool // of the replicas with a goal that have been late: false once one has been current
+	hasMoved   map[copyprogress.ReplicaID]bool
 
 	movedAt  time.Time // when a replica that is being copied has last got messages, or else the start
 	gainedAt time.Time // when a replica has last come closer to its goal or become current, or else the start
@@ -39,13 +39,13 @@ type copyWait struct {
 func newCopyWait(now time.Time) *copyWait {
 	return &copyWait{
 		goals: map[string]uint64{}, goalsUntil: now.Add(gateTimeout), movedAt: now, gainedAt: now,
-		isPending: map[copying.ReplicaID]bool{}, hasMoved: map[copying.ReplicaID]bool{},
+		isPending: map[copyprogress.ReplicaID]bool{}, hasMoved: map[copyprogress.ReplicaID]bool{},
 	}
 }
 
 // noteGoals gives a goal to each stream that has none. Servers that are starting do not list all streams at once, so that goes on
 // until closeGoals, or for gateTimeout.
-func (w *copyWait) noteGoals(positions copying.Positions, now time.Time) {
+func (w *copyWait) noteGoals(positions copyprogress.Positions, now time.Time) {
 	if !now.Before(w.goalsUntil) {
 		return
 	}
@@ -66,7 +66,7 @@ func (w *copyWait) closeGoals() { w.goalsUntil = time.Time{} }
 
 // observe notes the replicas that are late now, and reports whether any has come closer to its goal or become current.
 func (w *copyWait) observe(late []lateReplica, now time.Time) (hasGained bool) {
-	isLate := map[copying.ReplicaID]bool{}
+	isLate := map[copyprogress.ReplicaID]bool{}
 	for _, r := range late {
 		isLate[r.ReplicaID] = true
 		goal, hasGoal := w.goals[r.group]

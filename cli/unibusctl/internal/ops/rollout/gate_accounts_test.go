@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/internal/copying"
+	"unibus.internal/internal/copyprogress"
 )
 
 // streamAt is a stream whose replica on n2 is late.
@@ -22,14 +22,14 @@ type streamAt struct {
 func surveyOf(serverID string, streams ...streamAt) replicaSurvey {
 	s := replicaSurvey{
 		accounts: map[string][]sys.StoreFault{"n1": nil, "n2": nil},
-		positions: copying.Positions{
-			"n1": {Replicas: map[string]copying.Position{}},
-			"n2": {ID: serverID, Replicas: map[string]copying.Position{}},
+		positions: copyprogress.Positions{
+			"n1": {Replicas: map[string]copyprogress.Position{}},
+			"n2": {ID: serverID, Replicas: map[string]copyprogress.Position{}},
 		},
 	}
 	for _, at := range streams {
-		position := func(lastSeq int, peer string) copying.Position {
-			return copying.Position{
+		position := func(lastSeq int, peer string) copyprogress.Position {
+			return copyprogress.Position{
 				Group: "group of " + at.name, LastSeq: uint64(lastSeq), Bytes: uint64(lastSeq) << 20, Peers: []string{peer},
 				IsLeader: peer == "n2" && !at.isLeaderless,
 			}

@@ -10,12 +10,12 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/copying"
+	"unibus.internal/internal/copyprogress"
 )
 
 // lateReplica is a replica that its server calls not current.
 type lateReplica struct {
-	copying.ReplicaID
+	copyprogress.ReplicaID
 	serverID     string
 	group        string // the stream's Raft group, by the other servers; "" if none has it
 	lastSeq      uint64
@@ -58,7 +58,7 @@ func describeCopy(late []lateReplica, isStalled bool) string {
 type replicaSurvey struct {
 	stores    map[string][]sys.StoreFault // by node, without application accounts
 	accounts  map[string][]sys.StoreFault // by node
-	positions copying.Positions           // nil if there is no fault
+	positions copyprogress.Positions      // nil if there is no fault
 }
 
 // surveyReplicas asks all servers. The maps of the result lack one that does not answer.
@@ -76,7 +76,7 @@ func (g *healthGate) surveyReplicas(ctx context.Context) (s replicaSurvey, err e
 	}
 	answered := slices.Sorted(maps.Keys(s.accounts))
 	if slices.ContainsFunc(answered, func(node string) bool { return len(s.faultsOf(node)) > 0 }) {
-		s.positions, err = copying.Read(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: answered})
+		s.positions, err = copyprogress.Read(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: answered})
 	}
 	return s, err
 }
@@ -114,7 +114,7 @@ func (s replicaSurvey) lateReplicas(except string) (late []lateReplica) {
 			}
 			_, isMeasured := slices.BinarySearch(copies, f.Stream)
 			late = append(late, lateReplica{
-				ReplicaID: copying.ReplicaID{Node: node, Stream: f.Stream}, serverID: own.ID,
+				ReplicaID: copyprogress.ReplicaID{Node: node, Stream: f.Stream}, serverID: own.ID,
 				group: goals[f.Stream].Group, lastSeq: own.Replicas[f.Stream].LastSeq, ofNode: progress,
 				isCopying:    isMeasured || f.Kind == sys.FaultCopying,
 				isLeaderless: len(s.positions) == len(s.accounts) && s.positions.IsLeaderless(f.Stream),

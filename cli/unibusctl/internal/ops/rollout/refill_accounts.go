@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/copying"
+	"unibus.internal/internal/copyprogress"
 )
 
 // appLosses returns how a node's replica of a stream of an application account differs from the others. It returns an error if
@@ -117,7 +117,7 @@ var errFewReplicas = bus.E(bus.Conflict, "the stream has fewer than three replic
 // findAppDamage is findStreamDamage for a stream of an application account.
 func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppStream) (refillResult, error) {
 	result := refillResult{Node: node, Stream: s.FullName(), Differences: []replica.Difference{}, Missing: []string{}}
-	isStuck, err := g.waitForAppReplica(ctx, copying.ReplicaID{Node: node, Stream: s.FullName()})
+	isStuck, err := g.waitForAppReplica(ctx, copyprogress.ReplicaID{Node: node, Stream: s.FullName()})
 	if err != nil {
 		return result, err
 	}
@@ -171,7 +171,7 @@ func checkComparedWithOthers(node string, s bus.AppStream, c compare.AppComparis
 }
 
 // waitForAppReplica waits until a replica is current, or has made no progress for a while. isStuck is set in the second case.
-func (g *healthGate) waitForAppReplica(ctx context.Context, id copying.ReplicaID) (isStuck bool, err error) {
+func (g *healthGate) waitForAppReplica(ctx context.Context, id copyprogress.ReplicaID) (isStuck bool, err error) {
 	wait := newCopyWait(g.Now())
 	var log WaitLog
 	for {

@@ -1,0 +1,95 @@
+package auditexport
+
+import (
+	"bufio"
+	"bytes"
+	"compress/gzip"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+)
+
+// Decode returns a reader for the original text of an audit export that was compressed by logrotate or saved by a Windows
+// editor. It undoes gzip, UTF-16, a byte order mark, CRLF and trailing blank lines. None of these alters an entry, so the
+// result must still match the hashes exactly. For other formats it returns an error that names the format, so that they are
+// not mistaken for tampering.
+func Decode(file io.Reader) (io.Reader, error) {
+	in := bufio.NewReader(file)
+	if startsWith(in, "\x1f\x8b") {
+		unzipped, err := gzip.NewReader(in)
+		if err != nil {
+			return nil, err
+		}
+		in = bufio.NewReader(unzipped)
+	}
+	for magic, program := range map[string]string{
+		"\xfd7zXZ": "xzcat", "\x28\xb5\x2f\xfd": "zstdcat", "BZh": "bzcat",
+		"PK\x03\x04": "unzip -p",
+	} {
+		if startsWith(in, magic) {
+			return nil, fmt.Errorf("only gzip compression is supported: unpack the file with %s", program)
+		}
+	}
+	switch {
+	case startsWith(in, "\xff\xfe"), startsWith(in, "{\x00"):
+		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder()))
+	case startsWith(in, "\xfe\xff"), startsWith(in, "\x00{"):
+		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder()))
+	case startsWith(in, "\xef\xbb\xbf"):
+		_, _ = in.Discard(len("\uFEFF")) // cannot fail: the bytes are buffered
+	}
+	const cursorDigits = 20 // a cursor file has a padded sequence number and a line break
+	if head, _ := in.Peek(cursorDigits + 1); len(head) > cursorDigits && len(bytes.Trim(head[:cursorDigits], "0123456789")) == 0 {
+		return nil, errors.New("this is an export's progress file, not an audit log: specify only the exported log files")
+	}
+	lines := bufio.NewScanner(in)
+	lines.Buffer(nil, 2*maxMessageBytes)
+	return &lineReader{lines: lines}, nil
+}
+
+func startsWith(in *bufio.Reader, magic string) bool {
+	head, _ := in.Peek(len(magic)) // the next read returns any error
+	return string(head) == magic
+}
+
+// lineReader is a reader that normalizes line endings to LF and drops trailing blank lines. It does not terminate an
+// incomplete last line, because a running export may still be writing it.
+type lineReader struct {
+	lines      *bufio.Scanner
+	blankLines int    // blank lines seen since lastLine
+	lastLine   []byte // latest non-blank line, buffered because it may be the final one
+	pending    bytes.Buffer
+	done       bool
+}
+
+func (r *lineReader) Read(p []byte) (int, error) {
+	for r.pending.Len() == 0 && !r.done {
+		r.done = !r.lines.Scan()
+		switch {
+		case r.done:
+			r.pending.Write(r.lastLine)
+			if json.Valid(r.lastLine) {
+				r.pending.WriteByte('\n')
+			}
+		case len(bytes.TrimSpace(r.lines.Bytes())) == 0:
+			r.blankLines++
+		default:
+			if r.lastLine != nil {
+				r.pending.Write(append(r.lastLine, '\n'))
+			}
+			r.pending.Write(bytes.Repeat([]byte("\n"), r.blankLines))
+			r.lastLine = bytes.Clone(r.lines.Bytes())
+			r.blankLines = 0
+		}
+	}
+	if err := r.lines.Err(); errors.Is(err, bufio.ErrTooLong) {
+		return 0, fmt.Errorf("a line is longer than %d MiB, so this isn't an exported audit log", 2*maxMessageBytes>>20)
+	} else if err != nil {
+		return 0, err
+	}
+	return r.pending.Read(p)
+}

@@ -1,0 +1,176 @@
+package grantcheck
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/jsapi"
+)
+
+// patterns parses lists of subjects, in which ! marks a denied one.
+func patterns(publish, subscribe string) bus.AccountRights {
+	parse := func(list string) (p bus.SubjectPatterns) {
+		for word := range strings.FieldsSeq(list) {
+			if subject, isDenied := strings.CutPrefix(word, "!"); isDenied {
+				p.Deny = append(p.Deny, subject)
+			} else {
+				p.Allow = append(p.Allow, subject)
+			}
+		}
+		return p
+	}
+	return bus.AccountRights{Mode: bus.AccountPatterns, Publish: parse(publish), Subscribe: parse(subscribe)}
+}
+
+func preset(p bus.Preset) bus.AccountRights {
+	return bus.AccountRights{Mode: bus.AccountPatterns, Presets: []bus.Preset{p}, Inbox: bus.PrivateInbox}
+}
+
+var full = bus.AccountRights{Mode: bus.AccountFull}
+
+func TestDescribeCoversBothDirectionsAndStreams(t *testing.T) {
+	for _, c := range []struct {
+		rights     bus.AccountRights
+		want, open string
+	}{
+		{full, "everything | everything | can read, create, change, purge and delete all streams", ""},
+		{patterns("", "orders.>"), "everything | orders.> | can read, create, change, purge and delete all streams", "publish"},
+		{patterns(">", "!>"), "everything | nothing | can create, change, purge and delete all streams", ""},
+		{patterns("!>", "orders.>"), "nothing | orders.> | can't fetch, change or delete stored messages", ""},
+		{patterns("a", ""), "a | everything | can write to streams by publishing; can see what other clients read from any stream", "subscribe"},
+		{preset("consume:PAY/export").For("ann"), "JetStream subjects | _INBOX.ann.> | can read PAY", ""},
+		{preset("read-bucket:{handle}"), "JetStream subjects | _INBOX.{handle}.> | can read KV_{handle}; can manage consumers of KV_{handle}", ""},
+		{
+			patterns("!$JS.API.STREAM.DELETE.PAY", ""),
+			"everything (except $JS.API.STREAM.DELETE.PAY) | everything | can read, create, change and purge all streams; can delete all streams except PAY", "",
+		},
+	} {
+		d := Describe(c.rights)
+		open, _ := OpenDirection(c.rights)
+		if got := d.Publish + " | " + d.Subscribe + " | " + d.Streams; got != c.want || open != c.open {
+			t.Errorf("%s: got %q, open direction %q", c.rights, got, open)
+		}
+	}
+}
+
+// ask parses a question such as "read a.b" or "read stream A" about an account with these stream settings.
+func ask(t *testing.T, settings, question string) *Inquiry {
+	t.Helper()
+	streams := Streams{isListed: true}
+	if err := json.Unmarshal([]byte("["+settings+"]"), &streams.list); err != nil {
+		t.Fatal(err)
+	}
+	for i := range streams.list {
+		streams.list[i].isKnown, streams.list[i].Retention = true, "limits"
+	}
+	words := strings.Fields(question)
+	q := Question{Verb: Verb(words[0]), Subject: words[1]}
+	if len(words) == 3 {
+		q.Subject, q.Stream = "", words[2]
+	}
+	in, err := NewInquiry(bus.AppAccountInfo{Name: "shop"}, streams, q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return in
+}
+
+// TestWhoCan in test/grants compares the common cases with a real server.
+func TestAnswersForUnusualSettings(t *testing.T) {
+	const (
+		swapping    = `{"name":"A","subjects":["a.>"],"subject_transform":{"src":"a.*.*","dest":"b.$2.$1"},"allow_direct":true}`
+		partitioned = `{"name":"A","subjects":["a.*"],"republish":{"src":"a.*","dest":"p.{{partition(3,1)}}"}}`
+		sealed      = `{"name":"A","subjects":["a"],"sealed":true}`
+		cycle       = `{"name":"A","subjects":["a"],"sources":[{"name":"B","subject_transforms":[{"src":">","dest":"x.>"}]}]},{"name":"B","mirror":{"name":"A"}}`
+	)
+	for _, c := range []struct {
+		settings, question string
+		rights             bus.AccountRights
+		want               Verdict
+	}{
+		{"", "write a.>", patterns("a.> !a.* !a.*.*", "!>"), Yes},
+		{"", "write a.>", patterns("a.> !a.* !a.*.>", "!>"), No},
+		{"", "read a.b.c", patterns("!>", "a.* a.*.d"), Possibly}, // only on nats-server 2.15.3
+		{"", "delete a", full, No},
+		{swapping, "write b.y.x", publisherOf("a.x.y"), Yes},
+		{swapping, "write b.x.y", publisherOf("a.x.y"), No},
+		{swapping, "read a.x.y", patterns("$JS.API.DIRECT.GET.A.b.y.x", "_INBOX.ann.>"), Yes},
+		{swapping, "read a.x.y", patterns("$JS.API.DIRECT.GET.A.a.x.y", "_INBOX.ann.>"), No},
+		{swapping, "read a.x", patterns("$JS.API.DIRECT.GET.A.> !$JS.API.DIRECT.GET.A.a.x", "_INBOX.ann.>"), Possibly},
+		{swapping, "read a.x", subscriberOf("_INBOX.bob.>"), Possibly},
+		{partitioned, "read a.x", subscriberOf("p.1"), Possibly},
+		{sealed, "write stream A", full, No},
+		{sealed, "delete a", patterns("!$JS.API.STREAM.DELETE.* !$JS.API.STREAM.PEER.>", ""), No},
+		{cycle, "read a", patterns("$JS.API.STREAM.MSG.GET.B", "_INBOX.ann.>"), Yes},
+	} {
+		if got := ask(t, c.settings, c.question).Answer("ann", c.rights); got.Verdict != c.want {
+			t.Errorf("%s with %s in %s: got %v, want %s", c.question, c.rights, c.settings, got, c.want)
+		}
+	}
+}
+
+func TestMessagesFromEarlierSettingsAreFollowedIntoCopies(t *testing.T) {
+	renaming := jsapi.Selection{Name: "A", Transforms: []jsapi.Transform{{From: "old.>", To: "copy.>"}}}
+	in, err := NewInquiry(bus.AppAccountInfo{}, Streams{isListed: true, list: []stream{
+		{Name: "A", isKnown: true, Subjects: []string{"new.>"}, holds: []string{"old.x"}},
+		{Name: "B", isKnown: true, Sources: []jsapi.Origin{{Selection: renaming}}},
+	}}, Question{Verb: Read, Subject: "old.x"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := in.Answer("ann", patterns("$JS.API.STREAM.MSG.GET.B", "_INBOX.ann.>")); got.Verdict != Yes {
+		t.Errorf("a reader of the copy: %v", got)
+	}
+}
+
+func TestUnlistedStreamsDontProveNo(t *testing.T) {
+	for _, verb := range []Verb{Read, Delete} {
+		in, err := NewInquiry(bus.AppAccountInfo{}, Streams{}, Question{Verb: verb, Subject: "pay.salary"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := in.Answer("ann", preset("consume:PAY/export")); got.Verdict != Possibly {
+			t.Errorf("%s: %v", verb, got)
+		}
+	}
+}
+
+func TestReviewCoversSharesGroupsAndInvites(t *testing.T) {
+	now := time.Now()
+	everything := []bus.AccountAccess{{Account: "shop", AccountRights: full}}
+	records := Records{
+		Now:    now,
+		Users:  []bus.UserInfo{{NKey: "U1", ExpiresAt: &now}},
+		Grants: []bus.GrantInfo{{AccountAccess: everything[0], NKey: "U1", Handle: "expired", Status: bus.Active}},
+		Groups: []bus.SSOGroup{{Group: "dev", Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: preset("read-bucket:home-{handle}")}}}},
+		Invites: []bus.InviteInfo{
+			{ID: "expired", Status: bus.InviteOpen, ExpiresAt: now, Accounts: everything},
+			{ID: "withdrawn", Status: bus.InviteWithdrawn, ExpiresAt: now.Add(time.Hour), Accounts: everything},
+		},
+		Shares: []bus.AppShare{
+			{From: "hq", To: "shop", Kind: bus.ShareService, Subject: "prices.*", As: "hq.prices.*"},
+			{From: "hq", To: "stats", Kind: bus.ShareSubjects, Subject: "prices.get"},
+			{From: "bank", To: "shop", Kind: bus.ShareConsumer, Stream: "PAY", Consumer: "shop"},
+		},
+	}
+	const settings = `{"name":"KV_home-ann","subjects":["$KV.home-ann.>"]},{"name":"M","mirror":{"name":"PAY","filter_subject":"pay.>","external":{"api":"$JS.bank.API"}}}`
+	for question, want := range map[string]string{
+		"read hq.prices.get":      "[hq yes stats yes]",
+		"read hq.prices.set":      "[hq yes]",
+		"read stream KV_home-ann": "[dev possibly]",
+		"write stream M":          "[bank yes]",
+		"delete stream M":         "[]",
+	} {
+		var got []any
+		for _, h := range ask(t, settings, question).Review(records).Holders {
+			got = append(got, h.Name, h.Verdict)
+		}
+		if fmt.Sprint(got) != want {
+			t.Errorf("%s: got %v, want %s", question, got, want)
+		}
+	}
+}

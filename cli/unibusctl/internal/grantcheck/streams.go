@@ -1,0 +1,221 @@
+package grantcheck
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/jsapi"
+)
+
+const (
+	// anyName is the name of a placeholder for the streams or consumers that couldn't be listed.
+	anyName = "*"
+
+	requestTimeout        = 5 * time.Second
+	maxConcurrentRequests = 8
+)
+
+// Streams is what the caller could find out about an account's streams. The zero value knows nothing.
+type Streams struct {
+	list     []stream
+	isListed bool // there are no other streams
+
+	// Problem says why some stream or consumer settings are unknown.
+	Problem error
+}
+
+type stream struct {
+	jsapi.Removal
+	Name              string           `json:"name"`
+	Subjects          []string         `json:"subjects"`
+	Mirror            *jsapi.Origin    `json:"mirror"`
+	Sources           []jsapi.Origin   `json:"sources"`
+	Transform         *jsapi.Transform `json:"subject_transform"`
+	Republish         *republish       `json:"republish"`
+	MaxConsumers      int              `json:"max_consumers"`
+	AllowDirect       bool             `json:"allow_direct"`
+	MirrorDirect      bool             `json:"mirror_direct"`
+	AllowSchedules    bool             `json:"allow_msg_schedules"`
+	DiscardPerSubject bool             `json:"discard_new_per_subject"`
+	DenyDelete        bool             `json:"deny_delete"`
+	DenyPurge         bool             `json:"deny_purge"`
+	Sealed            bool             `json:"sealed"`
+
+	isKnown   bool     // otherwise only Name is set
+	holds     []string // the subjects in question on which it has messages, perhaps from an earlier configuration
+	consumers []consumer
+}
+
+type republish struct {
+	jsapi.Transform
+	HeadersOnly bool `json:"headers_only"`
+}
+
+type consumer struct {
+	Name   string `json:"name"`
+	Config struct {
+		jsapi.ConsumerConfig
+		DeliverGroup string `json:"deliver_group"`
+		HeadersOnly  bool   `json:"headers_only"`
+	} `json:"config"`
+}
+
+func unknownStream(name string) stream {
+	return stream{Name: name, consumers: []consumer{{Name: anyName}}}
+}
+
+// has turns a condition on the stream's settings into a verdict.
+func (s stream) has(setting bool) Verdict {
+	if !s.isKnown {
+		return Possibly
+	}
+	return yesIf(setting)
+}
+
+func (s stream) String() string {
+	if s.Name == anyName {
+		return "a stream"
+	}
+	return "stream " + s.Name
+}
+
+// NamedStreams returns the streams of an account by name only. isComplete says that the account has no others.
+func NamedStreams(account bus.AppAccountInfo, isComplete bool) Streams {
+	s := Streams{isListed: isComplete}
+	for _, named := range account.Streams {
+		s.list = append(s.list, unknownStream(named.Name))
+	}
+	return s
+}
+
+// ReadSettings connects with the caller's own grant, and adds the stream and consumer settings that it can read. subjects are
+// those that will be asked about. It reads no messages. Anything that fails stays unknown, and sets Problem.
+func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, own bus.GrantInfo, subjects []string) {
+	r := settingsReader{client: newClient(own.AccountRights, own.Handle, false)}
+	inbox := r.inboxPrefix()
+	if inbox == "" {
+		s.Problem = errors.New("your own permissions don't allow receiving replies")
+		return
+	}
+	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the default handler writes to stderr
+	if r.conn, s.Problem = sdk.ConnectAccount(cfg, own.Account, nats.NoReconnect(), nats.CustomInboxPrefix(inbox), quiet); s.Problem != nil {
+		return
+	}
+	defer r.conn.Close()
+	if list, err := r.listStreams(ctx); err == nil {
+		s.list, s.isListed = list, true
+	} else if !s.isListed {
+		s.Problem = err
+	}
+	problems := make([]error, len(s.list))
+	slots := make(chan struct{}, maxConcurrentRequests)
+	var wg sync.WaitGroup
+	for i := range s.list {
+		slots <- struct{}{}
+		wg.Go(func() {
+			s.list[i], problems[i] = r.readStream(ctx, s.list[i].Name, subjects)
+			<-slots
+		})
+	}
+	wg.Wait()
+	s.Problem = cmp.Or(s.Problem, cmp.Or(problems...))
+}
+
+type settingsReader struct {
+	client
+	conn *nats.Conn
+}
+
+type apiRequest struct {
+	Offset int    `json:"offset"`
+	Filter string `json:"subjects_filter,omitempty"`
+}
+
+// apiResponse has the fields of the three responses that settingsReader needs.
+type apiResponse struct {
+	Error     *jsapi.Error `json:"error"`
+	Total     int          `json:"total"`
+	Streams   []string     `json:"streams"`
+	Config    stream       `json:"config"`
+	Consumers []consumer   `json:"consumers"`
+	Missing   []string     `json:"missing"`
+}
+
+func (r settingsReader) request(ctx context.Context, endpoint string, request apiRequest) (response apiResponse, err error) {
+	if r.calls(endpoint) == No { // the server wouldn't respond
+		return response, fmt.Errorf("your own permissions don't allow publishing to %s", apiPrefix+endpoint)
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	body, _ := json.Marshal(request) // a number and a string
+	msg, err := r.conn.RequestWithContext(ctx, apiPrefix+endpoint, body)
+	if err == nil {
+		err = json.Unmarshal(msg.Data, &response)
+	}
+	if err == nil && response.Error != nil {
+		err = response.Error
+	}
+	if err != nil {
+		return response, fmt.Errorf("%s failed: %w", apiPrefix+endpoint, err)
+	}
+	return response, nil
+}
+
+func (r settingsReader) listStreams(ctx context.Context) (list []stream, err error) {
+	for {
+		page, err := r.request(ctx, "STREAM.NAMES", apiRequest{Offset: len(list)})
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range page.Streams {
+			list = append(list, unknownStream(name))
+		}
+		if len(list) >= page.Total || len(page.Streams) == 0 {
+			return list, nil
+		}
+	}
+}
+
+// readStream returns as much as it could read, even with an error.
+func (r settingsReader) readStream(ctx context.Context, name string, subjects []string) (s stream, err error) {
+	if len(subjects) == 0 {
+		subjects = []string{""}
+	}
+	var holds []string
+	for _, subject := range slices.Compact(slices.Sorted(slices.Values(subjects))) {
+		// With an offset past the end, the server counts the matching subjects without sending them.
+		info, err := r.request(ctx, "STREAM.INFO."+name, apiRequest{Offset: math.MaxInt32, Filter: subject})
+		if err != nil {
+			return unknownStream(name), err
+		}
+		if s = info.Config; info.Total > 0 {
+			holds = append(holds, subject)
+		}
+	}
+	s.isKnown, s.holds = true, holds
+	for {
+		page, err := r.request(ctx, "CONSUMER.LIST."+name, apiRequest{Offset: len(s.consumers)})
+		s.consumers = append(s.consumers, page.Consumers...)
+		if len(page.Missing) > 0 {
+			err = fmt.Errorf("consumer %s/%s didn't respond", name, page.Missing[0])
+		}
+		if err != nil {
+			s.consumers = append(s.consumers, consumer{Name: anyName})
+			return s, err
+		}
+		if len(s.consumers) >= page.Total || len(page.Consumers) == 0 {
+			return s, nil
+		}
+	}
+}

@@ -1,0 +1,171 @@
+package node
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
+	"unibus.internal/services/membership/internal/suspect"
+)
+
+// This file compares the message counts of this node's replicas with those on the other nodes. A replica that
+// is missing messages becomes a suspect, which package suspect then decides how to repair.
+
+// replayTime is how long after a server starts it may still gain extra messages by replaying its Raft log.
+const replayTime = time.Minute
+
+// differingStreamsLocked returns the streams whose local replica has different message counts from a peer's.
+// It maps each stream ID to when the difference began. previous is the result of the last call.
+//
+// A difference may only be due to message expiry. Ruling that out needs the stream's configuration, which is
+// too large to fetch for every stream, so the caller fetches it for the streams returned here.
+func (n *Node) differingStreamsLocked(previous map[string]time.Time, now time.Time) map[string]time.Time {
+	differing := map[string]time.Time{}
+	for key, replica := range n.doubts.replicas {
+		comparison := n.compareWithPeersLocked(key, replica.ID, suspect.Expiry{}, now)
+		since, differedBefore := previous[replica.ID]
+
+		switch {
+		case len(comparison.Own) == 0:
+			// This node has no recent counts for the replica, so stop tracking it.
+			delete(n.doubts.replicas, key)
+		case comparison.Differs(), differedBefore && comparison.HasUnknownPeer():
+			// An earlier difference still counts while a peer can't be compared, as during an election.
+			differing[replica.ID] = cmp.Or(since, now)
+		}
+	}
+	return differing
+}
+
+// compareWithPeersLocked compares the recent message counts of a local replica with those of its peers.
+func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expiry, now time.Time) suspect.Standing {
+	isTrusted := func(node string) bool { return n.isReplicaTrustedLocked(node, streamID) }
+	return suspect.Compare(n.cfg.Node, n.counts.Of(key, now), expiry, isTrusted)
+}
+
+// isReplicaTrustedLocked reports whether another node's replica of a stream has no known problem. A replica
+// isn't trusted if it is corrupt, or if its node started with an empty disk and may still be missing messages.
+// Room streams aren't affected by an empty disk.
+func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
+	start := n.recovery.peers[node].EmptyStart
+	mayBeIncomplete := start != nil && start.HasDoubts && !suspect.IsRoomStream(streamID)
+	return !mayBeIncomplete && !slices.Contains(n.unfitLeadersLocked(node), streamID)
+}
+
+// checkDifferencesLocked examines the streams whose replicas are suspect, differ, or recently differed. It marks
+// a local replica as a suspect if it is missing messages, and returns a warning if it has unexplained extra
+// messages. It doesn't decide on repairs.
+func (n *Node) checkDifferencesLocked(run *doubtRun, now time.Time) (found doubtFindings) {
+	found.standings = map[string]suspect.Standing{}
+	var checked []suspect.Stream
+	for _, id := range run.streamsOfInterest() {
+		s, wasFetched := run.streams[id]
+		if !wasFetched {
+			continue
+		}
+
+		comparison := n.compareWithPeersLocked(s.Key(), id, s.Config.Expiry, now)
+		found.standings[id] = comparison
+		checked = append(checked, s)
+		found.isUnsettled = found.isUnsettled || comparison.IsUnsettled()
+
+		switch {
+		case n.noticeLocked(id).IsBeingRepaired():
+			// The replica is corrupt, and is already being repaired for that reason.
+		case comparison.IsShort(s.Config.Replicas):
+			n.markMissingMessages(run, s, comparison, now)
+		case comparison.HasSurplus() && !run.explainsSurplus(s, comparison):
+			found.warnings = append(found.warnings, bus.NodeFault{
+				Code: condition.ReplicaSurplus,
+				What: "its replica of " + id + " has messages that both others lack: " + comparison.String(),
+				Next: deepCheckCommand,
+			})
+		}
+
+		// Remember that a peer lost messages, so that a later surplus here isn't dismissed as harmless.
+		if slices.ContainsFunc(comparison.Peers, func(p suspect.Peer) bool {
+			return !p.IsTrusted && p.HasFewer >= suspect.Certain
+		}) {
+			run.hadLoss[id] = true
+		}
+	}
+
+	// Forget a loss once all replicas are equal again, or the stream is deleted.
+	maps.DeleteFunc(run.hadLoss, func(id string, _ bool) bool {
+		return found.standings[id].AreAllEqual() || run.isGone(id)
+	})
+
+	// Track consumer leaders, because a consumer led by an incomplete replica may skip messages.
+	run.leads.Observe(n.cfg.Node, checked)
+	return found
+}
+
+// markMissingMessages records that the local replica of s is missing messages, and logs it the first time.
+func (n *Node) markMissingMessages(run *doubtRun, s suspect.Stream, comparison suspect.Standing, now time.Time) {
+	if !run.Suspects[s.ID()].IsShort() {
+		n.cfg.Log.Warn("this node's replica of a stream is short", "stream", s.ID(), "found", comparison.String())
+	}
+	run.MarkShort(s, comparison.Lacking(), now)
+}
+
+// explainsSurplus reports whether there is a harmless explanation for the local replica of s having more
+// messages than both peers.
+func (r *doubtRun) explainsSurplus(s suspect.Stream, comparison suspect.Standing) bool {
+	// If one peer lost messages, the loss may have spread to the other. Ours may then be the last copy.
+	if r.hadLoss[s.ID()] {
+		return false
+	}
+
+	// When a restarted server replays its log, it keeps messages that were originally dropped because no
+	// consumer wanted them. That explains a difference that began soon after the restart.
+	if s.HasInterestRetention() {
+		return s.Created.Before(r.connectedAt) && r.differing[s.ID()].Sub(r.connectedAt) < replayTime
+	}
+
+	// The peers may have removed the messages because of a TTL or a stream limit.
+	return s.Config.AllowTTL || comparison.HasOnlyOlderMessages()
+}
+
+// updateRejoinCheckLocked advances the check of all local replicas that runs after any node rejoins the cluster.
+// The check finishes when every replica has been compared with its peers or is a suspect, or when it times out.
+func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
+	// Start over if a node has rejoined since the last call.
+	if !run.rejoin.At.Equal(n.doubts.returnedAt) {
+		run.rejoin = suspect.Return{At: n.doubts.returnedAt}
+	}
+	if !n.doubts.isComparing() {
+		return
+	}
+
+	livePeers := 0
+	for _, p := range n.allNodes {
+		if p.Node != n.cfg.Node && now.Sub(p.lastSeen) < reportTTL {
+			livePeers++
+		}
+	}
+
+	// The first round of message counts after the rejoin may be stale, so wait for two. completeAt[0] is when
+	// the older of the last two rounds began.
+	allCompared := !n.rounds.completeAt[0].Before(run.rejoin.At)
+	for key, replica := range n.doubts.replicas {
+		_, isSuspect := run.Suspects[replica.ID]
+		if isSuspect || replica.Created.After(run.rejoin.At) {
+			continue
+		}
+
+		// IsCompared also records each replica's progress, so call it even if allCompared is already false.
+		expiry := run.streams[replica.ID].Config.Expiry
+		peerReplicas := min(replica.Replicas, stream.Replicas, livePeers+1) - 1
+		allCompared = run.rejoin.IsCompared(
+			key, n.compareWithPeersLocked(key, replica.ID, expiry, now), peerReplicas, expiry,
+		) && allCompared
+	}
+
+	if allCompared || run.rejoin.IsOverdue(now) {
+		n.doubts.comparedAt = run.rejoin.At // marks the check as finished
+	}
+}
