@@ -29,7 +29,7 @@ func TestExtendedRightsNeedLevel10(t *testing.T) {
 				t.Errorf("%s at level 9: %v", rights, err)
 			}
 		}
-		if err := checkGivenAccounts(access.State{Level: stream.Level10}, given); err != nil {
+		if err := checkGrantableAccounts(access.State{Level: stream.Level10}, given); err != nil {
 			t.Errorf("%s at level 10: %v", rights, err)
 		}
 	}

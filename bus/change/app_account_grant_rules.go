@@ -13,198 +13,239 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file decides what a command does to a user's grants for application accounts, as pure functions: which transition it names,
-// and whether the caller may make it. app_account_grants.go stores the result.
+// This file decides what a command does to a user's grants for application accounts, and whether the caller may do
+// that. The functions are pure: app_account_grants.go stores the result.
 
-// maxGrantsInSequence bounds the grants that follow each other in one account. Each takes space in the user's record.
+// maxGrantsInSequence limits the consecutive grants for one account, each of which takes over when the previous one
+// expires. Each takes space in the user's record.
 const maxGrantsInSequence = 4
 
-// extendedRightsNeed begins the error that refuses extended rights below level 10. A service of level 9 would read only their plain
-// patterns, which may allow more.
-const extendedRightsNeed = "presets, responses, private inboxes, queue groups and {handle} in a grant need"
+// extendedRightsErrorPrefix begins the error that rejects extended permissions below storage format level 10. A service
+// of level 9 would read only their plain subject patterns, which may allow more.
+const extendedRightsErrorPrefix = "presets, responses, private inboxes, queue groups and {handle} in a grant need"
 
-// readStreamNeed begins the error that refuses the read-stream preset below level 12. An older service would reject the whole record.
-const readStreamNeed = "read-only access and the read-stream preset need"
+// readStreamErrorPrefix begins the error that rejects the read-stream preset below storage format level 12. An older
+// service would reject the whole record.
+const readStreamErrorPrefix = "read-only access and the read-stream preset need"
 
-// grantAccount returns u with the grant that the admin by asks for.
-func grantAccount(state access.State, by string, u bus.User, account bus.AppAccount, c bus.GrantChange) (bus.User, error) {
-	if err := cmp.Or(requireLevel(state, stream.Level9, "application accounts need"), checkUserMutable(u)); err != nil {
-		return u, err
+// grantAccount returns user with the requested change to their grant for an application account. grantor is the admin
+// who makes the change. It returns an error if the change is invalid, or gives more access than grantor may give.
+func grantAccount(state access.State, grantor string, user bus.User, account bus.AppAccount, request bus.GrantChange) (bus.User, error) {
+	if err := cmp.Or(requireLevel(state, stream.Level9, "application accounts need"), checkUserMutable(user)); err != nil {
+		return user, err
 	}
-	if c.FollowGroups {
-		return returnToGroups(state, by, u, account)
+	if request.FollowGroups {
+		return returnToGroups(state, grantor, user, account)
 	}
-	if c.Rights != nil && c.Rights.HasReadStreamPreset() {
-		if err := requireLevel(state, stream.Level12, readStreamNeed); err != nil {
-			return u, err
+
+	// Older services don't understand some kinds of permissions.
+	if request.Rights != nil && request.Rights.HasReadStreamPreset() {
+		if err := requireLevel(state, stream.Level12, readStreamErrorPrefix); err != nil {
+			return user, err
 		}
 	}
-	if c.Rights != nil && c.Rights.IsExtended() {
-		if err := requireLevel(state, stream.Level10, extendedRightsNeed); err != nil {
-			return u, err
+	if request.Rights != nil && request.Rights.IsExtended() {
+		if err := requireLevel(state, stream.Level10, extendedRightsErrorPrefix); err != nil {
+			return user, err
 		}
 	}
-	c.ExpiresAt = truncateTime(c.ExpiresAt)
-	next, err := transition.New(by, state.Now, state.Level).Grant(u, account, c)
+
+	request.ExpiresAt = truncateTime(request.ExpiresAt)
+	updated, err := transition.New(grantor, state.Now, state.Level).Grant(user, account, request)
 	if err != nil {
-		return u, err
+		return user, err
 	}
-	if err := checkGrantLevel(state, next, account); err != nil {
-		return u, err
+	if err := checkGrantLevel(state, updated, account); err != nil {
+		return user, err
 	}
-	if c.Default {
-		if err := checkHasNoRooms(state, u); err != nil {
-			return u, err
+
+	if request.Default {
+		if err := checkHasNoRooms(state, user); err != nil {
+			return user, err
 		}
-		next.DefaultAccount = account
+		updated.DefaultAccount = account
 	}
-	if gain := transition.CompareGrants(u, next, account, state.Now); gain.Widens {
-		if err := access.MayDelegate(state, by, access.Delegation{To: next, Until: gain.Until}); err != nil {
-			return u, err
+
+	// Nobody may grant more access, or for longer, than they have themselves.
+	if widening := transition.CompareGrants(user, updated, account, state.Now); widening.Widens {
+		if err := access.MayDelegate(state, grantor, access.Delegation{To: updated, Until: widening.Until}); err != nil {
+			return user, err
 		}
 	}
-	if next.Grants == u.Grants {
-		return next, nil
+
+	// Changed grants must still fit into the user's record.
+	if updated.Grants == user.Grants {
+		return updated, nil
 	}
-	own, _ := next.OwnGrant(account, state.Now)
-	if c.Expires && len(slices.DeleteFunc(transition.Sequence(own), transition.IsOnlyHistory)) > maxGrantsInSequence {
-		return u, bus.E(bus.Conflict,
+	directGrant, _ := updated.OwnGrant(account, state.Now)
+	if request.Expires && len(slices.DeleteFunc(transition.Sequence(directGrant), transition.IsOnlyHistory)) > maxGrantsInSequence {
+		return user, bus.E(bus.Conflict,
 			"%s would have more than %d consecutive grants for account %s, each taking over when the previous one expires",
-			u.Handle, maxGrantsInSequence, account).
+			user.Handle, maxGrantsInSequence, account).
 			WithHint("choose an expiry that is no earlier than the current one")
 	}
-	return next, checkGrantsFit(next)
+	return updated, checkGrantsFit(updated)
 }
 
-// checkGrantLevel returns an error if an older service may run, and would read more access into u's grant than it gives.
-func checkGrantLevel(state access.State, u bus.User, account bus.AppAccount) error {
-	own, _ := u.OwnGrant(account, state.Now)
+// checkGrantLevel returns an error if user's direct grant for account (the one that isn't from a single sign-on group)
+// needs a newer storage format level than the cluster has. An older service would read more access into the grant than
+// it gives.
+func checkGrantLevel(state access.State, user bus.User, account bus.AppAccount) error {
+	directGrant, _ := user.OwnGrant(account, state.Now)
 	switch {
-	case !own.IsValidAt(state.Now):
-	case own.MaxConnections != 0:
+	case !directGrant.IsValidAt(state.Now): // a grant that isn't in effect gives nothing
+	case directGrant.MaxConnections != 0:
 		return requireLevel(state, stream.Level10, "a grant's limit of connections needs")
-	case own.RevokedBy != "", own.Afterwards != nil:
-		what := fmt.Sprintf("at that expiry the groups of %s would undo a revoke or a limit; to keep it needs", u.Handle)
+	case directGrant.RevokedBy != "", directGrant.Afterwards != nil: // a revocation or another grant applies again when this grant expires
+		what := fmt.Sprintf("at that expiry the groups of %s would undo a revoke or a limit; to keep it needs", user.Handle)
 		return requireLevel(state, transition.LaterGrantsLevel, what)
 	}
 	return nil
 }
 
-// checkGivenAccounts returns an error if a group or an invite cannot give these accounts.
-func checkGivenAccounts(state access.State, accounts []bus.AccountAccess) error {
-	for _, given := range accounts {
-		if given.Inbox != "" && given.Inbox != bus.PrivateInbox {
+// checkGrantableAccounts returns an error if a single sign-on group or an invite can't grant these application
+// accounts: an account has a custom inbox, or uses a feature that the cluster's storage format level doesn't support.
+func checkGrantableAccounts(state access.State, accounts []bus.AccountAccess) error {
+	for _, account := range accounts {
+		if account.Inbox != "" && account.Inbox != bus.PrivateInbox {
 			return bus.E(bus.Invalid, "the private inbox of a group or an invite must be %s", bus.PrivateInbox)
 		}
 	}
+
+	// Check for the highest level that any of the accounts needs.
 	if slices.ContainsFunc(accounts, bus.AccountAccess.HasReadStreamPreset) {
-		return requireLevel(state, stream.Level12, readStreamNeed)
+		return requireLevel(state, stream.Level12, readStreamErrorPrefix)
 	}
 	if slices.ContainsFunc(accounts, bus.AccountAccess.IsExtended) {
-		return requireLevel(state, stream.Level10, extendedRightsNeed)
+		return requireLevel(state, stream.Level10, extendedRightsErrorPrefix)
 	}
 	return requireLevel(state, stream.Level9, "application accounts need")
 }
 
-// returnToGroups returns u with only what their groups give in an account.
-func returnToGroups(state access.State, by string, u bus.User, account bus.AppAccount) (bus.User, error) {
-	if !u.Kind().UsesSSO() {
-		return u, bus.E(bus.Conflict, "%s does not use single sign-on, and so has no groups", u.Handle).
-			WithHint("unibusctl account revoke %s %s ends their access", account, u.Handle)
+// returnToGroups returns user with only the access to account that their single sign-on groups give, dropping any
+// direct grant, limits or revocation. If that may widen their access, it returns an error unless the admin grantor may
+// grant as much.
+func returnToGroups(state access.State, grantor string, user bus.User, account bus.AppAccount) (bus.User, error) {
+	if !user.Kind().UsesSSO() {
+		return user, bus.E(bus.Conflict, "%s does not use single sign-on, and so has no groups", user.Handle).
+			WithHint("unibusctl account revoke %s %s ends their access", account, user.Handle)
 	}
-	next := transition.New(by, state.Now, state.Level).ReturnToGroups(u, account)
-	gain := transition.CompareGrants(u, next, account, state.Now)
-	if transition.HoldsGroupsBack(u, account, state.Now) { // also if no group gives the account today
-		gain = transition.GrantWidening{Widens: true}
+
+	updated := transition.New(grantor, state.Now, state.Level).ReturnToGroups(user, account)
+	widening := transition.CompareGrants(user, updated, account, state.Now)
+
+	// Lifting a revocation or limit counts as a permanent widening, even if no group gives the account today.
+	if transition.HoldsGroupsBack(user, account, state.Now) {
+		widening = transition.GrantWidening{Widens: true}
 	}
-	if !gain.Widens {
-		return next, nil
+
+	if !widening.Widens {
+		return updated, nil
 	}
-	return next, access.MayDelegate(state, by, access.Delegation{To: u, Until: gain.Until})
+	return updated, access.MayDelegate(state, grantor, access.Delegation{To: user, Until: widening.Until})
 }
 
-// revokeAccount returns u without access to an account. It also overrules their groups. The user may be revoked, because a new
-// key would get their grants.
-func revokeAccount(state access.State, by string, u bus.User, account bus.AppAccount) (bus.User, error) {
-	if u.Status != bus.Revoked || u.RotatedTo != nil {
-		if err := checkUserMutable(u); err != nil {
-			return u, err
+// revokeAccount returns user without access to an application account, even if their single sign-on groups give it.
+// revoker is recorded as the author of the change.
+func revokeAccount(state access.State, revoker string, user bus.User, account bus.AppAccount) (bus.User, error) {
+	// A revoked user is otherwise immutable, but can still lose an account, because a new key would inherit their
+	// grants.
+	if user.Status != bus.Revoked || user.RotatedTo != nil {
+		if err := checkUserMutable(user); err != nil {
+			return user, err
 		}
 	}
-	if !slices.ContainsFunc(u.AccountGrants(), func(g bus.AccountGrant) bool { return g.Account == account }) {
-		return u, bus.E(bus.NotFound, "%s has no grant for account %s", u.Handle, account).WithHint("unibusctl user show %s", u.Handle)
+	if !slices.ContainsFunc(user.AccountGrants(), func(g bus.AccountGrant) bool { return g.Account == account }) {
+		return user, bus.E(bus.NotFound, "%s has no grant for account %s", user.Handle, account).WithHint("unibusctl user show %s", user.Handle)
 	}
-	return transition.New(by, state.Now, state.Level).RevokeGrant(u, account), nil
+
+	return transition.New(revoker, state.Now, state.Level).RevokeGrant(user, account), nil
 }
 
-// followGroups returns u with the grants that their single sign-on groups give now. A user who is unlinked from single sign-on
-// keeps those of their last groups as their own, as they keep their rooms.
-func followGroups(state access.State, u bus.User, by string) bus.User {
-	c := transition.New(by, state.Now, state.Level)
-	if u.Account == nil {
-		return c.AdoptGroupGrants(u)
+// syncGroupGrants returns user with the application account grants that their single sign-on groups currently give.
+// actor is recorded as the author of the change.
+func syncGroupGrants(state access.State, user bus.User, actor string) bus.User {
+	transitions := transition.New(actor, state.Now, state.Level)
+
+	// A user who is unlinked from single sign-on keeps their last groups' grants as direct grants, just as they keep
+	// their rooms.
+	if user.Account == nil {
+		return transitions.AdoptGroupGrants(user)
 	}
+
 	sso, _ := access.SSO(state)
-	if !u.Account.BelongsTo(sso.SSOSettings) {
-		return u
+	if !user.Account.BelongsTo(sso.SSOSettings) { // the user's identity is from another provider
+		return user
 	}
-	return c.SetGroupGrants(u, sso.AccountsOf(u.Account.Groups))
+	return transitions.SetGroupGrants(user, sso.AccountsOf(user.Account.Groups))
 }
 
-// checkGrantsFit returns an error if u has too many grants or patterns. The grants of groups do not count, because
-// they have a limit of their own.
-func checkGrantsFit(u bus.User) error {
-	const maxStandInLength = 128 // the length of the dummy pattern that stands for a preset in the check
-	var own []bus.AccountAccess
-	for _, g := range u.AccountGrants() {
-		if g.IsByGroup() {
+// checkGrantsFit returns an error if one of user's application account grants is invalid, or if together they have too
+// many grants or subject patterns for one record. Grants from single sign-on groups don't count, because they have a
+// limit of their own.
+func checkGrantsFit(user bus.User) error {
+	const maxPlaceholderLength = 128 // of the dummy pattern that represents a preset
+	var directGrants []bus.AccountAccess
+
+	for _, grant := range user.AccountGrants() {
+		if grant.IsByGroup() {
 			continue
 		}
-		if err := g.Validate(); err != nil { // the rights that a command names may contradict those that it keeps
-			return bus.E(bus.Conflict, "%s cannot have this grant: %w", u.Handle, err).
+
+		// The permissions that a command specifies may contradict those that it keeps.
+		if err := grant.Validate(); err != nil {
+			return bus.E(bus.Conflict, "%s cannot have this grant: %w", user.Handle, err).
 				WithHint("add --full, and specify the complete set of permissions again")
 		}
-		all := g.AccountAccess // the patterns and presets of later grants take space too
-		for _, later := range transition.Sequence(g)[1:] {
+
+		// The grants that take over after this one expires take space too. To count them, add their patterns, and a
+		// dummy pattern for each preset, to the deny list of a copy that is only validated.
+		combined := grant.AccountAccess
+		for _, later := range transition.Sequence(grant)[1:] {
 			if err := later.Validate(); err != nil {
-				return bus.E(bus.Conflict, "%s cannot have this grant after its expiry: %w", u.Handle, err)
+				return bus.E(bus.Conflict, "%s cannot have this grant after its expiry: %w", user.Handle, err)
 			}
 			for _, p := range later.Presets {
-				all.Subscribe.Deny = append(slices.Clip(all.Subscribe.Deny), strings.Repeat("x", min(len(p), maxStandInLength)))
+				combined.Subscribe.Deny = append(slices.Clip(combined.Subscribe.Deny), strings.Repeat("x", min(len(p), maxPlaceholderLength)))
 			}
-			all.Subscribe.Deny = slices.Concat(all.Subscribe.Deny, later.Publish.Allow, later.Publish.Deny, later.Subscribe.Allow, later.Subscribe.Deny)
+			combined.Subscribe.Deny = slices.Concat(combined.Subscribe.Deny,
+				later.Publish.Allow, later.Publish.Deny, later.Subscribe.Allow, later.Subscribe.Deny)
 		}
-		if len(all.Subscribe.Deny) > 0 {
-			all.Mode = bus.AccountPatterns
+		if len(combined.Subscribe.Deny) > 0 {
+			combined.Mode = bus.AccountPatterns
 		}
-		own = append(own, all)
+		directGrants = append(directGrants, combined)
 	}
-	if err := bus.ValidateAccountAccess(own); err != nil {
-		return bus.E(bus.Conflict, "%s cannot have this grant: %w (grants that are no longer active also count)", u.Handle, err)
+
+	if err := bus.ValidateAccountAccess(directGrants); err != nil {
+		return bus.E(bus.Conflict, "%s cannot have this grant: %w (grants that are no longer active also count)", user.Handle, err)
 	}
 	return nil
 }
 
-// checkHasNoRooms returns an error if u is in a room, and so cannot have a default account. Programs for rooms send a bare nkey,
-// and would land in that account.
-func checkHasNoRooms(state access.State, u bus.User) error {
-	a, err := state.Access(u.Key)
-	if err != nil || a == nil || len(a.Rooms) == 0 {
+// checkHasNoRooms returns an error if user is in a room, and so cannot have a default account. Applications that use
+// rooms log in with only an nkey, and would land in the default account instead.
+func checkHasNoRooms(state access.State, user bus.User) error {
+	userAccess, err := state.Access(user.Key)
+	if err != nil || userAccess == nil || len(userAccess.Rooms) == 0 {
 		return err
 	}
-	return bus.E(bus.Conflict, "%s is in room %s, and a user cannot have both rooms and a default account", u.Handle, a.Rooms[0].Room).
+	return bus.E(bus.Conflict, "%s is in room %s, and a user cannot have both rooms and a default account", user.Handle, userAccess.Rooms[0].Room).
 		WithHint("give the application a user of its own, or use a login token: unibusctl token create --help")
 }
 
-// hasLostLogin reports whether the change of a user's record from was to u may require closing one of their connections.
-func hasLostLogin(was, u bus.User, now time.Time) bool {
-	for _, old := range was.ValidGrants(now) {
-		if g, ok := u.GrantFor(old.Account, now); !ok || !g.Equal(old.AccountRights) {
+// hasLostLogin reports whether changing a user's record from oldUser to newUser may require closing one of their
+// connections: a grant was removed or changed, their key was disabled, or a login token or workload login stopped
+// working.
+func hasLostLogin(oldUser, newUser bus.User, now time.Time) bool {
+	for _, old := range oldUser.ValidGrants(now) {
+		if g, ok := newUser.GrantFor(old.Account, now); !ok || !g.Equal(old.AccountRights) {
 			return true
 		}
 	}
-	hasLostKey := u.KeyDisabled && !was.KeyDisabled
-	return hasLostKey || countValidTokens(u, now) < countValidTokens(was, now) || hasLostWorkloadLogin(was, u, now)
+
+	hasLostKey := newUser.KeyDisabled && !oldUser.KeyDisabled
+	return hasLostKey || countValidTokens(newUser, now) < countValidTokens(oldUser, now) || hasLostWorkloadLogin(oldUser, newUser, now)
 }
 
 // truncateTime returns a copy of t as records store it: in UTC, truncated to milliseconds. It returns nil for nil.

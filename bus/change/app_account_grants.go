@@ -10,56 +10,65 @@ import (
 	"unibus.internal/bus/internal/transition"
 )
 
-// GrantAccount lets user k connect to an application account, or changes their grant. If the rights change, it closes the user's
-// connections to that account, which then reconnect with the new ones.
-func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, k bus.UserKey, c bus.GrantChange) (Result, error) {
+// GrantAccount lets a user connect to an application account, or changes their grant. If the permissions change, it
+// closes the user's connections to that account, which then reconnect with the new permissions.
+func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKey bus.UserKey, request bus.GrantChange) (Result, error) {
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
 		return Result{}, err
 	}
-	if err := c.Validate(s.core.now()); err != nil {
+	if err := request.Validate(s.core.now()); err != nil {
 		return Result{}, err
 	}
-	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
-		_, hadGrant := u.OwnGrant(account, state.Now)
-		current, _ := u.GrantFor(account, state.Now)
-		next, err := grantAccount(state, s.caller.Name, u, account, c)
-		g, hasAccess := next.GrantFor(account, state.Now)
-		if !hasAccess { // the change has returned the user to their groups, which give nothing here
-			return loginChange{next, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, u.Handle), true}, err
+
+	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
+		_, hadDirectGrant := user.OwnGrant(account, state.Now)
+		oldGrant, _ := user.GrantFor(account, state.Now)
+		updated, err := grantAccount(state, s.caller.Name, user, account, request)
+
+		newGrant, hasAccess := updated.GrantFor(account, state.Now)
+		if !hasAccess {
+			// The change has left the user with what their single sign-on groups give, which is nothing in this
+			// account.
+			return loginChange{updated, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, user.Handle), true /* disconnect */}, err
 		}
-		what := fmt.Sprintf("granted account %s to %s: %s", account, u.Handle, g.AccountRights)
-		if g.MaxConnections != 0 {
-			what += ", " + g.MaxConnections.String()
+
+		summary := fmt.Sprintf("granted account %s to %s: %s", account, user.Handle, newGrant.AccountRights)
+		if newGrant.MaxConnections != 0 {
+			summary += ", " + newGrant.MaxConnections.String()
 		}
-		if g.ExpiresAt != nil {
-			what += ", until " + formatExpiry(g.ExpiresAt)
+		if newGrant.ExpiresAt != nil {
+			summary += ", until " + formatExpiry(newGrant.ExpiresAt)
 		}
-		if next.DefaultAccount == account {
-			what += ", as their default"
+		if updated.DefaultAccount == account {
+			summary += ", as their default"
 		}
-		return loginChange{next, what, hadGrant || c.Default || current.IsByGroup()}, err
+
+		// Check for stale connections if this replaces an earlier grant or sets the default account.
+		return loginChange{updated, summary, hadDirectGrant || request.Default || oldGrant.IsByGroup()}, err
 	})
 }
 
-// RevokeAccount ends user k's access to an application account, with their login tokens for it, and closes their connections
-// there. No single sign-on group gives it back. A default account stays the default, so the user's bare nkey is refused.
+// RevokeAccount removes user k's access to an application account, invalidates their login tokens for it, and closes
+// their connections there. No single sign-on group gives the access back. A default account stays the default, so a
+// login with only the user's nkey is rejected.
 func (s *Store) RevokeAccount(ctx context.Context, account bus.AppAccount, k bus.UserKey) (Result, error) {
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
 		next, err := revokeAccount(state, s.caller.Name, u, account)
-		return loginChange{next, fmt.Sprintf("revoked account %s of %s", account, u.Handle), true}, err
+		return loginChange{next, fmt.Sprintf("revoked account %s of %s", account, u.Handle), true /* disconnect */}, err
 	})
 }
 
-// ExpiredGrants returns, by user, the accounts whose grants have expired without that being recorded.
+// ExpiredGrants returns, for each user, the application accounts whose grants have expired but aren't yet marked as
+// expired in the user's record. It omits revoked users.
 func (s *Store) ExpiredGrants() map[bus.UserKey][]bus.AppAccount {
 	state := s.State()
-	out := map[bus.UserKey][]bus.AppAccount{}
+	expiredByUser := map[bus.UserKey][]bus.AppAccount{}
 	for _, u := range state.UsersWithLogins() {
 		if _, expired := transition.ExpireGrants(u, state.Now); len(expired) > 0 && u.Status != bus.Revoked {
-			out[u.Key] = expired
+			expiredByUser[u.Key] = expired
 		}
 	}
-	return out
+	return expiredByUser
 }
 
 // ExpireGrants records the expiry of user k's grants, and confirms that their connections are closed. The expiry itself takes
@@ -67,43 +76,48 @@ func (s *Store) ExpiredGrants() map[bus.UserKey][]bus.AppAccount {
 func (s *Store) ExpireGrants(ctx context.Context, k bus.UserKey) (Result, error) {
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
 		next, _ := transition.ExpireGrants(u, state.Now)
-		return loginChange{next, "expired grants of " + string(u.Handle), true}, nil
+		return loginChange{next, "expired grants of " + string(u.Handle), true /* disconnect */}, nil
 	})
 }
 
-// loginChange is a decision about a user's grants or login tokens.
+// loginChange is the outcome of a decision about a user's grants, login tokens or workload logins.
 type loginChange struct {
-	user bus.User
-	what string // Result.What
-	// disconnect makes the writer check every server, also if nothing has changed. Repeating a command then confirms it.
+	user    bus.User // the record to write
+	summary string   // becomes Result.What
+	// disconnect makes updateLogins check every server for stale connections, even if nothing has changed. Repeating a
+	// command then confirms it.
 	disconnect bool
 }
 
-// updateLogins writes the record of user k as decide returns it, confirms that, and closes the connections that it ends.
+// updateLogins changes a user's application account grants, login tokens or workload logins. It writes the record that
+// decide returns, waits until the services have confirmed it, and closes the connections that are no longer allowed.
 func (s *Store) updateLogins(
-	ctx context.Context, k bus.UserKey, decide func(state access.State, u bus.User) (loginChange, error),
+	ctx context.Context, userKey bus.UserKey, decide func(state access.State, newUser bus.User) (loginChange, error),
 ) (Result, error) {
-	return s.withRetry(ctx, k.Hex(), func(a *Attempt) (Result, error) {
+	return s.withRetry(ctx, userKey.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
-		old, _, ok := state.User(k)
+		oldUser, _, ok := state.User(userKey)
 		if !ok {
-			return Result{}, state.UserNotFoundError(k)
+			return Result{}, state.UserNotFoundError(userKey)
 		}
-		c, err := decide(state, old)
+
+		decision, err := decide(state, oldUser)
 		if err != nil {
 			return Result{}, err
 		}
-		u := withEndedTokens(old, c.user, state.Now)
-		res, err := a.writeAndConfirm(ctx, k.Hex(), u, cond)
-		res.Already = reflect.DeepEqual(old, c.user)
-		res.OldUser, res.NewUser = old, u
-		res.What = c.what
+
+		u := withEndedTokens(oldUser, decision.user, state.Now)
+		res, err := a.writeAndConfirm(ctx, userKey.Hex(), u, cond)
+		res.Already = reflect.DeepEqual(oldUser, decision.user)
+		res.OldUser, res.NewUser = oldUser, u
+		res.What = decision.summary
 		if res.Already {
 			res.What = "already_" + res.What
 		}
-		if !c.disconnect && !hasLostLogin(old, u, state.Now) {
+
+		if !decision.disconnect && !hasLostLogin(oldUser, u, state.Now) {
 			return res, retryOnConflict(err)
 		}
-		return a.closeStaleConnections(ctx, res, retryOnConflict(err), k)
+		return a.closeStaleConnections(ctx, res, retryOnConflict(err), userKey)
 	})
 }

@@ -23,19 +23,20 @@ type Attempt struct {
 	unlock      func() // releases the write lock; nil if none is held
 }
 
-// Begin starts an Attempt to change a record that is not cached in the lease.View. It locks key against other attempts of this
-// process. Call End once the Attempt can have no further effect.
+// Begin starts an Attempt to change a record that is not cached in the lease.View. It locks key against other attempts
+// in this process, and makes sure that the View is up to date. Call End once the Attempt can have no further effect.
 func (s *Store) Begin(ctx context.Context, key string) (a *Attempt, err error) {
-	done, err := s.core.lockKey(ctx, key)
+	unlock, err := s.core.lockKey(ctx, key)
 	if err != nil {
 		return nil, err
 	}
 	if err := s.core.ensureCurrent(ctx); err != nil {
-		done()
+		unlock()
 		return nil, err
 	}
+
 	a = s.newAttempt()
-	a.unlock = done
+	a.unlock = unlock
 	return a, nil
 }
 
@@ -77,21 +78,27 @@ func (a *Attempt) End() {
 // others only briefly, which matters most for a revoke. An Attempt holds one such lock at a time.
 func (a *Attempt) lockWrites(ctx context.Context, filter string) {
 	a.unlockWrites()
-	if a.releaseHold != nil { // no decision is in flight while we wait
+
+	// No access decision is in progress during the wait, so don't delay changes to the caller's access meanwhile.
+	if a.releaseHold != nil {
 		a.releaseCaller()
 		defer a.holdCaller()
 	}
-	wait, cancel := context.WithTimeout(ctx, writeLockTimeout)
+
+	waitCtx, cancel := context.WithTimeout(ctx, writeLockTimeout)
 	defer cancel()
-	if turn, err := a.lockKey(wait, filter); err == nil {
-		a.unlock = turn
+	if unlock, err := a.lockKey(waitCtx, filter); err == nil {
+		a.unlock = unlock
 		if filter == allUsersFilter && a.countWrite(filter)%writesPerPause == 0 {
-			_ = a.barrier(wait) // only a pause, in which a revoke on another node can win
+			// Pause briefly, so that a revocation on another node can win the compare-and-set. Only the delay matters,
+			// not the result.
+			_ = a.barrier(waitCtx)
 		}
 	}
 }
 
-// countWrite counts a write under the lock of filter, which the caller holds. It returns the length of the unbroken series.
+// countWrite counts a write under the lock of filter, which the caller holds. It returns the number of writes since the
+// lock was last free.
 func (c *storeCore) countWrite(filter string) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -114,7 +121,10 @@ func (c *storeCore) ensureCurrent(ctx context.Context) error {
 			return err
 		}
 	}
-	c.allWritersDeduplicate(c.State()) // start the grace period at any change, so that it begins before members are added
+
+	// This call only starts the deduplication grace period. Doing so at any change lets it begin before members are
+	// added.
+	c.allWritersDeduplicate(c.State())
 	return nil
 }
 

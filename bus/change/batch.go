@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// The queues in which the batches of one process wait for their turn to write a user record. Revokes have their own, so that
-// they never wait behind a crowd of joining hosts.
+// The queues in which the batches of one process wait for their turn to write a user record. Revocations have their own
+// queue, so that they never wait behind a crowd of joining hosts.
 const (
 	enrollmentQueue = "the enrollments"
 	revokeQueue     = "the revokes"
@@ -31,8 +31,9 @@ type batch struct {
 	unconfirmed []committedWrite
 }
 
+// committedWrite is a stored write that the services have yet to confirm.
 type committedWrite struct {
-	proof    lease.Proof
+	proof    lease.Proof // collects the services' acknowledgements
 	revision uint64
 	at       time.Time
 }
@@ -49,6 +50,7 @@ func (s *Store) newBatch() *batch {
 	return &batch{Attempt: &Attempt{storeCore: s.core, caller: s.caller, onWait: s.onWait}, result: Result{started: s.core.now()}}
 }
 
+// end releases the batch's locks and holds, and stops collecting acknowledgements for its unconfirmed writes.
 func (b *batch) end() {
 	b.End()
 	for _, w := range b.unconfirmed {
@@ -57,57 +59,68 @@ func (b *batch) end() {
 	b.unconfirmed = nil
 }
 
-// commit writes the record that plan returns, and waits until the View shows it. After a lost compare-and-set it calls plan
-// again, until ctx ends.
+// commit writes the record that plan returns, if any, and waits until the View shows it. After a lost compare-and-set
+// it refreshes the View and calls plan again, until ctx is canceled.
 func (b *batch) commit(ctx context.Context, plan func() (plannedWrite, error)) error {
 	for {
 		b.holdCaller()
-		w, err := plan()
-		if err == nil && w.record != nil {
-			err = retryOnConflict(b.commitOnce(ctx, w))
+		planned, err := plan()
+		if err == nil && planned.record != nil {
+			err = retryOnConflict(b.commitOnce(ctx, planned))
 		}
-		b.End()
+		b.End() // releases the hold on the caller, and any write lock that plan took
 		if !errors.Is(err, errRaced) {
 			return err
 		}
+
 		if err := b.barrier(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-func (b *batch) commitOnce(ctx context.Context, w plannedWrite) error {
-	proof := b.proofs.Of(w.key)
-	revision, err := b.write(ctx, stream.Users, w.key, w.record, w.cond)
+// commitOnce makes one attempt at the planned write, and waits until this process's View shows the record. Waiting for
+// the other services' acknowledgements is left to confirm.
+func (b *batch) commitOnce(ctx context.Context, planned plannedWrite) error {
+	proof := b.proofs.Of(planned.key) // starts collecting acknowledgements
+	revision, err := b.write(ctx, stream.Users, planned.key, planned.record, planned.cond)
 	if err != nil {
 		proof.End()
 		return err
 	}
+
 	b.unconfirmed = append(b.unconfirmed, committedWrite{proof, revision, b.now()})
 	b.result.Revision = revision
-	b.releaseCaller()
+	b.releaseCaller() // the write is stored, so changes to the caller's access needn't wait any longer
+
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	if err := b.view.WaitSeen(ctx, revision); err != nil {
 		return bus.E(bus.Unavailable, "the change to %s was stored, but this node hasn't been able to read it back yet: %w",
-			w.key, err).WithHint("repeat the command")
+			planned.key, err).WithHint("repeat the command")
 	}
 	return nil
 }
 
-// commitUser is like commit for the user record that plan returns, which may be nil. It first waits in queue. All user records
-// share one compare-and-set, so hundreds of concurrent writers would otherwise mostly lose it.
+// commitUser writes the user record that plan returns, and plans again after a lost compare-and-set. If plan returns
+// nil, nothing is written.
+//
+// It first waits for its turn in the named queue. All user records share one compare-and-set, so hundreds of concurrent
+// writers would otherwise mostly lose it.
 func (b *batch) commitUser(ctx context.Context, queue string, plan func(state access.State) (*bus.User, error)) error {
-	done, err := b.lockKey(ctx, queue)
+	leaveQueue, err := b.lockKey(ctx, queue)
 	if err != nil {
 		return bus.E(bus.Unavailable, "this node is busy with other user changes; try again shortly").WithHint("repeat the command")
 	}
-	defer done()
+	defer leaveQueue()
+
+	// Pause now and then, so that writers on other nodes can win the compare-and-set too.
 	if b.queuedWrites.Add(1)%writesPerPause == 0 {
 		if err := b.barrier(ctx); err != nil {
 			return err
 		}
 	}
+
 	return b.commit(ctx, func() (plannedWrite, error) {
 		state, cond := b.beginUserWrite(ctx)
 		u, err := plan(state)
@@ -118,24 +131,31 @@ func (b *batch) commitUser(ctx context.Context, queue string, plan func(state ac
 	})
 }
 
-// confirm waits until no service uses the state from before any write of the batch. It returns the result of all writes so far.
+// confirm waits until no service still uses the records from before the batch's writes, and returns the combined result
+// of all writes so far. It returns an *Unproven error if it has to stop waiting before then.
 func (b *batch) confirm(ctx context.Context) (Result, error) {
 	defer b.end()
-	r := &b.result
-	for _, w := range slices.Backward(b.unconfirmed) { // the others are confirmed by the time that the last one is
-		proven, err := w.proof.Wait(ctx, w.revision, w.at, b.onWait)
-		closed := r.Closed + proven.Closed
-		if r.Holders == 0 || len(proven.Expired) > len(r.Expired) {
-			r.Proven = proven
+	result := &b.result
+
+	// Start with the newest write: once it is confirmed, the earlier ones are too.
+	for _, write := range slices.Backward(b.unconfirmed) {
+		confirmation, err := write.proof.Wait(ctx, write.revision, write.at, b.onWait)
+
+		// Add up the closed connections, but report the acknowledgements of the write for which the most services
+		// failed to respond.
+		totalClosed := result.Closed + confirmation.Closed
+		if result.Holders == 0 || len(confirmation.Expired) > len(result.Expired) {
+			result.Proven = confirmation
 		}
-		r.Closed = closed
-		r.Elapsed = b.now().Sub(r.started)
-		if u := new(lease.Unproven); errors.As(err, &u) {
-			return *r, &Unproven{*r, u.Waiting}
+		result.Closed = totalClosed
+		result.Elapsed = b.now().Sub(result.started)
+
+		if unconfirmed := new(lease.Unproven); errors.As(err, &unconfirmed) {
+			return *result, &Unproven{*result, unconfirmed.Waiting}
 		}
 		if err != nil {
-			return *r, err
+			return *result, err
 		}
 	}
-	return *r, nil
+	return *result, nil
 }

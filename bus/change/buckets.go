@@ -25,18 +25,21 @@ type leaderReader struct{ conn *nats.Conn }
 func (l leaderReader) Last(ctx context.Context, bucket, key string) (*stream.Message, error) {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	js, err := l.conn.JetStream() // package jetstream would ask for the stream's state first, each time
+
+	// Use the legacy API, because package jetstream would ask for the stream's state first, each time.
+	js, err := l.conn.JetStream()
 	if err != nil {
 		return nil, err
 	}
-	m, err := js.GetLastMsg(stream.Name(bucket), stream.Subject(bucket, key), nats.Context(ctx))
+
+	msg, err := js.GetLastMsg(stream.Name(bucket), stream.Subject(bucket, key), nats.Context(ctx))
 	if errors.Is(err, nats.ErrMsgNotFound) {
 		return replica.Last(ctx, l.conn, stream.Name(bucket), stream.Subject(bucket, key))
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &stream.Message{Subject: m.Subject, Sequence: m.Sequence, Header: m.Header, Data: m.Data, At: m.Time}, nil
+	return &stream.Message{Subject: msg.Subject, Sequence: msg.Sequence, Header: msg.Header, Data: msg.Data, At: msg.Time}, nil
 }
 
 // latestRecords yields the newest record of each key in bucket. It stops after yielding an error.

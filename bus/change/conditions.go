@@ -26,31 +26,37 @@ type writeCondition struct {
 // revoke, and so undo it.
 const allUsersFilter = "$KV." + stream.Users + ".*"
 
-// beginUserWrite returns the state on which to base a change of a user, and the condition for its write: no user record
-// has changed since.
+// beginUserWrite takes this process's write lock for user records. It returns the state on which to base a change of a
+// user, and the compare-and-set condition for its write: that no user record has changed since.
 func (a *Attempt) beginUserWrite(ctx context.Context) (access.State, writeCondition) {
 	a.lockWrites(ctx, allUsersFilter)
 	state := a.State()
 	return state, writeCondition{revision: state.LastUserSequence(), filter: allUsersFilter}
 }
 
-// beginMembershipWrite returns the state on which to base a change of user k's membership in room id, and the compare-and-set
-// condition for its write. The condition is that none of the user's membership records, readable or not, has changed since.
-// Otherwise two rooms could add the user at once and exceed the room limit, and the user could no longer connect. Every write
-// of a membership must use this condition, for the reason given at allUsersFilter.
+// beginMembershipWrite takes this process's write lock for user k's memberships. It returns the state on which to base
+// a change of user k's membership in room id, and the compare-and-set condition for its write. The condition is that
+// none of the user's membership records, readable or not, has changed since. Otherwise two rooms could add the user at
+// once and exceed the room limit, and the user could no longer connect. Every write of a membership must use this
+// condition, for the reason given at allUsersFilter.
 //
-// A subject filter makes nats-server scan the members of all rooms. To avoid that, from storage format level 7 on each write
-// uses the revision of its predecessor as its message ID. The stream rejects a duplicate ID for two minutes, which is longer
-// than a View with a valid lease can lag. The revision of the key itself protects against writers that were paused for longer.
+// A subject filter makes nats-server scan the members of all rooms. To avoid that, from storage format level 7 on each
+// write uses the revision of its predecessor as its message ID. The stream rejects a duplicate ID for two minutes,
+// which is longer than a View with a valid lease can lag. The revision of the key itself protects against writers that
+// were paused for longer.
 func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus.UserKey) (access.State, writeCondition) {
 	filter := stream.Subject(stream.Members, "*."+k.Hex())
 	a.lockWrites(ctx, filter)
 	state := a.State()
 	cond := writeCondition{revision: state.NewestMembership(k), filter: filter}
+
 	if state.Level < stream.Level7 {
 		return state, cond
 	}
+
 	cond.dedupID = fmt.Sprintf("%.32s %d", k.Hex(), cond.revision)
+
+	// Until every writer sends a message ID, the subject filter is needed as well.
 	if a.allWritersDeduplicate(state) {
 		cond.revision = access.RevisionOf(state, access.MemberKey(id, k))
 		cond.filter = ""

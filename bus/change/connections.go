@@ -23,11 +23,11 @@ import (
 )
 
 const (
-	// sweepTimeout is how long a change waits for the servers to list their connections, and then for each one that they are to
-	// close. A dead server delays a change by this much.
+	// sweepTimeout is how long a change waits for the servers to list their connections, and then for each connection
+	// to be closed. A dead server delays a change by this much.
 	sweepTimeout = 2 * time.Second
-	// busySweepTimeout replaces it if every server has just shown that it runs. The clients that a change has disconnected all
-	// come again at once, and can keep a server busy for seconds.
+	// busySweepTimeout replaces sweepTimeout if every server has just shown that it is running. The clients that a
+	// change has disconnected all reconnect at once, and can keep a server busy for seconds.
 	busySweepTimeout = lease.MaxLease
 	// maxConcurrentKicks is the largest number of simultaneous requests to close a connection.
 	maxConcurrentKicks = 64
@@ -39,24 +39,26 @@ const (
 // serverClient asks the nats-servers for the connections of users, and closes them.
 type serverClient struct {
 	fetchNodes func(context.Context) ([]string, error) // asks for the names of all nodes
-	// holders returns the services that have a lease. If it is nil, publish streams are not queried.
-	holders func() []lease.Holder
-	conn    *nats.Conn
-	log     *slog.Logger
-	now     func() time.Time
+	// leaseHolders returns the services that have a lease. If it is nil, publish streams are not queried.
+	leaseHolders func() []lease.Holder
+	conn         *nats.Conn
+	log          *slog.Logger
+	now          func() time.Time
 
 	mu             sync.Mutex
 	nodes          []string // cached names of the nodes that must respond
 	nodesFetchedAt time.Time
 }
 
-// nodeNames returns the names of all nodes whose servers must respond to a query. If fresh is true, it bypasses the cache.
-func (s *serverClient) nodeNames(ctx context.Context, fresh bool) ([]string, error) {
+// nodeNames returns the names of all nodes whose servers must respond to a query. The list is cached for nodeCacheTTL.
+func (s *serverClient) nodeNames(ctx context.Context, skipCache bool) ([]string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !fresh && s.nodes != nil && s.now().Sub(s.nodesFetchedAt) < nodeCacheTTL {
+
+	if !skipCache && s.nodes != nil && s.now().Sub(s.nodesFetchedAt) < nodeCacheTTL {
 		return s.nodes, nil
 	}
+
 	nodes, err := s.fetchNodes(ctx)
 	if err != nil {
 		return nil, err
@@ -66,12 +68,12 @@ func (s *serverClient) nodeNames(ctx context.Context, fresh bool) ([]string, err
 	return nodes, nil
 }
 
-// withHolders returns nodes plus any other node on which a service currently has a lease.
-func (s *serverClient) withHolders(nodes []string) []string {
-	if s.holders == nil {
+// addLeaseHolderNodes returns nodes plus any other node on which a service currently has a lease.
+func (s *serverClient) addLeaseHolderNodes(nodes []string) []string {
+	if s.leaseHolders == nil {
 		return nodes
 	}
-	for _, h := range s.holders() {
+	for _, h := range s.leaseHolders() {
 		if h.OnNode() && !slices.Contains(nodes, h.Node) {
 			nodes = append(slices.Clip(nodes), h.Node)
 		}
@@ -79,50 +81,59 @@ func (s *serverClient) withHolders(nodes []string) []string {
 	return nodes
 }
 
-// sweepTimeoutAfter returns how long to wait for the servers after a change with these acknowledgements. An auth service
-// acknowledges through the server of its own node, so that server was running a moment ago.
-func sweepTimeoutAfter(proven lease.Proven, nodes []string) time.Duration {
+// sweepTimeoutAfter returns how long to wait for the nodes' servers after a change with these acknowledgements. It
+// allows more time if every server is known to be running. An auth service acknowledges through the server of its own
+// node, so that server was running a moment ago.
+func sweepTimeoutAfter(acks lease.Proven, nodes []string) time.Duration {
 	hasNotAcked := func(node string) bool {
-		return !slices.ContainsFunc(proven.Acked, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == node })
+		return !slices.ContainsFunc(acks.Acked, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == node })
 	}
-	if len(proven.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) {
+	if len(acks.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) {
 		return sweepTimeout
 	}
 	return busySweepTimeout
 }
 
-// listConnections asks the servers for the connections of a user, or of all users if user is
-// zero. If node is not empty, it asks only that node. In leafAccounts it also finds the links that are just being set up.
+// listConnections asks the servers for the connections of a user, or of all users if user is zero. If node is not
+// empty, the result covers only that node. In leafAccounts it also finds leaf node connections that are still being set
+// up. Servers that don't respond within timeout are listed in the result's Missing field.
 func (s *serverClient) listConnections(
 	ctx context.Context, user bus.UserKey, node string, timeout time.Duration, leafAccounts ...bus.AppAccount,
 ) (sys.ConnectionLists, error) {
-	nodes, err := s.nodeNames(ctx, false)
+	nodes, err := s.nodeNames(ctx, false /* skipCache */)
 	if err != nil {
 		return sys.ConnectionLists{}, err
 	}
-	nodes = s.withHolders(nodes)
-	if slices.Contains(nodes, node) { // else the answers show whether such a server exists
+	nodes = s.addLeaseHolderNodes(nodes)
+
+	// For an unknown node name, ask all servers: their responses show whether such a server exists.
+	if slices.Contains(nodes, node) {
 		nodes = []string{node}
 	}
-	name := ""
+
+	nkey := ""
 	if user != (bus.UserKey{}) {
-		name = user.NKey()
+		nkey = user.NKey()
 	}
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	lists := sys.ListWithLinks(listCtx, s.conn, nodes, name, leafAccounts, s.now)
-	if len(lists.Missing) > 0 { // somebody may have removed a node meanwhile
-		if current, err := s.nodeNames(ctx, true); err == nil {
+	lists := sys.ListWithLinks(listCtx, s.conn, nodes, nkey, leafAccounts, s.now)
+
+	// A node that didn't respond may have been removed from the cluster since the names were cached.
+	if len(lists.Missing) > 0 {
+		if current, err := s.nodeNames(ctx, true /* skipCache */); err == nil {
 			lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return !slices.Contains(current, n) })
 		}
 	}
+
 	if node == "" {
 		return lists, nil
 	}
+
+	// Reduce the result to the requested node.
 	maps.DeleteFunc(lists.Whole, func(_ string, l *sys.Listing) bool { return l.Node != node })
 	if len(lists.Whole) == 0 && !slices.Contains(lists.Missing, node) {
-		// An empty list for a misspelt name would look like a proof that there are no
-		// connections.
+		// An empty list for a misspelt name would look like proof that there are no connections.
 		return sys.ConnectionLists{}, bus.E(bus.NotFound, "no server %s", node).WithHint("unibusctl cluster status")
 	}
 	lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return n != node })
@@ -133,76 +144,86 @@ func (s *serverClient) listConnections(
 // is stable. A server that does not respond within two seconds is listed in the result's Missing field, and its connections
 // are unknown. If the query names a node, only that server is queried. The list omits the services' own connections in account
 // BUS.
-func (s *Store) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
+func (s *Store) Connections(ctx context.Context, query bus.ConnectionQuery) (bus.ConnectionList, error) {
 	state := s.core.State()
+
+	// Resolve the query's user and room filters.
 	var user bus.UserKey
-	if q.User != "" {
+	if query.User != "" {
 		var err error
-		if user, err = state.KeyOf(q.User); err != nil {
+		if user, err = state.KeyOf(query.User); err != nil {
 			return bus.ConnectionList{}, err
 		}
 	}
+
 	inRoom := func(bus.UserKey) bool { return true }
-	if q.Room != "" {
-		if _, _, ok := state.Room(q.Room); !ok {
-			return bus.ConnectionList{}, RoomNotFoundError(q.Room)
+	if query.Room != "" {
+		if _, _, ok := state.Room(query.Room); !ok {
+			return bus.ConnectionList{}, RoomNotFoundError(query.Room)
 		}
 		inRoom = func(k bus.UserKey) bool {
-			m, _, ok := state.Membership(q.Room, k)
+			m, _, ok := state.Membership(query.Room, k)
 			return ok && m.Status == bus.Present
 		}
 	}
-	lists, err := s.core.servers.listConnections(ctx, user, q.Server, sweepTimeout)
-	if err == nil && q.Subject != "" {
-		lists, err = s.core.servers.keepSubscribers(ctx, lists, q)
+
+	// Ask the servers for their connections.
+	lists, err := s.core.servers.listConnections(ctx, user, query.Server, sweepTimeout)
+	if err == nil && query.Subject != "" {
+		lists, err = s.core.servers.keepSubscribers(ctx, lists, query)
 	}
 	if err != nil {
 		return bus.ConnectionList{}, err
 	}
-	out := bus.ConnectionList{Connections: []bus.ConnectionInfo{}, Missing: lists.Missing}
-	if out.Missing == nil {
-		out.Missing = []string{}
+
+	result := bus.ConnectionList{Connections: []bus.ConnectionInfo{}, Missing: lists.Missing}
+	if result.Missing == nil {
+		result.Missing = []string{}
 	}
-	out.Servers = fmt.Sprintf("%d/%d", len(lists.Whole), len(lists.Whole)+len(lists.Missing))
-	for _, l := range lists.Whole {
-		for _, c := range l.Rows {
-			k, err := bus.ParseUserKey(string(c.User))
-			if err != nil || (q.User != "" && k != user) || !inRoom(k) {
+	result.Servers = fmt.Sprintf("%d/%d", len(lists.Whole), len(lists.Whole)+len(lists.Missing))
+
+	for _, listing := range lists.Whole {
+		for _, conn := range listing.Rows {
+			connUser, err := bus.ParseUserKey(string(conn.User))
+			if err != nil || (query.User != "" && connUser != user) || !inRoom(connUser) {
 				continue
 			}
-			u, _, known := state.User(k)
-			if !known && q.User == "" {
+			record, _, known := state.User(connUser)
+			if !known && query.User == "" {
 				continue // a service, or an unknown user, whose connections the auth services close
 			}
-			login := access.ReadSession(c.Tags, c.Start, c.IsSuspended()).Login
-			if q.Account != "" && login.Account != q.Account {
+			login := access.ReadSession(conn.Tags, conn.Start, conn.IsSuspended()).Login
+			if query.Account != "" && login.Account != query.Account {
 				continue
 			}
-			t := c.Traffic()
-			workload, _ := u.WorkloadLogin(login.Workload.ID)
-			out.Connections = append(out.Connections, bus.ConnectionInfo{
-				Server: l.Node, CID: c.CID, SignPub: k, NKey: k.NKey(), Handle: u.Handle, Machine: u.Machine, Suspended: c.IsSuspended(),
-				Address: net.JoinHostPort(string(c.Host),
-					strconv.Itoa(t.Port)), Since: c.Start.UTC(), LastActivity: t.LastActivity.UTC(),
-				Name: truncateClientText(string(c.Name)), Lang: truncateClientText(t.Lang),
-				Version: truncateClientText(t.Version), Subscriptions: t.Subs,
-				InMsgs: t.InMsgs, OutMsgs: t.OutMsgs, InBytes: t.InBytes, OutBytes: t.OutBytes, PendingBytes: t.Pending,
-				Account: login.Account, Token: login.Token, Leaf: c.IsLeaf, Workload: workload.Name, Instance: login.Workload.Instance,
+
+			traffic := conn.Traffic()
+			workload, _ := record.WorkloadLogin(login.Workload.ID)
+			result.Connections = append(result.Connections, bus.ConnectionInfo{
+				Server: listing.Node, CID: conn.CID, SignPub: connUser, NKey: connUser.NKey(), Handle: record.Handle, Machine: record.Machine, Suspended: conn.IsSuspended(),
+				Address: net.JoinHostPort(string(conn.Host),
+					strconv.Itoa(traffic.Port)), Since: conn.Start.UTC(), LastActivity: traffic.LastActivity.UTC(),
+				Name: truncateClientText(string(conn.Name)), Lang: truncateClientText(traffic.Lang),
+				Version: truncateClientText(traffic.Version), Subscriptions: traffic.Subs,
+				InMsgs: traffic.InMsgs, OutMsgs: traffic.OutMsgs, InBytes: traffic.InBytes, OutBytes: traffic.OutBytes, PendingBytes: traffic.Pending,
+				Account: login.Account, Token: login.Token, Leaf: conn.IsLeaf, Workload: workload.Name, Instance: login.Workload.Instance,
 			})
 		}
 	}
-	streamQuery := line.Query{Node: q.Server}
-	if q.User != "" {
+
+	// Add the publish streams, which clients open directly to a membership service to publish in durable rooms.
+	streamQuery := line.Query{Node: query.Server}
+	if query.User != "" {
 		streamQuery.User = &user
 	}
-	open, missing := s.core.servers.queryPublishStreams(ctx, streamQuery)
-	addPublishStreams(&out, open, missing, func(c *bus.ConnectionInfo) bool {
+	publishStreams, missingNodes := s.core.servers.queryPublishStreams(ctx, streamQuery)
+	addPublishStreams(&result, publishStreams, missingNodes, func(c *bus.ConnectionInfo) bool {
 		u, _, _ := state.User(c.SignPub)
 		c.Handle = u.Handle
 		c.Machine = u.Machine
-		return q.Account == "" && inRoom(c.SignPub) // a publish stream leads only to rooms
+		return query.Account == "" && inRoom(c.SignPub) // a publish stream leads only to rooms
 	})
-	return out, nil
+	return result, nil
 }
 
 // truncateClientText limits a client-supplied string to 64 bytes of valid UTF-8.
@@ -213,9 +234,9 @@ func ConnectionCursor(c bus.ConnectionInfo) string { return fmt.Sprintf("%s/%d",
 
 // ParseConnectionCursor parses a cursor from ConnectionCursor. The returned function reports whether a connection sorts after
 // it.
-func ParseConnectionCursor(s string) (after func(bus.ConnectionInfo) bool, err error) {
-	node, number, ok := strings.Cut(s, "/")
-	cid, err := strconv.ParseUint(number, 10, 64)
+func ParseConnectionCursor(s string) (isAfter func(bus.ConnectionInfo) bool, err error) {
+	node, cidText, ok := strings.Cut(s, "/")
+	cid, err := strconv.ParseUint(cidText, 10, 64)
 	if !ok || err != nil {
 		return nil, bus.E(bus.Invalid, "invalid connection cursor %q", s)
 	}
@@ -232,10 +253,11 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 	if err := s.caller.Allowed(s.core.view); err != nil {
 		return Result{}, err
 	}
-	u, revision, ok := state.User(user)
+	record, revision, ok := state.User(user)
 	if !ok {
 		return Result{}, state.UserNotFoundError(user)
 	}
+
 	lists, err := s.core.servers.listConnections(ctx, user, node, sweepTimeout)
 	if err != nil {
 		return Result{}, err
@@ -244,63 +266,74 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 	s.core.servers.closeConnections(ctx, &res, lists, sweepTimeout, func(c sys.Connection) bool {
 		return string(c.User) == user.NKey() && (cid == 0 || c.CID == cid)
 	})
-	closed, missing := s.core.servers.queryPublishStreams(ctx, line.Query{User: &user, Node: node, CID: cid, Close: true})
-	res.Closed += len(closed)
-	for _, n := range missing {
+
+	// Also close the user's publish streams, which go directly to the membership services.
+	closedStreams, missingNodes := s.core.servers.queryPublishStreams(ctx, line.Query{User: &user, Node: node, CID: cid, Close: true})
+	res.Closed += len(closedStreams)
+	for _, n := range missingNodes {
 		if !slices.Contains(res.Swept.Missing, n) {
 			res.Swept.Missing = append(res.Swept.Missing, n)
 		}
 	}
-	res.What = fmt.Sprintf("closed %d of %s", res.Closed, u.Handle)
+
+	res.What = fmt.Sprintf("closed %d of %s", res.Closed, record.Handle)
 	res.Elapsed = s.core.now().Sub(state.Now)
 	return res, nil
 }
 
-// closeConnections closes the connections for which mustClose returns true. It adds their number to res, along with the
-// servers that did not confirm. It gives up when none has confirmed anything for timeout.
+// closeConnections closes the connections in lists for which mustClose returns true, and adds their number to
+// res.Closed. It records in res.Swept which servers confirmed, and which are missing. It gives up once timeout passes
+// without a confirmation from any server.
 func (s *serverClient) closeConnections(
 	ctx context.Context, res *Result, lists sys.ConnectionLists, timeout time.Duration, mustClose func(sys.Connection) bool,
 ) {
 	kickCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silence := time.AfterFunc(timeout, cancel)
-	defer silence.Stop()
+	idleTimer := time.AfterFunc(timeout, cancel)
+	defer idleTimer.Stop()
+
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	semaphore := make(chan struct{}, maxConcurrentKicks)
-	result := res.Swept
-	result.Missing = append(result.Missing, lists.Missing...)
-	for _, l := range lists.Whole {
-		result.Answered = append(result.Answered, l.Node)
-		for _, c := range l.Rows {
-			if !mustClose(c) {
+	swept := res.Swept
+	swept.Missing = append(swept.Missing, lists.Missing...)
+
+	for _, listing := range lists.Whole {
+		swept.Answered = append(swept.Answered, listing.Node)
+		for _, conn := range listing.Rows {
+			if !mustClose(conn) {
 				continue
 			}
+
 			semaphore <- struct{}{}
 			wg.Go(func() {
 				defer func() { <-semaphore }()
-				out := s.kick(kickCtx, l, c)
-				s.log.Info("connection closed", "key", string(c.User), "server", l.Node, "client", c.CID, "result", out)
+				outcome := s.kick(kickCtx, listing, conn)
+				s.log.Info("connection closed", "key", string(conn.User), "server", listing.Node, "client", conn.CID, "result", outcome)
+
 				mu.Lock()
 				defer mu.Unlock()
-				if out.IsConfirmed() {
-					silence.Reset(timeout)
+				if outcome.IsConfirmed() {
+					idleTimer.Reset(timeout)
 				}
 				switch {
-				case out == sys.Closed:
+				case outcome == sys.Closed:
 					res.Closed++
-				case !out.IsConfirmed() && !slices.Contains(result.Missing, l.Node):
-					result.Missing = append(result.Missing, l.Node)
+				case !outcome.IsConfirmed() && !slices.Contains(swept.Missing, listing.Node):
+					swept.Missing = append(swept.Missing, listing.Node)
 				}
 			})
 		}
 	}
 	wg.Wait()
-	result.Answered = slices.DeleteFunc(result.Answered, func(n string) bool { return slices.Contains(result.Missing, n) })
-	slices.Sort(result.Answered)
-	slices.Sort(result.Missing)
+
+	// A server that listed its connections but failed to close one doesn't count as having answered.
+	swept.Answered = slices.DeleteFunc(swept.Answered, func(n string) bool { return slices.Contains(swept.Missing, n) })
+	slices.Sort(swept.Answered)
+	slices.Sort(swept.Missing)
 }
 
+// kick asks the server that sent listing l to close c, which may be a client or a leaf node.
 func (s *serverClient) kick(ctx context.Context, l *sys.Listing, c sys.Connection) sys.Outcome {
 	if c.IsLeaf {
 		return sys.LeafLink{Server: l.Server, Node: l.Node, Account: string(c.Account), CID: c.CID}.Kick(ctx, s.conn)

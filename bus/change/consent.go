@@ -17,15 +17,15 @@ const (
 	addLimitWindow   = 10 * time.Minute
 )
 
-// callerNeedingConsent returns the key of the caller c, and reports whether c needs the consent of target to add them to a
-// room. Admins, operators with the ops seed, and users who add themselves need none.
-func callerNeedingConsent(state access.State, c Caller, target bus.UserKey) (by bus.UserKey, ok bool) {
-	by, err := bus.ParseUserKey(c.Name)
-	if err != nil || by == target {
-		return by, false
+// callerNeedingConsent returns the key of the caller c, and reports whether c needs the consent of target to add them
+// to a room. Admins, operators with the ops seed (who have no user key), and users who add themselves need none.
+func callerNeedingConsent(state access.State, c Caller, target bus.UserKey) (callerKey bus.UserKey, needsConsent bool) {
+	callerKey, err := bus.ParseUserKey(c.Name)
+	if err != nil || callerKey == target {
+		return callerKey, false
 	}
-	u, _, known := state.User(by)
-	return by, !known || u.Role != bus.Admin
+	u, _, known := state.User(callerKey)
+	return callerKey, !known || u.Role != bus.Admin
 }
 
 // recentAdds returns the entries of adds that are within addLimitWindow of now, and so apply to the rate limit.
@@ -38,77 +38,89 @@ func recentAdds(adds []bus.MemberAdd, now time.Time) (out []bus.MemberAdd) {
 	return out
 }
 
-// checkAddRateLimit returns an error if by has already added user k to rooms maxAddsPerCaller times within addLimitWindow.
-func checkAddRateLimit(state access.State, by, k bus.UserKey) error {
-	var times []time.Time
-	for _, m := range state.MembershipsOf(k) {
+// checkAddRateLimit returns an error if adder has already added the user to rooms maxAddsPerCaller times within
+// addLimitWindow.
+func checkAddRateLimit(state access.State, adder, userKey bus.UserKey) error {
+	var addTimes []time.Time
+	for _, m := range state.MembershipsOf(userKey) {
 		for _, a := range recentAdds(m.Adds, state.Now) {
-			if a.By == by {
-				times = append(times, a.At)
+			if a.By == adder {
+				addTimes = append(addTimes, a.At)
 			}
 		}
 	}
-	if len(times) < maxAddsPerCaller {
+
+	if len(addTimes) < maxAddsPerCaller {
 		return nil
 	}
-	slices.SortFunc(times, time.Time.Compare)
-	retryAt := times[len(times)-maxAddsPerCaller].Add(addLimitWindow)
+
+	// The caller is below the limit again once this add has left the window.
+	slices.SortFunc(addTimes, time.Time.Compare)
+	retryAt := addTimes[len(addTimes)-maxAddsPerCaller].Add(addLimitWindow)
 	return bus.E(bus.Conflict, "you have added %s to rooms %d times within %.0f minutes, which is the limit: try again at %s UTC",
-		state.NameOf(k), len(times), addLimitWindow.Minutes(), retryAt.UTC().Format(time.TimeOnly))
+		state.NameOf(userKey), len(addTimes), addLimitWindow.Minutes(), retryAt.UTC().Format(time.TimeOnly))
 }
 
-// AcceptRoom accepts user k's invitation to room id, which makes the user a member.
-func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, k bus.UserKey) (Result, error) {
-	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
-		state, cond := a.beginMembershipWrite(ctx, id, k)
-		m, _, ok := state.Membership(id, k)
-		if !ok || (m.Status != bus.Invited && m.Status != bus.Present) {
+// AcceptRoom accepts a user's invitation to room id, which makes the user a member. If the user is a member already, it
+// sets Result.Already.
+func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, userKey bus.UserKey) (Result, error) {
+	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
+		state, cond := a.beginMembershipWrite(ctx, id, userKey)
+		membership, _, ok := state.Membership(id, userKey)
+		if !ok || (membership.Status != bus.Invited && membership.Status != bus.Present) {
 			return Result{}, RoomNotFoundError(id) // the same answer as for a room that does not exist
 		}
-		release := a.view.Hold(state.Inviter(m)) // a revoke of the inviter waits for this decision
-		defer release()
+
+		// Make any revocation of the inviter wait for this decision. The state must be read again once the hold is in
+		// place.
+		releaseInviter := a.view.Hold(state.Inviter(membership))
+		defer releaseInviter()
 		state = a.State()
-		if _, reason := state.Invitation(m); reason != "" {
+		if _, reason := state.Invitation(membership); reason != "" {
 			return Result{}, bus.E(bus.Conflict, "the invitation to room %s is no longer valid: %s", id, reason).
-				WithHint("ask a room owner to invite you again: unibusctl room add %s %s", id, state.NameOf(k))
+				WithHint("ask a room owner to invite you again: unibusctl room add %s %s", id, state.NameOf(userKey))
 		}
 		if err := requireActiveRoom(state, id); err != nil {
 			return Result{}, err
 		}
-		already := m.Status == bus.Present
-		if !already {
-			if err := checkRoomLimit(state, k); err != nil {
+
+		isAlreadyMember := membership.Status == bus.Present
+		if !isAlreadyMember {
+			if err := checkRoomLimit(state, userKey); err != nil {
 				return Result{}, err
 			}
-			m = changeBy(a.caller, state).Accept(m)
+			membership = changeBy(a.caller, state).Accept(membership)
 		}
-		res, err := a.putMembership(ctx, m, cond, release)
-		res.Already = already
-		res.What = fmt.Sprintf("%s is %s of room %s", state.NameOf(k), m.Role, id)
-		if already {
-			res.What = fmt.Sprintf("already_%s %s in room %s", m.Role, state.NameOf(k), id)
+
+		res, err := a.putMembership(ctx, membership, cond, releaseInviter)
+		res.Already = isAlreadyMember
+		res.What = fmt.Sprintf("%s is %s of room %s", state.NameOf(userKey), membership.Role, id)
+		if isAlreadyMember {
+			res.What = fmt.Sprintf("already_%s %s in room %s", membership.Role, state.NameOf(userKey), id)
 		}
 		return res, err
 	})
 }
 
-// SetConsent sets the users and rooms whose invitations a user accepts automatically.
-func (s *Store) SetConsent(ctx context.Context, k bus.UserKey, c bus.Consent) (Result, error) {
-	if err := c.Validate(); err != nil {
+// SetConsent sets the users and rooms whose invitations user k accepts automatically.
+func (s *Store) SetConsent(ctx context.Context, k bus.UserKey, consent bus.Consent) (Result, error) {
+	if err := consent.Validate(); err != nil {
 		return Result{}, err
 	}
+
 	return s.updateUser(ctx, k, "consent_given", func(_ access.State, u *bus.User) (bool, error) {
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
-		var was bus.Consent
+
+		var oldConsent bus.Consent
 		if u.Consent != nil {
-			was = *u.Consent
+			oldConsent = *u.Consent
 		}
-		u.Consent = &c
-		if c.Empty() {
+		u.Consent = &consent
+		if consent.Empty() {
 			u.Consent = nil
 		}
-		return !slices.Equal(was.Users, c.Users) || !slices.Equal(was.Rooms, c.Rooms), nil
+		return !slices.Equal(oldConsent.Users, consent.Users) || !slices.Equal(oldConsent.Rooms, consent.Rooms), nil
 	})
 }

@@ -22,10 +22,10 @@ const fenceTimeout = 2 * time.Second
 // so fencing once more is enough.
 func (a *Attempt) confirmFence(ctx context.Context, res Result) []lease.Holder {
 	state := a.State()
-	if state.Level < stream.Level8 || a.servers.holders == nil {
+	if state.Level < stream.Level8 || a.servers.leaseHolders == nil {
 		return nil
 	}
-	gateways := gatewaysToRequest(res.Proven, a.servers.holders())
+	gateways := gatewaysToRequest(res.Proven, a.servers.leaseHolders())
 	if len(gateways) == 0 {
 		return nil
 	}

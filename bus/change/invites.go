@@ -156,7 +156,7 @@ func checkInvitedAccounts(state access.State, accounts []bus.AccountAccess) erro
 			stream.Level12, state.Level).
 			WithHint("unibusctl cluster rollout finish; or omit --account, and run unibusctl account grant after the user has joined")
 	}
-	return checkGivenAccounts(state, accounts)
+	return checkGrantableAccounts(state, accounts)
 }
 
 // Invites returns all invites whose records still exist, newest first. If an open invite is no longer valid, Dead has

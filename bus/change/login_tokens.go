@@ -23,7 +23,7 @@ func (s *Store) AddLoginToken(
 		next, err := addLoginToken(state, s.caller.Name, u, t, n)
 		stored, _ := next.LoginToken(t.ID)
 		info = access.TokenInfo(next, stored, state.Now)
-		return loginChange{user: next, what: fmt.Sprintf("created token %s of %s", t.ID, u.Handle)}, err
+		return loginChange{user: next, summary: fmt.Sprintf("created token %s of %s", t.ID, u.Handle)}, err
 	})
 	return info, res, err
 }

@@ -34,12 +34,12 @@ func recorderNodes(holders []lease.Holder) (nodes []string) {
 // queryPublishStreams lists or closes, as q specifies, users' direct publishing connections to the membership services.
 // missing names the nodes that did not respond.
 func (s *serverClient) queryPublishStreams(ctx context.Context, q line.Query) (open []bus.ConnectionInfo, missing []string) {
-	if s.holders == nil {
+	if s.leaseHolders == nil {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, recorderQueryTimeout)
 	defer cancel()
-	return line.QueryRecorders(ctx, s.conn, recorderNodes(s.holders()), q)
+	return line.QueryRecorders(ctx, s.conn, recorderNodes(s.leaseHolders()), q)
 }
 
 // addPublishStreams adds to list the direct publishing connections in streams for which include returns true, and the nodes in

@@ -85,7 +85,7 @@ func (s *Store) checkNewReusableInvite(state access.State, r bus.NewInvite) erro
 		return err
 	}
 	if len(r.Accounts) > 0 {
-		if err := checkGivenAccounts(state, r.Accounts); err != nil {
+		if err := checkGrantableAccounts(state, r.Accounts); err != nil {
 			return err
 		}
 	}

@@ -78,7 +78,7 @@ func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle
 		if err != nil {
 			return false, err
 		}
-		latest.User = followGroups(state, latest.User, bus.SSOActor)
+		latest.User = syncGroupGrants(state, latest.User, bus.SSOActor)
 		changed := !reflect.DeepEqual(*u, latest.User)
 		groupsChanged = groupsChanged || u.Account == nil || !slices.Equal(u.Account.Groups, latest.User.Account.Groups)
 		*u = latest.User
@@ -122,7 +122,7 @@ func (w ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserK
 		u := a.newUser(k, handle, bus.Member)
 		u.Account = admission.User.Account
 		u.ExpiresAt = admission.User.ExpiresAt
-		return followGroups(a.State(), u, bus.SSOActor), err
+		return syncGroupGrants(a.State(), u, bus.SSOActor), err
 	}, k, handle, false)
 	if err != nil {
 		return res, err
@@ -303,7 +303,7 @@ func checkSSOLevel(state access.State, to, was bus.SSOSettings) error {
 	}
 	switch {
 	case len(accounts) > 0:
-		return checkGivenAccounts(state, accounts)
+		return checkGrantableAccounts(state, accounts)
 	case slices.ContainsFunc(to.Groups, func(g bus.SSOGroup) bool { return g.Role != "" }):
 		return checkRoleLevel(state, bus.Auditor)
 	case to.Previous != nil:
@@ -362,7 +362,7 @@ func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 		if !u.Kind().UsesSSO() { // an admin has just unlinked them
 			return u, false
 		}
-		next := followGroups(state, access.WithSSOExpiry(state, u), bus.SSOActor)
+		next := syncGroupGrants(state, access.WithSSOExpiry(state, u), bus.SSOActor)
 		return next, !sameTime(next.ExpiresAt, u.ExpiresAt) || !reflect.DeepEqual(next.Grants, u.Grants)
 	}
 	if _, changed := settle(w.store.core.State(), u); changed {

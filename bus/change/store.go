@@ -124,7 +124,7 @@ func New(cfg Config) (*Store, error) {
 		bucketReader: leaderReader{viewConfig.Conn}, view: cfg.View, proofs: proofs, conn: viewConfig.Conn, js: js,
 		log: viewConfig.Log, now: viewConfig.Now,
 		servers: &serverClient{
-			fetchNodes: cfg.View.Nodes, holders: cfg.View.Holders, conn: viewConfig.Conn,
+			fetchNodes: cfg.View.Nodes, leaseHolders: cfg.View.Holders, conn: viewConfig.Conn,
 			log: viewConfig.Log, now: viewConfig.Now,
 		}, keyLocks: map[string]*keyLock{}, bucketUsage: map[string]usageSample{},
 	}

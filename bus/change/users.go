@@ -229,7 +229,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		}
 		u := applyUserPatch(oldUser, p, state)
 		if p.NoAccount || u.Handle != oldUser.Handle {
-			u = followGroups(state, u, a.caller.Name)
+			u = syncGroupGrants(state, u, a.caller.Name)
 		}
 		u = withEndedTokens(oldUser, u, state.Now)
 		if u.Machine {
