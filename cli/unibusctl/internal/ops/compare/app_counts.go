@@ -18,19 +18,21 @@ import (
 
 const (
 	// countPeriod is how long counts must differ, or a leader be missing, before that is reported. It is longer than an election.
-	countPeriod   = 12 * time.Second
+	countPeriod = 12 * time.Second
+
+	// countInterval is the pause between two samples of the servers' message counts.
 	countInterval = 500 * time.Millisecond
-	// minSamples is how often all servers must have answered in that period.
+	// minSamples is how many times all servers must respond during countPeriod before their counts are evaluated.
 	minSamples = 4
 )
 
-// replicaSet has the replicas of one stream at one moment, by node.
+// replicaSet is one sample of a stream: the state of each of its replicas at one moment, by node.
 type replicaSet map[string]appstream.Replica
 
-// replicaSets groups the servers' replicas by the names of their streams.
-func replicaSets(held map[string][]appstream.Replica) map[string]replicaSet {
+// groupByStream turns each node's list of replicas into one replicaSet per stream, keyed by stream name.
+func groupByStream(replicasByNode map[string][]appstream.Replica) map[string]replicaSet {
 	sets := map[string]replicaSet{}
-	for node, replicas := range held {
+	for node, replicas := range replicasByNode {
 		for _, r := range replicas {
 			if sets[r.Name] == nil {
 				sets[r.Name] = replicaSet{}
@@ -51,11 +53,13 @@ func (s replicaSet) describeCounts() string {
 	return strings.Join(parts, ", ")
 }
 
-// removed returns how many messages a replica has removed or never stored.
-func removed(r appstream.Replica) uint64 {
+// removedCount returns how many of the messages up to r's last sequence r has removed or never stored.
+func removedCount(r appstream.Replica) uint64 {
 	return r.State.LastSeq - min(r.State.Messages, r.State.LastSeq)
 }
 
+// wantedReplicas returns how many replicas the stream should have: the highest configured number, or the number of
+// replicas in s if that is larger.
 func (s replicaSet) wantedReplicas() int {
 	wanted := len(s)
 	for _, r := range s {
@@ -70,33 +74,37 @@ func (s replicaSet) hasLeader() bool {
 	return slices.ContainsFunc(s.nodes(), func(node string) bool { return s[node].Leader == node })
 }
 
-// agrees reports whether the stream has a leader and all its replicas, and these have the same counts.
-func (s replicaSet) agrees() bool {
-	counts := map[[3]uint64]bool{}
+// isInSync reports whether the stream has a leader, all of its replicas are present, and they have the same message
+// count and the same first and last sequence.
+func (s replicaSet) isInSync() bool {
+	distinctCounts := map[[3]uint64]bool{}
 	for _, r := range s {
-		first := r.State.FirstSeq
+		firstSeq := r.State.FirstSeq
 		if r.State.Messages == 0 { // servers report different first sequences for an empty stream
-			first = 0
+			firstSeq = 0
 		}
-		counts[[3]uint64{r.State.Messages, first, r.State.LastSeq}] = true
+		distinctCounts[[3]uint64{r.State.Messages, firstSeq, r.State.LastSeq}] = true
 	}
-	return len(counts) == 1 && len(s) == s.wantedReplicas() && s.hasLeader()
+
+	return len(distinctCounts) == 1 && len(s) == s.wantedReplicas() && s.hasLeader()
 }
 
 func (s replicaSet) isEmptyEverywhere() bool {
-	return s.agrees() && s[s.nodes()[0]].State.Messages == 0
+	return s.isInSync() && s[s.nodes()[0]].State.Messages == 0
 }
 
-// isSameStreamAs reports whether no program has replaced or scaled the stream between two samples.
-func (s replicaSet) isSameStreamAs(o replicaSet) bool {
-	return maps.EqualFunc(s, o, func(a, b appstream.Replica) bool { return a.Created.Equal(b.Created) })
+// isSameStreamAs reports whether two samples have replicas on the same nodes and with the same creation times, which
+// means that no application has recreated or scaled the stream between them.
+func (s replicaSet) isSameStreamAs(other replicaSet) bool {
+	return maps.EqualFunc(s, other, func(a, b appstream.Replica) bool { return a.Created.Equal(b.Created) })
 }
 
-// replaces reports whether a program has deleted the stream of an earlier sample, and created s under its name.
+// replaces reports whether an application has deleted the stream of an earlier sample and recreated it as s. That is
+// the case if every replica in s was created after every replica in earlier.
 func (s replicaSet) replaces(earlier replicaSet) bool {
-	for _, now := range s {
-		for _, then := range earlier {
-			if !now.Created.After(then.Created) {
+	for _, newReplica := range s {
+		for _, oldReplica := range earlier {
+			if !newReplica.Created.After(oldReplica.Created) {
 				return false
 			}
 		}
@@ -104,80 +112,98 @@ func (s replicaSet) replaces(earlier replicaSet) bool {
 	return true
 }
 
-// compareCounts completes the results of the streams by their counts.
+// compareCounts compares the replicas of each stream by sampling their message counts, and updates the stream's result.
+// It is the fallback for streams whose messages weren't compared.
 func (c appComparer) compareCounts(ctx context.Context, login accountLogin, account bus.AppAccount, streams []*appStream) {
-	samples := c.sampleCounts(ctx, account, streams)
+	samplesByStream := c.sampleCounts(ctx, account, streams)
+
 	for _, s := range streams {
-		own := samples[s.name]
-		if len(own) > 0 && len(own[len(own)-1]) == 0 {
+		samples := samplesByStream[s.name]
+		if len(samples) > 0 && len(samples[len(samples)-1]) == 0 {
+			// No server had a replica in the newest sample.
 			s.isDeleted = true
 			continue
 		}
-		var doubts countDoubts
-		if !slices.ContainsFunc(own, replicaSet.agrees) && slices.ContainsFunc(own, replicaSet.hasLeader) {
-			after, _ := login.streamInfo(ctx, s.name) // without it no difference is certain
-			doubts = newCountDoubts(s.info, after)
+
+		var caveats countCaveats
+
+		// If the replicas never matched, ask the leader whether something harmless could explain that.
+		if !slices.ContainsFunc(samples, replicaSet.isInSync) && slices.ContainsFunc(samples, replicaSet.hasLeader) {
+			infoAfter, _ := login.streamInfo(ctx, s.name) // on error this is nil, and no difference counts as certain
+			caveats = newCountCaveats(s.info, infoAfter)
 		}
-		s.result = judgeCounts(s.result, own, doubts)
+		s.result = evaluateCounts(s.result, samples, caveats)
 	}
 }
 
-// sampleCounts asks the servers about the streams until the replicas of each have agreed once, or for countPeriod. It returns the
-// samples by the names of the streams, oldest first, and drops the samples in which a server was late.
+// sampleCounts polls the servers' message counts until the replicas of every stream have been in sync at least once, or
+// until countPeriod has passed. It returns each stream's samples by stream name, oldest first. A poll counts only if
+// every server responded.
 func (c appComparer) sampleCounts(ctx context.Context, account bus.AppAccount, streams []*appStream) map[string][]replicaSet {
 	samples := map[string][]replicaSet{}
-	isOpen := func(s *appStream) bool { return !slices.ContainsFunc(samples[s.name], replicaSet.agrees) }
-	for began := time.Now(); slices.ContainsFunc(streams, isOpen) && time.Since(began) < countPeriod; {
-		if held, err := appstream.ReplicasByNode(ctx, c.survey, account); err == nil && len(held) == len(c.survey.Nodes) {
-			sets := replicaSets(held)
+	needsSamples := func(s *appStream) bool { return !slices.ContainsFunc(samples[s.name], replicaSet.isInSync) }
+
+	for began := time.Now(); slices.ContainsFunc(streams, needsSamples) && time.Since(began) < countPeriod; {
+		if replicasByNode, err := appstream.ReplicasByNode(ctx, c.survey, account); err == nil &&
+			len(replicasByNode) == len(c.survey.Nodes) {
+			sets := groupByStream(replicasByNode)
 			for _, s := range streams {
 				samples[s.name] = append(samples[s.name], sets[s.name])
 			}
 		}
+
 		if stream.Pause(ctx, countInterval) != nil {
-			return nil // a shorter period proves nothing
+			return nil // ctx is canceled, and samples from a shorter period are inconclusive
 		}
 	}
 	return samples
 }
 
-// countDoubts holds the causes, other than damage, that can make the counts of replicas differ for a long time. With the zero value,
-// no difference is certain.
-type countDoubts struct {
-	current []string // the nodes that the leader has called current, before and after the samples
-	hasTTL  bool     // any message may expire, and each replica removes it by a timer of its own
-	// hasInterest is set for interest retention. A server that was killed may keep messages for minutes that no consumer wants.
-	hasInterest bool
+// countCaveats describes the causes, other than corruption, that can make the message counts of a stream's replicas
+// differ for a long time. With the zero value, no difference is certain to be corruption.
+type countCaveats struct {
+	currentNodes []string // nodes that the leader reported as current both before and after sampling; others may just lag
+	hasTTL       bool     // any message may expire, and each replica removes it on its own timer
+	// hasInterestRetention matters because, in such a stream, a server that was killed may keep messages that no
+	// consumer wants for several minutes.
+	hasInterestRetention bool
 	// expiredUntil is the time before which messages may have exceeded the stream's maximum age. It is zero if the
 	// stream has no maximum age.
 	expiredUntil time.Time
 }
 
-// newCountDoubts reads what the leader has said before and after the samples. Each may be nil.
-func newCountDoubts(before, after *appStreamInfo) (d countDoubts) {
+// newCountCaveats finds the harmless reasons why a stream's replicas may have different counts. before and after are
+// the leader's stream info from before and after sampling. If either is nil, it returns the zero value, with which no
+// difference is certain.
+func newCountCaveats(before, after *appStreamInfo) (caveats countCaveats) {
 	if before == nil || after == nil {
-		return d
+		return caveats
 	}
-	d.current = slices.DeleteFunc(before.currentNodes(), func(node string) bool { return !slices.Contains(after.currentNodes(), node) })
-	d.hasTTL = after.Config.AllowTTL
-	d.hasInterest = after.Config.Retention == interestRetention
+
+	caveats.currentNodes = slices.DeleteFunc(before.currentNodes(),
+		func(node string) bool { return !slices.Contains(after.currentNodes(), node) })
+	caveats.hasTTL = after.Config.AllowTTL
+	caveats.hasInterestRetention = after.Config.Retention == interestRetention
 	if maxAge := after.Config.MaxAge; maxAge > 0 {
-		d.expiredUntil = after.Now.Add(stream.ClockTolerance - maxAge)
+		caveats.expiredUntil = after.Now.Add(stream.ClockTolerance - maxAge)
 	}
-	return d
+	return caveats
 }
 
-// judgeCounts completes the result of a stream that was not read.
-func judgeCounts(result AppComparison, samples []replicaSet, doubts countDoubts) AppComparison {
-	agreed := slices.IndexFunc(samples, replicaSet.agrees)
+// evaluateCounts fills in and returns the result for a stream whose messages weren't compared, based on samples of its
+// replicas' message counts (oldest first). If the samples are inconclusive, result.Why gives the reason.
+func evaluateCounts(result AppComparison, samples []replicaSet, caveats countCaveats) AppComparison {
+	inSyncIndex := slices.IndexFunc(samples, replicaSet.isInSync)
 	switch {
-	case agreed >= 0 && samples[agreed].isEmptyEverywhere():
+	case inSyncIndex >= 0 && samples[inSyncIndex].isEmptyEverywhere():
+		// An empty stream has no messages to read, so matching counts amount to a full comparison.
 		result.Compared = ByMessages
 		result.Why = ""
 		result.ReadFailed = false
-	case agreed >= 0:
+	case inSyncIndex >= 0:
 		result.Compared = ByCounts
-	case len(samples) < minSamples && result.ReadFailed: // the error of the read says more
+	// Too few samples. After a failed read, keep its error in result.Why, because that is more informative.
+	case len(samples) < minSamples && result.ReadFailed:
 	case len(samples) < minSamples:
 		result.Why = "the servers did not report it in time"
 	case slices.ContainsFunc(samples, func(s replicaSet) bool { return !s.isSameStreamAs(samples[0]) }):
@@ -188,14 +214,16 @@ func judgeCounts(result AppComparison, samples []replicaSet, doubts countDoubts)
 	case len(samples[0]) < 2:
 		result.Why = "only one server has reported a replica"
 	default:
+		// The replicas were never in sync, so look for a difference that lasted through all samples.
 		result.Compared = ByCounts
-		result.Differences = countDifferences(result.Stream, samples, doubts)
+		result.Differences = countDifferences(result.Stream, samples, caveats)
 		result.Incomplete = incompleteNodes(samples)
 	}
+
 	if result.Compared != NotCompared {
-		compared := samples[max(agreed, 0)]
-		result.Nodes = compared.nodes()
-		result.Replicas = compared.wantedReplicas()
+		sample := samples[max(inSyncIndex, 0)] // the sample that was in sync, or else the first
+		result.Nodes = sample.nodes()
+		result.Replicas = sample.wantedReplicas()
 	}
 	if result.Compared == ByCounts && len(result.Nodes) < result.Replicas {
 		result.Why = "only the replicas on " + strings.Join(result.Nodes, " and ") + " were reported"
@@ -203,69 +231,90 @@ func judgeCounts(result AppComparison, samples []replicaSet, doubts countDoubts)
 	return result
 }
 
+// incompleteNodes returns the nodes whose replica was missing some of another replica's messages in all samples,
+// whether or not that is certain to be corruption.
 func incompleteNodes(samples []replicaSet) (incomplete []string) {
 	nodes := samples[0].nodes()
-	for _, a := range nodes {
-		hasMore := func(b string) bool { lacks, _ := lacksMessagesOf(a, b, samples, countDoubts{}); return lacks }
-		if slices.ContainsFunc(nodes, hasMore) {
-			incomplete = append(incomplete, a)
+	for _, node := range nodes {
+		hasMoreMessages := func(peer string) bool {
+			isMissing, _ := isMissingMessagesOf(node, peer, samples, countCaveats{})
+			return isMissing
+		}
+		if slices.ContainsFunc(nodes, hasMoreMessages) {
+			incomplete = append(incomplete, node)
 		}
 	}
 	return incomplete
 }
 
-// countDifferences returns the lasting difference between the replicas, if there is one. All samples have the same nodes.
-func countDifferences(name string, samples []replicaSet, doubts countDoubts) []replica.Difference {
+// countDifferences looks for replicas of the named stream that were missing messages in all samples. It returns one
+// Difference that summarizes them, or an empty slice. The Difference is marked as Lags unless it is certain to be
+// corruption. All samples must have the same nodes.
+func countDifferences(name string, samples []replicaSet, caveats countCaveats) []replica.Difference {
 	newest := samples[len(samples)-1]
 	nodes := newest.nodes()
-	d := replica.Difference{Stream: name}
-	lacking, holding := map[string]bool{}, map[string]bool{}
-	pairs := 0
-	for _, a := range nodes {
-		for _, b := range nodes {
-			if lacks, isCertain := lacksMessagesOf(a, b, samples, doubts); lacks {
-				pairs++
-				lacking[a] = true
-				holding[b] = true
-				d.Lags = d.Lags || !isCertain
+	diff := replica.Difference{Stream: name}
+
+	missingMessages, holdingMessages := map[string]bool{}, map[string]bool{}
+	differingPairs := 0
+	for _, node := range nodes {
+		for _, peer := range nodes {
+			if isMissing, isCertain := isMissingMessagesOf(node, peer, samples, caveats); isMissing {
+				differingPairs++
+				missingMessages[node] = true
+				holdingMessages[peer] = true
+				diff.Lags = diff.Lags || !isCertain
 			}
 		}
 	}
-	d.Found = newest.describeCounts()
-	switch others := len(nodes) - 1; {
-	case pairs == 0:
+
+	// Identify the odd one out: the only node that has the messages, or the only node that is missing them.
+	diff.Found = newest.describeCounts()
+	switch peerCount := len(nodes) - 1; {
+	case differingPairs == 0:
 		return []replica.Difference{}
-	case pairs < others: // a third replica agrees with both, so the difference is too small to be sure of
-		d.Lags = true
-	case len(holding) == 1:
-		d.Holder = slices.Collect(maps.Keys(holding))[0]
-	case len(lacking) == 1:
-		d.Node = slices.Collect(maps.Keys(lacking))[0]
+	case differingPairs < peerCount: // a third replica agrees with both, so the difference is too small to be sure of
+		diff.Lags = true
+	case len(holdingMessages) == 1:
+		diff.Holder = slices.Collect(maps.Keys(holdingMessages))[0]
+	case len(missingMessages) == 1:
+		diff.Node = slices.Collect(maps.Keys(missingMessages))[0]
 	}
-	d.Lags = d.Lags || (doubts.hasInterest && d.Node == "")
-	return []replica.Difference{d}
+
+	// With interest retention, a server that was killed may keep unwanted messages. So the difference is certain only
+	// if a single node is missing messages.
+	diff.Lags = diff.Lags || (caveats.hasInterestRetention && diff.Node == "")
+	return []replica.Difference{diff}
 }
 
-// lacksMessagesOf reports whether the replica on node a has lacked messages of the replica on node b in all samples.
+// isMissingMessagesOf reports whether, throughout the samples (oldest first), node's replica was missing messages that
+// peer's replica has. isCertain is true if neither lag nor message expiry can explain that.
 //
-// Healthy replicas of a busy stream hardly ever have the same counts. But each stores and removes the same messages in the same
-// order, so whatever one replica has stored or removed by the first sample, the other has also stored or removed by the last.
-func lacksMessagesOf(a, b string, samples []replicaSet, doubts countDoubts) (lacks, isCertain bool) {
+// Healthy replicas of a busy stream hardly ever have the same counts. But they store and remove the same messages in
+// the same order, so whatever one replica has stored or removed by the first sample, the other has also stored or
+// removed by the last.
+func isMissingMessagesOf(node, peer string, samples []replicaSet, caveats countCaveats) (isMissing, isCertain bool) {
 	oldest, newest := samples[0], samples[len(samples)-1]
-	areCurrent := slices.Contains(doubts.current, a) && slices.Contains(doubts.current, b)
-	if end := oldest[a].State.LastSeq; newest[a].State.LastSeq == end && end < oldest[b].State.LastSeq {
-		return true, areCurrent
+	bothCurrent := slices.Contains(caveats.currentNodes, node) && slices.Contains(caveats.currentNodes, peer)
+
+	// Is node stuck at a sequence that peer had already passed in the first sample?
+	if lastSeq := oldest[node].State.LastSeq; newest[node].State.LastSeq == lastSeq && lastSeq < oldest[peer].State.LastSeq {
+		return true, bothCurrent
 	}
-	leastByA, mostByB := removed(oldest[a]), uint64(0)
+
+	// Otherwise, node is missing messages if it had always removed more than peer ever did, unless peer hasn't yet
+	// reached node's initial last sequence.
+	minRemovedByNode, maxRemovedByPeer := removedCount(oldest[node]), uint64(0)
 	for _, s := range samples {
-		leastByA = min(leastByA, removed(s[a]))
-		mostByB = max(mostByB, removed(s[b]))
+		minRemovedByNode = min(minRemovedByNode, removedCount(s[node]))
+		maxRemovedByPeer = max(maxRemovedByPeer, removedCount(s[peer]))
 	}
-	if leastByA <= mostByB || newest[b].State.LastSeq < oldest[a].State.LastSeq {
+	if minRemovedByNode <= maxRemovedByPeer || newest[peer].State.LastSeq < oldest[node].State.LastSeq {
 		return false, false
 	}
-	// A maximum age removes only the oldest messages, and a replica's timer for it can be a whole period late.
-	hasOlder := newest[b].State.FirstSeq < oldest[a].State.FirstSeq
-	mayHoldExpired := doubts.hasTTL || (hasOlder && newest[b].OldestAt.Before(doubts.expiredUntil))
-	return true, areCurrent && !mayHoldExpired
+	// The extra messages on peer may simply have expired. A maximum age removes only the oldest messages, and a
+	// replica's expiry timer can be a whole period late.
+	peerHasOlder := newest[peer].State.FirstSeq < oldest[node].State.FirstSeq
+	mayHoldExpired := caveats.hasTTL || (peerHasOlder && newest[peer].OldestAt.Before(caveats.expiredUntil))
+	return true, bothCurrent && !mayHoldExpired
 }

@@ -41,13 +41,13 @@ func sampled(leader string, replicas ...counts) (samples []replicaSet) {
 // Counts prove damage only if they differ for longer than lag and expiry explain.
 func TestJudgeCounts(t *testing.T) {
 	all := []string{"n1", "n2", "n3"}
-	current := countDoubts{current: all}
+	current := countCaveats{currentNodes: all}
 	whole, gap, headless := idle(100, 1, 100), idle(70, 1, 100), idle(70, 31, 100)
 	replaced := sampled("n1", whole, whole, gap)
 	replaced[9]["n3"] = appstream.Replica{Created: time.Unix(1, 0)}
 	for name, c := range map[string]struct {
 		samples []replicaSet
-		doubts  countDoubts
+		doubts  countCaveats
 		want    string // depth, and then node, holder and lag of a difference
 	}{
 		"equal":                     {sampled("n1", whole, whole, whole), current, "counts"},
@@ -58,23 +58,23 @@ func TestJudgeCounts(t *testing.T) {
 		"a gap in a busy stream":    {sampled("n1", busy(0, 0), busy(3, 200), busy(5, 0)), current, "counts n2  false"},
 		"a gap beside only one":     {sampled("n1", busy(0, 0), busy(0, 80), busy(30, 0)), current, "counts   true"},
 		"a cut end":                 {sampled("n1", whole, idle(90, 1, 90), whole), current, "counts n2  false"},
-		"an end that is to come":    {sampled("n1", whole, idle(90, 1, 90), whole), countDoubts{current: []string{"n1", "n3"}}, "counts n2  true"},
+		"an end that is to come":    {sampled("n1", whole, idle(90, 1, 90), whole), countCaveats{currentNodes: []string{"n1", "n3"}}, "counts n2  true"},
 		"two have a gap":            {sampled("n1", gap, whole, gap), current, "counts  n2 false"},
 		"all differ":                {sampled("n1", gap, whole, idle(50, 1, 100)), current, "counts   false"},
 		"one of two has a gap":      {sampled("n1", gap, whole), current, "counts  n2 false"},
-		"unknown settings":          {sampled("n1", whole, whole, gap), countDoubts{}, "counts n3  true"},
-		"messages with a TTL":       {sampled("n1", whole, whole, gap), countDoubts{current: all, hasTTL: true}, "counts n3  true"},
-		"the oldest may be expired": {sampled("n1", headless, whole, whole), countDoubts{current: all, expiredUntil: time.Unix(1001, 0)}, "counts n1  true"},
-		"the oldest are young":      {sampled("n1", whole, headless, whole), countDoubts{current: all, expiredUntil: time.Unix(999, 0)}, "counts n2  false"},
-		"expiry leaves no gap":      {sampled("n1", whole, gap, whole), countDoubts{current: all, expiredUntil: time.Unix(1001, 0)}, "counts n2  false"},
-		"nobody wants a surplus":    {sampled("n1", gap, whole, gap), countDoubts{current: all, hasInterest: true}, "counts  n2 true"},
-		"a gap despite interest":    {sampled("n1", whole, whole, gap), countDoubts{current: all, hasInterest: true}, "counts n3  false"},
+		"unknown settings":          {sampled("n1", whole, whole, gap), countCaveats{}, "counts n3  true"},
+		"messages with a TTL":       {sampled("n1", whole, whole, gap), countCaveats{currentNodes: all, hasTTL: true}, "counts n3  true"},
+		"the oldest may be expired": {sampled("n1", headless, whole, whole), countCaveats{currentNodes: all, expiredUntil: time.Unix(1001, 0)}, "counts n1  true"},
+		"the oldest are young":      {sampled("n1", whole, headless, whole), countCaveats{currentNodes: all, expiredUntil: time.Unix(999, 0)}, "counts n2  false"},
+		"expiry leaves no gap":      {sampled("n1", whole, gap, whole), countCaveats{currentNodes: all, expiredUntil: time.Unix(1001, 0)}, "counts n2  false"},
+		"nobody wants a surplus":    {sampled("n1", gap, whole, gap), countCaveats{currentNodes: all, hasInterestRetention: true}, "counts  n2 true"},
+		"a gap despite interest":    {sampled("n1", whole, whole, gap), countCaveats{currentNodes: all, hasInterestRetention: true}, "counts n3  false"},
 		"no leader":                 {sampled("", whole, whole, whole), current, "nothing: it has no leader"},
 		"a leader that is gone":     {sampled("n4", whole, whole, whole), current, "nothing: it has no leader"},
 		"few samples":               {sampled("", whole, whole, gap)[:3], current, "nothing: the servers did not report it in time"},
 		"replaced":                  {replaced, current, "nothing: it was replaced or scaled meanwhile"},
 	} {
-		result := judgeCounts(notCompared("shop/JOBS", "a reason"), c.samples, c.doubts)
+		result := evaluateCounts(notCompared("shop/JOBS", "a reason"), c.samples, c.doubts)
 		got := string(result.Compared)
 		for _, d := range result.Differences {
 			got += fmt.Sprintf(" %s %s %v", d.Node, d.Holder, d.Lags)
@@ -98,12 +98,12 @@ func TestCountDoubts(t *testing.T) {
 		i.Cluster.Replicas = []jsapi.Peer{{Node: "n2", Current: isCurrent}}
 		return i
 	}
-	d := newCountDoubts(info(true), info(true))
-	if age := now.Sub(d.expiredUntil); len(d.current) != 2 || !d.hasTTL || !d.hasInterest || age >= time.Hour || age < 59*time.Minute {
+	d := newCountCaveats(info(true), info(true))
+	if age := now.Sub(d.expiredUntil); len(d.currentNodes) != 2 || !d.hasTTL || !d.hasInterestRetention || age >= time.Hour || age < 59*time.Minute {
 		t.Errorf("%+v", d)
 	}
-	for _, d := range []countDoubts{newCountDoubts(info(false), info(true)), newCountDoubts(info(true), info(false)), newCountDoubts(info(true), nil)} {
-		if slices.Contains(d.current, "n2") {
+	for _, d := range []countCaveats{newCountCaveats(info(false), info(true)), newCountCaveats(info(true), info(false)), newCountCaveats(info(true), nil)} {
+		if slices.Contains(d.currentNodes, "n2") {
 			t.Errorf("n2 counts as current: %+v", d)
 		}
 	}

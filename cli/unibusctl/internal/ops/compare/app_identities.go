@@ -11,34 +11,42 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// This file names the streams that a restore or move of an earlier release has left with two identities.
+// This file reports streams with a split identity: their replicas have different creation times, because an earlier
+// release restored or moved them. nats-server identifies a stream by that time, so a stream that sources from such a
+// stream can receive all its messages again.
 
-const identityRepair = `"A restored stream has two identities" in unibusctl help backups`
+const splitIdentityHelp = `"A restored stream has two identities" in unibusctl help backups`
 
-// DescribeSplitIdentity says in one line what is at stake, and how to repair it.
+// DescribeSplitIdentity returns a one-line warning, with the fix, about a stream whose replicas have different creation
+// times. s.Endangered lists the streams that source from it and could receive its messages twice.
 func DescribeSplitIdentity(s appstream.SplitIdentity) string {
-	const fault = "the replicas of %s differ in their time of creation, "
+	const problem = "the replicas of %s differ in their time of creation, "
 	if len(s.Endangered) == 0 {
-		return fmt.Sprintf(fault+"so a stream that sources it could get its messages again; fix: restart the nodes in turn, as in %s", s.Stream, identityRepair)
+		return fmt.Sprintf(problem+"so a stream that sources it could get its messages again; fix: restart the nodes in turn, as in %s",
+			s.Stream, splitIdentityHelp)
 	}
-	var starts []string
+
+	var startSeqSettings []string
 	for _, e := range s.Endangered {
-		starts = append(starts, fmt.Sprintf("opt_start_seq %d for the source %s of %s", e.StartSeq, e.Source, e.Stream))
+		startSeqSettings = append(startSeqSettings, fmt.Sprintf("opt_start_seq %d for the source %s of %s", e.StartSeq, e.Source, e.Stream))
 	}
-	return fmt.Sprintf(fault+"so a restart can repeat all its messages; fix: first stop its publishers, and set %s, as in %s",
-		s.Stream, nodes.NameFirst(starts, len(starts)), identityRepair)
+	return fmt.Sprintf(problem+"so a restart can repeat all its messages; fix: first stop its publishers, and set %s, as in %s",
+		s.Stream, nodes.NameFirst(startSeqSettings, len(startSeqSettings)), splitIdentityHelp)
 }
 
+// addSplitIdentities sets SplitIdentity in the results of the account's streams whose replicas have different creation
+// times.
 func (c appComparer) addSplitIdentities(ctx context.Context, account bus.AppAccount, compared []AppComparison) {
-	found, _ := appstream.SplitIdentities(ctx, c.survey, account) // the comparison names a server that does not answer
-	for _, s := range found {
+	splits, _ := appstream.SplitIdentities(ctx, c.survey, account) // the comparison itself reports an unresponsive server
+	for _, s := range splits {
 		if i := slices.IndexFunc(compared, func(a AppComparison) bool { return a.Stream == s.Stream }); i >= 0 {
 			compared[i].SplitIdentity = &s
 		}
 	}
 }
 
-// evaluateIdentities returns a warning about a stream with two identities. One for which a restart is harmful comes first.
+// evaluateIdentities returns a warning about one stream whose replicas have different creation times, or the zero value
+// if there is no such stream. It prefers a stream for which a restart would be harmful.
 func evaluateIdentities(apps []AppComparison) (verdict term.CheckResult) {
 	for _, c := range apps {
 		if s := c.SplitIdentity; s != nil && (verdict.Line == "" || len(s.Endangered) > 0) {

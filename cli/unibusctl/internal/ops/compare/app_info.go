@@ -17,7 +17,7 @@ const (
 	interestRetention  = "interest"
 )
 
-// appStreamInfo is a leader's report about a stream of an application account.
+// appStreamInfo is the leader's response to a STREAM.INFO request for a stream in an application account.
 type appStreamInfo struct {
 	jsapi.StreamInfo
 	Error *jsapi.Error `json:"error"`
@@ -40,18 +40,22 @@ type accountLogin struct {
 	err error
 }
 
-// streamInfo asks a stream's leader about it.
+// streamInfo requests the named stream's configuration and state from its leader. If the login to the account failed,
+// it returns that error.
 func (l accountLogin) streamInfo(ctx context.Context, name string) (*appStreamInfo, error) {
 	if l.err != nil {
 		return nil, l.err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
+
 	var info appStreamInfo
 	response, err := l.nc.RequestWithContext(ctx, "$JS.API.STREAM.INFO."+name, nil)
 	if err == nil {
 		err = json.Unmarshal(response.Data, &info)
 	}
+
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("its settings cannot be read: %w", err)

@@ -11,42 +11,49 @@ import (
 	"unibus.internal/bus"
 )
 
-// reportWait is how long KnownLosses waits for a node, which reports every two seconds.
+// reportWait is how long KnownLosses waits for the nodes' reports. Each node publishes a report every two seconds.
 const reportWait = 5 * time.Second
 
-// KnownLosses returns what the store checks of the named nodes have found in streams of application accounts that have too few
-// replicas for a repair, by ACCOUNT/STREAM. Only a node's own check knows that such a stream had more messages. nc is in account
-// CTRL. A node whose membership service does not run contributes nothing.
-func KnownLosses(ctx context.Context, nc *nats.Conn, names []string) map[string]string {
+// KnownLosses returns descriptions of the lost messages in application streams that have too few replicas to be
+// repaired, keyed by ACCOUNT/STREAM. Only a node's own store check (a scan of its files) knows about such a loss, so
+// KnownLosses listens for the nodes' periodic reports until all of nodeNames have reported or reportWait has passed.
+//
+// nc must be in account CTRL. The result is best effort: a node whose membership service isn't running contributes
+// nothing.
+func KnownLosses(ctx context.Context, nc *nats.Conn, nodeNames []string) map[string]string {
 	losses := map[string]string{}
 	sub, err := nc.SubscribeSync(bus.NodeSubjects)
 	if err != nil {
 		return losses
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // only fails on a closed connection
+
 	ctx, cancel := context.WithTimeout(ctx, reportWait)
 	defer cancel()
-	for waiting := slices.Clone(names); len(waiting) > 0; {
-		m, err := sub.NextMsgWithContext(ctx)
+	for waiting := slices.Clone(nodeNames); len(waiting) > 0; {
+		msg, err := sub.NextMsgWithContext(ctx)
 		if err != nil {
 			break
 		}
+
 		var report struct {
 			bus.NodeReport
 			Unrepaired map[string]string `json:"unrepaired"`
 		}
-		if json.Unmarshal(m.Data, &report) != nil {
+		if json.Unmarshal(msg.Data, &report) != nil {
 			continue
 		}
+
 		waiting = slices.DeleteFunc(waiting, func(name string) bool { return name == report.Node })
-		for stream, what := range report.Unrepaired {
-			losses[stream] = report.Node + " has lost messages of it: " + what
+		for stream, description := range report.Unrepaired {
+			losses[stream] = report.Node + " has lost messages of it: " + description
 		}
 	}
 	return losses
 }
 
-// addKnownLosses notes the losses of the streams with one replica, which no comparison can find.
+// addKnownLosses sets Lost in the results of single-replica streams whose node reports that it has lost messages. Such
+// a stream has no second replica, so a comparison can't find the loss.
 func addKnownLosses(ctx context.Context, nc *nats.Conn, compared []AppComparison) {
 	var holders []string
 	for _, c := range compared {
@@ -54,6 +61,7 @@ func addKnownLosses(ctx context.Context, nc *nats.Conn, compared []AppComparison
 			holders = append(holders, c.Nodes...)
 		}
 	}
+
 	losses := KnownLosses(ctx, nc, holders)
 	for i, c := range compared {
 		if c.Replicas == 1 {

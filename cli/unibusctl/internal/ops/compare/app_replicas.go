@@ -26,7 +26,7 @@ type Depth string
 // The values of Depth.
 const (
 	ByMessages  Depth = "messages"
-	ByCounts    Depth = "counts" // finds a cut or deleted file, but no flipped bit
+	ByCounts    Depth = "counts" // finds a truncated or deleted file, but not a flipped bit
 	NotCompared Depth = "nothing"
 )
 
@@ -40,28 +40,30 @@ type AppComparison struct {
 	Leaderless  bool                 `json:"leaderless,omitempty"`
 	Nodes       []string             `json:"nodes"` // the nodes whose replicas were compared; if none were, the nodes that have a replica
 	Differences []replica.Difference `json:"differences"`
-	Lost        string               `json:"lost,omitempty"` // what the node with the only replica has found: see KnownLosses
+	Lost        string               `json:"lost,omitempty"` // for a single-replica stream, the loss that its node reports: see KnownLosses
 
 	SplitIdentity *appstream.SplitIdentity `json:"split_identity,omitempty"`
 
-	// Incomplete has the nodes whose counts show that they are missing messages of another replica. It is set only with ByCounts.
+	// Incomplete lists the nodes whose counts show that they are missing messages that another replica has. It is set
+	// only with ByCounts.
 	Incomplete []string `json:"-"`
 
-	// ReadFailed is set if the messages should have been compared. Counts are then all that is known, and no substitute.
+	// ReadFailed is set if the messages should have been compared, but couldn't be read. A comparison of counts doesn't
+	// make up for that.
 	ReadFailed  bool `json:"-"`
-	wasReplaced bool // a program has deleted the stream that was listed, and created another
+	wasReplaced bool // an application deleted and recreated the stream after it was listed
 }
 
 func notCompared(name, why string) AppComparison {
 	return AppComparison{Stream: name, Compared: NotCompared, Why: why, Nodes: []string{}, Differences: []replica.Difference{}}
 }
 
-// ParseAppStream splits ACCOUNT/STREAM. It reports false unless both are valid names. Programs choose the names of their streams,
-// which may contain quotes, control characters and all else that nats-server accepts.
+// ParseAppStream splits ACCOUNT/STREAM. It reports false unless both are valid names. Applications choose the names of
+// their streams, which may contain quotes, control characters and anything else that nats-server accepts.
 func ParseAppStream(fullName string) (bus.AppStream, bool) {
 	const maxNameBytes = 255
-	first, name, _ := strings.Cut(fullName, "/")
-	account, err := bus.ParseAppAccount(first)
+	accountName, name, _ := strings.Cut(fullName, "/")
+	account, err := bus.ParseAppAccount(accountName)
 	isValid := err == nil && name != "" && len(name) <= maxNameBytes && !strings.ContainsAny(name, " \t\r\n\f.*>\\/\x00")
 	return bus.AppStream{Account: account, Name: name}, isValid
 }
@@ -78,37 +80,48 @@ func AppStream(ctx context.Context, r nodes.Reach, s bus.AppStream) []AppCompari
 	return compareApps(ctx, r, s)
 }
 
-func compareApps(ctx context.Context, r nodes.Reach, only bus.AppStream) []AppComparison {
-	unlisted := func(err error) []AppComparison {
+// compareApps connects to the cluster and compares the replicas of application streams, working on all accounts
+// concurrently. filter selects one stream, or all streams if it is the zero value. If the streams can't be listed, the
+// result is a single entry named "*" that gives the reason.
+func compareApps(ctx context.Context, reach nodes.Reach, filter bus.AppStream) []AppComparison {
+	listingFailed := func(err error) []AppComparison {
 		return []AppComparison{notCompared("*", "the streams of application accounts cannot be listed: "+err.Error())}
 	}
-	ops, err := dialToCompare(ctx, r, nodes.Reach.DialOps)
+
+	opsConn, err := dialToCompare(ctx, reach, nodes.Reach.DialOps)
 	if err != nil {
-		return unlisted(err)
+		return listingFailed(err)
 	}
-	defer ops.Close()
-	c := appComparer{reach: r, only: only.Name, readers: make(chan struct{}, maxConcurrentCompares)}
-	if c.level, err = stream.ClusterLevel(ctx, stream.JetStream(ops)); err != nil {
-		return unlisted(err)
+	defer opsConn.Close()
+
+	c := appComparer{reach: reach, onlyStream: filter.Name, readSlots: make(chan struct{}, maxConcurrentCompares)}
+	if c.level, err = stream.ClusterLevel(ctx, stream.JetStream(opsConn)); err != nil {
+		return listingFailed(err)
 	}
-	if c.level < stream.Level9 { // nobody can use an account yet
+	if c.level < stream.Level9 { // application accounts can't be used below this storage format level
 		return []AppComparison{}
 	}
-	c.survey = sys.AppSurvey{Conn: ops, Includes: func(a bus.AppAccount) bool { return only.Account == "" || a == only.Account }}
-	if c.survey.Nodes, err = serverNames(ctx, ops); err != nil {
-		return unlisted(err)
+
+	c.survey = sys.AppSurvey{
+		Conn:     opsConn,
+		Includes: func(a bus.AppAccount) bool { return filter.Account == "" || a == filter.Account },
 	}
-	list, err := c.survey.Run(ctx)
+	if c.survey.Nodes, err = serverNames(ctx, opsConn); err != nil {
+		return listingFailed(err)
+	}
+	listing, err := c.survey.Run(ctx)
 	if err != nil {
-		return unlisted(err)
+		return listingFailed(err)
 	}
-	compared, _ := nodes.MapConcurrently(list.Accounts, func(a bus.AppAccountInfo) ([]AppComparison, error) { return c.compareAccount(ctx, a), nil })
-	all := append([]AppComparison{}, slices.Concat(compared...)...)
-	addKnownLosses(ctx, ops, all)
-	return all
+
+	resultsByAccount, _ := nodes.MapConcurrently(listing.Accounts,
+		func(a bus.AppAccountInfo) ([]AppComparison, error) { return c.compareAccount(ctx, a), nil })
+	results := append([]AppComparison{}, slices.Concat(resultsByAccount...)...)
+	addKnownLosses(ctx, opsConn, results)
+	return results
 }
 
-// serverNames returns the members of the cluster, also those that are down.
+// serverNames returns the sorted names of the cluster's servers, including those that are down.
 func serverNames(ctx context.Context, ops *nats.Conn) ([]string, error) {
 	names, err := stream.Peers(ctx, ops)
 	if err != nil {
@@ -120,144 +133,177 @@ func serverNames(ctx context.Context, ops *nats.Conn) ([]string, error) {
 	return slices.Compact(names), err
 }
 
-// appComparer has what the comparisons of all accounts share.
+// appComparer holds the state that the comparisons of all application accounts share.
 type appComparer struct {
-	reach   nodes.Reach
-	survey  sys.AppSurvey
-	level   stream.Level
-	only    string        // the name of the one stream to compare, or ""
-	readers chan struct{} // limits how many streams are read at once
+	reach      nodes.Reach
+	survey     sys.AppSurvey
+	level      stream.Level
+	onlyStream string        // the name of the one stream to compare, or ""
+	readSlots  chan struct{} // a semaphore that limits how many streams are read at once
 }
 
-func (c appComparer) compareAccount(ctx context.Context, a bus.AppAccountInfo) (out []AppComparison) {
-	held, err := c.listReplicas(ctx, a.Name)
+// compareAccount compares the replicas of an account's streams, and returns the results sorted by stream name. An entry
+// named ACCOUNT/* reports that some servers didn't list the account's streams. Streams that are deleted during the
+// comparison are left out.
+func (c appComparer) compareAccount(ctx context.Context, account bus.AppAccountInfo) (results []AppComparison) {
+	replicasByNode, err := c.listReplicas(ctx, account.Name)
 	if err != nil {
-		return []AppComparison{notCompared(string(a.Name)+"/*", err.Error())}
+		return []AppComparison{notCompared(string(account.Name)+"/*", err.Error())}
 	}
-	silent := slices.DeleteFunc(slices.Clone(c.survey.Nodes), func(node string) bool { _, answered := held[node]; return answered })
-	if len(silent) > 0 {
-		out = append(out, notCompared(string(a.Name)+"/*", strings.Join(silent, " and ")+" did not list its streams in time"))
+
+	// Continue with the servers that responded. c is a copy, so this doesn't affect other accounts.
+	unresponsive := slices.DeleteFunc(slices.Clone(c.survey.Nodes),
+		func(node string) bool { _, answered := replicasByNode[node]; return answered })
+	if len(unresponsive) > 0 {
+		results = append(results, notCompared(string(account.Name)+"/*", strings.Join(unresponsive, " and ")+" did not list its streams in time"))
 	}
-	c.survey.Nodes = slices.Sorted(maps.Keys(held))
+	c.survey.Nodes = slices.Sorted(maps.Keys(replicasByNode))
+
 	var streams []*appStream
-	for name, set := range replicaSets(held) {
-		if c.only == "" || name == c.only {
-			streams = append(streams, newAppStream(a, name, set))
+	for name, set := range groupByStream(replicasByNode) {
+		if c.onlyStream == "" || name == c.onlyStream {
+			streams = append(streams, newAppStream(account, name, set))
 		}
 	}
-	c.compareStreams(ctx, a.Name, streams)
-	if len(silent) == 0 {
-		c.retryUnsettled(ctx, a, streams)
+
+	c.compareStreams(ctx, account.Name, streams)
+	if len(unresponsive) == 0 {
+		c.retryInconclusive(ctx, account, streams)
 	}
+
 	for _, s := range streams {
 		if !s.isDeleted {
-			out = append(out, s.result)
+			results = append(results, s.result)
 		}
 	}
-	if slices.ContainsFunc(out, func(c AppComparison) bool { return c.Replicas > 1 }) {
-		c.addSplitIdentities(ctx, a.Name, out)
+
+	// Also report streams whose replicas have different creation times.
+	if slices.ContainsFunc(results, func(c AppComparison) bool { return c.Replicas > 1 }) {
+		c.addSplitIdentities(ctx, account.Name, results)
 	}
-	slices.SortFunc(out, func(x, y AppComparison) int { return cmp.Compare(x.Stream, y.Stream) })
-	return out
+
+	slices.SortFunc(results, func(x, y AppComparison) int { return cmp.Compare(x.Stream, y.Stream) })
+	return results
 }
 
-// retryUnsettled compares those streams again that were not read or lagged, while all servers answer. Programs scale and replace
-// their streams, leaders change, and the login ends after some hours: none of that should leave a healthy stream unknown.
-func (c appComparer) retryUnsettled(ctx context.Context, a bus.AppAccountInfo, streams []*appStream) {
-	until := time.Now().Add(compareRetryTimeout)
+// retryInconclusive repeats the comparison of the streams that couldn't be read or had a lagging replica, and updates
+// them in place. Applications scale and recreate their streams, leaders change, and the login expires after some hours.
+// None of that should leave a healthy stream's state unknown. It gives up if a server stops responding.
+func (c appComparer) retryInconclusive(ctx context.Context, account bus.AppAccountInfo, streams []*appStream) {
+	deadline := time.Now().Add(compareRetryTimeout)
 	for range maxCompareRetries {
-		streams = slices.DeleteFunc(slices.Clone(streams), (*appStream).isSettled)
-		if len(streams) == 0 || ctx.Err() != nil || time.Now().After(until) {
+		streams = slices.DeleteFunc(slices.Clone(streams), (*appStream).isConclusive)
+		if len(streams) == 0 || ctx.Err() != nil || time.Now().After(deadline) {
 			return
 		}
-		held, err := c.listReplicas(ctx, a.Name)
-		if err != nil || len(held) < len(c.survey.Nodes) {
+
+		// List the replicas again, to see which streams have been deleted or recreated.
+		replicasByNode, err := c.listReplicas(ctx, account.Name)
+		if err != nil || len(replicasByNode) < len(c.survey.Nodes) {
 			return
 		}
-		sets := replicaSets(held)
-		var again []*appStream
+
+		sets := groupByStream(replicasByNode)
+		var toRetry []*appStream
 		for _, s := range streams {
 			switch set := sets[s.name]; {
 			case len(set) == 0:
 				s.isDeleted = true
-			case set.replaces(s.listed):
-				*s = *newAppStream(a, s.name, set)
+			case set.replaces(s.listedReplicas):
+				*s = *newAppStream(account, s.name, set)
 				s.result.Why = "it was replaced meanwhile"
 				s.result.wasReplaced = true
 			default:
-				*s = *newAppStream(a, s.name, set)
-				again = append(again, s)
+				*s = *newAppStream(account, s.name, set)
+				toRetry = append(toRetry, s)
 			}
 		}
-		c.compareStreams(ctx, a.Name, again)
+
+		c.compareStreams(ctx, account.Name, toRetry)
 	}
 }
 
-// listReplicas returns each server's replicas of an account. It asks again for a server that is late.
-func (c appComparer) listReplicas(ctx context.Context, account bus.AppAccount) (held map[string][]appstream.Replica, err error) {
+// listReplicas returns the replicas of an account's streams, by node. It retries if a server doesn't respond in time.
+// If the retries run out, that server is left out of the result, without an error.
+func (c appComparer) listReplicas(ctx context.Context, account bus.AppAccount) (replicasByNode map[string][]appstream.Replica, err error) {
 	for range maxCompareRetries {
-		if held, err = appstream.ReplicasByNode(ctx, c.survey, account); err != nil || len(held) == len(c.survey.Nodes) {
+		if replicasByNode, err = appstream.ReplicasByNode(ctx, c.survey, account); err != nil || len(replicasByNode) == len(c.survey.Nodes) {
 			break
 		}
 	}
-	return held, err
+	return replicasByNode, err
 }
 
 // appStream is a stream whose replicas are being compared.
 type appStream struct {
-	name          string
-	listed        replicaSet
-	consumers     int
-	consumerLimit int            // of its account
-	info          *appStreamInfo // from before the comparison; nil if the leader could not be asked
-	result        AppComparison
-	isDeleted     bool // since it was listed
+	name           string
+	listedReplicas replicaSet
+	consumers      int            // how many consumers the stream has
+	consumerLimit  int            // the account's limit on consumers per stream
+	info           *appStreamInfo // from before the comparison; nil if the leader could not be asked
+	result         AppComparison
+	isDeleted      bool // since it was listed
 }
 
-// isSettled reports whether another comparison has nothing to add. Damage is settled, because a read that fails would hide it.
-func (s *appStream) isSettled() bool {
+// isConclusive reports whether comparing s again would add nothing. A finding of corruption is final, because a retry
+// that failed to read the stream would hide it.
+func (s *appStream) isConclusive() bool {
 	return s.isDeleted || len(s.result.Damage()) > 0 || (!s.result.IsUnread() && !s.result.lags())
 }
 
-func newAppStream(a bus.AppAccountInfo, name string, listed replicaSet) *appStream {
-	s := &appStream{name: name, listed: listed, consumerLimit: a.Limits.Consumers}
-	if i := slices.IndexFunc(a.Streams, func(known bus.AppStream) bool { return known.Name == name }); i >= 0 {
-		s.consumers = a.Streams[i].Consumers
+// newAppStream prepares the comparison of the named stream, given the replicas that the servers have listed. Its result
+// starts as NotCompared.
+func newAppStream(account bus.AppAccountInfo, name string, replicas replicaSet) *appStream {
+	s := &appStream{name: name, listedReplicas: replicas, consumerLimit: account.Limits.Consumers}
+	if i := slices.IndexFunc(account.Streams, func(known bus.AppStream) bool { return known.Name == name }); i >= 0 {
+		s.consumers = account.Streams[i].Consumers
 	}
-	s.result = notCompared(bus.AppStream{Account: a.Name, Name: name}.FullName(), "")
-	s.result.Replicas = listed.wantedReplicas()
-	s.result.Nodes = listed.nodes()
+
+	s.result = notCompared(bus.AppStream{Account: account.Name, Name: name}.FullName(), "")
+	s.result.Replicas = replicas.wantedReplicas()
+	s.result.Nodes = replicas.nodes()
 	if s.result.Replicas == 1 {
 		s.result.Why = "it has one replica"
 	}
 	return s
 }
 
-// compareStreams reads the streams that can be read without harm, and compares the counts of the others.
+// compareStreams compares the replicas of an account's streams, and updates each stream's result. It compares the
+// messages of streams that can be read without harm, and only the message counts of the rest. Single-replica streams
+// are skipped.
 func (c appComparer) compareStreams(ctx context.Context, account bus.AppAccount, streams []*appStream) {
 	streams = slices.DeleteFunc(slices.Clone(streams), func(s *appStream) bool { return s.result.Replicas == 1 })
 	if len(streams) == 0 {
 		return
 	}
+
+	// A failed login is reported in the result of each stream that needs the connection.
 	login := c.logIn(ctx, account)
 	if login.err == nil {
 		defer login.nc.Close()
 	}
+
+	// Errors are recorded in each stream's result, so there is nothing to return.
 	_, _ = nodes.MapConcurrently(streams, func(s *appStream) (struct{}, error) {
-		c.readers <- struct{}{}
-		defer func() { <-c.readers }()
+		c.readSlots <- struct{}{}
+		defer func() { <-c.readSlots }()
 		if err := c.compareMessages(ctx, login, s); err != nil {
 			s.result.Why = err.Error()
 			s.result.ReadFailed = true
 		}
 		return struct{}{}, nil
 	})
-	c.compareCounts(ctx, login, account, slices.DeleteFunc(streams, func(s *appStream) bool { return s.result.Compared == ByMessages }))
+
+	// Fall back to counts for the streams whose messages weren't compared.
+	c.compareCounts(ctx, login, account,
+		slices.DeleteFunc(streams, func(s *appStream) bool { return s.result.Compared == ByMessages }))
 }
 
+// logIn connects to an application account with the login that backups use. The result holds the connection or the
+// error.
 func (c appComparer) logIn(ctx context.Context, account bus.AppAccount) (login accountLogin) {
 	options := []nats.Option{nats.PingInterval(comparePingInterval)}
-	if c.level >= stream.Level10 { // an older auth service refuses this inbox, and then no stream is read
+	if c.level >= stream.Level10 { // an older auth service rejects this inbox; no stream is read below this level anyway
 		options = append(options, nats.CustomInboxPrefix(bus.CheckInboxPrefix))
 	}
 	login.nc, login.err = dialToCompare(ctx, c.reach, func(r nodes.Reach, ctx context.Context) (*nats.Conn, error) {
@@ -268,35 +314,41 @@ func (c appComparer) logIn(ctx context.Context, account bus.AppAccount) (login a
 
 var errElecting = errors.New("it was electing a leader")
 
-// compareMessages compares the replicas of s message by message, or notes in its result why its kind does not allow that.
+// compareMessages compares the replicas of s message by message, and records the outcome in s.result. If the stream
+// can't be read safely, it only puts the reason in s.result.Why and returns nil. An error means that the stream should
+// have been read, but wasn't.
 func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s *appStream) (err error) {
-	if !s.listed.hasLeader() {
+	if !s.listedReplicas.hasLeader() {
 		return errElecting
 	}
-	if s.listed.isEmptyEverywhere() {
+	if s.listedReplicas.isEmptyEverywhere() {
 		s.result.Compared = ByMessages
 		return nil
 	}
+
 	if s.info, err = login.streamInfo(ctx, s.name); err != nil {
 		return err
 	}
-	if s.result.Why = whyNotRead(s.info.Config, s.consumers, s.consumerLimit, c.level); s.result.Why != "" {
+	if s.result.Why = reasonNotToRead(s.info.Config, s.consumers, s.consumerLimit, c.level); s.result.Why != "" {
 		return nil
 	}
-	compared, err := readUntilCertain(ctx, login.nc, s.name, replica.CheckOptions{OnProgress: c.reach.OnCompared})
+
+	comparison, err := compareAndConfirm(ctx, login.nc, s.name, replica.CheckOptions{OnProgress: c.reach.OnCompared})
 	if err != nil {
 		return err
 	}
+
 	s.result.Compared = ByMessages
-	s.result.Nodes = compared.Nodes
-	s.result.Replicas = len(compared.Nodes) + len(compared.Missing)
-	for _, d := range compared.Differences {
-		d.Stream = s.result.Stream
+	s.result.Nodes = comparison.Nodes
+	s.result.Replicas = len(comparison.Nodes) + len(comparison.Missing)
+	for _, d := range comparison.Differences {
+		d.Stream = s.result.Stream // use the full name, ACCOUNT/STREAM
 		s.result.Differences = append(s.result.Differences, d)
 	}
+
 	switch {
-	case len(compared.Missing) > 0:
-		s.result.Why = describeMissing(compared.Missing)
+	case len(comparison.Missing) > 0:
+		s.result.Why = describeMissing(comparison.Missing)
 	case s.result.lags():
 		s.result.Why = "a replica lags behind"
 	}
@@ -304,43 +356,52 @@ func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s 
 }
 
 const (
-	// spareConsumers is how many more consumers a stream must allow before it is read. A read needs a consumer for each replica,
-	// and a few earlier ones may still be being deleted. No program must be refused a consumer because of a read.
+	// spareConsumers is how many more consumers a stream must allow before it is read. A read needs a consumer for each
+	// replica, and a few earlier consumers may not have been deleted yet. A read must not cause an application's
+	// consumer to be rejected.
 	spareConsumers = 10
-	// minInactiveThreshold is the time that a reader needs to subscribe to its new consumer, on a busy machine.
+	// minInactiveThreshold is the time that a reader needs to subscribe to its new consumer, on a busy host.
 	minInactiveThreshold = 2 * time.Second
 )
 
-// whyNotRead returns why no consumer may read a stream for a comparison, or "". accountLimit limits the consumers of each stream.
-func whyNotRead(config jsapi.StreamConfig, consumers, accountLimit int, level stream.Level) string {
-	isNear := func(limit int) bool { return limit > 0 && consumers+spareConsumers > limit }
-	switch inactive := config.ConsumerLimits.InactiveThreshold; {
+// reasonNotToRead returns why a comparison must not create consumers to read a stream, or "" if it may. consumers is
+// the stream's current number of consumers, accountLimit is the account's limit on consumers per stream, and level is
+// the cluster's storage format level.
+func reasonNotToRead(config jsapi.StreamConfig, consumers, accountLimit int, level stream.Level) string {
+	isNearLimit := func(limit int) bool { return limit > 0 && consumers+spareConsumers > limit }
+	switch inactiveThreshold := config.ConsumerLimits.InactiveThreshold; {
 	case config.Retention == workQueueRetention:
 		return "a reader would disturb a work queue"
 	case config.Retention == interestRetention:
 		return "a reader would disturb its interest retention"
-	case level < stream.Level10: // an older auth service lets the backup login create no consumer
+	case level < stream.Level10: // an older auth service doesn't let the backup login create consumers
 		return "the upgrade is not finished"
-	case isNear(config.MaxConsumers), isNear(accountLimit):
+	case isNearLimit(config.MaxConsumers), isNearLimit(accountLimit):
 		return "it has too few consumers to spare"
-	case inactive > 0 && inactive < minInactiveThreshold:
+	case inactiveThreshold > 0 && inactiveThreshold < minInactiveThreshold:
 		return "its consumer_limits end a reader too soon"
 	}
 	return ""
 }
 
-// readUntilCertain compares the replicas of a stream, and does so once more if they differ. A program may have scaled or replaced
-// its stream during the first read, so only what both reads prove is damage.
-func readUntilCertain(ctx context.Context, nc *nats.Conn, name string, o replica.CheckOptions) (replica.Comparison, error) {
-	first, err := replica.Check(ctx, nc, name, o)
+// compareAndConfirm compares the named stream's replicas message by message. If they differ, it compares them again and
+// returns the second result. An application may have scaled or recreated its stream during a read, so a difference
+// counts as corruption only if both reads found it. Otherwise it is marked as Lags.
+func compareAndConfirm(ctx context.Context, nc *nats.Conn, name string, opts replica.CheckOptions) (replica.Comparison, error) {
+	first, err := replica.Check(ctx, nc, name, opts)
 	if err != nil || len(first.Differences) == 0 {
 		return first, err
 	}
-	second, err := replica.Recheck(ctx, nc, first, o)
-	hadAllReplicas := len(first.Missing) == 0
-	for i, d := range second.Differences {
-		proves := func(f replica.Difference) bool { return !f.Lags && f.Node == d.Node && f.Holder == d.Holder }
-		if hadAllReplicas && !slices.ContainsFunc(first.Differences, proves) {
+
+	second, err := replica.Recheck(ctx, nc, first, opts)
+	firstReadAllReplicas := len(first.Missing) == 0
+	for i, diff := range second.Differences {
+		confirms := func(earlier replica.Difference) bool {
+			return !earlier.Lags && earlier.Node == diff.Node && earlier.Holder == diff.Holder
+		}
+
+		// If the first read missed a replica, it can't be expected to have found the same differences.
+		if firstReadAllReplicas && !slices.ContainsFunc(first.Differences, confirms) {
 			second.Differences[i].Lags = true
 		}
 	}

@@ -46,7 +46,7 @@ func TestWhyNotRead(t *testing.T) {
 		{jsapi.StreamConfig{}, 0, stream.Level9, "upgrade"},
 		{limits(time.Second), 0, stream.Level10, "consumer_limits"},
 	} {
-		if got := whyNotRead(c.config, c.consumers, 50, c.level); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+		if got := reasonNotToRead(c.config, c.consumers, 50, c.level); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

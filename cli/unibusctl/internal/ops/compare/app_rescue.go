@@ -7,8 +7,9 @@ import (
 	"unibus.internal/bus/replica"
 )
 
-// DescribeRescue says how to save the messages of an application account that only d.Holder has. A backup does not: damage can also
-// bring deleted messages back, so it copies what the two other replicas agree on.
+// DescribeRescue returns instructions for saving the messages of an application stream that only the node d.Holder has.
+// A unibus backup may not save them: it copies what the two other replicas agree on, because corruption can also bring
+// deleted messages back.
 func DescribeRescue(d replica.Difference) string {
 	_, name, _ := strings.Cut(d.Stream, "/")
 	return "A unibus backup may leave them out. To save them, run these commands in that account. " +

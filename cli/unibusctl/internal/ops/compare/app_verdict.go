@@ -12,80 +12,98 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// WithAppReplicas adds the result of AppReplicas to verdict, which EvaluateReplicas has given for the other streams;
-// streams is their number. A stream whose kind allows no full comparison does not change the exit code, but the line then names it
-// instead of saying that all data are the same. For streams that should have been read, see WithUnread.
+// WithAppReplicas combines verdict, which covers unibus's own streams, with the results for application streams, and
+// returns the overall exit code and status line. streams is the number of streams that verdict covers.
+//
+// A stream whose kind doesn't allow a full comparison doesn't change the exit code, but the status line lists it
+// instead of saying that all data is the same. For streams that should have been read but weren't, see WithUnread.
 func WithAppReplicas(verdict term.CheckResult, streams int, apps []AppComparison) term.CheckResult {
-	worst := evaluateIdentities(apps)
+	worstApp := evaluateIdentities(apps)
 	for _, c := range apps {
-		if v := c.evaluate(); v.Code > worst.Code {
-			worst = v
+		if v := c.evaluate(); v.Code > worstApp.Code {
+			worstApp = v
 		}
 	}
+
+	// A critical result comes first. Otherwise, a problem in unibus's own streams comes before one in an application
+	// stream.
 	switch {
-	case worst.Code == int(term.Critical) && verdict.Code != int(term.Critical):
-		return worst
+	case worstApp.Code == int(term.Critical) && verdict.Code != int(term.Critical):
+		return worstApp
 	case verdict.Code != int(term.OK):
 		return verdict
-	case worst.Code != int(term.OK):
-		return worst
+	case worstApp.Code != int(term.OK):
+		return worstApp
 	}
-	leftOut := DescribeUnjudged(apps)
+
+	// Nothing is known to be wrong. Count only the streams that were fully compared.
+	unverifiedText := DescribeUnverified(apps)
 	streams += len(apps) - len(Unjudged(apps))
-	if leftOut == "" {
+	if unverifiedText == "" {
 		return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, streams)}
 	}
-	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf("OK: the nodes have the same data in %d streams; %s", streams, leftOut)}
+	return term.CheckResult{
+		Code: int(term.OK),
+		Line: fmt.Sprintf("OK: the nodes have the same data in %d streams; %s", streams, unverifiedText),
+	}
 }
 
-// Unjudged returns the streams that may be damaged although no damage was found in them.
+// Unverified returns the streams that weren't fully compared with a clear result, and so may contain undetected
+// corruption.
 func Unjudged(apps []AppComparison) []AppComparison {
 	return slices.DeleteFunc(append([]AppComparison{}, apps...), func(c AppComparison) bool { return c.Why == "" })
 }
 
-// DescribeUnjudged names the first streams of Unjudged, or returns "" if there are none.
-func DescribeUnjudged(apps []AppComparison) string {
-	var unread, counted, others, parts []string
+// DescribeUnverified lists the streams that weren't fully compared, for a status line. It groups them by how much was
+// checked, and names only the first few of each group. It returns "" if there are none.
+func DescribeUnverified(apps []AppComparison) string {
+	var unread, countsOnly, inconclusive, parts []string
 	for _, c := range Unjudged(apps) {
 		switch {
 		case c.IsUnread():
 			unread = append(unread, c.Stream)
 		case c.Compared == ByCounts && len(c.Differences) == 0:
-			counted = append(counted, c.Stream)
+			countsOnly = append(countsOnly, c.Stream)
 		default:
-			others = append(others, c.Stream)
+			inconclusive = append(inconclusive, c.Stream)
 		}
 	}
+
 	if len(unread) > 0 {
 		parts = append(parts, "not read: "+nodes.NameFirst(unread, len(unread)))
 	}
-	if len(counted) > 0 {
-		parts = append(parts, "only counts were compared in "+nodes.NameFirst(counted, len(counted)))
+	if len(countsOnly) > 0 {
+		parts = append(parts, "only counts were compared in "+nodes.NameFirst(countsOnly, len(countsOnly)))
 	}
-	if len(others) > 0 {
-		parts = append(parts, "not judged: "+nodes.NameFirst(others, len(others)))
+	if len(inconclusive) > 0 {
+		parts = append(parts, "not judged: "+nodes.NameFirst(inconclusive, len(inconclusive)))
 	}
 	return strings.Join(parts, "; ")
 }
 
-// Damage returns the differences that neither lag nor a late timer can explain.
+// Damage returns the differences that show corruption, which are those that neither lag nor a late expiry timer can
+// explain.
 func (c AppComparison) Damage() []replica.Difference {
 	return slices.DeleteFunc(slices.Clone(c.Differences), func(d replica.Difference) bool { return d.Lags })
 }
 
-// lags reports whether the messages differ in a way that proves no damage. Counts can do so in a healthy stream, and do not count.
+// lags reports whether a message-by-message comparison found a difference that may be just lag. Such differences in
+// counts are ignored, because they also occur in healthy streams.
 func (c AppComparison) lags() bool {
 	return c.Compared == ByMessages && slices.ContainsFunc(c.Differences, func(d replica.Difference) bool { return d.Lags })
 }
 
-// evaluate returns the verdict about one stream. It has no line if nothing is known to be wrong.
+// evaluate returns the exit code and status line for one stream, including what the operator should do next. It returns
+// the zero value if nothing is known to be wrong.
 func (c AppComparison) evaluate() term.CheckResult {
 	critical := func(line string) term.CheckResult {
 		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + line}
 	}
+
 	if c.Lost != "" {
 		return critical(fmt.Sprintf("%s has one replica, and %s; next: unibusctl status", c.Stream, c.Lost))
 	}
+
 	damage := c.Damage()
 	if c.Leaderless {
 		account, _, _ := strings.Cut(c.Stream, "/")
@@ -98,20 +116,25 @@ func (c AppComparison) evaluate() term.CheckResult {
 	if len(damage) == 0 {
 		return term.CheckResult{}
 	}
+
+	// The replicas differ. A resync is suggested only if all differences point to the same node, either as the one that
+	// is missing messages (Node) or as the only one that has them (Holder).
 	first := damage[0]
-	isOneFault := !slices.ContainsFunc(damage, func(d replica.Difference) bool { return d.Node != first.Node || d.Holder != first.Holder })
+	pointsToOneNode := !slices.ContainsFunc(damage,
+		func(d replica.Difference) bool { return d.Node != first.Node || d.Holder != first.Holder })
 	switch {
 	case c.Replicas < stream.Replicas:
 		return critical(fmt.Sprintf("the two replicas of %s differ; make a backup now, and restore the stream from the best one: %s",
 			c.Stream, first.Found))
-	case isOneFault && first.Node != "":
+	case pointsToOneNode && first.Node != "":
 		fix := bus.Command("unibusctl cluster refill %s --stream %s", first.Node, c.Stream)
 		return critical(fmt.Sprintf("the replica of %s on %s is damaged; fix: %s", c.Stream, first.Node, fix))
-	case isOneFault && first.Holder != "":
-		giveUp := bus.Command("unibusctl cluster refill %s --stream %s --discard-last-copies", first.Holder, c.Stream)
+	case pointsToOneNode && first.Holder != "":
+		discardCommand := bus.Command("unibusctl cluster refill %s --stream %s --discard-last-copies", first.Holder, c.Stream)
 		return critical(fmt.Sprintf("only %s has some messages of %s; a backup may leave them out; to save them: %s; to give them up: %s",
-			first.Holder, c.Stream, "unibusctl help account-streams", giveUp))
+			first.Holder, c.Stream, "unibusctl help account-streams", discardCommand))
 	}
+
 	return term.NewCheckResult(term.Critical, term.Reworded(
 		"CRITICAL: do not replace any replica of %s, because it may have the last copy; make a backup now: %s",
 		"CRITICAL: replace no replica of %s, because it may have the last copy; make a backup now: %s", c.Stream, first.Found))

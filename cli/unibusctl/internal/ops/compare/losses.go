@@ -17,48 +17,56 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// findLosses sets Lost in each comparison of a room's stream that has a gap explained by neither retention nor a deletion. All
-// replicas agree on such a gap, so it can be recognized only from the room's record of its retention and deletions.
-func findLosses(ctx context.Context, ops, membership *nats.Conn, all []replica.Comparison) error {
-	if !slices.ContainsFunc(all, func(c replica.Comparison) bool {
+// findLosses looks for room messages that are lost on all nodes, and describes them in the Lost field of the room's
+// comparison. All replicas have the same gap in that case, so the loss can be recognized only by checking the gap
+// against the room's retention and its record of deleted messages.
+func findLosses(ctx context.Context, opsConn, roomsConn *nats.Conn, comparisons []replica.Comparison) error {
+	if !slices.ContainsFunc(comparisons, func(c replica.Comparison) bool {
 		return len(c.Gaps) > 0 && strings.HasPrefix(c.Stream, bus.RoomStream(""))
 	}) {
 		return nil
 	}
-	rooms, err := rescue.UnpurgedRooms(ctx, ops) // reload, because messages may have been deleted during the comparison
+
+	rooms, err := rescue.UnpurgedRooms(ctx, opsConn) // reload, because messages may have been deleted during the comparison
 	if err != nil {
 		return err
 	}
+
 	var errs []error
 	for _, room := range rooms {
-		i := slices.IndexFunc(all, func(c replica.Comparison) bool { return c.Stream == bus.RoomStream(room.ID) })
-		if i < 0 || describeLoss(room, all[i].Gaps, 0) == "" {
+		// Skip the room if its deletions alone explain all the gaps.
+		i := slices.IndexFunc(comparisons, func(c replica.Comparison) bool { return c.Stream == bus.RoomStream(room.ID) })
+		if i < 0 || describeLoss(room, comparisons[i].Gaps, 0) == "" {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, nodes.StreamsTimeout)
-		s, err := stream.Find(limited, stream.JetStream(membership), all[i].Stream)
+
+		// Retention explains gaps before the stream's current first sequence, so look that up.
+		findCtx, cancel := context.WithTimeout(ctx, nodes.StreamsTimeout)
+		roomStream, err := stream.Find(findCtx, stream.JetStream(roomsConn), comparisons[i].Stream)
 		cancel()
 		if err != nil {
 			errs = append(errs, bus.E(bus.Unavailable, "room %s has a gap, and its retention is not known: %w", room.ID, err))
 			continue
 		}
-		all[i].Lost = describeLoss(room, all[i].Gaps, s.CachedInfo().State.FirstSeq)
+		comparisons[i].Lost = describeLoss(room, comparisons[i].Gaps, roomStream.CachedInfo().State.FirstSeq)
 	}
 	return errors.Join(errs...)
 }
 
-// describeLoss describes in one line the gaps of a room that neither retention nor a deletion
-// explains, or returns "". oldest is the first sequence number of its stream.
-func describeLoss(room bus.Room, gaps [][2]uint64, oldest uint64) string {
+// describeLoss returns a one-line description of the gaps in a room's stream that neither retention nor a deletion
+// explains, or "" if there are none. Each gap is an inclusive range of sequences. firstSeq is the stream's first
+// sequence.
+func describeLoss(room bus.Room, gaps [][2]uint64, firstSeq uint64) string {
 	if room.Retention.IsSparse() { // its gaps are replaced values or finished jobs
 		return ""
 	}
-	const maxNamed = 3
+
+	const maxListedRanges = 3
 	var ranges []string
-	count := uint64(0)
+	lostCount := uint64(0)
 	for _, gap := range gaps {
-		for _, lost := range history.Unexplained(history.Gap{First: gap[0], Last: gap[1]}, oldest, room.Hidden) {
-			count += lost.Last - lost.First + 1
+		for _, lost := range history.Unexplained(history.Gap{First: gap[0], Last: gap[1]}, firstSeq, room.Hidden) {
+			lostCount += lost.Last - lost.First + 1
 			if lost.First == lost.Last {
 				ranges = append(ranges, fmt.Sprint(lost.First))
 			} else {
@@ -66,11 +74,12 @@ func describeLoss(room bus.Room, gaps [][2]uint64, oldest uint64) string {
 			}
 		}
 	}
-	if count == 0 {
+
+	if lostCount == 0 {
 		return ""
 	}
-	if len(ranges) > maxNamed {
-		ranges = append(ranges[:maxNamed], "and more")
+	if len(ranges) > maxListedRanges {
+		ranges = append(ranges[:maxListedRanges], "and more")
 	}
-	return fmt.Sprintf("room %s has lost %d messages on all nodes: %s", room.ID, count, strings.Join(ranges, ", "))
+	return fmt.Sprintf("room %s has lost %d messages on all nodes: %s", room.ID, lostCount, strings.Join(ranges, ", "))
 }

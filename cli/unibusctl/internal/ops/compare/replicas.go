@@ -32,8 +32,8 @@ const (
 	comparePingInterval = 10 * time.Second
 )
 
-// dialToCompare calls dial with the limits of a connection that reads replicas. A comparison may have no deadline, and then Dial
-// would give up as early as for a quick command.
+// dialToCompare calls dial with a timeout and ping interval that suit a connection that reads replicas. It sets its own
+// timeout because ctx may have no deadline, in which case dial would give up as early as it does for a quick command.
 func dialToCompare(ctx context.Context, r nodes.Reach, dial func(nodes.Reach, context.Context) (*nats.Conn, error)) (*nats.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*nodes.MaxDialTimeout)
 	defer cancel()
@@ -41,92 +41,109 @@ func dialToCompare(ctx context.Context, r nodes.Reach, dial func(nodes.Reach, co
 	return dial(r, ctx)
 }
 
-// dialRoomsToCompare connects to account BUS with the seed file of the membership service's key.
+// dialRoomsToCompare connects to account BUS, which holds the rooms. busSeed is the seed file of the membership
+// service's key.
 func dialRoomsToCompare(ctx context.Context, r nodes.Reach, busSeed string) (*nats.Conn, error) {
 	return dialToCompare(ctx, r, func(r nodes.Reach, ctx context.Context) (*nats.Conn, error) {
 		return r.Dial(ctx, busSeed, "_INBOX_membership")
 	})
 }
 
-// checkOwnStream compares the replicas of a stream of unibus. The keys for them may pull in every release.
-func checkOwnStream(ctx context.Context, r nodes.Reach, nc *nats.Conn, name string) (replica.Comparison, error) {
+// checkUnibusStream compares the replicas of one of unibus's own streams. It uses pull requests, which the keys for
+// those streams are permitted to send in every release.
+func checkUnibusStream(ctx context.Context, r nodes.Reach, nc *nats.Conn, name string) (replica.Comparison, error) {
 	return replica.Check(ctx, nc, name, replica.CheckOptions{MayPull: true, OnProgress: r.OnCompared})
 }
 
-// Replicas compares the replicas of every stream, message by message. It reads the KV buckets and the audit log with
-// r.OpsSeed. It reads the messages and files of rooms with busSeed, the seed file of the membership service's key for account
-// BUS. It stops at the first stream that it cannot read, and then returns the streams that are left with no nodes. If a node times
-// out on one stream but responded for others, that stream is retried.
+// Replicas compares the replicas of each of unibus's own streams, message by message. It reads the KV buckets and the
+// audit log with r.OpsSeed. It reads the messages and files of rooms with busSeed, the seed file of the membership
+// service's key for account BUS.
+//
+// It stops at the first stream that it can't read, and returns that error. The streams that it didn't finish are then
+// returned with an empty Nodes list. If a node times out on one stream but responded for others, that stream is
+// retried.
 func Replicas(ctx context.Context, r nodes.Reach, busSeed string) ([]replica.Comparison, error) {
-	ops, err := dialToCompare(ctx, r, nodes.Reach.DialOps)
+	opsConn, err := dialToCompare(ctx, r, nodes.Reach.DialOps)
 	if err != nil {
 		return nil, err
 	}
-	defer ops.Close()
-	membership, err := dialRoomsToCompare(ctx, r, busSeed)
+	defer opsConn.Close()
+
+	roomsConn, err := dialRoomsToCompare(ctx, r, busSeed)
 	if err != nil {
 		return nil, err
 	}
-	defer membership.Close()
-	rooms, err := rescue.UnpurgedRooms(ctx, ops)
+	defer roomsConn.Close()
+
+	// List the streams to compare, each with the connection that can read it.
+	rooms, err := rescue.UnpurgedRooms(ctx, opsConn)
 	if err != nil {
 		return nil, err
 	}
+
 	type job struct {
 		nc   *nats.Conn
 		name string
 	}
 	jobs := []job{}
 	for _, s := range stream.Definitions() {
-		jobs = append(jobs, job{ops, s.Name})
+		jobs = append(jobs, job{opsConn, s.Name})
 	}
 	for _, room := range rooms {
 		if room.Durable {
-			jobs = append(jobs, job{membership, bus.RoomStream(room.ID)})
+			jobs = append(jobs, job{roomsConn, bus.RoomStream(room.ID)})
 		}
 	}
-	jobs = append(jobs, job{membership, files.Stream})
+	jobs = append(jobs, job{roomsConn, files.Stream})
 
+	// Compare a few streams at a time. The first error cancels the rest.
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	free := make(chan struct{}, maxConcurrentCompares)
-	out, _ := nodes.MapConcurrently(jobs, func(j job) (replica.Comparison, error) {
-		free <- struct{}{}
-		defer func() { <-free }()
-		compared, err := checkOwnStream(ctx, r, j.nc, j.name)
+	slots := make(chan struct{}, maxConcurrentCompares)
+	results, _ := nodes.MapConcurrently(jobs, func(j job) (replica.Comparison, error) {
+		slots <- struct{}{}
+		defer func() { <-slots }()
+
+		comparison, err := checkUnibusStream(ctx, r, j.nc, j.name)
 		if err != nil {
-			compared = replica.Comparison{}
-			if err = ignoreIfPurged(err, j.name, func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, ops) }); err != nil {
+			// If the stream's room was purged in the meantime, the result stays empty and is dropped below.
+			comparison = replica.Comparison{}
+			if err = ignoreIfPurged(err, j.name,
+				func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, opsConn) }); err != nil {
 				if bus.CodeOf(err) == bus.NotFound {
 					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.ShellLiteral(lostStreamHint(j.name)))
 				}
 				cancel(err) // Cause returns only the first error
-				compared = replica.Comparison{Stream: j.name, Nodes: []string{}, Missing: []string{}, Differences: []replica.Difference{}}
+				comparison = replica.Comparison{Stream: j.name, Nodes: []string{}, Missing: []string{}, Differences: []replica.Difference{}}
 			}
 		}
-		return compared, nil
+		return comparison, nil
 	})
-	until := time.Now().Add(compareRetryTimeout)
-	for _, i := range comparisonsToRetry(out) {
-		for try := 0; try < maxCompareRetries && len(out[i].Missing) > 0 && time.Now().Before(until); try++ {
-			if again, err := checkOwnStream(ctx, r, jobs[i].nc, jobs[i].name); err == nil {
-				out[i] = again
+
+	// Retry streams one at a time if a running node timed out on them. A failed retry leaves the first result in place.
+	retryDeadline := time.Now().Add(compareRetryTimeout)
+	for _, i := range comparisonsToRetry(results) {
+		for try := 0; try < maxCompareRetries && len(results[i].Missing) > 0 && time.Now().Before(retryDeadline); try++ {
+			if retried, err := checkUnibusStream(ctx, r, jobs[i].nc, jobs[i].name); err == nil {
+				results[i] = retried
 			}
 		}
 	}
-	out = slices.DeleteFunc(out, func(c replica.Comparison) bool { return c.Stream == "" })
+
+	results = slices.DeleteFunc(results, func(c replica.Comparison) bool { return c.Stream == "" })
 	if ctx.Err() != nil {
-		return out, context.Cause(ctx)
+		return results, context.Cause(ctx)
 	}
-	return out, findLosses(ctx, ops, membership, out)
+	return results, findLosses(ctx, opsConn, roomsConn, results)
 }
 
-// Stream is like Replicas but compares only the named stream. It returns a bus.NotFound error if the stream does
-// not exist.
+// Stream compares the replicas of one of unibus's own streams, message by message. busSeed is the seed file of the key
+// that can read the streams of rooms. It returns a bus.NotFound error if the stream does not exist.
 func Stream(ctx context.Context, r nodes.Reach, busSeed, name string) (replica.Comparison, error) {
 	var nc *nats.Conn
 	var err error
 	if slices.Contains(stream.Names(), name) {
+		// The KV buckets and the audit log are read with the operator's key.
 		nc, err = dialToCompare(ctx, r, nodes.Reach.DialOps)
 	} else {
 		nc, err = dialRoomsToCompare(ctx, r, busSeed)
@@ -134,34 +151,38 @@ func Stream(ctx context.Context, r nodes.Reach, busSeed, name string) (replica.C
 	if err != nil {
 		return replica.Comparison{}, err
 	}
+
 	defer nc.Close()
-	return checkOwnStream(ctx, r, nc, name)
+	return checkUnibusStream(ctx, r, nc, name)
 }
 
-// comparisonsToRetry returns the indexes of comparisons that lack a node which responded in other comparisons. Such a
-// node is running, and may just be busy.
-func comparisonsToRetry(all []replica.Comparison) (again []int) {
+// comparisonsToRetry returns the indexes of the comparisons that are missing a node which did respond in other
+// comparisons. Such a node is running, and may just have been busy.
+func comparisonsToRetry(comparisons []replica.Comparison) (indexes []int) {
 	responded := map[string]bool{}
-	for _, c := range all {
+	for _, c := range comparisons {
 		for _, node := range c.Nodes {
 			responded[node] = true
 		}
 	}
-	for i, c := range all {
+
+	for i, c := range comparisons {
 		if slices.ContainsFunc(c.Missing, func(node string) bool { return responded[node] }) {
-			again = append(again, i)
+			indexes = append(indexes, i)
 		}
 	}
-	return again
+	return indexes
 }
 
-// ignoreIfPurged returns err, the error from reading the named stream, unless the stream's room has been purged. kept returns
-// the rooms that are not purged. A comparison may take hours, and rooms may be purged meanwhile.
-func ignoreIfPurged(err error, name string, kept func() ([]bus.Room, error)) error {
+// ignoreIfPurged takes err, the error from reading the named stream, and returns nil if the stream belongs to a room
+// that has since been purged. That can happen because a comparison may take hours. Otherwise it returns err, or the
+// error from listing the rooms.
+func ignoreIfPurged(err error, name string, listUnpurgedRooms func() ([]bus.Room, error)) error {
 	if !strings.HasPrefix(name, bus.RoomStream("")) {
 		return err
 	}
-	rooms, listErr := kept()
+
+	rooms, listErr := listUnpurgedRooms()
 	if listErr != nil {
 		return listErr
 	}
@@ -179,20 +200,20 @@ func lostStreamHint(name string) string {
 	return bus.Command("unibusctl --direct cluster repair %s --dry-run", name)
 }
 
-// allSameLine is the result of a comparison that has left nothing out.
+// allSameLine is the status line for a comparison that covered every stream and found no difference.
 const allSameLine = "OK: all nodes have the same data in %d streams"
 
-// EvaluateReplicas summarizes the result of Replicas as a Nagios exit code and status line. err is critical only if it
-// proves that a stream is lost. It does not suggest rebuilding the store of a node that merely timed out, and leaves
-// it to WithUnread to name what was not read.
-func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
-	damaged := map[string]int{}
-	unclear := ""
-	var lost []string
+// EvaluateReplicas summarizes the results and the error from Replicas as a Nagios exit code and status line, which
+// reports the most serious finding. err is critical only if it shows that a stream is lost. A node that merely timed
+// out isn't treated as corrupt: WithUnread reports the streams that weren't read.
+func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckResult {
+	damageByNode := map[string]int{}
+	unattributedDamage := "" // a difference for which it isn't clear which replica is wrong
+	var losses []string
 	var lags []replica.Difference
-	for _, c := range all {
+	for _, c := range comparisons {
 		if c.Lost != "" {
-			lost = append(lost, c.Lost)
+			losses = append(losses, c.Lost)
 		}
 		for _, d := range c.Differences {
 			if d.Lags {
@@ -200,27 +221,31 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 				continue
 			}
 			if d.Node == "" {
-				unclear = c.Stream + ": " + d.Found
+				unattributedDamage = c.Stream + ": " + d.Found
 			}
-			damaged[d.Node]++
+			damageByNode[d.Node]++
 		}
 	}
-	name := func(of map[string]int) string { return slices.Sorted(maps.Keys(of))[0] }
+
+	firstNode := func(byNode map[string]int) string { return slices.Sorted(maps.Keys(byNode))[0] }
 	switch {
-	case unclear != "":
+	case unattributedDamage != "":
 		return term.NewCheckResult(term.Critical, term.Reworded(
 			"CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s",
-			"CRITICAL: empty no node, because it may have the last copy; make a backup now: %s", unclear))
-	case len(damaged) > 1: // a refill of one node could copy the losses of the other
+			"CRITICAL: empty no node, because it may have the last copy; make a backup now: %s", unattributedDamage))
+	case len(damageByNode) > 1: // resyncing one node could copy the other's losses
 		return term.CheckResult{
 			Code: int(term.Critical),
 			Line: fmt.Sprintf("CRITICAL: %s are damaged; make a backup now, which reads damaged data from another node",
-				strings.Join(slices.Sorted(maps.Keys(damaged)), " and ")),
+				strings.Join(slices.Sorted(maps.Keys(damageByNode)), " and ")),
 		}
-	case len(damaged) == 1:
-		return term.CheckResult{Code: int(term.Critical), Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", name(damaged))}
-	case len(lost) > 0:
-		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + strings.Join(lost[:min(len(lost), 3)],
+	case len(damageByNode) == 1:
+		return term.CheckResult{
+			Code: int(term.Critical),
+			Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", firstNode(damageByNode)),
+		}
+	case len(losses) > 0:
+		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + strings.Join(losses[:min(len(losses), 3)],
 			"; ") + "; keep the backups from before: only they have these messages"}
 	case bus.CodeOf(err) == bus.NotFound:
 		line := "CRITICAL: " + err.Error()
@@ -233,14 +258,15 @@ func EvaluateReplicas(all []replica.Comparison, err error) term.CheckResult {
 	case len(lags) > 0:
 		return evaluateLag(lags)
 	}
-	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, len(all))}
+	return term.CheckResult{Code: int(term.OK), Line: fmt.Sprintf(allSameLine, len(comparisons))}
 }
 
-// evaluateLag warns of differences that prove no damage.
+// evaluateLag returns a warning about one of the given differences, which may be lag rather than corruption.
 func evaluateLag(lags []replica.Difference) term.CheckResult {
-	named := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) }) // prefer a difference that names its node
+	// Prefer a difference that identifies its node: an empty Node sorts lowest.
+	example := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) })
 	return term.NewCheckResult(term.Warning, term.Reworded(
 		"WARNING: %s lags behind in %s, which need not mean damage; check again: unibusctl cluster check --deep",
 		"WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
-		cmp.Or(named.Node, "a replica"), named.Stream))
+		cmp.Or(example.Node, "a replica"), example.Stream))
 }

@@ -17,15 +17,18 @@ import (
 // soleCopyTimeout limits how long SoleCopies waits for enough answers from the servers.
 const soleCopyTimeout = time.Minute
 
-// SoleCopies returns the streams of an account in which one of the holders has messages that both other replicas are missing. It
-// compares counts, and ignores replicas that are merely behind. In a healthy account it returns as soon as the counts allow, which is
-// usually after one request.
+// SoleCopies returns the streams of an account in which one of the nodes in holders has messages that both other
+// replicas are missing. It compares message counts, and ignores replicas that are merely behind. In a healthy account
+// it returns as soon as the counts allow, which is usually after one request.
 func SoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, holders []string) ([]replica.Difference, error) {
-	suspects, err := sampleSoleCopies(ctx, servers, account, holders)
-	if err != nil || len(suspects) == 0 {
+	candidates, err := sampleSoleCopies(ctx, servers, account, holders)
+	if err != nil || len(candidates) == 0 {
 		return nil, err
 	}
-	removals, err := appstream.RemovalRules(ctx, servers, account)
+
+	// Rule out harmless explanations: the holder may be behind, or the other replicas may have been right to remove the
+	// messages.
+	removalRules, err := appstream.RemovalRules(ctx, servers, account)
 	if err != nil {
 		return nil, err
 	}
@@ -33,86 +36,105 @@ func SoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.AppAccou
 	if err != nil {
 		return nil, err
 	}
-	var found []replica.Difference
-	for _, name := range slices.Sorted(maps.Keys(suspects)) {
-		samples := suspects[name]
+
+	var soleCopies []replica.Difference
+	for _, name := range slices.Sorted(maps.Keys(candidates)) {
+		samples := candidates[name]
 		newest := samples[len(samples)-1]
 		holder := soleHolder(samples)
 		fullName := newest[holder].FullName()
+
 		isBehind := slices.ContainsFunc(faults[holder], func(f sys.StoreFault) bool { return f.Stream == fullName })
-		if !isBehind && !isSurplusUnwanted(newest, holder, removals[name]) {
-			found = append(found, replica.Difference{Stream: fullName, Holder: holder, Found: newest.describeCounts()})
+		if !isBehind && !mayBeRightlyRemoved(newest, holder, removalRules[name]) {
+			soleCopies = append(soleCopies, replica.Difference{Stream: fullName, Holder: holder, Found: newest.describeCounts()})
 		}
 	}
-	return found, nil
+	return soleCopies, nil
 }
 
-// sampleSoleCopies returns the samples of the streams that have had a sole holder for countPeriod, by stream name.
+// sampleSoleCopies polls the message counts of an account's replicas. It returns the samples, by stream name, of the
+// streams in which one of the nodes in holders has had messages that both other replicas are missing, throughout
+// countPeriod. It returns early once no stream qualifies.
 func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, holders []string) (map[string][]replicaSet, error) {
 	ctx, cancel := context.WithTimeout(ctx, soleCopyTimeout)
 	defer cancel()
-	suspects := map[string][]replicaSet{}
+
+	candidates := map[string][]replicaSet{}
 	var began time.Time
-	for count := 0; ; {
-		if held, err := appstream.ReplicasByNode(ctx, servers, account); err == nil && len(held) == len(servers.Nodes) {
-			if count++; count == 1 {
+	for sampleCount := 0; ; {
+		// A poll counts only if every server responded.
+		if replicasByNode, err := appstream.ReplicasByNode(ctx, servers, account); err == nil && len(replicasByNode) == len(servers.Nodes) {
+			if sampleCount++; sampleCount == 1 {
 				began = time.Now()
 			}
-			earlier := suspects
-			suspects = map[string][]replicaSet{}
-			for name, set := range replicaSets(held) {
-				if samples := append(earlier[name], set); len(samples) == count && slices.Contains(holders, soleHolder(samples)) {
-					suspects[name] = samples
+
+			// A stream remains a candidate only if it has qualified in every sample so far.
+			previous := candidates
+			candidates = map[string][]replicaSet{}
+			for name, set := range groupByStream(replicasByNode) {
+				if samples := append(previous[name], set); len(samples) == sampleCount &&
+					slices.Contains(holders, soleHolder(samples)) {
+					candidates[name] = samples
 				}
 			}
-			if isLasting := count >= minSamples && time.Since(began) >= countPeriod; isLasting || len(suspects) == 0 {
-				return suspects, nil
+
+			if sampledLongEnough := sampleCount >= minSamples && time.Since(began) >= countPeriod; sampledLongEnough || len(candidates) == 0 {
+				return candidates, nil
 			}
 		}
+
 		if err := stream.Pause(ctx, countInterval); err != nil {
 			return nil, fmt.Errorf("the servers did not report the streams of account %s: %w", account, err)
 		}
 	}
 }
 
-// soleHolder returns the node that, in the newest sample, still has messages that the other replicas had already dropped in the
-// oldest. It returns "" if there is none. A follower that lags has dropped fewer messages than its leader, never more.
+// soleHolder returns the node that, in the newest sample, still has messages that all other replicas had already
+// dropped in the oldest sample. It returns "" if there is no such node. Lag in the other replicas can't cause this,
+// because a lagging follower has dropped fewer messages than its leader, never more.
 func soleHolder(samples []replicaSet) string {
 	oldest, newest := samples[0], samples[len(samples)-1]
 	if len(newest) < stream.Replicas || !newest.isSameStreamAs(oldest) {
-		return ""
+		return "" // too few replicas, or the stream was recreated or scaled
 	}
-	for holder, own := range newest {
-		hasAsMuch := func(node string) bool {
-			return node != holder && min(removed(oldest[node]), removed(newest[node])) <= removed(own)
+
+	for holder, holderReplica := range newest {
+		keptAsMuch := func(node string) bool {
+			return node != holder && min(removedCount(oldest[node]), removedCount(newest[node])) <= removedCount(holderReplica)
 		}
-		if own.State.Messages > 0 && !slices.ContainsFunc(newest.nodes(), hasAsMuch) {
+		if holderReplica.State.Messages > 0 && !slices.ContainsFunc(newest.nodes(), keptAsMuch) {
 			return holder
 		}
 	}
 	return ""
 }
 
-// isSurplusUnwanted reports whether the other replicas may have been right to drop the holder's extra messages. A server can keep
-// expired, purged or acknowledged messages for a long time after a crash.
-func isSurplusUnwanted(set replicaSet, holder string, rules appstream.Removal) bool {
-	own := set[holder]
-	for node, other := range set {
-		var isComplete bool
+// mayBeRightlyRemoved reports whether at least one other replica may have been right to remove the extra messages that
+// holder's replica has. After a crash, a server can keep expired, purged or acknowledged messages for a long time.
+func mayBeRightlyRemoved(set replicaSet, holder string, rules appstream.Removal) bool {
+	holderReplica := set[holder]
+	for node, peer := range set {
+		var peerMayBeComplete bool
 		switch {
 		case node == holder:
 			continue
-		case other.State.FirstSeq > own.State.FirstSeq && own.OldestAt.Before(rules.ExpiredUntil):
-			isComplete = true
-		case rules.Retention == interestRetention: // even with TTLs, because this stream would delete what its consumers skip
-			isComplete = other.State.Messages >= other.State.LastSeq-min(rules.AckFloor, other.State.LastSeq)
+		case peer.State.FirstSeq > holderReplica.State.FirstSeq && holderReplica.OldestAt.Before(rules.ExpiredUntil):
+			// The holder's oldest messages may have exceeded the stream's maximum age.
+			peerMayBeComplete = true
+		case rules.Retention == interestRetention:
+			// The peer is complete if it has as many messages as there are above the consumers' ack floor. TTLs are no
+			// excuse here, because an interest stream would delete whatever its consumers skip.
+			peerMayBeComplete = peer.State.Messages >= peer.State.LastSeq-min(rules.AckFloor, peer.State.LastSeq)
 		case rules.AllowsTTL:
-			isComplete = true
+			peerMayBeComplete = true // any message may have expired
 		default:
-			older := other.State.FirstSeq - min(own.State.FirstSeq, other.State.FirstSeq)
-			isComplete = rules.Retention != "" && removed(other) <= removed(own)+older
+			// The peer is complete if the only extra messages are older than its first message, as after a purge.
+			// Retention is empty if no server reported the stream's rules.
+			olderMessages := peer.State.FirstSeq - min(holderReplica.State.FirstSeq, peer.State.FirstSeq)
+			peerMayBeComplete = rules.Retention != "" && removedCount(peer) <= removedCount(holderReplica)+olderMessages
 		}
-		if isComplete {
+
+		if peerMayBeComplete {
 			return true
 		}
 	}

@@ -40,7 +40,7 @@ func TestWhichReplicaIsASoleCopy(t *testing.T) {
 		"older than the rest": {[]replicaSet{set(full, tail, tail)}, limits, ""},
 	} {
 		got := soleHolder(c.samples)
-		if got != "" && isSurplusUnwanted(c.samples[len(c.samples)-1], got, c.rules) {
+		if got != "" && mayBeRightlyRemoved(c.samples[len(c.samples)-1], got, c.rules) {
 			got = ""
 		}
 		if got != c.want {

@@ -11,18 +11,18 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file finds the streams that a comparison of replicas should have read and has not.
+// This file finds the streams that a comparison of replicas should have read, but didn't.
 
-// Unread is a stream of which a replica was not compared as closely as the kind of the stream allows.
+// Unread is a stream with a replica that wasn't compared as closely as that kind of stream allows.
 type Unread struct {
 	Stream string `json:"stream"` // * stands for streams that were not listed
 	Why    string `json:"why"`
 }
 
-// UnreadStreams returns what Replicas, which has returned err, has left unread.
-func UnreadStreams(all []replica.Comparison, err error) []Unread {
+// UnreadStreams takes the results and the error from Replicas, and returns the streams that weren't read on every node.
+func UnreadStreams(comparisons []replica.Comparison, err error) []Unread {
 	unread := []Unread{}
-	for _, c := range all {
+	for _, c := range comparisons {
 		switch {
 		case len(c.Missing) > 0:
 			unread = append(unread, Unread{c.Stream, describeMissing(c.Missing)})
@@ -30,13 +30,13 @@ func UnreadStreams(all []replica.Comparison, err error) []Unread {
 			unread = append(unread, Unread{c.Stream, err.Error()})
 		}
 	}
-	if err != nil { // the comparison ends before it gets to application accounts
+	if err != nil { // after an error, the application accounts aren't compared at all
 		unread = append(unread, Unread{"*", err.Error()})
 	}
 	return unread
 }
 
-// UnreadAppStreams returns what AppReplicas has left unread.
+// UnreadAppStreams returns the application streams whose replicas weren't compared as closely as they should have been.
 func UnreadAppStreams(apps []AppComparison) (unread []Unread) {
 	for _, c := range apps {
 		if c.IsUnread() {
@@ -52,22 +52,25 @@ func (c AppComparison) IsUnread() bool {
 	return !hasNothingToCompare && (c.Compared == NotCompared || c.ReadFailed || len(c.Nodes) < c.Replicas)
 }
 
-// describeMissing accuses no node, because a slow replica cannot be told from a lost one here. A refill checks that with the servers.
+// describeMissing explains why the nodes' replicas weren't compared. It doesn't call them lost, because a slow replica
+// can't be told from a lost one here. "cluster refill" checks that with the servers.
 func describeMissing(nodes []string) string {
 	return strings.Join(nodes, " and ") + " did not report in time, and may be down"
 }
 
-// WithUnread turns any verdict but a critical one into UNKNOWN if a stream is unread. timeout is the value of --timeout if that has
-// ended the comparison, or "".
+// WithUnread returns an UNKNOWN result that lists the unread streams, unless there are none or verdict is already
+// critical. In those cases it returns verdict. timeout is the value of --timeout if that cut the comparison short, and
+// "" otherwise.
 func WithUnread(verdict term.CheckResult, unread []Unread, timeout string) term.CheckResult {
 	if len(unread) == 0 || verdict.Code == int(term.Critical) {
 		return verdict
 	}
+
 	var names []string
 	for _, u := range unread {
 		names = append(names, u.Stream)
 	}
-	// The reason of a stream says more than that of a list.
+	// Prefer the reason for a specific stream, which is more informative than that for a "*" entry (a failed listing).
 	first := unread[max(slices.IndexFunc(unread, func(u Unread) bool { return !strings.HasSuffix(u.Stream, "*") }), 0)]
 	why := cmp.Or(first.Why, "a replica is missing")
 	next := "unibusctl status, and then repeat the check"
@@ -75,5 +78,8 @@ func WithUnread(verdict term.CheckResult, unread []Unread, timeout string) term.
 		why = "--timeout " + timeout + " has passed"
 		next = "repeat the check without --timeout"
 	}
-	return term.CheckResult{Code: int(term.Unknown), Line: fmt.Sprintf("UNKNOWN: not read: %s; %s; next: %s", nodes.NameFirst(names, len(names)), why, next)}
+	return term.CheckResult{
+		Code: int(term.Unknown),
+		Line: fmt.Sprintf("UNKNOWN: not read: %s; %s; next: %s", nodes.NameFirst(names, len(names)), why, next),
+	}
 }

@@ -130,7 +130,7 @@ func (r *nodeRepair) warnOfWipe(ctx context.Context, result refillResult, lastCo
 	}
 	accounts, _ := r.surveyAccounts(ctx) // only for a warning
 	r.warnOfLosses(ctx, accounts, result)
-	if leftOut := compare.DescribeUnjudged(result.Unjudged); leftOut != "" {
+	if leftOut := compare.DescribeUnverified(result.Unjudged); leftOut != "" {
 		r.Infof("%s", leftOut)
 	}
 }
@@ -166,7 +166,7 @@ func (r refillResult) caveat() string {
 	if len(r.Unjudged) == 0 {
 		return ""
 	}
-	return "; " + compare.DescribeUnjudged(r.Unjudged)
+	return "; " + compare.DescribeUnverified(r.Unjudged)
 }
 
 // requireOthersReady returns an error unless every node other than the named one is ready.
