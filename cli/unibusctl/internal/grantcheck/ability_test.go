@@ -60,7 +60,7 @@ func TestDescribeCoversBothDirectionsAndStreams(t *testing.T) {
 // ask parses a question such as "read a.b" or "read stream A" about an account with these stream settings.
 func ask(t *testing.T, settings, question string) *Inquiry {
 	t.Helper()
-	streams := Streams{isListed: true}
+	streams := Streams{isComplete: true}
 	if err := json.Unmarshal([]byte("["+settings+"]"), &streams.list); err != nil {
 		t.Fatal(err)
 	}
@@ -96,13 +96,13 @@ func TestAnswersForUnusualSettings(t *testing.T) {
 		{"", "write a.>", patterns("a.> !a.* !a.*.>", "!>"), No},
 		{"", "read a.b.c", patterns("!>", "a.* a.*.d"), Possibly}, // only on nats-server 2.15.3
 		{"", "delete a", full, No},
-		{swapping, "write b.y.x", publisherOf("a.x.y"), Yes},
-		{swapping, "write b.x.y", publisherOf("a.x.y"), No},
+		{swapping, "write b.y.x", publishOnlyPermissions("a.x.y"), Yes},
+		{swapping, "write b.x.y", publishOnlyPermissions("a.x.y"), No},
 		{swapping, "read a.x.y", patterns("$JS.API.DIRECT.GET.A.b.y.x", "_INBOX.ann.>"), Yes},
 		{swapping, "read a.x.y", patterns("$JS.API.DIRECT.GET.A.a.x.y", "_INBOX.ann.>"), No},
 		{swapping, "read a.x", patterns("$JS.API.DIRECT.GET.A.> !$JS.API.DIRECT.GET.A.a.x", "_INBOX.ann.>"), Possibly},
-		{swapping, "read a.x", subscriberOf("_INBOX.bob.>"), Possibly},
-		{partitioned, "read a.x", subscriberOf("p.1"), Possibly},
+		{swapping, "read a.x", subscribeOnlyPermissions("_INBOX.bob.>"), Possibly},
+		{partitioned, "read a.x", subscribeOnlyPermissions("p.1"), Possibly},
 		{sealed, "write stream A", full, No},
 		{sealed, "delete a", patterns("!$JS.API.STREAM.DELETE.* !$JS.API.STREAM.PEER.>", ""), No},
 		{cycle, "read a", patterns("$JS.API.STREAM.MSG.GET.B", "_INBOX.ann.>"), Yes},
@@ -115,8 +115,8 @@ func TestAnswersForUnusualSettings(t *testing.T) {
 
 func TestMessagesFromEarlierSettingsAreFollowedIntoCopies(t *testing.T) {
 	renaming := jsapi.Selection{Name: "A", Transforms: []jsapi.Transform{{From: "old.>", To: "copy.>"}}}
-	in, err := NewInquiry(bus.AppAccountInfo{}, Streams{isListed: true, list: []stream{
-		{Name: "A", isKnown: true, Subjects: []string{"new.>"}, holds: []string{"old.x"}},
+	in, err := NewInquiry(bus.AppAccountInfo{}, Streams{isComplete: true, list: []stream{
+		{Name: "A", isKnown: true, Subjects: []string{"new.>"}, storedSubjects: []string{"old.x"}},
 		{Name: "B", isKnown: true, Sources: []jsapi.Origin{{Selection: renaming}}},
 	}}, Question{Verb: Read, Subject: "old.x"})
 	if err != nil {

@@ -11,22 +11,23 @@ import (
 // anyToken stands for a subject token that no permission mentions. Permissions can't contain these braces.
 const anyToken = "{any}"
 
-// client answers questions about the subject permissions of one grant.
+// client answers questions about what a NATS client can do with the subject permissions of one grant (a user's
+// permissions in an account).
 type client struct {
 	bus.SubjectPermissions
-	ownInbox        string // a pattern
-	strictWildcards bool   // see bus.AppAccountInfo
+	ownInbox        string // the pattern of the client's own reply subjects
+	strictWildcards bool   // the servers reject a subscription to a.> under the permission a.*
 }
 
-func newClient(rights bus.AccountRights, user bus.Handle, strictWildcards bool) client {
-	c := client{rights.CredentialPermissions(), "_INBOX." + string(user) + ".>", strictWildcards}
-	if rights.Inbox != "" {
-		c.ownInbox = rights.Inboxes()
+func newClient(permissions bus.AccountRights, user bus.Handle, strictWildcards bool) client {
+	c := client{permissions.CredentialPermissions(), "_INBOX." + string(user) + ".>", strictWildcards}
+	if permissions.Inbox != "" {
+		c.ownInbox = permissions.Inboxes()
 	}
 	return c
 }
 
-// allowedSubjects returns the allow list without queue groups.
+// allowedSubjects returns the subjects in p's allow list, without their queue groups. An empty list allows everything.
 func allowedSubjects(p bus.SubjectPatterns) (patterns []string) {
 	if len(p.Allow) == 0 {
 		return []string{">"}
@@ -38,35 +39,41 @@ func allowedSubjects(p bus.SubjectPatterns) (patterns []string) {
 	return patterns
 }
 
-// widen replaces a final * with >. Wherever the server compares a client's wildcards as text, * matches >.
-func widen(pattern string) string {
-	if start, ok := strings.CutSuffix(pattern, "*"); ok {
-		return start + ">"
+// widenFinalWildcard replaces a final * with >. Wherever the server compares a client's wildcards as text, * matches >.
+func widenFinalWildcard(pattern string) string {
+	if prefix, ok := strings.CutSuffix(pattern, "*"); ok {
+		return prefix + ">"
 	}
 	return pattern
 }
 
-// sampleSubjects returns literal subjects that match filter. If p allows any subject in filter, it allows one of these:
-// a deny rule that matches anyToken matches every other token too, so only the length has to vary.
+// sampleSubjects returns a few literal subjects that match filter and p's allow list, so that a caller can test these
+// instead of every subject. If p allows any subject in filter, then it allows at least one of the samples.
 func sampleSubjects(p bus.SubjectPatterns, filter string) (samples []string) {
-	longest := 0
+	longestDeny := 0
 	for _, pattern := range p.Deny {
-		longest = max(longest, strings.Count(pattern, ".")+1)
+		longestDeny = max(longestDeny, strings.Count(pattern, ".")+1)
 	}
+
 	for _, pattern := range allowedSubjects(p) {
-		both, ok := wildcard.Intersect(widen(pattern), filter)
+		overlap, ok := wildcard.Intersect(widenFinalWildcard(pattern), filter)
 		if !ok {
 			continue
 		}
-		tokens := strings.Split(both, ".")
-		isOpen := tokens[len(tokens)-1] == ">"
+
+		// Replace the wildcards with a token that no permission mentions. A deny rule that matches this token matches
+		// every other token too.
+		tokens := strings.Split(overlap, ".")
+		matchesAnyLength := tokens[len(tokens)-1] == ">"
 		for i, token := range tokens {
 			if token == "*" || token == ">" {
 				tokens[i] = anyToken
 			}
 		}
 		samples = append(samples, strings.Join(tokens, "."))
-		for isOpen && len(tokens) <= longest {
+
+		// That leaves only the length to vary. Add longer samples, until one has more tokens than every deny rule.
+		for matchesAnyLength && len(tokens) <= longestDeny {
 			tokens = append(tokens, anyToken)
 			samples = append(samples, strings.Join(tokens, "."))
 		}
@@ -74,8 +81,8 @@ func sampleSubjects(p bus.SubjectPatterns, filter string) (samples []string) {
 	return samples
 }
 
-// publishes tells whether the client can publish to any subject that matches one of the filters.
-func (c client) publishes(filters ...string) Verdict {
+// canPublish reports whether the client can publish to any subject that matches one of the filters.
+func (c client) canPublish(filters ...string) Verdict {
 	for _, filter := range filters {
 		for _, subject := range sampleSubjects(c.Publish, filter) {
 			if c.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed {
@@ -86,58 +93,66 @@ func (c client) publishes(filters ...string) Verdict {
 	return No
 }
 
-// calls is publishes for subjects of the JetStream API.
-func (c client) calls(endpoints ...string) (v Verdict) {
+// canCallAPI reports whether the client can publish to any of the JetStream API endpoints, which are given without
+// apiPrefix.
+func (c client) canCallAPI(endpoints ...string) (v Verdict) {
 	for _, endpoint := range endpoints {
-		v = max(v, c.publishes(apiPrefix+endpoint))
+		v = max(v, c.canPublish(apiPrefix+endpoint))
 	}
 	return v
 }
 
-// callsWithFilter is calls for an endpoint that is followed by a subject filter. A client that may not ask for subject itself
-// may still be able to ask for a wildcard that includes it.
-func (c client) callsWithFilter(endpoint, subject string) Verdict {
-	if c.calls(endpoint+"."+subject) == Yes {
+// canCallAPIWithFilter is like canCallAPI, for an endpoint that is followed by a subject filter.
+func (c client) canCallAPIWithFilter(endpoint, subject string) Verdict {
+	if c.canCallAPI(endpoint+"."+subject) == Yes {
 		return Yes
 	}
-	isNear := len(sampleSubjects(c.Publish, apiPrefix+endpoint+"."+subject)) > 0
-	return min(Possibly, yesIf(isNear), c.calls(endpoint+".>"))
+
+	// A client that may not ask for subject itself may still be able to ask for a wildcard that includes it.
+	overlapsAllowList := len(sampleSubjects(c.Publish, apiPrefix+endpoint+"."+subject)) > 0
+	return min(Possibly, yesIf(overlapsAllowList), c.canCallAPI(endpoint+".>"))
 }
 
-// receives tells whether some subscription of the client gets messages on a subject that matches filter.
-func (c client) receives(filter string) (v Verdict) {
+// canReceive reports whether the client can receive messages on any subject that matches filter, either by subscribing
+// to that subject or through a wider subscription.
+func (c client) canReceive(filter string) (v Verdict) {
 	for _, subject := range sampleSubjects(c.Subscribe, filter) {
-		arrives := func(strictWildcards bool) bool {
-			d := c.DecideIn(bus.AppAccountInfo{StrictWildcards: strictWildcards}, bus.SubjectUse{Subject: subject})
-			return d.Allowed || d.ReceivedThrough != ""
+		isDelivered := func(strictWildcards bool) bool {
+			decision := c.DecideIn(bus.AppAccountInfo{StrictWildcards: strictWildcards}, bus.SubjectUse{Subject: subject})
+			return decision.Allowed || decision.ReceivedThrough != ""
 		}
-		if arrives(true) {
+
+		if isDelivered(true) {
 			return Yes
 		}
-		if !c.strictWildcards && arrives(false) {
+
+		// Older servers check wildcard subscriptions less strictly, so they may deliver what a strict server wouldn't.
+		if !c.strictWildcards && isDelivered(false) {
 			v = Possibly
 		}
 	}
 	return v
 }
 
-// without returns a client that can't use these subjects in either direction.
-func (c client) without(patterns ...string) client {
+// withDenied returns a copy of c that can neither publish nor subscribe to the patterns.
+func (c client) withDenied(patterns ...string) client {
 	c.Publish.Deny = slices.Concat(c.Publish.Deny, patterns)
 	c.Subscribe.Deny = slices.Concat(c.Subscribe.Deny, patterns)
 	return c
 }
 
-// onDataSubjects leaves out replies and API calls, which streams don't ordinarily store.
+// onDataSubjects returns a copy of c without access to replies and API calls, which streams don't ordinarily store.
 func (c client) onDataSubjects() client {
-	return c.without("$JS.>", "$SRV.>", "_INBOX.>", bus.ShareReplies)
+	return c.withDenied("$JS.>", "$SRV.>", "_INBOX.>", bus.ShareReplies)
 }
 
 // inboxPrefix returns an inbox prefix that the client can use, or "" if it has none. It prefers the client's own.
 func (c client) inboxPrefix() string {
 	for _, pattern := range slices.Concat([]string{c.ownInbox, "_INBOX.>"}, c.Subscribe.Allow) {
-		prefix, isOpen := strings.CutSuffix(pattern, ".>")
-		isInbox := isOpen && strings.HasPrefix(prefix, "_INBOX") && !strings.ContainsAny(prefix, "* ")
+		prefix, hasTailWildcard := strings.CutSuffix(pattern, ".>")
+		isInbox := hasTailWildcard && strings.HasPrefix(prefix, "_INBOX") && !strings.ContainsAny(prefix, "* ")
+
+		// Try a typical reply subscription under this prefix.
 		if isInbox && c.Decide(bus.SubjectUse{Subject: prefix + "." + anyToken + ".*"}).Allowed {
 			return prefix
 		}
@@ -145,24 +160,28 @@ func (c client) inboxPrefix() string {
 	return ""
 }
 
-// getsReplies tells whether the client can receive replies. Without an inbox, it could use any subject that it can subscribe to.
-func (c client) getsReplies() Verdict {
+// canGetReplies reports whether the client can receive replies. Without an inbox, it could use any subject that it can
+// subscribe to.
+func (c client) canGetReplies() Verdict {
 	if c.inboxPrefix() != "" {
 		return Yes
 	}
-	return min(Possibly, c.receives(">"))
+	return min(Possibly, c.canReceive(">"))
 }
 
-// overhearsReplies tells whether the client can receive the replies to other clients, which contain the messages they fetch.
-func (c client) overhearsReplies() Verdict {
-	const request = "." + anyToken + "." + anyToken
-	if c.receives("_INBOX"+request) == Yes {
+// canOverhearReplies reports whether the client can receive the replies to other clients, which contain the messages
+// they fetch.
+func (c client) canOverhearReplies() Verdict {
+	const replySuffix = "." + anyToken + "." + anyToken
+	if c.canReceive("_INBOX"+replySuffix) == Yes {
 		return Yes
 	}
-	return min(Possibly, max(c.without(c.ownInbox).receives("_INBOX.>"), c.receives(anyToken+request)))
+
+	// Other clients may also use a different inbox prefix.
+	return min(Possibly, max(c.withDenied(c.ownInbox).canReceive("_INBOX.>"), c.canReceive(anyToken+replySuffix)))
 }
 
-// responds tells whether the client can publish to a subject just because a request has it as its reply subject.
-func (c client) responds() Verdict {
-	return min(Possibly, yesIf(!c.Responses.IsZero()), c.receives(">"))
+// canRespond reports whether the client can publish to a subject just because a request has it as its reply subject.
+func (c client) canRespond() Verdict {
+	return min(Possibly, yesIf(!c.Responses.IsZero()), c.canReceive(">"))
 }

@@ -37,17 +37,19 @@ func (s StreamSet) String() string {
 }
 
 // Describe summarises a grant. It doesn't depend on which streams exist.
-func Describe(rights bus.AccountRights) Description {
-	c := newClient(rights, bus.HandlePlaceholder, true)
-	publish, subscribe := rights.Permissions()
+func Describe(permissions bus.AccountRights) Description {
+	c := newClient(permissions, bus.HandlePlaceholder, true /* strictWildcards */)
+	publish, subscribe := permissions.Permissions()
 	d := Description{Publish: describeSubjects(publish), Subscribe: describeSubjects(subscribe)}
+
 	switch {
-	case c.Responses.IsZero():
+	case c.Responses.IsZero(): // the grant has no response permission
 	case d.Publish == nothing:
 		d.Publish = "only replies, to any subject that a caller chooses"
 	default:
 		d.Publish += "; also replies, to any subject that a caller chooses"
 	}
+
 	d.Streams, d.StreamActions = c.describeStreams()
 	return d
 }
@@ -63,90 +65,106 @@ func DescribeByAccount(grants []bus.GrantInfo) map[bus.AppAccount]Description {
 
 const nothing = "nothing"
 
+// describeSubjects describes the publish or subscribe permissions p in words, such as "orders.>, JetStream subjects
+// (except orders.secret)".
 func describeSubjects(p bus.SubjectPatterns) string {
 	if slices.Contains(p.Deny, ">") {
 		return nothing
 	}
-	var subjects, families []string
+
+	// System subjects are summarised by kind instead of being listed.
+	var subjects, systemKinds []string
 	for _, pattern := range p.Allow {
 		switch {
 		case strings.HasPrefix(pattern, "$JS."):
-			families = append(families, "JetStream subjects")
+			systemKinds = append(systemKinds, "JetStream subjects")
 		case strings.HasPrefix(pattern, "$SRV."):
-			families = append(families, "service discovery")
+			systemKinds = append(systemKinds, "service discovery")
 		default:
 			subjects = append(subjects, pattern)
 		}
 	}
-	slices.Sort(families)
-	text := strings.Join(append(nameQueueGroups(subjects), slices.Compact(families)...), ", ")
+
+	slices.Sort(systemKinds)
+	text := strings.Join(append(spellOutQueueGroups(subjects), slices.Compact(systemKinds)...), ", ")
 	if len(p.Allow) == 0 || slices.Contains(p.Allow, ">") {
 		text = "everything"
 	}
 	if len(p.Deny) > 0 {
-		text += " (except " + strings.Join(nameQueueGroups(p.Deny), ", ") + ")"
+		text += " (except " + strings.Join(spellOutQueueGroups(p.Deny), ", ") + ")"
 	}
 	return text
 }
 
-func nameQueueGroups(patterns []string) (named []string) {
+// spellOutQueueGroups rewrites each pattern of the form "SUBJECT QUEUE" in words, and leaves the other patterns as they
+// are.
+func spellOutQueueGroups(patterns []string) (descriptions []string) {
 	for _, pattern := range patterns {
 		if pattern == "> >" {
-			named = append(named, "any queue subscription")
+			descriptions = append(descriptions, "any queue subscription")
 		} else {
-			named = append(named, strings.Replace(pattern, " ", " in queue group ", 1))
+			descriptions = append(descriptions, strings.Replace(pattern, " ", " in queue group ", 1))
 		}
 	}
-	return named
+	return descriptions
 }
 
+// describeStreams returns a sentence about what the client can do with streams, and the streams that each action (such
+// as "read") is allowed on.
 func (c client) describeStreams() (string, map[string]StreamSet) {
-	sets := map[string]StreamSet{}
-	actionsOn := map[string][]string{}
+	// Group the actions that apply to the same streams, to get clauses such as "can read and purge ORDERS".
+	streamsByAction := map[string]StreamSet{}
+	actionsByTarget := map[string][]string{}
 	var targets, clauses []string
 	add := func(action string, set StreamSet) {
 		target := set.String()
 		if target == "" {
 			return
 		}
-		if actionsOn[target] == nil {
+		if actionsByTarget[target] == nil {
 			targets = append(targets, target)
 		}
-		sets[action] = set
-		actionsOn[target] = append(actionsOn[target], action)
+		streamsByAction[action] = set
+		actionsByTarget[target] = append(actionsByTarget[target], action)
 	}
+
 	add("read", c.readableStreams())
 	add("create", c.streamsFor(createStream))
 	add("change", c.streamsFor(updateStream, removeReplica))
 	add("purge", c.streamsFor(purgeStream, deleteMessage))
 	add("delete", c.streamsFor(deleteStream))
+
 	for _, target := range targets {
-		clauses = append(clauses, "can "+joinWithAnd(actionsOn[target])+" "+target)
+		clauses = append(clauses, "can "+joinWithAnd(actionsByTarget[target])+" "+target)
 	}
-	if !sets["change"].All {
+
+	// Mention the lesser ways to change a stream only if the client can't change all streams anyway.
+	if !streamsByAction["change"].All {
 		if set := c.streamsFor(changeConsumer).String(); set != "" {
 			clauses = append(clauses, "can manage consumers of "+set)
 		}
-		if c.onDataSubjects().publishes(">") == Yes {
+		if c.onDataSubjects().canPublish(">") == Yes {
 			clauses = append(clauses, "can write to streams by publishing")
 		}
 	}
-	if readsAll := sets["read"].All && len(sets["read"].Except) == 0; !readsAll && c.overhearsReplies() == Yes {
+
+	if readsAll := streamsByAction["read"].All && len(streamsByAction["read"].Except) == 0; !readsAll && c.canOverhearReplies() == Yes {
 		clauses = append(clauses, "can see what other clients read from any stream")
 	}
-	return cmp.Or(strings.Join(clauses, "; "), "can't fetch, change or delete stored messages"), sets
+	return cmp.Or(strings.Join(clauses, "; "), "can't fetch, change or delete stored messages"), streamsByAction
 }
 
 func (c client) readableStreams() StreamSet {
-	if c.getsReplies() == No {
+	if c.canGetReplies() == No {
 		return StreamSet{}
 	}
 	return c.streamsFor(getMessage, getDirectly, createConsumer, takeSnapshot, readSome)
 }
 
-// streamsFor returns the streams on which the client may request any of the operations. A stream can only differ from the rest
-// if a pattern has its name as the fifth or sixth token.
+// streamsFor returns the streams on which the client may request any of the operations.
 func (c client) streamsFor(operations ...operation) StreamSet {
+	// JetStream API subjects have the stream's name as their fifth or sixth token, so only the streams that a
+	// permission names there can differ from the rest.
 	var names []string
 	for _, pattern := range slices.Concat(c.Publish.Allow, c.Publish.Deny) {
 		if tokens := strings.Split(pattern, "."); len(tokens) > 4 {
@@ -154,11 +172,14 @@ func (c client) streamsFor(operations ...operation) StreamSet {
 		}
 	}
 	slices.Sort(names)
-	others := c.performs(anyToken, operations...)
+
+	// Keep only the names whose verdict differs from that of a stream that no permission mentions.
+	defaultVerdict := c.canPerform(anyToken, operations...)
 	names = slices.DeleteFunc(slices.Compact(names), func(name string) bool {
-		return name == "*" || name == ">" || c.performs(name, operations...) == others
+		return name == "*" || name == ">" || c.canPerform(name, operations...) == defaultVerdict
 	})
-	if others == Yes {
+
+	if defaultVerdict == Yes {
 		return StreamSet{All: true, Except: names}
 	}
 	return StreamSet{Only: names}
@@ -172,31 +193,36 @@ func joinWithAnd(words []string) string {
 	return strings.Join(words[:last], ", ") + " and " + words[last]
 }
 
-// OpenDirection returns "publish" or "subscribe" with a warning, if the grant has no rule for that direction but restricts the
-// other. Allowing > shows that this is intended. Denying just a few subjects for publishing doesn't suggest any limit on reading.
-func OpenDirection(rights bus.AccountRights) (direction, warning string) {
-	publish, subscribe := rights.Permissions()
-	isNarrow := func(p bus.SubjectPatterns) bool {
+// OpenDirection detects a grant that restricts only one of publishing and subscribing, which is probably a mistake. It
+// returns the unrestricted direction ("publish" or "subscribe") and a warning, or empty strings. Explicitly allowing >
+// shows that it is intended.
+func OpenDirection(permissions bus.AccountRights) (direction, warning string) {
+	publish, subscribe := permissions.Permissions()
+	isMostlyRestricted := func(p bus.SubjectPatterns) bool {
 		return !slices.Contains(allowedSubjects(p), ">") || slices.Contains(p.Deny, ">")
 	}
+
+	// Denying just a few subjects for publishing doesn't suggest any limit on reading, so only the first case counts
+	// deny rules.
 	switch {
-	case publish.IsZero() && (isNarrow(subscribe) || len(subscribe.Deny) > 0):
+	case publish.IsZero() && (isMostlyRestricted(subscribe) || len(subscribe.Deny) > 0):
 		return "publish", "only subscribing is restricted, so the user can still publish to every subject and delete any stream"
-	case subscribe.IsZero() && isNarrow(publish):
+	case subscribe.IsZero() && isMostlyRestricted(publish):
 		return "subscribe", "only publishing is restricted, so the user can still subscribe to every subject, including other clients' replies"
 	}
 	return "", ""
 }
 
-// WiderVerb returns Read for a subscription and Write for a message. ok says that, even if the server rejects use, the grant may
-// achieve the same through JetStream.
-func WiderVerb(rights bus.AccountRights, use bus.SubjectUse) (verb Verb, ok bool) {
-	c := newClient(rights, bus.HandlePlaceholder, true)
+// WiderVerb returns the verb that covers use more broadly: Read for a subscription, or Write for a publish. ok is true
+// if the grant may achieve the same through JetStream, even if the server rejects use itself.
+func WiderVerb(permissions bus.AccountRights, use bus.SubjectUse) (verb Verb, ok bool) {
+	c := newClient(permissions, bus.HandlePlaceholder, true /* strictWildcards */)
 	switch {
 	case use.Queue != "", strings.HasPrefix(use.Subject, "$JS."), strings.HasPrefix(use.Subject, "_INBOX"):
 		return "", false
 	case use.Publish:
-		return Write, c.redirects() != No
+		return Write, c.canRedirect() != No
 	}
-	return Read, c.readableStreams().String() != "" || c.overhearsReplies() == Yes || min(c.redirects(), c.getsReplies()) != No
+	return Read, c.readableStreams().String() != "" || c.canOverhearReplies() == Yes ||
+		min(c.canRedirect(), c.canGetReplies()) != No
 }

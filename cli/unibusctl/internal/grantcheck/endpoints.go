@@ -24,17 +24,18 @@ const (
 	readSome operation = "DIRECT.GET.%.> CONSUMER.CREATE.%.*.> CONSUMER.MSG.NEXT.%.*"
 )
 
-// performs tells whether the client may request any of the operations on a stream, which can be anyName.
-func (c client) performs(stream string, operations ...operation) (v Verdict) {
+// canPerform reports whether the client may request any of the operations on a stream, which can be anyName.
+func (c client) canPerform(stream string, operations ...operation) (v Verdict) {
 	for _, o := range operations {
 		for endpoint := range strings.SplitSeq(string(o), " ") {
-			v = max(v, c.calls(strings.Replace(endpoint, "%", stream, 1)))
+			v = max(v, c.canCallAPI(strings.Replace(endpoint, "%", stream, 1)))
 		}
 	}
 	return v
 }
 
-// redirects tells whether the client could set up a stream that captures, copies or republishes subjects of its choice.
-func (c client) redirects() Verdict {
-	return min(Possibly, c.performs(anyName, createStream, updateStream))
+// canRedirect reports whether the client could set up a stream that captures, copies or republishes subjects of its
+// choice.
+func (c client) canRedirect() Verdict {
+	return min(Possibly, c.canPerform(anyName, createStream, updateStream))
 }

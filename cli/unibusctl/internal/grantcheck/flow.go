@@ -11,17 +11,20 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-// This file follows messages through an account: into streams, through mirrors, sources and transforms, and out by republishing.
+// This file traces messages through an account: into streams, through mirrors, sources and transforms, and out by
+// republishing.
 
+// stage is how far a message has come on its way through an account.
 type stage int
 
 const (
 	published stage = iota // on a core NATS subject
 	external               // in a stream of another account or domain
 	arriving               // in a stream, before its subject transform
-	stored
+	stored                 // in a stream, after its subject transform
 )
 
+// node is a point in the graph of message flows. The zero value stands for the core NATS subjects.
 type node struct {
 	stage     stage
 	stream    string
@@ -32,7 +35,7 @@ type node struct {
 type location struct {
 	node
 	subject   string
-	certainty Verdict // that the messages in question are there
+	certainty Verdict // how certain it is that the messages in question are there
 }
 
 // link copies messages from one node to another.
@@ -49,6 +52,8 @@ type template struct {
 	labels  map[int]string // by token index
 }
 
+// sourceTemplate parses the source pattern of a subject mapping. It labels each * with its number, counting from 1, and
+// > with ">".
 func sourceTemplate(pattern string) template {
 	t := template{pattern, map[int]string{}}
 	for i, token := range strings.Split(pattern, ".") {
@@ -62,16 +67,18 @@ func sourceTemplate(pattern string) template {
 	return t
 }
 
+// wildcardReference matches the tokens $N and {{wildcard(N)}} in the destination of a transform.
 var wildcardReference = regexp.MustCompile(`^(?:\$(\d+)|{{\s*[wW]ildcard\s*\(\s*(\d+)\s*\)\s*}})$`)
 
-// destinationTemplate parses the destination of a transform. It treats any function other than wildcard as able to produce anything.
+// destinationTemplate parses the destination of a subject transform. The verdict is Yes if the template is exact. It is
+// Possibly if dest calls a function other than wildcard, which is treated as able to produce anything.
 func destinationTemplate(dest string) (template, Verdict) {
 	labels := map[int]string{}
 	tokens := strings.Split(dest, ".")
 	for i, token := range tokens {
-		switch m := wildcardReference.FindStringSubmatch(token); {
-		case m != nil:
-			tokens[i], labels[i] = "*", m[1]+m[2]
+		switch match := wildcardReference.FindStringSubmatch(token); {
+		case match != nil:
+			tokens[i], labels[i] = "*", match[1]+match[2] // only one of the two groups is set
 		case token == ">":
 			labels[i] = ">"
 		case strings.Contains(token, "{{"):
@@ -81,28 +88,35 @@ func destinationTemplate(dest string) (template, Verdict) {
 	return template{strings.Join(tokens, "."), labels}, Yes
 }
 
-// mapTo maps the part of subject that matches t. ok is false if there is none.
-func (t template) mapTo(other template, subject string) (mapped string, ok bool) {
-	both, ok := wildcard.Intersect(t.pattern, subject)
+// mapTo applies the subject mapping from t to dest, to the part of subject that matches t. ok is false if no part
+// matches.
+func (t template) mapTo(dest template, subject string) (mapped string, ok bool) {
+	overlap, ok := wildcard.Intersect(t.pattern, subject)
 	if !ok {
 		return "", false
 	}
-	in, out := strings.Split(both, "."), strings.Split(other.pattern, ".")
-	values := map[string]string{}
-	for i, token := range in {
+
+	// Record what each labeled wildcard of t has matched.
+	srcTokens, destTokens := strings.Split(overlap, "."), strings.Split(dest.pattern, ".")
+	valueByLabel := map[string]string{}
+	for i, token := range srcTokens {
 		switch label := t.labels[i]; {
 		case label == ">":
-			values[label] = strings.Join(in[i:], ".")
+			valueByLabel[label] = strings.Join(srcTokens[i:], ".")
 		case label != "" && token != "*":
-			values[label] = token
+			valueByLabel[label] = token
 		}
 	}
-	for i, label := range other.labels {
-		out[i] = cmp.Or(values[label], out[i])
+
+	// Substitute those tokens into dest. A wildcard without a value stays a wildcard.
+	for i, label := range dest.labels {
+		destTokens[i] = cmp.Or(valueByLabel[label], destTokens[i])
 	}
-	return strings.Join(out, "."), true
+	return strings.Join(destTokens, "."), true
 }
 
+// newLink returns a link that applies the subject transform t. An empty t.From matches every subject, and an empty t.To
+// leaves subjects unchanged.
 func newLink(from, to node, t jsapi.Transform) link {
 	src := sourceTemplate(cmp.Or(t.From, ">"))
 	l := link{from: from, to: to, src: src, dest: src, certainty: Yes}
@@ -114,11 +128,14 @@ func newLink(from, to node, t jsapi.Transform) link {
 
 func (s stream) node() node { return node{stage: stored, stream: s.Name} }
 
-// links returns the ways in which new messages enter the stream, and its republishing.
+// links returns the stream's edges in the graph of message flows: the ways in which new messages enter it, and its
+// republishing. A sealed stream has none.
 func (s stream) links() (links flow) {
 	if s.Sealed {
 		return nil
 	}
+
+	// The stream captures the messages that are published on its subjects.
 	entrance := node{stage: arriving, stream: s.Name}
 	for _, subject := range s.Subjects {
 		links = append(links, newLink(node{}, entrance, jsapi.Transform{From: subject}))
@@ -126,6 +143,8 @@ func (s stream) links() (links flow) {
 			links = append(links, link{from: s.node(), to: s.node(), src: template{pattern: ">"}, dest: template{pattern: subject}, certainty: Possibly})
 		}
 	}
+
+	// It also copies messages from the streams that it mirrors or sources.
 	for _, origin := range (jsapi.StreamConfig{Mirror: s.Mirror, Sources: s.Sources}).Origins() {
 		from := node{stage: stored, stream: origin.Name}
 		if origin.External != nil {
@@ -138,51 +157,61 @@ func (s stream) links() (links flow) {
 			links = append(links, newLink(from, entrance, t))
 		}
 	}
+
+	// Arriving messages are stored unchanged, except those that match the stream's subject transform.
 	unchanged := newLink(entrance, s.node(), jsapi.Transform{})
 	if s.Transform != nil {
 		unchanged.except = cmp.Or(s.Transform.From, ">")
 		links = append(links, newLink(entrance, s.node(), *s.Transform))
 	}
+
 	if s.Republish != nil {
-		out := newLink(s.node(), node{}, s.Republish.Transform)
-		out.certainty = min(out.certainty, sureIf(!s.Republish.HeadersOnly))
-		links = append(links, out)
+		republishLink := newLink(s.node(), node{}, s.Republish.Transform)
+		republishLink.certainty = min(republishLink.certainty, yesOrPossibly(!s.Republish.HeadersOnly))
+		links = append(links, republishLink)
 	}
 	return append(links, unchanged)
 }
 
+// flow is the graph of the ways in which messages move through an account.
 type flow []link
 
+// reversed returns a copy of f in which every link points the other way.
 func (f flow) reversed() flow {
-	back := slices.Clone(f)
+	reversedLinks := slices.Clone(f)
 	for i, l := range f {
-		back[i].from, back[i].to = l.to, l.from
-		back[i].src, back[i].dest = l.dest, l.src
+		reversedLinks[i].from, reversedLinks[i].to = l.to, l.from
+		reversedLinks[i].src, reversedLinks[i].dest = l.dest, l.src
 	}
-	return back
+	return reversedLinks
 }
 
 // maxCrossings limits how often one link is followed exactly, because a cycle of transforms can produce ever longer subjects.
 const maxCrossings = 64
 
-// follow returns the starting locations, and all those that their messages reach.
-func (f flow) follow(start ...location) []location {
+// reachableFrom returns the start locations, and every location that their messages can reach through the links of f.
+func (f flow) reachableFrom(start ...location) []location {
 	reached := slices.Clone(start)
 	seen := map[location]bool{}
-	crossings := make([]int, len(f))
+	crossings := make([]int, len(f)) // how often each link has been followed
+
+	// Search breadth-first, with reached as the queue.
 	for i := 0; i < len(reached); i++ {
-		at := reached[i]
-		for n, l := range f {
-			if l.from != at.node || (l.except != "" && wildcard.Covers(l.except, at.subject)) {
+		current := reached[i]
+		for linkIndex, edge := range f {
+			if edge.from != current.node || (edge.except != "" && wildcard.Covers(edge.except, current.subject)) {
 				continue
 			}
-			subject, ok := l.src.mapTo(l.dest, at.subject)
+			subject, ok := edge.src.mapTo(edge.dest, current.subject)
 			if !ok {
 				continue
 			}
-			next := location{l.to, subject, min(at.certainty, l.certainty)}
-			if crossings[n]++; crossings[n] > maxCrossings {
-				next = location{l.to, l.dest.pattern, Possibly}
+
+			next := location{edge.to, subject, min(current.certainty, edge.certainty)}
+			if crossings[linkIndex]++; crossings[linkIndex] > maxCrossings {
+				// A cycle of transforms can produce ever longer subjects, so settle for the link's whole destination
+				// pattern.
+				next = location{edge.to, edge.dest.pattern, Possibly}
 			}
 			if !seen[next] {
 				seen[next] = true
@@ -193,12 +222,15 @@ func (f flow) follow(start ...location) []location {
 	return reached
 }
 
-// copiesOf follows messages that are already stored. Mirrors and sources copy these, but only new messages are republished.
-func (f flow) copiesOf(held location) []location {
-	return slices.DeleteFunc(slices.Clone(f), func(l link) bool { return l.to.stage == published }).follow(held)
+// copiesOf returns the location of some stored messages, and the locations to which they are copied. Mirrors and
+// sources copy stored messages, but only new messages are republished.
+func (f flow) copiesOf(origin location) []location {
+	return slices.DeleteFunc(slices.Clone(f), func(l link) bool { return l.to.stage == published }).reachableFrom(origin)
 }
 
-// entrances returns where the messages at these locations can have been published, or have come into the account.
-func (f flow) entrances(targets ...location) []location {
-	return slices.DeleteFunc(f.reversed().follow(targets...), func(l location) bool { return l.stage != published && l.stage != external })
+// entryPoints returns where the messages at the targets may have been published, or may have come in from another
+// account or domain.
+func (f flow) entryPoints(targets ...location) []location {
+	return slices.DeleteFunc(f.reversed().reachableFrom(targets...),
+		func(l location) bool { return l.stage != published && l.stage != external })
 }

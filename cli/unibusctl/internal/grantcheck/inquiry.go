@@ -55,7 +55,8 @@ func yesIf(condition bool) Verdict {
 	return No
 }
 
-func sureIf(condition bool) Verdict { return max(Possibly, yesIf(condition)) }
+// yesOrPossibly returns Yes if condition is true, and otherwise Possibly.
+func yesOrPossibly(condition bool) Verdict { return max(Possibly, yesIf(condition)) }
 
 // Answer is a verdict with one way to do it.
 type Answer struct {
@@ -63,8 +64,9 @@ type Answer struct {
 	How     string  `json:"how,omitempty"` // completes "by ..."
 }
 
-// consider records a way that needs all the conditions, unless an earlier way is at least as certain.
-func (a *Answer) consider(how string, conditions ...Verdict) {
+// keepBest offers how as one way to do something. That way needs all the conditions, so it is as certain as the weakest
+// of them. It replaces a only if it is more certain than a.
+func (a *Answer) keepBest(how string, conditions ...Verdict) {
 	if v := slices.Min(conditions); v > a.Verdict {
 		*a = Answer{v, how}
 	}
@@ -76,111 +78,132 @@ type Inquiry struct {
 	account bus.AppAccountInfo
 	flow    flow
 
-	entrances  []location // where the messages in question come from
-	subjects   []location // the core NATS subjects that carry them
-	stores     []store    // the streams that hold them
-	hasUnknown bool       // a stream with unknown settings could copy them from or to anywhere
+	entryPoints      []location   // where the messages in question are published, or enter the account
+	subjects         []location   // the core NATS subjects that carry them
+	streamParts      []streamPart // the streams that hold them
+	hasUnknownStream bool         // a stream with unknown settings could copy them from or to anywhere
 }
 
-// store is the part of a stream that holds the messages in question.
-type store struct {
+// streamPart is the part of a stream that holds the messages in question.
+type streamPart struct {
 	stream
 	subject   string
 	certainty Verdict
 
-	// The entrances of subject, and of the whole stream. They are only set for Delete.
-	entrances, allEntrances []location
+	// Where the messages on subject come from, and where those of the whole stream come from. Both are set only for
+	// Delete.
+	entryPoints, streamEntryPoints []location
 }
 
-// NewInquiry finds the messages that q is about. It fails if q is about a stream that is known not to exist.
+// NewInquiry finds the subjects and streams that carry the messages that q asks about, so that q can be answered for
+// many grants. It fails if q is about a stream that is known not to exist.
 func NewInquiry(account bus.AppAccountInfo, streams Streams, q Question) (*Inquiry, error) {
-	list := slices.Clone(streams.list)
-	if q.Stream != "" && !slices.ContainsFunc(list, func(s stream) bool { return s.Name == q.Stream }) {
-		if streams.isListed {
-			return nil, bus.E(bus.NotFound, "account %s has no stream %s", account.Name, q.Stream).WithHint("unibusctl stream list %s", account.Name)
+	// Use placeholders for streams that may exist but couldn't be listed.
+	allStreams := slices.Clone(streams.list)
+	if q.Stream != "" && !slices.ContainsFunc(allStreams, func(s stream) bool { return s.Name == q.Stream }) {
+		if streams.isComplete {
+			return nil, bus.E(bus.NotFound, "account %s has no stream %s", account.Name, q.Stream).
+				WithHint("unibusctl stream list %s", account.Name)
 		}
-		list = append(list, unknownStream(q.Stream))
+		allStreams = append(allStreams, unknownStream(q.Stream))
 	}
-	if !streams.isListed {
-		list = append(list, unknownStream(anyName))
+	if !streams.isComplete {
+		allStreams = append(allStreams, unknownStream(anyName))
 	}
+
+	// Build the graph of how messages flow between subjects and streams.
 	in := &Inquiry{Question: q, account: account}
 	byName := map[string]stream{}
-	for _, s := range list {
+	for _, s := range allStreams {
 		byName[s.Name] = s
 		in.flow = append(in.flow, s.links()...)
-		in.hasUnknown = in.hasUnknown || !s.isKnown
+		in.hasUnknownStream = in.hasUnknownStream || !s.isKnown
 	}
+
+	// Sort the locations of the messages into core NATS subjects and parts of streams.
 	seen := map[location]bool{}
-	for _, l := range in.locate(list) {
+	for _, loc := range in.locate(allStreams) {
 		switch {
-		case seen[l]:
-		case l.stage == published:
-			in.subjects = append(in.subjects, l)
-		case l.stage == stored:
-			s := store{stream: byName[l.stream], subject: l.subject, certainty: l.certainty}
+		case seen[loc]: // duplicate
+		case loc.stage == published:
+			in.subjects = append(in.subjects, loc)
+		case loc.stage == stored:
+			part := streamPart{stream: byName[loc.stream], subject: loc.subject, certainty: loc.certainty}
 			if q.Verb == Delete {
-				s.entrances = in.flow.entrances(l)
-				s.allEntrances = in.flow.entrances(location{l.node, ">", Yes})
+				part.entryPoints = in.flow.entryPoints(loc)
+				part.streamEntryPoints = in.flow.entryPoints(location{loc.node, ">", Yes})
 			}
-			in.stores = append(in.stores, s)
+			in.streamParts = append(in.streamParts, part)
 		}
-		seen[l] = true
+		seen[loc] = true
 	}
 	return in, nil
 }
 
-// locate sets in.entrances, and returns the locations to which the verb applies.
-func (in *Inquiry) locate(streams []stream) (found []location) {
+// locate returns the locations of the messages that the question asks about. It also sets in.entryPoints to where those
+// messages come from.
+func (in *Inquiry) locate(streams []stream) (locations []location) {
 	if in.Stream != "" {
-		whole := location{node{stage: stored, stream: in.Stream}, ">", Yes}
-		in.entrances = in.flow.entrances(whole)
+		wholeStream := location{node{stage: stored, stream: in.Stream}, ">", Yes}
+		in.entryPoints = in.flow.entryPoints(wholeStream)
 		if in.Verb != Read {
-			return []location{whole}
+			return []location{wholeStream}
 		}
-		found = append(in.flow.copiesOf(whole), in.flow.follow(in.entrances...)...)
+
+		// A stream's messages can also be read from its copies, and on their way in.
+		locations = append(in.flow.copiesOf(wholeStream), in.flow.reachableFrom(in.entryPoints...)...)
 	} else {
-		found = in.locateSubject(streams)
+		locations = in.locateSubject(streams)
 	}
+
+	// A stream with unknown settings could hold the messages too.
 	for _, s := range streams {
 		if !s.isKnown {
-			found = append(found, location{s.node(), ">", Possibly})
+			locations = append(locations, location{s.node(), ">", Possibly})
 		}
 	}
-	return found
+	return locations
 }
 
+// locateSubject returns the locations of the messages on in.Subject, and sets in.entryPoints to where they come from.
 func (in *Inquiry) locateSubject(streams []stream) []location {
+	// Start with wherever messages go after they are published on the subject.
 	targets := []location{{subject: in.Subject, certainty: Yes}}
-	found := in.flow.follow(targets...)
+	locations := in.flow.reachableFrom(targets...)
+
+	// A stream may also store messages under that subject.
 	for _, s := range streams {
-		here := location{s.node(), in.Subject, Yes}
-		targets = append(targets, here)
-		if slices.Contains(s.holds, in.Subject) {
-			found = append(found, in.flow.copiesOf(here)...)
+		inStream := location{s.node(), in.Subject, Yes}
+		targets = append(targets, inStream)
+		if slices.Contains(s.storedSubjects, in.Subject) {
+			locations = append(locations, in.flow.copiesOf(inStream)...)
 		}
 	}
-	in.entrances = in.flow.entrances(targets...)
-	for i, l := range in.entrances {
+
+	// Trace the messages back to where they enter the account.
+	in.entryPoints = in.flow.entryPoints(targets...)
+	for i, l := range in.entryPoints {
 		if l.stage == external { // we can't see which subjects that stream has
-			in.entrances[i].certainty = Possibly
+			in.entryPoints[i].certainty = Possibly
 		}
 	}
-	for _, l := range in.flow.follow(in.entrances...) {
+
+	// Trace them forward again, to find them under any subject that they had before a transform.
+	for _, l := range in.flow.reachableFrom(in.entryPoints...) {
 		// Reading a message under its former subject reveals it, but deleting it there leaves the copy.
 		if in.Verb == Read || wildcard.Overlaps(l.subject, in.Subject) {
-			found = append(found, l)
+			locations = append(locations, l)
 		}
 	}
-	return found
+	return locations
 }
 
 // IsStored reports whether any stream may hold the messages in question.
-func (in *Inquiry) IsStored() bool { return len(in.stores) > 0 }
+func (in *Inquiry) IsStored() bool { return len(in.streamParts) > 0 }
 
 // Answer answers the question for a user with these permissions.
-func (in *Inquiry) Answer(user bus.Handle, rights bus.AccountRights) Answer {
-	return in.answerClient(newClient(rights, user, in.account.StrictWildcards))
+func (in *Inquiry) Answer(user bus.Handle, permissions bus.AccountRights) Answer {
+	return in.answerClient(newClient(permissions, user, in.account.StrictWildcards))
 }
 
 func (in *Inquiry) answerClient(c client) Answer {

@@ -47,31 +47,37 @@ func (r *Review) note(format string, args ...any) {
 	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
 }
 
-// Review answers the question for everyone in the records.
+// Review answers the question for every user, single sign-on group, usable invite and other account in the records. It
+// returns those who have or may have access, with notes on the limits of the answer.
 func (in *Inquiry) Review(records Records) Review {
 	r := Review{Holders: []Holder{}, Notes: []string{}}
 	in.reviewUsers(&r, records)
 	for _, g := range records.Groups {
-		r.add(Holder{Kind: "group", Name: g.Group, Answer: in.answerForNewUsers(g.Accounts, "*")})
+		r.add(Holder{Kind: "group", Name: g.Group, Answer: in.answerForNewUsers(g.Accounts, "*" /* any username */)})
 	}
-	for _, i := range records.Invites {
-		usernames, isUsedUp := cmp.Or(string(i.Handle), "*"), false
-		if i.Reusable != nil {
-			usernames = i.Reusable.Handles
-			isUsedUp = i.Uses >= i.Reusable.MaxUses && i.Reusable.ReclaimAfter == 0 // reclaiming a username takes no use
+
+	for _, invite := range records.Invites {
+		usernames, isUsedUp := cmp.Or(string(invite.Handle), "*"), false
+		if invite.Reusable != nil {
+			usernames = invite.Reusable.Handles
+			isUsedUp = invite.Uses >= invite.Reusable.MaxUses && invite.Reusable.ReclaimAfter == 0 // reclaiming a username takes no use
 		}
-		if i.Status == bus.InviteOpen && i.Dead == "" && records.Now.Before(i.ExpiresAt) && !isUsedUp {
-			r.add(Holder{Kind: "invite", Name: i.ID, Answer: in.answerForNewUsers(i.Accounts, usernames)})
+		if invite.Status == bus.InviteOpen && invite.Dead == "" && records.Now.Before(invite.ExpiresAt) && !isUsedUp {
+			r.add(Holder{Kind: "invite", Name: invite.ID, Answer: in.answerForNewUsers(invite.Accounts, usernames)})
 		}
 	}
+
 	in.reviewShares(&r, records.Shares)
 
-	overhears := func(h Holder) bool { return h.How == byOverhearing }
+	// List the most certain holders first. Within each verdict, those who can only overhear other clients' replies come
+	// last.
+	onlyOverhears := func(h Holder) bool { return h.How == byOverhearing }
 	slices.SortStableFunc(r.Holders, func(x, y Holder) int {
-		return cmp.Or(cmp.Compare(y.Verdict, x.Verdict), cmp.Compare(yesIf(overhears(x)), yesIf(overhears(y))),
+		return cmp.Or(cmp.Compare(y.Verdict, x.Verdict), cmp.Compare(yesIf(onlyOverhears(x)), yesIf(onlyOverhears(y))),
 			cmp.Compare(y.Kind, x.Kind), cmp.Compare(x.Name, y.Name))
 	})
-	if slices.ContainsFunc(r.Holders, overhears) {
+
+	if slices.ContainsFunc(r.Holders, onlyOverhears) {
 		r.note("Replies contain the messages that other clients fetch. A private inbox hides them from a user: unibusctl help account-rights")
 	}
 	if !in.IsStored() && in.Verb != Write {
@@ -87,29 +93,34 @@ func (in *Inquiry) Review(records Records) Review {
 	return r
 }
 
+// reviewUsers adds to r the users whose grant for the account gives the access in question, and their leaf nodes. Users
+// who are inactive, or would get access only later, are mentioned in notes instead.
 func (in *Inquiry) reviewUsers(r *Review, records Records) {
 	account := in.account.Name
 	hasExpired := map[string]bool{}
 	for _, u := range records.Users {
 		hasExpired[u.NKey] = u.ExpiresAt != nil && !u.ExpiresAt.After(records.Now)
 	}
-	tokens, workloads := map[string]int{}, map[string]int{}
-	isLeaf := map[string]bool{}
+
+	// Count each user's valid login tokens and workload logins for this account, by the user's nkey.
+	tokenCounts, workloadCounts := map[string]int{}, map[string]int{}
+	hasLeafToken := map[string]bool{}
 	for _, t := range records.Tokens {
 		switch {
-		case t.Account != account || t.Ended != "":
+		case t.Account != account || t.Ended != "": // for another account, or no longer valid
 		case t.Leaf:
-			isLeaf[t.NKey] = in.account.Leaves != nil
+			hasLeafToken[t.NKey] = in.account.Leaves != nil
 		default:
-			tokens[t.NKey]++
+			tokenCounts[t.NKey]++
 		}
 	}
 	for _, w := range records.Workloads {
 		if w.Account == account && w.Ended == "" {
-			workloads[w.NKey]++
+			workloadCounts[w.NKey]++
 		}
 	}
-	var inactive, later []string
+
+	var inactive, gainLater []string
 	for _, g := range records.Grants {
 		if g.Account != account {
 			continue
@@ -118,25 +129,30 @@ func (in *Inquiry) reviewUsers(r *Review, records Records) {
 		switch {
 		case answer.Verdict == No:
 			if in.gainsAccessLater(g) {
-				later = append(later, name)
+				gainLater = append(gainLater, name)
 			}
 		case g.Status != bus.Active || hasExpired[g.NKey]:
 			inactive = append(inactive, name)
 		default:
-			r.add(Holder{"user", name, answer, tokens[g.NKey], workloads[g.NKey]})
-			if isLeaf[g.NKey] && g.Mode == bus.AccountFull { // with less, the leaf node can't connect
-				r.add(Holder{Kind: "leaf", Name: name, Answer: Answer{answer.Verdict, "connecting to this leaf node (anyone at its site)"}})
+			r.add(Holder{"user", name, answer, tokenCounts[g.NKey], workloadCounts[g.NKey]})
+			if hasLeafToken[g.NKey] && g.Mode == bus.AccountFull { // a leaf node can't connect with less than full access
+				r.add(Holder{
+					Kind: "leaf", Name: name,
+					Answer: Answer{answer.Verdict, "connecting to this leaf node (anyone at its site)"},
+				})
 			}
 		}
 	}
+
 	if slices.Sort(inactive); len(inactive) > 0 {
 		r.note("These suspended or expired users may get access if they become active again: %s.", strings.Join(inactive, ", "))
 	}
-	if slices.Sort(later); len(later) > 0 {
-		r.note("These users may get access when their temporary permissions expire: %s.", strings.Join(later, ", "))
+	if slices.Sort(gainLater); len(gainLater) > 0 {
+		r.note("These users may get access when their temporary permissions expire: %s.", strings.Join(gainLater, ", "))
 	}
 }
 
+// gainsAccessLater reports whether any of the grants that take over when g expires gives the access in question.
 func (in *Inquiry) gainsAccessLater(g bus.GrantInfo) bool {
 	for next := g.Afterwards; next != nil; next = next.Afterwards {
 		if in.Answer(g.Handle, next.AccountRights).Verdict != No {
@@ -146,54 +162,63 @@ func (in *Inquiry) gainsAccessLater(g bus.GrantInfo) bool {
 	return false
 }
 
-// answerForNewUsers answers for a group or invite, whose permissions may depend on the username. usernames is a single name,
-// or a prefix followed by *.
+// answerForNewUsers answers the question for the users that a group or invite would admit with the granted permissions,
+// which may depend on the username. usernames is a single name, or a prefix followed by *.
 func (in *Inquiry) answerForNewUsers(granted []bus.AccountAccess, usernames string) Answer {
 	i := slices.IndexFunc(granted, func(a bus.AccountAccess) bool { return a.Account == in.account.Name })
 	if i < 0 {
 		return Answer{}
 	}
-	rights := granted[i].AccountRights
+
+	permissions := granted[i].AccountRights
 	prefix, isPattern := strings.CutSuffix(usernames, "*")
 	if !isPattern {
-		return in.Answer(bus.Handle(usernames), rights.For(bus.Handle(usernames)))
+		return in.Answer(bus.Handle(usernames), permissions.For(bus.Handle(usernames)))
 	}
-	a := in.Answer(bus.HandlePlaceholder, rights)
-	for _, user := range in.usernamesToTry(rights) {
+
+	// Ask for a generic username first. If that gives no access, a specially chosen username still might.
+	a := in.Answer(bus.HandlePlaceholder, permissions)
+	for _, user := range in.usernamesToTry(permissions) {
 		if a.Verdict == No && strings.HasPrefix(string(user), prefix) {
-			named := in.Answer(user, rights.For(user))
-			a.consider(fmt.Sprintf("%s, with the username %s", named.How, user), Possibly, named.Verdict)
+			userAnswer := in.Answer(user, permissions.For(user))
+			a.keepBest(fmt.Sprintf("%s, with the username %s", userAnswer.How, user), Possibly, userAnswer.Verdict)
 		}
 	}
 	return a
 }
 
-// usernamesToTry returns the usernames that turn {handle} into part of a relevant subject, stream name or consumer name.
-func (in *Inquiry) usernamesToTry(rights bus.AccountRights) (users []bus.Handle) {
+// usernamesToTry returns the usernames that could give access under permissions that contain the {handle} placeholder
+// for the username. For example, if the permission is orders.{handle} and the messages are on orders.eu, it returns
+// "eu".
+func (in *Inquiry) usernamesToTry(permissions bus.AccountRights) (users []bus.Handle) {
+	// Collect the subjects, stream names and consumer names that matter for the question.
 	var names []string
-	locations := slices.Concat(in.subjects, in.entrances)
-	for _, s := range in.stores {
+	locations := slices.Concat(in.subjects, in.entryPoints)
+	for _, s := range in.streamParts {
 		names = append(names, s.Name, s.subject)
-		locations = append(locations, s.allEntrances...)
-		for _, k := range s.consumers {
-			names = append(names, k.Name, k.Config.DeliverSubject)
+		locations = append(locations, s.streamEntryPoints...)
+		for _, consumer := range s.consumers {
+			names = append(names, consumer.Name, consumer.Config.DeliverSubject)
 		}
 	}
 	for _, l := range locations {
 		names = append(names, l.subject)
 	}
-	tokensOf := func(subjects []string) []string {
+
+	distinctTokens := func(subjects []string) []string {
 		return slices.Compact(slices.Sorted(strings.SplitSeq(strings.Join(subjects, "."), ".")))
 	}
-	publish, subscribe := rights.Permissions()
-	for _, form := range tokensOf(slices.Concat(publish.Allow, allowedSubjects(subscribe))) {
-		start := strings.Index(form, bus.HandlePlaceholder)
+
+	// Find each substring of those names' tokens that, used as the username, makes a permission's token match.
+	publish, subscribe := permissions.Permissions()
+	for _, permissionToken := range distinctTokens(slices.Concat(publish.Allow, allowedSubjects(subscribe))) {
+		start := strings.Index(permissionToken, bus.HandlePlaceholder)
 		if start < 0 {
 			continue
 		}
-		for _, token := range tokensOf(names) {
+		for _, token := range distinctTokens(names) {
 			for end := start + 1; end <= len(token); end++ {
-				if strings.ReplaceAll(form, bus.HandlePlaceholder, token[start:end]) != token {
+				if strings.ReplaceAll(permissionToken, bus.HandlePlaceholder, token[start:end]) != token {
 					continue
 				}
 				if user, err := bus.ParseHandle(token[start:end]); err == nil {

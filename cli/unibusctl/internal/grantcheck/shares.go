@@ -2,58 +2,69 @@ package grantcheck
 
 import "unibus.internal/bus"
 
-// reviewShares adds the other accounts that have access. It treats each one as a client with the permissions of its share.
+// reviewShares adds to r the other accounts that have access through a share (an export from one account, imported by
+// another). It treats each of them as a client with the permissions that its share amounts to.
 func (in *Inquiry) reviewShares(r *Review, shares []bus.AppShare) {
-	here := in.account.Name
-	add := func(other bus.AppAccount, rights bus.AccountRights, through string) {
-		a := in.answerClient(newClient(rights, bus.HandlePlaceholder, true))
-		r.add(Holder{Kind: "account", Name: string(other), Answer: Answer{a.Verdict, a.How + ", through " + through}})
+	account := in.account.Name
+	add := func(other bus.AppAccount, permissions bus.AccountRights, through string) {
+		answer := in.answerClient(newClient(permissions, bus.HandlePlaceholder, true /* strictWildcards */))
+		r.add(Holder{Kind: "account", Name: string(other), Answer: Answer{answer.Verdict, answer.How + ", through " + through}})
 	}
-	for _, s := range shares {
+
+	for _, share := range shares {
 		switch {
-		case s.From == here && s.Kind == bus.ShareSubjects:
-			add(s.To, subscriberOf(s.Subject), "a share")
-		case s.From == here && s.Kind == bus.ShareService:
-			add(s.To, publisherOf(s.Subject), "a share")
-		case s.From == here:
-			add(s.To, bus.AccountRights{
-				Mode: bus.AccountPatterns, Presets: []bus.Preset{bus.Preset("consume:" + s.Name())}, Inbox: bus.PrivateInbox,
-				Subscribe: bus.SubjectPatterns{Allow: []string{s.DeliverSubject()}},
+		case share.From == account && share.Kind == bus.ShareSubjects:
+			add(share.To, subscribeOnlyPermissions(share.Subject), "a share")
+		case share.From == account && share.Kind == bus.ShareService:
+			add(share.To, publishOnlyPermissions(share.Subject), "a share")
+		case share.From == account: // a shared consumer of one of this account's streams
+			add(share.To, bus.AccountRights{
+				Mode: bus.AccountPatterns, Presets: []bus.Preset{bus.Preset("consume:" + share.Name())}, Inbox: bus.PrivateInbox,
+				Subscribe: bus.SubjectPatterns{Allow: []string{share.DeliverSubject()}},
 			}, "a share")
-		case s.To == here && s.Kind == bus.ShareSubjects:
-			add(s.From, publisherOf(s.ImportedAs()), "a share")
-		case s.To == here && s.Kind == bus.ShareService:
-			add(s.From, subscriberOf(s.ImportedAs()), "a share")
-		case s.To == here:
-			r.add(Holder{Kind: "account", Name: string(s.From), Answer: in.answerForOrigin(s)})
+		case share.To == account && share.Kind == bus.ShareSubjects:
+			add(share.From, publishOnlyPermissions(share.ImportedAs()), "a share")
+		case share.To == account && share.Kind == bus.ShareService:
+			add(share.From, subscribeOnlyPermissions(share.ImportedAs()), "a share")
+		case share.To == account: // a shared consumer of the other account's stream
+			r.add(Holder{Kind: "account", Name: string(share.From), Answer: in.answerForOrigin(share)})
 		}
 	}
+
+	// If a third account shares both a service and overlapping subjects, the importer of the subjects can read the
+	// requests that the importer of the service sends.
 	for _, pair := range bus.IndirectShares(shares) {
 		through := "shares of account " + string(pair.Service.From)
-		switch here {
+		switch account {
 		case pair.Service.To:
-			add(pair.Subjects.To, subscriberOf(importedPart(pair.Service, pair.Subjects.Subject)), through)
+			add(pair.Subjects.To, subscribeOnlyPermissions(importedPart(pair.Service, pair.Subjects.Subject)), through)
 		case pair.Subjects.To:
-			add(pair.Service.To, publisherOf(importedPart(pair.Subjects, pair.Service.Subject)), through)
+			add(pair.Service.To, publishOnlyPermissions(importedPart(pair.Subjects, pair.Service.Subject)), through)
 		}
 	}
 }
 
-// answerForOrigin answers for an account whose stream may be copied into this one through a shared consumer.
+// answerForOrigin answers the question for the exporter of share, a shared consumer through which that account's stream
+// may be copied into this account.
 func (in *Inquiry) answerForOrigin(share bus.AppShare) (a Answer) {
 	how := "using its own stream " + share.Stream + ", which this account copies"
-	check := func(entrances []location, limit Verdict) {
-		a.consider(how, Possibly, limit, yesIf(in.hasUnknown))
-		for _, l := range entrances {
-			a.consider(how, limit, l.certainty, yesIf(l.node == node{external, share.Stream, share.APIPrefix()}))
+
+	// The exporter has access if the messages come from its stream, or possibly if some stream's settings are unknown.
+	considerEntryPoints := func(entryPoints []location, maxVerdict Verdict) {
+		a.keepBest(how, Possibly, maxVerdict, yesIf(in.hasUnknownStream))
+		for _, l := range entryPoints {
+			a.keepBest(how, maxVerdict, l.certainty, yesIf(l.node == node{external, share.Stream, share.APIPrefix()}))
 		}
 	}
+
 	if in.Verb != Delete {
-		check(in.entrances, Yes)
+		considerEntryPoints(in.entryPoints, Yes)
 		return a
 	}
-	for _, s := range in.stores {
-		check(s.allEntrances, min(Possibly, s.has(s.MaxPerSubject > 0 || s.AllowRollup)))
+
+	// The exporter can delete messages only by overwriting them, which needs a per-subject limit or rollups.
+	for _, s := range in.streamParts {
+		considerEntryPoints(s.streamEntryPoints, min(Possibly, s.hasSetting(s.MaxPerSubject > 0 || s.AllowRollup)))
 	}
 	return a
 }
@@ -64,14 +75,14 @@ func importedPart(share bus.AppShare, subject string) string {
 	return part
 }
 
-func publisherOf(subject string) bus.AccountRights {
+func publishOnlyPermissions(subject string) bus.AccountRights {
 	return bus.AccountRights{
 		Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{subject}}, Subscribe: bus.SubjectPatterns{Deny: []string{">"}},
 	}
 }
 
-func subscriberOf(subject string) bus.AccountRights {
-	r := publisherOf(subject)
+func subscribeOnlyPermissions(subject string) bus.AccountRights {
+	r := publishOnlyPermissions(subject)
 	r.Publish, r.Subscribe = r.Subscribe, r.Publish
 	return r
 }

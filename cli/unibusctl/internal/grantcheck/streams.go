@@ -28,13 +28,14 @@ const (
 
 // Streams is what the caller could find out about an account's streams. The zero value knows nothing.
 type Streams struct {
-	list     []stream
-	isListed bool // there are no other streams
+	list       []stream
+	isComplete bool // list has every stream of the account
 
 	// Problem says why some stream or consumer settings are unknown.
 	Problem error
 }
 
+// stream holds the settings of a stream that affect who can reach its messages.
 type stream struct {
 	jsapi.Removal
 	Name              string           `json:"name"`
@@ -52,9 +53,9 @@ type stream struct {
 	DenyPurge         bool             `json:"deny_purge"`
 	Sealed            bool             `json:"sealed"`
 
-	isKnown   bool     // otherwise only Name is set
-	holds     []string // the subjects in question on which it has messages, perhaps from an earlier configuration
-	consumers []consumer
+	isKnown        bool     // otherwise only Name is set
+	storedSubjects []string // the subjects in question on which it has messages, perhaps from an earlier configuration
+	consumers      []consumer
 }
 
 type republish struct {
@@ -75,12 +76,12 @@ func unknownStream(name string) stream {
 	return stream{Name: name, consumers: []consumer{{Name: anyName}}}
 }
 
-// has turns a condition on the stream's settings into a verdict.
-func (s stream) has(setting bool) Verdict {
+// hasSetting turns a condition on the stream's settings into a verdict, which is Possibly if the settings are unknown.
+func (s stream) hasSetting(condition bool) Verdict {
 	if !s.isKnown {
 		return Possibly
 	}
-	return yesIf(setting)
+	return yesIf(condition)
 }
 
 func (s stream) String() string {
@@ -92,39 +93,46 @@ func (s stream) String() string {
 
 // NamedStreams returns the streams of an account by name only. isComplete says that the account has no others.
 func NamedStreams(account bus.AppAccountInfo, isComplete bool) Streams {
-	s := Streams{isListed: isComplete}
+	s := Streams{isComplete: isComplete}
 	for _, named := range account.Streams {
 		s.list = append(s.list, unknownStream(named.Name))
 	}
 	return s
 }
 
-// ReadSettings connects with the caller's own grant, and adds the stream and consumer settings that it can read. subjects are
-// those that will be asked about. It reads no messages. Anything that fails stays unknown, and sets Problem.
-func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, own bus.GrantInfo, subjects []string) {
-	r := settingsReader{client: newClient(own.AccountRights, own.Handle, false)}
-	inbox := r.inboxPrefix()
+// ReadSettings connects to the account with the caller's own grant, and adds to s the stream and consumer settings that
+// it can read. It also records which of subjects each stream stores, but reads no messages. Anything that fails stays
+// unknown, and sets s.Problem.
+func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, callerGrant bus.GrantInfo, subjects []string) {
+	reader := settingsReader{client: newClient(callerGrant.AccountRights, callerGrant.Handle, false /* strictWildcards */)}
+	inbox := reader.inboxPrefix()
 	if inbox == "" {
 		s.Problem = errors.New("your own permissions don't allow receiving replies")
 		return
 	}
-	quiet := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the default handler writes to stderr
-	if r.conn, s.Problem = sdk.ConnectAccount(cfg, own.Account, nats.NoReconnect(), nats.CustomInboxPrefix(inbox), quiet); s.Problem != nil {
+
+	ignoreAsyncErrors := nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}) // the default handler writes to stderr
+	if reader.conn, s.Problem = sdk.ConnectAccount(cfg, callerGrant.Account,
+		nats.NoReconnect(), nats.CustomInboxPrefix(inbox), ignoreAsyncErrors); s.Problem != nil {
 		return
 	}
-	defer r.conn.Close()
-	if list, err := r.listStreams(ctx); err == nil {
-		s.list, s.isListed = list, true
-	} else if !s.isListed {
+	defer reader.conn.Close()
+
+	// A failure to list the streams matters only if the list isn't complete already.
+	if list, err := reader.listStreams(ctx); err == nil {
+		s.list, s.isComplete = list, true
+	} else if !s.isComplete {
 		s.Problem = err
 	}
+
+	// Read the settings of a few streams at a time.
 	problems := make([]error, len(s.list))
 	slots := make(chan struct{}, maxConcurrentRequests)
 	var wg sync.WaitGroup
 	for i := range s.list {
 		slots <- struct{}{}
 		wg.Go(func() {
-			s.list[i], problems[i] = r.readStream(ctx, s.list[i].Name, subjects)
+			s.list[i], problems[i] = reader.readStream(ctx, s.list[i].Name, subjects)
 			<-slots
 		})
 	}
@@ -132,6 +140,8 @@ func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, own bus.
 	s.Problem = cmp.Or(s.Problem, cmp.Or(problems...))
 }
 
+// settingsReader reads stream and consumer settings over the JetStream API, within the limits of the client's
+// permissions.
 type settingsReader struct {
 	client
 	conn *nats.Conn
@@ -152,13 +162,15 @@ type apiResponse struct {
 	Missing   []string     `json:"missing"`
 }
 
+// request calls a JetStream API endpoint and decodes the response. An error in the response is returned as err.
 func (r settingsReader) request(ctx context.Context, endpoint string, request apiRequest) (response apiResponse, err error) {
-	if r.calls(endpoint) == No { // the server wouldn't respond
+	if r.canCallAPI(endpoint) == No { // the server wouldn't respond
 		return response, fmt.Errorf("your own permissions don't allow publishing to %s", apiPrefix+endpoint)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	body, _ := json.Marshal(request) // a number and a string
+	body, _ := json.Marshal(request) // a number and a string can't fail to encode
 	msg, err := r.conn.RequestWithContext(ctx, apiPrefix+endpoint, body)
 	if err == nil {
 		err = json.Unmarshal(msg.Data, &response)
@@ -172,6 +184,7 @@ func (r settingsReader) request(ctx context.Context, endpoint string, request ap
 	return response, nil
 }
 
+// listStreams pages through the names of the account's streams, and returns a stream with unknown settings for each.
 func (r settingsReader) listStreams(ctx context.Context) (list []stream, err error) {
 	for {
 		page, err := r.request(ctx, "STREAM.NAMES", apiRequest{Offset: len(list)})
@@ -187,12 +200,14 @@ func (r settingsReader) listStreams(ctx context.Context) (list []stream, err err
 	}
 }
 
-// readStream returns as much as it could read, even with an error.
+// readStream reads a stream's settings and consumers, and which of subjects it stores messages on. Even with an error,
+// it returns as much as it could read.
 func (r settingsReader) readStream(ctx context.Context, name string, subjects []string) (s stream, err error) {
 	if len(subjects) == 0 {
-		subjects = []string{""}
+		subjects = []string{""} // one request is still needed for the settings
 	}
-	var holds []string
+
+	var storedSubjects []string
 	for _, subject := range slices.Compact(slices.Sorted(slices.Values(subjects))) {
 		// With an offset past the end, the server counts the matching subjects without sending them.
 		info, err := r.request(ctx, "STREAM.INFO."+name, apiRequest{Offset: math.MaxInt32, Filter: subject})
@@ -200,10 +215,12 @@ func (r settingsReader) readStream(ctx context.Context, name string, subjects []
 			return unknownStream(name), err
 		}
 		if s = info.Config; info.Total > 0 {
-			holds = append(holds, subject)
+			storedSubjects = append(storedSubjects, subject)
 		}
 	}
-	s.isKnown, s.holds = true, holds
+	s.isKnown, s.storedSubjects = true, storedSubjects
+
+	// Page through the consumers.
 	for {
 		page, err := r.request(ctx, "CONSUMER.LIST."+name, apiRequest{Offset: len(s.consumers)})
 		s.consumers = append(s.consumers, page.Consumers...)
@@ -211,6 +228,7 @@ func (r settingsReader) readStream(ctx context.Context, name string, subjects []
 			err = fmt.Errorf("consumer %s/%s didn't respond", name, page.Missing[0])
 		}
 		if err != nil {
+			// Add a placeholder for the consumers that couldn't be listed.
 			s.consumers = append(s.consumers, consumer{Name: anyName})
 			return s, err
 		}

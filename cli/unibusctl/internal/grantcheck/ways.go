@@ -12,39 +12,48 @@ import (
 
 const byOverhearing = "subscribing to other clients' replies"
 
+// answerRead returns whether and how the client can read the messages in question. It tries the most direct ways first.
 func (in *Inquiry) answerRead(c client) (a Answer) {
 	for _, l := range in.subjects {
-		a.consider("subscribing to "+narrowTo(c.Subscribe, l.subject), l.certainty, c.receives(l.subject))
+		a.keepBest("subscribing to "+describeAllowedPart(c.Subscribe, l.subject), l.certainty, c.canReceive(l.subject))
 	}
-	replies := c.getsReplies()
-	for _, s := range in.stores {
+
+	// Reading from a stream that stores the messages.
+	getsReplies := c.canGetReplies()
+	for _, part := range in.streamParts {
 		if a.Verdict == Yes {
 			return a
 		}
-		from := s.answerRead(c, replies)
-		a.consider(from.How, from.Verdict, s.certainty)
+		streamAnswer := part.answerRead(c, getsReplies)
+		a.keepBest(streamAnswer.How, streamAnswer.Verdict, part.certainty)
 	}
-	overhears := c.overhearsReplies()
-	for _, s := range in.stores {
-		a.consider(byOverhearing, s.certainty, overhears)
-		if s.Mirror != nil || len(s.Sources) > 0 {
-			a.consider("subscribing to the messages being copied into "+s.String(), Possibly, max(c.receives("$JS.M.>"), c.receives("$JS.S.>")))
+
+	// Listening in on other clients' replies, or on the traffic of mirrors ($JS.M) and sources ($JS.S).
+	overhears := c.canOverhearReplies()
+	for _, part := range in.streamParts {
+		a.keepBest(byOverhearing, part.certainty, overhears)
+		if part.Mirror != nil || len(part.Sources) > 0 {
+			a.keepBest("subscribing to the messages being copied into "+part.String(),
+				Possibly, max(c.canReceive("$JS.M.>"), c.canReceive("$JS.S.>")))
 		}
 	}
-	a.consider("setting up a stream that collects the messages", c.redirects(), replies)
-	if in.hasUnknown {
-		a.consider("subscribing, depending on stream settings", Possibly, c.onDataSubjects().receives(">"))
+
+	a.keepBest("setting up a stream that collects the messages", c.canRedirect(), getsReplies)
+	if in.hasUnknownStream {
+		a.keepBest("subscribing, depending on stream settings", Possibly, c.onDataSubjects().canReceive(">"))
 	}
 	return a
 }
 
-// narrowTo returns the part of subject that p allows, if a single pattern describes it.
-func narrowTo(p bus.SubjectPatterns, subject string) string {
+// describeAllowedPart describes the part of subject that p allows, for use in an answer. It returns a pattern if a
+// single one describes that part, and otherwise "part of SUBJECT".
+func describeAllowedPart(p bus.SubjectPatterns, subject string) string {
 	overlaps := func(pattern string) bool { return wildcard.Overlaps(pattern, subject) }
 	allowed := slices.DeleteFunc(allowedSubjects(p), func(pattern string) bool { return !overlaps(pattern) })
 	if len(allowed) == 1 {
 		subject, _ = wildcard.Intersect(allowed[0], subject)
 	}
+
 	isCovered := slices.ContainsFunc(allowed, func(pattern string) bool { return wildcard.Covers(pattern, subject) })
 	if (len(allowed) > 1 && !isCovered) || slices.ContainsFunc(p.Deny, overlaps) {
 		return "part of " + subject
@@ -52,37 +61,46 @@ func narrowTo(p bus.SubjectPatterns, subject string) string {
 	return subject
 }
 
-func (s store) answerRead(c client, replies Verdict) (a Answer) {
-	getsDirectly := func(name string) Verdict {
-		return max(c.performs(name, getDirectly), c.callsWithFilter("DIRECT.GET."+name, s.subject))
+// answerRead returns whether and how the client can read the messages in this part of a stream. getsReplies says
+// whether the client can receive replies, which most of the ways need.
+func (s streamPart) answerRead(c client, getsReplies Verdict) (a Answer) {
+	canGetDirectly := func(name string) Verdict {
+		return max(c.canPerform(name, getDirectly), c.canCallAPIWithFilter("DIRECT.GET."+name, s.subject))
 	}
-	getting := "getting messages from " + s.String()
-	a.consider(getting, replies, c.performs(s.Name, getMessage))
-	a.consider(getting, replies, s.has(s.AllowDirect), getsDirectly(s.Name))
-	if s.MirrorDirect && s.Mirror != nil { // it responds to the direct gets of its origin
-		a.consider(getting, Possibly, replies, getsDirectly(s.Mirror.Name))
+
+	byGetting := "getting messages from " + s.String()
+	a.keepBest(byGetting, getsReplies, c.canPerform(s.Name, getMessage))
+	a.keepBest(byGetting, getsReplies, s.hasSetting(s.AllowDirect), canGetDirectly(s.Name))
+	if s.MirrorDirect && s.Mirror != nil { // the mirror responds to direct gets for its origin
+		a.keepBest(byGetting, Possibly, getsReplies, canGetDirectly(s.Mirror.Name))
 	}
-	for _, k := range s.consumers {
-		a.consider("consuming from "+s.nameConsumer(k), k.selects(s.subject), s.deliversTo(c, k, replies), sureIf(!k.Config.HeadersOnly))
+
+	for _, consumer := range s.consumers {
+		a.keepBest("consuming from "+s.describeConsumer(consumer), consumer.matchesSubject(s.subject),
+			s.canReceiveFrom(c, consumer, getsReplies), yesOrPossibly(!consumer.Config.HeadersOnly))
 	}
 	// A work queue or a consumer limit can reject a new consumer, and a fixed name may be taken.
-	creating, endpoint := "creating a consumer on "+s.String(), "CONSUMER.CREATE."+s.Name
-	hasRoom := s.isKnown && s.Retention != "workqueue" && (s.MaxConsumers <= 0 || len(s.consumers) < s.MaxConsumers)
-	a.consider(creating, replies, sureIf(hasRoom), c.calls(endpoint, endpoint+"."+anyToken, endpoint+"."+anyToken+"."+s.subject))
-	a.consider(creating, Possibly, replies, max(c.performs(s.Name, createConsumer), c.callsWithFilter(endpoint+".*", s.subject)))
-	a.consider("taking a snapshot of "+s.String(), Possibly, replies, c.performs(s.Name, takeSnapshot))
+	byCreating, endpoint := "creating a consumer on "+s.String(), "CONSUMER.CREATE."+s.Name
+	acceptsNewConsumer := s.isKnown && s.Retention != "workqueue" && (s.MaxConsumers <= 0 || len(s.consumers) < s.MaxConsumers)
+	a.keepBest(byCreating, getsReplies, yesOrPossibly(acceptsNewConsumer),
+		c.canCallAPI(endpoint, endpoint+"."+anyToken, endpoint+"."+anyToken+"."+s.subject))
+	a.keepBest(byCreating, Possibly, getsReplies,
+		max(c.canPerform(s.Name, createConsumer), c.canCallAPIWithFilter(endpoint+".*", s.subject)))
+
+	a.keepBest("taking a snapshot of "+s.String(), Possibly, getsReplies, c.canPerform(s.Name, takeSnapshot))
 	return a
 }
 
-func (s store) nameConsumer(k consumer) string {
+func (s streamPart) describeConsumer(k consumer) string {
 	if k.Name == anyName {
 		return s.String()
 	}
 	return s.Name + "/" + k.Name
 }
 
-// selects tells whether the consumer's filter includes any of subject.
-func (c consumer) selects(subject string) Verdict {
+// matchesSubject reports whether the consumer's filters overlap subject. It returns Possibly for the placeholder that
+// stands for unknown consumers.
+func (c consumer) matchesSubject(subject string) Verdict {
 	if c.Name == anyName {
 		return Possibly
 	}
@@ -93,89 +111,111 @@ func (c consumer) selects(subject string) Verdict {
 	return yesIf(slices.ContainsFunc(filters, func(filter string) bool { return wildcard.Overlaps(filter, subject) }))
 }
 
-// deliversTo tells whether the client can receive the messages of an existing consumer.
-func (s store) deliversTo(c client, k consumer, replies Verdict) Verdict {
-	if to := k.Config.DeliverSubject; to != "" {
-		return min(c.receives(to), sureIf(c.Decide(bus.SubjectUse{Subject: to, Queue: k.Config.DeliverGroup}).Allowed))
+// canReceiveFrom reports whether the client can receive the messages of an existing consumer of the stream, by push or
+// by pull. getsReplies says whether the client can receive replies, which pulling needs.
+func (s streamPart) canReceiveFrom(c client, consumer consumer, getsReplies Verdict) Verdict {
+	if deliverSubject := consumer.Config.DeliverSubject; deliverSubject != "" {
+		return min(c.canReceive(deliverSubject), yesOrPossibly(c.Decide(bus.SubjectUse{Subject: deliverSubject, Queue: consumer.Config.DeliverGroup}).Allowed))
 	}
-	pulls := min(replies, c.calls("CONSUMER.MSG.NEXT."+s.Name+"."+k.Name))
-	if k.Name == anyName && s.isKnown { // it could be a push consumer; Inquiry.hasUnknown covers unknown streams
-		return max(pulls, c.onDataSubjects().receives(">"))
+
+	canPull := min(getsReplies, c.canCallAPI("CONSUMER.MSG.NEXT."+s.Name+"."+consumer.Name))
+
+	// An unknown consumer could be a push consumer. If the whole stream is unknown, the callers cover that case.
+	if consumer.Name == anyName && s.isKnown {
+		return max(canPull, c.onDataSubjects().canReceive(">"))
 	}
-	return pulls
+	return canPull
 }
 
+// answerWrite returns whether and how the client can write to the subject or stream in question.
 func (in *Inquiry) answerWrite(c client) Answer {
 	if in.Stream == "" {
-		return in.answerPublish(c, in.entrances)
+		return in.answerPublish(c, in.entryPoints)
 	}
-	s := in.stores[0]
+
+	s := in.streamParts[0] // for a write to a stream, that stream is the only entry
 	if s.Sealed {
 		return Answer{}
 	}
-	a := in.answerPublish(c, in.entrances)
-	a.consider("changing the subjects of "+s.String(), s.has(true), c.performs(s.Name, updateStream), sureIf(c.Publish.IsZero()))
+
+	a := in.answerPublish(c, in.entryPoints)
+
+	// A client that can update the stream could make it capture a subject that the client can publish to. That is
+	// certain only if the client's publishing is unrestricted.
+	a.keepBest("changing the subjects of "+s.String(), s.hasSetting(true), c.canPerform(s.Name, updateStream), yesOrPossibly(c.Publish.IsZero()))
 	return a
 }
 
-// answerPublish tells whether the client can get a message to one of the entrances.
-func (in *Inquiry) answerPublish(c client, entrances []location) (a Answer) {
-	for _, l := range entrances {
+// answerPublish returns whether and how the client can get a message to one of the entry points.
+func (in *Inquiry) answerPublish(c client, entryPoints []location) (a Answer) {
+	for _, l := range entryPoints {
 		if l.stage == published {
-			a.consider("publishing to "+narrowTo(c.Publish, l.subject), l.certainty, c.publishes(l.subject))
+			a.keepBest("publishing to "+describeAllowedPart(c.Publish, l.subject), l.certainty, c.canPublish(l.subject))
 		}
 	}
-	if in.hasUnknown {
-		a.consider("publishing, depending on stream settings", Possibly, c.onDataSubjects().publishes(">"))
+
+	if in.hasUnknownStream {
+		a.keepBest("publishing, depending on stream settings", Possibly, c.onDataSubjects().canPublish(">"))
 	}
-	a.consider("setting up a stream that republishes", c.redirects())
-	a.consider("replying to a subject that a caller chooses", c.responds())
+	a.keepBest("setting up a stream that republishes", c.canRedirect())
+	a.keepBest("replying to a subject that a caller chooses", c.canRespond())
 	return a
 }
 
+// answerDelete returns whether and how the client can delete the messages in question from any stream that stores them.
 func (in *Inquiry) answerDelete(c client) (a Answer) {
-	for _, s := range in.stores {
+	for _, part := range in.streamParts {
 		if a.Verdict == Yes {
 			break
 		}
-		from := in.answerDeleteFrom(c, s)
-		a.consider(from.How, from.Verdict, s.certainty)
+		streamAnswer := in.answerDeleteFrom(c, part)
+		a.keepBest(streamAnswer.How, streamAnswer.Verdict, part.certainty)
 	}
 	return a
 }
 
-func (in *Inquiry) answerDeleteFrom(c client, s store) (a Answer) {
-	name := s.String()
-	a.consider("deleting "+name, c.performs(s.Name, deleteStream))
-	a.consider("removing replicas of "+name, Possibly, c.performs(s.Name, removeReplica))
-	if s.Sealed {
+// answerDeleteFrom returns whether and how the client can remove the messages in question from one stream. It tries the
+// most direct ways first.
+func (in *Inquiry) answerDeleteFrom(c client, part streamPart) (a Answer) {
+	name := part.String()
+	a.keepBest("deleting "+name, c.canPerform(part.Name, deleteStream))
+	a.keepBest("removing replicas of "+name, Possibly, c.canPerform(part.Name, removeReplica))
+	if part.Sealed {
 		return a
 	}
-	a.consider("purging "+name, s.has(!s.DenyPurge), c.performs(s.Name, purgeStream))
-	a.consider("deleting messages from "+name, s.has(!s.DenyDelete), c.performs(s.Name, deleteMessage))
-	a.consider("lowering the limits of "+name, s.has(true), c.performs(s.Name, updateStream))
 
-	if removesConsumed := s.has(s.Retention != "limits"); removesConsumed != No {
-		replies := c.getsReplies()
-		for _, k := range s.consumers {
-			delivers := s.deliversTo(c, k, replies)
-			acks := c.publishes("$JS.ACK." + s.Name + "." + k.Name + ".*.*.*.*.*")
-			removes := min(acks, max(Possibly, delivers)) // a client can also acknowledge what was delivered to another
-			if k.Config.AckPolicy != "explicit" && k.Config.AckPolicy != "all" {
-				removes = max(removes, min(delivers, sureIf(k.Config.AckPolicy == "none")))
+	a.keepBest("purging "+name, part.hasSetting(!part.DenyPurge), c.canPerform(part.Name, purgeStream))
+	a.keepBest("deleting messages from "+name, part.hasSetting(!part.DenyDelete), c.canPerform(part.Name, deleteMessage))
+	a.keepBest("lowering the limits of "+name, part.hasSetting(true), c.canPerform(part.Name, updateStream))
+
+	// With interest or work-queue retention, consuming a message removes it.
+	if removesConsumed := part.hasSetting(part.Retention != "limits"); removesConsumed != No {
+		getsReplies := c.canGetReplies()
+		for _, consumer := range part.consumers {
+			canReceive := part.canReceiveFrom(c, consumer, getsReplies)
+			canAck := c.canPublish("$JS.ACK." + part.Name + "." + consumer.Name + ".*.*.*.*.*")
+			canRemove := min(canAck, max(Possibly, canReceive)) // a client can also acknowledge what was delivered to another
+
+			// With any other ack policy, delivery alone may remove the message.
+			if consumer.Config.AckPolicy != "explicit" && consumer.Config.AckPolicy != "all" {
+				canRemove = max(canRemove, min(canReceive, yesOrPossibly(consumer.Config.AckPolicy == "none")))
 			}
-			a.consider("consuming from "+s.nameConsumer(k), removesConsumed, k.selects(s.subject), max(removes, min(delivers, c.responds())))
+			a.keepBest("consuming from "+part.describeConsumer(consumer), removesConsumed, consumer.matchesSubject(part.subject),
+				max(canRemove, min(canReceive, c.canRespond())))
 		}
-		a.consider("adding or changing consumers of "+name, Possibly, max(c.performs(s.Name, changeConsumer), c.redirects()))
-		if !s.isKnown {
-			a.consider("subscribing, depending on stream settings", Possibly, c.onDataSubjects().receives(">"))
+		a.keepBest("adding or changing consumers of "+name, Possibly,
+			max(c.canPerform(part.Name, changeConsumer), c.canRedirect()))
+		if !part.isKnown {
+			a.keepBest("subscribing, depending on stream settings", Possibly, c.onDataSubjects().canReceive(">"))
 		}
 	}
 
-	overwrites := s.MaxPerSubject > 0 && !s.DiscardPerSubject
-	a.consider("overwriting messages in "+name, s.has(overwrites), in.answerPublish(c, s.entrances).Verdict)
-	// A rollup on any subject can empty the whole stream. Its header may not survive the way through another stream.
-	a.consider("publishing a rollup to "+name, s.has(s.AllowRollup),
-		max(c.publishes(s.Subjects...), min(Possibly, in.answerPublish(c, s.allEntrances).Verdict)))
+	// With a per-subject limit, a new message pushes out an old one.
+	overwrites := part.MaxPerSubject > 0 && !part.DiscardPerSubject
+	a.keepBest("overwriting messages in "+name, part.hasSetting(overwrites), in.answerPublish(c, part.entryPoints).Verdict)
+	// A rollup on any subject can empty the whole stream. Its header may be lost if the message passes through another
+	// stream first.
+	a.keepBest("publishing a rollup to "+name, part.hasSetting(part.AllowRollup),
+		max(c.canPublish(part.Subjects...), min(Possibly, in.answerPublish(c, part.streamEntryPoints).Verdict)))
 	return a
 }
