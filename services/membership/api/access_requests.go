@@ -21,23 +21,27 @@ type createAccessRequest struct {
 }
 
 // requestAccess handles a user's request for a temporary membership in a room. It stores the request in the caller's
-// own user record, so that neither the code path nor the timing reveals whether the room exists. The exception is a
-// caller who belongs to the room named in the target room's grant_to setting: that request is approved at once.
+// own user record, so that neither the code path nor the timing reveals whether the room exists.
+//
+// The request normally waits for an owner's approval. It is approved immediately if the room's grant_to setting names
+// another room, and the caller is a member of that one.
 func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequest) (bus.Change, error) {
-	r := bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: in.Seconds, Why: in.Why}
-	about := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", r.Role, bus.BriefDuration(r.Duration()))}
-	asked, err := c.admin.Change(ctx, admin.AccessRequestCreate, about, func() (change.Result, error) {
-		return change.RequestAccess(ctx, c.admin.Store, c.key, r)
+	request := bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: in.Seconds, Why: in.Why}
+	entry := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", request.Role, bus.BriefDuration(request.Duration()))}
+	requestResult, err := c.admin.Change(ctx, admin.AccessRequestCreate, entry, func() (change.Result, error) {
+		return change.RequestAccess(ctx, c.admin.Store, c.key, request)
 	})
 	if err != nil {
-		return asked, err
+		return requestResult, err
 	}
-	g, _, _, err := access.GrantForRequest(a.view.State(), in.Room, c.key, c.key)
+
+	// Try to approve the request, with the caller as both requester and approver.
+	grant, _, _, err := access.GrantForRequest(a.view.State(), in.Room, c.key, c.key)
 	if err != nil { // an owner must approve, or the room does not exist
-		return asked, nil // the caller must not learn which
+		return requestResult, nil // the caller must not learn which
 	}
-	g.Asked = true
-	return c.admin.AdmitMember(ctx, in.Room, c.key.NKey(), g)
+	grant.Asked = true // marks the grant as the approval of an access request
+	return c.admin.AdmitMember(ctx, in.Room, c.key.NKey(), grant)
 }
 
 type listAccessRequestsQuery struct {
@@ -48,15 +52,18 @@ type askedAnswer struct {
 	Requests []bus.AccessRequestInfo `json:"requests"`
 }
 
+// listAccessRequests returns the access requests for the rooms whose member list the caller may see. If in.Room is set,
+// it returns only the requests for that room.
 func (a *api) listAccessRequests(_ context.Context, c *caller, in *listAccessRequestsQuery) (askedAnswer, error) {
 	if in.Room != "" {
 		if err := a.authorize(c, memberList, c.roomTarget(in.Room, bus.UserKey{})); err != nil {
 			return askedAnswer{}, err
 		}
 	}
+
 	return askedAnswer{slices.DeleteFunc(access.AccessRequests(c.state), func(r bus.AccessRequestInfo) bool {
 		isOtherRoom := in.Room != "" && r.Room != in.Room
-		return isOtherRoom || may(c.subject(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
+		return isOtherRoom || may(c.principal(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
 	})}, nil
 }
 
@@ -72,9 +79,9 @@ func (r *denyAccessRequest) resolve(c *caller) error {
 }
 
 func (a *api) denyAccess(ctx context.Context, c *caller, in *denyAccessRequest) (bus.Change, error) {
-	who := in.target(c).user
-	return c.admin.Change(ctx, admin.AccessRequestDeny, bus.AuditEntry{User: who.NKey(), Room: in.Room}, func() (change.Result, error) {
-		return change.DenyAccess(ctx, c.admin.Store, in.Room, who)
+	requester := in.target(c).user
+	return c.admin.Change(ctx, admin.AccessRequestDeny, bus.AuditEntry{User: requester.NKey(), Room: in.Room}, func() (change.Result, error) {
+		return change.DenyAccess(ctx, c.admin.Store, in.Room, requester)
 	})
 }
 
@@ -84,8 +91,9 @@ func accessRequestOperations() []operation {
 		Room: "ops", SignPub: exampleAlice, Handle: "alice", Role: bus.Writer,
 		Seconds: 7200, Why: "restore db1", At: exampleTime, ExpiresAt: exampleTime.Add(2 * time.Hour),
 	}
-	through := example
-	through.Through = "oncall"
+	autoApproved := example
+	autoApproved.Through = "oncall"
+
 	return []operation{
 		writeOperation(operationSpec{
 			id: "askForAccess", method: http.MethodPost, path: "/v1/requests", tag: "rooms",
@@ -96,7 +104,7 @@ func accessRequestOperations() []operation {
 		readOperation(operationSpec{
 			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List access requests",
 			detail:   "Requests for the caller's rooms; for admins and auditors, for all rooms. Those with through needed no approval, and still give access. A non-member gets 404, as for an unknown room.",
-			response: askedAnswer{[]bus.AccessRequestInfo{example, through}}, errors: []int{http.StatusNotFound},
+			response: askedAnswer{[]bus.AccessRequestInfo{example, autoApproved}}, errors: []int{http.StatusNotFound},
 		}, meShow, (*api).listAccessRequests),
 		writeOperation(operationSpec{
 			id: "refuseRequest", method: http.MethodDelete, path: "/v1/rooms/{room}/requests/{user}", tag: "rooms",

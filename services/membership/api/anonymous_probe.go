@@ -12,36 +12,39 @@ import (
 	"unibus.internal/internal/probe"
 )
 
-// maxRefusalAge is how long one refused login proves that a server keeps out anonymous clients. nats-server logs each refusal
-// as an error, and changes whom it admits only when it starts or reloads.
-const maxRefusalAge = time.Hour
+// maxRejectionAge is how long one rejected login is taken as evidence that a server keeps out anonymous clients. The
+// check is rare because nats-server logs each rejection as an error, and changes its login rules only when it starts or
+// reloads.
+const maxRejectionAge = time.Hour
 
 // serverConfig identifies the configuration that one run of a nats-server has loaded. The zero value means that it is unknown.
 type serverConfig struct {
-	server   string // its ID, which changes at a restart
-	loadedAt int64  // in nanoseconds
+	serverID string // changes at each restart
+	loadedAt int64  // Unix time in nanoseconds
 }
 
-// refusalProof says under which configuration an anonymous login was last refused, and when.
-type refusalProof struct {
+// anonymousRejection records when the server last rejected a login without credentials, and under which configuration.
+type anonymousRejection struct {
 	config serverConfig
 	at     time.Time
 }
 
-func (p refusalProof) isValidFor(current serverConfig, now time.Time) bool {
-	isUnchanged := current != serverConfig{} && current == p.config
-	return isUnchanged && now.Sub(p.at) < maxRefusalAge
+func (r anonymousRejection) isValidFor(current serverConfig, now time.Time) bool {
+	isUnchanged := current != serverConfig{} && current == r.config
+	return isUnchanged && now.Sub(r.at) < maxRejectionAge
 }
 
-// rejectsAnonymous reports whether the local nats-server keeps out a client without credentials. Unless it has shown that with
-// its current configuration, rejectsAnonymous tries to connect as one. If the connection is accepted, the node must go out of
-// service at once. A server that does not respond admits nobody, so it passes the check. An unreachable server does not pass.
+// rejectsAnonymous reports whether the local nats-server keeps out clients without credentials. It tries to connect as
+// such a client, unless the server has recently rejected one under its current configuration. If the connection is
+// accepted, the node must go out of service immediately.
 func (h *Health) rejectsAnonymous(ctx context.Context) bool {
-	config := h.readServerConfig(ctx) // before the login, so that a reload in between leads to another
+	// Read the configuration before the login, so that a reload in between causes another login at the next check.
+	config := h.readServerConfig(ctx)
 	if h.refusal.isValidFor(config, h.cfg.Now()) {
 		return true
 	}
-	h.refusal = refusalProof{}
+
+	h.refusal = anonymousRejection{}
 	nc, err := nats.Connect(h.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, h.cfg.Roots), nats.NoReconnect(),
 		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", h.cfg.SeedFile, time.Now())))
 	if err == nil {
@@ -49,17 +52,23 @@ func (h *Health) rejectsAnonymous(ctx context.Context) bool {
 		h.cfg.Log.Error("a connection without credentials was admitted; this node leaves service", "url", nc.ConnectedUrl())
 		return false
 	}
+
 	if errors.Is(err, nats.ErrAuthorization) {
-		h.refusal = refusalProof{config, h.cfg.Now()}
+		h.refusal = anonymousRejection{config, h.cfg.Now()}
 	}
-	return !errors.Is(err, nats.ErrNoServers) // an unreachable server proves nothing
+
+	// A server that is too slow to respond admits nobody, so it passes. One that can't be reached at all wasn't tested,
+	// so it fails.
+	return !errors.Is(err, nats.ErrNoServers)
 }
 
-// readServerConfig returns the configuration of the local nats-server, if that still accepts connections. A complete TLS
-// handshake, unlike a mere connection, leaves no error in its log.
+// readServerConfig identifies the configuration that the local nats-server has loaded. It returns the zero value if the
+// server no longer accepts connections or its monitoring endpoint doesn't respond.
 func (h *Health) readServerConfig(ctx context.Context) serverConfig {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
+	// Test the server with a complete TLS handshake, because a bare TCP connection would leave an error in its log.
 	roots, err := h.cfg.Roots()
 	if err != nil {
 		return serverConfig{}
@@ -67,6 +76,7 @@ func (h *Health) readServerConfig(ctx context.Context) serverConfig {
 	if sys.CheckTLS(ctx, h.cfg.Conn.ConnectedUrl(), &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}) != nil {
 		return serverConfig{}
 	}
+
 	varz, err := h.cfg.Monitor.Varz(ctx)
 	if err != nil {
 		return serverConfig{}

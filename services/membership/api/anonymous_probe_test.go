@@ -22,7 +22,7 @@ func TestRefusalProofEnds(t *testing.T) {
 		{"a monitor that falls silent", proven, serverConfig{}, 0, false},
 		{"a monitor that stays silent", serverConfig{}, serverConfig{}, 0, false},
 	} {
-		if got := (refusalProof{c.proven, at}).isValidFor(c.current, at.Add(c.age)); got != c.want {
+		if got := (anonymousRejection{c.proven, at}).isValidFor(c.current, at.Add(c.age)); got != c.want {
 			t.Errorf("after %s: valid is %t", c.name, got)
 		}
 	}

@@ -64,32 +64,32 @@ type Config struct {
 	TLS     *tls.Config
 	Version string
 
-	View    *lease.View
+	View    *lease.View        // the in-memory copy of the access records
 	Store   *change.Store      // shared with all other code in the process that changes records
 	Rooms   *recorder.Recorder // the stored messages of durable rooms
 	Audit   *audit.Writer      // must be running, like the View
 	Conn    *nats.Conn         // reads the audit log
 	Blobs   *files.Store
-	Lease   time.Duration
+	Lease   time.Duration      // how long the View stays valid after it last heard from a quorum
 	Cluster func() bus.Cluster // state of all nodes, as this node knows it
 	// IsClockContradicted reports whether the other nodes find this node's clock wrong. It may be nil.
 	IsClockContradicted func() bool
 
 	AppReservations func(bus.AppAccount) *bus.AppReservations // returns nil if they are unknown
-	AppFigures      *appwatch.Watcher
-	ClientCA        func() string // the CA certificates that clients must trust, as PEM
+	AppFigures      *appwatch.Watcher                         // statistics of the streams and consumers in application accounts
+	ClientCA        func() string                             // the CA certificates that clients must trust, as PEM
 
 	Presence *presence.Tracker // who is connected, and who has been absent
 	Queues   *queues.Service
 	Gateway  *gateway.Gateway // creates queues
 
 	IssuerKeys  *issuerkeys.Fetcher // may be nil
-	ConnEvents  *connevents.Tracker // why logins were refused, and connections have ended
+	ConnEvents  *connevents.Tracker // why logins were rejected and why connections were closed
 	StreamAudit *streamaudit.Recorder
 
 	NodeAddresses  func() string  // the value of bus.NodesHeader; may be nil
-	Bridge         *bridge.Bridge // serves WebSocket; nil: it is turned off
-	BrowserOrigins []string       // origins of the pages that may use WebSocket and /read
+	Bridge         *bridge.Bridge // serves WebSocket; nil if WebSocket is turned off
+	BrowserOrigins []string       // origins of the web pages that may use WebSocket and /read
 
 	Authorities  []string       // host:port for which clients may sign requests to this node; never empty
 	Proxies      []netip.Prefix // proxies whose X-Forwarded-For is trusted
@@ -97,8 +97,7 @@ type Config struct {
 	AddressRate  Rate           // per IPv4 address or IPv6 /64
 	MaxRequests  int            // requests in flight after the signature check
 	MemberLimits bus.MemberLimits
-	// MaxConnections limits the number of connections. 0: the limit of open files
-	// decides.
+	// MaxConnections limits the number of HTTP connections. If it is 0, the limit is derived from the open file limit.
 	MaxConnections int
 
 	Signer  sso.Signer // signs SSO challenges; the key is the same on every node
@@ -127,10 +126,12 @@ func NewServer(cfg Config) *Server {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	m := newMetrics(cfg.Metrics, cfg.Audit.Dropped)
-	denials := &denialAuditor{writer: cfg.Audit, log: cfg.Log, now: cfg.Now, metrics: m, denials: newRateLimiter[bus.UserKey](denialRate)}
+
+	apiMetrics := newMetrics(cfg.Metrics, cfg.Audit.Dropped)
+	denials := &denialAuditor{writer: cfg.Audit, log: cfg.Log, now: cfg.Now, metrics: apiMetrics, denials: newRateLimiter[bus.UserKey](denialRate)}
+
 	auth := &authMiddleware{
-		cfg: cfg, audit: denials, metrics: m, bodyTimeout: bodyTimeout,
+		cfg: cfg, audit: denials, metrics: apiMetrics, bodyTimeout: bodyTimeout,
 		addressLimiter: newRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: newRateLimiter[bus.UserKey](cfg.KeyRate),
 		memberLimiter: newRateLimiter[bus.UserKey](Rate{cfg.KeyRate.PerSecond / adminRateFactor, cfg.KeyRate.Burst}),
 		bodyReaders: newSemaphore("requests in flight", readersPerSlot*cfg.MaxRequests,
@@ -142,8 +143,9 @@ func NewServer(cfg Config) *Server {
 		enrollments: newSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
 		conns:       newConnLimiter(cfg.MaxConnections, cfg.Proxies),
 	}
-	auth.runID, _ = sig.NewNonce(rand.Reader)
-	forecaster := &capacityForecaster{cfg: cfg, metrics: m}
+	auth.processID, _ = sig.NewNonce(rand.Reader) // runID stays empty, and so unusable, if the random source fails
+
+	forecaster := &capacityForecaster{cfg: cfg, metrics: apiMetrics}
 	a := &api{
 		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
 		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit, isClockContradicted: cfg.IsClockContradicted,
@@ -154,14 +156,14 @@ func NewServer(cfg Config) *Server {
 				cfg.Health.auditFailures.Add(1)
 				denials.onAuditFailure(e, proceeds, err)
 			},
-			Changed: m.observeChange,
+			Changed: apiMetrics.observeChange,
 		}),
 		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,
 		reservations:   cfg.AppReservations,
 		figures:        cfg.AppFigures,
 		clientCA:       cfg.ClientCA,
 		changeTimeout:  cfg.Lease + ProofMargin,
-		auditVerifySem: make(chan struct{}, 1), metrics: m,
+		auditVerifySem: make(chan struct{}, 1), metrics: apiMetrics,
 		quotas: &quotaManager{
 			limits: cfg.MemberLimits, view: cfg.View, blobs: cfg.Blobs,
 			clusterSpace: cfg.Rooms.Space, now: cfg.Now, usage: map[bus.UserKey]*quotaUsage{},
@@ -169,10 +171,11 @@ func NewServer(cfg Config) *Server {
 		largeBodies: newSemaphore("large requests", maxLargeBodies, maxLargeBodiesPerUser),
 		transfers:   newSemaphore("file transfers", maxTransfers, maxTransfersPerUser),
 	}
-	m.registerTransferGauge(cfg.Metrics, a.transfers.inUse)
+	apiMetrics.registerTransferGauge(cfg.Metrics, a.transfers.inUse)
+
 	s := &Server{
 		bridge:     cfg.Bridge,
-		scrapes:    limitScrapes(cfg, m),
+		scrapes:    limitScrapes(cfg, apiMetrics),
 		forecaster: forecaster,
 		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), auth, a),
 		webhooks: &webhookHandler{
@@ -186,20 +189,24 @@ func NewServer(cfg Config) *Server {
 			shortPolls: newSemaphore("reads with a read token in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
 		},
 	}
+
 	s.http = &http.Server{
 		Handler: http.HandlerFunc(s.serveHTTP), TLSConfig: cfg.TLS,
-		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout, WriteTimeout: 2*lease.MaxLease + 2*ProofMargin,
-		IdleTimeout: 60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.onConnState, ConnContext: auth.conns.connContext,
+		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout,
+		WriteTimeout: 2*lease.MaxLease + 2*ProofMargin,
+		IdleTimeout:  60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.onConnState, ConnContext: auth.conns.connContext,
 		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
 	}
 	s.http.RegisterOnShutdown(sync.OnceFunc(func() { close(s.webhooks.stopping) }))
 	return s
 }
 
-// newRouter returns the router for everything but webhooks and scrapes. It matches a request to its operation before
-// authentication. Only the health probes, the OpenAPI document, the SSO offer and WebSocket are public.
-func newRouter(health *Health, doc []byte, auth *authMiddleware, a *api) chi.Router {
+// newRouter returns the router for everything but webhooks and Prometheus scrapes, and stores it and its operations in
+// a. The router matches a request to its operation before authentication. Only the health probes, the OpenAPI document,
+// the single sign-on offer and WebSocket are public.
+func newRouter(health *Health, openAPIDoc []byte, auth *authMiddleware, a *api) chi.Router {
 	r := chi.NewRouter()
+
 	serveHealthz := health.healthzHandler(a.knownCluster)
 	r.Get("/healthz", serveHealthz)
 	r.Head("/healthz", serveHealthz)
@@ -211,16 +218,21 @@ func newRouter(health *Health, doc []byte, auth *authMiddleware, a *api) chi.Rou
 	r.Get(ssoPath, auth.handleSSOOffer)
 	r.Get("/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = w.Write(doc)
+		_, _ = w.Write(openAPIDoc)
 	})
+
 	a.routes = r
 	a.operations = map[string]*operation{}
 	for _, o := range operations() {
-		a.operations[o.method+" "+o.path] = &o
+		a.operations[o.method+" "+o.path] = &o // batch requests look up their operations here
 		r.Method(o.method, o.path, auth.handler(a, &o))
 	}
+
+	// This route is kept out of operations(), so that it doesn't appear in the OpenAPI document.
 	publishStream := publishStreamOperation()
 	r.Method(publishStream.method, publishStream.path, auth.handler(a, &publishStream))
+
+	// Unknown routes go through authentication too, so that outsiders can't discover which paths exist.
 	r.NotFound(auth.handler(a, fallbackOperation(func(*exchange) error {
 		return bus.E(bus.NotFound, "there is no such route").WithReason(bus.ReasonNoRoute).WithHint("GET /openapi.json lists them") // frozen text
 	})))
@@ -247,10 +259,12 @@ func fallbackOperation(respond func(x *exchange) error) *operation {
 	}
 }
 
+// serveHTTP passes each request to the webhook handler, the Prometheus scrape handler or the API router.
 func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
-	// Set the header here so that no route can forget it. HTTP caches ignore our secrets and signatures,
-	// and would serve one caller's response to the next.
+	// Set the header here so that no route can forget it. HTTP caches ignore our secrets and signatures, and would
+	// serve one caller's response to the next.
 	w.Header().Set("Cache-Control", "no-store")
+
 	if isWebhookPath(r.URL.Path) {
 		s.webhooks.ServeHTTP(w, r)
 		return
@@ -259,6 +273,7 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		s.scrapes.ServeHTTP(w, r)
 		return
 	}
+
 	// Trailers arrive after the body, in the server's own request. The router copies the request, and the
 	// copy shares the map only if it exists already. Without this map the auth middleware would not see
 	// unannounced trailers.
@@ -277,8 +292,8 @@ func (s *Server) Serve(ln net.Listener) error {
 	return err
 }
 
-// Shutdown stops accepting connections, and waits for the requests in flight
-// until ctx ends.
+// Shutdown closes the WebSocket connections, stops accepting connections, and waits for the requests in flight until
+// ctx is canceled.
 func (s *Server) Shutdown(ctx context.Context) error {
 	if s.bridge != nil {
 		s.bridge.Close()

@@ -14,21 +14,24 @@ type appAccountsQuery struct {
 
 func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User: q.User}).target(c) }
 
+// listAppAccounts returns the application accounts that match the query, with their reserved storage and any warnings
+// about what they share with other accounts. It omits the streams of accounts whose statistics the caller may not see.
 func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
 	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
 	for i, account := range list.Accounts {
-		if account.Declared {
+		if account.Declared { // the account is in the cluster's configuration
 			list.Accounts[i].Reservations = a.reservations(account.Name)
 			a.addShareWarnings(account.Shares)
 		}
-		if account.Leaves != nil && in.Account != "" {
+		if account.Leaves != nil && in.Account != "" { // leaf nodes need the CA to connect
 			account.Leaves.CA = a.clientCA()
 		}
 	}
-	if err != nil || c.mayInspect() {
+	if err != nil || c.isAdminOrAuditor() {
 		return list, err
 	}
-	isVisible := c.figuresVisibility()
+
+	isVisible := c.statsVisibility()
 	for i := range list.Accounts {
 		if !isVisible(list.Accounts[i].Name) {
 			list.Accounts[i].Streams = []bus.AppStream{}

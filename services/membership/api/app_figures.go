@@ -24,7 +24,7 @@ type appFiguresQuery struct {
 }
 
 func (q *appFiguresQuery) target(c *caller) target {
-	return target{hidesFigures: q.Account != "" && !c.figuresVisibility()(q.Account)}
+	return target{hidesFigures: q.Account != "" && !c.statsVisibility()(q.Account)}
 }
 
 func (q *appFiguresQuery) query() bus.AppFiguresQuery {
@@ -40,50 +40,57 @@ func unquoteName(s string) string {
 	return s
 }
 
-// maySeeFigures reports whether a user with this role may see the names and figures of an account's streams and consumers. A
-// member needs full or read-only access to the account, with which they could ask the servers themselves. Admins and auditors
-// need no grant, so the figures must never reveal the content of a stream.
-func maySeeFigures(role bus.Role, u bus.User, account bus.AppAccount, now time.Time) bool {
-	grant, isGranted := u.GrantFor(account, now)
+// maySeeStats reports whether a user with this role may see the names and statistics of an account's streams and
+// consumers. A member needs full or read-only access to the account, with which they could ask the servers themselves.
+// Admins and auditors need no grant, so the statistics must never reveal the content of a stream.
+func maySeeStats(role bus.Role, user bus.User, account bus.AppAccount, now time.Time) bool {
+	grant, isGranted := user.GrantFor(account, now)
 	return role.MayInspect() || (isGranted && grant.MayInspectStreams())
 }
 
-func (c *caller) figuresVisibility() appwatch.Visibility {
-	role := c.subject().role
+// statsVisibility returns a predicate that reports whether the caller may see an application account's statistics.
+func (c *caller) statsVisibility() appwatch.Visibility {
+	role := c.principal().role
 	u, _, _ := c.state.Find(c.key.NKey()) // an unknown user has no grant
-	return func(account bus.AppAccount) bool { return maySeeFigures(role, u, account, c.state.Now) }
+	return func(account bus.AppAccount) bool { return maySeeStats(role, u, account, c.state.Now) }
 }
 
 func (a *api) listAppStreams(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppStreamList, error) {
-	return a.figures.Streams(in.query(), c.figuresVisibility())
+	return a.figures.Streams(in.query(), c.statsVisibility())
 }
 
 func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppConsumerList, error) {
-	return a.figures.Consumers(in.query(), c.figuresVisibility())
+	return a.figures.Consumers(in.query(), c.statsVisibility())
 }
 
+// listAttention returns the problems in application accounts that the caller may see, urgent ones first, along with
+// upcoming expiries and the state of remote sites.
 func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
-	items, coverage := a.figures.Attention(c.figuresVisibility())
-	expiries, expiring := a.listExpiries(c)
-	attention := urgentFirst(slices.Concat(items, a.programAttention(ctx, c), expiring), coverage)
+	streamItems, coverage := a.figures.Attention(c.statsVisibility())
+	expiries, expiryItems := a.listExpiries(c)
+	attention := newAttention(slices.Concat(streamItems, a.clientAttentionItems(ctx, c), expiryItems), coverage)
+
 	attention.Expiries = expiries[:min(len(expiries), maxExpiries)]
 	attention.ExpiryTotal = len(expiries)
-	attention.Sites = a.figures.Sites(c.figuresVisibility())
+	attention.Sites = a.figures.Sites(c.statsVisibility())
 	return attention, ctx.Err()
 }
 
-// urgentFirst moves the urgent items to the front, and otherwise keeps their order.
-func urgentFirst(items []bus.AttentionItem, coverage bus.AppCoverage) bus.Attention {
+// newAttention builds the response from at most maxAttentionItems of items. It puts the urgent items first, and
+// otherwise keeps their order.
+func newAttention(items []bus.AttentionItem, coverage bus.AppCoverage) bus.Attention {
 	urgent := slices.DeleteFunc(slices.Clone(items), func(i bus.AttentionItem) bool { return !i.Urgent })
-	others := slices.DeleteFunc(items, func(i bus.AttentionItem) bool { return i.Urgent })
-	all := append(append([]bus.AttentionItem{}, urgent...), others...)
+	routine := slices.DeleteFunc(items, func(i bus.AttentionItem) bool { return i.Urgent })
+	all := append(append([]bus.AttentionItem{}, urgent...), routine...)
 	return bus.Attention{Items: all[:min(len(all), maxAttentionItems)], Total: len(all), AppCoverage: coverage}
 }
 
-// appFiguresOperations returns the routes for the figures of the streams and consumers of application accounts.
-func appFiguresOperations() []operation {
-	const whoAndHowOld = "Admins and auditors see every account, and others those in which they have full or read-only access. " +
+// appStatsOperations returns the routes for the statistics of streams and consumers in application accounts.
+func appStatsOperations() []operation {
+	const visibilityNote = "Admins and auditors see every account, and others those in which they have full or read-only access. " +
 		"The figures are a copy from measured_at, and have no subject, key, header or payload."
+
+	// These are the example responses for the OpenAPI document.
 	at := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 	coverage := bus.AppCoverage{MeasuredAt: at, Missing: []string{}, Incomplete: []bus.AppAccount{}}
 	orders := bus.AppStreamInfo{
@@ -101,22 +108,23 @@ func appFiguresOperations() []operation {
 		What: "Consumer billing of shop/ORDERS is stalled: 96 pending, 0 unacknowledged, and no progress for 5 min.",
 		Next: "unibusctl stream show shop/ORDERS",
 	}
-	refusals := []int{http.StatusForbidden, http.StatusNotFound}
+
+	errorStatuses := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAppStreams", method: http.MethodGet, path: "/v1/app-streams", tag: "cluster",
-			summary: "List the streams and buckets of application accounts, the worst first", detail: whoAndHowOld,
-			response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, errors: refusals,
+			summary: "List the streams and buckets of application accounts, the worst first", detail: visibilityNote,
+			response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
 		}, figuresList, (*api).listAppStreams),
 		queryOperation(operationSpec{
 			id: "listAppConsumers", method: http.MethodGet, path: "/v1/app-consumers", tag: "cluster",
-			summary: "List the consumers of application accounts, the worst first", detail: whoAndHowOld,
-			response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, errors: refusals,
+			summary: "List the consumers of application accounts, the worst first", detail: visibilityNote,
+			response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
 		}, figuresList, (*api).listAppConsumers),
 		queryOperation(operationSpec{
 			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
 			summary:  "List what needs attention in application accounts, the worst first, what will expire, and the remote sites",
-			detail:   whoAndHowOld + " Admins and auditors see every expiry, and others their own.",
+			detail:   visibilityNote + " Admins and auditors see every expiry, and others their own.",
 			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
 		}, figuresList, (*api).listAttention),
 	}

@@ -31,7 +31,7 @@ func TestMaySeeFigures(t *testing.T) {
 		{"patterns", bus.Member, granted("shop", bus.AccountPatterns, nil), false},
 		{"subscribe only", bus.Member, granted("shop", bus.AccountSubscribeOnly, nil), false},
 	} {
-		if got := maySeeFigures(tt.role, tt.user, "shop", now); got != tt.want {
+		if got := maySeeStats(tt.role, tt.user, "shop", now); got != tt.want {
 			t.Errorf("%s: %t", tt.name, got)
 		}
 	}

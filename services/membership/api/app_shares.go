@@ -5,17 +5,19 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// addShareWarnings tells both sides of each shared consumer if its acks delete messages. The importer learns nothing else of the
-// exporter's stream.
+// addShareWarnings adds a warning to each share of a consumer between two application accounts, if acknowledging its
+// messages deletes them from the stream. Both accounts see the warning. The importing account learns nothing else about
+// the exporting account's stream.
 func (a *api) addShareWarnings(shares []bus.AppShareInfo) {
-	for i, s := range shares {
-		if s.Kind != bus.ShareConsumer {
+	for i, share := range shares {
+		if share.Kind != bus.ShareConsumer {
 			continue
 		}
-		// The figures are unknown for some seconds after a start, and the list of accounts must not fail for that.
-		list, _ := a.figures.Streams(bus.AppFiguresQuery{Account: s.From, Stream: s.Stream}, func(bus.AppAccount) bool { return true })
+		// Ignore the error: the statistics are unknown for a few seconds after startup, and that must not make the
+		// account list fail.
+		list, _ := a.figures.Streams(bus.AppFiguresQuery{Account: share.From, Stream: share.Stream}, func(bus.AppAccount) bool { return true })
 		for _, origin := range list.Streams {
-			if warning := appstream.DeletionWarning(s.AppShare, origin.Retention); warning != "" {
+			if warning := appstream.DeletionWarning(share.AppShare, origin.Retention); warning != "" {
 				shares[i].Warnings = append(shares[i].Warnings, warning)
 			}
 		}

@@ -61,22 +61,25 @@ func (a *api) listRoomAudit(ctx context.Context, c *caller, in *roomAuditQuery) 
 			Room: in.Room, Kind: bus.AuditOutcome, Result: "ok", Since: in.Since, Until: in.Until,
 			After: in.After, Limit: in.Limit, Newest: in.Newest,
 		})
+
 	for i := range records {
-		records[i].From = ""
+		records[i].From = "" // the client's address
 	}
 	return auditAnswer{records, next}, err
 }
 
+// verifyAudit checks the integrity of the whole audit log. Only one request at a time may read the whole log, so
+// verifyAudit waits for its turn until ctx is canceled.
 func (a *api) verifyAudit(ctx context.Context, c *caller, _ *emptyRequest) (auditReportAnswer, error) {
-	select { // only one request at a time may read the whole audit log
+	select {
 	case a.auditVerifySem <- struct{}{}:
 		defer func() { <-a.auditVerifySem }()
 	case <-ctx.Done():
 		return auditReportAnswer{}, bus.E(bus.Unavailable, "this node is busy with another verification of the audit log")
 	}
 	// Only checkpoints of known signers count, because anybody can sign one.
-	r, err := c.admin.VerifyAudit(ctx, a.audit.writer.Signers()...)
-	return auditReportAnswer{r}, err
+	report, err := c.admin.VerifyAudit(ctx, a.audit.writer.Signers()...)
+	return auditReportAnswer{report}, err
 }
 
 type auditBlocksQuery struct {

@@ -2,10 +2,11 @@ package api
 
 import "unibus.internal/bus"
 
-// This file adapts responses to clients that do not know the role auditor. Such clients see the role member, so that their
-// access files and plans leave an auditor alone. The separate field auditor still shows the true role.
+// This file adapts responses for older clients that don't know the auditor role. Such clients see an auditor as a
+// member, so that their access files and plans leave the auditor alone. The separate IsAuditor field still shows the
+// true role.
 
-// visibleUser adapts a user's role to the caller's client.
+// visibleUser returns u with an auditor shown as a member, if the caller's client is too old to know that role.
 func (c *caller) visibleUser(u bus.UserInfo) bus.UserInfo {
 	if u.Role == bus.Auditor && !c.knowsAuditors {
 		u.Role = bus.Member
@@ -14,7 +15,8 @@ func (c *caller) visibleUser(u bus.UserInfo) bus.UserInfo {
 	return u
 }
 
-// visibleInviteRole adapts the role of an invite to the caller's client.
+// visibleInviteRole returns i with the auditor role shown as member, if the caller's client is too old to know that
+// role.
 func (c *caller) visibleInviteRole(i bus.InviteInfo) bus.InviteInfo {
 	if i.Role == bus.Auditor && !c.knowsAuditors {
 		i.Role = bus.Member

@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// bodyTimeout limits the time for the body of a request.
+	// bodyTimeout limits the time for reading a request body.
 	bodyTimeout = 10 * time.Second
 	// authTimeout limits all cluster calls made while authenticating a request, so that a client gets a
 	// response within two seconds even without a quorum.
@@ -43,8 +43,8 @@ type caller struct {
 	state      access.State // snapshot from the caller's last authorization
 	access     *access.Access
 	requestID  string      // for the log and the audit log
-	remoteAddr string      // address, for the audit log
-	admin      *admin.Live // acts on behalf of the caller
+	remoteAddr string      // the client's address, for the audit log
+	admin      *admin.Live // reads and changes records on behalf of the caller, who need not be an admin
 
 	knowsTopics   bool                           // the client has sent bus.TopicsFeature
 	knowsAuditors bool                           // the client has sent bus.AuditorFeature
@@ -52,13 +52,13 @@ type caller struct {
 	reauthorize   func(state access.State) error // authorizes the caller again for the same request
 }
 
-func (c *caller) subject() subject {
+func (c *caller) principal() subject {
 	role, _ := c.state.RoleOf(c.access.User)
 	return subject{c.key, role}
 }
 
-// mayInspect reports whether the caller sees what an admin sees.
-func (c *caller) mayInspect() bool { return c.subject().role.MayInspect() }
+// isAdminOrAuditor reports whether the caller may see all users, rooms and grants.
+func (c *caller) isAdminOrAuditor() bool { return c.principal().role.MayInspect() }
 
 func (c *caller) isAdmin() bool { return c.access.User.Role == bus.Admin }
 
@@ -75,29 +75,29 @@ type exchange struct {
 	// digest is the signed body digest. If the operation reads the body itself, the handler must still
 	// verify it.
 	digest     sig.Digest
-	id         string
+	requestID  string
 	start      time.Time
 	remoteAddr netip.Addr
 
 	route         string // path pattern of the operation; unmatchedRoute until authenticated
 	key           bus.UserKey
-	authenticated bool           // the request has a valid signature of key
-	caller        *caller        // nil: a new user
+	authenticated bool           // the request has a valid signature by key
+	caller        *caller        // nil until authenticated, and while a new user enrolls
 	invite        *enrollRequest // verified for key; set only when a new user enrolls
 	token         *access.Token  // verified OIDC token, used instead of an invite
 
-	enrollment    *change.EnrollmentPlan // set if the invite is reusable
-	endEnrollment func()                 // releases the slot of that enrollment; may be nil
+	enrollment        *change.EnrollmentPlan // set if the invite is reusable
+	releaseEnrollment func()                 // releases that enrollment's concurrency slot; may be nil
 
 	status int
 	code   bus.Code
-	reason string // reason of a rejection, for metric and log
+	reason string // why the request was rejected, for metrics and the log
 }
 
 // newCaller returns a caller for the key that signed the request. The key is not necessarily that of a registered user.
 func (e *exchange) newCaller() *caller {
 	return &caller{
-		key: e.key, requestID: e.id, remoteAddr: e.remoteAddr.String(),
+		key: e.key, requestID: e.requestID, remoteAddr: e.remoteAddr.String(),
 		knowsTopics: hasFeature(e.r.Header, bus.TopicsFeature), knowsAuditors: hasFeature(e.r.Header, bus.AuditorFeature),
 		rightsSupport: rightsSupportOf(e.r.Header),
 	}
@@ -117,8 +117,8 @@ type authMiddleware struct {
 	metrics     *metrics
 	bodyTimeout time.Duration // time limit for a body
 
-	runID  string      // identifies this process (see sig.Bind); empty and unusable if the random source failed
-	nonces *nonceCache // nonces of requests that are bound to this process
+	processID string      // identifies this process (see sig.Bind); empty and unusable if the random source failed
+	nonces    *nonceCache // nonces of requests that are bound to this process
 
 	ssoVerifier *sso.Verifier
 	overview    overviewCache
@@ -133,34 +133,38 @@ type authMiddleware struct {
 	conns          *connLimiter
 }
 
-// errUnauthenticated is returned for every failure before the caller is authenticated. See newProblem.
+// errUnauthenticated is returned for every failure before the caller is authenticated. newProblem turns it into a
+// uniform 401.
 var errUnauthenticated = bus.E(bus.Unauthenticated, "refused")
 
-// handler wraps an operation with authentication.
+// handler returns the HTTP handler for operation o. The handler applies the limits, authenticates the request, runs o
+// and logs the result.
 func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		x := &exchange{
-			auth: m, op: o, w: w, r: r, id: newRequestID(), start: m.cfg.Now(),
+			auth: m, op: o, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
 			remoteAddr: clientAddress(r, m.cfg.Proxies), route: unmatchedRoute,
 		}
-		w.Header().Set("X-Request-Id", x.id)
+		w.Header().Set("X-Request-Id", x.requestID)
 		defer x.logRequest()
 		defer func() {
-			if x.endEnrollment != nil {
-				x.endEnrollment()
+			if x.releaseEnrollment != nil {
+				x.releaseEnrollment()
 			}
 		}()
+
 		release, err := m.checkRequest(x)
 		if err != nil {
 			release() // release first, because writeError drains the request body
-			if name := hostMismatch(r, m.cfg.Authorities); name != "" && bus.CodeOf(err) == bus.Unauthenticated {
-				w.Header().Set(bus.HostStatusHeader, name)
+			if mismatch := hostMismatch(r, m.cfg.Authorities); mismatch != "" && bus.CodeOf(err) == bus.Unauthenticated {
+				w.Header().Set(bus.HostStatusHeader, mismatch)
 			}
-			x.writeError(x.markNoEffect(err)) // the client may ask another node
+			x.writeError(x.markNoEffect(err)) // nothing was changed, so the client may try another node
 			return
 		}
 		defer release()
-		w.Header().Set(bus.ProcessIDHeader, m.runID)
+
+		w.Header().Set(bus.ProcessIDHeader, m.processID)
 		if x.caller != nil && m.cfg.NodeAddresses != nil {
 			w.Header().Set(bus.NodesHeader, m.cfg.NodeAddresses())
 		}
@@ -168,41 +172,50 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 	}
 }
 
-// checkRequest applies the limits and authenticates a request. The caller must call release after
-// responding.
+// checkRequest applies the rate and concurrency limits, reads the body and authenticates the request. release frees the
+// request's concurrency slots. It is never nil, and must be called even if there is an error.
 func (m *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 	release = func() {}
+
 	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
 		return release, x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
-	if err := m.cfg.View.Recheck(func(access.State) error { return nil }); err != nil { // fail closed without a lease
+
+	// Fail closed if this node has no lease, that is, no recent confirmation from a quorum that its access data is
+	// current.
+	if err := m.cfg.View.Recheck(func(access.State) error { return nil }); err != nil {
 		return release, err
 	}
 	if err := m.readBody(x); err != nil {
 		return release, err
 	}
-	slot, err := m.acquireSlot(m.inFlight, bus.UserKey{})
+
+	releaseSlot, err := m.acquireSlot(m.inFlight, bus.UserKey{} /* no user yet */)
 	if err != nil {
 		return release, err
 	}
 	if err := m.authenticate(x); err != nil {
-		return slot, err
+		return releaseSlot, err
 	}
-	if x.bodyTooLarge { // only now, so that unknown callers get the same response as always
+	if x.bodyTooLarge { // checked only after authentication, so that unknown callers always get the same response
 		x.reason = "body"
-		return slot, bodyTooLarge(sig.MaxBody)
+		return releaseSlot, bodyTooLarge(sig.MaxBody)
 	}
+
 	if x.caller != nil && !m.conns.markAuthenticated(x.r.Context(), x.key) {
-		x.w.Header().Set("Connection", "close")
+		x.w.Header().Set("Connection", "close") // the user has too many connections
 	}
+
 	if x.caller != nil && x.caller.isAdmin() {
-		return slot, nil
+		return releaseSlot, nil
 	}
-	done, err := m.acquireSlot(m.memberInFlight, x.key)
+
+	// Non-admins share a smaller pool of slots, so they need a second slot.
+	releaseMemberSlot, err := m.acquireSlot(m.memberInFlight, x.key)
 	if err != nil {
-		return slot, err
+		return releaseSlot, err
 	}
-	return func() { done(); slot() }, nil
+	return func() { releaseMemberSlot(); releaseSlot() }, nil
 }
 
 // acquireSlot acquires a slot of sem, and counts the request as rate limited if none is free.
@@ -213,17 +226,20 @@ func (m *authMiddleware) acquireSlot(sem *semaphore, k bus.UserKey) (release fun
 	return release, err
 }
 
-// readBody reads the whole body, so that the signature check, the decoder and the handler all use the same
-// bytes. File uploads are checked by copyUploadBody instead.
+// readBody reads the whole body into x.body, so that the signature check, the decoder and the handler all use the same
+// bytes. If the body exceeds sig.MaxBody, it sets x.bodyTooLarge instead. It skips operations that read their body
+// later, such as file uploads.
 func (m *authMiddleware) readBody(x *exchange) error {
 	if x.op.defersBodyRead() || x.r.ContentLength == 0 {
 		return nil
 	}
+
 	release, err := m.acquireBodyReader(x)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	body, err := io.ReadAll(io.LimitReader(x.r.Body, sig.MaxBody+1))
 	if err != nil {
 		return x.rejectAuth("body", err)
@@ -242,49 +258,61 @@ func (m *authMiddleware) acquireBodyReader(x *exchange) (release func(), err err
 	return m.acquireSlot(m.bodyReaders, bus.UserKey{})
 }
 
+// authenticate verifies the request's signature, checks that the signing key belongs to an active user, applies that
+// user's rate limit and records the nonce to prevent replays. On success it sets x.caller. Enrollment requests have no
+// user yet, and are authenticated by an invite or ID token instead.
 func (m *authMiddleware) authenticate(x *exchange) error {
-	v, err := m.verifySignature(x)
+	verified, err := m.verifySignature(x)
 	if err != nil {
 		if errors.Is(err, sig.ErrSkew) {
 			return x.rejectAuth("skew", err)
 		}
 		return x.rejectAuth("signature", err)
 	}
-	x.key = v.Key
+	x.key = verified.Key
 	x.authenticated = true
-	if v.Run != "" && v.Run != m.runID {
+
+	// A signature can be bound to one service process, and is then invalid at any other.
+	if verified.Run != "" && verified.Run != m.processID {
 		return x.rejectAuth("run", nil)
 	}
+
 	ctx, cancel := context.WithTimeout(x.r.Context(), authTimeout)
 	defer cancel()
 	if x.op.id == enrollOperationID {
-		return m.authenticateEnrollment(ctx, x, v)
+		return m.authenticateEnrollment(ctx, x, verified)
 	}
-	c, reason, err := m.lookupCaller(ctx, x)
+
+	c, status, err := m.lookupCaller(ctx, x)
 	if err != nil {
 		return err
 	}
-	if reason != keyStatusActive {
-		if c.access != nil { // a known user, whose key may be in wrong hands
-			m.audit.recordDenial(c, "api", target{user: c.key}, bus.Unauthenticated, reason)
+	if status != keyStatusActive {
+		if c.access != nil { // a known but inactive user, whose key may have been stolen
+			m.audit.recordDenial(c, "api", target{user: c.key}, bus.Unauthenticated, status)
 		}
-		return x.rejectAuth(reason, nil)
+		return x.rejectAuth(status, nil)
 	}
-	rates := m.memberLimiter
-	if c.mayInspect() { // they need a higher rate, because a check of the access file reads every room
-		rates = m.adminLimiter
+
+	limiter := m.memberLimiter
+	if c.isAdminOrAuditor() { // they need a higher rate, because comparing an access file with the cluster reads every room
+		limiter = m.adminLimiter
 	}
-	if wait, ok := rates.allow(v.Key, m.cfg.Now()); !ok {
-		return x.rateLimitError("key", wait, rates.rate, "UNIBUS_RATE_KEY")
+	if wait, ok := limiter.allow(verified.Key, m.cfg.Now()); !ok {
+		return x.rateLimitError("key", wait, limiter.rate, "UNIBUS_RATE_KEY")
 	}
-	if err := m.consumeNonce(ctx, x, v); err != nil {
+
+	if err := m.consumeNonce(ctx, x, verified); err != nil {
 		return err
 	}
+
 	x.caller = c
-	m.cfg.Presence.HandleRequest(c.key)
+	m.cfg.Presence.HandleRequest(c.key) // counts the user as recently seen
 	return nil
 }
 
+// verifySignature verifies the request's signature. If the body hasn't been read, it verifies only the headers, and
+// stores the signed body digest in x.digest for a later check.
 func (m *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error) {
 	if !x.op.defersBodyRead() && !x.bodyTooLarge {
 		return sig.Verify(x.r, x.body, m.cfg.Authorities, m.cfg.Now())
@@ -293,25 +321,27 @@ func (m *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error
 	return v, err
 }
 
-// lookupCaller looks up the user whose key signed the request, and returns the key's status as reason. If the View does
-// not show the user as active, lookupCaller brings the View up to date and checks once more, because a confirmed grant
-// may not have reached this node yet. A revocation is final, and so is disabling a key, so these are not checked again.
-func (m *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, reason string, err error) {
+// lookupCaller looks up the user whose key signed the request, and returns the key's status (see keyStatus). If the
+// View, this node's copy of the access records, doesn't show the user as active, lookupCaller brings it up to date and
+// checks once more, because a confirmed change may not have reached this node yet. Revoking or disabling a key is
+// final, so those are not checked again.
+func (m *authMiddleware) lookupCaller(ctx context.Context, x *exchange) (c *caller, status string, err error) {
 	c = x.newCaller()
 	for retried := false; ; retried = true {
 		err := m.cfg.View.Recheck(func(state access.State) (err error) {
 			c.state = state
 			c.access, err = m.cfg.View.Access(c.key)
-			reason = keyStatus(c.access, err, state.Now)
+			status = keyStatus(c.access, err, state.Now)
 			return nil
 		})
 		if err != nil {
 			return nil, "", err
 		}
-		if reason == keyStatusActive || reason == keyStatusRevoked || reason == keyStatusDisabled || retried {
-			return c, reason, nil
+
+		if status == keyStatusActive || status == keyStatusRevoked || status == keyStatusDisabled || retried {
+			return c, status, nil
 		}
-		if err := m.cfg.View.Barrier(ctx); err != nil {
+		if err := m.cfg.View.Barrier(ctx); err != nil { // waits until the View has caught up
 			return nil, "", err
 		}
 	}
@@ -324,50 +354,56 @@ const (
 	keyStatusDisabled = "key_disabled"
 )
 
-// keyStatus returns keyStatusActive if the user with access a may call the API, and otherwise the reason why not. A
-// user who is in too many rooms to connect to NATS is still treated as active, so that they can leave some rooms.
-func keyStatus(a *access.Access, err error, now time.Time) string {
+// keyStatus returns keyStatusActive if a user may call the API, and otherwise the reason why not. userAccess and
+// lookupErr are the results of looking up the user's key. A user who is in too many rooms to connect to NATS is still
+// treated as active, so that they can leave some rooms.
+func keyStatus(userAccess *access.Access, lookupErr error, now time.Time) string {
 	switch {
-	case err != nil:
+	case lookupErr != nil:
 		return "broken_record"
-	case a == nil:
+	case userAccess == nil:
 		return "unknown"
-	case a.User.KeyDisabled && a.User.Status != bus.Revoked:
+	case userAccess.User.KeyDisabled && userAccess.User.Status != bus.Revoked:
 		return keyStatusDisabled
 	}
-	ok, reason := a.Admitted(now)
+
+	ok, reason := userAccess.Admitted(now)
 	if ok || reason == "too_many_rooms" {
 		return keyStatusActive
 	}
 	return reason
 }
 
-// consumeNonce records a request's nonce so that no node accepts the request again. If the signature is bound to this
-// process, the in-memory cache is enough to prevent a replay. Some operations write the nonce to the cluster even then,
-// because the write also shows that this node has a quorum.
-func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Verified) error {
+// consumeNonce records a request's nonce so that no node accepts the request again. If the signature is valid only for
+// this process or this TLS connection, the in-memory cache is enough to prevent a replay. Otherwise the nonce is stored
+// in the cluster.
+func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified sig.Verified) error {
 	var err error
-	// A request for a publish stream is valid on one TLS connection only. Clients open one to get
-	// around a frozen node, so it must not wait for a bucket which that node may lead.
+	// A request that opens a publish stream is valid on one TLS connection only. Clients open such a stream to bypass a
+	// frozen node, so the request must not wait for the nonce bucket, which that node may lead.
 	isBoundToTLS := x.op.path == publishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
-	isBoundToProcess := v.Run != ""
+	isBoundToProcess := verified.Run != ""
 	if isBoundToProcess || isBoundToTLS {
-		err = m.nonces.consume(v.Key, v.Nonce, m.cfg.Now())
+		err = m.nonces.consume(verified.Key, verified.Nonce, m.cfg.Now())
 	}
+
+	// An operation that needs a quorum writes the nonce to the cluster even if the cache has it, because the write
+	// shows that this node has a quorum.
 	isCacheEnough := isBoundToTLS || (isBoundToProcess && x.op.leaseOnly)
 	if err == nil && !isCacheEnough {
-		err = m.cfg.Store.ConsumeNonce(ctx, v.Key, v.Nonce)
+		err = m.cfg.Store.ConsumeNonce(ctx, verified.Key, verified.Nonce)
 	}
+
 	switch bus.CodeOf(err) {
 	case "":
 		return nil
-	case bus.Unauthenticated:
+	case bus.Unauthenticated: // the nonce was used before
 		m.metrics.noncesRejected.WithLabelValues("replay").Inc()
 		m.audit.recordDenial(x.newCaller(), "api", target{user: x.key}, bus.Unauthenticated, "replay")
 		return x.rejectAuth("replay", err)
-	case bus.Conflict:
+	case bus.Conflict: // the in-memory cache is full
 		return x.rejectAuth("run", err)
-	case bus.Forbidden:
+	case bus.Forbidden: // non-admins have used up their share of the nonce bucket
 		x.reason = "rate_nonces"
 		m.metrics.rateLimited.WithLabelValues("nonces").Inc()
 		return &rateLimitedError{bus.E(bus.Unavailable, "%w", err).
@@ -378,13 +414,14 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, v sig.Ve
 	return err
 }
 
-// authenticateEnrollment accepts a key that belongs to no user if the request has a valid invite. Until
-// the invite is verified every failure gets the same 401 response, so the route cannot be used to guess
-// tokens.
-func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange, v sig.Verified) error {
+// authenticateEnrollment authenticates a request from a key that may belong to no user yet. The request must contain a
+// valid invite or single sign-on ID token. On success it stores the decoded request in x.invite. Until the invite is
+// verified every failure gets the same 401 response, so the route can't be used to guess tokens.
+func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange, verified sig.Verified) error {
 	if u, _, _ := m.cfg.View.State().User(x.key); u.KeyDisabled {
 		return x.rejectAuth(keyStatusDisabled, nil)
 	}
+
 	var in enrollRequest
 	if !isJSON(x.r.Header.Values("Content-Type")) {
 		return x.rejectAuth("enroll", nil)
@@ -392,6 +429,7 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 	if err := decodeJSON(x.body, x.op.shape.body, &in); err != nil {
 		return x.rejectAuth("enroll", err)
 	}
+
 	if in.IDToken != "" {
 		if err := m.verifyIDToken(x, in); err != nil {
 			return err
@@ -399,13 +437,15 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 	} else if err := m.checkInvite(ctx, x, in); err != nil {
 		return err
 	}
-	// A member can repeat the request with the invite that they have used.
-	if wait, ok := m.memberLimiter.allow(v.Key, m.cfg.Now()); !ok {
+	// A user can repeat the request with the invite that they have already used, so the rate limit per key applies here
+	// too.
+	if wait, ok := m.memberLimiter.allow(verified.Key, m.cfg.Now()); !ok {
 		return x.rateLimitError("key", wait, m.memberLimiter.rate, "UNIBUS_RATE_KEY")
 	}
-	if err := m.consumeNonce(ctx, x, v); err != nil {
+	if err := m.consumeNonce(ctx, x, verified); err != nil {
 		return err
 	}
+
 	x.invite = &in
 	return nil
 }
@@ -416,32 +456,38 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 func (m *authMiddleware) checkInvite(ctx context.Context, x *exchange, in enrollRequest) error {
 	for retried := false; ; retried = true {
 		err := m.planEnrollment(ctx, x, in)
-		if err == nil && x.enrollment == nil {
+		if err == nil && x.enrollment == nil { // not a reusable invite, so check it as a single-use one
 			err = m.cfg.Store.CheckInvite(ctx, string(in.Token), x.key)
 		}
+
 		switch {
 		case bus.CodeOf(err) != bus.Unauthenticated:
-			return err
+			return err // valid, or failed for another reason
 		case retried:
 			return x.rejectAuth("enroll", err)
 		}
+
 		if err := m.cfg.View.Barrier(ctx); err != nil {
 			return err
 		}
 	}
 }
 
+// rejectAuth logs and counts an authentication failure, and returns the uniform error that hides its reason from the
+// client.
 func (e *exchange) rejectAuth(reason string, cause error) error {
 	e.reason = reason
 	e.auth.metrics.authRejected.WithLabelValues(reason).Inc()
-	e.auth.cfg.Log.Debug("refused", "request", e.id, "reason", reason, "err", cause)
+	e.auth.cfg.Log.Debug("refused", "request", e.requestID, "reason", reason, "err", cause)
 	return errUnauthenticated
 }
 
-func (e *exchange) rateLimitError(by string, wait time.Duration, r Rate, setting string) error {
-	e.auth.metrics.rateLimited.WithLabelValues(by).Inc()
-	e.reason = "rate_" + by
-	return tooManyRequests(wait, by, r, setting)
+// rateLimitError counts a request that exceeded the rate limit per "address" or per "key", and returns the error for a
+// 429. setting names the environment variable that configures the limit.
+func (e *exchange) rateLimitError(limitKind string, wait time.Duration, limit Rate, setting string) error {
+	e.auth.metrics.rateLimited.WithLabelValues(limitKind).Inc()
+	e.reason = "rate_" + limitKind
+	return tooManyRequests(wait, limitKind, limit, setting)
 }
 
 // serve runs the request's operation and writes any error as the response. It rejects the request unless the auth
@@ -457,12 +503,13 @@ func (e *exchange) serve(a *api) {
 	}
 }
 
-// hostMismatch returns what is wrong with the request's Host, or "" if the Host cannot have caused the
-// rejection. The result reveals nothing about the sender.
+// hostMismatch explains whether the Host header may be why a signature was rejected. It returns bus.HostChanged if Host
+// differs from the host that the client says it requested, bus.HostUnknown if Host is not one of this node's
+// authorities, and otherwise "". The result reveals nothing about the sender.
 func hostMismatch(r *http.Request, authorities []string) string {
-	asked := r.Header.Get(bus.RequestedHostHeader)
+	requestedHost := r.Header.Get(bus.RequestedHostHeader)
 	switch {
-	case asked != "" && !sig.HasAuthority(r, []string{asked}):
+	case requestedHost != "" && !sig.HasAuthority(r, []string{requestedHost}):
 		return bus.HostChanged
 	case !sig.HasAuthority(r, authorities):
 		return bus.HostUnknown
@@ -479,23 +526,26 @@ func newRequestID() string {
 	return hex.EncodeToString(raw)
 }
 
-// writeError sends a problem document.
+// writeError responds with the JSON problem document for err. It logs internal errors, whose text the client doesn't
+// get.
 func (e *exchange) writeError(err error) {
 	e.discardBody()
-	p, header := newProblem(err, e.id)
-	e.code = bus.Code(p.Type[len(bus.ProblemType):])
+
+	problem, header := newProblem(err, e.requestID)
+	e.code = bus.Code(problem.Type[len(bus.ProblemType):])
 	if e.code == bus.Internal {
-		e.auth.cfg.Log.Error("internal error", "request", e.id, "route", e.route, "err", err)
+		e.auth.cfg.Log.Error("internal error", "request", e.requestID, "route", e.route, "err", err)
 	}
-	if p.Status == http.StatusServiceUnavailable {
-		e.blameCongestion(&p)
+	if problem.Status == http.StatusServiceUnavailable {
+		e.blameCongestion(&problem)
 	}
+
 	for name := range header {
 		e.w.Header().Set(name, header.Get(name))
 	}
 	e.w.Header().Set("Content-Type", "application/problem+json")
-	e.status = p.Status
-	writeBody(e.w, p.Status, p)
+	e.status = problem.Status
+	writeBody(e.w, problem.Status, problem)
 }
 
 // writeResponse sends a JSON document.
@@ -505,17 +555,19 @@ func (e *exchange) writeResponse(status int, v any) {
 	writeJSON(e.w, status, rightsSupportOf(e.r.Header).maskUnknownRights(v))
 }
 
-// logRequest writes the log line of the request. It also recovers from a panic, so that
-// a panic ends only its own request.
+// logRequest logs the finished request and updates the request metrics. It must be deferred, because it also recovers
+// from a panic, so that the panic fails only this request.
 func (e *exchange) logRequest() {
 	if p := recover(); p != nil {
-		e.auth.cfg.Log.Error("panic", "request", e.id, "route", e.route, "what", p, "stack", string(debug.Stack()))
-		if e.status == 0 {
+		e.auth.cfg.Log.Error("panic", "request", e.requestID, "route", e.route, "what", p, "stack", string(debug.Stack()))
+		if e.status == 0 { // no response has been sent yet
 			e.writeError(bus.E(bus.Internal, "panic"))
 		}
 	}
+
 	took := e.auth.cfg.Now().Sub(e.start)
 	e.auth.metrics.observeRequest(e.route, e.r.Method, e.status, took)
+
 	caller := ""
 	if e.authenticated {
 		caller = e.key.NKey()
@@ -524,6 +576,7 @@ func (e *exchange) logRequest() {
 	if e.status == http.StatusTooManyRequests { // a client that sends too many requests must not fill the log
 		level = slog.LevelDebug
 	}
-	e.auth.cfg.Log.Log(e.r.Context(), level, "request", "request", e.id, "method", methodLabel(e.r.Method), "route", e.route,
-		"status", e.status, "code", string(e.code), "reason", e.reason, "ms", took.Milliseconds(), "caller", caller, "from", e.remoteAddr.String())
+	e.auth.cfg.Log.Log(e.r.Context(), level, "request", "request", e.requestID, "method", methodLabel(e.r.Method), "route", e.route,
+		"status", e.status, "code", string(e.code), "reason", e.reason,
+		"ms", took.Milliseconds(), "caller", caller, "from", e.remoteAddr.String())
 }

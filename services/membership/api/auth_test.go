@@ -386,7 +386,7 @@ func TestPanicEndsOneRequest(t *testing.T) {
 	}
 	w := httptest.NewRecorder()
 	func() {
-		x := &exchange{auth: g, w: w, r: httptest.NewRequest("GET", "/v1/me", nil), id: "abc"}
+		x := &exchange{auth: g, w: w, r: httptest.NewRequest("GET", "/v1/me", nil), requestID: "abc"}
 		defer x.logRequest()
 		panic("secret")
 	}()

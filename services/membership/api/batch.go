@@ -63,7 +63,7 @@ func batchOperations() []operation {
 func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse {
 	w := &responseBuffer{header: http.Header{}}
 	item := &exchange{
-		auth: e.auth, w: w, r: e.r, body: in.Body, id: newRequestID(), start: e.auth.cfg.Now(),
+		auth: e.auth, w: w, r: e.r, body: in.Body, requestID: newRequestID(), start: e.auth.cfg.Now(),
 		remoteAddr: e.remoteAddr, route: unmatchedRoute,
 		key: e.key, authenticated: true,
 	}

@@ -258,7 +258,7 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 		// short.
 		result = transferFailed
 		x.reason = "cut_off"
-		x.auth.cfg.Log.Warn("a download was interrupted", "request", x.id, "room", in.Room, "blob", blob.ID, "err", err)
+		x.auth.cfg.Log.Warn("a download was interrupted", "request", x.requestID, "room", in.Room, "blob", blob.ID, "err", err)
 	}
 	a.metrics.transfers.WithLabelValues(transferOut, result).Inc()
 	return nil

@@ -62,7 +62,7 @@ func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
 	if !slices.Contains(keys, u.SignPub) { // the handle has gone to somebody else
 		return []bus.UserKey{u.SignPub}
 	}
-	return slices.DeleteFunc(keys, func(k bus.UserKey) bool { return !c.mayInspect() && k != c.key && !c.state.Replaced(k, c.key) })
+	return slices.DeleteFunc(keys, func(k bus.UserKey) bool { return !c.isAdminOrAuditor() && k != c.key && !c.state.Replaced(k, c.key) })
 }
 
 type connectionEventsQuery struct {

@@ -12,7 +12,7 @@ const maxExpiries = 1000
 // gets only their own.
 func (a *api) listExpiries(c *caller) (expiries []bus.UpcomingExpiry, items []bus.AttentionItem) {
 	var visible []expiry.Item
-	if c.mayInspect() {
+	if c.isAdminOrAuditor() {
 		visible = expiry.All(c.state, a.presence, a.cluster().Nodes)
 	} else {
 		visible = expiry.OfUser(c.state, a.presence, c.key)

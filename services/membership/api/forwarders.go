@@ -37,9 +37,9 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 		}
 		all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
 			t := c.roomTarget(f.Room, bus.UserKey{})
-			isHidden := !c.mayInspect() && !c.seesLastError(f) && t.topics != nil
+			isHidden := !c.isAdminOrAuditor() && !c.seesLastError(f) && t.topics != nil
 			isOtherRoom := in.Room != "" && f.Room != in.Room
-			return isOtherRoom || isHidden || may(c.subject(), forwardList, t) != nil
+			return isOtherRoom || isHidden || may(c.principal(), forwardList, t) != nil
 		})
 		for i, f := range all {
 			if !c.seesLastError(f) {

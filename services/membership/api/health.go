@@ -76,8 +76,8 @@ type Health struct {
 	cfg      HealthConfig
 	probeNow chan struct{} // makes Run measure at once
 
-	permissions permissionsProof // only Run uses it
-	refusal     refusalProof     // likewise
+	permissions permissionsProof   // only Run uses it
+	refusal     anonymousRejection // likewise
 
 	auditFailures atomic.Uint64 // changes whose audit entry could not be stored
 	auditTrouble  condition.Recent

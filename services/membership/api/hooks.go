@@ -32,7 +32,7 @@ func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hoo
 	}
 	all, err := c.admin.Hooks(ctx, bus.HookQuery{Room: in.Room, SeenBy: string(in.SeenBy)})
 	return hooksAnswer{slices.DeleteFunc(append([]bus.HookInfo{}, all...), func(h bus.HookInfo) bool {
-		return may(c.subject(), hookList, c.roomTarget(h.Room, bus.UserKey{})) != nil
+		return may(c.principal(), hookList, c.roomTarget(h.Room, bus.UserKey{})) != nil
 	})}, err
 }
 

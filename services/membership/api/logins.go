@@ -61,7 +61,7 @@ func (q *loginsQuery) target(c *caller) target {
 
 // user returns whose logins the caller gets, or "" for all.
 func (q *loginsQuery) user(c *caller) string {
-	if !c.mayInspect() {
+	if !c.isAdminOrAuditor() {
 		return c.key.NKey()
 	}
 	return string(q.User)
@@ -162,7 +162,7 @@ type tokenPath struct {
 // target returns the user whose token the request names. If the caller may not see that token, it returns the caller
 // instead, so that the token is not found, as if it did not exist.
 func (p *tokenPath) target(c *caller) target {
-	if holder, ok := c.state.TokenHolder(string(p.ID)); ok && c.mayInspect() {
+	if holder, ok := c.state.TokenHolder(string(p.ID)); ok && c.isAdminOrAuditor() {
 		return target{user: holder.Key}
 	}
 	return target{user: c.key}

@@ -16,7 +16,7 @@ import (
 func operations() []operation {
 	return slices.Concat(
 		userOperations(), loginOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
-		appAccountOperations(), appFiguresOperations(), responderOperations(), queueOperations(), consumerOperations(), queueSettingsOperations(),
+		appAccountOperations(), appStatsOperations(), responderOperations(), queueOperations(), consumerOperations(), queueSettingsOperations(),
 		workloadOperations(),
 		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(),
 		auditOperations(), clusterOperations(), batchOperations(),

@@ -14,23 +14,23 @@ import (
 // attentionLinkFailing is the kind of an item about a leaf node whose link is closed again and again, or as too slow.
 const attentionLinkFailing bus.AttentionKind = "link_failing"
 
-// programAttention lists the programs that are refused, the slow consumers that were dropped, the links that keep failing, and the
+// clientAttentionItems lists the programs that are refused, the slow consumers that were dropped, the links that keep failing, and the
 // streams that somebody has asked to remove. It reads only memory. Anybody but an admin or auditor gets only their own refusals and
 // disconnects.
-func (a *api) programAttention(_ context.Context, c *caller) (items []bus.AttentionItem) {
+func (a *api) clientAttentionItems(_ context.Context, c *caller) (items []bus.AttentionItem) {
 	type subject struct {
 		nkey string
 		kind bus.ConnectionEventKind
 	}
 	listed := map[subject]bool{}
 	for _, t := range a.connEvents.Troubles(c.state) {
-		isVisible := c.mayInspect() || t.NKey == c.key.NKey()
+		isVisible := c.isAdminOrAuditor() || t.NKey == c.key.NKey()
 		if s := (subject{t.NKey, t.Kind}); isVisible && !listed[s] {
 			listed[s] = true
 			items = append(items, troubleItem(t, c.state.Now))
 		}
 	}
-	if !c.mayInspect() {
+	if !c.isAdminOrAuditor() {
 		return items
 	}
 	for _, r := range a.streamAudit.RemovedSince(c.state.Now.Add(-connevents.AttentionWindow)) {

@@ -56,7 +56,7 @@ func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enr
 		return err
 	}
 	// Hosts join one after another. Those that would only wait must not take the slots of other requests.
-	if x.endEnrollment, err = m.acquireSlot(m.enrollments, bus.UserKey{}); err != nil {
+	if x.releaseEnrollment, err = m.acquireSlot(m.enrollments, bus.UserKey{}); err != nil {
 		return &rateLimitedError{bus.E(bus.Unavailable, "too many hosts are joining at the "+
 			"moment; try again").WithHint("repeat the command"), time.Second}
 	}

@@ -27,11 +27,11 @@ const (
 // handleSSOOffer returns the identity provider's settings and a challenge to any client.
 func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
-		auth: m, w: w, r: r, id: newRequestID(), start: m.cfg.Now(),
+		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
 		remoteAddr: clientAddress(r, m.cfg.Proxies), route: ssoPath,
 	}
 	defer x.logRequest()
-	w.Header().Set("X-Request-Id", x.id)
+	w.Header().Set("X-Request-Id", x.requestID)
 	offer, err := m.buildSSOOffer(x)
 	if err != nil {
 		x.writeError(err)
@@ -99,11 +99,11 @@ func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	token, err := m.ssoVerifier.VerifyToken(ctx, provider, revision, x.key,
 		bus.SignIn{IDToken: in.IDToken, Challenge: in.Challenge, AccessToken: in.AccessToken})
 	if bus.CodeOf(err) == bus.Unauthenticated {
-		m.cfg.Log.Info("an ID token is invalid", "request", x.id, "err", err)
+		m.cfg.Log.Info("an ID token is invalid", "request", x.requestID, "err", err)
 		return x.rejectAuth("account", err)
 	}
 	if err != nil {
-		m.cfg.Log.Warn("cannot verify an ID token", "request", x.id, "err", err)
+		m.cfg.Log.Warn("cannot verify an ID token", "request", x.requestID, "err", err)
 		return err
 	}
 	x.token = &token

@@ -52,7 +52,7 @@ func (c *caller) visibleRole(role bus.RoomRole, topics *bus.TopicPermissions) bu
 // visibleMembers adapts members to the caller. A limited caller does not see the patterns of others, or the names of
 // hooks, because both name topics.
 func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.MemberInfo {
-	isLimited := !c.mayInspect() && access.TopicsOf(c.state, id, c.key) != nil
+	isLimited := !c.isAdminOrAuditor() && access.TopicsOf(c.state, id, c.key) != nil
 	for i := range members {
 		m := &members[i]
 		m.Role = c.visibleRole(m.Role, m.Topics)
@@ -71,7 +71,7 @@ func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.M
 // topic by default. A limited member sees the names only of hooks whose topic they may read.
 func (c *caller) hidesHookName(k bus.UserKey) bool {
 	u, _, _ := c.state.User(k)
-	if !u.Kind().IsHook() || c.mayInspect() {
+	if !u.Kind().IsHook() || c.isAdminOrAuditor() {
 		return false
 	}
 	return !access.TopicsOf(c.state, u.Hook.Room, c.key).MaySubscribe(cmp.Or(u.Hook.Topic, string(u.Hook.Name)))

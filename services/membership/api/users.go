@@ -54,9 +54,9 @@ func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
 	u, _, err := c.state.Find(string(name))
 	code := bus.CodeOf(err)
 	_, _, isInRoom := c.state.Membership(room, u.Key)
-	isVisible := c.mayInspect() || u.Key == c.key || u.ActiveAt(c.state.Now) || isInRoom
+	isVisible := c.isAdminOrAuditor() || u.Key == c.key || u.ActiveAt(c.state.Now) || isInRoom
 	switch {
-	case code == bus.Internal && c.mayInspect(): // an unreadable record
+	case code == bus.Internal && c.isAdminOrAuditor(): // an unreadable record
 		return bus.User{}, err
 	case err == nil && isVisible:
 		return u, nil
@@ -150,7 +150,7 @@ func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer,
 	d, err := c.admin.User(ctx, string(in.User))
 	d.Rooms = c.visibleGrants(d.Rooms)
 	d.UserInfo = c.visibleUser(d.UserInfo)
-	if !c.mayInspect() && d.SignPub != c.key {
+	if !c.isAdminOrAuditor() && d.SignPub != c.key {
 		d.Rooms = []bus.RoomGrant{} // only admins and auditors see the rooms of other users, and their groups
 		d.Account = nil
 		d.RoleGroup = ""
@@ -308,7 +308,7 @@ func (a *api) listCredentials(ctx context.Context, c *caller, in *userPath) (cre
 	x, err := c.admin.UserAccess(ctx, string(in.User))
 	x.User = c.visibleUser(x.User)
 	x.Rooms = c.visibleGrants(x.Rooms)
-	if !c.mayInspect() { // the list describes other users
+	if !c.isAdminOrAuditor() { // the list describes other users
 		x.Seen = bus.Credentials{}
 	}
 	return credentialsAnswer{x}, err

@@ -82,11 +82,11 @@ func isWebhookPath(path string) bool {
 func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// x.route is used in log and metrics, so it is the path without the secret.
 	x := &exchange{
-		auth: wh.auth, w: w, r: r, id: newRequestID(), start: wh.auth.cfg.Now(),
+		auth: wh.auth, w: w, r: r, requestID: newRequestID(), start: wh.auth.cfg.Now(),
 		remoteAddr: clientAddress(r, wh.auth.cfg.Proxies), route: webhookPath,
 	}
 	defer x.logRequest()
-	w.Header().Set("X-Request-Id", x.id)
+	w.Header().Set("X-Request-Id", x.requestID)
 	handle := wh.handlePost
 	if r.URL.Path == readPath {
 		x.route = readPath

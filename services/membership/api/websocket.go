@@ -18,11 +18,11 @@ import (
 // its NATS login has succeeded.
 func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
-		auth: m, w: w, r: r, id: newRequestID(), start: m.cfg.Now(),
+		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
 		remoteAddr: clientAddress(r, m.cfg.Proxies), route: bus.WebSocketPath,
 	}
 	defer x.logRequest()
-	w.Header().Set("X-Request-Id", x.id)
+	w.Header().Set("X-Request-Id", x.requestID)
 	if err := m.checkUpgrade(x); err != nil {
 		x.writeError(x.markNoEffect(err))
 		return
