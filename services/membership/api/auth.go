@@ -537,7 +537,7 @@ func (e *exchange) writeError(err error) {
 		e.auth.cfg.Log.Error("internal error", "request", e.requestID, "route", e.route, "err", err)
 	}
 	if problem.Status == http.StatusServiceUnavailable {
-		e.blameCongestion(&problem)
+		e.addCongestionHint(&problem)
 	}
 
 	for name := range header {

@@ -28,7 +28,8 @@ type batchRequest struct {
 	Requests []bus.BatchRequest `json:"requests" maxItems:"64"` // at most bus.MaxBatch
 }
 
-// batchOperations returns the route for batches.
+// batchOperations returns the route with which an admin sends many API requests as one. The requests run concurrently,
+// and each gets its own response.
 func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
 	return []operation{newOperation[batchRequest, bus.BatchResponses](operationSpec{
@@ -41,25 +42,29 @@ func batchOperations() []operation {
 		if !x.caller.isAdmin() { // non-admins are rate limited per request
 			return bus.E(bus.Forbidden, "only an admin may send a batch of requests")
 		}
+
 		select {
 		case slots <- struct{}{}:
 			defer func() { <-slots }()
 		default:
 			return x.markNoEffect(bus.E(bus.Unavailable, "this node has too many batches in flight"))
 		}
+
 		out := bus.BatchResponses{Answers: make([]bus.BatchResponse, len(in.Requests))}
 		var running sync.WaitGroup
 		for i, r := range in.Requests {
 			running.Go(func() { out.Answers[i] = x.serveBatchItem(a, r) })
 		}
 		running.Wait()
+
 		x.writeResponse(http.StatusOK, out)
 		return nil
 	})}
 }
 
-// serveBatchItem serves one request of a batch, with an id of its own in the log and the audit log. It
-// refuses the routes that read their body themselves, and other batches.
+// serveBatchItem serves one request of a batch on behalf of the batch's authenticated caller, and returns the buffered
+// response. The request gets its own ID in the log and the audit log. Nested batches, enrollments and routes that read
+// their own body are rejected.
 func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse {
 	w := &responseBuffer{header: http.Header{}}
 	item := &exchange{
@@ -70,10 +75,13 @@ func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse
 	item.caller = item.newCaller()
 	item.caller.state = e.caller.state
 	item.caller.access = e.caller.access
+
+	// The function literal scopes the deferred logRequest, which also turns a panic into an error response.
 	func() {
 		defer item.logRequest()
-		route := chi.NewRouteContext()
-		r, err := http.NewRequestWithContext(context.WithValue(e.r.Context(), chi.RouteCtxKey, route), in.Method,
+
+		routeCtx := chi.NewRouteContext()
+		r, err := http.NewRequestWithContext(context.WithValue(e.r.Context(), chi.RouteCtxKey, routeCtx), in.Method,
 			in.Path, http.NoBody)
 		if err != nil || !slices.Contains(routedMethods, in.Method) || r.URL.IsAbs() {
 			item.writeError(invalidf("this is no request that a batch can run: each entry needs a valid HTTP method, and a path without a host"))
@@ -83,13 +91,16 @@ func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse
 			r.Header.Set("Content-Type", "application/json")
 		}
 		item.r = r
-		item.op = a.operations[in.Method+" "+a.routes.Find(route, in.Method, cmp.Or(r.URL.RawPath, r.URL.Path))]
+
+		// Find also stores the path parameters in routeCtx, where the operation reads them.
+		item.op = a.operations[in.Method+" "+a.routes.Find(routeCtx, in.Method, cmp.Or(r.URL.RawPath, r.URL.Path))]
 		if item.op == nil || item.op.defersBodyRead() || item.op.id == batchOperationID || item.op.id == enrollOperationID {
 			item.writeError(bus.E(bus.NotFound, "there is no such route for a batch").WithReason(bus.ReasonNoRoute))
 			return
 		}
 		item.serve(a)
 	}()
+
 	return bus.BatchResponse{Status: w.status, Effect: w.header.Get(bus.EffectHeader), Body: w.body.Bytes()}
 }
 

@@ -20,8 +20,8 @@ import (
 	"unibus.internal/bus/sig"
 )
 
-// This file serves the files of rooms. Only their bodies are neither JSON nor small, so they are streamed
-// in chunks, and at most a few MiB of each transfer are in memory at once. A transfer is aborted soon after
+// This file serves the files of rooms. File contents are the only bodies that are neither JSON nor small, so they are
+// streamed in chunks, and at most a few MiB of each transfer are in memory at once. A transfer is aborted soon after
 // the caller loses access.
 
 const (
@@ -64,71 +64,78 @@ type blobTag string
 
 func blobETag(b bus.BlobInfo) string { return strconv.Quote(b.SHA256) }
 
-// errRange is the error for a range outside of the file.
+// errRange is the error for a byte range outside the file.
 var errRange = bus.E(bus.Invalid, "the requested byte range is not valid for this file")
 
-// putBlob stores a file while the body arrives. The file is visible only when all
-// of it is stored and has the signed digest.
+// putBlob handles the upload of a file to a room, storing the body as it arrives. The file becomes visible only once
+// all of it is stored and matches the signed digest.
 func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 	c := x.caller
 	size := x.r.ContentLength
 	if size < 0 {
 		return invalidf("Content-Length is required for a file")
 	}
+
 	release, err := a.transfers.acquire(c.key)
 	if err != nil {
 		return x.markNoEffect(err)
 	}
 	defer release()
 	x.extendDeadlines()
+
 	info := bus.BlobInfo{Name: in.Name, Size: size, SHA256: hex.EncodeToString(x.digest[:]), CreatedBy: c.key.NKey()}
-	old, err := a.blobs.Find(x.r.Context(), in.Room, in.Name)
+	existing, err := a.blobs.Find(x.r.Context(), in.Room, in.Name)
 	if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return err
 	}
-	// The client need not send the body if it repeats an upload because the response was lost, or if the
-	// name is taken.
-	same := old.SHA256 == info.SHA256 && old.Size == size
-	if err == nil && (same || in.Fresh != "") {
-		release, err := a.view.Decide(c.key, c.reauthorize)
+	// Respond without reading the body if the client is repeating an upload whose response was lost, or if the name is
+	// taken and the client doesn't want to replace the file.
+	isIdentical := existing.SHA256 == info.SHA256 && existing.Size == size
+	if err == nil && (isIdentical || in.Fresh != "") {
+		release, err := a.view.Decide(c.key, c.reauthorize) // the lookup took time, so check the caller's access again
 		release()
-		if err == nil && !same {
+		if err == nil && !isIdentical {
 			err = files.AlreadyExistsError(in.Room, in.Name)
 		}
-		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: old.BlobInfo, Already: true}, err)
+		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: existing.BlobInfo, Already: true}, err)
 	}
-	done, err := a.quotas.reserveUpload(x.r.Context(), c, in.Room, size, old.Size)
+
+	releaseQuota, err := a.quotas.reserveUpload(x.r.Context(), c, in.Room, size, existing.Size)
 	if err != nil {
 		return err
 	}
-	defer done()
+	defer releaseQuota()
+
 	return a.applyChange(x, http.StatusCreated, blobPut, func(ctx context.Context) (any, error) {
 		return c.changeBlob(ctx, blobPut, in.Room, fmt.Sprintf("%s bytes=%d", in.Name, size),
-			func(who change.Caller) (bus.BlobChange, error) {
-				stored, err := a.receiveBlob(x, in, info, who)
+			func(writer change.Caller) (bus.BlobChange, error) {
+				stored, err := a.receiveBlob(x, in, info, writer)
 				return bus.BlobChange{Room: in.Room, Blob: stored}, err
 			})
 	})
 }
 
-// receiveBlob reads the body and stores the file.
-func (a *api) receiveBlob(x *exchange, in *putBlobRequest, info bus.BlobInfo, who change.Caller) (bus.BlobInfo, error) {
+// receiveBlob streams the request body into the file store, and then commits the upload, or aborts it if the body was
+// invalid. writer is the uploading user, whose access is checked again along the way.
+func (a *api) receiveBlob(x *exchange, in *putBlobRequest, info bus.BlobInfo, writer change.Caller) (bus.BlobInfo, error) {
 	ctx := x.r.Context()
-	up, err := a.blobs.Begin(ctx, in.Room, info)
+	upload, err := a.blobs.Begin(ctx, in.Room, info)
 	if err != nil {
 		return bus.BlobInfo{}, err
 	}
+
 	room, _, _ := a.view.State().Room(in.Room)
-	err = a.copyUploadBody(x, up, who, info.Size, room.Encrypted)
-	// The cleanup must finish even if the client has closed the connection.
-	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.changeTimeout)
+	err = a.copyUploadBody(x, upload, writer, info.Size, room.Encrypted)
+	// The commit or abort must finish even if the client has closed the connection.
+	finishCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.changeTimeout)
 	defer cancel()
 	var stored bus.BlobInfo
 	if err == nil {
-		stored, err = up.Commit(end, who, in.Fresh != "")
+		stored, err = upload.Commit(finishCtx, writer, in.Fresh != "" /* only if the name is unused */)
 	} else {
-		up.Abort(end)
+		upload.Abort(finishCtx)
 	}
+
 	result := transferDone
 	if err != nil {
 		result = transferFailed
@@ -140,32 +147,39 @@ func (a *api) receiveBlob(x *exchange, in *putBlobRequest, info bus.BlobInfo, wh
 var errUnencryptedFile = bus.E(bus.Invalid, "the room is encrypted and only accepts encrypted files, so nothing was stored").
 	WithHint("upload it with `unibusctl room put ROOM FILE`, which encrypts it for you")
 
-// copyUploadBody reads the whole body in chunks, and checks its length and digest. If the file must be encrypted, it
-// checks that before the first chunk reaches a disk.
-func (a *api) copyUploadBody(x *exchange, up *files.Upload, who change.Caller, size int64, encrypted bool) error {
+// copyUploadBody copies size bytes of the request body to upload in chunks, and then checks that the body ends there
+// and matches the signed digest. If mustBeEncrypted is set, it rejects an unencrypted file before the first chunk
+// reaches a disk.
+func (a *api) copyUploadBody(x *exchange, upload *files.Upload, writer change.Caller, size int64, mustBeEncrypted bool) error {
 	sum := sha256.New()
-	for left := size; left > 0; {
+	for remaining := size; remaining > 0; {
 		buf := a.blobs.Buffer()
-		n := int(min(left, int64(len(buf))))
+		n := int(min(remaining, int64(len(buf))))
 		if _, err := x.readChunk(buf[:n], chunkTimeout); err != nil {
 			return bus.E(bus.Invalid, "the upload ended early, or was too slow: %w", err)
 		}
-		if encrypted && left == size && !seal.IsFile(buf[:n], size) {
+		if mustBeEncrypted && remaining == size && !seal.IsFile(buf[:n], size) { // the first chunk
 			return errUnencryptedFile
 		}
+
 		sum.Write(buf[:n])
 		a.metrics.transferredBytes.WithLabelValues(transferIn).Add(float64(n))
-		if err := who.Allowed(a.view); err != nil { // stops early; Commit makes the check that counts
+
+		// Stop early if the writer has lost access. The decisive check is made when the upload is committed.
+		if err := writer.Allowed(a.view); err != nil {
 			return err
 		}
-		if err := up.Write(buf, n); err != nil {
+		if err := upload.Write(buf, n); err != nil {
 			return err
 		}
-		left -= int64(n)
+		remaining -= int64(n)
 	}
+
+	// Try to read one more byte, to confirm that the body has ended.
 	if n, err := x.readChunk(make([]byte, 1), chunkTimeout); n != 0 || !errors.Is(err, io.EOF) || len(x.r.Trailer) > 0 {
 		return invalidf("the body does not match Content-Length, or has trailers")
 	}
+
 	if got := sig.Digest(sum.Sum(nil)); got != x.digest {
 		return invalidf("Content-Digest does not match the body: nothing was stored")
 	}
@@ -184,31 +198,34 @@ func (e *exchange) readChunk(buf []byte, timeout time.Duration) (n int, err erro
 // progress.
 func (e *exchange) extendDeadlines() {
 	ctl := http.NewResponseController(e.w)
-	end := time.Now().Add(chunkIdleTimeout)
-	_ = ctl.SetReadDeadline(end)
-	_ = ctl.SetWriteDeadline(end)
+	deadline := time.Now().Add(chunkIdleTimeout)
+	_ = ctl.SetReadDeadline(deadline)
+	_ = ctl.SetWriteDeadline(deadline)
 }
 
 func (a *api) deleteBlob(ctx context.Context, c *caller, in *blobPath) (bus.BlobChange, error) {
-	return c.changeBlob(ctx, blobDelete, in.Room, string(in.Name), func(who change.Caller) (bus.BlobChange, error) {
-		gone, already, err := a.blobs.Delete(ctx, in.Room, in.Name, who)
-		return bus.BlobChange{Room: in.Room, Blob: gone, Already: already}, err
+	return c.changeBlob(ctx, blobDelete, in.Room, string(in.Name), func(writer change.Caller) (bus.BlobChange, error) {
+		deleted, already, err := a.blobs.Delete(ctx, in.Room, in.Name, writer)
+		return bus.BlobChange{Room: in.Room, Blob: deleted, Already: already}, err
 	})
 }
 
-// changeBlob calls do, which changes a room's files, and records the change in the audit log.
+// changeBlob calls apply, which changes a room's files on behalf of the caller, and records the attempt and its outcome
+// in the audit log.
 func (c *caller) changeBlob(
-	ctx context.Context, act action, id bus.RoomID, detail string, do func(who change.Caller) (bus.BlobChange, error),
+	ctx context.Context, act action, room bus.RoomID, detail string, apply func(writer change.Caller) (bus.BlobChange, error),
 ) (out bus.BlobChange, err error) {
-	_, err = c.admin.Record(ctx, string(act), bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
+	_, err = c.admin.Record(ctx, string(act), bus.AuditEntry{Room: room, Detail: detail}, func() (bus.Change, error) {
 		var err error
-		out, err = do(c.admin.Store.Caller())
+		out, err = apply(c.admin.Store.Caller())
+
+		// A file change affects nobody's access, so there is nothing for other services to confirm.
 		return bus.Change{Already: out.Already, Verified: true}, err
 	})
 	return out, err
 }
 
-// getBlob sends a file or a range of it.
+// getBlob handles the download of a room's file, or of one byte range of it.
 func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	release, err := a.transfers.acquire(x.caller.key)
 	if err != nil {
@@ -216,45 +233,52 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	}
 	defer release()
 	x.extendDeadlines()
+
 	blob, err := a.blobs.Find(x.r.Context(), in.Room, in.Name)
 	if err != nil {
 		return err
 	}
-	if err := a.view.Recheck(x.caller.reauthorize); err != nil {
+	if err := a.view.Recheck(x.caller.reauthorize); err != nil { // the lookup took time, so check the caller's access again
 		return err
 	}
 	if in.IfMatch != "" && string(in.IfMatch) != blobETag(blob.BlobInfo) {
 		return bus.E(bus.Conflict, "the file %s of room %s has been replaced", in.Name, in.Room).
 			WithHint("unibusctl room get %s %s", in.Room, in.Name)
 	}
+
 	digest, err := hex.DecodeString(blob.SHA256)
 	if err != nil || len(digest) != sha256.Size {
 		return bus.E(bus.Internal, "the digest of a file cannot be read: %v", err)
 	}
-	offset, n, partial, err := parseRange(in.Range, blob.Size)
-	h := x.w.Header()
+
+	offset, length, partial, err := parseRange(in.Range, blob.Size)
+	header := x.w.Header()
 	if err != nil {
-		h.Set("Content-Range", fmt.Sprintf("bytes */%d", blob.Size))
+		header.Set("Content-Range", fmt.Sprintf("bytes */%d", blob.Size))
 		return err
 	}
+
 	for name, value := range map[string]string{
-		"Content-Type": contentTypeBinary, "Content-Length": strconv.FormatInt(n, 10), "Accept-Ranges": "bytes",
+		"Content-Type": contentTypeBinary, "Content-Length": strconv.FormatInt(length, 10), "Accept-Ranges": "bytes",
 		"ETag":        blobETag(blob.BlobInfo),
 		"Repr-Digest": sig.Digest(digest).Field(), "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff",
 		"Content-Disposition": "attachment", // a browser must not show a member's file as a page of this server
 	} {
-		h.Set(name, value)
+		header.Set(name, value)
 	}
+
 	x.status = http.StatusOK
 	if partial {
 		x.status = http.StatusPartialContent
-		h.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", offset, offset+n-1, blob.Size))
+		header.Set("Content-Range", fmt.Sprintf("bytes %d-%d/%d", offset, offset+length-1, blob.Size))
 	}
 	x.w.WriteHeader(x.status)
+
+	// Only a whole file can be checked against its digest. Skip the check if the client does it itself.
 	result := transferDone
-	mustVerify := n == blob.Size && in.DigestCheck != bus.DigestCheckClient
-	if err := a.sendBlob(x, in.Room, blob, offset, n, mustVerify); err != nil {
-		// The status was sent already. The client notices that the body is too
+	mustVerify := length == blob.Size && in.DigestCheck != bus.DigestCheckClient
+	if err := a.sendBlob(x, in.Room, blob, offset, length, mustVerify); err != nil {
+		// The status has already been sent, so no error response is possible. The client notices that the body is too
 		// short.
 		result = transferFailed
 		x.reason = "cut_off"
@@ -264,42 +288,49 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	return nil
 }
 
-// sendBlob writes n bytes of a stored file, starting at offset, to the response. If mustVerify is set, it
-// compares them with the file's digest before it sends the last chunk.
-func (a *api) sendBlob(x *exchange, id bus.RoomID, blob bus.StoredBlob, offset, n int64, mustVerify bool) error {
+// sendBlob writes remaining bytes of a stored file, starting at offset, to the response. It stops if the caller loses
+// access. If mustVerify is set, it compares the bytes with the file's digest before it sends the last chunk, so that a
+// corrupt file never arrives complete.
+func (a *api) sendBlob(x *exchange, room bus.RoomID, blob bus.StoredBlob, offset, remaining int64, mustVerify bool) error {
 	ctl := http.NewResponseController(x.w)
 	var sum hash.Hash
 	if mustVerify {
 		sum = sha256.New()
 	}
-	return a.blobs.Read(x.r.Context(), id, blob, offset, n, func(piece []byte) error {
+
+	return a.blobs.Read(x.r.Context(), room, blob, offset, remaining, func(chunk []byte) error {
 		if err := a.view.Recheck(x.caller.reauthorize); err != nil {
 			return err
 		}
-		n -= int64(len(piece))
+
+		remaining -= int64(len(chunk))
 		if sum != nil {
-			sum.Write(piece)
-			if n == 0 && hex.EncodeToString(sum.Sum(nil)) != blob.SHA256 {
+			sum.Write(chunk)
+			if remaining == 0 && hex.EncodeToString(sum.Sum(nil)) != blob.SHA256 {
 				return bus.E(bus.Internal, "file %s does not match its stored digest", blob.ID)
 			}
 		}
+
 		_ = ctl.SetWriteDeadline(time.Now().Add(chunkTimeout))
-		_, err := x.w.Write(piece)
+		_, err := x.w.Write(chunk)
 		x.extendDeadlines()
-		a.metrics.transferredBytes.WithLabelValues(transferOut).Add(float64(len(piece)))
+		a.metrics.transferredBytes.WithLabelValues(transferOut).Add(float64(len(chunk)))
 		return err
 	})
 }
 
-// parseRange parses a Range header (RFC 9110, section 14.2). If the header is not exactly one valid range,
-// the response is the whole file.
-func parseRange(header string, size int64) (offset, n int64, partial bool, err error) {
-	spec, ok := strings.CutPrefix(header, "bytes=")
-	from, to, dashed := strings.Cut(spec, "-")
+// parseRange parses a Range header (RFC 9110, section 14.2) for a file of the given size, and returns the bytes to
+// send. Unless the header is exactly one well-formed range, it selects the whole file and partial is false. It returns
+// errRange if the range lies outside the file.
+func parseRange(header string, size int64) (offset, length int64, partial bool, err error) {
+	spec, hasUnit := strings.CutPrefix(header, "bytes=")
+	from, to, hasDash := strings.Cut(spec, "-")
 	hasBounds := isDigits(from) && isDigits(to) && from+to != ""
-	if !ok || !dashed || !hasBounds {
+	if !hasUnit || !hasDash || !hasBounds {
 		return 0, size, false, nil
 	}
+
+	// The leading zero makes an omitted bound parse as 0.
 	first, err1 := strconv.ParseInt("0"+from, 10, 64)
 	last, err2 := strconv.ParseInt("0"+to, 10, 64)
 	switch {
@@ -311,11 +342,12 @@ func parseRange(header string, size int64) (offset, n int64, partial bool, err e
 			return 0, 0, false, errRange
 		}
 		return size - last, last, true, nil
-	case to == "":
+	case to == "": // "N-" means from N to the end
 		last = size - 1
-	case last < first:
+	case last < first: // malformed, so the header is ignored
 		return 0, size, false, nil
 	}
+
 	if first >= size {
 		return 0, 0, false, errRange
 	}
@@ -323,12 +355,14 @@ func parseRange(header string, size int64) (offset, n int64, partial bool, err e
 	return first, last - first + 1, true, nil
 }
 
+// isDigits reports whether s contains only digits. It is true for "".
 func isDigits(s string) bool { return strings.Trim(s, "0123456789") == "" }
 
 // blobOperations returns the routes for files.
 func blobOperations() []operation {
 	errs := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	const membersOnlyNote = "A non-member gets 404, even an admin."
+
 	put := newOperation[putBlobRequest, bus.BlobChange](operationSpec{
 		id: "putBlob", method: http.MethodPut, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Store a file",
 		detail: "Writers and owners. The body is streamed. It must match Content-Length and Content-Digest; otherwise nothing is stored. " +
@@ -336,6 +370,7 @@ func blobOperations() []operation {
 		response: exampleBlobChange, errors: errs,
 	}, blobPut, []int{http.StatusOK, http.StatusCreated}, (*api).putBlob)
 	put.streamsBody = true
+
 	get := newOperation[getBlobRequest, bus.BlobInfo](operationSpec{
 		id: "getBlob", method: http.MethodGet, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
 		summary:  "Read a file, or a range of it",
@@ -343,6 +378,7 @@ func blobOperations() []operation {
 		response: "the bytes", errors: append([]int{http.StatusRequestedRangeNotSatisfiable}, errs...),
 	}, blobGet, []int{http.StatusOK, http.StatusPartialContent}, (*api).getBlob)
 	get.contentType = contentTypeBinary
+
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listBlobs", method: http.MethodGet, path: "/v1/rooms/{room}/blobs", tag: "blobs",

@@ -30,8 +30,7 @@ type loadedCertificate struct {
 	signedByCA bool // signed by a CA in caFile, as far as that is known
 }
 
-// LoadCertificates reads the pair and the CA. It returns an error if they are
-// invalid.
+// LoadCertificates reads the certificate, its key and the CA. It returns an error if they are invalid.
 func LoadCertificates(certFile, keyFile, caFile string, log *slog.Logger) (*Certificates, error) {
 	c := &Certificates{certFile: certFile, keyFile: keyFile, caFile: caFile, log: log}
 	if err := c.Reload(); err != nil {
@@ -40,18 +39,21 @@ func LoadCertificates(certFile, keyFile, caFile string, log *slog.Logger) (*Cert
 	return c, nil
 }
 
-// Reload reads the files again.
+// Reload reads the certificate and key again and starts serving them. If the file contains no chain, the issuing CA is
+// appended. On an error, the previous certificate stays in use.
 func (c *Certificates) Reload() error {
 	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
 	if err != nil {
 		return fmt.Errorf("certificate %s: %w", c.certFile, err)
 	}
+
 	if len(pair.Certificate) == 1 { // a file with its own chain is served unchanged
 		if pair.Certificate, err = withIssuer(pair.Leaf, c.caFile); err != nil {
 			return err
 		}
 	}
-	c.current.Store(&loadedCertificate{pair, c.newestModTime(), len(pair.Certificate) > 1})
+
+	c.current.Store(&loadedCertificate{pair, c.newestModTime(), len(pair.Certificate) > 1 /* signedByCA */})
 	return nil
 }
 
@@ -62,6 +64,7 @@ func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
+
 	for {
 		var block *pem.Block
 		if block, rest = pem.Decode(rest); block == nil {
@@ -101,7 +104,7 @@ func (c *Certificates) newestModTime() time.Time {
 	return newest
 }
 
-// Watch reloads the certificate files when they change, until ctx ends. It checks their modification time every
+// Watch reloads the certificate files when they change, until ctx is canceled. It checks their modification time every
 // interval. It also reloads them whenever a signal arrives on reload.
 func (c *Certificates) Watch(ctx context.Context, interval time.Duration, reload <-chan os.Signal) {
 	for {
@@ -114,6 +117,7 @@ func (c *Certificates) Watch(ctx context.Context, interval time.Duration, reload
 				continue
 			}
 		}
+
 		if err := c.Reload(); err != nil {
 			c.log.Error("keeping the old certificate", "err", err)
 			continue
@@ -130,8 +134,8 @@ func (c *Certificates) Get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 // NotAfter returns the expiry of the served certificate.
 func (c *Certificates) NotAfter() time.Time { return c.current.Load().Leaf.NotAfter }
 
-// caMismatch returns a message if this node's CA file did not sign the API certificate. The file then
-// belongs to another cluster, and the services trust no nats-server, not even the local one.
+// caMismatch returns a message if no CA in this node's CA file signed the API certificate, and otherwise "". The file
+// then belongs to another cluster, and the services trust no nats-server, not even the local one.
 func (c *Certificates) caMismatch() string {
 	if c.current.Load().signedByCA {
 		return ""
@@ -139,6 +143,7 @@ func (c *Certificates) caMismatch() string {
 	return "not connected to the own nats-server, and the client CA on this node has not signed its certificates: unibusctl pki status --dir pki --inventory nodes.env --nodes"
 }
 
+// validityProblem returns a message if the served certificate has expired or is not valid yet, and otherwise "".
 func (c *Certificates) validityProblem(now time.Time) string {
 	if leaf := c.current.Load().Leaf; now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		return fmt.Sprintf("certificate %s is valid from %s to %s", c.certFile,

@@ -8,6 +8,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
+// getCluster returns the state of all nodes, along with the cluster's storage format level, the services that still run
+// an older release, and the usage of its capacity limits.
 func (a *api) getCluster(_ context.Context, _ *caller, _ *emptyRequest) (bus.Cluster, error) {
 	out := a.cluster()
 	upgrade := a.view.Upgrade(nil)

@@ -52,51 +52,59 @@ type trackedConn struct {
 // newConnLimiter returns a connLimiter that allows limit connections. If limit is 0, it allows three quarters of the
 // process's open file limit, but at most 16,384, because a connection needs 38 KB of memory.
 func newConnLimiter(limit int, proxies []netip.Prefix) *connLimiter {
-	var files syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); limit == 0 && err == nil {
-		limit = int(min(files.Cur*3/4, maxDefaultConns))
+	var fileLimit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &fileLimit); limit == 0 && err == nil {
+		limit = int(min(fileLimit.Cur*3/4, maxDefaultConns))
 	}
+
 	return &connLimiter{
 		maxConns: limit, proxies: proxies, conns: map[net.Conn]*trackedConn{}, anonymous: list.New(),
 		anonPerAddress: map[netip.Prefix]int{}, perUser: map[bus.UserKey]int{},
 	}
 }
 
-// onConnState implements http.Server's ConnState.
-func (l *connLimiter) onConnState(c net.Conn, s http.ConnState) {
+// onConnState implements http.Server's ConnState. It tracks connections as they open and close, and closes an
+// unauthenticated connection that stays idle for anonIdleTimeout.
+func (l *connLimiter) onConnState(c net.Conn, state http.ConnState) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	tracked := l.conns[c]
 	switch {
-	case s == http.StateNew:
+	case state == http.StateNew:
 		l.addConn(c)
-	case tracked == nil:
-	case s == http.StateClosed: // the handlers report this for hijacked connections
+	case tracked == nil: // already evicted or removed
+	case state == http.StateClosed: // the handlers report this for hijacked connections
 		l.removeConn(tracked)
-	case s == http.StateIdle && tracked.anonElement != nil:
+	case state == http.StateIdle && tracked.anonElement != nil: // idle and unauthenticated
 		tracked.idleTimer = time.AfterFunc(anonIdleTimeout, func() { closeTCP(c) })
-	case tracked.idleTimer != nil:
+	case tracked.idleTimer != nil: // in use again
 		tracked.idleTimer.Stop()
 		tracked.idleTimer = nil
 	}
 }
 
-// addConn adds a connection. The caller must hold mu.
+// addConn starts tracking a new connection as unauthenticated. If its address or the whole server is at its limit,
+// addConn first closes an older unauthenticated connection. The caller must hold mu.
 func (l *connLimiter) addConn(c net.Conn) {
 	from := parseAddress(c.RemoteAddr().String())
 	tracked := &trackedConn{conn: c, network: rateLimitPrefix(from)}
+
+	// Trusted proxies carry many clients, so the limit per address doesn't apply to them.
 	if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress && !containsAddr(l.proxies, from) {
 		l.evictOldest(func(o *trackedConn) bool { return o.network == tracked.network })
 	}
 	if len(l.conns) >= l.maxConns && !l.evictOldest(func(*trackedConn) bool { return true }) {
-		go closeTCP(c) // all other connections have a user
+		go closeTCP(c) // all other connections are authenticated, so close the new one
 	}
+
 	l.conns[c] = tracked
 	tracked.anonElement = l.anonymous.PushBack(tracked)
 	addCount(l.anonPerAddress, tracked.network, 1)
 }
 
-// evictOldest closes the oldest unauthenticated connection that matches. The caller must hold mu.
+// evictOldest closes the oldest unauthenticated connection that matches, and reports whether there was one. The caller
+// must hold mu.
 func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
 	for e := l.anonymous.Front(); e != nil; e = e.Next() {
 		if tracked := e.Value.(*trackedConn); match(tracked) {
@@ -108,7 +116,7 @@ func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
 	return false
 }
 
-// removeConn removes a connection. The caller must hold mu.
+// removeConn stops tracking a connection, without closing it. The caller must hold mu.
 func (l *connLimiter) removeConn(tracked *trackedConn) {
 	delete(l.conns, tracked.conn)
 	l.removeAnonymous(tracked)
@@ -129,6 +137,7 @@ func (l *connLimiter) removeAnonymous(tracked *trackedConn) {
 	}
 }
 
+// addCount adds delta to counts[k], and deletes the entry when it reaches 0.
 func addCount[K comparable](counts map[K]int, k K, delta int) {
 	counts[k] += delta
 	if counts[k] == 0 {
@@ -151,24 +160,27 @@ func (l *connLimiter) connContext(ctx context.Context, c net.Conn) context.Conte
 	return context.WithValue(ctx, connContextKey{}, c)
 }
 
-// markAuthenticated records that a user has signed a request on this connection. It returns false if the
-// user has too many connections, and the connection should be closed.
-func (l *connLimiter) markAuthenticated(ctx context.Context, k bus.UserKey) bool {
+// markAuthenticated records that the user with this key has authenticated on the connection in ctx, which protects the
+// connection from eviction. It returns false if the user has too many connections, and this one should be closed.
+func (l *connLimiter) markAuthenticated(ctx context.Context, key bus.UserKey) bool {
 	c, _ := ctx.Value(connContextKey{}).(net.Conn)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	tracked := l.conns[c]
-	if tracked == nil || tracked.user == k {
+	if tracked == nil || tracked.user == key {
 		return true
 	}
-	if l.perUser[k] >= maxConnsPerUser {
+	if l.perUser[key] >= maxConnsPerUser {
 		return false
 	}
+
+	// The connection counts only for its latest user.
 	if tracked.user != (bus.UserKey{}) {
 		addCount(l.perUser, tracked.user, -1)
 	}
 	l.removeAnonymous(tracked)
-	addCount(l.perUser, k, 1)
-	tracked.user = k
+	addCount(l.perUser, key, 1)
+	tracked.user = key
 	return true
 }

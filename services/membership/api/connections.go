@@ -46,6 +46,7 @@ func (r *kickRequest) check(*caller) error {
 func connectionOperations() []operation {
 	errors := []int{http.StatusForbidden, http.StatusNotFound}
 	example := bus.ConnectionList{Connections: []bus.ConnectionInfo{exampleConnection}, Servers: "3/3", Missing: []string{}}
+
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listConnections", method: http.MethodGet, path: "/v1/connections", tag: "connections",

@@ -26,6 +26,7 @@ type deleteConsumerRequest struct {
 	owner bus.UserKey
 }
 
+// check validates the consumer's name. A member's consumer must come with its user, and a shared queue must not.
 func (r *deleteConsumerRequest) check(*caller) error {
 	if _, err := bus.ParseConsumerName(r.Consumer); err != nil {
 		return err
@@ -36,6 +37,7 @@ func (r *deleteConsumerRequest) check(*caller) error {
 	return nil
 }
 
+// resolve looks up the user who owns the consumer, if the request names one.
 func (r *deleteConsumerRequest) resolve(c *caller) error {
 	if r.User == "" {
 		return nil
@@ -49,22 +51,25 @@ type deleteConsumerResponse struct {
 	Deleted bool `json:"deleted"`
 }
 
+// deleteConsumer deletes a room's queue or a member's JetStream consumer, and records that in the audit log.
 func (a *api) deleteConsumer(ctx context.Context, c *caller, in *deleteConsumerRequest) (deleteConsumerResponse, error) {
 	entry := bus.AuditEntry{Room: in.Room, Detail: in.Consumer}
 	if in.User != "" {
 		entry.User = in.owner.NKey()
 	}
+
 	err := audited(ctx, c, consumerDelete, entry, func() (already bool, err error) {
 		return false, a.queues.DeleteConsumer(ctx, in.Room, in.owner, in.Consumer, a.guard(c))
 	})
 	return deleteConsumerResponse{true}, err
 }
 
-// consumerOperations returns the routes with which owners look after the JetStream consumers of their room.
+// consumerOperations returns the routes with which owners manage the JetStream consumers of their room.
 func consumerOperations() []operation {
 	example := bus.ConsumerInfo{
 		Name: "billing", Kind: bus.ConsumerDurable, NKey: exampleMember.NKey, Handle: exampleMember.Handle, Lag: 12, LastAt: &exampleMember.AddedAt,
 	}
+
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listConsumers", method: http.MethodGet, path: "/v1/rooms/{room}/consumers", tag: "queues",

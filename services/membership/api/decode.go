@@ -23,14 +23,15 @@ import (
 
 func invalidf(format string, args ...any) error { return bus.E(bus.Invalid, format, args...) }
 
-// decodeJSON parses a JSON document. It accepts only documents that every parser
-// understands in the same way: valid UTF-8, one value, no duplicate names, and
-// only the names of the schema in their exact spelling. (Go alone would accept
-// "ROLE" for "role".) It checks nested values only as deep as the schema goes.
-func decodeJSON(body []byte, s *schema, into any) error {
+// decodeJSON validates body against schema s and unmarshals it into dest. It accepts only documents that every parser
+// reads in the same way: valid UTF-8, one value, no duplicate names, and only the schema's names in their exact
+// spelling. (encoding/json alone would accept "ROLE" for "role".) It checks nested values only as deep as the schema
+// goes.
+func decodeJSON(body []byte, s *schema, dest any) error {
 	if !utf8.Valid(body) || !json.Valid(body) {
 		return invalidf("the body is not one JSON document in UTF-8")
 	}
+
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
 	if err := validateValue(d, s, "the body"); err != nil {
@@ -39,7 +40,8 @@ func decodeJSON(body []byte, s *schema, into any) error {
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
 		return invalidf("the body holds more than one JSON document")
 	}
-	if err := json.Unmarshal(body, into); err != nil {
+
+	if err := json.Unmarshal(body, dest); err != nil {
 		// The text of err may quote the body, so the client does not get it.
 		e := bus.E(bus.Invalid, "the body does not match the schema: see /openapi.json")
 		e.Err = err
@@ -48,64 +50,72 @@ func decodeJSON(body []byte, s *schema, into any) error {
 	return nil
 }
 
-// validateValue reads the next JSON value from d and checks it against schema s. at names the value in error messages.
-// The document must already have passed json.Valid.
-func validateValue(d *json.Decoder, s *schema, at string) error {
-	t, err := d.Token()
+// validateValue reads the next JSON value from d and checks it against schema s. label names the value in error
+// messages. The document must already have passed json.Valid.
+func validateValue(d *json.Decoder, s *schema, label string) error {
+	token, err := d.Token()
 	if err != nil {
-		return invalidf("%s cannot be read", at)
+		return invalidf("%s cannot be read", label)
 	}
-	delim, composed := t.(json.Delim)
+
+	delim, isContainer := token.(json.Delim)
 	switch {
-	case !composed:
-		if why := s.check(t); why != "" {
-			return invalidf("%s %s", at, why)
+	case !isContainer:
+		if problem := s.check(token); problem != "" {
+			return invalidf("%s %s", label, problem)
 		}
 		return nil
 	case delim == '{' && s.kind() == "object":
-		return validateObject(d, s, at)
+		return validateObject(d, s, label)
 	case delim == '[' && s.kind() == "array":
-		return validateArray(d, s, at)
+		return validateArray(d, s, label)
 	}
-	return invalidf("%s must be %s", at, withArticle(s.kind()))
+	return invalidf("%s must be %s", label, withArticle(s.kind()))
 }
 
-func validateObject(d *json.Decoder, s *schema, at string) error {
+// validateObject reads the rest of a JSON object from d, after its opening brace, and checks it against schema s. It
+// rejects unknown, duplicate and missing fields. label names the object in error messages.
+func validateObject(d *json.Decoder, s *schema, label string) error {
 	seen := map[string]bool{}
 	for d.More() {
-		t, err := d.Token()
-		name, ok := t.(string)
+		token, err := d.Token()
+		name, ok := token.(string)
 		if err != nil || !ok {
-			return invalidf("%s cannot be read", at)
+			return invalidf("%s cannot be read", label)
 		}
-		p := s.Properties[name]
+
+		fieldSchema := s.Properties[name]
 		switch {
-		case p == nil:
-			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", at, // frozen text
+		case fieldSchema == nil:
+			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", label, // frozen text
 				strings.Join(slices.Sorted(maps.Keys(s.Properties)), ", ")).WithReason(bus.ReasonUnknownField)
 		case seen[name]:
-			return invalidf("%s has the field %s twice", at, name)
+			return invalidf("%s has the field %s twice", label, name)
 		}
 		seen[name] = true
-		if err := validateValue(d, p, name); err != nil {
+		if err := validateValue(d, fieldSchema, name); err != nil {
 			return err
 		}
 	}
+
 	for _, name := range s.Required {
 		if !seen[name] {
-			return invalidf("%s is missing the required field %s", at, name)
+			return invalidf("%s is missing the required field %s", label, name)
 		}
 	}
+
 	_, err := d.Token() // the closing brace
 	return err
 }
 
-func validateArray(d *json.Decoder, s *schema, at string) error {
+// validateArray reads the rest of a JSON array from d, after its opening bracket, and checks its length and items
+// against schema s. label names the array in error messages.
+func validateArray(d *json.Decoder, s *schema, label string) error {
 	for n := int64(1); d.More(); n++ {
 		if s.MaxItems != nil && n > *s.MaxItems {
-			return invalidf("%s has more than %d entries", at, *s.MaxItems)
+			return invalidf("%s has more than %d entries", label, *s.MaxItems)
 		}
-		if err := validateValue(d, s.Items, "an entry of "+at); err != nil {
+		if err := validateValue(d, s.Items, "an entry of "+label); err != nil {
 			return err
 		}
 	}
@@ -132,63 +142,68 @@ func newRequestShape(t reflect.Type) *requestShape {
 	s := &requestShape{}
 	builder := &schemaBuilder{inline: true}
 	for _, f := range reflect.VisibleFields(t) {
-		for _, in := range []string{"path", "query", "header"} {
-			if name := f.Tag.Get(in); name != "" {
-				p := parameter{name: name, location: in, fieldIndex: f.Index, schema: builder.schemaFor(f.Type)}
+		for _, location := range []string{"path", "query", "header"} {
+			if name := f.Tag.Get(location); name != "" {
+				p := parameter{name: name, location: location, fieldIndex: f.Index, schema: builder.schemaFor(f.Type)}
 				applyTags(p.schema, f.Tag)
 				s.params = append(s.params, p)
 			}
 		}
 	}
+
 	if body := builder.objectSchema(t); len(body.Properties) > 0 {
 		s.body = body
 	}
 	return s
 }
 
-// bind decodes a request's parameters and body into the struct that into points to. It returns a bus.Invalid error if
+// bind decodes a request's parameters and body into the struct that dest points to. It returns a bus.Invalid error if
 // the request does not match the shape.
-func (s *requestShape) bind(r *http.Request, body []byte, into any) error {
-	v := reflect.ValueOf(into).Elem()
+func (s *requestShape) bind(r *http.Request, body []byte, dest any) error {
+	destStruct := reflect.ValueOf(dest).Elem()
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return invalidf("the URL's query string is malformed")
 	}
-	known := map[string]bool{}
+
+	knownQueryParams := map[string]bool{}
 	for _, p := range s.params {
 		var values []string
 		switch p.location {
 		case "path":
 			value := chi.URLParam(r, p.name)
-			if plain, err := url.PathUnescape(value); err == nil && r.URL.RawPath != "" &&
-				v.FieldByIndex(p.fieldIndex).Type() == reflect.TypeFor[bus.BlobName]() {
-				value = plain // clients escape different characters, and file names may contain them
+			if unescaped, err := url.PathUnescape(value); err == nil && r.URL.RawPath != "" &&
+				destStruct.FieldByIndex(p.fieldIndex).Type() == reflect.TypeFor[bus.BlobName]() {
+				value = unescaped // clients escape different characters, and file names may contain them
 			}
 			values = []string{value}
 		case "query":
-			known[p.name] = true
+			knownQueryParams[p.name] = true
 			values = query[p.name]
 		case "header":
 			values = r.Header.Values(p.name)
 		}
+
 		if len(values) > 1 {
 			return invalidf("%s is given twice", p.name)
 		}
 		if len(values) == 0 {
-			if d, ok := p.schema.Default.(int64); ok {
-				v.FieldByIndex(p.fieldIndex).SetInt(d)
+			if defaultValue, ok := p.schema.Default.(int64); ok {
+				destStruct.FieldByIndex(p.fieldIndex).SetInt(defaultValue)
 			}
 			continue
 		}
-		if err := p.parseInto(v.FieldByIndex(p.fieldIndex), values[0]); err != nil {
+		if err := p.parseInto(destStruct.FieldByIndex(p.fieldIndex), values[0]); err != nil {
 			return err
 		}
 	}
+
 	for name := range query {
-		if !known[name] {
+		if !knownQueryParams[name] {
 			return invalidf("the query has an unknown parameter")
 		}
 	}
+
 	switch {
 	case s.body == nil && len(body) > 0:
 		return invalidf("this route does not accept a request body")
@@ -197,54 +212,58 @@ func (s *requestShape) bind(r *http.Request, body []byte, into any) error {
 	case !isJSON(r.Header.Values("Content-Type")):
 		return invalidf("the body must have Content-Type: application/json")
 	}
-	return decodeJSON(body, s.body, into)
+	return decodeJSON(body, s.body, dest)
 }
 
+// isJSON reports whether a request has exactly one Content-Type header, and that header is application/json with no
+// parameter other than charset=utf-8.
 func isJSON(contentType []string) bool {
 	if len(contentType) != 1 {
 		return false
 	}
-	kind, params, err := mime.ParseMediaType(contentType[0])
-	if err != nil || kind != "application/json" {
+	mediaType, params, err := mime.ParseMediaType(contentType[0])
+	if err != nil || mediaType != "application/json" {
 		return false
 	}
 	isUTF8 := len(params) == 1 && strings.EqualFold(params["charset"], "utf-8")
 	return len(params) == 0 || isUTF8
 }
 
-// parseInto parses one parameter according to the type of its field.
-func (p parameter) parseInto(f reflect.Value, text string) error {
-	var v any = text
+// parseInto validates text against the parameter's schema, and stores the parsed value in field.
+func (p parameter) parseInto(field reflect.Value, text string) error {
+	// The schema checks JSON values, so convert text to the equivalent one.
+	var jsonValue any = text
 	switch p.schema.kind() {
 	case "integer":
-		v = json.Number(text)
+		jsonValue = json.Number(text)
 	case "boolean":
 		if text != "true" && text != "false" {
 			return invalidf("%s must be true or false", p.name)
 		}
-		v = text == "true"
+		jsonValue = text == "true"
 	}
-	if why := p.schema.check(v); why != "" {
-		return invalidf("%s %s", p.name, why)
+	if problem := p.schema.check(jsonValue); problem != "" {
+		return invalidf("%s %s", p.name, problem)
 	}
-	n, _ := strconv.ParseInt(text, 10, 64) // check has parsed it
-	switch f.Kind() {
+
+	n, _ := strconv.ParseInt(text, 10, 64) // for integer fields, the schema check has already parsed it
+	switch field.Kind() {
 	case reflect.Bool:
-		f.SetBool(text == "true")
+		field.SetBool(text == "true")
 	case reflect.Int:
-		f.SetInt(n)
+		field.SetInt(n)
 	case reflect.Uint64:
-		f.SetUint(uint64(n))
+		field.SetUint(uint64(n))
 	case reflect.String:
-		f.SetString(text)
-	default:
-		t, _ := time.Parse(time.RFC3339, text) // check has parsed it
-		f.Set(reflect.ValueOf(t))
+		field.SetString(text)
+	default: // time.Time
+		t, _ := time.Parse(time.RFC3339, text) // the schema check has already parsed it
+		field.Set(reflect.ValueOf(t))
 	}
 	return nil
 }
 
-// revision returns the revision in If-Match, or 0 for any.
+// revision returns the record revision that an If-Match header requires, or 0 if any revision will do.
 func (t revisionTag) revision() uint64 {
 	n, err := strconv.ParseUint(strings.Trim(string(t), `"`), 10, 64)
 	if err != nil {

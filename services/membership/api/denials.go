@@ -18,8 +18,8 @@ type denialAuditor struct {
 	denials *rateLimiter[bus.UserKey]
 }
 
-// denialRate limits the recorded rejections of one key. Otherwise a client that is refused in a loop could
-// push all other entries out of the audit log.
+// denialRate limits the recorded rejections of one key. Otherwise a client that is rejected in a loop could push all
+// other entries out of the audit log.
 var denialRate = Rate{PerSecond: 0.2, Burst: 20}
 
 // onAuditFailure logs and counts a failure to write the audit log entry for an attempted change.
@@ -30,18 +30,19 @@ func (a *denialAuditor) onAuditFailure(e bus.AuditEntry, _ bool, err error) {
 
 // recordDenial writes an audit log entry for a request by a known key that failed authentication or authorization.
 // Entries are rate limited per key.
-func (a *denialAuditor) recordDenial(c *caller, act action, about target, code bus.Code, detail string) {
+func (a *denialAuditor) recordDenial(c *caller, act action, affected target, code bus.Code, detail string) {
 	if _, ok := a.denials.allow(c.key, a.now()); !ok {
 		a.metrics.auditDropped.Inc()
 		return
 	}
-	e := bus.AuditEntry{
+
+	entry := bus.AuditEntry{
 		At: a.now().UTC().Truncate(time.Millisecond), Kind: bus.AuditDenial, Result: "refused", Action: string(act),
 		Actor: c.key.NKey(),
-		Room:  about.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
+		Room:  affected.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
 	}
-	if about.user != (bus.UserKey{}) {
-		e.User = about.user.NKey()
+	if affected.user != (bus.UserKey{}) {
+		entry.User = affected.user.NKey()
 	}
-	a.writer.RecordAsync(e)
+	a.writer.RecordAsync(entry)
 }

@@ -16,50 +16,59 @@ const (
 	maxDiagnosedConnections = 100
 )
 
+// diagnoseUser collects what is needed to see why a user's applications can or can't connect: the user's grants, login
+// tokens, workload logins, open connections, and recent rejected logins and disconnects.
 func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.UserDiagnosis, error) {
 	user := string(in.User)
 	detail, err := c.admin.User(ctx, user)
 	if err != nil {
 		return bus.UserDiagnosis{}, err
 	}
-	d := bus.UserDiagnosis{User: c.visibleUser(detail.UserInfo), Refusals: []bus.ConnectionEvent{}, Disconnects: []bus.ConnectionEvent{}}
-	if d.Grants, err = c.admin.Grants(ctx, bus.GrantQuery{User: user, All: true}); err != nil {
-		return d, err
+
+	diagnosis := bus.UserDiagnosis{
+		User: c.visibleUser(detail.UserInfo), Refusals: []bus.ConnectionEvent{},
+		Disconnects: []bus.ConnectionEvent{},
 	}
-	if d.Tokens, err = c.admin.LoginTokens(ctx, user); err != nil {
-		return d, err
+	if diagnosis.Grants, err = c.admin.Grants(ctx, bus.GrantQuery{User: user, All: true}); err != nil {
+		return diagnosis, err
 	}
-	a.presence.FillLastUse(ctx, d.Tokens)
-	if d.Workloads, err = c.admin.WorkloadLogins(ctx, user); err != nil {
-		return d, err
+	if diagnosis.Tokens, err = c.admin.LoginTokens(ctx, user); err != nil {
+		return diagnosis, err
+	}
+	a.presence.FillLastUse(ctx, diagnosis.Tokens)
+	if diagnosis.Workloads, err = c.admin.WorkloadLogins(ctx, user); err != nil {
+		return diagnosis, err
 	}
 
 	open, err := c.admin.Connections(ctx, bus.ConnectionQuery{User: user})
 	if err != nil {
-		return d, err
+		return diagnosis, err
 	}
-	slices.SortStableFunc(open.Connections, func(x, y bus.ConnectionInfo) int { return cmp.Compare(y.PendingBytes, x.PendingBytes) })
-	d.ConnectionCount = len(open.Connections)
-	d.Connections = open.Connections[:min(len(open.Connections), maxDiagnosedConnections)]
-	d.Missing = open.Missing
 
-	list := a.connEvents.Find(c.state, connevents.Query{Keys: c.visibleKeysOf(detail.UserInfo), All: true}, maxListedEvents)
-	d.KnownSince = list.KnownSince
-	for _, e := range list.Events {
+	// The list is truncated, so put the connections with the largest backlog first.
+	slices.SortStableFunc(open.Connections, func(x, y bus.ConnectionInfo) int { return cmp.Compare(y.PendingBytes, x.PendingBytes) })
+	diagnosis.ConnectionCount = len(open.Connections)
+	diagnosis.Connections = open.Connections[:min(len(open.Connections), maxDiagnosedConnections)]
+	diagnosis.Missing = open.Missing // the servers that didn't respond
+
+	history := a.connEvents.Find(c.state, connevents.Query{Keys: c.visibleKeysOf(detail.UserInfo), All: true}, maxListedEvents)
+	diagnosis.KnownSince = history.KnownSince
+	for _, e := range history.Events {
 		if e.Kind == bus.Refusal {
-			d.Refusals = append(d.Refusals, e)
+			diagnosis.Refusals = append(diagnosis.Refusals, e)
 		} else {
-			d.Disconnects = append(d.Disconnects, e)
+			diagnosis.Disconnects = append(diagnosis.Disconnects, e)
 		}
 	}
-	return d, nil
+	return diagnosis, nil
 }
 
-// visibleKeysOf returns the key of u and the keys that it has replaced, because a program that was forgotten at a rotation may
-// still use an old key. A member does not get the keys from before a reclaim, which were another host's.
+// visibleKeysOf returns the current and former keys of u that the caller may see. Former keys matter because an
+// application that was overlooked in a key rotation may still use one. A non-admin doesn't get the keys from before
+// their username was reclaimed, because those belonged to another host.
 func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
 	keys, _ := c.state.KeysOf(string(u.Handle))
-	if !slices.Contains(keys, u.SignPub) { // the handle has gone to somebody else
+	if !slices.Contains(keys, u.SignPub) { // the username now belongs to somebody else
 		return []bus.UserKey{u.SignPub}
 	}
 	return slices.DeleteFunc(keys, func(k bus.UserKey) bool { return !c.isAdminOrAuditor() && k != c.key && !c.state.Replaced(k, c.key) })
@@ -72,6 +81,7 @@ type connectionEventsQuery struct {
 	All     bool           `query:"all" doc:"also routine ones"`
 }
 
+// listConnectionEvents returns the recent rejected logins and disconnects that match the query.
 func (a *api) listConnectionEvents(_ context.Context, c *caller, in *connectionEventsQuery) (list bus.ConnectionEventList, err error) {
 	q := connevents.Query{Account: in.Account, Since: in.Since, All: in.All}
 	if in.User != "" {
@@ -82,7 +92,7 @@ func (a *api) listConnectionEvents(_ context.Context, c *caller, in *connectionE
 	return a.connEvents.Find(c.state, q, maxListedEvents), nil
 }
 
-// diagnosisOperations returns the routes that say why programs fail.
+// diagnosisOperations returns the routes that explain why applications fail to connect.
 func diagnosisOperations() []operation {
 	at := exampleMember.AddedAt
 	refusal := bus.ConnectionEvent{
@@ -90,6 +100,7 @@ func diagnosisOperations() []operation {
 		Reason: "token_ended", Count: 12, First: at, Last: at, Node: "n1", Address: "192.0.2.7",
 	}
 	refusal.Explanation = refusal.Explain()
+
 	errors := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
 		queryOperation(operationSpec{
