@@ -21,42 +21,49 @@ type pendingRequest struct {
 
 // maxGrant returns the highest role and latest expiry that approving the request can grant. The role is at most writer.
 //
-// Users cannot approve their own requests, unless they are members of the trusted room named in the room's GrantTo setting.
-// through is then that room, and the grant ends no later than the membership there. GrantTo does not apply to an encrypted
-// room, because its key comes from an owner's client.
-func (p pendingRequest) maxGrant(now time.Time) (g bus.MemberGrant, through bus.RoomID, err error) {
-	r := p.request
-	end := now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
-	answered := r.Refused || (p.membership.Answers != nil && !r.At.After(*p.membership.Answers))
+// Users can't approve their own requests, unless they are members of the trusted room named in the room's GrantTo
+// setting. In that case trustedRoom is set, and the grant expires no later than their membership of that room.
+func (p pendingRequest) maxGrant(now time.Time) (grant bus.MemberGrant, trustedRoom bus.RoomID, err error) {
+	request := p.request
+	expiry := now.Add(p.request.Duration()).UTC().Truncate(time.Millisecond)
+
+	// Membership.Answers is the time of the newest request that has been approved.
+	alreadyDecided := request.Refused || (p.membership.Answers != nil && !request.At.After(*p.membership.Answers))
+
 	switch {
-	case answered, r.At.IsZero(), now.Sub(r.At) >= bus.AccessRequestTTL, p.room.Status != bus.RoomActive, r.At.Before(p.room.CreatedAt):
-		return g, "", errNoPendingRequest
-	case r.Role != bus.Reader && r.Role != bus.Writer:
-		return g, "", bus.E(bus.Forbidden, "an access request can only grant the reader or writer role")
+	case alreadyDecided, request.At.IsZero(), now.Sub(request.At) >= bus.AccessRequestTTL,
+		p.room.Status != bus.RoomActive, request.At.Before(p.room.CreatedAt):
+		return grant, "", errNoPendingRequest
+	case request.Role != bus.Reader && request.Role != bus.Writer:
+		return grant, "", bus.E(bus.Forbidden, "an access request can only grant the reader or writer role")
+	// Somebody else is approving the request, so it is granted as requested.
 	case !p.selfApproval:
-	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, r.At):
-		return g, "", bus.E(bus.Forbidden, "you cannot approve your own request")
+	// GrantTo doesn't apply to an encrypted room, because the room's key comes from an owner's client.
+	case p.room.GrantTo == "" || p.room.Encrypted || !qualifiesForGrantTo(p.trustedMembership, request.At):
+		return grant, "", bus.E(bus.Forbidden, "you cannot approve your own request")
 	default:
-		through = p.room.GrantTo
+		trustedRoom = p.room.GrantTo
 		if p.trustedMembership.ExpiresAt != nil && p.trustedMembership.PermanentRole() == "" &&
-			p.trustedMembership.ExpiresAt.Before(end) {
-			end = *p.trustedMembership.ExpiresAt
+			p.trustedMembership.ExpiresAt.Before(expiry) {
+			expiry = *p.trustedMembership.ExpiresAt
 		}
-		end = *earlierExpiry(&end, p.maxExpiry)
+		expiry = *earlierExpiry(&expiry, p.maxExpiry)
 	}
-	return bus.MemberGrant{Role: r.Role, ExpiresAt: &end}, through, nil
+
+	return bus.MemberGrant{Role: request.Role, ExpiresAt: &expiry}, trustedRoom, nil
 }
 
 var errNoPendingRequest = bus.E(bus.NotFound, "this user has not asked for access to the room, or the request is already decided").
 	WithHint("unibusctl room requests")
 
-// GrantForRequest returns the role and expiry that user who gets if by approves their request for access to room id. by is
-// zero for an operator who uses the ops seed. at is the time of the request. See pendingRequest.maxGrant for the rules.
-func GrantForRequest(s State, id bus.RoomID, who, by bus.UserKey) (g bus.MemberGrant, through bus.RoomID, at time.Time, err error) {
-	a := loadPendingRequest(s, id, who)
-	a.selfApproval = by != (bus.UserKey{}) && s.Person(by).First == s.Person(who).First
-	g, through, err = a.maxGrant(s.Now)
-	return g, through, a.request.At, err
+// GrantForRequest returns the role and expiry that requester gets if approver approves their request for access to room
+// id. approver is zero for an operator who uses the ops seed. See pendingRequest.maxGrant for the rules and for
+// trustedRoom.
+func GrantForRequest(s State, id bus.RoomID, requester, approver bus.UserKey) (grant bus.MemberGrant, trustedRoom bus.RoomID, requestedAt time.Time, err error) {
+	pending := loadPendingRequest(s, id, requester)
+	pending.selfApproval = approver != (bus.UserKey{}) && s.Person(approver).First == s.Person(requester).First
+	grant, trustedRoom, err = pending.maxGrant(s.Now)
+	return grant, trustedRoom, pending.request.At, err
 }
 
 // qualifiesForGrantTo reports whether trusted, a membership in the room named by Room.GrantTo, entitles its user to automatic
@@ -69,37 +76,49 @@ func qualifiesForGrantTo(trusted bus.Membership, requestedAt time.Time) bool {
 	return wasMember && trusted.Topics == nil && !topicsChanged && !dependsOnThirdRoom
 }
 
-func loadPendingRequest(s State, id bus.RoomID, who bus.UserKey) (a pendingRequest) {
-	u, _, _ := s.User(who)
+// loadPendingRequest looks up requester's newest request for access to room id, and the records needed to decide it.
+// Anything that doesn't exist is left zero.
+func loadPendingRequest(s State, id bus.RoomID, requester bus.UserKey) (pending pendingRequest) {
+	u, _, _ := s.User(requester)
 	for _, r := range u.Requests() { // the newest is the last
 		if r.Room == id {
-			a.request = r
+			pending.request = r
 		}
 	}
-	a.room, _, _ = s.Room(id)
-	a.room.GrantTo, a.maxExpiry, _ = GrantTo(s, a.room)
-	a.membership, _, _ = s.Membership(id, who)
-	if !a.request.At.IsZero() && !IsRequestValid(s, who, a.request) {
-		a.request.Refused = true
+
+	pending.room, _, _ = s.Room(id)
+	pending.room.GrantTo, pending.maxExpiry, _ = GrantTo(s, pending.room)
+	pending.membership, _, _ = s.Membership(id, requester)
+
+	// Treat a request that has become invalid, for example through a suspension, as denied.
+	if !pending.request.At.IsZero() && !IsRequestValid(s, requester, pending.request) {
+		pending.request.Refused = true
 	}
-	if r, _, _ := s.Room(a.room.GrantTo); r.Status == bus.RoomActive {
-		a.trustedMembership, _, _ = s.Membership(a.room.GrantTo, who)
+
+	if trustedRoom, _, _ := s.Room(pending.room.GrantTo); trustedRoom.Status == bus.RoomActive {
+		pending.trustedMembership, _, _ = s.Membership(pending.room.GrantTo, requester)
 	}
-	return a
+	return pending
 }
 
 // IsRequestValid reports whether an access request is still valid: the user has had uninterrupted access since making
 // it, and it was not decided for one of their former keys.
-func IsRequestValid(s State, who bus.UserKey, r bus.AccessRequest) bool {
-	requester, _, _ := s.User(who)
-	for seen := map[bus.UserKey]bool{}; requester.Rotates != nil && requester.CreatedAt.After(r.At) && !seen[requester.Key]; {
+func IsRequestValid(s State, key bus.UserKey, request bus.AccessRequest) bool {
+	requester, _, _ := s.User(key)
+
+	// Walk back to the key that the user had when they made the request. Rotates is the key that a key replaced.
+	for seen := map[bus.UserKey]bool{}; requester.Rotates != nil && requester.CreatedAt.After(request.At) && !seen[requester.Key]; {
 		seen[requester.Key] = true // damaged records may form a cycle
 		requester, _, _ = s.User(*requester.Rotates)
-		if m, _, _ := s.Membership(r.Room, requester.Key); m.Answers != nil && !r.At.After(*m.Answers) {
+
+		// Answers is the time of the newest request that was approved for this former key.
+		if m, _, _ := s.Membership(request.Room, requester.Key); m.Answers != nil && !request.At.After(*m.Answers) {
 			return false
 		}
 	}
-	held, _ := HeldSince(s, requester.Key, Right{}, r.At)
+
+	// The zero Right requires only access to the bus.
+	held, _ := HeldSince(s, requester.Key, Right{}, request.At)
 	return held
 }
 
@@ -112,19 +131,23 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 		if u.Asks == nil || !u.ActiveAt(s.Now) {
 			return true
 		}
-		all := u.Requests()
-		for i, r := range all {
-			if slices.ContainsFunc(all[i+1:], func(later bus.AccessRequest) bool { return later.Room == r.Room }) {
-				continue
+
+		requests := u.Requests()
+		for i, r := range requests {
+			if slices.ContainsFunc(requests[i+1:], func(later bus.AccessRequest) bool { return later.Room == r.Room }) {
+				continue // superseded by a later request for the same room
 			}
+
 			info := bus.AccessRequestInfo{
 				Room: r.Room, SignPub: u.Key, Handle: u.Handle, Role: r.Role,
 				Seconds: r.Seconds, Why: r.Why, At: r.At,
 			}
+
 			a := loadPendingRequest(s, r.Room, u.Key)
-			switch g, _, err := a.maxGrant(s.Now); {
-			case err == nil:
-				info.ExpiresAt = *g.ExpiresAt
+			switch grant, _, err := a.maxGrant(s.Now); {
+			case err == nil: // still pending
+				info.ExpiresAt = *grant.ExpiresAt
+			// Approved automatically, because the user is a member of the trusted room named in Through.
 			case a.membership.Through != "" && a.membership.ExpiresAt != nil && a.membership.Answers != nil &&
 				a.membership.Answers.Equal(r.At):
 				info.Through = a.membership.Through
@@ -136,22 +159,29 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 		}
 		return true
 	})
+
 	slices.SortFunc(out, func(a, b bus.AccessRequestInfo) int { return a.At.Compare(b.At) })
 	return out
 }
 
-// effectiveMembership returns m with its expiry applied as of s.Now. A membership that was granted through another room
-// (m.Through) ends when the user's membership in that room ends, even if the user later rejoins it.
+// effectiveMembership returns m with its expiry applied as of s.Now. If m was approved automatically because the user
+// is a member of another, trusted room (m.Through), it expires as soon as they leave that room, even if they rejoin
+// later.
 func effectiveMembership(s State, m bus.Membership) bus.Membership {
 	if m.Through == "" || m.ExpiresAt == nil || m.Answers == nil {
 		return m.At(s.Now)
 	}
-	room := s.table.find(RoomKey(m.Through)).room
-	trusted := s.table.find(MemberKey(m.Through, m.User))
-	if room != nil && room.Status == bus.RoomActive && trusted.member != nil &&
-		qualifiesForGrantTo(trusted.membership().At(s.Now), *m.Answers) {
+
+	trustedRoom := s.table.find(RoomKey(m.Through)).room
+	trustedEntry := s.table.find(MemberKey(m.Through, m.User))
+
+	// m.Answers is the time of the access request that was approved.
+	if trustedRoom != nil && trustedRoom.Status == bus.RoomActive && trustedEntry.member != nil &&
+		qualifiesForGrantTo(trustedEntry.membership().At(s.Now), *m.Answers) {
 		return m.At(s.Now)
 	}
+
+	// The user no longer qualifies, so bring the expiry forward to now.
 	if s.Now.Before(*m.ExpiresAt) {
 		m.ExpiresAt = &s.Now
 	}

@@ -34,30 +34,33 @@ func AcceptsAnnouncements(s State, id bus.RoomID) bool {
 	return ok && room.Status == bus.RoomActive && !room.Encrypted && !room.Retention.State
 }
 
-// knownSecretNotices returns a notice for each webhook whose valid secret was seen by a user who lost access after since. Such
-// hooks are not revoked automatically, because that could lose an alert.
+// knownSecretNotices returns a warning for each webhook whose secret is still valid, but was seen by a user who lost
+// access after since. Such webhooks aren't revoked automatically, because that could lose an alert.
 func knownSecretNotices(s State, since time.Time) (out []Announcement) {
 	hooks, _ := s.Hooks(bus.HookQuery{}) // only an unknown user causes an error
-	for _, h := range hooks {
-		if h.Reads {
-			continue // a read token is invalidated with its user
+	for _, hook := range hooks {
+		if hook.Reads {
+			continue // a read token stops working when its user loses access
 		}
+
 		notified := map[bus.UserKey]bool{}
-		for _, secret := range h.Secrets {
-			k, err := bus.ParseUserKey(secret.SeenBy)
+		for _, secret := range hook.Secrets {
+			key, err := bus.ParseUserKey(secret.SeenBy)
 			if err != nil {
+				continue // seen by an operator, not by a user
+			}
+
+			user := s.Person(key).User
+			lostAccessAt := accessEndTime(user)
+			if notified[user.Key] || lostAccessAt == nil || s.Now.Before(*lostAccessAt) || !lostAccessAt.After(since) {
 				continue
 			}
-			u := s.Person(k).User
-			end := accessEndTime(u)
-			if notified[u.Key] || end == nil || s.Now.Before(*end) || !end.After(since) {
-				continue
-			}
-			notified[u.Key] = true
+
+			notified[user.Key] = true
 			out = append(out, Announcement{
-				h.Room, fmt.Sprintf("unibus.hook-known.%s-%s-%d", h.SignPub.Hex()[:10], u.Key.Hex()[:10], end.Unix()),
-				fmt.Sprintf("the access of %s has ended, who knows the secret of the hook %s: %s", u.Handle, h.Name,
-					bus.Command("unibusctl hook renew %s %s", h.Room, h.Name)), *end,
+				hook.Room, fmt.Sprintf("unibus.hook-known.%s-%s-%d", hook.SignPub.Hex()[:10], user.Key.Hex()[:10], lostAccessAt.Unix()),
+				fmt.Sprintf("the access of %s has ended, who knows the secret of the hook %s: %s", user.Handle, hook.Name,
+					bus.Command("unibusctl hook renew %s %s", hook.Room, hook.Name)), *lostAccessAt,
 			})
 		}
 	}
@@ -72,21 +75,25 @@ func accessEndTime(u bus.User) *time.Time {
 	return u.ExpiresAt
 }
 
-// keyReplacedNotices returns notices for the rooms of each user whose key was replaced through single sign-on after since.
-// Whoever controls the identity provider could impersonate a user in this way.
+// keyReplacedNotices returns a notice for each room of every user whose key was replaced through single sign-on after
+// since. Other members need to know, because whoever controls the identity provider could impersonate a user in this
+// way.
 func keyReplacedNotices(s State, since time.Time) (out []Announcement) {
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
-		given := e.user
-		if given.Rotates == nil || given.Becomes != "" || given.CreatedBy != bus.SSOActor || !given.CreatedAt.After(since) {
+		newKey := e.user
+
+		// Skip all but completed key rotations. Rotates is the old key, and Becomes is set until the rotation finishes.
+		if newKey.Rotates == nil || newKey.Becomes != "" || newKey.CreatedBy != bus.SSOActor || !newKey.CreatedAt.After(since) {
 			return true
 		}
-		u := s.Person(given.Key).User
-		for _, m := range s.MembershipsOf(u.Key) {
+
+		user := s.Person(newKey.Key).User
+		for _, m := range s.MembershipsOf(user.Key) {
 			if m.Status == bus.Present {
 				out = append(out, Announcement{
-					m.Room, "unibus.key-replaced." + given.Key.Hex()[:10],
+					m.Room, "unibus.key-replaced." + newKey.Key.Hex()[:10],
 					fmt.Sprintf("a sign-in with the company account of %s has replaced their key. Ask %s; if it was somebody else, an admin runs: %s",
-						u.Handle, u.Handle, bus.Command("unibusctl user revoke %s", u.Handle)), given.CreatedAt,
+						user.Handle, user.Handle, bus.Command("unibusctl user revoke %s", user.Handle)), newKey.CreatedAt,
 				})
 			}
 		}

@@ -12,25 +12,26 @@ type ConnectFields struct {
 	User, Password, Token string
 }
 
-// Credential is what a client claims with its CONNECT. Nothing in it is verified.
+// Credential holds the credentials that a client presents in its CONNECT message. Nothing in it has been verified.
 type Credential struct {
 	NKey    string         // the key whose signature the client has sent
-	Account bus.AppAccount // the account that it names beside that key, or ""
-	Token   string         // a login token, in place of a key
+	Account bus.AppAccount // the application account requested with that key, or ""
+	Token   string         // a login token, used instead of a key
 
-	WorkloadToken string // a platform's token, in place of both
+	WorkloadToken string // a token from a platform such as Kubernetes, used instead of a key or login token
 }
 
-// ReadCredential finds the credential in f. If f has no credential, or an ambiguous one, reason is a short label
-// for logs and metrics.
+// ReadCredential extracts the credential from the fields of a client's CONNECT message. If there is no usable
+// credential, or an ambiguous one, reason is a short label for logs and metrics.
 //
-// Client libraries differ in the field into which they put the parts of a URL, so all three are searched. Text that has neither
-// the form of a login token nor that of an account's name is ignored, as in the releases before login tokens and accounts. So
-// is white space around a field: programs send the whole content of a file, with its final line feed.
+// Text that looks like neither a login token nor an account name is ignored, for compatibility with releases that had
+// neither.
 func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	var keyInURL string
+
+	// Client libraries put the parts of a URL into different fields, so search all three.
 	for _, text := range []string{f.Token, f.Password, f.User} {
-		text = strings.TrimSpace(text)
+		text = strings.TrimSpace(text) // applications send the whole content of a file, with its final newline
 		_, isToken := bus.LoginTokenID(text)
 		account, isAccount := bus.AppAccountOf(text)
 		switch {
@@ -40,12 +41,14 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 			c.Token = text
 		case isAccount:
 			c.Account = account
-		case strings.HasPrefix(text, bus.AppAccount("").NATSAccount()): // a mistyped name must not lead elsewhere
+		// A malformed account name. Reject it, so that a typo doesn't connect the client somewhere else.
+		case strings.HasPrefix(text, bus.AppAccount("").NATSAccount()):
 			return Credential{}, "no_grant"
-		case len(text) == nkeyLength && text[0] == 'U':
+		case len(text) == nkeyLength && text[0] == 'U': // looks like a user's public nkey
 			keyInURL = text
 		}
 	}
+
 	switch {
 	case c.Token != "" && f.NKey != "":
 		return Credential{}, "ambiguous"
@@ -58,24 +61,29 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	default:
 		c.NKey = f.NKey
 	}
+
 	if len(c.NKey) != nkeyLength {
 		return Credential{}, "key"
 	}
 	return c, ""
 }
 
-// withWorkloadToken returns c with the platform's token that f contains. Call it only if f has no other credential: beside a key or
-// a login token, such a token is ignored. It does not look in the user name, because nats-server logs that field after a refusal.
+// withWorkloadToken returns c with the workload token in f, which is a token from a platform such as Kubernetes. If f
+// contains no such token or two different ones, it returns a short label for logs and metrics instead.
+//
+// Call it only if f has no other credential, because a workload token is ignored next to a key or a login token.
 func withWorkloadToken(c Credential, f ConnectFields) (_ Credential, reason string) {
+	// The user name isn't searched, because nats-server logs that field when it rejects a client.
 	for _, text := range []string{f.Token, f.Password} {
 		switch text = strings.TrimSpace(text); {
-		case !bus.IsWorkloadToken(text):
+		case !bus.IsWorkloadToken(text): // ignore any other text
 		case c.WorkloadToken != "" && c.WorkloadToken != text:
 			return Credential{}, "ambiguous"
 		default:
 			c.WorkloadToken = text
 		}
 	}
+
 	if c.WorkloadToken == "" {
 		return Credential{}, "anonymous"
 	}

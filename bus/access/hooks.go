@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A hook (webhook) is a special user that can only post messages to one room, or only read them. All its rights are in
-// its own user record, so one write creates a hook, and one write revokes it.
+// A hook (webhook) is a special user that can only post messages to one room, or only read them. All its permissions
+// are in its own user record, so one write creates a hook, and one write revokes it.
 
 // MayPostWithSecret reports whether the secret with this hash may post to the hook's room at the time now. a may be nil.
 func (a *Access) MayPostWithSecret(hash string, now time.Time) bool {
@@ -24,13 +24,14 @@ func (a *Access) MayPostWithSecret(hash string, now time.Time) bool {
 // token is valid only while the user to whom it was shown has been able to read the room without interruption, so that a
 // former member cannot keep reading.
 func LookupReadToken(s State, hash string) *Access {
-	a := s.HookBySecret(hash)
-	if a == nil || !a.User.Hook.Reads || !a.User.ActiveAt(s.Now) || len(a.Rooms) == 0 {
+	hookAccess := s.HookBySecret(hash)
+	if hookAccess == nil || !hookAccess.User.Hook.Reads || !hookAccess.User.ActiveAt(s.Now) || len(hookAccess.Rooms) == 0 {
 		return nil
 	}
-	for _, secret := range a.User.Hook.ValidSecrets(s.Now) {
-		if secret.SHA256 == hash && creatorStayedMember(s, a.User.Hook.Room, secret) {
-			return a
+
+	for _, secret := range hookAccess.User.Hook.ValidSecrets(s.Now) {
+		if secret.SHA256 == hash && creatorStayedMember(s, hookAccess.User.Hook.Room, secret) {
+			return hookAccess
 		}
 	}
 	return nil
@@ -50,8 +51,8 @@ func creatorStayedMember(s State, id bus.RoomID, secret bus.HookSecret) bool {
 // HookBySecret returns the Access of the webhook that has a secret with the given hash, or nil. It does not check that the
 // secret is still valid: call MayPostWithSecret.
 func (s State) HookBySecret(hash string) *Access {
-	k, known := s.table.secrets.Get(hash)
-	if !known {
+	k, ok := s.table.secrets.Get(hash)
+	if !ok {
 		return nil
 	}
 	a, _ := s.Access(k) // only readable records are in the index
@@ -71,19 +72,21 @@ func (s State) SignedHook(h bus.Handle) *Access {
 
 // HooksOf returns the webhooks of room id, or of all rooms if id is empty, including revoked ones. They are sorted by room,
 // then by name, then newest first.
-func (s State) HooksOf(id bus.RoomID) (out []UserRevision) {
+func (s State) HooksOf(id bus.RoomID) (hooks []UserRevision) {
 	prefix := ""
 	if id != "" {
 		prefix = string(id) + " "
 	}
+
 	for e := range withPrefix(s.table.hooks, prefix) {
-		out = append(out, e.asUser())
+		hooks = append(hooks, e.asUser())
 	}
-	slices.SortFunc(out, func(a, b UserRevision) int {
+
+	slices.SortFunc(hooks, func(a, b UserRevision) int {
 		return cmp.Or(cmp.Compare(a.Hook.Room, b.Hook.Room), cmp.Compare(a.Hook.Name, b.Hook.Name),
 			b.CreatedAt.Compare(a.CreatedAt), cmp.Compare(a.Handle, b.Handle))
 	})
-	return out
+	return hooks
 }
 
 // Hook returns the hook with that name in a room. If the name was used several times,
@@ -97,26 +100,27 @@ func (s State) Hook(id bus.RoomID, name bus.HookName) (UserRevision, error) {
 	return UserRevision{}, bus.E(bus.NotFound, "room %s has no hook %s", id, name).WithHint("unibusctl hook list %s", id)
 }
 
-// Hooks returns the hooks that are not revoked, sorted by room and name. It returns an
-// error if the user in the query does not exist or cannot be read.
+// Hooks returns the webhooks that match q and aren't revoked, sorted by room and name. If q.SeenBy is set, it returns
+// only those with a valid secret that this user has seen, and fails if the user can't be looked up.
 func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
-	var seen Person
+	var viewer Person
 	if q.SeenBy != "" {
 		k, err := s.KeyOf(q.SeenBy)
 		if err != nil {
 			return nil, err
 		}
-		seen = s.Person(k)
+		viewer = s.Person(k)
 	}
+
 	out := []bus.HookInfo{}
 	for _, u := range s.HooksOf(q.Room) {
 		if u.Status == bus.Revoked {
 			continue
 		}
 		h := HookInfo(s, u)
-		if q.SeenBy == "" || slices.ContainsFunc(h.Secrets, func(i bus.HookSecretInfo) bool {
-			k, err := bus.ParseUserKey(i.SeenBy)
-			return err == nil && seen.HasKey(k)
+		if q.SeenBy == "" || slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool {
+			k, err := bus.ParseUserKey(secret.SeenBy)
+			return err == nil && viewer.HasKey(k)
 		}) {
 			out = append(out, h)
 		}
@@ -124,65 +128,76 @@ func (s State) Hooks(q bus.HookQuery) ([]bus.HookInfo, error) {
 	return out, nil
 }
 
-// HooksWithKnownSecret returns the webhooks through which user k could still post to room id without having write access,
-// because the user has seen a valid secret. It also returns the user's read tokens that have become invalid. If id is empty,
-// it checks all rooms, and includes the hooks that will outlive the user's expiry.
+// HooksWithKnownSecret returns the webhooks through which user k could still post to room id without having write
+// access, because the user has seen a valid secret. It also returns the user's read tokens that have become invalid. If
+// id is empty, it checks all rooms.
 func (s State) HooksWithKnownSecret(k bus.UserKey, id bus.RoomID) []bus.HookInfo {
 	u, _, _ := s.User(k)
 	if id == "" && u.ExpiresAt != nil && u.ExpiresAt.After(s.Now) {
-		s.Now = *u.ExpiresAt
+		s.Now = *u.ExpiresAt // look ahead, to include the webhooks that will outlive the user's access
 	}
-	admin := u.Role == bus.Admin && u.ActiveAt(s.Now) // admins may create hooks in every room
-	writes := func(k bus.UserKey, id bus.RoomID) bool {
+
+	isAdmin := u.Role == bus.Admin && u.ActiveAt(s.Now) // admins may create hooks in every room
+	mayPublish := func(k bus.UserKey, id bus.RoomID) bool {
 		a, err := s.Access(k)
 		return err == nil && a != nil && a.MayPublish(id, s.Now)
 	}
-	seen, _ := s.Hooks(bus.HookQuery{Room: id, SeenBy: k.NKey()}) // only an unknown handle causes an error, and this is a key
-	return slices.DeleteFunc(seen, func(h bus.HookInfo) bool {
+
+	seenHooks, _ := s.Hooks(bus.HookQuery{Room: id, SeenBy: k.NKey()}) // only an unknown username causes an error, and this is a key
+	return slices.DeleteFunc(seenHooks, func(h bus.HookInfo) bool {
 		if h.Reads {
-			return !h.Stopped
+			return !h.Stopped // keep a read token only if it has become invalid
 		}
-		return admin || writes(k, h.Room) || !writes(h.SignPub, h.Room)
+
+		// Drop the webhook if the user can post there anyway, or if the webhook itself can't.
+		return isAdmin || mayPublish(k, h.Room) || !mayPublish(h.SignPub, h.Room)
 	})
 }
 
-// HookInfo returns the public data of a hook.
+// HookInfo returns the API representation of the webhook or read token u. If u is active, that includes who has seen
+// each of its valid secrets, and when each secret expires.
 func HookInfo(s State, u UserRevision) bus.HookInfo {
-	h := bus.HookInfo{
+	info := bus.HookInfo{
 		Room: u.Hook.Room, Name: u.Hook.Name, Handle: u.Handle, SignPub: u.Key, NKey: u.Key.NKey(),
 		Topic: u.Hook.Topic, Template: u.Hook.Template,
 		CreatedAt: u.CreatedAt, CreatedBy: u.CreatedBy, ExpiresAt: u.ExpiresAt, Secrets: []bus.HookSecretInfo{},
 		Revision: u.Revision, Signed: u.Hook.Signed, Reads: u.Hook.Reads, ExpectSeconds: u.Hook.ExpectSeconds,
 	}
 	if !u.ActiveAt(s.Now) {
-		return h
+		return info
 	}
+
 	validSecrets := u.Hook.ValidSecrets(s.Now)
-	h.Stopped = u.Hook.Reads && !slices.ContainsFunc(validSecrets, func(secret bus.HookSecret) bool {
-		return creatorStayedMember(s, h.Room, secret)
+
+	// A read token works only while the user who saw its secret stays in the room.
+	info.Stopped = u.Hook.Reads && !slices.ContainsFunc(validSecrets, func(secret bus.HookSecret) bool {
+		return creatorStayedMember(s, info.Room, secret)
 	})
+
 	for _, secret := range validSecrets {
-		shown := bus.HookSecretInfo{SeenBy: secret.SeenBy, MadeAt: secret.MadeAt, Until: u.ExpiresAt}
+		secretInfo := bus.HookSecretInfo{SeenBy: secret.SeenBy, MadeAt: secret.MadeAt, Until: u.ExpiresAt}
 		if secret.Until != nil && (u.ExpiresAt == nil || secret.Until.Before(*u.ExpiresAt)) {
-			shown.Until = secret.Until
+			secretInfo.Until = secret.Until
 		}
 		if k, err := bus.ParseUserKey(secret.SeenBy); err == nil {
-			who, _, _ := s.User(k)
-			shown.Handle = who.Handle
+			viewer, _, _ := s.User(k)
+			secretInfo.Handle = viewer.Handle
 		}
-		h.Secrets = append(h.Secrets, shown)
+		info.Secrets = append(info.Secrets, secretInfo)
 	}
-	return h
+	return info
 }
 
 // CountHooksCreatedBy returns the number of unrevoked webhooks in active rooms that p has created with any of their keys.
-func (s State) CountHooksCreatedBy(p Person) int64 { return int64(s.countHooks(p, true)) }
+func (s State) CountHooksCreatedBy(p Person) int64 { return int64(s.countHooks(p, true /* live */)) }
 
-func (s State) countHooks(p Person, exist bool) (n int) {
+// countHooks counts the webhooks that p created with any of their keys. If live is true, it counts those that are
+// unrevoked and in an active room. Otherwise it counts the rest.
+func (s State) countHooks(p Person, live bool) (n int) {
 	for e := range withPrefix(s.table.hooks, "") {
 		room, _, _ := s.Room(e.user.Hook.Room)
-		by, err := bus.ParseUserKey(e.user.CreatedBy)
-		if err == nil && p.HasKey(by) && exist == (e.user.Status != bus.Revoked && room.Status == bus.RoomActive) {
+		creator, err := bus.ParseUserKey(e.user.CreatedBy)
+		if err == nil && p.HasKey(creator) && live == (e.user.Status != bus.Revoked && room.Status == bus.RoomActive) {
 			n++
 		}
 	}

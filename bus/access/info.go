@@ -14,10 +14,12 @@ func UserInfoOf(u UserRevision, now time.Time) bus.UserInfo {
 	if h := u.Hook; h != nil {
 		hook = string(h.Room) + "/" + string(h.Name)
 	}
+
 	invite := ""
 	if u.Enrollment != nil {
 		invite = u.Enrollment.Invite
 	}
+
 	return bus.UserInfo{
 		Invite: invite, Hook: hook, SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Role: u.Role, Status: u.Status,
 		ExpiresAt: u.ExpiresAt, CreatedAt: u.CreatedAt, RevokedAt: u.RevokedAt, Budget: u.Budget, Revision: u.Revision,
@@ -33,17 +35,20 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 	if err != nil {
 		return bus.UserDetail{}, err
 	}
+
 	var limits []bus.GroupLimit
 	if a.User.Kind().UsesSSO() {
 		limits = a.User.GroupLimits(s.Now)
 	}
+
 	return bus.UserDetail{
 		UserInfo: s.UserInfo(UserRevision{a.User, a.Revision}), Rooms: a.roomGrants(),
 		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo, GroupLimits: limits,
-		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false),
+		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false /* all */),
 	}, nil
 }
 
+// requireAccess is like State.Access, but also returns an error if user k has no record.
 func requireAccess(s State, k bus.UserKey) (*Access, error) {
 	a, err := s.Access(k)
 	if a == nil && err == nil {
@@ -69,13 +74,15 @@ func RoomInfo(s State, id bus.RoomID) (bus.RoomInfo, bool) {
 	return roomInfo(s, RoomRevision{r, rev}), true
 }
 
+// roomInfo returns the API representation of r. A durable room's retention is reported with the defaults filled in.
 func roomInfo(s State, r RoomRevision) bus.RoomInfo {
 	var retention *bus.Retention
 	if r.Durable {
-		filled := r.Retention.WithDefaults()
-		retention = &filled
+		withDefaults := r.Retention.WithDefaults()
+		retention = &withDefaults
 	}
-	grantTo, _, _ := GrantTo(s, r.Room)
+
+	grantTo, _, _ := GrantTo(s, r.Room) // empty if the setting has become void
 	return bus.RoomInfo{
 		Room: r.ID, Status: r.Status, Durable: r.Durable, Encrypted: r.Encrypted, Description: r.Description,
 		Creator: r.Creator, CreatedAt: r.CreatedAt, ArchivedAt: r.ArchivedAt,
@@ -91,27 +98,31 @@ func MemberInfos(s State, id bus.RoomID, all bool) []bus.MemberInfo {
 	return memberInfos(s, id, s.Members(id), all)
 }
 
-func memberInfos(s State, id bus.RoomID, members []MembershipRevision, all bool) []bus.MemberInfo {
+// memberInfos returns the API representation of members, followed by the webhooks of room id. Invited and former
+// members, and revoked webhooks, are left out unless includeAbsent is true.
+func memberInfos(s State, id bus.RoomID, members []MembershipRevision, includeAbsent bool) []bus.MemberInfo {
 	out := make([]bus.MemberInfo, 0, len(members))
 	for _, m := range members {
 		m.Membership, _ = s.Invitation(m.Membership) // an invalidated invitation counts as declined
-		if m.Status != bus.Present && !all {
+		if m.Status != bus.Present && !includeAbsent {
 			continue
 		}
 		u, _, _ := s.User(m.User)
 		out = append(out, bus.MemberInfo{
 			SignPub: m.User, NKey: m.User.NKey(), Handle: u.Handle, Role: m.Role, Status: m.Status, UserStatus: u.Status,
 			AddedAt: m.AddedAt, RemovedAt: m.RemovedAt, ExpiresAt: m.ExpiresAt, Afterwards: m.Afterwards, Revision: m.Revision,
-			Expired: u.ExpiredAt(s.Now), KeyGiven: s.LastRotationByOther(m.User), Through: m.Through, ByGroup: m.AddedBy == bus.SSOActor,
+			Expired: u.ExpiredAt(s.Now), KeyGiven: s.LastRotationByOther(m.User),
+			Through: m.Through, ByGroup: m.AddedBy == bus.SSOActor,
 			ByRequest: m.IsByRequest(), UserExpiresAt: u.ExpiresAt, Machine: u.Machine, Topics: m.Topics,
 		})
 	}
+
 	for _, u := range s.HooksOf(id) {
 		status := bus.Present
 		if u.Status == bus.Revoked {
 			status = bus.Removed
 		}
-		if status == bus.Present || all {
+		if status == bus.Present || includeAbsent {
 			out = append(out, bus.MemberInfo{
 				SignPub: u.Key, NKey: u.Key.NKey(), Handle: u.Handle, Hook: u.Hook.Name, Role: u.Hook.Role(),
 				Status: status, UserStatus: u.Status,
@@ -134,25 +145,30 @@ func MemberKeys(s State, room bus.RoomID) []bus.MemberKey {
 	return out
 }
 
-// Explain returns the NATS publish and subscribe permissions of user k, each with the room and role that grant it.
+// Explain reports whether user k may connect, and lists their NATS publish and subscribe permissions, each with the
+// room and role that grant it. The lists are empty if the user can't connect, or connects to an application account by
+// default.
 func Explain(s State, k bus.UserKey) (bus.AccessInfo, error) {
-	a, err := requireAccess(s, k)
+	userAccess, err := requireAccess(s, k)
 	if err != nil {
 		return bus.AccessInfo{}, err
 	}
-	admitted, reason := a.Admitted(s.Now)
-	withKey := *a
-	withKey.User.KeyDisabled = false // the machine's tokens still have these permissions
-	bareKey, refusal := withKey.ForKey("", s.Now)
-	if admitted && refusal != "" {
-		admitted, reason = false, refusal
+
+	// Work out what a client gets if it logs in with this key and doesn't request an account.
+	admitted, reason := userAccess.Admitted(s.Now)
+	withKeyEnabled := *userAccess
+	withKeyEnabled.User.KeyDisabled = false // a machine user's tokens have these permissions even if its key is disabled
+	keyLogin, rejection := withKeyEnabled.ForKey("", s.Now)
+	if admitted && rejection != "" {
+		admitted, reason = false, rejection
 	}
+
 	out := bus.AccessInfo{
-		User: s.UserInfo(UserRevision{a.User, a.Revision}), Admitted: admitted, Reason: reason, Rooms: a.roomGrants(),
-		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(a.User, s.Now, false),
+		User: s.UserInfo(UserRevision{userAccess.User, userAccess.Revision}), Admitted: admitted, Reason: reason, Rooms: userAccess.roomGrants(),
+		Publish: []bus.SubjectRule{}, Subscribe: []bus.SubjectRule{}, Grants: GrantInfos(userAccess.User, s.Now, false /* all */),
 	}
-	if admitted && bareKey.login.Account == "" {
-		out.Publish, out.Subscribe = a.Permissions()
+	if admitted && keyLogin.login.Account == "" {
+		out.Publish, out.Subscribe = userAccess.Permissions()
 	}
 	return out, nil
 }
