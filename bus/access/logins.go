@@ -7,44 +7,49 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file decides where a credential leads: to the user's rooms, or to one application account.
+// This file decides what a credential gives access to: the user's rooms, or one application account.
 
-// Login is what distinguishes the connections of one user. The zero value is a login to the rooms with the user's key.
+// Login describes how one connection of a user logged in, and to which account. The zero value is a login to the rooms
+// with the user's key.
 type Login struct {
 	Account bus.AppAccount // empty: the rooms
-	Token   string         // ID of the login token; empty if the client has proven its key
+	Token   string         // ID of the login token; empty if the client signed with its key
 
-	Workload WorkloadSession // zero unless the client has sent a platform's token
+	Workload WorkloadSession // zero unless the client sent a token from a platform such as Kubernetes
 }
 
-// ForLogin returns the part of a that a connection with this login gets at now. If it gets nothing, reason is a short label for
-// logs, metrics and the audit log. The caller must also check Admitted.
-func (a *Access) ForLogin(login Login, now time.Time) (part *Access, reason string) {
+// ForLogin narrows a to what a connection with this login may use at now: either the user's rooms or one application
+// account. If the login must be rejected, scoped is nil and reason is a short label for logs, metrics and the audit
+// log. The caller must also check Admitted.
+func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason string) {
 	if usesKey := login.Token == "" && login.Workload == (WorkloadSession{}); usesKey && a.User.KeyDisabled {
 		return nil, "key_disabled"
 	}
 	if login.Account == "" && a.User.DefaultAccount != "" {
-		return nil, "default_account"
+		return nil, "default_account" // a user with a default application account can't use rooms
 	}
 	if login == (Login{}) {
 		return a, ""
 	}
-	part = new(*a)
-	part.login = login
+
+	scoped = new(*a)
+	scoped.login = login
 	if login.Account == "" {
-		part.Rooms = slices.DeleteFunc(slices.Clone(a.Rooms), func(g Grant) bool { return g.Encrypted })
+		// A token gives no access to encrypted rooms.
+		scoped.Rooms = slices.DeleteFunc(slices.Clone(a.Rooms), func(g Grant) bool { return g.Encrypted })
 	} else {
 		grant, ok := a.User.GrantFor(login.Account, now)
 		if !ok {
 			return nil, "no_grant"
 		}
-		part.Rooms = nil
-		part.Gateway = false
-		part.ShiftEnd = time.Time{}
-		part.rights = &grant.AccountRights
-		part.digested = digestedRights(a.User, &grant, now)
-		part.endBy(grant.ExpiresAt)
+		scoped.Rooms = nil
+		scoped.Gateway = false
+		scoped.ShiftEnd = time.Time{} // expiries of room memberships don't apply in an account
+		scoped.accountRights = &grant.AccountRights
+		scoped.rightsForDigest = digestedRights(a.User, &grant, now)
+		scoped.limitExpiry(grant.ExpiresAt)
 	}
+
 	if login.Token != "" {
 		token, ok := a.User.LoginToken(login.Token)
 		if !ok || token.Account != login.Account || a.User.TokenEnd(token, now) != "" {
@@ -53,52 +58,58 @@ func (a *Access) ForLogin(login Login, now time.Time) (part *Access, reason stri
 		if token.Leaf && !a.User.MayBeLeaf(login.Account, now) {
 			return nil, "leaf_rights"
 		}
-		part.endBy(token.ExpiresAt)
+		scoped.limitExpiry(token.ExpiresAt)
 	}
+
 	if login.Workload != (WorkloadSession{}) {
 		if reason := refuseWorkload(a.User, login, now); reason != "" {
 			return nil, reason
 		}
 	}
-	return part, ""
+	return scoped, ""
 }
 
-// ForKey is like ForLogin for a client that has proven the user's key, and has named an account or none.
-func (a *Access) ForKey(named bus.AppAccount, now time.Time) (part *Access, reason string) {
-	if named != "" {
-		return a.ForLogin(Login{Account: named}, now)
+// ForKey is like ForLogin for a client that has authenticated with the user's key. account is the application account
+// that the client requested, or "" for the user's default.
+func (a *Access) ForKey(account bus.AppAccount, now time.Time) (scoped *Access, reason string) {
+	if account != "" {
+		return a.ForLogin(Login{Account: account}, now)
 	}
-	// Two simultaneous changes can give a user both rooms and a default account. It is then unknown where the program
-	// wants to go, and a wrong guess could send its messages to the wrong readers.
+	// Two simultaneous changes can give a user both rooms and a default account. It is then unknown which of them the
+	// application wants, and a wrong guess could send its messages to the wrong readers.
 	if a.User.DefaultAccount != "" && len(a.Rooms) > 0 {
 		return nil, "rooms_and_default_account"
 	}
 	return a.ForLogin(Login{Account: a.User.DefaultAccount}, now)
 }
 
-// Account returns the application account and the rights in it, if a is the result of ForLogin for one.
+// Account returns the application account and the user's permissions in it. It returns false unless a is the result of
+// ForLogin for an application account.
 func (a *Access) Account() (bus.AccountAccess, bool) {
-	if a.rights == nil {
+	if a.accountRights == nil {
 		return bus.AccountAccess{}, false
 	}
-	return bus.AccountAccess{Account: a.login.Account, AccountRights: *a.rights}, true
+	return bus.AccountAccess{Account: a.login.Account, AccountRights: *a.accountRights}, true
 }
 
-func (a *Access) endBy(t *time.Time) {
+// limitExpiry brings a.ShiftEnd, the time at which a must be recomputed, forward to t if t is earlier. A nil t means no
+// expiry.
+func (a *Access) limitExpiry(t *time.Time) {
 	if t != nil && (a.ShiftEnd.IsZero() || t.Before(a.ShiftEnd)) {
 		a.ShiftEnd = *t
 	}
 }
 
-// NextExpiry returns the first time after now at which the user, one of their memberships, grants or login tokens expires. It is
-// zero if there is none.
+// NextExpiry returns the next time after now at which anything in a expires: the user, or one of their memberships,
+// account grants or login tokens. It returns the zero time if nothing does.
 func (a *Access) NextExpiry(now time.Time) time.Time {
-	next := a.ShiftEnd
+	next := a.ShiftEnd // the earliest expiry of a temporary membership
 	consider := func(t *time.Time) {
 		if t != nil && t.After(now) && (next.IsZero() || t.Before(next)) {
 			next = *t
 		}
 	}
+
 	consider(a.User.ExpiresAt)
 	for _, g := range a.User.AccountGrants() {
 		consider(g.At(now).ExpiresAt)
@@ -109,7 +120,7 @@ func (a *Access) NextExpiry(now time.Time) time.Time {
 	return next
 }
 
-// TokenHolder returns the user who has the login token with this ID, which may have ended.
+// TokenHolder returns the user who has the login token with this ID, even if the token has expired or been revoked.
 func (s State) TokenHolder(id string) (bus.User, bool) {
 	e, ok := s.table.tokens.Get(id)
 	if !ok {
@@ -118,8 +129,8 @@ func (s State) TokenHolder(id string) (bus.User, bool) {
 	return *e.user, true
 }
 
-// UsersWithLogins returns the users who have or had a grant or a login token, sorted by key. It leaves out replaced keys, and new
-// ones that have not taken over yet.
+// UsersWithLogins returns the users who have or had an application account grant, a login token or a workload login,
+// sorted by key. It leaves out replaced keys, and new keys whose rotation hasn't finished.
 func (s State) UsersWithLogins() (users []bus.User) {
 	users = slices.Grow(users, s.table.withLogins.Len())
 	for e := range withPrefix(s.table.withLogins, "") {
@@ -130,7 +141,8 @@ func (s State) UsersWithLogins() (users []bus.User) {
 	return users
 }
 
-// indexLogins adds a user's record to the indexes of grants and login tokens, or removes it.
+// indexLogins adds the user record e to the indexes of account grants, login tokens and workload logins. If add is
+// false, it removes the record instead.
 func (t *Table) indexLogins(e *entry, add bool) {
 	if e.user.Grants != nil || e.user.Tokens != nil || e.user.Workloads != nil {
 		setIf(t.withLogins, e.key, e, add)
@@ -143,9 +155,9 @@ func (t *Table) indexLogins(e *entry, add bool) {
 	}
 }
 
-// GrantInfos returns u's access to application accounts at now, sorted by account. If all is true, it also has the last grant for
-// each account that u no longer has.
-func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
+// GrantInfos describes u's access to application accounts at now, sorted by account. If includeEnded is true, it also
+// lists u's last direct grant for each account that u can no longer use.
+func GrantInfos(u bus.User, now time.Time, includeEnded bool) (infos []bus.GrantInfo) {
 	add := func(g bus.AccountGrant, hasEnded bool) {
 		info := bus.GrantInfo{
 			AccountAccess: g.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: g.ExpiresAt,
@@ -155,23 +167,29 @@ func GrantInfos(u bus.User, now time.Time, all bool) (infos []bus.GrantInfo) {
 		if !hasEnded {
 			_, hasGroup := u.GroupGrant(g.Account)
 			info.OverrulesGroup = hasGroup && !g.IsByGroup()
+
+			// The first period is the current one.
 			info.Afterwards = nextGrant(u.GrantPeriods(g.Account, now)[1:])
 		}
 		infos = append(infos, info)
 	}
-	for _, g := range u.AccountGrants() { // the record has them sorted
-		valid, ok := u.GrantFor(g.Account, now)
+
+	// The record is sorted by account. It can hold two grants for one account: a direct grant, and one from the user's
+	// single sign-on groups. List only the one that is in effect.
+	for _, stored := range u.AccountGrants() {
+		effective, ok := u.GrantFor(stored.Account, now)
 		switch {
-		case ok && valid.IsByGroup() == g.IsByGroup():
-			add(valid, false)
-		case !ok && all && !g.IsByGroup():
-			add(g.At(now), true)
+		case ok && effective.IsByGroup() == stored.IsByGroup():
+			add(effective, false /* hasEnded */)
+		case !ok && includeEnded && !stored.IsByGroup():
+			add(stored.At(now), true /* hasEnded */)
 		}
 	}
 	return infos
 }
 
-// nextGrant returns the first of periods, followed by the others, or nil if there is none.
+// nextGrant converts periods into a linked list of the grants that will take effect one after another. It returns nil
+// if periods is empty.
 func nextGrant(periods []bus.GrantPeriod) *bus.NextGrant {
 	if len(periods) == 0 {
 		return nil

@@ -121,7 +121,7 @@ func TestRoomsAndDefaultAccountFailClosed(t *testing.T) {
 // other's connections.
 func TestRightsDigestStaysTheSame(t *testing.T) {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{"orders.*", "_INBOX.>"}}}
-	if got := (&Access{digested: &rights}).rightsDigest(); got != "44aea0116a9f7f7e1f7dab7a2c6eb16b" {
+	if got := (&Access{rightsForDigest: &rights}).rightsDigest(); got != "44aea0116a9f7f7e1f7dab7a2c6eb16b" {
 		t.Errorf("the digest is %s", got)
 	}
 }

@@ -8,32 +8,38 @@ import (
 	"unibus.internal/bus"
 )
 
-// The lookups in this file cost what they return, whatever the number of users and members.
+// The lookups in this file use indexes, so their cost depends on the size of the result, not on the number of users and
+// members.
 
-// indexMember adds a readable membership to the indexes of its room, or removes it from them.
+// indexMember adds the membership e to the indexes of owners, invitations and temporary members, and to its room's
+// count of permanent members. If add is false, it removes the membership instead.
 func (t *Table) indexMember(e *entry, add bool) {
-	m := &e.member.rest
-	if m.Role == bus.Owner || m.Afterwards == bus.Owner {
+	membership := &e.member.fields
+
+	// Afterwards is the role that the member gets when a temporary role expires.
+	if membership.Role == bus.Owner || membership.Afterwards == bus.Owner {
 		setIf(t.owners, e.key, e, add)
 	}
-	if m.Status == bus.Invited {
+	if membership.Status == bus.Invited {
 		setIf(t.invited, e.key, e, add)
 	}
+
 	switch {
-	case m.ExpiresAt != nil:
+	case membership.ExpiresAt != nil:
 		setIf(t.expiring, expiryIndexKey(e), e, add)
 		setIf(t.temporary, e.key, e, add)
-	case m.Status == bus.Present:
+	case membership.Status == bus.Present:
 		room, _, _ := splitMemberKey(e.key)
-		n, _ := t.permanentCount.Get(room)
-		if n--; add {
-			n += 2
+		count, _ := t.permanentCount.Get(room)
+		if count--; add { // the net change is +1 to add, and -1 to remove
+			count += 2
 		}
-		setIf(t.permanentCount, room, n, n > 0)
+		setIf(t.permanentCount, room, count, count > 0)
 	}
 }
 
-// indexUser adds a readable user to the indexes of accounts and rotations, or removes it from them.
+// indexUser adds the user record e to the indexes of single sign-on accounts, key rotations and logins. If add is
+// false, it removes the record instead.
 func (t *Table) indexUser(e *entry, add bool) {
 	u := e.user
 	if u.Account != nil {
@@ -45,6 +51,7 @@ func (t *Table) indexUser(e *entry, add bool) {
 	t.indexLogins(e, add)
 }
 
+// setIf stores v under key if set is true, and otherwise deletes key.
 func setIf[V any](in index[V], key string, v V, set bool) {
 	if set {
 		in.Set(key, v)
@@ -53,8 +60,8 @@ func setIf[V any](in index[V], key string, v V, set bool) {
 	}
 }
 
-// accountPrefix begins the keys in Table.accounts of the users with this subject, at any provider. A subject may contain any
-// character, so callers compare it again.
+// accountPrefix returns the prefix in Table.accounts for the users with this single sign-on subject, at any identity
+// provider. A subject may contain any character, so callers must still compare it.
 func accountPrefix(subject string) string { return subject + "\x00" }
 
 // countPresent returns the number of present members of a room.
@@ -83,22 +90,25 @@ func InvitationsTo(s State, id bus.RoomID) []MembershipRevision {
 	})
 }
 
-// SelectMembers returns a part of the result of MemberInfos: the entries of user, a handle or key that may be empty, and those
-// of the present owners if owners is true.
-func SelectMembers(s State, id bus.RoomID, all bool, user string, owners bool) []bus.MemberInfo {
+// SelectMembers returns selected entries of MemberInfos for room id: those of user (a username, a key, or "" for
+// nobody), and those of the current owners if includeOwners is true. Invited and former members are left out unless
+// includeAbsent is true.
+func SelectMembers(s State, id bus.RoomID, includeAbsent bool, user string, includeOwners bool) []bus.MemberInfo {
 	var keys []bus.UserKey
 	if k, err := bus.ParseUserKey(user); err == nil {
 		keys = append(keys, k)
 	} else if user != "" {
+		// After a key rotation, several keys share one username.
 		for e := range withPrefix(s.table.usersByHandle, user+" ") {
 			keys = append(keys, e.user.Key)
 		}
 	}
-	if owners {
+	if includeOwners {
 		for _, m := range s.owners(id) {
 			keys = append(keys, m.User)
 		}
 	}
+
 	slices.SortFunc(keys, func(a, b bus.UserKey) int { return slices.Compare(a[:], b[:]) })
 	var members []MembershipRevision
 	for _, k := range slices.Compact(slices.Clone(keys)) {
@@ -106,18 +116,23 @@ func SelectMembers(s State, id bus.RoomID, all bool, user string, owners bool) [
 			members = append(members, MembershipRevision{m, revision})
 		}
 	}
-	return slices.DeleteFunc(memberInfos(s, id, members, all), func(m bus.MemberInfo) bool {
+
+	// memberInfos appends all the room's webhooks, so remove those that weren't selected.
+	return slices.DeleteFunc(memberInfos(s, id, members, includeAbsent), func(m bus.MemberInfo) bool {
 		return m.Kind().IsHook() && !slices.Contains(keys, m.SignPub)
 	})
 }
 
-// UsersAfter yields the users whose key in hex sorts after the text after, in the order of their keys.
+// UsersAfter yields the users in the order of their hex-encoded keys, starting with the first key that is greater than
+// after.
 func UsersAfter(s State, after string) iter.Seq[UserRevision] {
 	return func(yield func(UserRevision) bool) {
 		s.table.records.Ascend(after, func(key string, e *entry) bool {
 			if strings.HasPrefix(key, memberPrefix) { // all hex keys come before the memberships
 				return false
 			}
+
+			// Skip other kinds of records, and the starting key itself.
 			return e.user == nil || key == after || yield(e.asUser())
 		})
 	}

@@ -15,19 +15,26 @@ const MaxRevokeDelay = time.Minute
 type Person struct {
 	bus.User // their newest record
 	First    bus.UserKey
-	keys     map[bus.UserKey]bool // false for a key that precedes a reclaim
+	keys     map[bus.UserKey]bool // false for a key from before the username was reclaimed: see bus.User.IsReclaimed
 }
 
-// Person returns the Person whose current or former key is k.
+// Person returns the Person whose current or former key is k, by following the user's key rotations in both directions.
 func (s State) Person(k bus.UserKey) Person {
 	p := Person{First: k, keys: map[bus.UserKey]bool{}}
+
+	// Walk back to the first key. For now, p.keys only guards against cycles in damaged records.
 	for u, _, _ := s.User(k); u.Rotates != nil && !p.keys[p.First]; u, _, _ = s.User(p.First) {
 		p.keys[p.First] = true
 		p.First = *u.Rotates
 	}
+
+	// Walk forward to the newest key, and collect every key on the way.
 	clear(p.keys)
 	for next := &p.First; next != nil && !p.HasKey(*next); next = p.RotatedTo {
 		p.User, _, _ = s.User(*next)
+
+		// A new host has taken over the username with a reusable invite. It doesn't inherit the earlier keys'
+		// permissions.
 		if p.IsReclaimed() {
 			for former := range p.keys {
 				p.keys[former] = false
@@ -44,21 +51,22 @@ func (p Person) HasKey(k bus.UserKey) bool {
 	return ok
 }
 
-// CoveredBy reports whether c, another user's consent setting, allows p to add that user to room. A consent that names one of
-// p's former keys also applies, unless the handle has been reclaimed since.
+// CoveredBy reports whether c, another user's consent setting, allows p to add that user to room. A consent that names
+// one of p's former keys also applies, unless the username has been reclaimed since.
 func (p Person) CoveredBy(c *bus.Consent, room bus.RoomID) bool {
-	for k, isOwn := range p.keys {
-		if isOwn && c.Covers(k, room) {
+	for k, sinceReclaim := range p.keys {
+		if sinceReclaim && c.Covers(k, room) {
 			return true
 		}
 	}
 	return false
 }
 
-// Replaced reports whether former is an earlier key of the person whose current key is by, with no reclaim in between.
-func (s State) Replaced(former, by bus.UserKey) bool {
-	p := s.Person(by)
-	return former != by && p.Key == by && p.keys[former]
+// Replaced reports whether former is an earlier key of the person whose current key is current. It returns false if
+// another host has reclaimed the username in between.
+func (s State) Replaced(former, current bus.UserKey) bool {
+	p := s.Person(current)
+	return former != current && p.Key == current && p.keys[former]
 }
 
 // successors yields the user records of the keys that successively replaced u's key, oldest first. It stops at an unreadable
@@ -80,72 +88,82 @@ func (s State) successors(u bus.User) func(yield func(bus.User) bool) {
 // by an admin.
 func IsSelfRotated(u bus.User) bool { return u.Rotates != nil && u.CreatedBy == u.Rotates.NKey() }
 
-// LastRotationByOther returns the most recent rotation of a user's key that somebody else made, or nil. An admin could impersonate
-// a member in this way, so other members must be able to see it.
+// LastRotationByOther returns the most recent rotation of user k's key that somebody else performed, or nil if there is
+// none. An admin could impersonate a member in this way, so other members must be able to see it.
 func (s State) LastRotationByOther(k bus.UserKey) *bus.KeyRotation {
 	u, _, _ := s.User(k)
+
+	// Walk back through the user's earlier keys. Rotates is the key that a key replaced.
 	for seen := map[bus.UserKey]bool{}; u.Rotates != nil && !seen[u.Key]; u, _, _ = s.User(*u.Rotates) {
-		seen[u.Key] = true
+		seen[u.Key] = true // damaged records may form a cycle
 		if IsSelfRotated(u) {
 			continue
 		}
-		out := &bus.KeyRotation{By: u.CreatedBy, At: u.CreatedAt}
+
+		rotation := &bus.KeyRotation{By: u.CreatedBy, At: u.CreatedAt}
 		if by, err := bus.ParseUserKey(u.CreatedBy); err == nil {
-			giver, _, _ := s.User(by)
-			out.Handle = giver.Handle
+			rotator, _, _ := s.User(by)
+			rotation.Handle = rotator.Handle
 		}
-		return out
+		return rotation
 	}
 	return nil
 }
 
 // Lineage describes which of a user's successive keys a revocation applies to.
 type Lineage struct {
-	byHandle bool        // the user was named by handle
-	Named    bus.UserKey // the named key
+	byHandle bool        // the user was specified by username
+	Named    bus.UserKey // the key that was specified
 	Last     bus.UserKey // the key to revoke: the newest one that replaces the named key
 	Kept     bus.UserKey // a newer key that remains valid, or zero
 }
 
-// Lineage determines which key to revoke for user, which is a handle or a key. A handle covers every later key of that person.
-// A key covers only itself and the successors that its holder created by rotating it themselves.
+// Lineage determines which key to revoke for user, which is a username or a key. A username covers every later key of
+// that person. A key covers only itself, and the successors that its holder created by rotating it themselves.
 func (s State) Lineage(user string) (Lineage, error) {
 	u, _, err := s.Find(user)
 	if err != nil {
 		return Lineage{}, err
 	}
-	_, noHandle := bus.ParseHandle(user)
-	lineage := Lineage{byHandle: noHandle == nil, Named: u.Key, Last: u.Key}
-	included := true
+
+	_, handleErr := bus.ParseHandle(user)
+	lineage := Lineage{byHandle: handleErr == nil, Named: u.Key, Last: u.Key}
+
+	covered := true
 	for next := range s.successors(u) {
-		included = included && (lineage.byHandle || IsSelfRotated(next))
-		if included {
+		covered = covered && (lineage.byHandle || IsSelfRotated(next))
+		if covered {
 			lineage.Last = next.Key
 		}
 		u = next
 	}
+
+	// u is now the newest key. If the revocation doesn't cover it, it stays valid.
 	if u.Key != lineage.Last && u.Status != bus.Revoked {
 		lineage.Kept = u.Key
 	}
 	return lineage, nil
 }
 
-// RelatedKeys returns the keys that must be revoked along with lineage.Last: the new keys of its unfinished rotations, and its
-// predecessors that were replaced within the last MaxRevokeDelay.
+// RelatedKeys returns the keys that must be revoked along with lineage.Last, the newest key that a revocation covers.
 func (s State) RelatedKeys(lineage Lineage) (keys []bus.UserKey) {
+	// Include the new keys of its unfinished rotations, which have Becomes set.
 	for e := range withPrefix(s.table.rotations, lineage.Last.Hex()+" ") {
 		if u := e.user; u.Becomes != "" && (lineage.byHandle || IsSelfRotated(*u)) {
 			keys = append(keys, u.Key)
 		}
 	}
+
+	// Include the keys that it replaced within the last MaxRevokeDelay, because their revocation may not be in effect
+	// everywhere yet.
 	for u, _, ok := s.User(lineage.Last); ok && u.Rotates != nil; {
-		before, _, known := s.User(*u.Rotates)
-		if !known || before.RotatedTo == nil || *before.RotatedTo != u.Key || before.RevokedAt == nil ||
-			s.Now.Sub(*before.RevokedAt) > MaxRevokeDelay {
+		previous, _, hasPrevious := s.User(*u.Rotates)
+		if !hasPrevious || previous.RotatedTo == nil || *previous.RotatedTo != u.Key || previous.RevokedAt == nil ||
+			s.Now.Sub(*previous.RevokedAt) > MaxRevokeDelay {
 			break
 		}
-		keys = append(keys, before.Key)
-		u = before
+		keys = append(keys, previous.Key)
+		u = previous
 	}
 	return keys
 }
@@ -159,24 +177,28 @@ func (s State) Replacement(k bus.UserKey) bus.UserKey {
 	return bus.UserKey{}
 }
 
-// KeysOf resolves user to a list of keys. For a handle, it returns all keys that the person has had, newest first. For a key
-// (hex or nkey), it returns only that key, which need not be registered.
+// KeysOf resolves user to a list of keys. For a username, it returns all keys that the person has had, newest first.
+// For a key (hex or nkey), it returns only that key, which need not be registered.
 func (s State) KeysOf(user string) ([]bus.UserKey, error) {
 	if k, err := bus.ParseUserKey(user); err == nil {
 		return []bus.UserKey{k}, nil
 	}
+
 	u, _, err := s.Find(user)
 	if err != nil {
 		return nil, err
 	}
+
 	keys := []bus.UserKey{u.Key}
 	for u.Rotates != nil && !slices.Contains(keys, *u.Rotates) { // damaged records may form a cycle
-		before, _, ok := s.User(*u.Rotates)
-		if !ok || before.RotatedTo == nil || *before.RotatedTo != u.Key {
+		previous, _, ok := s.User(*u.Rotates)
+
+		// Follow a rotation only if both records agree that it happened.
+		if !ok || previous.RotatedTo == nil || *previous.RotatedTo != u.Key {
 			break
 		}
-		keys = append(keys, before.Key)
-		u = before
+		keys = append(keys, previous.Key)
+		u = previous
 	}
 	return keys, nil
 }

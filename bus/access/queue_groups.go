@@ -8,12 +8,13 @@ func ownQueuesOnly(room bus.Room, role bus.RoomRole) bool {
 	return room.RestrictQueues && !role.MayPublish()
 }
 
-// subscribeRules appends to rules the permissions that let user subscribe to subject in g's room. If g.OwnQueuesOnly is set,
-// it adds a rule for each of the user's own queue groups. nats-server lets a rule without a queue allow every queue group,
-// unless another rule for the subject names one.
+// subscribeRules appends to rules the permissions that let user subscribe to subject in g's room.
 func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.UserKey) []bus.SubjectRule {
 	rule := bus.SubjectRule{Subject: subject, Room: g.Room, Role: g.Role}
 	rules = append(rules, rule)
+
+	// A rule without a queue allows every queue group, unless another rule for the subject names one. So adding rules
+	// for the user's own queue groups makes nats-server reject all others.
 	if g.OwnQueuesOnly {
 		for _, rule.Queue = range bus.OwnQueues(user) {
 			rules = append(rules, rule)
@@ -22,13 +23,18 @@ func (g Grant) subscribeRules(rules []bus.SubjectRule, subject string, user bus.
 	return rules
 }
 
-// DeniedQueues returns the queue groups that the user must not join, even on subjects that Permissions allows. They belong to
-// the recorder, the service that stores room messages. See bus.RecorderQueue.
+// DeniedQueues returns the queue groups that the user must not join, even on subjects that Permissions allows. They
+// belong to unibus services, such as the recorder, which stores room messages. A user who joined one would take
+// messages away from the service.
 func (a *Access) DeniedQueues() (denied []bus.SubjectRule) {
 	for _, g := range a.Rooms {
+		// One rule covers the reserved queue groups in all rooms, so add it only once. Rank 0 is an unknown role.
 		if g.Role.Rank() > 0 && g.hasPlainSubjects() && denied == nil {
 			denied = append(denied, bus.SubjectRule{Subject: bus.AnyRoomSubscribe, Queue: bus.ServiceQueues})
 		}
+
+		// In a room that was made durable after its creation, the recorder may use its legacy queue group, which is
+		// what RecorderQueue returns for the zero Room.
 		if g.Grown {
 			denied = append(denied, bus.SubjectRule{
 				Subject: bus.RoomSubscribe(g.Room),

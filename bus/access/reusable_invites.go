@@ -14,7 +14,8 @@ import (
 // the compare-and-set of each user record also fails if an invite has changed.
 const inviteKeyPrefix = "invite-"
 
-// ReusableInvite is the record of an invite with which many hosts enrol themselves. It has no counter: see InviteUses.
+// ReusableInvite is the record of an invite that many hosts can use to enroll themselves. It doesn't count its uses:
+// see InviteUses.
 type ReusableInvite struct {
 	V  int    `json:"v"`
 	ID string `json:"id"`
@@ -28,18 +29,18 @@ type ReusableInvite struct {
 	Until     *time.Time        `json:"access_until,omitempty"`   // expiry of that access, as an alternative to Access
 	CreatedAt time.Time         `json:"created_at"`
 
-	// From level 9 on: see bus.NewInvite.
+	// These fields require storage format level 9: see bus.NewInvite.
 	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty"`
 	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty"`
 
-	// CreatedBy is the admin on whose rights the invite rests: its creator, or whoever took it over last. They must have been
-	// an admin ever since HeldSince. TakenOverFrom is the previous value.
+	// CreatedBy is the admin whose permissions the invite depends on: its creator, or whoever took it over last. They
+	// must have been an admin ever since HeldSince. TakenOverFrom is the previous value of CreatedBy.
 	CreatedBy     string    `json:"created_by"`
 	HeldSince     time.Time `json:"held_since"`
 	TakenOverFrom string    `json:"taken_over_from,omitempty"`
 
-	// SeenBy lists the admins who may have been shown the present token. From level 10 on, the list is stored when another
-	// admin takes the invite over or renews it.
+	// SeenBy lists the admins who may have been shown the current token. From storage format level 10 on, the list is
+	// stored when another admin takes the invite over or renews it.
 	SeenBy []string `json:"seen_by,omitempty"`
 
 	// RevokingSince is set while the users of a withdrawn invite are being revoked. If that is interrupted, a node finishes it.
@@ -51,6 +52,7 @@ func (i ReusableInvite) Validate() error {
 	if i.V != 1 || (i.Status != bus.InviteOpen && i.Status != bus.InviteWithdrawn) {
 		return bus.E(bus.Invalid, "an invite of version %d with the status %.20q is unknown", i.V, i.Status)
 	}
+
 	err := bus.NewInvite{Role: bus.Member, Rooms: i.Rooms, Reusable: &i.Reuse, Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate()
 	for _, r := range i.Rooms {
 		_, roomErr := bus.ParseRoomID(string(r.Room))
@@ -98,8 +100,8 @@ func ReusableInvites(s State) iter.Seq2[ReusableInvite, uint64] {
 	}
 }
 
-// InviteUses returns how many handles a reusable invite has created. It is derived from the user records, so the write that
-// registers a host is also the one that takes a use, and no interruption can separate the two.
+// InviteUses returns how many usernames a reusable invite has created. It is derived from the user records, so the
+// write that registers a host is also the one that consumes a use, and no interruption can separate the two.
 func InviteUses(s State, id string) int {
 	n, _ := s.table.inviteUses.Get(id)
 	return n
@@ -132,8 +134,9 @@ func (t *Table) unindexEnrollment(e *entry) {
 	}
 }
 
+// countUse adds delta to the number of uses of the reusable invite that enrolled u.
 func (t *Table) countUse(u *bus.User, delta int) {
-	if u.Rotates == nil { // only the first key of a host has taken a use
+	if u.Rotates == nil { // only a host's first key counts as a use
 		n, _ := t.inviteUses.Get(u.Enrollment.Invite)
 		t.inviteUses.Set(u.Enrollment.Invite, n+delta)
 	}

@@ -20,27 +20,27 @@ type Access struct {
 	// recomputed after it.
 	ShiftEnd time.Time
 
-	Gateway bool // the user may use the gateway, which begins at level 8
+	Gateway bool // the user may make JetStream calls and requests in rooms; from storage format level 8 on
 
-	// ForLogin sets these. ShiftEnd then also covers the grant and the login token.
-	login  Login
-	rights *bus.AccountRights // nil for the rooms
+	// ForLogin sets these fields. ShiftEnd then also covers the expiry of the account grant and of the login token.
+	login         Login
+	accountRights *bus.AccountRights // nil for a login to the rooms
 
-	digested *bus.AccountRights // the rights as rightsDigest sees them
+	rightsForDigest *bus.AccountRights // the permissions that rightsDigest hashes
 }
 
-// Grant describes a user's rights in one room.
+// Grant describes a user's permissions in one room.
 type Grant struct {
 	Room      bus.RoomID
 	Role      bus.RoomRole
 	Durable   bool
 	Encrypted bool
-	Grown     bool // the room was plain and is durable now, so its plain subjects still work
+	Grown     bool // the room was made durable after its creation, so its non-durable subjects still work
 
 	OwnQueuesOnly bool // the user may join no queue groups but bus.OwnQueues
 
-	// Topics is set for a limited membership, with the user's handle filled in. Role then applies only to these topics, so
-	// code that does not look at Topics must refuse the user.
+	// Topics is set if the membership is limited to some topics, with the username filled in. Role then applies only to
+	// these topics, so code that doesn't look at Topics must reject the user.
 	Topics *bus.TopicPermissions
 }
 
@@ -48,8 +48,8 @@ type Grant struct {
 // durable after its creation.
 func (g Grant) hasPlainSubjects() bool { return !g.Durable || g.Grown }
 
-// coversSubscriptions reports whether g allows every subscription and topic that other allows. Making a room durable only adds to
-// its members' rights.
+// coversSubscriptions reports whether g allows every subscription and topic that other allows. Making a room durable
+// only adds to its members' permissions.
 func (g Grant) coversSubscriptions(other Grant) bool {
 	coversDurable := g.Durable || !other.Durable
 	coversPlain := g.hasPlainSubjects() || !other.hasPlainSubjects()
@@ -57,8 +57,8 @@ func (g Grant) coversSubscriptions(other Grant) bool {
 	return g.Role.Rank() > 0 && coversDurable && coversPlain && coversQueues && g.Topics.Includes(other.Topics)
 }
 
-// Access returns the rights of the user with key k. It returns nil, nil if the user has no record, and an error if the record
-// is unreadable. In both cases the caller must deny access.
+// Access returns the record and room permissions of the user with key k. It returns nil, nil if the user has no record,
+// and an error if the record is unreadable. In both cases the caller must deny access.
 func (s State) Access(k bus.UserKey) (*Access, error) {
 	e := s.table.find(k.Hex())
 	switch {
@@ -67,27 +67,36 @@ func (s State) Access(k bus.UserKey) (*Access, error) {
 	case e.user == nil:
 		return nil, nil
 	}
+
 	a := &Access{User: *e.user, Revision: e.revision, Rooms: []Grant{}}
-	if h := e.user.Hook; h != nil {
-		if r, _, _ := s.Room(h.Room); r.Status == bus.RoomActive && r.Durable && !r.Encrypted {
-			a.Rooms = append(a.Rooms, Grant{Room: h.Room, Role: h.Role(), Durable: true})
+
+	// A webhook has no memberships. Its own record names its single room.
+	if hook := e.user.Hook; hook != nil {
+		if r, _, _ := s.Room(hook.Room); r.Status == bus.RoomActive && r.Durable && !r.Encrypted {
+			a.Rooms = append(a.Rooms, Grant{Room: hook.Room, Role: hook.Role(), Durable: true})
 		}
 		return a, nil
 	}
+
 	a.Newest = max(e.revision, s.NewestMembership(k))
 	a.Gateway = s.Level >= stream.Level8
 	for _, m := range s.MembershipsOf(k) {
-		r, _, ok := s.Room(m.Room)
+		room, _, ok := s.Room(m.Room)
 		a.Newest = max(a.Newest, s.table.find(RoomKey(m.Room)).revision)
-		if !ok || r.Status != bus.RoomActive || m.Status != bus.Present || (r.Encrypted && m.Topics != nil) {
+
+		// Topic limits can't be enforced in an encrypted room, so such a membership grants nothing.
+		if !ok || room.Status != bus.RoomActive || m.Status != bus.Present || (room.Encrypted && m.Topics != nil) {
 			continue
 		}
+
+		// Track the earliest expiry, after which a must be recomputed.
 		if m.ExpiresAt != nil && (a.ShiftEnd.IsZero() || m.ExpiresAt.Before(a.ShiftEnd)) {
 			a.ShiftEnd = *m.ExpiresAt
 		}
 		a.Rooms = append(a.Rooms, Grant{
-			Room: m.Room, Role: m.Role, Durable: r.Durable, Encrypted: r.Encrypted, Grown: r.DurableSince != nil,
-			OwnQueuesOnly: ownQueuesOnly(r, m.Role) || (r.RestrictQueues && m.Topics != nil), Topics: m.Topics.Expand(e.user.Handle),
+			Room: m.Room, Role: m.Role, Durable: room.Durable, Encrypted: room.Encrypted, Grown: room.DurableSince != nil,
+			OwnQueuesOnly: ownQueuesOnly(room, m.Role) || (room.RestrictQueues && m.Topics != nil),
+			Topics:        m.Topics.Expand(e.user.Handle),
 		})
 	}
 	return a, nil
@@ -122,19 +131,21 @@ func (a *Access) IsSuspended(now time.Time) bool {
 	return a.User.Kind().MayConnect() && a.User.Status == bus.Suspended && !a.User.ExpiredAt(now)
 }
 
-// Permissions returns the NATS subjects to which the user may publish and subscribe, each with the room and role that grant
-// it. Together with DeniedQueues, this is the whole access policy of account BUS.
+// Permissions returns the NATS subjects to which the user may publish and subscribe, each with the room and role that
+// grant it. Together with DeniedQueues, this is the whole access policy of BUS, the NATS account that contains the
+// rooms.
 //
-// Before storage format level 8, publish is empty for a user who may write in no room. The credential must then deny all
-// subjects, because nats-server treats an empty list as allowing everything.
+// Before storage format level 8, publish is empty for a user who can't write in any room. The credential must then deny
+// all subjects, because nats-server treats an empty list as allowing everything.
 func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 	publish = make([]bus.SubjectRule, 0, len(a.Rooms))
 	subscribe = make([]bus.SubjectRule, 0, len(a.Rooms)+2)
 	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.InboxSubscribe(a.User.Key)},
 		bus.SubjectRule{Subject: bus.NoticeSubscribe(a.User.Key)})
+
 	publishSubject := bus.RoomPublishBy(a.User.Key)
 	for _, g := range a.Rooms {
-		if g.Topics != nil {
+		if g.Topics != nil { // the membership is limited to some topics
 			publish, subscribe = g.withTopicRules(publish, subscribe, a)
 			continue
 		}
@@ -142,7 +153,7 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 			publish = append(publish, bus.SubjectRule{Subject: publishSubject(g.Room), Room: g.Room, Role: g.Role})
 		}
 		if g.Role.Rank() == 0 {
-			continue
+			continue // an unknown role grants nothing
 		}
 		if g.hasPlainSubjects() {
 			subscribe = g.subscribeRules(subscribe, bus.RoomSubscribe(g.Room), a.User.Key)
@@ -151,6 +162,7 @@ func (a *Access) Permissions() (publish, subscribe []bus.SubjectRule) {
 			subscribe = g.subscribeRules(subscribe, bus.FeedSubscribe(g.Room), a.User.Key)
 		}
 	}
+
 	if a.Gateway {
 		return a.withGatewayRules(publish, subscribe)
 	}
@@ -164,6 +176,8 @@ func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []
 		publish = append(publish, bus.SubjectRule{Subject: subject})
 	}
 	subscribe = append(subscribe, bus.SubjectRule{Subject: bus.ServiceDiscovery})
+
+	// Writers of a whole, unencrypted room may also receive requests and send replies there.
 	for _, g := range a.Rooms {
 		if g.Role.MayPublish() && !g.Encrypted && g.Topics == nil {
 			publish = append(publish, bus.SubjectRule{Subject: bus.RoomReply(g.Room), Room: g.Room, Role: g.Role})
@@ -173,8 +187,8 @@ func (a *Access) withGatewayRules(publish, subscribe []bus.SubjectRule) (_, _ []
 	return publish, subscribe
 }
 
-// MayPublish reports whether the user or webhook may write messages on every topic of room at time now. It is false for a
-// limited membership: see MayPublishTopic.
+// MayPublish reports whether the user or webhook may write messages on every topic of room at time now. It is false for
+// a membership that is limited to some topics: see MayPublishTopic.
 func (a *Access) MayPublish(room bus.RoomID, now time.Time) bool {
 	g := a.activeGrant(room, now)
 	return g.Role.MayPublish() && g.Topics == nil
@@ -184,8 +198,9 @@ func (a *Access) MayPublish(room bus.RoomID, now time.Time) bool {
 func (a *Access) activeGrant(room bus.RoomID, now time.Time) Grant {
 	active, _ := a.Admitted(now)
 	if a.User.Kind().IsHook() {
-		active = a.User.ActiveAt(now)
+		active = a.User.ActiveAt(now) // Admitted rejects webhooks, because they can't connect to NATS
 	}
+
 	i, found := slices.BinarySearchFunc(a.Rooms, room, func(g Grant, id bus.RoomID) int { return cmp.Compare(g.Room, id) })
 	if !active || !found {
 		return Grant{}
@@ -193,21 +208,22 @@ func (a *Access) activeGrant(room bus.RoomID, now time.Time) Grant {
 	return a.Rooms[i]
 }
 
-// OwnersToNotify returns, by room, the owners who must be told that their encrypted room needs a new key after the change c.
-// It covers the rooms that the changed user has left or may have left. If in doubt, it includes a room.
+// OwnersToNotify returns, by room, the owners who must be told that their encrypted room needs a new key after the
+// change c. It covers the rooms that the changed user has left or may have left, and errs on the side of including a
+// room.
 func (s State) OwnersToNotify(c Change) map[bus.RoomID][]bus.UserKey {
 	var rooms []bus.RoomID
 	switch {
-	case c.User == (bus.UserKey{}):
+	case c.User == (bus.UserKey{}): // not a change to a user or a membership
 		return nil
-	case c.Room != "":
+	case c.Room != "": // a membership changed
 		if m, _, ok := s.Membership(c.Room, c.User); ok && (m.Status == bus.Invited || m.Status == bus.Declined) {
 			return nil // an invited user has no key yet
 		}
 		rooms = []bus.RoomID{c.Room}
-	default:
+	default: // a user record changed
 		if u, _, ok := s.User(c.User); ok && u.ActiveAt(s.Now) && u.InterruptedAt == nil {
-			return nil
+			return nil // the user has never lost access
 		}
 		for _, m := range s.MembershipsOf(c.User) {
 			if m.Status == bus.Present {
@@ -215,26 +231,28 @@ func (s State) OwnersToNotify(c Change) map[bus.RoomID][]bus.UserKey {
 			}
 		}
 	}
-	out := map[bus.RoomID][]bus.UserKey{}
+
+	ownersByRoom := map[bus.RoomID][]bus.UserKey{}
 	for _, id := range rooms {
 		if r, _, ok := s.Room(id); !ok || !r.Encrypted || r.Status != bus.RoomActive {
 			continue
 		}
 		for _, m := range s.Members(id) {
 			if m.Status == bus.Present && m.Role == bus.Owner && m.User != c.User {
-				out[id] = append(out[id], m.User)
+				ownersByRoom[id] = append(ownersByRoom[id], m.User)
 			}
 		}
 	}
-	return out
+	return ownersByRoom
 }
 
-// Affected returns the users whose Access a change may alter. For a room these are all
-// present and former members, and its hooks.
+// Affected returns the users whose Access may be altered by the change c. For a change to a room, those are all its
+// current and former members, and its webhooks.
 func (s State) Affected(c Change) (users []bus.UserKey) {
 	if c.Room == "" || c.User != (bus.UserKey{}) {
 		return []bus.UserKey{c.User}
 	}
+
 	for _, m := range s.Members(c.Room) {
 		users = append(users, m.User)
 	}

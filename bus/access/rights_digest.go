@@ -10,40 +10,52 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file is frozen. A session's tags carry a digest of its rights in an application account, and every service closes a session
-// whose digest is not the one that it computes. So a stored record must have the same digest in all releases, whatever they show
-// or mint for it. A new field may add to the text only where it is set.
+// This file is frozen. A session's tags carry a digest of its permissions in an application account, and every service
+// closes a session whose digest differs from the one that it computes. A stored record must therefore have the same
+// digest in all releases, whatever they display or put into credentials for it. A new field may add to the hashed text
+// only when it is set.
 
-// rightsDigest returns the digest for a session's tags. It is empty for a login to the rooms.
+// rightsDigest returns a digest of the user's permissions in an application account, for a session's tags. It is empty
+// for a login to the rooms.
 func (a *Access) rightsDigest() string {
-	if a.digested == nil {
+	if a.rightsForDigest == nil {
 		return ""
 	}
-	sum := sha256.Sum256([]byte(encodeForDigest(*a.digested)))
+	sum := sha256.Sum256([]byte(encodeForDigest(*a.rightsForDigest)))
 	return hex.EncodeToString(sum[:16])
 }
 
-// digestedRights returns the rights of g, which is u's grant at now, without the deny that bus.AccountRights.Intersect may have added.
+// digestedRights returns the permissions to hash into the session digest for g, which is u's application account grant
+// at now.
+//
+// If g is the intersection of a group's grant and the user's own limits, bus.AccountRights.Intersect may have added a
+// deny rule for the stream lookup subject. That rule is left out, because the digest must be the same in all releases.
 func digestedRights(u bus.User, g *bus.AccountGrant, now time.Time) *bus.AccountRights {
 	deniesLookup := func(r bus.AccountRights) bool { return slices.Contains(r.Publish.Deny, bus.StreamLookupSubject) }
 	if !g.LimitsGroup || !deniesLookup(g.AccountRights) {
 		return &g.AccountRights
 	}
+
+	// Keep the rule if it comes from either of the two stored grants.
 	group, _ := u.GroupGrant(g.Account)
 	limits, _ := u.OwnGrant(g.Account, now)
 	if deniesLookup(group.AccountRights) || deniesLookup(limits.AccountRights) {
 		return &g.AccountRights
 	}
+
 	r := g.AccountRights
-	r.Publish.Deny = slices.DeleteFunc(slices.Clone(r.Publish.Deny), func(pattern string) bool { return pattern == bus.StreamLookupSubject })
+	r.Publish.Deny = slices.DeleteFunc(slices.Clone(r.Publish.Deny),
+		func(pattern string) bool { return pattern == bus.StreamLookupSubject })
 	return &r
 }
 
-// encodeForDigest returns a different text for any two different rights. Nobody reads it.
+// encodeForDigest encodes r as the text that is hashed into a session's digest. Different permissions give different
+// texts. The text is never displayed, but it must stay the same in all releases.
 func encodeForDigest(r bus.AccountRights) string {
 	if r.Mode != bus.AccountPatterns {
 		return string(r.Mode)
 	}
+
 	parts := slices.Concat(
 		encodeDigestList("preset", r.Presets),
 		encodeDigestList("allow publish", r.Publish.Allow),
@@ -54,6 +66,7 @@ func encodeForDigest(r bus.AccountRights) string {
 	if !r.Responses.IsZero() {
 		parts = append(parts, encodeDigestResponses(r.Responses))
 	}
+
 	getsReplies := func(p bus.Preset) bool { return !strings.HasPrefix(string(p), "serve:") }
 	switch {
 	case r.Inbox != "":
@@ -64,15 +77,17 @@ func encodeForDigest(r bus.AccountRights) string {
 	return strings.Join(parts, ", ")
 }
 
-// encodeDigestList returns one part, or none for an empty list.
+// encodeDigestList encodes a named list of values for encodeForDigest. The result has one element, or none if values is
+// empty.
 func encodeDigestList[T ~string](name string, values []T) []string {
 	if len(values) == 0 {
 		return nil
 	}
+
 	words := []string{name}
 	for _, value := range values {
 		word := string(value)
-		if strings.Contains(word, " ") { // or a queue group would read as another subject
+		if strings.Contains(word, " ") { // without quotes, the queue group in "subject queue" would look like another subject
 			word = `"` + word + `"`
 		}
 		words = append(words, word)
@@ -80,8 +95,9 @@ func encodeDigestList[T ~string](name string, values []T) []string {
 	return []string{strings.Join(words, " ")}
 }
 
+// encodeDigestResponses encodes the permission to respond to requests, for encodeForDigest. The text must never change.
 func encodeDigestResponses(r bus.Responses) string {
-	count, ttl, _ := strings.Cut(r.Text(), "/") // the form of exports, which is promised too
+	count, ttl, _ := strings.Cut(r.Text(), "/") // exports use this format too, so it is stable
 	text := count + " responses"
 	if r.Max == 1 {
 		text = "1 response"

@@ -6,16 +6,19 @@ import (
 	"unibus.internal/bus"
 )
 
-// RoleOf returns the role that u has now, which comes from their record or else from a single sign-on group. group names that
-// group. A role from a group is never stored, so it ends when the user leaves the group, or the group no longer gives the role.
+// RoleOf returns u's current role, which comes from their record or else from a single sign-on group. In the second
+// case, group is that group's name. A role from a group is never stored, so the user loses it when they leave the
+// group, or when the group no longer gives the role.
 func (s State) RoleOf(u bus.User) (role bus.Role, group string) {
 	if u.Role != bus.Member || !u.Kind().UsesSSO() {
 		return u.Role, ""
 	}
+
 	sso, _ := SSO(s)
 	if !u.Account.BelongsTo(sso.SSOSettings) {
 		return u.Role, ""
 	}
+
 	for _, g := range sso.Groups {
 		if g.Role == bus.Auditor && slices.Contains(u.Account.Groups, g.Group) {
 			return bus.Auditor, g.Group

@@ -11,21 +11,22 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Session describes one connection's login, and the rights that the user had at that time. The connection keeps those rights
-// until it closes, because nats-server authorizes it only once.
+// Session describes one connection's login, and the permissions that the user had at that time. The connection keeps
+// those permissions until it closes, because nats-server authorizes it only once.
 //
-// The auth service writes the rights into the credential as tags, and the servers include the tags in events and connection
-// lists. So every service evaluates a session in the same way, whichever one authorized it. A client cannot choose its tags.
+// The auth service writes the permissions into the credential as tags, and the servers include the tags in events and
+// connection lists. So every service evaluates a session in the same way, whichever one authorized it. A client cannot
+// choose its tags.
 type Session struct {
 	Start    time.Time // start of the connection, by the server's clock
-	Waits    bool      // the session is in the account for suspended users, which has no rights
+	Waits    bool      // the session is in the account for suspended users, which has no permissions
 	Revision uint64    // newest record on which the login was based; 0: there are no readable tags
-	Ends     int64     // Unix time at which the credential ends; 0: at the end of the longest session, if it has one
+	Ends     int64     // Unix time at which the credential expires; 0: only the maximum session length applies, if any
 	Rooms    []Grant   // sorted by room
-	Gateway  bool      // it has the rights to use the gateway
+	Gateway  bool      // the session may make JetStream calls and requests in rooms
 	Login    Login
 
-	rightsDigest string // of the rights in Login.Account
+	rightsDigest string // digest of the permissions in Login.Account
 }
 
 // expiryGracePeriod is how long a credential stays valid after a temporary membership expires. By then an auth service
@@ -36,54 +37,60 @@ const expiryGracePeriod = 5 * time.Second
 // make decisions. It includes clock skew.
 const maxViewLag = 10*time.Second + stream.ClockTolerance
 
-// CredentialExpiry returns the Unix time at which a credential with this access expires, or 0 if only the session limit applies.
-// Temporary memberships do not matter for a suspended user, who has no rights.
-func (a *Access) CredentialExpiry() (end int64) {
+// CredentialExpiry returns the Unix time at which a NATS credential with this access expires, or 0 if only the maximum
+// session length applies. That is when the user expires, or shortly after a.ShiftEnd, whichever comes first.
+func (a *Access) CredentialExpiry() (expiry int64) {
 	if a.User.ExpiresAt != nil {
-		end = a.User.ExpiresAt.Unix()
+		expiry = a.User.ExpiresAt.Unix()
 	}
+
+	// ShiftEnd is the earliest expiry of a temporary membership, grant or token. It doesn't matter for a suspended
+	// user, who has no permissions.
 	if a.ShiftEnd.IsZero() || a.User.Status != bus.Active {
-		return end
+		return expiry
 	}
-	if e := a.ShiftEnd.Add(expiryGracePeriod).Unix(); end == 0 || e < end {
-		end = e
+	if graceExpiry := a.ShiftEnd.Add(expiryGracePeriod).Unix(); expiry == 0 || graceExpiry < expiry {
+		expiry = graceExpiry
 	}
-	return end
+	return expiry
 }
 
-// Tags encodes the user's rights as the tags of a NATS credential, which ReadSession decodes. The tags need no escaping in
-// JSON.
+// Tags encodes the user's permissions as the tags of a NATS credential, which ReadSession decodes. The tags need no
+// escaping in JSON. They are, in order:
 //
-// The first tag is "@<newest revision>:<credential expiry>". Then each room has a tag <room>=<right>, where right is r (read)
-// or w (write). The right has the prefix d in a durable room, or g in one that was made durable after its creation. From
-// storage format level 8 on, the right q marks a reader who may join only their own queue groups, and a final tag "+gateway"
-// marks the right to use the gateway. The right v is to a writer what q is to a reader, and the right of a limited membership
-// is followed by its patterns: see encodeTopics. From level 9 on, "+account:<name>:<digest of the rights>" and "+token:<ID>" may
-// stand before "+gateway", and from level 10 on "+workload:<ID>:<time of issue>:<longest session>:<pod or run>". The auth service
-// puts a plus sign before the expiry of a session that it does not close for its age.
+//   - "@<newest revision>:<credential expiry>". The auth service puts a plus sign before the expiry if the session has
+//     no maximum age.
+//   - "<room>=<code>" for each room, followed by any topic limits (see encodeTopics). The code is r for a reader or w
+//     for a writer. From storage format level 8 on, it is q or v respectively if the user may join only their own queue
+//     groups. It has the prefix d in a durable room, or g if the room was made durable after its creation.
+//   - "+account:<name>:<digest of the permissions>" and "+token:<ID>", if they apply (from level 9 on).
+//   - "+workload:<ID>:<issue time>:<maximum session length>:<pod or run>", if it applies (from level 10 on).
+//   - "+gateway", if the user may make JetStream calls and requests in rooms (from level 8 on).
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {
 		if g.Role.Rank() == 0 {
-			continue
+			continue // an unknown role grants nothing
 		}
-		right := "r"
+
+		code := "r"
 		switch {
 		case g.Role.MayPublish() && g.OwnQueuesOnly:
-			right = "v"
+			code = "v"
 		case g.Role.MayPublish():
-			right = "w"
+			code = "w"
 		case g.OwnQueuesOnly:
-			right = "q"
+			code = "q"
 		}
 		switch {
 		case g.Grown:
-			right = "g" + right
+			code = "g" + code
 		case g.Durable:
-			right = "d" + right
+			code = "d" + code
 		}
-		tags = append(tags, string(g.Room)+"="+right+encodeTopics(g.Topics))
+		tags = append(tags, string(g.Room)+"="+code+encodeTopics(g.Topics))
 	}
+
 	if a.login.Account != "" {
 		tags = append(tags, accountTagPrefix+string(a.login.Account)+":"+a.rightsDigest())
 	}
@@ -105,13 +112,16 @@ const (
 	tokenTagPrefix   = "+token:"
 )
 
-// ReadSession decodes a connection's credential tags, as created by [Access.Tags], into a Session. tags is a JSON list as
-// nats-server writes it. If any tag is malformed, the Session has no rights and Revision 0.
-func ReadSession(tags []byte, start time.Time, waits bool) Session {
-	none := Session{Start: start, Waits: waits}
-	s := none
-	text, begins := strings.CutPrefix(string(tags), `["@`)
-	text, ends := strings.CutSuffix(text, `"]`)
+// ReadSession decodes a connection's credential tags, as created by [Access.Tags], into a Session. tags is a JSON list
+// as nats-server writes it, and isSuspended says that the connection is in the account for suspended users. If any tag
+// is malformed, the Session has no permissions and Revision 0.
+func ReadSession(tags []byte, start time.Time, isSuspended bool) Session {
+	untagged := Session{Start: start, Waits: isSuspended}
+	s := untagged
+
+	// Strip the JSON brackets, and then cut off the optional tags, last one first.
+	text, hasPrefix := strings.CutPrefix(string(tags), `["@`)
+	text, hasSuffix := strings.CutSuffix(text, `"]`)
 	text, s.Gateway = strings.CutSuffix(text, `","`+gatewayTag)
 	text, workloadTag, hasWorkload := strings.Cut(text, `","`+workloadTagPrefix)
 	if hasWorkload {
@@ -122,26 +132,31 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 	account, digest, _ := strings.Cut(accountTag, ":")
 	s.Login.Account = bus.AppAccount(account)
 	s.rightsDigest = digest
-	all := strings.Split(text, `","`)
-	revision, end, _ := strings.Cut(all[0], ":")
+
+	// The first tag is "<revision>:<expiry>".
+	remainingTags := strings.Split(text, `","`)
+	revision, expiry, _ := strings.Cut(remainingTags[0], ":")
 	var err error
 	s.Revision, _ = strconv.ParseUint(revision, 10, 64)
-	if s.Ends, err = strconv.ParseInt(end, 10, 64); err != nil || s.Revision == 0 || !begins || !ends {
-		return none
+	if s.Ends, err = strconv.ParseInt(expiry, 10, 64); err != nil || s.Revision == 0 || !hasPrefix || !hasSuffix {
+		return untagged
 	}
-	s.Rooms = make([]Grant, 0, len(all)-1)
-	for _, tag := range all[1:] {
-		room, right, _ := strings.Cut(tag, "=")
-		g := Grant{Room: bus.RoomID(room), Role: bus.Reader, Grown: strings.HasPrefix(right, "g")}
-		right, patterns, isLimited := strings.Cut(right, "/")
+
+	// The others are "<room>=<code>", optionally followed by "/<topics>".
+	s.Rooms = make([]Grant, 0, len(remainingTags)-1)
+	for _, tag := range remainingTags[1:] {
+		room, code, _ := strings.Cut(tag, "=")
+		g := Grant{Room: bus.RoomID(room), Role: bus.Reader, Grown: strings.HasPrefix(code, "g")}
+		code, patterns, isLimited := strings.Cut(code, "/")
 		if isLimited {
 			g.Topics = decodeTopics(patterns)
 			if g.Topics == nil {
-				return none
+				return untagged
 			}
 		}
-		g.Durable = g.Grown || strings.HasPrefix(right, "d")
-		switch right {
+
+		g.Durable = g.Grown || strings.HasPrefix(code, "d")
+		switch code {
 		case "r", "dr", "gr":
 		case "q", "dq", "gq":
 			g.OwnQueuesOnly = true
@@ -151,36 +166,41 @@ func ReadSession(tags []byte, start time.Time, waits bool) Session {
 			g.Role = bus.Writer
 			g.OwnQueuesOnly = true
 		default:
-			return none
+			return untagged
 		}
 		s.Rooms = append(s.Rooms, g)
 	}
 	return s
 }
 
-// Exceeds reports whether session has a right that its user no longer has, in which case the connection must be closed. a is
-// the user's current access, or nil if they have none.
-func (s State) Exceeds(session Session, a *Access) bool {
-	if a == nil {
+// Exceeds reports whether session has a permission that its user no longer has, in which case the connection must be
+// closed. current is the user's current access, or nil if they have none.
+func (s State) Exceeds(session Session, current *Access) bool {
+	if current == nil {
 		return true
 	}
-	allowed, _ := a.Admitted(s.Now)
-	part, _ := a.ForLogin(session.Login, s.Now)
+
+	mayConnect, _ := current.Admitted(s.Now)
+	scoped, _ := current.ForLogin(session.Login, s.Now)
 	switch {
-	case session.isAheadOfView(a, s.Now):
-		return false
-	case part == nil:
+	case session.isAheadOfView(current, s.Now):
+		return false // this service's records are too old to compare with
+	case scoped == nil: // this kind of login is no longer valid
 		return true
-	case session.Waits: // after a resume, it is closed only to make the client reconnect
-		return !allowed && !a.IsSuspended(s.Now)
-	case session.Revision == 0:
-		return !allowed || s.untaggedExceeds(session, a)
+	// The session was opened during a suspension, and has no permissions. After the user is resumed, it is closed only
+	// to make the client reconnect, which doesn't count here.
+	case session.Waits:
+		return !mayConnect && !current.IsSuspended(s.Now)
+	case session.Revision == 0: // the credential doesn't list its permissions
+		return !mayConnect || s.untaggedExceeds(session, current)
 	}
-	// In an account any change of the rights closes the connection, because stock clients ignore the hint to reconnect.
-	return !allowed || HasExtraRights(part.Rooms, session.Rooms) || part.rightsDigest() != session.rightsDigest
+	// In an application account, any change of permissions closes the connection, because standard NATS clients ignore
+	// the notice that tells them to reconnect.
+	return !mayConnect || HasExtraRights(scoped.Rooms, session.Rooms) || scoped.rightsDigest() != session.rightsDigest
 }
 
-// Lacks reports whether a, the user's current access for the session's login, includes a right that the session does not have.
+// Lacks reports whether a, the user's current access for the session's login, includes a permission that the session
+// does not have.
 func (s Session) Lacks(a *Access, now time.Time) bool {
 	if s.Waits || s.isAheadOfView(a, now) {
 		return false
@@ -202,20 +222,23 @@ func (s Session) Suffices(a *Access) bool {
 	return (s.Gateway || !a.Gateway) && !HasExtraRights(s.Rooms, rooms)
 }
 
-// isAheadOfView reports whether another service authorized the session from a record newer than those in a. The two cannot be
-// compared until that record arrives here. After maxViewLag it returns false, because the revision must then belong to another
-// stream, which was lost.
+// isAheadOfView reports whether another service authorized the session from a record newer than those in a. The two
+// can't be compared until that record arrives here. After maxViewLag it returns false, because the revision must then
+// belong to an earlier stream that was lost.
 func (s Session) isAheadOfView(a *Access, now time.Time) bool {
 	return s.Revision > a.Newest && now.Sub(s.Start) < maxViewLag
 }
 
-// HasExtraRights reports whether grants includes a right that have does not. Both must be sorted by room.
+// HasExtraRights reports whether grants includes a room permission that have does not. Both must be sorted by room.
 func HasExtraRights(have, grants []Grant) bool {
 	for _, g := range grants {
+		// Advance have to g's room.
 		for len(have) > 0 && have[0].Room < g.Room {
 			have = have[1:]
 		}
 		covered := len(have) > 0 && have[0].Room == g.Room && have[0].coversSubscriptions(g)
+
+		// Every valid role has a rank above 0, and allows subscribing.
 		if g.Role.Rank() > 0 && !covered {
 			return true
 		}

@@ -7,54 +7,62 @@ import (
 	"unibus.internal/bus"
 )
 
-// Most memberships differ only in their room, their user and the time of the addition. A Table stores the rest once, which
-// halves its memory.
+// Most memberships differ only in their room, their user and the time at which they were added. A Table stores the
+// remaining fields only once, which halves its memory use.
 
-// memberTerms is a membership without Room, User and AddedAt. It is immutable, because entries share it.
-type memberTerms struct{ rest bus.Membership }
+// sharedFields is a membership without Room, User and AddedAt. It is immutable, because Table entries share it.
+type sharedFields struct{ fields bus.Membership }
 
-// termsCache remembers the latest terms of each kind. It belongs to the single writer of a Table and its clones.
-type termsCache map[termsKind]*memberTerms
+// sharedFieldsCache remembers the latest sharedFields for each key. It belongs to the single writer of a Table and its
+// clones.
+type sharedFieldsCache map[sharedFieldsKey]*sharedFields
 
-// termsKind selects the candidate in a termsCache. Terms are shared only if they are equal in every field.
-type termsKind struct {
+// sharedFieldsKey selects the candidate for reuse in a sharedFieldsCache. The candidate is reused only if all its
+// fields are equal.
+type sharedFieldsKey struct {
 	role    bus.RoomRole
 	status  bus.MembershipStatus
 	addedBy string
 }
 
-const maxTermsKinds = 1024
+const maxSharedFieldsKeys = 1024
 
-// pack returns the terms of m, which are those of an earlier membership if possible, and m.AddedAt in Unix nanoseconds. A time
-// that this number cannot express stays in the terms, and the number is then 0.
-func (c termsCache) pack(m bus.Membership) (_ *memberTerms, addedAt int64) {
-	t := &memberTerms{m}
-	t.rest.Room = ""
-	t.rest.User = bus.UserKey{}
-	if n := m.AddedAt.UnixNano(); n != 0 && m.AddedAt.Location() == time.UTC && time.Unix(0, n).Equal(m.AddedAt) {
-		t.rest.AddedAt = time.Time{}
-		addedAt = n
+// pack splits m for compact storage in a Table. It returns the fields other than Room, User and AddedAt, shared with an
+// earlier membership if possible, and m.AddedAt in Unix nanoseconds. If that number can't represent m.AddedAt exactly,
+// the time stays in the shared fields and addedAt is 0.
+func (c sharedFieldsCache) pack(m bus.Membership) (_ *sharedFields, addedAt int64) {
+	shared := &sharedFields{m}
+	shared.fields.Room = ""
+	shared.fields.User = bus.UserKey{}
+	if nanos := m.AddedAt.UnixNano(); nanos != 0 && m.AddedAt.Location() == time.UTC && time.Unix(0, nanos).Equal(m.AddedAt) {
+		shared.fields.AddedAt = time.Time{}
+		addedAt = nanos
 	}
-	kind := termsKind{m.Role, m.Status, m.AddedBy}
-	if known := c[kind]; known != nil && reflect.DeepEqual(known, t) {
-		return known, addedAt
+
+	cacheKey := sharedFieldsKey{m.Role, m.Status, m.AddedBy}
+	if cached := c[cacheKey]; cached != nil && reflect.DeepEqual(cached, shared) {
+		return cached, addedAt
 	}
-	if len(c) >= maxTermsKinds {
+
+	if len(c) >= maxSharedFieldsKeys {
 		clear(c)
 	}
-	c[kind] = t
-	return t, addedAt
+	c[cacheKey] = shared
+	return shared, addedAt
 }
 
-// membership returns the stored membership of e, without its expiry applied. e.member must not be nil.
+// membership rebuilds the stored membership from the compact form in e, without applying its expiry. e.member must not
+// be nil.
 func (e *entry) membership() bus.Membership {
-	m := e.member.rest
-	// decodeMember has checked that the key names the room and the user of the record.
+	m := e.member.fields
+	// The key is "member.<room>.<user key in hex>". decodeMember has checked that it matches the record.
 	dot := len(e.key) - 2*len(m.User) - 1
 	m.Room = bus.RoomID(e.key[len(memberPrefix):dot])
 	if e.addedAt != 0 {
 		m.AddedAt = time.Unix(0, e.addedAt).UTC()
 	}
+
+	// Decode the user's key, two hex digits per byte.
 	for i := range m.User {
 		m.User[i] = hexValue(e.key[dot+1+2*i])<<4 | hexValue(e.key[dot+2+2*i])
 	}

@@ -251,7 +251,7 @@ func (s State) ExpiredMemberships() (out []ExpiredMembership) {
 // IsExpiryPending reports whether the membership e has expired and its record has still not been updated.
 func (s State) IsExpiryPending(e ExpiredMembership) bool {
 	m := s.table.find(MemberKey(e.Room, e.User)).member
-	return m != nil && m.rest.ExpiresAt != nil && m.rest.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
+	return m != nil && m.fields.ExpiresAt != nil && m.fields.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
 }
 
 // InterruptedRotations returns the old keys of rotations that stopped after the old key was

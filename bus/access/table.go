@@ -36,7 +36,7 @@ type Table struct {
 	withLogins     index[*entry]      // users with grants or login tokens, by key
 	tokens         index[*entry]      // users by the ID of each of their login tokens
 	audiences      index[*entry]      // users by the audience of each of their workload logins, and key
-	terms          *termsCache        // a pointer, so that a Table stays comparable
+	terms          *sharedFieldsCache // a pointer, so that a Table stays comparable
 	newestUserSeq  uint64             // sequence of the newest record of a user
 	last           *entry             // the most recently written record
 	revisionSum    uint64             // sum of the revisions of all keys; it never decreases
@@ -64,8 +64,8 @@ type entry struct {
 	revision uint64
 	storedAt time.Time // when the record was stored, by the stream's clock
 	user     *bus.User
-	member   *memberTerms // see membership
-	addedAt  int64        // of a membership: see termsCache.pack
+	member   *sharedFields // see membership
+	addedAt  int64         // of a membership: see sharedFieldsCache.pack
 	*rareFields
 }
 
@@ -104,7 +104,7 @@ func NewTable(keep Keep) *Table {
 		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
 		temporary: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
-		rotations: newIndex[*entry](), terms: &termsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
+		rotations: newIndex[*entry](), terms: &sharedFieldsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
 		withLogins: newIndex[*entry](), tokens: newIndex[*entry](), audiences: newIndex[*entry](),
 	}
 }
@@ -268,7 +268,7 @@ func (t *Table) removeFromIndexes(old *entry) {
 
 // expiryIndexKey returns the key of a temporary membership in Table.expiring. The keys sort by expiry time.
 func expiryIndexKey(e *entry) string {
-	return e.member.rest.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
+	return e.member.fields.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
 }
 
 // hasValidatedKey reports whether the Table has a readable membership of a user. If so, the user's key has been

@@ -52,7 +52,7 @@ func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
 		}
 		m := e.membership().At(s.Now)
 		changed := e.storedAt
-		if end := e.member.rest.ExpiresAt; end != nil && m.ExpiresAt == nil && end.After(changed) {
+		if end := e.member.fields.ExpiresAt; end != nil && m.ExpiresAt == nil && end.After(changed) {
 			changed = *end
 		}
 		room := s.table.find(RoomKey(m.Room))
