@@ -10,7 +10,7 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// The blocks of an account in the configuration of nats-server.
+// The blocks within an account's section of the nats-server configuration.
 const (
 	JetStreamBlock = "jetstream"
 	LimitsBlock    = "limits"
@@ -19,30 +19,32 @@ const (
 // Limit describes one limit of application accounts.
 type Limit struct {
 	Key  string // its name in the inventory, as a flag, in JSON and in metrics
-	Help string // the usage of its flag
-	// Default is the value for a row of the inventory that does not name the limit. A new limit has none, and so appears only for
-	// the accounts that set it: existing rows, configurations and piped output must stay as they are.
+	Help string // the help text of its flag
+	// Default applies to an account whose row in the inventory (nodes.env) doesn't set the limit. A new limit must have
+	// no default, so that it appears only for accounts that set it: existing rows, configurations and piped output must
+	// stay as they are.
 	Default int64
 
-	Block      string   // the block of nats-server that has Setting
+	Block      string   // the nats-server configuration block that contains Setting
 	Setting    string   // the name that unibus writes
 	Aliases    []string // the other names that nats-server accepts
-	Claim      string   // its name in the JWT of an account
-	TiersAddUp bool     // the limit is the sum of a JWT's tiers, and not the highest of them
+	Claim      string   // its name in an account JWT
+	TiersAddUp bool     // the limit is the sum of a JWT's tiers, rather than the highest tier
 
 	IsMeasured   bool   // the services count its usage
 	WhenExceeded string // what happens to an account whose limit is lowered below its measured usage
 
-	// Exactly one of these returns the limit's field. A size is a whole number of MB.
+	// Exactly one of size and count is set. It returns a pointer to the limit's field. A size is in bytes, and is
+	// always a whole number of MB.
 	size  func(*bus.AppAccountLimits) *int64
 	count func(*bus.AppAccountLimits) *int
 
 	// The rest is optional.
-	label       string // see Label
-	initial     int64  // see ForNewAccount
-	backstop    func(declared int64) int64
-	reservation func(*bus.AppReservations) bus.AppReservation
-	inJetStream func(jsapi.AccountLimits) int64
+	label          string                     // see Label
+	initial        int64                      // see ForNewAccount
+	backstop       func(declared int64) int64 // see ServerValue
+	reservation    func(*bus.AppReservations) bus.AppReservation
+	jetStreamValue func(jsapi.AccountLimits) int64
 }
 
 // Label returns the name of the limit in tables and sentences.
@@ -51,13 +53,14 @@ func (l Limit) Label() string { return cmp.Or(l.label, l.Key) }
 // IsSize reports whether the limit counts bytes.
 func (l Limit) IsSize() bool { return l.size != nil }
 
-// IsStorage reports whether the limit is on the space of streams. Every replica counts, and streams can reserve it.
+// IsStorage reports whether the limit applies to the space that streams use. Every replica counts, and streams can
+// reserve space.
 func (l Limit) IsStorage() bool { return l.reservation != nil }
 
 // IsOptional reports whether an account can be without the limit. Its value is then 0.
 func (l Limit) IsOptional() bool { return l.Default == 0 }
 
-// Get returns the limit's field of values, which are an account's limits or its usage.
+// Get returns this limit's field from values, which hold either an account's limits or its usage.
 func (l Limit) Get(values bus.AppAccountLimits) int64 {
 	if l.IsSize() {
 		return *l.size(&values)
@@ -65,7 +68,7 @@ func (l Limit) Get(values bus.AppAccountLimits) int64 {
 	return int64(*l.count(&values))
 }
 
-// Set changes the limit's field of values.
+// Set stores n in this limit's field of values.
 func (l Limit) Set(values *bus.AppAccountLimits, n int64) {
 	if l.IsSize() {
 		*l.size(values) = n
@@ -74,7 +77,7 @@ func (l Limit) Set(values *bus.AppAccountLimits, n int64) {
 	*l.count(values) = int(n)
 }
 
-// Format writes a value as the inventory and nats-server do.
+// Format formats a value of this limit in the notation of the inventory and nats-server.
 func (l Limit) Format(n int64) string {
 	if l.IsSize() {
 		return FormatSize(n)
@@ -82,7 +85,7 @@ func (l Limit) Format(n int64) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// FormatSize writes a size as the inventory and nats-server do, to both of which a GB is 2^30 bytes.
+// FormatSize formats a size in the notation of the inventory and nats-server, where a GB is 2^30 bytes.
 func FormatSize(bytes int64) string {
 	if bytes%(1<<30) == 0 {
 		return fmt.Sprintf("%dGB", bytes>>30)
@@ -90,11 +93,12 @@ func FormatSize(bytes int64) string {
 	return fmt.Sprintf("%dMB", bytes>>20)
 }
 
-// SettingNames returns all names that nats-server accepts for the limit. The aliases come first, so that a check sees one
-// that was added by hand beside the generated setting.
+// SettingNames returns all names that nats-server accepts for the limit. The aliases come first, so that a check
+// notices an alias that was added manually next to the generated setting.
 func (l Limit) SettingNames() []string { return slices.Concat(l.Aliases, []string{l.Setting}) }
 
-// ServerValue returns the value that nats-server gets for a declared one. It is higher if unibus enforces the limit itself.
+// ServerValue returns the value to configure in nats-server for a declared limit. It is higher than declared if unibus
+// enforces the limit itself.
 func (l Limit) ServerValue(declared int64) int64 {
 	if l.backstop == nil {
 		return declared
@@ -102,7 +106,8 @@ func (l Limit) ServerValue(declared int64) int64 {
 	return l.backstop(declared)
 }
 
-// Reservation returns what streams have reserved of the limit. ok is false if they cannot reserve it, or if all is nil.
+// Reservation returns how much of this limit streams have reserved. ok is false if the limit can't be reserved, or if
+// all is nil.
 func (l Limit) Reservation(all *bus.AppReservations) (r bus.AppReservation, ok bool) {
 	if !l.IsStorage() || all == nil {
 		return r, false
@@ -110,7 +115,8 @@ func (l Limit) Reservation(all *bus.AppReservations) (r bus.AppReservation, ok b
 	return l.reservation(all), true
 }
 
-// Of returns the limits that an account with these values has: all but the optional ones that it does not set.
+// Of returns the limits that apply to an account with these values, which is every limit except optional ones that are
+// unset.
 func Of(values bus.AppAccountLimits) []Limit {
 	return slices.DeleteFunc(All(), func(l Limit) bool { return l.IsOptional() && l.Get(values) == 0 })
 }
@@ -128,7 +134,7 @@ func ByKey(key string) (Limit, bool) {
 	return find(func(l Limit) bool { return l.Key == key })
 }
 
-// BySetting finds a limit by one of its names in a block of nats-server.
+// BySetting finds a limit by any of its names in the given block of the nats-server configuration.
 func BySetting(block, name string) (Limit, bool) {
 	return find(func(l Limit) bool { return l.Block == block && slices.Contains(l.SettingNames(), name) })
 }
@@ -147,7 +153,7 @@ func find(matches func(Limit) bool) (Limit, bool) {
 	return Limit{}, false
 }
 
-// Defaults returns the limits of an account whose row names none.
+// Defaults returns the limits of an account whose inventory row sets none.
 func Defaults() (values bus.AppAccountLimits) {
 	for _, l := range All() {
 		l.Set(&values, l.Default)
@@ -155,8 +161,8 @@ func Defaults() (values bus.AppAccountLimits) {
 	return values
 }
 
-// ForNewAccount returns the limits for a row that a command writes. They can be higher than the defaults, because the command
-// also sets aside the space for them.
+// ForNewAccount returns the limits that a command writes into the inventory for a new account. They can be higher than
+// the defaults, because the command also reserves the space for them.
 func ForNewAccount() (values bus.AppAccountLimits) {
 	for _, l := range All() {
 		l.Set(&values, cmp.Or(l.initial, l.Default))
@@ -164,20 +170,22 @@ func ForNewAccount() (values bus.AppAccountLimits) {
 	return values
 }
 
-// Lacking returns a word of the inventory, such as disk=300MB, for each limit of JetStream that is lower than needed. The word has
-// the advised value.
-func Lacking(limits, needed, advised jsapi.AccountLimits) (words []string) {
+// Lacking returns an inventory setting, such as "disk=300MB", for each JetStream limit in limits that is lower than
+// needed. The value of each setting comes from advised.
+func Lacking(limits, needed, advised jsapi.AccountLimits) (settings []string) {
 	for _, l := range All() {
-		if l.inJetStream == nil {
-			continue
+		if l.jetStreamValue == nil {
+			continue // not a JetStream limit
 		}
-		switch limit := l.inJetStream(limits); {
-		case limit < 0, l.inJetStream(needed) <= limit:
+
+		switch limit := l.jetStreamValue(limits); {
+		case limit < 0, l.jetStreamValue(needed) <= limit: // unlimited, or high enough
 		case l.IsSize():
-			words = append(words, fmt.Sprintf("%s=%dMB", l.Key, (l.inJetStream(advised)+1<<20-1)>>20))
+			// Round up to a whole number of MB.
+			settings = append(settings, fmt.Sprintf("%s=%dMB", l.Key, (l.jetStreamValue(advised)+1<<20-1)>>20))
 		default:
-			words = append(words, fmt.Sprintf("%s=%d", l.Key, l.inJetStream(advised)))
+			settings = append(settings, fmt.Sprintf("%s=%d", l.Key, l.jetStreamValue(advised)))
 		}
 	}
-	return words
+	return settings
 }

@@ -10,12 +10,15 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// LoneConsumers returns, by stream, the sorted names of the durable consumers that have delivered something and have their only replica on
-// node. They lose their position with that node's replica of the stream. The result is empty if the node has not responded within 2 s. Like
-// [Retentions], it is for commands.
+// LoneConsumers returns the durable consumers that have their only replica on node and have delivered at least one
+// message. They lose their position if that node's replica of the stream is discarded. The result maps stream names to
+// sorted consumer names, and is empty if the node doesn't respond within 2 s.
+//
+// The response can be very large, so call it only from commands and not from services (see [Retentions]).
 func LoneConsumers(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, node string) (map[string][]string, error) {
 	request := fmt.Sprintf(`{"account":%q,"streams":true,"consumer":true,"config":true}`, account.NATSAccount())
-	byNode, err := askForStreams[Holding](ctx, servers, request)
+	byNode, err := requestStreams[Holding](ctx, servers, request)
+
 	lone := map[string][]string{}
 	for _, s := range byNode[node] {
 		for _, c := range s.Consumers {

@@ -12,76 +12,95 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// SplitIdentity is a stream whose replicas differ in its time of creation, as an upload to several replicas leaves it. That time
-// identifies the stream, so one that sources it copies everything again when the leader changes, or when a restart makes the times equal.
+// SplitIdentity describes a stream whose replicas have different creation times, which happens when a snapshot is
+// uploaded to several replicas. nats-server identifies a stream by that time. A stream that sources it therefore copies
+// every message again when the leader changes, or when a restart makes the times equal.
 type SplitIdentity struct {
 	Stream     string             `json:"stream"` // ACCOUNT/STREAM
 	Endangered []EndangeredSource `json:"endangered"`
 }
 
-// EndangeredSource is a source in the same account that would get the messages of such a stream again.
+// EndangeredSource is a stream in the same account that sources a SplitIdentity stream, and so could receive its
+// messages twice.
 type EndangeredSource struct {
 	Stream   string `json:"stream"`
 	Source   string `json:"source"`
-	StartSeq uint64 `json:"opt_start_seq"` // with which it neither repeats nor skips
+	StartSeq uint64 `json:"opt_start_seq"` // the start sequence that neither repeats nor skips messages
 }
 
-// SplitIdentities returns such streams of an account, as far as the servers respond within 2 s. Like [Retentions], it is for commands.
+// SplitIdentities returns the account's streams whose replicas disagree on the creation time, judging by the servers
+// that respond within 2 s. The responses can be very large, so call it only from commands and not from services (see
+// [Retentions]).
 func SplitIdentities(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) ([]SplitIdentity, error) {
-	first, err := requestIdentities(ctx, servers, account, false)
+	first, err := requestIdentities(ctx, servers, account, false /* withConfig */)
 	suspects := findSplitIdentities(account, first)
 	if err != nil || len(suspects) == 0 {
 		return nil, err
 	}
-	// A new replica has its own time for a moment, so only what both responses show counts.
-	second, err := requestIdentities(ctx, servers, account, true)
+	// A new replica briefly has a creation time of its own, so ask again and keep only the streams that were split both
+	// times.
+	second, err := requestIdentities(ctx, servers, account, true /* withConfig */)
 	return slices.DeleteFunc(findSplitIdentities(account, second), func(s SplitIdentity) bool {
 		return !slices.ContainsFunc(suspects, func(suspect SplitIdentity) bool { return suspect.Stream == s.Stream })
 	}), err
 }
 
+// identifiedReplica is one server's JSZ entry for its replica of a stream.
 type identifiedReplica struct {
 	jsapi.StreamInfo
 	Name  string `json:"name"`
-	Group string `json:"stream_raft_group"` // differs in a stream that was made anew
+	Group string `json:"stream_raft_group"` // changes when the stream is recreated
 }
 
+// requestIdentities returns all servers' replicas of the account's streams in one list. Their configurations are
+// included only if withConfig is set.
 func requestIdentities(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, withConfig bool) (all []identifiedReplica, err error) {
 	request := fmt.Sprintf(`{"account":%q,"streams":true,"raft":true,"config":%t}`, account.NATSAccount(), withConfig)
-	byNode, err := askForStreams[identifiedReplica](ctx, servers, request)
+	byNode, err := requestStreams[identifiedReplica](ctx, servers, request)
 	return slices.Concat(slices.Collect(maps.Values(byNode))...), err
 }
 
-func findSplitIdentities(account bus.AppAccount, all []identifiedReplica) (found []SplitIdentity) {
+// findSplitIdentities returns the streams whose replicas have different creation times, sorted by name. Each result
+// lists the streams that source it, and so could receive its messages twice.
+func findSplitIdentities(account bus.AppAccount, replicas []identifiedReplica) (splits []SplitIdentity) {
 	byName := map[string][]identifiedReplica{}
-	for _, r := range all {
+	for _, r := range replicas {
 		byName[r.Name] = append(byName[r.Name], r)
 	}
+
 	names := slices.Sorted(maps.Keys(byName))
 	for _, name := range names {
-		newest := slices.MaxFunc(byName[name], func(a, b identifiedReplica) int { return cmp.Compare(a.State.LastSeq, b.State.LastSeq) })
-		if !slices.ContainsFunc(byName[name], func(r identifiedReplica) bool { return r.Group == newest.Group && !r.Created.Equal(newest.Created) }) {
+		// Compare with the replica that has the highest sequence. Replicas in another Raft group are ignored, because
+		// the group changes when a stream is recreated.
+		furthest := slices.MaxFunc(byName[name], func(a, b identifiedReplica) int { return cmp.Compare(a.State.LastSeq, b.State.LastSeq) })
+		if !slices.ContainsFunc(byName[name],
+			func(r identifiedReplica) bool { return r.Group == furthest.Group && !r.Created.Equal(furthest.Created) }) {
 			continue
 		}
+
 		split := SplitIdentity{Stream: bus.AppStream{Account: account, Name: name}.FullName(), Endangered: []EndangeredSource{}}
-		for _, reader := range names {
-			split.Endangered = append(split.Endangered, findEndangered(byName[reader], name)...)
+		for _, sourcingStream := range names {
+			split.Endangered = append(split.Endangered, findEndangered(byName[sourcingStream], name)...)
 		}
-		found = append(found, split)
+		splits = append(splits, split)
 	}
-	return found
+	return splits
 }
 
-// findEndangered takes the replicas of one stream. Only its leader is certain to tell its positions.
-func findEndangered(replicas []identifiedReplica, origin string) (found []EndangeredSource) {
-	for _, o := range replicas[0].Config.Sources {
-		var next uint64
+// findEndangered takes all replicas of one stream, and returns that stream's sources that have already read from
+// origin, another stream in the same account. These would copy the messages again if origin's creation time changed.
+func findEndangered(replicas []identifiedReplica, origin string) (endangered []EndangeredSource) {
+	for _, source := range replicas[0].Config.Sources {
+		// Only the leader is certain to report its position in the source, so take the highest of all replicas.
+		var nextSeq uint64
 		for _, r := range replicas {
-			next = max(next, r.NextOf(o))
+			nextSeq = max(nextSeq, r.NextOf(source))
 		}
-		if o.Name == origin && o.External == nil && o.Consumer == nil && next > 0 {
-			found = append(found, EndangeredSource{Stream: replicas[0].Name, Source: o.Describe(), StartSeq: next})
+
+		// Skip sources in other accounts or domains, and those whose position is kept by a durable consumer.
+		if source.Name == origin && source.External == nil && source.Consumer == nil && nextSeq > 0 {
+			endangered = append(endangered, EndangeredSource{Stream: replicas[0].Name, Source: source.Describe(), StartSeq: nextSeq})
 		}
 	}
-	return found
+	return endangered
 }

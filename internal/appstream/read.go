@@ -23,28 +23,31 @@ const (
 	maxResponses = 256
 )
 
-// ReplicasByNode returns each server's own replicas of the streams of an account, sorted by name. The result lacks a node that
-// has not responded within 2 s. [sys.AppFaults] tells which replicas are being copied, or are not current.
+// ReplicasByNode returns the replicas of an account's streams as each server reports them, by node and sorted by name.
+// Nodes that don't respond within 2 s are omitted. Use [sys.AppFaults] to learn which replicas are being copied or
+// aren't current.
 func ReplicasByNode(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) (map[string][]Replica, error) {
 	responses, err := requestJsz(ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true,"raft":true}`, account.NATSAccount()))
 	byNode := map[string][]Replica{}
-	for node, j := range responses {
-		byNode[node] = j.replicasOf(account)
+	for node, response := range responses {
+		byNode[node] = response.replicasOf(account)
 	}
 	return byNode, err
 }
 
-// requestJsz returns the response of each server that gives one within responseTimeout, by node.
+// requestJsz sends a JSZ request to all servers, and returns the responses that arrive within responseTimeout, by node.
 func requestJsz(ctx context.Context, servers sys.AppSurvey, request string) (map[string]*jsz, error) {
 	return AskServers[jsz](ctx, servers, request)
 }
 
-// AskServers sends a JSZ request to all servers. The result lacks a node that has not responded within 2 s.
+// AskServers sends a JSZ request to all servers, and returns the responses of servers.Nodes by node, decoded as T. A
+// node that doesn't respond within 2 s is omitted, which isn't an error.
 func AskServers[T any](ctx context.Context, servers sys.AppSurvey, request string) (map[string]*T, error) {
-	subject := "sys.jsz" // as account CTRL imports it
+	subject := "sys.jsz" // the name under which the services' account, CTRL, imports the system subject
 	if servers.IsSystem {
 		subject = "$SYS.REQ.SERVER.PING.JSZ"
 	}
+
 	byNode := map[string]*T{}
 	inbox := servers.Conn.NewInbox()
 	sub, err := servers.Conn.ChanSubscribe(inbox, make(chan *nats.Msg, maxResponses))
@@ -55,13 +58,15 @@ func AskServers[T any](ctx context.Context, servers sys.AppSurvey, request strin
 	if err != nil {
 		return byNode, bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
 	}
-	wait, cancel := context.WithTimeout(ctx, responseTimeout)
+
+	waitCtx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	for len(byNode) < len(servers.Nodes) {
-		m, err := sub.NextMsgWithContext(wait)
+		m, err := sub.NextMsgWithContext(waitCtx)
 		if err != nil {
 			return byNode, ctx.Err() // nil if only our own timeout has passed
 		}
+
 		var response struct {
 			Server struct {
 				Name string `json:"name"`
@@ -75,22 +80,24 @@ func AskServers[T any](ctx context.Context, servers sys.AppSurvey, request strin
 	return byNode, nil
 }
 
-// LocalReplicas returns one server's own replicas of the streams of all application accounts, sorted by their full names. If an
-// account cannot be read, it returns the others with the error.
+// LocalReplicas returns one server's replicas of the streams in all application accounts, sorted by full name. If an
+// account can't be read, it returns the other accounts' replicas together with the error.
 func LocalReplicas(ctx context.Context, server *sys.Monitor) (replicas []Replica, err error) {
-	all, err := server.Jsz(ctx)
+	overview, err := server.Jsz(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, a := range all.Accounts {
+
+	for _, a := range overview.Accounts {
 		account, isApp := bus.AppAccountOf(a.Name)
 		if !isApp {
 			continue
 		}
-		var j jsz
-		err = errors.Join(err, monitoring.Get(ctx, server, "/jsz?streams=true&raft=true&acc="+a.Name, &j))
-		replicas = append(replicas, j.replicasOf(account)...)
+		var details jsz
+		err = errors.Join(err, monitoring.Get(ctx, server, "/jsz?streams=true&raft=true&acc="+a.Name, &details))
+		replicas = append(replicas, details.replicasOf(account)...)
 	}
+
 	slices.SortFunc(replicas, func(x, y Replica) int { return cmp.Compare(x.FullName(), y.FullName()) })
 	return replicas, err
 }

@@ -11,18 +11,19 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Removal describes which messages a stream's replicas may have removed on their own.
+// Removal describes which messages a stream's replicas may have removed automatically.
 type Removal struct {
 	Retention    string
 	AllowsTTL    bool      // any message may have expired
-	ExpiredUntil time.Time // older messages may have exceeded the maximum age; zero if there is none
+	ExpiredUntil time.Time // earlier messages may have exceeded the maximum age; zero if the stream has none
 	AckFloor     uint64    // every consumer has acknowledged the messages up to here; math.MaxUint64 without consumers
 }
 
-// RemovalRules returns the Removal of each stream of an account, by name, from the servers that respond within 2 s. Like
-// [Retentions], it is for commands.
+// RemovalRules returns, for each of an account's streams by name, the rules by which its replicas may have removed
+// messages automatically. It uses the servers that respond within 2 s. The responses can be very large, so call it only
+// from commands and not from services (see [Retentions]).
 func RemovalRules(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) (map[string]Removal, error) {
-	byNode, err := askForStreams[struct {
+	byNode, err := requestStreams[struct {
 		Holding
 		Config struct {
 			Retention string        `json:"retention"`
@@ -30,20 +31,23 @@ func RemovalRules(ctx context.Context, servers sys.AppSurvey, account bus.AppAcc
 			AllowsTTL bool          `json:"allow_msg_ttl"`
 		} `json:"config"`
 	}](ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true,"consumer":true,"config":true}`, account.NATSAccount()))
+
+	// Merge the servers' reports, keeping the lowest ack floor of any consumer on any server.
 	rules := map[string]Removal{}
 	for _, streams := range byNode {
 		for _, s := range streams {
-			r, isKnown := rules[s.Name]
+			rule, isKnown := rules[s.Name]
 			if !isKnown {
-				r = Removal{Retention: s.Config.Retention, AllowsTTL: s.Config.AllowsTTL, AckFloor: math.MaxUint64}
+				rule = Removal{Retention: s.Config.Retention, AllowsTTL: s.Config.AllowsTTL, AckFloor: math.MaxUint64}
 			}
 			if s.Config.MaxAge > 0 {
-				r.ExpiredUntil = time.Now().Add(stream.ClockTolerance - s.Config.MaxAge)
+				// The server's clock may be slightly ahead of ours.
+				rule.ExpiredUntil = time.Now().Add(stream.ClockTolerance - s.Config.MaxAge)
 			}
 			for _, c := range s.Consumers {
-				r.AckFloor = min(r.AckFloor, c.AckFloor.Stream)
+				rule.AckFloor = min(rule.AckFloor, c.AckFloor.Stream)
 			}
-			rules[s.Name] = r
+			rules[s.Name] = rule
 		}
 	}
 	return rules, err

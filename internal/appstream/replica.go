@@ -18,9 +18,9 @@ import (
 type Replica struct {
 	bus.AppStream // without nodes and consumers
 
-	// State has the counts and sequence numbers. Its other fields are not set.
+	// State contains only the counts and sequence numbers. Its other fields are not set.
 	State sys.ReplicaState
-	// Created tells a stream from an earlier one of the same name.
+	// Created distinguishes the stream from an earlier one with the same name.
 	Created time.Time
 	// Group names the stream's Raft group, and is set even for a stream with one replica. It is the same in all
 	// replicas of a stream.
@@ -29,13 +29,14 @@ type Replica struct {
 	OldestAt time.Time
 	// Replicas is the number of servers that should hold the stream.
 	Replicas int
-	// IsIdle says that the replica's Raft group does not run, as while its server starts or stops. The server then knows neither the
-	// leader nor the number of replicas, so Leader, Replicas and SingleReplica have their zero values.
+	// IsIdle is set if the replica's Raft group isn't running, for example while its server starts or stops. The server
+	// then knows neither the leader nor the number of replicas, so Leader, Replicas and SingleReplica have their zero
+	// values.
 	IsIdle bool
 }
 
-// jsz is a server's JSZ about one application account. Only Retentions asks for the configurations of streams, which the account's
-// programs can make as large as they like.
+// jsz is a server's JSZ response for one application account. Of the functions that use it, only Retentions requests
+// the stream configurations, which applications can make arbitrarily large.
 type jsz struct {
 	Accounts []struct {
 		Name    string         `json:"name"`
@@ -58,18 +59,18 @@ type streamDetail struct {
 	Cluster struct {
 		Leader string     `json:"leader"`
 		Group  string     `json:"raft_group"` // empty with one replica, and while the group does not run
-		Peers  []struct{} `json:"replicas"`   // without the server itself, unless it knows no leader
+		Peers  []struct{} `json:"replicas"`   // excludes the server itself, unless it knows no leader
 	} `json:"cluster"`
 }
 
-// replicasOf returns the replicas of an account, sorted by name.
+// replicasOf returns the account's stream replicas that are listed in the response, sorted by name.
 func (j jsz) replicasOf(account bus.AppAccount) []Replica {
 	replicas := []Replica{}
-	for _, held := range j.Accounts {
-		if held.Name != account.NATSAccount() {
+	for _, details := range j.Accounts {
+		if details.Name != account.NATSAccount() {
 			continue
 		}
-		for _, d := range held.Streams {
+		for _, d := range details.Streams {
 			replicas = append(replicas, d.replica(account))
 		}
 	}
@@ -77,13 +78,15 @@ func (j jsz) replicasOf(account bus.AppAccount) []Replica {
 	return replicas
 }
 
-// memoryGroupPattern matches the group of a memory stream (nats-server jetstream_cluster.go, groupName). A stream cannot change
-// its kind of storage.
+// memoryGroupPattern matches the Raft group name of a memory stream (see groupName in nats-server's
+// jetstream_cluster.go). A stream's storage type can't change.
 var memoryGroupPattern = regexp.MustCompile(`^S-R[0-9]+M-`)
 
-// singleGroupPattern matches the group of a stream with one replica. The server renames a group that is scaled to or from one.
+// singleGroupPattern matches the Raft group name of a stream with one replica. The server renames the group when a
+// stream is scaled to or from one replica.
 var singleGroupPattern = regexp.MustCompile(`^S-R1[FM]-`)
 
+// replica converts a server's JSZ entry for one of the account's streams to a Replica.
 func (d streamDetail) replica(account bus.AppAccount) Replica {
 	r := Replica{
 		AppStream: bus.AppStream{
@@ -91,15 +94,17 @@ func (d streamDetail) replica(account bus.AppAccount) Replica {
 		},
 		State: d.State.ReplicaState, Created: d.Created, Group: d.Group, OldestAt: d.State.OldestAt,
 	}
-	// A server describes every replica without a running group as the only one, and itself as its leader.
+	// While a replica's Raft group isn't running, the server describes it as the only replica, with itself as the
+	// leader. Only the group's name shows whether the stream really has a single replica.
 	if r.IsIdle = d.Cluster.Group == "" && !singleGroupPattern.MatchString(d.Group); r.IsIdle {
 		return r
 	}
+
 	r.SingleReplica = d.Cluster.Group == ""
 	r.Leader = d.Cluster.Leader
 	r.Replicas = len(d.Cluster.Peers)
 	if r.Leader != "" {
-		r.Replicas++
+		r.Replicas++ // with a known leader, Peers doesn't include the server itself
 	}
 	return r
 }

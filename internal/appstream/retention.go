@@ -8,16 +8,17 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Retentions returns the retention of each stream of an account, by name, as far as the servers respond within 2 s.
+// Retentions returns the retention policy of each of an account's streams by name, from the servers that respond within
+// 2 s.
 //
-// It asks for the configurations of the streams, which can be large enough to cost the caller its connection. So it is for
-// commands, and not for services.
+// It requests the stream configurations, which can be large enough to cost the caller its connection. Call it only from
+// commands, and not from services.
 func Retentions(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) (map[string]string, error) {
 	byNode, err := requestJsz(ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true,"config":true}`, account.NATSAccount()))
 	retentions := map[string]string{}
-	for _, j := range byNode {
-		for _, held := range j.Accounts {
-			for _, d := range held.Streams {
+	for _, response := range byNode {
+		for _, details := range response.Accounts {
+			for _, d := range details.Streams {
 				retentions[d.Name] = d.Config.Retention
 			}
 		}
@@ -25,8 +26,8 @@ func Retentions(ctx context.Context, servers sys.AppSurvey, account bus.AppAccou
 	return retentions, err
 }
 
-// DeletionWarning returns a sentence if the acks of a shared consumer delete messages from a stream with this retention, and
-// otherwise "".
+// DeletionWarning returns a warning if the stream's retention policy lets the account that it is shared with delete
+// messages by acknowledging them. Otherwise it returns "".
 func DeletionWarning(s bus.AppShare, retention string) string {
 	switch retention {
 	case "workqueue":

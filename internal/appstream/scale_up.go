@@ -1,7 +1,7 @@
 package appstream
 
-// BeforeScaleUp goes before the advice to give a stream three replicas. An application that still declares the stream with one fails
-// at its next start if it creates the stream, and silently takes it back to one if it updates it.
+// BeforeScaleUp precedes the advice to give a stream three replicas. An application that still declares one replica
+// fails at its next start if it creates the stream, or silently scales the stream back down if it updates it.
 const BeforeScaleUp = "first set three replicas in the program that declares the stream, or run it behind unibusctl proxy --replicas 3"
 
 // ScaleUpInterest is the safe way to give an interest stream three replicas. With interest retention, new replicas drop messages

@@ -16,62 +16,73 @@ import (
 )
 
 const (
-	// MaxSession is how long a connection of a backup, a restore or a move lasts. The transfer of a stream cannot go on with another.
+	// MaxSession is the longest that a connection for a backup, restore or migration can last. A stream transfer can't
+	// resume on another connection.
 	MaxSession = 7 * 24 * time.Hour
-	// MoveClientName is the name of the connections of migrate copy, which logs in as the user who runs it.
+	// MoveClientName is the connection name of `migrate copy`, which logs in as the user who runs it.
 	MoveClientName = "unibusctl migrate"
 )
 
-// Derive computes the key with which unibus itself logs in to application accounts from the seed that makes backups: that of
-// ops or of membership-ctrl.
+// Derive computes the key with which unibus itself logs in to application accounts. parentSeed is the seed of a key
+// that makes backups: either the operator's (ops) or the membership service's (membership-ctrl).
 //
-// The parent key cannot log in there itself, because nats-server admits the keys of its configuration to their own account
-// without asking the auth service. Deriving the key gives away nothing, because both parent keys can already write themselves a
-// grant. So there is no further secret to distribute or to lose, and the key is replaced together with its parent.
+// The parent key can't log in to those accounts itself, because nats-server puts the keys in its configuration into
+// their own account without asking the auth service. Deriving a key adds no privilege, because both parent keys can
+// already grant themselves access. It also leaves no extra secret to distribute or lose, and the key is replaced
+// together with its parent.
 func Derive(parentSeed []byte) (nkeys.KeyPair, error) {
 	_, material, err := nkeys.DecodeSeed(parentSeed)
 	if err != nil {
 		return nil, errors.New("cannot derive the backup login: invalid seed")
 	}
 	defer clear(material)
+
 	raw, err := hkdf.Key(sha256.New, material, nil, "unibus/v1/backup-login", 32)
 	if err != nil {
 		return nil, fmt.Errorf("derive the backup login: %w", err)
 	}
 	defer clear(raw)
+
 	return nkeys.FromRawSeed(nkeys.PrefixByteUser, raw)
 }
 
-// Connect connects to an application account with the key that [Read] returns for o.SeedFile. It ignores o.Inbox, tries
-// once, and the connection does not reconnect.
+// Connect connects to an application account with the key that [Read] derives from o.SeedFile. It ignores o.Inbox and
+// makes a single attempt, and the connection doesn't reconnect.
 func Connect(o sys.ConnectOptions, account bus.AppAccount) (*nats.Conn, error) {
-	login, err := Read(o.SeedFile)
+	key, err := Read(o.SeedFile)
 	if err != nil {
 		return nil, err
 	}
-	public, err := login.PublicKey()
+	publicKey, err := key.PublicKey()
 	if err != nil {
 		return nil, err
 	}
+
 	sign := func(nonce []byte) ([]byte, error) {
 		if !bus.IsServerNonce(nonce) {
 			return nil, bus.E(bus.Internal, "the server's nonce has an unknown format")
 		}
-		return login.Sign(nonce)
+		return key.Sign(nonce)
 	}
+
 	o.Inbox = bus.BackupInboxPrefix
 	o.Once = true
-	o.Options = append([]nats.Option{nats.Nkey(public, sign), nats.Token(account.NATSAccount()), nats.NoReconnect()}, o.Options...)
+
+	// The token tells the auth service which account to log in to.
+	o.Options = append([]nats.Option{nats.Nkey(publicKey, sign), nats.Token(account.NATSAccount()), nats.NoReconnect()},
+		o.Options...)
 	return sys.Connect(o)
 }
 
-// Read is like [Derive], for the seed in a file.
+// Read returns the key with which unibus logs in to application accounts. It is derived from the seed in seedFile (see
+// [Derive]).
 func Read(seedFile string) (nkeys.KeyPair, error) {
 	parent, err := bus.ReadSeed(seedFile)
 	if err != nil {
 		return nil, err
 	}
 	defer parent.Wipe()
+
 	seed, err := parent.Seed()
 	if err != nil {
 		return nil, err

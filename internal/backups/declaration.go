@@ -16,32 +16,35 @@ import (
 	"time"
 )
 
-// DeclarationFile is the name of the declaration in a node's directory of configuration. It is empty or missing if there is none.
+// DeclarationFile is the name of the backup schedule in a node's configuration directory. The file is empty or missing
+// if no backups are scheduled.
 const DeclarationFile = "backup.json"
 
-// Declaration is what the inventory says about backups. It is the same on all nodes.
+// Declaration is the backup schedule from the inventory. It is the same on all nodes.
 type Declaration struct {
 	EveryMinutes int      `json:"every_minutes"`
-	AtMinute     int      `json:"at_minute"` // after midnight, UTC
-	Nodes        []string `json:"nodes"`     // those that make full backups; all make state backups
+	AtMinute     int      `json:"at_minute"` // minutes after midnight, UTC
+	Nodes        []string `json:"nodes"`     // the nodes that make full backups; every node makes state backups
 	Keep         int      `json:"keep"`
 	Command      string   `json:"command,omitempty"`
 	Recipients   []string `json:"recipients"`
 
-	// Place is set if Command is generated, and looks for each copy after it has written it. A release that does not know
-	// this field runs the same command.
+	// Place is the backup destination. It is set if unibus generated Command, which then checks that each copy exists
+	// after writing it. A release that doesn't know this field runs the same command.
 	Place    string `json:"place,omitempty"`
-	IsSpread bool   `json:"spread,omitempty"` // the nodes divide the interval evenly
+	IsSpread bool   `json:"spread,omitempty"` // the nodes' backups are spread evenly over the interval
 
-	WrittenAt time.Time `json:"-"`
+	WrittenAt time.Time `json:"-"` // the file's modification time
 }
 
-// ReadDeclaration returns nil if no backups are declared.
+// ReadDeclaration reads the backup schedule at path. It returns nil if the file is missing or empty, which means that
+// no backups are scheduled.
 func ReadDeclaration(path string) (*Declaration, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) || (err == nil && info.Size() == 0) {
 		return nil, nil
 	}
+
 	var data []byte
 	if err == nil {
 		data, err = os.ReadFile(path)
@@ -49,6 +52,7 @@ func ReadDeclaration(path string) (*Declaration, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the backup schedule: %w", err)
 	}
+
 	d := &Declaration{WrittenAt: info.ModTime()}
 	if json.Unmarshal(data, d) != nil || d.EveryMinutes < 1 || d.Keep < 1 || len(d.Nodes) == 0 {
 		return nil, fmt.Errorf("%s is not a valid backup schedule file", path)
@@ -59,15 +63,19 @@ func ReadDeclaration(path string) (*Declaration, error) {
 // Interval returns the time between two full backups of a node.
 func (d *Declaration) Interval() time.Duration { return time.Duration(d.EveryMinutes) * time.Minute }
 
-// maxStagger is the time between the backups of two nodes, so that they do not read all streams at once.
+// maxStagger is the delay between one node's backup and the next node's, so that they don't all read the streams at
+// once.
 const maxStagger = 40 * time.Minute
 
-// LastDue returns the latest time up to now at which one of d.Nodes was to begin a full backup.
+// LastDue returns the most recent time, up to now, at which node was scheduled to start a full backup. node must be in
+// d.Nodes.
 func (d *Declaration) LastDue(node string, now time.Time) time.Time {
+	// The nodes start one after another, in the order of d.Nodes.
 	stagger := d.Interval() / time.Duration(len(d.Nodes))
 	if !d.IsSpread {
 		stagger = min(stagger, maxStagger)
 	}
+
 	offset := time.Duration(d.AtMinute)*time.Minute + time.Duration(slices.Index(d.Nodes, node))*stagger
 	return now.Add(-offset).Truncate(d.Interval()).Add(offset)
 }

@@ -16,18 +16,21 @@ const (
 )
 
 const (
-	// MaxStateLag is the recovery point objective of state backups.
+	// MaxStateLag is the recovery point objective for state backups, which copy changes to users, rooms and
+	// permissions.
 	MaxStateLag = 5 * time.Minute
 	// maxGrace is how long a backup may be overdue. unibus-backup.timer waits for up to two hours, and a backup may take two more.
 	maxGrace = 4 * time.Hour
-	// maxClockSkew is how far in the future a backup may be. One from a wrong clock would hide that later ones are missing.
+	// maxClockSkew is how far in the future a backup's time may be. A backup dated by a wrong clock would otherwise
+	// hide that later backups are missing.
 	maxClockSkew = 5 * time.Minute
 
-	backUpNow = "unibusctl backup now"
-	readGuide = "unibusctl help backups"
+	backupNowHint   = "unibusctl backup now"
+	backupGuideHint = "unibusctl help backups"
 )
 
-// Newer returns the later of two backups, each of which may be nil. It passes over one from the future.
+// Newer returns the more recent of two backups, either of which may be nil. It ignores a backup that is dated in the
+// future, and returns nil if neither is usable.
 func Newer(a, b *bus.BackupInfo, now time.Time) (newer *bus.BackupInfo) {
 	for _, info := range []*bus.BackupInfo{a, b} {
 		isUsable := info != nil && info.CreatedAt.Sub(now) <= maxClockSkew
@@ -38,61 +41,71 @@ func Newer(a, b *bus.BackupInfo, now time.Time) (newer *bus.BackupInfo) {
 	return newer
 }
 
-// Judge compares the backups that were made with those that are expected. d is nil if none are declared. stateLag is the age of
-// the oldest change that waits for a state backup.
-func Judge(d *Declaration, r Record, stateLag time.Duration, now time.Time) bus.BackupStatus {
-	s := bus.BackupStatus{
-		Newest:   Newer(r.Created, r.Offsite, now),
-		Offsite:  Newer(r.Offsite, nil, now),
+// Judge reports failed and overdue backups, by comparing the schedule with the record of the backups that were made.
+// schedule is nil if the inventory schedules none. stateLag is the age of the oldest access change that is waiting for
+// a state backup.
+func Judge(schedule *Declaration, record Record, stateLag time.Duration, now time.Time) bus.BackupStatus {
+	status := bus.BackupStatus{
+		Newest:   Newer(record.Created, record.Offsite, now),
+		Offsite:  Newer(record.Offsite, nil, now),
 		Problems: []bus.BackupProblem{},
 	}
-	for node, report := range r.Nodes {
-		if d == nil || slices.Contains(d.Nodes, node) { // any other node may be gone, with its files
-			s.Newest = Newer(s.Newest, report.Newest, now)
+
+	for node, report := range record.Nodes {
+		// A node that isn't in the schedule may be gone, along with its backup files.
+		if schedule == nil || slices.Contains(schedule.Nodes, node) {
+			status.Newest = Newer(status.Newest, report.Newest, now)
 		}
 	}
-	next := readGuide
-	add := func(kind, what string) {
-		s.Problems = append(s.Problems, bus.BackupProblem{Kind: kind, What: what, Next: next})
+
+	hint := backupGuideHint
+	addProblem := func(kind, what string) {
+		status.Problems = append(status.Problems, bus.BackupProblem{Kind: kind, What: what, Next: hint})
 	}
+
+	// Find out how often backups are expected, and report the last attempts that failed.
 	var interval time.Duration
 	var expectedSince time.Time
 	switch {
-	case d != nil:
-		s.Declared = true
-		s.HasCommand = d.Command != ""
-		interval, expectedSince = d.Interval(), d.WrittenAt
-		next = backUpNow
-		for _, node := range d.Nodes {
-			if why := r.Nodes[node].BackupError; why != "" {
-				add(Failed, "the last backup on "+node+" has failed: "+why)
+	case schedule != nil:
+		status.Declared = true
+		status.HasCommand = schedule.Command != ""
+		interval, expectedSince = schedule.Interval(), schedule.WrittenAt
+		hint = backupNowHint
+		for _, node := range schedule.Nodes {
+			if failure := record.Nodes[node].BackupError; failure != "" {
+				addProblem(Failed, "the last backup on "+node+" has failed: "+failure)
 			}
-			if why := r.Nodes[node].CopyError; why != "" && s.HasCommand {
-				add(NotCopied, "the last backup on "+node+" has not left the site: "+why)
+			if failure := record.Nodes[node].CopyError; failure != "" && status.HasCommand {
+				addProblem(NotCopied, "the last backup on "+node+" has not left the site: "+failure)
 			}
 		}
-	case r.Timer != nil:
-		interval, expectedSince = time.Duration(r.Timer.EverySeconds)*time.Second, r.Timer.Since
+	case record.Timer != nil: // the operator runs `backup create` regularly
+		interval, expectedSince = time.Duration(record.Timer.EverySeconds)*time.Second, record.Timer.Since
 	}
+
+	// A backup is overdue after one interval plus a grace period.
 	maxAge := interval + min(interval, maxGrace)
-	s.MaxAgeSeconds = int64(maxAge.Seconds())
+	status.MaxAgeSeconds = int64(maxAge.Seconds())
 	isOverdue := func(b *bus.BackupInfo) bool {
 		if b == nil {
 			return now.Sub(expectedSince) > maxAge
 		}
 		return now.Sub(b.CreatedAt) > maxAge
 	}
+
 	switch {
-	case interval == 0:
-	case isOverdue(s.Newest):
-		add(Late, "a complete backup is overdue")
-	case s.HasCommand && isOverdue(s.Offsite) && !HasProblem(s, NotCopied):
-		add(NotCopied, "a complete backup off the site is overdue")
+	case interval == 0: // no backups are expected
+	case isOverdue(status.Newest):
+		addProblem(Late, "a complete backup is overdue")
+	case status.HasCommand && isOverdue(status.Offsite) && !HasProblem(status, NotCopied):
+		addProblem(NotCopied, "a complete backup off the site is overdue")
 	}
+
 	if stateLag > MaxStateLag {
-		add(StateLate, "a change of access has not left the site for over five minutes")
+		addProblem(StateLate, "a change of access has not left the site for over five minutes")
 	}
-	return s
+	return status
 }
 
 // HasProblem reports whether s has a problem of this kind.

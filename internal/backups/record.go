@@ -16,32 +16,32 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// These keys are in the bucket of invites, which no backup contains: a restored cluster has not been backed up yet. They have two
-// tokens, so older builds pass over them.
+// These keys are stored in the invites bucket because backups don't include it, and a restored cluster should count as
+// not yet backed up. Older builds ignore the keys because they have two tokens.
 const (
 	recordKey       = "backup.full"
 	cursorKeyPrefix = "backup.state-"
 )
 
-// MinLevel is the level from which a cluster has a Record.
+// MinLevel is the lowest storage format level at which a cluster has a Record.
 const MinLevel = stream.Level8
 
 // rewriteInterval is the age at which an unchanged record is stored again, because its bucket drops records after a month.
 const rewriteInterval = 24 * time.Hour
 
-// Record is what the makers of full backups have told the cluster. It has only complete backups.
+// Record is the cluster's history of full backups, as reported by whoever made them. It lists only complete backups.
 type Record struct {
-	Nodes   map[string]NodeReport `json:"nodes,omitempty"`   // of declared backups
-	Offsite *bus.BackupInfo       `json:"offsite,omitempty"` // it outlives the node that has made it
-	Created *bus.BackupInfo       `json:"created,omitempty"` // the last one of `backup create`
+	Nodes   map[string]NodeReport `json:"nodes,omitempty"`   // scheduled backups, by node
+	Offsite *bus.BackupInfo       `json:"offsite,omitempty"` // the newest off-site copy, which outlives the node that made it
+	Created *bus.BackupInfo       `json:"created,omitempty"` // the last backup made by `backup create`
 	Timer   *Timer                `json:"timer,omitempty"`
 }
 
-// NodeReport is the state of one node's declared backups.
+// NodeReport is the state of one node's scheduled backups.
 type NodeReport struct {
 	Newest      *bus.BackupInfo `json:"newest,omitempty"`
-	BackupError string          `json:"backup_error,omitempty"` // of the last attempt
-	CopyError   string          `json:"copy_error,omitempty"`
+	BackupError string          `json:"backup_error,omitempty"` // why the last attempt failed
+	CopyError   string          `json:"copy_error,omitempty"`   // why the last off-site copy failed
 }
 
 // Timer says that an operator runs `backup create` regularly. It is kept in the cluster, so that the loss of the timer's node is noticed.
@@ -50,7 +50,7 @@ type Timer struct {
 	Since        time.Time `json:"since"`
 }
 
-// SetTimer notes that a backup is expected in each interval, or with 0 that none is.
+// SetTimer records that a backup is expected once per interval. An interval of 0 means that none is expected.
 func (r *Record) SetTimer(interval time.Duration, now time.Time) {
 	if interval == 0 {
 		r.Timer = nil
@@ -62,27 +62,30 @@ func (r *Record) SetTimer(interval time.Duration, now time.Time) {
 	r.Timer.EverySeconds = int64(interval.Seconds())
 }
 
-// Update applies change to the cluster's record by compare-and-set, and returns the result. It writes only if something differs,
-// or if the record would otherwise expire.
+// Update applies change to the cluster's backup record by compare-and-set, and returns the result. It writes only if
+// something changed, or if the record would otherwise expire. On a conflict it retries, so change may be called more
+// than once.
 func Update(ctx context.Context, nc *nats.Conn, now time.Time, change func(*Record)) (Record, error) {
 	for {
-		m, err := load(ctx, nc, recordKey)
+		stored, err := load(ctx, nc, recordKey)
 		if err != nil {
 			return Record{}, err
 		}
-		var r Record
-		if json.Unmarshal(m.Data, &r) != nil {
-			r = Record{}
+		var record Record
+		if json.Unmarshal(stored.Data, &record) != nil {
+			record = Record{} // an unreadable record counts as empty
 		}
-		before, _ := json.Marshal(r) // it has only times, texts and numbers
-		change(&r)
-		after, _ := json.Marshal(r)
-		isOld := m.Sequence > 0 && now.Sub(m.Time) > rewriteInterval
-		if bytes.Equal(before, after) && !isOld {
-			return r, nil
+
+		before, _ := json.Marshal(record) // can't fail: a Record has only times, strings and numbers
+		change(&record)
+		after, _ := json.Marshal(record)
+		needsRefresh := stored.Sequence > 0 && now.Sub(stored.Time) > rewriteInterval
+		if bytes.Equal(before, after) && !needsRefresh {
+			return record, nil
 		}
-		if _, err := store(ctx, nc, recordKey, after, m.Sequence); bus.CodeOf(err) != bus.Conflict {
-			return r, err
+
+		if _, err := store(ctx, nc, recordKey, after, stored.Sequence); bus.CodeOf(err) != bus.Conflict {
+			return record, err
 		}
 		if err := stream.Pause(ctx, 50*time.Millisecond); err != nil {
 			return Record{}, err
@@ -90,35 +93,39 @@ func Update(ctx context.Context, nc *nats.Conn, now time.Time, change func(*Reco
 	}
 }
 
-// StateCursor stores how much the declared state backups have copied, as rescue.LoadStateCursor and rescue.StoreStateCursor do
-// for `backup state`.
+// StateCursor stores how far the scheduled state backups have copied. It is the counterpart of rescue.LoadStateCursor
+// and rescue.StoreStateCursor, which do that for `backup state`.
 type StateCursor struct {
 	Conn        *nats.Conn
 	Declaration *Declaration
 }
 
-// key differs for each command and recipients. An operator's own timer may copy to another place, and so may a node that has missed
-// a change of the inventory. With one cursor for all, each place would miss changes.
+// key returns the cursor's key, which depends on the backup command and recipients. An operator's own timer may copy to
+// a different destination, and so may a node that missed an inventory change. If they shared one cursor, each
+// destination would miss changes.
 func (s StateCursor) key() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", s.Declaration.Command, s.Declaration.Recipients))
 	return fmt.Sprintf("%s%x", cursorKeyPrefix, sum[:8])
 }
 
-// Load returns a cursor that is not enabled if none is stored.
-func (s StateCursor) Load(ctx context.Context) (c rescue.StateCursor, err error) {
-	m, err := load(ctx, s.Conn, s.key())
+// Load returns the stored cursor, with its revision for Store. If none is stored or it can't be decoded, the cursor is
+// not enabled.
+func (s StateCursor) Load(ctx context.Context) (cursor rescue.StateCursor, err error) {
+	stored, err := load(ctx, s.Conn, s.key())
 	if err != nil {
-		return c, err
+		return cursor, err
 	}
-	if json.Unmarshal(m.Data, &c) != nil {
-		c = rescue.StateCursor{}
+
+	if json.Unmarshal(stored.Data, &cursor) != nil {
+		cursor = rescue.StateCursor{}
 	}
-	c.Revision = m.Sequence
-	c.StoredAt = m.Time
-	return c, nil
+	cursor.Revision = stored.Sequence
+	cursor.StoredAt = stored.Time
+	return cursor, nil
 }
 
-// Store returns the new revision, or a bus.Conflict error if the stored cursor is no longer at c.Revision.
+// Store saves c and returns its new revision. It returns a bus.Conflict error if the stored cursor is no longer at
+// c.Revision.
 func (s StateCursor) Store(ctx context.Context, c rescue.StateCursor) (uint64, error) {
 	data, err := json.Marshal(c)
 	if err != nil {
@@ -127,31 +134,38 @@ func (s StateCursor) Store(ctx context.Context, c rescue.StateCursor) (uint64, e
 	return store(ctx, s.Conn, s.key(), data, c.Revision)
 }
 
-// load returns an empty message if the key is missing.
+// load returns the latest value of a backup history key, which is kept in the invites bucket. If the key is missing, it
+// returns an empty message.
 func load(ctx context.Context, nc *nats.Conn, key string) (m *jetstream.RawStreamMsg, err error) {
 	defer func() {
 		if err != nil {
 			err = bus.E(bus.Unavailable, "read the backup history: %w", err).WithHint("unibusctl cluster status")
 		}
 	}()
+
 	ctx, cancel := context.WithTimeout(ctx, 2*stream.APITimeout)
 	defer cancel()
-	name := stream.Name(stream.Invites)
+	streamName := stream.Name(stream.Invites)
 	subject := stream.Subject(stream.Invites, key)
-	// The server counts a request for a missing message as an error, and every node asks all day.
-	if subjects, err := stream.Subjects(ctx, nc, name, subject); err != nil || len(subjects) == 0 {
+	// Check first that the key exists. The server counts a request for a missing message as an API error, and every
+	// node makes this request all day long.
+	if subjects, err := stream.Subjects(ctx, nc, streamName, subject); err != nil || len(subjects) == 0 {
 		return &jetstream.RawStreamMsg{}, err
 	}
-	s, err := stream.JetStream(nc).Stream(ctx, name)
+
+	s, err := stream.JetStream(nc).Stream(ctx, streamName)
 	if err != nil {
 		return nil, err
 	}
 	return s.GetLastMsgForSubject(ctx, subject)
 }
 
+// store writes a backup history key, which is kept in the invites bucket, and returns its new revision. It returns a
+// bus.Conflict error if the key is no longer at the given revision.
 func store(ctx context.Context, nc *nats.Conn, key string, data []byte, revision uint64) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*stream.WriteTimeout)
 	defer cancel()
+
 	ack, err := stream.JetStream(nc).Publish(ctx, stream.Subject(stream.Invites, key), data,
 		jetstream.WithExpectStream(stream.Name(stream.Invites)), jetstream.WithExpectLastSequencePerSubject(revision))
 	switch {
