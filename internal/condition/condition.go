@@ -22,7 +22,7 @@ const (
 	Critical Severity = "critical" // act immediately
 )
 
-// The alerts that fire for any row that names them. A new row needs no new Prometheus rule.
+// The generic alerts, which fire for any row that specifies them. A new row therefore needs no new Prometheus rule.
 const (
 	RiskAlert  = "UnibusNodeAtRisk"
 	FaultAlert = "UnibusNodeFaulty" // for problems that take a node out of service
@@ -32,7 +32,8 @@ const (
 type Traits uint8
 
 const (
-	// AboutReplica means that a replica may not be current. `cluster gate` says so when it opens.
+	// AboutReplica means that a replica may not be current. The readiness check (`cluster gate`) mentions this when it
+	// passes.
 	AboutReplica Traits = 1 << iota
 	// ClusterWide means that several nodes report the same problem. Its metric names no node, so that it pages once.
 	ClusterWide
@@ -73,10 +74,10 @@ func Lookup(code bus.FaultCode) Row {
 	return row
 }
 
-// Of returns the row for a problem reported by a node of any release.
+// Of returns the table's row for a problem. It also recognises problems from older releases, which have no code.
 func Of(f bus.NodeFault) Row {
 	if f.Code == "" {
-		return classifyReleased(f)
+		return classifyByText(f)
 	}
 	return Lookup(f.Code)
 }
@@ -96,7 +97,7 @@ type Active struct {
 	bus.NodeFault
 	Severity Severity `json:"severity"`
 	Runbook  string   `json:"runbook"`
-	// IsSummary says that What is the table's summary, and that admins can get the details from /v1/cluster.
+	// IsSummary is set if What is only the table's summary. Admins can get the details from /v1/cluster.
 	IsSummary bool `json:"is_summary,omitempty"`
 }
 
@@ -112,13 +113,15 @@ func Has(list []Active, code bus.FaultCode) bool {
 	return slices.ContainsFunc(list, func(a Active) bool { return a.Code == code })
 }
 
-// ListPublic returns a list that anybody may read. It keeps the messages of public. Those of private may name rooms and accounts,
-// so each further code among them appears once, with the summary from the table.
+// ListPublic returns a list of conditions that is safe to show to anyone. The public problems keep their messages. The
+// private ones may name rooms and accounts, so each of their codes that isn't listed yet appears once, with a generic
+// summary.
 func ListPublic(public, private []bus.NodeFault) []Active {
 	list := []Active{}
 	for _, f := range public {
 		list = append(list, Describe(f))
 	}
+
 	for _, f := range private {
 		if row := Of(f); !Has(list, row.Code) {
 			summary := Describe(bus.NodeFault{Code: row.Code, What: row.Summary, Next: "unibusctl cluster status"})

@@ -23,12 +23,13 @@ type Relay struct {
 	receivedAt time.Time
 }
 
-// Receive stores a message, unless it is malformed.
+// Receive stores the list of conditions in data, a message from RelaySubject. It ignores a malformed message.
 func (r *Relay) Receive(data []byte, now time.Time) {
 	var faults []bus.NodeFault
 	if json.Unmarshal(data, &faults) != nil {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.faults = faults

@@ -19,8 +19,8 @@ const (
 	AcceptDiskCommand    = "unibusctl cluster accept-disk"
 )
 
-// releasedTexts has the phrases by which we recognise problems that older releases report without a code.
-var releasedTexts = []struct {
+// legacyPhrases has the phrases by which we recognise problems that older releases report without a code.
+var legacyPhrases = []struct {
 	phrase string
 	code   bus.FaultCode
 }{
@@ -37,20 +37,23 @@ var releasedTexts = []struct {
 	{" certificate ends on ", CertificateExpiring},
 }
 
-var releasedReplicaPattern = regexp.MustCompile(`\b(replica|replicas (of|are|may)|has no leader|interest streams?|streams of accounts|copy)\b`)
+// legacyReplicaPattern matches an older release's messages about replicas.
+var legacyReplicaPattern = regexp.MustCompile(`\b(replica|replicas (of|are|may)|has no leader|interest streams?|streams of accounts|copy)\b`)
 
-// classifyReleased returns the row for a problem that has no code, because it comes from an older release.
-func classifyReleased(f bus.NodeFault) Row {
+// classifyByText returns the table's row for a problem that has no code because it comes from an older release. It
+// recognises the problem by its hint or message, and falls back to the Unclassified row.
+func classifyByText(f bus.NodeFault) Row {
 	if strings.HasPrefix(f.Next, AcceptDiskCommand) {
 		return Lookup(DiskRefused)
 	}
-	for _, known := range releasedTexts {
+	for _, known := range legacyPhrases {
 		if strings.Contains(f.What, known.phrase) {
 			return Lookup(known.code)
 		}
 	}
+
 	row := Lookup(Unclassified)
-	if f.Stream != "" || releasedReplicaPattern.MatchString(f.What) {
+	if f.Stream != "" || legacyReplicaPattern.MatchString(f.What) {
 		row.Traits |= AboutReplica
 	}
 	return row

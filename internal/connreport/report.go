@@ -11,30 +11,31 @@ import (
 	"unibus.internal/bus"
 )
 
-// Subject has the form unibus.ask.*.*, which every release's accounts.conf allows to the services in account CTRL.
+// Subject carries the reports. It has the form unibus.ask.*.*, which every release's accounts.conf allows for the
+// services in account CTRL.
 const Subject = "unibus.ask.conn-report.v1"
 
 const (
-	// Interval is the longest time for which a report waits to be sent.
+	// Interval is the longest that a report waits before it is sent.
 	Interval = 250 * time.Millisecond
-	// The limits of one batch keep it well below the largest message.
+	// These limits keep a batch well below the maximum message size.
 	maxRefusals = 500
 	maxClosings = 4000
 )
 
-// Login is what the refusals that are counted together have in common.
+// Login identifies a group of rejected logins that are counted together.
 type Login struct {
 	User       string         `json:"user,omitempty"` // nkey; empty if the credential belongs to no user
 	Account    bus.AppAccount `json:"account,omitempty"`
-	Token      string         `json:"token,omitempty"` // ID
+	Token      string         `json:"token,omitempty"` // the login token's ID
 	Reason     string         `json:"reason"`          // see bus.ConnectionEvent.Explain
 	Unverified bool           `json:"unverified,omitempty"`
 }
 
-// Refusal stands for Count refused logins. The fields beside Login are those of the last one.
+// Refusal represents Count rejected logins. The fields other than Login describe the most recent one.
 type Refusal struct {
 	Login
-	Detail  string    `json:"detail,omitempty"` // words that make Reason more exact; never a secret
+	Detail  string    `json:"detail,omitempty"` // further details of Reason; never a secret
 	Node    string    `json:"node"`
 	Address string    `json:"address"`
 	Client  string    `json:"client,omitempty"`
@@ -44,7 +45,7 @@ type Refusal struct {
 
 // Closing says why an auth service asks a server to close a connection. The server's event says only that it was kicked.
 type Closing struct {
-	Server string `json:"server"` // ID
+	Server string `json:"server"` // the server's ID
 	CID    uint64 `json:"cid"`
 	Reason string `json:"reason"`
 }
@@ -58,46 +59,52 @@ type Batch struct {
 // Reporter collects reports, and sends at most one Batch per Interval, however many logins there are. It is safe for concurrent
 // use. A nil Reporter discards them.
 type Reporter struct {
-	mu       sync.Mutex
-	batch    Batch
-	position map[refusalKey]int // in batch.Refusals
+	mu           sync.Mutex
+	batch        Batch
+	refusalIndex map[refusalKey]int // index into batch.Refusals
 }
 
 type refusalKey struct {
 	Login
-	address string // tells clients apart whose credential belongs to no user
+	address string // distinguishes clients whose credential belongs to no user
 }
 
-// NoteRefusal reports one refused login. It never blocks.
+// NoteRefusal adds a rejected login to the next batch, merging it with earlier rejections of the same login. A new
+// entry is dropped if the batch is full. It never blocks.
 func (r *Reporter) NoteRefusal(refusal Refusal) {
 	if r == nil {
 		return
 	}
+
 	key := refusalKey{Login: refusal.Login}
 	limit := maxRefusals
-	if refusal.User == "" { // anybody can cause such refusals, so they must not crowd out those of users
+	if refusal.User == "" {
+		// The credential belongs to no user. Anyone can cause such rejections, so they must not crowd out those of real
+		// users.
 		key.address = refusal.Address
 		limit = maxRefusals / 10
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	refusal.Count = 1
-	if i, ok := r.position[key]; ok {
+	if i, ok := r.refusalIndex[key]; ok {
 		refusal.Count += r.batch.Refusals[i].Count
 		r.batch.Refusals[i] = refusal
 		return
 	}
+
 	if len(r.batch.Refusals) >= limit {
 		return
 	}
-	if r.position == nil {
-		r.position = map[refusalKey]int{}
+	if r.refusalIndex == nil {
+		r.refusalIndex = map[refusalKey]int{}
 	}
-	r.position[key] = len(r.batch.Refusals)
+	r.refusalIndex[key] = len(r.batch.Refusals)
 	r.batch.Refusals = append(r.batch.Refusals, refusal)
 }
 
-// NoteClosing reports why a connection is about to be closed. It never blocks.
+// NoteClosing adds the reason for closing a connection to the next batch, unless the batch is full. It never blocks.
 func (r *Reporter) NoteClosing(closing Closing) {
 	if r == nil {
 		return
@@ -109,30 +116,32 @@ func (r *Reporter) NoteClosing(closing Closing) {
 	}
 }
 
-// Take returns what has been reported since the last call.
+// Take returns the reports collected since the last call, and starts a new batch.
 func (r *Reporter) Take() Batch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	batch := r.batch
 	r.batch = Batch{}
-	r.position = nil
+	r.refusalIndex = nil
 	return batch
 }
 
-// Run publishes the reports until ctx ends.
+// Run publishes the collected reports once per Interval, and a last time when ctx is canceled.
 func (r *Reporter) Run(ctx context.Context, publish func(subject string, data []byte) error) {
 	ticker := time.NewTicker(Interval)
 	defer ticker.Stop()
+
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-ticker.C:
 		}
+
 		batch := r.Take()
 		if len(batch.Refusals)+len(batch.Closings) == 0 {
 			continue
 		}
-		data, _ := json.Marshal(batch) // texts and numbers never fail
-		_ = publish(Subject, data)
+		data, _ := json.Marshal(batch) // strings and numbers always encode
+		_ = publish(Subject, data)     // reports are only for troubleshooting, so it is safe to lose them
 	}
 }

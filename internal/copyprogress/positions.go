@@ -11,28 +11,29 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// minBacklog is how many bytes a replica must lack to count as being copied, unless its server says so itself. A follower that has
-// merely missed a few writes is not current either.
+// minBacklog is how many bytes a replica must be missing to count as being copied, unless its server reports the copy
+// itself. It excludes followers that have merely missed a few writes.
 const minBacklog = 1 << 20
 
 // Position is how much one server has of a stream.
 type Position struct {
-	Group    string // the stream's Raft group; a stream that is made anew, or scaled from or to one replica, gets another
+	Group    string // the stream's Raft group, which changes if the stream is recreated or scaled to or from one replica
 	LastSeq  uint64
 	Bytes    uint64
 	IsLeader bool
 	Peers    []string // the other nodes that should have a replica
 }
 
-// Server is what one server says about its own replicas.
+// Server is one server's report about its own replicas.
 type Server struct {
 	ID       string              // changes with each start
-	Replicas map[string]Position // by the name that a sys.StoreFault has
+	Replicas map[string]Position // by stream name, in the same form as in sys.StoreFault
 }
 
-// Positions has the servers that have responded, by node.
+// Positions holds the reports of the servers that responded, by node.
 type Positions map[string]Server
 
+// jsz is the part of a server's JSZ response that this package needs.
 type jsz struct {
 	ServerID string `json:"server_id"`
 	Accounts []struct {
@@ -56,30 +57,33 @@ type streamDetail struct {
 	} `json:"cluster"`
 }
 
-// Read asks the servers for all their replicas. The result lacks a node that has not responded within 2 s.
+// Read asks the servers how much they have of each stream. Nodes that don't respond within 2 s are omitted.
 func Read(ctx context.Context, servers sys.AppSurvey) (Positions, error) {
 	responses, err := appstream.AskServers[jsz](ctx, servers, `{"accounts":true,"streams":true}`)
 	positions := Positions{}
 	for node, j := range responses {
-		positions[node] = j.server(node)
+		positions[node] = j.toServer(node)
 	}
 	return positions, err
 }
 
-func (j *jsz) server(node string) Server {
+// toServer converts node's JSZ response to a Server. Streams in application accounts are keyed by ACCOUNT/STREAM, and
+// other streams by their plain name.
+func (j *jsz) toServer(node string) Server {
 	server := Server{ID: j.ServerID, Replicas: map[string]Position{}}
-	for _, a := range j.Accounts {
-		for _, d := range a.Streams {
-			name := d.Name
-			if account, isApp := bus.AppAccountOf(a.Name); isApp {
-				name = bus.AppStream{Account: account, Name: d.Name}.FullName()
+	for _, details := range j.Accounts {
+		for _, stream := range details.Streams {
+			name := stream.Name
+			if account, isApp := bus.AppAccountOf(details.Name); isApp {
+				name = bus.AppStream{Account: account, Name: stream.Name}.FullName()
 			}
-			server.Replicas[name] = d.position(node)
+			server.Replicas[name] = stream.position(node)
 		}
 	}
 	return server
 }
 
+// position converts the JSZ entry from node's server to a Position.
 func (d streamDetail) position(node string) Position {
 	p := Position{Group: d.Cluster.Group, LastSeq: d.State.LastSeq, Bytes: d.State.Bytes}
 	p.IsLeader = p.Group != "" && d.Cluster.Leader == node
@@ -89,15 +93,15 @@ func (d streamDetail) position(node string) Position {
 	return p
 }
 
-// Goals returns what a node must have in order to be current: for each stream of which it should have a replica, the position of the
-// other server that is furthest.
+// Goals returns the positions that node must reach to be up to date, by stream. For each stream that should have a
+// replica on node, the goal is the position of the most advanced peer.
 func (p Positions) Goals(node string) map[string]Position {
 	goals := map[string]Position{}
-	for other, server := range p {
+	for reporter, server := range p {
 		for stream, position := range server.Replicas {
 			goal, isKnown := goals[stream]
 			isFurthest := !isKnown || position.LastSeq > goal.LastSeq
-			if other != node && isFurthest && slices.Contains(position.Peers, node) {
+			if reporter != node && isFurthest && slices.Contains(position.Peers, node) {
 				goals[stream] = position
 			}
 		}
@@ -105,8 +109,8 @@ func (p Positions) Goals(node string) map[string]Position {
 	return goals
 }
 
-// IsLeaderless reports whether a server has the stream, and none says that it is the leader. What followers say does not count,
-// because they still name a leader that is gone.
+// IsLeaderless reports whether the stream exists on some server, but no server claims to be its leader. The followers'
+// reports don't count, because followers keep naming a leader that is gone.
 func (p Positions) IsLeaderless(stream string) bool {
 	exists := false
 	for _, server := range p {
@@ -119,31 +123,35 @@ func (p Positions) IsLeaderless(stream string) bool {
 	return exists
 }
 
-// Measure returns the streams that a node is copying, sorted, and how much it has of all its data. faults are those that its server
-// reports.
+// Measure returns the sorted names of the streams that node is copying from its peers, and how many of its total bytes
+// it already has. faults are the problems that node's server reports.
 //
-// A server says that it copies only once it has begun. Before, it calls the replica missing or not current, and at first it reports
-// only that it lacks the list of streams.
-func (p Positions) Measure(node string, faults []sys.StoreFault) (streams []string, progress bus.CopyProgress) {
+// A server reports a copy only once it has begun. Until then it reports the replica as missing or not current, and at
+// first only that it lacks the list of streams. So any fault other than a failed write may indicate a copy.
+func (p Positions) Measure(node string, faults []sys.StoreFault) (copying []string, progress bus.CopyProgress) {
 	isFaulty := map[string]bool{}
-	hasBegun := map[string]bool{}
+	copyHasBegun := map[string]bool{}
 	for _, f := range faults {
 		isFaulty[f.Stream] = isFaulty[f.Stream] || f.Kind != sys.FaultWriteFailed
-		hasBegun[f.Stream] = hasBegun[f.Stream] || f.Kind == sys.FaultCopying
+		copyHasBegun[f.Stream] = copyHasBegun[f.Stream] || f.Kind == sys.FaultCopying
 	}
+
+	// A fault without a stream name applies to the whole server.
 	isServerBehind := isFaulty[""]
+
 	for stream, goal := range p.Goals(node) {
-		own := p[node].Replicas[stream]
-		isBehind := (isFaulty[stream] || isServerBehind) && own.LastSeq < goal.LastSeq
-		hasBacklog := hasBegun[stream] || own.Bytes+minBacklog <= goal.Bytes
+		local := p[node].Replicas[stream]
+		isBehind := (isFaulty[stream] || isServerBehind) && local.LastSeq < goal.LastSeq
+		hasBacklog := copyHasBegun[stream] || local.Bytes+minBacklog <= goal.Bytes
+
 		progress.TotalBytes += goal.Bytes
 		if isBehind && hasBacklog {
-			streams = append(streams, stream)
-			progress.Bytes += min(own.Bytes, goal.Bytes)
+			copying = append(copying, stream)
+			progress.Bytes += min(local.Bytes, goal.Bytes)
 		} else {
-			progress.Bytes += goal.Bytes
+			progress.Bytes += goal.Bytes // streams that aren't being copied count as complete
 		}
 	}
-	slices.Sort(streams)
-	return streams, progress
+	slices.Sort(copying)
+	return copying, progress
 }

@@ -56,7 +56,7 @@ func TestIsLeaderless(t *testing.T) {
 		if err := json.Unmarshal([]byte(response), &j); err != nil {
 			t.Fatal(err)
 		}
-		p := Positions{"n1": j.server("n1")}
+		p := Positions{"n1": j.toServer("n1")}
 		if got := p.IsLeaderless("shop/A"); got != want || p.IsLeaderless("shop/GONE") {
 			t.Errorf("%s: %v, want %v", cluster, got, want)
 		}

@@ -3,28 +3,34 @@ package copyprogress
 // ReplicaID names one node's replica of a stream.
 type ReplicaID struct{ Node, Stream string }
 
-// Progress tells whether replicas that are being copied advance. A server also says that it is catching up while it has no leader
-// to copy from, or fails at the same message again and again. The zero value is ready for use.
+// Progress detects whether replicas that are being copied actually advance. A server's own report isn't enough: it also
+// claims to be catching up while it has no leader to copy from, or keeps failing at the same message. The zero value is
+// ready for use.
 type Progress struct {
-	highest map[ReplicaID]mark
+	highest map[ReplicaID]highWaterMark
 }
 
-type mark struct {
+type highWaterMark struct {
 	serverID string
 	lastSeq  uint64
 }
 
-// Advances notes the last sequence number of a replica, and reports whether that is beyond all that it has noted since the start of
-// the server with this ID. A repair restarts the server, which then copies the replica from its beginning.
+// Advances records a replica's last sequence number, and reports whether it is higher than any recorded before for this
+// server ID. The first call for a replica and server ID only sets the baseline, and returns false.
 func (p *Progress) Advances(id ReplicaID, serverID string, lastSeq uint64) bool {
 	if p.highest == nil {
-		p.highest = map[ReplicaID]mark{}
+		p.highest = map[ReplicaID]highWaterMark{}
 	}
-	before, isKnown := p.highest[id]
-	if !isKnown || before.serverID != serverID {
-		p.highest[id] = mark{serverID, lastSeq}
+
+	previous, isKnown := p.highest[id]
+
+	// The ID changes when the server restarts. A repair restarts the server, which then copies the replica from the
+	// beginning.
+	if !isKnown || previous.serverID != serverID {
+		p.highest[id] = highWaterMark{serverID, lastSeq}
 		return false
 	}
-	p.highest[id] = mark{serverID, max(before.lastSeq, lastSeq)}
-	return lastSeq > before.lastSeq
+
+	p.highest[id] = highWaterMark{serverID, max(previous.lastSeq, lastSeq)}
+	return lastSeq > previous.lastSeq
 }

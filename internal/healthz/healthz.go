@@ -29,42 +29,48 @@ type Node struct {
 	Node     string         `json:"node"`
 	Status   bus.NodeStatus `json:"status"`
 	Problems int            `json:"problems,omitempty"` // the number of its faults and warnings
-	Notice   *bus.NodeFault `json:"notice,omitempty"`   // which its own /healthz tells anybody
+	Notice   *bus.NodeFault `json:"notice,omitempty"`   // also shown to anyone by the node's own /healthz
 
 	Conditions []condition.Active `json:"conditions,omitempty"` // its notices, faults and warnings; older releases omit it
 
 	WrongClock bool `json:"wrong_clock,omitempty"` // it has condition.ClockWrong
 
-	// Unrelated is how many of the Problems are about no replica. Earlier releases do not tell, so each of theirs may be.
+	// Unrelated is how many of the Problems don't concern a replica. Earlier releases omit it, so any of their problems
+	// might.
 	Unrelated int               `json:"unrelated,omitempty"`
-	Copying   *bus.CopyProgress `json:"copying,omitempty"`  // one of the Problems
+	Copying   *bus.CopyProgress `json:"copying,omitempty"`  // counted as one of the Problems
 	Starting  bool              `json:"starting,omitempty"` // see bus.ClusterNode
 }
 
-// OverviewOf returns the public part of a cluster's report.
+// OverviewOf reduces a cluster report to the part that anyone may read without authentication: states, codes and
+// counts.
 func OverviewOf(c bus.Cluster, now time.Time) *Overview {
-	o := &Overview{Size: c.Size, Nodes: []Node{}, Links: c.Links}
+	overview := &Overview{Size: c.Size, Nodes: []Node{}, Links: c.Links}
 	for _, n := range c.Nodes {
-		counted := condition.WithoutAdvisories(slices.Concat(n.Faults, n.Warnings)) // clients derive exit codes from the counts
-		o.Nodes = append(o.Nodes, Node{
-			Node: n.Node, Status: n.Status, Problems: len(counted), Notice: n.Notice,
+		// Clients derive their exit codes from the counts, so leave out advisory conditions, which must not affect
+		// them.
+		problems := condition.WithoutAdvisories(slices.Concat(n.Faults, n.Warnings))
+		overview.Nodes = append(overview.Nodes, Node{
+			Node: n.Node, Status: n.Status, Problems: len(problems), Notice: n.Notice,
 			WrongClock: slices.ContainsFunc(n.Faults, func(f bus.NodeFault) bool { return f.Code == condition.ClockWrong }),
-			Unrelated:  len(slices.DeleteFunc(counted, isAboutReplica)),
+			Unrelated:  len(slices.DeleteFunc(problems, isAboutReplica)),
 			Copying:    n.Copying, Starting: n.Starting,
 			Conditions: condition.ListPublic(n.Notices, slices.Concat(n.Faults, n.Warnings)),
 		})
 	}
-	for _, l := range c.Limits {
-		if l.IsFullSoon(now) {
-			o.NearLimits++
+
+	for _, limit := range c.Limits {
+		if limit.IsFullSoon(now) {
+			overview.NearLimits++
 		}
 	}
-	return o
+	return overview
 }
 
 func isAboutReplica(f bus.NodeFault) bool { return condition.Of(f).Is(condition.AboutReplica) }
 
-// SplitFix separates a node's error from the command of unibusctl with which it may end.
+// SplitFix splits a node's error message into the problem and the unibusctl command that it suggests at its end, if
+// any.
 func SplitFix(text string) bus.NodeFault {
 	const program = "unibusctl "
 	what, arguments, hasFix := strings.Cut(text, ": "+program)
@@ -74,8 +80,8 @@ func SplitFix(text string) bus.NodeFault {
 	return bus.NodeFault{What: what, Next: program + arguments}
 }
 
-// FirstNotice returns the notice for the fields that hold only one, or nil. It skips advisory conditions, because clients derive
-// their exit code from these fields.
+// FirstNotice picks the notice to report in fields that hold only one, or returns nil. It skips advisory conditions,
+// because clients derive their exit code from those fields.
 func FirstNotice(notices []bus.NodeFault) *bus.NodeFault {
 	for _, f := range notices {
 		if !condition.Of(f).Is(condition.Advisory) {

@@ -9,7 +9,7 @@ type AccountInfo struct {
 	Limits   AccountLimits `json:"limits"`
 }
 
-// AccountLimits are the limits of an account. A negative one allows everything.
+// AccountLimits are an account's JetStream limits. A negative value means unlimited.
 type AccountLimits struct {
 	Memory    int64 `json:"max_memory"`
 	Disk      int64 `json:"max_storage"`

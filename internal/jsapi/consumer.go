@@ -24,12 +24,12 @@ type ConsumerConfig struct {
 	MaxDeliver        int           `json:"max_deliver"`
 	MaxAckPending     int           `json:"max_ack_pending"`
 
-	// A server sets these in the consumers that it makes for mirrors and sources.
+	// The server sets these in the consumers that it creates for mirrors and sources.
 	Direct   bool `json:"direct"`
 	Sourcing bool `json:"sourcing"`
 }
 
-// ConsumerConfigOf reads a configuration that is part of a decoded response or record.
+// ConsumerConfigOf decodes a consumer configuration that was taken from an already decoded response or record.
 func ConsumerConfigOf(config json.RawMessage) (c ConsumerConfig) {
 	_ = json.Unmarshal(config, &c) // it is valid JSON
 	return c
@@ -38,7 +38,8 @@ func ConsumerConfigOf(config json.RawMessage) (c ConsumerConfig) {
 // IsFiltered reports whether the consumer may leave out messages of its stream.
 func (c ConsumerConfig) IsFiltered() bool { return cmp.Or(c.Filter, ">") != ">" || len(c.Filters) > 0 }
 
-// IsTransient reports whether a consumer is of the kind that client libraries make to watch or to read, and make again if it is gone.
+// IsTransient reports whether the consumer is of the kind that client libraries create for watching or reading, and
+// recreate if it disappears.
 func (c ConsumerConfig) IsTransient() bool { return c.Durable == "" && c.InMemory }
 
 // ConsumerInfo is the response to CONSUMER.INFO.
@@ -53,13 +54,13 @@ type ConsumerInfo struct {
 	Cluster        Cluster `json:"cluster"`
 }
 
-// Position is how far a consumer has come.
+// Position is how far a consumer has read its stream.
 type Position struct {
 	Delivered SequencePair `json:"delivered"`
 	AckFloor  SequencePair `json:"ack_floor"`
 }
 
-// SequencePair numbers a delivery in the consumer, and its message in the stream.
+// SequencePair holds a delivery's consumer sequence and its message's stream sequence.
 type SequencePair struct {
 	Consumer uint64 `json:"consumer_seq"`
 	Stream   uint64 `json:"stream_seq"`
@@ -75,5 +76,5 @@ type ConsumerState struct {
 // PendingMessage is a delivery that has not been acknowledged.
 type PendingMessage struct {
 	Sequence  uint64 // the consumer's own sequence
-	Timestamp int64  // of its delivery; a delay moves it
+	Timestamp int64  // when it was delivered; a delay moves this time
 }

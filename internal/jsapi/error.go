@@ -6,14 +6,14 @@ package jsapi
 
 import "errors"
 
-// Error is a refusal of the JetStream API, from nats-server or from the gateway.
+// Error is an error response of the JetStream API, from nats-server or from the unibus gateway.
 type Error struct {
 	Code        int    `json:"code"` // an HTTP status
 	ErrCode     int    `json:"err_code"`
 	Description string `json:"description"`
 }
 
-// NewError returns a refusal with an HTTP status and one of nats-server's codes.
+// NewError returns an Error with an HTTP status and one of nats-server's error codes.
 func NewError(status, errCode int, description string) *Error {
 	return &Error{Code: status, ErrCode: errCode, Description: description}
 }

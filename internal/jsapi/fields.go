@@ -5,17 +5,20 @@ import "encoding/json"
 // Fields is a JSON object, or the changes to one.
 type Fields map[string]any
 
-// WithFields returns a JSON object with some fields replaced. All others stay as they are, also those that no type here knows.
+// WithFields returns a copy of a JSON object with some fields replaced or added. All other fields are preserved,
+// including those that this package doesn't know.
 func WithFields(object json.RawMessage, changes Fields) json.RawMessage {
-	var present map[string]json.RawMessage
-	_ = json.Unmarshal(object, &present) // what is no object has no fields
-	all := Fields{}
-	for name, value := range present {
-		all[name] = value
+	var existing map[string]json.RawMessage
+	_ = json.Unmarshal(object, &existing) // anything other than an object counts as having no fields
+
+	merged := Fields{}
+	for name, value := range existing {
+		merged[name] = value
 	}
 	for name, value := range changes {
-		all[name] = value
+		merged[name] = value
 	}
-	changed, _ := json.Marshal(all) // the values are constants, or were decoded from JSON
-	return changed
+
+	encoded, _ := json.Marshal(merged) // can't fail: the values are constants, or were decoded from JSON
+	return encoded
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Selection names the origin of a mirror or source, and the messages that are taken from it.
+// Selection identifies the stream that a mirror or source reads (its origin), and which messages are taken from it.
 type Selection struct {
 	Name       string      `json:"name"`
 	Filter     string      `json:"filter_subject,omitempty"`
@@ -15,16 +15,17 @@ type Selection struct {
 	External   *External   `json:"external,omitempty"` // nil if it is in the same account
 }
 
-func (s Selection) firstTransformed() string {
+func (s Selection) firstTransformSubject() string {
 	if len(s.Transforms) == 0 {
 		return ""
 	}
 	return s.Transforms[0].From
 }
 
-// Describe tells a source from the others of its stream that have the same origin.
+// Describe returns the origin's name and subject filter, which distinguish a stream's sources that have the same
+// origin.
 func (s Selection) Describe() string {
-	if filter := cmp.Or(s.Filter, s.firstTransformed()); filter != "" {
+	if filter := cmp.Or(s.Filter, s.firstTransformSubject()); filter != "" {
 		return s.Name + " (" + filter + ")"
 	}
 	return s.Name
@@ -36,21 +37,21 @@ type Transform struct {
 	To   string `json:"dest"`
 }
 
-// External is the way to another account or domain.
+// External specifies how to reach a stream in another account or domain.
 type External struct {
 	APIPrefix string `json:"api"`
 }
 
-// Origin is the setting for a mirror or a source.
+// Origin is the configuration of a mirror or a source.
 type Origin struct {
 	Selection
 	Consumer *struct {
 		Name string `json:"name"`
-	} `json:"consumer"` // set if a durable consumer of the origin has the position
+	} `json:"consumer"` // set if a durable consumer on the origin keeps the position
 	StartSeq  uint64     `json:"opt_start_seq"`
 	StartTime *time.Time `json:"opt_start_time"`
 
-	// Raw is the setting as the server has written it.
+	// Raw is the configuration exactly as the server sent it.
 	Raw json.RawMessage `json:"-"`
 }
 
@@ -67,7 +68,7 @@ type OriginPosition struct {
 	Seq uint64 `json:"seq"` // 0 if it has stored nothing from there, or its server is older than 2.15
 }
 
-// OriginInfo is what a stream says about one of its origins.
+// OriginInfo is a stream's report about one of the streams that it mirrors or sources.
 type OriginInfo struct {
 	OriginPosition
 	Lag     uint64        `json:"lag"`
@@ -75,14 +76,16 @@ type OriginInfo struct {
 	Error   *Error        `json:"error"`
 }
 
-// NextOf returns the sequence from which a stream can read a source of its account again without skipping a message. It is 0 if the
-// stream has told no position beyond the source's own start.
+// NextOf returns the sequence at which the stream can resume reading the source o, in the same account, without
+// skipping a message. It returns 0 if the stream reports no position beyond the source's configured start.
 func (s StreamInfo) NextOf(o Origin) (next uint64) {
+	// If several sources match, use the lowest position.
 	for _, source := range s.Sources {
 		if source.External == nil && source.Describe() == o.Describe() && (next == 0 || source.Seq < next) {
 			next = source.Seq + 1
 		}
 	}
+
 	if next <= max(o.StartSeq, 1) {
 		return 0
 	}

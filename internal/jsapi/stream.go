@@ -25,7 +25,7 @@ type StreamConfig struct {
 	ConsumerLimits    ConsumerLimits    `json:"consumer_limits"`
 	Metadata          map[string]string `json:"metadata"`
 
-	// Raw has all settings as the server has written them. Send this, so that none is lost.
+	// Raw has all settings exactly as the server sent them. Send Raw back to the server, so that no setting is lost.
 	Raw json.RawMessage `json:"-"`
 }
 
@@ -56,12 +56,12 @@ func (c StreamConfig) Origins() []Origin {
 	return c.Sources
 }
 
-// Follows reports whether the stream mirrors or sources the named one of its account.
+// Follows reports whether the stream mirrors or sources the named stream in the same account.
 func (c StreamConfig) Follows(name string) bool {
 	return slices.ContainsFunc(c.Origins(), func(o Origin) bool { return o.External == nil && o.Name == name })
 }
 
-// IsSelfDriven reports whether the server itself adds messages.
+// IsSelfDriven reports whether the server itself adds messages to the stream, from a mirror, a source or a schedule.
 func (c StreamConfig) IsSelfDriven() bool { return len(c.Origins()) > 0 || c.AllowSchedules }
 
 // IsInMemory reports whether the stream has no files.
@@ -118,11 +118,11 @@ type Cluster struct {
 	Desired  *struct{} `json:"desired"` // set while it is being scaled or moved, or its retention changes
 }
 
-// Peer is what a leader says about another replica.
+// Peer is a leader's report about another replica.
 type Peer struct {
 	Node    string        `json:"name"`
 	Current bool          `json:"current"`
 	Offline bool          `json:"offline"`
 	Silence time.Duration `json:"active"`        // 0 if it has never answered
-	Lag     uint64        `json:"lag,omitempty"` // entries of the log that it lacks
+	Lag     uint64        `json:"lag,omitempty"` // the number of log entries that it is missing
 }
