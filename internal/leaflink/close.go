@@ -20,10 +20,12 @@ import (
 	"unibus.internal/internal/connreport"
 )
 
-// requestTimeout limits the list of a server's connections, and each kick.
+// requestTimeout limits the request for a server's connections, and each request to close one.
 const requestTimeout = 10 * time.Second
 
-// Outdated returns the accounts whose links must end when a server's metadata changes from before to after. It is a pure function.
+// Outdated returns the accounts whose leaf node connections must be closed when a server's metadata changes from before
+// to after. These are the accounts that no longer allow leaf nodes, or whose shared subjects have changed. It has no
+// side effects.
 func Outdated(before, after map[string]string) []bus.AppAccount {
 	return slices.DeleteFunc(sys.LeafAccountsIn(before), func(account bus.AppAccount) bool {
 		isAllowed := slices.Contains(sys.LeafAccountsIn(after), account)
@@ -31,21 +33,22 @@ func Outdated(before, after map[string]string) []bus.AppAccount {
 	})
 }
 
+// sharesOf returns the shares in a server's metadata that involve account.
 func sharesOf(account bus.AppAccount, metadata map[string]string) []bus.AppShare {
 	return slices.DeleteFunc(sys.AppSharesIn(metadata), func(s bus.AppShare) bool { return !s.Involves(account) })
 }
 
-// Selection names links of one node.
+// Selection specifies which leaf node connections to close on one node.
 type Selection struct {
 	Node     string
-	Accounts []bus.AppAccount
-	Allowed  []bus.AppAccount // the accounts that allow leaf nodes now
-	Before   time.Time        // if it is set, later links to these stay
+	Accounts []bus.AppAccount // accounts whose leaf nodes must reconnect
+	Allowed  []bus.AppAccount // accounts that currently allow leaf nodes; those of any other account are closed too
+	Before   time.Time        // if set, connections to Accounts that started later stay open
 }
 
-// reasonToClose returns the reason for the operator, or "" if the connection stays.
+// reasonToClose returns a code that tells the operator why c must be closed, or "" if it can stay open.
 func (s Selection) reasonToClose(c sys.Connection) string {
-	account, _ := bus.AppAccountOf(string(c.Account))
+	account, _ := bus.AppAccountOf(string(c.Account)) // empty, and so not allowed, unless it is an application account
 	switch {
 	case !c.IsLeaf:
 		return ""
@@ -57,21 +60,24 @@ func (s Selection) reasonToClose(c sys.Connection) string {
 	return ""
 }
 
-// Close closes the selected links, and any to an account that allows none. It returns an error unless the server has confirmed the
-// end of all. nc is a connection to account CTRL.
+// Close closes the leaf node connections that s selects, and those to accounts that don't allow leaf nodes. It returns
+// how many it closed, and an error unless the server confirmed that all are closed. nc must be connected to the
+// services' account, CTRL.
 func Close(ctx context.Context, nc *nats.Conn, s Selection) (closed int, err error) {
 	listCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	lists := sys.ListWithLinks(listCtx, nc, []string{s.Node}, "", s.Accounts, time.Now)
+	lists := sys.ListWithLinks(listCtx, nc, []string{s.Node}, "" /* any user */, s.Accounts, time.Now)
 	if slices.Contains(lists.Missing, s.Node) {
 		return 0, fmt.Errorf("cannot get the list of connections from nats-server on %s", s.Node)
 	}
+
 	for _, list := range lists.Whole {
 		for _, c := range list.Rows {
 			reason := s.reasonToClose(c)
 			if list.Node != s.Node || reason == "" {
 				continue
 			}
+
 			link := sys.LeafLink{Server: list.Server, Node: list.Node, Account: string(c.Account), CID: c.CID}
 			if err := closeLink(ctx, nc, link, reason); err != nil {
 				return closed, err
@@ -82,12 +88,16 @@ func Close(ctx context.Context, nc *nats.Conn, s Selection) (closed int, err err
 	return closed, nil
 }
 
+// closeLink asks the server to close a leaf node connection, and returns an error unless the server confirms it.
 func closeLink(ctx context.Context, nc *nats.Conn, link sys.LeafLink, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
+	// Report the reason first, for troubleshooting. The server's own event says only that the connection was kicked.
 	closing := connreport.Closing{Server: link.Server, CID: link.CID, Reason: reason}
-	report, _ := json.Marshal(connreport.Batch{Closings: []connreport.Closing{closing}}) // texts and numbers never fail
-	_ = nc.Publish(connreport.Subject, report)                                           // a report may be lost
+	report, _ := json.Marshal(connreport.Batch{Closings: []connreport.Closing{closing}}) // strings and numbers always encode
+	_ = nc.Publish(connreport.Subject, report)                                           // it is safe to lose a report
+
 	if outcome := link.Kick(ctx, nc); !outcome.IsConfirmed() {
 		return fmt.Errorf("nats-server on %s did not confirm that leaf node connection %d was closed: %s", link.Node, link.CID, outcome)
 	}

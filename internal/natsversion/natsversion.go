@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Tested is the minor version whose files the store check can read. Their formats are internal to the server, so raise it only
-// after test/upstream and the tests of damage have passed with the new version.
+// Tested is the minor version whose files the store check can read. Their formats are internal to the server, so raise
+// it only after test/upstream and the corruption tests have passed with the new version.
 const Tested = "2.15"
 
 // runTimeout limits nats-server --version, which normally takes milliseconds.
@@ -33,17 +33,20 @@ func OfBinary(ctx context.Context, path string) string {
 	return Parse(string(output))
 }
 
-// Warnings returns what an operator gives up by running this version, or nil if it is tested. An empty version is an unknown one.
+// Warnings describes the safeguards that an operator loses by running this version of nats-server. It returns nil for a
+// tested version. An empty version means that the version is unknown.
 func Warnings(version string) []string {
 	if IsTested(version) {
 		return nil
 	}
-	first := "nats-server " + version + " is untested"
+
+	headline := "nats-server " + version + " is untested"
 	if version == "" {
-		first = "the version of the new nats-server is unknown"
+		headline = "the version of the new nats-server is unknown"
 	}
+
 	return []string{
-		fmt.Sprintf("%s. With any version other than %s.x, unibus switches off the next three safeguards", first, Tested),
+		fmt.Sprintf("%s. With any version other than %s.x, unibus switches off the next three safeguards", headline, Tested),
 		"no repairs after a power cut or crash: a stream can be left without a leader, and expired messages can remain",
 		"no checks for corrupt files: a corrupt replica can spread its losses to the other nodes",
 		"no replacement of replicas with missing messages, automatically or with cluster refill --stream: consumers can skip messages, " +

@@ -10,23 +10,25 @@ import (
 	"strings"
 )
 
-// HasVerb reports whether a line begins with the operation verb, in any case. verb is in upper case.
+// HasVerb reports whether a NATS protocol line starts with verb, such as "PUB", followed by whitespace. The match is
+// case-insensitive, but verb itself must be in upper case.
 func HasVerb(line []byte, verb string) bool {
 	n := len(verb)
 	if len(line) <= n || strings.IndexByte(" \t\r\n", line[n]) < 0 {
 		return false
 	}
+
 	for i := range n {
-		isLowerCase := verb[i] >= 'A' && line[i] == verb[i]+'a'-'A'
-		if line[i] != verb[i] && !isLowerCase {
+		matchesLowerCase := verb[i] >= 'A' && line[i] == verb[i]+'a'-'A'
+		if line[i] != verb[i] && !matchesLowerCase {
 			return false
 		}
 	}
 	return true
 }
 
-// PayloadSize returns the number of bytes that follow a message's control line: the size in the line's last field, plus the
-// trailing CRLF. ok is false if that field is no size.
+// PayloadSize returns the number of bytes that follow a message's control line: the size in the line's last field, plus
+// the trailing CRLF. ok is false if that field isn't a valid size.
 func PayloadSize(line []byte) (size int, ok bool) {
 	line = bytes.TrimRight(line, " \t\r\n")
 	n, err := strconv.ParseUint(string(line[bytes.LastIndexAny(line, " \t")+1:]), 10, 30)
@@ -36,18 +38,20 @@ func PayloadSize(line []byte) (size int, ok bool) {
 	return int(n) + len("\r\n"), true
 }
 
-// CopyPayload copies n bytes from in to out. It avoids io.CopyN, because reading from in may flush out.
+// CopyPayload copies n bytes from in to out. It avoids io.CopyN, because a read from in may flush out, which must not
+// happen while out is itself reading from in.
 func CopyPayload(out io.Writer, in *bufio.Reader, n int) error {
 	for n > 0 {
+		// Wait until at least one byte is buffered, then copy only what is buffered.
 		if _, err := in.Peek(1); err != nil {
 			return err
 		}
-		part, _ := in.Peek(min(n, in.Buffered()))
-		if _, err := out.Write(part); err != nil {
+		chunk, _ := in.Peek(min(n, in.Buffered()))
+		if _, err := out.Write(chunk); err != nil {
 			return err
 		}
-		_, _ = in.Discard(len(part))
-		n -= len(part)
+		_, _ = in.Discard(len(chunk))
+		n -= len(chunk)
 	}
 	return nil
 }

@@ -26,7 +26,8 @@ const (
 	maxUsefulCPUs = 16
 )
 
-// ParseRate returns the highest rate at which a node with so many CPUs accepts connections during an overload, or 0 for Off.
+// ParseRate parses the pacing setting, which is Auto, Off or a number. It returns how many new connections per second a
+// node with that many CPUs accepts during an overload, or 0 for Off.
 func ParseRate(setting string, cpus int) (int, error) {
 	switch setting {
 	case Auto:
@@ -34,6 +35,7 @@ func ParseRate(setting string, cpus int) (int, error) {
 	case Off:
 		return 0, nil
 	}
+
 	rate, err := strconv.Atoi(setting)
 	if err != nil || rate < MinRate || rate > MaxRate {
 		return 0, fmt.Errorf("must be auto, off, or a number of connections per second from %d to %d, not %q", MinRate, MaxRate, setting)

@@ -21,28 +21,33 @@ const (
 	separator = " proof:"
 	// signingDomain keeps a proof from being mistaken for any other signature of its key.
 	signingDomain = "unibus/v1/probe\x00"
-	// maxAge allows for the clock of an operator's machine, and for a whole run of the doctor.
+	// maxAge is how long a proof is valid. It allows for clock skew on an operator's host, and for a whole run of
+	// `unibusctl doctor`.
 	maxAge = 5 * time.Minute
 	// keyHintLength is how many characters of the signer's key a name carries, so that Verify needs to check only one signature.
 	keyHintLength = 12
 )
 
-// Name returns name with a proof. If key cannot sign, it returns name alone, and the probe counts as a refusal.
+// Name returns a client name for a test login (a probe): name, followed by a timestamp signed with key. If key can't
+// sign, it returns name unchanged, and the probe is then counted as an ordinary rejected login.
 func Name(name string, key nkeys.KeyPair, now time.Time) string {
-	public, err := key.PublicKey()
+	publicKey, err := key.PublicKey()
 	if err != nil {
 		return name
 	}
-	at := strconv.FormatInt(now.Unix(), 10)
-	signature, err := key.Sign([]byte(signingDomain + at))
+
+	timestamp := strconv.FormatInt(now.Unix(), 10)
+	signature, err := key.Sign([]byte(signingDomain + timestamp))
 	if err != nil {
 		return name
 	}
-	return fmt.Sprintf("%s%s%s:%s:%s", name, separator, public[:keyHintLength], at, base64.RawURLEncoding.EncodeToString(signature))
+
+	return fmt.Sprintf("%s%s%s:%s:%s", name, separator, publicKey[:keyHintLength], timestamp,
+		base64.RawURLEncoding.EncodeToString(signature))
 }
 
-// NameWithSeed is like Name, for the seed file of ops or of membership-ctrl. It signs with the backup key that is
-// derived from that seed, because the auth service knows that key.
+// NameWithSeed is like Name, but takes the seed file of the ops or membership-ctrl key. It signs with the backup key
+// that is derived from that seed, because the auth service knows that key.
 func NameWithSeed(name, seedFile string, now time.Time) string {
 	key, err := backuplogin.Read(seedFile)
 	if err != nil {
@@ -52,24 +57,28 @@ func NameWithSeed(name, seedFile string, now time.Time) string {
 	return Name(name, key, now)
 }
 
-// Verify returns a client's name without its proof, and whether one of the public keys in signers has made that proof recently.
+// Verify reports whether clientName belongs to one of unibus's own test logins, which carry a recent timestamp signed
+// by one of the public keys in signers (see [Name]). It also returns the name without that proof.
 func Verify(clientName string, signers []string, now time.Time) (name string, isProbe bool) {
 	name, proof, hasProof := strings.Cut(clientName, separator)
 	if !hasProof {
 		return name, false
 	}
-	hint, rest, _ := strings.Cut(proof, ":")
-	at, encoded, _ := strings.Cut(rest, ":")
-	seconds, timeErr := strconv.ParseInt(at, 10, 40)
-	signature, signatureErr := base64.RawURLEncoding.DecodeString(encoded)
-	if timeErr != nil || signatureErr != nil || len(hint) != keyHintLength || now.Sub(time.Unix(seconds, 0)).Abs() > maxAge {
+
+	// The proof has the form KEY_PREFIX:UNIX_SECONDS:SIGNATURE.
+	keyPrefix, rest, _ := strings.Cut(proof, ":")
+	timestamp, encodedSignature, _ := strings.Cut(rest, ":")
+	seconds, timeErr := strconv.ParseInt(timestamp, 10, 40)
+	signature, signatureErr := base64.RawURLEncoding.DecodeString(encodedSignature)
+	if timeErr != nil || signatureErr != nil || len(keyPrefix) != keyHintLength || now.Sub(time.Unix(seconds, 0)).Abs() > maxAge {
 		return name, false
 	}
+
 	for _, signer := range signers {
-		if !strings.HasPrefix(signer, hint) {
+		if !strings.HasPrefix(signer, keyPrefix) {
 			continue
 		}
-		if key, err := nkeys.FromPublicKey(signer); err == nil && key.Verify([]byte(signingDomain+at), signature) == nil {
+		if key, err := nkeys.FromPublicKey(signer); err == nil && key.Verify([]byte(signingDomain+timestamp), signature) == nil {
 			return name, true
 		}
 	}

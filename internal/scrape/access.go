@@ -13,8 +13,8 @@ import (
 	"slices"
 )
 
-// AccessFile is the name of the file that holds an Access. It is beside the client CA, so only those can write it who decide
-// anyway whom the node trusts.
+// AccessFile is the name of the file that holds an Access. It is stored next to the client CA, so it can be written
+// only by those who already decide whom the node trusts.
 const AccessFile = "metrics-access.json"
 
 // The paths of the two services' metrics on the API's port.
@@ -23,7 +23,8 @@ const (
 	AuthcalloutPath = "/metrics/authcallout"
 )
 
-// Challenge is the header WWW-Authenticate of a refused scrape. A release that serves no metrics there sends another.
+// Challenge is the WWW-Authenticate header of a rejected scrape. Releases that serve no metrics on the API port send a
+// different one.
 const Challenge = `Bearer realm="metrics"`
 
 // Access is the content of AccessFile. Its zero value allows nothing.
@@ -41,12 +42,14 @@ func ParseAccess(data []byte) (Access, error) {
 	return a, nil
 }
 
-// Allows reports whether secret opens the metrics. The time of the comparison can reveal only the hashes, which are public.
+// Allows reports whether secret grants access to the metrics. The comparison's timing can reveal only the hashes, which
+// are public.
 func (a Access) Allows(secret string) bool {
 	return secret != "" && slices.Contains(a.Hashes, Hash(secret))
 }
 
-// NewSecret returns a secret of 256 random bits. That is why its hash needs no salt, and may be kept in Git.
+// NewSecret returns a secret with 256 random bits. With that much entropy, its hash needs no salt and may be kept in
+// Git.
 func NewSecret(rand io.Reader) (string, error) {
 	raw := make([]byte, 32)
 	if _, err := io.ReadFull(rand, raw); err != nil {

@@ -19,7 +19,8 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// The requests that unibus sends to sites, as permissions for a connection to their account. Both only read.
+// The requests that unibus sends to sites, written as permissions for a connection to the site's account. Both are
+// read-only.
 const (
 	ListPermission = "$JS.*.API.STREAM.LIST"
 	GetPermission  = "$JS.*.API.STREAM.MSG.GET.*"
@@ -36,35 +37,39 @@ type Site struct {
 	Tokens  []string // their IDs
 }
 
-// Known returns the sites, sorted by name. It includes a site whose token has expired or was disabled by a restore, because
-// nobody has decided to remove that site.
-func Known(state access.State) (all []Site) {
-	for _, u := range state.Users() {
-		first := len(all)
-		for _, t := range u.LoginTokens() {
-			end := u.TokenEnd(t, state.Now)
-			if !t.Leaf || u.Status == bus.Revoked || end == bus.TokenRevoked || end == bus.TokenGrantEnded {
+// Known returns the remote sites, sorted by name. A site is a machine user with leaf node login tokens, and has one
+// entry per account. A site whose token has expired or was disabled by a restore is included, because nobody decided to
+// remove it.
+func Known(state access.State) (known []Site) {
+	for _, user := range state.Users() {
+		userStart := len(known) // the index at which this user's entries begin
+		for _, token := range user.LoginTokens() {
+			endReason := user.TokenEnd(token, state.Now)
+			if !token.Leaf || user.Status == bus.Revoked || endReason == bus.TokenRevoked || endReason == bus.TokenGrantEnded {
 				continue
 			}
-			if i := slices.IndexFunc(all[first:], func(s Site) bool { return s.Account == t.Account }); i >= 0 {
-				all[first+i].Tokens = append(all[first+i].Tokens, t.ID)
+
+			// Add the token to the user's entry for its account, or start a new entry.
+			if i := slices.IndexFunc(known[userStart:], func(s Site) bool { return s.Account == token.Account }); i >= 0 {
+				known[userStart+i].Tokens = append(known[userStart+i].Tokens, token.ID)
 			} else {
-				all = append(all, Site{u.Handle, t.Account, u.Key.NKey(), []string{t.ID}})
+				known = append(known, Site{user.Handle, token.Account, user.Key.NKey(), []string{token.ID}})
 			}
 		}
 	}
-	return all
+	return known
 }
 
 // Subject returns the subject of a JetStream API call, such as STREAM.LIST, at a site.
 func Subject(site bus.Handle, call string) string { return "$JS." + string(site) + ".API." + call }
 
-// DomainOf returns the JetStream domain that a mirror or source reads from, or "" if it has none that could be a site's name.
-// external may be nil.
+// DomainOf returns the JetStream domain that a mirror or source reads from, given an API prefix of the form
+// $JS.DOMAIN.API. It returns "" if external is nil, or has no domain that could be a site's name.
 func DomainOf(external *jsapi.External) bus.Handle {
 	if external == nil {
 		return ""
 	}
+
 	rest, hasPrefix := strings.CutPrefix(external.APIPrefix, "$JS.")
 	name, hasSuffix := strings.CutSuffix(rest, ".API")
 	if domain, err := bus.ParseHandle(name); err == nil && hasPrefix && hasSuffix {
@@ -76,7 +81,7 @@ func DomainOf(external *jsapi.External) bus.Handle {
 // IsInCluster reports whether a site's mirror or source reads one of the cluster's streams.
 func IsInCluster(origin jsapi.Selection) bool { return DomainOf(origin.External) == bus.HubDomain }
 
-// Streams is what a site says about its streams.
+// Streams is a site's response to STREAM.LIST.
 type Streams struct {
 	List  []jsapi.StreamInfo `json:"streams"`
 	Total int                `json:"total"`
@@ -94,8 +99,8 @@ func (s Streams) Find(name string) (jsapi.StreamInfo, bool) {
 	return s.List[i], true
 }
 
-// ListStreams asks a site for the first page of its streams, which holds 256. It leaves out replicated streams that have no
-// leader, because a follower's state may be out of date.
+// ListStreams asks a remote site for the first page of its streams, which holds up to 256. It leaves out replicated
+// streams that have no leader, because a follower's state may be out of date.
 func ListStreams(ctx context.Context, nc *nats.Conn, site bus.Handle) (s Streams, err error) {
 	if err := Request(ctx, nc, site, "STREAM.LIST", jsapi.Fields{}, &s); err != nil {
 		return Streams{}, err
@@ -104,12 +109,14 @@ func ListStreams(ctx context.Context, nc *nats.Conn, site bus.Handle) (s Streams
 	return s, nil
 }
 
-// Request sends one JetStream API call to a site, and waits for the response until ctx ends.
+// Request sends a JetStream API call, such as STREAM.LIST, to a remote site and decodes the response. It waits until
+// ctx is done, and returns ErrNoAnswer if no response arrives.
 func Request(ctx context.Context, nc *nats.Conn, site bus.Handle, call string, request jsapi.Fields, into any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
 	}
+
 	m, err := nc.RequestWithContext(ctx, Subject(site, call), body)
 	if err != nil {
 		return ErrNoAnswer
@@ -117,7 +124,7 @@ func Request(ctx context.Context, nc *nats.Conn, site bus.Handle, call string, r
 	return Decode(m.Data, into)
 }
 
-// Decode reads a site's response, and returns the error that it reports.
+// Decode decodes a site's JetStream API response. If the response reports an error, Decode returns that error.
 func Decode(response []byte, into any) error {
 	var failure struct {
 		Error *jsapi.Error `json:"error"`

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Code is the reason of a refusal. Codes never change.
+// Code identifies why the command rejected a request. Codes never change.
 type Code string
 
 // The codes.
@@ -16,8 +16,9 @@ const (
 	NotWaiting Code = "not_waiting"
 )
 
-// level10Words has the messages of released nodes, which send no code. It must not follow a change of today's.
-var level10Words = map[Code]string{
+// legacyMessages has the error messages of older releases, which send no code. Don't update it when the current
+// messages change.
+var legacyMessages = map[Code]string{
 	InUse:      "still uses the damaged files",
 	NotWaiting: "does not wait for another node",
 }
@@ -27,10 +28,11 @@ func (c Code) Errorf(format string, args ...any) error {
 	return fmt.Errorf("%s%w", c.prefix(), fmt.Errorf(format, args...))
 }
 
-// Matches reports whether err quotes a refusal with this code.
+// Matches reports whether err's text contains this code, or the equivalent message from an older release.
 func (c Code) Matches(err error) bool {
-	return err != nil && (strings.Contains(err.Error(), c.prefix()) || strings.Contains(err.Error(), level10Words[c]))
+	return err != nil && (strings.Contains(err.Error(), c.prefix()) || strings.Contains(err.Error(), legacyMessages[c]))
 }
 
-// prefix has a space inside, so that the name of a stream cannot imitate it.
+// prefix returns the text that marks an error with this code. It contains a space, so that a stream name can't imitate
+// it.
 func (c Code) prefix() string { return "code " + string(c) + ": " }

@@ -11,34 +11,39 @@ func Covers(pattern, other string) bool { return match(pattern, other, asEverySu
 // Overlaps reports whether some subject matches both patterns.
 func Overlaps(a, b string) bool { return match(a, b, asAnySubject) }
 
-// reading says what the wildcards in the second argument of match stand for.
-type reading int
+// wildcardMode says how match interprets wildcards in its second argument.
+type wildcardMode int
 
 const (
-	asText reading = iota
-	asEverySubject
-	asAnySubject
+	asText         wildcardMode = iota // as ordinary text
+	asEverySubject                     // pattern must match every subject that they stand for
+	asAnySubject                       // pattern must match at least one subject that they stand for
 )
 
-// match compares pattern with other, whose wildcards it interprets as read says. It allocates nothing, because some
-// callers ask for each message.
-func match(pattern, other string, read reading) bool {
+// match reports whether pattern matches other, comparing them token by token. mode says how to treat wildcards in
+// other: as ordinary text, as every subject that they stand for (all must match), or as any such subject (one match is
+// enough).
+//
+// It doesn't allocate, because some callers use it for every message.
+func match(pattern, other string, mode wildcardMode) bool {
 	for {
-		want, patternRest, patternGoesOn := strings.Cut(pattern, ".")
-		token, otherRest, otherGoesOn := strings.Cut(other, ".")
-		fits := want == "*" || want == token || (token == "*" && read == asAnySubject)
+		patternToken, patternRest, patternHasMore := strings.Cut(pattern, ".")
+		otherToken, otherRest, otherHasMore := strings.Cut(other, ".")
+		tokensMatch := patternToken == "*" || patternToken == otherToken || (otherToken == "*" && mode == asAnySubject)
+
 		switch {
-		case token == "" && read == asEverySubject: // no permission may cover an invalid subject
+		case otherToken == "" && mode == asEverySubject: // no permission may cover an invalid subject
 			return false
-		case want == ">":
+		case patternToken == ">":
 			return true
-		case token == ">" && read != asText:
-			return read == asAnySubject
-		case !fits:
+		case otherToken == ">" && mode != asText: // only ">" covers it, but anything overlaps it
+			return mode == asAnySubject
+		case !tokensMatch:
 			return false
-		case !patternGoesOn || !otherGoesOn:
-			return patternGoesOn == otherGoesOn
+		case !patternHasMore || !otherHasMore:
+			return patternHasMore == otherHasMore
 		}
+
 		pattern, other = patternRest, otherRest
 	}
 }
@@ -48,17 +53,19 @@ func Intersect(a, b string) (both string, ok bool) {
 	if !Overlaps(a, b) {
 		return "", false
 	}
-	x := strings.Split(a, ".")
-	y := strings.Split(b, ".")
-	for i := range min(len(x), len(y)) {
+
+	// Start with a's tokens, and narrow each of its wildcards to what b has in the same position.
+	merged := strings.Split(a, ".")
+	bTokens := strings.Split(b, ".")
+	for i := range min(len(merged), len(bTokens)) {
 		switch {
-		case x[i] == ">":
-			return strings.Join(append(x[:i], y[i:]...), "."), true
-		case y[i] == ">":
-			return strings.Join(x, "."), true
-		case x[i] == "*":
-			x[i] = y[i]
+		case merged[i] == ">":
+			return strings.Join(append(merged[:i], bTokens[i:]...), "."), true
+		case bTokens[i] == ">":
+			return strings.Join(merged, "."), true
+		case merged[i] == "*":
+			merged[i] = bTokens[i]
 		}
 	}
-	return strings.Join(x, "."), true
+	return strings.Join(merged, "."), true
 }

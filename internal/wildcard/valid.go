@@ -6,20 +6,20 @@ import (
 	"unibus.internal/bus"
 )
 
-// MaxTopicTokens is the limit of [bus.ParseTopic].
+// MaxTopicTokens is the most tokens that [bus.ParseTopic] allows in a topic.
 const MaxTopicTokens = 16
 
-// IsValid reports whether each token of pattern is *, a final >, or a text that isLiteral accepts. isLiteral is never asked
-// about an empty token or a wildcard.
+// IsValid reports whether each token of pattern is "*", a final ">", or a literal that isLiteral accepts. isLiteral is
+// never called with an empty token or a wildcard.
 func IsValid(pattern string, isLiteral func(token string) bool) bool {
 	for {
-		token, rest, goesOn := strings.Cut(pattern, ".")
+		token, rest, hasMore := strings.Cut(pattern, ".")
 		switch {
 		case token == ">":
-			return !goesOn
+			return !hasMore
 		case token == "", token != "*" && !isLiteral(token):
 			return false
-		case !goesOn:
+		case !hasMore:
 			return true
 		}
 		pattern = rest
@@ -37,7 +37,7 @@ func IsTopicFilter(filter string) bool {
 	return IsValid(filter, IsTopicToken) && strings.Count(strings.TrimSuffix(filter, ".>"), ".") < MaxTopicTokens
 }
 
-// IsTopicToken reports whether token is a topic of one token.
+// IsTopicToken reports whether token is valid as a single token of a topic.
 func IsTopicToken(token string) bool {
 	_, err := bus.ParseTopic(token)
 	return err == nil && !strings.Contains(token, ".")

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// The reasons for which a token is not admitted. They are labels of metrics, and stand in the audit log.
+// The reasons for rejecting a token. They are used as metric labels, and appear in the audit log.
 const (
 	Malformed  = "workload_malformed"
 	NoLogin    = "workload_audience"
@@ -32,45 +32,52 @@ const (
 	Outdated   = "workload_outdated" // see access.Access.ForLogin
 )
 
-// IsTemporary reports whether a reason may pass without any change to the program: with a fetch, a renewed token, or an access file
-// after a restore. Such a login is closed and not refused, because after two refusals most clients stop for good.
+// IsTemporary reports whether a rejection may clear without any change to the application: once the issuer's keys are
+// fetched, the token is renewed, or an access file is applied after a restore. Such a login is closed rather than
+// rejected, because most clients stop reconnecting after two rejections.
 func IsTemporary(reason string) bool {
 	return reason == UnknownKey || reason == Early || reason == Outdated || reason == Restored
 }
 
-// KeyRequestPrefix, with an issuer's name, is the subject in account CTRL on which an auth service says that it has seen an unknown
-// key. It has the form unibus.ask.*.*, which every release's accounts.conf allows.
+// KeyRequestPrefix, followed by an issuer's name, is the subject in account CTRL on which an auth service reports that
+// it has seen an unknown signing key. It has the form unibus.ask.*.*, which every release's accounts.conf allows.
 const KeyRequestPrefix = "unibus.ask.issuer-keys."
 
 // Verdict is the decision about a token.
 type Verdict struct {
-	Reason string // empty: the token proves Login
+	Reason string // why the token was rejected; empty if it is valid for Login
 	Detail string // for an admin; it may quote claims
 
-	// Machine and Workload are what the token's audience selects. Unless IsOwn is set, anybody may have chosen that audience.
+	// Machine and Workload are the user and workload login that the token's audience selects. Unless IsFromOwner is
+	// set, anyone could have chosen that audience.
 	Machine  bus.User
 	Workload bus.WorkloadLogin
 
-	// IsOwn is set if the issuer has signed the token, for the repository, project or subject of the rule. A signature alone is
-	// not enough: on a public platform anybody gets a signed token with any audience.
+	// IsFromOwner is set if the issuer signed the token for the repository, project or subject that the login's rule
+	// specifies. A signature alone isn't enough: on a public platform, anyone can get a signed token with any audience.
 	IsOwn bool
-	Login access.Login // set if IsOwn is
+	Login access.Login // set only if IsFromOwner is set
 }
 
-// Decide checks a token against the records at state.Now. It is a pure function. If it finds no reason to refuse the token,
-// access.Access.ForLogin decides the rest, as for any login.
-func Decide(state access.State, text string) (v Verdict) {
-	t, err := parseToken(text)
+// Decide checks a JWT that a platform issued to a pod or CI job against the workload logins in state, at state.Now. It
+// has no side effects. If the verdict's Reason is empty, the token is valid and access.Access.ForLogin decides the
+// rest, as for any login.
+func Decide(state access.State, jwt string) (v Verdict) {
+	t, err := parseToken(jwt)
 	if err != nil {
 		return v.fail(Malformed, "%v", err)
 	}
-	if len(t.audiences) != 1 { // the service behind another audience could replay the token here
+
+	// The audience selects the workload login. With several audiences, the service behind another one could replay the
+	// token here.
+	if len(t.audiences) != 1 {
 		return v.fail(NoLogin, "the token has %d audiences, and must have one", len(t.audiences))
 	}
-	var isSelected bool
-	if v.Machine, v.Workload, isSelected = state.WorkloadByAudience(t.audiences[0]); !isSelected {
+	var found bool
+	if v.Machine, v.Workload, found = state.WorkloadByAudience(t.audiences[0]); !found {
 		return v.fail(NoLogin, "no workload login has the audience %.200q", t.audiences[0])
 	}
+
 	issuer, isRegistered := state.Issuer(v.Workload.Issuer)
 	if !isRegistered {
 		return v.fail(Issuer, "issuer %s is removed, or its record cannot be read", v.Workload.Issuer)
@@ -81,23 +88,28 @@ func Decide(state access.State, text string) (v Verdict) {
 	if t.issuer != issuer.URL {
 		return v.fail(Issuer, "the token is from %.200q, and issuer %s is %s", t.issuer, issuer.Name, issuer.URL)
 	}
-	end := v.Machine.WorkloadEnd(v.Workload, state.Now)
-	if v = v.checkSignature(t, issuer); v.Reason == UnknownKey && end != "" && end != bus.TokenRestored {
-		return v.fail(Signature, "%s, and the workload login has ended", v.Detail) // no fetch would help
+
+	// endReason says why the workload login was permanently disabled, and is empty if it wasn't.
+	endReason := v.Machine.WorkloadEnd(v.Workload, state.Now)
+	if v = v.checkSignature(t, issuer); v.Reason == UnknownKey && endReason != "" && endReason != bus.TokenRestored {
+		// UnknownKey counts as temporary, but fetching the issuer's keys wouldn't help a disabled login.
+		return v.fail(Signature, "%s, and the workload login has ended", v.Detail)
 	}
 	if v.Reason != "" {
 		return v
 	}
+
 	if v = v.checkClaims(t); v.Reason != "" {
 		return v
 	}
-	switch end {
+
+	switch endReason {
 	case "":
 		return v.checkTimes(t, state.Now)
 	case bus.TokenRestored:
 		return v.fail(Restored, "the workload login has ended with a restore")
 	}
-	return v.fail(Ended, "the workload login has ended: %s", end)
+	return v.fail(Ended, "the workload login has ended: %s", endReason)
 }
 
 func (v Verdict) fail(reason, format string, args ...any) Verdict {
@@ -106,32 +118,38 @@ func (v Verdict) fail(reason, format string, args ...any) Verdict {
 	return v
 }
 
-// checkSignature takes the key only from the issuer's record. A key or an address in the token's header counts for nothing.
+// checkSignature verifies the token's signature, and returns v with a rejection reason if that fails. It uses only the
+// keys in the issuer's record, and ignores any key or URL in the token's header.
 func (v Verdict) checkSignature(t token, issuer bus.Issuer) Verdict {
 	header := t.signed.Signatures[0].Header
-	i := slices.IndexFunc(issuer.Keys, func(k bus.IssuerKey) bool { return k.ID == header.KeyID })
+	keyIndex := slices.IndexFunc(issuer.Keys, func(k bus.IssuerKey) bool { return k.ID == header.KeyID })
 	switch {
-	case i >= 0:
-		return v.checkSignedBy(t, issuer, issuer.Keys[i])
+	case keyIndex >= 0:
+		return v.checkSignedBy(t, issuer, issuer.Keys[keyIndex])
 	case header.KeyID != "":
 		return v.fail(UnknownKey, "issuer %s has no key %.200q", issuer.Name, header.KeyID)
-	case len(issuer.Keys) != 1: // trying each would let anybody make a node verify many signatures
+	case len(issuer.Keys) != 1: // trying every key would let anyone make a node verify many signatures
 		return v.fail(UnknownKey, "the token names no key, and issuer %s has %d", issuer.Name, len(issuer.Keys))
 	}
+
+	// The token names no key, so try the issuer's only key.
 	if v = v.checkSignedBy(t, issuer, issuer.Keys[0]); v.Reason != "" {
 		v.Reason = UnknownKey // the issuer may have replaced its only key
 	}
 	return v
 }
 
+// checkSignedBy verifies the token's signature with one of the issuer's keys, and returns v with a rejection reason if
+// that fails.
 func (v Verdict) checkSignedBy(t token, issuer bus.Issuer, key bus.IssuerKey) Verdict {
 	header := t.signed.Signatures[0].Header
 	if key.Algorithm != "" && key.Algorithm != header.Algorithm {
 		return v.fail(Signature, "the token is signed with %s, and key %q is for %s", header.Algorithm, key.ID, key.Algorithm)
 	}
-	public, err := x509.ParsePKIXPublicKey(key.Public)
+
+	publicKey, err := x509.ParsePKIXPublicKey(key.Public)
 	if err == nil {
-		_, err = t.signed.Verify(public)
+		_, err = t.signed.Verify(publicKey)
 	}
 	if err != nil {
 		return v.fail(Signature, "key %q of issuer %s has not signed this token", key.ID, issuer.Name)
@@ -139,14 +157,18 @@ func (v Verdict) checkSignedBy(t token, issuer bus.Issuer, key bus.IssuerKey) Ve
 	return v
 }
 
-// checkClaims compares the token's claims with the rule of the workload login. The token's signature must have been verified.
+// checkClaims compares the token's claims with those that the workload login requires, and returns v with a rejection
+// reason if they differ. The token's signature must already have been verified.
 func (v Verdict) checkClaims(t token) Verdict {
+	// The owner claim, such as the repository, is one that a stranger on the same platform can't get. If it matches,
+	// the login is filled in even if other claims differ.
 	owner, hasOwner := v.Workload.OwnerClaim()
 	if v.IsOwn = hasOwner && t.claim(owner.Name) == owner.Value; v.IsOwn {
 		v.Login = access.Login{Account: v.Workload.Account, Workload: access.WorkloadSession{
 			ID: v.Workload.ID, IssuedAt: t.issuedAt.Unix(), Seconds: v.Workload.MaxSessionSeconds, Instance: t.instance(),
 		}}
 	}
+
 	var differences []string
 	for _, want := range v.Workload.RequiredClaims() {
 		if got := findClaim(t.claims, want.Name); !slices.Contains(matchableValues(want.Name, got), want.Value) {
@@ -159,6 +181,7 @@ func (v Verdict) checkClaims(t token) Verdict {
 	return v
 }
 
+// describeDifference explains to an admin why got, the value of a token's claim, doesn't match the required claim.
 func describeDifference(want bus.Claim, got any) string {
 	_, isList := got.([]any)
 	switch {
@@ -172,14 +195,16 @@ func describeDifference(want bus.Claim, got any) string {
 	return fmt.Sprintf("the claim %s is %.300q, and must be %q", want.Name, scalarText(got), want.Value)
 }
 
+// checkTimes returns v with a rejection reason if the token's lifetime is too long, or if it has expired or isn't valid
+// yet.
 func (v Verdict) checkTimes(t token, now time.Time) Verdict {
-	latest := now.Add(bus.IssuerClockTolerance)
+	latestValidStart := now.Add(bus.IssuerClockTolerance)
 	switch lifetime := t.expiresAt.Sub(t.issuedAt); {
 	case lifetime > bus.MaxWorkloadTokenLifetime:
 		return v.fail(Lifetime, "the token lasts %s, and may last at most 24h", bus.BriefDuration(lifetime))
 	case !now.Before(t.expiresAt):
 		return v.fail(Expired, "the token expired at %s", formatTime(t.expiresAt))
-	case t.issuedAt.After(latest) || t.notBefore.After(latest):
+	case t.issuedAt.After(latestValidStart) || t.notBefore.After(latestValidStart):
 		return v.fail(Early, "the token is from the future: the clock of this node says %s", formatTime(now))
 	}
 	return v

@@ -8,13 +8,14 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// check is one step of a decision, with the reasons for which a token fails it.
+// check is one step of Decide, with the rejection reasons that mean that a token failed this step.
 type check struct {
 	name    string
 	reasons []string
 }
 
-// checks are in the order of Decide. The last one has the reasons of package access, which concern the machine.
+// checks lists the steps in the order in which Decide runs them. The last step covers all other reasons, which come
+// from package access and concern the machine user.
 var checks = []check{
 	{"form", []string{Malformed}},
 	{"audience", []string{NoLogin}},
@@ -26,43 +27,50 @@ var checks = []check{
 	{"machine", nil},
 }
 
-// Explain says what the auth service would do with a token, apart from the limits of connections and of their rate.
-func Explain(state access.State, text string) bus.WorkloadTest {
-	text = strings.TrimSpace(text)
-	v := Decide(state, text)
-	if v.Reason == "" {
-		v = v.checkMachine(state)
+// Explain reports whether the auth service would accept a workload's JWT, which checks the token passes, and which one
+// it fails. It doesn't consider the limits on the number or rate of connections.
+func Explain(state access.State, jwt string) bus.WorkloadTest {
+	jwt = strings.TrimSpace(jwt)
+	verdict := Decide(state, jwt)
+	if verdict.Reason == "" {
+		verdict = verdict.checkMachineUser(state)
 	}
-	out := bus.WorkloadTest{
-		Admitted: v.Reason == "", Passed: []string{}, Reason: v.Reason, Detail: v.Detail, Hint: v.hint(state), Temporary: IsTemporary(v.Reason),
+
+	result := bus.WorkloadTest{
+		Admitted: verdict.Reason == "", Passed: []string{}, Reason: verdict.Reason, Detail: verdict.Detail, Hint: verdict.hint(state), Temporary: IsTemporary(verdict.Reason),
 	}
-	for _, c := range checks {
-		if v.Reason != "" && (c.reasons == nil || slices.Contains(c.reasons, v.Reason)) {
-			out.Failed = c.name
+
+	// List the steps before the one that failed. The last step has no reasons of its own, and catches all others.
+	for _, step := range checks {
+		if verdict.Reason != "" && (step.reasons == nil || slices.Contains(step.reasons, verdict.Reason)) {
+			result.Failed = step.name
 			break
 		}
-		out.Passed = append(out.Passed, c.name)
+		result.Passed = append(result.Passed, step.name)
 	}
-	if v.Workload.ID != "" {
-		out.Login = new(v.Machine.WorkloadInfo(v.Workload, state.Now))
+
+	if verdict.Workload.ID != "" {
+		result.Login = new(verdict.Machine.WorkloadInfo(verdict.Workload, state.Now))
 	}
-	if t, err := parseToken(text); err == nil {
-		out.Instance = t.instance()
-		out.Claims = bus.SortedClaims(listClaims("", t.claims))
+	if t, err := parseToken(jwt); err == nil {
+		result.Instance = t.instance()
+		result.Claims = bus.SortedClaims(listClaims("", t.claims))
 	}
-	return out
+	return result
 }
 
-// checkMachine asks what the auth service asks after Decide.
-func (v Verdict) checkMachine(state access.State) Verdict {
-	a, _ := state.Access(v.Machine.Key)
-	if a == nil {
+// checkMachineUser runs the checks that the auth service makes after Decide has accepted a token: that the machine user
+// is active and may use the account. It returns v with a rejection reason if one fails.
+func (v Verdict) checkMachineUser(state access.State) Verdict {
+	userAccess, _ := state.Access(v.Machine.Key)
+	if userAccess == nil {
 		return v.fail("broken_record", "a record of %s cannot be read", v.Machine.Handle)
 	}
-	if isAdmitted, reason := a.Admitted(state.Now); !isAdmitted {
+	if isAdmitted, reason := userAccess.Admitted(state.Now); !isAdmitted {
 		return v.fail(reason, "%s is %s", v.Machine.Handle, reason)
 	}
-	switch _, reason := a.ForLogin(v.Login, state.Now); reason {
+
+	switch _, reason := userAccess.ForLogin(v.Login, state.Now); reason {
 	case "":
 		return v
 	case Outdated:
@@ -73,6 +81,8 @@ func (v Verdict) checkMachine(state access.State) Verdict {
 	}
 }
 
+// hint suggests what an admin should do about v's rejection reason. It returns "" if the token was accepted or is
+// malformed.
 func (v Verdict) hint(state access.State) string {
 	switch v.Reason {
 	case "", Malformed:
@@ -81,6 +91,7 @@ func (v Verdict) hint(state access.State) string {
 		return "ask for a token with a listed audience: unibusctl workload list --verbose"
 	case UnknownKey:
 		if issuer, _ := state.Issuer(v.Workload.Issuer); issuer.Pasted {
+			// The issuer's keys were entered manually, so they aren't fetched automatically.
 			return bus.Command("if the issuer has new keys: unibusctl issuer set %s --keys FILE", issuer.Name)
 		}
 		return bus.Command("unibusctl issuer show %s", v.Workload.Issuer)
@@ -100,13 +111,15 @@ func (v Verdict) hint(state access.State) string {
 	return bus.Command("unibusctl user show %s", v.Machine.Handle)
 }
 
-// listClaims returns the claims of an object that a rule can name.
+// listClaims flattens a token's claims into the name and value pairs that a workload rule could require. The names of
+// nested claims are joined with "/", and prefix is the path to object.
 func listClaims(prefix string, object map[string]any) (claims []bus.Claim) {
 	for name, value := range object {
 		if inner, isObject := value.(map[string]any); isObject {
 			claims = append(claims, listClaims(prefix+name+"/", inner)...)
 			continue
 		}
+
 		for _, text := range matchableValues(prefix+name, value) {
 			if c := (bus.Claim{Name: prefix + name, Value: text}); c.Validate() == nil {
 				claims = append(claims, c)
