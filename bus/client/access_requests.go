@@ -18,8 +18,8 @@ func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Ch
 		request{method: http.MethodPost, apiPath: pathOf("/v1/requests"), idempotent: true, newRoute: true}, in)
 }
 
-// AccessRequests returns the access requests for a room, or for all rooms of the caller if id is empty. Requests
-// with Through set were approved automatically.
+// AccessRequests returns the access requests for a room, or for all of the caller's rooms if id is empty. Requests with
+// Through set were approved automatically.
 func (c *Client) AccessRequests(ctx context.Context, id bus.RoomID) ([]bus.AccessRequestInfo, error) {
 	out, err := requestJSON[struct{ Requests []bus.AccessRequestInfo }](ctx, c, request{
 		method:  http.MethodGet,
@@ -31,16 +31,21 @@ func (c *Client) AccessRequests(ctx context.Context, id bus.RoomID) ([]bus.Acces
 // RequestedGrant returns the membership that a user has requested. To approve the request, pass the result to
 // Client.AdmitMember or Keys.AdmitMember. It returns a bus.NotFound error if the user has no pending request.
 func (c *Client) RequestedGrant(ctx context.Context, id bus.RoomID, user string) (bus.MemberGrant, error) {
-	all, err := c.AccessRequests(ctx, id)
+	requests, err := c.AccessRequests(ctx, id)
 	if err != nil {
 		return bus.MemberGrant{}, err
 	}
-	for _, r := range all {
+
+	for _, r := range requests {
 		isUser := string(r.Handle) == user || r.SignPub.NKey() == user || r.SignPub.Hex() == user
+
+		// A request with Through set was approved automatically, so it isn't pending.
 		if r.Through == "" && isUser {
+			// Asked marks the grant as the approval of a request.
 			return bus.MemberGrant{Role: r.Role, ExpiresAt: &r.ExpiresAt, Asked: true}, nil
 		}
 	}
+
 	return bus.MemberGrant{}, bus.E(bus.NotFound, "%s has no pending access request for room %s", user, id).
 		WithHint("unibusctl room requests %s", id)
 }
@@ -48,7 +53,7 @@ func (c *Client) RequestedGrant(ctx context.Context, id bus.RoomID, user string)
 // DenyAccessRequest denies a user's access request. Users withdraw their own request the same way.
 func (c *Client) DenyAccessRequest(ctx context.Context, id bus.RoomID, user string) (bus.Change, error) {
 	room := roomPath(id)
-	to := apiPath{room.path + "/requests/" + user, memberPath(id, user).err}
+	path := apiPath{room.path + "/requests/" + user, memberPath(id, user).err}
 	return requestJSON[bus.Change](ctx, c,
-		request{method: http.MethodDelete, apiPath: to, idempotent: true, newRoute: true}, nil)
+		request{method: http.MethodDelete, apiPath: path, idempotent: true, newRoute: true}, nil)
 }

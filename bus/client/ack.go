@@ -21,7 +21,7 @@ type pendingAck struct {
 	result  chan ackResult
 	stream  *publishStream // the stream that carried the message; nil if it went over NATS
 	release func()
-	err     error
+	err     error // why the message could not be sent; nil if it was sent
 
 	queuedAt time.Time // when the message was given to its stream
 
@@ -31,36 +31,48 @@ type pendingAck struct {
 	sentAt  time.Duration // when the message was sent, as a value of Conn.elapsed
 }
 
-// sendForAck publishes a message once, without waiting for the ack. The caller holds publishMu.
+// sendForAck publishes a message over NATS once, and returns a handle for awaiting its acknowledgement. If publishing
+// fails, awaiting the handle returns the error. The caller holds publishMu.
 func (c *Conn) sendForAck(m *nats.Msg) *pendingAck {
 	server := c.liveConn()
-	token, answer, forget := server.acks.register()
-	err := server.nc.PublishMsg(&nats.Msg{Subject: m.Subject, Reply: server.acks.prefix + token, Header: m.Header, Data: m.Data})
+	token, result, unregister := server.acks.register()
+	err := server.nc.PublishMsg(&nats.Msg{
+		Subject: m.Subject, Reply: server.acks.prefix + token,
+		Header: m.Header, Data: m.Data,
+	})
 	if server.isReadOnlyError(err) {
-		err = errDenied
+		err = errDenied // the real cause is a missing permission, and not the message's size
 	}
-	return &pendingAck{result: answer, release: forget, err: err, server: server, subject: m.Subject, sentAt: c.elapsed()}
+	return &pendingAck{result: result, release: unregister, err: err, server: server, subject: m.Subject, sentAt: c.elapsed()}
 }
 
-// await waits up to attemptTimeout for the message's acknowledgement. If repeats is not nil, await uses it to resend a
-// message sent over NATS while the acknowledgement is overdue.
-func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack bus.Recorded, err error) {
+// await waits up to attemptTimeout for a node to acknowledge the message. The returned ack either has a sequence number
+// or says why the message was rejected. An error means that no ack arrived.
+//
+// A message is sent either over NATS or over a publish stream (a direct connection to a node). While the ack of a
+// message sent over NATS is overdue, resends is asked to send extra copies, unless it is nil.
+func (a *pendingAck) await(ctx context.Context, c *Conn, resends *repeater) (ack bus.Recorded, err error) {
 	defer a.release()
+
 	switch {
 	case errors.Is(a.err, nats.ErrMaxPayload):
 		return bus.Recorded{Code: bus.Invalid, Detail: "it is larger than the servers accept"}, nil
 	case a.err != nil:
 		return ack, a.err
 	}
-	interval := overdueInterval
-	started := time.Now()
+
+	checkInterval := overdueInterval
+	sentAt := time.Now()
 	if a.stream != nil {
-		interval = streamSilenceTimeout
-		started = a.queuedAt
+		checkInterval = streamSilenceTimeout
+		sentAt = a.queuedAt
 	}
-	overdue := time.NewTimer(interval - time.Since(started))
-	defer overdue.Stop()
+	overdueTimer := time.NewTimer(checkInterval - time.Since(sentAt))
+	defer overdueTimer.Stop()
+
 	for {
+		// The server reports a missing publish permission asynchronously, so check for that whenever it reports an
+		// error.
 		var denialsChanged <-chan struct{}
 		if a.server != nil {
 			var denied bool
@@ -69,23 +81,24 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 				return ack, errDenied
 			}
 		}
+
 		select {
 		case r := <-a.result:
 			return r.ack, r.err
-		case <-overdue.C:
+		case <-overdueTimer.C:
 			switch now := time.Now(); {
 			case len(a.result) > 0: // the ack has arrived together with the timer
-			case a.stream == nil && now.Sub(started) >= attemptTimeout:
+			case a.stream == nil && now.Sub(sentAt) >= attemptTimeout: // sent over NATS, and out of time
 				return ack, errAckTimeout
-			case a.stream == nil:
-				if repeats != nil {
-					repeats.step(ctx)
+			case a.stream == nil: // sent over NATS, and overdue
+				if resends != nil {
+					resends.step(ctx)
 				}
-			case a.stream.isSilent(now), now.Sub(started) > attemptTimeout:
+			case a.stream.isSilent(now), now.Sub(sentAt) > attemptTimeout: // sent over a publish stream
 				return ack, errStreamLost
 			}
-			overdue.Reset(interval)
-		case <-denialsChanged:
+			overdueTimer.Reset(checkInterval)
+		case <-denialsChanged: // check again at the top of the loop
 		case <-c.activeCtx.Done():
 			return ack, nats.ErrConnectionClosed
 		case <-ctx.Done():
@@ -96,33 +109,37 @@ func (a *pendingAck) await(ctx context.Context, c *Conn, repeats *repeater) (ack
 
 // replyWaiters routes replies to the goroutines that wait for them.
 type replyWaiters[T any] struct {
-	mu      sync.Mutex
-	waiting map[string]chan T
-	open    sync.WaitGroup // counts the registered waiters
+	mu         sync.Mutex
+	waiting    map[string]chan T
+	registered sync.WaitGroup // counts the registered waiters
 }
 
 // register adds a waiter. It returns the waiter's id, a channel that receives the first reply, and a function that
 // removes the waiter.
-func (w *replyWaiters[T]) register() (id string, answer chan T, forget func()) {
+func (w *replyWaiters[T]) register() (id string, reply chan T, unregister func()) {
 	id = nuid.Next()
-	answer = make(chan T, 1)
+	reply = make(chan T, 1)
+
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.waiting[id] = answer
-	w.open.Add(1)
-	return id, answer, func() {
+	w.waiting[id] = reply
+	w.registered.Add(1)
+
+	return id, reply, func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		delete(w.waiting, id)
-		w.open.Done()
+		w.registered.Done()
 	}
 }
 
-func (w *replyWaiters[T]) deliver(id string, with T) {
+// deliver passes reply to the waiter with this id. It never blocks, and drops the reply if the waiter is gone or
+// already has an unread one.
+func (w *replyWaiters[T]) deliver(id string, reply T) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	select {
-	case w.waiting[id] <- with: // a nil channel if there is no waiter
+	case w.waiting[id] <- reply: // a nil channel if there is no waiter
 	default: // no waiter, or another reply came first
 	}
 }
@@ -139,7 +156,9 @@ type ackResult struct {
 	err error
 }
 
+// parseAck decodes a node's reply to a message that was published to a durable room.
 func parseAck(m *nats.Msg) (r ackResult) {
+	// An empty message with a status is the NATS server's "no responders" reply.
 	if len(m.Data) == 0 && m.Header.Get("Status") != "" {
 		return ackResult{err: errors.New("no node is available to store the room's messages")}
 	}
@@ -149,22 +168,23 @@ func parseAck(m *nats.Msg) (r ackResult) {
 	return r
 }
 
+// subscribeAcks creates the inbox on which nc receives acknowledgements, and routes each one to its waiter.
 func subscribeAcks(nc *nats.Conn) (*ackInbox, error) {
-	a := &ackInbox{replyWaiters[ackResult]{waiting: map[string]chan ackResult{}}, nc.NewInbox() + "."}
-	_, err := nc.Subscribe(a.prefix+"*", func(m *nats.Msg) {
-		// parsed here, because parsing would grow the stack of each waiting goroutine
-		a.deliver(strings.TrimPrefix(m.Subject, a.prefix), parseAck(m))
+	inbox := &ackInbox{replyWaiters[ackResult]{waiting: map[string]chan ackResult{}}, nc.NewInbox() + "."}
+	_, err := nc.Subscribe(inbox.prefix+"*", func(m *nats.Msg) {
+		// Parse here, because parsing would grow the stack of each waiting goroutine.
+		inbox.deliver(strings.TrimPrefix(m.Subject, inbox.prefix), parseAck(m))
 	})
-	return a, err
+	return inbox, err
 }
 
-// waitIdle returns when no ack is outstanding, or when ctx ends. No waiter may be registered
-// meanwhile.
+// waitIdle returns when no ack is outstanding, or when ctx is canceled. The caller must not register new waiters during
+// the call.
 func (a *ackInbox) waitIdle(ctx context.Context) {
-	ctx, answered := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		defer answered()
-		a.open.Wait()
+		defer cancel()
+		a.registered.Wait()
 	}()
 	<-ctx.Done()
 }

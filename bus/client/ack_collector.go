@@ -9,9 +9,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file waits for the acks of messages that went over a publish stream. Nearly all arrive in order and say "stored".
-// So one goroutine for each Room waits for them, and a message gets its own only if it needs another attempt or is overdue.
-// A result that overtakes an earlier message's waits for at most streamSilenceTimeout.
+// This file waits for the acks of messages that were sent over a publish stream (a direct connection to a node). Nearly
+// all acks arrive in order and report success, so each Room has a single goroutine that waits for them. A message gets
+// its own goroutine only if it is overdue or needs another attempt. An ack that overtakes that of an earlier message is
+// delayed by at most streamSilenceTimeout.
 
 // firstAttempt is a message to a durable room that has been sent once.
 type firstAttempt struct {
@@ -21,34 +22,41 @@ type firstAttempt struct {
 	future  *PublishFuture
 }
 
-// collectAcks completes the messages in Room.streamed, in order. Only one call may run at a time.
+// collectAcks waits, in order, for the acks of the messages that were sent over a publish stream (a direct connection
+// to a node), and completes their futures. It returns when no message is left. Only one call may run at a time.
 func (r *Room) collectAcks() {
 	for {
 		r.mu.Lock()
-		sent := r.streamed
+		attempts := r.streamed
 		r.streamed = nil
-		r.collecting = len(sent) > 0
+		r.collecting = len(attempts) > 0
 		r.mu.Unlock()
-		if len(sent) == 0 {
+		if len(attempts) == 0 {
 			return
 		}
-		for i, first := range sent {
-			sent[i] = firstAttempt{} // frees the payload
-			if ack, stored := first.ack.awaitStored(first.ctx, r.conn); stored {
-				r.noteStored(first.future, first.ack, ack)
-				r.finishSent(first.future, ack.Seq, nil)
+
+		for i, attempt := range attempts {
+			attempts[i] = firstAttempt{} // frees the payload
+			if ack, stored := attempt.ack.awaitStored(attempt.ctx, r.conn); stored {
+				r.noteStored(attempt.future, attempt.ack, ack)
+				r.finishSent(attempt.future, ack.Seq, nil)
 			} else {
-				r.conn.startOrRun(func() { r.confirm(first) })
+				// The message was rejected or is overdue. Retry it in the background, so that it doesn't hold up the
+				// others.
+				r.conn.startOrRun(func() { r.confirm(attempt) })
 			}
 		}
 	}
 }
 
-// awaitStored returns the ack of a message on a publish stream, if it arrives within streamSilenceTimeout of the message and says
-// that it is stored. It leaves any other result to await.
+// awaitStored is the fast path for a message sent over a publish stream (a direct connection to a node). It returns the
+// ack and true if the message is reported as stored within streamSilenceTimeout of being sent. Otherwise it returns
+// false, and the caller must call await to get the outcome.
 func (a *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack bus.Recorded, stored bool) {
 	var result ackResult
-	select { // much cheaper than a select that can block
+
+	// Check without blocking first, which is much cheaper if the ack has already arrived.
+	select {
 	case result = <-a.result:
 	default:
 		overdue := time.NewTimer(streamSilenceTimeout - time.Since(a.queuedAt))
@@ -63,8 +71,10 @@ func (a *pendingAck) awaitStored(ctx context.Context, c *Conn) (ack bus.Recorded
 			return ack, false
 		}
 	}
+
 	if result.err != nil || result.ack.Seq == 0 {
-		a.result <- result // never blocks: a stream delivers one result for each message
+		// Put the result back for await. This never blocks, because a stream delivers one result for each message.
+		a.result <- result
 		return ack, false
 	}
 	return result.ack, true

@@ -20,13 +20,15 @@ func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, r
 		return nil, err
 	}
 	defer r.unlock()
+
 	if !r.newest().IsOwner(k.cfg.Identity.Key()) {
 		return nil, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can give a user the room key", id)
 	}
 	return r.signAdmission(user, role)
 }
 
-// signAdmission signs the permission to give a user the key of the room.
+// signAdmission signs this user's approval for another user to receive the room's key. The approval refers to the
+// room's newest roster (signed member list).
 func (r *roomKeys) signAdmission(user bus.UserKey, role bus.RoomRole) ([]byte, error) {
 	roster := r.newest()
 	return seal.Admission{
@@ -38,7 +40,8 @@ func (r *roomKeys) signAdmission(user bus.UserKey, role bus.RoomRole) ([]byte, e
 // Accept accepts an invitation to an encrypted room. The user can read the room once the Conn of an owner has created
 // the next room key.
 func (k *Keys) Accept(ctx context.Context, id bus.RoomID) (bus.Change, error) {
-	if _, err := k.PublishEncryptionKey(ctx); err != nil { // first, because owners need the encryption key to admit the user
+	// Publish the encryption key first, because owners need it to admit the user.
+	if _, err := k.PublishEncryptionKey(ctx); err != nil {
 		return bus.Change{}, err
 	}
 	return k.cfg.API.AcceptRoom(ctx, id)
@@ -60,9 +63,10 @@ func (k *Keys) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bu
 	if err != nil {
 		return bus.Change{}, RekeyResult{}, err
 	}
+
 	result, err := k.Admit(ctx, id, key.NKey(), g)
 	if err == nil && !result.Change.Invited {
-		err = result.Keyless
+		err = result.Keyless // why the new member could not be given the room's key, or nil
 	}
 	return result.Change, result.Rekeyed, err
 }
@@ -80,23 +84,29 @@ type AdmitResult struct {
 // admin. If the room's key cannot be shared, the user still becomes a member, and AdmitResult.Keyless gives the reason.
 // If Admit returns an error, nothing was changed.
 func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (result AdmitResult, err error) {
+	// Sign an approval for the user to receive the room's key. If the user can't be resolved or the caller isn't an
+	// owner, carry on without one.
 	key, resolveErr := k.Resolve(ctx, user)
 	result.Keyless = resolveErr
 	if resolveErr == nil {
 		user = key.NKey()
 		g.Admission, result.Keyless = k.Admission(ctx, id, key, g.Role)
 		if result.Keyless != nil && bus.CodeOf(result.Keyless) != bus.Forbidden {
-			// before the first key there is no roster, so there can be no admission
+			// Before the room has its first key, it has no signed member list, so there can be no admission.
 			return AdmitResult{}, result.Keyless
 		}
 	}
+
+	// Add the member. A user who is only invited gets the key after accepting.
 	result.Change, err = k.cfg.API.AdmitMember(ctx, id, user, g)
 	result.Rekeyed.Room = id
 	if err != nil || result.Change.Invited || resolveErr != nil {
 		return result, err
 	}
-	if result.Change.Already && g.ExpiresAt != nil { // a user with a higher permanent role keeps it, also in the roster
-		members, err := k.cfg.API.Members(ctx, id, false)
+
+	// A temporary grant doesn't lower a member's permanent role, so use the actual role for the signed member list too.
+	if result.Change.Already && g.ExpiresAt != nil {
+		members, err := k.cfg.API.Members(ctx, id, false /* former members */)
 		if err != nil {
 			result.Keyless = err
 			return result, nil
@@ -105,6 +115,8 @@ func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.Memb
 			g.Role = members[i].Role
 		}
 	}
+
+	// Create a new room key that includes the user.
 	result.Rekeyed, result.Keyless = k.Rekey(ctx, id, RekeyOptions{Admit: []Admission{{key, g.Role}}})
 	return result, nil
 }
@@ -112,12 +124,13 @@ func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.Memb
 // Grant gives a member the room keys from before they joined, so that they can read older messages. It covers the
 // epochs (key generations) from first on, as far as the caller has their keys. It returns the number of keys granted,
 // or a bus.Forbidden error if the caller is not an owner.
-func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first uint64) (int, error) {
+func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, firstEpoch uint64) (int, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
 		return 0, err
 	}
 	defer r.unlock()
+
 	roster := r.newest()
 	if !roster.IsOwner(k.cfg.Identity.Key()) {
 		return 0, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can share its earlier keys", id)
@@ -126,47 +139,53 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 		return 0, bus.E(bus.Forbidden, "%s is not in the roster (signed member list) of room %s", user, id).
 			WithHint("unibusctl room rekey %s --admit %s", id, user)
 	}
-	listed, err := k.cfg.API.MemberKeys(ctx, id)
+
+	// Get the user's public encryption key, and check it against the trust store.
+	memberKeys, err := k.cfg.API.MemberKeys(ctx, id)
 	if err != nil {
 		return 0, err
 	}
-	i := slices.IndexFunc(listed, func(m bus.MemberKey) bool { return m.SignPub == user && m.EncryptionKey != nil })
+	i := slices.IndexFunc(memberKeys, func(m bus.MemberKey) bool { return m.SignPub == user && m.EncryptionKey != nil })
 	if i < 0 {
 		return 0, bus.E(bus.Conflict, "the servers have no encryption key for %s", user)
 	}
-	if err := k.pinKeys(listed[i : i+1]); err != nil {
+	if err := k.pinKeys(memberKeys[i : i+1]); err != nil {
 		return 0, r.raiseAlertFor(err)
 	}
-	if err := r.extendChainTo(ctx, max(first, 1)); err != nil {
+
+	// Collect the keys of the epochs in which the user was not a member.
+	if err := r.extendChainTo(ctx, max(firstEpoch, 1)); err != nil {
 		return 0, err
 	}
-	keys := map[uint64]seal.Key{}
-	for _, e := range r.chain {
-		if _, isMember := e.Member(user); e.Epoch >= first && !isMember {
-			if key, have := r.secrets[e.Epoch]; have {
-				keys[e.Epoch] = key
+	missingKeys := map[uint64]seal.Key{}
+	for _, oldRoster := range r.chain {
+		if _, isMember := oldRoster.Member(user); oldRoster.Epoch >= firstEpoch && !isMember {
+			if key, have := r.secrets[oldRoster.Epoch]; have {
+				missingKeys[oldRoster.Epoch] = key
 			}
 		}
 	}
-	if err := r.grantKeys(ctx, user, *listed[i].EncryptionKey, keys); err != nil {
+
+	if err := r.grantKeys(ctx, user, *memberKeys[i].EncryptionKey, missingKeys); err != nil {
 		return 0, err
 	}
-	return len(keys), nil
+	return len(missingKeys), nil
 }
 
 // grantKeys encrypts room keys for a user and uploads them, so that all of the user's clients can fetch them. keys is
 // indexed by epoch (key generation).
-func (r *roomKeys) grantKeys(ctx context.Context, user bus.UserKey, public bus.EncryptionKey, keys map[uint64]seal.Key) error {
+func (r *roomKeys) grantKeys(ctx context.Context, user bus.UserKey, recipientKey bus.EncryptionKey, keys map[uint64]seal.Key) error {
 	var granted []bus.GrantedKey
 	for _, epoch := range slices.Sorted(maps.Keys(keys)) {
-		envelope, err := seal.SealEnvelope(r.keys.cfg.Identity, r.chain.at(epoch), keys[epoch], user, public)
+		envelope, err := seal.SealEnvelope(r.keys.cfg.Identity, r.chain.at(epoch), keys[epoch], user, recipientKey)
 		if err != nil {
 			return err
 		}
 		granted = append(granted, bus.GrantedKey{Epoch: epoch, Envelope: envelope})
 	}
-	for part := range slices.Chunk(granted, maxEnvelopesPerRequest) {
-		if _, err := r.keys.cfg.API.GrantKeys(ctx, r.id, user, part); err != nil {
+
+	for chunk := range slices.Chunk(granted, maxEnvelopesPerRequest) {
+		if _, err := r.keys.cfg.API.GrantKeys(ctx, r.id, user, chunk); err != nil {
 			return err
 		}
 	}

@@ -38,16 +38,17 @@ func (c *Client) RoomAudit(
 //
 // A compromised node could falsify the report. To check the log without trusting a node, run "unibusctl --direct audit
 // verify".
-func (c *Client) VerifyAudit(ctx context.Context, signers ...string) (bus.AuditReport, error) {
+func (c *Client) VerifyAudit(ctx context.Context, trustedSigners ...string) (bus.AuditReport, error) {
 	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, request{
 		method:  http.MethodGet,
 		apiPath: pathOf("/v1/audit/verify"), idempotent: true, timeout: bus.AuditVerifyTimeout,
 	}, nil)
-	for _, s := range out.Report.Signers {
-		if len(signers) > 0 && !slices.Contains(signers, s) {
+
+	for _, signer := range out.Report.Signers {
+		if len(trustedSigners) > 0 && !slices.Contains(trustedSigners, signer) {
 			out.Report.OK = false
 			out.Report.Findings = append(out.Report.Findings,
-				bus.AuditFinding{Problem: "checkpoints are signed by " + s + ", which is not trusted"})
+				bus.AuditFinding{Problem: "checkpoints are signed by " + signer + ", which is not trusted"})
 		}
 	}
 	return out.Report, err

@@ -19,28 +19,32 @@ func (c *Client) Cluster(ctx context.Context) (bus.Cluster, error) {
 // Connections returns all open connections that match q, fetching every page. The result's Missing field lists the
 // servers that did not respond, whose connections are unknown. Only admins may call it.
 func (c *Client) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
-	var last bus.ConnectionList
-	missing := map[string]bool{}
-	servers := 0
-	after := ""
-	connections, err := readAllPages(&after, func() (_ []bus.ConnectionInfo, _ string, err error) {
-		last, err = getJSON[bus.ConnectionList](ctx, c, pathOf("/v1/connections").withQuery("user", q.User, "room",
-			q.Room, "server", q.Server, "app_account", q.Account, "subject", q.Subject, "after", after, "limit", maxPageSize))
-		for _, m := range last.Missing {
-			missing[m] = true
+	var page bus.ConnectionList
+	unresponsive := map[string]bool{}
+	totalServers := 0
+	cursor := ""
+
+	connections, err := readAllPages(&cursor, func() (_ []bus.ConnectionInfo, _ string, err error) {
+		page, err = getJSON[bus.ConnectionList](ctx, c, pathOf("/v1/connections").withQuery("user", q.User, "room",
+			q.Room, "server", q.Server, "app_account", q.Account, "subject", q.Subject, "after", cursor, "limit", maxPageSize))
+
+		for _, m := range page.Missing {
+			unresponsive[m] = true
 		}
-		var answered, of int
-		if n, _ := fmt.Sscanf(last.Servers, "%d/%d", &answered, &of); n == 2 {
-			servers = max(servers, of)
+
+		// Servers has the form "2/3": the servers that responded, out of all servers.
+		var answered, total int
+		if n, _ := fmt.Sscanf(page.Servers, "%d/%d", &answered, &total); n == 2 {
+			totalServers = max(totalServers, total)
 		}
-		return last.Connections, last.Next, err
+		return page.Connections, page.Next, err
 	})
-	// The server answers each page separately. If a node did not answer for one of
-	// them, its list is incomplete.
-	last.Servers = fmt.Sprintf("%d/%d", max(servers-len(missing), 0), servers)
-	last.Connections = connections
-	last.Missing = append([]string{}, slices.Sorted(maps.Keys(missing))...)
-	return last, err
+	// Each page is a separate survey of the servers. If a server missed any of them, the list of its connections is
+	// incomplete, so it counts as missing.
+	page.Servers = fmt.Sprintf("%d/%d", max(totalServers-len(unresponsive), 0), totalServers)
+	page.Connections = connections
+	page.Missing = append([]string{}, slices.Sorted(maps.Keys(unresponsive))...)
+	return page, err
 }
 
 // Kick closes a user's connections. A non-empty server limits it to that server, and a non-zero cid to one connection.

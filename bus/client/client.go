@@ -64,13 +64,15 @@ func New(cfg Config) (*Client, error) {
 	if cfg.Identity == nil {
 		return nil, bus.E(bus.Invalid, "a client needs an identity to sign requests: set Config.Identity")
 	}
-	nodes := &cluster{
+
+	apiCluster := &cluster{
 		identity: cfg.Identity, now: cfg.Now, rand: cmp.Or(cfg.Rand, rand.Reader),
 		log: cmp.Or(cfg.Log, slog.New(slog.DiscardHandler)), onClock: cfg.OnClock,
 	}
-	if nodes.now == nil {
-		nodes.now = time.Now
+	if apiCluster.now == nil {
+		apiCluster.now = time.Now
 	}
+
 	var urls []string
 	for _, raw := range cfg.URLs {
 		u, err := url.Parse(strings.TrimSpace(raw))
@@ -82,30 +84,43 @@ func New(cfg Config) (*Client, error) {
 	if len(urls) == 0 {
 		return nil, bus.E(bus.Invalid, "a client needs at least one API address")
 	}
-	nodes.setURLs(urls)
-	nodes.tlsConfig = func() (*tls.Config, error) { return loadTLSConfig(cfg.TLS, cfg.CAFile) }
-	if _, err := nodes.tlsConfig(); err != nil {
+	apiCluster.setURLs(urls)
+
+	apiCluster.tlsConfig = func() (*tls.Config, error) { return loadTLSConfig(cfg.TLS, cfg.CAFile) }
+
+	// The CA file is read again at each connect. Read it now too, to report a bad file early.
+	if _, err := apiCluster.tlsConfig(); err != nil {
 		return nil, err
 	}
+
+	// Ignore the profile if the caller overrode its addresses or CA, because they may belong to another cluster.
 	if !slices.Equal(cfg.URLs, cfg.Profile.APIURLs) || cfg.CAFile != cfg.Profile.CA {
-		cfg.Profile = Profile{} // the addresses may be those of another cluster
+		cfg.Profile = Profile{}
 	}
-	nodes.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
-	nodes.routes.minStepTimeout = cfg.MinStepTimeout
-	nodes.book = newAddressBook(cfg.Profile, nodes.log)
+
+	apiCluster.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
+	apiCluster.routes.minStepTimeout = cfg.MinStepTimeout
+	apiCluster.book = newAddressBook(cfg.Profile, apiCluster.log)
+
 	transport := &http.Transport{
-		DialTLSContext:        func(ctx context.Context, _, address string) (net.Conn, error) { return nodes.dialTLS(ctx, address) },
+		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			return apiCluster.dialTLS(ctx, address)
+		},
 		IdleConnTimeout:       idleTimeout,
 		ExpectContinueTimeout: readTimeout,
 		DisableCompression:    true,
 	}
-	nodes.http = &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
-	transfers := transport.Clone()
-	transfers.DisableKeepAlives = true
-	transfers.WriteBufferSize = transferBufferSize
-	transfers.ReadBufferSize = transferBufferSize
-	nodes.transferClient = &http.Client{Transport: transfers, CheckRedirect: refuseRedirect}
-	return &Client{cluster: nodes, refresher: newSSORefresher(cfg.SignIn, nodes)}, nil
+	apiCluster.http = &http.Client{Transport: transport, CheckRedirect: refuseRedirect}
+
+	// File transfers get larger buffers and a new connection each. On a reused connection, net/http could silently
+	// resend a request.
+	transferTransport := transport.Clone()
+	transferTransport.DisableKeepAlives = true
+	transferTransport.WriteBufferSize = transferBufferSize
+	transferTransport.ReadBufferSize = transferBufferSize
+	apiCluster.transferClient = &http.Client{Transport: transferTransport, CheckRedirect: refuseRedirect}
+
+	return &Client{cluster: apiCluster, refresher: newSSORefresher(cfg.SignIn, apiCluster)}, nil
 }
 
 // isHTTPSOrigin reports whether u is https://host[:port] and nothing more.
@@ -137,15 +152,15 @@ func (c *Client) Key() bus.UserKey { return c.cluster.identity.Key() }
 // effect.
 func (c *Client) Do(
 	ctx context.Context, method, path string, body []byte,
-) (status int, header http.Header, answer []byte, err error) {
-	a, err := c.send(ctx, request{
+) (status int, header http.Header, respBody []byte, err error) {
+	resp, err := c.send(ctx, request{
 		method: method, apiPath: pathOf(path), body: body,
 		idempotent: slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodPut, http.MethodDelete}, method),
 	})
 	if err != nil {
 		return 0, nil, nil, err
 	}
-	return a.status, a.header, a.body, nil
+	return resp.status, resp.header, resp.body, nil
 }
 
 // send sends a request, in a batch if batching is enabled.
@@ -153,16 +168,19 @@ func (c *Client) send(ctx context.Context, r request) (*response, error) {
 	return sendWithRefresh(ctx, c, r)
 }
 
-// requestJSON sends a request with in as its JSON body, and decodes the response.
-func requestJSON[T any](ctx context.Context, c *Client, r request, in any) (out T, err error) {
+// requestJSON sends r and decodes the JSON response into a T. If body is not nil, it is sent as JSON. An error response
+// is returned as a *bus.Error.
+func requestJSON[T any](ctx context.Context, c *Client, r request, body any) (out T, err error) {
 	if r.err != nil {
-		return out, r.err
+		return out, r.err // the request's path is invalid
 	}
-	if in != nil {
-		if r.body, err = json.Marshal(in); err != nil {
+
+	if body != nil {
+		if r.body, err = json.Marshal(body); err != nil {
 			return out, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 		}
 	}
+
 	r.wantsJSON = true
 	resp, err := c.send(ctx, r)
 	if err != nil {
@@ -171,36 +189,40 @@ func requestJSON[T any](ctx context.Context, c *Client, r request, in any) (out 
 	return decodeResponse[T](resp, r.method+" "+r.path)
 }
 
-// decodeResponse decodes the JSON body of a response, or returns the service's error. to names the
+// decodeResponse decodes the JSON body of a response, or returns the service's error. requestName identifies the
 // request in error messages.
-func decodeResponse[T any](resp *response, to string) (out T, err error) {
+func decodeResponse[T any](resp *response, requestName string) (out T, err error) {
 	if !isSuccess(resp.status) {
 		return out, resp.apiError()
 	}
 	if err := json.Unmarshal(resp.body, &out); err != nil {
-		return out, bus.E(bus.Internal, "unexpected response to %s: %w", to, err)
+		return out, bus.E(bus.Internal, "unexpected response to %s: %w", requestName, err)
 	}
 	return out, nil
 }
 
-// apiError converts an error response into a *bus.Error.
+// apiError converts an error response into a *bus.Error. It gives a more helpful error if the node rejected the host
+// name in the request, or if a conflict may have been caused by an earlier attempt of the same request.
 func (r *response) apiError() error {
-	e := ErrorOf(r.status, r.header, r.body)
-	name := strings.TrimPrefix(r.node, "https://")
+	apiErr := ErrorOf(r.status, r.header, r.body)
+
+	// The node says in a header whether the host name is why it rejected the request.
+	host := strings.TrimPrefix(r.node, "https://")
 	switch r.header.Get(bus.HostStatusHeader) {
 	case bus.HostUnknown:
-		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", name).
-			WithHint("connect with a different hostname, or add %s to UNIBUS_AUTHORITIES on every node", name)
+		return bus.E(bus.Unauthenticated, "this API does not answer to the name %s", host).
+			WithHint("connect with a different hostname, or add %s to UNIBUS_AUTHORITIES on every node", host)
 	case bus.HostChanged:
-		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s in the Host header", name).
+		return bus.E(bus.Unauthenticated, "something before the API has changed the name %s in the Host header", host).
 			WithHint("make the proxy pass on the Host header; nginx: proxy_set_header Host $http_host; Caddy: header_up Host {hostport}")
 	}
-	if b := new(bus.Error); r.maybeApplied && errors.As(e, &b) && b.Code == bus.Conflict {
-		c := *b
-		c.Msg += " (an earlier attempt got no response, and may have succeeded)"
-		return &c
+
+	if busErr := new(bus.Error); r.maybeApplied && errors.As(apiErr, &busErr) && busErr.Code == bus.Conflict {
+		annotated := *busErr
+		annotated.Msg += " (an earlier attempt got no response, and may have succeeded)"
+		return &annotated
 	}
-	return e
+	return apiErr
 }
 
 // ErrorOf converts a response from [Client.Do] into a *bus.Error, or returns nil if the status is 2xx. An error
@@ -212,41 +234,47 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 	if isSuccess(status) {
 		return nil
 	}
-	var p bus.Problem
-	kind, _, _ := strings.Cut(header.Get("Content-Type"), ";")
-	var name string
-	var ours bool
-	if kind == "application/problem+json" && json.Unmarshal(body, &p) == nil {
-		name, ours = strings.CutPrefix(p.Type, bus.ProblemType)
+
+	// An error from unibus is a JSON problem document whose type ends with the error code.
+	var problem bus.Problem
+	contentType, _, _ := strings.Cut(header.Get("Content-Type"), ";")
+	var errorCode string
+	var isFromUnibus bool
+	if contentType == "application/problem+json" && json.Unmarshal(body, &problem) == nil {
+		errorCode, isFromUnibus = strings.CutPrefix(problem.Type, bus.ProblemType)
 	}
-	why := fmt.Errorf("status %d, request %q", status, p.RequestID)
+	cause := fmt.Errorf("status %d, request %q", status, problem.RequestID)
+
 	switch {
-	case !ours && isUnavailableStatus(status):
+	case !isFromUnibus && isUnavailableStatus(status):
 		return bus.E(bus.Unavailable, "the response is not from unibus but from a proxy in front of it, with status %d", status).
 			WithHint("unibusctl cluster status")
-	case !ours && status == http.StatusRequestEntityTooLarge:
+	case !isFromUnibus && status == http.StatusRequestEntityTooLarge:
 		return bus.E(bus.Invalid, "a proxy before the API takes no request of this size").
 			WithHint("raise the proxy's request size limit; for nginx: client_max_body_size 0;")
-	case !ours:
-		what := ""
+	case !isFromUnibus:
+		serverNote := ""
 		if server := header.Get("Server"); server != "" {
-			what = fmt.Sprintf(" but from %.40q", server)
+			serverNote = fmt.Sprintf(" but from %.40q", server)
 		}
-		return bus.E(bus.Internal, "the response is not from unibus%s, with status %d", what, status).
+		return bus.E(bus.Internal, "the response is not from unibus%s, with status %d", serverNote, status).
 			WithHint("unibusctl env shows the address in use")
 	}
-	e := &bus.Error{Code: bus.Code(name), Msg: p.Detail, Hint: p.Hint, Err: why, Reason: p.Reason, Room: p.Room}
+
+	busErr := &bus.Error{Code: bus.Code(errorCode), Msg: problem.Detail, Hint: problem.Hint, Err: cause, Reason: problem.Reason, Room: problem.Room}
+
+	// Any other code is reported as Internal.
 	if !slices.Contains([]bus.Code{
 		bus.Invalid, bus.Unauthenticated, bus.Forbidden, bus.NotFound, bus.Conflict,
 		bus.Unavailable,
-	}, e.Code) {
-		e.Code = bus.Internal
+	}, busErr.Code) {
+		busErr.Code = bus.Internal
 	}
-	if e.Msg == "" {
-		e.Msg = strings.ToLower(p.Title)
-		if p.RequestID != "" {
-			e.Msg += ", request " + p.RequestID
+	if busErr.Msg == "" {
+		busErr.Msg = strings.ToLower(problem.Title)
+		if problem.RequestID != "" {
+			busErr.Msg += ", request " + problem.RequestID
 		}
 	}
-	return e
+	return busErr
 }

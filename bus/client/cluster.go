@@ -473,7 +473,7 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 		c.recordInstance(i, id, instanceID)
 	}
 	if c.book != nil {
-		c.book.learn(resp.header.Get(bus.NodesHeader), c.setURLs)
+		c.book.updateFromHeader(resp.header.Get(bus.NodesHeader), c.setURLs)
 	}
 	return resp, opened.Load(), nil
 }
