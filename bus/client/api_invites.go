@@ -21,6 +21,7 @@ func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteC
 	if i.Reusable != nil {
 		in["reusable"] = i.Reusable
 	}
+
 	out, err := postOnce[struct{ Invite bus.InviteCreated }](ctx, c, pathOf("/v1/invites"), in)
 	return out.Invite, err
 }
@@ -75,14 +76,14 @@ func (c *Client) EnrollHost(ctx context.Context, token string, handle bus.Handle
 	for round := 0; ; round++ {
 		change, err := c.Enroll(ctx, token, handle)
 		isConfirmed := err == nil && change.Verified
-		isRefused := err != nil && bus.CodeOf(err) != bus.Unavailable
-		if isConfirmed || isRefused || !sleep(ctx, maxRetryAfter+backoffAfter(round)) {
+		isRejected := err != nil && bus.CodeOf(err) != bus.Unavailable
+		if isConfirmed || isRejected || !sleep(ctx, maxRetryAfter+backoffAfter(round)) {
 			return change, err
 		}
 	}
 }
 
-// maxBusyRounds bounds how long Enroll waits for busy nodes if its context has no deadline.
+// maxBusyRounds limits how many times Enroll retries while the nodes are busy, in case its context has no deadline.
 const maxBusyRounds = 60
 
 // Enroll redeems an invite token to register your key as a new user. handle is the username, and may be empty if the
@@ -95,11 +96,13 @@ func (c *Client) Enroll(ctx context.Context, token string, handle bus.Handle) (b
 	in["token"] = strings.TrimSpace(token) // the token may come from a file, with a final line feed
 	body, _ := json.Marshal(in)            // two strings cannot fail to marshal
 	r := request{method: http.MethodPost, apiPath: pathOf("/v1/enroll"), body: body, idempotent: true, wantsJSON: true}
+
 	for round := 0; ; round++ {
 		resp, err := c.send(ctx, r)
 		if err != nil {
 			return bus.Change{}, err
 		}
+
 		isBusy := resp.status == http.StatusTooManyRequests && resp.retryAfter() <= maxRetryAfter
 		if !isBusy || round == maxBusyRounds || !sleep(ctx, resp.retryAfter()+backoffAfter(round)) {
 			return decodeResponse[bus.Change](resp, r.method+" "+r.path)

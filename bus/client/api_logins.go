@@ -15,14 +15,15 @@ func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user 
 	if change.Expires {
 		in["expires_at"] = change.ExpiresAt
 	}
-	done, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
-	// A node of level 9 refuses the field temporary. The field has no effect while such a node may run, so repeat
-	// the request without it.
+
+	result, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
+	// Nodes at storage format version 9 reject the "temporary" field. It has no effect while such a node may still be
+	// running, so repeat the request without it.
 	if reason, _ := bus.ReasonOf(err); change.Temporary && reason == bus.ReasonUnknownField {
 		change.Temporary = false
 		return c.GrantAccount(ctx, account, user, change)
 	}
-	return done, err
+	return result, err
 }
 
 // RevokeAccount revokes a user's access to an application account, and closes their connections there. Only admins may
@@ -31,6 +32,7 @@ func (c *Client) RevokeAccount(ctx context.Context, account bus.AppAccount, user
 	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, grantPath(account, user), nil)
 }
 
+// grantPath returns the API path of a user's grant for an application account.
 func grantPath(account bus.AppAccount, user string) apiPath {
 	if _, err := bus.ParseAppAccount(string(account)); err != nil {
 		return apiPath{err: err}

@@ -18,7 +18,7 @@ func (c *Client) Members(ctx context.Context, id bus.RoomID, gone bool) ([]bus.M
 // MemberQuery selects members of a room. If both User and Owners are set, it selects the members that match either. If
 // neither is set, it selects all.
 type MemberQuery struct {
-	User   string // a handle or key
+	User   string // a username or key
 	Owners bool   // the present owners
 	All    bool   // include invited and former members
 }
@@ -28,16 +28,19 @@ func (c *Client) FindMembers(ctx context.Context, id bus.RoomID, q MemberQuery) 
 	if q.User == "" && !q.Owners {
 		return c.Members(ctx, id, q.All)
 	}
+
 	out, err := getJSON[struct{ Members []bus.MemberInfo }](ctx, c,
 		roomPath(id).join("/members").withQuery("all", q.All, "user", q.User, "owners", q.Owners))
 	if bus.CodeOf(err) != bus.Invalid {
 		return out.Members, err
 	}
-	all, err := c.Members(ctx, id, q.All) // nodes of earlier releases do not know the parameters
+
+	// Nodes of earlier releases reject these parameters, so fetch all members and filter them here.
+	all, err := c.Members(ctx, id, q.All)
 	return slices.DeleteFunc(all, func(m bus.MemberInfo) bool {
-		named := q.User != "" && slices.Contains([]string{string(m.Handle), m.NKey, m.SignPub.Hex()}, q.User)
-		owns := q.Owners && m.Status == bus.Present && m.Role == bus.Owner
-		return !named && !owns
+		isRequestedUser := q.User != "" && slices.Contains([]string{string(m.Handle), m.NKey, m.SignPub.Hex()}, q.User)
+		isRequestedOwner := q.Owners && m.Status == bus.Present && m.Role == bus.Owner
+		return !isRequestedUser && !isRequestedOwner
 	}), err
 }
 

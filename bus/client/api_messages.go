@@ -51,13 +51,16 @@ type messagePage struct {
 	// nodes omit this field.
 	ExpiredTo uint64 `json:"expired_to"`
 
-	// Filtered is set for a limited member. Absent messages then belong to other topics, unless Lost or ExpiredTo covers
-	// them. The page has all of the member's messages up to the sequence number Through.
+	// Filtered is set if the member is restricted to some topics. Absent messages then belong to other topics, unless
+	// Lost or ExpiredTo covers them. The page has all of the member's messages up to the sequence number Through.
 	Filtered bool
 	Through  uint64
 }
 
+// fetchMessages requests one page of a durable room's stored messages, along with what the node knows about the gaps
+// between them.
 func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuery) (messagePage, error) {
+	// Send only one start position: Newest overrides Since, which overrides After.
 	if q.Newest {
 		q.Since = time.Time{}
 		q.After = 0
@@ -67,9 +70,13 @@ func (c *Client) fetchMessages(ctx context.Context, id bus.RoomID, q MessageQuer
 	if err := validateTopicFilter(q.Topic); err != nil {
 		return messagePage{}, err
 	}
+
 	page, err := getJSON[messagePage](ctx, c, roomPath(id).join("/messages").withQuery("newest", q.Newest, "since", q.Since,
 		"after", q.After, "limit", q.Limit, "topic", q.Topic))
-	if q.Topic != "" && bus.CodeOf(err) == bus.Invalid { // nodes of earlier releases do not know the parameter
+
+	// Nodes of earlier releases reject the topic parameter. The filter is only an optimization, so repeat the request
+	// without it.
+	if q.Topic != "" && bus.CodeOf(err) == bus.Invalid {
 		q.Topic = ""
 		return c.fetchMessages(ctx, id, q)
 	}

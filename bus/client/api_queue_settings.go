@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// With these methods an admin configures the queues of any room, without being in it. Owners use Room.CreateQueue.
+// These methods let an admin configure the queues of any room without being a member. Owners use Room.CreateQueue.
 
 func queueSettingsPath(room bus.RoomID, queue string) apiPath {
 	base := roomPath(room)

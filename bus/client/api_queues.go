@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Every member who has the whole room may read its queues. Only owners change them; others get a bus.Forbidden error. A queue
-// that does not exist is a bus.NotFound error.
+// Any member with access to all topics of a room may read its queues. Only owners may change them; others get a
+// bus.Forbidden error. If a queue does not exist, these methods return a bus.NotFound error.
 
 func queuePath(room bus.RoomID, queue string) apiPath {
 	base := roomPath(room)
@@ -70,38 +70,46 @@ func (c *Client) PurgeQueue(ctx context.Context, room bus.RoomID, queue string) 
 // The call may make several requests. If one fails, it returns the progress so far along with the error, and is safe to
 // call again. It requires storage format version 9 or later.
 func (c *Client) RetryDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
-	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/retry"), which)
+	return c.resolveDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/retry"), which)
 }
 
 // DiscardDeadLetters is like RetryDeadLetters, but discards the failed jobs instead of running them again.
 func (c *Client) DiscardDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
-	return c.closeDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/discard"), which)
+	return c.resolveDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/discard"), which)
 }
 
-func (c *Client) closeDeadLetters(ctx context.Context, to apiPath, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
-	all := bus.DeadLetterResult{Done: []uint64{}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, Through: which.Through}
-	parts := slices.Collect(slices.Chunk(which.Jobs, bus.MaxSelectedJobs))
-	if len(parts) == 0 {
-		parts = [][]uint64{nil}
+// resolveDeadLetters retries or discards the selected dead letters (failed jobs), depending on path. It sends as many
+// requests as needed and combines their results. On error, it returns the results so far.
+func (c *Client) resolveDeadLetters(ctx context.Context, path apiPath, selection bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
+	total := bus.DeadLetterResult{Done: []uint64{}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, Through: selection.Through}
+
+	// One request can name only so many jobs. A selection that names none, such as "all", still needs one request.
+	jobChunks := slices.Collect(slices.Chunk(selection.Jobs, bus.MaxSelectedJobs))
+	if len(jobChunks) == 0 {
+		jobChunks = [][]uint64{nil}
 	}
-	for _, jobs := range parts {
-		request := which
+
+	for _, jobs := range jobChunks {
+		request := selection
 		request.Jobs = jobs
+
+		// A node that runs out of time returns a position in After and Through, from which the next request continues.
 		for more := true; more; more = request.After != 0 {
-			request.Through = all.Through
-			out, err := sendIdempotent[bus.DeadLetterResult](ctx, c, http.MethodPost, to, request)
+			request.Through = total.Through
+			out, err := sendIdempotent[bus.DeadLetterResult](ctx, c, http.MethodPost, path, request)
 			if err != nil {
-				return all, err
+				return total, err
 			}
-			all.Done = append(all.Done, out.Done...)
-			all.Undelayed = append(all.Undelayed, out.Undelayed...)
-			all.Unconfirmed = append(all.Unconfirmed, out.Unconfirmed...)
-			all.Refused = append(all.Refused, out.Refused...)
-			all.Through = out.Through
+
+			total.Done = append(total.Done, out.Done...)
+			total.Undelayed = append(total.Undelayed, out.Undelayed...)
+			total.Unconfirmed = append(total.Unconfirmed, out.Unconfirmed...)
+			total.Refused = append(total.Refused, out.Refused...)
+			total.Through = out.Through
 			request.After = out.After
 		}
 	}
-	return all, nil
+	return total, nil
 }
 
 // Consumers returns the queues of a room and the JetStream consumers of its members. Only owners may call it.
@@ -118,6 +126,7 @@ func (c *Client) DeleteConsumer(ctx context.Context, room bus.RoomID, user, name
 	if err != nil {
 		return err
 	}
+
 	to := roomPath(room).join("/consumers/"+name).withQuery("user", user)
 	_, err = requestJSON[struct{}](ctx, c, request{method: http.MethodDelete, apiPath: to}, nil)
 	return err

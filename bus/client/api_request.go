@@ -29,7 +29,7 @@ func (a apiPath) joinName(name bus.HookName) apiPath {
 	return apiPath{a.path + string(name), cmp.Or(a.err, err)}
 }
 
-// withQuery adds name/value pairs to the query string, and omits zero values.
+// withQuery adds a query string made of alternating names and values. It omits zero values.
 func (a apiPath) withQuery(pairs ...any) apiPath {
 	query := url.Values{}
 	for name, value := range nonZeroParams(pairs...) {
@@ -38,18 +38,20 @@ func (a apiPath) withQuery(pairs ...any) apiPath {
 		}
 		query.Set(name, fmt.Sprint(value))
 	}
+
 	if len(query) > 0 {
 		a.path += "?" + query.Encode()
 	}
 	return a
 }
 
-// nonZeroParams turns name/value pairs into a map, and omits zero values. Durations become whole
-// seconds.
+// nonZeroParams turns alternating names and values into a map. It omits zero values and empty slices, and converts
+// durations to whole seconds.
 func nonZeroParams(pairs ...any) map[string]any {
 	out := map[string]any{}
 	for i := 0; i < len(pairs); i += 2 {
 		value := pairs[i+1]
+
 		v := reflect.ValueOf(value)
 		t, isTime := value.(time.Time)
 		isZeroTime := isTime && t.IsZero() // a zero time with a location differs from the zero value
@@ -57,6 +59,7 @@ func nonZeroParams(pairs ...any) map[string]any {
 		if v.IsZero() || isZeroTime || isEmptySlice {
 			continue
 		}
+
 		if d, ok := value.(time.Duration); ok {
 			value = int64(d / time.Second)
 		}
@@ -65,7 +68,7 @@ func nonZeroParams(pairs ...any) map[string]any {
 	return out
 }
 
-// userPath returns the API path of a user, who is named by handle, hex key or nkey.
+// userPath returns the API path of a user, who is identified by username, hex key or nkey.
 func userPath(user string) apiPath {
 	_, handleErr := bus.ParseHandle(user)
 	_, keyErr := bus.ParseUserKey(user)
@@ -114,21 +117,23 @@ func patchRecord(ctx context.Context, c *Client, to apiPath, in any, revision ui
 // maxPageSize is the largest number of items that the API returns in one page.
 const maxPageSize = 500
 
-// readAllPages calls page until there are no more pages, and returns all items. page must fetch the page at the cursor
-// *after, and return its items and the next cursor. readAllPages updates *after between the calls.
-func readAllPages[T any](after *string, page func() ([]T, string, error)) ([]T, error) {
-	for out := []T{}; ; {
-		part, next, err := page()
+// readAllPages calls fetchPage until there are no more pages, and returns all items. fetchPage must fetch the page at
+// *cursor, and return its items and the next cursor, which is empty on the last page. readAllPages updates *cursor
+// between the calls.
+func readAllPages[T any](cursor *string, fetchPage func() ([]T, string, error)) ([]T, error) {
+	for all := []T{}; ; {
+		items, next, err := fetchPage()
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, part...)
+		all = append(all, items...)
+
 		switch next {
 		case "":
-			return out, nil
-		case *after:
+			return all, nil
+		case *cursor: // the loop would never end
 			return nil, bus.E(bus.Internal, "the service returned the page cursor %.40q twice", next)
 		}
-		*after = next
+		*cursor = next
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// epochsPerPage is how many epochs a request asks for.
+// epochsPerPage is how many epochs (generations of a room's key) one request asks for.
 const epochsPerPage = 32
 
 // RoomKeys returns one page of an encrypted room's epochs (key generations), starting after the given epoch. It does

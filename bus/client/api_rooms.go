@@ -50,19 +50,25 @@ func (c *Client) RoomInfo(ctx context.Context, id bus.RoomID) (bus.RoomInfo, err
 	return info, err
 }
 
-// roomInfoAndTopics also returns the caller's topic permissions in the room.
+// roomInfoAndTopics returns a room's settings and number of members, and the topics to which the caller is restricted
+// in the room. The topic permissions are nil if the caller isn't restricted.
 func (c *Client) roomInfoAndTopics(ctx context.Context, id bus.RoomID) (bus.RoomInfo, *bus.TopicPermissions, error) {
 	type response struct {
 		Topics      *bus.TopicPermissions
 		Room        bus.RoomDetail
 		MemberCount int `json:"member_count"`
 	}
+
 	path := roomPath(id)
 	out, err := getJSON[response](ctx, c, path.withQuery("brief", true))
-	if bus.CodeOf(err) == bus.Invalid { // nodes of earlier releases do not know the parameter
+
+	// Nodes of earlier releases reject the "brief" parameter. Fetch the full member list and count it, leaving out
+	// webhooks.
+	if bus.CodeOf(err) == bus.Invalid {
 		out, err = getJSON[response](ctx, c, path)
 		out.MemberCount = len(slices.DeleteFunc(out.Room.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() }))
 	}
+
 	out.Room.RoomInfo.Members = out.MemberCount
 	return out.Room.RoomInfo, out.Topics, err
 }

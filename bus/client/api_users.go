@@ -69,8 +69,8 @@ func (c *Client) PatchUser(ctx context.Context, user string, p bus.UserPatch) (b
 	return patchRecord(ctx, c, userPath(user), in, p.Revision)
 }
 
-// CanDisableKeys reports whether the cluster accepts UserPatch.DisableKey, which needs a finished upgrade to storage level 12. Only
-// admins and auditors may call it.
+// CanDisableKeys reports whether the cluster accepts UserPatch.DisableKey, which requires a finished upgrade to storage
+// format version 12. Only admins and auditors may call it.
 func (c *Client) CanDisableKeys(ctx context.Context) (bool, error) {
 	const firstLevel = 12
 	cluster, err := c.Cluster(ctx)
@@ -111,13 +111,15 @@ func (c *Client) ReplaceKey(
 	for _, id := range slices.Sorted(maps.Keys(admissions)) {
 		list = append(list, map[string]any{"room": id, "admission": admissions[id]})
 	}
+
 	if len(list) > 0 {
 		change, err := sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"),
 			map[string]any{"sign_pub": to, "admissions": list})
-		if bus.CodeOf(err) != bus.Invalid {
+		if bus.CodeOf(err) != bus.Invalid { // Invalid means that the service is too old
 			return change, err
 		}
 	}
+
 	return c.RotateUser(ctx, user, to)
 }
 

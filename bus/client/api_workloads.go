@@ -20,7 +20,8 @@ func (c *Client) Issuers(ctx context.Context) ([]bus.IssuerInfo, error) {
 //
 // Only admins may call it. The request is retried if its response is lost.
 func (c *Client) SetIssuer(ctx context.Context, name bus.IssuerName, s bus.IssuerSettings, replace bool) (bus.Change, error) {
-	if err := s.Validate(); err != nil { // a private key must not leave this machine
+	// Validate first, so that a private key passed by mistake never leaves this host.
+	if err := s.Validate(); err != nil {
 		return bus.Change{}, err
 	}
 	in := nonZeroParams("url", s.URL, "ca", s.CA, "keys", s.Keys, "replace", replace)

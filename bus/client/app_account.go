@@ -31,14 +31,16 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 	if cfg.Identity == nil {
 		return nil, bus.E(bus.Invalid, "can't connect without an identity: set DialConfig.Identity")
 	}
-	own := []nats.Option{
+
+	defaults := []nats.Option{
 		nats.Nkey(cfg.Identity.Key().NKey(), func(nonce []byte) ([]byte, error) {
-			if !bus.IsServerNonce(nonce) { // never sign other text, which could be a request to the API
+			// Never sign anything but a nonce. A malicious server could otherwise get an API request signed.
+			if !bus.IsServerNonce(nonce) {
 				return nil, errNoNonce
 			}
 			return cfg.Identity.Sign(nonce)
 		}),
-		nats.Token(account.NATSAccount()),
+		nats.Token(account.NATSAccount()), // tells the servers which account to connect to
 		nats.Secure(cfg.TLS),
 		nats.Name(cfg.Name),
 		nats.MaxReconnects(-1),
@@ -46,17 +48,19 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 		nats.PingInterval(serverPingInterval),
 	}
 	if cfg.CAFile != "" {
-		own = append(own, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.CAFile) }))
+		defaults = append(defaults, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.CAFile) }))
 	}
-	return nats.Connect(strings.Join(cfg.URLs, ","), slices.Concat(own, options, []nats.Option{limitBlockedWrites})...)
+
+	return nats.Connect(strings.Join(cfg.URLs, ","), slices.Concat(defaults, options, []nats.Option{limitBlockedWrites})...)
 }
 
-// limitBlockedWrites makes nats.go use a writeTimeoutConn, unless the caller has chosen a dialer or a write timeout.
-// It reads the other options, so it must come last.
+// limitBlockedWrites is a nats.Option that closes the connection if a write makes no progress for writeTimeout. It does
+// so by installing a dialer, unless the caller has chosen their own dialer or write timeout. It reads the other
+// options, so it must come last.
 func limitBlockedWrites(o *nats.Options) error {
 	if o.CustomDialer == nil && o.Dialer == nil && o.FlusherTimeout == nats.GetDefaultOptions().FlusherTimeout {
 		o.CustomDialer = dialer{timeout: cmp.Or(o.Timeout, nats.DefaultTimeout)}
-		o.SkipHostLookup = true // dialer resolves host names
+		o.SkipHostLookup = true // the dialer resolves host names itself
 	}
 	return nil
 }

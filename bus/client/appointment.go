@@ -29,12 +29,14 @@ func (k *Keys) Appoint(ctx context.Context, id bus.RoomID, owner bus.UserKey) (s
 		return "", err
 	}
 	defer r.unlock()
+
+	// The appointment is valid only for the epoch (key generation) that follows the current signed member list.
 	roster := r.newest()
-	a, err := seal.Appoint(k.cfg.Identity, id, roster.Epoch+1, roster.Hash(), owner)
+	appointment, err := seal.Appoint(k.cfg.Identity, id, roster.Epoch+1, roster.Hash(), owner)
 	if err != nil {
 		return "", err
 	}
-	return appointmentPrefix + base64.RawURLEncoding.EncodeToString(append(a.Admin[:], a.Signature...)), nil
+	return appointmentPrefix + base64.RawURLEncoding.EncodeToString(append(appointment.Admin[:], appointment.Signature...)), nil
 }
 
 // ParseAppointment parses a token returned by Keys.Appoint. It returns a bus.Invalid error if s is malformed.
@@ -44,15 +46,16 @@ func ParseAppointment(s string) (*seal.Appointment, error) {
 	if !ok || err != nil || len(raw) != ed25519.PublicKeySize+ed25519.SignatureSize {
 		return nil, bus.E(bus.Invalid, "invalid appointment: expected %s followed by 128 characters", appointmentPrefix)
 	}
+
 	a := &seal.Appointment{Admin: bus.UserKey(raw[:ed25519.PublicKeySize]), Signature: raw[ed25519.PublicKeySize:]}
 	return a, bus.CheckUserKey(a.Admin)
 }
 
-// An admin can appoint an owner of an encrypted room, who reads its messages from then on. Nothing can
-// stop an admin whom the members trust, because an admin can also remove the owners first. So every
-// client of the room raises an alert, and does so again in each new program, until its user has
-// compared the room's fingerprint (Keys.ConfirmRoom). A client learns of the appointment no later than
-// it opens or sends the first message that the new owner can read.
+// An admin can appoint a new owner of an encrypted room, who can read its messages from then on. Nothing can stop an
+// admin whom the members trust, because an admin can also remove the owners first. So every client of the room raises
+// an alert, and does so again in each new process, until its user has compared the room's fingerprint
+// (Keys.ConfirmRoom). A client learns of the appointment at the latest when it decrypts or sends the first message that
+// the new owner can read.
 
 // Appointed records that an admin appointed a new owner of an encrypted room.
 type Appointed struct {
@@ -65,17 +68,20 @@ type Appointed struct {
 
 // appointmentsAfter returns the owners that admins appointed after the given epoch (key generation). It finds them in
 // chain, the room's verified member lists.
-func appointmentsAfter(chain rosterChain, after uint64) []Appointed {
+func appointmentsAfter(chain rosterChain, afterEpoch uint64) []Appointed {
 	out := []Appointed{}
-	for i, r := range chain {
-		if r.Appointed == nil || r.Epoch <= after {
+	for i, roster := range chain {
+		if roster.Appointed == nil || roster.Epoch <= afterEpoch {
 			continue
 		}
-		var before *seal.Roster
+
+		var previous *seal.Roster
 		if i > 0 {
-			before = chain[i-1]
+			previous = chain[i-1]
 		}
-		out = append(out, Appointed{r.Epoch, r.CreatedAt, r.Signer, r.Appointed.Admin, r.BypassedOwners(before)})
+
+		// The roster that starts an appointment is signed by the new owner.
+		out = append(out, Appointed{roster.Epoch, roster.CreatedAt, roster.Signer, roster.Appointed.Admin, roster.BypassedOwners(previous)})
 	}
 	return out
 }
@@ -84,51 +90,59 @@ func appointmentsAfter(chain rosterChain, after uint64) []Appointed {
 // this process has already reported, and those made before the user last confirmed the room's fingerprint. The caller
 // holds the lock.
 func (r *roomKeys) alertAppointments(ctx context.Context) error {
-	after := r.alertedEpoch
+	lastAlerted := r.alertedEpoch
 	r.alertedEpoch = r.newest().Epoch
-	found := appointmentsAfter(r.chain, after)
-	known := map[bus.UserKey]string{}
-	if len(found) == 0 {
+
+	appointments := appointmentsAfter(r.chain, lastAlerted)
+	trustedNames := map[bus.UserKey]string{}
+	if len(appointments) == 0 {
 		return nil
 	}
+
+	// Drop the appointments that the user has confirmed, and collect the usernames that the trust store knows.
 	if err := r.keys.updateTrust(func(t *Trust) {
-		found = slices.DeleteFunc(found, func(a Appointed) bool { return a.Epoch <= t.Rooms[r.id].Appointed })
-		for h, k := range t.Handles {
-			known[k] = string(h)
+		appointments = slices.DeleteFunc(appointments, func(a Appointed) bool { return a.Epoch <= t.Rooms[r.id].Appointed })
+		for username, key := range t.Handles {
+			trustedNames[key] = string(username)
 		}
 	}); err != nil {
-		r.alertedEpoch = after
+		r.alertedEpoch = lastAlerted // try again next time
 		return err
 	}
-	if len(found) == 0 {
+	if len(appointments) == 0 {
 		return nil
 	}
-	reported := map[bus.UserKey]string{} // these handles are unverified, so the key is shown too
+
+	// For other users, fall back to the usernames that the servers report. These are unverified, so show the key too.
+	unverifiedNames := map[bus.UserKey]string{}
 	if members, err := r.keys.cfg.API.MemberKeys(ctx, r.id); err == nil {
 		for _, m := range members {
-			reported[m.SignPub] = fmt.Sprintf("%s (%s)", m.Handle, m.SignPub.NKey())
+			unverifiedNames[m.SignPub] = fmt.Sprintf("%s (%s)", m.Handle, m.SignPub.NKey())
 		}
 	}
-	for _, a := range found {
+
+	for _, a := range appointments {
 		r.keys.raiseAlert(r.id, a.Owner, a.warning(r.id, func(k bus.UserKey) string {
-			return cmp.Or(known[k], reported[k], k.NKey())
+			return cmp.Or(trustedNames[k], unverifiedNames[k], k.NKey())
 		}))
 	}
 	return nil
 }
 
-// warning returns the error that alerts the user to this appointment. name formats a user's key for display.
-func (a Appointed) warning(room bus.RoomID, name func(bus.UserKey) string) *bus.Error {
-	beside := ""
+// warning returns the error that alerts the user to this appointment. displayName formats a user's key.
+func (a Appointed) warning(room bus.RoomID, displayName func(bus.UserKey) string) *bus.Error {
+	// Mention any owners who were still in the room, and whom the admin has therefore passed over.
+	bypassNote := ""
 	if len(a.Passed) > 0 {
 		names := make([]string, len(a.Passed))
 		for i, k := range a.Passed {
-			names[i] = name(k)
+			names[i] = displayName(k)
 		}
-		beside = fmt.Sprintf(", although %s could have admitted them", strings.Join(names, " and "))
+		bypassNote = fmt.Sprintf(", although %s could have admitted them", strings.Join(names, " and "))
 	}
+
 	return bus.E(bus.Conflict, "admin %s has appointed %s as an owner of encrypted room %s%s: they can read all messages since %s",
-		name(a.Admin), name(a.Owner), room, beside, a.At.Format(time.RFC3339)).
+		displayName(a.Admin), displayName(a.Owner), room, bypassNote, a.At.Format(time.RFC3339)).
 		WithHint("ask them why; then unibusctl room verify %s --yes, or as an owner unibusctl room remove %s %s", room,
 			room, a.Owner.NKey())
 }
@@ -138,6 +152,8 @@ func (a Appointed) warning(room bus.RoomID, name func(bus.UserKey) string) *bus.
 func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
 	r.alertedEpoch = epoch
 	return r.keys.updateTrust(func(t *Trust) {
+		// The trust store has only one "confirmed up to" epoch, so don't advance it past appointments that the user
+		// hasn't confirmed.
 		if room := t.Rooms[r.id]; len(appointmentsAfter(r.chain, room.Appointed)) == 0 {
 			room.Appointed = epoch
 			t.Rooms[r.id] = room
@@ -148,17 +164,20 @@ func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
 // epochPollInterval is the average interval at which a subscriber checks an idle encrypted room for new keys.
 const epochPollInterval = 15 * time.Minute
 
-// pollEpochs periodically fetches the room's new keys and member lists until ctx ends. The user thus learns that an
-// admin has appointed an owner even if nobody writes in the room.
+// pollEpochs periodically fetches the room's new keys and member lists until ctx is canceled. The user thus learns that
+// an admin has appointed an owner even if nobody writes in the room.
 func (r *roomKeys) pollEpochs(ctx context.Context) {
 	for ctx.Err() == nil {
 		if r.lock(ctx) != nil {
 			return
 		}
 		if r.keys.cfg.Now().Sub(r.refreshedAt) > keyRefreshInterval {
-			_ = r.refresh(ctx) // it has raised an alert if the response contradicts an earlier one
+			// The error can be ignored, because refresh itself raises an alert if the response contradicts an earlier
+			// one.
+			_ = r.refresh(ctx)
 		}
 		r.unlock()
+
 		sleep(ctx, jitter(epochPollInterval))
 	}
 }
