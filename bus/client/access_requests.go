@@ -15,7 +15,7 @@ func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Ch
 	in["room"] = r.Room
 	in["role"] = r.Role
 	return requestJSON[bus.Change](ctx, c,
-		request{method: http.MethodPost, apiPath: pathOf("/v1/requests"), idempotent: true, newRoute: true}, in)
+		request{method: http.MethodPost, apiPath: pathOf("/v1/requests"), idempotent: true, retryOn404: true}, in)
 }
 
 // AccessRequests returns the access requests for a room, or for all of the caller's rooms if id is empty. Requests with
@@ -23,7 +23,7 @@ func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Ch
 func (c *Client) AccessRequests(ctx context.Context, id bus.RoomID) ([]bus.AccessRequestInfo, error) {
 	out, err := requestJSON[struct{ Requests []bus.AccessRequestInfo }](ctx, c, request{
 		method:  http.MethodGet,
-		apiPath: pathOf("/v1/requests").withQuery("room", id), idempotent: true, newRoute: true,
+		apiPath: pathOf("/v1/requests").withQuery("room", id), idempotent: true, retryOn404: true,
 	}, nil)
 	return out.Requests, err
 }
@@ -55,5 +55,5 @@ func (c *Client) DenyAccessRequest(ctx context.Context, id bus.RoomID, user stri
 	room := roomPath(id)
 	path := apiPath{room.path + "/requests/" + user, memberPath(id, user).err}
 	return requestJSON[bus.Change](ctx, c,
-		request{method: http.MethodDelete, apiPath: path, idempotent: true, newRoute: true}, nil)
+		request{method: http.MethodDelete, apiPath: path, idempotent: true, retryOn404: true}, nil)
 }

@@ -22,11 +22,11 @@ func (b *backoff) next() time.Duration {
 	return d
 }
 
-// backoffAfter returns how long to wait after the given number of failed rounds of attempts, for callers that count
-// them. The delay doubles up to maxReconnectDelay, and has jitter.
-func backoffAfter(rounds int) time.Duration {
+// backoffAfter returns how long to wait after the given number of consecutive failures. The delay starts at
+// minReconnectDelay, doubles up to maxReconnectDelay, and has jitter.
+func backoffAfter(failures int) time.Duration {
 	b := backoff{delay: minReconnectDelay, limit: maxReconnectDelay}
-	for ; rounds > 0 && b.delay < b.limit; rounds-- {
+	for ; failures > 0 && b.delay < b.limit; failures-- {
 		b.next()
 	}
 	return jitterBelow(b.delay)
@@ -38,7 +38,7 @@ func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d) }
 // jitterBelow is like jitter, but never returns more than d.
 func jitterBelow(d time.Duration) time.Duration { return d/2 + rand.N(d/2+1) }
 
-// sleep waits for d. It returns false if ctx ends before.
+// sleep waits for d and returns true. It returns false if ctx is canceled first.
 func sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -48,7 +48,7 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// waitForSignal waits for a signal from notify. It returns false if ctx ends first.
+// waitForSignal waits for a signal from notify and returns true. It returns false if ctx is canceled first.
 func waitForSignal(ctx context.Context, signal <-chan struct{}) bool {
 	select {
 	case <-ctx.Done():
@@ -58,6 +58,7 @@ func waitForSignal(ctx context.Context, signal <-chan struct{}) bool {
 	}
 }
 
+// notify signals ch without blocking. If a signal is already waiting there, it does nothing.
 func notify(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:

@@ -40,54 +40,60 @@ type batcher struct {
 	inFlight      chan struct{} // semaphore that limits the batches in flight
 
 	mu            sync.Mutex
-	pending       map[bool]*batch // the open batches of idempotent (true) and other requests
+	pending       map[bool]*batch // the batches that still accept requests: true for the idempotent ones, false for the others
 	disabledUntil time.Time       // batching is off until this time
 }
 
 // batch is a group of API requests that are sent as one HTTP request.
 type batch struct {
-	batcher         *batcher
-	idempotent      bool
-	requests        []bus.BatchRequest
-	size            int
-	full            chan struct{}
-	done            chan struct{}
-	responses       []*response // valid once done is closed; nil if the node rejected the batch
-	hasOwnResponses bool        // the node returned a separate response for each request
-	err             error
+	batcher              *batcher
+	idempotent           bool
+	requests             []bus.BatchRequest
+	size                 int
+	full                 chan struct{}
+	done                 chan struct{}
+	responses            []*response // valid once done is closed; nil if the node rejected the batch
+	hasSeparateResponses bool        // the node returned a separate response for each request
+	err                  error
 }
 
-// canBatch reports whether a request can be part of a batch.
+// canBatch reports whether r can be part of a batch: it must be small and have no headers or timeout of its own, and
+// batching must not be disabled.
 func (b *batcher) canBatch(r request) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(r.header) == 0 && r.timeout == 0 && len(r.body) < maxBatchBytes/2 && !b.cluster.now().Before(b.disabledUntil)
+	return len(r.header) == 0 && r.timeout == 0 && len(r.body) < maxBatchBytes/2 &&
+		!b.cluster.now().Before(b.disabledUntil)
 }
 
-// send sends a request as part of a batch if possible, and otherwise alone.
+// send sends r as part of a batch if possible, and otherwise alone. It returns the response to r.
 func (b *batcher) send(ctx context.Context, r request) (*response, error) {
 	if b.canBatch(r) {
-		joined, i := b.addToBatch(ctx, r)
+		batch, i := b.addToBatch(ctx, r)
 		select {
-		case <-joined.done:
+		case <-batch.done:
 		case <-ctx.Done():
-			return nil, b.cluster.canceledError(ctx, r, 0, !r.isRead())
+			// The batch is still sent, so a write may take effect.
+			return nil, b.cluster.canceledError(ctx, r, 0 /* node */, !r.isRead())
 		}
+
 		switch {
-		case joined.err != nil:
-			return nil, joined.err
-		case joined.responses == nil: // the node does not support batches
-		case joined.hasOwnResponses && joined.responses[i].canRetry(r): // another node may be able to serve it
+		case batch.err != nil:
+			return nil, batch.err
+		case batch.responses == nil: // the node rejected the batch, so send r alone below
+		case batch.hasSeparateResponses && batch.responses[i].canRetry(r): // another node may be able to serve it
 			return b.cluster.send(ctx, r)
 		default:
-			return joined.responses[i], nil
+			return batch.responses[i], nil
 		}
 	}
+
+	// Requests that can't be batched are sent one at a time.
 	select {
 	case b.unbatchedLock <- struct{}{}:
 		defer func() { <-b.unbatchedLock }()
 	case <-ctx.Done():
-		return nil, b.cluster.canceledError(ctx, r, 0, false)
+		return nil, b.cluster.canceledError(ctx, r, 0 /* node */, false /* maybeApplied */)
 	}
 	return b.cluster.send(ctx, r)
 }
@@ -99,39 +105,48 @@ func (r *response) canRetry(req request) bool {
 	return isUnavailable && isSafe
 }
 
-// addToBatch adds a request to the open batch, and returns its index there. The first request of a
-// batch starts the goroutine that sends it.
-func (b *batcher) addToBatch(ctx context.Context, r request) (open *batch, i int) {
+// addToBatch adds r to the batch that is being collected, and returns that batch and r's index in it. The first request
+// of a batch starts the goroutine that sends it.
+func (b *batcher) addToBatch(ctx context.Context, r request) (current *batch, index int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	open = b.pending[r.idempotent]
-	if open == nil {
-		open = &batch{batcher: b, idempotent: r.idempotent, full: make(chan struct{}), done: make(chan struct{})}
-		b.pending[r.idempotent] = open
-		go open.sendWhenReady(ctx)
+
+	// Idempotent requests are batched separately, because their batch can be retried as a whole.
+	current = b.pending[r.idempotent]
+	if current == nil {
+		current = &batch{batcher: b, idempotent: r.idempotent, full: make(chan struct{}), done: make(chan struct{})}
+		b.pending[r.idempotent] = current
+		go current.sendWhenReady(ctx)
 	}
-	open.requests = append(open.requests, bus.BatchRequest{
+
+	current.requests = append(current.requests, bus.BatchRequest{
 		Method: r.method, Path: r.path,
 		Body: append([]byte{}, r.body...),
 	})
-	open.size += len(r.path) + len(r.body)
-	if len(open.requests) == bus.MaxBatch || open.size >= maxBatchBytes/2 {
+	current.size += len(r.path) + len(r.body)
+
+	// Close the batch at half the size limit. Each body is smaller than the other half, so the bodies stay within the
+	// limit.
+	if len(current.requests) == bus.MaxBatch || current.size >= maxBatchBytes/2 {
 		b.pending[r.idempotent] = nil
-		close(open.full)
+		close(current.full)
 	}
-	return open, len(open.requests) - 1
+	return current, len(current.requests) - 1
 }
 
-// sendWhenReady sends the batch once it is full or batchDelay has passed, and an in-flight slot is
-// free.
+// sendWhenReady waits until the batch is full or batchDelay has passed, and until an in-flight slot is free. It then
+// sends the batch, stores the result in b and closes b.done. ctx belongs to the batch's first request.
 func (b *batch) sendWhenReady(ctx context.Context) {
 	defer close(b.done)
+
 	select {
 	case <-b.full:
 	case <-time.After(batchDelay):
 	}
 	b.batcher.inFlight <- struct{}{}
 	defer func() { <-b.batcher.inFlight }()
+
+	// Stop further requests from joining the batch.
 	b.batcher.mu.Lock()
 	if b.batcher.pending[b.idempotent] == b {
 		b.batcher.pending[b.idempotent] = nil
@@ -139,60 +154,67 @@ func (b *batch) sendWhenReady(ctx context.Context) {
 	b.batcher.mu.Unlock()
 	// Canceling the first request must not cancel the rest of the batch.
 	timeout := changeTimeout
-	if by, ok := ctx.Deadline(); ok {
-		timeout = max(timeout, time.Until(by))
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = max(timeout, time.Until(deadline))
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
 	b.responses, b.err = b.send(ctx)
 }
 
+// send sends the batch and returns one response per request. It returns nil and no error if the node doesn't accept
+// batches, in which case batching is disabled for a while and the requests must be sent separately.
 func (b *batch) send(ctx context.Context) ([]*response, error) {
-	c := b.batcher.cluster
+	apiCluster := b.batcher.cluster
 	if len(b.requests) == 1 {
-		one := b.requests[0]
-		resp, err := c.send(ctx, request{method: one.Method, apiPath: pathOf(one.Path), body: one.Body, idempotent: b.idempotent})
+		only := b.requests[0]
+		resp, err := apiCluster.send(ctx, request{method: only.Method, apiPath: pathOf(only.Path), body: only.Body, idempotent: b.idempotent})
 		return []*response{resp}, err
 	}
+
 	body, err := json.Marshal(map[string]any{"requests": b.requests})
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot encode the request: %w", err)
 	}
-	resp, err := c.send(ctx, request{
+	resp, err := apiCluster.send(ctx, request{
 		method: http.MethodPost, apiPath: pathOf("/v1/batch"), body: body,
-		idempotent: b.idempotent, anyInstance: true, wantsJSON: true,
+		idempotent: b.idempotent, anyProcess: true, wantsJSON: true,
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	switch {
-	case resp.status == http.StatusNotFound, resp.status == http.StatusForbidden: // an older node, or a user who is no admin
+	case resp.status == http.StatusNotFound, resp.status == http.StatusForbidden: // an older node, or the user isn't an admin
 		b.batcher.mu.Lock()
-		b.batcher.disabledUntil = c.now().Add(batchRetryInterval)
+		b.batcher.disabledUntil = apiCluster.now().Add(batchRetryInterval)
 		b.batcher.mu.Unlock()
 		return nil, nil
-	case resp.status != http.StatusOK:
+	case resp.status != http.StatusOK: // the batch failed as a whole
 		return slices.Repeat([]*response{resp}, len(b.requests)), nil
 	}
-	got, err := decodeResponse[bus.BatchResponses](resp, "a batch")
-	if err == nil && len(got.Answers) != len(b.requests) {
+
+	decoded, err := decodeResponse[bus.BatchResponses](resp, "a batch")
+	if err == nil && len(decoded.Answers) != len(b.requests) {
 		err = bus.E(bus.Internal, "unexpected response to a batch: %d responses to %d requests",
-			len(got.Answers), len(b.requests))
+			len(decoded.Answers), len(b.requests))
 	}
 	if err != nil {
 		return nil, err
 	}
-	out := make([]*response, len(got.Answers))
-	b.hasOwnResponses = true
-	for i, one := range got.Answers {
-		header := http.Header{"Content-Type": {"application/json"}, bus.EffectHeader: {one.Effect}}
-		if one.Status >= http.StatusBadRequest {
+
+	// Make each answer look like the HTTP response to a separate request.
+	responses := make([]*response, len(decoded.Answers))
+	b.hasSeparateResponses = true
+	for i, answer := range decoded.Answers {
+		header := http.Header{"Content-Type": {"application/json"}, bus.EffectHeader: {answer.Effect}}
+		if answer.Status >= http.StatusBadRequest {
 			header.Set("Content-Type", "application/problem+json")
 		}
-		out[i] = &response{
-			status: one.Status, header: header, body: one.Body, date: resp.date, signedAt: resp.signedAt,
+		responses[i] = &response{
+			status: answer.Status, header: header, body: answer.Body, date: resp.date, signedAt: resp.signedAt,
 			node: resp.node, maybeApplied: resp.maybeApplied,
 		}
 	}
-	return out, nil
+	return responses, nil
 }

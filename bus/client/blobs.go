@@ -72,45 +72,52 @@ func (c *Client) DeleteBlob(ctx context.Context, id bus.RoomID, name bus.BlobNam
 func (c *Client) PutBlob(
 	ctx context.Context, id bus.RoomID, name bus.BlobName, content io.ReadSeeker, o BlobOptions,
 ) (bus.BlobChange, error) {
-	to, name := blobPath(id, name)
-	if to.err != nil {
-		return bus.BlobChange{}, to.err
+	path, name := blobPath(id, name)
+	if path.err != nil {
+		return bus.BlobChange{}, path.err
 	}
-	encrypted, err := isRoomEncrypted(ctx, c, id, o.Keys)
+	isEncrypted, err := isRoomEncrypted(ctx, c, id, o.Keys)
 	if err != nil {
 		return bus.BlobChange{}, err
 	}
+
+	// Make sure that every pass over the content reads the same bytes, even if the file grows.
 	content = &stableReader{content: content, size: math.MaxInt64}
-	if encrypted {
-		f, err := o.Keys.newEncryptedFile(ctx, id, name)
+	if isEncrypted {
+		file, err := o.Keys.newEncryptedFile(ctx, id, name)
 		if err != nil {
 			return bus.BlobChange{}, err
 		}
-		content = &encryptingReader{file: f, content: content}
+		content = &encryptingReader{file: file, content: content}
 	}
-	sum := sha256.New()
-	size, err := hashContent(ctx, sum, content)
+
+	// The request's signature covers the digest, so read the content once before sending it.
+	digest := sha256.New()
+	size, err := hashContent(ctx, digest, content)
 	if err != nil {
 		return bus.BlobChange{}, err
 	}
-	u := &upload{cluster: c.cluster, path: to.path, content: content, size: size, digest: sig.Digest(sum.Sum(nil)), options: o}
-	a, err := runTransfer(ctx, c.cluster, u)
+
+	u := &upload{cluster: c.cluster, path: path.path, content: content, size: size, digest: sig.Digest(digest.Sum(nil)), options: o}
+	resp, err := runTransfer(ctx, c.cluster, u)
 	if err != nil {
 		return bus.BlobChange{}, err
 	}
-	return decodeResponse[bus.BlobChange](a, "an upload")
+	return decodeResponse[bus.BlobChange](resp, "an upload")
 }
 
-// isRoomEncrypted reports whether a room stores encrypted files.
-func isRoomEncrypted(ctx context.Context, c *Client, id bus.RoomID, k *Keys) (bool, error) {
-	r, err := c.RoomInfo(ctx, id)
+// isRoomEncrypted reports whether a room's files are encrypted. It returns an error if they are but keys is nil, or if
+// the servers claim that a room is unencrypted which keys knows as encrypted.
+func isRoomEncrypted(ctx context.Context, c *Client, id bus.RoomID, keys *Keys) (bool, error) {
+	info, err := c.RoomInfo(ctx, id)
 	if err != nil {
 		return false, err
 	}
-	if r.Encrypted && k == nil {
+
+	if info.Encrypted && keys == nil {
 		return false, bus.E(bus.Invalid, "room %s is encrypted, but no keys were provided: set BlobOptions.Keys", id)
 	}
-	return k.checkEncrypted(id, r.Encrypted)
+	return keys.checkEncrypted(id, info.Encrypted)
 }
 
 // stableReader ensures that repeated passes over a file return the same bytes. Each pass ends where the first one
@@ -131,6 +138,7 @@ var (
 	errFileChanged = errors.New("the file changed during the upload: make a copy and upload that instead")
 )
 
+// Seek starts a new pass over the content, with a new digest.
 func (r *stableReader) Seek(offset int64, whence int) (int64, error) {
 	var err error
 	r.offset, err = r.content.Seek(offset, whence)
@@ -138,21 +146,25 @@ func (r *stableReader) Seek(offset int64, whence int) (int64, error) {
 	return r.offset, err
 }
 
+// Read reads from the content, but no further than the first pass did. It fails if the content has become shorter or
+// has changed since that pass.
 func (r *stableReader) Read(p []byte) (int, error) {
 	if r.offset >= r.size {
 		return 0, io.EOF
 	}
+
 	n, err := r.content.Read(p[:min(int64(len(p)), r.size-r.offset)])
 	r.offset += int64(n)
 	r.sum.Write(p[:n])
-	ended := errors.Is(err, io.EOF)
+
+	atEOF := errors.Is(err, io.EOF)
 	switch {
-	case ended && r.firstSum == nil:
+	case atEOF && r.firstSum == nil: // the first pass is complete
 		r.size = r.offset
 		r.firstSum = r.sum.Sum(nil)
-	case ended && r.offset < r.size:
+	case atEOF && r.offset < r.size:
 		err = errFileShrank
-	case r.offset == r.size && !bytes.Equal(r.firstSum, r.sum.Sum(nil)):
+	case r.offset == r.size && !bytes.Equal(r.firstSum, r.sum.Sum(nil)): // a later pass is complete, but read different bytes
 		return 0, errFileChanged
 	}
 	return n, err
@@ -165,7 +177,7 @@ type encryptingReader struct {
 	encrypted io.Reader
 }
 
-// Seek supports only the beginning of the file.
+// Seek restarts the encryption from the beginning of the file. It supports no other position.
 func (r *encryptingReader) Seek(offset int64, whence int) (int64, error) {
 	if offset != 0 || whence != io.SeekStart {
 		return 0, errors.ErrUnsupported
@@ -178,15 +190,19 @@ func (r *encryptingReader) Read(p []byte) (int, error) {
 	return r.encrypted.Read(p)
 }
 
+// hashContent writes all of content to sum, starting from the beginning, and returns its size. It stops early if ctx is
+// canceled.
 func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (size int64, err error) {
 	if _, err := content.Seek(0, io.SeekStart); err != nil {
 		return 0, bus.E(bus.Invalid, "cannot seek to the start of the file: %w", err)
 	}
+
 	buf := make([]byte, transferBufferSize)
 	for {
 		n, err := content.Read(buf)
 		sum.Write(buf[:n])
 		size += int64(n)
+
 		switch {
 		case errors.Is(err, io.EOF):
 			return size, nil
@@ -206,37 +222,42 @@ func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (siz
 // sender's clock. If the file predates the user's membership and they have no key for it, GetBlob returns a
 // bus.NotFound error; see Keys.Grant.
 func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, w io.Writer, o BlobOptions) (bus.BlobInfo, error) {
-	from, name := blobPath(id, name)
-	if from.err != nil {
-		return bus.BlobInfo{}, from.err
+	path, name := blobPath(id, name)
+	if path.err != nil {
+		return bus.BlobInfo{}, path.err
 	}
-	encrypted, err := isRoomEncrypted(ctx, c, id, o.Keys)
+	isEncrypted, err := isRoomEncrypted(ctx, c, id, o.Keys)
 	if err != nil {
 		return bus.BlobInfo{}, err
 	}
-	d := &download{cluster: c.cluster, path: from.path, w: w, sum: sha256.New(), options: o}
-	if encrypted {
-		opener := o.Keys.newFileDecryptor(ctx, id, name, w)
-		d.w = opener
-		var f seal.OpenedFile
+
+	d := &download{cluster: c.cluster, path: path.path, w: w, sum: sha256.New(), options: o}
+	if isEncrypted {
+		decrypter := o.Keys.newFileDecryptor(ctx, id, name, w)
+		d.w = decrypter
+		var file seal.OpenedFile
 		if err = d.run(ctx); err == nil {
-			f, err = opener.Finish()
+			file, err = decrypter.Finish()
 		}
+
 		switch bus.CodeOf(err) {
-		case "":
+		case "": // success
 		case bus.Forbidden, bus.Unauthenticated:
-			if d.etag != "" { // the service returned a file, which does not belong in this room
-				o.Keys.raiseAlert(id, bus.UserKey{}, err)
+			// An ETag shows that the service did return a file, so it was decryption that failed: the file doesn't
+			// belong in this room. That is a security problem.
+			if d.etag != "" {
+				o.Keys.raiseAlert(id, bus.UserKey{} /* no particular user */, err)
 			}
 			fallthrough
 		default:
 			return bus.BlobInfo{}, err
 		}
 		return bus.BlobInfo{
-			Name: name, Size: f.Size, SHA256: f.SHA256.String(), CreatedAt: f.CreatedAt,
-			CreatedBy: f.Sender.NKey(),
+			Name: name, Size: file.Size, SHA256: file.SHA256.String(), CreatedAt: file.CreatedAt,
+			CreatedBy: file.Sender.NKey(),
 		}, nil
 	}
+
 	if err := d.run(ctx); err != nil {
 		return bus.BlobInfo{}, err
 	}

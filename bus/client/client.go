@@ -100,7 +100,7 @@ func New(cfg Config) (*Client, error) {
 
 	apiCluster.routes = newRoutes(cfg.Proxy, cfg.Profile.Dir)
 	apiCluster.routes.minStepTimeout = cfg.MinStepTimeout
-	apiCluster.book = newAddressBook(cfg.Profile, apiCluster.log)
+	apiCluster.addressBook = newAddressBook(cfg.Profile, apiCluster.log)
 
 	transport := &http.Transport{
 		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {

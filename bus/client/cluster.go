@@ -57,8 +57,8 @@ const (
 	minRoundDelay      = 100 * time.Millisecond
 )
 
-// cluster sends signed requests of one identity to the nodes of a cluster. It is safe for
-// concurrent use.
+// cluster sends signed API requests to the nodes of a cluster on behalf of one identity, and fails over between the
+// nodes. A node is identified by its index in urls. A cluster is safe for concurrent use.
 type cluster struct {
 	clock clusterClock
 
@@ -66,7 +66,7 @@ type cluster struct {
 	http           *http.Client
 	transferClient *http.Client // for files, with a new connection for each
 	routes         *routes
-	book           *addressBook             // nil: the URLs do not change
+	addressBook    *addressBook             // nil: the URLs do not change
 	urlList        atomic.Pointer[[]string] // see urls; scheme and authority only
 	now            func() time.Time
 	rand           io.Reader
@@ -77,24 +77,25 @@ type cluster struct {
 	preferredNode atomic.Int32 // index of the node that the next call asks first
 
 	mu           sync.Mutex
-	clockOffsets []time.Duration // how far each node's clock is ahead of ours; 0 until a node refuses our time
-	instances    []instance      // by node index
+	clockOffsets []time.Duration  // how far each node's clock is ahead of ours; 0 until a node rejects our time
+	processes    []serviceProcess // by node index
 }
 
-// instance describes the service process that last responded at an address. The client makes the next request's
-// signature valid for this process only ("binds" it), so that the cluster need not store the nonce.
-type instance struct {
+// serviceProcess describes the service process that last responded at an address. The client can bind the next
+// request's signature to this process, that is, make it valid for this process only. The cluster then need not store
+// the nonce.
+type serviceProcess struct {
 	id            string    // see bus.ProcessIDHeader; empty: unknown
-	acceptedInRow int       // consecutive bound requests that the instance has accepted
-	sharedUntil   time.Time // signatures are not bound to an instance until this time
+	acceptedInRow int       // consecutive bound requests that the process has accepted
+	sharedUntil   time.Time // signatures are not bound to a process until this time
 }
 
-// canBind reports whether the signature of r may be valid for this instance alone.
-func (i instance) canBind(r request, now time.Time) bool {
-	if i.id == "" || r.anyInstance || !now.After(i.sharedUntil) {
+// canBind reports whether the signature of r may be bound to this process, so that no other process accepts it.
+func (p serviceProcess) canBind(r request, now time.Time) bool {
+	if p.id == "" || r.anyProcess || !now.After(p.sharedUntil) {
 		return false
 	}
-	isSafeWrite := r.idempotent && i.acceptedInRow >= minAcceptedToBind
+	isSafeWrite := r.idempotent && p.acceptedInRow >= minAcceptedToBind
 	return r.isRead() || isSafeWrite
 }
 
@@ -105,6 +106,7 @@ func loadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
 	if base != nil {
 		config = base.Clone()
 	}
+
 	var err error
 	if caFile != "" {
 		config.RootCAs, err = bus.LoadRootCAs(caFile)
@@ -112,7 +114,7 @@ func loadTLSConfig(base *tls.Config, caFile string) (*tls.Config, error) {
 	return config, err
 }
 
-// dialTLS connects to host:port of the API, directly or through the proxy.
+// dialTLS connects to an API address, given as host:port, directly or through the proxy.
 func (c *cluster) dialTLS(ctx context.Context, address string) (net.Conn, error) {
 	config, err := c.tlsConfig()
 	if err != nil {
@@ -120,6 +122,7 @@ func (c *cluster) dialTLS(ctx context.Context, address string) (net.Conn, error)
 		// plain error, because a *bus.Error would end the retries.
 		return nil, errors.New(err.Error())
 	}
+
 	conn, err := c.routes.dialTLS(ctx, address, config)
 	if err != nil {
 		return nil, err
@@ -130,33 +133,33 @@ func (c *cluster) dialTLS(ctx context.Context, address string) (net.Conn, error)
 // request is one API request. Any node can serve it.
 type request struct {
 	apiPath
-	method      string
-	header      http.Header
-	body        []byte
-	idempotent  bool          // safe to retry even if a node may have applied it
-	anyInstance bool          // do not bind the signature to an instance
-	newRoute    bool          // nodes of an older build do not know the route, and return 404
-	wantsJSON   bool          // a success has a body: see checkHasBody
-	timeout     time.Duration // timeout per node; 0: the default of sendOnce
+	method     string
+	header     http.Header
+	body       []byte
+	idempotent bool          // safe to retry even if a node may have applied it
+	anyProcess bool          // do not bind the signature to one service process
+	retryOn404 bool          // nodes of an older release don't know the route and return 404, so try the other nodes
+	wantsJSON  bool          // a successful response must have a body: see checkHasBody
+	timeout    time.Duration // timeout per node; 0: the default of sendOnce
 }
 
 func (r request) isRead() bool { return r.method == http.MethodGet || r.method == http.MethodHead }
 
 type response struct {
-	status     int
-	header     http.Header
-	body       []byte
-	date       time.Time // from the answering node; zero if it sent none
-	signedAt   time.Time // the time in the signature of the request
-	node       string    // URL of the node; set by acceptResponse
-	instanceID string    // the instance that the request was bound to; empty: none
+	status         int
+	header         http.Header
+	body           []byte
+	date           time.Time // from the answering node; zero if it sent none
+	signedAt       time.Time // the time in the signature of the request
+	node           string    // URL of the node; set by acceptResponse
+	boundProcessID string    // the service process that the signature was bound to; empty: none
 	// maybeApplied is set if an earlier attempt of the same request may have been applied.
 	maybeApplied bool
 }
 
 // retryAfter returns the value of the Retry-After header.
 func (r *response) retryAfter() time.Duration {
-	s, _ := strconv.ParseUint(r.header.Get("Retry-After"), 10, 16) // 0 if it is no number
+	s, _ := strconv.ParseUint(r.header.Get("Retry-After"), 10, 16) // 0 if it isn't a number
 	return time.Duration(s) * time.Second
 }
 
@@ -175,97 +178,118 @@ func isUnavailableStatus(status int) bool {
 	}, status)
 }
 
-// hadNoEffect reports whether the node refused the request without applying any of it. That is true of every 429
+// hadNoEffect reports whether the node rejected the request without applying any of it. That is true of every 429
 // response, and of responses that say so in bus.EffectHeader.
 func (r *response) hadNoEffect() bool {
 	return r.status == http.StatusTooManyRequests || r.header.Get(bus.EffectHeader) == bus.EffectNone
 }
 
-// send sends r to one node after another until it gets a final response or runs out of attempts. See "Retries" in the
-// package comment.
+// send sends r to one node after another, until it gets a final response or runs out of attempts. A request that isn't
+// idempotent is repeated only if it certainly had no effect. An error status is returned as a response: an error means
+// that there was no response at all. See "Retries" in the package comment.
 func (c *cluster) send(ctx context.Context, r request) (*response, error) {
-	attempts := max(len(c.urls()), minAttempts)
+	maxAttempts := max(len(c.urls()), minAttempts)
 	var lastResponse *response // the last response of a temporarily unavailable node
 	var failures nodeFailures
-	maybeApplied := false
-	corrected := false
-	resigned := false
-	probed := false
-	first := int(c.preferredNode.Load())
-	i := 0
-	for n := 0; n < attempts; n++ {
-		i = (first + n) % len(c.urls())
-		resp, connections, err := c.sendOnce(ctx, i, r)
+	maybeApplied := false   // an attempt may have taken effect
+	clockCorrected := false // this and the next two remedies are each tried only once
+	signedAgain := false
+	probedNodes := false
+	firstNode := int(c.preferredNode.Load())
+	node := 0
+
+	for attempt := 0; attempt < maxAttempts; attempt++ {
+		node = (firstNode + attempt) % len(c.urls())
+		resp, connections, err := c.sendOnce(ctx, node, r)
+
 		switch {
 		case err != nil:
-			if e := new(bus.Error); errors.As(err, &e) { // the request cannot be signed, so no other node helps
+			if busErr := new(bus.Error); errors.As(err, &busErr) { // the request cannot be signed, so trying another node won't help
 				return nil, err
 			}
-			if !errors.Is(ctx.Err(), context.Canceled) { // the caller may cancel for any reason
-				c.updatePreferredNode(i, false)
+
+			// Don't blame the node if the caller canceled, which it may do for any reason.
+			if !errors.Is(ctx.Err(), context.Canceled) {
+				c.updatePreferredNode(node, false /* works */)
 			}
 			if ctx.Err() != nil {
-				return nil, c.canceledError(ctx, r, i, maybeApplied || connections > 0)
+				return nil, c.canceledError(ctx, r, node, maybeApplied || connections > 0)
 			}
-			failures.add(c.urls()[i], err)
-			if connections > 0 {
+
+			failures.add(c.urls()[node], err)
+			if connections > 0 { // the node may have received the request
 				if !r.idempotent {
-					return nil, errOutcomeUnknown(r, c.urls()[i], unwrapURLError(err))
+					return nil, errOutcomeUnknown(r, c.urls()[node], unwrapURLError(err))
 				}
 				maybeApplied = true
 			}
-			c.log.Debug("no answer", "node", c.urls()[i], "method", r.method, "sent", connections > 0, "err", err)
-			if !probed && isDialTimeout(err) && !c.hasProxy(i) {
-				probed = true
-				if open := c.findReachableNode(ctx); open >= 0 {
-					first = open - n - 1 + attempts*len(c.urls()) // the loop asks this node next
+			c.log.Debug("no answer", "node", c.urls()[node], "method", r.method, "sent", connections > 0, "err", err)
+
+			// A dial timeout suggests that hosts are down. Dial all nodes at once, instead of waiting for each to time
+			// out in turn.
+			if !probedNodes && isDialTimeout(err) && !c.hasProxy(node) {
+				probedNodes = true
+				if reachable := c.findReachableNode(ctx); reachable >= 0 {
+					// Shift the rotation so that the next attempt goes to that node. The last term keeps the index
+					// positive.
+					firstNode = reachable - attempt - 1 + maxAttempts*len(c.urls())
 				} else {
 					failures.causes = []string{"no node accepts a connection at " + strings.Join(c.urls(), ", ")}
 					failures.suspectsNetwork = true
-					n = attempts
+					attempt = maxAttempts // give up
 				}
 			}
-		case resp.status == http.StatusUnauthorized && !corrected && c.correctClock(i, resp):
-			corrected = true
-			n-- // ask the same node again, with the time of its clock
+
+		case resp.status == http.StatusUnauthorized && !clockCorrected && c.correctClock(node, resp):
+			clockCorrected = true
+			attempt-- // ask the same node again, signing with the time of its clock
 			continue
-		case resp.status == http.StatusUnauthorized && connections > 1 && !resigned:
-			// net/http repeats a read on a new connection with the same bytes. If the
-			// first request did arrive, its nonce is used up, so the client signs the
-			// request again.
-			resigned = true
-			n--
+
+		case resp.status == http.StatusUnauthorized && connections > 1 && !signedAgain:
+			// net/http has repeated a read on a new connection with the same bytes. If the first request did arrive,
+			// its nonce is used up, so sign the request again.
+			signedAgain = true
+			attempt--
 			continue
-		case resp.status == http.StatusUnauthorized && resp.instanceID != "":
-			c.unbindInstance(i, resp.instanceID)
-			r.anyInstance = true
-			n--
+
+		case resp.status == http.StatusUnauthorized && resp.boundProcessID != "":
+			// The signature was valid for only one service process, and another one may have received it. Ask again
+			// without that restriction.
+			c.unbindProcess(node, resp.boundProcessID)
+			r.anyProcess = true
+			attempt--
 			continue
-		case resp.status == http.StatusNotFound && r.newRoute:
+
+		case resp.status == http.StatusNotFound && r.retryOn404:
 			lastResponse = resp // another node may know the route
+
 		case resp.isUnavailable():
 			lastResponse = resp
 			if !r.idempotent && !resp.hadNoEffect() {
-				return c.acceptResponse(i, resp, maybeApplied), nil
+				return c.acceptResponse(node, resp, maybeApplied), nil // it may have taken effect, so a retry isn't safe
 			}
-			c.updatePreferredNode(i, false)
+			c.updatePreferredNode(node, false /* works */)
 			if !r.isRead() && !resp.hadNoEffect() {
 				maybeApplied = true
 			}
-			c.log.Debug("the node is temporarily unavailable", "node", c.urls()[i], "method", r.method, "status", resp.status)
+			c.log.Debug("the node is temporarily unavailable", "node", c.urls()[node], "method", r.method, "status", resp.status)
+
 		default:
-			return c.acceptResponse(i, resp, maybeApplied), nil
+			return c.acceptResponse(node, resp, maybeApplied), nil
 		}
-		if n+1 < attempts && !c.waitBeforeRetry(ctx, n, lastResponse) {
+
+		if attempt+1 < maxAttempts && !c.waitBeforeRetry(ctx, attempt, lastResponse) {
 			break
 		}
 	}
+
+	// No attempt got a final response. Return the most informative outcome.
 	switch {
 	case lastResponse != nil:
 		lastResponse.maybeApplied = maybeApplied
 		return lastResponse, nil
 	case ctx.Err() != nil:
-		return nil, c.canceledError(ctx, r, i, maybeApplied)
+		return nil, c.canceledError(ctx, r, node, maybeApplied)
 	case failures.badCertificate != nil:
 		return nil, failures.badCertificate
 	case maybeApplied && !r.isRead():
@@ -277,20 +301,24 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 // nodeFailures collects why the attempts of one request got no response.
 type nodeFailures struct {
 	causes          []string
-	badCertificate  error // of the last node whose certificate was not trusted
-	suspectsNetwork bool  // the cause is more likely this machine's network than the cluster
+	badCertificate  error // the error of the last node whose certificate was not trusted
+	suspectsNetwork bool  // the cause is more likely this host's network than the cluster
 	hasTimedOut     bool
 }
 
+// add records that the request to node failed with err, and notes whether the cause was a certificate, a timeout or
+// DNS.
 func (f *nodeFailures) add(node string, err error) {
 	f.causes = append(f.causes, fmt.Sprintf("%s: %v", node, unwrapURLError(err)))
+
 	if errors.As(err, new(*tls.CertificateVerificationError)) {
 		f.badCertificate = bus.E(bus.Unauthenticated, "cannot verify the certificate of %s: %w", node, err).
 			WithHint("unibusctl env shows the CA in use")
-		if why := bus.CertificateError(node, err); why != nil {
-			f.badCertificate = why
+		if explained := bus.CertificateError(node, err); explained != nil {
+			f.badCertificate = explained
 		}
 	}
+
 	if errors.Is(err, context.DeadlineExceeded) || isDialTimeout(err) {
 		f.hasTimedOut = true
 	}
@@ -301,20 +329,23 @@ func (f *nodeFailures) add(node string, err error) {
 
 func (f *nodeFailures) summary() string { return strings.Join(slices.Compact(f.causes), "; ") }
 
+// unavailableError returns the error for a request that no node has answered, with a hint that fits the likely cause.
 func (f *nodeFailures) unavailableError() error {
 	hint := "unibusctl cluster status"
 	if f.suspectsNetwork {
 		hint = "is this machine in the right network? unibusctl env shows where the addresses come from"
 	}
+
 	err := bus.E(bus.Unavailable, "no node answers: %s", f.summary())
 	if f.hasTimedOut {
-		err.Err = os.ErrDeadlineExceeded // not the error of a context, because that of the caller has not ended
+		// Don't use context.DeadlineExceeded, because the caller's context has not expired.
+		err.Err = os.ErrDeadlineExceeded
 	}
 	return err.WithHint("%s", bus.ShellLiteral(hint))
 }
 
-// isDialTimeout reports whether err is a dial timeout. Such a timeout means that the machine is off or a firewall drops
-// the packets, since a running machine would accept or refuse the connection.
+// isDialTimeout reports whether err is a dial timeout. Such a timeout means that the host is off or a firewall drops
+// the packets, since a running host would accept or refuse the connection.
 func isDialTimeout(err error) bool {
 	op := new(net.OpError)
 	return errors.As(err, &op) && op.Op == "dial" && op.Timeout()
@@ -332,21 +363,23 @@ func (c *cluster) hasProxy(i int) bool {
 func (c *cluster) findReachableNode(ctx context.Context) int {
 	ctx, cancel := context.WithTimeout(ctx, c.routes.stepTimeout(probeTimeout))
 	defer cancel()
+
 	urls := c.urls()
-	found := make(chan int, len(urls))
+	results := make(chan int, len(urls))
 	for i, node := range urls {
 		go func() {
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", hostPort(node))
 			if err != nil {
-				found <- -1
+				results <- -1
 				return
 			}
 			_ = conn.Close()
-			found <- i
+			results <- i
 		}()
 	}
+
 	for range urls {
-		if i := <-found; i >= 0 {
+		if i := <-results; i >= 0 {
 			return i
 		}
 	}
@@ -371,9 +404,9 @@ func (c *cluster) acceptResponse(i int, resp *response, maybeApplied bool) *resp
 	return resp
 }
 
-// updatePreferredNode makes the next call begin at node i if that node works, and otherwise at
-// another one. Without this, a node that accepts connections but never answers would
-// use up the time of every call whose context ends soon.
+// updatePreferredNode chooses the node that the next call tries first. If node i works, it becomes the preferred node.
+// If it doesn't and was preferred, the next node takes its place. Otherwise, a node that accepts connections but never
+// answers would use up the time of every call with a short deadline.
 func (c *cluster) updatePreferredNode(i int, works bool) {
 	if works {
 		c.preferredNode.Store(int32(i))
@@ -382,24 +415,29 @@ func (c *cluster) updatePreferredNode(i int, works bool) {
 	}
 }
 
-// correctClock handles a request that node i refused because of clock skew: it records the node's clock offset for
-// later signatures and returns true. It returns false if the time in the request's signature was close enough to the
-// node's, so the refusal has another cause. Because it checks the signed time and not the current offset, all requests
-// that failed from the same skew are retried. The node's time comes from the Date header, which is as authentic as the
-// node's certificate.
+// correctClock checks whether node i rejected a request because of the time in its signature, and reports whether the
+// request should be signed again. If the clocks differ, it records the node's offset for later signatures. The node's
+// time comes from the Date header, which is as authentic as the node's certificate.
 func (c *cluster) correctClock(i int, resp *response) bool {
+	// Compare with the signed time rather than the current offset, so that all requests that failed from the same skew
+	// are retried.
 	if resp.date.IsZero() || resp.date.Sub(resp.signedAt).Abs() <= sig.Window {
 		return false
 	}
+
 	c.mu.Lock()
 	offset := resp.date.Sub(c.now())
 	isExplainedByDelay := c.clockOffsets[i] == 0 && resp.date.After(resp.signedAt) && offset <= clockResolution
-	if isExplainedByDelay { // as after a long upload: the request only needs a new signature
+
+	// The clocks may agree, with the signature simply having grown old, as after a long upload. Then a new signature is
+	// enough.
+	if isExplainedByDelay {
 		c.mu.Unlock()
 		return true
 	}
 	c.clockOffsets[i] = offset
 	c.mu.Unlock()
+
 	c.log.Warn("the clocks differ", "node", c.urls()[i], "ahead", offset.Round(time.Second))
 	if c.onClock != nil {
 		c.onClock(offset)
@@ -407,103 +445,116 @@ func (c *cluster) correctClock(i int, resp *response) bool {
 	return true
 }
 
-// waitBeforeRetry waits before attempt n+1: up to 50 ms before another node, and at least 100 ms
-// once every node was asked. It returns false if another attempt is of no use, because
-// the context ends before, or because the node asked for more than maxRetryAfter.
-func (c *cluster) waitBeforeRetry(ctx context.Context, n int, lastResponse *response) bool {
-	var b [1]byte
-	_, _ = io.ReadFull(c.rand, b[:]) // if this fails, there is no jitter, which does no harm
-	d := time.Duration(b[0]) * maxNodeSwitchDelay / math.MaxUint8
-	if n+1 >= len(c.urls()) { // every node has been asked
-		d = minRoundDelay + 4*d
+// waitBeforeRetry pauses after the given attempt, counted from 0: up to 50 ms before a node that hasn't been asked yet,
+// and at least 100 ms once every node was asked. It returns false if another attempt is pointless, because ctx would
+// expire first or the node's Retry-After exceeds maxRetryAfter. lastResponse may be nil.
+func (c *cluster) waitBeforeRetry(ctx context.Context, attempt int, lastResponse *response) bool {
+	var randomByte [1]byte
+	_, _ = io.ReadFull(c.rand, randomByte[:]) // if this fails, there is no jitter, which does no harm
+	delay := time.Duration(randomByte[0]) * maxNodeSwitchDelay / math.MaxUint8
+
+	if attempt+1 >= len(c.urls()) { // every node has been asked
+		delay = minRoundDelay + 4*delay // with four times the jitter
 		if lastResponse != nil {
-			wait := lastResponse.retryAfter()
-			if wait > maxRetryAfter {
+			retryAfter := lastResponse.retryAfter()
+			if retryAfter > maxRetryAfter {
 				return false
 			}
-			d = max(d, wait)
+			delay = max(delay, retryAfter)
 		}
 	}
-	if by, ok := ctx.Deadline(); ok && time.Until(by) <= d {
+
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) <= delay {
 		return false
 	}
-	return sleep(ctx, d)
+	return sleep(ctx, delay)
 }
 
 // sendOnce signs r and sends it to node i, without retrying. A *bus.Error means that nothing was sent; any other error
 // means that the connection failed. connections is the number of connections used. If it is at least 1, the node may
 // have received the request. If it is more, net/http has resent the request on its own.
 func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, connections int32, err error) {
-	limit := changeTimeout
+	timeout := changeTimeout
 	if r.isRead() {
-		limit = c.routes.stepTimeout(readTimeout)
+		timeout = c.routes.stepTimeout(readTimeout)
 	}
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(r.timeout, limit))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(r.timeout, timeout))
 	defer cancel()
+
+	// A read is safe to repeat on another node, so abandon it early if this node accepts connections but doesn't
+	// respond.
 	if r.isRead() && len(c.urls()) > 1 {
-		frozen := c.cancelIfFrozen(ctx, i, cancel)
+		isFrozen := c.cancelIfFrozen(ctx, i, cancel)
 		defer func() {
-			if err != nil && frozen.Load() {
+			if err != nil && isFrozen.Load() {
 				err = errFrozen
 			}
 		}()
 	}
-	var opened atomic.Int32
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { opened.Add(1) }})
-	req, instanceID, err := c.newHTTPRequest(ctx, i, r)
+
+	var connectionCount atomic.Int32
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connectionCount.Add(1) }})
+
+	req, boundProcessID, err := c.newHTTPRequest(ctx, i, r)
 	if err != nil {
 		return nil, 0, err
 	}
-	sent := c.now()
+
+	sentAt := c.now()
 	httpResp, err := c.http.Do(req)
 	if err != nil {
-		return nil, opened.Load(), err
+		return nil, connectionCount.Load(), err
 	}
 	defer func() { _ = httpResp.Body.Close() }()
+
 	resp, err := readResponse(httpResp, maxResponseSize)
 	if err == nil && r.wantsJSON {
 		err = resp.checkHasBody()
 	}
 	if err != nil {
-		return nil, opened.Load(), err
+		return nil, connectionCount.Load(), err
 	}
-	c.clock.record(resp.date, sent, c.now())
-	resp.instanceID = instanceID
+
+	// Learn from the response: the cluster's time, which service process answered, and the nodes' current addresses.
+	c.clock.record(resp.date, sentAt, c.now())
+	resp.boundProcessID = boundProcessID
 	if id := resp.header.Get(bus.ProcessIDHeader); sig.IsProcessID(id) {
-		c.recordInstance(i, id, instanceID)
+		c.recordProcess(i, id, boundProcessID)
 	}
-	if c.book != nil {
-		c.book.updateFromHeader(resp.header.Get(bus.NodesHeader), c.setURLs)
+	if c.addressBook != nil {
+		c.addressBook.updateFromHeader(resp.header.Get(bus.NodesHeader), c.setURLs)
 	}
-	return resp, opened.Load(), nil
+	return resp, connectionCount.Load(), nil
 }
 
-// recordInstance records that the service process id responded for node i. asked is the process that the request was
-// signed for, or empty. If the two match, the process's count of accepted requests grows.
-func (c *cluster) recordInstance(i int, id, asked string) {
+// recordProcess records that the service process responderID responded for node i, and counts how many requests in a
+// row it has accepted that were signed for it alone. boundID is the process that the request was signed for, or empty.
+func (c *cluster) recordProcess(i int, responderID, boundID string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	known := &c.instances[i]
-	if known.id != id {
-		known.id = id
-		known.acceptedInRow = 0
+
+	process := &c.processes[i]
+	if process.id != responderID {
+		process.id = responderID
+		process.acceptedInRow = 0
 	}
-	if asked == id {
-		known.acceptedInRow++
+	if boundID == responderID {
+		process.acceptedInRow++
 	}
 }
 
-// unbindInstance stops signing requests to node i for one specific service process, for sharedAddressTTL. It is called
+// unbindProcess stops signing requests to node i for one specific service process, for sharedAddressTTL. It is called
 // when a request signed for process id was rejected: that process has exited, or several share the address.
-func (c *cluster) unbindInstance(i int, id string) {
+func (c *cluster) unbindProcess(i int, id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.instances[i].id == id {
-		c.instances[i] = instance{sharedUntil: c.now().Add(sharedAddressTTL)}
+	if c.processes[i].id == id {
+		c.processes[i] = serviceProcess{sharedUntil: c.now().Add(sharedAddressTTL)}
 	}
 }
 
-// readResponse reads an HTTP response. It returns an error if the body is larger than maxSize bytes.
+// readResponse reads an HTTP response, along with the node's time and the time at which the request was signed. It
+// returns an error if the body is larger than maxSize bytes.
 func readResponse(httpResp *http.Response, maxSize int64) (*response, error) {
 	body, err := io.ReadAll(io.LimitReader(httpResp.Body, maxSize+1))
 	if err != nil {
@@ -512,20 +563,23 @@ func readResponse(httpResp *http.Response, maxSize int64) (*response, error) {
 	if int64(len(body)) > maxSize {
 		return nil, fmt.Errorf("the response is larger than %d MiB", maxSize>>20)
 	}
+
 	resp := &response{status: httpResp.StatusCode, header: httpResp.Header, body: body}
 	if t, err := http.ParseTime(httpResp.Header.Get("Date")); err == nil {
 		resp.date = t
 	}
+
+	// Take the signing time from the request's header, which contains ";created=UNIX_SECONDS".
 	_, created, _ := strings.Cut(httpResp.Request.Header.Get("Signature-Input"), ";created=")
 	created, _, _ = strings.Cut(created, ";")
-	if s, err := strconv.ParseInt(created, 10, 64); err == nil {
-		resp.signedAt = time.Unix(s, 0)
+	if seconds, err := strconv.ParseInt(created, 10, 64); err == nil {
+		resp.signedAt = time.Unix(seconds, 0)
 	}
 	return resp, nil
 }
 
-// checkHasBody returns an error for a success without a body, which a load balancer can make of a node's response. It counts as
-// a lost response, like a broken connection.
+// checkHasBody returns an error if a successful response has no body, which can happen behind a load balancer. Callers
+// treat that as a lost response, like a broken connection.
 func (r *response) checkHasBody() error {
 	if isSuccess(r.status) && len(r.body) == 0 {
 		return errors.New("the response is empty")
@@ -533,10 +587,12 @@ func (r *response) checkHasBody() error {
 	return nil
 }
 
-// newHTTPRequest builds and signs a request for node i. instanceID names the only service process for which the
-// signature is valid, or empty if any process may accept it. For a request that is not idempotent, it is always empty.
-// The cluster must then store the nonce, so without a quorum it rejects the request before it has any effect.
-func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *http.Request, instanceID string, err error) {
+// newHTTPRequest builds and signs a request for node i. boundProcessID identifies the only service process for which
+// the signature is valid, or is empty if any process may accept it.
+//
+// A write that is not idempotent is never bound to a process. The cluster must then store the signature's nonce, so
+// without a quorum it rejects the request before it has any effect.
+func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *http.Request, boundProcessID string, err error) {
 	if !strings.HasPrefix(r.path, "/") {
 		return nil, "", bus.E(bus.Invalid, "invalid path %.100q: it must begin with a slash", r.path)
 	}
@@ -544,39 +600,44 @@ func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *ht
 	if err != nil {
 		return nil, "", bus.E(bus.Invalid, "cannot make a request for %.20q %.100q: %w", r.method, r.path, err)
 	}
+
 	for k, v := range r.header {
 		req.Header[k] = v
 	}
 	req.Header.Set("Accept", "application/json, application/problem+json")
+
+	// Tell the node which newer features this client understands.
 	req.Header.Set(bus.FeaturesHeader, bus.TopicsFeature+","+bus.AuditorFeature+","+bus.RightsFeature+","+bus.ReadStreamFeature)
 	if len(r.body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}
+
 	c.mu.Lock()
-	known := c.instances[i]
-	if known.canBind(r, c.now()) {
-		instanceID = known.id
+	process := c.processes[i]
+	if process.canBind(r, c.now()) {
+		boundProcessID = process.id
 	}
 	c.mu.Unlock()
-	return req, instanceID, c.sign(req, i, sig.DigestOf(r.body), instanceID)
+	return req, boundProcessID, c.sign(req, i, sig.DigestOf(r.body), boundProcessID)
 }
 
-// sign signs req, using the local time corrected by the clock offset of node i. If instanceID is not empty, only the service
-// process with that ID accepts the signature. sign does not limit the size of the body: the services decide which
-// routes accept a large one.
-func (c *cluster) sign(req *http.Request, i int, body sig.Digest, instanceID string) error {
+// sign signs req, using the local time corrected by the clock offset of node i. If boundProcessID is not empty, only
+// the service process with that ID accepts the signature. sign does not limit the size of the body: the services decide
+// which routes accept a large one.
+func (c *cluster) sign(req *http.Request, i int, bodyDigest sig.Digest, boundProcessID string) error {
 	nonce, err := sig.NewNonce(c.rand)
 	if err != nil {
 		return err
 	}
-	if instanceID != "" {
-		nonce = sig.Bind(instanceID, nonce)
+	if boundProcessID != "" {
+		nonce = sig.Bind(boundProcessID, nonce)
 	}
+
 	c.mu.Lock()
-	created := c.now().Add(c.clockOffsets[i])
+	signedAt := c.now().Add(c.clockOffsets[i])
 	c.mu.Unlock()
-	err = sig.SignStream(req, body, c.identity, created, nonce)
-	req.Header.Set(bus.RequestedHostHeader, req.Host)
+	err = sig.SignStream(req, bodyDigest, c.identity, signedAt, nonce)
+	req.Header.Set(bus.RequestedHostHeader, req.Host) // lets the node notice if a proxy changes the Host header
 	return err
 }
 
@@ -588,11 +649,14 @@ func unwrapURLError(err error) error {
 	return err
 }
 
+// errOutcomeUnknown returns the error for a write that got no response, and so may or may not have taken effect.
 func errOutcomeUnknown(r request, node string, err error) error {
 	return bus.E(bus.Unavailable, "no answer from %s: %s %s may or may not have been carried out: %w", node, r.method, r.path, err).
 		WithHint("check whether it took effect before you repeat it")
 }
 
+// canceledError returns the error for a request to node i whose context was canceled before a response arrived.
+// maybeApplied says whether a node may have received the request.
 func (c *cluster) canceledError(ctx context.Context, r request, i int, maybeApplied bool) error {
 	if maybeApplied && !r.isRead() {
 		return errOutcomeUnknown(r, c.urls()[i], context.Cause(ctx))

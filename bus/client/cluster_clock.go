@@ -5,39 +5,51 @@ import (
 	"time"
 )
 
-// clockResolution is the precision of the Date header, by which the cluster's clock is known.
+// clockResolution is the precision of the HTTP Date header, from which the client learns the cluster's time.
 const clockResolution = time.Second
 
-// clusterClock estimates the time of the cluster from its responses, so that machines whose clocks differ agree on when a live
-// request expires. It corrects the local time only by the amount by which it is certainly wrong. It is safe for concurrent use.
+// clusterClock estimates the cluster's time from API responses, so that hosts whose clocks differ agree on when a live
+// request expires. It corrects the local time only by the amount by which it is certainly wrong. It is safe for
+// concurrent use.
 type clusterClock struct {
 	mu         sync.Mutex
 	offset     time.Duration // the cluster's time minus the local one
 	measuredAt time.Time     // zero: never
 }
 
-// record takes the Date of a response, with the local times at which its request was sent and the response was received.
+// record updates the estimated clock offset from the Date header of a response. sent and received are the local times
+// at which the request was sent and the response arrived.
 func (c *clusterClock) record(date, sent, received time.Time) {
 	if date.IsZero() {
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if received.Sub(sent) < clockResolution { // only a fast response is exact enough to replace the known offset
+
+	// Only a fast response is precise enough to replace the known offset. A slow one merely narrows it.
+	if received.Sub(sent) < clockResolution {
 		c.offset = 0
 	}
-	least := date.Sub(received)
-	most := date.Add(clockResolution).Sub(sent)
-	c.offset = min(max(c.offset, least), most)
+
+	// The node read its clock between sent and received, and rounded the time down. That gives a range for the true
+	// offset. Move the estimate just far enough to be within that range.
+	minOffset := date.Sub(received)
+	maxOffset := date.Add(clockResolution).Sub(sent)
+	c.offset = min(max(c.offset, minOffset), maxOffset)
 	c.measuredAt = received
 }
 
-// convert returns the cluster's time at the local time now. isFresh reports that it was measured within maxAge.
-func (c *clusterClock) convert(now time.Time, maxAge time.Duration) (_ time.Time, isFresh bool) {
+// clusterTime returns the cluster's time at the local time now. isFresh reports whether the offset was measured within
+// maxAge. If there is no usable measurement, it returns now and false.
+func (c *clusterClock) clusterTime(now time.Time, maxAge time.Duration) (_ time.Time, isFresh bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	// If the wall clock (selected by Round(0)) and the monotonic clock disagree about the age, the local clock was set
+	// or the host was suspended since the measurement. The offset is then useless.
 	age := now.Sub(c.measuredAt)
-	wasClockSet := (now.Round(0).Sub(c.measuredAt) - age).Abs() > clockResolution // a suspension of the machine looks the same
+	wasClockSet := (now.Round(0).Sub(c.measuredAt) - age).Abs() > clockResolution
 	if c.measuredAt.IsZero() || wasClockSet {
 		return now, false
 	}

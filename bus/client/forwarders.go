@@ -33,7 +33,7 @@ func (c *Client) forwarderRequest(
 	out, err := requestJSON[struct {
 		Forward bus.ForwardInfo
 		Now     time.Time
-	}](ctx, c, request{method: method, apiPath: path, idempotent: true, newRoute: true}, in)
+	}](ctx, c, request{method: method, apiPath: path, idempotent: true, retryOn404: true}, in)
 	return out.Forward, out.Now, err
 }
 
@@ -41,7 +41,7 @@ func (c *Client) forwarderRequest(
 func (c *Client) Forwarders(ctx context.Context, id bus.RoomID) ([]bus.ForwardInfo, error) {
 	out, err := requestJSON[struct{ Forwards []bus.ForwardInfo }](ctx, c, request{
 		method:  http.MethodGet,
-		apiPath: pathOf("/v1/forwards").withQuery("room", id), idempotent: true, newRoute: true,
+		apiPath: pathOf("/v1/forwards").withQuery("room", id), idempotent: true, retryOn404: true,
 	}, nil)
 	return out.Forwards, err
 }

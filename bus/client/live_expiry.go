@@ -30,7 +30,7 @@ type requestExpiry struct {
 // least the time by which two corrected clocks can still differ.
 func (c *Conn) formatExpiry(deadline time.Time) string {
 	nodes := c.cfg.API.cluster
-	now, isFresh := nodes.clock.convert(nodes.now(), requesterClockAge)
+	now, isFresh := nodes.clock.clusterTime(nodes.now(), requesterClockAge)
 	if !isFresh {
 		notify(c.refreshSignal) // the refresh makes an API request, which reads the clock for later requests
 	}
@@ -72,12 +72,12 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 func (c *Client) hasPassed(ctx context.Context, t time.Time) bool {
 	nodes := c.cluster
 	local := nodes.now()
-	now, isFresh := nodes.clock.convert(local, responderClockAge)
+	now, isFresh := nodes.clock.clusterTime(local, responderClockAge)
 	if !isFresh && (local.After(t) || now.After(t)) {
 		ctx, cancel := context.WithTimeout(ctx, clockReadTimeout)
 		defer cancel()
 		_, _ = c.Me(ctx) // called only to read the cluster's clock from the response
-		now, isFresh = nodes.clock.convert(nodes.now(), responderClockAge)
+		now, isFresh = nodes.clock.clusterTime(nodes.now(), responderClockAge)
 		return !isFresh || now.After(t)
 	}
 	return now.After(t)

@@ -22,11 +22,11 @@ func TestClusterClock(t *testing.T) {
 	} {
 		received := local.Add(step.took)
 		clock.record(second.Add(step.ahead), local, received)
-		if got, isFresh := clock.convert(received, time.Second); got.Sub(received) != step.want || !isFresh {
+		if got, isFresh := clock.clusterTime(received, time.Second); got.Sub(received) != step.want || !isFresh {
 			t.Errorf("%s is corrected by %s, want %s; fresh: %t", step.what, got.Sub(received), step.want, isFresh)
 		}
 	}
-	if _, isFresh := clock.convert(local.Add(time.Hour), time.Minute); isFresh {
+	if _, isFresh := clock.clusterTime(local.Add(time.Hour), time.Minute); isFresh {
 		t.Error("a reading stays fresh for an hour")
 	}
 }

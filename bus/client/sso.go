@@ -11,7 +11,7 @@ import (
 // registered user. It returns a bus.NotFound error if single sign-on is not configured.
 func (c *Client) SSOOffer(ctx context.Context) (bus.SSOOffer, error) {
 	out, err := requestJSON[bus.SSOOffer](ctx, c,
-		request{method: http.MethodGet, apiPath: pathOf("/sso"), idempotent: true, newRoute: true}, nil)
+		request{method: http.MethodGet, apiPath: pathOf("/sso"), idempotent: true, retryOn404: true}, nil)
 	if code := bus.CodeOf(err); code == bus.Unauthenticated { // nodes of older releases reject all unauthenticated requests
 		err = bus.E(bus.NotFound, "nobody signs in with a company account here: %w", err).
 			WithHint("ask an admin for an invite: unibusctl invite create")
@@ -28,7 +28,7 @@ func (c *Client) SignIn(ctx context.Context, in bus.SignIn) (bus.Change, error) 
 // SSO returns the single sign-on settings. Only admins may call it.
 func (c *Client) SSO(ctx context.Context) (bus.SSO, error) {
 	out, err := requestJSON[struct{ SSO bus.SSO }](ctx, c,
-		request{method: http.MethodGet, apiPath: pathOf("/v1/sso"), idempotent: true, newRoute: true}, nil)
+		request{method: http.MethodGet, apiPath: pathOf("/v1/sso"), idempotent: true, retryOn404: true}, nil)
 	return out.SSO, err
 }
 
@@ -36,6 +36,6 @@ func (c *Client) SSO(ctx context.Context) (bus.SSO, error) {
 func (c *Client) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error) {
 	return requestJSON[bus.Change](ctx, c, request{
 		method: http.MethodPut, apiPath: pathOf("/v1/sso"),
-		idempotent: true, newRoute: true,
+		idempotent: true, retryOn404: true,
 	}, map[string]any{"sso": to})
 }
