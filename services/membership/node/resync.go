@@ -59,13 +59,13 @@ type doubtResult struct {
 }
 
 // isRepairing reports whether the node expects to end its doubts by itself.
-func (r doubtResult) isRepairing() bool { return r.Status != nil && r.Status.Waits }
+func (r doubtResult) isRepairing() bool { return r.Status != nil && r.Status.BlocksRestarts }
 
 func (r doubtResult) warnsOfRepair() bool { return r.isRepairing() && r.Status.IsWarning }
 
 // doubtFindings is what one survey has found.
 type doubtFindings struct {
-	standings   map[string]suspect.Standing // of the suspects and of the streams that differ, by ID
+	standings   map[string]suspect.Comparison // of the suspects and of the streams that differ, by ID
 	warnings    []bus.NodeFault
 	isUnsettled bool
 }
@@ -83,8 +83,8 @@ type doubtRun struct {
 	streams       map[string]suspect.Stream // by ID: the newest reading of the accounts that have suspects or differences
 	readAt        time.Time
 
-	rejoin  suspect.Return
-	leads   suspect.Leads
+	rejoin  suspect.RejoinCheck
+	leads   suspect.SkipDetector
 	skips   []storecheck.Skip
 	hadLoss map[string]bool // by ID: another replica has been short since all were last equal
 
@@ -142,7 +142,7 @@ func (r *doubtRun) follow(serverID string, store storecheck.Doubts, now time.Tim
 	beginsRepair := store.IsRepairing() && !r.store.IsRepairing()
 	isOtherStore := beginsRepair || !store.At.Equal(r.store.At) || store.Replacements != r.store.Replacements
 	if serverID != r.serverID {
-		r.Restart()
+		r.ResetForNewServer()
 		r.connectedAt = now
 		r.awaySince = now
 	}
@@ -194,18 +194,18 @@ func (n *Node) decideDoubts(run *doubtRun) {
 	f, hasNewerPeer := n.gatherFactsLocked(run, now)
 	f.CanRestart = f.CanRestart && isKnownServer
 	isStopping := f.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
-	if n.doubts.Replaces && isStopping && f.PeersServe && run.IsListed && n.doubts.order.Answers(&run.store) {
+	if n.doubts.ShouldReplace && isStopping && f.PeersServing && run.IsListComplete && n.doubts.order.Answers(&run.store) {
 		return // a server that stops closes its streams, which would change the order
 	}
 	replace := n.judgeSuspectsLocked(run, found.standings, &f, now)
 	result := doubtResult{Decision: suspect.Decide(f), order: run.newOrder()}
 	if len(replace) < f.Verdicts[suspect.Replace] { // some cannot be compared at this moment
-		result.Replaces = false
-		result.Restarts = false
+		result.ShouldReplace = false
+		result.ShouldRestart = false
 	}
 	result.order.HasNoDoubts = result.Status == nil
-	result.order.DropsFiles = result.order.Finish && f.PeersServe && !hasNewerPeer
-	if result.Replaces {
+	result.order.DropsFiles = result.order.Finish && f.PeersServing && !hasNewerPeer
+	if result.ShouldReplace {
 		result.order.Replace = replace
 		result.order.Given = now.UTC().Truncate(statsInterval) // each new order wakes the store check
 		if f.IsEmptyStart {
@@ -237,26 +237,26 @@ func (n *Node) gatherFactsLocked(run *doubtRun, now time.Time) (f suspect.Facts,
 	store := &run.store
 	f, hasNewerPeer = n.describePeersLocked(store, now)
 	isFirstDoubt := run.doubtedBefore == 0 && !store.IsRepairing()
-	if len(run.Suspects) > run.doubtedBefore && run.IsListed && (isFirstDoubt || now.Sub(run.beganAt) > newWaitAfter) {
+	if len(run.Suspects) > run.doubtedBefore && run.IsListComplete && (isFirstDoubt || now.Sub(run.beganAt) > newWaitAfter) {
 		run.beganAt = now
 		run.servingSince = now
 		run.listedAt = now
 	}
 	run.doubtedBefore = len(run.Suspects)
-	if run.IsListed && run.listedAt.IsZero() {
+	if run.IsListComplete && run.listedAt.IsZero() {
 		run.listedAt = now
 	}
-	if f.PeersServe || run.awaySince.IsZero() {
+	if f.PeersServing || run.awaySince.IsZero() {
 		run.awaySince = now
 	}
-	if !f.PeersServe || (store.IsEmptyStart() && !run.HasJoined) { // no program can cause either
+	if !f.PeersServing || (store.IsEmptyStart() && !run.HasJoined) { // no program can cause either
 		run.servingSince = now
 	}
 	f.IsEmptyStart = store.IsEmptyStart()
-	f.IsListed = run.IsListed
-	f.Waited = now.Sub(run.servingSince)
-	f.Compared = min(f.Waited, now.Sub(run.listedAt))
-	f.PeersAway = now.Sub(run.awaySince)
+	f.IsListComplete = run.IsListComplete
+	f.WaitedFor = now.Sub(run.servingSince)
+	f.ComparedFor = min(f.WaitedFor, now.Sub(run.listedAt))
+	f.PeersDownFor = now.Sub(run.awaySince)
 	f.RequestAge = now.Sub(store.RequestedAt)
 	f.IsRequested = f.RequestAge < storecheck.DoubtOrderTTL
 	f.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
@@ -288,33 +288,33 @@ func (n *Node) describePeersLocked(store *storecheck.Doubts, now time.Time) (f s
 			continue
 		}
 		hasNewerPeer = hasNewerPeer || (store.IsRepairing() && start.At.After(repairBegan))
-		f.HasEmptyPeer = f.HasEmptyPeer || start.HasDoubts || hasNewerPeer
+		f.PeerStartedEmpty = f.PeerStartedEmpty || start.HasDoubts || hasNewerPeer
 	}
-	f.PeersServe = serving >= minServingPeers
+	f.PeersServing = serving >= minServingPeers
 	return f, hasNewerPeer
 }
 
 // judgeSuspectsLocked drops the suspects that are whole, adds the verdicts about the others to f, and returns the Raft groups of
 // those that can be replaced.
-func (n *Node) judgeSuspectsLocked(run *doubtRun, standings map[string]suspect.Standing, f *suspect.Facts, now time.Time) map[string]string {
+func (n *Node) judgeSuspectsLocked(run *doubtRun, standings map[string]suspect.Comparison, f *suspect.Facts, now time.Time) map[string]string {
 	f.Verdicts = map[suspect.Verdict]int{}
-	if !run.IsListed {
+	if !run.IsListComplete {
 		f.Verdicts[suspect.Undecided] = len(run.Suspects)
 		return nil
 	}
 	replace := map[string]string{}
 	var bytes uint64
 	for id, s := range run.Suspects {
-		verdict := suspect.Judge(s, standings[id], suspect.Wish{IsRequested: f.IsRequested, KeepsPositions: !f.IsEmptyStart}, now)
-		isLeftToDamageRepair := s.IsShort() && n.noticeLocked(id).IsBeingRepaired()
-		if verdict == suspect.Whole && f.IsEmptyStart && s.HasInterestRetention() {
+		verdict := suspect.Judge(s, standings[id], suspect.JudgeOptions{IsRequested: f.IsRequested, ProtectConsumerPositions: !f.IsEmptyStart}, now)
+		isLeftToDamageRepair := s.HasConfirmedLoss() && n.noticeLocked(id).IsBeingRepaired()
+		if verdict == suspect.Complete && f.IsEmptyStart && s.HasInterestRetention() {
 			run.whole = append(run.whole, id)
 		}
-		if verdict == suspect.Whole || isLeftToDamageRepair {
+		if verdict == suspect.Complete || isLeftToDamageRepair {
 			delete(run.Suspects, id)
 			continue
 		}
-		f.Verdicts[run.Remember(id, verdict, now)]++
+		f.Verdicts[run.RecordVerdict(id, verdict, now)]++
 		if verdict == suspect.Replace {
 			replace[id] = s.Group.Name
 			bytes += s.State.Bytes
@@ -328,13 +328,13 @@ func (n *Node) judgeSuspectsLocked(run *doubtRun, standings map[string]suspect.S
 // newOrder returns the order without its replacements. A repair is finished when its own suspects are whole, even if others remain.
 func (r *doubtRun) newOrder() *storecheck.DoubtOrder {
 	isOfRepair := func(id string) bool { return r.store.IsEmptyStart() || slices.Contains(r.store.Prepared, id) }
-	isOver := r.IsListed && !slices.ContainsFunc(slices.Collect(maps.Keys(r.Suspects)), isOfRepair)
+	isOver := r.IsListComplete && !slices.ContainsFunc(slices.Collect(maps.Keys(r.Suspects)), isOfRepair)
 	return &storecheck.DoubtOrder{At: r.store.At, Replacements: r.store.Replacements, Finish: r.store.IsRepairing() && isOver, Skips: r.skips}
 }
 
 // listUnfitLocked adds the replicas of this node that should neither lead nor be copied.
-func (n *Node) listUnfitLocked(result *doubtResult, run *doubtRun, standings map[string]suspect.Standing) {
-	result.hasEmptyStartDoubts = run.store.IsEmptyStart() && !run.IsListed
+func (n *Node) listUnfitLocked(result *doubtResult, run *doubtRun, standings map[string]suspect.Comparison) {
+	result.hasEmptyStartDoubts = run.store.IsEmptyStart() && !run.IsListComplete
 	result.successors = map[string][]string{}
 	for _, id := range run.streamsOfInterest() {
 		s, isSuspect := run.Suspects[id]
@@ -367,7 +367,7 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 	// The gate counts the warnings in the published stats, so it would open with those of a repair that has just ended.
 	own := n.stats[n.cfg.Node]
 	if status == nil && own != nil && own.IsRepairing && own.isFresh(n.cfg.Now()) {
-		status = suspect.Finishing()
+		status = suspect.FinishingStatus()
 	}
 	return status, n.doubts.isComparing()
 }
@@ -383,7 +383,7 @@ func (n *Node) addDoubtsLocked(report *copyReport) {
 // planDoubtsLocked adds the restart for the replicas in doubt, and returns their order, which may be nil.
 func (n *Node) planDoubtsLocked() *storecheck.DoubtOrder {
 	result := n.doubtsLocked()
-	if result.Restarts {
+	if result.ShouldRestart {
 		reason := restartReason{storecheck.StreamsInDoubt, storecheck.Replace, result.order.At.UnixNano() + int64(result.order.Replacements)}
 		n.recovery.needs = append(n.recovery.needs, restartNeed{restartReason: reason, needsPermit: true})
 	}

@@ -28,15 +28,15 @@ func (n *Node) stepDownDoubted(ctx context.Context, run *doubtRun) (failed error
 }
 
 // chooseSuccessorsLocked returns the nodes that should lead a stream in place of this one, the best first.
-func (n *Node) chooseSuccessorsLocked(s suspect.Stream, standing suspect.Standing, isSuspect bool) []string {
-	if fuller := standing.Fuller(); !isSuspect && fuller != "" {
+func (n *Node) chooseSuccessorsLocked(s suspect.Stream, standing suspect.Comparison, isSuspect bool) []string {
+	if fuller := standing.FullerPeer(); !isSuspect && fuller != "" {
 		return []string{fuller}
 	}
 	isUnfit := func(node string) bool {
 		return !isSuspect || node == n.cfg.Node || !n.isReplicaTrustedLocked(node, s.ID())
 	}
 	nodes := slices.DeleteFunc(s.Group.PeerNames(), isUnfit)
-	standing.FullestFirst(nodes)
+	standing.SortFullestFirst(nodes)
 	return nodes
 }
 

@@ -87,16 +87,16 @@ func (n *Node) publishRounds(ctx context.Context) {
 
 // publishRound returns the number of replicas that it has counted.
 func (n *Node) publishRound(ctx context.Context, counter *suspect.Counter, number uint64) int {
-	round := suspect.Round{Node: n.cfg.Node, ServerID: n.cfg.Conn.ConnectedServerId(), Number: number, Heard: map[string]suspect.Echo{}}
+	round := suspect.Round{Node: n.cfg.Node, ServerID: n.cfg.Conn.ConnectedServerId(), Number: number, LastReceived: map[string]suspect.Echo{}}
 	if round.ServerID == "" {
 		return 0
 	}
 	began := n.cfg.Now()
 	n.mu.Lock()
-	round.Asks = n.asksForRoundsLocked()
+	round.WantsRounds = n.asksForRoundsLocked()
 	for node, heard := range n.rounds.heard {
 		if age := began.Sub(heard.at); age >= 0 && age < echoTTL {
-			round.Heard[node] = suspect.Echo{Number: heard.number, Age: age}
+			round.LastReceived[node] = suspect.Echo{Number: heard.number, Age: age}
 		}
 	}
 	n.mu.Unlock()
@@ -138,11 +138,11 @@ func (n *Node) recordRound(data []byte) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.rounds.heard[round.Node] = heardRound{round.Number, now}
-	if round.Asks {
+	if round.WantsRounds {
 		n.rounds.askedAt = now
 		wake(n.roundDue)
 	}
-	echo := round.Heard[n.cfg.Node]
+	echo := round.LastReceived[n.cfg.Node]
 	if sentAt, isKnown := n.rounds.sentAt[echo.Number]; isKnown { // otherwise the round may be of any age, and the next one tells
 		n.counts.AddRound(round, sentAt.Add(echo.Age), now)
 	}

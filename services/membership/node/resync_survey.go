@@ -30,7 +30,7 @@ func (n *Node) differingStreamsLocked(previous map[string]time.Time, now time.Ti
 		since, differedBefore := previous[replica.ID]
 
 		switch {
-		case len(comparison.Own) == 0:
+		case len(comparison.Local) == 0:
 			// This node has no recent counts for the replica, so stop tracking it.
 			delete(n.doubts.replicas, key)
 		case comparison.Differs(), differedBefore && comparison.HasUnknownPeer():
@@ -42,7 +42,7 @@ func (n *Node) differingStreamsLocked(previous map[string]time.Time, now time.Ti
 }
 
 // compareWithPeersLocked compares the recent message counts of a local replica with those of its peers.
-func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expiry, now time.Time) suspect.Standing {
+func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expiry, now time.Time) suspect.Comparison {
 	isTrusted := func(node string) bool { return n.isReplicaTrustedLocked(node, streamID) }
 	return suspect.Compare(n.cfg.Node, n.counts.Of(key, now), expiry, isTrusted)
 }
@@ -60,7 +60,7 @@ func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
 // a local replica as a suspect if it is missing messages, and returns a warning if it has unexplained extra
 // messages. It doesn't decide on repairs.
 func (n *Node) checkDifferencesLocked(run *doubtRun, now time.Time) (found doubtFindings) {
-	found.standings = map[string]suspect.Standing{}
+	found.standings = map[string]suspect.Comparison{}
 	var checked []suspect.Stream
 	for _, id := range run.streamsOfInterest() {
 		s, wasFetched := run.streams[id]
@@ -76,7 +76,7 @@ func (n *Node) checkDifferencesLocked(run *doubtRun, now time.Time) (found doubt
 		switch {
 		case n.noticeLocked(id).IsBeingRepaired():
 			// The replica is corrupt, and is already being repaired for that reason.
-		case comparison.IsShort(s.Config.Replicas):
+		case comparison.IsMissingMessages(s.Config.Replicas):
 			n.markMissingMessages(run, s, comparison, now)
 		case comparison.HasSurplus() && !run.explainsSurplus(s, comparison):
 			found.warnings = append(found.warnings, bus.NodeFault{
@@ -105,16 +105,16 @@ func (n *Node) checkDifferencesLocked(run *doubtRun, now time.Time) (found doubt
 }
 
 // markMissingMessages records that the local replica of s is missing messages, and logs it the first time.
-func (n *Node) markMissingMessages(run *doubtRun, s suspect.Stream, comparison suspect.Standing, now time.Time) {
-	if !run.Suspects[s.ID()].IsShort() {
+func (n *Node) markMissingMessages(run *doubtRun, s suspect.Stream, comparison suspect.Comparison, now time.Time) {
+	if !run.Suspects[s.ID()].HasConfirmedLoss() {
 		n.cfg.Log.Warn("this node's replica of a stream is short", "stream", s.ID(), "found", comparison.String())
 	}
-	run.MarkShort(s, comparison.Lacking(), now)
+	run.MarkMissingMessages(s, comparison.MissingRange(), now)
 }
 
 // explainsSurplus reports whether there is a harmless explanation for the local replica of s having more
 // messages than both peers.
-func (r *doubtRun) explainsSurplus(s suspect.Stream, comparison suspect.Standing) bool {
+func (r *doubtRun) explainsSurplus(s suspect.Stream, comparison suspect.Comparison) bool {
 	// If one peer lost messages, the loss may have spread to the other. Ours may then be the last copy.
 	if r.hadLoss[s.ID()] {
 		return false
@@ -135,7 +135,7 @@ func (r *doubtRun) explainsSurplus(s suspect.Stream, comparison suspect.Standing
 func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
 	// Start over if a node has rejoined since the last call.
 	if !run.rejoin.At.Equal(n.doubts.returnedAt) {
-		run.rejoin = suspect.Return{At: n.doubts.returnedAt}
+		run.rejoin = suspect.RejoinCheck{At: n.doubts.returnedAt}
 	}
 	if !n.doubts.isComparing() {
 		return
@@ -165,7 +165,7 @@ func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
 		) && allCompared
 	}
 
-	if allCompared || run.rejoin.IsOverdue(now) {
+	if allCompared || run.rejoin.HasTimedOut(now) {
 		n.doubts.comparedAt = run.rejoin.At // marks the check as finished
 	}
 }

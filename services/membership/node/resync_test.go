@@ -36,7 +36,7 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 			"n1": {copyReport: copyReport{EmptyStart: c.report}}, "n2": {copyReport: copyReport{EmptyStart: &emptyStartReport{}}},
 		}
 		f, isNewer := n.describePeersLocked(&storecheck.Doubts{At: now}, now)
-		if got := (facts{f.PeersServe, f.HasEmptyPeer, isNewer, f.HasOlderPeer}); got != c.want {
+		if got := (facts{f.PeersServing, f.PeerStartedEmpty, isNewer, f.HasOlderPeer}); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}
 	}
@@ -46,9 +46,9 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 // has kept of an interest stream since its start.
 func TestWhichSurplusIsExplained(t *testing.T) {
 	started := time.Unix(1000, 0)
-	standing := func(otherFirst uint64) suspect.Standing {
+	standing := func(otherFirst uint64) suspect.Comparison {
 		other := suspect.Peer{History: suspect.History{{Counts: suspect.Counts{FirstSeq: otherFirst, Messages: 70, LastSeq: 100}}}}
-		return suspect.Standing{Own: suspect.History{{Counts: suspect.Counts{FirstSeq: 1, Messages: 100, LastSeq: 100}}}, Peers: []suspect.Peer{other, other}}
+		return suspect.Comparison{Local: suspect.History{{Counts: suspect.Counts{FirstSeq: 1, Messages: 100, LastSeq: 100}}}, Peers: []suspect.Peer{other, other}}
 	}
 	for name, c := range map[string]struct {
 		retention  string
@@ -109,7 +109,7 @@ func TestRepairEndsWithTheNextStats(t *testing.T) {
 		if (status != nil) != c.wantWait {
 			t.Errorf("%s: the status is %+v", name, status)
 		}
-		if status != nil && (!status.Waits || status.IsWarning) {
+		if status != nil && (!status.BlocksRestarts || status.IsWarning) {
 			t.Errorf("%s: %+v, want a wait without a warning", name, status)
 		}
 	}

@@ -26,11 +26,11 @@ func (n *Node) doubtWarningsLocked() (warnings []bus.NodeFault) {
 }
 
 // shortWarningsLocked names the replicas whose counts have shown a loss.
-func (n *Node) shortWarningsLocked(run *doubtRun, standings map[string]suspect.Standing, status *suspect.Status) (warnings []bus.NodeFault) {
+func (n *Node) shortWarningsLocked(run *doubtRun, standings map[string]suspect.Comparison, status *suspect.Status) (warnings []bus.NodeFault) {
 	for _, id := range slices.Sorted(maps.Keys(run.Suspects)) {
 		s := run.Suspects[id]
 		hasWarning := slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == id && d.Node == n.cfg.Node })
-		if !s.IsShort() || len(standings[id].Peers) == 0 || hasWarning {
+		if !s.HasConfirmedLoss() || len(standings[id].Peers) == 0 || hasWarning {
 			continue
 		}
 		w := bus.NodeFault{

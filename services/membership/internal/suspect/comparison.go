@@ -12,158 +12,182 @@ import (
 
 // This file compares the local replica of one stream with all others.
 
-// Standing is how a node's replica of a stream compares with those of the other nodes.
-type Standing struct {
-	Own   History
-	Peers []Peer // by name; those that have recent readings
-	// Between is the strongest evidence that one of two peers lacks messages of the other.
-	Between Evidence
+// Comparison describes how the message counts of this node's replica of a stream compare with those of its peers.
+type Comparison struct {
+	Local History
+	Peers []Peer // the peers that have recent readings, sorted by name
+	// BetweenPeers is the strongest evidence that either peer is missing messages that the other peer has.
+	BetweenPeers Evidence
 
-	node string
+	localNode string
 }
 
 // Peer is another node's replica of the stream.
 type Peer struct {
-	Node      string
-	History   History
-	HasMore   Evidence // that it has messages which the local replica lacks
-	HasFewer  Evidence // that it lacks messages which the local replica has
-	Trails    Evidence // that it lacks messages which the third replica has
-	IsTrusted bool     // it is not damaged, and its node has no doubts about it
+	Node            string
+	History         History
+	HasMore         Evidence // evidence that the peer has messages that the local replica is missing
+	HasFewer        Evidence // evidence that the peer is missing messages that the local replica has
+	TrailsOtherPeer Evidence // evidence that the peer is missing messages that the other peer has
+	IsTrusted       bool     // the peer's replica is neither corrupt nor a suspect
 }
 
-// Compare returns the standing of node's replica. all has the readings of each replica, by node. It does no I/O.
-func Compare(node string, all map[string]History, e Expiry, isTrusted func(node string) bool) Standing {
-	s := Standing{Own: all[node], node: node}
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if h := all[name]; name != node {
-			s.Peers = append(s.Peers, Peer{
-				Node: name, History: h, HasMore: Lacks(s.Own, h, e), HasFewer: Lacks(h, s.Own, e), IsTrusted: isTrusted(name),
+// Compare compares localNode's replica of a stream with each peer's, to find out which are missing messages.
+// historyByNode holds the recent message counts of every replica. Compare does no I/O.
+func Compare(localNode string, historyByNode map[string]History, expiry Expiry, isTrusted func(localNode string) bool) Comparison {
+	comparison := Comparison{Local: historyByNode[localNode], localNode: localNode}
+	for _, name := range slices.Sorted(maps.Keys(historyByNode)) {
+		if history := historyByNode[name]; name != localNode {
+			comparison.Peers = append(comparison.Peers, Peer{
+				Node: name, History: history,
+				HasMore: LossEvidence(comparison.Local, history, expiry), HasFewer: LossEvidence(history, comparison.Local, expiry),
+				IsTrusted: isTrusted(name),
 			})
 		}
 	}
-	if len(s.Peers) == stream.Replicas-1 {
-		a, b := &s.Peers[0], &s.Peers[1]
-		a.Trails = Lacks(a.History, b.History, e)
-		b.Trails = Lacks(b.History, a.History, e)
-		if a.Trails != Unknown && b.Trails != Unknown {
-			s.Between = max(a.Trails, b.Trails)
+
+	// If both peers have readings, compare them with each other too.
+	if len(comparison.Peers) == stream.Replicas-1 {
+		a, b := &comparison.Peers[0], &comparison.Peers[1]
+		a.TrailsOtherPeer = LossEvidence(a.History, b.History, expiry)
+		b.TrailsOtherPeer = LossEvidence(b.History, a.History, expiry)
+		if a.TrailsOtherPeer != Unknown && b.TrailsOtherPeer != Unknown {
+			comparison.BetweenPeers = max(a.TrailsOtherPeer, b.TrailsOtherPeer)
 		}
 	}
-	return s
+
+	return comparison
 }
 
-func (s Standing) any(is func(Peer) bool) bool { return slices.ContainsFunc(s.Peers, is) }
+func (c Comparison) anyPeer(matches func(Peer) bool) bool {
+	return slices.ContainsFunc(c.Peers, matches)
+}
 
-func (s Standing) all(is func(Peer) bool) bool { return !s.any(func(p Peer) bool { return !is(p) }) }
+func (c Comparison) allPeers(matches func(Peer) bool) bool {
+	return !c.anyPeer(func(p Peer) bool { return !matches(p) })
+}
 
 // Differs reports whether the local replica is likely to differ from another.
-func (s Standing) Differs() bool {
-	return s.any(func(p Peer) bool { return max(p.HasMore, p.HasFewer) >= Likely })
+func (c Comparison) Differs() bool {
+	return c.anyPeer(func(p Peer) bool { return max(p.HasMore, p.HasFewer) >= Likely })
 }
 
-// HasUnknownPeer reports whether a replica that reports cannot be compared now, as during an election.
-func (s Standing) HasUnknownPeer() bool {
-	return s.any(func(p Peer) bool { return p.HasMore == Unknown })
+// HasUnknownPeer reports whether a peer has recent readings but can't be compared at the moment, as during an election.
+func (c Comparison) HasUnknownPeer() bool {
+	return c.anyPeer(func(p Peer) bool { return p.HasMore == Unknown })
 }
 
 // AreAllEqual reports whether all three replicas are known to have the same messages.
-func (s Standing) AreAllEqual() bool {
-	return len(s.Peers) == stream.Replicas-1 && s.all(func(p Peer) bool { return areEqual(s.Own, p.History) })
+func (c Comparison) AreAllEqual() bool {
+	return len(c.Peers) == stream.Replicas-1 && c.allPeers(func(p Peer) bool { return areEqual(c.Local, p.History) })
 }
 
 // IsUnsettled reports whether more readings will soon confirm or refute that the local replica lacks messages.
-func (s Standing) IsUnsettled() bool {
-	return s.any(func(p Peer) bool { return p.HasMore == Likely || p.HasMore == Certain })
+func (c Comparison) IsUnsettled() bool {
+	return c.anyPeer(func(p Peer) bool { return p.HasMore == Likely || p.HasMore == Certain })
 }
 
-// IsShort reports whether the local replica of a stream with this many replicas lacks messages that all others have. A single
-// witness counts only in the long run, because a server that was killed may keep messages that nobody wants.
-func (s Standing) IsShort(replicas int) bool {
-	if len(s.Peers) != replicas-1 {
+// IsMissingMessages reports whether the local replica is missing messages that its peers have. replicaCount is the
+// stream's configured number of replicas. The result is false unless every peer has recent readings.
+func (c Comparison) IsMissingMessages(replicaCount int) bool {
+	if len(c.Peers) != replicaCount-1 {
 		return false
 	}
-	hasTwoWitnesses := replicas >= stream.Replicas && s.all(func(p Peer) bool { return p.HasMore >= Certain })
-	hasLastingWitness := s.any(func(p Peer) bool { return p.IsTrusted && p.HasMore == Lasting }) &&
-		s.all(func(p Peer) bool { return p.HasMore == Lasting || !p.IsTrusted })
-	return hasTwoWitnesses || hasLastingWitness
+
+	bothPeersHaveMore := replicaCount >= stream.Replicas && c.allPeers(func(p Peer) bool { return p.HasMore >= Certain })
+
+	// A single trusted peer can be enough, but only with Lasting evidence, because a server that was killed may keep
+	// messages that no consumer wants.
+	trustedPeersStillHaveMore := c.anyPeer(func(p Peer) bool { return p.IsTrusted && p.HasMore == Lasting }) &&
+		c.allPeers(func(p Peer) bool { return p.HasMore == Lasting || !p.IsTrusted })
+	return bothPeersHaveMore || trustedPeersStillHaveMore
 }
 
-// Fuller returns the peer that has all messages of the local replica and more, and so should lead in its place, or "". More is
-// not always right, so that alone puts no replica in doubt.
-func (s Standing) Fuller() string {
-	for _, p := range s.Peers {
-		isFuller := p.HasMore == Lasting || (p.HasMore == Certain && len(s.Peers) == 1)
-		if isFuller && p.IsTrusted && p.HasFewer < Likely && p.Trails < Certain {
+// FullerPeer returns a trusted peer that has all of the local replica's messages and more, and so should lead the
+// stream instead. It returns "" if there is none. Extra messages aren't always correct, so a fuller peer alone doesn't
+// make the local replica a suspect.
+func (c Comparison) FullerPeer() string {
+	for _, p := range c.Peers {
+		isFuller := p.HasMore == Lasting || (p.HasMore == Certain && len(c.Peers) == 1)
+		if isFuller && p.IsTrusted && p.HasFewer < Likely && p.TrailsOtherPeer < Certain {
 			return p.Node
 		}
 	}
 	return ""
 }
 
-// FullestFirst sorts the nodes that may lead in place of a replica in doubt. They need no counts: after an empty start, a consumer
-// can skip messages before any have arrived.
-func (s Standing) FullestFirst(nodes []string) {
+// SortFullestFirst sorts the nodes that could take over leadership from a suspect replica, putting last any node that
+// is likely to be missing messages. Nodes without counts rank as complete, because after an empty start a consumer can
+// skip messages before any counts have arrived.
+func (c Comparison) SortFullestFirst(nodes []string) {
 	trails := map[string]Evidence{}
-	for _, p := range s.Peers {
-		trails[p.Node] = p.Trails
+	for _, p := range c.Peers {
+		trails[p.Node] = p.TrailsOtherPeer
 	}
+
+	// Evidence up to Faint is normal for healthy replicas, so it all ranks the same.
 	slices.SortStableFunc(nodes, func(a, b string) int { return cmp.Compare(max(trails[a], Faint), max(trails[b], Faint)) })
 }
 
-// HasSurplus reports whether the local replica has long had messages that both others lack.
-func (s Standing) HasSurplus() bool {
-	return len(s.Peers) == stream.Replicas-1 && s.all(func(p Peer) bool { return p.HasFewer == Lasting })
+// HasSurplus reports whether there is lasting evidence that the local replica has messages that both peers are missing.
+func (c Comparison) HasSurplus() bool {
+	return len(c.Peers) == stream.Replicas-1 && c.allPeers(func(p Peer) bool { return p.HasFewer == Lasting })
 }
 
-// HasOnlyOlderMessages reports whether all extra messages of the local replica can be older than the first messages of the others.
+// HasOnlyOlderMessages reports whether the local replica's extra messages could all be older than each peer's first
+// message.
 //
-// Healthy replicas can differ in this way. A server that was down while a program lowered a limit and raised it again may keep
-// messages that the others have removed.
-func (s Standing) HasOnlyOlderMessages() bool {
-	own := s.Own.Newest()
-	return s.all(func(p Peer) bool {
-		other := p.History.Newest()
-		older := other.FirstSeq - min(own.FirstSeq, other.FirstSeq)
-		return other.removed() <= own.removed()+older
+// Healthy replicas can differ in this way. A server that was down while an application lowered a limit and raised it
+// again may keep messages that its peers have removed.
+func (c Comparison) HasOnlyOlderMessages() bool {
+	local := c.Local.Newest()
+	return c.allPeers(func(p Peer) bool {
+		peer := p.History.Newest()
+		maxOlderMessages := peer.FirstSeq - min(local.FirstSeq, peer.FirstSeq)
+		return peer.removedCount() <= local.removedCount()+maxOlderMessages
 	})
 }
 
-// Lacking returns the sequence numbers among which the local replica lacks messages.
-func (s Standing) Lacking() SeqRange {
-	own := s.Own.Newest()
-	lacking := SeqRange{First: max(own.FirstSeq, 1)}
-	for _, p := range s.Peers {
-		other := p.History.Newest()
+// MissingRange returns a range of sequence numbers that covers the messages that the local replica is missing. Counts
+// don't identify single messages, so the range may include others. Last is 0 if no peer is likely to have more.
+func (c Comparison) MissingRange() SeqRange {
+	local := c.Local.Newest()
+	missing := SeqRange{First: max(local.FirstSeq, 1)}
+
+	for _, p := range c.Peers {
+		peer := p.History.Newest()
 		if p.HasMore < Likely {
 			continue
 		}
-		lacking.First = min(lacking.First, max(other.FirstSeq, 1))
-		lacksOnlyOldest := own.FirstSeq > other.FirstSeq && own.gaps() == 0 && own.LastSeq >= other.LastSeq
+
+		missing.First = min(missing.First, max(peer.FirstSeq, 1))
+		lacksOnlyOldest := local.FirstSeq > peer.FirstSeq && local.gapCount() == 0 && local.LastSeq >= peer.LastSeq
 		if lacksOnlyOldest {
-			lacking.Last = max(lacking.Last, own.FirstSeq-1)
+			missing.Last = max(missing.Last, local.FirstSeq-1)
 		} else {
-			lacking.Last = max(lacking.Last, own.LastSeq, other.LastSeq)
+			missing.Last = max(missing.Last, local.LastSeq, peer.LastSeq)
 		}
 	}
-	return lacking
+	return missing
 }
 
 // SeqRange is a range of sequence numbers, including both ends.
 type SeqRange struct{ First, Last uint64 }
 
-// String returns what each replica holds.
-func (s Standing) String() string {
+// String describes how many messages each replica holds, for logs and warnings.
+func (c Comparison) String() string {
 	describe := func(node string, h History) string {
 		return fmt.Sprintf("%s holds %d messages up to %d", node, h.Newest().Messages, h.Newest().LastSeq)
 	}
+
 	var parts []string
-	if len(s.Own) > 0 {
-		parts = append(parts, describe(s.node, s.Own))
+	if len(c.Local) > 0 {
+		parts = append(parts, describe(c.localNode, c.Local))
 	}
-	for _, p := range s.Peers {
+	for _, p := range c.Peers {
 		parts = append(parts, describe(p.Node, p.History))
 	}
+
 	slices.Sort(parts)
 	return strings.Join(parts, ", ")
 }

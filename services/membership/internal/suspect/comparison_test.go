@@ -9,7 +9,7 @@ import (
 func trustAll(string) bool { return true }
 
 // standingOf returns the standing of n3, after its replica and those of n1 and n2 have rested for some seconds.
-func standingOf(seconds int, own Counts, peers ...Counts) Standing {
+func standingOf(seconds int, own Counts, peers ...Counts) Comparison {
 	all := map[string]History{"n3": resting(seconds, own)}
 	for i, c := range peers {
 		all[[]string{"n1", "n2"}[i]] = resting(seconds, c)
@@ -26,7 +26,7 @@ func TestStanding(t *testing.T) {
 		hasSurplus bool
 	}
 	for name, c := range map[string]struct {
-		s    Standing
+		s    Comparison
 		want verdicts
 	}{
 		"equal":              {standingOf(20, whole, whole, whole), verdicts{}},
@@ -39,20 +39,20 @@ func TestStanding(t *testing.T) {
 		"a node is down":     {standingOf(6, least, whole), verdicts{fuller: "n1"}},
 		"each has something": {standingOf(20, holding(1, 5, 10), less), verdicts{}},
 	} {
-		if got := (verdicts{c.s.IsShort(3), c.s.Fuller(), c.s.HasSurplus()}); got != c.want {
+		if got := (verdicts{c.s.IsMissingMessages(3), c.s.FullerPeer(), c.s.HasSurplus()}); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}
 	}
-	if standingOf(6, least, whole).IsShort(2) || !standingOf(20, least, whole).IsShort(2) {
+	if standingOf(6, least, whole).IsMissingMessages(2) || !standingOf(20, least, whole).IsMissingMessages(2) {
 		t.Error("one of two replicas must be short in the long run, and only then")
 	}
 	spread := standingOf(20, least, least, whole)
 	spread.Peers[0].IsTrusted = false
-	if !spread.IsShort(3) {
+	if !spread.IsMissingMessages(3) {
 		t.Error("a replica that is as short as a doubted one is not short")
 	}
 	nodes := []string{"n1", "n2"}
-	if standingOf(6, least, less, whole).FullestFirst(nodes); !slices.Equal(nodes, []string{"n2", "n1"}) {
+	if standingOf(6, least, less, whole).SortFullestFirst(nodes); !slices.Equal(nodes, []string{"n2", "n1"}) {
 		t.Errorf("the successors are %v", nodes)
 	}
 }
@@ -60,7 +60,7 @@ func TestStanding(t *testing.T) {
 func TestWhatAReplicaLacks(t *testing.T) {
 	whole := holding(3, 8, 10)
 	for own, want := range map[Counts]SeqRange{holding(9, 2, 10): {3, 8}, holding(11, 0, 10): {3, 10}, holding(3, 5, 10): {3, 10}} {
-		if got := standingOf(6, own, whole, whole).Lacking(); got != want {
+		if got := standingOf(6, own, whole, whole).MissingRange(); got != want {
 			t.Errorf("%+v lacks %v, want %v", own, got, want)
 		}
 	}
@@ -76,7 +76,7 @@ func TestReturnWaitsForAComparison(t *testing.T) {
 	behind := whole
 	behind.IsBehind = true
 	for name, c := range map[string]struct {
-		s      Standing
+		s      Comparison
 		since  time.Duration
 		others int
 		want   bool
@@ -91,17 +91,17 @@ func TestReturnWaitsForAComparison(t *testing.T) {
 		"a node copies":              {standingOf(5, whole, whole, behind), 0, 2, true},
 		"no witness":                 {standingOf(5, whole, behind, behind), 0, 2, false},
 	} {
-		r := Return{At: start.Add(c.since)}
+		r := RejoinCheck{At: start.Add(c.since)}
 		if got := r.IsCompared("s", c.s, c.others, Expiry{}); got != c.want {
 			t.Errorf("%s: compared: %v", name, got)
 		}
 	}
-	r := Return{At: start}
+	r := RejoinCheck{At: start}
 	copying := each(60, 0, func(s uint64) Counts { return Counts{LastSeq: s, IsBehind: true} })
-	if !r.IsOverdue(start.Add(time.Minute)) {
+	if !r.HasTimedOut(start.Add(time.Minute)) {
 		t.Error("a comparison lasts for ever")
 	}
-	if r.IsCompared("s", Standing{Own: copying}, 2, Expiry{}); r.IsOverdue(start.Add(time.Minute)) {
+	if r.IsCompared("s", Comparison{Local: copying}, 2, Expiry{}); r.HasTimedOut(start.Add(time.Minute)) {
 		t.Error("a comparison ends while its replica is being copied")
 	}
 }

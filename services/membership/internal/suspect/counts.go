@@ -11,52 +11,56 @@ import (
 // This file keeps the recent counts of the replicas of all nodes.
 
 const (
-	// A node's counts are kept for historyTime, and at least minHistory of them.
+	// A replica's readings are kept for historyTime, but the newest minHistory readings are kept regardless of age.
 	historyTime = 45 * time.Second
 	minHistory  = bandReadings + 4
 	// maxSilence is the age at which a node's counts are stale. It tolerates one late message.
 	maxSilence = 25 * time.Second
-	// maxCountDelay is how old a count can be when it arrives, if its message does not tell.
+	// maxCountDelay is how old counts without timing information are assumed to be, at most, when they arrive.
 	maxCountDelay = 3 * time.Second
-	// roundPrecedence is how long after a round the periodic counts of its node are ignored, which say less.
+	// roundPrecedence is how long a node's periodic counts are ignored after its last [Round], which is more precise.
 	roundPrecedence = 5 * time.Second
 )
 
-// Counts is the content of one replica at one moment.
+// Counts summarizes the messages in one replica at one moment.
 type Counts struct {
 	Messages  uint64 `json:"messages,omitempty"`
 	FirstSeq  uint64 `json:"first_seq,omitempty"`
 	LastSeq   uint64 `json:"last_seq,omitempty"`
-	OldestAge int64  `json:"oldest_age,omitempty"` // of its oldest message, in seconds
+	OldestAge int64  `json:"oldest_age,omitempty"` // age of the oldest message, in seconds
 	Leads     bool   `json:"leads,omitempty"`
-	IsBehind  bool   `json:"behind,omitempty"` // it has no leader or is not current, so its counts may be those of any earlier moment
+	IsBehind  bool   `json:"behind,omitempty"` // it has no leader or isn't current, so the counts may be arbitrarily old
 
-	// Only a Round has the positions in the Raft log. The counts are those of a position between them.
+	// Applied and Committed are Raft log indexes, and are set only in a [Round]. The counts were taken at some index
+	// between the two.
 	Applied   uint64 `json:"applied,omitempty"`
 	Committed uint64 `json:"committed,omitempty"`
 
-	IsOverdue bool `json:"-"` // the periodic counts of rooms have this in place of OldestAge: see sys.ReplicaState
+	// IsOverdue means that the replica still holds an expired message. The periodic counts of rooms set it instead of
+	// OldestAge.
+	IsOverdue bool `json:"-"`
 }
 
-// removed returns how many messages the replica has removed, or has never stored. It only rises.
-func (c Counts) removed() uint64 { return c.LastSeq - min(c.Messages, c.LastSeq) }
+// removedCount returns how many messages the replica has removed or never stored. The number only grows.
+func (c Counts) removedCount() uint64 { return c.LastSeq - min(c.Messages, c.LastSeq) }
 
-// gaps returns how many sequence numbers after the first message have no message.
-func (c Counts) gaps() uint64 {
+// gapCount returns how many sequence numbers between the first and last message have no message.
+func (c Counts) gapCount() uint64 {
 	if c.Messages == 0 {
 		return 0
 	}
-	return c.removed() - min(c.removed(), c.FirstSeq-1)
+	return c.removedCount() - min(c.removedCount(), c.FirstSeq-1)
 }
 
-// Key identifies a stream with a short text. With its Raft group, it tells a stream of an account from an earlier one of the same
-// name. A room has no group in its key, because the periodic counts of rooms lack it.
+// Key returns a short hash that identifies a stream in the counts that nodes exchange. The Raft group name
+// distinguishes an application stream from an earlier one with the same name. For a room, group is empty, because the
+// periodic counts of rooms don't include it.
 func Key(id, group string) string {
 	sum := sha256.Sum256([]byte(id + " " + group))
 	return base64.RawStdEncoding.EncodeToString(sum[:9])
 }
 
-// Reading is a count that was taken between From and To, by this node's clock.
+// Reading is a replica's Counts, taken at some time between From and To by this node's clock.
 type Reading struct {
 	Counts
 	From, To time.Time
@@ -65,13 +69,15 @@ type Reading struct {
 // History is the recent readings of one replica, oldest first.
 type History []Reading
 
-// Newest returns the last reading of a history that is not empty.
+// Newest returns the last reading. h must not be empty.
 func (h History) Newest() Reading { return h[len(h)-1] }
 
 func (h History) isCurrent() bool { return len(h) > 0 && !h.Newest().IsBehind }
 
-// Histories holds the recent readings of all nodes. Every release publishes periodic counts, each ten seconds. While a replica has
-// to be compared, the nodes also publish a [Round] each second. The zero value is ready for use; it is not safe for concurrent use.
+// Histories holds the recent readings of the replicas on all nodes. Every release publishes periodic counts every ten
+// seconds. While a replica needs comparing, the nodes also publish a [Round] every second.
+//
+// The zero value is ready for use. Histories is not safe for concurrent use.
 type Histories struct {
 	// Version changes with each new reading.
 	Version int
@@ -80,12 +86,13 @@ type Histories struct {
 }
 
 type nodeHistories struct {
-	byKey    map[string]History
-	serverID string
-	roundAt  time.Time
+	byKey       map[string]History
+	serverID    string
+	lastRoundAt time.Time
 }
 
-func (h *Histories) node(name string) *nodeHistories {
+// forNode returns the named node's readings, adding an empty entry if there is none.
+func (h *Histories) forNode(name string) *nodeHistories {
 	if h.nodes == nil {
 		h.nodes = map[string]*nodeHistories{}
 	}
@@ -95,30 +102,39 @@ func (h *Histories) node(name string) *nodeHistories {
 	return h.nodes[name]
 }
 
-// AddPeriodic stores counts that have just arrived, and say nothing about their time. They may be those of only some replicas.
+// AddPeriodic stores periodic counts that have just arrived from node. They carry no timestamp, and may cover only some
+// replicas. They are ignored if the node has recently sent a Round.
 func (h *Histories) AddPeriodic(node string, counts map[string]Counts, now time.Time) {
-	if now.Sub(h.node(node).roundAt) >= roundPrecedence {
+	if now.Sub(h.forNode(node).lastRoundAt) >= roundPrecedence {
 		h.add(node, counts, now.Add(-maxCountDelay), now)
 	}
 }
 
-// AddRound stores the counts of a round that was read between from and to.
-func (h *Histories) AddRound(r Round, from, to time.Time) {
-	n := h.node(r.Node)
-	if n.serverID != r.ServerID && n.serverID != "" { // the files may have been replaced
-		clear(n.byKey)
+// AddRound stores a round, which is one node's message counts for all of its replicas, taken between from and to.
+func (h *Histories) AddRound(round Round, from, to time.Time) {
+	node := h.forNode(round.Node)
+
+	// A new server ID means a restart, during which the replicas' files may have been replaced.
+	if node.serverID != round.ServerID && node.serverID != "" {
+		clear(node.byKey)
 	}
-	n.serverID = r.ServerID
-	n.roundAt = to
-	maps.DeleteFunc(n.byKey, func(key string, _ History) bool { _, exists := r.Counts[key]; return !exists })
-	h.add(r.Node, r.Counts, from, to)
+	node.serverID = round.ServerID
+	node.lastRoundAt = to
+
+	// A round lists every replica, so forget the ones that it omits.
+	maps.DeleteFunc(node.byKey, func(key string, _ History) bool { _, exists := round.Counts[key]; return !exists })
+	h.add(round.Node, round.Counts, from, to)
 }
 
+// add appends a reading, taken between from and to, to the history of each of node's replicas in counts. It also drops
+// readings that are too old.
 func (h *Histories) add(node string, counts map[string]Counts, from, to time.Time) {
 	h.Version++
-	byKey := h.node(node).byKey
-	// What a replica held before its node was away says nothing about a lasting difference.
+	byKey := h.forNode(node).byKey
+
+	// Readings from before a node's outage say nothing about a lasting difference, so drop stale histories entirely.
 	maps.DeleteFunc(byKey, func(_ string, history History) bool { return to.Sub(history.Newest().To) >= maxSilence })
+
 	for key, c := range counts {
 		history := append(byKey[key], Reading{c, from, to})
 		for len(history) > minHistory && to.Sub(history[0].To) > historyTime {
@@ -131,30 +147,35 @@ func (h *Histories) add(node string, counts map[string]Counts, from, to time.Tim
 // Forget drops the readings of a node.
 func (h *Histories) Forget(node string) { delete(h.nodes, node) }
 
-// Of returns the readings of each replica of a stream that has recent ones, by node.
+// ByNode returns each node's readings for the stream with the given [Key]. Nodes without recent readings are omitted.
 func (h *Histories) Of(key string, now time.Time) map[string]History {
-	all := map[string]History{}
-	for name, n := range h.nodes {
-		if history := n.byKey[key]; len(history) > 0 && now.Sub(history.Newest().To) < maxSilence {
-			all[name] = history
+	byNode := map[string]History{}
+	for name, node := range h.nodes {
+		if history := node.byKey[key]; len(history) > 0 && now.Sub(history.Newest().To) < maxSilence {
+			byNode[name] = history
 		}
 	}
-	return all
+	return byNode
 }
 
-// areEqual reports whether two current replicas have both removed the same messages, in their two newest readings. It is a proof
-// only while nothing is removed, which in a stream that just grows is always.
+// areEqual reports whether two replicas are current and have removed the same messages, judging by their two newest
+// readings. It can only confirm this while no messages are being removed, as in a stream that just grows.
 func areEqual(a, b History) bool {
 	const readings = 2
 	if len(a) < readings || len(b) < readings {
 		return false
 	}
+
+	// All four readings must match a's newest one. FirstSeq is ignored if both readings are empty.
 	differs := func(r Reading) bool {
-		hasOtherStart := r.FirstSeq != a.Newest().FirstSeq && r.Messages+a.Newest().Messages > 0
-		return r.IsBehind || r.removed() != a.Newest().removed() || hasOtherStart
+		firstSeqDiffers := r.FirstSeq != a.Newest().FirstSeq && r.Messages+a.Newest().Messages > 0
+		return r.IsBehind || r.removedCount() != a.Newest().removedCount() || firstSeqDiffers
 	}
+
 	a = a[len(a)-readings:]
 	b = b[len(b)-readings:]
-	haveMet := a[1].LastSeq >= b[0].LastSeq && b[1].LastSeq >= a[0].LastSeq
-	return haveMet && !slices.ContainsFunc(a, differs) && !slices.ContainsFunc(b, differs)
+
+	// Each replica must have reached the last sequence number of the other's previous reading.
+	haveCaughtUp := a[1].LastSeq >= b[0].LastSeq && b[1].LastSeq >= a[0].LastSeq
+	return haveCaughtUp && !slices.ContainsFunc(a, differs) && !slices.ContainsFunc(b, differs)
 }

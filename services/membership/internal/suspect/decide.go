@@ -9,17 +9,21 @@ import (
 )
 
 const (
-	// verdictTimeout is how long the one restart waits for streams that cannot be replaced yet.
+	// verdictTimeout is how long a restart is delayed for suspects that can't be replaced yet, so that one restart
+	// covers them all.
 	verdictTimeout = time.Minute
-	// requestTimeout is the same after an operator's request. A stream may just be changing its leader.
+	// requestTimeout is the corresponding delay after an operator's request. A stream may just be changing its leader.
 	requestTimeout = 10 * time.Second
-	// maxWait is how long the gate waits while the other nodes serve, whatever programs do to their streams.
-	maxWait = 5 * time.Minute
-	// reportTime is how long a node that has just started its server may not have heard the others.
-	reportTime = 5 * time.Second
-	// peerTimeout is how long the gate waits for a short replica while another node is away. That node may have to be replaced.
+	// maxReadinessWait limits how long a resync blocks the readiness check while both peers are serving, whatever
+	// applications do to their streams.
+	maxReadinessWait = 5 * time.Minute
+	// peerReportDelay is how long it can take to hear from the peers after the local server has started.
+	peerReportDelay = 5 * time.Second
+	// peerTimeout is how long a replica with missing messages blocks the readiness check while a peer is down. That
+	// peer may have to be replaced.
 	peerTimeout = 30 * time.Second
-	// MaxRestartsPerDay limits the repairs of short replicas. A restart is an absence, and so can leave another replica short.
+	// MaxRestartsPerDay limits the restarts that resync replicas. Each restart is an outage, which can leave another
+	// replica with missing messages.
 	MaxRestartsPerDay = 3
 
 	statusCommand    = "unibusctl cluster status"
@@ -27,126 +31,140 @@ const (
 	deepCheckCommand = "unibusctl cluster check --deep"
 )
 
-// Facts is what a node knows when it decides.
+// Facts holds the inputs of [Decide].
 type Facts struct {
-	Node         string
-	IsEmptyStart bool
-	IsListed     bool
-	Verdicts     map[Verdict]int // the number of suspects that have each, apart from Whole
-	Waited       time.Duration   // for how long both other nodes have served, during this repair and this run of the server
-	Compared     time.Duration   // the part of that time for which the suspects have been listed
+	Node           string
+	IsEmptyStart   bool            // the node started with an empty store, and hasn't finished verifying its replicas
+	IsListComplete bool            // all suspects have been identified
+	Verdicts       map[Verdict]int // number of suspects with each verdict, except Complete
+	WaitedFor      time.Duration   // how long both peers have been serving, within this resync and this server run
+	ComparedFor    time.Duration   // the part of WaitedFor since IsListComplete became true
 
-	PeersServe   bool
-	PeersAway    time.Duration // for how long they have not
-	HasEmptyPeer bool          // another node has doubts from an empty start, or has begun empty during that of this one
-	HasOlderPeer bool          // another node does not say whether it has
+	PeersServing     bool          // both peers are in service
+	PeersDownFor     time.Duration // how long PeersServing has been false
+	PeerStartedEmpty bool          // a peer has suspects from an empty start, or started empty during this node's resync
+	HasOlderPeer     bool          // a peer runs an earlier release, which doesn't report empty starts
 
-	IsRequested         bool // an operator wants the replacement, and restarts the server
+	IsRequested         bool // an operator has asked for the resync, and will restart the server
 	RequestAge          time.Duration
-	HasRestarted        bool // for this empty start
+	HasRestarted        bool // the server has already restarted once for this empty start
 	RestartsInLastDay   int
 	CanRestart          bool
-	HasOnlyCopyInMemory bool
-	HasSpace            bool // for a second copy of the replicas
+	HasOnlyCopyInMemory bool // a restart would lose a memory stream with one replica
+	HasSpace            bool // the disk has room for a second copy of the replicas
 }
 
-// Status is what a node says about its replicas in doubt. It names no stream, because /healthz is public.
+// Status describes the state of a node's suspect replicas. It mentions no stream names, because /healthz is public.
 type Status struct {
-	What  string `json:"what"`
-	Next  string `json:"next"`
-	Waits bool   `json:"waits,omitempty"` // no other node should restart yet
+	What           string `json:"what"`
+	Next           string `json:"next"`            // the command that an operator should run
+	BlocksRestarts bool   `json:"waits,omitempty"` // no other node should restart yet
 
-	IsWarning bool `json:"-"` // false while no stream is known to be concerned, as in a new cluster
+	IsWarning bool `json:"-"` // false while no stream is known to be affected, as in a new cluster
 }
 
-// Finishing returns the status of a node whose repair has ended, while its published stats still warn of it.
-func Finishing() *Status {
-	return &Status{What: "its replicas are whole; it updates its report", Next: waitCommand, Waits: true}
+// FinishingStatus returns the status of a node whose resync has finished, but whose published stats still warn about
+// it.
+func FinishingStatus() *Status {
+	return &Status{What: "its replicas are whole; it updates its report", Next: waitCommand, BlocksRestarts: true}
 }
 
 // Decision is what a node does next.
 type Decision struct {
-	Status   *Status // nil if no replica is in doubt
-	Replaces bool    // the next start of the server replaces the replicas with the verdict Replace
-	Restarts bool    // the node asks for the permit to restart its server
+	Status        *Status // nil if no replica is a suspect
+	ShouldReplace bool    // the next start of the server replaces the replicas with the verdict Replace
+	ShouldRestart bool    // the node asks its peers for permission to restart its server
 }
 
-// RefillCommand returns the command that makes a node replace its replicas in doubt, and ends its warnings about consumers.
+// RefillCommand returns the command that makes a node resync its suspect replicas and clears its warnings about
+// consumers.
 func RefillCommand(node string) string { return refillCommand(node, storecheck.StreamsInDoubt) }
 
 func refillCommand(node, streams string) string {
 	return bus.Command("unibusctl cluster refill %s --stream %s", node, streams)
 }
 
-// Decide returns what a node does. It does no I/O.
+// Decide chooses what a node does about its suspect replicas (those that may be missing messages): wait, replace them
+// by restarting its server, or leave them to an operator. The result includes the status to show to operators. Decide
+// does no I/O.
 func Decide(f Facts) Decision {
-	status := func(why, next string, waits bool) *Status {
-		return &Status{What: f.cause() + "; " + why, Next: next, Waits: waits, IsWarning: f.suspects() > 0}
+	newStatus := func(reason, nextCommand string, blocksRestarts bool) *Status {
+		return &Status{What: f.describeCause() + "; " + reason, Next: nextCommand, BlocksRestarts: blocksRestarts, IsWarning: f.suspectCount() > 0}
 	}
-	wait := func(why string) *Status { return status(why, waitCommand, f.Waited < maxWait) }
-	refill := RefillCommand(f.Node)
+	waitingStatus := func(reason string) *Status { return newStatus(reason, waitCommand, f.WaitedFor < maxReadinessWait) }
+
+	resyncCommand := RefillCommand(f.Node)
 	if f.IsEmptyStart {
-		refill = refillCommand(f.Node, storecheck.InterestStreams)
+		resyncCommand = refillCommand(f.Node, storecheck.InterestStreams)
 	}
+
 	isReplaceable := f.Verdicts[Replace] > 0
-	isEarly := f.Compared < verdictTimeout || (f.IsRequested && f.RequestAge < requestTimeout)
-	mayGetVerdicts := f.Verdicts[Undecided]+f.Verdicts[Disputed] > 0 && isEarly
+	mayWaitLonger := f.ComparedFor < verdictTimeout || (f.IsRequested && f.RequestAge < requestTimeout)
+
+	// Give unresolved suspects some time, so that a single restart can replace them all.
+	awaitsVerdicts := f.Verdicts[Undecided]+f.Verdicts[NoSafeSource] > 0 && mayWaitLonger
+
 	switch {
-	case !f.IsListed:
-		return Decision{Status: wait("its server makes the streams and consumers")}
-	case f.suspects() == 0:
+	case !f.IsListComplete:
+		return Decision{Status: waitingStatus("its server makes the streams and consumers")}
+	case f.suspectCount() == 0:
 		return Decision{}
-	case !f.PeersServe && f.PeersAway < reportTime:
-		return Decision{Status: status("it asks the other nodes", waitCommand, true)}
-	case !f.PeersServe:
-		return Decision{Status: status("it waits until both other nodes serve", statusCommand, f.IsEmptyStart || f.PeersAway < peerTimeout)}
-	case mayGetVerdicts:
-		return Decision{Status: wait("it compares them")}
+	case !f.PeersServing && f.PeersDownFor < peerReportDelay:
+		return Decision{Status: newStatus("it asks the other nodes", waitCommand, true /* blocksRestarts */)}
+	case !f.PeersServing:
+		return Decision{Status: newStatus("it waits until both other nodes serve", statusCommand,
+			f.IsEmptyStart || f.PeersDownFor < peerTimeout)}
+	case awaitsVerdicts:
+		return Decision{Status: waitingStatus("it compares them")}
 	case isReplaceable && f.IsRequested:
-		return Decision{Status: status("the next start of its server copies them again", refill, true), Replaces: true}
-	case f.IsEmptyStart && f.HasEmptyPeer && f.Verdicts[Replace]+f.Verdicts[Disputed] > 0:
-		// No program can cause this, and a restart of the third node would leave only short replicas to lead.
-		return Decision{Status: status("another node began empty too", refill, true)}
-	case isReplaceable && f.obstacle() != "":
-		return Decision{Status: status(f.obstacle(), refill, false)}
+		return Decision{Status: newStatus("the next start of its server copies them again", resyncCommand, true), ShouldReplace: true}
+	case f.IsEmptyStart && f.PeerStartedEmpty && f.Verdicts[Replace]+f.Verdicts[NoSafeSource] > 0:
+		// No application can cause this, and restarting the third node would leave only incomplete replicas to lead.
+		return Decision{Status: newStatus("another node began empty too", resyncCommand, true)}
+	case isReplaceable && f.restartBlocker() != "":
+		return Decision{Status: newStatus(f.restartBlocker(), resyncCommand, false)}
 	case isReplaceable:
-		return Decision{Status: wait("its server restarts to copy them again"), Replaces: true, Restarts: true}
+		return Decision{Status: waitingStatus("its server restarts to copy them again"), ShouldReplace: true, ShouldRestart: true}
 	case f.Verdicts[Copying] > 0:
-		return Decision{Status: wait("it copies them")}
+		return Decision{Status: waitingStatus("it copies them")}
 	case f.Verdicts[Undecided] > 0:
-		return Decision{Status: status("their replicas cannot be compared yet", deepCheckCommand, f.Waited < maxWait)}
-	case f.Verdicts[Disputed] > 0 && f.IsEmptyStart:
-		return Decision{Status: status("the replicas of the other nodes may lack some too", deepCheckCommand, false)}
-	case f.Verdicts[Disputed] > 0:
-		return Decision{Status: status("the replicas of the other nodes may lack some too", refill, false)}
-	case f.Verdicts[Rewinds] > 0:
-		return Decision{Status: status("a new copy would make a consumer with one replica repeat its messages", refill, false)}
+		return Decision{Status: newStatus("their replicas cannot be compared yet", deepCheckCommand, f.WaitedFor < maxReadinessWait)}
+	case f.Verdicts[NoSafeSource] > 0 && f.IsEmptyStart:
+		return Decision{Status: newStatus("the replicas of the other nodes may lack some too", deepCheckCommand, false)}
+	case f.Verdicts[NoSafeSource] > 0:
+		return Decision{Status: newStatus("the replicas of the other nodes may lack some too", resyncCommand, false)}
+	case f.Verdicts[WouldRewindConsumer] > 0:
+		return Decision{Status: newStatus("a new copy would make a consumer with one replica repeat its messages", resyncCommand, false)}
 	}
+
+	// Only Irreplaceable suspects remain.
 	const why = "they are in memory or have two replicas, so this lasts until their older messages are consumed"
-	return Decision{Status: status(why, deepCheckCommand, false)}
+	return Decision{Status: newStatus(why, deepCheckCommand, false)}
 }
 
-func (f Facts) suspects() (sum int) {
+func (f Facts) suspectCount() (sum int) {
 	for _, count := range f.Verdicts {
 		sum += count
 	}
 	return sum
 }
 
-func (f Facts) cause() string {
+// describeCause returns the first half of a Status message, which says why the node has, or may have, suspect replicas.
+func (f Facts) describeCause() string {
 	switch {
-	case f.IsEmptyStart && f.suspects() == 0:
+	case f.IsEmptyStart && f.suspectCount() == 0:
 		return "it began with an empty store"
 	case f.IsEmptyStart:
-		return fmt.Sprintf("it began with an empty store, and %d of its interest streams may lack messages", f.suspects())
-	case f.suspects() == 0:
+		return fmt.Sprintf("it began with an empty store, and %d of its interest streams may lack messages", f.suspectCount())
+	case f.suspectCount() == 0:
 		return "it has set short replicas aside"
 	}
-	return fmt.Sprintf("%d of its replicas may lack messages", f.suspects())
+	return fmt.Sprintf("%d of its replicas may lack messages", f.suspectCount())
 }
 
-// obstacle returns why the server must not restart by itself, or "".
-func (f Facts) obstacle() string {
+// restartBlocker returns the reason why the server must not restart automatically to resync its replicas, or "" if it
+// may.
+func (f Facts) restartBlocker() string {
 	switch {
 	case f.HasRestarted:
 		return "its server has already restarted for that"

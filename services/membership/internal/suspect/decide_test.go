@@ -9,7 +9,7 @@ import (
 // The server restarts only within all bounds. Otherwise the node warns, and nothing that a program can do keeps the gate closed.
 func TestDecide(t *testing.T) {
 	only := func(v Verdict, waited time.Duration) func(*Facts) {
-		return func(f *Facts) { f.Verdicts, f.Waited, f.Compared = map[Verdict]int{v: 1}, waited, waited }
+		return func(f *Facts) { f.Verdicts, f.WaitedFor, f.ComparedFor = map[Verdict]int{v: 1}, waited, waited }
 	}
 	short := func(change func(*Facts)) func(*Facts) {
 		return func(f *Facts) { f.IsEmptyStart = false; change(f) }
@@ -21,39 +21,39 @@ func TestDecide(t *testing.T) {
 		"all is ready":          {func(*Facts) {}, "replaces restarts waits warns"},
 		"no permit for long":    {only(Replace, time.Hour), "replaces restarts warns"},
 		"nothing in doubt":      {func(f *Facts) { f.Verdicts = nil }, ""},
-		"a new cluster":         {func(f *Facts) { *f = Facts{IsListed: true, HasEmptyPeer: true} }, ""},
+		"a new cluster":         {func(f *Facts) { *f = Facts{IsListComplete: true, PeerStartedEmpty: true} }, ""},
 		"no stream yet":         {func(f *Facts) { *f = Facts{} }, "waits"},
-		"consumers are missing": {func(f *Facts) { f.IsListed = false }, "waits warns"},
-		"never listed":          {func(f *Facts) { f.IsListed, f.Waited = false, time.Hour }, "warns"},
-		"a peer is down":        {func(f *Facts) { f.PeersServe, f.PeersAway = false, time.Hour }, "waits warns"},
-		"two empty nodes":       {func(f *Facts) { f.HasEmptyPeer, f.Waited = true, time.Hour }, "waits warns command"},
+		"consumers are missing": {func(f *Facts) { f.IsListComplete = false }, "waits warns"},
+		"never listed":          {func(f *Facts) { f.IsListComplete, f.WaitedFor = false, time.Hour }, "warns"},
+		"a peer is down":        {func(f *Facts) { f.PeersServing, f.PeersDownFor = false, time.Hour }, "waits warns"},
+		"two empty nodes":       {func(f *Facts) { f.PeerStartedEmpty, f.WaitedFor = true, time.Hour }, "waits warns command"},
 		"an earlier release":    {func(f *Facts) { f.HasOlderPeer = true }, "warns command"},
 		"a second restart":      {func(f *Facts) { f.HasRestarted = true }, "warns command"},
 		"a memory stream":       {func(f *Facts) { f.HasOnlyCopyInMemory = true }, "warns command"},
 		"no space":              {func(f *Facts) { f.HasSpace = false }, "warns command"},
 		"no stop command":       {func(f *Facts) { f.CanRestart = false }, "warns command"},
-		"requested":             {func(f *Facts) { f.IsRequested, f.HasRestarted, f.HasEmptyPeer = true, true, true }, "replaces waits warns command"},
-		"requested, peer down":  {func(f *Facts) { f.IsRequested, f.PeersServe = true, false }, "waits warns"},
+		"requested":             {func(f *Facts) { f.IsRequested, f.HasRestarted, f.PeerStartedEmpty = true, true, true }, "replaces waits warns command"},
+		"requested, peer down":  {func(f *Facts) { f.IsRequested, f.PeersServing = true, false }, "waits warns"},
 		"one is undecided":      {func(f *Facts) { f.Verdicts[Undecided] = 1 }, "waits warns"},
-		"one stays undecided":   {func(f *Facts) { f.Verdicts[Undecided], f.Compared = 1, time.Minute }, "replaces restarts waits warns"},
+		"one stays undecided":   {func(f *Facts) { f.Verdicts[Undecided], f.ComparedFor = 1, time.Minute }, "replaces restarts waits warns"},
 		"copying":               {only(Copying, 4*time.Minute), "waits warns"},
 		"copying for ever":      {only(Copying, 5*time.Minute), "warns"},
 		"undecided for ever":    {only(Undecided, 5*time.Minute), "warns"},
-		"disputed for ever":     {only(Disputed, 5*time.Minute), "warns"},
+		"disputed for ever":     {only(NoSafeSource, 5*time.Minute), "warns"},
 		"irreplaceable":         {only(Irreplaceable, 0), "warns"},
 
 		"short":                            {short(func(*Facts) {}), "replaces restarts waits warns"},
 		"short, the last restart of a day": {short(func(f *Facts) { f.RestartsInLastDay = 2 }), "replaces restarts waits warns"},
 		"short, one too many":              {short(func(f *Facts) { f.RestartsInLastDay = 3 }), "warns refill"},
 		"short, requested":                 {short(func(f *Facts) { f.RestartsInLastDay, f.IsRequested = 3, true }), "replaces waits warns refill"},
-		"short, requested, one disputed":   {short(func(f *Facts) { f.IsRequested, f.Compared, f.Verdicts[Disputed] = true, time.Hour, 1 }), "waits warns"},
+		"short, requested, one disputed":   {short(func(f *Facts) { f.IsRequested, f.ComparedFor, f.Verdicts[NoSafeSource] = true, time.Hour, 1 }), "waits warns"},
 		"short, a memory stream":           {short(func(f *Facts) { f.HasOnlyCopyInMemory = true }), "warns refill"},
-		"short, a peer restarts":           {short(func(f *Facts) { f.PeersServe = false }), "waits warns"},
-		"short, a peer is gone":            {short(func(f *Facts) { f.PeersServe, f.PeersAway = false, time.Minute }), "warns"},
-		"short, disputed":                  {short(only(Disputed, time.Minute)), "warns refill"},
-		"short, a lone consumer":           {short(only(Rewinds, 0)), "warns refill"},
+		"short, a peer restarts":           {short(func(f *Facts) { f.PeersServing = false }), "waits warns"},
+		"short, a peer is gone":            {short(func(f *Facts) { f.PeersServing, f.PeersDownFor = false, time.Minute }), "warns"},
+		"short, disputed":                  {short(only(NoSafeSource, time.Minute)), "warns refill"},
+		"short, a lone consumer":           {short(only(WouldRewindConsumer, 0)), "warns refill"},
 	} {
-		f := Facts{Node: "n3", IsEmptyStart: true, IsListed: true, Verdicts: map[Verdict]int{Replace: 2}, PeersServe: true, CanRestart: true, HasSpace: true}
+		f := Facts{Node: "n3", IsEmptyStart: true, IsListComplete: true, Verdicts: map[Verdict]int{Replace: 2}, PeersServing: true, CanRestart: true, HasSpace: true}
 		c.change(&f)
 		d := Decide(f)
 		var got []string
@@ -62,10 +62,10 @@ func TestDecide(t *testing.T) {
 				got = append(got, word)
 			}
 		}
-		add(d.Replaces, "replaces")
-		add(d.Restarts, "restarts")
+		add(d.ShouldReplace, "replaces")
+		add(d.ShouldRestart, "restarts")
 		if s := d.Status; s != nil {
-			add(s.Waits, "waits")
+			add(s.BlocksRestarts, "waits")
 			add(s.IsWarning, "warns")
 			add(s.Next == "unibusctl cluster refill n3 --stream _interest_", "command")
 			add(s.Next == "unibusctl cluster refill n3 --stream _in_doubt_", "refill")

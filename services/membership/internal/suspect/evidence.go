@@ -7,74 +7,83 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file finds out from counts whether one replica lacks messages that another has.
+// This file determines from message counts whether one replica is missing messages that another has.
 //
-// The nodes count at different moments, and the number of messages rises and falls. But the number of removed messages and the
-// first sequence number only rise, and all replicas remove the same. So a replica lacks messages if it has removed more than
-// another has later. In a busy stream a small loss hides behind what is removed in between. It shows if all counts of one replica
-// lie outside the band of the other's.
+// The nodes count at different moments, and the number of messages rises and falls. But the number of removed messages
+// and the first sequence number only grow, and all replicas remove the same messages. So a replica is missing messages
+// if it has removed more than a peer has at a later time. In a busy stream, a small loss is hidden by the messages
+// removed between the two readings. It still shows if all of one replica's counts lie outside the range (band) of the
+// peer's counts.
 
-// Evidence is how strongly the counts say that a replica lacks messages. Its values rise with the strength.
+// Evidence is how strongly the counts indicate that a replica is missing messages. Higher values are stronger.
 type Evidence int
 
 // The values of Evidence.
 const (
 	Unknown Evidence = iota // the replicas cannot be compared yet
 	None
-	Faint   // healthy replicas of a busy stream often look so
+	Faint   // healthy replicas of a busy stream often look like this
 	Likely  // worth counting more often
-	Certain // enough to give up leading
-	Lasting // the server has had the time to remove what it has kept by mistake, as after a crash
+	Certain // enough to give up leadership
+	Lasting // it has outlasted the time that a server needs to remove messages kept by mistake, as after a crash
 )
 
 const (
-	// witnessDelay is how much later the other replica must have been counted. Some removals do not pass through the stream's log:
-	// those for an acknowledgement in an interest stream, and those for new settings.
-	witnessDelay = time.Second
-	// expiryDelay replaces witnessDelay while messages expire, which each replica does by its own clock and timer.
+	// removalDelay is how much later the peer must have been counted for a difference to be meaningful. Some removals
+	// bypass the stream's Raft log: those caused by an acknowledgement in an interest stream, or by new settings.
+	removalDelay = time.Second
+	// expiryDelay replaces removalDelay while messages expire, which each replica does by its own clock and timer.
 	expiryDelay = stream.ClockTolerance + 4*time.Second
 
-	// The readings that show a loss must span these times.
+	// The readings that show a loss must span these times to count as Certain or Lasting.
 	certainTime = 4 * time.Second
 	lastingTime = 15 * time.Second
 
-	// bandReadings is how many counts of each replica must lie apart. Those of healthy replicas do so by chance once in 600,000 tries.
+	// bandReadings is how many readings of each replica must lie in separate ranges before the evidence can exceed
+	// Likely. Healthy replicas do that by chance once in 600,000 tries. likelyBandReadings is the minimum for Likely.
 	bandReadings       = 10
 	likelyBandReadings = 5
 )
 
-// Expiry is the settings by which the replicas of a stream remove messages without being told.
+// Expiry holds the stream settings that make each replica remove messages on its own timer.
 type Expiry struct {
 	MaxAge   time.Duration `json:"max_age"`
 	AllowTTL bool          `json:"allow_msg_ttl"`
 }
 
-// isDue reports whether the replica may have had a message that is about to expire.
-func (e Expiry) isDue(r Reading) bool {
+// mayBeExpiring reports whether the replica may have held a message that was about to expire at the time of r.
+func (e Expiry) mayBeExpiring(r Reading) bool {
 	hasNoAge := r.Applied == 0 && r.OldestAge == 0 // as in the periodic counts of a room
 	return e.AllowTTL || (e.MaxAge > 0 && (hasNoAge || time.Duration(r.OldestAge)*time.Second >= e.MaxAge-expiryDelay))
 }
 
-// isOverdue reports whether the replica has kept an expired message. Its timer can be a whole period late.
-func (e Expiry) isOverdue(r Reading) bool {
+// holdsExpiredMessage reports whether the replica had kept an expired message. Its expiry timer can be a whole period
+// late.
+func (e Expiry) holdsExpiredMessage(r Reading) bool {
 	return r.IsOverdue || (e.MaxAge > 0 && time.Duration(r.OldestAge)*time.Second > e.MaxAge+time.Second)
 }
 
-// Lacks returns how strongly the readings say that replica a lacks messages that replica b has. It does no I/O.
-func Lacks(a, b History, e Expiry) Evidence {
-	if !a.isCurrent() || !b.isCurrent() {
+// LossEvidence returns how strongly the readings indicate that replica is missing messages that peer has. It returns
+// Unknown if the two can't be compared yet. It does no I/O.
+func LossEvidence(replica, peer History, expiry Expiry) Evidence {
+	if !replica.isCurrent() || !peer.isCurrent() {
 		return Unknown
 	}
-	if areEqual(a, b) {
+	if areEqual(replica, peer) {
 		return None
 	}
-	a = slices.DeleteFunc(slices.Clone(a), func(r Reading) bool { return r.IsBehind })
-	b = slices.DeleteFunc(slices.Clone(b), func(r Reading) bool { return r.IsBehind })
-	removed := hasRemovedMore(a, b, e)
-	if removed == Unknown {
+
+	// Counts from a replica that was behind may be arbitrarily old, so ignore them.
+	replica = slices.DeleteFunc(slices.Clone(replica), func(r Reading) bool { return r.IsBehind })
+	peer = slices.DeleteFunc(slices.Clone(peer), func(r Reading) bool { return r.IsBehind })
+
+	// Take the stronger of two signs: the replica has removed more messages than the peer, or its counts stay outside
+	// the range of the peer's.
+	removalEvidence := evidenceFromRemovals(replica, peer, expiry)
+	if removalEvidence == Unknown {
 		return Unknown
 	}
-	return max(removed, liesApart(a, b, e))
+	return max(removalEvidence, evidenceFromRanges(replica, peer, expiry))
 }
 
 // precedes reports whether r was taken at least delay before later, and at no later position of the stream.
@@ -83,7 +92,7 @@ func (r Reading) precedes(later Reading, delay time.Duration) bool {
 	return !r.To.Add(delay).After(later.From) && isEarlierInLog && r.LastSeq <= later.LastSeq
 }
 
-// newestBefore returns the index of the newest reading that precedes another, or -1.
+// newestBefore returns the index of the newest reading that was taken at least delay before later, or -1.
 func (h History) newestBefore(later Reading, delay time.Duration) int {
 	i := len(h) - 1
 	for i >= 0 && !h[i].precedes(later, delay) {
@@ -92,39 +101,52 @@ func (h History) newestBefore(later Reading, delay time.Duration) int {
 	return i
 }
 
-// hasRemovedMore compares each reading of b, from the newest on, with an earlier one of a.
-func hasRemovedMore(a, b History, e Expiry) Evidence {
-	var earlier []Reading // those of a, newest first
-	for _, witness := range slices.Backward(b) {
-		delay := witnessDelay
-		if e.isDue(witness) {
+// evidenceFromRemovals returns the evidence that replica has lost messages, based on having removed more of them than
+// peer had at a later time. The longer this has held without interruption, the stronger the evidence. The result is
+// Unknown if no reading of replica is early enough to compare.
+func evidenceFromRemovals(replica, peer History, expiry Expiry) Evidence {
+	var showingLoss []Reading // readings of replica, newest first
+
+	// Pair each of the peer's readings, newest first, with an earlier reading of the replica. Stop at the first pair
+	// that shows no loss.
+	for _, peerReading := range slices.Backward(peer) {
+		delay := removalDelay
+		if expiry.mayBeExpiring(peerReading) {
 			delay = expiryDelay
 		}
-		i := a.newestBefore(witness, delay)
-		if i < 0 && len(earlier) == 0 {
+
+		i := replica.newestBefore(peerReading, delay)
+		if i < 0 && len(showingLoss) == 0 {
 			return Unknown
 		}
-		if i < 0 || !a[i].lacksMessagesOf(witness, e) {
+		if i < 0 || !replica[i].lacksMessagesOf(peerReading, expiry) {
 			break
 		}
-		earlier = append(earlier, a[i])
+		showingLoss = append(showingLoss, replica[i])
 	}
-	if len(earlier) == 0 {
+
+	if len(showingLoss) == 0 {
 		return None
 	}
-	return max(Likely, evidenceOver(earlier[0].From.Sub(earlier[len(earlier)-1].From)))
+	return max(Likely, evidenceForDuration(showingLoss[0].From.Sub(showingLoss[len(showingLoss)-1].From)))
 }
 
-func (r Reading) lacksMessagesOf(later Reading, e Expiry) bool {
-	if e.isOverdue(later) {
-		return false
+// lacksMessagesOf reports whether r shows that its replica is missing messages that a peer still had in a later
+// reading.
+func (r Reading) lacksMessagesOf(later Reading, expiry Expiry) bool {
+	if expiry.holdsExpiredMessage(later) {
+		return false // the peer's extra messages may just be expired ones
 	}
+
 	startsLater := later.Messages > 0 && r.FirstSeq > later.FirstSeq
-	hasLostItsEnd := later.Applied > 0 && r.Applied >= later.Committed && r.LastSeq < later.LastSeq
-	return r.removed() > later.removed() || startsLater || hasLostItsEnd
+
+	// The replica has applied at least as much of the Raft log as the peer, yet has an older last message.
+	hasLostNewest := later.Applied > 0 && r.Applied >= later.Committed && r.LastSeq < later.LastSeq
+	return r.removedCount() > later.removedCount() || startsLater || hasLostNewest
 }
 
-func evidenceOver(duration time.Duration) Evidence {
+// evidenceForDuration returns the strength of the evidence for a loss that has been visible for the given duration.
+func evidenceForDuration(duration time.Duration) Evidence {
 	switch {
 	case duration >= lastingTime:
 		return Lasting
@@ -134,44 +156,49 @@ func evidenceOver(duration time.Duration) Evidence {
 	return None
 }
 
-// liesApart looks for the longest series of a's newest readings that all have fewer messages, or all have more gaps, than each
-// reading of b from before the series until after it.
-func liesApart(a, b History, e Expiry) Evidence {
-	last := a.newestBefore(b.Newest(), 0)
-	if last < 0 || e.AllowTTL {
+// evidenceFromRanges returns the evidence that replica has lost messages in a busy stream, where the counts fluctuate.
+// It finds the longest series of replica's newest readings that all have fewer messages, or all have more gaps, than
+// every reading of peer from just before that series onwards. A longer series is stronger evidence.
+func evidenceFromRanges(replica, peer History, expiry Expiry) Evidence {
+	last := replica.newestBefore(peer.Newest(), 0)
+	if last < 0 || expiry.AllowTTL {
 		return None
 	}
+
+	// Extend the series backwards, one reading at a time, for as long as the two ranges stay apart.
 	evidence := None
 	for first := last; first >= 0; first-- {
-		before := b.newestBefore(a[first], 0)
-		if before < 0 {
+		peerFirst := peer.newestBefore(replica[first], 0)
+		if peerFirst < 0 {
 			break
 		}
-		own := a[first : last+1]
-		enclosing := b[before:]
-		// Older messages that only a has add gaps too.
-		hasMoreGaps := a[last].FirstSeq >= b[before].FirstSeq && isBelow(enclosing, own, Counts.gaps)
-		hasFewer := !e.isDue(b.Newest()) && isBelow(own, enclosing, func(c Counts) uint64 { return c.Messages })
+		series := replica[first : last+1]
+		peerSeries := peer[peerFirst:]
+		// Older messages that only the replica has would add gaps too, so compare gaps only if it has none of those.
+		hasMoreGaps := replica[last].FirstSeq >= peer[peerFirst].FirstSeq && isAlwaysLower(peerSeries, series, Counts.gapCount)
+		hasFewer := !expiry.mayBeExpiring(peer.Newest()) && isAlwaysLower(series, peerSeries, func(c Counts) uint64 { return c.Messages })
 		if !hasMoreGaps && !hasFewer {
 			break
 		}
-		switch readings := min(len(own), len(enclosing)); {
+
+		switch readings := min(len(series), len(peerSeries)); {
 		case readings >= bandReadings:
-			evidence = max(Likely, evidenceOver(a[last].From.Sub(a[first].From)))
+			evidence = max(Likely, evidenceForDuration(replica[last].From.Sub(replica[first].From)))
 		case readings >= likelyBandReadings:
 			evidence = Likely
 		default:
 			evidence = Faint
 		}
 	}
+
 	return evidence
 }
 
-// isBelow reports whether a quantity is lower in each reading of low than in each reading of high.
-func isBelow(low, high History, of func(Counts) uint64) bool {
+// isAlwaysLower reports whether quantity is lower in every reading of low than in any reading of high.
+func isAlwaysLower(low, high History, quantity func(Counts) uint64) bool {
 	var highestOfLow uint64
 	for _, r := range low {
-		highestOfLow = max(highestOfLow, of(r.Counts))
+		highestOfLow = max(highestOfLow, quantity(r.Counts))
 	}
-	return !slices.ContainsFunc(high, func(r Reading) bool { return of(r.Counts) <= highestOfLow })
+	return !slices.ContainsFunc(high, func(r Reading) bool { return quantity(r.Counts) <= highestOfLow })
 }

@@ -69,7 +69,7 @@ func TestLacks(t *testing.T) {
 		"the other expires late":     {a: resting(20, short), b: resting(20, aged(3700)), expiry: hour, want: None},
 		"no TTL explains it":         {a: resting(12, short), b: resting(12, whole), expiry: Expiry{AllowTTL: true}, want: Certain},
 	} {
-		if got := Lacks(c.a, c.b, c.expiry); got != c.want {
+		if got := LossEvidence(c.a, c.b, c.expiry); got != c.want {
 			t.Errorf("%s: evidence %d, want %d", name, got, c.want)
 		}
 	}
@@ -85,7 +85,7 @@ func TestPeriodicCountsAreWitnesses(t *testing.T) {
 			h.AddPeriodic("n1", map[string]Counts{"s": {FirstSeq: 1, Messages: 10, LastSeq: 10}}, now)
 		}
 		all := h.Of("s", now)
-		if got, isDue := Lacks(all["n3"], all["n1"], Expiry{}), second >= 20; (got >= Certain) != isDue {
+		if got, isDue := LossEvidence(all["n3"], all["n1"], Expiry{}), second >= 20; (got >= Certain) != isDue {
 			t.Fatalf("after %d s the evidence is %d", second, got)
 		}
 	}
@@ -118,7 +118,7 @@ func TestHealthyReplicasAreNeverShort(t *testing.T) {
 				next[node] = i + 75 + random.IntN(50)
 				now := start.Add(time.Duration(i) * step)
 				h.AddRound(Round{Node: node, Counts: map[string]Counts{"s": log[i-random.IntN(40*lag+1)]}}, now, now)
-				if s := Compare(node, h.Of("s", now), Expiry{}, trustAll); s.IsShort(3) || s.Fuller() != "" || s.HasSurplus() {
+				if s := Compare(node, h.Of("s", now), Expiry{}, trustAll); s.IsMissingMessages(3) || s.FullerPeer() != "" || s.HasSurplus() {
 					t.Fatalf("%s at step %d: %s", node, i, s)
 				}
 			}

@@ -10,84 +10,98 @@ type Verdict int
 
 // The verdicts of Judge.
 const (
-	Undecided     Verdict = iota // counts are missing, or may yet change
-	Whole                        // it lacks nothing that another node still has
-	Copying                      // it is prepared, and has not caught up
-	Replace                      // it may lack messages, and can be copied again
-	Disputed                     // it may lack messages, and so may the replica from which it would be copied
-	Rewinds                      // it could be copied again, but a consumer would lose its position
-	Irreplaceable                // it may lack messages, and a restart would not help
+	Undecided           Verdict = iota // counts are missing, or may yet change
+	Complete                           // it isn't missing anything that a peer still has
+	Copying                            // it is a safe copy that hasn't caught up yet
+	Replace                            // it may be missing messages, and can be copied again
+	NoSafeSource                       // it may be missing messages, and so may the replica that it would be copied from
+	WouldRewindConsumer                // it could be copied again, but a consumer would lose its position
+	Irreplaceable                      // it may be missing messages, and a restart wouldn't help
 )
 
-// repairDelay is how long a suspect may become whole without a restart, as when its consumers take the messages in doubt.
+// repairDelay is how long a suspect gets to become complete without a restart. That happens, for example, when
+// consumers finish the affected messages on the other replicas.
 const repairDelay = 15 * time.Second
 
-// Wish is what the node is to do where the counts leave a choice.
-type Wish struct {
-	IsRequested    bool // an operator has asked for a replacement
-	KeepsPositions bool // the consumers have positions, unlike after an empty start
+// JudgeOptions tell [Judge] what to prefer where the message counts leave a choice.
+type JudgeOptions struct {
+	IsRequested              bool // an operator has asked for a replacement
+	ProtectConsumerPositions bool // consumers have positions that could be lost, which they don't after an empty start
 }
 
-// Judge returns what a suspect needs. It does no I/O.
-func Judge(s Suspect, c Standing, w Wish, now time.Time) Verdict {
+// Judge decides what should happen to a suspect, a local replica that may be missing messages, given its comparison
+// with the peers' replicas. It does no I/O.
+func Judge(suspect Suspect, comparison Comparison, opts JudgeOptions, now time.Time) Verdict {
 	isComparable := func(p Peer) bool {
-		return p.History.isCurrent() && (!c.Own.isCurrent() || min(p.HasMore, p.HasFewer) != Unknown)
+		return p.History.isCurrent() && (!comparison.Local.isCurrent() || min(p.HasMore, p.HasFewer) != Unknown)
 	}
-	if len(c.Own) == 0 || s.isMoving() || len(c.Peers) != s.Config.Replicas-1 || !c.all(isComparable) {
+	if len(comparison.Local) == 0 || suspect.isMoving() ||
+		len(comparison.Peers) != suspect.Config.Replicas-1 || !comparison.allPeers(isComparable) {
 		return Undecided
 	}
-	// In a busy stream a small loss hides between the counts, so it takes more than their silence.
-	isConsumed := s.LastDoubted == 0 || c.all(func(p Peer) bool { return p.History.Newest().FirstSeq > s.LastDoubted })
-	isEqual := c.all(func(p Peer) bool { return areEqual(c.Own, p.History) })
-	isBeyondDoubt := s.IsPrepared || isConsumed || isEqual
+	// In a busy stream a small loss can hide in the counts, so clearing a suspect takes more than an absence of
+	// evidence. It must be a safe new copy, the peers must no longer have the messages in question, or the counts must
+	// be equal.
+	isConsumed := suspect.LastSuspectSeq == 0 ||
+		comparison.allPeers(func(p Peer) bool { return p.History.Newest().FirstSeq > suspect.LastSuspectSeq })
+	isEqual := comparison.allPeers(func(p Peer) bool { return areEqual(comparison.Local, p.History) })
+	isCleared := suspect.IsSafeCopy || isConsumed || isEqual
+
 	switch {
-	case isBeyondDoubt && !c.Own.isCurrent():
+	case isCleared && !comparison.Local.isCurrent():
 		return Copying
-	case isBeyondDoubt && !c.looksShort():
-		return Whole
-	case isBeyondDoubt: // if it is found short, it is doubted anew
+	case isCleared && !comparison.mayBeMissingMessages():
+		return Complete
+	case isCleared: // if a loss is confirmed, the replica is marked as a suspect again
 		return Undecided
-	case !s.IsReplaceable():
+	case !suspect.IsReplaceable():
 		return Irreplaceable
-	case now.Sub(s.Since) < repairDelay && !w.IsRequested:
+	case now.Sub(suspect.Since) < repairDelay && !opts.IsRequested:
 		return Undecided
-	case !c.hasSafeSource(s.Group.Leader, w.IsRequested):
-		return Disputed
-	case w.KeepsPositions && !w.IsRequested && s.HasLoneConsumer():
-		return Rewinds
+	case !comparison.hasSafeSource(suspect.Group.Leader, opts.IsRequested):
+		return NoSafeSource
+	case opts.ProtectConsumerPositions && !opts.IsRequested && suspect.HasSingleReplicaConsumer():
+		return WouldRewindConsumer
 	}
 	return Replace
 }
 
-// looksShort is IsShort with less evidence.
-func (s Standing) looksShort() bool {
-	return s.any(func(p Peer) bool { return p.HasMore >= Likely }) && s.all(func(p Peer) bool { return p.HasMore >= Likely || !p.IsTrusted })
+// mayBeMissingMessages is like IsMissingMessages, but Likely evidence is enough.
+func (c Comparison) mayBeMissingMessages() bool {
+	return c.anyPeer(func(p Peer) bool { return p.HasMore >= Likely }) &&
+		c.allPeers(func(p Peer) bool { return p.HasMore >= Likely || !p.IsTrusted })
 }
 
-// hasSafeSource reports whether a new copy, which comes from the leader, has all that the local replica has.
-func (s Standing) hasSafeSource(leader string, isRequested bool) bool {
-	i := slices.IndexFunc(s.Peers, func(p Peer) bool { return p.Node == leader })
-	if i < 0 || s.Peers[i].HasFewer >= Likely {
+// hasSafeSource reports whether the local replica can be discarded and copied again from leader without losing
+// messages. An operator's request (isRequested) relaxes the conditions on the peers.
+func (c Comparison) hasSafeSource(leader string, isRequested bool) bool {
+	leaderIndex := slices.IndexFunc(c.Peers, func(p Peer) bool { return p.Node == leader })
+	if leaderIndex < 0 || c.Peers[leaderIndex].HasFewer >= Likely {
 		return false
 	}
-	peersAgree := s.Between == None || s.Between == Faint
-	if isRequested { // if two replicas are short, only the third node has all messages
-		return peersAgree || s.Peers[i].IsTrusted
+
+	peersAgree := c.BetweenPeers == None || c.BetweenPeers == Faint
+
+	// If two replicas are missing messages, the peers disagree, and only the trusted one has them all.
+	if isRequested {
+		return peersAgree || c.Peers[leaderIndex].IsTrusted
 	}
-	return peersAgree && s.all(func(p Peer) bool { return p.IsTrusted })
+	return peersAgree && c.allPeers(func(p Peer) bool { return p.IsTrusted })
 }
 
 // verdictTTL is how long a verdict is shown while the replicas cannot be compared, as during an election.
 const verdictTTL = 15 * time.Second
 
-// Remember stores a suspect's verdict, and returns the one to show, which may be the former one. Only the new one allows anything.
-func (t *Tracker) Remember(id string, v Verdict, now time.Time) Verdict {
-	s := t.Suspects[id]
-	if v == Undecided && now.Sub(s.judgedAt) < verdictTTL {
-		return s.verdict
+// RecordVerdict stores a suspect's new verdict, and returns the verdict to display. If the new one is Undecided, that
+// is the previous verdict for up to verdictTTL. The result is for display only: act on the new verdict.
+func (t *Tracker) RecordVerdict(id string, verdict Verdict, now time.Time) Verdict {
+	suspect := t.Suspects[id]
+	if verdict == Undecided && now.Sub(suspect.judgedAt) < verdictTTL {
+		return suspect.verdict
 	}
-	s.verdict = v
-	s.judgedAt = now
-	t.Suspects[id] = s
-	return v
+
+	suspect.verdict = verdict
+	suspect.judgedAt = now
+	t.Suspects[id] = suspect
+	return verdict
 }

@@ -9,8 +9,8 @@ import (
 func TestJudge(t *testing.T) {
 	type input struct {
 		Suspect
-		Standing
-		Wish
+		Comparison
+		JudgeOptions
 		leader, follower Peer
 	}
 	busy := func(first uint64) History {
@@ -18,8 +18,8 @@ func TestJudge(t *testing.T) {
 	}
 	equal := resting(2, holding(5, 6, 10))
 	short := func(in *input) { in.leader.HasMore, in.follower.HasMore = Certain, Certain }
-	secondIsShort := func(in *input) { in.Between, in.follower.IsTrusted = Certain, false }
-	behind := func(in *input) { in.Own = resting(2, Counts{IsBehind: true}) }
+	secondIsShort := func(in *input) { in.BetweenPeers, in.follower.IsTrusted = Certain, false }
+	behind := func(in *input) { in.Local = resting(2, Counts{IsBehind: true}) }
 	loneConsumer := func(in *input) {
 		in.Consumers = make([]Consumer, 1)
 		in.Consumers[0].Config.Durable, in.Consumers[0].Config.Replicas, in.Consumers[0].Delivered.Count = "c", 1, 1
@@ -32,37 +32,37 @@ func TestJudge(t *testing.T) {
 		"short":                     {short, Replace},
 		"it may yet be consumed":    {func(in *input) { in.Since = start.Add(-time.Second) }, Undecided},
 		"still in its first copy":   {behind, Replace},
-		"consumers still move":      {func(in *input) { in.LastDoubted, in.Group.Desired = 0, &struct{}{} }, Undecided},
-		"not counted":               {func(in *input) { in.Own = nil }, Undecided},
-		"not compared":              {func(in *input) { in.IsPrepared, in.leader.HasMore = true, Unknown }, Undecided},
+		"consumers still move":      {func(in *input) { in.LastSuspectSeq, in.Group.Desired = 0, &struct{}{} }, Undecided},
+		"not counted":               {func(in *input) { in.Local = nil }, Undecided},
+		"not compared":              {func(in *input) { in.IsSafeCopy, in.leader.HasMore = true, Unknown }, Undecided},
 		"a peer is missing":         {func(in *input) { in.follower = Peer{} }, Undecided},
 		"a peer is behind":          {func(in *input) { in.follower.History = resting(2, Counts{IsBehind: true}) }, Undecided},
-		"equal to both":             {func(in *input) { in.Own, in.leader.History, in.follower.History = equal, equal, equal }, Whole},
-		"equal to one":              {func(in *input) { in.Own, in.leader.History = equal, equal }, Replace},
-		"consumed":                  {func(in *input) { in.leader.History, in.follower.History = busy(11), busy(11) }, Whole},
+		"equal to both":             {func(in *input) { in.Local, in.leader.History, in.follower.History = equal, equal, equal }, Complete},
+		"equal to one":              {func(in *input) { in.Local, in.leader.History = equal, equal }, Replace},
+		"consumed":                  {func(in *input) { in.leader.History, in.follower.History = busy(11), busy(11) }, Complete},
 		"all but one consumed":      {func(in *input) { in.leader.History, in.follower.History = busy(11), busy(10) }, Replace},
-		"consumers came first":      {func(in *input) { in.LastDoubted = 0 }, Whole},
-		"prepared":                  {func(in *input) { in.IsPrepared = true }, Whole},
-		"prepared, behind":          {func(in *input) { behind(in); in.IsPrepared = true }, Copying},
-		"prepared, short":           {func(in *input) { short(in); in.IsPrepared = true }, Undecided},
-		"prepared, one keeps more":  {func(in *input) { in.IsPrepared, in.follower.HasMore = true, Certain }, Whole},
-		"prepared, as short as one": {func(in *input) { secondIsShort(in); in.IsPrepared, in.leader.HasMore = true, Certain }, Undecided},
+		"consumers came first":      {func(in *input) { in.LastSuspectSeq = 0 }, Complete},
+		"prepared":                  {func(in *input) { in.IsSafeCopy = true }, Complete},
+		"prepared, behind":          {func(in *input) { behind(in); in.IsSafeCopy = true }, Copying},
+		"prepared, short":           {func(in *input) { short(in); in.IsSafeCopy = true }, Undecided},
+		"prepared, one keeps more":  {func(in *input) { in.IsSafeCopy, in.follower.HasMore = true, Certain }, Complete},
+		"prepared, as short as one": {func(in *input) { secondIsShort(in); in.IsSafeCopy, in.leader.HasMore = true, Certain }, Undecided},
 		"in memory":                 {func(in *input) { in.Config.Storage = "memory" }, Irreplaceable},
 		"two replicas":              {func(in *input) { in.Config.Replicas, in.follower = 2, Peer{} }, Irreplaceable},
-		"peers differ":              {func(in *input) { in.Between = Likely }, Disputed},
-		"peers are not compared":    {func(in *input) { in.Between = Unknown }, Disputed},
-		"a peer is not trusted":     {func(in *input) { in.follower.IsTrusted = false }, Disputed},
-		"no peer leads":             {func(in *input) { in.Group.Leader = "n3" }, Disputed},
-		"the last copy":             {func(in *input) { in.leader.HasFewer = Likely }, Disputed},
-		"a lone consumer":           {loneConsumer, Rewinds},
-		"one without a position":    {func(in *input) { loneConsumer(in); in.KeepsPositions = false }, Replace},
+		"peers differ":              {func(in *input) { in.BetweenPeers = Likely }, NoSafeSource},
+		"peers are not compared":    {func(in *input) { in.BetweenPeers = Unknown }, NoSafeSource},
+		"a peer is not trusted":     {func(in *input) { in.follower.IsTrusted = false }, NoSafeSource},
+		"no peer leads":             {func(in *input) { in.Group.Leader = "n3" }, NoSafeSource},
+		"the last copy":             {func(in *input) { in.leader.HasFewer = Likely }, NoSafeSource},
+		"a lone consumer":           {loneConsumer, WouldRewindConsumer},
+		"one without a position":    {func(in *input) { loneConsumer(in); in.ProtectConsumerPositions = false }, Replace},
 		"requested, lone consumer":  {func(in *input) { loneConsumer(in); in.IsRequested = true }, Replace},
-		"requested, the last copy":  {func(in *input) { in.IsRequested, in.leader.HasFewer = true, Likely }, Disputed},
+		"requested, the last copy":  {func(in *input) { in.IsRequested, in.leader.HasFewer = true, Likely }, NoSafeSource},
 		"requested, second short":   {func(in *input) { secondIsShort(in); in.IsRequested = true }, Replace},
-		"requested, short leader":   {func(in *input) { in.IsRequested, in.Between, in.leader.IsTrusted = true, Certain, false }, Disputed},
+		"requested, short leader":   {func(in *input) { in.IsRequested, in.BetweenPeers, in.leader.IsTrusted = true, Certain, false }, NoSafeSource},
 	} {
 		in := input{
-			Suspect: Suspect{LastDoubted: 10}, Standing: Standing{Own: busy(5), Between: None}, Wish: Wish{KeepsPositions: true},
+			Suspect: Suspect{LastSuspectSeq: 10}, Comparison: Comparison{Local: busy(5), BetweenPeers: None}, JudgeOptions: JudgeOptions{ProtectConsumerPositions: true},
 			leader:   Peer{Node: "n1", History: busy(5), HasMore: None, HasFewer: None, IsTrusted: true},
 			follower: Peer{Node: "n2", History: busy(5), HasMore: None, HasFewer: None, IsTrusted: true},
 		}
@@ -72,7 +72,7 @@ func TestJudge(t *testing.T) {
 		if in.follower.Node != "" {
 			in.Peers = append(in.Peers, in.follower)
 		}
-		if got := Judge(in.Suspect, in.Standing, in.Wish, start); got != c.want {
+		if got := Judge(in.Suspect, in.Comparison, in.JudgeOptions, start); got != c.want {
 			t.Errorf("%s: verdict %d, want %d", name, got, c.want)
 		}
 	}

@@ -5,46 +5,52 @@ import (
 	"time"
 )
 
-// This file says when a node has compared its replicas after it, or another node, has been away.
+// This file tracks the comparison of all local replicas that follows an outage of this node or a peer.
 
-// comparisonTimeout is how long a comparison waits for a replica that cannot be compared, and copies nothing.
+// comparisonTimeout is how long a RejoinCheck waits for a replica that can't be compared and isn't copying messages.
 const comparisonTimeout = 30 * time.Second
 
-// Return is the comparison that follows an absence.
-type Return struct {
+// RejoinCheck tracks which local replicas have been compared with their peers since a node rejoined the cluster.
+type RejoinCheck struct {
 	At time.Time
 
 	isCompared  map[string]bool // by Key
-	advancedAt  time.Time       // when a replica that waits for its comparison has last copied messages
-	unsettledAt time.Time       // when one has last looked short
+	advancedAt  time.Time       // when a replica that isn't compared yet last copied messages
+	unsettledAt time.Time       // when such a replica last appeared to be missing messages
 }
 
-// IsCompared reports whether a replica needs no more readings. One that was compared stays so, because a busy stream looks faintly
-// short in every third reading. others is the number of replicas on nodes that report.
-func (r *Return) IsCompared(key string, s Standing, others int, e Expiry) bool {
+// IsCompared reports whether enough readings have arrived since the rejoin to tell if the replica with the given key is
+// missing messages. peerReplicas is the number of its replicas on peers that are reporting. A true result is
+// remembered, because a busy stream shows a faint loss in about every third reading.
+func (r *RejoinCheck) IsCompared(key string, comparison Comparison, peerReplicas int, expiry Expiry) bool {
 	if r.isCompared[key] {
 		return true
 	}
-	own := s.Own.since(r.At)
-	if n := len(own); n >= 2 && own[n-1].IsBehind && own[n-1].LastSeq > own[n-2].LastSeq {
-		r.advancedAt = own[n-1].To
+
+	// Record signs of progress, which extend the timeout in HasTimedOut.
+	local := comparison.Local.since(r.At)
+	if n := len(local); n >= 2 && local[n-1].IsBehind && local[n-1].LastSeq > local[n-2].LastSeq {
+		r.advancedAt = local[n-1].To
 	}
-	if s.IsUnsettled() { // the periodic counts of an earlier release need longer to settle it
-		r.unsettledAt = s.Own.Newest().To
+	if comparison.IsUnsettled() { // an earlier release sends only periodic counts, which take longer to settle this
+		r.unsettledAt = comparison.Local.Newest().To
 	}
-	witnesses := 0
-	for _, p := range s.Peers {
-		switch witness := p.History.since(r.At); {
-		case len(witness) == 0:
-		case witness.Newest().IsBehind:
-			others--
-		case p.HasMore == Lasting, p.HasMore < Likely && lacksNothing(own, witness, e):
-			witnesses++
+
+	// Count the peers that give a definite answer, either a lasting loss or none. A peer that is behind isn't required.
+	conclusivePeers := 0
+	for _, p := range comparison.Peers {
+		switch peerHistory := p.History.since(r.At); {
+		case len(peerHistory) == 0: // no readings since the rejoin
+		case peerHistory.Newest().IsBehind:
+			peerReplicas--
+		case p.HasMore == Lasting, p.HasMore < Likely && hasAllMessagesOf(local, peerHistory, expiry):
+			conclusivePeers++
 		}
 	}
-	if witnesses < max(others, 1) {
+	if conclusivePeers < max(peerReplicas, 1) {
 		return false
 	}
+
 	if r.isCompared == nil {
 		r.isCompared = map[string]bool{}
 	}
@@ -52,8 +58,9 @@ func (r *Return) IsCompared(key string, s Standing, others int, e Expiry) bool {
 	return true
 }
 
-// IsOverdue reports whether the comparison should end without the replicas that are left.
-func (r *Return) IsOverdue(now time.Time) bool {
+// HasTimedOut reports whether the check should give up on the replicas that haven't been compared. It waits longer
+// while a replica is still copying messages, or has recently appeared to be missing some.
+func (r *RejoinCheck) HasTimedOut(now time.Time) bool {
 	timeout := comparisonTimeout
 	if now.Sub(r.unsettledAt) < maxSilence {
 		timeout *= 3
@@ -61,6 +68,7 @@ func (r *Return) IsOverdue(now time.Time) bool {
 	return now.Sub(r.At) >= timeout && now.Sub(r.advancedAt) >= comparisonTimeout
 }
 
+// since returns the readings that began at or after the given time.
 func (h History) since(at time.Time) History {
 	i := slices.IndexFunc(h, func(r Reading) bool { return !r.From.Before(at) })
 	if i < 0 {
@@ -69,15 +77,19 @@ func (h History) since(at time.Time) History {
 	return h[i:]
 }
 
-// lacksNothing reports whether a replica has caught up with the first reading of a witness, and has kept what the witness has.
-func lacksNothing(own, witness History, e Expiry) bool {
-	own = slices.DeleteFunc(slices.Clone(own), func(r Reading) bool {
-		return r.LastSeq < witness[0].LastSeq || r.Applied < witness[0].Applied
+// hasAllMessagesOf reports whether the local replica has caught up with the peer's first reading, and has kept all the
+// messages that the peer has.
+func hasAllMessagesOf(local, peer History, expiry Expiry) bool {
+	// Ignore the readings from before the local replica caught up.
+	local = slices.DeleteFunc(slices.Clone(local), func(r Reading) bool {
+		return r.LastSeq < peer[0].LastSeq || r.Applied < peer[0].Applied
 	})
-	if !own.isCurrent() {
+	if !local.isCurrent() {
 		return false
 	}
-	a, b := own.Newest(), witness.Newest()
-	hasSameCounts := a.Messages == b.Messages && a.FirstSeq == b.FirstSeq && a.LastSeq == b.LastSeq
-	return hasSameCounts || Lacks(own, witness, e) == None
+
+	localNewest, peerNewest := local.Newest(), peer.Newest()
+	hasSameCounts := localNewest.Messages == peerNewest.Messages && localNewest.FirstSeq == peerNewest.FirstSeq &&
+		localNewest.LastSeq == peerNewest.LastSeq
+	return hasSameCounts || LossEvidence(local, peer, expiry) == None
 }

@@ -11,42 +11,44 @@ import (
 
 // This file reads the counts of the local server together with their positions in the Raft logs.
 
-// MaxCounts keeps the message of a node below the servers' max_payload.
+// MaxCounts limits the number of replicas in one message, to keep it below the servers' max_payload.
 const MaxCounts = 5000
 
-// Round is a node's message with the counts of all its replicas. Earlier releases ignore it.
+// Round is a message with one node's counts for all of its replicas. Earlier releases ignore it.
 type Round struct {
 	Node     string            `json:"round_of"`
 	ServerID string            `json:"server_id"`
 	Number   uint64            `json:"number"`
 	Counts   map[string]Counts `json:"counts"` // by Key
 
-	// Asks means that the node has a replica to compare, so the others publish rounds too.
-	Asks bool `json:"asks,omitempty"`
-	// Heard says what the node had heard of each other node when it began to count. That dates the counts without a common clock.
-	Heard map[string]Echo `json:"heard,omitempty"`
+	// WantsRounds means that the node has a replica to compare, so its peers should publish rounds too.
+	WantsRounds bool `json:"asks,omitempty"`
+	// LastReceived identifies the newest round that the node had received from each peer when it began to count. It
+	// lets the peers work out when the counts were taken, without a common clock.
+	LastReceived map[string]Echo `json:"heard,omitempty"`
 }
 
-// Echo names the newest round that a node had received, and how long before it began to count.
+// Echo identifies a round that a node has received. Age is how long before the node began to count it arrived.
 type Echo struct {
 	Number uint64        `json:"number"`
 	Age    time.Duration `json:"age"`
 }
 
-// Replica names a replica of the local server.
+// Replica identifies a replica on the local server.
 type Replica struct {
 	ID       string // ACCOUNT/STREAM, or the name of a room's stream
 	Created  time.Time
 	Replicas int
 }
 
-// Counter reads rounds from one run of a server. The zero value is ready for use.
+// Counter reads the counts for rounds from one run of a server. The zero value is ready for use.
 type Counter struct {
-	earlierMeta metaState
+	previousMeta metaState
 }
 
-// Count returns the counts and the names of the server's replicas of rooms and accounts, by Key, if their stream has several.
-// While the server has not applied all settings, or shuts down, isComplete is false, and every count is behind.
+// Count returns the message counts and identities of the local server's replicas, both by [Key]. It covers replicated
+// room and application streams, up to MaxCounts. If the server hasn't applied all stream settings yet or is shutting
+// down, isComplete is false and every count is marked IsBehind.
 func (c *Counter) Count(
 	ctx context.Context, server *sys.Monitor, node string, now time.Time,
 ) (counts map[string]Counts, replicas map[string]Replica, isComplete bool, err error) {
@@ -54,12 +56,15 @@ func (c *Counter) Count(
 	if err != nil {
 		return nil, nil, false, err
 	}
-	hasAllSettings := meta.hasMadeAll(meta) || meta.hasMadeAll(c.earlierMeta)
-	c.earlierMeta = meta
+
+	hasAllSettings := meta.hasCreatedAll(meta) || meta.hasCreatedAll(c.previousMeta)
+	c.previousMeta = meta
+
 	accounts, err := readAccounts(ctx, server)
 	if err != nil {
 		return nil, nil, false, err
 	}
+
 	counts = map[string]Counts{}
 	replicas = map[string]Replica{}
 	for _, account := range accounts {
@@ -68,12 +73,14 @@ func (c *Counter) Count(
 			return nil, nil, false, err
 		}
 		for _, s := range streams[:min(len(streams), MaxCounts-len(counts))] {
-			counts[s.Key()] = s.counts(node, now)
+			counts[s.Key()] = s.toCounts(node, now)
 			replicas[s.Key()] = Replica{ID: s.ID(), Created: s.Created, Replicas: len(s.Group.Peers) + 1}
 		}
 	}
-	after, err := readMeta(ctx, server)
-	isComplete = hasAllSettings && err == nil && after.isFollowing()
+
+	// A server that is shutting down closes its streams while it still responds, so check its state again.
+	metaAfter, err := readMeta(ctx, server)
+	isComplete = hasAllSettings && err == nil && metaAfter.isActive()
 	for key, count := range counts {
 		count.IsBehind = count.IsBehind || !isComplete
 		counts[key] = count
@@ -95,33 +102,41 @@ type countedStream struct {
 	before, after raftState
 }
 
-func (s countedStream) counts(node string, now time.Time) Counts {
+// toCounts converts the stream's state on the given node to Counts. They are marked IsBehind if the replica has no
+// leader, is catching up or being moved, or hasn't applied any Raft entry yet.
+func (s countedStream) toCounts(node string, now time.Time) Counts {
 	isCopying := s.before.IsPaused || s.before.IsCatchingUp || s.after.IsPaused || s.after.IsCatchingUp
-	c := Counts{
+	counts := Counts{
 		Messages: s.State.Messages, FirstSeq: s.State.FirstSeq, LastSeq: s.State.LastSeq,
 		Applied: s.before.Applied, Committed: s.after.Committed,
-		Leads: s.Group.Leader == node, IsBehind: s.Group.Leader == "" || isCopying || s.isMoving() || s.before.Applied == 0,
+		Leads:    s.Group.Leader == node,
+		IsBehind: s.Group.Leader == "" || isCopying || s.isMoving() || s.before.Applied == 0,
 	}
 	if s.State.Messages > 0 {
-		c.OldestAge = int64(now.Sub(s.State.OldestAt).Seconds())
+		counts.OldestAge = int64(now.Sub(s.State.OldestAt).Seconds())
 	}
-	return c
+	return counts
 }
 
+// countAccount returns the replicated room or application streams in one account. It reads the Raft state before and
+// after the streams, which brackets the log position at which their counts were taken.
 func countAccount(ctx context.Context, server *sys.Monitor, natsAccount string) (counted []countedStream, err error) {
 	var before, after map[string]map[string]raftState
 	if err := monitoring.Get(ctx, server, "/raftz?acc="+natsAccount, &before); err != nil || len(before) == 0 {
 		return nil, err
 	}
-	streams, err := readStreams(ctx, server, natsAccount, "")
+
+	streams, err := readStreams(ctx, server, natsAccount, "" /* options */)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := monitoring.Get(ctx, server, "/raftz?acc="+natsAccount, &after); err != nil {
 		return nil, fmt.Errorf("after the counts: %w", err)
 	}
+
 	for _, s := range streams {
-		if s.isCompared() {
+		if s.shouldCompare() {
 			counted = append(counted, countedStream{s, before[natsAccount][s.Group.Name], after[natsAccount][s.Group.Name]})
 		}
 	}

@@ -30,7 +30,7 @@ type groupPeer struct {
 // IsCurrent reports whether the local server, as the leader, knows another node to be current.
 func (g Group) IsCurrent(node string) bool { return slices.Contains(g.Peers, groupPeer{node, true}) }
 
-// PeerNames returns the other nodes of the group.
+// PeerNames returns the names of the other nodes in the group.
 func (g Group) PeerNames() (names []string) {
 	for _, p := range g.Peers {
 		names = append(names, p.Name)
@@ -40,7 +40,7 @@ func (g Group) PeerNames() (names []string) {
 
 // Stream is the local replica of a stream.
 type Stream struct {
-	Account bus.AppAccount `json:"-"` // empty for a stream of unibus itself
+	Account bus.AppAccount `json:"-"` // empty for unibus's own streams
 	Name    string         `json:"name"`
 	Created time.Time      `json:"created"`
 	Group   Group          `json:"cluster"`
@@ -66,7 +66,7 @@ type Consumer struct {
 	Group  Group  `json:"cluster"`
 	Config struct {
 		Durable  string `json:"durable_name"`
-		Replicas int    `json:"num_replicas"` // 0 for those of its stream
+		Replicas int    `json:"num_replicas"` // 0 means the same as its stream
 	} `json:"config"`
 	Delivered struct {
 		Count uint64 `json:"consumer_seq"`
@@ -74,8 +74,8 @@ type Consumer struct {
 	} `json:"delivered"`
 }
 
-// isLedBy reports whether the local server, that of node, delivers the consumer's messages. A server calls itself the leader of
-// every consumer whose Raft group does not run.
+// isLedBy reports whether the local server, which runs on node, delivers the consumer's messages. The group name is
+// checked because a server reports itself as the leader of every consumer whose Raft group isn't running.
 func (c Consumer) isLedBy(node string) bool {
 	return c.Config.Replicas == 1 || (c.Group.Name != "" && c.Group.Leader == node)
 }
@@ -96,22 +96,25 @@ func (s Stream) Key() string {
 	return Key(s.ID(), s.Group.Name)
 }
 
-// IsRoomStream reports whether a stream of unibus itself is that of a durable room. The others refuse messages when they are full,
-// or change their limits only with the level.
+// IsRoomStream reports whether one of unibus's own streams belongs to a durable room. Its other streams aren't
+// compared, because they reject messages when full, or change their limits only with the storage format level.
 func IsRoomStream(name string) bool { return strings.HasPrefix(name, bus.RoomStream("")) }
 
-func (s Stream) isCompared() bool {
+// shouldCompare reports whether s is a replicated room or application stream, whose counts the nodes compare.
+func (s Stream) shouldCompare() bool {
 	return s.Group.Name != "" && (s.Account != "" || IsRoomStream(s.Name))
 }
 
 // HasInterestRetention reports whether the stream keeps a message only while a consumer wants it.
 func (s Stream) HasInterestRetention() bool { return s.Config.Retention == "interest" }
 
-// isMoving reports whether the replica may still lack consumers, which follow their stream to a new node.
+// isMoving reports whether the stream is gaining or losing a node. The replica may then still be missing consumers,
+// which follow their stream to a new node.
 func (s Stream) isMoving() bool { return s.Group.Desired != nil }
 
-// HasLoneConsumer reports whether a durable consumer has its only replica here, and would lose its position with the messages.
-func (s Stream) HasLoneConsumer() bool {
+// HasSingleReplicaConsumer reports whether a durable consumer that has delivered messages has its only replica here. It
+// would lose its position if the stream's messages were discarded.
+func (s Stream) HasSingleReplicaConsumer() bool {
 	return slices.ContainsFunc(s.Consumers, func(c Consumer) bool {
 		return c.Config.Replicas == 1 && c.Config.Durable != "" && c.Delivered.Count > 0
 	})
@@ -125,7 +128,8 @@ func natsAccountOf(id string) string {
 	return sys.UserAccount
 }
 
-// readAccounts returns the application accounts of the server, and last the account of the rooms, as nats-server names them.
+// readAccounts returns the NATS names of the server's application accounts, sorted, followed by the account that holds
+// the rooms.
 func readAccounts(ctx context.Context, server *sys.Monitor) (accounts []string, err error) {
 	all, err := server.Jsz(ctx)
 	for _, a := range all.Accounts {
@@ -137,22 +141,25 @@ func readAccounts(ctx context.Context, server *sys.Monitor) (accounts []string, 
 	return append(accounts, sys.UserAccount), err
 }
 
-// withDetails makes readStreams read settings and consumers too. Programs choose how large those are.
+// withDetails makes readStreams fetch stream settings and consumers too. Applications control how large those are.
 const withDetails = "&consumers=true&config=true"
 
+// readStreams fetches the local replicas of one account's streams from the server's /jsz endpoint. options is appended
+// to the query, and is either empty or withDetails.
 func readStreams(ctx context.Context, server *sys.Monitor, natsAccount, options string) ([]Stream, error) {
-	var j struct {
+	var jsz struct {
 		Accounts []struct {
 			Streams []Stream `json:"stream_detail"`
 		} `json:"account_details"`
 	}
-	if err := monitoring.Get(ctx, server, "/jsz?streams=true&acc="+natsAccount+options, &j); err != nil {
+	if err := monitoring.Get(ctx, server, "/jsz?streams=true&acc="+natsAccount+options, &jsz); err != nil {
 		return nil, err
 	}
-	if len(j.Accounts) != 1 {
+	if len(jsz.Accounts) != 1 {
 		return nil, fmt.Errorf("the server does not list the account %s", natsAccount)
 	}
-	streams := j.Accounts[0].Streams
+
+	streams := jsz.Accounts[0].Streams
 	if account, isApp := bus.AppAccountOf(natsAccount); isApp {
 		for i := range streams {
 			streams[i].Account = account
@@ -161,7 +168,7 @@ func readStreams(ctx context.Context, server *sys.Monitor, natsAccount, options 
 	return streams, nil
 }
 
-// readDetails returns the streams of these accounts that have several replicas, with their settings and consumers, by ID.
+// readDetails returns the replicated streams in the given accounts by ID, including their settings and consumers.
 func readDetails(ctx context.Context, server *sys.Monitor, natsAccounts []string) (map[string]Stream, error) {
 	byID := map[string]Stream{}
 	for _, account := range natsAccounts {
@@ -178,15 +185,15 @@ func readDetails(ctx context.Context, server *sys.Monitor, natsAccounts []string
 	return byID, nil
 }
 
-// hasControlReplica reports whether the server has been given its share of the streams. The successor of a forgotten node first
-// follows the list of streams without any, for up to five minutes. Then all are assigned to it in one step, and the end of any move
-// comes after that step.
+// hasControlReplica reports whether the server has a settled replica of a control-plane stream, which shows that it has
+// been assigned its share of the streams. A node that replaces a removed one has no replicas for up to five minutes.
+// All are then assigned in one step, and no move finishes before that step.
 func hasControlReplica(ctx context.Context, server *sys.Monitor) bool {
-	streams, _ := readStreams(ctx, server, "CTRL", "") // the next reading tries again
+	streams, _ := readStreams(ctx, server, "CTRL", "") // on error, the next poll tries again
 	return slices.ContainsFunc(streams, func(s Stream) bool { return !s.isMoving() })
 }
 
-// metaState is how far the server has got with the Raft log that lists all streams and consumers.
+// metaState is the server's progress in the meta group, the Raft group that lists all streams and consumers.
 type metaState struct {
 	Leader       string `json:"leader"`
 	IsCatchingUp bool   `json:"catching_up"`
@@ -194,34 +201,41 @@ type metaState struct {
 	Size         int    `json:"size"`
 	Last         uint64 `json:"pindex"`
 	Applied      uint64 `json:"applied"`
-	isIdle       bool   // it neither applies an entry, nor has one waiting
+	isIdle       bool   // no entry is being applied or waiting to be
 }
 
-func (m metaState) isFollowing() bool {
+// isActive reports whether the server is a working member of the meta group: it has a leader and a log, and is neither
+// catching up nor shutting down.
+func (m metaState) isActive() bool {
 	return m.Leader != "" && m.Last > 0 && !m.IsCatchingUp && !m.IsObserver
 }
 
-// hasMadeAll reports whether the server has made all streams and consumers that it knew at an earlier reading.
+// hasCreatedAll reports whether the server has created all the streams and consumers that were in its meta log in the
+// earlier state.
 //
-// Its /healthz cannot tell: during a catch-up it calls entries applied that it has only collected, and it makes them in one step at
-// the end. That step is over when the queue is idle, or when a later entry has been applied.
-func (m metaState) hasMadeAll(earlier metaState) bool {
+// The server's /healthz can't tell: during a catch-up it counts entries as applied when it has only collected them, and
+// creates everything in one step at the end. That step is over when the queue is idle, or a later entry has been
+// applied.
+func (m metaState) hasCreatedAll(earlier metaState) bool {
 	hasDrained := m.isIdle && m.Applied >= earlier.Last
-	return earlier.isFollowing() && m.isFollowing() && (hasDrained || m.Applied > earlier.Last)
+	return earlier.isActive() && m.isActive() && (hasDrained || m.Applied > earlier.Last)
 }
 
+// readMeta fetches the state of the server's meta group, and whether its queue of committed entries is idle.
 func readMeta(ctx context.Context, server *sys.Monitor) (metaState, error) {
 	var groups map[string]map[string]metaState
 	if err := monitoring.Get(ctx, server, "/raftz?acc=SYS&group=_meta_", &groups); err != nil {
 		return metaState{}, err
 	}
+
 	var queues map[string]struct {
 		Pending    int `json:"pending"`
 		InProgress int `json:"in_progress"`
 	}
 	err := monitoring.Get(ctx, server, "/ipqueuesz?all=true&queues=_meta_", &queues)
-	m := groups["SYS"]["_meta_"]
+
+	meta := groups["SYS"]["_meta_"]
 	queue, isListed := queues["[ACC:SYS] RAFT '_meta_' committedEntry"]
-	m.isIdle = isListed && queue.Pending+queue.InProgress == 0
-	return m, err
+	meta.isIdle = isListed && queue.Pending+queue.InProgress == 0
+	return meta, err
 }

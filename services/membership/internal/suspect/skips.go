@@ -6,73 +6,90 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// This file finds the consumers that may have skipped a message, because a short replica has led them. No server remembers which
-// messages a consumer has delivered, so all that can be seen is who led it while it passed them.
+// This file finds consumers that may have skipped a message because they were led by a replica with missing messages.
+// No server remembers which messages a consumer has delivered, so the only clue is which node led the consumer while it
+// moved past them.
 
-// sighting is a consumer at one reading.
-type sighting struct {
-	seq, count uint64 // its position, and the number of its deliveries
-	isLedHere  bool
+// consumerSample is the state of a consumer at one poll.
+type consumerSample struct {
+	streamSeq, deliveries uint64 // its position in the stream, and its total number of deliveries
+	isLedHere             bool
 }
 
-// consumerLog is what a node has seen of one consumer.
-type consumerLog struct {
-	last     sighting
-	passed   SeqRange // under this node's lead, without a delivery for each
-	reported SeqRange
+// consumerHistory is what a node has seen of one consumer.
+type consumerHistory struct {
+	last            consumerSample
+	possiblySkipped SeqRange // passed while this node led the consumer, with fewer deliveries than messages
+	reported        SeqRange // the range that NewSkips last returned
 }
 
-// Leads follows the consumers of the replicas that may be short. The zero value is ready for use.
-type Leads struct {
-	byStream map[string]map[string]consumerLog // by ID and name
+// SkipDetector watches the consumers of replicas that may be missing messages. The zero value is ready for use.
+type SkipDetector struct {
+	byStream map[string]map[string]consumerHistory // by stream ID and consumer name
 }
 
-// Observe notes who leads the consumers of these streams, and forgets all other streams.
-func (l *Leads) Observe(node string, streams []Stream) {
-	byStream := map[string]map[string]consumerLog{}
+// Observe records the positions of the streams' durable consumers, and whether node (the local node) leads them, so
+// that NewSkips can tell what they may have skipped. It forgets all other streams.
+func (d *SkipDetector) Observe(node string, streams []Stream) {
+	byStream := map[string]map[string]consumerHistory{}
 	for _, s := range streams {
-		logs := map[string]consumerLog{}
-		for name, log := range l.byStream[s.ID()] { // a server that restarts lists none for a while
-			if log.passed.Last > 0 || len(s.Consumers) == 0 {
-				logs[name] = log
+		// Keep unlisted consumers that may have skipped something. If the stream lists no consumers, keep them all,
+		// because a restarting server lists none for a while.
+		histories := map[string]consumerHistory{}
+		for name, history := range d.byStream[s.ID()] {
+			if history.possiblySkipped.Last > 0 || len(s.Consumers) == 0 {
+				histories[name] = history
 			}
 		}
+
 		for _, c := range s.Consumers {
-			now := sighting{seq: c.Delivered.Seq, count: c.Delivered.Count, isLedHere: c.isLedBy(node)}
-			if before, wasSeen := l.byStream[s.ID()][c.Name]; c.Config.Durable != "" {
-				logs[c.Name] = before.after(now, wasSeen)
+			sample := consumerSample{streamSeq: c.Delivered.Seq, deliveries: c.Delivered.Count, isLedHere: c.isLedBy(node)}
+			if previous, wasSeen := d.byStream[s.ID()][c.Name]; c.Config.Durable != "" {
+				histories[c.Name] = previous.withSample(sample, wasSeen)
 			}
 		}
-		byStream[s.ID()] = logs
+		byStream[s.ID()] = histories
 	}
-	l.byStream = byStream
+	d.byStream = byStream
 }
 
-func (c consumerLog) after(now sighting, wasSeen bool) consumerLog {
-	before := c.last
-	c.last = now
-	hasDeliveredAll := wasSeen && now.seq+before.count <= before.seq+now.count
-	if now.seq <= before.seq || hasDeliveredAll || (!now.isLedHere && !before.isLedHere) {
+// withSample returns the history updated with a new sample. It extends possiblySkipped if the consumer advanced further
+// than its deliveries account for, and was led by this node in either sample. wasSeen is false for a consumer's first
+// sample.
+func (c consumerHistory) withSample(sample consumerSample, wasSeen bool) consumerHistory {
+	previous := c.last
+	c.last = sample
+
+	// Equivalent to "position advanced <= deliveries made", but without unsigned subtraction.
+	hasDeliveredAll := wasSeen && sample.streamSeq+previous.deliveries <= previous.streamSeq+sample.deliveries
+	if sample.streamSeq <= previous.streamSeq || hasDeliveredAll || (!sample.isLedHere && !previous.isLedHere) {
 		return c
 	}
-	if c.passed.Last == 0 {
-		c.passed.First = before.seq + 1
+
+	if c.possiblySkipped.Last == 0 {
+		c.possiblySkipped.First = previous.streamSeq + 1
 	}
-	c.passed.Last = now.seq
+	c.possiblySkipped.Last = sample.streamSeq
 	return c
 }
 
-// NewSkips returns the consumers of a short replica that have passed some of the messages that it may lack, unless it has returned
-// them with the same messages before.
-func (l *Leads) NewSkips(s Suspect, now time.Time) (skips []storecheck.Skip) {
-	for name, log := range l.byStream[s.ID()] {
-		skipped := SeqRange{First: max(log.passed.First, s.Lacking.First), Last: min(log.passed.Last, s.Lacking.Last)}
-		if !s.IsShort() || skipped.First > skipped.Last || skipped == log.reported {
+// NewSkips returns the consumers that moved past messages that the suspect replica may be missing, while this node led
+// them. It returns a consumer again only if its range has changed, and nothing unless the loss is confirmed.
+func (d *SkipDetector) NewSkips(suspect Suspect, now time.Time) (skips []storecheck.Skip) {
+	for consumer, history := range d.byStream[suspect.ID()] {
+		skipped := SeqRange{
+			First: max(history.possiblySkipped.First, suspect.Lacking.First),
+			Last:  min(history.possiblySkipped.Last, suspect.Lacking.Last),
+		}
+		if !suspect.HasConfirmedLoss() || skipped.First > skipped.Last || skipped == history.reported {
 			continue
 		}
-		log.reported = skipped
-		l.byStream[s.ID()][name] = log
-		skips = append(skips, storecheck.Skip{Stream: s.ID(), Consumer: name, First: skipped.First, Last: skipped.Last, Found: now.UTC()})
+
+		history.reported = skipped
+		d.byStream[suspect.ID()][consumer] = history
+		skips = append(skips, storecheck.Skip{
+			Stream: suspect.ID(), Consumer: consumer, First: skipped.First, Last: skipped.Last, Found: now.UTC(),
+		})
 	}
 	return skips
 }

@@ -21,7 +21,7 @@ func TestSkips(t *testing.T) {
 		"its successor delivers":    {[]seen{{"n3", 10, 10}, {"n1", 15, 15}, {"n1", 30, 20}}, SeqRange{}},
 	} {
 		s := Suspect{Stream: Stream{Account: "shop", Name: "S"}, Lacking: SeqRange{11, 20}}
-		var leads Leads
+		var leads SkipDetector
 		for _, at := range c.sightings {
 			consumer := Consumer{Name: "c", Group: Group{Name: "C-R3F", Leader: at.leader}}
 			consumer.Config.Durable = "c"

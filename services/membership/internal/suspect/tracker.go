@@ -11,83 +11,97 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// deletionTime is how long a working server must have lacked a replica before its stream counts as deleted. The server also
-// removes a replica for a moment when it resets it.
+// deletionTime is how long a working server must be without a replica before its stream counts as deleted. The server
+// also removes a replica briefly when it resets it.
 const deletionTime = 10 * time.Second
 
-// Suspect is a replica that is in doubt.
+// Suspect is a local replica that is, or may be, missing messages.
 type Suspect struct {
 	Stream
 	Since time.Time
-	// LastDoubted is the last sequence number that the replica may lack.
-	LastDoubted uint64
-	// IsPrepared is set for a new copy that has had its settings and consumers from its first message on.
-	IsPrepared bool
-	// Lacking is where its counts have shown a loss. It is zero if the replica is only presumed to be short.
+	// LastSuspectSeq is the highest sequence number that the replica may be missing.
+	LastSuspectSeq uint64
+	// IsSafeCopy is set for a new copy that had its settings and consumers before it received its first message.
+	IsSafeCopy bool
+	// MissingRange is where the counts have shown a loss. It is zero if a loss is only presumed.
 	Lacking SeqRange
 
-	missingSince time.Time
-	verdict      Verdict
-	judgedAt     time.Time
+	unlistedSince time.Time // since when the server hasn't listed the replica
+	verdict       Verdict
+	judgedAt      time.Time
 }
 
-// IsShort reports whether the counts have shown a loss.
-func (s Suspect) IsShort() bool { return s.Lacking.Last > 0 }
+// HasConfirmedLoss reports whether the counts have shown a loss.
+func (s Suspect) HasConfirmedLoss() bool { return s.Lacking.Last > 0 }
 
-// IsReplaceable reports whether a restart can give the stream a whole replica: two other nodes have it, and its settings and
-// consumers outlast the restart.
+// IsReplaceable reports whether a restart can give the stream a complete replica. That requires two peers to copy from,
+// and file storage, so that the settings and consumers survive the restart.
 func (s Suspect) IsReplaceable() bool {
 	return s.Config.Replicas == stream.Replicas && s.Config.Storage == "file"
 }
 
-// Tracker follows the suspects of a node. The zero value is ready for use; it is not safe for concurrent use.
+// Tracker maintains a node's list of suspects. The zero value is ready for use. It is not safe for concurrent use.
 type Tracker struct {
-	Suspects  map[string]Suspect // by ID; the caller deletes those that are whole
-	IsListed  bool               // no suspect is presumed any more, so programs cannot prolong the work
-	HasJoined bool               // the server has been given replicas, or needs none
+	Suspects       map[string]Suspect // by stream ID; the caller deletes those that are complete
+	IsListComplete bool               // no more suspects will be presumed, so applications can't prolong the resync
+	HasJoined      bool               // the server has been assigned its replicas, or needs none
 
-	firstFollowing metaState
-	hasMadeAll     bool
+	firstActiveMeta metaState // the state of the meta group when it last became active
+	hasCreatedAll   bool      // the server has created all streams and consumers that it knew of then
 }
 
-// Restart makes the next Refresh list the suspects of a new run of the server. Those that were found short stay so.
-func (t *Tracker) Restart() {
-	maps.DeleteFunc(t.Suspects, func(_ string, s Suspect) bool { return !s.IsShort() })
+// ResetForNewServer makes the next Refresh list the suspects again after the server has restarted. Suspects with a
+// confirmed loss are kept.
+func (t *Tracker) ResetForNewServer() {
+	maps.DeleteFunc(t.Suspects, func(_ string, s Suspect) bool { return !s.HasConfirmedLoss() })
 	*t = Tracker{Suspects: t.Suspects}
 }
 
-// Relist makes the next Refresh list the suspects again, because the store has replaced some.
+// Relist makes the next Refresh list the suspects again, because the store check has replaced some replicas. Suspects
+// with a confirmed loss are kept, unless their IDs are in replaced.
 func (t *Tracker) Relist(replaced []string) {
-	maps.DeleteFunc(t.Suspects, func(id string, s Suspect) bool { return !s.IsShort() || slices.Contains(replaced, id) })
-	t.IsListed = false
+	maps.DeleteFunc(t.Suspects, func(id string, s Suspect) bool { return !s.HasConfirmedLoss() || slices.Contains(replaced, id) })
+	t.IsListComplete = false
 }
 
-// MarkShort puts a replica in doubt because it lacks these messages, or adds them to its doubt.
-func (t *Tracker) MarkShort(s Stream, lacking SeqRange, now time.Time) {
+// MarkMissingMessages records that the local replica of s is missing messages in the given range. It makes the replica
+// a suspect, or widens the range if it already is one.
+func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time) {
 	suspect := t.Suspects[s.ID()]
-	if !suspect.IsShort() {
-		suspect.Lacking = lacking
+	if !suspect.HasConfirmedLoss() {
+		suspect.Lacking = missing
 	}
-	if suspect.Since.IsZero() || suspect.IsPrepared {
+	if suspect.Since.IsZero() || suspect.IsSafeCopy {
 		suspect.Since = now
 	}
+
 	suspect.Stream = s
-	suspect.IsPrepared = false
-	suspect.Lacking = SeqRange{First: min(suspect.Lacking.First, lacking.First), Last: max(suspect.Lacking.Last, lacking.Last)}
-	suspect.LastDoubted = max(suspect.LastDoubted, lacking.Last)
+	suspect.IsSafeCopy = false
+	suspect.Lacking = SeqRange{
+		First: min(suspect.Lacking.First, missing.First),
+		Last:  max(suspect.Lacking.Last, missing.Last),
+	}
+	suspect.LastSuspectSeq = max(suspect.LastSuspectSeq, missing.Last)
+
 	if t.Suspects == nil {
 		t.Suspects = map[string]Suspect{}
 	}
 	t.Suspects[s.ID()] = suspect
 }
 
-// Refresh reads the suspects from the server. It returns them, the streams with these IDs and the others of their accounts.
-func (t *Tracker) Refresh(ctx context.Context, server *sys.Monitor, store storecheck.Doubts, ids []string, now time.Time) (map[string]Stream, error) {
-	t.IsListed = t.IsListed || !store.IsRepairing()
-	if t.IsListed && len(t.Suspects)+len(ids) == 0 {
+// Refresh polls the local server and updates the list of suspects (replicas that may be missing messages). It returns
+// the details of the streams that it fetched, by ID: those of every account that has a suspect or one of extraIDs, or
+// of all accounts while the list is incomplete.
+func (t *Tracker) Refresh(
+	ctx context.Context, server *sys.Monitor, resync storecheck.Doubts, extraIDs []string, now time.Time,
+) (map[string]Stream, error) {
+	// Suspects are only presumed during a resync, so otherwise there is nothing to list.
+	t.IsListComplete = t.IsListComplete || !resync.IsRepairing()
+	if t.IsListComplete && len(t.Suspects)+len(extraIDs) == 0 {
 		return nil, nil
 	}
-	before, err := readMeta(ctx, server)
+
+	meta, err := readMeta(ctx, server)
 	if err != nil {
 		return nil, err
 	}
@@ -95,53 +109,63 @@ func (t *Tracker) Refresh(ctx context.Context, server *sys.Monitor, store storec
 	if err != nil {
 		return nil, err
 	}
+
+	// The list is complete only once the server has been assigned its replicas and has created them all.
 	hasOnlyRooms := len(accounts) == 1
-	needsNoReplica := before.isFollowing() && (hasOnlyRooms || before.Size > stream.Replicas)
-	t.HasJoined = t.HasJoined || needsNoReplica || !store.IsEmptyStart() || hasControlReplica(ctx, server)
-	t.hasMadeAll = t.hasMadeAll || before.hasMadeAll(t.firstFollowing)
-	if !t.firstFollowing.isFollowing() || !before.isFollowing() {
-		t.firstFollowing = before
+	needsNoReplica := meta.isActive() && (hasOnlyRooms || meta.Size > stream.Replicas)
+	t.HasJoined = t.HasJoined || needsNoReplica || !resync.IsEmptyStart() || hasControlReplica(ctx, server)
+	t.hasCreatedAll = t.hasCreatedAll || meta.hasCreatedAll(t.firstActiveMeta)
+	if !t.firstActiveMeta.isActive() || !meta.isActive() {
+		t.firstActiveMeta = meta
 	}
-	if t.IsListed {
-		accounts = accountsOf(slices.AppendSeq(slices.Clone(ids), maps.Keys(t.Suspects)), accounts)
+
+	if t.IsListComplete {
+		accounts = accountsWithStreams(slices.AppendSeq(slices.Clone(extraIDs), maps.Keys(t.Suspects)), accounts)
 	}
 	streams, err := readDetails(ctx, server, accounts)
 	if err != nil {
 		return nil, err
 	}
-	after, err := readMeta(ctx, server) // a server that shuts down closes its streams while it still responds
-	t.update(streams, err == nil && t.HasJoined && t.hasMadeAll && after.isFollowing(), store, now)
+
+	// A server that is shutting down closes its streams while it still responds, so check its state again.
+	metaAfter, err := readMeta(ctx, server)
+	t.update(streams, err == nil && t.HasJoined && t.hasCreatedAll && metaAfter.isActive(), resync, now)
 	return streams, nil
 }
 
-// accountsOf returns those of the accounts that have one of the streams.
-func accountsOf(ids, natsAccounts []string) []string {
+// accountsWithStreams filters natsAccounts, in place, to the accounts that own one of the streams.
+func accountsWithStreams(streamIDs, natsAccounts []string) []string {
 	isWanted := map[string]bool{}
-	for _, id := range ids {
+	for _, id := range streamIDs {
 		isWanted[natsAccountOf(id)] = true
 	}
 	return slices.DeleteFunc(natsAccounts, func(account string) bool { return !isWanted[account] })
 }
 
-// update takes a reading of the streams. Unless it is complete, the lack of a stream means nothing.
-func (t *Tracker) update(streams map[string]Stream, isComplete bool, store storecheck.Doubts, now time.Time) {
-	if !t.IsListed {
-		t.list(streams, store, now)
-		t.IsListed = isComplete
+// update refreshes the suspects from a new poll of the server's streams, and drops those whose stream was deleted. A
+// stream's absence means nothing unless listsAllStreams is set.
+func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync storecheck.Doubts, now time.Time) {
+	if !t.IsListComplete {
+		t.list(streams, resync, now)
+		t.IsListComplete = listsAllStreams
 	}
+
 	for id, suspect := range t.Suspects {
-		switch s, exists := streams[id]; {
-		case exists && s.Created.Equal(suspect.Created):
+		switch current, exists := streams[id]; {
+		case exists && current.Created.Equal(suspect.Created):
+			// A replica that is being moved may not have its consumers yet, so its newest messages are in question too.
 			if suspect.isMoving() {
-				suspect.LastDoubted = s.State.LastSeq
+				suspect.LastSuspectSeq = current.State.LastSeq
 			}
-			suspect.Stream = s
-			suspect.missingSince = time.Time{}
-		case !isComplete || suspect.missingSince.IsZero():
-			suspect.missingSince = now
+			suspect.Stream = current
+			suspect.unlistedSince = time.Time{}
+		case !listsAllStreams || suspect.unlistedSince.IsZero():
+			// The stream is absent or was recreated. Start the deletion timer, and forget who led the stream and its
+			// consumers.
+			suspect.unlistedSince = now
 			suspect.Group.Leader = ""
 			suspect.Consumers = nil
-		case now.Sub(suspect.missingSince) >= deletionTime:
+		case now.Sub(suspect.unlistedSince) >= deletionTime:
 			delete(t.Suspects, id)
 			continue
 		}
@@ -149,23 +173,29 @@ func (t *Tracker) update(streams map[string]Stream, isComplete bool, store store
 	}
 }
 
-// list presumes doubts: about each new copy, and after an empty start about each interest stream that is older than the store. Such
-// a replica has skipped no message after the one at which the server was known to have all its consumers.
-func (t *Tracker) list(streams map[string]Stream, store storecheck.Doubts, now time.Time) {
+// listPresumedSuspects rebuilds t.Suspects with the replicas that need verifying even though no loss has been seen.
+// These are each new copy and, after a start with an empty store, each interest stream that is older than the store.
+// Suspects with a confirmed loss are kept.
+func (t *Tracker) list(streams map[string]Stream, resync storecheck.Doubts, now time.Time) {
 	suspects := map[string]Suspect{}
 	for id, s := range streams {
-		isOlderThanStore := store.At.IsZero() || s.Created.Before(store.At)
-		mayHaveSkipped := store.IsEmptyStart() && s.HasInterestRetention() && isOlderThanStore
-		suspect := Suspect{Stream: s, Since: now, LastDoubted: s.State.LastSeq}
-		suspect.IsPrepared = suspect.IsReplaceable() && slices.Contains(store.Prepared, id)
-		if mayHaveSkipped || suspect.IsPrepared {
+		isOlderThanStore := resync.At.IsZero() || s.Created.Before(resync.At)
+		mayHaveSkipped := resync.IsEmptyStart() && s.HasInterestRetention() && isOlderThanStore
+
+		// Once the server is known to have all its consumers, it drops no more messages. So only those up to the
+		// current LastSeq are in question.
+		suspect := Suspect{Stream: s, Since: now, LastSuspectSeq: s.State.LastSeq}
+		suspect.IsSafeCopy = suspect.IsReplaceable() && slices.Contains(resync.Prepared, id)
+		if mayHaveSkipped || suspect.IsSafeCopy {
 			suspects[id] = suspect
 		}
 	}
+
 	for id, s := range t.Suspects {
-		if s.IsShort() {
+		if s.HasConfirmedLoss() {
 			suspects[id] = s
 		}
 	}
+
 	t.Suspects = suspects
 }

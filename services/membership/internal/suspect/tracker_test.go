@@ -22,7 +22,7 @@ func TestHasMadeAll(t *testing.T) {
 		{Leader: "a", Last: 9, Applied: 9, isIdle: true, IsObserver: true}: false,
 		{Last: 9, Applied: 9, isIdle: true}:                                false,
 	} {
-		if m.hasMadeAll(earlier) != want || m.hasMadeAll(metaState{}) {
+		if m.hasCreatedAll(earlier) != want || m.hasCreatedAll(metaState{}) {
 			t.Errorf("%+v: want %v, and false without an earlier reading", m, want)
 		}
 	}
@@ -54,7 +54,7 @@ func TestTrackerListsOnce(t *testing.T) {
 	later := map[string]Stream{"a": old, "b": young, "restored": old}
 	read(later, true, "a b c")
 	read(later, true, "a")
-	if got := tracker.Suspects["a"].LastDoubted; got != 5 {
+	if got := tracker.Suspects["a"].LastSuspectSeq; got != 5 {
 		t.Errorf("messages up to %d are in doubt, want 5", got)
 	}
 }
@@ -67,12 +67,12 @@ func TestShortReplicaOutlastsARestart(t *testing.T) {
 		s := Stream{Name: name}
 		s.Config.Replicas, s.Config.Storage = 3, "file"
 		streams[name] = s
-		tracker.MarkShort(s, SeqRange{1, 8}, start)
+		tracker.MarkMissingMessages(s, SeqRange{1, 8}, start)
 	}
-	tracker.Restart()
+	tracker.ResetForNewServer()
 	tracker.Relist([]string{"replaced"})
 	tracker.update(streams, true, storecheck.Doubts{IsFinished: true, Prepared: []string{"replaced"}}, start)
-	if kept, replaced := tracker.Suspects["kept"], tracker.Suspects["replaced"]; kept.LastDoubted != 8 || kept.IsPrepared || !replaced.IsPrepared {
+	if kept, replaced := tracker.Suspects["kept"], tracker.Suspects["replaced"]; kept.LastSuspectSeq != 8 || kept.IsSafeCopy || !replaced.IsSafeCopy {
 		t.Errorf("%+v", tracker.Suspects)
 	}
 }
