@@ -147,7 +147,7 @@ func (h *Histories) add(node string, counts map[string]Counts, from, to time.Tim
 // Forget drops the readings of a node.
 func (h *Histories) Forget(node string) { delete(h.nodes, node) }
 
-// ByNode returns each node's readings for the stream with the given [Key]. Nodes without recent readings are omitted.
+// Of returns each node's readings for the stream with the given [Key]. Nodes without recent readings are omitted.
 func (h *Histories) Of(key string, now time.Time) map[string]History {
 	byNode := map[string]History{}
 	for name, node := range h.nodes {

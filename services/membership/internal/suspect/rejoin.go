@@ -12,7 +12,7 @@ const comparisonTimeout = 30 * time.Second
 
 // RejoinCheck tracks which local replicas have been compared with their peers since a node rejoined the cluster.
 type RejoinCheck struct {
-	At time.Time
+	At time.Time // when the node rejoined
 
 	isCompared  map[string]bool // by Key
 	advancedAt  time.Time       // when a replica that isn't compared yet last copied messages

@@ -199,7 +199,7 @@ type metaState struct {
 	IsCatchingUp bool   `json:"catching_up"`
 	IsObserver   bool   `json:"observer"` // the server is shutting down
 	Size         int    `json:"size"`
-	Last         uint64 `json:"pindex"`
+	Last         uint64 `json:"pindex"` // index of the last entry in the log
 	Applied      uint64 `json:"applied"`
 	isIdle       bool   // no entry is being applied or waiting to be
 }

@@ -78,8 +78,8 @@ func (c consumerHistory) withSample(sample consumerSample, wasSeen bool) consume
 func (d *SkipDetector) NewSkips(suspect Suspect, now time.Time) (skips []storecheck.Skip) {
 	for consumer, history := range d.byStream[suspect.ID()] {
 		skipped := SeqRange{
-			First: max(history.possiblySkipped.First, suspect.Lacking.First),
-			Last:  min(history.possiblySkipped.Last, suspect.Lacking.Last),
+			First: max(history.possiblySkipped.First, suspect.LostRange.First),
+			Last:  min(history.possiblySkipped.Last, suspect.LostRange.Last),
 		}
 		if !suspect.HasConfirmedLoss() || skipped.First > skipped.Last || skipped == history.reported {
 			continue

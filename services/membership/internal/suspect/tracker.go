@@ -23,8 +23,8 @@ type Suspect struct {
 	LastSuspectSeq uint64
 	// IsSafeCopy is set for a new copy that had its settings and consumers before it received its first message.
 	IsSafeCopy bool
-	// MissingRange is where the counts have shown a loss. It is zero if a loss is only presumed.
-	Lacking SeqRange
+	// LostRange is where the counts have shown a loss. It is zero if a loss is only presumed.
+	LostRange SeqRange
 
 	unlistedSince time.Time // since when the server hasn't listed the replica
 	verdict       Verdict
@@ -32,7 +32,7 @@ type Suspect struct {
 }
 
 // HasConfirmedLoss reports whether the counts have shown a loss.
-func (s Suspect) HasConfirmedLoss() bool { return s.Lacking.Last > 0 }
+func (s Suspect) HasConfirmedLoss() bool { return s.LostRange.Last > 0 }
 
 // IsReplaceable reports whether a restart can give the stream a complete replica. That requires two peers to copy from,
 // and file storage, so that the settings and consumers survive the restart.
@@ -69,7 +69,7 @@ func (t *Tracker) Relist(replaced []string) {
 func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time) {
 	suspect := t.Suspects[s.ID()]
 	if !suspect.HasConfirmedLoss() {
-		suspect.Lacking = missing
+		suspect.LostRange = missing
 	}
 	if suspect.Since.IsZero() || suspect.IsSafeCopy {
 		suspect.Since = now
@@ -77,9 +77,9 @@ func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time)
 
 	suspect.Stream = s
 	suspect.IsSafeCopy = false
-	suspect.Lacking = SeqRange{
-		First: min(suspect.Lacking.First, missing.First),
-		Last:  max(suspect.Lacking.Last, missing.Last),
+	suspect.LostRange = SeqRange{
+		First: min(suspect.LostRange.First, missing.First),
+		Last:  max(suspect.LostRange.Last, missing.Last),
 	}
 	suspect.LastSuspectSeq = max(suspect.LastSuspectSeq, missing.Last)
 
@@ -173,9 +173,9 @@ func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync
 	}
 }
 
-// listPresumedSuspects rebuilds t.Suspects with the replicas that need verifying even though no loss has been seen.
-// These are each new copy and, after a start with an empty store, each interest stream that is older than the store.
-// Suspects with a confirmed loss are kept.
+// list rebuilds t.Suspects with the replicas that need verifying even though no loss has been seen. These are each new
+// copy and, after a start with an empty store, each interest stream that is older than the store. Suspects with a
+// confirmed loss are kept.
 func (t *Tracker) list(streams map[string]Stream, resync storecheck.Doubts, now time.Time) {
 	suspects := map[string]Suspect{}
 	for id, s := range streams {
