@@ -6,25 +6,26 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// checkDisabledKey returns an error if changing the record was to u would disable a key that its user can't do without.
-func checkDisabledKey(state access.State, was, u bus.User) error {
+// checkDisabledKey returns an error if changing oldUser to newUser would leave the user with a disabled key that they
+// can't do without. Only a machine user who isn't an admin and doesn't use single sign-on may have their key disabled.
+func checkDisabledKey(state access.State, oldUser, newUser bus.User) error {
 	switch {
-	case !u.KeyDisabled:
+	case !newUser.KeyDisabled:
 		return nil
-	case was.KeyDisabled && u.Role == bus.Admin:
-		return bus.E(bus.Conflict, "%s can't become an admin, because its key is disabled and tokens can't be used for administration", u.Handle).
-			WithHint("to give it a new key, which also revokes its tokens: unibusctl credential create %s --replace --role admin", u.Handle)
-	case was.KeyDisabled:
+	case oldUser.KeyDisabled && newUser.Role == bus.Admin:
+		return bus.E(bus.Conflict, "%s can't become an admin, because its key is disabled and tokens can't be used for administration", newUser.Handle).
+			WithHint("to give it a new key, which also revokes its tokens: unibusctl credential create %s --replace --role admin", newUser.Handle)
+	case oldUser.KeyDisabled: // the key was disabled before this change
 		return nil
-	case u.Role == bus.Admin:
-		return bus.E(bus.Conflict, "can't disable the key of %s, because an admin needs a key to use the API", u.Handle).
-			WithHint("if it no longer needs to be an admin: unibusctl user set %s --role member --no-key", u.Handle)
-	case !u.Kind().IsMachine():
-		return bus.E(bus.Conflict, "can't disable the key of %s, who is not a machine user", u.Handle).
-			WithHint("if this user is an application: unibusctl user set %s --machine --no-key", u.Handle)
-	case u.Kind().UsesSSO():
-		return bus.E(bus.Conflict, "can't disable the key of %s, because single sign-on needs it to renew their access", u.Handle).
-			WithHint("unibusctl user set %s --no-sso --no-key", u.Handle)
+	case newUser.Role == bus.Admin:
+		return bus.E(bus.Conflict, "can't disable the key of %s, because an admin needs a key to use the API", newUser.Handle).
+			WithHint("if it no longer needs to be an admin: unibusctl user set %s --role member --no-key", newUser.Handle)
+	case !newUser.Kind().IsMachine():
+		return bus.E(bus.Conflict, "can't disable the key of %s, who is not a machine user", newUser.Handle).
+			WithHint("if this user is an application: unibusctl user set %s --machine --no-key", newUser.Handle)
+	case newUser.Kind().UsesSSO():
+		return bus.E(bus.Conflict, "can't disable the key of %s, because single sign-on needs it to renew their access", newUser.Handle).
+			WithHint("unibusctl user set %s --no-sso --no-key", newUser.Handle)
 	}
 	return requireLevel(state, stream.Level12, "disabling a key needs")
 }

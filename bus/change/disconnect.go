@@ -19,41 +19,54 @@ import (
 // still be established.
 const maxSessionStartDelay = lease.MaxLease + lease.ProofMargin
 
-// hiddenHolders is a placeholder for the services that [lease.View.HiddenLeasesEnd] cannot rule out.
+// hiddenHolders is a placeholder for the services whose leases a wrong clock may have hidden from the View. See
+// [lease.View.HiddenLeasesEnd].
 var hiddenHolders = lease.Holder{Instance: "services on a node whose clock differs"}
 
-// DisconnectResult reports which servers confirmed that they have no connection left with rights that a change removed.
+// DisconnectResult reports which servers confirmed that they have no connection left with permissions that a change
+// removed.
 type DisconnectResult struct {
 	Answered []string // nodes that listed their connections and have none left that must be closed
 	Missing  []string // nodes for which this is unknown
 }
 
-// closeStaleConnections closes the connections of users that still have a right which a change has just removed. It checks
-// every server, and returns res updated with the outcome. res and err are the results of the change; if err is not nil, both
-// are returned unchanged.
+// closeStaleConnections checks every server, and closes the users' connections that still have a permission which a
+// change has just removed. res and err are the results of that change. If err is not nil, both are returned unchanged.
+// Otherwise it returns res updated with the outcome, and an *Unproven error if it couldn't wait for every service.
 func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err error, users ...bus.UserKey) (Result, error) {
 	if err != nil {
 		return res, err
 	}
+
+	// The change is already stored, so don't delay changes to the caller's access during the slow steps below.
 	a.releaseCaller()
 	defer a.holdCaller()
 	lists := a.sweepServers(ctx, &res, users)
-	toFence := res
-	if end, mayExist := a.view.HiddenLeasesEnd(lists); mayExist {
-		left := max(0, end.Sub(a.now()))
-		a.onWait(hiddenHolders, left)
-		if stream.Pause(ctx, left) != nil {
+	fenceInput := res
+
+	// The servers' responses show their clocks. If one differs, a service may hold a lease that the change didn't wait
+	// for. Wait until any such lease has expired, and check the servers again.
+	if leasesEnd, mayExist := a.view.HiddenLeasesEnd(lists); mayExist {
+		remaining := max(0, leasesEnd.Sub(a.now()))
+		a.onWait(hiddenHolders, remaining)
+		if stream.Pause(ctx, remaining) != nil {
 			res.Swept = nil
 			res.Elapsed = a.now().Sub(res.started)
 			return res, &Unproven{res, []lease.Holder{hiddenHolders}}
 		}
+
 		a.sweepServers(ctx, &res, users)
-		toFence.Expired = append(slices.Clip(res.Expired), lease.Holder{Service: "membership"}) // a gateway may have been hidden too
+
+		// A hidden service may be a gateway, so treat one as having missed the change.
+		fenceInput.Expired = append(slices.Clip(res.Expired), lease.Holder{Service: "membership"})
 	}
+
+	// Make sure that the consumers of durable rooms have stopped delivering to removed users ("fencing").
 	var unfenced []lease.Holder
 	if len(res.Swept.Missing) == 0 { // otherwise the change is not confirmed anyway
-		unfenced = a.confirmFence(ctx, toFence)
+		unfenced = a.confirmFence(ctx, fenceInput)
 	}
+
 	res.Elapsed = a.now().Sub(res.started)
 	if len(unfenced) > 0 {
 		return res, &Unproven{res, unfenced}
@@ -61,41 +74,49 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	return res, nil
 }
 
-// sweepServers lists the users' connections on every server, closes the stale ones, and records the outcome in res.
+// sweepServers lists the users' connections on every server, closes those with permissions that the user no longer has,
+// and records the outcome in res. It returns the servers' lists.
 func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.UserKey) sys.ConnectionLists {
-	only := bus.UserKey{}
+	// The servers can filter by only one user. The zero key lists the connections of all users.
+	userFilter := bus.UserKey{}
 	if len(users) == 1 {
-		only = users[0]
+		userFilter = users[0]
 	}
+
 	var lists sys.ConnectionLists
-	nodes, err := a.servers.nodeNames(ctx, false)
+	nodes, err := a.servers.nodeNames(ctx, false /* skipCache */)
 	timeout := sweepTimeoutAfter(res.Proven, nodes)
 	if err == nil {
-		lists, err = a.servers.listConnections(ctx, only, "", timeout, leafAccountsOf(a.State(), users)...)
+		lists, err = a.servers.listConnections(ctx, userFilter, "" /* all nodes */, timeout, leafAccountsOf(a.State(), users)...)
 	}
 	if err != nil {
 		a.log.Warn("the list of nodes cannot be read, so old connections may be open", "err", err)
 		res.Swept = &DisconnectResult{Missing: []string{bus.UnknownNodes}}
 		return lists
 	}
+
 	res.Swept = &DisconnectResult{}
 	state := a.State()
 	affected := make(map[bus.UserKey]bool, len(users))
 	for _, k := range users {
 		affected[k] = true
 	}
+
 	a.servers.closeConnections(ctx, res, lists, timeout, func(c sys.Connection) bool {
-		k, err := bus.ParseUserKey(string(c.User))
-		if err != nil || !affected[k] {
+		connUser, err := bus.ParseUserKey(string(c.User))
+		if err != nil || !affected[connUser] {
 			return false
 		}
-		current, _ := a.view.Access(k) // nil if the record cannot be read
+		current, _ := a.view.Access(connUser) // nil if the record cannot be read
+
+		// The connection may have been authorized some time before it was established.
 		return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), current)
 	})
 	return lists
 }
 
-// leafAccountsOf returns the accounts for which one of the users has, or had, the token of a leaf node.
+// leafAccountsOf returns the application accounts for which one of the users has, or had, a login token for a leaf
+// node.
 func leafAccountsOf(state access.State, users []bus.UserKey) (accounts []bus.AppAccount) {
 	for _, k := range users {
 		u, _, _ := state.User(k)

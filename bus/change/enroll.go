@@ -14,136 +14,151 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file enrols hosts with reusable invites. enroll_rules.go makes the decisions.
+// This file enrolls hosts (machine users) with reusable invites. enroll_rules.go makes the decisions. If the invite
+// allows it, a rebuilt host can reclaim the username of an absent host, and so replace that host's key.
 
 const (
 	// certainlyConfirmedAfter is the age at which a record needs no confirmation, because every earlier lease has expired.
 	certainlyConfirmedAfter = lease.MaxLease + lease.ProofMargin + 2*stream.ClockTolerance
-	// abandonedReclaimAge is the age at which the key of an unfinished reclaim is revoked.
+	// abandonedReclaimAge is the age at which a key is revoked if it began to reclaim a username but never finished.
 	abandonedReclaimAge = time.Hour
 )
 
-// AbsenceCheck reports whether a user is proven to have been absent for at least d, counted at the earliest from the last write
-// of their record. If that is unknown, it returns false or an error.
+// AbsenceCheck reports whether a user is confirmed to have been absent for at least d, counted at the earliest from the
+// last write of their record. If that is unknown, it returns false or an error.
 type AbsenceCheck func(ctx context.Context, user bus.UserKey, d time.Duration) (bool, error)
 
-// ErrNotAbsent is wrapped by the bus.Unavailable error for a handle that can be reclaimed once its holder has been absent for
-// long enough.
+// ErrNotAbsent is wrapped by the bus.Unavailable error for a username that can be reclaimed once its holder has been
+// absent for long enough.
 var ErrNotAbsent = errors.New("has not been absent")
 
-// EnrollmentPlan is the verified permission for one key to enrol with a reusable invite. Only PlanEnrollment makes one.
+// EnrollmentPlan is the verified permission for one key to enroll with a reusable invite. Only PlanEnrollment makes
+// one.
 type EnrollmentPlan struct {
 	invite access.ReusableInvite
 	key    bus.UserKey
 	enrollment
 }
 
-// Describe returns the invite's ID, the host's handle, and the key whose handle it reclaims, which may be zero.
+// Describe returns the invite's ID, the host's username, and the key from which the host reclaims that username, which
+// may be zero.
 func (p *EnrollmentPlan) Describe() (invite string, handle bus.Handle, replaces bus.UserKey) {
 	return p.invite.ID, p.handle, p.replaces.Key
 }
 
-// PlanEnrollment checks whether key may enrol with the reusable invite token, and writes nothing. If handle is empty, it makes
-// one from the invite's pattern.
+// PlanEnrollment checks whether the host with this key may enroll with the reusable invite token, and writes nothing.
+// If handle is empty, it makes a username from the invite's pattern. If the username belongs to an earlier host,
+// isAbsent decides whether that host has been offline for long enough to be replaced.
 //
-// It returns nil, nil if token is not that of a reusable invite. A bus.Unauthenticated error is meant for the log. Any other
-// error may be shown to the caller, who has the right token.
+// It returns nil, nil if token is not that of a reusable invite. A bus.Unauthenticated error is meant for the log. Any
+// other error may be shown to the caller, who has the right token.
 func (s *Store) PlanEnrollment(
 	ctx context.Context, token string, key bus.UserKey, handle bus.Handle, isAbsent AbsenceCheck,
 ) (*EnrollmentPlan, error) {
-	t, _ := parseInviteToken(token) // no invite has the ID of a malformed token
+	parsed, _ := parseInviteToken(token) // no invite has the ID of a malformed token
 	state := s.State()
-	i, _, found := access.InviteByID(state, t.id)
-	u, _, _ := state.User(key)
-	hasToken := subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) == 1
-	// A host that is enrolled already has proven itself with its key. So it may repeat its enrollment even if a restore or a
-	// renewal has invalidated the invite's token.
-	isHost := isEnrolledBy(u, i.ID) && !isAwaitingHandle(state, u)
-	if !found || (!hasToken && !isHost) {
+	invite, _, found := access.InviteByID(state, parsed.id)
+	user, _, _ := state.User(key)
+	hasToken := subtle.ConstantTimeCompare([]byte(invite.Secret), []byte(parsed.hash())) == 1
+	// A host that is enrolled already has authenticated with its key. So it may repeat its enrollment even if a restore
+	// or a renewal has invalidated the invite's token.
+	isEnrolled := isEnrolledBy(user, invite.ID) && !isAwaitingHandle(state, user)
+	if !found || (!hasToken && !isEnrolled) {
 		return nil, nil
 	}
-	e, err := decideEnrollment(state, i, key, handle)
+
+	decision, err := decideEnrollment(state, invite, key, handle)
 	if err != nil {
 		return nil, err
 	}
-	if e.absence != 0 {
-		absent, err := isAbsent(ctx, e.replaces.Key, e.absence)
+
+	if decision.requiredAbsence != 0 {
+		absent, err := isAbsent(ctx, decision.replaces.Key, decision.requiredAbsence)
 		if err != nil {
 			return nil, bus.E(bus.Unavailable,
 				"handle %s is taken, and the cluster can't tell whether the host that uses it is offline: %w",
-				e.handle, err).
+				decision.handle, err).
 				WithHint("run the command again when all nodes are healthy")
 		}
 		if !absent {
-			return nil, bus.E(bus.Unavailable, "handle %s is taken: its host %w for %s", e.handle, ErrNotAbsent, bus.BriefDuration(e.absence)).
+			return nil, bus.E(bus.Unavailable, "handle %s is taken: its host %w for %s", decision.handle, ErrNotAbsent, bus.BriefDuration(decision.requiredAbsence)).
 				WithHint("try again later, or choose a different username with --handle")
 		}
 	}
-	return &EnrollmentPlan{invite: i, key: key, enrollment: e}, nil
+
+	return &EnrollmentPlan{invite: invite, key: key, enrollment: decision}, nil
 }
 
-// Enroll registers a host as planned, and adds it to the invite's rooms. The write of the user record also takes the use, so
-// after an interruption the host either has both or neither. Planning and calling it again finishes the work. For a host that
-// has finished, it changes nothing and sets Result.Already.
-func (s *Store) Enroll(ctx context.Context, p *EnrollmentPlan) (Result, error) {
-	done, err := s.core.lockKey(ctx, p.key.Hex())
+// Enroll registers a host as planned, and adds it to the invite's rooms. The write of the user record also consumes one
+// use of the invite, so an interruption can't separate the two. Planning and calling Enroll again finishes the work.
+// For a host that has finished, it changes nothing and sets Result.Already.
+func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error) {
+	unlock, err := s.core.lockKey(ctx, plan.key.Hex())
 	if err != nil {
 		return Result{}, err
 	}
-	defer done()
+	defer unlock()
+
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return Result{}, err
 	}
-	b := s.As(inviteAsCaller(p.invite)).newBatch()
-	defer b.end()
+
+	writes := s.As(inviteAsCaller(plan.invite)).newBatch()
+	defer writes.end()
 	switch {
-	case p.enrolled:
-	case p.replaces.Handle == "":
-		err = b.registerHost(ctx, p)
-	default:
-		err = b.replaceHost(ctx, p)
+	case plan.isEnrolled: // only the final steps can be missing
+	case plan.replaces.Handle == "": // the username is new
+		err = writes.registerHost(ctx, plan)
+	default: // the host reclaims the username of an absent host
+		err = writes.replaceHost(ctx, plan)
 	}
 	if err == nil {
-		err = b.finishEnrollment(ctx, p)
+		err = writes.finishEnrollment(ctx, plan)
 	}
 	if err != nil {
 		return Result{}, err
 	}
-	already := len(b.unconfirmed) == 0
-	if already {
-		if err := b.rewriteIfUnconfirmed(ctx, p); err != nil {
+
+	nothingWritten := len(writes.unconfirmed) == 0
+	if nothingWritten {
+		if err := writes.rewriteIfUnconfirmed(ctx, plan); err != nil {
 			return Result{}, err
 		}
 	}
-	res, err := b.confirm(ctx)
-	u, revision, _ := s.State().User(p.key)
+
+	res, err := writes.confirm(ctx)
+	user, revision, _ := s.State().User(plan.key)
 	res.Revision = revision
-	res.Already = already
-	res.What = fmt.Sprintf("registered %s as %s, %s", p.key, u.Handle, u.Role)
-	if already {
+	res.Already = nothingWritten
+	res.What = fmt.Sprintf("registered %s as %s, %s", plan.key, user.Handle, user.Role)
+	if nothingWritten {
 		res.What = "already_" + res.What // frozen text
 	}
-	if p.replaces.Handle == "" {
+
+	if plan.replaces.Handle == "" {
 		return res, err
 	}
-	res.Ended = p.replaces.Key
-	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, p.replaces.Key) // frozen text
-	return b.closeStaleConnections(ctx, res, err, p.replaces.Key)
+
+	// The host has replaced another key, whose connections must be closed.
+	res.Ended = plan.replaces.Key
+	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, plan.replaces.Key) // frozen text
+	return writes.closeStaleConnections(ctx, res, err, plan.replaces.Key)
 }
 
-// inviteAsCaller returns the Caller on whose behalf invite i enrols hosts. The Store checks before each write that the invite is
-// still valid, and delays changes to its admin meanwhile. So once a revoke of that admin returns, no host can join.
-func inviteAsCaller(i access.ReusableInvite) Caller {
-	admin, _ := bus.ParseUserKey(i.CreatedBy) // the zero key for an operator
+// inviteAsCaller returns the Caller on whose behalf a reusable invite enrolls hosts. The Store checks before each write
+// that the invite is still valid, and delays access changes for the invite's admin meanwhile. So once a revocation of
+// that admin returns, no host can join.
+func inviteAsCaller(invite access.ReusableInvite) Caller {
+	admin, _ := bus.ParseUserKey(invite.CreatedBy) // the zero key for an operator
 	return Caller{Name: bus.InviteActor, Key: admin, Check: func(state access.State) error {
-		current, _, _ := access.InviteByID(state, i.ID)
+		current, _, _ := access.InviteByID(state, invite.ID)
 		if reason := invalidatedReason(state, current); reason != "" {
 			return invalidInviteError(reason)
 		}
-		if current.Secret != i.Secret {
+		if current.Secret != invite.Secret {
 			return invalidInviteError("it has a new token")
 		}
-		if current.CreatedBy != i.CreatedBy {
+		if current.CreatedBy != invite.CreatedBy {
 			return changedMeanwhileError("the invite")
 		}
 		return nil
@@ -154,35 +169,38 @@ func changedMeanwhileError(what string) error {
 	return bus.E(bus.Unavailable, "%s was changed at the same moment", what).WithHint("repeat the command")
 }
 
-// redecide makes the decision of p again, for the state on which a write is based. It returns an error unless the result is the
-// same, or the key has been enrolled meanwhile. In particular, a proof of absence holds only for one revision of the old record.
-func (p *EnrollmentPlan) redecide(state access.State) (enrollment, error) {
-	i, _, _ := access.InviteByID(state, p.invite.ID)
-	e, err := decideEnrollment(state, i, p.key, p.handle)
-	if err == nil && !e.enrolled && e.replaces.Revision != p.replaces.Revision {
+// recheck makes the plan's decision again, for the state on which a write is based. It returns an error unless the
+// result is the same, or the key has been enrolled meanwhile. In particular, a host's confirmed absence holds only for
+// one revision of its record.
+func (p *EnrollmentPlan) recheck(state access.State) (enrollment, error) {
+	invite, _, _ := access.InviteByID(state, p.invite.ID)
+	decision, err := decideEnrollment(state, invite, p.key, p.handle)
+	if err == nil && !decision.isEnrolled && decision.replaces.Revision != p.replaces.Revision {
 		err = changedMeanwhileError("the user " + string(p.handle))
 	}
-	return e, err
+	return decision, err
 }
 
-// registerHost reserves a new handle, which grants nothing, and then writes the host's user record.
-func (b *batch) registerHost(ctx context.Context, p *EnrollmentPlan) error {
-	reserved, err := b.reserveHandle(ctx, p.handle, p.key, false)
+// registerHost reserves a new username, which grants nothing, and then writes the host's user record. If the record is
+// rejected with a conflict, it releases the username again.
+func (b *batch) registerHost(ctx context.Context, plan *EnrollmentPlan) error {
+	reserved, err := b.reserveHandle(ctx, plan.handle, plan.key, false /* invited */)
 	if errors.Is(err, errRaced) {
-		return changedMeanwhileError("the handle " + string(p.handle))
+		return changedMeanwhileError("the handle " + string(plan.handle))
 	}
-	if e := new(bus.Error); errors.As(err, &e) && e.Code == bus.Conflict {
-		return e.WithHint("choose a different username with --handle")
+	if busErr := new(bus.Error); errors.As(err, &busErr) && busErr.Code == bus.Conflict {
+		return busErr.WithHint("choose a different username with --handle")
 	}
 	if err != nil {
 		return err
 	}
+
 	err = b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
-		e, err := p.redecide(state)
-		if err != nil || e.enrolled {
+		decision, err := plan.recheck(state)
+		if err != nil || decision.isEnrolled {
 			return nil, err
 		}
-		return new(enrolledUser(state, p.invite, p.key, e)), nil
+		return new(newHostRecord(state, plan.invite, plan.key, decision)), nil
 	})
 	if bus.CodeOf(err) == bus.Conflict {
 		b.releaseHandle(ctx, reserved)
@@ -190,93 +208,108 @@ func (b *batch) registerHost(ctx context.Context, p *EnrollmentPlan) error {
 	return err
 }
 
-// replaceHost gives the handle of an absent host to a new key. It makes steps 1 and 3 of RotateUser, and copies no membership:
-// it writes the new key as suspended, and then revokes the old one.
-func (b *batch) replaceHost(ctx context.Context, p *EnrollmentPlan) error {
+// replaceHost gives the username of an absent host to a new key. Like a key rotation (steps 1 and 3 of RotateUser), it
+// writes the new key as suspended, and then revokes the old key. Unlike a rotation, it copies no memberships.
+// finishEnrollment activates the new key.
+func (b *batch) replaceHost(ctx context.Context, plan *EnrollmentPlan) error {
+	// Register the new key. Its record starts as suspended.
 	err := b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
-		e, err := p.redecide(state)
-		if err != nil || e.enrolled {
+		decision, err := plan.recheck(state)
+		if err != nil || decision.isEnrolled {
 			return nil, err
 		}
-		return new(enrolledUser(state, p.invite, p.key, e)), nil
+		return new(newHostRecord(state, plan.invite, plan.key, decision)), nil
 	})
 	if err != nil {
 		return err
 	}
+
+	// Revoke the old key, and record its successor.
 	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
-		e, err := p.redecide(state)
-		if err != nil || e.enrolled {
+		decision, err := plan.recheck(state)
+		if err != nil || decision.isEnrolled {
 			return nil, err
 		}
-		old := e.replaces.User
-		markRevoked(state, &old)
-		old.RotatedTo = &p.key
-		return &old, nil
+		oldHost := decision.replaces.User
+		markRevoked(state, &oldHost)
+		oldHost.RotatedTo = &plan.key
+		return &oldHost, nil
 	})
 }
 
-// finishEnrollment makes the writes that follow once a host has its handle, as far as they are missing. It activates the key of
-// a rebuilt host, adds the host to the invite's rooms, and ends the memberships of the key that it has replaced.
-func (b *batch) finishEnrollment(ctx context.Context, p *EnrollmentPlan) error {
-	u, _, _ := b.State().User(p.key)
-	if u.Becomes != "" {
+// finishEnrollment makes the remaining writes for a host that has its username, and skips those that are already done.
+// It activates the key of a rebuilt host, adds the host to the invite's rooms, and removes the memberships of the key
+// that it replaced.
+func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) error {
+	host, _, _ := b.State().User(plan.key)
+
+	// The key of a rebuilt host is still suspended. Becomes holds the status to give it.
+	if host.Becomes != "" {
 		err := b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
-			u, _, _ := state.User(p.key)
-			if err := checkEnrolledHost(state, u); err != nil || u.Becomes == "" {
+			current, _, _ := state.User(plan.key)
+			if err := checkEnrolledHost(state, current); err != nil || current.Becomes == "" {
 				return nil, err
 			}
-			u.Status = u.Becomes
-			u.Becomes = ""
-			return &u, nil
+			current.Status = current.Becomes
+			current.Becomes = ""
+			return &current, nil
 		})
 		if err != nil {
 			return err
 		}
 	}
-	for _, r := range p.invite.Rooms {
+
+	// Add the host to the invite's rooms.
+	for _, invited := range plan.invite.Rooms {
 		err := b.commit(ctx, func() (plannedWrite, error) {
-			state, cond := b.beginMembershipWrite(ctx, r.Room, p.key)
-			u, _, _ := state.User(p.key)
-			if !needsInvitedRoom(state, u, r.Room) {
-				return plannedWrite{}, checkEnrolledHost(state, u)
+			state, cond := b.beginMembershipWrite(ctx, invited.Room, plan.key)
+			current, _, _ := state.User(plan.key)
+			if !needsInvitedRoom(state, current, invited.Room) {
+				return plannedWrite{}, checkEnrolledHost(state, current)
 			}
-			role, topics := hostGrant(state, u, r)
-			c := changeBy(b.caller, state)
-			m := c.Add(c.SetTopics(transition.Current(state, r.Room, p.key), topics), role, nil)
-			return plannedWrite{access.MemberKey(r.Room, p.key), m, cond}, checkRoomLimit(state, p.key)
+
+			role, topics := hostGrant(state, current, invited)
+			transitions := changeBy(b.caller, state)
+			membership := transitions.Add(transitions.SetTopics(transition.Current(state, invited.Room, plan.key), topics), role, nil /* no expiry */)
+			return plannedWrite{access.MemberKey(invited.Room, plan.key), membership, cond}, checkRoomLimit(state, plan.key)
 		})
 		if err != nil {
 			return err
 		}
 	}
-	if !u.IsReclaimed() {
+
+	// If the host replaced another key (Rotates), remove that key from its rooms.
+	if !host.IsReclaimed() {
 		return nil
 	}
-	for _, listed := range b.State().MembershipsOf(*u.Rotates) {
+	for _, listed := range b.State().MembershipsOf(*host.Rotates) {
 		err := b.commit(ctx, func() (plannedWrite, error) {
 			state, cond := b.beginMembershipWrite(ctx, listed.Room, listed.User)
-			m, _, _ := state.Membership(listed.Room, listed.User)
-			if m.Status != bus.Present {
+			membership, _, _ := state.Membership(listed.Room, listed.User)
+			if membership.Status != bus.Present {
 				return plannedWrite{}, nil
 			}
-			return plannedWrite{access.MemberKey(m.Room, m.User), changeBy(b.caller, state).Retire(m), cond}, nil
+			return plannedWrite{access.MemberKey(membership.Room, membership.User), changeBy(b.caller, state).Retire(membership), cond}, nil
 		})
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
-// rewriteIfUnconfirmed writes the record of a host again if it joined so recently that the first call may not have been
-// confirmed. Later repetitions, such as one at each boot, write nothing.
-func (b *batch) rewriteIfUnconfirmed(ctx context.Context, p *EnrollmentPlan) error {
+// rewriteIfUnconfirmed writes an enrolled host's record again, so that the batch confirms it, if the host joined so
+// recently that the first enrollment may not have been confirmed. Later repetitions, such as one at each boot, write
+// nothing. Nor is anything written if the invite is no longer valid.
+func (b *batch) rewriteIfUnconfirmed(ctx context.Context, plan *EnrollmentPlan) error {
 	state := b.State()
-	if u, _, _ := state.User(p.key); state.Now.Sub(u.CreatedAt) > certainlyConfirmedAfter || b.caller.Check(state) != nil {
+	if u, _, _ := state.User(plan.key); state.Now.Sub(u.CreatedAt) > certainlyConfirmedAfter || b.caller.Check(state) != nil {
 		return nil
 	}
+
 	return b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
-		u, _, _ := state.User(p.key)
+		u, _, _ := state.User(plan.key)
 		return &u, checkEnrolledHost(state, u)
 	})
 }
@@ -298,39 +331,46 @@ func (s *Store) ExpiringHosts(invite string) (hosts []ExpiringHost) {
 	return hosts
 }
 
-// ExpireAbsentHost ends the access of one of ExpiringHosts, which the caller has just found absent. It returns a bus.Conflict
-// error if the host's record has changed since it was listed. An admin can undo it by setting another expiry.
+// ExpireAbsentHost expires the access of a host from ExpiringHosts, which the caller has just found absent. It returns
+// a bus.Conflict error if the host's record has changed since it was listed. An admin can undo the expiry by setting
+// another one.
 func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (Result, error) {
-	return s.updateUser(ctx, host.Key, "expired", func(state access.State, u *bus.User) (bool, error) {
-		if _, revision, _ := state.User(u.Key); revision != host.Revision || absenceLimit(state, *u) == 0 {
-			return false, bus.E(bus.Conflict, "user %s was changed after being found inactive, so they were not expired", u.Handle)
+	return s.updateUser(ctx, host.Key, "expired", func(state access.State, user *bus.User) (bool, error) {
+		if _, revision, _ := state.User(user.Key); revision != host.Revision || absenceLimit(state, *user) == 0 {
+			return false, bus.E(bus.Conflict, "user %s was changed after being found inactive, so they were not expired", user.Handle)
 		}
-		e := *u.Enrollment
-		e.ExpiredAt = timestampOf(state)
-		e.Until = u.ExpiresAt
-		u.Enrollment = &e
-		u.ExpiresAt = e.ExpiredAt
+
+		// Record that absence is the cause, and keep the previous expiry in Until.
+		updated := *user.Enrollment
+		updated.ExpiredAt = timestampOf(state)
+		updated.Until = user.ExpiresAt
+		user.Enrollment = &updated
+		user.ExpiresAt = updated.ExpiredAt
 		return true, nil
 	})
 }
 
-// revokeAbandonedReclaims revokes the keys that began to reclaim a handle and never got it. They have no access, but would be
-// listed as suspended users under that handle for ever.
+// revokeAbandonedReclaims revokes the keys that began to reclaim an absent host's username and never got it. They have
+// no access, but would be listed as suspended users under that name forever.
 func (s *Store) revokeAbandonedReclaims(ctx context.Context) error {
 	isAbandoned := func(state access.State, u bus.User) bool {
 		if !isAwaitingHandle(state, u) {
 			return false
 		}
-		old, _, _ := state.User(*u.Rotates)
-		return old.RotatedTo != nil || state.Now.Sub(u.CreatedAt) > abandonedReclaimAge
+		oldHost, _, _ := state.User(*u.Rotates)
+
+		// Either another key has replaced the old host, or the attempt is too old.
+		return oldHost.RotatedTo != nil || state.Now.Sub(u.CreatedAt) > abandonedReclaimAge
 	}
+
 	state := s.State()
-	for i := range access.ReusableInvites(state) {
-		for u := range access.EnrolledUsers(state, i.ID) {
-			if !isAbandoned(state, u.User) {
+	for invite := range access.ReusableInvites(state) {
+		for enrolled := range access.EnrolledUsers(state, invite.ID) {
+			if !isAbandoned(state, enrolled.User) {
 				continue
 			}
-			_, err := s.updateUser(ctx, u.Key, "revoked", func(state access.State, u *bus.User) (bool, error) {
+
+			_, err := s.updateUser(ctx, enrolled.Key, "revoked", func(state access.State, u *bus.User) (bool, error) {
 				return isAbandoned(state, *u) && markRevoked(state, u), nil
 			})
 			if err != nil {

@@ -9,12 +9,13 @@ import (
 
 // forwarderID identifies a forwarder across the key rotations of its user. Each rotation leaves a record of the forwarder behind.
 type forwarderID struct {
-	person bus.UserKey // their first key
+	person bus.UserKey // the user's first key
 	room   bus.RoomID
 	name   bus.HookName
 }
 
-// checkForwarderLimits returns an error unless f may get a new record. Two concurrent creations may exceed the limits by one.
+// checkForwarderLimits returns an error if a new record for forwarder f would exceed the limits on forwarders. Two
+// concurrent creations may exceed the limits by one.
 func checkForwarderLimits(ctx context.Context, s *Store, f bus.Forward) error {
 	all, err := listAllForwarders(ctx, s)
 	if err != nil {
@@ -22,38 +23,42 @@ func checkForwarderLimits(ctx context.Context, s *Store, f bus.Forward) error {
 	}
 	state := s.State()
 	u, _, _ := state.User(f.User)
-	return judgeNewForwarderRecord(all, f, u, func(k bus.UserKey) bus.UserKey { return state.Person(k).First })
+	return checkNewForwarderRecord(all, f, u, func(k bus.UserKey) bus.UserKey { return state.Person(k).First })
 }
 
-// judgeNewForwarderRecord decides whether f, whose user is u, may be stored in addition to the existing records, which are all.
-// firstKey returns the first key of a person.
-func judgeNewForwarderRecord(all []bus.ForwardInfo, f bus.Forward, u bus.User, firstKey func(bus.UserKey) bus.UserKey) error {
-	id := forwarderID{firstKey(f.User), f.Room, f.Name}
-	known := map[forwarderID]bool{}
-	var ownForwarders, ownRecords int
-	for _, other := range all {
+// checkNewForwarderRecord returns an error if a record for owner's forwarder may not be added to the existing records.
+// firstKey maps any key of a user to their first key, which identifies them across key rotations.
+func checkNewForwarderRecord(existing []bus.ForwardInfo, forwarder bus.Forward, owner bus.User, firstKey func(bus.UserKey) bus.UserKey) error {
+	id := forwarderID{firstKey(forwarder.User), forwarder.Room, forwarder.Name}
+
+	// Count forwarders and records separately, because each key rotation leaves another record of the same forwarder.
+	distinct := map[forwarderID]bool{}
+	var ownerForwarders, ownerRecords int
+	for _, other := range existing {
 		otherID := forwarderID{firstKey(other.User), other.Room, other.Name}
 		if otherID.person == id.person {
-			ownRecords++
-			if !known[otherID] {
-				ownForwarders++
+			ownerRecords++
+			if !distinct[otherID] {
+				ownerForwarders++
 			}
 		}
-		known[otherID] = true
+		distinct[otherID] = true
 	}
-	isFull := len(known) >= bus.MaxForwards || ownForwarders >= bus.ForwardsPerUser
+
+	isFull := len(distinct) >= bus.MaxForwards || ownerForwarders >= bus.ForwardsPerUser
 	// Nobody can delete a forwarder's record. Without a limit for keys that users choose themselves, a user could fill
 	// the bucket by moving their forwarders from key to key.
-	choseOwnKey := access.IsSelfRotated(u) || u.IsReclaimed()
+	choseOwnKey := access.IsSelfRotated(owner) || owner.IsReclaimed()
+
 	switch {
-	case isFull && !known[id]:
+	case isFull && !distinct[id]: // a new record of an existing forwarder doesn't add a forwarder
 		return bus.E(bus.Forbidden, "a cluster may have at most %d forwards, and a user %d; removed ones count for a month",
 			bus.MaxForwards, bus.ForwardsPerUser).
 			WithHint("unibusctl room forwarders shows them. Use --name of an old one again")
-	case choseOwnKey && ownRecords >= bus.MaxForwards:
+	case choseOwnKey && ownerRecords >= bus.MaxForwards:
 		return bus.E(bus.Forbidden, "the keys of %s have left %d records of forwarders within a month, the most a user may create",
-			u.Handle, ownRecords).
-			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
+			owner.Handle, ownerRecords).
+			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", owner.Handle)
 	}
 	return nil
 }

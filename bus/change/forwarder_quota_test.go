@@ -45,7 +45,7 @@ func TestForwarderQuotaFollowsThePerson(t *testing.T) {
 		{"the same to a key from an admin", records(1, 10, 20), "f3", "direct", ""},
 	} {
 		u := bus.User{Key: key(1, 99), Handle: "eve", Rotates: &former, CreatedBy: c.rotatedBy}
-		err := judgeNewForwarderRecord(c.all, bus.Forward{User: u.Key, Room: "log", Name: c.forwarder}, u, firstKey)
+		err := checkNewForwarderRecord(c.all, bus.Forward{User: u.Key, Room: "log", Name: c.forwarder}, u, firstKey)
 		if (err == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)
 		}

@@ -20,42 +20,49 @@ func forwardKey(f bus.Forward) string {
 // SaveForwarder stores the state of a forwarder, a worker that delivers a room's messages elsewhere. The write succeeds only
 // if the stored record is still at revision, which is 0 for a new forwarder. It does not wait for other services to apply the
 // record, because no access decision depends on it.
-func SaveForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64) (bus.ForwardInfo, error) {
-	if err := f.Validate(); err != nil {
+func SaveForwarder(ctx context.Context, s *Store, forwarder bus.Forward, revision uint64) (bus.ForwardInfo, error) {
+	if err := forwarder.Validate(); err != nil {
 		return bus.ForwardInfo{}, err
 	}
-	f, err := truncateForwarder(f)
+	forwarder, err := truncateForwarder(forwarder)
 	if err != nil {
 		return bus.ForwardInfo{}, err
 	}
-	former, err := inheritedForwarder(ctx, s, f, revision)
+
+	// After a key rotation, revision may belong to the record under the user's former key. The forwarder then moves to
+	// a new record under the current key.
+	inherited, err := inheritedForwarder(ctx, s, forwarder, revision)
 	if err != nil {
 		return bus.ForwardInfo{}, err
 	}
-	if revision == 0 || former != nil {
-		if err := checkForwarderLimits(ctx, s, f); err != nil {
+	if revision == 0 || inherited != nil {
+		if err := checkForwarderLimits(ctx, s, forwarder); err != nil {
 			return bus.ForwardInfo{}, err
 		}
 	}
+
 	a := s.newAttempt()
 	defer a.End()
-	if former != nil {
+	if inherited != nil {
 		revision = 0
 	}
-	revision, err = a.Write(ctx, stream.Forwards, forwardKey(f), f, revision)
-	if former != nil && err == nil { // end the old record; if that fails, lists still omit it while the new one is in use
-		former.Ended = true
-		_, _ = a.Write(ctx, stream.Forwards, forwardKey(former.Forward), former.Forward, former.Revision)
+	revision, err = a.Write(ctx, stream.Forwards, forwardKey(forwarder), forwarder, revision)
+
+	// Mark the old record as removed. If that fails, lists still omit it while the new one is in use.
+	if inherited != nil && err == nil {
+		inherited.Ended = true
+		_, _ = a.Write(ctx, stream.Forwards, forwardKey(inherited.Forward), inherited.Forward, inherited.Revision)
 	}
-	return forwardInfo(s, f, stream.Message{Sequence: revision, At: a.now()}), err
+	return forwardInfo(s, forwarder, stream.Message{Sequence: revision, At: a.now()}), err
 }
 
-// inheritedForwarder returns the record of f under a former key of its user, if LoadForwarder has returned that record with
-// this revision. Otherwise it returns nil.
+// inheritedForwarder returns forwarder f's record if that is still stored under a former key of its user, and has the
+// given revision. LoadForwarder returns such a record after a key rotation. In any other case the result is nil.
 func inheritedForwarder(ctx context.Context, s *Store, f bus.Forward, revision uint64) (*bus.ForwardInfo, error) {
-	if revision == 0 || len(ownKeys(s.State(), f.User)) == 1 {
+	if revision == 0 || len(keyHistory(s.State(), f.User)) == 1 {
 		return nil, nil
 	}
+
 	stored, err := findForwarder(ctx, s, f)
 	if err != nil || stored.User == f.User || stored.Revision != revision {
 		return nil, err
@@ -63,9 +70,9 @@ func inheritedForwarder(ctx context.Context, s *Store, f bus.Forward, revision u
 	return &stored, nil
 }
 
-// ownKeys returns a user's key and the earlier ones, newest first. The list stops at a reclaim, because a rebuilt host
-// inherits nothing from the host that it replaces.
-func ownKeys(state access.State, k bus.UserKey) []bus.UserKey {
+// keyHistory returns the user key k and the keys that it replaced, newest first. The list stops at a rebuilt host that
+// reclaimed its username, because such a host inherits nothing from the one that it replaces.
+func keyHistory(state access.State, k bus.UserKey) []bus.UserKey {
 	keys := []bus.UserKey{k}
 	for u, _, _ := state.User(k); u.Rotates != nil; u, _, _ = state.User(*u.Rotates) {
 		if state.NewestKey(*u.Rotates) != k || slices.Contains(keys, *u.Rotates) {
@@ -86,24 +93,27 @@ func LoadForwarder(ctx context.Context, s *Store, room bus.RoomID, user bus.User
 	return info, err
 }
 
-// findForwarder returns the record of f under the newest key of its user that has one, or f itself with revision 0.
+// findForwarder looks for forwarder f's record under its user's current key, and then under their former keys. It
+// returns the first one that it finds, or f itself with revision 0 if there is none.
 func findForwarder(ctx context.Context, s *Store, f bus.Forward) (bus.ForwardInfo, error) {
-	for _, key := range ownKeys(s.State(), f.User) {
+	for _, key := range keyHistory(s.State(), f.User) {
 		stored := bus.Forward{Room: f.Room, User: key, Name: f.Name}
-		m, err := s.Last(ctx, stream.Forwards, forwardKey(stored))
+		msg, err := s.Last(ctx, stream.Forwards, forwardKey(stored))
 		switch {
 		case err != nil:
 			return bus.ForwardInfo{}, bus.E(bus.Unavailable, "%s: read of forwarder %s: %w", quorum.Fault(err), f.Name, err)
-		case m == nil:
-		case json.Unmarshal(m.Data, &stored) != nil || stored.Validate() != nil:
+		case msg == nil: // no record under this key
+		case json.Unmarshal(msg.Data, &stored) != nil || stored.Validate() != nil:
 			return bus.ForwardInfo{}, bus.E(bus.Internal, "the state of forwarder %s cannot be read", f.Name)
 		default:
-			return forwardInfo(s, stored, *m), nil
+			return forwardInfo(s, stored, *msg), nil
 		}
 	}
 	return forwardInfo(s, f, stream.Message{}), nil
 }
 
+// forwardInfo returns f with its user's name and its status. m is the stream message that stores f, and is zero if
+// there is none.
 func forwardInfo(s *Store, f bus.Forward, m stream.Message) bus.ForwardInfo {
 	state := s.State()
 	u, _, _ := state.User(f.User)
@@ -113,7 +123,7 @@ func forwardInfo(s *Store, f bus.Forward, m stream.Message) bus.ForwardInfo {
 	}
 }
 
-// ListForwarders returns the forwarders of all active rooms, sorted by room and name.
+// ListForwarders returns the forwarders of all active rooms, sorted by room and name. It omits removed forwarders.
 func ListForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	all, err := listAllForwarders(ctx, s)
 	state := s.State()
@@ -121,19 +131,23 @@ func ListForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 		room, _, _ := state.Room(f.Room)
 		return f.Ended || room.Status != bus.RoomActive
 	})
+
+	// A forwarder is orphaned if its user is revoked or has left the room. Omit those that have been replaced.
 	all = withoutReplaced(all, func(f bus.ForwardInfo) bool {
 		user, _, _ := state.User(f.User)
 		m, _, _ := state.Membership(f.Room, f.User)
 		return user.Status == bus.Revoked || m.Status != bus.Present
 	})
+
 	slices.SortFunc(all, func(a, b bus.ForwardInfo) int {
 		return cmp.Or(cmp.Compare(a.Room, b.Room), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Handle, b.Handle))
 	})
 	return all, err
 }
 
-// withoutReplaced leaves out each orphaned forwarder for which another user runs one with the same room and name. Only
-// its own user could remove an orphan. Without a replacement it stays in the list, because nobody does its work.
+// withoutReplaced returns all without each orphaned forwarder for which another user runs one with the same room and
+// name. Only its own user could remove an orphan. Without a replacement it stays in the list, because nobody does its
+// work.
 func withoutReplaced(all []bus.ForwardInfo, isOrphan func(bus.ForwardInfo) bool) []bus.ForwardInfo {
 	return slices.DeleteFunc(slices.Clone(all), func(f bus.ForwardInfo) bool {
 		return isOrphan(f) && slices.ContainsFunc(all, func(other bus.ForwardInfo) bool {
@@ -147,21 +161,25 @@ func withoutReplaced(all []bus.ForwardInfo, isOrphan func(bus.ForwardInfo) bool)
 func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	out := []bus.ForwardInfo{}
+
+	forwarders := []bus.ForwardInfo{}
 	subjects, err := stream.Subjects(ctx, s.core.conn, stream.Name(stream.Forwards), stream.Subject(stream.Forwards, ">"))
 	if err != nil {
-		return out, bus.E(bus.Unavailable, "read the forwarders: %w", err)
+		return forwarders, bus.E(bus.Unavailable, "read the forwarders: %w", err)
 	}
+
 	for _, subject := range subjects {
 		key := strings.TrimPrefix(subject, stream.Subject(stream.Forwards, ""))
-		m, err := s.Last(ctx, stream.Forwards, key)
+		msg, err := s.Last(ctx, stream.Forwards, key)
 		if err != nil {
-			return out, bus.E(bus.Unavailable, "read the forwarders: %w", err)
+			return forwarders, bus.E(bus.Unavailable, "read the forwarders: %w", err)
 		}
+
+		// Skip records that have disappeared, are invalid, or are stored under the wrong key.
 		var f bus.Forward
-		if m != nil && json.Unmarshal(m.Data, &f) == nil && key == forwardKey(f) && f.Validate() == nil {
-			out = append(out, forwardInfo(s, f, *m))
+		if msg != nil && json.Unmarshal(msg.Data, &f) == nil && key == forwardKey(f) && f.Validate() == nil {
+			forwarders = append(forwarders, forwardInfo(s, f, *msg))
 		}
 	}
-	return out, nil
+	return forwarders, nil
 }

@@ -121,7 +121,7 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, user 
 		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).HasKey(claim.key) {
 			return reservedHandle{}, nil // the user owns it already, and keeps it if the change fails
 		}
-		if existing.Invites, err = a.listedInvites(ctx, was, claim.invite); err != nil {
+		if existing.Invites, err = a.updatedInviteList(ctx, was, claim.invite); err != nil {
 			return reservedHandle{}, err
 		}
 		rev, err = a.write(ctx, stream.Handles, string(claim.handle), existing, writeCondition{revision: old})
@@ -179,7 +179,7 @@ func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.Use
 
 // checkOpenInvites returns an error if claim.handle is unavailable to claim.key, taking into account the invites that reserve it.
 func (a *Attempt) checkOpenInvites(ctx context.Context, claim handleClaim, old Reservation) error {
-	all, err := a.invitesNaming(ctx, claim.handle, old)
+	all, err := a.invitesForHandle(ctx, claim.handle, old)
 	if err != nil {
 		return err
 	}
