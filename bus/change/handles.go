@@ -15,9 +15,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file decides who may have a handle. Users identify each other by handle, and a reviewed access file assigns
-// roles by handle. So a handle never passes from one person to another: its owner keeps it after a rename, a revoke or
-// a key rotation, and an open invite reserves it for the invited user.
+// This file decides who may have a username (handle). Users identify each other by username, and a reviewed access file
+// assigns roles by username. So a username never passes from one person to another: its owner keeps it after a rename,
+// a revocation or a key rotation, and an open invite reserves it for the invited user.
 
 // Reservation is the stored record that reserves a handle (a unique user name) for the key in User. If User is empty, the
 // handle has no owner, but an open invite may name it. A reservation grants no access; only the user's own record does.
@@ -26,7 +26,8 @@ type Reservation struct {
 	User   string     `json:"user"`
 	Handle bus.Handle `json:"handle"`
 
-	// Invites lists the IDs of the invites that name the handle, separated by spaces. It is written from level 8 on.
+	// Invites lists the IDs of the invites that name the handle, separated by spaces. It is written from storage format
+	// level 8 on.
 	Invites string `json:"invites,omitempty"`
 }
 
@@ -38,38 +39,40 @@ func DecodeReservation(r stream.Record) (reservation Reservation, err error) {
 	return reservation, err
 }
 
-// handleClaim has everything needed to decide whether a user may take a handle.
+// handleClaim has everything needed to decide whether a user may take a username.
 type handleClaim struct {
-	handle  bus.Handle
-	key     bus.UserKey      // the key that wants the handle; zero for a new user whose key is not known yet
-	invited bool             // an admin chose the handle for this user in an invite
-	invite  string           // ID of the new invite for which the handle is being reserved
-	owners  []access.Person  // current and former owners of the handle
-	invites []bus.InviteInfo // open invites that name the handle, and used ones whose user is not registered yet
+	handle   bus.Handle
+	key      bus.UserKey      // the key that wants the handle; zero for a new user whose key is not known yet
+	invited  bool             // an admin chose the handle for this user in an invite
+	inviteID string           // ID of the new invite for which the handle is being reserved
+	owners   []access.Person  // current and former owners of the handle
+	invites  []bus.InviteInfo // open invites that name the handle, and used ones whose user is not registered yet
 }
 
-// check returns nil if the handle is available to the claiming key.
+// check returns nil if the username is available to the claiming key. It isn't if another user has or had it, or if an
+// invite reserves it for somebody else.
 func (c handleClaim) check() error {
-	for _, p := range c.owners {
+	for _, owner := range c.owners {
 		switch {
-		case p.HasKey(c.key):
-		case p.Handle != c.handle:
+		case owner.HasKey(c.key): // users may keep or take back their own username
+		case owner.Handle != c.handle:
 			return bus.E(bus.Conflict, "handle %s was that of %s before a rename. That user can take it back, but nobody else can use it",
-				c.handle, p.Handle).
-				WithHint("unibusctl user show %s", p.Handle)
-		case p.Status == bus.Revoked:
+				c.handle, owner.Handle).
+				WithHint("unibusctl user show %s", owner.Handle)
+		case owner.Status == bus.Revoked:
 			return bus.E(bus.Conflict, "handle %s belongs to a revoked user and can't be registered with another key", c.handle).
 				WithHint("unibusctl user rotate %s --sign-pub KEY, if it is the same person with a new key", c.handle)
 		default:
-			return bus.E(bus.Conflict, "handle %s is taken by %s", c.handle, p.Key).
+			return bus.E(bus.Conflict, "handle %s is taken by %s", c.handle, owner.Key).
 				WithHint("unibusctl user show %s", c.handle)
 		}
 	}
+
 	if len(c.invites) == 0 || c.invited {
 		return nil
 	}
-	e := bus.E(bus.Conflict, "handle %s is reserved for whoever has the invite %s", c.handle, c.invites[0].ID)
-	return e.WithHint("choose a different username, or ask an admin to release this one: unibusctl invite withdraw %s", c.invites[0].ID)
+	conflict := bus.E(bus.Conflict, "handle %s is reserved for whoever has the invite %s", c.handle, c.invites[0].ID)
+	return conflict.WithHint("choose a different username, or ask an admin to release this one: unibusctl invite withdraw %s", c.invites[0].ID)
 }
 
 // reservedHandle holds what is needed to undo a handle reservation if the change that made it fails. The zero value means that
@@ -79,63 +82,71 @@ type reservedHandle struct {
 	revision uint64
 }
 
-// reserveHandle reserves the handle h for key by compare-and-set. invited says that the user has an invite that names the
-// handle. A reservation for a user who does not exist, left by an interrupted call, is replaced.
+// reserveHandle reserves the username h for key by compare-and-set. invited says that the user has an invite for that
+// name. A reservation for a user who does not exist, left by an interrupted call, is replaced.
 func (a *Attempt) reserveHandle(ctx context.Context, h bus.Handle, key bus.UserKey, invited bool) (reservedHandle, error) {
 	return a.writeReservation(ctx, handleClaim{handle: h, key: key, invited: invited}, key.Hex())
 }
 
-// reserveForInvite writes an ownerless reservation for h, which makes every later attempt to take h check the open invites.
-// Call it after the invite is stored. The write changes the reservation's revision, so a concurrent attempt that checked
-// earlier fails.
+// reserveForInvite writes an ownerless reservation of the username h for invite id, which makes every later attempt to
+// take h check the open invites. Call it after the invite is stored. The write changes the reservation's revision, so a
+// concurrent attempt that checked earlier fails.
 func (a *Attempt) reserveForInvite(ctx context.Context, h bus.Handle, id string) error {
-	_, err := a.writeReservation(ctx, handleClaim{handle: h, invited: true, invite: id}, "")
+	_, err := a.writeReservation(ctx, handleClaim{handle: h, invited: true, inviteID: id}, "" /* no owner */)
 	return err
 }
 
-// writeReservation reserves claim.handle for user, a hex key or "", by compare-and-set. It returns an error if the handle is not
+// writeReservation reserves the username claim.handle by compare-and-set. ownerKey is the owner's key in hex, or "" for
+// a reservation without an owner. It returns what is needed to undo the reservation, or an error if the name is not
 // available to claim.key.
-func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, user string) (reservedHandle, error) {
+func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, ownerKey string) (reservedHandle, error) {
 	if err := checkHandleAvailable(a.State(), a.caller, &claim); err != nil {
 		return reservedHandle{}, err
 	}
-	existing := Reservation{V: 1, User: user, Handle: claim.handle}
-	was := Reservation{V: 1, Handle: claim.handle}
+
+	// Most usernames are new, so first try to create the record.
+	reservation := Reservation{V: 1, User: ownerKey, Handle: claim.handle}
+	previous := Reservation{V: 1, Handle: claim.handle}
 	if a.State().Level >= stream.Level8 {
-		existing.Invites = claim.invite
+		reservation.Invites = claim.inviteID
 	}
-	rev, err := a.write(ctx, stream.Handles, string(claim.handle), existing, writeCondition{}) // most handles are new
+	rev, err := a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{})
+
+	// A conflict means that the name has a reservation. Replace that, if the claim allows it.
 	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
-		var old uint64
-		if was, old, err = a.readReservation(ctx, claim.handle); err != nil {
+		var previousRev uint64
+		if previous, previousRev, err = a.readReservation(ctx, claim.handle); err != nil {
 			return reservedHandle{}, err
 		}
-		if old == 0 { // another writer's reservation is not stored yet
+		if previousRev == 0 { // another writer's reservation is not stored yet
 			return reservedHandle{}, fmt.Errorf("%w: %w", errRaced,
 				bus.E(bus.Unavailable, "the username %s is still being reserved by another request; try again shortly", claim.handle).
 					WithHint("repeat the command"))
 		}
-		if err := a.checkReservation(ctx, claim, was); err != nil {
+
+		if err := a.checkReservation(ctx, claim, previous); err != nil {
 			return reservedHandle{}, err
 		}
-		if k, err := bus.ParseUserKey(was.User); err == nil && a.State().Person(k).HasKey(claim.key) {
+		if k, err := bus.ParseUserKey(previous.User); err == nil && a.State().Person(k).HasKey(claim.key) {
 			return reservedHandle{}, nil // the user owns it already, and keeps it if the change fails
 		}
-		if existing.Invites, err = a.updatedInviteList(ctx, was, claim.invite); err != nil {
+
+		if reservation.Invites, err = a.updatedInviteList(ctx, previous, claim.inviteID); err != nil {
 			return reservedHandle{}, err
 		}
-		rev, err = a.write(ctx, stream.Handles, string(claim.handle), existing, writeCondition{revision: old})
+		rev, err = a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{revision: previousRev})
 	}
+
 	if bus.CodeOf(err) == bus.Conflict {
 		err = bus.E(bus.Conflict, "someone else is currently registering the username %s", claim.handle)
 	}
-	return reservedHandle{was, rev}, err
+	return reservedHandle{previous, rev}, err
 }
 
-// checkHandleAvailable returns an error if claim.handle is a reserved name that by may not use, or belongs to another user in
-// state. It appends the handle's current owner to claim.owners.
-func checkHandleAvailable(state access.State, by Caller, claim *handleClaim) error {
-	if err := bus.CheckReservedHandle(claim.handle, !by.isUser()); err != nil {
+// checkHandleAvailable returns an error if claim.handle is a reserved name that caller may not use, or belongs to
+// another user in state. It appends the name's current owner to claim.owners.
+func checkHandleAvailable(state access.State, caller Caller, claim *handleClaim) error {
+	if err := bus.CheckReservedHandle(claim.handle, !caller.isUser()); err != nil {
 		return err
 	}
 	if u, _, ok := state.UserByHandle(claim.handle); ok {
@@ -144,55 +155,64 @@ func checkHandleAvailable(state access.State, by Caller, claim *handleClaim) err
 	return claim.check()
 }
 
-// checkReservation returns an error if the stored reservation old, or an open invite, keeps claim.key from taking claim.handle.
-func (a *Attempt) checkReservation(ctx context.Context, claim handleClaim, old Reservation) error {
-	if k, err := bus.ParseUserKey(old.User); err == nil {
+// checkReservation returns an error if the stored reservation, or an open invite, keeps claim.key from taking the
+// username claim.handle.
+func (a *Attempt) checkReservation(ctx context.Context, claim handleClaim, stored Reservation) error {
+	// If the reservation is for a registered user, that decides it.
+	if owner, err := bus.ParseUserKey(stored.User); err == nil {
 		state := a.State()
-		if state.Unreadable(k.Hex()) != nil {
+		if state.Unreadable(owner.Hex()) != nil {
 			return bus.E(bus.Conflict, "handle %s is taken", claim.handle)
 		}
-		if _, _, known := state.User(k); known {
-			claim.owners = append(claim.owners, state.Person(k))
+		if _, _, known := state.User(owner); known {
+			claim.owners = append(claim.owners, state.Person(owner))
 			return claim.check()
 		}
 	}
+
+	// The reservation has no owner, or its owner was never registered. Only an invite can still hold the name, and
+	// invites don't count against a claim that has one itself.
 	if claim.invited {
 		return claim.check()
 	}
-	return a.checkOpenInvites(ctx, claim, old)
+	return a.checkOpenInvites(ctx, claim, stored)
 }
 
-// checkChosenHandle checks a handle that a new user has chosen, before the invite is bound to their key. It checks
-// the open invites even without a reservation, because invites from older releases have none.
-func (a *Attempt) checkChosenHandle(ctx context.Context, h bus.Handle, k bus.UserKey) error {
-	claim := handleClaim{handle: h, key: k}
+// checkChosenHandle returns an error if the username that a new user has chosen is not available to their key. It
+// writes nothing, so it can run before their invite is bound to that key.
+func (a *Attempt) checkChosenHandle(ctx context.Context, handle bus.Handle, key bus.UserKey) error {
+	claim := handleClaim{handle: handle, key: key}
 	err := checkHandleAvailable(a.State(), a.caller, &claim)
 	if err != nil {
 		return err
 	}
-	old, _, err := a.readReservation(ctx, h)
+
+	// Check even if there is no reservation, because invites from older releases have none.
+	stored, _, err := a.readReservation(ctx, handle)
 	if err != nil {
 		return err
 	}
-	return a.checkReservation(ctx, claim, old)
+	return a.checkReservation(ctx, claim, stored)
 }
 
-// checkOpenInvites returns an error if claim.handle is unavailable to claim.key, taking into account the invites that reserve it.
-func (a *Attempt) checkOpenInvites(ctx context.Context, claim handleClaim, old Reservation) error {
-	all, err := a.invitesForHandle(ctx, claim.handle, old)
+// checkOpenInvites returns an error if the username claim.handle is unavailable to claim.key, taking into account the
+// invites that reserve it. stored is the name's current reservation.
+func (a *Attempt) checkOpenInvites(ctx context.Context, claim handleClaim, stored Reservation) error {
+	invites, err := a.invitesForHandle(ctx, claim.handle, stored)
 	if err != nil {
 		return err
 	}
-	for _, i := range all {
-		if i.Handle == claim.handle && inviteReservesHandle(a.State(), i, claim.key) {
-			claim.invites = append(claim.invites, i)
+
+	for _, info := range invites {
+		if info.Handle == claim.handle && inviteReservesHandle(a.State(), info, claim.key) {
+			claim.invites = append(claim.invites, info)
 		}
 	}
 	return claim.check()
 }
 
-// inviteReservesHandle reports whether the invite i still keeps key k from taking the invite's handle. An invite that another
-// key has redeemed does so until that key is registered or the invite expires.
+// inviteReservesHandle reports whether invite i still keeps key k from taking the invite's username. An invite that
+// another key has redeemed does so until that key is registered or the invite expires.
 func inviteReservesHandle(state access.State, i bus.InviteInfo, k bus.UserKey) bool {
 	if !state.Now.Before(i.ExpiresAt) {
 		return false
@@ -201,28 +221,31 @@ func inviteReservesHandle(state access.State, i bus.InviteInfo, k bus.UserKey) b
 		_, _, joined := state.User(*i.UsedBy)
 		return !joined && *i.UsedBy != k
 	}
-	return i.Status == bus.InviteOpen && i.Dead == ""
+	return i.Status == bus.InviteOpen && i.Dead == "" // Dead says why an open invite is no longer valid
 }
 
 // FormerNames returns the handles that users had before they were renamed, sorted. Those handles stay reserved, so planning a
 // change needs them to know which names are free.
 func (s *Store) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
-	out := []bus.FormerName{}
-	rctx, cancel := withWriteTimeout(ctx)
+	names := []bus.FormerName{}
+	readCtx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	state := s.core.State()
-	for r, err := range s.core.listReservations(rctx) {
+
+	for reservation, err := range s.core.listReservations(readCtx) {
 		if err != nil {
-			return out, err
+			return names, err
 		}
-		if k, err := bus.ParseUserKey(r.User); err == nil {
-			if p := state.Person(k); p.Handle != "" && p.Handle != r.Handle {
-				out = append(out, bus.FormerName{Handle: r.Handle, User: p.Key, Now: p.Handle})
+		if k, err := bus.ParseUserKey(reservation.User); err == nil {
+			// A reservation is for a former name if its owner has another name today.
+			if owner := state.Person(k); owner.Handle != "" && owner.Handle != reservation.Handle {
+				names = append(names, bus.FormerName{Handle: reservation.Handle, User: owner.Key, Now: owner.Handle})
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b bus.FormerName) int { return cmp.Compare(a.Handle, b.Handle) })
-	return out, nil
+
+	slices.SortFunc(names, func(a, b bus.FormerName) int { return cmp.Compare(a.Handle, b.Handle) })
+	return names, nil
 }
 
 // listReservations yields every handle reservation that can be decoded. If the read fails, it yields a bus.Unavailable error
@@ -241,21 +264,22 @@ func (c *storeCore) listReservations(ctx context.Context) iter.Seq2[Reservation,
 	}
 }
 
-// readReservation returns the stored reservation of h and its revision, which is 0 if there is none. A stale result is
-// harmless, because the next compare-and-set expects that revision.
-func (a *Attempt) readReservation(ctx context.Context, h bus.Handle) (Reservation, uint64, error) {
-	m, err := a.Last(ctx, stream.Handles, string(h))
+// readReservation returns the stored reservation of a username and its revision, which is 0 if there is none. A stale
+// result is harmless, because the next compare-and-set expects that revision.
+func (a *Attempt) readReservation(ctx context.Context, handle bus.Handle) (Reservation, uint64, error) {
+	msg, err := a.Last(ctx, stream.Handles, string(handle))
 	if err != nil {
-		return Reservation{}, 0, bus.E(bus.Unavailable, "%s: read of handle %s: %w", quorum.Fault(err), h, err)
+		return Reservation{}, 0, bus.E(bus.Unavailable, "%s: read of handle %s: %w", quorum.Fault(err), handle, err)
 	}
-	if m == nil {
+	if msg == nil {
 		return Reservation{}, 0, nil
 	}
-	var r Reservation
-	if err := json.Unmarshal(m.Data, &r); err != nil || r.V != 1 {
-		return Reservation{}, 0, bus.E(bus.Internal, "the reservation of handle %s cannot be read", h)
+
+	var reservation Reservation
+	if err := json.Unmarshal(msg.Data, &reservation); err != nil || reservation.V != 1 {
+		return Reservation{}, 0, bus.E(bus.Internal, "the reservation of handle %s cannot be read", handle)
 	}
-	return r, m.Sequence, nil
+	return reservation, msg.Sequence, nil
 }
 
 // releaseHandle undoes a reservation after the change that needed it was rejected. A failure is only logged: the next

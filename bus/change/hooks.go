@@ -11,139 +11,161 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// CreateHook creates a webhook for room id, and returns it with its first secret. key identifies the hook, and must be a
-// public key whose private key nobody knows. The room must be durable, because the API only stores messages and never
-// publishes them. It must not be encrypted, because the API has no room key.
-func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, h bus.NewHook) (bus.HookCreated, error) {
-	if err := h.Validate(); err != nil {
+// CreateHook creates a webhook for room id, and returns it with its first secret. If request.Reads is set, the hook is
+// a read token instead, with which an application reads the room. key identifies the hook, and must be a public key
+// whose private key nobody knows.
+//
+// The room must be durable, because the API only stores messages and never publishes them. It must not be encrypted,
+// because the API has no room key.
+func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, request bus.NewHook) (bus.HookCreated, error) {
+	if err := request.Validate(); err != nil {
 		return bus.HookCreated{}, err
 	}
+
 	secret := bus.NewHookSecret()
 	res, err := s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
-		if err := checkNewHook(state, id, h.Name); err != nil {
+		if err := checkNewHook(state, id, request.Name); err != nil {
 			return Result{}, err
 		}
-		if err := requireLevel(state, stream.Level7, "hooks that verify signatures need"); h.Signed && err != nil {
+
+		// Each of these features needs a newer storage format level, but only if it is requested.
+		if err := requireLevel(state, stream.Level7, "hooks that verify signatures need"); request.Signed && err != nil {
 			return Result{}, err
 		}
-		if err := requireLevel(state, stream.Level7, "hooks that read need"); h.Reads && err != nil {
+		if err := requireLevel(state, stream.Level7, "hooks that read need"); request.Reads && err != nil {
 			return Result{}, err
 		}
-		if err := requireLevel(state, stream.Level8, "hooks that expect messages need"); h.Expect != 0 && err != nil {
+		if err := requireLevel(state, stream.Level8, "hooks that expect messages need"); request.Expect != 0 && err != nil {
 			return Result{}, err
 		}
-		if room, _, _ := state.Room(id); h.Expect != 0 && room.Retention.State {
+
+		if room, _, _ := state.Room(id); request.Expect != 0 && room.Retention.State {
 			return Result{}, bus.E(bus.Conflict,
 				"room %s is a state room, which has no alerts, so its webhooks cannot expect messages at regular intervals",
 				id)
 		}
-		u := a.newUser(key, bus.HookHandle(key), bus.Member)
-		u.Hook = &bus.Hook{
-			Room: id, Name: h.Name, Topic: cmp.Or(h.Topic, string(h.Name)), Template: h.Template,
-			Signed: h.Signed, ExpectSeconds: int64(h.Expect / time.Second),
+
+		// A hook is stored as a special kind of user.
+		hookUser := a.newUser(key, bus.HookHandle(key), bus.Member)
+		hookUser.Hook = &bus.Hook{
+			Room: id, Name: request.Name, Topic: cmp.Or(request.Topic, string(request.Name)), Template: request.Template,
+			Signed: request.Signed, ExpectSeconds: int64(request.Expect / time.Second),
 		}
-		if h.Reads {
-			u.Hook = &bus.Hook{Room: id, Name: h.Name, Reads: true}
+		if request.Reads {
+			hookUser.Hook = &bus.Hook{Room: id, Name: request.Name, Reads: true}
 		}
-		if err := addHookSecret(state, a.caller, &u, secret, h.TTL); err != nil {
+		if err := addHookSecret(state, a.caller, &hookUser, secret, request.TTL); err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
-		res.What = fmt.Sprintf("hook %s of room %s", h.Name, id)
+
+		res, err := a.writeAndConfirm(ctx, key.Hex(), hookUser, cond)
+		res.What = fmt.Sprintf("hook %s of room %s", request.Name, id)
 		return res, retryOnConflict(err)
 	})
 	return hookCreatedResponse(s.State(), secret, key, res, err)
 }
 
-// capExpiry returns the earlier of requested and the expiry that an admin has set for creator. nil means never. The expiry of
-// a single sign-on is ignored, because it is extended every few days; when the SSO account lapses, the room gets a notice.
+// capExpiry returns the earlier of requested and the expiry that an admin has set for creator. nil means never. The
+// expiry of a single sign-on is ignored, because it is extended every few days; when the SSO account lapses, the room
+// gets a notice.
 func capExpiry(creator bus.User, requested *time.Time) *time.Time {
-	end := access.FixedExpiry(creator)
-	if end != nil && (requested == nil || end.Before(*requested)) {
-		return end
+	creatorExpiry := access.FixedExpiry(creator)
+	if creatorExpiry != nil && (requested == nil || creatorExpiry.Before(*requested)) {
+		return creatorExpiry
 	}
 	return requested
 }
 
-// addHookSecret adds a new secret to a hook. It is valid for ttl (0 means no expiry), but expires with the caller's
-// access at the latest.
-func addHookSecret(state access.State, by Caller, u *bus.User, secret string, ttl time.Duration) error {
+// addHookSecret adds a new secret to hookUser, the user record of a webhook or read token, and resets the hook's
+// expiry. The secret is valid for ttl (0 means no expiry), but expires with the caller's access at the latest. It
+// returns an error if the caller may not grant that access.
+func addHookSecret(state access.State, caller Caller, hookUser *bus.User, secret string, ttl time.Duration) error {
 	now := *timestampOf(state)
-	newSecret := bus.HookSecret{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: by.Name}
-	if u.Hook.Reads {
-		if err := requireOwnerMembership(state, by, u.Hook.Room); err != nil {
+	newSecret := bus.HookSecret{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: caller.Name}
+	if hookUser.Hook.Reads { // a read token
+		if err := requireOwnerMembership(state, caller, hookUser.Hook.Room); err != nil {
 			return err
 		}
-		k, _ := bus.ParseUserKey(by.Name) // a member has a key
-		newSecret.MadeAt = access.GrantTimestamp(state, k, u.Hook.Room)
+		callerKey, _ := bus.ParseUserKey(caller.Name) // a member has a key
+		newSecret.MadeAt = access.GrantTimestamp(state, callerKey, hookUser.Hook.Room)
 	}
-	if u.Hook.Signed {
+	if hookUser.Hook.Signed {
 		newSecret.Signing = bus.HookSigningKey(secret)
 	}
-	h := u.Hook.WithSecret(newSecret, !u.ActiveAt(now))
-	for i := range h.Secrets[1:] {
-		limitSecretOverlap(state, *u, &h.Secrets[i+1])
+
+	// Older secrets stay valid for an overlap period, unless the hook has expired.
+	hook := hookUser.Hook.WithSecret(newSecret, !hookUser.ActiveAt(now))
+	for i := range hook.Secrets[1:] {
+		limitSecretOverlap(state, *hookUser, &hook.Secrets[i+1])
 	}
-	u.Hook = &h
-	u.ExpiresAt = nil
+	hookUser.Hook = &hook
+
+	hookUser.ExpiresAt = nil
 	if ttl != 0 {
 		until := now.Add(ttl)
-		u.ExpiresAt = &until
+		hookUser.ExpiresAt = &until
 	}
-	if k, err := bus.ParseUserKey(by.Name); err == nil {
-		creator, _, _ := state.User(k)
-		u.ExpiresAt = capExpiry(creator, u.ExpiresAt)
+	if callerKey, err := bus.ParseUserKey(caller.Name); err == nil { // the caller is a user, not an operator
+		creator, _, _ := state.User(callerKey)
+		hookUser.ExpiresAt = capExpiry(creator, hookUser.ExpiresAt)
 	}
-	return access.MayDelegate(state, by.Name, access.Delegation{Room: h.Room, Until: u.ExpiresAt})
+	return access.MayDelegate(state, caller.Name, access.Delegation{Room: hook.Room, Until: hookUser.ExpiresAt})
 }
 
-// limitSecretOverlap keeps the renewal of a webhook from extending its old secret beyond what the user who saw that secret
-// could grant. In that case it resets old.Until to the hook's previous expiry. hook is the record before the renewal.
-func limitSecretOverlap(state access.State, hook bus.User, old *bus.HookSecret) {
-	k, err := bus.ParseUserKey(old.SeenBy)
-	if err != nil || hook.ExpiresAt == nil || !hook.ExpiresAt.Before(*old.Until) {
+// limitSecretOverlap keeps the renewal of a webhook from extending its old secret beyond what the user who saw that
+// secret could grant. In that case it resets oldSecret.Until to the hook's previous expiry. hook is the record before
+// the renewal.
+func limitSecretOverlap(state access.State, hook bus.User, oldSecret *bus.HookSecret) {
+	seenBy, err := bus.ParseUserKey(oldSecret.SeenBy)
+
+	// There is nothing to limit if an operator saw the secret, or if the overlap doesn't outlast the previous expiry.
+	if err != nil || hook.ExpiresAt == nil || !hook.ExpiresAt.Before(*oldSecret.Until) {
 		return
 	}
-	creator := state.Person(k).User
+
+	creator := state.Person(seenBy).User
 	if !creator.ActiveAt(state.Now) || access.MayDelegate(state, creator.Key.NKey(),
-		access.Delegation{Room: hook.Hook.Room, Until: old.Until}) != nil {
-		old.Until = hook.ExpiresAt
+		access.Delegation{Room: hook.Hook.Room, Until: oldSecret.Until}) != nil {
+		oldSecret.Until = hook.ExpiresAt
 	}
 }
 
-// requireOwnerMembership returns a bus.Forbidden error unless by is an owner of room id. Operators, and admins who have not
-// joined, cannot read the room themselves, and so may not create a read token for it. Joining is visible to the other members.
-func requireOwnerMembership(state access.State, by Caller, id bus.RoomID) error {
-	k, err := bus.ParseUserKey(by.Name)
-	own, _, _ := state.Membership(id, k)
-	if err != nil || own.Status != bus.Present || own.Role != bus.Owner {
+// requireOwnerMembership returns a bus.Forbidden error unless caller is an owner of room id. Operators, and admins who
+// have not joined, cannot read the room themselves, and so may not create a read token for it. Joining is visible to
+// the other members.
+func requireOwnerMembership(state access.State, caller Caller, id bus.RoomID) error {
+	k, err := bus.ParseUserKey(caller.Name)
+	membership, _, _ := state.Membership(id, k)
+	if err != nil || membership.Status != bus.Present || membership.Role != bus.Owner {
 		return bus.E(bus.Forbidden, "only an owner who is a member of room %s can give an application a token to read it", id).
 			WithHint("unibusctl room members %s", id)
 	}
 	return nil
 }
 
-// checkNewHook returns an error if a room cannot have a new hook with that name.
+// checkNewHook returns an error if room id cannot have a new webhook with that name. The room must be active, durable,
+// unencrypted and below its limit of hooks, and the name must be free.
 func checkNewHook(state access.State, id bus.RoomID, name bus.HookName) error {
 	if err := requireActiveRoom(state, id); err != nil {
 		return err
 	}
-	switch r, _, _ := state.Room(id); {
-	case r.Encrypted:
+	switch room, _, _ := state.Room(id); {
+	case room.Encrypted:
 		return bus.E(bus.Conflict,
 			"room %s is encrypted, and a hook cannot publish to it, because the servers lack its key: publish from a member's machine", id).
 			WithHint("COMMAND | unibusctl room pub %s", id)
-	case !r.Durable:
+	case !room.Durable:
 		return bus.E(bus.Conflict, "room %s is not durable, and a hook needs a durable room", id).WithRoomReason(bus.ReasonNotDurable, id).
 			WithHint("unibusctl room set %s --durable", id)
 	}
+
 	activeHooks := 0
-	for _, u := range state.HooksOf(id) {
-		if u.Status == bus.Revoked {
+	for _, hookUser := range state.HooksOf(id) {
+		if hookUser.Status == bus.Revoked {
 			continue
 		}
-		if u.Hook.Name == name {
+		if hookUser.Hook.Name == name {
 			return bus.E(bus.Conflict, "room %s already has a webhook called %s", id, name).
 				WithHint("unibusctl hook renew %s %s gives it another secret", id, name)
 		}
@@ -164,46 +186,51 @@ func (s *Store) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName,
 			return bus.HookCreated{}, err
 		}
 	}
+
 	key, err := s.core.findHook(ctx, id, name)
 	if err != nil {
 		return bus.HookCreated{}, err
 	}
+
 	secret := bus.NewHookSecret()
-	res, err := s.updateHook(ctx, key, func(state access.State, u *bus.User) (string, error) {
-		if u.Status == bus.Revoked {
+	res, err := s.updateHook(ctx, key, func(state access.State, hookUser *bus.User) (string, error) {
+		if hookUser.Status == bus.Revoked {
 			return "", bus.E(bus.NotFound, "hook %s of room %s is revoked", name, id).
 				WithHint("unibusctl hook create %s --name %s", id, name)
 		}
+
 		var lifetime time.Duration
 		switch {
 		case ttl != nil:
 			lifetime = *ttl
-		case u.ExpiresAt != nil && len(u.Hook.Secrets) > 0:
-			lifetime = u.ExpiresAt.Sub(u.Hook.Secrets[0].MadeAt)
+		case hookUser.ExpiresAt != nil && len(hookUser.Hook.Secrets) > 0: // Secrets[0] is the newest secret
+			lifetime = hookUser.ExpiresAt.Sub(hookUser.Hook.Secrets[0].MadeAt)
 		}
-		return "renewed", addHookSecret(state, s.caller, u, secret, lifetime)
+		return "renewed", addHookSecret(state, s.caller, hookUser, secret, lifetime)
 	})
 	return hookCreatedResponse(s.State(), secret, key, res, err)
 }
 
-// RevokeHook revokes a hook permanently. Its name can be used again.
+// RevokeHook revokes a webhook permanently. Its name can be used again.
 func (s *Store) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName) (Result, error) {
 	key, err := s.core.findHook(ctx, id, name)
 	if err != nil {
 		return Result{}, err
 	}
-	already := false
+
+	wasRevoked := false
 	res, err := s.updateHook(ctx, key, func(state access.State, u *bus.User) (string, error) {
-		already = !markRevoked(state, u)
-		if already {
+		wasRevoked = !markRevoked(state, u)
+		if wasRevoked {
 			return "already_revoked", nil
 		}
 		return "revoked", nil
 	})
-	res.Already = already
+	res.Already = wasRevoked
 	return res, err
 }
 
+// findHook returns the key of the webhook with that name in room id, from up-to-date records.
 func (c *storeCore) findHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.UserKey, error) {
 	if err := c.ensureCurrent(ctx); err != nil {
 		return bus.UserKey{}, err
@@ -219,16 +246,18 @@ func (s *Store) updateHook(
 ) (Result, error) {
 	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
-		u, _, ok := state.User(key)
-		if !ok || !u.Kind().IsHook() {
+		hookUser, _, ok := state.User(key)
+		if !ok || !hookUser.Kind().IsHook() {
 			return Result{}, state.UserNotFoundError(key)
 		}
-		verb, err := edit(state, &u)
+
+		verb, err := edit(state, &hookUser)
 		if err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
-		res.What = fmt.Sprintf("%s hook %s of room %s", verb, u.Hook.Name, u.Hook.Room)
+
+		res, err := a.writeAndConfirm(ctx, key.Hex(), hookUser, cond)
+		res.What = fmt.Sprintf("%s hook %s of room %s", verb, hookUser.Hook.Name, hookUser.Hook.Room)
 		return res, retryOnConflict(err)
 	})
 }
@@ -240,12 +269,13 @@ func hookCreatedResponse(state access.State, secret string, key bus.UserKey, res
 	if err != nil {
 		return bus.HookCreated{}, err
 	}
-	u, rev, _ := state.User(key)
-	out := bus.HookCreated{Secret: secret, Change: change}
-	if u.Kind().IsHook() {
-		out.Hook = access.HookInfo(state, access.UserRevision{User: u, Revision: rev})
+
+	hookUser, rev, _ := state.User(key)
+	response := bus.HookCreated{Secret: secret, Change: change}
+	if hookUser.Kind().IsHook() {
+		response.Hook = access.HookInfo(state, access.UserRevision{User: hookUser, Revision: rev})
 	}
-	return out, nil
+	return response, nil
 }
 
 // hookNotAllowedError returns the error for applying an operation that is only for ordinary users to u, which is a webhook.

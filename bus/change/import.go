@@ -27,48 +27,51 @@ type ImportedUser struct {
 
 // ImportUser registers an imported user with the given role, status and expiry. It applies the same rules, and writes in the
 // same order, as AddUser. The first admin must already exist, because Bootstrap fails once there is any user.
-func (s *Store) ImportUser(ctx context.Context, i ImportedUser) (Result, error) {
-	if i.ExpiresAt != nil && (!i.ExpiresAt.After(s.core.now()) || i.ExpiresAt.UTC().Year() > 9999) {
+func (s *Store) ImportUser(ctx context.Context, imported ImportedUser) (Result, error) {
+	if imported.ExpiresAt != nil && (!imported.ExpiresAt.After(s.core.now()) || imported.ExpiresAt.UTC().Year() > 9999) {
 		return Result{}, bus.E(bus.Invalid, "an expiry is in the future and before the year 10000; %s is not",
-			i.ExpiresAt.UTC().Format(time.RFC3339))
+			imported.ExpiresAt.UTC().Format(time.RFC3339))
 	}
+
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
 		if a.State().LastUserSequence() == 0 {
 			return bus.User{}, bus.E(bus.Conflict, "there is no first admin yet").
 				WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 		}
-		u := a.newUser(i.Key, i.Handle, i.Role)
-		u.Status = i.Status
-		u.ExpiresAt = truncateTime(i.ExpiresAt)
-		if i.Status == bus.Revoked {
-			u.RevokedAt = &u.CreatedAt
+
+		user := a.newUser(imported.Key, imported.Handle, imported.Role)
+		user.Status = imported.Status
+		user.ExpiresAt = truncateTime(imported.ExpiresAt)
+		if imported.Status == bus.Revoked {
+			user.RevokedAt = &user.CreatedAt
 		}
-		return u, u.Validate()
-	}, i.Key, i.Handle, false)
-	res.What = fmt.Sprintf("registered %s as %s, %s, %s", i.Key, i.Handle, i.Role, i.Status)
+		return user, user.Validate()
+	}, imported.Key, imported.Handle, false /* invited */)
+	res.What = fmt.Sprintf("registered %s as %s, %s, %s", imported.Key, imported.Handle, imported.Role, imported.Status)
 	return res, err
 }
 
-// RefusedHandles returns the handles in wanted that ImportUser would reject, each with its error. It reads all handle
-// reservations in one pass, because an import file has thousands of users.
+// RefusedHandles returns the usernames in wanted that ImportUser would reject, each with its error. wanted maps each
+// name to the key that wants it. It reads all reservations in one pass, because an import file has thousands of users.
 func (s *Store) RefusedHandles(ctx context.Context, wanted map[bus.Handle]bus.UserKey) (map[bus.Handle]error, error) {
 	const readTimeout = 30 * time.Second // for all reservations
-	rctx, cancel := context.WithTimeout(ctx, readTimeout)
+	readCtx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	a := s.newAttempt()
 	defer a.End()
-	refused := map[bus.Handle]error{}
-	for r, err := range a.listReservations(rctx) {
+
+	rejected := map[bus.Handle]error{}
+	for reservation, err := range a.listReservations(readCtx) {
 		if err != nil {
 			return nil, err
 		}
-		if k, is := wanted[r.Handle]; is {
-			if err := a.checkReservation(ctx, handleClaim{handle: r.Handle, key: k}, r); err != nil {
-				refused[r.Handle] = err
+		if key, isWanted := wanted[reservation.Handle]; isWanted {
+			if err := a.checkReservation(ctx, handleClaim{handle: reservation.Handle, key: key}, reservation); err != nil {
+				rejected[reservation.Handle] = err
 			}
 		}
 	}
-	return refused, nil
+	return rejected, nil
 }
 
 // ImportedRoom describes a room to import from another system. Creator is only recorded, and gets no access to the room.
@@ -81,64 +84,71 @@ type ImportedRoom struct {
 
 // ImportRoom creates an imported room, without members. For an archived room it only writes a record that prevents reuse of
 // the ID.
-func (s *Store) ImportRoom(ctx context.Context, i ImportedRoom) (Result, error) {
-	description, err := bus.ParseDescription(i.Description)
+func (s *Store) ImportRoom(ctx context.Context, imported ImportedRoom) (Result, error) {
+	description, err := bus.ParseDescription(imported.Description)
 	if err != nil {
 		return Result{}, err
 	}
-	return s.withRetry(ctx, string(i.ID), func(a *Attempt) (Result, error) {
+
+	return s.withRetry(ctx, string(imported.ID), func(a *Attempt) (Result, error) {
 		state := a.State()
-		if r, _, ok := state.Room(i.ID); ok {
-			return Result{}, roomExistsError(r)
+		if existing, _, ok := state.Room(imported.ID); ok {
+			return Result{}, roomExistsError(existing)
 		}
-		if _, _, ok := state.User(i.Creator); !ok {
-			return Result{}, state.UserNotFoundError(i.Creator)
+		if _, _, ok := state.User(imported.Creator); !ok {
+			return Result{}, state.UserNotFoundError(imported.Creator)
 		}
-		if err := checkRestrictQueuesLevel(state, i.RestrictQueues); err != nil {
+		if err := checkRestrictQueuesLevel(state, imported.RestrictQueues); err != nil {
 			return Result{}, err
 		}
-		r := bus.Room{
-			V: bus.RoomVersion, ID: i.ID, Status: bus.RoomActive, Durable: i.Durable, Encrypted: i.Encrypted,
-			Description: description, Creator: i.Creator, CreatedAt: *timestampOf(state),
-			Begun:          i.Begun && state.Level >= stream.Level7,
-			RestrictQueues: i.RestrictQueues,
+
+		room := bus.Room{
+			V: bus.RoomVersion, ID: imported.ID, Status: bus.RoomActive, Durable: imported.Durable, Encrypted: imported.Encrypted,
+			Description: description, Creator: imported.Creator, CreatedAt: *timestampOf(state),
+			// Begun says that the room's stream already exists. Older storage format levels don't have the field.
+			Begun:          imported.Begun && state.Level >= stream.Level7,
+			RestrictQueues: imported.RestrictQueues,
 		}
-		if i.Archived {
-			r.Status = bus.RoomArchived
-			r.ArchivedAt = timestampOf(state)
-			r.Purged = i.Durable // an imported room has no messages, and needs no stream
+		if imported.Archived {
+			room.Status = bus.RoomArchived
+			room.ArchivedAt = timestampOf(state)
+			room.Purged = imported.Durable // an imported room has no messages, and needs no stream
 		}
-		if err := r.Validate(); err != nil {
+		if err := room.Validate(); err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeNewRoom(ctx, r)
-		res.What = fmt.Sprintf("room %s, %s", i.ID, r.Status)
+
+		res, err := a.writeNewRoom(ctx, room)
+		res.What = fmt.Sprintf("room %s, %s", imported.ID, room.Status)
 		return res, err
 	})
 }
 
 // ImportMember adds a user to a room of which the user was never a member. It does not restore a membership that was
 // removed here: that takes an explicit SetMember.
-func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, k bus.UserKey, role bus.RoomRole) (Result, error) {
-	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
-		state, cond := a.beginMembershipWrite(ctx, id, k)
-		if err := cmp.Or(requireActiveRoom(state, id), requireActiveUser(state, k),
-			state.Unreadable(access.MemberKey(id, k))); err != nil {
+func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.UserKey, role bus.RoomRole) (Result, error) {
+	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
+		state, cond := a.beginMembershipWrite(ctx, id, userKey)
+		if err := cmp.Or(requireActiveRoom(state, id), requireActiveUser(state, userKey),
+			state.Unreadable(access.MemberKey(id, userKey))); err != nil {
 			return Result{}, err
 		}
-		if m, _, ok := state.Membership(id, k); ok {
-			return Result{}, bus.E(bus.Conflict, "%s is or was a member of room %s already: %s, %s", state.NameOf(k), id,
-				m.Role, m.Status).
+		if existing, _, ok := state.Membership(id, userKey); ok {
+			return Result{}, bus.E(bus.Conflict, "%s is or was a member of room %s already: %s, %s", state.NameOf(userKey), id,
+				existing.Role, existing.Status).
 				WithHint("unibusctl room members %s --all", id)
 		}
-		g := grantCommand{MemberGrant: bus.MemberGrant{Role: role}, caller: a.caller, room: id, user: k}
-		former := transition.Current(state, id, k) // has the limits of a former key
-		m := changeBy(a.caller, state).Add(former, role, nil)
-		if err := cmp.Or(checkGrantedTopics(state, g, former, m), checkWidening(state, g, former, m), checkRoomLimit(state, k)); err != nil {
+
+		grant := grantCommand{MemberGrant: bus.MemberGrant{Role: role}, caller: a.caller, room: id, user: userKey}
+		former := transition.Current(state, id, userKey) // carries over the limits of the user's former keys
+		membership := changeBy(a.caller, state).Add(former, role, nil /* no expiry */)
+		if err := cmp.Or(checkGrantedTopics(state, grant, former, membership), checkWidening(state, grant, former, membership),
+			checkRoomLimit(state, userKey)); err != nil {
 			return Result{}, err
 		}
-		res, err := a.putMembership(ctx, m, cond)
-		res.What = fmt.Sprintf("%s is %s of room %s%s", state.NameOf(k), role, id, formatTopics(m))
+
+		res, err := a.putMembership(ctx, membership, cond)
+		res.What = fmt.Sprintf("%s is %s of room %s%s", state.NameOf(userKey), role, id, formatTopics(membership))
 		return res, err
 	})
 }

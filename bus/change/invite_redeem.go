@@ -12,45 +12,52 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// inviterAsCaller returns the creator of invite i as the Caller on whose behalf the invite is redeemed. The Store then checks
-// before each write that the creator is still an active admin, and delays changes to the creator's access meanwhile. So once a
-// revoke of the creator returns, none of their invites can admit anybody.
+// inviterAsCaller returns the creator of invite i as the Caller on whose behalf the invite is redeemed. The Store then
+// checks before each write that the creator is still an active admin, and delays changes to the creator's access
+// meanwhile. So once a revocation of the creator returns, none of their invites can admit anybody.
 func (s *Store) inviterAsCaller(i invite) Caller {
-	c := Caller{Name: i.CreatedBy, Key: s.caller.Key}
+	inviter := Caller{Name: i.CreatedBy, Key: s.caller.Key}
 	if k, err := bus.ParseUserKey(i.CreatedBy); err == nil {
-		c.Key = k
+		inviter.Key = k
 	}
-	c.Check = func(state access.State) error {
+
+	// The check of the Store's original caller, if any, still applies too.
+	inviter.Check = func(state access.State) error {
 		if err := checkInviteCreator(state, i); err != nil || s.caller.Check == nil {
 			return err
 		}
 		return s.caller.Check(state)
 	}
-	return c
+	return inviter
 }
 
-// RedeemInvite registers key as a new user with the role, rooms and accounts of the invite that token identifies. It first binds the
-// invite to key, which grants nothing yet but excludes all other keys. Then it writes the user and the memberships, like
-// AddUser and SetMember. After an interruption, calling it again with the same key completes the work, even with another
-// handle.
+// RedeemInvite registers key as a new user with the role, rooms and accounts of the invite that token identifies.
+// handle is the username that the user has chosen, and may be empty if the invite specifies one.
+//
+// It first binds the invite to key, which grants nothing yet but excludes all other keys. Then it writes the user and
+// the memberships, like AddUser and SetMember. After an interruption, calling it again with the same key completes the
+// work, even with another username.
 func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey, handle bus.Handle) (Result, error) {
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return Result{}, err
 	}
-	i, rev, err := s.core.loadRedeemableInvite(ctx, token, key)
+	inv, rev, err := s.core.loadRedeemableInvite(ctx, token, key)
 	if err != nil {
 		return Result{}, err
 	}
+
 	a := s.newAttempt()
 	defer a.End()
+
+	// Settle the username before the invite is bound, so that a bad name doesn't use up the invite.
 	switch {
-	case i.Handle != "" && handle != "" && handle != i.Handle:
-		return Result{}, bus.E(bus.Conflict, "this invite can only be used with the username %s", i.Handle).
+	case inv.Handle != "" && handle != "" && handle != inv.Handle:
+		return Result{}, bus.E(bus.Conflict, "this invite can only be used with the username %s", inv.Handle).
 			WithHint("run the command again without --handle")
-	case i.Handle != "":
-		handle = i.Handle
-		if i.Status == bus.InviteOpen { // an earlier release may have given the name away
-			if err := checkHandleAvailable(a.State(), Caller{Name: i.CreatedBy},
+	case inv.Handle != "":
+		handle = inv.Handle
+		if inv.Status == bus.InviteOpen { // an earlier release may have given the name away
+			if err := checkHandleAvailable(a.State(), Caller{Name: inv.CreatedBy},
 				&handleClaim{handle: handle, key: key, invited: true}); err != nil {
 				return Result{}, err
 			}
@@ -58,23 +65,25 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 	case handle == "":
 		return Result{}, bus.E(bus.Invalid, "this invite doesn't include a username, so you need to choose one").
 			WithHint("run the command again with --handle NAME")
-	default: // checked before the invite is bound; the rules for new users apply, even if an admin made the invite
-		if err := cmp.Or(bus.CheckReservedHandle(handle, false), a.checkChosenHandle(ctx, handle, key)); err != nil {
-			if e := new(bus.Error); bus.CodeOf(err) == bus.Conflict && errors.As(err, &e) {
-				return Result{}, e.WithHint("choose a different username with --handle")
+	default: // the rules for new users apply to a chosen name, even if an admin made the invite
+		if err := cmp.Or(bus.CheckReservedHandle(handle, false /* byOps */), a.checkChosenHandle(ctx, handle, key)); err != nil {
+			if busErr := new(bus.Error); bus.CodeOf(err) == bus.Conflict && errors.As(err, &busErr) {
+				return Result{}, busErr.WithHint("choose a different username with --handle")
 			}
 			return Result{}, err
 		}
 	}
-	if i.Status == bus.InviteOpen {
+
+	// Bind the invite to this key, unless an interrupted call has done so.
+	if inv.Status == bus.InviteOpen {
 		if err := requireUnregistered(a.State(), key); err != nil {
 			return Result{}, err
 		}
 		now := a.timestamp()
-		i.Status = bus.InviteUsed
-		i.UsedBy = &key
-		i.UsedAt = &now
-		if _, err := a.write(ctx, stream.Invites, i.ID, i, writeCondition{revision: rev}); err != nil {
+		inv.Status = bus.InviteUsed
+		inv.UsedBy = &key
+		inv.UsedAt = &now
+		if _, err := a.write(ctx, stream.Invites, inv.ID, inv, writeCondition{revision: rev}); err != nil {
 			if bus.CodeOf(err) == bus.Conflict {
 				return Result{}, invalidInviteError("somebody else has just used it")
 			}
@@ -82,20 +91,23 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 		}
 	}
 	a.End()
-	s = s.As(s.inviterAsCaller(i)) // from here on the Store checks the inviter
-	res, err := s.registerInvitedUser(ctx, i, key, handle)
+
+	// Register the user and add them to the rooms. From here on, the Store checks the inviter before each write.
+	s = s.As(s.inviterAsCaller(inv))
+	res, err := s.registerInvitedUser(ctx, inv, key, handle)
 	if err != nil {
 		return res, err
 	}
-	for _, r := range i.Rooms {
-		// Skip a room in which the user has been already. A repeated call must not
-		// undo a removal or a departure.
-		if _, _, ok := s.core.State().Membership(r.Room, key); ok {
+
+	for _, invited := range inv.Rooms {
+		// Skip a room that the user has been in already. A repeated call must not undo a removal or a departure.
+		if _, _, ok := s.core.State().Membership(invited.Room, key); ok {
 			continue
 		}
-		_, err := s.AdmitMember(ctx, r.Room, key, bus.MemberGrant{Role: r.Role, Topics: r.Topics})
+
+		_, err := s.AdmitMember(ctx, invited.Room, key, bus.MemberGrant{Role: invited.Role, Topics: invited.Topics})
 		if code := bus.CodeOf(err); code == bus.Conflict || code == bus.NotFound { // the room was archived meanwhile
-			s.core.log.Warn("an invite led into a room that is closed", "invite", i.ID, "room", r.Room, "err", err)
+			s.core.log.Warn("an invite led into a room that is closed", "invite", inv.ID, "room", invited.Room, "err", err)
 			continue
 		}
 		if err != nil {
@@ -106,19 +118,21 @@ func (s *Store) RedeemInvite(ctx context.Context, token string, key bus.UserKey,
 }
 
 // registerInvitedUser registers the user of an invite, or confirms the registration again on a retry.
-func (s *Store) registerInvitedUser(ctx context.Context, i invite, key bus.UserKey, handle bus.Handle) (Result, error) {
-	u, _, known := s.core.State().User(key)
+func (s *Store) registerInvitedUser(ctx context.Context, inv invite, key bus.UserKey, handle bus.Handle) (Result, error) {
+	user, _, known := s.core.State().User(key)
 	if !known {
-		return s.addUser(ctx, key, handle, i.Handle == handle, i.Role, i.applyTo)
+		return s.addUser(ctx, key, handle, inv.Handle == handle /* invited */, inv.Role, inv.applyTo)
 	}
-	if u.Status != bus.Active {
-		return Result{}, invalidInviteError("the user is " + string(u.Status))
+	if user.Status != bus.Active {
+		return Result{}, invalidInviteError("the user is " + string(user.Status))
 	}
+
+	// Rewrite the unchanged record, which confirms it again.
 	return s.updateUser(ctx, key, "registered", func(access.State, *bus.User) (bool, error) { return false, nil })
 }
 
-// applyTo returns the new user u with the invite's expiry and accounts. The grants are part of the write that creates the user,
-// so that joining again can't bring back a grant that an admin has revoked.
+// applyTo returns the new user u with the invite's expiry and accounts. The grants are part of the write that creates
+// the user, so that joining again can't bring back a grant that an admin has revoked.
 func (i invite) applyTo(state access.State, u bus.User) bus.User {
 	u.ExpiresAt = i.Until
 	if i.Access != 0 {

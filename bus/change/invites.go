@@ -17,7 +17,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// invite is a record of KV_UNIBUS_invites. It holds only a hash of the secret, so a
+// invite is the stored record of a single-use invite, in KV_UNIBUS_invites. It holds only a hash of the secret, so a
 // reader of the bucket or of a backup cannot redeem it.
 type invite struct {
 	V         int               `json:"v"`
@@ -35,11 +35,12 @@ type invite struct {
 	UsedBy    *bus.UserKey      `json:"used_by,omitempty"`
 	UsedAt    *time.Time        `json:"used_at,omitempty"`
 
-	// Accounts and DefaultAccount are stored from level 12 on.
+	// Accounts and DefaultAccount are stored from storage format level 12 on.
 	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty"`
 	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty"`
 }
 
+// info returns the invite's public data, which omits the hash of its secret. rev is the record's revision.
 func (i invite) info(rev uint64) bus.InviteInfo {
 	rooms := i.Rooms
 	if rooms == nil {
@@ -52,16 +53,20 @@ func (i invite) info(rev uint64) bus.InviteInfo {
 	}
 }
 
+// validate returns a bus.Internal error if the invite record has an unknown version, or an invalid role, username, room
+// or account.
 func (i invite) validate() error {
 	_, err := bus.ParseRole(string(i.Role))
 	if i.Handle != "" && err == nil {
 		_, err = bus.ParseHandle(string(i.Handle))
 	}
+
 	for _, r := range i.Rooms {
-		_, err1 := bus.ParseRoomID(string(r.Room))
-		_, err2 := bus.ParseRoomRole(string(r.Role))
-		err = errors.Join(err, err1, err2)
+		_, idErr := bus.ParseRoomID(string(r.Room))
+		_, roleErr := bus.ParseRoomRole(string(r.Role))
+		err = errors.Join(err, idErr, roleErr)
 	}
+
 	err = errors.Join(err, bus.NewInvite{Accounts: i.Accounts, DefaultAccount: i.DefaultAccount}.Validate())
 	if i.V != 1 || err != nil {
 		return bus.E(bus.Internal, "invite %s cannot be read: version %d: %w", i.ID, i.V, err)
@@ -69,73 +74,86 @@ func (i invite) validate() error {
 	return nil
 }
 
-// CreateInvite creates an invite with which one new user can register, or many if r.Reusable is set. The token is not stored;
-// it appears only in the result.
-func (s *Store) CreateInvite(ctx context.Context, r bus.NewInvite) (bus.InviteCreated, error) {
-	if err := r.Validate(); err != nil {
+// CreateInvite creates an invite with which one new user can register, or many if req.Reusable is set. The token is not
+// stored; it appears only in the result.
+func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.InviteCreated, error) {
+	if err := req.Validate(); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	if err := (bus.UserPatch{Expires: true, ExpiresAt: r.Until}).Validate(s.core.now()); err != nil {
+	if err := (bus.UserPatch{Expires: true, ExpiresAt: req.Until}).Validate(s.core.now()); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	if r.Reusable != nil {
-		return s.createReusableInvite(ctx, r)
+	if req.Reusable != nil {
+		return s.createReusableInvite(ctx, req)
 	}
+
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return bus.InviteCreated{}, err
 	}
 	a := s.newAttempt()
 	defer a.End()
+
 	state := a.State()
-	if err := cmp.Or(checkInvitedRooms(state, r.Rooms), checkInvitedAccounts(state, r.Accounts)); err != nil {
+	if err := cmp.Or(checkInvitedRooms(state, req.Rooms), checkInvitedAccounts(state, req.Accounts)); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	if r.Handle != "" {
-		if err := checkHandleAvailable(state, a.caller, &handleClaim{handle: r.Handle, invited: true}); err != nil {
+	if req.Handle != "" {
+		if err := checkHandleAvailable(state, a.caller, &handleClaim{handle: req.Handle, invited: true}); err != nil {
 			return bus.InviteCreated{}, err
 		}
 	}
+
 	token := newInviteToken()
-	i := invite{
-		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: r.Role, Handle: r.Handle, Rooms: r.Rooms,
-		ExpiresAt: a.timestamp().Add(cmp.Or(r.TTL,
-			bus.DefaultInviteTTL)), Access: int64(r.Access / time.Second), CreatedBy: a.caller.Name,
-		CreatedAt: access.GrantTimestamp(state, a.caller.Key, ""), Accounts: r.Accounts, DefaultAccount: r.DefaultAccount,
+	inv := invite{
+		V: 1, ID: token.id, Secret: token.hash(), Status: bus.InviteOpen, Role: req.Role, Handle: req.Handle, Rooms: req.Rooms,
+		ExpiresAt: a.timestamp().Add(cmp.Or(req.TTL,
+			bus.DefaultInviteTTL)), Access: int64(req.Access / time.Second), CreatedBy: a.caller.Name,
+		CreatedAt: access.GrantTimestamp(state, a.caller.Key, ""), Accounts: req.Accounts, DefaultAccount: req.DefaultAccount,
 	}
-	if r.Until == nil && r.Access == 0 {
-		r.Until = newUserExpiry(state, a.caller, r.Role, nil)
+
+	// By default, a non-admin's access expires with the caller's. The invite never outlasts the access that it gives.
+	if req.Until == nil && req.Access == 0 {
+		req.Until = newUserExpiry(state, a.caller, req.Role, nil)
 	}
-	if r.Until != nil {
-		i.Until = truncateTime(r.Until)
-		if i.Until.Before(i.ExpiresAt) {
-			i.ExpiresAt = *i.Until
+	if req.Until != nil {
+		inv.Until = truncateTime(req.Until)
+		if inv.Until.Before(inv.ExpiresAt) {
+			inv.ExpiresAt = *inv.Until
 		}
 	}
-	if err := i.validate(); err != nil {
+
+	if err := inv.validate(); err != nil {
 		return bus.InviteCreated{}, bus.E(bus.Invalid, "this invite is refused: %w", err)
 	}
-	if err := checkRoleLevel(state, i.Role); err != nil {
+	if err := checkRoleLevel(state, inv.Role); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	invitee := bus.User{Role: i.Role, ExpiresAt: i.Until}
-	if i.Access != 0 {
-		end := i.ExpiresAt.Add(time.Duration(i.Access) * time.Second)
-		invitee.ExpiresAt = &end
+
+	// The caller may not give more than they have. Assume the longest access: an invite redeemed at the last moment.
+	invitee := bus.User{Role: inv.Role, ExpiresAt: inv.Until}
+	if inv.Access != 0 {
+		latestExpiry := inv.ExpiresAt.Add(time.Duration(inv.Access) * time.Second)
+		invitee.ExpiresAt = &latestExpiry
 	}
 	if err := access.MayDelegate(state, a.caller.Name,
-		access.Delegation{Until: invitee.ExpiresAt, Control: i.Role == bus.Admin}); err != nil {
+		access.Delegation{Until: invitee.ExpiresAt, Control: inv.Role == bus.Admin}); err != nil {
 		return bus.InviteCreated{}, err
 	}
-	rev, err := a.write(ctx, stream.Invites, i.ID, i, writeCondition{})
-	if err == nil && i.Handle != "" {
-		if err = a.reserveForInvite(ctx, i.Handle, i.ID); err != nil { // somebody has just taken the handle
-			_, _, _ = a.withdrawInvite(ctx, i.ID) // nobody has the token
+
+	rev, err := a.write(ctx, stream.Invites, inv.ID, inv, writeCondition{})
+
+	// Reserve the username. If that fails, somebody has just taken it, so withdraw the invite. A failure to withdraw is
+	// harmless, because nobody has the token.
+	if err == nil && inv.Handle != "" {
+		if err = a.reserveForInvite(ctx, inv.Handle, inv.ID); err != nil {
+			_, _, _ = a.withdrawInvite(ctx, inv.ID)
 		}
 	}
-	return bus.InviteCreated{InviteInfo: i.info(rev), Token: token.String()}, err
+	return bus.InviteCreated{InviteInfo: inv.info(rev), Token: token.String()}, err
 }
 
-// checkInvitedRooms returns an error if an invite cannot lead into one of rooms.
+// checkInvitedRooms returns an error if an invite cannot give access to one of rooms: the room isn't active, or the
+// invite's topics aren't allowed there.
 func checkInvitedRooms(state access.State, rooms []bus.InvitedRoom) error {
 	for _, r := range rooms {
 		if err := cmp.Or(requireActiveRoom(state, r.Room), access.CheckTopics(state, r.Room, r.Role, r.Topics)); err != nil {
@@ -145,8 +163,8 @@ func checkInvitedRooms(state access.State, rooms []bus.InvitedRoom) error {
 	return nil
 }
 
-// checkInvitedAccounts returns an error if a personal invite cannot grant these accounts. An older service would register the
-// user without them.
+// checkInvitedAccounts returns an error if a personal (single-use) invite cannot grant these application accounts.
+// Below storage format level 12 it can't grant any, because an older service would register the user without them.
 func checkInvitedAccounts(state access.State, accounts []bus.AccountAccess) error {
 	if len(accounts) == 0 {
 		return nil
@@ -173,38 +191,42 @@ func compareNewestFirst(a, b bus.InviteInfo) int {
 	return cmp.Or(b.CreatedAt.Compare(a.CreatedAt), cmp.Compare(a.ID, b.ID))
 }
 
-// withValidity sets Dead in those invites of out that are open but no longer valid, and returns out.
-func withValidity(state access.State, out []bus.InviteInfo) []bus.InviteInfo {
-	for n, i := range out {
-		if i.Status != bus.InviteOpen {
+// withValidity sets the Dead field, the reason why an invite can't be used, in each open invite that is no longer
+// valid. It modifies and returns invites.
+func withValidity(state access.State, invites []bus.InviteInfo) []bus.InviteInfo {
+	for idx, info := range invites {
+		if info.Status != bus.InviteOpen {
 			continue
 		}
-		out[n].Dead = AdminLostReason(state, i.CreatedBy, i.CreatedAt)
-		if out[n].Dead == "" && i.Handle != "" {
-			if _, _, taken := state.UserByHandle(i.Handle); taken {
-				out[n].Dead = fmt.Sprintf("somebody else is called %s", i.Handle)
+		invites[idx].Dead = AdminLostReason(state, info.CreatedBy, info.CreatedAt)
+		if invites[idx].Dead == "" && info.Handle != "" {
+			if _, _, taken := state.UserByHandle(info.Handle); taken {
+				invites[idx].Dead = fmt.Sprintf("somebody else is called %s", info.Handle)
 			}
 		}
 	}
-	return out
+	return invites
 }
 
-// listInvites reads all invites that work once.
+// listInvites reads all single-use invites, newest first. It skips records that are invalid or stored under the wrong
+// key.
 func (c *storeCore) listInvites(ctx context.Context) ([]bus.InviteInfo, error) {
-	out := []bus.InviteInfo{}
+	invites := []bus.InviteInfo{}
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	for m, err := range c.latestRecords(ctx, stream.Invites) {
+
+	for msg, err := range c.latestRecords(ctx, stream.Invites) {
 		if err != nil {
-			return out, bus.E(bus.Unavailable, "read the invites: %w", err)
+			return invites, bus.E(bus.Unavailable, "read the invites: %w", err)
 		}
-		var i invite
-		if json.Unmarshal(m.Data, &i) == nil && m.Subject == stream.Subject(stream.Invites, i.ID) && i.validate() == nil {
-			out = append(out, i.info(m.Sequence))
+		var inv invite
+		if json.Unmarshal(msg.Data, &inv) == nil && msg.Subject == stream.Subject(stream.Invites, inv.ID) && inv.validate() == nil {
+			invites = append(invites, inv.info(msg.Sequence))
 		}
 	}
-	slices.SortFunc(out, compareNewestFirst)
-	return out, nil
+
+	slices.SortFunc(invites, compareNewestFirst)
+	return invites, nil
 }
 
 // WithdrawInvite invalidates an invite that is open, or whose user never finished joining. already reports that it was
@@ -216,35 +238,42 @@ func (s *Store) WithdrawInvite(ctx context.Context, id string) (info bus.InviteI
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return info, false, err
 	}
+
+	// Reusable invites are stored with the user records, and single-use invites in their own bucket.
 	if access.RevisionOf(s.State(), access.InviteKey(id)) != 0 {
 		return s.withdrawReusableInvite(ctx, id)
 	}
+
 	a := s.newAttempt()
 	defer a.End()
 	return a.withdrawInvite(ctx, id)
 }
 
+// withdrawInvite implements WithdrawInvite for a single-use invite. It returns a bus.Conflict error if somebody has
+// used the invite, unless they never finished joining. already reports that it was withdrawn before.
 func (a *Attempt) withdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	for {
-		i, rev, err := a.readInvite(ctx, id)
-		if err == nil && i.Status == bus.InviteUsed {
-			err = a.ensureCurrent(ctx)
+		inv, rev, err := a.readInvite(ctx, id)
+		if err == nil && inv.Status == bus.InviteUsed {
+			err = a.ensureCurrent(ctx) // needed to see whether the user has been registered
 		}
+
 		switch {
 		case err != nil:
 			return info, false, err
-		case i.Status == bus.InviteUsed && !isAbandonedInvite(a.State(), i):
-			return info, false, bus.E(bus.Conflict, "invite %s was used by %s", id, i.UsedBy).
-				WithHint("unibusctl user revoke %s", i.UsedBy)
-		case i.Status == bus.InviteWithdrawn:
-			return i.info(rev), true, nil
+		case inv.Status == bus.InviteUsed && !isAbandonedInvite(a.State(), inv):
+			return info, false, bus.E(bus.Conflict, "invite %s was used by %s", id, inv.UsedBy).
+				WithHint("unibusctl user revoke %s", inv.UsedBy)
+		case inv.Status == bus.InviteWithdrawn:
+			return inv.info(rev), true, nil
 		}
-		i.Status = bus.InviteWithdrawn
-		rev, err = a.write(ctx, stream.Invites, id, i, writeCondition{revision: rev})
+
+		inv.Status = bus.InviteWithdrawn
+		rev, err = a.write(ctx, stream.Invites, id, inv, writeCondition{revision: rev})
 		if bus.CodeOf(err) == bus.Conflict {
 			continue // somebody redeemed or withdrew it just now
 		}
-		return i.info(rev), false, err
+		return inv.info(rev), false, err
 	}
 }
 
@@ -268,35 +297,39 @@ func (s *Store) CheckInvite(ctx context.Context, token string, key bus.UserKey) 
 	return err
 }
 
+// loadRedeemableInvite returns the single-use invite that token identifies, and its revision. It returns a
+// bus.Unauthenticated error if key may not redeem the invite now.
 func (c *storeCore) loadRedeemableInvite(ctx context.Context, token string, key bus.UserKey) (invite, uint64, error) {
-	t, err := parseInviteToken(token)
+	parsed, err := parseInviteToken(token)
 	if err != nil {
 		return invite{}, 0, err
 	}
-	i, rev, err := c.readInvite(ctx, t.id)
+
+	inv, rev, err := c.readInvite(ctx, parsed.id)
 	if bus.CodeOf(err) == bus.NotFound {
 		return invite{}, 0, invalidInviteError("unknown")
 	}
 	if err != nil {
 		return invite{}, 0, err
 	}
-	// An unknown id is looked up on every replica. Other refusals make such a lookup too, so that
-	// their time does not tell which ids exist.
-	refuse := func(reason string) (invite, uint64, error) {
-		_, _ = c.Last(ctx, stream.Invites, t.id+"x")
+	// An unknown ID is looked up on every replica. The other rejections look up a nonexistent key too, so that their
+	// timing does not reveal which IDs exist.
+	reject := func(reason string) (invite, uint64, error) {
+		_, _ = c.Last(ctx, stream.Invites, parsed.id+"x")
 		return invite{}, 0, invalidInviteError(reason)
 	}
-	if subtle.ConstantTimeCompare([]byte(i.Secret), []byte(t.hash())) != 1 {
-		return refuse("secret")
+
+	if subtle.ConstantTimeCompare([]byte(inv.Secret), []byte(parsed.hash())) != 1 {
+		return reject("secret")
 	}
 	switch {
-	case i.Status == bus.InviteUsed && *i.UsedBy == key: // the key that began may finish, even after the expiry
-	case i.Status != bus.InviteOpen:
-		return refuse(string(i.Status))
-	case !c.now().Before(i.ExpiresAt):
-		return refuse("expired")
+	case inv.Status == bus.InviteUsed && *inv.UsedBy == key: // the key that began to join may finish, even after the expiry
+	case inv.Status != bus.InviteOpen:
+		return reject(string(inv.Status))
+	case !c.now().Before(inv.ExpiresAt):
+		return reject("expired")
 	}
-	return i, rev, checkInviteCreator(c.State(), i)
+	return inv, rev, checkInviteCreator(c.State(), inv)
 }
 
 // checkInviteCreator rejects an invite whose creator is no longer an active admin. Otherwise a revoked admin could
@@ -312,7 +345,7 @@ func checkInviteCreator(state access.State, i invite) error {
 // must be an active admin or an operator.
 func InvalidInviterReason(state access.State, createdBy string) string {
 	k, err := bus.ParseUserKey(createdBy)
-	if err != nil { // the holder of the ops seed made it on a node
+	if err != nil { // an operator made it on a node, with the ops seed
 		return ""
 	}
 	u, _, ok := state.User(k)
@@ -325,12 +358,14 @@ func InvalidInviterReason(state access.State, createdBy string) string {
 // AdminLostReason returns why createdBy has not been an active admin continuously since the given time, or "" if they have
 // been or are an operator. Unlike InvalidInviterReason, it also detects an admin role that was lost and later regained.
 func AdminLostReason(state access.State, createdBy string, since time.Time) string {
-	k, err := bus.ParseUserKey(createdBy)
+	creatorKey, err := bus.ParseUserKey(createdBy)
+
+	// An operator's name is not a user key, and has no history to check.
 	if reason := InvalidInviterReason(state, createdBy); reason != "" || err != nil {
 		return reason
 	}
-	if held, reason := access.HeldSince(state, k, access.Right{Admin: true}, since); !held {
-		return fmt.Sprintf("%s, who made it, %s", state.NameOf(k), reason)
+	if held, reason := access.HeldSince(state, creatorKey, access.Right{Admin: true}, since); !held {
+		return fmt.Sprintf("%s, who made it, %s", state.NameOf(creatorKey), reason)
 	}
 	return ""
 }
@@ -350,25 +385,27 @@ func cannotInviteReason(u bus.User, now time.Time) string {
 	return ""
 }
 
-// withdrawInvitesOf withdraws the open invites of a user who is about to become an active admin again. Otherwise the
-// invalidated invites would work again, although their recipients may no longer be welcome.
-func (a *Attempt) withdrawInvitesOf(ctx context.Context, by bus.UserKey) error {
-	all, err := a.listInvites(ctx)
+// withdrawInvitesOf withdraws the outstanding single-use invites of a user who is about to become an active admin
+// again. Otherwise the invalidated invites would work again, although their recipients may no longer be welcome.
+func (a *Attempt) withdrawInvitesOf(ctx context.Context, admin bus.UserKey) error {
+	invites, err := a.listInvites(ctx)
 	if err != nil {
 		return err
 	}
-	for _, i := range all {
-		expired := i.Status == bus.InviteOpen && !a.now().Before(i.ExpiresAt)
-		if i.Status == bus.InviteWithdrawn || i.CreatedBy != by.NKey() || expired {
+
+	for _, info := range invites {
+		expired := info.Status == bus.InviteOpen && !a.now().Before(info.ExpiresAt)
+		if info.Status == bus.InviteWithdrawn || info.CreatedBy != admin.NKey() || expired {
 			continue
 		}
-		if i.Status == bus.InviteUsed {
-			if _, _, joined := a.State().User(*i.UsedBy); joined {
+		if info.Status == bus.InviteUsed {
+			if _, _, joined := a.State().User(*info.UsedBy); joined {
 				continue
 			}
 		}
-		if _, _, err := a.withdrawInvite(ctx, i.ID); err != nil && bus.CodeOf(err) != bus.Conflict {
-			// Conflict: somebody has joined with it
+
+		// A conflict means that somebody has joined with the invite.
+		if _, _, err := a.withdrawInvite(ctx, info.ID); err != nil && bus.CodeOf(err) != bus.Conflict {
 			return err
 		}
 	}
@@ -377,20 +414,23 @@ func (a *Attempt) withdrawInvitesOf(ctx context.Context, by bus.UserKey) error {
 
 var inviteIDPattern = regexp.MustCompile(`^[0-9a-f]{16}$`)
 
+// readInvite fetches and validates the single-use invite with this ID, and returns it with its revision. It returns a
+// bus.NotFound error if there is none, and bus.Internal if the record is invalid.
 func (c *storeCore) readInvite(ctx context.Context, id string) (invite, uint64, error) {
-	m, err := c.Last(ctx, stream.Invites, id)
+	msg, err := c.Last(ctx, stream.Invites, id)
 	if err != nil {
 		return invite{}, 0, bus.E(bus.Unavailable, "%s: read of invite %s: %w", quorum.Fault(err), id, err)
 	}
-	if m == nil {
+	if msg == nil {
 		return invite{}, 0, bus.E(bus.NotFound, "no invite %s", id).WithHint("unibusctl invite list")
 	}
-	var i invite
-	if err := json.Unmarshal(m.Data, &i); err != nil {
+
+	var inv invite
+	if err := json.Unmarshal(msg.Data, &inv); err != nil {
 		return invite{}, 0, bus.E(bus.Internal, "invite %s cannot be read: %w", id, err)
 	}
-	if i.ID != id || (i.Status == bus.InviteUsed && i.UsedBy == nil) {
+	if inv.ID != id || (inv.Status == bus.InviteUsed && inv.UsedBy == nil) {
 		return invite{}, 0, bus.E(bus.Internal, "invite %s cannot be read", id)
 	}
-	return i, m.Sequence, i.validate()
+	return inv, msg.Sequence, inv.validate()
 }

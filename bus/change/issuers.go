@@ -13,59 +13,73 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// SetIssuer registers an issuer. If the issuer exists with other settings, they are changed only if replace is true. Connections
-// stay open, even if the key that signed their token is removed.
-func (s *Store) SetIssuer(ctx context.Context, name bus.IssuerName, to bus.IssuerSettings, replace bool) (Result, error) {
+// SetIssuer registers an issuer, a platform that signs login tokens for its pods or jobs. If the issuer exists with
+// other settings, they are changed only if replace is true. Connections stay open, even if the key that signed their
+// token is removed.
+func (s *Store) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.IssuerSettings, replace bool) (Result, error) {
 	_, err := bus.ParseIssuerName(string(name))
-	if err = cmp.Or(err, to.Validate()); err != nil {
+	if err = cmp.Or(err, settings.Validate()); err != nil {
 		return Result{}, err
 	}
+
 	return s.updateIssuer(ctx, name, func(state access.State) (issuerChange, error) {
 		old, exists := state.Issuer(name)
 		switch {
-		case exists && old.HasSettings(to):
-			return issuerChange{old, "issuer " + string(name), true}, nil
+		case exists && old.HasSettings(settings):
+			return issuerChange{old, "issuer " + string(name), true /* isAlready */}, nil
 		case exists && !replace:
 			return issuerChange{}, bus.E(bus.Conflict, "issuer %s exists already, with other settings", name).
 				WithHint("unibusctl issuer set --help")
 		}
-		next, err := withIssuerSettings(state, s.caller.Name, name, to)
+
+		updated, err := withIssuerSettings(state, s.caller.Name, name, settings)
 		if exists {
-			return issuerChange{issuer: next, what: "changed issuer " + string(name)}, err
+			return issuerChange{issuer: updated, summary: "changed issuer " + string(name)}, err
 		}
-		return issuerChange{issuer: next, what: "added issuer " + string(name)}, err
+		return issuerChange{issuer: updated, summary: "added issuer " + string(name)}, err
 	})
 }
 
-// withIssuerSettings returns the next record of an issuer, if the admin by may write it.
-func withIssuerSettings(state access.State, by string, name bus.IssuerName, to bus.IssuerSettings) (bus.Issuer, error) {
-	if err := checkIssuerChange(state, by, name, to); err != nil {
+// withIssuerSettings returns the record to store for a token issuer with new settings. It returns an error if the admin
+// changedBy may not make that change.
+func withIssuerSettings(state access.State, changedBy string, name bus.IssuerName, settings bus.IssuerSettings) (bus.Issuer, error) {
+	if err := checkIssuerChange(state, changedBy, name, settings); err != nil {
 		return bus.Issuer{}, err
 	}
-	next := bus.Issuer{
-		V: bus.IssuerVersion, Name: name, URL: to.URL, CA: to.CA, Pasted: to.Keys != "", Cluster: secrets.NewID(),
-		ChangedAt: *timestampOf(state), ChangedBy: by,
+
+	updated := bus.Issuer{
+		V: bus.IssuerVersion, Name: name, URL: settings.URL, CA: settings.CA, Pasted: settings.Keys != "", Cluster: secrets.NewID(),
+		ChangedAt: *timestampOf(state), ChangedBy: changedBy,
 	}
+
+	// All issuers share one random cluster ID, so the new one is used only by the first issuer. Prefer this issuer's
+	// own.
 	for _, other := range state.Issuers() {
-		if next.Cluster = other.Cluster; other.Name == name {
+		if updated.Cluster = other.Cluster; other.Name == name {
 			break
 		}
 	}
-	if old, _ := state.Issuer(name); old.URL == to.URL { // keep the keys, so that programs can log in until the next fetch
-		next.Keys = old.Keys
+
+	// Keep the keys, so that applications can log in until the next fetch.
+	if old, _ := state.Issuer(name); old.URL == settings.URL {
+		updated.Keys = old.Keys
 	}
+
 	var err error
-	if next.Pasted {
-		next.Keys, err = bus.ParseIssuerKeys([]byte(to.Keys))
+	if updated.Pasted { // the admin has supplied the keys, so they are never fetched
+		updated.Keys, err = bus.ParseIssuerKeys([]byte(settings.Keys))
 	}
-	return next, err
+	return updated, err
 }
 
-func checkIssuerChange(state access.State, by string, name bus.IssuerName, to bus.IssuerSettings) error {
-	// Whoever chooses the keys can sign a token for each of the issuer's logins, also after their own access has ended.
-	if err := access.MayDelegate(state, by, access.Delegation{}); err != nil {
+// checkIssuerChange returns an error if the admin changedBy may not add or change a token issuer with these settings.
+func checkIssuerChange(state access.State, changedBy string, name bus.IssuerName, settings bus.IssuerSettings) error {
+	// Whoever chooses the keys can sign a token for each of the issuer's logins, even after their own access has ended.
+	// So the admin must be able to grant permanent access, which is what an empty Delegation means.
+	if err := access.MayDelegate(state, changedBy, access.Delegation{}); err != nil {
 		return err
 	}
+
 	old, exists := state.Issuer(name)
 	registered := slices.DeleteFunc(state.Issuers(), func(i bus.Issuer) bool { return i.Removed })
 	switch {
@@ -73,62 +87,67 @@ func checkIssuerChange(state access.State, by string, name bus.IssuerName, to bu
 		return bus.E(bus.Conflict, "this cluster has no admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	case !exists && len(registered) >= bus.MaxIssuers:
 		return bus.E(bus.Conflict, "the cluster has %d issuers, which is the limit", len(registered)).WithHint("unibusctl issuer list")
-	case exists && old.URL != to.URL: // at another platform, the claims of the workload logins would name somebody else
+	case exists && old.URL != settings.URL: // at another platform, the workload logins' claims would identify somebody else
 		return checkIssuerUnused(state, name, "get another URL")
 	}
 	return nil
 }
 
-// checkIssuerUnused returns an error if workload logins still use an issuer. The error names them, and says that
-// the issuer cannot do what, such as "get another URL".
-func checkIssuerUnused(state access.State, name bus.IssuerName, what string) error {
-	const maxNamed = 5
+// checkIssuerUnused returns an error if workload logins still use an issuer. The error lists them, and says that the
+// issuer cannot do action, such as "get another URL".
+func checkIssuerUnused(state access.State, name bus.IssuerName, action string) error {
+	const maxListed = 5
 	var names []string
-	for _, w := range state.WorkloadLogins() {
-		if w.Issuer == name && w.Ended == "" {
-			names = append(names, fmt.Sprintf("%s of %s", w.Name, w.Handle))
+	for _, login := range state.WorkloadLogins() {
+		if login.Issuer == name && login.Ended == "" {
+			names = append(names, fmt.Sprintf("%s of %s", login.Name, login.Handle))
 		}
 	}
 	if len(names) == 0 {
 		return nil
 	}
-	if len(names) > maxNamed {
-		names = append(names[:maxNamed], fmt.Sprintf("and %d more", len(names)-maxNamed))
+
+	if len(names) > maxListed {
+		names = append(names[:maxListed], fmt.Sprintf("and %d more", len(names)-maxListed))
 	}
-	return bus.E(bus.Conflict, "issuer %s cannot %s while it has workload logins: %s", name, what, strings.Join(names, ", ")).
+	return bus.E(bus.Conflict, "issuer %s cannot %s while it has workload logins: %s", name, action, strings.Join(names, ", ")).
 		WithHint("unibusctl workload list --issuer %s", name)
 }
 
 // RemoveIssuer removes an issuer whose workload logins have all ended, so that a new issuer with the same name inherits no login.
 func (s *Store) RemoveIssuer(ctx context.Context, name bus.IssuerName) (Result, error) {
 	return s.updateIssuer(ctx, name, func(state access.State) (issuerChange, error) {
-		all := state.Issuers()
-		i := slices.IndexFunc(all, func(i bus.Issuer) bool { return i.Name == name })
+		issuers := state.Issuers()
+		i := slices.IndexFunc(issuers, func(i bus.Issuer) bool { return i.Name == name })
 		if i < 0 {
 			return issuerChange{}, issuerNotFoundError(name)
 		}
-		c := issuerChange{all[i], "removed issuer " + string(name), all[i].Removed}
-		if !c.isAlready { // the record stays, because the next issuer takes the cluster's ID from it
-			c.issuer = bus.Issuer{
-				V: bus.IssuerVersion, Name: name, URL: all[i].URL, Cluster: all[i].Cluster, Removed: true,
+
+		decision := issuerChange{issuers[i], "removed issuer " + string(name), issuers[i].Removed}
+
+		// Keep a record marked as removed, because the next issuer takes the cluster's ID from it.
+		if !decision.isAlready {
+			decision.issuer = bus.Issuer{
+				V: bus.IssuerVersion, Name: name, URL: issuers[i].URL, Cluster: issuers[i].Cluster, Removed: true,
 				ChangedAt: *timestampOf(state), ChangedBy: s.caller.Name,
 			}
 		}
-		return c, checkIssuerUnused(state, name, "be removed")
+		return decision, checkIssuerUnused(state, name, "be removed")
 	})
 }
 
-// StoreFetchedKeys replaces the keys of an issuer. from is the record with which they were fetched. It returns a bus.Conflict error
-// if an admin has changed the issuer since.
-func (s *Store) StoreFetchedKeys(ctx context.Context, from bus.Issuer, keys []bus.IssuerKey) (Result, error) {
-	return s.updateIssuer(ctx, from.Name, func(state access.State) (issuerChange, error) {
-		i, _ := state.Issuer(from.Name)
-		if !i.HasSettings(bus.IssuerSettings{URL: from.URL, CA: from.CA}) {
-			return issuerChange{}, bus.E(bus.Conflict, "issuer %s was modified while its keys were being fetched", from.Name)
+// StoreFetchedKeys replaces the signing keys of a token issuer. fetchedWith is the issuer's record with which they were
+// fetched. It returns a bus.Conflict error if an admin has changed the issuer since.
+func (s *Store) StoreFetchedKeys(ctx context.Context, fetchedWith bus.Issuer, keys []bus.IssuerKey) (Result, error) {
+	return s.updateIssuer(ctx, fetchedWith.Name, func(state access.State) (issuerChange, error) {
+		issuer, _ := state.Issuer(fetchedWith.Name)
+		if !issuer.HasSettings(bus.IssuerSettings{URL: fetchedWith.URL, CA: fetchedWith.CA}) {
+			return issuerChange{}, bus.E(bus.Conflict, "issuer %s was modified while its keys were being fetched", fetchedWith.Name)
 		}
-		isAlready := i.HasKeys(keys)
-		i.Keys = keys
-		return issuerChange{i, "stored the keys of issuer " + string(i.Name), isAlready}, nil
+
+		isAlready := issuer.HasKeys(keys)
+		issuer.Keys = keys
+		return issuerChange{issuer, "stored the keys of issuer " + string(issuer.Name), isAlready}, nil
 	})
 }
 
@@ -139,12 +158,12 @@ func issuerNotFoundError(name bus.IssuerName) error {
 // issuerChange is a decision about an issuer.
 type issuerChange struct {
 	issuer    bus.Issuer
-	what      string // Result.What
-	isAlready bool
+	summary   string // becomes Result.What
+	isAlready bool   // the record is unchanged
 }
 
-// updateIssuer writes the record that decide returns, and confirms it. An unchanged record is written too, so that a
-// repeated command confirms it again.
+// updateIssuer writes the token issuer record that decide returns, and waits until the services have confirmed it. An
+// unchanged record is written too, so that a repeated command confirms it again.
 func (s *Store) updateIssuer(ctx context.Context, name bus.IssuerName, decide func(access.State) (issuerChange, error)) (Result, error) {
 	key := access.IssuerRecordKey(name)
 	return s.withRetry(ctx, key, func(a *Attempt) (Result, error) {
@@ -152,13 +171,15 @@ func (s *Store) updateIssuer(ctx context.Context, name bus.IssuerName, decide fu
 		if err := cmp.Or(requireLevel(state, stream.Level10, "issuers need"), state.Unreadable(key)); err != nil {
 			return Result{}, err
 		}
-		c, err := decide(state)
+
+		decision, err := decide(state)
 		if err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, key, c.issuer, cond)
-		res.Already = c.isAlready
-		res.What = c.what
+
+		res, err := a.writeAndConfirm(ctx, key, decision.issuer, cond)
+		res.Already = decision.isAlready
+		res.What = decision.summary
 		if res.Already {
 			res.What = "already_" + res.What
 		}
