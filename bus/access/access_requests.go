@@ -143,15 +143,15 @@ func AccessRequests(s State) []bus.AccessRequestInfo {
 				Seconds: r.Seconds, Why: r.Why, At: r.At,
 			}
 
-			a := loadPendingRequest(s, r.Room, u.Key)
-			switch grant, _, err := a.maxGrant(s.Now); {
+			pending := loadPendingRequest(s, r.Room, u.Key)
+			switch grant, _, err := pending.maxGrant(s.Now); {
 			case err == nil: // still pending
 				info.ExpiresAt = *grant.ExpiresAt
 			// Approved automatically, because the user is a member of the trusted room named in Through.
-			case a.membership.Through != "" && a.membership.ExpiresAt != nil && a.membership.Answers != nil &&
-				a.membership.Answers.Equal(r.At):
-				info.Through = a.membership.Through
-				info.ExpiresAt = *a.membership.ExpiresAt
+			case pending.membership.Through != "" && pending.membership.ExpiresAt != nil && pending.membership.Answers != nil &&
+				pending.membership.Answers.Equal(r.At):
+				info.Through = pending.membership.Through
+				info.ExpiresAt = *pending.membership.ExpiresAt
 			default:
 				continue
 			}
