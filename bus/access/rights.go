@@ -223,7 +223,7 @@ func (s State) OwnersToNotify(c Change) map[bus.RoomID][]bus.UserKey {
 		rooms = []bus.RoomID{c.Room}
 	default: // a user record changed
 		if u, _, ok := s.User(c.User); ok && u.ActiveAt(s.Now) && u.InterruptedAt == nil {
-			return nil // the user has never lost access
+			return nil // the user is active, and no gap in their access is recorded
 		}
 		for _, m := range s.MembershipsOf(c.User) {
 			if m.Status == bus.Present {
