@@ -26,8 +26,8 @@ func (t *Table) indexMember(e *entry, add bool) {
 
 	switch {
 	case membership.ExpiresAt != nil:
-		setIf(t.expiring, expiryIndexKey(e), e, add)
-		setIf(t.temporary, e.key, e, add)
+		setIf(t.temporaryByExpiry, expiryIndexKey(e), e, add)
+		setIf(t.temporaryByKey, e.key, e, add)
 	case membership.Status == bus.Present:
 		room, _, _ := splitMemberKey(e.key)
 		count, _ := t.permanentCount.Get(room)
@@ -67,7 +67,7 @@ func accountPrefix(subject string) string { return subject + "\x00" }
 // countPresent returns the number of present members of a room.
 func (s State) countPresent(id bus.RoomID) int {
 	n, _ := s.table.permanentCount.Get(string(id))
-	for e := range withPrefix(s.table.temporary, memberKeyPrefix(id)) {
+	for e := range withPrefix(s.table.temporaryByKey, memberKeyPrefix(id)) {
 		if s.asMember(e).Status == bus.Present {
 			n++
 		}

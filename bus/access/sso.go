@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file makes the decisions of single sign-on (OIDC): which user an account belongs to, when their access expires,
-// and which rooms their groups grant.
+// This file makes the single sign-on (OIDC) decisions: which user an account belongs to, when their access expires, and
+// which rooms their groups grant.
 
 // SSOKey is the KV key of the single sign-on settings. It cannot collide with a user key.
 const SSOKey = "sso"
@@ -40,7 +40,7 @@ func SSO(s State) (bus.SSO, uint64) {
 // and nonce.
 type Token struct {
 	Issuer, Client, Subject string
-	Name                    string    // a suggested handle; never used to identify the user
+	Name                    string    // a suggested username; never used to identify the user
 	At                      time.Time // when the provider issued the token
 	SignedIn                time.Time // a challenge proves an interactive sign-in after this time; zero for a refreshed token
 	Groups                  []string  // nil if the token has no groups claim; empty if the user is in no group
@@ -58,84 +58,97 @@ func (t Token) account() bus.Account {
 type Admission struct {
 	New      bool        // the key is not registered yet
 	Replaces bus.UserKey // the key that must be rotated out first; zero if none
-	User     bus.User    // the user record with the SSO account; without key and handle if New
+	User     bus.User    // the user record with the SSO account; without key and username if New
 	// Lacks is set if the token has no group that grants access. The caller must still write the user record, and then return
 	// this error. It is nil if the sign-in succeeds.
 	Lacks error
 }
 
-// Admit decides a single sign-on with the ID token t for the key k, and returns the user record to write. If replace is set, k
-// replaces the key that the account has on another machine. If Admit returns an error, the caller must write nothing.
+// Admit decides a single sign-on with an ID token for the given user key, and returns the user record to write. If
+// replace is set, key replaces the key that the account has on another host. If Admit returns an error, the caller must
+// write nothing.
 //
-// No token overrides a revocation or suspension. A token that is not newer than the previous ones changes nothing, so a stolen
-// or replayed token restores no group.
-func Admit(s State, t Token, k bus.UserKey, replace bool) (Admission, error) {
+// No token overrides a revocation or suspension. A token that isn't newer than the previous ones changes nothing, so a
+// stolen or replayed token can't restore a group.
+func Admit(s State, token Token, key bus.UserKey, replace bool) (Admission, error) {
 	sso, _ := SSO(s)
-	if sso.Issuer == "" || t.Issuer != sso.Issuer || t.Client != sso.Client {
+	if sso.Issuer == "" || token.Issuer != sso.Issuer || token.Client != sso.Client {
 		return Admission{}, bus.E(bus.Conflict, "the identity provider was changed a moment ago").
 			WithHint("unibusctl join")
 	}
-	u, _, known := s.User(k)
-	if !known && s.Unreadable(k.Hex()) != nil {
-		return Admission{}, s.UserNotFoundError(k)
+
+	user, _, isRegistered := s.User(key)
+	if !isRegistered && s.Unreadable(key.Hex()) != nil {
+		return Admission{}, s.UserNotFoundError(key)
 	}
-	out := Admission{New: !known, User: u}
-	holder, found := findAccountHolder(s, sso.SSOSettings, t.account(), k)
-	if found && holder.Key != k {
-		if err := checkKeyReplacement(sso, t, holder, known &&
-			(u.Rotates == nil || *u.Rotates != holder.Key), replace); err != nil {
+
+	// Work out whose record to write, and whether a key rotation is needed.
+	admission := Admission{New: !isRegistered, User: user}
+	holder, hasHolder := findAccountHolder(s, sso.SSOSettings, token.account(), key)
+	if hasHolder && holder.Key != key {
+		// The account is linked to another key. The new key counts as in use if it is registered, unless that happened
+		// in an unfinished rotation from the holder's key.
+		if err := checkKeyReplacement(sso, token, holder, isRegistered &&
+			(user.Rotates == nil || *user.Rotates != holder.Key), replace); err != nil {
 			return Admission{}, err
 		}
-		out.Replaces = holder.Key
-		out.New = false
-		out.User = holder
-		u = holder
-	} else if u.Becomes != "" { // an interrupted rotation
-		old, _, _ := s.User(*u.Rotates)
-		if old.RotatedTo == nil || *old.RotatedTo != k {
-			return Admission{}, bus.E(bus.Conflict, "the key rotation for %s hasn't finished, so the new key can't be used yet", u.Handle).
-				WithHint("to finish the rotation, an admin runs: unibusctl user rotate %s --sign-pub %s", old.Key.NKey(), k.NKey())
+		admission.Replaces = holder.Key
+		admission.New = false
+		admission.User = holder
+		user = holder
+	} else if user.Becomes != "" { // key is the new key of an interrupted rotation
+		oldKey, _, _ := s.User(*user.Rotates)
+		if oldKey.RotatedTo == nil || *oldKey.RotatedTo != key {
+			return Admission{}, bus.E(bus.Conflict, "the key rotation for %s hasn't finished, so the new key can't be used yet", user.Handle).
+				WithHint("to finish the rotation, an admin runs: unibusctl user rotate %s --sign-pub %s", oldKey.Key.NKey(), key.NKey())
 		}
-		out.Replaces = old.Key
+		admission.Replaces = oldKey.Key
 	}
-	if err := checkSignInAllowed(sso, u, t); err != nil {
+
+	if err := checkSignInAllowed(sso, user, token); err != nil {
 		return Admission{}, err
 	}
-	if out.New {
-		if err := checkNewUser(s, sso.SSOSettings, t); err != nil {
+	if admission.New {
+		if err := checkNewUser(s, sso.SSOSettings, token); err != nil {
 			return Admission{}, err
 		}
 	}
-	a, groupErr := applyToken(s, sso, u, t)
-	end := a.Expiry(sso.SSOSettings)
-	isLinked := u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a)
-	replacesKey := out.Replaces != bus.UserKey{}
+
+	// Update the account from the token, and check that it still gives access.
+	account, groupErr := applyToken(s, sso, user, token)
+	expiry := account.Expiry(sso.SSOSettings)
+	isLinked := user.Account != nil && sameAccount(sso.SSOSettings, *user.Account, account)
+	replacesKey := admission.Replaces != bus.UserKey{}
 	switch {
 	case groupErr != nil && (!isLinked || replacesKey):
 		return Admission{}, groupErr
+	// The user has lost their groups. Reject the sign-in, but have the caller store that fact.
 	case groupErr != nil:
-		out.User.Account = &a
-		out.Lacks = groupErr
-		return out, nil
-	case a.Until != nil && !s.Now.Before(*a.Until):
-		return Admission{}, bus.E(bus.Forbidden, "can't sign in: an admin set the access of %s to expire at %s", u.Handle,
-			a.Until.UTC().Format(time.RFC3339)).
-			WithHint("to remove the expiry, an admin runs: unibusctl user set %s --expires never", u.Handle)
-	case !s.Now.Before(end) && !t.SignedIn.IsZero():
-		return Admission{}, backdatedTokenError(s.Now.Sub(t.At), sso.SSOSettings)
-	case !s.Now.Before(end):
+		admission.User.Account = &account
+		admission.Lacks = groupErr
+		return admission, nil
+	case account.Until != nil && !s.Now.Before(*account.Until):
+		return Admission{}, bus.E(bus.Forbidden, "can't sign in: an admin set the access of %s to expire at %s", user.Handle,
+			account.Until.UTC().Format(time.RFC3339)).
+			WithHint("to remove the expiry, an admin runs: unibusctl user set %s --expires never", user.Handle)
+	case !s.Now.Before(expiry) && !token.SignedIn.IsZero(): // already expired, although the user has just signed in
+		return Admission{}, backdatedTokenError(s.Now.Sub(token.At), sso.SSOSettings)
+	case !s.Now.Before(expiry):
 		return Admission{}, signInAgainError()
 	}
-	if out.User.ExpiredAt(s.Now) {
+
+	// Record the gap if the user's access had expired.
+	if admission.User.ExpiredAt(s.Now) {
 		now := s.Now.UTC().Truncate(time.Millisecond)
-		out.User.InterruptedAt = &now
+		admission.User.InterruptedAt = &now
 	}
-	out.User.Account = &a
-	out.User.ExpiresAt = &end
-	return out, nil
+	admission.User.Account = &account
+	admission.User.ExpiresAt = &expiry
+	return admission, nil
 }
 
-// backdatedTokenError explains why a sign-in that has just happened gives no access. Entra ID dates its tokens five minutes back.
+// backdatedTokenError explains why a sign-in that has just happened gives no access. Entra ID, for example, backdates
+// its tokens by five minutes.
 func backdatedTokenError(age time.Duration, settings bus.SSOSettings) error {
 	return bus.E(bus.Forbidden,
 		"the identity provider's token is %s old, but access lasts only %s: sign in again, unless the provider backdates tokens",
@@ -147,17 +160,19 @@ func signInAgainError() error {
 	return bus.E(bus.Forbidden, "sign in again").WithHint("unibusctl join")
 }
 
-// findAccountHolder returns the user who is linked to the SSO account a. During a key rotation both keys are linked, and the
-// new one is returned once the rotation is complete. A revoked user always takes precedence.
+// findAccountHolder returns the user who is linked to a single sign-on account. During a key rotation both keys are
+// linked, and the new one is returned once the rotation is complete.
 //
-// Two users share an account if the person registered again before an admin declared two providers to be the same. A suspended
-// user then takes precedence, and otherwise the one with key k.
-func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
-	for e := range withPrefix(s.table.accounts, accountPrefix(a.Subject)) {
+// Two users share an account if the person registered again before an admin declared two identity providers to be the
+// same. A revoked user always takes precedence, then a suspended user, and then the user with key k.
+func findAccountHolder(s State, sso bus.SSOSettings, account bus.Account, k bus.UserKey) (holder bus.User, ok bool) {
+	for e := range withPrefix(s.table.accounts, accountPrefix(account.Subject)) {
 		u := e.user
-		if !sameAccount(sso, *u.Account, a) || u.RotatedTo != nil {
-			continue
+		if !sameAccount(sso, *u.Account, account) || u.RotatedTo != nil {
+			continue // another account, or a key that has been replaced
 		}
+
+		// Becomes is set on the new key of an unfinished rotation.
 		preferred := holder.Status == bus.Active && u.Becomes == "" && (u.Status == bus.Suspended || u.Key == k)
 		if !ok || holder.Becomes != "" || u.Status == bus.Revoked || preferred {
 			holder = *u
@@ -167,13 +182,15 @@ func findAccountHolder(s State, sso bus.SSOSettings, a bus.Account, k bus.UserKe
 	return holder, ok
 }
 
-// checkKeyReplacement returns an error unless a sign-in with t may replace the key of holder, the account's current user.
-// keyInUse says that the new key belongs to another user, and replace that the user asked for the replacement.
+// checkKeyReplacement returns an error unless a sign-in with t may replace the key of holder, the user who is linked to
+// the account. keyInUse says that the new key belongs to another user, and replace says that the user asked for the
+// replacement.
 func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replace bool) error {
 	switch {
+	// A new key that is suspended only until its rotation completes (Becomes is Active) doesn't count as suspended.
 	case holder.Status == bus.Revoked || (holder.Status == bus.Suspended && holder.Becomes != bus.Active):
-		return checkSignInAllowed(sso, holder, t)
-	case t.SignedIn.IsZero():
+		return checkSignInAllowed(sso, holder, t) // reports the revocation or suspension
+	case t.SignedIn.IsZero(): // a refreshed token, not an interactive sign-in
 		return signInAgainError()
 	case keyInUse:
 		return bus.E(bus.Conflict, "this single sign-on account already belongs to user %s, who is registered with another key",
@@ -189,68 +206,76 @@ func checkKeyReplacement(sso bus.SSO, t Token, holder bus.User, keyInUse, replac
 	return nil
 }
 
-// checkSignInAllowed rejects a user who is revoked or suspended, has another account, or needs an interactive sign-in.
-// u is zero for a new user.
+// checkSignInAllowed returns an error if u may not sign in with the ID token t: u is revoked, suspended or linked to
+// another account, has a disabled key, or needs an interactive sign-in. u is zero for a new user.
 func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 	linked := u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, t.account())
 	switch {
 	case u.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle).
 			WithHint("an admin runs: unibusctl user rotate %s --sign-pub KEY", u.Handle)
-	case u.KeyDisabled: // a linked account could replace the key
+	case u.KeyDisabled: // a linked account could otherwise replace the disabled key
 		return bus.E(bus.Forbidden, "the key of %s is disabled", u.Handle)
-	case u.Status == bus.Suspended && u.Becomes != bus.Active:
+	case u.Status == bus.Suspended && u.Becomes != bus.Active: // a new key is suspended until its rotation completes
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
 	case u.Account != nil && !linked && u.Account.BelongsTo(sso.SSOSettings):
 		return bus.E(bus.Conflict, "user %s is already linked to another account at the identity provider", u.Handle).
 			WithHint("to unlink that account, an admin runs: unibusctl user set %s --no-account", u.Handle)
-	case t.SignedIn.IsZero() && !linked:
+	case t.SignedIn.IsZero() && !linked: // a refreshed token can't link an account
 		return signInAgainError()
 	}
 	return nil
 }
 
-// applyToken returns the user's account updated with a token. groupErr is set if the token has no group that grants
-// access.
-func applyToken(s State, sso bus.SSO, u bus.User, t Token) (a bus.Account, groupErr error) {
-	a = t.account()
-	if u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, a) {
-		a = *u.Account
-		a.Issuer = t.Issuer
-		a.Client = t.Client
+// applyToken returns u's single sign-on account, updated with the groups and times in an ID token. groupErr is set if
+// the newest token seen for the account has no group that grants access.
+func applyToken(s State, sso bus.SSO, u bus.User, token Token) (account bus.Account, groupErr error) {
+	// Start from the stored account if it is the same one. Otherwise carry over only the admin-set expiry.
+	account = token.account()
+	if u.Account != nil && sameAccount(sso.SSOSettings, *u.Account, account) {
+		account = *u.Account
+		account.Issuer = token.Issuer
+		account.Client = token.Client
 	} else if u.Account != nil {
-		a.Until = u.Account.Until
+		account.Until = u.Account.Until
 	} else if u.ExpiresAt != nil { // from an invite, or set by an admin
-		a.Until = u.ExpiresAt
+		account.Until = u.ExpiresAt
 	}
-	if granting := configuredGroups(sso, t.Groups); t.At.After(a.LastTokenTime()) {
-		at := t.At.UTC().Truncate(time.Millisecond)
+
+	// Take the groups only from a token that is newer than all earlier ones, so that a replay changes nothing.
+	if grantingGroups := configuredGroups(sso, token.Groups); token.At.After(account.LastTokenTime()) {
+		issuedAt := token.At.UTC().Truncate(time.Millisecond)
 		switch {
-		case len(granting) > 0:
-			a.Groups = granting
-			a.SeenAt = at
-			a.LacksAt = nil
-		case t.Groups == nil && (t.GroupsUnreadable || !missingClaimMeansNoGroups(s, sso.SSOSettings, u.Key)):
-			a.LacksAt = &at
-		default:
-			a.Groups = []string{}
-			a.LacksAt = &at
+		case len(grantingGroups) > 0:
+			account.Groups = grantingGroups
+			account.SeenAt = issuedAt
+			account.LacksAt = nil
+		case token.Groups == nil && (token.GroupsUnreadable || !missingClaimMeansNoGroups(s, sso.SSOSettings, u.Key)):
+			// The user's groups are unknown, so keep the stored ones, but don't extend access.
+			account.LacksAt = &issuedAt
+		default: // the user is in no group that grants access
+			account.Groups = []string{}
+			account.LacksAt = &issuedAt
 		}
 	}
-	if a.LacksAt != nil {
-		return a, missingGroupsError(cmp.Or(sso.Claim, bus.SSOClaim), t.Groups)
+
+	if account.LacksAt != nil {
+		return account, missingGroupsError(cmp.Or(sso.Claim, bus.SSOClaim), token.Groups)
 	}
-	if t.SignedIn.After(a.SignedInAt) {
-		a.SignedInAt = t.SignedIn.UTC().Truncate(time.Millisecond)
+	if token.SignedIn.After(account.SignedInAt) {
+		account.SignedInAt = token.SignedIn.UTC().Truncate(time.Millisecond)
 	}
-	return a, nil
+	return account, nil
 }
 
+// missingGroupsError returns the error for a user whose ID token has no group that grants access. groups is nil if the
+// token has no such claim at all. The message lists at most ten groups.
 func missingGroupsError(claim string, groups []string) error {
 	if groups == nil {
 		return bus.E(bus.Forbidden, "the provider does not say in which groups your account is: its token has no claim %.60q", claim).
 			WithHint("ask an admin: you may be in no group, or a setting is missing, which unibusctl sso test names")
 	}
+
 	more := ""
 	if len(groups) > 10 {
 		groups = groups[:10]
@@ -260,7 +285,7 @@ func missingGroupsError(claim string, groups []string) error {
 		WithHint("ask an admin for a group that opens rooms")
 }
 
-// configuredGroups returns those of the groups that the SSO settings list, sorted.
+// configuredGroups returns the elements of groups that the single sign-on settings list, sorted.
 func configuredGroups(sso bus.SSO, groups []string) []string {
 	out := []string{}
 	for _, g := range sso.Groups {
@@ -280,8 +305,9 @@ func WithSSOExpiry(s State, u bus.User) bus.User {
 		u.RotatedTo != nil {
 		return u
 	}
-	end := u.Account.Expiry(sso.SSOSettings)
-	u.ExpiresAt = &end
+
+	expiry := u.Account.Expiry(sso.SSOSettings)
+	u.ExpiresAt = &expiry
 	return u
 }
 
@@ -289,26 +315,32 @@ func WithSSOExpiry(s State, u bus.User) bus.User {
 // The user's access may still end earlier, when their sign-in expires.
 func WithAdminExpiry(s State, u bus.User, until *time.Time) bus.User {
 	sso, _ := SSO(s)
-	a := *u.Account
-	a.Until = until
-	end := a.Expiry(sso.SSOSettings)
-	if !a.BelongsTo(sso.SSOSettings) && u.ExpiresAt != nil { // the account's provider no longer refreshes access
-		end = *u.ExpiresAt
-		if until != nil && until.Before(end) {
-			end = *until
+	account := *u.Account
+	account.Until = until
+
+	expiry := account.Expiry(sso.SSOSettings)
+
+	// If the account is from an earlier identity provider, nothing renews it, so the expiry can only be brought
+	// forward.
+	if !account.BelongsTo(sso.SSOSettings) && u.ExpiresAt != nil {
+		expiry = *u.ExpiresAt
+		if until != nil && until.Before(expiry) {
+			expiry = *until
 		}
 	}
-	u.Account = &a
-	u.ExpiresAt = &end
+
+	u.Account = &account
+	u.ExpiresAt = &expiry
 	return u
 }
 
-// GroupMembershipChanges returns the memberships to write so that u's rooms match their SSO groups, sorted by room. If reduce
-// is true, it returns only the changes that remove a right; otherwise it returns all the others.
+// GroupMembershipChanges returns the memberships to write so that u's rooms match their single sign-on groups, sorted
+// by room. If reductions is true, it returns only the changes that remove a permission. Otherwise it returns all the
+// others.
 //
-// Groups affect only the memberships that groups created. A manually granted role is kept, and a manually removed user is not
-// added again. A present or former member keeps their topic permissions.
-func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Membership) {
+// Groups affect only the memberships that groups created. A manually granted role is kept, and a manually removed user
+// is not added again. A current or former member keeps their topic permissions.
+func GroupMembershipChanges(s State, u bus.User, reductions bool) (changes []bus.Membership) {
 	if u.Account == nil {
 		return nil
 	}
@@ -316,6 +348,8 @@ func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Members
 	if !u.Account.BelongsTo(sso.SSOSettings) {
 		return nil
 	}
+
+	// Find the highest role that the user's groups give in each room.
 	roles := map[bus.RoomID]bus.RoomRole{}
 	for _, g := range sso.Groups {
 		if !slices.Contains(u.Account.Groups, g.Group) {
@@ -327,22 +361,26 @@ func GroupMembershipChanges(s State, u bus.User, reduce bool) (out []bus.Members
 			}
 		}
 	}
+
+	// Add an entry with an empty role for each room that a group used to give but no longer does.
 	for _, m := range s.MembershipsOf(u.Key) {
 		if m.AddedBy == bus.SSOActor && roles[m.Room] == "" {
 			roles[m.Room] = ""
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(roles)) {
 		room, _, _ := s.Room(id)
 		if room.Status != bus.RoomActive || room.Encrypted || s.Unreadable(MemberKey(id, u.Key)) != nil {
 			continue
 		}
-		old := transition.Current(s, id, u.Key)
-		next, isChanged := transition.New(bus.SSOActor, s.Now, s.Level).FollowGroups(old, roles[id])
-		isReduced := old.Status == bus.Present && roles[id].Rank() < old.PermanentRole().Rank()
-		if isChanged && isReduced == reduce {
-			out = append(out, next)
+
+		current := transition.Current(s, id, u.Key)
+		updated, isChanged := transition.New(bus.SSOActor, s.Now, s.Level).FollowGroups(current, roles[id])
+		isReduced := current.Status == bus.Present && roles[id].Rank() < current.PermanentRole().Rank()
+		if isChanged && isReduced == reductions {
+			changes = append(changes, updated)
 		}
 	}
-	return out
+	return changes
 }

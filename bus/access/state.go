@@ -15,7 +15,7 @@ import (
 type State struct {
 	table *Table
 	Now   time.Time
-	Level stream.Level // storage level of the cluster
+	Level stream.Level // the cluster's storage format level
 }
 
 // At returns a State that evaluates t's records at time now, for a cluster with the given storage format level.
@@ -38,7 +38,7 @@ type UserRevision struct {
 
 func (e *entry) asUser() UserRevision { return UserRevision{*e.user, e.revision} }
 
-// Users returns all users, sorted by handle.
+// Users returns all users, sorted by username.
 func (s State) Users() []UserRevision {
 	out := make([]UserRevision, 0, s.table.usersByHandle.Len())
 	s.table.usersByHandle.Scan(func(_ string, e *entry) bool {
@@ -48,8 +48,8 @@ func (s State) Users() []UserRevision {
 	return out
 }
 
-// UserByHandle returns the user whose record has the handle h. After a key rotation the records of several keys have the same
-// handle; UserByHandle returns the current owner, as ranked by handleRank.
+// UserByHandle returns the user whose username is h. After a key rotation, the records of several keys have the same
+// username. UserByHandle then returns its current owner, as ranked by handleRank.
 func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok bool) {
 	for e := range withPrefix(s.table.usersByHandle, string(h)+" ") {
 		if !ok || s.handleRank(*e.user) > s.handleRank(owner) {
@@ -61,22 +61,23 @@ func (s State) UserByHandle(h bus.Handle) (owner bus.User, revision uint64, ok b
 	return owner, revision, ok
 }
 
-// handleRank orders the keys that share a handle during and after rotations:
+// handleRank ranks the keys that share a username during and after key rotations. The highest rank owns the username:
 //
-//	0  a key that has handed the handle over
-//	1  a new key that the old key has not named as its successor
-//	2  a revoked owner, who has the handle until an admin gives it to another key
-//	3  the owner
+//   - 0: a key that has been replaced.
+//   - 1: a new key that the old key's record doesn't name as its successor.
+//   - 2: a revoked owner, who keeps the username until an admin gives it to another key.
+//   - 3: the owner.
 func (s State) handleRank(u bus.User) int {
-	named := u.Rotates == nil
-	if !named {
-		before, _, _ := s.User(*u.Rotates)
-		named = before.RotatedTo != nil && *before.RotatedTo == u.Key
+	isSuccessor := u.Rotates == nil // a user's first key needs no predecessor to name it
+	if !isSuccessor {
+		previous, _, _ := s.User(*u.Rotates)
+		isSuccessor = previous.RotatedTo != nil && *previous.RotatedTo == u.Key
 	}
+
 	switch {
 	case u.RotatedTo != nil:
 		return 0
-	case !named && (u.Becomes != "" || u.Status == bus.Revoked):
+	case !isSuccessor && (u.Becomes != "" || u.Status == bus.Revoked): // Becomes is set until the rotation completes
 		return 1
 	case u.Status == bus.Revoked:
 		return 2
@@ -91,8 +92,8 @@ func (s State) LastUserSequence() uint64 { return s.table.newestUserSeq }
 // UserRecordCount returns the number of user records, unreadable ones included.
 func (s State) UserRecordCount() int {
 	n := s.table.usersByHandle.Len()
-	for _, b := range s.UnreadableRecords() {
-		if bucket, _ := stream.Split(stream.Users, b.Key); bucket == stream.Users {
+	for _, record := range s.UnreadableRecords() {
+		if bucket, _ := stream.Split(stream.Users, record.Key); bucket == stream.Users {
 			n++
 		}
 	}
@@ -112,17 +113,17 @@ func (s State) Room(id bus.RoomID) (bus.Room, uint64, bool) {
 // none.
 func RevisionOf(s State, key string) uint64 { return s.table.find(key).revision }
 
-// OldestRecordTime returns the earliest stream timestamp among a room's record and its membership records. After a restore
-// from backup, that is later than the room's creation. Rewriting the room's record moves it only if all its memberships have
-// been rewritten too.
+// OldestRecordTime returns the earliest stream timestamp among a room's record and its membership records. After a
+// restore from backup, that is later than the room's creation. Rewriting the room's record changes the result only if
+// all its memberships have been rewritten too.
 func OldestRecordTime(s State, id bus.RoomID) time.Time {
-	since := s.table.find(RoomKey(id)).storedAt
+	oldest := s.table.find(RoomKey(id)).storedAt
 	for e := range withPrefix(s.table.records, memberKeyPrefix(id)) {
-		if e.storedAt.Before(since) {
-			since = e.storedAt
+		if e.storedAt.Before(oldest) {
+			oldest = e.storedAt
 		}
 	}
-	return since
+	return oldest
 }
 
 // RoomRevision is a room with the revision of its record.
@@ -174,8 +175,9 @@ func (s State) MembershipsOf(k bus.UserKey) []MembershipRevision {
 // Memberships returns the memberships of all users.
 func (s State) Memberships() []MembershipRevision { return s.memberships(s.table.memberships, "") }
 
-func (s State) memberships(in index[*entry], prefix string) (out []MembershipRevision) {
-	for e := range withPrefix(in, prefix) {
+// memberships returns the readable memberships in source whose index key begins with prefix, with their expiry applied.
+func (s State) memberships(source index[*entry], prefix string) (out []MembershipRevision) {
+	for e := range withPrefix(source, prefix) {
 		if e.member != nil {
 			out = append(out, s.asMember(e))
 		}
@@ -200,8 +202,8 @@ func (s State) NewestMembership(k bus.UserKey) (newest uint64) {
 // UnreadableRecords returns the unreadable records, sorted by key. Each denies access to its own key
 // and needs an operator.
 func (s State) UnreadableRecords() []UnreadableRecord {
-	out := make([]UnreadableRecord, 0, s.table.broken.Len())
-	s.table.broken.Scan(func(key string, e *entry) bool {
+	out := make([]UnreadableRecord, 0, s.table.unreadable.Len())
+	s.table.unreadable.Scan(func(key string, e *entry) bool {
 		out = append(out, UnreadableRecord{stream.Users, key, e.revision, e.err})
 		return true
 	})
@@ -237,10 +239,10 @@ type EndedShift struct {
 
 // ExpiredMemberships returns the expired memberships whose records are not updated yet, oldest first.
 func (s State) ExpiredMemberships() (out []ExpiredMembership) {
-	s.table.expiring.Scan(func(_ string, e *entry) bool {
+	s.table.temporaryByExpiry.Scan(func(_ string, e *entry) bool {
 		m := e.membership()
 		if s.Now.Before(*m.ExpiresAt) {
-			return false
+			return false // the index is sorted by expiry, so the rest are later
 		}
 		out = append(out, ExpiredMembership{m.Room, m.User, *m.ExpiresAt})
 		return true
@@ -254,27 +256,32 @@ func (s State) IsExpiryPending(e ExpiredMembership) bool {
 	return m != nil && m.fields.ExpiresAt != nil && m.fields.ExpiresAt.Equal(e.At) && !s.Now.Before(e.At)
 }
 
-// InterruptedRotations returns the old keys of rotations that stopped after the old key was
-// revoked: the new key is not active yet, or the old key still has memberships.
+// InterruptedRotations returns the old keys of the key rotations that stopped after the old key was revoked: the new
+// key isn't active yet, or the old key still has memberships. They are sorted by username.
 func (s State) InterruptedRotations() (out []UserRevision) {
 	for e := range withPrefix(s.table.rotations, "") {
-		u := e.user
-		before := s.table.find(e.user.Rotates.Hex())
-		if before.user == nil || before.user.RotatedTo == nil || *before.user.RotatedTo != u.Key || u.Status == bus.Revoked {
+		newKey := e.user
+		oldEntry := s.table.find(e.user.Rotates.Hex())
+
+		// Skip a rotation that the old key's record doesn't confirm, or whose new key has been revoked.
+		if oldEntry.user == nil || oldEntry.user.RotatedTo == nil || *oldEntry.user.RotatedTo != newKey.Key || newKey.Status == bus.Revoked {
 			continue
 		}
-		old := before.asUser()
-		if u.Becomes != "" || slices.ContainsFunc(s.MembershipsOf(old.Key), func(m MembershipRevision) bool {
+
+		// Becomes is set until the new key is activated.
+		oldKey := oldEntry.asUser()
+		if newKey.Becomes != "" || slices.ContainsFunc(s.MembershipsOf(oldKey.Key), func(m MembershipRevision) bool {
 			return m.Status == bus.Present
 		}) {
-			out = append(out, old)
+			out = append(out, oldKey)
 		}
 	}
+
 	slices.SortStableFunc(out, func(a, b UserRevision) int { return cmp.Compare(a.Handle, b.Handle) })
 	return out
 }
 
-// Find returns the user record and revision for name, which is a handle, a hex key or an nkey.
+// Find returns the user record and revision for name, which is a username, a hex key or an nkey.
 func (s State) Find(name string) (bus.User, uint64, error) {
 	if h, err := bus.ParseHandle(name); err == nil {
 		u, rev, ok := s.UserByHandle(h)
@@ -283,6 +290,7 @@ func (s State) Find(name string) (bus.User, uint64, error) {
 		}
 		return u, rev, nil
 	}
+
 	k, err := bus.ParseUserKey(name)
 	if err != nil {
 		return bus.User{}, 0, bus.InvalidUserNameError(name)
@@ -303,8 +311,8 @@ func (s State) UserNotFoundError(k bus.UserKey) error {
 	return bus.E(bus.NotFound, "no user %s", k).WithHint("unibusctl user list")
 }
 
-// KeyOf returns the key for a handle, a hex key or an nkey. A given key need not belong to
-// a user, because connections and audit entries can outlast the record.
+// KeyOf returns the key for a username, a hex key or an nkey. A given key need not belong to a user, because
+// connections and audit entries can outlast the record.
 func (s State) KeyOf(name string) (bus.UserKey, error) {
 	if k, err := bus.ParseUserKey(name); err == nil {
 		return k, nil
@@ -313,7 +321,7 @@ func (s State) KeyOf(name string) (bus.UserKey, error) {
 	return u.Key, err
 }
 
-// NameOf returns a user's display name: the handle, or else the key.
+// NameOf returns a user's display name: the username, or else the key.
 func (s State) NameOf(k bus.UserKey) string {
 	u, _, _ := s.User(k)
 	return cmp.Or(string(u.Handle), k.NKey())

@@ -21,29 +21,34 @@ func (s State) canBeCharged(k bus.UserKey, m bus.Membership) bool {
 	return u.ActiveAt(s.Now) && (u.Role == bus.Admin || isOwner)
 }
 
-// Payer returns the newest key of the user whose quota a room's storage is charged to.
+// Payer returns the newest key of the user whose quota a room's storage is charged to. That is whoever last raised the
+// room's limit, or else its creator, provided that they are still an active owner or admin.
 func (s State) Payer(id bus.RoomID) bus.UserKey {
 	r, _, _ := s.Room(id)
-	if s.Level < stream.Level7 { // older releases charge the creator, whoever raises the space
+	if s.Level < stream.Level7 { // older releases always charge the creator
 		return s.NewestKey(r.Creator)
 	}
-	first := s.NewestKey(cmp.Or(r.Payer, r.Creator))
-	for _, k := range []bus.UserKey{first, s.NewestKey(r.Creator)} {
+
+	recordedPayer := s.NewestKey(cmp.Or(r.Payer, r.Creator))
+	for _, k := range []bus.UserKey{recordedPayer, s.NewestKey(r.Creator)} {
 		if m, _, _ := s.Membership(r.ID, k); s.canBeCharged(k, m) {
 			return k
 		}
 	}
+
+	// Fall back to the longest-standing owner, so that the space isn't left uncharged.
 	owners := slices.DeleteFunc(s.owners(r.ID), func(m MembershipRevision) bool { return !s.canBeCharged(m.User, m.Membership) })
 	if len(owners) == 0 {
-		return first
+		return recordedPayer
 	}
 	return slices.MinFunc(owners, func(a, b MembershipRevision) int {
 		return cmp.Or(a.AddedAt.Compare(b.AddedAt), slices.Compare(a.User[:], b.User[:]))
 	}).User
 }
 
-// NewestKey returns the last key in the chain of rotations that starts at k, or k itself if it was never replaced. The chain
-// ends before a key that has reclaimed the handle, because that key inherits nothing, such as messages or consumers.
+// NewestKey returns the last key in the chain of rotations that starts at k, or k itself if it was never replaced. The
+// chain stops before a key with which another host reclaimed the username, because that key inherits nothing, such as
+// messages or consumers.
 func (s State) NewestKey(k bus.UserKey) bus.UserKey {
 	u, _, _ := s.User(k)
 	for next := range s.successors(u) {
@@ -64,7 +69,7 @@ func (s State) RoomsOf(p Person) (rooms []bus.Room) {
 // permanently.
 func (s State) CountRetiredBy(p Person) int {
 	gone := s.roomsWhere(func(r bus.Room) bool { return p.HasKey(r.Creator) && !r.Exists() })
-	return len(gone) + s.countHooks(p, false)
+	return len(gone) + s.countHooks(p, false /* live */)
 }
 
 // RoomsChargedTo returns the rooms that are charged to a person's quota, including archived ones.

@@ -17,29 +17,29 @@ import (
 // Table holds the newest record of every key in the users bucket. A Table that has been shared with readers is
 // immutable: its single writer continues with a Clone.
 type Table struct {
-	retain         Keep
-	records        index[*entry]      // all records by key
-	memberships    index[*entry]      // memberships by user and room, unreadable and deleted ones too
-	usersByHandle  index[*entry]      // users by handle and key: several keys share a handle after a rotation
-	hooks          index[*entry]      // by room and key; revoked ones too
-	secrets        index[bus.UserKey] // hooks by the hash of a secret
-	expiring       index[*entry]      // temporary memberships by expiry, including expired ones
-	broken         index[*entry]      // unreadable records by key
-	temporary      index[*entry]      // the same by key
-	invited        index[*entry]      // invitations by key
-	owners         index[*entry]      // memberships with the role owner, now or after their expiry, by key
-	permanentCount index[int]         // the number of present members without an expiry, by room
-	accounts       index[*entry]      // users with an SSO account by subject, handle and key
-	rotations      index[*entry]      // users who replace a key by that key, handle and own key
-	enrolled       index[*entry]      // users of reusable invites by invite and key
-	inviteUses     index[int]         // the number of handles that each reusable invite has created
-	withLogins     index[*entry]      // users with grants or login tokens, by key
-	tokens         index[*entry]      // users by the ID of each of their login tokens
-	audiences      index[*entry]      // users by the audience of each of their workload logins, and key
-	terms          *sharedFieldsCache // a pointer, so that a Table stays comparable
-	newestUserSeq  uint64             // sequence of the newest record of a user
-	last           *entry             // the most recently written record
-	revisionSum    uint64             // sum of the revisions of all keys; it never decreases
+	retain            Keep
+	records           index[*entry]      // all records by key
+	memberships       index[*entry]      // memberships by user and room, unreadable and deleted ones too
+	usersByHandle     index[*entry]      // users by username and key: several keys share a username after a rotation
+	hooks             index[*entry]      // by room and key; revoked ones too
+	secrets           index[bus.UserKey] // hooks by the hash of a secret
+	temporaryByExpiry index[*entry]      // temporary memberships by expiry, including expired ones
+	unreadable        index[*entry]      // unreadable records by key
+	temporaryByKey    index[*entry]      // temporary memberships by key
+	invited           index[*entry]      // invitations by key
+	owners            index[*entry]      // memberships with the role owner, now or after their expiry, by key
+	permanentCount    index[int]         // the number of present members without an expiry, by room
+	accounts          index[*entry]      // users with an SSO account by subject, username and key
+	rotations         index[*entry]      // users whose key replaces another, by the old key, username and new key
+	enrolled          index[*entry]      // users of reusable invites by invite and key
+	inviteUses        index[int]         // the number of usernames that each reusable invite has created
+	withLogins        index[*entry]      // users with account grants, login tokens or workload logins, by key
+	tokens            index[*entry]      // users by the ID of each of their login tokens
+	audiences         index[*entry]      // users by the audience of each of their workload logins, and key
+	sharedFields      *sharedFieldsCache // a pointer, so that a Table stays comparable
+	newestUserSeq     uint64             // sequence of the newest record of a user
+	newest            *entry             // the most recently written record
+	revisionSum       uint64             // sum of the revisions of all keys; it never decreases
 }
 
 // Keep selects optional data that a Table retains, beyond what decisions need.
@@ -64,8 +64,8 @@ type entry struct {
 	revision uint64
 	storedAt time.Time // when the record was stored, by the stream's clock
 	user     *bus.User
-	member   *sharedFields // see membership
-	addedAt  int64         // of a membership: see sharedFieldsCache.pack
+	member   *sharedFields // part of a membership: see the membership method
+	addedAt  int64         // a membership's AddedAt: see sharedFieldsCache.pack
 	*rareFields
 }
 
@@ -100,11 +100,11 @@ type Broken struct {
 // NewTable returns an empty Table.
 func NewTable(keep Keep) *Table {
 	return &Table{
-		retain: keep, last: noEntry, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
-		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), expiring: newIndex[*entry](), broken: newIndex[*entry](),
-		temporary: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
+		retain: keep, newest: noEntry, records: newIndex[*entry](), memberships: newIndex[*entry](), usersByHandle: newIndex[*entry](),
+		hooks: newIndex[*entry](), secrets: newIndex[bus.UserKey](), temporaryByExpiry: newIndex[*entry](), unreadable: newIndex[*entry](),
+		temporaryByKey: newIndex[*entry](), owners: newIndex[*entry](), invited: newIndex[*entry](),
 		permanentCount: newIndex[int](), accounts: newIndex[*entry](),
-		rotations: newIndex[*entry](), terms: &sharedFieldsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
+		rotations: newIndex[*entry](), sharedFields: &sharedFieldsCache{}, enrolled: newIndex[*entry](), inviteUses: newIndex[int](),
 		withLogins: newIndex[*entry](), tokens: newIndex[*entry](), audiences: newIndex[*entry](),
 	}
 }
@@ -118,9 +118,9 @@ func (t *Table) Clone() *Table {
 	c.usersByHandle = t.usersByHandle.Copy()
 	c.hooks = t.hooks.Copy()
 	c.secrets = t.secrets.Copy()
-	c.expiring = t.expiring.Copy()
-	c.broken = t.broken.Copy()
-	c.temporary = t.temporary.Copy()
+	c.temporaryByExpiry = t.temporaryByExpiry.Copy()
+	c.unreadable = t.unreadable.Copy()
+	c.temporaryByKey = t.temporaryByKey.Copy()
 	c.owners = t.owners.Copy()
 	c.permanentCount = t.permanentCount.Copy()
 	c.accounts = t.accounts.Copy()
@@ -142,7 +142,7 @@ func (t *Table) Has(key string) bool { _, ok := t.records.Get(key); return ok }
 
 // Newest returns the key, revision and timestamp of the most recently written record.
 func (t *Table) Newest() (key string, revision uint64, at time.Time) {
-	return t.last.key, t.last.revision, t.last.storedAt
+	return t.newest.key, t.newest.revision, t.newest.storedAt
 }
 
 // HasRevision reports whether the Table has this revision of a key, or a later one.
@@ -154,42 +154,49 @@ func (t *Table) HasRevision(key string, revision uint64) bool {
 // the one with the smaller sum is older.
 func (t *Table) RevisionSum() uint64 { return t.revisionSum }
 
-// Put adds a record. A record that is unreadable, or is stored under the wrong key, denies access for that key.
+// Put decodes r and stores it as the newest record of its key. A record that is unreadable, or is stored under the
+// wrong key, denies access for that key.
 func (t *Table) Put(r stream.Record) {
 	e := &entry{key: r.Key, revision: r.Revision, storedAt: r.At, rareFields: &rareFields{}}
 	if t.retain.Raw {
 		e.raw = &r
 	}
-	inBucket := r
+
+	// Several kinds of record share the users bucket. The key's prefix says which logical bucket a record belongs to.
+	logical := r
 	bucket, key := stream.Split(stream.Users, r.Key)
-	switch inBucket.Key = key; bucket {
+	switch logical.Key = key; bucket {
 	case stream.Rooms:
-		e.room, e.err = DecodeRoom(inBucket)
+		e.room, e.err = DecodeRoom(logical)
 	case stream.Members:
 		var m *bus.Membership
-		if m, e.err = decodeMember(inBucket, t.hasValidatedKey); m != nil {
-			e.member, e.addedAt = t.terms.pack(*m)
+		if m, e.err = decodeMember(logical, t.hasValidatedKey); m != nil {
+			e.member, e.addedAt = t.sharedFields.pack(*m)
 		}
 	default:
 		if key == SSOKey {
-			e.sso, e.err = DecodeSSO(inBucket)
+			e.sso, e.err = DecodeSSO(logical)
 			break
 		}
 		if IsInviteKey(key) {
-			e.invite, e.err = DecodeInvite(inBucket)
+			e.invite, e.err = DecodeInvite(logical)
 			break
 		}
 		if IsIssuerRecord(key) {
-			e.issuer, e.err = DecodeIssuer(inBucket)
+			e.issuer, e.err = DecodeIssuer(logical)
 			break
 		}
-		if e.user, e.err = DecodeUser(inBucket); e.user != nil && !t.retain.EncryptionKeys {
-			e.user.EncryptionKey = nil
+		if e.user, e.err = DecodeUser(logical); e.user != nil && !t.retain.EncryptionKeys {
+			e.user.EncryptionKey = nil // drop the key to save memory
 		}
 	}
-	if errors.Is(e.err, errDeleted) && bucket != stream.Users { // a user's key that was ever registered is never free again
+
+	// A deleted room or membership is simply absent. A deleted user stays unreadable, because a key that was ever
+	// registered must never become free again.
+	if errors.Is(e.err, errDeleted) && bucket != stream.Users {
 		e.err = nil
 	}
+
 	if *e.rareFields == *noRareFields {
 		e.rareFields = noRareFields
 	}
@@ -202,40 +209,44 @@ func (t *Table) Deny(key string, err error) {
 	t.put(&entry{key: key, rareFields: &rareFields{err: err}})
 }
 
+// put stores e as the newest entry for its key, and updates all indexes.
 func (t *Table) put(e *entry) {
-	// The key of a record overlaps with its key in the second index, so one string holds both.
-	var secondKey string
+	// Build e's key for the secondary index: "<user> <room>" for a membership, or "<username> <key>" for a user. It
+	// overlaps with e.key, so both are sliced from one string to save memory.
+	var indexKey string
 	room, user, isMember := splitMemberKey(e.key)
 	if isMember {
-		both := e.key + " " + room
-		e.key = both[:len(e.key)]
-		secondKey = both[len(e.key)-len(user):]
+		combined := e.key + " " + room
+		e.key = combined[:len(e.key)]
+		indexKey = combined[len(e.key)-len(user):]
 	} else if e.user != nil {
-		secondKey = string(e.user.Handle) + " " + e.key
-		e.key = secondKey[len(secondKey)-len(e.key):]
-		e.user.Handle = bus.Handle(secondKey[:len(e.user.Handle)])
+		indexKey = string(e.user.Handle) + " " + e.key
+		e.key = indexKey[len(indexKey)-len(e.key):]
+		e.user.Handle = bus.Handle(indexKey[:len(e.user.Handle)])
 	}
+
 	if old, _ := t.records.Set(e.key, e); old != nil {
 		t.revisionSum -= old.revision
 		t.removeFromIndexes(old)
 	}
 	t.revisionSum += e.revision
-	if e.revision > t.last.revision {
-		t.last = e
+	if e.revision > t.newest.revision {
+		t.newest = e
 	}
-	if !strings.Contains(e.key, ".") {
+	if !strings.Contains(e.key, ".") { // room and membership keys contain a dot
 		t.newestUserSeq = max(t.newestUserSeq, e.revision)
 	}
+
 	if isMember {
-		t.memberships.Set(secondKey, e)
+		t.memberships.Set(indexKey, e)
 	}
 	switch {
 	case e.err != nil:
-		t.broken.Set(e.key, e)
+		t.unreadable.Set(e.key, e)
 	case e.member != nil:
 		t.indexMember(e, true)
 	case e.user != nil:
-		t.usersByHandle.Set(secondKey, e)
+		t.usersByHandle.Set(indexKey, e)
 		t.indexUser(e, true)
 		t.indexEnrollment(e)
 		if h := e.user.Hook; h != nil {
@@ -249,7 +260,7 @@ func (t *Table) put(e *entry) {
 
 // removeFromIndexes removes the replaced entry old from the secondary indexes, where the new entry might not overwrite it.
 func (t *Table) removeFromIndexes(old *entry) {
-	t.broken.Delete(old.key)
+	t.unreadable.Delete(old.key)
 	switch {
 	case old.member != nil:
 		t.indexMember(old, false)
@@ -271,13 +282,13 @@ func expiryIndexKey(e *entry) string {
 	return e.member.fields.ExpiresAt.UTC().Format("2006-01-02T15:04:05.000000000 ") + e.key
 }
 
-// hasValidatedKey reports whether the Table has a readable membership of a user. If so, the user's key has been
-// validated, which costs as much as decoding the rest of a record.
+// hasValidatedKey reports whether the Table has a readable membership of user, a hex-encoded key. If so, that key has
+// already been validated, which costs as much as decoding the rest of a record.
 func (t *Table) hasValidatedKey(user string) bool {
 	known := false
 	t.memberships.Ascend(user+" ", func(key string, e *entry) bool {
 		known = strings.HasPrefix(key, user+" ") && e.member != nil
-		return false
+		return false // look only at the first entry
 	})
 	return known
 }
@@ -308,6 +319,7 @@ type Change struct {
 // ChangeOf returns the Change for a write to key at the given revision. It parses the user and room from the key.
 func ChangeOf(key string, revision uint64) Change {
 	c := Change{Key: key, Revision: revision}
+
 	switch bucket, key := stream.Split(stream.Users, key); bucket {
 	case stream.Users:
 		c.User, _ = bus.ParseUserKey(key)
@@ -321,15 +333,17 @@ func ChangeOf(key string, revision uint64) Change {
 	return c
 }
 
-// Since returns the changes from old to t: one for each record that is newer in t, and one with revision 0 for each record
-// that t no longer has.
+// Since returns the changes from old to t: one for each record that is newer in t, and one with revision 0 for each
+// record that t no longer has.
 func (t *Table) Since(old *Table) (changes []Change) {
 	t.records.Scan(func(key string, e *entry) bool {
+		// An entry from Deny has no revision, so it always counts as changed.
 		if was := old.find(key); was.revision < e.revision || e.revision == 0 {
 			changes = append(changes, ChangeOf(key, e.revision))
 		}
 		return true
 	})
+
 	old.records.Scan(func(key string, _ *entry) bool {
 		if !t.Has(key) {
 			changes = append(changes, ChangeOf(key, 0))
@@ -339,7 +353,7 @@ func (t *Table) Since(old *Table) (changes []Change) {
 	return changes
 }
 
-// RoomKey returns the key of a room's record in the bucket of the users.
+// RoomKey returns the key of a room's record in the users bucket.
 func RoomKey(id bus.RoomID) string {
 	_, key := stream.Join(stream.Rooms, string(id))
 	return key
@@ -362,19 +376,21 @@ func splitMemberKey(key string) (room, user string, ok bool) {
 
 var (
 	errKeyMismatch = errors.New("the key in the record differs from the key that it is stored under")
-	// errDeleted marks a record that somebody deleted by hand.
+	// errDeleted marks a record that somebody deleted manually.
 	errDeleted = errors.New("the record was deleted")
 )
 
-// DecodeUser decodes a user record. r.Key is the key within its KV bucket.
+// DecodeUser decodes and validates a user record, and checks that it is stored under the right key. r.Key is the key
+// within its KV bucket.
 func DecodeUser(r stream.Record) (*bus.User, error) {
 	k, err := bus.ParseUserKey(r.Key)
 	if err != nil || k.Hex() != r.Key {
 		return nil, errKeyMismatch
 	}
+
 	var stored struct {
 		bus.User
-		Key string `json:"sign_pub"` // compared with r.Key, which is already checked
+		Key string `json:"sign_pub"` // shadows User.Key, to compare the text with r.Key, which is already validated
 	}
 	if err := unmarshal(r, &stored); err != nil {
 		return nil, err
@@ -382,16 +398,18 @@ func DecodeUser(r stream.Record) (*bus.User, error) {
 	if stored.Key != r.Key {
 		return nil, errKeyMismatch
 	}
+
 	stored.User.Key = k
 	return validated(stored.User)
 }
 
-// DecodeRoom reads the record of a room.
+// DecodeRoom decodes and validates a room record, and checks that it is stored under the right key.
 func DecodeRoom(r stream.Record) (*bus.Room, error) {
 	id, err := bus.ParseRoomID(r.Key)
 	if err != nil {
 		return nil, errKeyMismatch
 	}
+
 	var room bus.Room
 	if err := unmarshal(r, &room); err != nil {
 		return nil, err
@@ -402,20 +420,22 @@ func DecodeRoom(r stream.Record) (*bus.Room, error) {
 	return validated(room)
 }
 
-// DecodeMember reads the record of a membership.
+// DecodeMember decodes and validates a membership record, and checks that it is stored under the right key.
 func DecodeMember(r stream.Record) (*bus.Membership, error) {
 	return decodeMember(r, func(string) bool { return false })
 }
 
-// decodeMember is like DecodeMember, but skips the validation of the user's key if known returns true for it.
-func decodeMember(r stream.Record, known func(user string) bool) (*bus.Membership, error) {
+// decodeMember decodes and validates a membership record, and checks that it matches its key, "<room>.<user key in
+// hex>". Validating the user's key is expensive, so that step is skipped if isValidated returns true for it.
+func decodeMember(r stream.Record, isValidated func(user string) bool) (*bus.Membership, error) {
 	room, user, ok := strings.Cut(r.Key, ".")
 	id, err := bus.ParseRoomID(room)
 	if !ok || err != nil {
 		return nil, errKeyMismatch
 	}
+
 	var k bus.UserKey
-	if known(user) {
+	if isValidated(user) {
 		_, err = hex.Decode(k[:], []byte(user))
 	} else {
 		k, err = bus.ParseUserKey(user)
@@ -423,9 +443,10 @@ func decodeMember(r stream.Record, known func(user string) bool) (*bus.Membershi
 	if err != nil || k.Hex() != user {
 		return nil, errKeyMismatch
 	}
+
 	var stored struct {
 		bus.Membership
-		User string `json:"user"` // compared with r.Key, which is already checked
+		User string `json:"user"` // shadows Membership.User, to compare the text with r.Key, which is already validated
 	}
 	if err := unmarshal(r, &stored); err != nil {
 		return nil, err
@@ -433,6 +454,7 @@ func decodeMember(r stream.Record, known func(user string) bool) (*bus.Membershi
 	if stored.Room != id || stored.User != user {
 		return nil, errKeyMismatch
 	}
+
 	stored.Membership.User = k
 	return validated(stored.Membership)
 }

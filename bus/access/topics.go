@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file has the rules of limited memberships: those with bus.TopicPermissions.
+// This file has the rules for memberships that are limited to some topics, which are those with bus.TopicPermissions.
 
 // CheckTopics returns an error if a membership of room id with this role cannot be limited to topics. topics may be nil.
 func CheckTopics(s State, id bus.RoomID, role bus.RoomRole, topics *bus.TopicPermissions) error {
@@ -18,6 +18,7 @@ func CheckTopics(s State, id bus.RoomID, role bus.RoomRole, topics *bus.TopicPer
 	if err := topics.Validate(role); err != nil {
 		return err
 	}
+
 	if s.Level < stream.Level8 { // an older service would allow every topic
 		return bus.E(bus.Conflict, "topic permissions need a cluster of level 8, and this one has level %d", s.Level).
 			WithHint("unibusctl cluster rollout finish")
@@ -35,8 +36,8 @@ func (a *Access) MayPublishTopic(room bus.RoomID, topic string, now time.Time) b
 	return g.Role.MayPublish() && g.Topics.MayPublish(topic)
 }
 
-// TopicsOf returns the topic permissions of user k in room id, with the handle filled in. It returns nil if there are no
-// limits, which does not mean that the user is a member.
+// TopicsOf returns the topic permissions of user k in room id, with the username filled in. It returns nil if there are
+// no limits, which does not mean that the user is a member.
 func TopicsOf(s State, id bus.RoomID, k bus.UserKey) *bus.TopicPermissions {
 	m, _, _ := s.Membership(id, k)
 	if m.Topics == nil {
@@ -46,19 +47,23 @@ func TopicsOf(s State, id bus.RoomID, k bus.UserKey) *bus.TopicPermissions {
 	return m.Topics.Expand(u.Handle)
 }
 
-// MayReadSubject reports whether topics allows reading every message of room id that subject matches. subject is a filter
-// on the room's stream, as consumers and conditions have one.
+// MayReadSubject reports whether topics allows reading every message of room id that subject matches. subject is a
+// filter on the room's stream, such as a consumer's filter. A nil topics allows everything.
 func MayReadSubject(topics *bus.TopicPermissions, id bus.RoomID, subject string) bool {
 	if topics == nil {
 		return true
 	}
+
+	// Stored subjects have the form "store.<room>.<sender>.<topic>".
 	rest, inRoom := strings.CutPrefix(subject, strings.TrimSuffix(bus.StoreSubscribe(id), ">"))
 	sender, topic, _ := strings.Cut(rest, ".")
 	return inRoom && sender != ">" && topics.MaySubscribe(topic)
 }
 
-// MayConsume reports whether topics allows a consumer of room id with these filters. Without any, it gets every message.
+// MayConsume reports whether topics allows a consumer of room id with the given FilterSubject and FilterSubjects. A nil
+// topics allows everything.
 func MayConsume(topics *bus.TopicPermissions, id bus.RoomID, filter string, filters []string) bool {
+	// A consumer without any filter gets every message, so in that case check the empty filter too.
 	if (filter != "" || len(filters) == 0) && !MayReadSubject(topics, id, filter) {
 		return false
 	}
@@ -70,12 +75,14 @@ func MayConsume(topics *bus.TopicPermissions, id bus.RoomID, filter string, filt
 	return true
 }
 
-// withTopicRules appends the permissions of a limited membership. They lack bus.RoomReply, on which writers acknowledge
-// shared consumers and respond anonymously, and bus.StreamHeadSubject, which tells when others publish.
+// withTopicRules appends the permissions of g, a membership that is limited to some topics. They deliberately omit
+// bus.RoomReply, on which writers acknowledge shared consumers and respond anonymously, and bus.StreamHeadSubject,
+// which reveals when others publish.
 func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (_, _ []bus.SubjectRule) {
-	if g.Role.Rank() == 0 {
+	if g.Role.Rank() == 0 { // an unknown role grants nothing
 		return publish, subscribe
 	}
+
 	rule := func(subject string) bus.SubjectRule {
 		return bus.SubjectRule{Subject: subject, Room: g.Room, Role: g.Role}
 	}
@@ -84,6 +91,7 @@ func (g Grant) withTopicRules(publish, subscribe []bus.SubjectRule, a *Access) (
 			publish = append(publish, rule(bus.RoomSubject(g.Room, a.User.Key, pattern)))
 		}
 	}
+
 	for _, pattern := range g.Topics.Readable(">") {
 		if g.hasPlainSubjects() {
 			subscribe = g.subscribeRules(subscribe, bus.RoomTopicSubscribe(g.Room, pattern), a.User.Key)

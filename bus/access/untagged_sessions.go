@@ -8,18 +8,19 @@ import (
 )
 
 // This file evaluates sessions without tags, which the auth services of the first release create. It can be removed
-// when no cluster has such a service any more, together with the matching exception in services/authcallout. The rights
-// of these sessions are unknown, so they are closed when their user may have lost any right since they began.
+// when no cluster has such a service any more, together with the matching exception in services/authcallout. The
+// permissions of these sessions are unknown, so they are closed when their user may have lost any permission since they
+// began.
 
-// untaggedExceeds reports whether a session whose credential does not list its rights must be closed, because the user may
-// have lost a right since it started. The caller has checked that the user may connect.
+// untaggedExceeds reports whether a session whose credential doesn't list its permissions must be closed, because the
+// user may have lost one since it started. The caller has checked that the user may connect.
 func (s State) untaggedExceeds(session Session, a *Access) bool {
 	return s.MayHaveLostRightSince(a.User.Key, session.Start.Add(-stream.ClockTolerance))
 }
 
-// StartedEarlier returns s with its start time moved back by the given duration, if the session's credential does not list its
-// rights. Such a session may have been authorized from a state that was that much older. Other sessions are returned
-// unchanged.
+// StartedEarlier returns s with its start time moved back by the given duration, if the session's credential does not
+// list its permissions. Such a session may have been authorized from a state that was that much older. Other sessions
+// are returned unchanged.
 func (s Session) StartedEarlier(by time.Duration) Session {
 	if s.Revision == 0 {
 		s.Start = s.Start.Add(-by)
@@ -27,9 +28,9 @@ func (s Session) StartedEarlier(by time.Duration) Session {
 	return s
 }
 
-// WithAssumedRights returns s with the rights in before, the user's access before the last change, if the session's credential
-// does not list its rights. The client is then notified of new rights, possibly twice, because the service that authorized it
-// sends a notice too.
+// WithAssumedRights fills in the permissions of a session whose credential doesn't list them. It assumes those in
+// before, the user's access before the last change. The client is then notified of new permissions, possibly twice,
+// because the service that authorized it sends a notice too.
 func (s Session) WithAssumedRights(before *Access) Session {
 	if s.Revision == 0 && before != nil {
 		s.Rooms = before.Rooms
@@ -38,35 +39,38 @@ func (s Session) WithAssumedRights(before *Access) Session {
 	return s
 }
 
-// MayHaveLostRightSince reports whether a user may have lost a right after since, through a change of a membership or an
-// archived room. A session that began then must be closed. If in doubt, it returns true. It does not check whether the
-// user may connect at all; see Access.
+// MayHaveLostRightSince reports whether user k may have lost a room permission after since, through a change to a
+// membership or a room. A session that began then must be closed. If in doubt, it returns true. It doesn't check
+// whether the user may connect at all: see Access.
 func (s State) MayHaveLostRightSince(k bus.UserKey, since time.Time) bool {
-	later := func(t time.Time) bool { return t.UnixMilli() > since.UnixMilli() }
+	isRecent := func(t time.Time) bool { return t.UnixMilli() > since.UnixMilli() }
 	for e := range withPrefix(s.table.memberships, k.Hex()+" ") {
 		if e.err != nil {
-			return true
+			return true // the membership is unreadable
 		}
 		if e.member == nil {
-			continue
+			continue // the membership was deleted
 		}
+
+		// A temporary role that has expired counts as a change at its expiry.
 		m := e.membership().At(s.Now)
-		changed := e.storedAt
-		if end := e.member.fields.ExpiresAt; end != nil && m.ExpiresAt == nil && end.After(changed) {
-			changed = *end
+		changedAt := e.storedAt
+		if expiry := e.member.fields.ExpiresAt; expiry != nil && m.ExpiresAt == nil && expiry.After(changedAt) {
+			changedAt = *expiry
 		}
-		room := s.table.find(RoomKey(m.Room))
+
+		roomEntry := s.table.find(RoomKey(m.Room))
 		switch {
-		case m.Status != bus.Present && m.RemovedAt != nil && later(*m.RemovedAt):
+		case m.Status != bus.Present && m.RemovedAt != nil && isRecent(*m.RemovedAt):
 			return true
 		case m.Status == bus.Removed && m.RemovedAt == nil:
-			return true
-		case m.Status != bus.Present: // removed before that moment, or never more than invited
-		case later(changed) && (!m.Role.MayPublish() || m.Topics != nil):
+			return true // removed at an unknown time
+		case m.Status != bus.Present: // removed before since, or only ever invited
+		case isRecent(changedAt) && (!m.Role.MayPublish() || m.Topics != nil):
 			return true // the user may have been a writer of the whole room before
-		case room.room != nil && ownQueuesOnly(*room.room, m.Role) && later(room.storedAt):
+		case roomEntry.room != nil && ownQueuesOnly(*roomEntry.room, m.Role) && isRecent(roomEntry.storedAt):
 			return true // the room may have restricted its queue groups
-		case room.room != nil && room.room.Status != bus.RoomActive && later(room.archivedAt()):
+		case roomEntry.room != nil && roomEntry.room.Status != bus.RoomActive && isRecent(roomEntry.archivedAt()):
 			return true
 		}
 	}
