@@ -62,7 +62,7 @@ func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason st
 	}
 
 	if login.Workload != (WorkloadSession{}) {
-		if reason := refuseWorkload(a.User, login, now); reason != "" {
+		if reason := workloadRejection(a.User, login, now); reason != "" {
 			return nil, reason
 		}
 	}

@@ -8,13 +8,15 @@ import (
 	"unibus.internal/bus"
 )
 
-// UserAccess describes the record u for bus.ConsequencesOf, with the rooms that its key has in s. It leaves Seen empty: see SeenBy.
+// UserAccess summarizes what user u can access, as input for bus.ConsequencesOf. The rooms are those that u's key has
+// in s, and the rest comes from u itself. It leaves Seen empty: see SeenBy.
 func UserAccess(s State, u bus.User) bus.UserAccess {
 	_, revision, _ := s.User(u.Key)
-	out := bus.UserAccess{User: s.UserInfo(UserRevision{u, revision}), Grants: GrantInfos(u, s.Now, false)}
+	out := bus.UserAccess{User: s.UserInfo(UserRevision{u, revision}), Grants: GrantInfos(u, s.Now, false /* all */)}
 	if a, _ := s.Access(u.Key); a != nil { // an unreadable record gives no room
 		out.Rooms = a.roomGrants()
 	}
+
 	for _, t := range u.LoginTokens() {
 		out.Tokens = append(out.Tokens, TokenInfo(u, t, s.Now))
 	}
@@ -22,60 +24,70 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 	return out
 }
 
-// SeenBy returns the machines, login tokens and hooks whose secret user k may know, because they made or saw it with this key or
-// an earlier one. They may also have kept the key of a machine that they added, so the result includes what was made or seen
-// with such a key. It lists no invites, because most of them are not part of the State.
+// SeenBy returns the credentials whose secret user k may know, because they created or saw it with this key or an
+// earlier one: machine users' keys, login tokens, workload logins, issuers and webhooks. It lists no invites, because
+// most of them aren't part of the State.
 func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
-	isOwn := map[string]bool{}
-	for u, _, ok := s.User(k); ok && !isOwn[u.Key.NKey()]; { // damaged records may form a cycle
-		isOwn[u.Key.NKey()] = true
+	// Collect k and the keys that it replaced.
+	ownKeys := map[string]bool{}
+	for u, _, ok := s.User(k); ok && !ownKeys[u.Key.NKey()]; { // damaged records may form a cycle
+		ownKeys[u.Key.NKey()] = true
 		if u.Rotates != nil {
 			u, _, ok = s.User(*u.Rotates)
 		}
 	}
+
+	// The user may have kept the key of any machine user that they added, so count whatever was created or seen with
+	// such a key too.
 	person := s.Person(k)
-	isTheirs := maps.Clone(isOwn)
-	machines := s.machinesAddedBy(person, isOwn)
+	heldKeys := maps.Clone(ownKeys)
+	machines := s.machinesAddedBy(person, ownKeys)
 	for _, u := range machines {
-		isTheirs[u.Key.NKey()] = true
+		heldKeys[u.Key.NKey()] = true
 		if u.Status != bus.Revoked && !u.KeyDisabled {
 			seen.Keys = append(seen.Keys, s.UserInfo(u))
 		}
 	}
 	slices.SortStableFunc(seen.Keys, func(a, b bus.UserInfo) int { return cmp.Compare(a.Handle, b.Handle) })
+
+	// Other users' login tokens that still work.
 	for _, u := range s.UsersWithLogins() {
 		for _, t := range u.LoginTokens() {
-			if isTheirs[t.CreatedBy] && !person.HasKey(u.Key) && u.TokenEnd(t, s.Now) == "" {
+			if heldKeys[t.CreatedBy] && !person.HasKey(u.Key) && u.TokenEnd(t, s.Now) == "" {
 				seen.Tokens = append(seen.Tokens, TokenInfo(u, t, s.Now))
 			}
 		}
 	}
-	for _, w := range s.WorkloadLogins() {
-		if isTheirs[w.CreatedBy] && w.Ended == "" {
-			seen.Workloads = append(seen.Workloads, w)
+
+	for _, workload := range s.WorkloadLogins() {
+		if heldKeys[workload.CreatedBy] && workload.Ended == "" {
+			seen.Workloads = append(seen.Workloads, workload)
 		}
 	}
-	for _, i := range s.Issuers() {
-		if isTheirs[i.ChangedBy] && !i.Removed {
-			seen.Issuers = append(seen.Issuers, i.Name)
+	for _, issuer := range s.Issuers() {
+		if heldKeys[issuer.ChangedBy] && !issuer.Removed {
+			seen.Issuers = append(seen.Issuers, issuer.Name)
 		}
 	}
+
+	// Webhooks in active rooms. SeenThrough names the machine user if the secret is known only through its key.
 	hooks, _ := s.Hooks(bus.HookQuery{}) // only an unknown user causes an error
-	for _, h := range hooks {
-		room, _, _ := s.Room(h.Room)
-		i := slices.IndexFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return isTheirs[secret.SeenBy] })
+	for _, hook := range hooks {
+		room, _, _ := s.Room(hook.Room)
+		i := slices.IndexFunc(hook.Secrets, func(secret bus.HookSecretInfo) bool { return heldKeys[secret.SeenBy] })
 		if i < 0 || room.Status != bus.RoomActive {
 			continue
 		}
-		if !slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return isOwn[secret.SeenBy] }) {
-			h.SeenThrough = h.Secrets[i].Handle
+		if !slices.ContainsFunc(hook.Secrets, func(secret bus.HookSecretInfo) bool { return ownKeys[secret.SeenBy] }) {
+			hook.SeenThrough = hook.Secrets[i].Handle
 		}
-		seen.Hooks = append(seen.Hooks, h)
+		seen.Hooks = append(seen.Hooks, hook)
 	}
 	return seen
 }
 
-// KeysHeldBy returns the nkeys whose seed the person may have: their own, and those of the machines that SeenBy follows.
+// KeysHeldBy returns the nkeys whose seed person may have: their own keys, and those of the machine users that they
+// added, directly or through another such machine user.
 func KeysHeldBy(s State, person Person) map[string]bool {
 	held := map[string]bool{}
 	for k := range person.keys {
@@ -87,8 +99,9 @@ func KeysHeldBy(s State, person Person) map[string]bool {
 	return held
 }
 
-// machinesAddedBy returns the machines whose key was registered with one of the person's nkeys, or with the key of such a machine.
-// It includes keys that are now revoked or disabled, because what was created with them may still work.
+// machinesAddedBy returns the machine users whose key was registered by one of nkeys, which are person's keys, or by
+// another such machine user. It includes keys that are now revoked or disabled, because what was created with them may
+// still work.
 func (s State) machinesAddedBy(person Person, nkeys map[string]bool) (added []UserRevision) {
 	byCreator := map[string][]UserRevision{}
 	for u := range UsersAfter(s, "") {
@@ -97,12 +110,14 @@ func (s State) machinesAddedBy(person Person, nkeys map[string]bool) (added []Us
 			byCreator[creator] = append(byCreator[creator], u)
 		}
 	}
+
+	// Search breadth first, with creators as the queue.
 	for creators := slices.Sorted(maps.Keys(nkeys)); len(creators) > 0; creators = creators[1:] {
 		for _, u := range byCreator[creators[0]] {
 			added = append(added, u)
 			creators = append(creators, u.Key.NKey())
 		}
-		delete(byCreator, creators[0])
+		delete(byCreator, creators[0]) // visit each creator only once
 	}
 	return added
 }
@@ -111,7 +126,7 @@ func (s State) machinesAddedBy(person Person, nkeys map[string]bool) (added []Us
 // key themselves, it returns who registered the former key, because anybody who had that key could have made the replacement.
 func (s State) creatorOfKey(u bus.User) string {
 	for seen := map[bus.UserKey]bool{}; IsSelfRotated(u) && !seen[u.Key]; u, _, _ = s.User(*u.Rotates) {
-		seen[u.Key] = true
+		seen[u.Key] = true // damaged records may form a cycle
 	}
 	return u.CreatedBy
 }

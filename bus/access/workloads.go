@@ -10,7 +10,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file reads issuers and workload logins, and decides about a token whose signature and claims are verified.
+// This file reads token issuers and workload logins, with which a machine user logs in using a token from a platform
+// such as Kubernetes. It makes decisions about tokens whose signature and claims have already been verified.
 
 // issuerKeyPrefix begins the keys of issuers in the users bucket. It has no dot, so that one compare-and-set covers both
 // issuers and users. That keeps a workload login from being created for an issuer that was just removed.
@@ -43,7 +44,7 @@ func (s State) Issuer(name bus.IssuerName) (bus.Issuer, bool) {
 	return *i, true
 }
 
-// Issuers returns the readable records of issuers, sorted by name, also those of removed ones.
+// Issuers returns all readable issuer records, including removed ones, sorted by name.
 func (s State) Issuers() (all []bus.Issuer) {
 	for e := range withPrefix(s.table.records, issuerKeyPrefix) {
 		if e.issuer != nil {
@@ -53,7 +54,8 @@ func (s State) Issuers() (all []bus.Issuer) {
 	return all
 }
 
-// WorkloadLogins returns the workload logins of all users, sorted by the user's key and the name, also those that have ended.
+// WorkloadLogins returns the workload logins of all users, including expired and revoked ones, sorted by user key and
+// name.
 func (s State) WorkloadLogins() (all []bus.WorkloadInfo) {
 	for e := range withPrefix(s.table.withLogins, "") {
 		if e.user.Workloads != nil && s.hasHandle(*e.user) {
@@ -70,17 +72,19 @@ func workloadInfos(u bus.User, now time.Time) (infos []bus.WorkloadInfo) {
 	return infos
 }
 
-// hasHandle reports whether u is the record that holds its handle. It is false for a replaced key, and for a new key that has
-// not taken over yet. The records of such keys have copies of the workload logins, and a revoke does not end these copies.
+// hasHandle reports whether u is the record that owns its username. It is false for a replaced key, and for a new key
+// that hasn't taken over yet. The records of such keys have copies of the workload logins, and a revocation doesn't
+// affect those copies.
 func (s State) hasHandle(u bus.User) bool { return s.handleRank(u) >= 2 }
 
-// WorkloadByAudience returns the workload login that an audience selects, which may have ended, and its machine.
+// WorkloadByAudience returns the workload login that a platform token's audience selects, and the machine user that it
+// belongs to. The login may no longer be valid, but if several match, a valid one is preferred.
 func (s State) WorkloadByAudience(audience string) (machine bus.User, login bus.WorkloadLogin, ok bool) {
 	for e := range withPrefix(s.table.audiences, audience+" ") {
-		for _, w := range e.user.WorkloadLogins() {
-			isBetter := !ok || e.user.WorkloadEnd(w, s.Now) == ""
-			if w.Audience == audience && s.hasHandle(*e.user) && isBetter {
-				machine, login = *e.user, w
+		for _, candidate := range e.user.WorkloadLogins() {
+			isPreferred := !ok || e.user.WorkloadEnd(candidate, s.Now) == "" // WorkloadEnd is "" for a valid login
+			if candidate.Audience == audience && s.hasHandle(*e.user) && isPreferred {
+				machine, login = *e.user, candidate
 				ok = true
 			}
 		}
@@ -88,7 +92,7 @@ func (s State) WorkloadByAudience(audience string) (machine bus.User, login bus.
 	return machine, login, ok
 }
 
-// WorkloadSession is what a connection keeps of the platform's token with which it has logged in.
+// WorkloadSession describes the platform token with which a connection logged in.
 type WorkloadSession struct {
 	ID       string // of the workload login
 	IssuedAt int64  // Unix time
@@ -102,8 +106,8 @@ func (w WorkloadSession) tag() string {
 	return fmt.Sprintf("%s%s:%d:%d:%s", workloadTagPrefix, w.ID, w.IssuedAt, w.Seconds, w.Instance)
 }
 
-// readWorkloadTag reads what follows workloadTagPrefix. An unreadable time counts as the oldest possible time, so the
-// connection is closed.
+// readWorkloadTag parses "<ID>:<issue time>:<seconds>:<instance>", the text that follows workloadTagPrefix in a
+// session's tag. An unreadable time counts as the oldest possible time, so the connection is closed.
 func readWorkloadTag(text string) (w WorkloadSession) {
 	var issuedAt, seconds string
 	w.ID, text, _ = strings.Cut(text, ":")
@@ -114,15 +118,16 @@ func readWorkloadTag(text string) (w WorkloadSession) {
 	return w
 }
 
-// refuseWorkload returns why the token of a login does not work for u at now, or "".
-func refuseWorkload(u bus.User, login Login, now time.Time) (reason string) {
-	w, ok := u.WorkloadLogin(login.Workload.ID)
+// workloadRejection returns why the platform token in login doesn't work for u at now, as a short label for logs and
+// metrics. It returns "" if the token works.
+func workloadRejection(u bus.User, login Login, now time.Time) (reason string) {
+	workload, ok := u.WorkloadLogin(login.Workload.ID)
 	switch {
-	case !ok || w.Account != login.Account || u.WorkloadEnd(w, now) != "":
+	case !ok || workload.Account != login.Account || u.WorkloadEnd(workload, now) != "":
 		return "workload_ended"
-	case u.Status == bus.Suspended: // the connection waits without rights, and is checked again after the resume
+	case u.Status == bus.Suspended: // the connection waits without permissions, and is checked again when the user is resumed
 		return ""
-	case time.Unix(login.Workload.IssuedAt, 0).Before(u.OldestWorkloadToken(w)):
+	case time.Unix(login.Workload.IssuedAt, 0).Before(u.OldestWorkloadToken(workload)):
 		return "workload_outdated"
 	}
 	return ""

@@ -178,6 +178,7 @@ func (f Field) Value(record any) (value reflect.Value, ok bool) {
 	if value.Type().Name() != path[0] {
 		return value, false
 	}
+
 	for _, name := range path[1:] {
 		if value = reflect.Indirect(value); !value.IsValid() {
 			return value, false
@@ -187,10 +188,12 @@ func (f Field) Value(record any) (value reflect.Value, ok bool) {
 	return value, value.IsValid()
 }
 
-// fieldNames returns the path of every record field, found by reflection. Fields must have a row for each.
+// fieldNames returns the path of every field in the access records, found by reflection. The Fields table must have a
+// row for each.
 func fieldNames() (names []string) {
-	// Operations copy these as a whole. They look into every other struct of package bus.
-	whole := map[reflect.Type]bool{reflect.TypeFor[bus.EncryptionKey](): true, reflect.TypeFor[bus.Consent](): true}
+	// Operations such as export copy these types as a whole, but look into every other struct of package bus.
+	copiedWhole := map[reflect.Type]bool{reflect.TypeFor[bus.EncryptionKey](): true, reflect.TypeFor[bus.Consent](): true}
+
 	var walk func(prefix string, t reflect.Type)
 	walk = func(prefix string, t reflect.Type) {
 		for field := range t.Fields() {
@@ -201,13 +204,14 @@ func fieldNames() (names []string) {
 			switch {
 			case field.Anonymous:
 				walk(prefix, inner)
-			case inner.Kind() == reflect.Struct && inner.PkgPath() == t.PkgPath() && !whole[inner]:
+			case inner.Kind() == reflect.Struct && inner.PkgPath() == t.PkgPath() && !copiedWhole[inner]:
 				walk(prefix+field.Name+".", inner)
 			default:
 				names = append(names, prefix+field.Name)
 			}
 		}
 	}
+
 	for _, record := range []any{bus.Room{}, bus.Membership{}, bus.User{}, bus.SSO{}} {
 		t := reflect.TypeOf(record)
 		walk(t.Name()+".", t)

@@ -8,7 +8,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A GrantEvent is one thing that happens to a user's grants. The zero value records their expiries.
+// A GrantEvent is one change to a user's application account grants. The zero value records the expiry of grants that
+// have run out.
 type GrantEvent struct {
 	Account bus.AppAccount
 	Grant   *bus.GrantChange
@@ -19,24 +20,26 @@ type GrantEvent struct {
 	Rename bus.Handle
 }
 
-// Apply returns u after the event, by the transitions that a cluster makes. It lets the tests of other modules reach them.
+// Apply returns u after the event, using the same transitions as a real cluster. It exists so that tests in other
+// modules can reach the internal transition package.
 func (e GrantEvent) Apply(u bus.User, now time.Time) (bus.User, error) {
-	c := transition.New("direct", now, stream.NewestLevel)
+	change := transition.New("direct", now, stream.NewestLevel) // "direct" is the actor name of an operator
 	switch {
 	case e.Grant != nil && e.Grant.FollowGroups:
-		return c.ReturnToGroups(u, e.Account), nil
+		return change.ReturnToGroups(u, e.Account), nil
 	case e.Grant != nil:
-		return c.Grant(u, e.Account, *e.Grant)
+		return change.Grant(u, e.Account, *e.Grant)
 	case e.Revoke:
-		return c.RevokeGrant(u, e.Account), nil
+		return change.RevokeGrant(u, e.Account), nil
 	case e.SignIn:
-		return c.SetGroupGrants(u, e.Groups), nil
+		return change.SetGroupGrants(u, e.Groups), nil
 	case e.Rename != "":
 		renamed := u
 		renamed.Handle = e.Rename
-		renamed = c.SetGroupGrants(renamed, e.Groups)
-		return renamed, c.CheckRename(u, renamed)
+		renamed = change.SetGroupGrants(renamed, e.Groups)
+		return renamed, change.CheckRename(u, renamed)
 	}
+
 	u, _ = transition.ExpireGrants(u, now)
 	return u, nil
 }

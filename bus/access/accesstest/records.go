@@ -39,17 +39,19 @@ func (r *Records) Put(revision uint64, key string, value []byte) {
 	r.Table.Put(stream.Record{Key: key, Revision: revision, At: r.T, Value: value})
 }
 
-// Key returns a new key of a user.
+// Key generates a new user key.
 func Key(t *testing.T) bus.UserKey {
 	t.Helper()
 	kp, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	pub, err := kp.PublicKey()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	k, err := bus.ParseUserKey(pub)
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +69,7 @@ func Encode(t *testing.T, v any) []byte {
 	return b
 }
 
-// User returns the record of an active, non-admin user with key k and handle h.
+// User returns the record of an active, non-admin user with key k and username h.
 func User(k bus.UserKey, h bus.Handle) bus.User {
 	return bus.User{V: 1, Key: k, Handle: h, Role: bus.Member, Status: bus.Active}
 }

@@ -30,8 +30,8 @@ func (s Samples) All() []any {
 	return all
 }
 
-// NewSamples returns sample records with newly generated keys. Their handles and room IDs begin with prefix. A running cluster
-// does not modify them for an hour after now. ca is a PEM-encoded certificate.
+// NewSamples returns sample records with newly generated keys. Their usernames and room IDs begin with prefix. A
+// running cluster does not modify them for an hour after now. ca is a PEM-encoded certificate.
 func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	t.Helper()
 	now = now.UTC().Truncate(time.Second)
@@ -45,6 +45,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		return u
 	}
 
+	// Users in various states.
 	owner := user("owner")
 	paused := user("paused")
 	guest := user("guest")
@@ -67,6 +68,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		SignedInAt: past, SeenAt: past, LacksAt: &now, Until: &future,
 	}
 
+	// One user with a finished key rotation, and another in progress.
 	oldKey := user("rotated")
 	newKey := user("rotated")
 	nextKey := user("rotated")
@@ -78,6 +80,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	nextKey.Rotates = &newKey.Key
 	nextKey.Becomes = bus.Active
 
+	// Webhooks.
 	hook := func(h bus.Hook) bus.User {
 		u := user("")
 		secret := bus.NewHookSecret()
@@ -97,6 +100,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	sender := hook(bus.Hook{Name: "git", Topic: "git.push", Template: "{{.ref}}", Signed: true, ExpectSeconds: 26 * 3600})
 	reader := hook(bus.Hook{Name: "tickets", Reads: true})
 
+	// Rooms.
 	room := func(name string) bus.Room {
 		return bus.Room{V: bus.RoomVersion, ID: id(name), Status: bus.RoomActive, Creator: owner.Key, CreatedAt: past}
 	}
@@ -134,6 +138,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	purged.Hidden = "7"
 	purged.Unerased = &bus.UnerasedMessages{"n9": "7"}
 
+	// Memberships.
 	member := func(r bus.Room, u bus.User, role bus.RoomRole) bus.Membership {
 		return bus.Membership{
 			V: bus.MembershipVersion, Room: r.ID, User: u.Key, Role: role, Status: bus.Present,
@@ -141,24 +146,27 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		}
 	}
 	temporary := member(ops, paused, bus.Writer)
-	through := member(ops, guest, bus.Writer)
-	open := member(ops, invited,
+	autoApproved := member(ops, guest, bus.Writer)
+	invitation := member(ops, invited,
 		bus.Reader)
 	temporary.ExpiresAt = &future
 	temporary.Afterwards = bus.Reader
 	temporary.OwnerSince = &past
 	temporary.Answers = &past
 	temporary.Assigned = true
-	through.ExpiresAt = &future
-	through.Answers = &now
-	through.Through = oncall.ID
-	open.Status = bus.Invited
-	open.AddedAt = now
-	open.AddedBy = owner.Key.NKey()
-	open.Adds = []bus.MemberAdd{{By: owner.Key, At: now}}
+	autoApproved.ExpiresAt = &future
+	autoApproved.Answers = &now
+	autoApproved.Through = oncall.ID
+	invitation.Status = bus.Invited
+	invitation.AddedAt = now
+	invitation.AddedBy = owner.Key.NKey()
+	invitation.Adds = []bus.MemberAdd{{By: owner.Key, At: now}}
+
 	visitor := user("visitor")
 	visit := member(ops, visitor, bus.Reader)
 	visit.ExpiresAt = &future
+
+	// Users with access to an application account.
 	agent := user("agent")
 	agent.Grants = &[]bus.AccountGrant{{
 		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.ReadOnlyRights().For(agent.Handle)}, GrantedAt: past, GrantedBy: "direct",
@@ -166,16 +174,17 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	limited := member(ops, agent, bus.Writer)
 	limited.Topics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.{handle}.>"}}
 	limited.TopicsChangedAt = &past
-	program := user("program")
-	program.Machine = true
-	program.KeyDisabled = true
-	program.DefaultAccount = "shop"
+
+	application := user("program")
+	application.Machine = true
+	application.KeyDisabled = true
+	application.DefaultAccount = "shop"
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}, Deny: []string{"orders.old"}}}
 	rights.Presets = []bus.Preset{"read-bucket:carts"}
 	rights.Responses = bus.NewResponses(3, time.Minute)
 	rights.Subscribe.Allow = []string{"prices.> workers"}
-	rights.Inbox = "_INBOX." + string(program.Handle)
-	program.Grants = &[]bus.AccountGrant{{
+	rights.Inbox = "_INBOX." + string(application.Handle)
+	application.Grants = &[]bus.AccountGrant{{
 		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
 		MaxConnections: 7,
 	}}
@@ -185,12 +194,13 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	token.CreatedAt = past
 	token.CreatedBy = "direct"
 	token.Ended = bus.TokenRevoked
-	program.Tokens = &[]bus.LoginToken{token}
-	program.Workloads = &[]bus.WorkloadLogin{{ // this login has ended, because a restore changes every login that still works
+	application.Tokens = &[]bus.LoginToken{token}
+	application.Workloads = &[]bus.WorkloadLogin{{ // this login has ended, because a restore changes every login that still works
 		ID: "9f86d081884c7d65", Name: "k8s", Audience: "unibus://5e884898da280471/program/k8s", NotBefore: past, CreatedAt: past,
 		CreatedBy: "direct", Ended: bus.TokenRevoked, EndedAt: &past,
 		WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "program"}}},
 	}}
+
 	byGroup := member(ops, staff, bus.Reader)
 	removed := member(vault, guest, bus.Reader)
 	byGroup.AddedBy = bus.SSOActor
@@ -200,11 +210,11 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	removed.Admission = []byte("admission")
 
 	return Samples{
-		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, program},
+		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, application},
 		Rooms: []bus.Room{ops, oncall, vault, purged, fleet, builds},
 		Members: []bus.Membership{
 			member(ops, owner, bus.Owner), member(oncall, owner, bus.Owner), member(vault, owner, bus.Owner),
-			member(oncall, guest, bus.Reader), temporary, visit, through, open, byGroup, removed,
+			member(oncall, guest, bus.Reader), temporary, visit, autoApproved, invitation, byGroup, removed,
 			member(fleet, owner, bus.Owner), member(builds, owner, bus.Owner), limited,
 		},
 		SSO: bus.SSO{V: bus.SSOVersion, ChangedAt: past, ChangedBy: "direct", SSOSettings: bus.SSOSettings{
