@@ -19,7 +19,7 @@ func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User:
 func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
 	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
 	for i, account := range list.Accounts {
-		if account.Declared { // the account is in the cluster's configuration
+		if account.Declared { // the account exists on a server, and isn't just named in leftover grants
 			list.Accounts[i].Reservations = a.reservations(account.Name)
 			a.addShareWarnings(account.Shares)
 		}
