@@ -40,11 +40,11 @@ func (r anonymousRejection) isValidFor(current serverConfig, now time.Time) bool
 func (h *Health) rejectsAnonymous(ctx context.Context) bool {
 	// Read the configuration before the login, so that a reload in between causes another login at the next check.
 	config := h.readServerConfig(ctx)
-	if h.refusal.isValidFor(config, h.cfg.Now()) {
+	if h.anonymousRejection.isValidFor(config, h.cfg.Now()) {
 		return true
 	}
 
-	h.refusal = anonymousRejection{}
+	h.anonymousRejection = anonymousRejection{}
 	nc, err := nats.Connect(h.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, h.cfg.Roots), nats.NoReconnect(),
 		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", h.cfg.SeedFile, time.Now())))
 	if err == nil {
@@ -54,7 +54,7 @@ func (h *Health) rejectsAnonymous(ctx context.Context) bool {
 	}
 
 	if errors.Is(err, nats.ErrAuthorization) {
-		h.refusal = anonymousRejection{config, h.cfg.Now()}
+		h.anonymousRejection = anonymousRejection{config, h.cfg.Now()}
 	}
 
 	// A server that is too slow to respond admits nobody, so it passes. One that can't be reached at all wasn't tested,

@@ -152,11 +152,12 @@ func exampleProblem(status int) bus.Problem {
 			return p
 		}
 	}
+
 	if status == http.StatusRequestEntityTooLarge {
 		p, _ := newProblem(bodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
 		return p
 	}
-	// no code has the status 429
+	// What remains is 429, which has no error code of its own.
 	p, _ := newProblem(tooManyRequests(time.Second, "key", Rate{50, 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a")
 	return p
 }

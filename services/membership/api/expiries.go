@@ -8,8 +8,8 @@ import (
 // maxExpiries is the largest number of expiries in one response.
 const maxExpiries = 1000
 
-// listExpiries returns what will end, and an item for each expiry that the caller must attend to. Anybody but an admin or auditor
-// gets only their own.
+// listExpiries returns upcoming expiries, such as those of users, tokens and certificates. It also returns an attention
+// item for each one that the caller must act on. Callers other than admins and auditors get only their own expiries.
 func (a *api) listExpiries(c *caller) (expiries []bus.UpcomingExpiry, items []bus.AttentionItem) {
 	var visible []expiry.Item
 	if c.isAdminOrAuditor() {
@@ -17,6 +17,7 @@ func (a *api) listExpiries(c *caller) (expiries []bus.UpcomingExpiry, items []bu
 	} else {
 		visible = expiry.OfUser(c.state, a.presence, c.key)
 	}
+
 	expiries = []bus.UpcomingExpiry{}
 	for _, e := range visible {
 		expiries = append(expiries, e.UpcomingExpiry)

@@ -10,8 +10,9 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// This file keeps an older client from misreading presets, responses and the like, and from dropping them. Without its presets a
-// grant has no allow list, and so would read as allowing everything.
+// This file protects application account permissions from older clients, which don't know extended permissions such as
+// presets. Such a client could misread or drop them: without its presets a grant has no allow list, and so would read
+// as allowing everything.
 
 // rightsSupport says which account permissions a client understands, according to its bus.FeaturesHeader.
 type rightsSupport struct {
@@ -23,6 +24,7 @@ func rightsSupportOf(h http.Header) rightsSupport {
 	return rightsSupport{hasFeature(h, bus.RightsFeature), hasFeature(h, bus.ReadStreamFeature)}
 }
 
+// understands reports whether the client knows every permission feature that r uses.
 func (s rightsSupport) understands(r bus.AccountRights) bool {
 	if !s.knowsRights {
 		return !r.IsExtended()
@@ -30,19 +32,24 @@ func (s rightsSupport) understands(r bus.AccountRights) bool {
 	return s.knowsReadStream || !r.HasReadStreamPreset()
 }
 
-// maskUnknownRights returns a response in which all rights that the client doesn't understand have the mode bus.AccountExtended. It
-// finds them by their type, so that no route can be forgotten. It does not modify response, which may share memory with the view.
+// maskUnknownRights returns a copy of response in which every bus.AccountRights that the client doesn't understand has
+// the mode bus.AccountExtended, so that the client can't misread it. The values are found by reflection, so that no
+// route can be forgotten. response itself is not modified, because it may share memory with the in-memory access
+// records.
 func (s rightsSupport) maskUnknownRights(response any) any {
 	v := reflect.ValueOf(response)
 	if (s.knowsRights && s.knowsReadStream) || !s.hasUnknownRights(v) {
 		return response
 	}
+
 	masked := reflect.New(v.Type()).Elem()
 	masked.Set(v)
 	s.maskInPlace(masked)
 	return masked.Interface()
 }
 
+// hasUnknownRights reports whether v is, or contains at any depth, a bus.AccountRights that the client doesn't
+// understand.
 func (s rightsSupport) hasUnknownRights(v reflect.Value) bool {
 	if !v.IsValid() || !canHoldRights(v.Type()) {
 		return false
@@ -51,37 +58,39 @@ func (s rightsSupport) hasUnknownRights(v reflect.Value) bool {
 		rights, _ := reflect.TypeAssert[bus.AccountRights](v)
 		return !s.understands(rights)
 	}
-	return slices.ContainsFunc(partsOf(v), s.hasUnknownRights)
+	return slices.ContainsFunc(childValues(v), s.hasUnknownRights)
 }
 
-// holdsRights caches the results of canHoldRights, by reflect.Type.
-var holdsRights sync.Map
+// canHoldRightsCache caches the results of canHoldRights, by reflect.Type.
+var canHoldRightsCache sync.Map
 
 // canHoldRights reports whether a value of type t can contain bus.AccountRights. Most responses cannot, and so are not searched.
 func canHoldRights(t reflect.Type) bool {
-	cached, isCached := holdsRights.Load(t)
+	cached, isCached := canHoldRightsCache.Load(t)
 	if !isCached {
-		cached = reachesRights(t, map[reflect.Type]bool{})
-		holdsRights.Store(t, cached)
+		cached = typeContainsRights(t, map[reflect.Type]bool{})
+		canHoldRightsCache.Store(t, cached)
 	}
 	canHold, _ := cached.(bool)
 	return canHold
 }
 
-// reachesRights searches t and the types of its parts. visited ends the search in a type that contains itself.
-func reachesRights(t reflect.Type, visited map[reflect.Type]bool) bool {
+// typeContainsRights reports whether t is bus.AccountRights, or contains it through pointers, slices or struct fields.
+// visited holds the types searched so far, which stops the recursion in a type that contains itself.
+func typeContainsRights(t reflect.Type, visited map[reflect.Type]bool) bool {
 	if visited[t] {
 		return false
 	}
 	visited[t] = true
+
 	switch kind := t.Kind(); {
 	case t == reflect.TypeFor[bus.AccountRights]():
 		return true
 	case kind == reflect.Pointer, kind == reflect.Slice:
-		return reachesRights(t.Elem(), visited)
+		return typeContainsRights(t.Elem(), visited)
 	case kind == reflect.Struct:
 		for field := range t.Fields() {
-			if reachesRights(field.Type, visited) {
+			if typeContainsRights(field.Type, visited) {
 				return true
 			}
 		}
@@ -89,7 +98,9 @@ func reachesRights(t reflect.Type, visited map[reflect.Type]bool) bool {
 	return false
 }
 
-// maskInPlace changes v itself, but only copies of what v points to.
+// maskInPlace sets the mode of every bus.AccountRights in v that the client doesn't understand to bus.AccountExtended.
+// v must be settable. Data that v refers to may be shared, so pointers and slices are replaced with copies before
+// anything behind them is changed.
 func (s rightsSupport) maskInPlace(v reflect.Value) {
 	switch {
 	case !s.hasUnknownRights(v):
@@ -98,91 +109,106 @@ func (s rightsSupport) maskInPlace(v reflect.Value) {
 		v.FieldByName("Mode").SetString(string(bus.AccountExtended))
 		return
 	case v.Kind() == reflect.Pointer:
-		target := reflect.New(v.Type().Elem())
-		target.Elem().Set(v.Elem())
-		v.Set(target)
+		clone := reflect.New(v.Type().Elem())
+		clone.Elem().Set(v.Elem())
+		v.Set(clone)
 	case v.Kind() == reflect.Slice:
-		v.Set(reflect.AppendSlice(reflect.MakeSlice(v.Type(), 0, v.Len()), v))
+		v.Set(reflect.AppendSlice(reflect.MakeSlice(v.Type(), 0, v.Len()), v)) // clones the slice
 	}
-	for _, part := range partsOf(v) {
+
+	for _, part := range childValues(v) {
 		s.maskInPlace(part)
 	}
 }
 
-// partsOf returns the values in v that JSON encodes and that may contain a struct. A response has no maps or interfaces.
-func partsOf(v reflect.Value) (parts []reflect.Value) {
+// childValues returns the values directly inside v that JSON encodes: a pointer's target, a slice's elements or a
+// struct's fields. Byte slices are skipped, because they can't contain a struct. API responses have no maps or
+// interfaces.
+func childValues(v reflect.Value) (children []reflect.Value) {
 	switch kind := v.Kind(); {
 	case kind == reflect.Pointer && !v.IsNil():
 		return []reflect.Value{v.Elem()}
 	case kind == reflect.Slice && v.Type().Elem().Kind() != reflect.Uint8:
 		for i := range v.Len() {
-			parts = append(parts, v.Index(i))
+			children = append(children, v.Index(i))
 		}
 	case kind == reflect.Struct:
 		for i := range v.NumField() {
 			if f := v.Type().Field(i); f.IsExported() || f.Anonymous {
-				parts = append(parts, v.Field(i))
+				children = append(children, v.Field(i))
 			}
 		}
 	}
-	return parts
+	return children
 }
 
-// checkKeepsRights returns an error if the caller's client would put plain patterns in the place of rights that it cannot read.
-// Other modes say all that results, and may replace them.
-func (c *caller) checkKeepsRights(holder string, have, next bus.AccountRights) error {
-	if c.understands(have) || next.Mode != bus.AccountPatterns || !c.understands(next) {
+// checkRightsNotDropped returns an error if an older client is about to replace current permissions that it can't read
+// with plain subject patterns, which would silently drop them. The other modes, such as full access, state the whole
+// result explicitly, so they may replace anything. holder names the user or group in the error.
+func (c *caller) checkRightsNotDropped(holder string, current, next bus.AccountRights) error {
+	if c.understands(current) || next.Mode != bus.AccountPatterns || !c.understands(next) {
 		return nil
 	}
-	return unreadRightsError(holder, have)
+	return clientTooOldError(holder, current)
 }
 
-func unreadRightsError(holder string, have bus.AccountRights) error {
+// clientTooOldError returns the error for a client that would drop holder's current permissions because it can't read
+// them.
+func clientTooOldError(holder string, current bus.AccountRights) error {
 	features := bus.RightsFeature
-	if have.HasReadStreamPreset() {
+	if current.HasReadStreamPreset() {
 		features += "," + bus.ReadStreamFeature
 	}
-	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, have).
+	return bus.E(bus.Conflict, "this client is too old for the grant of %s, and would drop these permissions: %s", holder, current).
 		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, features)
 }
 
-// checkKeepsGrant is checkKeepsRights for a user's grant, and for those that follow it.
-func (c *caller) checkKeepsGrant(in *grantRequest) error {
+// checkGrantNotDropped returns an error if a grant request from an older client would drop permissions that the client
+// can't read.
+func (c *caller) checkGrantNotDropped(in *grantRequest) error {
 	u, _, err := c.state.Find(string(in.User))
-	if isKnown := err == nil; !isKnown { // the change itself reports that
+	if isKnown := err == nil; !isKnown { // the grant itself reports an unknown user
 		return nil
 	}
-	return c.checkKeepsGrantOf(u, in)
+	return c.checkUserGrantNotDropped(u, in)
 }
 
-func (c *caller) checkKeepsGrantOf(u bus.User, in *grantRequest) error {
+// checkUserGrantNotDropped returns an error if a request to change u's grant for an application account would silently
+// drop permissions that the caller's client is too old to read. It checks the current grant, and any grant that is
+// scheduled to take over when the current one expires.
+func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
 	if in.Rights == nil {
 		return nil
 	}
-	isForGood := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns // the request says all that results
-	dropsLater := in.ExpiresAt.set && !in.Temporary && !isForGood
-	for _, p := range u.GrantPeriods(in.Account, c.state.Now) {
-		if dropsLater && p.From.After(c.state.Now) && !p.IsByGroup() && !c.understands(p.AccountRights) {
-			return unreadRightsError(string(u.Handle), p.AccountRights)
+
+	// Setting the expiry discards the scheduled grants, unless the change is only temporary. That is acceptable if the
+	// request asks for a permanent mode such as full access, because it then states the whole result.
+	isExplicitPermanent := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns
+	dropsFutureGrants := in.ExpiresAt.set && !in.Temporary && !isExplicitPermanent
+	for _, period := range u.GrantPeriods(in.Account, c.state.Now) {
+		if dropsFutureGrants && period.From.After(c.state.Now) && !period.IsByGroup() && !c.understands(period.AccountRights) {
+			return clientTooOldError(string(u.Handle), period.AccountRights)
 		}
 	}
-	if in.Amend {
+
+	if in.Amend { // amending keeps the rest of the current permissions
 		return nil
 	}
-	have, _ := u.GrantFor(in.Account, c.state.Now)
-	return c.checkKeepsRights(string(u.Handle), have.AccountRights, *in.Rights)
+	current, _ := u.GrantFor(in.Account, c.state.Now)
+	return c.checkRightsNotDropped(string(u.Handle), current.AccountRights, *in.Rights)
 }
 
-// checkKeepsGroups is checkKeepsRights for the accounts of the groups in next.
-func (c *caller) checkKeepsGroups(next bus.SSOSettings) error {
+// checkGroupRightsNotDropped returns an error if saving the single sign-on settings next would silently drop a group's
+// permissions in an application account, because the caller's client is too old to read them.
+func (c *caller) checkGroupRightsNotDropped(next bus.SSOSettings) error {
 	stored, _ := access.SSO(c.state)
-	for _, g := range next.Groups {
-		for _, have := range stored.AccountsOf([]string{g.Group}) {
-			i := slices.IndexFunc(g.Accounts, func(given bus.AccountAccess) bool { return given.Account == have.Account })
-			if i < 0 {
+	for _, group := range next.Groups {
+		for _, current := range stored.AccountsOf([]string{group.Group}) {
+			i := slices.IndexFunc(group.Accounts, func(requested bus.AccountAccess) bool { return requested.Account == current.Account })
+			if i < 0 { // the account is removed from the group altogether
 				continue
 			}
-			if err := c.checkKeepsRights("group "+g.Group, have.AccountRights, g.Accounts[i].AccountRights); err != nil {
+			if err := c.checkRightsNotDropped("group "+group.Group, current.AccountRights, group.Accounts[i].AccountRights); err != nil {
 				return err
 			}
 		}

@@ -57,7 +57,7 @@ func TestOlderClientKeepsReadOnly(t *testing.T) {
 			t.Errorf("features %q: the client sees the modes %v, want %v", features, got, want)
 		}
 		plain := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>"}}}
-		if err := c.checkKeepsRights("web", bus.ReadOnlyRights(), plain); (err != nil) != (want[0] == "extended") {
+		if err := c.checkRightsNotDropped("web", bus.ReadOnlyRights(), plain); (err != nil) != (want[0] == "extended") {
 			t.Errorf("features %q: replacing read-only access returns %v", features, err)
 		}
 	}
@@ -78,7 +78,7 @@ func TestOlderClientKeepsExtendedRights(t *testing.T) {
 		"the request has responses":    {false, responder, responder, false},
 	} {
 		client := &caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}
-		if err := client.checkKeepsRights("web", c.have, c.next); (err != nil) != c.isRefused {
+		if err := client.checkRightsNotDropped("web", c.have, c.next); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -105,7 +105,7 @@ func TestOlderClientKeepsLaterPresets(t *testing.T) {
 	} {
 		client := &caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}
 		client.state.Now, c.request.Account = now, "shop"
-		if err := client.checkKeepsGrantOf(u, &c.request); (err != nil) != c.isRefused {
+		if err := client.checkUserGrantNotDropped(u, &c.request); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

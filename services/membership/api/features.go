@@ -9,9 +9,10 @@ import (
 const ackFormatFault = "its nats-server has the feature flag " + sys.AckFormatFlag + " on, so no job can be acknowledged; " +
 	"set it to false and restart the server. To find it, on the node: unibusctl config check --dir /etc/unibus"
 
-// probeFeatures checks whether the local nats-server reports an incompatible feature flag as on. Only that report counts: a
-// server is not refused for its version, for flags that this build does not know, or because its configuration does not
-// name the flag. If the monitoring endpoint does not respond, the previous result is kept.
+// probeFeatures checks whether the local nats-server has a feature flag on that is incompatible with unibus, and stores
+// the result in h.featureFault. Only a flag that the server reports as on counts: a server is not rejected for its
+// version, for flags that this build doesn't know, or because its configuration omits the flag. If the monitoring
+// endpoint does not respond, the previous result is kept.
 func (h *Health) probeFeatures(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -19,12 +20,14 @@ func (h *Health) probeFeatures(ctx context.Context) {
 	if err != nil {
 		return
 	}
+
 	fault := failureReasonIf(varz.FeatureFlags[sys.AckFormatFlag], ackFormatFault)
 	h.mu.Lock()
-	was := h.featureFault
+	previous := h.featureFault
 	h.featureFault = fault
 	h.mu.Unlock()
-	if fault != "" && was == "" {
+
+	if fault != "" && previous == "" {
 		h.cfg.Log.Error("nats-server has an incompatible feature on; this node leaves service", "flag", sys.AckFormatFlag)
 	}
 }

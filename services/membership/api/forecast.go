@@ -44,39 +44,46 @@ const (
 // sample per day. Without a quorum the previous result is kept.
 func (s *Server) UpdateForecast(ctx context.Context) {
 	f := s.forecaster
-	if _, held := f.cfg.View.Lease(); !held || !f.isDue() {
+	if _, hasLease := f.cfg.View.Lease(); !hasLease || !f.isDue() {
 		return
 	}
+
 	limits := f.measureLimits(ctx)
 	now := f.cfg.Now()
-	past, err := change.LoadUsageHistory(ctx, f.cfg.Store)
+	history, err := change.LoadUsageHistory(ctx, f.cfg.Store)
 	if err != nil {
 		return
 	}
+
 	today := change.Usage{At: now.UTC().Truncate(time.Second), Used: map[string]int64{}}
 	for i := range limits {
-		l := &limits[i]
-		if strings.HasPrefix(l.Name, limitMemory+" ") && !f.judgeMemory(l, now) {
-			continue
+		limit := &limits[i]
+		if strings.HasPrefix(limit.Name, limitMemory+" ") && !f.useLowestMemory(limit, now) {
+			continue // too little history for a forecast
 		}
-		today.Used[l.Name] = l.Used
+
+		today.Used[limit.Name] = limit.Used
 		var samples []bus.UsageSample
-		for _, u := range past {
-			if used, known := u.Used[l.Name]; known {
-				samples = append(samples, bus.UsageSample{At: u.At, Used: used})
+		for _, day := range history {
+			if used, known := day.Used[limit.Name]; known {
+				samples = append(samples, bus.UsageSample{At: day.At, Used: used})
 			}
 		}
-		l.Full = bus.ForecastFull(append(samples, bus.UsageSample{At: today.At, Used: l.Used}), l.Limit)
+		limit.Full = bus.ForecastFull(append(samples, bus.UsageSample{At: today.At, Used: limit.Used}), limit.Limit)
 	}
+
+	// The first measurement after startup may be incomplete. So don't save it, and leave measuredAt unset to get
+	// another one soon.
 	f.mu.Lock()
 	hasMeasuredBefore := f.limits != nil
 	f.mu.Unlock()
-	isSavedToday := len(past) > 0 && past[len(past)-1].At.Format(time.DateOnly) == today.At.Format(time.DateOnly)
+	isSavedToday := len(history) > 0 && history[len(history)-1].At.Format(time.DateOnly) == today.At.Format(time.DateOnly)
 	if hasMeasuredBefore && !isSavedToday {
 		if err := change.SaveUsage(ctx, f.cfg.Store, today); err != nil {
 			f.cfg.Log.Warn("cannot store today's usage sample; trying again later", "err", err)
 		}
 	}
+
 	f.mu.Lock()
 	f.limits = limits
 	if hasMeasuredBefore {
@@ -86,8 +93,9 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 	f.exportMetrics(limits)
 }
 
-// judgeMemory replaces the usage of a server's memory with the lowest of the last day, and reports whether that is known yet.
-func (f *capacityForecaster) judgeMemory(l *bus.Limit, now time.Time) (isKnown bool) {
+// useLowestMemory records the memory usage in l, and replaces it with the server's lowest usage of the last day. It
+// reports whether enough history exists to rely on that value.
+func (f *capacityForecaster) useLowestMemory(l *bus.Limit, now time.Time) (isKnown bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.Used, isKnown = f.memory.observe(l.Name, bus.UsageSample{At: now, Used: l.Used})
@@ -107,17 +115,19 @@ func (f *capacityForecaster) isDue() bool {
 // exportMetrics sets a gauge for each kind of limit to the earliest time at which a limit of that kind is forecast to
 // be reached.
 func (f *capacityForecaster) exportMetrics(limits []bus.Limit) {
-	first := map[string]float64{}
+	earliest := map[string]float64{}
 	for _, kind := range limitKinds {
-		first[kind] = math.Inf(1)
+		earliest[kind] = math.Inf(1) // never
 	}
+
 	for _, l := range limits {
-		kind, _, _ := strings.Cut(l.Name, " ")
+		kind, _, _ := strings.Cut(l.Name, " ") // a limit's name begins with its kind
 		if l.Full != nil {
-			first[kind] = min(first[kind], float64(l.Full.Unix()))
+			earliest[kind] = min(earliest[kind], float64(l.Full.Unix()))
 		}
 	}
-	for kind, at := range first {
+
+	for kind, at := range earliest {
 		f.metrics.fullAt.WithLabelValues(kind).Set(at)
 	}
 }
@@ -154,30 +164,33 @@ func (f *capacityForecaster) lastLimits() []bus.Limit {
 // measureLimits returns every capacity limit with its current usage. It leaves the forecast date (Limit.Full) unset.
 func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 	if reserved, capacity := f.cfg.Rooms.Space(ctx); capacity > 0 {
-		out = append(out, bus.Limit{
+		out = append(out, bus.Limit{ // non-admins may use only part of the space
 			Name: limitRooms, What: "the space for durable rooms and files", Used: reserved,
 			Limit: int64(bus.MemberStorageFraction * float64(capacity)),
 			Next:  "unibusctl room list",
 		})
 	}
+
 	if stored, limit, err := f.cfg.Blobs.Usage(ctx); err == nil {
 		out = append(out, bus.Limit{
 			Name: limitFiles, What: "the space for files", Used: stored, Limit: limit,
 			Next: "unibusctl room list",
 		})
 	}
-	for _, h := range change.LastStreamHealth(f.cfg.Store) {
-		what := map[string]string{
+
+	for _, health := range change.LastStreamHealth(f.cfg.Store) {
+		description := map[string]string{
 			stream.Users: "the records of users and rooms", stream.RoomKeys: "the keys of encrypted rooms",
 			stream.Handles: "the names of users", stream.Invites: "the invites",
-		}[strings.TrimPrefix(h.Stream, "KV_")]
-		if what != "" && h.LimitBytes > 0 {
+		}[strings.TrimPrefix(health.Stream, "KV_")]
+		if description != "" && health.LimitBytes > 0 { // skip the streams that aren't listed above
 			out = append(out, bus.Limit{
-				Name: limitRecords + " " + h.Stream, What: what, Used: int64(h.Bytes), Limit: int64(bus.MemberStorageFraction * float64(h.LimitBytes)),
-				Next: fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes SIZE", h.Stream),
+				Name: limitRecords + " " + health.Stream, What: description, Used: int64(health.Bytes), Limit: int64(bus.MemberStorageFraction * float64(health.LimitBytes)),
+				Next: fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes SIZE", health.Stream),
 			})
 		}
 	}
+
 	for _, n := range f.cfg.Cluster().Nodes {
 		if n.Memory.Limit > 0 {
 			out = append(out, bus.Limit{
@@ -187,66 +200,74 @@ func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit
 			})
 		}
 	}
+
 	out = append(out, f.roomAndUserLimits()...)
 	slices.SortFunc(out, func(a, b bus.Limit) int { return cmp.Compare(a.Name, b.Name) })
 	return out
 }
 
-// roomAndUserLimits returns the per-room and per-user limits with the highest usage.
+// roomAndUserLimits returns the per-room and per-user limits that are closest to being reached, the fullest first. It
+// omits limits below minListedUsageRatio, and returns at most maxListedLimits.
 func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
-	add := func(l bus.Limit) {
+	addIfHigh := func(l bus.Limit) {
 		if l.Limit > 0 && float64(l.Used) >= minListedUsageRatio*float64(l.Limit) {
 			out = append(out, l)
 		}
 	}
 	state := f.cfg.View.State()
-	hidden := bus.MaxDeletedSetBytes / 2 // an owner can hide twice as many
+
+	// Each room has a size-limited list of its deleted ("hidden") messages. Report half of the maximum, which only
+	// owners may exceed.
+	hiddenLimit := bus.MaxDeletedSetBytes / 2
 	if state.Level < stream.Level7 {
-		hidden = bus.MaxSequences / 2
+		hiddenLimit = bus.MaxSequences / 2
 	}
-	// Both maps are keyed by the newest key of a person.
-	created := map[bus.UserKey]int64{}
-	reserved := map[bus.UserKey]int64{}
+	// Sum up each user's rooms. Both maps are keyed by the user's newest key.
+	roomsCreated := map[bus.UserKey]int64{}
+	bytesReserved := map[bus.UserKey]int64{}
 	for _, r := range state.Rooms() {
-		add(bus.Limit{
+		addIfHigh(bus.Limit{
 			Name: limitHidden + " " + string(r.ID), What: fmt.Sprintf("the list of hidden messages of room %s", r.ID),
-			Used: int64(len(r.Hidden)), Limit: int64(hidden),
+			Used: int64(len(r.Hidden)), Limit: int64(hiddenLimit),
 			Next: bus.Command("unibusctl room show %s", r.ID),
 		})
 		if r.Exists() {
-			created[state.NewestKey(r.Creator)]++
+			roomsCreated[state.NewestKey(r.Creator)]++
 		}
 		if bytes := r.ReservedBytes(); bytes > 0 {
-			reserved[state.Payer(r.ID)] += bytes
+			bytesReserved[state.Payer(r.ID)] += bytes
 		}
 	}
+
 	for _, u := range state.Users() {
 		if !u.Kind().MayJoinRooms() || !u.ActiveAt(state.Now) {
 			continue
 		}
 		if a, err := state.Access(u.Key); err == nil && a != nil {
-			add(bus.Limit{
+			addIfHigh(bus.Limit{
 				Name: limitMember + " " + u.Key.NKey(), What: fmt.Sprintf("the rooms in which %s may be", u.Handle),
 				Used: int64(len(a.Rooms)), Limit: bus.MaxRoomsPerUser,
 				Next: bus.Command("unibusctl user show %s", u.Handle),
 			})
 		}
-		if u.Role == bus.Admin {
+
+		if u.Role == bus.Admin { // admins have no quota
 			continue
 		}
 		limits := f.cfg.MemberLimits.Times(u.Budget)
-		raise := bus.Command("unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
-		add(bus.Limit{
+		raiseCommand := bus.Command("unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
+		addIfHigh(bus.Limit{
 			Name: limitBudget + " rooms " + u.Key.NKey(),
 			What: fmt.Sprintf("the rooms that %s may make", u.Handle),
-			Used: created[u.Key], Limit: limits.Rooms, Next: raise,
+			Used: roomsCreated[u.Key], Limit: limits.Rooms, Next: raiseCommand,
 		})
-		add(bus.Limit{
+		addIfHigh(bus.Limit{
 			Name: limitBudget + " space " + u.Key.NKey(),
 			What: fmt.Sprintf("the space of the rooms of %s", u.Handle),
-			Used: reserved[u.Key], Limit: limits.Reserved, Next: raise,
+			Used: bytesReserved[u.Key], Limit: limits.Reserved, Next: raiseCommand,
 		})
 	}
+
 	slices.SortFunc(out, func(a, b bus.Limit) int {
 		return cmp.Compare(float64(b.Used)/float64(b.Limit), float64(a.Used)/float64(a.Limit))
 	})

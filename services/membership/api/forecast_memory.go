@@ -8,8 +8,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A server that copies or restores a stream uses all the memory that it may, because Go collects garbage only as it must. What the
-// server needs shows when it is least busy.
+// Memory forecasts use a server's lowest recent usage, because that shows what the server needs. While it copies or
+// restores a stream, a server uses all the memory that it is allowed, since Go collects garbage only when it must.
 const (
 	// memoryPeriod is how far back the lowest usage counts.
 	memoryPeriod = 24 * time.Hour
@@ -20,11 +20,14 @@ const (
 // memoryHistory has the lowest usage of each hour of the last memoryPeriod, oldest first, by the name of the limit.
 type memoryHistory map[string][]bus.UsageSample
 
-// observe adds a sample, and returns the lowest usage. isKnown is false until the samples span minMemoryHistory.
+// observe adds a sample of the named memory limit, and returns the lowest usage within the last memoryPeriod. isKnown
+// is false until the samples span minMemoryHistory.
 func (h *memoryHistory) observe(name string, sample bus.UsageSample) (lowest int64, isKnown bool) {
 	if *h == nil {
 		*h = memoryHistory{}
 	}
+
+	// Drop old samples, and keep only the lowest of each hour.
 	samples := slices.DeleteFunc((*h)[name], func(s bus.UsageSample) bool { return sample.At.Sub(s.At).Abs() > memoryPeriod })
 	if last := len(samples) - 1; last >= 0 && sample.At.Sub(samples[last].At) < time.Hour {
 		samples[last].Used = min(samples[last].Used, sample.Used)
@@ -32,6 +35,7 @@ func (h *memoryHistory) observe(name string, sample bus.UsageSample) (lowest int
 		samples = append(samples, sample)
 	}
 	(*h)[name] = samples
+
 	lowest = slices.MinFunc(samples, func(a, b bus.UsageSample) int { return cmp.Compare(a.Used, b.Used) }).Used
 	return lowest, sample.At.Sub(samples[0].At) >= minMemoryHistory
 }

@@ -27,15 +27,17 @@ func formBoundary(h http.Header) (boundary string, ok bool) {
 }
 
 // readFormField extracts a webhook's message from a multipart form. It returns the most preferred field named in
-// messageFields, or the form's only field. It keeps at most maxHookBodySize bytes of a single field, so attachments of
-// any size may precede or follow the message. The truncated argument means that form is only the beginning of the body.
-// Errors have the code bus.Invalid.
+// messageFields, or else the form's only field. It keeps at most maxHookBodySize bytes of a single field, so
+// attachments of any size may precede or follow the message. truncated means that form is only the beginning of the
+// body. Errors have the code bus.Invalid.
 func readFormField(form io.Reader, boundary string, truncated bool) (formField, error) {
+	// A field's rank is its index in messageFields, so lower is better.
 	var best formField
-	unnamed := len(messageFields)
-	bestRank := unnamed + 1
+	unlistedRank := len(messageFields)
+	bestRank := unlistedRank + 1 // nothing found yet
 	firstName := ""
-	fields := 0
+	fieldCount := 0
+
 	for parts := multipart.NewReader(form, boundary); ; {
 		part, err := parts.NextPart()
 		if errors.Is(err, io.EOF) && !truncated {
@@ -43,32 +45,37 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 		}
 		if err == nil {
 			name := part.FormName()
-			if fields == 0 {
+			if fieldCount == 0 {
 				firstName = name
 			}
-			if fields == 0 || name != firstName {
-				fields++
+			if fieldCount == 0 || name != firstName { // repeats of the first field don't count
+				fieldCount++
 			}
+
 			rank := slices.Index(messageFields, name)
 			if rank < 0 {
-				rank = unnamed
+				rank = unlistedRank
 			}
-			if rank <= bestRank && (rank < unnamed || fields == 1) { // of fields with one name, the last counts
+
+			// An unlisted field is kept only while it is the only one. If a name is repeated, the last field wins.
+			if rank <= bestRank && (rank < unlistedRank || fieldCount == 1) {
 				best.value, err = io.ReadAll(io.LimitReader(part, maxHookBodySize+1))
 				best.truncated = err != nil || len(best.value) > maxHookBodySize
 				best.value = best.value[:min(len(best.value), maxHookBodySize)]
 				bestRank = rank
 			}
 		}
-		if err != nil && truncated {
+
+		if err != nil && truncated { // a truncated form is expected to end abruptly
 			break
 		}
 		if err != nil {
 			return formField{}, bus.E(bus.Invalid, "the form in the body cannot be read: %w", err)
 		}
 	}
+
 	switch {
-	case bestRank < unnamed, fields == 1 && !truncated:
+	case bestRank < unlistedRank, fieldCount == 1 && !truncated:
 		return best, nil
 	case truncated:
 		return formField{}, bus.E(bus.Invalid,
@@ -76,5 +83,5 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 			maxHookBodySize>>20)
 	}
 	return formField{}, bus.E(bus.Invalid,
-		"the form in the body has %d fields, and none is called payload, text or message", fields)
+		"the form in the body has %d fields, and none is called payload, text or message", fieldCount)
 }

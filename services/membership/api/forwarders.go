@@ -19,41 +19,48 @@ type listForwardersQuery struct {
 	Room bus.RoomID `query:"room"`
 }
 
+// listForwarders returns the forwarders that the caller may see, optionally only those of one room. A forwarder is a
+// worker that delivers a room's messages to another system.
 func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQuery) (forwardsAnswer, error) {
 	if in.Room != "" {
 		if err := a.authorize(c, forwardList, c.roomTarget(in.Room, bus.UserKey{})); err != nil {
 			return forwardsAnswer{}, err
 		}
 	}
-	all, err := change.ListForwarders(ctx, c.admin.Store)
+
+	forwarders, err := change.ListForwarders(ctx, c.admin.Store)
 	if err != nil {
 		return forwardsAnswer{}, err
 	}
-	// The caller may have lost a room during the read.
+	// The caller may have lost access to a room during the read, so filter the list against the latest state.
 	release, err := a.view.Decide(c.key, func(state access.State) error {
 		c, err := a.reauthorize(state, c, meShow, in)
 		if err != nil {
 			return err
 		}
-		all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
+
+		forwarders = slices.DeleteFunc(forwarders, func(f bus.ForwardInfo) bool {
 			t := c.roomTarget(f.Room, bus.UserKey{})
-			isHidden := !c.isAdminOrAuditor() && !c.seesLastError(f) && t.topics != nil
+
+			// A member who is limited to some topics sees only their own forwarders.
+			isHidden := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topics != nil
 			isOtherRoom := in.Room != "" && f.Room != in.Room
 			return isOtherRoom || isHidden || may(c.principal(), forwardList, t) != nil
 		})
-		for i, f := range all {
-			if !c.seesLastError(f) {
-				all[i].Why = ""
+
+		for i, f := range forwarders {
+			if !c.maySeeLastError(f) {
+				forwarders[i].Why = "" // the last error
 			}
 		}
 		return nil
 	})
 	release()
-	return forwardsAnswer{all}, err
+	return forwardsAnswer{forwarders}, err
 }
 
-// seesLastError reports whether the caller may see the last error of a forwarder, which may quote a message.
-func (c *caller) seesLastError(f bus.ForwardInfo) bool {
+// maySeeLastError reports whether the caller may see the last error of a forwarder, which may quote a message.
+func (c *caller) maySeeLastError(f bus.ForwardInfo) bool {
 	t := c.roomTarget(f.Room, bus.UserKey{})
 	readsWholeRoom := t.role.Rank() > 0 && t.topics == nil
 	return readsWholeRoom || f.User == c.key || c.isAdmin()
@@ -64,7 +71,8 @@ type forwarderPath struct {
 	Name bus.HookName `path:"forward" json:"-"`
 }
 
-// A forwarder's state is only a cursor. Its worker reads the messages as any other client does.
+// target allows members who are limited to some topics, because a forwarder's state is only a cursor. Its worker reads
+// the messages like any other client.
 func (p *forwarderPath) target(c *caller) target { return c.topicTarget(p.Room) }
 
 type forwardAnswer struct {
@@ -92,8 +100,8 @@ type saveForwarderRequest struct {
 	Ended    bool       `json:"ended,omitempty" doc:"removes the forwarder"`
 }
 
-// saveForwarder stores the cursor and worker status of one of the caller's forwarders. It writes no audit log entry,
-// because it changes no access and is called every few seconds.
+// saveForwarder stores the cursor and worker status of one of the caller's forwarders, which deliver a room's messages
+// to another system. It writes no audit log entry, because it changes no access and is called every few seconds.
 func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderRequest) (forwardAnswer, error) {
 	f := bus.Forward{
 		V: 1, Room: in.Room, User: c.key, Name: in.Name, Next: in.Next, Holder: in.Holder, Since: in.Since,
@@ -102,20 +110,21 @@ func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderReq
 	if in.At != nil {
 		f.At = *in.At
 	}
+
 	switch room, _, _ := c.state.Room(in.Room); {
 	case !room.Durable:
 		return forwardAnswer{}, bus.E(bus.Conflict, "room %s stores no messages, so it cannot have a forwarder", in.Room)
-	case room.Status != bus.RoomActive && !in.Ended:
+	case room.Status != bus.RoomActive && !in.Ended: // a forwarder can still be removed from an archived room
 		return forwardAnswer{}, bus.E(bus.Conflict, "room %s is archived", in.Room)
 	case room.Encrypted:
-		f.Why = "" // it may quote a message
+		f.Why = "" // the last error may quote a decrypted message
 	}
+
 	info, err := change.SaveForwarder(ctx, c.admin.Store, f, in.Revision)
 	return forwardAnswer{info, info.Seen}, err
 }
 
-// UpdateForwarderMetrics exports the number of forwarders by state. A node that cannot read them exports
-// no series.
+// UpdateForwarderMetrics exports the number of forwarders in each state. A node that can't read them exports no series.
 func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
 	auth := s.webhooks.auth
 	all, err := change.ListForwarders(ctx, auth.cfg.Store)
@@ -123,11 +132,14 @@ func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
 		auth.metrics.forwards.Reset()
 		return
 	}
+
 	count := map[string]int{bus.ForwarderActive: 0, bus.ForwarderStalled: 0, bus.ForwarderNoWorker: 0}
 	for _, f := range all {
-		count[f.Is]++
+		count[f.Is]++ // Is holds the state
 	}
-	for state, n := range count { // a scrape in between must not see 0, which would end an alert
+
+	// Set each gauge without a reset: a scrape in between must not see 0, which would clear an alert.
+	for state, n := range count {
 		auth.metrics.forwards.WithLabelValues(state).Set(float64(n))
 	}
 }
@@ -142,6 +154,7 @@ func forwarderOperations() []operation {
 		},
 		Handle: "alice", Seen: exampleTime, Is: bus.ForwarderActive, Revision: 15,
 	}
+
 	const path = "/v1/rooms/{room}/forwards/{forward}"
 	errors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	return []operation{
@@ -151,7 +164,7 @@ func forwarderOperations() []operation {
 			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
 		}, meShow, (*api).listForwarders),
 		queryOperation(operationSpec{
-			// an old response does no harm: the next change is a compare-and-set
+			// A stale response is harmless here, because the next change is a compare-and-set.
 			id: "showForward", method: http.MethodGet, path: path, tag: "forwards",
 			summary: "Show a forwarder of the caller", leaseOnly: true,
 			detail: "Its revision is 0 if it is new. " + notFoundNote, response: forwardAnswer{example, exampleTime},

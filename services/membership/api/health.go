@@ -35,7 +35,7 @@ const (
 	maxProbeAge     = 2*probeInterval + probeTimeout
 	probeTimeout    = 1500 * time.Millisecond
 	postureInterval = 10 * time.Second
-	// permissionsGrace is how long the proof that a server enforces permissions lasts while that server responds too late.
+	// permissionsGrace is how long a passed permissions check remains valid while later checks time out.
 	permissionsGrace = time.Minute
 
 	// leaderGrace is how long a stream may be without a leader before the node reports itself unhealthy. It covers an
@@ -50,19 +50,20 @@ type HealthConfig struct {
 	Version            string
 	View               *lease.View
 	Conn               *nats.Conn
-	Monitor            *sys.Monitor                   // monitor of the node's own nats-server
+	Monitor            *sys.Monitor                   // the monitoring endpoint of the local nats-server
 	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
-	SeedFile           string                         // the seed of membership-ctrl, with which the probe proves that it is a probe
+	SeedFile           string                         // the seed of membership-ctrl, with which a deliberately invalid login identifies itself as a probe
 	Certs              *Certificates
-	OutOfServiceReason func() string          // the reason why the node has left service; "": it has not
-	DegradedReason     func() string          // a fault with which the node still serves; "": none
+	OutOfServiceReason func() string          // why the node has left service; "" if it hasn't
+	DegradedReason     func() string          // a fault despite which the node still serves; "" if there is none
 	CauseCode          func() bus.FaultCode   // the condition behind either reason; "": unknown
 	Notices            func() []bus.NodeFault // problems found by the recorder and the auth service; their messages are public
 	Blocker            func() bus.NodeFault   // why the node cannot serve until an operator steps in, or the zero value; may be nil
 	DamagedReplicas    func() int             // the number of this node's replicas that are damaged and not repaired; may be nil
 	UnavailableStreams func() int             // the number of streams of rooms and files that work on too few nodes; may be nil
 	AuditDropped       func() uint64          // the number of entries that the audit writer has dropped
-	// Doubts says why replicas of this node may lack messages, and whether it has yet to compare them. It may be nil.
+	// Doubts returns why this node's replicas are suspected of missing messages, if they are, and whether the node has
+	// yet to compare them with its peers. It may be nil.
 	Doubts func() (status *suspect.Status, isComparing bool)
 	// OnMeasured is called with the health of all streams after each probe.
 	OnMeasured func(at time.Time, reports []stream.Health)
@@ -76,8 +77,8 @@ type Health struct {
 	cfg      HealthConfig
 	probeNow chan struct{} // makes Run measure at once
 
-	permissions permissionsProof   // only Run uses it
-	refusal     anonymousRejection // likewise
+	permissionsCheck   permissionsCheck   // only Run uses it
+	anonymousRejection anonymousRejection // only Run uses it
 
 	auditFailures atomic.Uint64 // changes whose audit entry could not be stored
 	auditTrouble  condition.Recent
@@ -85,7 +86,7 @@ type Health struct {
 	mu             sync.Mutex
 	probedAt       time.Time // time of the last finished measurement
 	streams        map[string]streamObservation
-	reports        []stream.Health
+	streamReports  []stream.Health
 	followerSeenAt time.Time // last time at which a stream had a current follower
 	posture        securityPosture
 	// listenerFault describes a nats-server listener through which clients may bypass the auth callout. It is empty if
@@ -93,7 +94,7 @@ type Health struct {
 	listenerFault string
 	leafProof     atomic.Pointer[leafProof]
 	featureFault  string // describes an incompatible feature flag of that server; "" if none is on
-	connected     bool   // whether it is connected to the node's own nats-server
+	connected     bool   // connected to the local nats-server
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
 
@@ -103,16 +104,16 @@ type Health struct {
 // streamObservation records when a stream was last seen with a leader and the expected configuration. During an
 // election it is not updated, which is tolerated for up to leaderGrace.
 type streamObservation struct {
-	at  time.Time
-	err error
+	lastHealthyAt time.Time
+	err           error
 }
 
-// securityPosture is the result of the security checks of the node's own server.
+// securityPosture is the result of the security checks of the local nats-server.
 type securityPosture struct {
-	authEnforced bool // the server refused a connection without credentials, and has no foreign listener
+	authEnforced bool // the server rejected a connection without credentials, and has no listener that bypasses the auth callout
 	acl          bool // permissions confine our own connection to account CTRL
-	tls          bool
-	cluster      bool
+	tls          bool // our connection uses TLS 1.2 or later
+	cluster      bool // the server is in a cluster, and another server was seen recently
 }
 
 // NewHealth returns a new Health. Its endpoints respond with 503 until Run has completed a health check.
@@ -131,6 +132,7 @@ func (h *Health) SetStartupStep(what string) {
 	h.triggerProbe()
 }
 
+// triggerProbe makes Run check the node's health immediately.
 func (h *Health) triggerProbe() {
 	select {
 	case h.probeNow <- struct{}{}:
@@ -156,22 +158,24 @@ func (h *Health) Drain() {
 	h.draining = true
 }
 
-// Run checks the node's health periodically until ctx ends. After startup, or after reconnecting to nats-server, it
-// checks at short intervals until the node is ready.
+// Run checks the node's health every probeInterval until ctx is canceled. While the node is not ready, as after startup
+// or a reconnect to nats-server, it checks at shorter intervals, with exponential backoff.
 func (h *Health) Run(ctx context.Context) {
 	go h.watchConnection(ctx)
-	var lastPosture time.Time
+
+	var lastSecurityProbe time.Time
 	for pause := minProbeBackoff; ; pause = min(max(2*pause, minProbeBackoff), maxProbeBackoff) {
 		began := h.cfg.Now()
 		h.probeStreams(ctx)
-		// During the start the buckets may still be missing. Then no auth service
-		// answers, and the probe would only wait.
+		// Skip the security checks during startup: the buckets may still be missing, so no auth service would respond
+		// and the probe would only wait.
 		started, isSecure := h.startupStatus()
-		isPostureDue := began.Sub(lastPosture) > postureInterval || !isSecure
-		if started && isPostureDue {
-			lastPosture = began
-			h.probePosture(ctx)
+		isSecurityProbeDue := began.Sub(lastSecurityProbe) > postureInterval || !isSecure
+		if started && isSecurityProbeDue {
+			lastSecurityProbe = began
+			h.probeSecurity(ctx)
 		}
+
 		if ok, _ := h.Ready(); ok {
 			pause = bus.UntilNextTick(began, probeInterval)
 		}
@@ -192,18 +196,20 @@ func (h *Health) startupStatus() (started, isSecure bool) {
 	return h.startupStep == "", h.posture == securityPosture{true, true, true, true}
 }
 
-// watchConnection caches the state of the connection to the local server. Asking the connection itself can
-// block for seconds while it tries to reach a hanging server, and load balancers and scrapes must not wait
-// for that.
+// watchConnection keeps h.connected up to date with the state of the connection to the local server, until ctx is
+// canceled. The state is cached because asking the connection can block for seconds while it tries to reach a hanging
+// server, and load balancers and scrapes must not wait for that.
 func (h *Health) watchConnection(ctx context.Context) {
 	changed := h.cfg.Conn.StatusChanged()
 	defer h.cfg.Conn.RemoveStatusListener(changed)
 	status := h.cfg.Conn.Status()
+
 	for {
 		h.mu.Lock()
 		h.connected = status == nats.CONNECTED
 		h.mu.Unlock()
 		h.triggerProbe()
+
 		select {
 		case <-ctx.Done():
 			return
@@ -212,54 +218,67 @@ func (h *Health) watchConnection(ctx context.Context) {
 	}
 }
 
+// probeStreams checks the health of unibus's internal streams, and stores the results for the readiness checks. It also
+// counts the access records that can't be decoded.
 func (h *Health) probeStreams(ctx context.Context) {
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	began := h.cfg.Now()
-	started, _ := h.startupStatus() // before that a stream may not be there yet
+	started, _ := h.startupStatus() // during startup a stream may not exist yet
+
+	// Ask the local monitoring endpoint first. If that fails, every stream is queried through NATS instead.
 	monitorCtx, stop := context.WithTimeout(probeCtx, probeTimeout/3)
-	local, _ := h.cfg.Monitor.Streams(monitorCtx, "CTRL") // if this fails, every stream is queried
+	monitorStreams, _ := h.cfg.Monitor.Streams(monitorCtx, "CTRL") // if this fails, every stream is queried
 	stop()
-	reports := stream.HealthFromMonitor(probeCtx, h.cfg.Conn, local)
+	reports := stream.HealthFromMonitor(probeCtx, h.cfg.Conn, monitorStreams)
 	cancel()
 	h.cfg.OnMeasured(began, reports)
+
 	unreadable := len(h.cfg.View.State().UnreadableRecords())
 	now := h.cfg.Now()
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for i, r := range reports {
-		if r.FollowersCurrent > 0 {
+	for i, report := range reports {
+		if report.FollowersCurrent > 0 {
 			h.followerSeenAt = now
 		}
-		s := h.streams[r.Stream]
+
+		observation := h.streams[report.Stream]
 		switch {
-		case r.Err == nil && r.Leader != "":
-			s = streamObservation{at: now}
-		case r.Replicas != 0, r.Absent && started: // the stream answered, but its definition is wrong; or it was deleted
-			s.err = r.Err
+		case report.Err == nil && report.Leader != "":
+			observation = streamObservation{lastHealthyAt: now}
+		case report.Replicas != 0, report.Absent && started: // the stream responded but is misconfigured, or it was deleted
+			observation.err = report.Err
 		}
-		h.streams[r.Stream] = s
-		if r.Replicas == 0 && i < len(h.reports) { // without a response keep the last known number
-			reports[i].Replicas = h.reports[i].Replicas
+		h.streams[report.Stream] = observation
+
+		if report.Replicas == 0 && i < len(h.streamReports) { // the stream didn't respond, so keep the last known replica count
+			reports[i].Replicas = h.streamReports[i].Replicas
 		}
 	}
+
 	h.probedAt = now
-	h.reports = reports
+	h.streamReports = reports
 	h.unreadableRecords = unreadable
 }
 
-func (h *Health) probePosture(ctx context.Context) {
-	var p securityPosture
+// probeSecurity runs the security checks on the local nats-server and stores the result. The server must use TLS, be
+// part of a cluster, enforce permissions and reject anonymous clients. probeSecurity also checks for incompatible
+// feature flags.
+func (h *Health) probeSecurity(ctx context.Context) {
+	var posture securityPosture
 	if state, err := h.cfg.Conn.TLSConnectionState(); err == nil {
-		p.tls = state.Version >= tls.VersionTLS12
+		posture.tls = state.Version >= tls.VersionTLS12
 	}
-	p.cluster = h.cfg.Conn.ConnectedClusterName() != "" && h.peersSeen()
-	p.acl = h.hasPermissionLimits(ctx)
-	bypass := h.probeListeners(ctx)
+	posture.cluster = h.cfg.Conn.ConnectedClusterName() != "" && h.peersSeen()
+	posture.acl = h.hasPermissionLimits(ctx)
+	listenerFault := h.probeListeners(ctx)
 	h.probeFeatures(ctx)
-	p.authEnforced = h.rejectsAnonymous(ctx) && bypass == ""
+	posture.authEnforced = h.rejectsAnonymous(ctx) && listenerFault == ""
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.posture = p
+	h.posture = posture
 }
 
 // peersSeen reports whether a stream had a current follower recently. During an
@@ -270,38 +289,41 @@ func (h *Health) peersSeen() bool {
 	return !h.followerSeenAt.IsZero() && h.cfg.Now().Sub(h.followerSeenAt) < leaderGrace
 }
 
-// hasPermissionLimits checks that the local server restricts our connection to account CTRL with
-// permissions.
+// hasPermissionLimits reports whether the local server enforces permissions. It asks the server about our own
+// connection, which must be in the control account CTRL and restricted by allow lists.
 func (h *Health) hasPermissionLimits(ctx context.Context) bool {
-	pctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	server := h.cfg.Conn.ConnectedServerId()
-	m, err := h.cfg.Conn.RequestWithContext(pctx, "$SYS.REQ.USER.INFO", nil)
-	return h.permissions.update(server, h.cfg.Now(), m, err)
+	serverID := h.cfg.Conn.ConnectedServerId()
+	response, err := h.cfg.Conn.RequestWithContext(probeCtx, "$SYS.REQ.USER.INFO", nil)
+	return h.permissionsCheck.update(serverID, h.cfg.Now(), response, err)
 }
 
-// permissionsProof says which server has last shown that it confines our connection, and when.
-type permissionsProof struct {
-	server string // its ID, which changes at a restart
-	at     time.Time
+// permissionsCheck records which server last showed that it restricts our connection with permissions, and when.
+type permissionsCheck struct {
+	serverID string // changes at each restart
+	at       time.Time
 }
 
-// update takes the result of a request to server, and reports whether the proof holds. A timeout does not end it at once: the
-// response waits in one queue with events and lists of connections, and a busy node that left service would burden the others.
-func (p *permissionsProof) update(server string, now time.Time, response *nats.Msg, err error) bool {
+// update records the result of a $SYS.REQ.USER.INFO request to a server, and reports whether that server is known to
+// enforce permissions on our connection.
+func (p *permissionsCheck) update(serverID string, now time.Time, response *nats.Msg, err error) bool {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return server == p.server && now.Sub(p.at) < permissionsGrace
-	case err == nil && isConfined(response.Data):
-		*p = permissionsProof{server, now}
+		// A timeout doesn't fail the check immediately. The response waits in the same queue as events and connection
+		// lists, and if a busy node left service, its load would move to the others.
+		return serverID == p.serverID && now.Sub(p.at) < permissionsGrace
+	case err == nil && isRestrictedToControlAccount(response.Data):
+		*p = permissionsCheck{serverID, now}
 		return true
 	}
-	*p = permissionsProof{}
+	*p = permissionsCheck{}
 	return false
 }
 
-// isConfined reports whether a response to USER.INFO shows account CTRL and limited permissions.
-func isConfined(userInfo []byte) bool {
+// isRestrictedToControlAccount reports whether a response to $SYS.REQ.USER.INFO shows a connection in the account CTRL,
+// with allow lists for both publishing and subscribing.
+func isRestrictedToControlAccount(userInfo []byte) bool {
 	var info struct {
 		Data struct {
 			Account     string `json:"account"`
@@ -311,6 +333,7 @@ func isConfined(userInfo []byte) bool {
 			} `json:"permissions"`
 		} `json:"data"`
 	}
+
 	if json.Unmarshal(userInfo, &info) != nil || info.Data.Account != "CTRL" || info.Data.Permissions == nil {
 		return false
 	}
@@ -333,12 +356,12 @@ type Report struct {
 	Next     string `json:"next,omitempty"`    // a command, if only one helps
 	Damaged  int    `json:"damaged,omitempty"` // replicas of this node that were found damaged, until they are repaired
 
-	UnavailableStreams int `json:"unavailable_streams,omitempty"` // of rooms and files: they work on too few nodes
+	UnavailableStreams int `json:"unavailable_streams,omitempty"` // streams of rooms and files that work on too few nodes
 
 	NoAuthService bool `json:"no_auth_service,omitempty"` // no node's auth service holds a lease, so nobody can connect
 
-	Doubts      *suspect.Status `json:"empty_start,omitempty"` // while replicas may lack messages; it has the name of the first known cause
-	IsComparing bool            `json:"comparing,omitempty"`   // a node has been away, and this one has not compared all its replicas since
+	Doubts      *suspect.Status `json:"empty_start,omitempty"` // set while replicas may be missing messages; the JSON name is that of the first known cause
+	IsComparing bool            `json:"comparing,omitempty"`   // a node has been down, and this one has not compared all its replicas since
 
 	Reason string `json:"reason,omitempty"` // the code of Error: the check of /readyz that has failed, "fault" or "warning"
 	Fix    string `json:"fix,omitempty"`    // the command with which Error ends
@@ -346,7 +369,7 @@ type Report struct {
 	Code       bus.FaultCode      `json:"code,omitempty"`       // the condition that Error describes
 	Conditions []condition.Active `json:"conditions,omitempty"` // every current problem of this node
 
-	Overview *healthz.Overview `json:"overview,omitempty"` // absent while the node has no server, and so hears nobody
+	Overview *healthz.Overview `json:"overview,omitempty"` // absent while the node isn't connected to its server, and so hears from no other node
 }
 
 // readinessCheck is one condition for serving. failure is empty if it holds.
@@ -367,29 +390,35 @@ func (h *Health) failedChecks() []readinessCheck {
 	return slices.DeleteFunc(h.checks(), func(c readinessCheck) bool { return c.failure == "" })
 }
 
+// checks returns the result of every readiness check, based on the latest probes. The first failure in the list is the
+// one that is reported as the reason why the node isn't ready.
 func (h *Health) checks() []readinessCheck {
 	now := h.cfg.Now()
 	_, hasLease := h.cfg.View.Lease()
-	fault := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault())
-	away := h.cfg.OutOfServiceReason()
-	users := h.cfg.View.State().LastUserSequence()
+	noLeaseReason := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault())
+	outOfServiceReason := h.cfg.OutOfServiceReason()
+	lastUserSeq := h.cfg.View.State().LastUserSequence()
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	starting := h.startupStep
+
+	// If startup hasn't finished, prefer a likely cause of the delay to the name of the current step.
+	startupProblem := h.startupStep
 	if !h.connected {
-		starting = cmp.Or(h.cfg.Certs.caMismatch(), starting)
+		startupProblem = cmp.Or(h.cfg.Certs.caMismatch(), startupProblem)
 	}
-	if lost, _ := h.cfg.View.DetectedRollback(); lost != "" && starting != "" { // it may be the reason why the start takes so long
-		starting = lost
+	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" && startupProblem != "" {
+		startupProblem = rollback
 	}
+
 	return []readinessCheck{
-		{"start", starting},
+		{"start", startupProblem},
 		{"drain", failureReasonIf(h.draining, "draining")},
-		{nodeCheck, failureReasonIf(away != "", "this node has left service: "+away)},
+		{nodeCheck, failureReasonIf(outOfServiceReason != "", "this node has left service: "+outOfServiceReason)},
 		{healthz.ReasonNoServer, failureReasonIf(!h.connected, condition.NoServerText)},
-		{"lease", failureReasonIf(!hasLease, "no lease: "+fault)},
+		{"lease", failureReasonIf(!hasLease, "no lease: "+noLeaseReason)},
 		{"buckets", h.bucketProblem(now)},
-		{"users", h.usersProblem(users)},
+		{"users", h.usersProblem(lastUserSeq)},
 		{"certificate", h.cfg.Certs.validityProblem(now)},
 		{"probe", failureReasonIf(now.Sub(h.probedAt) > maxProbeAge, "the last measurement is too old")},
 		{"enforce", failureReasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that unauthenticated clients are refused"))},
@@ -400,18 +429,18 @@ func (h *Health) checks() []readinessCheck {
 	}
 }
 
-func failureReasonIf(bad bool, why string) string {
-	if bad {
-		return why
+func failureReasonIf(hasFailed bool, reason string) string {
+	if hasFailed {
+		return reason
 	}
 	return ""
 }
 
 // usersProblem returns a failure message if a repair has recreated the users stream and the users have not been
-// restored yet. Otherwise it returns "". Only a new cluster may serve without users.
-func (h *Health) usersProblem(users uint64) string {
-	for _, r := range h.reports {
-		if r.Stream == stream.Name(stream.Users) && r.Remade && users == 0 {
+// restored yet. Otherwise it returns "". Only a new cluster may serve without users. The caller must hold h.mu.
+func (h *Health) usersProblem(lastUserSeq uint64) string {
+	for _, r := range h.streamReports {
+		if r.Stream == stream.Name(stream.Users) && r.Remade && lastUserSeq == 0 {
 			return "all users are lost: unibusctl --direct restore FILE --merge"
 		}
 	}
@@ -426,18 +455,19 @@ func ErrorWithHint(err error) string {
 	return err.Error()
 }
 
-// bucketProblem describes the first problem found among the cluster's own streams, or returns "" if there is none. A
-// stream without a leader for less than leaderGrace is assumed to be holding an election and is not reported.
+// bucketProblem describes the first problem found among unibus's internal streams, or returns "" if there is none. A
+// stream without a leader for less than leaderGrace is assumed to be holding an election and is not reported. The
+// caller must hold h.mu.
 func (h *Health) bucketProblem(now time.Time) string {
-	for _, want := range stream.Definitions() {
-		s := h.streams[want.Name]
+	for _, definition := range stream.Definitions() {
+		observation := h.streams[definition.Name]
 		switch {
-		case s.err != nil:
-			return ErrorWithHint(s.err)
-		case s.at.IsZero():
-			return fmt.Sprintf("stream %s has not answered yet", want.Name)
-		case now.Sub(s.at) > leaderGrace:
-			return fmt.Sprintf("stream %s has had no leader for %s", want.Name, now.Sub(s.at).Round(time.Second))
+		case observation.err != nil:
+			return ErrorWithHint(observation.err)
+		case observation.lastHealthyAt.IsZero():
+			return fmt.Sprintf("stream %s has not answered yet", definition.Name)
+		case now.Sub(observation.lastHealthyAt) > leaderGrace:
+			return fmt.Sprintf("stream %s has had no leader for %s", definition.Name, now.Sub(observation.lastHealthyAt).Round(time.Second))
 		}
 	}
 	return ""
@@ -446,8 +476,8 @@ func (h *Health) bucketProblem(now time.Time) string {
 // anyNode makes lacksAuthService ask about the whole cluster.
 const anyNode = ""
 
-// lacksAuthService reports whether it is known that no auth service of node holds a lease. Without a lease of its own, the View
-// does not know who else has one.
+// lacksAuthService reports whether node is known to have no auth service with a lease, without which the service can't
+// accept logins. It returns false if this service has no lease itself, because it then doesn't know who else has one.
 func (h *Health) lacksAuthService(node string) bool {
 	_, held := h.cfg.View.Lease()
 	return held && !slices.ContainsFunc(h.cfg.View.Holders(), func(s lease.Holder) bool {
@@ -462,7 +492,7 @@ func (h *Health) damagedReplicas() int {
 	return h.cfg.DamagedReplicas()
 }
 
-func (h *Health) doubts() (status *suspect.Status, isComparing bool) {
+func (h *Health) suspectReplicas() (status *suspect.Status, isComparing bool) {
 	if h.cfg.Doubts == nil {
 		return nil, false
 	}
@@ -476,68 +506,79 @@ func (h *Health) unavailableStreams() int {
 	return h.cfg.UnavailableStreams()
 }
 
+// report builds the body of /healthz, and reports whether the node is ready. The body lists all current problems, and
+// describes the most important one in its Error, Reason and Code fields.
 func (h *Health) report() (Report, bool) {
 	unavailable := h.unavailableStreams()
 	damaged := h.damagedReplicas()
-	doubts, isComparing := h.doubts()
+	suspects, isComparing := h.suspectReplicas()
 	noAuthService := h.lacksAuthService(anyNode)
 	failed := h.failedChecks()
-	ok := len(failed) == 0
+	isReady := len(failed) == 0
 	faults := h.faults(failed)
 	notices := h.Notices()
+
 	status, reason := "ok", ""
-	var first bus.NodeFault // for the fields that hold only one problem
+	var mainProblem bus.NodeFault // for the fields that hold only one problem
 	switch notice := healthz.FirstNotice(notices); {
-	case !ok:
+	case !isReady:
 		status, reason = "unavailable", failed[0].name
-		first = faults[0]
+		mainProblem = faults[0]
 	case len(faults) > 0:
 		status, reason = "faulty", "fault"
-		first = faults[0]
+		mainProblem = faults[0]
 	case notice != nil:
 		reason = "warning"
-		first = *notice
+		mainProblem = *notice
 	}
-	why := joinFix(first)
-	next := ""
-	if lost, _ := h.cfg.View.DetectedRollback(); lost != "" {
-		next = lease.AcceptCommand
+
+	message := joinFix(mainProblem)
+	nextCommand := ""
+	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" {
+		nextCommand = lease.AcceptCommand
 	}
-	if h.cfg.Blocker != nil && !ok {
+
+	// A problem that only an operator can fix takes precedence over the failed checks.
+	if h.cfg.Blocker != nil && !isReady {
 		if blocker := h.cfg.Blocker(); blocker.What != "" {
-			first = blocker
+			mainProblem = blocker
 			faults = slices.Insert(faults, 0, blocker)
-			why = blocker.What
-			next = blocker.Next
+			message = blocker.What
+			nextCommand = blocker.Next
 		}
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	r := Report{
 		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
-		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: why, Next: next, Damaged: damaged,
-		UnavailableStreams: unavailable, NoAuthService: noAuthService, Doubts: doubts, IsComparing: isComparing,
-		Reason: reason, Fix: healthz.SplitFix(why).Next, Code: first.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil),
+		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: message, Next: nextCommand, Damaged: damaged,
+		UnavailableStreams: unavailable, NoAuthService: noAuthService, Doubts: suspects, IsComparing: isComparing,
+		Reason: reason, Fix: healthz.SplitFix(message).Next, Code: mainProblem.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil),
 	}
-	for i, s := range h.reports {
+
+	// Report the lowest replica count among the internal streams.
+	for i, s := range h.streamReports {
 		if i == 0 || s.Replicas < r.Replicas {
 			r.Replicas = s.Replicas
 		}
 	}
-	return r, ok
+	return r, isReady
 }
 
 // healthzHandler returns the handler of /healthz. cluster returns what this node knows about all nodes.
 func (h *Health) healthzHandler(cluster func() bus.Cluster) http.HandlerFunc {
 	var overview overviewCache
 	return func(w http.ResponseWriter, _ *http.Request) {
-		r, ok := h.report()
+		report, isReady := h.report()
+
+		// Without a connection to its server, this node knows nothing about the others.
 		if h.isConnected() {
-			overview.expireOnChange(r.Reason, r.Doubts != nil)
-			r.Overview = overview.get(cluster, h.cfg.Now())
-			r.addMeasuredConditions(overview.own(r.Node))
+			overview.expireOnChange(report.Reason, report.Doubts != nil)
+			report.Overview = overview.get(cluster, h.cfg.Now())
+			report.addMeasuredConditions(overview.own(report.Node))
 		}
-		writeJSON(w, healthStatusCode(ok), r)
+		writeJSON(w, healthStatusCode(isReady), report)
 	}
 }
 
@@ -549,16 +590,17 @@ func (h *Health) isConnected() bool {
 
 // serveReadyz serves /readyz, which lists the result of each individual check behind /healthz.
 func (h *Health) serveReadyz(w http.ResponseWriter, _ *http.Request) {
-	parts := map[string]string{}
+	results := map[string]string{}
 	ok := true
 	for _, c := range h.checks() {
-		parts[c.name] = "ok"
+		results[c.name] = "ok"
 		if c.failure != "" {
-			parts[c.name] = c.failure
+			results[c.name] = c.failure
 			ok = false
 		}
 	}
-	response := map[string]any{"status": map[bool]string{true: "ok", false: "unavailable"}[ok], "checks": parts}
+
+	response := map[string]any{"status": map[bool]string{true: "ok", false: "unavailable"}[ok], "checks": results}
 	if fault := h.cfg.DegradedReason(); fault != "" {
 		response["fault"] = fault
 	} else if notice := healthz.FirstNotice(h.Notices()); notice != nil {

@@ -37,7 +37,7 @@ func (h *Health) Notices() (out []bus.NodeFault) {
 	if h.lacksAuthService(h.cfg.Node) {
 		add(condition.AuthServiceDown, "systemctl status unibus-authcallout", "its auth service holds no lease")
 	}
-	if doubts, _ := h.doubts(); doubts != nil && doubts.IsWarning {
+	if doubts, _ := h.suspectReplicas(); doubts != nil && doubts.IsWarning {
 		add(condition.ReplicaIncomplete, doubts.Next, "%s", doubts.What)
 	}
 	out = append(out, lesser...)
@@ -49,7 +49,7 @@ func (h *Health) Notices() (out []bus.NodeFault) {
 	if h.unreadableRecords > 0 {
 		add(condition.RecordsUnreadable, "unibusctl doctor", "%d of the access records cannot be read", h.unreadableRecords)
 	}
-	for _, r := range h.reports {
+	for _, r := range h.streamReports {
 		if r.UsedFraction() >= stream.UsageWarningThreshold {
 			add(condition.BucketNearLimit, "", "stream %s is filled to %.0f %%; at 80 %% members can change nothing in it",
 				r.Stream, 100*r.UsedFraction())

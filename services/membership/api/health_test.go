@@ -13,7 +13,7 @@ func TestSlowServerKeepsItsProofOfPermissions(t *testing.T) {
 	confined := &nats.Msg{Data: []byte(`{"data":{"account":"CTRL","permissions":{"publish":{"allow":["a"]},"subscribe":{"allow":["a"]}}}}`)}
 	unlimited := &nats.Msg{Data: []byte(`{"data":{"account":"CTRL"}}`)}
 	late := context.DeadlineExceeded
-	var proof permissionsProof
+	var proof permissionsCheck
 	for _, step := range []struct {
 		second   int64
 		server   string

@@ -33,7 +33,7 @@ type grantRequest struct {
 }
 
 func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bus.Change, error) {
-	if err := c.checkKeepsGrant(in); err != nil {
+	if err := c.checkGrantNotDropped(in); err != nil {
 		return bus.Change{}, err
 	}
 	return c.admin.GrantAccount(ctx, in.Account, string(in.User), bus.GrantChange{

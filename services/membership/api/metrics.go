@@ -81,7 +81,7 @@ func (h *Health) collect(to metricSink) {
 	}
 	collectSSOAccounts(to, state)
 	h.mu.Lock()
-	reports := h.reports
+	reports := h.streamReports
 	h.mu.Unlock()
 	for _, r := range reports {
 		to.gauge(float64(r.Replicas), "unibus_kv_replicas_configured", "Configured replicas of one of unibus's internal streams. Should be 3.", "stream", r.Stream)

@@ -168,7 +168,7 @@ func ssoOperations() []operation {
 				"400 if a revoked, suspended or removed user could sign in under a new name because issuer or client changes: list the earlier ones in previous.",
 			body: ssoRequest{example},
 		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
-			if err := c.checkKeepsGroups(in.SSO); err != nil {
+			if err := c.checkGroupRightsNotDropped(in.SSO); err != nil {
 				return bus.Change{}, err
 			}
 			return admin.LiveAccounts{Live: c.admin}.SetSSO(ctx, in.SSO)
