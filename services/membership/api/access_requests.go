@@ -63,7 +63,7 @@ func (a *api) listAccessRequests(_ context.Context, c *caller, in *listAccessReq
 
 	return askedAnswer{slices.DeleteFunc(access.AccessRequests(c.state), func(r bus.AccessRequestInfo) bool {
 		isOtherRoom := in.Room != "" && r.Room != in.Room
-		return isOtherRoom || may(c.principal(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
+		return isOtherRoom || checkPermission(c.principal(), memberList, c.roomTarget(r.Room, bus.UserKey{})) != nil
 	})}, nil
 }
 

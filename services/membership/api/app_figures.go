@@ -24,7 +24,7 @@ type appFiguresQuery struct {
 }
 
 func (q *appFiguresQuery) target(c *caller) target {
-	return target{hidesFigures: q.Account != "" && !c.statsVisibility()(q.Account)}
+	return target{statsForbidden: q.Account != "" && !c.statsVisibility()(q.Account)}
 }
 
 func (q *appFiguresQuery) query() bus.AppFiguresQuery {
@@ -115,17 +115,17 @@ func appStatsOperations() []operation {
 			id: "listAppStreams", method: http.MethodGet, path: "/v1/app-streams", tag: "cluster",
 			summary: "List the streams and buckets of application accounts, the worst first", detail: visibilityNote,
 			response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
-		}, figuresList, (*api).listAppStreams),
+		}, appStatsList, (*api).listAppStreams),
 		queryOperation(operationSpec{
 			id: "listAppConsumers", method: http.MethodGet, path: "/v1/app-consumers", tag: "cluster",
 			summary: "List the consumers of application accounts, the worst first", detail: visibilityNote,
 			response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
-		}, figuresList, (*api).listAppConsumers),
+		}, appStatsList, (*api).listAppConsumers),
 		queryOperation(operationSpec{
 			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
 			summary:  "List what needs attention in application accounts, the worst first, what will expire, and the remote sites",
 			detail:   visibilityNote + " Admins and auditors see every expiry, and others their own.",
 			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
-		}, figuresList, (*api).listAttention),
+		}, appStatsList, (*api).listAttention),
 	}
 }

@@ -35,7 +35,7 @@ func TestMaySeeFigures(t *testing.T) {
 			t.Errorf("%s: %t", tt.name, got)
 		}
 	}
-	if err := may(subject{role: bus.Member}, figuresList, target{hidesFigures: true}); bus.CodeOf(err) != bus.Forbidden {
+	if err := checkPermission(principal{role: bus.Member}, appStatsList, target{statsForbidden: true}); bus.CodeOf(err) != bus.Forbidden {
 		t.Errorf("naming a hidden account: %v", err)
 	}
 }

@@ -52,9 +52,9 @@ type caller struct {
 	reauthorize   func(state access.State) error // authorizes the caller again for the same request
 }
 
-func (c *caller) principal() subject {
+func (c *caller) principal() principal {
 	role, _ := c.state.RoleOf(c.access.User)
-	return subject{c.key, role}
+	return principal{c.key, role}
 }
 
 // isAdminOrAuditor reports whether the caller may see all users, rooms and grants.

@@ -43,9 +43,9 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 			t := c.roomTarget(f.Room, bus.UserKey{})
 
 			// A member who is limited to some topics sees only their own forwarders.
-			isHidden := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topics != nil
+			isHidden := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topicLimits != nil
 			isOtherRoom := in.Room != "" && f.Room != in.Room
-			return isOtherRoom || isHidden || may(c.principal(), forwardList, t) != nil
+			return isOtherRoom || isHidden || checkPermission(c.principal(), forwardList, t) != nil
 		})
 
 		for i, f := range forwarders {
@@ -62,7 +62,7 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 // maySeeLastError reports whether the caller may see the last error of a forwarder, which may quote a message.
 func (c *caller) maySeeLastError(f bus.ForwardInfo) bool {
 	t := c.roomTarget(f.Room, bus.UserKey{})
-	readsWholeRoom := t.role.Rank() > 0 && t.topics == nil
+	readsWholeRoom := t.callerRole.Rank() > 0 && t.topicLimits == nil
 	return readsWholeRoom || f.User == c.key || c.isAdmin()
 }
 

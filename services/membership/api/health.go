@@ -92,7 +92,7 @@ type Health struct {
 	// listenerFault describes a nats-server listener through which clients may bypass the auth callout. It is empty if
 	// there is none.
 	listenerFault string
-	leafProof     atomic.Pointer[leafProof]
+	leafProof     atomic.Pointer[leafProbeResult]
 	featureFault  string // describes an incompatible feature flag of that server; "" if none is on
 	connected     bool   // connected to the local nats-server
 	draining      bool

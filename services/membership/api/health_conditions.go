@@ -17,33 +17,37 @@ const nodeCheck = "node"
 // because older clients show only the first notice. The messages appear in the public /healthz, so they name no room or account.
 func (h *Health) Notices() (out []bus.NodeFault) {
 	const statusCommand = "unibusctl cluster status"
-	add := func(code bus.FaultCode, next, format string, args ...any) {
-		out = append(out, bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: next})
+	add := func(code bus.FaultCode, nextCommand, format string, args ...any) {
+		out = append(out, bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: nextCommand})
 	}
+
 	if n := h.unavailableStreams(); n > 0 {
 		add(condition.StreamsUnavailable, statusCommand, "too few replicas work in %d of the streams of rooms and files", n)
 	}
-	var lesser []bus.NodeFault
+	var otherNotices []bus.NodeFault
 	for _, f := range h.cfg.Notices() {
 		if condition.Of(f).Is(condition.Outage) {
 			out = append(out, f)
 		} else {
-			lesser = append(lesser, f)
+			otherNotices = append(otherNotices, f)
 		}
 	}
+
 	if n := h.damagedReplicas(); n > 0 {
 		add(condition.ReplicaDamaged, statusCommand, "damage was found in %d of its replicas", n)
 	}
 	if h.lacksAuthService(h.cfg.Node) {
 		add(condition.AuthServiceDown, "systemctl status unibus-authcallout", "its auth service holds no lease")
 	}
-	if doubts, _ := h.suspectReplicas(); doubts != nil && doubts.IsWarning {
-		add(condition.ReplicaIncomplete, doubts.Next, "%s", doubts.What)
+	if suspects, _ := h.suspectReplicas(); suspects != nil && suspects.IsWarning {
+		add(condition.ReplicaIncomplete, suspects.Next, "%s", suspects.What)
 	}
-	out = append(out, lesser...)
+	out = append(out, otherNotices...)
+
 	if h.auditTrouble.Observe(h.auditFailures.Load()+h.cfg.AuditDropped(), h.cfg.Now()) {
 		add(condition.AuditIncomplete, "unibusctl audit verify", "its membership service failed to write to the audit log within the last hour")
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.unreadableRecords > 0 {
@@ -54,20 +58,23 @@ func (h *Health) Notices() (out []bus.NodeFault) {
 			add(condition.BucketNearLimit, "", "stream %s is filled to %.0f %%; at 80 %% members can change nothing in it",
 				r.Stream, 100*r.UsedFraction())
 		}
-		if isAudit := r.Stream == stream.Audit || r.Stream == stream.Access; isAudit && r.Missing > 0 {
+		if isAudit := r.Stream == stream.Audit || r.Stream == stream.Access; isAudit && r.Missing > 0 { // Missing is how far the log falls short of its retention period
 			add(condition.AuditTruncated, "unibusctl audit list --since 1h", "audit stream %s is full and is dropping entries early", r.Stream)
 		}
 	}
 	return out
 }
 
-// faults returns one problem for each failed readiness check, followed by any fault in spite of which the node stays in service.
+// faults returns one problem for each failed readiness check, followed by any fault despite which the node stays in
+// service.
 func (h *Health) faults(failed []readinessCheck) (out []bus.NodeFault) {
 	add := func(code bus.FaultCode, text string) {
 		f := healthz.SplitFix(text)
 		f.Code = code
 		out = append(out, f)
 	}
+
+	// Failed checks get the generic code, unless the node has a more specific one for why it left service.
 	cause := cmp.Or(h.cfg.CauseCode(), condition.NotReady)
 	for _, c := range failed {
 		if c.name == nodeCheck {
@@ -76,13 +83,15 @@ func (h *Health) faults(failed []readinessCheck) (out []bus.NodeFault) {
 			add(condition.NotReady, c.failure)
 		}
 	}
+
 	if degraded := h.cfg.DegradedReason(); degraded != "" {
 		add(cause, degraded)
 	}
 	return out
 }
 
-// addMeasuredConditions adds the node's faults and warnings, without their private details.
+// addMeasuredConditions adds the node's faults and warnings to r, without their private details. It skips the codes
+// that r already lists.
 func (r *Report) addMeasuredConditions(measured []bus.NodeFault) {
 	for _, c := range condition.ListPublic(nil, measured) {
 		if !condition.Has(r.Conditions, c.Code) {
@@ -91,7 +100,8 @@ func (r *Report) addMeasuredConditions(measured []bus.NodeFault) {
 	}
 }
 
-// joinFix returns a problem and its command as one line. The separator is frozen, because released clients split the line there.
+// joinFix returns a problem and the command that fixes it as one line. The separator must not change, because released
+// clients split the line there.
 func joinFix(f bus.NodeFault) string {
 	if f.Next == "" {
 		return f.What

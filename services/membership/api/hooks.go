@@ -19,6 +19,8 @@ type listHooksQuery struct {
 	SeenBy userName   `query:"seen_by" doc:"only hooks of which this user has seen a valid secret; admins only"`
 }
 
+// listHooks returns the webhooks that match the query, from the rooms in which the caller may list them. Only admins
+// and auditors may filter by the user who has seen a hook's secret.
 func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hooksAnswer, error) {
 	if in.Room != "" {
 		if err := a.authorize(c, hookList, c.roomTarget(in.Room, bus.UserKey{})); err != nil {
@@ -30,9 +32,10 @@ func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hoo
 			return hooksAnswer{}, err
 		}
 	}
+
 	all, err := c.admin.Hooks(ctx, bus.HookQuery{Room: in.Room, SeenBy: string(in.SeenBy)})
 	return hooksAnswer{slices.DeleteFunc(append([]bus.HookInfo{}, all...), func(h bus.HookInfo) bool {
-		return may(c.principal(), hookList, c.roomTarget(h.Room, bus.UserKey{})) != nil
+		return checkPermission(c.principal(), hookList, c.roomTarget(h.Room, bus.UserKey{})) != nil
 	})}, err
 }
 
@@ -48,14 +51,15 @@ type createHookRequest struct {
 }
 
 // createHook creates a webhook and returns its secret. Like renewHook, it responds with the same HTTP status whether or
-// not all services have confirmed the change, because the client must read the secret in either case. The change in the
-// response body says whether it was confirmed.
+// not all services have confirmed the change, because the client must read the secret in either case. The response body
+// says whether the change was confirmed.
 func (a *api) createHook(ctx context.Context, c *caller, in *createHookRequest) (bus.HookCreated, error) {
 	release, err := a.quotas.checkHookQuota(ctx, c)
 	if err != nil {
 		return bus.HookCreated{}, err
 	}
 	defer release()
+
 	return c.admin.CreateHook(ctx, in.Room, bus.NewHook{
 		Name: in.Name, Topic: in.Topic, Template: in.Template, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
 		Signed: in.Signed, Reads: in.Reads, Expect: time.Duration(in.ExpectSeconds) * time.Second,
@@ -72,8 +76,9 @@ type renewHookRequest struct {
 	ExpiresInSeconds *int `json:"expires_in_seconds,omitempty" minimum:"0" maximum:"316224000" doc:"0: no expiry; if absent, the same time as for the previous secret"`
 }
 
+// renewHook gives a webhook a new secret, and returns it.
 func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (bus.HookCreated, error) {
-	var ttl *time.Duration
+	var ttl *time.Duration // nil keeps the lifetime of the previous secret
 	if s := in.ExpiresInSeconds; s != nil {
 		ttl = new(time.Duration(*s) * time.Second)
 	}

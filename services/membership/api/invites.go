@@ -39,12 +39,12 @@ type createInviteRequest struct {
 }
 
 func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
-	i, err := c.admin.CreateInvite(ctx, bus.NewInvite{
+	invite, err := c.admin.CreateInvite(ctx, bus.NewInvite{
 		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
 		Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil, Reusable: in.Reusable,
 		Accounts: in.Accounts, DefaultAccount: in.DefaultAccount,
 	})
-	return inviteCreatedAnswer{i}, err
+	return inviteCreatedAnswer{invite}, err
 }
 
 func (a *api) listInvites(ctx context.Context, c *caller, _ *emptyRequest) (invitesAnswer, error) {
@@ -57,8 +57,8 @@ type invitePath struct {
 }
 
 func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (inviteWithdrawnAnswer, error) {
-	i, already, err := c.admin.WithdrawInvite(ctx, string(in.ID))
-	return inviteWithdrawnAnswer{i, already}, err
+	invite, already, err := c.admin.WithdrawInvite(ctx, string(in.ID))
+	return inviteWithdrawnAnswer{invite, already}, err
 }
 
 // enrollOperationID is the ID of the operation that registers a new user. It is the only operation that accepts a
@@ -76,7 +76,8 @@ type enrollRequest struct {
 	AccessToken string `json:"access_token,omitempty" maxLength:"32768" doc:"issued with the id_token; only if GET /sso has userinfo"`
 }
 
-// enrollOperation returns the operation that registers a new user's key, with an invite or an ID token.
+// enrollOperation returns the operation that registers a new user's key, with a single sign-on ID token, a reusable
+// invite or a single-use invite. The auth middleware has already verified whichever the request contains.
 func enrollOperation(s operationSpec) operation {
 	o := baseOperation[enrollRequest, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
 	o.serve = func(a *api, x *exchange) error {
@@ -84,6 +85,9 @@ func enrollOperation(s operationSpec) operation {
 		if in == nil {
 			return errUnauthenticated
 		}
+
+		// The body is already decoded. Bind it again only to validate the rest of the request, such as its query
+		// string.
 		if err := o.shape.bind(x.r, x.body, new(enrollRequest)); err != nil {
 			return err
 		}
@@ -92,22 +96,28 @@ func enrollOperation(s operationSpec) operation {
 				return invalidf("the username (handle) must be 1 to 32 characters from a-z 0-9 _ - and start with a letter")
 			}
 		}
+
+		// Finish the change even if the client disconnects. The caller isn't a user yet, so there are no permissions to
+		// check again.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
 		defer cancel()
-		l := a.adminAs(x.newCaller(), func(access.State) error { return nil })
+		live := a.adminAs(x.newCaller(), func(access.State) error { return nil })
+
 		if x.token != nil {
-			done, err := admin.LiveAccounts{Live: l}.SignIn(ctx, *x.token, x.key, bus.Handle(in.Handle), in.Replace)
-			if err == nil && done.Ended != nil { // admins have an alert for it
+			done, err := admin.LiveAccounts{Live: live}.SignIn(ctx, *x.token, x.key, bus.Handle(in.Handle), in.Replace)
+			if err == nil && done.Ended != nil { // the sign-in replaced the user's earlier key; admins have an alert for that
 				a.metrics.selfRotations.Inc()
 			}
 			return x.writeChangeResult(http.StatusCreated, done, err)
 		}
-		if x.enrollment != nil {
-			done, err := l.Enroll(ctx, x.enrollment)
+
+		if x.enrollment != nil { // a reusable invite
+			done, err := live.Enroll(ctx, x.enrollment)
 			return x.writeChangeResult(http.StatusCreated, done, err)
 		}
-		done, err := l.Change(ctx, string(inviteRedeem), bus.AuditEntry{User: x.key.NKey()}, func() (change.Result, error) {
-			return l.Store.RedeemInvite(ctx, string(in.Token), x.key, bus.Handle(in.Handle))
+
+		done, err := live.Change(ctx, string(inviteRedeem), bus.AuditEntry{User: x.key.NKey()}, func() (change.Result, error) {
+			return live.Store.RedeemInvite(ctx, string(in.Token), x.key, bus.Handle(in.Handle))
 		})
 		return x.writeChangeResult(http.StatusCreated, done, err)
 	}

@@ -12,9 +12,12 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// roomKeysRequest holds the parameters for reading an encrypted room's keys. Everything that the key routes return is
-// either public among the members or encrypted to one of them, so this service never sees a key that it could use.
+// This file serves the keys of encrypted rooms. An epoch is one generation of a room's key, a roster is the signed
+// member list of an epoch, and an envelope is the epoch's key encrypted for one member. Everything that these routes
+// return is either public among the members or encrypted for one of them, so this service never sees a key that it
+// could use.
 
+// roomKeysRequest holds the parameters for reading an encrypted room's keys.
 type roomKeysRequest struct {
 	roomPath
 	After int `query:"after" minimum:"0" maximum:"1000000000" default:"0" doc:"only epochs with a higher number"`
@@ -27,6 +30,8 @@ type roomKeysAnswer struct {
 	Keys bus.RoomKeys `json:"keys"`
 }
 
+// getRoomKeys returns a page of an encrypted room's key generations (epochs), each with the room key encrypted for the
+// caller. If in.Former names one of the caller's earlier keys, it returns the copies that were encrypted for that key.
 func (a *api) getRoomKeys(ctx context.Context, c *caller, in *roomKeysRequest) (roomKeysAnswer, error) {
 	recipient := c.key
 	if in.Former != "" {
@@ -59,6 +64,7 @@ type newEpochRequest struct {
 	parsed *seal.Roster
 }
 
+// check parses and verifies the roster, the signed member list for the room's new key, and stores it in r.parsed.
 func (r *newEpochRequest) check(*caller) (err error) {
 	r.parsed, err = seal.ParseRoster(r.Roster)
 	switch {
@@ -70,6 +76,7 @@ func (r *newEpochRequest) check(*caller) (err error) {
 	return err
 }
 
+// createEpoch stores a new generation of an encrypted room's key, which the caller has encrypted for each member.
 func (a *api) createEpoch(ctx context.Context, c *caller, in *newEpochRequest) (bus.Change, error) {
 	detail := fmt.Sprintf("epoch %d members %d roster %s", in.parsed.Epoch, len(in.parsed.Members), in.parsed.Hash())
 	return c.admin.Change(ctx, string(roomRekey), bus.AuditEntry{Room: in.Room, Detail: detail}, func() (change.Result, error) {
@@ -87,18 +94,22 @@ type grantedKey struct {
 	Envelope []byte `json:"envelope"`
 }
 
+// grantKeys stores earlier generations (epochs) of an encrypted room's key for one member. The caller has already
+// encrypted each key for that member.
 func (a *api) grantKeys(ctx context.Context, c *caller, in *grantKeysRequest) (bus.Change, error) {
 	granted := make([]bus.GrantedKey, len(in.Envelopes))
 	for i, g := range in.Envelopes {
 		granted[i] = bus.GrantedKey{Epoch: uint64(g.Epoch), Envelope: g.Envelope}
 	}
-	k, err := bus.ParseUserKey(string(in.User))
+
+	recipient, err := bus.ParseUserKey(string(in.User))
 	if err != nil {
 		return bus.Change{}, err
 	}
-	about := bus.AuditEntry{User: k.NKey(), Room: in.Room, Detail: fmt.Sprintf("epochs %d", len(granted))}
-	return c.admin.Change(ctx, string(roomGrant), about, func() (change.Result, error) {
-		return roomkeys.Grant(ctx, c.admin.Store, in.Room, k, granted)
+
+	entry := bus.AuditEntry{User: recipient.NKey(), Room: in.Room, Detail: fmt.Sprintf("epochs %d", len(granted))}
+	return c.admin.Change(ctx, string(roomGrant), entry, func() (change.Result, error) {
+		return roomkeys.Grant(ctx, c.admin.Store, in.Room, recipient, granted)
 	})
 }
 
@@ -115,6 +126,7 @@ func keyOperations() []operation {
 		body:    newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
 	}, http.StatusOK, roomRekey, (*api).createEpoch)
 	epoch.maxBodySize = maxEpochBodySize
+
 	return []operation{
 		queryOperation(operationSpec{
 			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys",

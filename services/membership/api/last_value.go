@@ -26,24 +26,29 @@ type lastMessageResponse struct {
 	Messages []bus.StoredMessage `json:"messages"` // one or none
 }
 
+// lastMessage returns the newest stored message on one topic of a durable room. The list in the response is empty if
+// there is none.
 func (a *api) lastMessage(ctx context.Context, c *caller, in *lastMessageQuery) (lastMessageResponse, error) {
 	out := lastMessageResponse{Room: in.Room, Messages: []bus.StoredMessage{}}
-	r, _, ok := c.state.Room(in.Room)
+	room, _, ok := c.state.Room(in.Room)
 	switch {
 	case !ok:
 		return out, roomNotFound(in.Room)
-	case !r.Durable:
+	case !room.Durable:
 		return out, change.NotDurableError(in.Room)
-	case c.state.Level < stream.Level8: // clients conclude from a success that every recorder honors conditions
+	case c.state.Level < stream.Level8:
+		// Clients take a success to mean that every node supports conditional publishing, which needs storage format
+		// level 8.
 		return out, bus.E(bus.Conflict, "reading a topic's last value needs a cluster of level 8 (the storage "+
 			"format version), but this one is at level %d", c.state.Level).
 			WithHint("unibusctl cluster rollout finish")
-	case r.Purged:
+	case room.Purged:
 		return out, nil
 	}
-	m, err := a.recorder.Last(ctx, in.Room, in.Topic)
-	if m != nil {
-		out.Messages = append(out.Messages, *m)
+
+	message, err := a.recorder.Last(ctx, in.Room, in.Topic)
+	if message != nil {
+		out.Messages = append(out.Messages, *message)
 	}
 	return out, err
 }

@@ -25,21 +25,21 @@ type Rate struct {
 // maxRate is the highest rate, and the highest burst, that an operator can set.
 const maxRate = 1_000_000
 
-// ParseRate parses "50:200": 50 requests a second, and 200 at once.
+// ParseRate parses a rate in the form PER_SECOND:BURST. For example, "50:200" allows 50 requests a second, in bursts of
+// up to 200.
 func ParseRate(s string) (Rate, error) {
-	per, burst, ok := strings.Cut(s, ":")
-	p, err1 := strconv.ParseFloat(per, 64)
-	b, err2 := strconv.Atoi(burst)
-	isInRange := p > 0 && p <= maxRate && b >= 1 && b <= maxRate
+	perSecondText, burstText, ok := strings.Cut(s, ":")
+	perSecond, err1 := strconv.ParseFloat(perSecondText, 64)
+	burst, err2 := strconv.Atoi(burstText)
+	isInRange := perSecond > 0 && perSecond <= maxRate && burst >= 1 && burst <= maxRate
 	if !ok || err1 != nil || err2 != nil || !isInRange {
 		return Rate{}, fmt.Errorf("rate %q is not PER_SECOND:BURST, such as 50:200", s)
 	}
-	return Rate{PerSecond: p, Burst: b}, nil
+	return Rate{PerSecond: perSecond, Burst: burst}, nil
 }
 
-// adminRateFactor is how many times more requests a second an admin may send than another
-// user. Otherwise one member could keep two processors of each node busy, and a revoke
-// would take ten times as long.
+// adminRateFactor is how many times more requests a second an admin may send than another user. Otherwise one member
+// could keep two CPUs of each node busy, and a revocation would take ten times as long.
 const adminRateFactor = 10
 
 // maxBuckets is the maximum number of token buckets in each of a rateLimiter's two maps.
@@ -59,22 +59,27 @@ func newRateLimiter[K comparable](r Rate) *rateLimiter[K] {
 	return &rateLimiter[K]{rate: r, current: map[K]*rate.Limiter{}}
 }
 
-// allow uses one token. If there is none, it returns the time to wait.
-func (l *rateLimiter[K]) allow(k K, now time.Time) (wait time.Duration, ok bool) {
+// allow takes one token from the bucket for key. If the bucket is empty, it returns false and how long to wait for the
+// next token.
+func (l *rateLimiter[K]) allow(key K, now time.Time) (wait time.Duration, ok bool) {
 	l.mu.Lock()
-	b := l.current[k]
-	if b == nil {
-		if b = l.previous[k]; b == nil {
-			b = rate.NewLimiter(rate.Limit(l.rate.PerSecond), l.rate.Burst)
+	bucket := l.current[key]
+	if bucket == nil {
+		// Carry the bucket over from the previous map, or else start a full one.
+		if bucket = l.previous[key]; bucket == nil {
+			bucket = rate.NewLimiter(rate.Limit(l.rate.PerSecond), l.rate.Burst)
 		}
+
+		// Bound the memory: when the current map is full, it replaces the previous one.
 		if len(l.current) >= maxBuckets {
 			l.previous = l.current
 			l.current = map[K]*rate.Limiter{}
 		}
-		l.current[k] = b
+		l.current[key] = bucket
 	}
 	l.mu.Unlock()
-	if b.AllowN(now, 1) {
+
+	if bucket.AllowN(now, 1) {
 		return 0, true
 	}
 	return time.Duration(float64(time.Second) / l.rate.PerSecond), false
@@ -84,8 +89,8 @@ func (l *rateLimiter[K]) allow(k K, now time.Time) (wait time.Duration, ok bool)
 // per user. Only authorized users may acquire a slot; otherwise unauthenticated clients could block
 // everybody.
 type semaphore struct {
-	resourceName         string // the text for the error if all are taken
-	maxTotal, maxPerUser int    // limits of the node and of one user
+	resourceName         string // names the resource in error messages
+	maxTotal, maxPerUser int    // limits for the node and for one user
 
 	mu      sync.Mutex
 	total   int
@@ -96,24 +101,27 @@ func newSemaphore(what string, limit, perUserLimit int) *semaphore {
 	return &semaphore{resourceName: what, maxTotal: limit, maxPerUser: perUserLimit, perUser: map[bus.UserKey]int{}}
 }
 
-// acquire takes a slot without blocking. The caller must call release to return it.
-func (s *semaphore) acquire(k bus.UserKey) (release func(), err error) {
+// acquire takes a slot for user without blocking. It fails if the node or the user has reached its limit. On success,
+// the caller must call release to return the slot.
+func (s *semaphore) acquire(user bus.UserKey) (release func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case s.total >= s.maxTotal:
 		return nil, bus.E(bus.Unavailable, "this node has too many %s", s.resourceName)
-	case s.perUser[k] >= s.maxPerUser:
+	case s.perUser[user] >= s.maxPerUser:
 		return nil, &rateLimitedError{bus.E(bus.Unavailable, "one user may have %d %s on a node, and you have reached that limit",
 			s.maxPerUser, s.resourceName).WithHint("wait for one of them to finish, then try again"), time.Second}
 	}
+
 	s.total++
-	addCount(s.perUser, k, 1)
+	addCount(s.perUser, user, 1)
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.total--
-		addCount(s.perUser, k, -1)
+		addCount(s.perUser, user, -1)
 	}, nil
 }
 
@@ -123,14 +131,15 @@ func (s *semaphore) inUse() int {
 	return s.total
 }
 
-// clientAddress returns the address of the sender. That is the peer or, behind a trusted proxy, the last
-// address in X-Forwarded-For that is not a trusted proxy. It is used for rate limits, the log and the
-// audit log, never for authorization.
+// clientAddress returns the address of the client that sent r. That is the TCP peer or, behind a trusted proxy, the
+// last address in X-Forwarded-For that is not a trusted proxy. It is used for rate limits, the log and the audit log,
+// never for authorization.
 func clientAddress(r *http.Request, trusted []netip.Prefix) netip.Addr {
 	peer := parseAddress(r.RemoteAddr)
 	if !containsAddr(trusted, peer) {
 		return peer
 	}
+
 	hops := strings.Split(strings.Join(r.Header.Values("X-Forwarded-For"), ","), ",")
 	for i := len(hops) - 1; i >= 0; i-- {
 		hop := parseAddress(strings.TrimSpace(hops[i]))
@@ -148,6 +157,8 @@ func containsAddr(prefixes []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
+// parseAddress parses an IP address with an optional port, and normalizes it by removing any IPv4-in-IPv6 mapping and
+// zone. It returns the zero Addr if s is invalid.
 func parseAddress(s string) netip.Addr {
 	if host, _, err := net.SplitHostPort(s); err == nil {
 		s = host
@@ -159,8 +170,8 @@ func parseAddress(s string) netip.Addr {
 	return a.Unmap().WithZone("")
 }
 
-// rateLimitPrefix returns the network that shares one rate limit: an IPv4 address, or an IPv6 /64, because one
-// client can use all addresses of such a network.
+// rateLimitPrefix returns the network that shares one rate limit with a: the address itself for IPv4, or its /64 for
+// IPv6, because one client can use all addresses of such a network.
 func rateLimitPrefix(a netip.Addr) netip.Prefix {
 	bits := 32
 	if a.Is6() {

@@ -17,7 +17,7 @@ import (
 // then the server's listeners are unknown.
 const listenersUnknown = "not proven that its nats-server has no other listeners: its monitor (UNIBUS_MONITOR_URL) does not answer"
 
-// leafListener is the Kind of a sys.ForeignListener.
+// leafListener is the sys.ForeignListener.Kind of the listener for leaf nodes.
 const leafListener = "leafnode"
 
 // probeListeners checks whether the local nats-server has a listener that bypasses the auth callout. It stores and
@@ -26,6 +26,7 @@ const leafListener = "leafnode"
 func (h *Health) probeListeners(ctx context.Context) (fault string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
+
 	varz, err := h.cfg.Monitor.Varz(ctx)
 	var problem string
 	if err == nil {
@@ -34,14 +35,16 @@ func (h *Health) probeListeners(ctx context.Context) (fault string) {
 	if err == nil && problem == "" {
 		problem = h.probeLeafListener(ctx, &varz)
 	}
+
 	h.mu.Lock()
-	was := h.listenerFault
+	previous := h.listenerFault
 	if err == nil {
 		h.listenerFault = problem
 	}
 	fault = h.listenerFault
 	h.mu.Unlock()
-	if fault != "" && fault != was {
+
+	if fault != "" && fault != previous {
 		h.cfg.Log.Error("clients can bypass the auth callout; this node leaves service", "why", fault)
 	}
 	return fault
@@ -50,16 +53,16 @@ func (h *Health) probeListeners(ctx context.Context) (fault string) {
 // listenerProblem describes the listeners in varz that bypass access control, or returns "" if there are none. The text
 // omits port numbers, because /healthz is public.
 func listenerProblem(varz *sys.Varz) string {
-	var open []string
+	var openKinds []string
 	for _, l := range varz.ForeignListeners() {
 		if l.Open {
-			open = append(open, l.Kind)
+			openKinds = append(openKinds, l.Kind)
 		}
 	}
-	if len(open) == 0 {
+	if len(openKinds) == 0 {
 		return ""
 	}
-	return describeBypass(open...)
+	return describeBypass(openKinds...)
 }
 
 func describeBypass(kinds ...string) string {
@@ -67,32 +70,38 @@ func describeBypass(kinds ...string) string {
 		"); remove it and restart the server. To find it, on the node: unibusctl config check --dir /etc/unibus"
 }
 
-// leafProof is the result of the login at the leaf listener of the server that has started at serverStart.
-type leafProof struct {
-	serverStart time.Time
-	isForeign   bool
+// leafProbeResult is the result of a test login at the leaf node listener, for the server process that started at
+// serverStart.
+type leafProbeResult struct {
+	serverStart  time.Time
+	bypassesAuth bool
 }
 
-// probeLeafListener is like listenerProblem, for a leaf listener that the configuration declares. One answer holds until the server
-// restarts, because no reload can change that listener's logins.
+// probeLeafListener checks with a test login that the local server's leaf node listener sends logins to the auth
+// callout. It returns a description of the problem, or "" if there is none or the server has no such listener. The
+// result is cached until the server restarts, because a reload can't change that listener's logins.
 func (h *Health) probeLeafListener(ctx context.Context, varz *sys.Varz) string {
 	if varz.Leaf.Port == 0 {
 		return ""
 	}
-	if proof := h.leafProof.Load(); proof == nil || !proof.serverStart.Equal(varz.Start) {
+
+	if cached := h.leafProof.Load(); cached == nil || !cached.serverStart.Equal(varz.Start) {
 		err := h.loginAsLeaf(ctx, varz.Leaf.Port)
 		if err != nil && !errors.Is(err, leafguard.ErrForeign) {
 			h.cfg.Log.Warn("the leaf listener cannot be tried", "err", err)
 			return "not proven that its listener for leaf nodes has no logins of its own: it does not answer"
 		}
-		h.leafProof.Store(&leafProof{serverStart: varz.Start, isForeign: err != nil})
+		h.leafProof.Store(&leafProbeResult{serverStart: varz.Start, bypassesAuth: err != nil})
 	}
-	if h.hasForeignLeafListener(varz) {
+
+	if h.leafListenerBypassesAuth(varz) {
 		return describeBypass(leafListener)
 	}
 	return ""
 }
 
+// loginAsLeaf makes a test login at the local server's leaf node listener on port. It returns leafguard.ErrForeign if
+// the listener handles logins without the auth callout.
 func (h *Health) loginAsLeaf(ctx context.Context, port int) error {
 	server, err := url.Parse(h.cfg.Conn.Servers()[0])
 	if err != nil {
@@ -105,7 +114,9 @@ func (h *Health) loginAsLeaf(ctx context.Context, port int) error {
 	return leafguard.Probe(ctx, net.JoinHostPort(server.Hostname(), strconv.Itoa(port)), roots, h.cfg.SeedFile)
 }
 
-func (h *Health) hasForeignLeafListener(varz *sys.Varz) bool {
-	proof := h.leafProof.Load()
-	return proof != nil && proof.serverStart.Equal(varz.Start) && proof.isForeign
+// leafListenerBypassesAuth reports whether a test login has shown that the running server's leaf node listener bypasses
+// the auth callout.
+func (h *Health) leafListenerBypassesAuth(varz *sys.Varz) bool {
+	result := h.leafProof.Load()
+	return result != nil && result.serverStart.Equal(varz.Start) && result.bypassesAuth
 }

@@ -11,7 +11,8 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// loginsPerPage is the number of grants or login tokens in a page. A page may have more, so that it splits no user's entries.
+// loginsPerPage is the number of grants or login tokens in a page. A page may have more, so that no user's entries are
+// split.
 const loginsPerPage = 500
 
 type grantPath struct {
@@ -32,6 +33,8 @@ type grantRequest struct {
 	FollowGroups bool `json:"follow_groups,omitempty" doc:"alone: drop the own grant, limits and revoke of a user of single sign-on, so that their groups decide"`
 }
 
+// grantAccount gives a user access to an application account, or changes that access. It rejects a request from an
+// older client that would drop permissions which the client can't read.
 func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bus.Change, error) {
 	if err := c.checkGrantNotDropped(in); err != nil {
 		return bus.Change{}, err
@@ -59,7 +62,8 @@ func (q *loginsQuery) target(c *caller) target {
 	return target{user: c.lookupUserKey(q.User, "")}
 }
 
-// user returns whose logins the caller gets, or "" for all.
+// user returns the user whose entries are listed, or "" for all users. Callers other than admins and auditors get only
+// their own.
 func (q *loginsQuery) user(c *caller) string {
 	if !c.isAdminOrAuditor() {
 		return c.key.NKey()
@@ -67,8 +71,9 @@ func (q *loginsQuery) user(c *caller) string {
 	return string(q.User)
 }
 
-// pageByUser returns the page of a list that begins after the user whose key is after. The list is sorted by the users' keys,
-// and no page splits a user.
+// pageByUser returns one page of a list that is sorted by user key, starting after the user whose key is after. A page
+// has at least loginsPerPage items unless it is the last, and never splits one user's items. next is the cursor for the
+// following page, or "" if there is none. nkeyOf returns the key of an item's user.
 func pageByUser[T any](sorted []T, after publicKeyParam, nkeyOf func(T) string) (page []T, next string, err error) {
 	if after != "" {
 		last, err := bus.ParseUserKey(string(after))
@@ -80,6 +85,8 @@ func pageByUser[T any](sorted []T, after publicKeyParam, nkeyOf func(T) string) 
 			return slices.Compare(k[:], last[:]) <= 0
 		})
 	}
+
+	// End the page at the first boundary between two users.
 	for end := loginsPerPage; end < len(sorted); end++ {
 		if nkeyOf(sorted[end]) != nkeyOf(sorted[end-1]) {
 			return sorted[:end], nkeyOf(sorted[end-1]), nil
@@ -145,6 +152,7 @@ type tokensAnswer struct {
 	Next   string               `json:"next"`
 }
 
+// listTokens returns one page of the login tokens that the caller may see, with the time when each was last used.
 func (a *api) listTokens(ctx context.Context, c *caller, in *loginsQuery) (tokensAnswer, error) {
 	all, err := c.admin.LoginTokens(ctx, in.user(c))
 	if err != nil {
@@ -168,6 +176,7 @@ func (p *tokenPath) target(c *caller) target {
 	return target{user: c.key}
 }
 
+// revokeToken revokes a login token. Another user's token is reported as not found, unless the caller may see it.
 func (a *api) revokeToken(ctx context.Context, c *caller, in *tokenPath) (bus.Change, error) {
 	if holder, _ := c.state.TokenHolder(string(in.ID)); holder.Key != in.target(c).user {
 		return bus.Change{}, change.TokenNotFoundError(string(in.ID))
@@ -186,6 +195,7 @@ func loginOperations() []operation {
 		ID: "9f86d081884c7d65", Name: "minio", NKey: grant.NKey, Handle: grant.Handle, Account: grant.Account,
 		CreatedAt: exampleTime, CreatedBy: grant.NKey, ExpiresAt: new(exampleTime.Add(bus.DefaultLoginTokenTTL)),
 	}
+
 	notFound := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
 		writeOperation(operationSpec{

@@ -14,6 +14,8 @@ type checkMachineResponse struct {
 	Accepted bool `json:"accepted" doc:"always true: a refusal is an error"`
 }
 
+// checkMachineSetup is a dry run: it reports whether the caller could set up a machine user as described, and changes
+// nothing.
 func (a *api) checkMachineSetup(_ context.Context, c *caller, in *checkMachineRequest) (checkMachineResponse, error) {
 	err := change.CheckMachineSetup(c.state, change.Caller{Name: c.key.NKey(), Key: c.key}, in.MachineSetup)
 	return checkMachineResponse{Accepted: err == nil}, err

@@ -15,7 +15,7 @@ const (
 	userList          action = "user.list"
 	userShow          action = "user.show"
 	userAccess        action = "user.access"
-	figuresList       action = "figures.list" // of the streams and consumers of application accounts
+	appStatsList      action = "figures.list" // statistics of the streams and consumers in application accounts
 	loginList         action = "login.list"   // grants, login tokens and workload logins
 	issuerList        action = "issuer.list"
 	workloadTest      action = "workload.test"
@@ -60,48 +60,51 @@ const (
 	ssoTest           action = "sso.test"
 )
 
-// subject is the user who attempts an action, reduced to the data needed for authorization.
-type subject struct {
+// principal is the user who attempts an action, reduced to the data needed for authorization.
+type principal struct {
 	key  bus.UserKey
 	role bus.Role
 }
 
 // target describes the user and room that an action applies to, for authorization.
 type target struct {
-	user       bus.UserKey  // the affected user; zero: none, or an unknown one
-	room       bus.RoomID   // the affected room
-	role       bus.RoomRole // the caller's own role in that room; empty: not a member, or no such room
-	everMember bool         // the caller is or was a member of that room, or is or was invited
-	roomExists bool         // the room exists
-	roomRecord bus.Room     // zero if the room does not exist
+	user          bus.UserKey  // the affected user; zero: none, or an unknown one
+	room          bus.RoomID   // the affected room
+	callerRole    bus.RoomRole // the caller's role in that room; empty if the caller is not a member or there is no such room
+	wasEverMember bool         // the caller is or was a member of that room, or is or was invited
+	roomExists    bool         // the room exists
+	roomRecord    bus.Room     // zero if the room does not exist
 
-	// topics is set if the caller's membership is limited. The room's content is then closed to the caller, unless the
-	// request obeys the limits. reads lists the topic filters that the response of such a request covers.
-	topics      *bus.TopicPermissions
-	obeysTopics bool
-	reads       []string
+	// topicLimits is set if the caller's membership is limited to some topics. The caller may then access the room's
+	// content only through requests that honor those limits. readFilters lists the topic filters that the response to
+	// such a request covers.
+	topicLimits       *bus.TopicPermissions
+	honorsTopicLimits bool
+	readFilters       []string
 
-	hidesFigures bool // the request names an application account whose figures the caller may not see
+	statsForbidden bool // the request names an application account whose statistics the caller may not see
 }
 
-// checkRoomStatus returns an error if act is an action that the room no longer allows because it is missing,
-// archived or purged. Users who were members when a room was archived can still read its files and messages. Presence ends
-// with the room, because it shows what the members do in other rooms.
+// checkRoomStatus returns an error if the target room no longer allows act because it is missing, archived or purged.
+// Only presence and file actions are restricted. Users who were members when a room was archived can still read its
+// files and messages.
 func (t target) checkRoomStatus(act action) error {
 	switch act {
 	default:
 		return nil
 	case roomPresence:
+		// Presence is unavailable after archiving, because it would show what the members do in other rooms.
 		if t.roomRecord.Status != bus.RoomActive {
 			return bus.E(bus.Conflict, "room %s is archived, and no longer shows who is connected", t.room)
 		}
 		return nil
-	case blobList, blobGet, blobPut, blobDelete:
+	case blobList, blobGet, blobPut, blobDelete: // checked below
 	}
+
 	switch {
-	case !t.roomExists: // or its record cannot be read
+	case !t.roomExists: // missing, or its record can't be read
 		return roomNotFound(t.room)
-	case t.roomRecord.Purged && act != blobGet: // which then finds no file
+	case t.roomRecord.Purged && act != blobGet: // a download goes ahead, and finds no file
 		return bus.E(bus.Conflict, "room %s was archived, and its content was purged", t.room)
 	case t.roomRecord.Status != bus.RoomActive && act == blobPut: // deleting stays allowed, to remove a leaked password
 		return bus.E(bus.Conflict, "room %s is archived", t.room)
@@ -109,16 +112,17 @@ func (t target) checkRoomStatus(act action) error {
 	return nil
 }
 
-// may checks whether user s may perform act on target t. It makes every authorization decision of the API, and returns
-// nil, a bus.Forbidden error or a bus.NotFound error. It is called with the latest state before a response is sent and
-// before each write.
+// checkPermission checks whether the user who may perform act on target t. It makes every authorization decision of the
+// API, and returns nil, a bus.Forbidden error or a bus.NotFound error. It is called with the latest state before a
+// response is sent and before each write.
 //
 // For any action on a room, a non-member gets bus.NotFound, with the same text as for a room that does not exist. A
 // member who lacks the permission gets bus.Forbidden. An unknown action is forbidden to everybody.
-func may(s subject, act action, t target) error {
-	if s.role == bus.Auditor && isInspection(act) {
+func checkPermission(who principal, act action, t target) error {
+	if who.role == bus.Auditor && isAllowedForAuditors(act) {
 		return nil
 	}
+
 	switch act {
 	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
@@ -127,78 +131,80 @@ func may(s subject, act action, t target) error {
 		admin.InviteRenew, admin.AccountGrant, admin.AccountRevoke,
 		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest, machineCheck,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
-		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
+		return forbidUnless(who.role == bus.Admin, "only an admin may do this")
 	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke:
 		// The Store checks that an admin creates tokens only for machines.
-		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may do this for another user")
-	case figuresList:
-		return forbidUnless(!t.hidesFigures,
+		return forbidUnless(who.role == bus.Admin || who.key == t.user, "only an admin may do this for another user")
+	case appStatsList:
+		return forbidUnless(!t.statsForbidden,
 			"only admins, auditors and users with full or read-only access to an account may view its streams and consumers")
 	case admin.RoomCreate:
-		return forbidUnless(s.role == bus.Admin || s.key == t.user, "only an admin may create a room for another user")
+		return forbidUnless(who.role == bus.Admin || who.key == t.user, "only an admin may create a room for another user")
 	case roomShow, memberList, forwardList, roomKeys:
-		return authorizeRoomManagement(s, t, t.role.Rank() > 0)
-	case hookList: // hooks name topics
-		if t.topics != nil && s.role != bus.Admin {
+		return authorizeRoomManagement(who, t, t.callerRole.Rank() > 0)
+	case hookList: // hook names reveal topics
+		if t.topicLimits != nil && who.role != bus.Admin {
 			return wholeRoomError(t.room)
 		}
-		return authorizeRoomManagement(s, t, t.role.Rank() > 0)
-	case forwardSave: // only their own forwarders: the record contains the caller's key
-		return authorizeRoomContent(s, t, true)
+		return authorizeRoomManagement(who, t, t.callerRole.Rank() > 0)
+	case forwardSave: // callers can save only their own forwarders, because the record contains their key
+		return authorizeRoomContent(who, t, true /* any role */)
 	case roomMessages: // messages are for members only; an admin has to join first, which the members see
-		return authorizeRoomContent(s, t, true)
+		return authorizeRoomContent(who, t, true /* any role */)
 	case queueSettings, queueSet, queueDelete: // these reveal no job, so an admin need not be in the room
-		return forbidUnless(s.role == bus.Admin, "only an admin may do this")
+		return forbidUnless(who.role == bus.Admin, "only an admin may do this")
 	case queueShow:
-		return authorizeRoomContent(s, t, true)
+		return authorizeRoomContent(who, t, true /* any role */)
 	case queuePause, queueResume, queuePurge, queueRetry, queueDiscard, consumerList, consumerDelete:
-		if err := authorizeRoomContent(s, t, true); err != nil {
+		if err := authorizeRoomContent(who, t, true /* any role */); err != nil {
 			return err
 		}
-		return forbidUnless(t.role == bus.Owner, "only an owner of the room may do this")
-	case roomPresence: // an admin who is no owner has the list of connections, but not the past
-		if t.role.Rank() == 0 && s.role != bus.Admin {
+		return forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may do this")
+	case roomPresence: // an admin who isn't an owner can list the current connections, but not the history
+		if t.callerRole.Rank() == 0 && who.role != bus.Admin {
 			return roomNotFound(t.room)
 		}
-		return forbidUnless(t.role == bus.Owner, "only an owner of the room may see who is connected")
+		return forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may see who is connected")
 	case roomRekey, roomGrant: // an admin who is not an owner has no key to give
-		if t.role.Rank() == 0 && s.role != bus.Admin {
+		if t.callerRole.Rank() == 0 && who.role != bus.Admin {
 			return roomNotFound(t.room)
 		}
-		if act == roomGrant && s.key == t.user && t.role.Rank() > 0 {
-			return nil // after a new encryption key, members keep the room keys that they have
+
+		// This lets members re-encrypt the room keys that they already have for their new encryption key.
+		if act == roomGrant && who.key == t.user && t.callerRole.Rank() > 0 {
+			return nil
 		}
-		return forbidUnless(t.role == bus.Owner, "only an owner of the room may do this")
+		return forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may do this")
 	case roomAudit, admin.RoomSet, admin.RoomArchive, admin.MemberSet, admin.HookCreate, admin.HookRenew, admin.HookRevoke:
-		return authorizeRoomManagement(s, t, t.role == bus.Owner)
-	case admin.RoomHide: // users may hide their own messages, even without the right to write
-		return authorizeRoomManagement(s, t, t.role == bus.Owner || s.key == t.user)
+		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
+	case admin.RoomHide: // users may delete their own messages, even without permission to write
+		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner || who.key == t.user)
 	case admin.MemberAccept: // the Store checks whether the caller is invited
-		if !t.everMember {
+		if !t.wasEverMember {
 			return roomNotFound(t.room)
 		}
 		return nil
 	case admin.MemberRemove:
-		if s.key == t.user && t.everMember { // a member leaves; a former member may repeat that
+		if who.key == t.user && t.wasEverMember { // a member leaves; a former member may repeat that
 			return nil
 		}
-		return authorizeRoomManagement(s, t, t.role == bus.Owner)
+		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
 	case admin.AccessRequestDeny:
-		if s.key == t.user { // requesters may withdraw, whether or not the room exists
+		if who.key == t.user { // requesters may withdraw, whether or not the room exists
 			return nil
 		}
-		return authorizeRoomManagement(s, t, t.role == bus.Owner)
+		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
 	case blobList, blobGet:
-		return authorizeRoomContent(s, t, t.role.Rank() > 0)
+		return authorizeRoomContent(who, t, t.callerRole.Rank() > 0)
 	case blobPut, blobDelete:
-		return authorizeRoomContent(s, t, t.role.MayPublish())
+		return authorizeRoomContent(who, t, t.callerRole.MayPublish())
 	}
 	return bus.E(bus.Forbidden, "nobody may do this")
 }
 
-// isInspection reports whether act changes nothing, and returns no message, file, key or secret. An auditor may do all of these,
-// and is a member in everything else.
-func isInspection(act action) bool {
+// isAllowedForAuditors reports whether an auditor may always perform act. These actions change nothing, and return no
+// message, file, key or secret. For all other actions, an auditor is treated like an ordinary user.
+func isAllowedForAuditors(act action) bool {
 	switch act {
 	case userList, userAccess, loginList, connectionList, inviteList, ssoShow, clusterShow, auditList, auditVerify,
 		roomListAll, roomShow, memberList, hookList, forwardList, roomAudit, queueSettings, issuerList:
@@ -207,42 +213,43 @@ func isInspection(act action) bool {
 	return false
 }
 
-func forbidUnless(allowed bool, otherwise string) error {
+func forbidUnless(allowed bool, message string) error {
 	if allowed {
 		return nil
 	}
-	return bus.E(bus.Forbidden, "%s", otherwise)
+	return bus.E(bus.Forbidden, "%s", message)
 }
 
 // authorizeRoomManagement authorizes an action that manages a room. An admin is always authorized, and a non-member
-// gets a bus.NotFound error. A member is authorized if allowed is true.
-func authorizeRoomManagement(s subject, t target, allowed bool) error {
+// (whose role has rank 0) gets a bus.NotFound error. A member is authorized if roleSuffices is true.
+func authorizeRoomManagement(user principal, t target, roleSuffices bool) error {
 	switch {
-	case s.role == bus.Admin:
+	case user.role == bus.Admin:
 		return nil
-	case t.role.Rank() == 0 && s.role == bus.Auditor && t.roomExists: // an auditor can list the room, so "no room" would mislead
+	case t.callerRole.Rank() == 0 && user.role == bus.Auditor && t.roomExists: // an auditor can list the room, so "no room" would mislead
 		return bus.E(bus.Forbidden, "you are not a member of room %s, and an auditor only sees its settings and members", t.room)
-	case t.role.Rank() == 0:
+	case t.callerRole.Rank() == 0:
 		return roomNotFound(t.room)
 	}
-	return forbidUnless(allowed, "only an owner of the room or an admin may do this")
+	return forbidUnless(roleSuffices, "only an owner of the room or an admin may do this")
 }
 
-// authorizeRoomContent authorizes access to a room's messages or files. A member is authorized if allowed is true. A
-// non-member gets a bus.NotFound error, even if they are an admin.
-func authorizeRoomContent(s subject, t target, allowed bool) error {
+// authorizeRoomContent authorizes access to a room's messages or files. A non-member (whose role has rank 0) gets a
+// bus.NotFound error, even if they are an admin. A member is authorized if roleSuffices is true and the request stays
+// within any topics that they are limited to.
+func authorizeRoomContent(user principal, t target, roleSuffices bool) error {
 	switch {
-	case t.role.Rank() == 0 && s.role.MayInspect() && t.roomExists: // they can list all rooms, so this response reveals nothing
+	case t.callerRole.Rank() == 0 && user.role.MayInspect() && t.roomExists: // admins and auditors can list all rooms, so this reveals nothing
 		return bus.E(bus.NotFound, "you are not a member of room %s, and only members may access its content", t.room).
 			WithHint("unibusctl room members %s", t.room)
-	case t.role.Rank() == 0:
+	case t.callerRole.Rank() == 0:
 		return roomNotFound(t.room)
-	case t.topics != nil && !t.obeysTopics:
+	case t.topicLimits != nil && !t.honorsTopicLimits:
 		return wholeRoomError(t.room)
-	case !t.topics.Includes(&bus.TopicPermissions{Subscribe: t.reads}):
+	case !t.topicLimits.Includes(&bus.TopicPermissions{Subscribe: t.readFilters}):
 		return bus.E(bus.Forbidden, "you may not read this topic of room %s", t.room).WithHint("unibusctl room members %s", t.room)
 	}
-	return forbidUnless(allowed, "only a writer or an owner of the room may do this")
+	return forbidUnless(roleSuffices, "only a writer or an owner of the room may do this")
 }
 
 func roomNotFound(id bus.RoomID) error {

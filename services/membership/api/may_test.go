@@ -18,7 +18,7 @@ var mayTable = map[action]string{
 	meConsent:            "y     y     y      y      y      y        y",
 	publishStreamOpen:    "y     y     y      y      y      y        y", // the recorder decides about each message
 	userShow:             "y     y     y      y      y      y        y",
-	figuresList:          "y     y     y      y      y      y        y", // see TestMaySeeFigures
+	appStatsList:         "y     y     y      y      y      y        y", // see TestMaySeeFigures
 	roomList:             "y     y     y      y      y      y        y",
 	userList:             "y     f     f      f      f      f        f",
 	admin.UserAdd:        "y     f     f      f      f      f        f",
@@ -102,16 +102,16 @@ func TestMay(t *testing.T) {
 	me, other := bus.UserKey{1}, bus.UserKey{2}
 	callers := []struct {
 		name    string
-		subject subject
+		subject principal
 		target  target
 	}{
-		{"admin", subject{me, bus.Admin}, target{user: other, room: "ops"}},
-		{"owner", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Owner, everMember: true}},
-		{"writer", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Writer, everMember: true}},
-		{"reader", subject{me, bus.Member}, target{user: other, room: "ops", role: bus.Reader, everMember: true}},
-		{"former member", subject{me, bus.Member}, target{user: other, room: "ops", everMember: true}},
-		{"stranger", subject{me, bus.Member}, target{user: other, room: "ops"}},
-		{"self", subject{me, bus.Member}, target{user: me, room: "ops", role: bus.Reader, everMember: true}},
+		{"admin", principal{me, bus.Admin}, target{user: other, room: "ops"}},
+		{"owner", principal{me, bus.Member}, target{user: other, room: "ops", callerRole: bus.Owner, wasEverMember: true}},
+		{"writer", principal{me, bus.Member}, target{user: other, room: "ops", callerRole: bus.Writer, wasEverMember: true}},
+		{"reader", principal{me, bus.Member}, target{user: other, room: "ops", callerRole: bus.Reader, wasEverMember: true}},
+		{"former member", principal{me, bus.Member}, target{user: other, room: "ops", wasEverMember: true}},
+		{"stranger", principal{me, bus.Member}, target{user: other, room: "ops"}},
+		{"self", principal{me, bus.Member}, target{user: me, room: "ops", callerRole: bus.Reader, wasEverMember: true}},
 	}
 	for act, row := range mayTable {
 		column := 0
@@ -121,7 +121,7 @@ func TestMay(t *testing.T) {
 			}
 			c := callers[column]
 			column++
-			err := may(c.subject, act, c.target)
+			err := checkPermission(c.subject, act, c.target)
 			if got := bus.CodeOf(err); got != map[rune]bus.Code{'y': "", 'f': bus.Forbidden, 'n': bus.NotFound}[want] {
 				t.Errorf("%s as %s: %v, want %c", act, c.name, err, want)
 			}
@@ -132,30 +132,30 @@ func TestMay(t *testing.T) {
 	}
 	// A former member may repeat the leaving. Others get the response for an unknown room.
 	for past, want := range map[bool]bus.Code{true: "", false: bus.NotFound} {
-		if err := may(subject{me, bus.Member}, admin.MemberRemove,
-			target{user: me, room: "ops", everMember: past}); bus.CodeOf(err) != want {
+		if err := checkPermission(principal{me, bus.Member}, admin.MemberRemove,
+			target{user: me, room: "ops", wasEverMember: past}); bus.CodeOf(err) != want {
 			t.Errorf("leaving, past %v: %v", past, err)
 		}
 	}
 	// Admins see every room in lists, so the response need not hide that the room exists.
 	for role, says := range map[bus.Role]string{bus.Admin: "you are not a member of room ops", bus.Member: "no room ops"} {
-		if err := may(subject{me, role}, roomMessages,
+		if err := checkPermission(principal{me, role}, roomMessages,
 			target{room: "ops", roomExists: true}); bus.CodeOf(err) != bus.NotFound || !strings.HasPrefix(err.Error(), says) {
 			t.Errorf("%s reads a room that is not theirs: %v", role, err)
 		}
 	}
 	// An unknown role in a room gives no rights, and an unknown role on the bus
 	// is not admin.
-	for _, s := range []subject{{me, "root"}, {me, ""}, {me, "Admin"}} {
-		if err := may(s, roomShow, target{room: "ops", role: "god"}); bus.CodeOf(err) != bus.NotFound {
+	for _, s := range []principal{{me, "root"}, {me, ""}, {me, "Admin"}} {
+		if err := checkPermission(s, roomShow, target{room: "ops", callerRole: "god"}); bus.CodeOf(err) != bus.NotFound {
 			t.Errorf("%q: %v", s.role, err)
 		}
-		if err := may(s, admin.UserRevoke, target{user: other}); bus.CodeOf(err) != bus.Forbidden {
+		if err := checkPermission(s, admin.UserRevoke, target{user: other}); bus.CodeOf(err) != bus.Forbidden {
 			t.Errorf("%q: %v", s.role, err)
 		}
 	}
 	// The zero key means an unknown user, so it never equals a caller.
-	if err := may(subject{me, bus.Member}, admin.UserRotate, target{}); bus.CodeOf(err) != bus.Forbidden {
+	if err := checkPermission(principal{me, bus.Member}, admin.UserRotate, target{}); bus.CodeOf(err) != bus.Forbidden {
 		t.Errorf("rotate nobody: %v", err)
 	}
 }
@@ -170,14 +170,14 @@ func TestMayAuditor(t *testing.T) {
 	for act := range mayTable {
 		for _, to := range []target{
 			{user: other, room: "ops", roomExists: true},
-			{user: other, room: "ops", roomExists: true, everMember: true},
-			{user: me, room: "ops", roomExists: true, everMember: true, role: bus.Reader},
-			{user: other, room: "ops", roomExists: true, everMember: true, role: bus.Owner},
-			{user: other, room: "ops", roomExists: true, everMember: true, role: bus.Writer, topics: &bus.TopicPermissions{}},
+			{user: other, room: "ops", roomExists: true, wasEverMember: true},
+			{user: me, room: "ops", roomExists: true, wasEverMember: true, callerRole: bus.Reader},
+			{user: other, room: "ops", roomExists: true, wasEverMember: true, callerRole: bus.Owner},
+			{user: other, room: "ops", roomExists: true, wasEverMember: true, callerRole: bus.Writer, topicLimits: &bus.TopicPermissions{}},
 		} {
-			want := slices.Contains(reads, act) || may(subject{me, bus.Member}, act, to) == nil
-			if err := may(subject{me, bus.Auditor}, act, to); (err == nil) != want {
-				t.Errorf("%s of an auditor who is %q in the room: %v", act, to.role, err)
+			want := slices.Contains(reads, act) || checkPermission(principal{me, bus.Member}, act, to) == nil
+			if err := checkPermission(principal{me, bus.Auditor}, act, to); (err == nil) != want {
+				t.Errorf("%s of an auditor who is %q in the room: %v", act, to.callerRole, err)
 			}
 		}
 	}

@@ -69,7 +69,7 @@ func collectVarz(v *sys.Varz, health *Health, to metricSink) {
 		}
 	}
 	for _, l := range v.ForeignListeners() {
-		isForeign := l.Open || (l.Kind == leafListener && health.hasForeignLeafListener(v))
+		isForeign := l.Open || (l.Kind == leafListener && health.leafListenerBypassesAuth(v))
 		to.gauge(boolToFloat(isForeign), "unibus_nats_foreign_listener",
 			"1 if nats-server has a gateway, leafnode, mqtt or websocket listener that bypasses unibus's access control. Should be 0.", "kind", l.Kind)
 	}

@@ -205,7 +205,7 @@ func (a *api) authorizeRequest(c *caller, act action, in any) error {
 // authorize checks that the caller may perform act on t, and that the room's status allows it. It records a permission
 // denial in the audit log.
 func (a *api) authorize(c *caller, act action, t target) error {
-	err := may(c.principal(), act, t)
+	err := checkPermission(c.principal(), act, t)
 	if err != nil {
 		a.audit.recordDenial(c, act, t, bus.CodeOf(err), "")
 		return err
@@ -306,7 +306,7 @@ func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*c
 		return nil, errUnauthenticated
 	}
 	t := targetOf(&fresh, in)
-	return &fresh, cmp.Or(may(fresh.principal(), act, t), t.checkRoomStatus(act))
+	return &fresh, cmp.Or(checkPermission(fresh.principal(), act, t), t.checkRoomStatus(act))
 }
 
 // writeChangeResult sends the response to a write request. The status is successStatus for a new change that all

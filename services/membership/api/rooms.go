@@ -68,10 +68,10 @@ type membersAnswer struct {
 func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 	t := target{room: id, user: user}
 	m, _, ok := c.state.Membership(id, c.key)
-	t.everMember = ok
+	t.wasEverMember = ok
 	if m.Status == bus.Present {
-		t.role = m.Role
-		t.topics = access.TopicsOf(c.state, id, c.key)
+		t.callerRole = m.Role
+		t.topicLimits = access.TopicsOf(c.state, id, c.key)
 	}
 	t.roomRecord, _, t.roomExists = c.state.Room(id)
 	return t
@@ -102,7 +102,7 @@ func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAns
 	if err := c.requireTopicsFeature(in.Room); err != nil { // the SDK asks for the room before it publishes or subscribes
 		return roomAnswer{}, err
 	}
-	topics := c.roomTarget(in.Room, bus.UserKey{}).topics
+	topics := c.roomTarget(in.Room, bus.UserKey{}).topicLimits
 	if info, ok := access.RoomInfo(c.state, in.Room); ok && in.Brief {
 		return roomAnswer{bus.RoomDetail{RoomInfo: info, Members: []bus.MemberInfo{}}, info.Members, topics}, nil
 	}

@@ -21,8 +21,8 @@ func hasFeature(h http.Header, feature string) bool {
 // topicTarget returns the authorization target of a request that obeys topic permissions, and reads the given filters.
 func (c *caller) topicTarget(id bus.RoomID, reads ...string) target {
 	t := c.roomTarget(id, bus.UserKey{})
-	t.obeysTopics = true
-	t.reads = reads
+	t.honorsTopicLimits = true
+	t.readFilters = reads
 	return t
 }
 
@@ -33,7 +33,7 @@ func wholeRoomError(id bus.RoomID) error {
 
 // requireTopicsFeature returns an error if the caller is limited in a room, and their client cannot work with that.
 func (c *caller) requireTopicsFeature(id bus.RoomID) error {
-	if c.knowsTopics || c.roomTarget(id, bus.UserKey{}).topics == nil {
+	if c.knowsTopics || c.roomTarget(id, bus.UserKey{}).topicLimits == nil {
 		return nil
 	}
 	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, and this client is too old to support topic permissions", id).
