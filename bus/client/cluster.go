@@ -405,8 +405,8 @@ func (c *cluster) acceptResponse(i int, resp *response, maybeApplied bool) *resp
 }
 
 // updatePreferredNode chooses the node that the next call tries first. If node i works, it becomes the preferred node.
-// If it doesn't and was preferred, the next node takes its place. Otherwise, a node that accepts connections but never
-// answers would use up the time of every call with a short deadline.
+// If it doesn't and was preferred, the next node takes its place. Without that, a node that accepts connections but
+// never answers would use up the time of every call with a short deadline.
 func (c *cluster) updatePreferredNode(i int, works bool) {
 	if works {
 		c.preferredNode.Store(int32(i))
