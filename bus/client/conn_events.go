@@ -19,8 +19,8 @@ func (c *Conn) liveConn() *serverConn {
 	return c.live
 }
 
-// requestHandover marks a NATS connection for replacement by a new one. It is called when the user has gained
-// permissions, the server is unresponsive or about to stop, or nats.go has closed the connection permanently.
+// requestHandover marks a NATS connection for replacement by a new one (a handover). It is called when the user has
+// gained permissions, the server is unresponsive or about to stop, or nats.go has closed the connection permanently.
 func (c *Conn) requestHandover(server *serverConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -30,39 +30,42 @@ func (c *Conn) requestHandover(server *serverConn) {
 	}
 }
 
-// handleNotice handles a notice that the services sent to the user on notice.<U>.>. Every connection subscribes to
-// these. Notices are only hints: a forged one merely causes an extra reconnect or API request. If the user may have
-// gained a room, the Conn reconnects before it fetches the room list, so that the room is usable when OnRooms is
-// called.
+// handleNotice handles a notice, which the services publish on notice.<user>.> when something about the user has
+// changed. Notices are only hints: a forged one merely causes an extra reconnect or API request.
 func (c *Conn) handleNotice(m *nats.Msg) {
-	var n bus.Notice
-	readable := json.Unmarshal(m.Data, &n) == nil
+	var notice bus.Notice
+	isParsed := json.Unmarshal(m.Data, &notice) == nil
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch bus.NoticeKind(strings.TrimPrefix(m.Subject, bus.NoticeSubject(c.key, ""))) {
 	case bus.NoticeRevoked:
-		c.revokeNoticed.Store(true)
+		c.hasRevocationNotice.Store(true)
 	case bus.NoticeRotated:
-		if !readable || n.Key == nil {
+		if !isParsed || notice.Key == nil {
 			return
 		}
-		c.revokeNoticed.Store(true) // the connection may be closed before the notice of the revocation, which follows this one
-		c.log.Warn("another key has taken over from this one", "to", *n.Key)
-		queueCallbackWith(c, c.cfg.OnRotated, *n.Key)
+
+		// The old key is about to be revoked, and the connection may be closed before the notice about that arrives.
+		c.hasRevocationNotice.Store(true)
+		c.log.Warn("another key has taken over from this one", "to", *notice.Key)
+		queueCallbackWith(c, c.cfg.OnRotated, *notice.Key)
 	case bus.NoticeConnectionLimit:
 		now := time.Now()
-		if !readable || now.Sub(c.connLimitReportedAt) < connLimitReportInterval {
+		if !isParsed || now.Sub(c.connLimitReportedAt) < connLimitReportInterval {
 			return
 		}
 		c.connLimitReportedAt = now
-		c.log.Warn("this user has too many connections: the oldest are closed", "most", n.Most)
-		queueCallbackWith(c, c.cfg.OnCrowded, n.Most)
+		c.log.Warn("this user has too many connections: the oldest are closed", "most", notice.Most)
+		queueCallbackWith(c, c.cfg.OnCrowded, notice.Most)
 	case bus.NoticeAdded, bus.NoticeRole, bus.NoticeReauthenticate:
+		// The user may have gained a room. Reconnect to get the new permissions first, and fetch the room list
+		// afterwards, so that the room is usable when OnRooms is called.
 		notify(c.handoverSignal)
 	case bus.NoticeRekey:
 		notify(c.rekeySignal)
 	default:
-		notify(c.refreshSignal)
+		notify(c.refreshRoomsSignal)
 	}
 }
 
@@ -73,15 +76,16 @@ func (c *Conn) handleDisconnect(server *serverConn) {
 	}
 }
 
+// handleReconnect updates the Conn's status after nats.go has reconnected server.
 func (c *Conn) handleReconnect(server *serverConn) {
 	switch {
-	case c.liveConn() != server:
+	case c.liveConn() != server: // the Conn isn't using this connection
 	case c.isSuspended(server.nc):
 		c.setStatus(Suspended)
 	default:
-		c.revokeNoticed.Store(false) // a revoked user would not have been let in
+		c.hasRevocationNotice.Store(false) // a revoked user would not have been let in
 		c.setStatus(Connected)
-		notify(c.refreshSignal)
+		notify(c.refreshRoomsSignal)
 	}
 }
 
@@ -91,42 +95,46 @@ func (c *Conn) handleReconnect(server *serverConn) {
 func (c *Conn) handleServerError(server *serverConn, err error) {
 	c.log.Warn("the server refuses", "err", err)
 	switch {
-	case c.liveConn() != server:
+	case c.liveConn() != server: // the Conn isn't using this connection
 	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrAuthRevoked):
 		c.handleAuthError(server)
 	case errors.Is(err, nats.ErrPermissionViolation):
-		notify(c.refreshSignal)
+		notify(c.refreshRoomsSignal)
 	}
 }
 
-// handleAuthError handles a server's refusal to authenticate the user. It sets the status to Revoked and closes the connection if a
-// revocation notice has also arrived, and to Refused otherwise. Both signs are needed: a refusal alone may be
-// temporary, and a notice alone may be forged with a stolen service key.
+// handleAuthError handles a server's rejection of the user's login. If a revocation notice has also arrived, it sets
+// the status to Revoked and closes the connection. Otherwise it sets the status to Refused. Both signs are needed: a
+// rejection alone may be temporary, and a notice alone may be forged with a stolen service key.
 func (c *Conn) handleAuthError(server *serverConn) {
-	if !c.revokeNoticed.Load() {
+	if !c.hasRevocationNotice.Load() {
 		c.setStatus(Refused)
 		return
 	}
+
 	if c.setStatus(Revoked) {
 		c.cancelActive()
 		server.nc.Close()
 	}
 }
 
-// setStatus sets the status and calls OnStatus. It reports whether the status has changed.
+// setStatus sets the status, wakes the goroutines that wait for a change, and queues a call of OnStatus. It reports
+// whether the status has changed. Closed is final, and Revoked can only be followed by Closed.
 func (c *Conn) setStatus(s Status) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	current := c.connState.status
 	staysRevoked := current == Revoked && s != Closed
 	if current == s || current == Closed || staysRevoked {
 		return false
 	}
+
 	close(c.connState.changed)
 	c.connState.status = s
 	c.connState.changed = make(chan struct{})
 	if s == Connected {
-		c.connState.connects++
+		c.connState.connectCount++
 	}
 	queueCallbackWith(c, c.cfg.OnStatus, s)
 	return true
@@ -148,6 +156,8 @@ func (c *Conn) queueCallback(f func()) {
 			return
 		default:
 		}
+
+		// The queue is full, so drop the oldest call and try again.
 		select {
 		case <-c.callbacks:
 		default:

@@ -50,22 +50,26 @@ type Credential struct {
 // FormatCredential encodes a user's nkey seed (SU...) and the addresses and CA certificates of p as a one-line
 // credential. Keep the result secret, because it contains the seed. All errors have the code bus.Invalid.
 func FormatCredential(p Profile, seed []byte) (string, error) {
-	kind, key, err := nkeys.DecodeSeed(bytes.TrimSpace(seed))
+	seedType, key, err := nkeys.DecodeSeed(bytes.TrimSpace(seed))
 	defer clear(key)
-	if err != nil || kind != nkeys.PrefixByteUser || len(key) != ed25519.SeedSize {
+	if err != nil || seedType != nkeys.PrefixByteUser || len(key) != ed25519.SeedSize {
 		return "", bus.E(bus.Invalid, "a credential needs the seed of a user (SU...)")
 	}
 	if len(p.APIURLs) == 0 || len(p.NATSURLs) == 0 {
 		return "", bus.E(bus.Invalid, "a credential needs the addresses of the API and of the NATS servers")
 	}
+
 	certificates, err := readCertificates(p.CA)
 	if err != nil {
 		return "", err
 	}
+
 	addresses, err := json.Marshal(credentialAddresses{p.APIURLs, p.NATSURLs, p.FixedAddresses})
 	if err != nil {
 		return "", bus.E(bus.Invalid, "cannot encode the addresses of the credential: %w", err)
 	}
+
+	// Assemble the parts, and append a checksum.
 	data := bytes.Join([][]byte{{credentialVersion}, key, addresses, certificates}, nil)
 	data = binary.BigEndian.AppendUint32(data, crc32.ChecksumIEEE(data))
 	defer clear(data)
@@ -77,20 +81,24 @@ func FormatCredential(p Profile, seed []byte) (string, error) {
 	return text, nil
 }
 
-// readCertificates returns the certificates of a CA as DER, one after the other.
+// readCertificates reads the PEM certificates of ca, which is a file name or inline PEM text, and returns them as
+// concatenated DER. It skips anything that isn't a valid certificate. It returns nil for the system's CAs.
 func readCertificates(ca string) (der []byte, err error) {
 	if ca == bus.SystemCA {
 		return nil, nil
 	}
-	rest, err := bus.ReadCA(ca)
+
+	pemText, err := bus.ReadCA(ca)
 	if err != nil {
 		return nil, err
 	}
-	for block, rest := pem.Decode(rest); block != nil; block, rest = pem.Decode(rest) {
+
+	for block, rest := pem.Decode(pemText); block != nil; block, rest = pem.Decode(rest) {
 		if _, err := x509.ParseCertificate(block.Bytes); err == nil && block.Type == "CERTIFICATE" {
 			der = append(der, block.Bytes...)
 		}
 	}
+
 	if der == nil { // a credential without certificates would trust the system's CAs
 		return nil, bus.E(bus.Invalid, "%.200s holds no certificate", ca)
 	}
@@ -105,52 +113,66 @@ func ParseCredential(text []byte) (*Credential, error) {
 	if !hasPrefix {
 		return nil, notACredentialError(joined)
 	}
+
 	data, err := secrets.Encoding.DecodeString(encoded)
 	defer clear(data)
-	end := len(data) - crc32.Size
-	isWhole := err == nil && end > ed25519.SeedSize && binary.BigEndian.Uint32(data[end:]) == crc32.ChecksumIEEE(data[:end])
-	if !isWhole {
+	checksumOffset := len(data) - crc32.Size
+	isIntact := err == nil && checksumOffset > ed25519.SeedSize &&
+		binary.BigEndian.Uint32(data[checksumOffset:]) == crc32.ChecksumIEEE(data[:checksumOffset])
+	if !isIntact {
 		return nil, bus.E(bus.Invalid, "the credential is cut off or altered: it has %d characters, and its checksum is wrong",
-			len(bus.CredentialPrefix)+len(encoded)).WithHint("store the whole line again, or replace it: unibusctl credential create --help")
+			len(bus.CredentialPrefix)+len(encoded)).
+			WithHint("store the whole line again, or replace it: unibusctl credential create --help")
 	}
+
 	if data[0] != credentialVersion {
 		return nil, bus.E(bus.Invalid, "the credential is from a later release (format %d)", data[0]).WithHint("upgrade this program")
 	}
-	return decodeCredential(data[1:1+ed25519.SeedSize], data[1+ed25519.SeedSize:end])
+
+	// The version byte is followed by the seed, and then by the addresses and certificates.
+	return decodeCredential(data[1:1+ed25519.SeedSize], data[1+ed25519.SeedSize:checksumOffset])
 }
 
+// notACredentialError returns the error for text that doesn't start like a credential. It describes the likely mistake
+// without quoting the text, which may be secret.
 func notACredentialError(text string) error {
-	what := "this is not a credential"
+	problem := "this is not a credential"
 	switch {
 	case strings.Trim(text, `"'`) == "":
-		what = "the credential is empty"
+		problem = "the credential is empty"
 	case bus.ContainsCredential(text):
-		what = "there is other text before the credential"
+		problem = "there is other text before the credential"
 	case strings.HasPrefix(text, "$"):
-		what = "this is the name of a variable, and not its value"
+		problem = "this is the name of a variable, and not its value"
 	}
-	return bus.E(bus.Invalid, "%s: one line %s... is expected", what, bus.CredentialPrefix).WithHint("unibusctl help ci")
+	return bus.E(bus.Invalid, "%s: one line %s... is expected", problem, bus.CredentialPrefix).WithHint("unibusctl help ci")
 }
 
-func decodeCredential(key, rest []byte) (*Credential, error) {
+// decodeCredential builds a Credential from the user's raw ed25519 seed and the rest of a credential's data, which
+// consists of the cluster's addresses as JSON followed by the CA's certificates as DER.
+func decodeCredential(rawSeed, rest []byte) (*Credential, error) {
 	malformed := bus.E(bus.Invalid, "the credential is malformed").WithHint("unibusctl credential create --help")
+
 	var addresses credentialAddresses
 	decoder := json.NewDecoder(bytes.NewReader(rest))
 	if err := decoder.Decode(&addresses); err != nil || len(addresses.APIURLs) == 0 || len(addresses.NATSURLs) == 0 {
 		return nil, malformed
 	}
+
 	certificates, err := x509.ParseCertificates(rest[decoder.InputOffset():])
 	if err != nil {
 		return nil, malformed
 	}
-	p := Profile{APIURLs: addresses.APIURLs, NATSURLs: addresses.NATSURLs, FixedAddresses: addresses.FixedAddresses}
-	for _, c := range certificates {
-		p.CA += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
+
+	profile := Profile{APIURLs: addresses.APIURLs, NATSURLs: addresses.NATSURLs, FixedAddresses: addresses.FixedAddresses}
+	for _, certificate := range certificates {
+		profile.CA += string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw}))
 	}
-	if p.CA == "" {
-		p.CA = bus.SystemCA
+	if profile.CA == "" {
+		profile.CA = bus.SystemCA
 	}
-	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, key)
+
+	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, rawSeed)
 	if err != nil {
 		return nil, malformed
 	}
@@ -159,7 +181,7 @@ func decodeCredential(key, rest []byte) (*Credential, error) {
 	if err != nil {
 		return nil, malformed
 	}
-	return &Credential{Profile: p, Identity: id}, nil
+	return &Credential{Profile: profile, Identity: id}, nil
 }
 
 // DialConfig returns the configuration for connecting with this credential. It doesn't set DialConfig.Keys. Use it if

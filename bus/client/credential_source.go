@@ -24,23 +24,25 @@ const CredentialVariable = "UNIBUS_CREDENTIAL"
 // A file must pass the checks of [bus.ReadSecret], and a pipe can only be read once. In the result, Profile.Name
 // describes where the credential came from. All errors have the code bus.Invalid.
 func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*Credential, error) {
-	value := getenv(CredentialVariable)
-	profile := getenv("UNIBUS_PROFILE")
+	credentialVar := getenv(CredentialVariable)
+	profileVar := getenv("UNIBUS_PROFILE")
+
 	switch {
-	case name != "" || value == "":
-		name = cmp.Or(name, profile)
+	case name != "" || credentialVar == "": // a name was given, or only UNIBUS_PROFILE can provide one
+		name = cmp.Or(name, profileVar)
 		if !isCredentialFile(name) {
-			return nil, nil
+			return nil, nil // no name, or the name of an ordinary profile
 		}
-	case profile != "":
+	case profileVar != "":
 		return nil, bus.E(bus.Invalid, "both %s and UNIBUS_PROFILE are set, so it isn't clear which user to connect as",
 			CredentialVariable).
 			WithHint("unset one of them")
-	case isPath(value):
-		name = value
-	default:
-		return parseCredentialFrom(CredentialVariable, []byte(value))
+	case isPath(credentialVar):
+		name = credentialVar
+	default: // the variable contains the credential itself
+		return parseCredentialFrom(CredentialVariable, []byte(credentialVar))
 	}
+
 	text, err := readCredentialFile(name, stdin)
 	defer clear(text)
 	if name == "-" {
@@ -52,8 +54,9 @@ func OpenCredential(getenv func(string) string, name string, stdin io.Reader) (*
 	return parseCredentialFrom(name, text)
 }
 
-// isPath reports whether the value of CredentialVariable names a file. Error messages repeat a path, so another secret
-// with a slash in it must not be taken for one.
+// isPath reports whether the value of CredentialVariable is "-" (stdin) or the path of an existing file. The file must
+// exist because error messages quote the path, so a secret that happens to contain a slash must not be mistaken for
+// one.
 func isPath(value string) bool {
 	if !strings.ContainsAny(value, `/\`) {
 		return value == "-"
@@ -62,7 +65,8 @@ func isPath(value string) bool {
 	return err == nil
 }
 
-// isCredentialFile reports whether the name of a profile is stdin, or the path of something other than a directory.
+// isCredentialFile reports whether a profile name really refers to a credential: it is "-" (stdin), or the path of
+// something other than a directory.
 func isCredentialFile(name string) bool {
 	if !strings.ContainsRune(name, '/') {
 		return name == "-"
@@ -71,17 +75,21 @@ func isCredentialFile(name string) bool {
 	return err == nil && !info.IsDir()
 }
 
+// readCredentialFile reads a credential from stdin, a named pipe or a file. Only a file has to pass the checks for
+// secret files.
 func readCredentialFile(path string, stdin io.Reader) ([]byte, error) {
 	const limit = 4 * maxCredentialSize // room for the text as UTF-16, with line breaks
 	if path == "-" || path == "/dev/stdin" {
 		return bus.ReadAll(stdin, limit)
 	}
+
 	if info, err := os.Stat(path); err != nil || info.Mode()&fs.ModeNamedPipe == 0 {
 		return bus.ReadSecret(path)
 	}
 	return bus.ReadFile(path, limit)
 }
 
+// parseCredentialFrom parses a credential, and records where it came from in the result or the error.
 func parseCredentialFrom(source string, text []byte) (*Credential, error) {
 	c, err := ParseCredential(text)
 	if err != nil {
@@ -91,12 +99,12 @@ func parseCredentialFrom(source string, text []byte) (*Credential, error) {
 	return c, nil
 }
 
-// withSource makes an error name the source of a credential, and keeps its hint.
+// withSource returns err as a bus.Invalid error that names where the credential came from, and keeps its hint.
 func withSource(source string, err error) error {
 	e := bus.E(bus.Invalid, "%s: %w", source, err)
 	if cause, ok := errors.AsType[*bus.Error](err); ok {
 		e.Hint = cause.Hint
-		if strings.HasPrefix(cause.Msg, source+" ") {
+		if strings.HasPrefix(cause.Msg, source+" ") { // the message already names the source
 			e.Msg = cause.Msg
 		}
 	}

@@ -21,13 +21,13 @@ const (
 // deduplicator detects duplicates among a room's recent messages. When a Conn moves to a new NATS connection, the old
 // and the new server can both deliver the same message. The zero value is ready to use.
 //
-// Copies come only over different connections, which is rare. So the recent messages are just appended to a list, which is
-// indexed for dedupWindow after each change of the connection.
+// Duplicates come only over different connections, which is rare. So the recent messages are just appended to a list,
+// which is indexed for dedupWindow after each change of the connection.
 type deduplicator struct {
-	newer, older []dedupEntry
-	index        map[messageKey]dedupEntry // the newest entry of each key; nil while no copy can arrive
-	generation   int                       // of the last message
-	switchedAt   time.Time                 // when generation last changed
+	recent, previous []dedupEntry              // when recent is full, it replaces previous
+	index            map[messageKey]dedupEntry // the newest entry of each key; nil while no copy can arrive
+	generation       int                       // of the last message
+	switchedAt       time.Time                 // when generation last changed
 }
 
 // messageKey identifies a message for deduplication. It includes the sender, so that a member cannot suppress another
@@ -45,45 +45,54 @@ type dedupEntry struct {
 
 // isDuplicate records a message that arrived at now, and reports whether a different connection has already delivered
 // it. generation identifies the connection. The same id on the same connection is not a duplicate, because the sender
-// has published it again. moving is true while the Conn switches connections; no entries are evicted then.
-func (d *deduplicator) isDuplicate(m messageKey, generation int, now time.Time, moving bool) bool {
-	if m.id == "" || len(m.id) > maxDedupIDLength {
+// has published it again. isSwitching is true while the Conn switches connections; no entries are evicted then.
+func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time, isSwitching bool) bool {
+	if key.id == "" || len(key.id) > maxDedupIDLength {
 		return false
 	}
+
+	// A message from a different connection means that duplicates can arrive for the next dedupWindow. The index that
+	// finds them is kept only for that long.
 	if generation != d.generation {
 		d.generation = generation
 		d.switchedAt = now
-		if d.index == nil && len(d.newer) > 0 {
+		if d.index == nil && len(d.recent) > 0 {
 			d.buildIndex()
 		}
 	}
 	if d.index != nil && now.Sub(d.switchedAt) >= dedupWindow {
 		d.index = nil
 	}
-	if first, known := d.index[m]; known && first.generation != generation && now.Sub(first.at) < dedupWindow {
+
+	if first, known := d.index[key]; known && first.generation != generation && now.Sub(first.at) < dedupWindow {
 		return true
 	}
-	if len(d.newer) >= minDedupEntries && !moving {
-		d.newer, d.older = d.older[:0], d.newer
-		if cap(d.newer) > 2*minDedupEntries { // it has grown during a move to another connection
-			d.newer = nil
+
+	// Limit the memory use: once the recent list is full, forget the previous list and reuse its array.
+	if len(d.recent) >= minDedupEntries && !isSwitching {
+		d.recent, d.previous = d.previous[:0], d.recent
+		if cap(d.recent) > 2*minDedupEntries { // don't keep an array that has grown during a switch
+			d.recent = nil
 		}
 		if d.index != nil {
 			d.buildIndex()
 		}
 	}
-	m.id = strings.Clone(m.id) // a part of the headers would keep all of them in memory
-	entry := dedupEntry{m, generation, now}
-	d.newer = append(d.newer, entry)
+
+	// Copy the id, because a substring of the headers would keep all of them in memory.
+	key.id = strings.Clone(key.id)
+	entry := dedupEntry{key, generation, now}
+	d.recent = append(d.recent, entry)
 	if d.index != nil {
-		d.index[m] = entry
+		d.index[key] = entry
 	}
 	return false
 }
 
+// buildIndex indexes the remembered messages by key. If a key occurs twice, the newer entry wins.
 func (d *deduplicator) buildIndex() {
-	d.index = make(map[messageKey]dedupEntry, len(d.older)+len(d.newer))
-	for _, entries := range [][]dedupEntry{d.older, d.newer} {
+	d.index = make(map[messageKey]dedupEntry, len(d.previous)+len(d.recent))
+	for _, entries := range [][]dedupEntry{d.previous, d.recent} {
 		for _, e := range entries {
 			d.index[e.key] = e
 		}

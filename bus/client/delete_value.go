@@ -15,16 +15,18 @@ import (
 //
 // deleted contains a result for each deleted message, even if the call fails. It is empty if the topic had no value.
 func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (deleted []bus.Change, err error) {
-	values, err := c.listValues(ctx, id, topic)
+	sequences, err := c.listValues(ctx, id, topic)
 	if err != nil {
 		return nil, err
 	}
-	for _, seq := range values {
+
+	for _, seq := range sequences {
 		change, err := c.DeleteMessage(ctx, id, seq)
 		switch bus.CodeOf(err) {
 		case "":
 			deleted = append(deleted, change)
-		case bus.NotFound: // the sender has replaced this value, or the caller has lost the room
+		// Either the sender has just replaced this value, which is fine, or the caller has lost access to the room.
+		case bus.NotFound:
 			if _, err := c.LastMessage(ctx, id, topic); bus.CodeOf(err) == bus.NotFound {
 				return deleted, err
 			}
@@ -38,16 +40,18 @@ func (c *Client) DeleteValue(ctx context.Context, id bus.RoomID, topic string) (
 	return deleted, nil
 }
 
-// listValues returns the sequence numbers of a topic's values in ascending order. The stream's leader selects them, so none
-// that was acknowledged is missing.
+// listValues returns the sequence numbers of a topic's values in a state room, in ascending order. It omits values
+// published after the call began. The stream's leader selects the messages, so none that was acknowledged is missing.
 func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (sequences []uint64, err error) {
 	if topic, err = bus.ParseTopic(topic); err != nil {
 		return nil, err
 	}
+
 	newest, err := c.LastMessage(ctx, id, topic)
 	if err != nil {
 		return nil, err
 	}
+
 	for query := (MessageQuery{Topic: topic, Limit: fetchPageSize}); ; {
 		page, err := c.fetchMessages(ctx, id, query)
 		switch {
@@ -56,18 +60,21 @@ func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (s
 		case !page.State:
 			return nil, bus.E(bus.Conflict, "room %s is not a state room, so its topics have no current value to delete", id).
 				WithHint("unibusctl room delete-message --help")
-		case newest == nil:
+		case newest == nil: // the topic has no value
 			return nil, nil
 		}
-		before := query.After
+
+		pageStart := query.After
 		for _, m := range page.Messages {
-			if m.Topic == topic && m.Seq <= newest.Seq {
+			if m.Topic == topic && m.Seq <= newest.Seq { // older nodes ignore the topic filter
 				sequences = append(sequences, m.Seq)
 			}
 			query.After = m.Seq
 		}
+
+		// Continue after everything that the page covers. Stop at the newest value, or if the page made no progress.
 		query.After = max(query.After, page.Through)
-		if query.After >= newest.Seq || query.After == before {
+		if query.After >= newest.Seq || query.After == pageStart {
 			return sequences, nil
 		}
 	}

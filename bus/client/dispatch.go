@@ -31,7 +31,7 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 	ready := make(chan struct{})
 	decrypt := func() {
 		defer close(ready)
-		opened, err = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.keys.cachedEpoch)
+		opened, err = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.roomKeys.cachedEpoch)
 	}
 	// One worker takes all messages of a sender, so that a signature that several of them share is verified once.
 	select {

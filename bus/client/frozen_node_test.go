@@ -45,7 +45,7 @@ func TestGreetingTimeoutAppliesToFirstServer(t *testing.T) {
 	t.Parallel()
 	address := frozenAddress(t)
 	d := dialer{connectTimeout, new(atomic.Bool)}
-	d.shortTimeout.Store(true)
+	d.useShortTimeout.Store(true)
 	first, err := d.dialContext(t.Context(), "tcp", address)
 	if err != nil {
 		t.Fatal(err)

@@ -110,7 +110,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 	late := time.AfterFunc(handoverTimeout, func() { close(gone) }) // a drained connection may still pass on its last message
 	defer late.Stop()
 	settling.Wait()
-	notify(c.refreshSignal)
+	notify(c.refreshRoomsSignal)
 	return nil
 }
 

@@ -31,7 +31,7 @@ func mayDecryptLater(err error) bool {
 func (d *decryptor) decryptStored(
 	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
 ) (seal.Message, error) {
-	key := func(epoch uint64) (seal.Epoch, error) { return d.keys.fetchEpoch(ctx, sender, epoch) }
+	key := func(epoch uint64) (seal.Epoch, error) { return d.roomKeys.fetchEpoch(ctx, sender, epoch) }
 	m, err := d.decrypt(sender, topic, raw, key)
 	if err == nil || mayDecryptLater(err) || bus.CodeOf(err) == bus.NotFound { // NotFound: from before the user joined
 		return m, err
@@ -41,7 +41,7 @@ func (d *decryptor) decryptStored(
 		return m, err
 	}
 	// The sender's rate limit may have prevented the request, or a restore has replaced the cached epoch.
-	if err := d.keys.refetchKeys(ctx, epoch, existed); err != nil {
+	if err := d.roomKeys.refetchKeys(ctx, epoch, existed); err != nil {
 		return seal.Message{}, keyLookupError{err}
 	}
 	return d.decrypt(sender, topic, raw, key)

@@ -32,7 +32,7 @@ func (c *Conn) formatExpiry(deadline time.Time) string {
 	nodes := c.cfg.API.cluster
 	now, isFresh := nodes.clock.clusterTime(nodes.now(), requesterClockAge)
 	if !isFresh {
-		notify(c.refreshSignal) // the refresh makes an API request, which reads the clock for later requests
+		notify(c.refreshRoomsSignal) // the refresh makes an API request, which reads the clock for later requests
 	}
 	return now.Add(max(time.Until(deadline), clockResolution)).UTC().Format(time.RFC3339Nano)
 }

@@ -17,7 +17,7 @@ import (
 // write, or if that is not known yet. It is called after a failed publish that began at started. refused is true if a
 // server denied the message, and false if nobody responded.
 func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, refused bool) error {
-	notify(c.refreshSignal)
+	notify(c.refreshRoomsSignal)
 	c.mu.Lock()
 	known := c.roomsFetchedAt.After(started) // the API was asked since
 	mayPublish := slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role.MayPublish() })

@@ -365,7 +365,7 @@ func TestEncryptedPublishSurvivesHandover(t *testing.T) {
 		requireNoError(t, err)
 		l := bob.keys.keysForRoom("ops").newDecryptor(false)
 		m, err := l.decrypt(alice.Key(), "disk", raw, func(epoch uint64) (seal.Epoch, error) {
-			return l.keys.fetchEpoch(t.Context(), alice.Key(), epoch)
+			return l.roomKeys.fetchEpoch(t.Context(), alice.Key(), epoch)
 		})
 		requireNoError(t, err)
 		if n := sent.Load(); m.Counter != n+1 {

@@ -234,7 +234,7 @@ func (q *Queue) diagnose(ctx context.Context) error {
 	if err := q.checkMayWork(ctx); err != nil {
 		return err
 	}
-	notify(q.room.conn.refreshSignal)
+	notify(q.room.conn.refreshRoomsSignal)
 	return q.checkExists(ctx)
 }
 

@@ -189,13 +189,13 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 	failures := 0
 	suspectedGap := uint64(0)
 	fetchAll := r.opts.From.kind != fromNow // read at once, because earlier messages may exist
-	connects := r.room.conn.state().connects
+	connects := r.room.conn.state().connectCount
 	last := r.drainRequested
 	ending := false
 	for {
 		state := r.room.conn.state()
-		if state.connects > connects { // messages of the outage may be the newest, so no later one would reveal the gap
-			connects = state.connects
+		if state.connectCount > connects { // messages of the outage may be the newest, so no later one would reveal the gap
+			connects = state.connectCount
 			fetchAll = true
 			s.suspectRestore(1)
 		}

@@ -200,7 +200,7 @@ func TestDeduplicatorForgetsOldMessages(t *testing.T) {
 			t.Fatalf("message %d is new", n)
 		}
 	}
-	if n := len(c.newer) + len(c.older); n > 2*minDedupEntries {
+	if n := len(c.recent) + len(c.previous); n > 2*minDedupEntries {
 		t.Errorf("%d messages are remembered, want at most %d", n, 2*minDedupEntries)
 	}
 	if last := id(5*minDedupEntries - 1); !c.isDuplicate(last, 2, now.Add(dedupWindow-1), false) {

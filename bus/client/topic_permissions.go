@@ -16,7 +16,7 @@ import (
 
 // topicsOf returns the user's topic permissions in a room, or nil if no limits are known.
 func (c *Conn) topicsOf(room bus.RoomID) *bus.TopicPermissions {
-	if all := c.topics.Load(); all != nil {
+	if all := c.topicPerms.Load(); all != nil {
 		return (*all)[room]
 	}
 	return nil
@@ -35,7 +35,7 @@ func (c *Conn) learnTopics(asked time.Time, rooms ...bus.RoomGrant) {
 		}
 		if all == nil {
 			all = map[bus.RoomID]*bus.TopicPermissions{}
-			if known := c.topics.Load(); known != nil {
+			if known := c.topicPerms.Load(); known != nil {
 				maps.Copy(all, *known)
 			}
 		}
@@ -44,9 +44,9 @@ func (c *Conn) learnTopics(asked time.Time, rooms ...bus.RoomGrant) {
 	if all == nil {
 		return
 	}
-	c.topics.Store(&all)
+	c.topicPerms.Store(&all)
 	c.topicsFetchedAt = asked
-	notify(c.refreshSignal) // a slower response about another room is ignored from now on
+	notify(c.refreshRoomsSignal) // a slower response about another room is ignored from now on
 	for s := range c.subs {
 		if !slices.Equal(s.filters, s.currentFilters()) {
 			notify(c.handoverSignal)
