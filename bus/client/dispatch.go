@@ -9,73 +9,82 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// dispatch passes a message to the handler if its topic is selected.
+// dispatch passes a message to the handler if it matches the subscription's topic filter, decrypting it first if the
+// room is encrypted.
 //
-// In an encrypted room, decryption takes longer than everything else. So several
-// goroutines decrypt messages at the same time, and one goroutine calls the handler in
-// the order in which the messages came.
+// Decryption takes longer than everything else, so several goroutines decrypt messages at the same time. A single
+// goroutine then calls the handler in the order in which the messages arrived.
 func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
-	selected := TopicMatches(r.opts.Topic, m.Topic)
+	// In an encrypted room, an unfiltered subscription also decrypts the messages that it doesn't deliver, because only
+	// a sender's complete sequence shows whether a message is missing.
+	isSelected := TopicMatches(r.opts.Topic, m.Topic)
 	needsAllTopics := r.decryptor != nil && !r.decryptor.isFiltered
-	if ctx.Err() != nil || (!selected && !needsAllTopics) {
+	if ctx.Err() != nil || (!isSelected && !needsAllTopics) {
 		return
 	}
 	if r.decryptor == nil {
 		r.callHandler(m)
 		return
 	}
-	// Messages of other topics are decrypted too, because only a sender's complete sequence shows
-	// whether a message is missing.
-	var opened seal.Message
+	// Start decrypting in the background, using only cached keys.
+	var decrypted seal.Message
 	var err error
-	ready := make(chan struct{})
+	decryptDone := make(chan struct{})
 	decrypt := func() {
-		defer close(ready)
-		opened, err = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.roomKeys.cachedEpoch)
+		defer close(decryptDone)
+		decrypted, err = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.roomKeys.cachedEpoch)
 	}
-	// One worker takes all messages of a sender, so that a signature that several of them share is verified once.
+
+	// One worker takes all messages of a sender, so that a signature that several of them share is verified only once.
 	select {
 	case r.decryptQueues[int(m.Sender[0])%len(r.decryptQueues)] <- decrypt:
 	case <-ctx.Done():
 		return
 	}
+
+	// Deliver the result after all earlier messages.
 	r.runInOrder(ctx, func() {
 		select {
-		case <-ready:
+		case <-decryptDone:
 		case <-ctx.Done(): // the next subscription receives the message again
 			return
 		}
+
+		// If the key wasn't cached, fetch it and try again. In a durable room, do so after any failure, because a
+		// skipped message is gone for good.
 		if errors.Is(err, errNoKey) || (err != nil && r.room.durable) {
-			opened, err = r.waitForKeyAndDecrypt(ctx, m)
+			decrypted, err = r.waitForKeyAndDecrypt(ctx, m)
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		data, err := r.decryptor.checkOrder(m.Sender, opened, err)
+
+		data, err := r.decryptor.checkOrder(m.Sender, decrypted, err)
 		if err != nil {
 			r.room.conn.log.Warn("a message cannot be opened", "room", r.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
 			r.undecryptable.Add(1)
 			r.sub.countUndecryptable()
-			if r.room.durable && r.opts.OnGap != nil && selected {
+			if r.room.durable && r.opts.OnGap != nil && isSelected {
 				r.opts.OnGap(Gap{r.room.id, m.Seq, m.Seq, GapUndecryptable})
 			}
 			return
 		}
-		if selected {
+
+		if isSelected {
 			m.Data = data
 			r.callHandler(m)
 		}
 	})
 }
 
-// startQueue starts a worker that runs the functions sent to the returned channel, in order, until ctx ends.
+// startQueue starts a worker that runs the functions sent to the returned channel, in order, until ctx is canceled.
 func (r *RoomSubscription) startQueue(ctx context.Context) chan func() {
 	queue := make(chan func(), decryptQueueSize)
 	r.startWorker(func() {
 		for ctx.Err() == nil {
 			select {
-			case do := <-queue:
-				do()
+			case task := <-queue:
+				task()
 			case <-ctx.Done():
 			}
 		}
@@ -88,15 +97,16 @@ func (r *RoomSubscription) callHandler(m Message) {
 	r.handler(m)
 }
 
-// runInOrder runs do after all messages received earlier have been delivered. In an unencrypted room it calls do
+// runInOrder runs task after all messages received earlier have been delivered. In an unencrypted room it calls task
 // directly. In an encrypted room it queues the call, and blocks if decryptQueueSize calls are already queued.
-func (r *RoomSubscription) runInOrder(ctx context.Context, do func()) {
+func (r *RoomSubscription) runInOrder(ctx context.Context, task func()) {
 	if r.deliveryQueue == nil {
-		do()
+		task()
 		return
 	}
+
 	select {
-	case r.deliveryQueue <- do:
+	case r.deliveryQueue <- task:
 	case <-ctx.Done():
 	}
 }
@@ -105,8 +115,8 @@ func (r *RoomSubscription) runInOrder(ctx context.Context, do func()) {
 // that the rate limit allows the next request.
 const maxKeyBackoffRounds = 6
 
-// waitForKeyAndDecrypt fetches the key of m, retrying as needed, and decrypts m. In a durable room it waits
-// indefinitely: if the message were skipped, a program that saves its cursor would never receive it.
+// waitForKeyAndDecrypt fetches the room key of m, retrying as needed, and decrypts m. In a durable room it waits
+// indefinitely: if the message were skipped, an application that saves its cursor would never receive it.
 //
 // In other rooms it waits for about liveKeyTimeout at most. After such a timeout, messages with a missing key fail at
 // once for an equally long period, so that a member who uses unknown keys cannot block the messages of others.
@@ -115,47 +125,58 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	if began.Before(r.skipKeyWaitUntil) {
 		return seal.Message{}, errNoKey
 	}
-	existed := r.watermark.knownSince(m.Time)
-	reported := bus.Code("")
+
+	storedBy := r.watermark.knownSince(m.Time)
+	reportedCode := bus.Code("")
+
+	// If a stall was reported, report its end too.
 	defer func() {
-		if reported != "" && r.opts.OnStall != nil && ctx.Err() == nil {
+		if reportedCode != "" && r.opts.OnStall != nil && ctx.Err() == nil {
 			r.opts.OnStall(nil)
 		}
 	}()
-	for n := 0; ; n++ {
-		opened, err := r.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, existed)
-		refused := bus.CodeOf(err) != bus.Unavailable
-		outwaitsRefusal := r.room.durable && !r.isDraining()
-		if !mayDecryptLater(err) || (refused && !outwaitsRefusal) {
-			return opened, err
+
+	for attempt := 0; ; attempt++ {
+		decrypted, err := r.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, storedBy)
+
+		// Stop on success or on a permanent error. If the servers rejected the key request, keep trying only in a
+		// durable room, and not while the subscription is being drained.
+		isRejected := bus.CodeOf(err) != bus.Unavailable
+		retriesRejections := r.room.durable && !r.isDraining()
+		if !mayDecryptLater(err) || (isRejected && !retriesRejections) {
+			return decrypted, err
 		}
+
 		if waited := time.Since(began); !r.room.durable && waited > liveKeyTimeout {
 			r.skipKeyWaitUntil = time.Now().Add(waited)
-			return opened, err
+			return decrypted, err
 		}
-		if (n >= keyRetriesBeforeReport || refused) && reported != bus.CodeOf(err) {
-			reported = bus.CodeOf(err)
-			why := keyStallError(r.room.id, err)
-			r.room.conn.reportMissed(r.room.id, why)
+
+		// Tell the application that delivery has stalled, once for each kind of error.
+		if (attempt >= keyRetriesBeforeReport || isRejected) && reportedCode != bus.CodeOf(err) {
+			reportedCode = bus.CodeOf(err)
+			stallErr := keyStallError(r.room.id, err)
+			r.room.conn.reportMissed(r.room.id, stallErr)
 			if r.opts.OnStall != nil {
-				r.opts.OnStall(why)
+				r.opts.OnStall(stallErr)
 			}
 		}
-		rounds := min(n, maxKeyBackoffRounds)
-		if refused {
-			rounds = n // the audit log records each refused request
+
+		backoffRounds := min(attempt, maxKeyBackoffRounds)
+		if isRejected {
+			backoffRounds = attempt // back off further, because the audit log records each rejected request
 		}
-		if !sleep(ctx, backoffAfter(rounds)) {
-			return opened, err
+		if !sleep(ctx, backoffAfter(backoffRounds)) {
+			return decrypted, err
 		}
 	}
 }
 
-// keyStallError returns the error reported when delivery has stalled because a room key cannot be fetched. It wraps why
+// keyStallError returns the error reported when delivery has stalled because a room key cannot be fetched. It wraps err
 // and keeps its hint.
-func keyStallError(room bus.RoomID, why error) error {
-	e := bus.E(bus.Unavailable, "messages of room %s wait for their key: %w", room, why)
-	if cause := new(bus.Error); errors.As(why, &cause) {
+func keyStallError(room bus.RoomID, err error) error {
+	e := bus.E(bus.Unavailable, "messages of room %s wait for their key: %w", room, err)
+	if cause := new(bus.Error); errors.As(err, &cause) {
 		e.Hint = cause.Hint
 	}
 	return e

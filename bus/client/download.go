@@ -28,13 +28,14 @@ type download struct {
 	received int64
 }
 
+// run downloads the whole file to d.w, failing over between nodes, and verifies its digest.
 func (d *download) run(ctx context.Context) error {
-	refusal, err := runTransfer(ctx, d.cluster, d)
+	errorResponse, err := runTransfer(ctx, d.cluster, d)
 	switch {
 	case err != nil:
 		return err
-	case refusal != nil:
-		return refusal.apiError()
+	case errorResponse != nil:
+		return errorResponse.apiError()
 	case sig.Digest(d.sum.Sum(nil)) != d.digest:
 		return bus.E(bus.Internal, "the downloaded data do not match the digest of the stored file")
 	}
@@ -54,36 +55,42 @@ func (d *download) noNodeError(why error) error {
 		WithHint("unibusctl cluster status")
 }
 
-// attempt reads the rest of the file from one node. If both results are nil, the file
-// is complete.
+// attempt downloads the rest of the file from the node that f has selected. If both results are nil, the file is
+// complete. If the node responds with an error status, attempt returns that response.
 func (d *download) attempt(ctx context.Context, f *failover) (*response, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	watchdog := time.AfterFunc(stallTimeout, cancel) // reset whenever the transfer makes progress
 	defer watchdog.Stop()
+
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.cluster.urls()[f.node]+d.path, nil)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "cannot make a request for %.200q: %w", d.path, err)
 	}
 	req.Header.Set(bus.DigestCheckHeader, bus.DigestCheckClient) // download.run checks the digest
+
+	// Resume an interrupted download, provided that the file is still the same.
 	if d.received > 0 {
 		req.Header.Set("Range", "bytes="+strconv.FormatInt(d.received, 10)+"-")
 	}
 	if d.etag != "" {
 		req.Header.Set("If-Match", d.etag)
 	}
+
 	resp, err := d.cluster.sendTransfer(f.node, req, sig.DigestOf(nil))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = resp.Body.Close() }()
+
 	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent {
-		refusal, err := readResponse(resp, maxResponseSize)
-		if err == nil && refusal.status >= http.StatusOK && refusal.status < http.StatusMultipleChoices {
-			err = errNotAFile
+		errorResponse, err := readResponse(resp, maxResponseSize)
+		if err == nil && errorResponse.status >= http.StatusOK && errorResponse.status < http.StatusMultipleChoices {
+			err = errNotAFile // a success status other than 200 or 206
 		}
-		return refusal, err
+		return errorResponse, err
 	}
+
 	if err := d.checkHeaders(resp); err != nil {
 		return nil, err
 	}
@@ -92,35 +99,40 @@ func (d *download) attempt(ctx context.Context, f *failover) (*response, error) 
 
 var errNotAFile = bus.E(bus.Internal, "the response is not the requested file")
 
-// checkHeaders checks that the headers of a response describe the same file as before.
+// checkHeaders checks the headers of a download response. For the first response, it records the file's ETag, digest
+// and size. A later response must be for the same file, and cover exactly the part that hasn't been received yet.
 func (d *download) checkHeaders(resp *http.Response) error {
-	tag := resp.Header.Get("ETag")
+	etag := resp.Header.Get("ETag")
 	length := resp.ContentLength
 	digest, ok := sig.ParseDigest(resp.Header.Get("Repr-Digest"))
-	if !ok || tag == "" || length < 0 {
+	if !ok || etag == "" || length < 0 {
 		return errNotAFile
 	}
+
 	if d.etag == "" {
 		if resp.StatusCode != http.StatusOK {
 			return errNotAFile
 		}
-		d.etag = tag
+		d.etag = etag
 		d.digest = digest
 		d.size = length
 		return nil
 	}
-	rest := fmt.Sprintf("bytes %d-%d/%d", d.received, d.size-1, d.size)
-	whole := resp.StatusCode == http.StatusOK && d.received == 0 && length == d.size
-	part := resp.StatusCode == http.StatusPartialContent && d.received > 0 && length == d.size-d.received &&
-		resp.Header.Get("Content-Range") == rest
-	isSameFile := tag == d.etag && digest == d.digest
-	isExpectedRange := whole || part
+
+	expectedRange := fmt.Sprintf("bytes %d-%d/%d", d.received, d.size-1, d.size)
+	isWholeFile := resp.StatusCode == http.StatusOK && d.received == 0 && length == d.size
+	isRemainder := resp.StatusCode == http.StatusPartialContent && d.received > 0 && length == d.size-d.received &&
+		resp.Header.Get("Content-Range") == expectedRange
+	isSameFile := etag == d.etag && digest == d.digest
+	isExpectedRange := isWholeFile || isRemainder
 	if !isSameFile || !isExpectedRange {
 		return errNotAFile
 	}
 	return nil
 }
 
+// copyBody copies the rest of the file from body to d.w, and adds it to the digest. Each chunk resets watchdog, the
+// timer that cancels a stalled download, and is recorded as progress in f.
 func (d *download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) error {
 	buf := make([]byte, transferBufferSize)
 	for d.received < d.size {
@@ -129,17 +141,19 @@ func (d *download) copyBody(body io.Reader, watchdog *time.Timer, f *failover) e
 			watchdog.Reset(stallTimeout)
 			d.sum.Write(buf[:n])
 			if _, err := d.w.Write(buf[:n]); err != nil {
-				if e := new(bus.Error); errors.As(err, &e) { // the file cannot be decrypted
+				if e := new(bus.Error); errors.As(err, &e) { // the writer is decrypting the file, and has failed
 					return err
 				}
 				return bus.E(bus.Invalid, "cannot write the downloaded data: %w", err)
 			}
+
 			d.received += int64(n)
 			f.recordProgress()
 			if d.options.Progress != nil {
 				d.options.Progress(d.received, d.size)
 			}
 		}
+
 		if err != nil && d.received < d.size {
 			return err
 		}

@@ -30,54 +30,61 @@ func Environment(getenv func(string) string) (DialConfig, error) {
 			return DialConfig{}, bus.E(bus.Invalid, "%s has a credential, which belongs in %s", name, CredentialVariable)
 		}
 	}
-	c, err := OpenCredential(getenv, "", os.Stdin)
+
+	credential, err := OpenCredential(getenv, "" /* default name */, os.Stdin)
 	if err != nil {
 		return DialConfig{}, err
 	}
-	if c != nil {
-		return dialConfigOf(c.Profile, c.Identity, getenv)
+	if credential != nil {
+		return dialConfigOf(credential.Profile, credential.Identity, getenv)
 	}
-	p, err := OpenProfile(getenv, "")
+
+	profile, err := OpenProfile(getenv, "")
 	if err != nil {
 		return DialConfig{}, err
 	}
-	return dialConfigOf(p, nil, getenv)
+	return dialConfigOf(profile, nil, getenv)
 }
 
-// dialConfigOf applies the variables to p. id is the key of a Credential, or nil.
+// dialConfigOf builds a DialConfig, including its API client, from profile p. Environment variables override the
+// profile's settings. id is the identity from a Credential, or nil if the identity must be read from a file.
 func dialConfigOf(p Profile, id *sig.Identity, getenv func(string) string) (_ DialConfig, err error) {
 	identityFile := cmp.Or(getenv("UNIBUS_IDENTITY"), p.Identity)
 	if identityFile == "" && id == nil {
 		return DialConfig{}, unsetVariableError("UNIBUS_IDENTITY")
 	}
-	set := map[string]string{}
-	for _, v := range []struct{ name, stored string }{
+
+	settings := map[string]string{}
+	for _, setting := range []struct{ name, stored string }{
 		{"UNIBUS_CA", p.CA},
 		{"UNIBUS_NATS_URL", strings.Join(p.NATSURLs, ",")},
 		{"UNIBUS_API_URL", strings.Join(p.APIURLs, ",")},
 	} {
-		set[v.name] = cmp.Or(getenv(v.name), v.stored)
-		if set[v.name] == "" {
-			return DialConfig{}, unsetVariableError(v.name)
+		settings[setting.name] = cmp.Or(getenv(setting.name), setting.stored)
+		if settings[setting.name] == "" {
+			return DialConfig{}, unsetVariableError(setting.name)
 		}
 	}
+
 	if identityFile != "" {
 		if id, err = readIdentity(identityFile); err != nil {
 			return DialConfig{}, err
 		}
 	}
+
 	api, err := New(Config{
-		URLs: strings.Split(set["UNIBUS_API_URL"], ","), CAFile: set["UNIBUS_CA"], Identity: id,
+		URLs: strings.Split(settings["UNIBUS_API_URL"], ","), CAFile: settings["UNIBUS_CA"], Identity: id,
 		SignIn: p.SignIn(), Profile: p,
 	})
 	if err != nil {
 		return DialConfig{}, err
 	}
+
 	var urls []string
-	for url := range strings.SplitSeq(set["UNIBUS_NATS_URL"], ",") {
+	for url := range strings.SplitSeq(settings["UNIBUS_NATS_URL"], ",") {
 		urls = append(urls, strings.TrimSpace(url))
 	}
-	return DialConfig{URLs: urls, CAFile: set["UNIBUS_CA"], Identity: id, API: api}, nil
+	return DialConfig{URLs: urls, CAFile: settings["UNIBUS_CA"], Identity: id, API: api}, nil
 }
 
 func unsetVariableError(name string) error {
@@ -85,19 +92,23 @@ func unsetVariableError(name string) error {
 		WithHint("unibusctl join, with the line of your invite")
 }
 
+// readIdentity reads a user's nkey seed from file. Its errors refer to UNIBUS_IDENTITY, the variable that sets this
+// file.
 func readIdentity(file string) (*sig.Identity, error) {
 	seed, err := bus.ReadSecret(file)
 	if err != nil {
-		next := "unibusctl env"
+		hint := "unibusctl env"
 		if e := (*bus.Error)(nil); errors.As(err, &e) {
-			next = e.Hint
+			hint = e.Hint
 		}
-		return nil, bus.E(bus.Invalid, "UNIBUS_IDENTITY: %w", err).WithHint("%s", bus.ShellLiteral(next))
+		return nil, bus.E(bus.Invalid, "UNIBUS_IDENTITY: %w", err).WithHint("%s", bus.ShellLiteral(hint))
 	}
 	defer clear(seed)
+
 	if bus.ContainsCredential(string(seed)) {
 		return nil, bus.E(bus.Invalid, "UNIBUS_IDENTITY points to a credential file: set UNIBUS_PROFILE to that path instead")
 	}
+
 	id, err := sig.ParseIdentity(seed)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "UNIBUS_IDENTITY: %w", err).WithHint("unibusctl identity show FILE")

@@ -13,20 +13,21 @@ import (
 // the trust store on first use, and returns a bus.Forbidden error if the servers later give a different key for that
 // username.
 func (k *Keys) Resolve(ctx context.Context, name string) (bus.UserKey, error) {
-	key, named, err := k.lookupUser(ctx, name)
-	if err != nil || !named {
+	key, isUsername, err := k.lookupUser(ctx, name)
+	if err != nil || !isUsername {
 		return key, err
 	}
+
 	if err = k.cfg.Trust.Update(func(t *Trust) error { return t.pinHandle(bus.Handle(name), key) }); err != nil {
-		k.raiseAlert("", key, err)
+		k.raiseAlert("" /* no room */, key, err)
 		return bus.UserKey{}, err
 	}
 	return key, nil
 }
 
-// lookupUser returns the key of the user identified by name. If name is a handle and not a key, it asks the servers,
-// and named is true.
-func (k *Keys) lookupUser(ctx context.Context, name string) (key bus.UserKey, named bool, err error) {
+// lookupUser returns the key of the user identified by name, which is a key or a username. For a username it asks the
+// servers, whose answer it doesn't verify.
+func (k *Keys) lookupUser(ctx context.Context, name string) (key bus.UserKey, isUsername bool, err error) {
 	if key, err = bus.ParseUserKey(name); err == nil {
 		return key, false, nil
 	}
@@ -40,7 +41,7 @@ type UserFingerprint struct {
 	User     bus.UserKey  `json:"sign_pub"`
 	NKey     string       `json:"nkey"`
 	Number   string       `json:"number"`
-	Was      *bus.UserKey `json:"was"`      // the key for which this handle stood before, if it was another
+	Was      *bus.UserKey `json:"was"`      // the key that this username had before, if it was a different one
 	Verified *time.Time   `json:"verified"` // when the fingerprints were compared; null: never
 	Admin    bool         `json:"admin"`    // this user trusts them to appoint owners
 }
@@ -52,10 +53,11 @@ func (k *Keys) Fingerprint(ctx context.Context, name string) (UserFingerprint, e
 	if err != nil {
 		return UserFingerprint{}, err
 	}
+
 	out := UserFingerprint{User: key, NKey: key.NKey(), Number: seal.UserFingerprint(k.cfg.Identity.Key(), key)}
 	err = k.updateTrust(func(t *Trust) {
-		if was, ok := t.Handles[bus.Handle(name)]; ok && was != key {
-			out.Was = &was
+		if pinnedKey, ok := t.Handles[bus.Handle(name)]; ok && pinnedKey != key {
+			out.Was = &pinnedKey
 		}
 		out.Verified = t.Users[key].Verified
 		_, out.Admin = t.Admins[key]
@@ -68,12 +70,12 @@ func (k *Keys) Fingerprint(ctx context.Context, name string) (UserFingerprint, e
 func (k *Keys) Confirm(name string, user bus.UserKey, admin bool) error {
 	now := k.nowInSeconds()
 	return k.updateTrust(func(t *Trust) {
-		u := t.Users[user]
-		u.Verified = &now
-		u.Seen = cmp.Or(u.Seen, now)
-		t.Users[user] = u
-		if h, err := bus.ParseHandle(name); err == nil {
-			t.Handles[h] = user
+		trusted := t.Users[user]
+		trusted.Verified = &now
+		trusted.Seen = cmp.Or(trusted.Seen, now)
+		t.Users[user] = trusted
+		if username, err := bus.ParseHandle(name); err == nil { // name may be a key instead
+			t.Handles[username] = user
 		}
 		if admin {
 			t.Admins[user] = TrustedAdmin{Seen: now}
@@ -95,13 +97,14 @@ func (k *Keys) TrustAdmin(admin bus.UserKey) error {
 func (k *Keys) ConfirmRoom(s RoomKeyStatus) error {
 	now := k.nowInSeconds()
 	return k.cfg.Trust.Update(func(t *Trust) error {
-		r := t.Rooms[s.Room]
-		if r.Epoch != s.Epoch || r.Roster != s.Roster {
+		room := t.Rooms[s.Room]
+		if room.Epoch != s.Epoch || room.Roster != s.Roster {
 			return bus.E(bus.Conflict, "the key of room %s has changed meanwhile: compare the fingerprint again", s.Room)
 		}
-		r.Verified = &now
-		r.Appointed = s.Epoch
-		t.Rooms[s.Room] = r
+
+		room.Verified = &now
+		room.Appointed = s.Epoch // the user has now seen all appointments of owners up to this epoch
+		t.Rooms[s.Room] = room
 		return nil
 	})
 }
@@ -115,13 +118,17 @@ func (k *Keys) ForgetRoom(ctx context.Context, id bus.RoomID) error {
 		return err
 	}
 	defer r.unlock()
+
+	// Keep an entry in the trust store, which marks the room as encrypted.
 	if err := k.updateTrust(func(t *Trust) {
-		if was, known := t.Rooms[id]; known {
-			t.Rooms[id] = TrustedRoom{Seen: was.Seen}
+		if trusted, known := t.Rooms[id]; known {
+			t.Rooms[id] = TrustedRoom{Seen: trusted.Seen}
 		}
 	}); err != nil {
 		return err
 	}
+
+	// Clear the keys and member lists in memory.
 	r.chain = nil
 	r.secrets = map[uint64]seal.Key{}
 	r.refreshedAt = time.Time{}

@@ -9,8 +9,8 @@ import (
 )
 
 // Forwarder returns the stored state of one of the caller's forwarders, and the node's current time. A forwarder is a
-// worker that delivers a durable room's messages elsewhere. Machines with the same identity share its state. The
-// revision is 0 if no state is stored yet.
+// worker that delivers a durable room's messages elsewhere. Hosts with the same identity share its state. The revision
+// is 0 if no state is stored yet.
 func (c *Client) Forwarder(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.ForwardInfo, time.Time, error) {
 	return c.forwarderRequest(ctx, http.MethodGet, id, name, nil)
 }
@@ -26,14 +26,15 @@ func (c *Client) UpdateForwarder(
 	return c.forwarderRequest(ctx, http.MethodPut, id, name, in)
 }
 
+// forwarderRequest reads or writes a forwarder's stored state. It returns that state and the node's current time.
 func (c *Client) forwarderRequest(
-	ctx context.Context, method string, id bus.RoomID, name bus.HookName, in any,
+	ctx context.Context, method string, id bus.RoomID, name bus.HookName, body any,
 ) (bus.ForwardInfo, time.Time, error) {
 	path := roomPath(id).join("/forwards/").joinName(name)
 	out, err := requestJSON[struct {
 		Forward bus.ForwardInfo
 		Now     time.Time
-	}](ctx, c, request{method: method, apiPath: path, idempotent: true, retryOn404: true}, in)
+	}](ctx, c, request{method: method, apiPath: path, idempotent: true, retryOn404: true}, body)
 	return out.Forward, out.Now, err
 }
 

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// This file keeps new connections and API reads from waiting for a frozen node. Its kernel accepts
-// TCP connections, so only the lack of any answer gives it away.
+// This file keeps new connections and API reads from waiting for a frozen node. Such a node's kernel accepts TCP
+// connections, so only the lack of any answer gives it away.
 
 const (
 	// greetingTimeout is how long a new Conn waits for the first bytes from the first server that it tries.
@@ -32,6 +32,7 @@ type greetingTimeoutConn struct {
 	once  sync.Once
 }
 
+// expectGreeting returns a connection that closes itself unless c receives data within timeout.
 func expectGreeting(c net.Conn, timeout time.Duration) net.Conn {
 	return &greetingTimeoutConn{Conn: c, timer: time.AfterFunc(timeout, func() { _ = c.Close() })}
 }
@@ -42,22 +43,29 @@ func (c *greetingTimeoutConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// cancelIfFrozen watches an API read at node i in the background, and calls cancel if the node appears frozen. A node
-// appears frozen if the read is slow and the node cannot complete a TLS handshake while the next node can. A slow query
-// or a slow link therefore cancels nothing. ctx must end when the read does. frozen is set to true if cancel is called.
+// cancelIfFrozen watches an API read at node i in the background. If the node appears frozen, it sets frozen to true
+// and calls cancel. A node appears frozen if the read is slow and the node cannot complete a TLS handshake while the
+// next node can. A slow query or a slow link therefore cancels nothing. ctx must be canceled when the read finishes.
 func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (frozen *atomic.Bool) {
 	frozen = new(atomic.Bool)
 	go func() {
 		if !sleep(ctx, slowReadThreshold) {
 			return
 		}
-		silent, responded := context.WithCancel(ctx)
-		defer responded()
+
+		// Race a handshake with node i against one with the next node. The race is called off as soon as node i
+		// responds.
+		raceCtx, endRace := context.WithCancel(ctx)
+		defer endRace()
 		go func() {
-			defer responded() // also after an error: the read itself will meet it
-			c.handshake(silent, i)
+			defer endRace() // also after an error, which the read itself will report
+			c.canHandshake(raceCtx, i)
 		}()
-		if sleep(silent, handshakeLead) && c.handshake(silent, (i+1)%len(c.urls())) && sleep(silent, handshakeLead/2) {
+
+		// Node i gets a head start, and a little more time after the other node has finished.
+		if sleep(raceCtx, handshakeLead) &&
+			c.canHandshake(raceCtx, (i+1)%len(c.urls())) &&
+			sleep(raceCtx, handshakeLead/2) {
 			frozen.Store(true)
 			cancel()
 		}
@@ -65,8 +73,8 @@ func (c *cluster) cancelIfFrozen(ctx context.Context, i int, cancel func()) (fro
 	return frozen
 }
 
-// handshake reports whether node i completes a TLS handshake.
-func (c *cluster) handshake(ctx context.Context, i int) bool {
+// canHandshake reports whether node i completes a TLS handshake.
+func (c *cluster) canHandshake(ctx context.Context, i int) bool {
 	conn, err := c.dialTLS(ctx, hostPort(c.urls()[i]))
 	if err == nil {
 		_ = conn.Close()

@@ -34,65 +34,75 @@ type Gap struct {
 // Err returns the gap as a *bus.Error whose hint suggests a command to run. The code is bus.Invalid for
 // GapUndecryptable, and bus.NotFound otherwise.
 func (g Gap) Err() error {
-	which := fmt.Sprintf("messages %d to %d of room %s are", g.First, g.Last, g.Room)
+	subject := fmt.Sprintf("messages %d to %d of room %s are", g.First, g.Last, g.Room)
 	if g.First == g.Last {
-		which = fmt.Sprintf("message %d of room %s is", g.First, g.Room)
+		subject = fmt.Sprintf("message %d of room %s is", g.First, g.Room)
 	}
+
 	switch g.Reason {
 	case GapLost:
-		return bus.E(bus.NotFound, "%s lost: neither retention nor a deletion explains the gap", which).
+		return bus.E(bus.NotFound, "%s lost: neither retention nor a deletion explains the gap", subject).
 			WithHint("an admin runs: unibusctl --direct cluster check --deep")
 	case GapUndecryptable:
-		return bus.E(bus.Invalid, "%s skipped: decryption has failed", which).WithHint("unibusctl room check %s", g.Room)
+		return bus.E(bus.Invalid, "%s skipped: decryption has failed", subject).WithHint("unibusctl room check %s", g.Room)
 	default:
-		return bus.E(bus.NotFound, "%s no longer stored", which).WithHint("unibusctl room show %s", g.Room)
+		return bus.E(bus.NotFound, "%s no longer stored", subject).WithHint("unibusctl room show %s", g.Room)
 	}
 }
 
 // seqRange is a range of sequence numbers, both included.
 type seqRange struct{ First, Last uint64 }
 
-// splitGaps divides the missing sequence numbers from first to last into gaps of expired and of lost messages. It
-// leaves out messages that were deleted.
-func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (out []Gap) {
+// splitGaps explains why the sequence numbers from first to last (inclusive) are missing from p. It divides them into
+// ranges of expired and of lost messages, and leaves out deleted messages.
+func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (gaps []Gap) {
 	for first <= last {
-		i, hidden := slices.BinarySearch(p.Hidden, first)
-		if hidden {
+		// Skip deleted messages, which p.Hidden lists.
+		nextDeleted, isDeleted := slices.BinarySearch(p.Hidden, first)
+		if isDeleted {
 			first++
 			continue
 		}
-		g := Gap{room, first, last, GapExpired}
-		if i < len(p.Hidden) {
-			g.Last = min(last, p.Hidden[i]-1)
+
+		// The gap ends before the next deleted message, or where the reason changes between expired and lost.
+		gap := Gap{room, first, last, GapExpired}
+		if nextDeleted < len(p.Hidden) {
+			gap.Last = min(last, p.Hidden[nextDeleted]-1)
 		}
 		for _, lost := range p.Lost {
 			switch {
-			case lost.First > first:
-				g.Last = min(g.Last, lost.First-1)
-			case lost.Last >= first:
-				g.Last = min(g.Last, lost.Last)
-				g.Reason = GapLost
+			case lost.First > first: // a lost range begins later
+				gap.Last = min(gap.Last, lost.First-1)
+			case lost.Last >= first: // the gap begins inside a lost range
+				gap.Last = min(gap.Last, lost.Last)
+				gap.Reason = GapLost
 			}
 		}
-		out = append(out, g)
-		first = g.Last + 1
+
+		gaps = append(gaps, gap)
+		first = gap.Last + 1
 	}
-	return out
+	return gaps
 }
 
 // gapsForQuery returns the ranges of expired and of lost messages in p, which is the response to q.
-func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
+func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (gaps []Gap) {
+	// Messages between q.After and the start of the page have expired. That doesn't apply to a state room, where they
+	// were replaced, or to a query that doesn't start at a sequence number.
 	if !p.State && !q.Newest && q.Since.IsZero() {
-		last := p.ExpiredTo
+		lastExpired := p.ExpiredTo
 		if len(p.Messages) > 0 && !p.Filtered {
-			last = p.Messages[0].Seq - 1
+			lastExpired = p.Messages[0].Seq - 1
 		}
-		out = slices.DeleteFunc(p.splitGaps(room, q.After+1, last), func(g Gap) bool { return g.Reason == GapLost })
+
+		// Lost ranges are added below.
+		gaps = slices.DeleteFunc(p.splitGaps(room, q.After+1, lastExpired), func(g Gap) bool { return g.Reason == GapLost })
 	}
+
 	for _, lost := range p.Lost {
-		out = append(out, Gap{room, lost.First, lost.Last, GapLost})
+		gaps = append(gaps, Gap{room, lost.First, lost.Last, GapLost})
 	}
-	return out
+	return gaps
 }
 
 // HistoryPage is like History, but also returns the gaps in the page: the ranges of expired and of lost messages. It
@@ -100,10 +110,13 @@ func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (out []Gap) {
 // message of the page, or the end of the room if the room is empty. A query by Since or Newest reports no expired
 // messages.
 func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Message, gaps []Gap, err error) {
-	if r.encrypted { // only all messages of a sender show whether the servers withhold one
+	// In an encrypted room, read all topics. Only a sender's complete sequence shows whether the servers are
+	// withholding a message.
+	if r.encrypted {
 		q.Topic = ""
 	}
-	for omitted := 0; ; {
+
+	for undecryptable := 0; ; {
 		page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, q)
 		if err != nil {
 			return nil, nil, err
@@ -111,18 +124,23 @@ func (r *Room) HistoryPage(ctx context.Context, q MessageQuery) (messages []Mess
 		if messages, err = r.decryptPage(ctx, page); err != nil {
 			return nil, nil, err
 		}
-		omitted += len(page.Messages) - len(messages)
+		undecryptable += len(page.Messages) - len(messages)
+
 		for _, g := range page.gapsForQuery(r.id, q) {
 			if !slices.Contains(gaps, g) { // a gap at the end of the room is repeated in the next page
 				gaps = append(gaps, g)
 			}
 		}
+
 		if len(messages) > 0 || len(page.Messages) == 0 || q.Newest {
-			if omitted > 0 {
-				r.conn.reportMissed(r.id, errUndecryptable(r.id, uint64(omitted)))
+			if undecryptable > 0 {
+				r.conn.reportMissed(r.id, errUndecryptable(r.id, uint64(undecryptable)))
 			}
 			return messages, gaps, nil
 		}
+
+		// No message in this page could be decrypted. Read on, because an empty result would mean that there are no
+		// more.
 		q = MessageQuery{After: page.Messages[len(page.Messages)-1].Seq, Limit: q.Limit}
 	}
 }
@@ -137,7 +155,7 @@ func (r *RoomSubscription) reportGap(ctx context.Context, g Gap) {
 		switch {
 		case r.opts.OnGap != nil:
 			r.opts.OnGap(g)
-		case r.opts.OnLost == nil || g.Reason == GapLost:
+		case r.opts.OnLost == nil || g.Reason == GapLost: // OnLost alone is enough only for expired messages
 			r.sub.mu.Lock()
 			defer r.sub.mu.Unlock()
 			r.sub.reportMissed(g.Err())

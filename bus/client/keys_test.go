@@ -252,7 +252,7 @@ func (u *testUser) alertCount() int {
 
 func (u *testUser) seal(t testing.TB, text string) ([]byte, error) {
 	t.Helper()
-	raw, err := u.keys.keysForRoom("ops").seal(t.Context(), seal.Plaintext{Topic: "disk", Payload: []byte(text)})
+	raw, err := u.keys.keysForRoom("ops").encrypt(t.Context(), seal.Plaintext{Topic: "disk", Payload: []byte(text)})
 	if err != nil {
 		return nil, err
 	}

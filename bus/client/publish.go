@@ -333,7 +333,7 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 	ctx, cancel := context.WithCancel(first)
 	defer cancel()
 	defer context.AfterFunc(closing, cancel)()
-	raw, err := r.keys.seal(ctx, plain...)
+	raw, err := r.keys.encrypt(ctx, plain...)
 	switch {
 	case err != nil && first.Err() != nil:
 		rest = messages[1:]

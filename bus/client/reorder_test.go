@@ -120,12 +120,12 @@ func TestBufferedMessagesAreNotFetched(t *testing.T) {
 	for seq := uint64(5); seq <= 9; seq++ {
 		h.feed.put(Message{Seq: seq})
 	}
-	h.feed.recordHead(8)
+	h.feed.recordHighestSeq(8)
 	if a.processBuffered(); a.hasMissing() || len(heard) != 5 {
 		t.Errorf("of what has come, %v is heard; something is missing: %v", heard, a.hasMissing())
 	}
 	h.feed.put(Message{Seq: 12})
-	h.feed.recordHead(14)
+	h.feed.recordHighestSeq(14)
 	if a.processBuffered(); !a.hasMissing() || a.nextSeq != 10 || a.highestSeq != 14 || len(a.pending) != 1 {
 		t.Errorf("behind a gap: %+v", a)
 	}
