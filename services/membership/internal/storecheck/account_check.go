@@ -22,17 +22,17 @@ const (
 // accountsCheck is the work of Check on all replicas of application accounts.
 type accountsCheck struct {
 	orders        Orders
-	isJudged      bool // see judgesAccounts
+	reportDamage  bool // see reportsAccountDamage
 	thoroughUntil time.Time
 
-	changedLeft, unchangedLeft int64 // bytes
-	consumersTime              time.Duration
+	changedBudget, unchangedBudget int64 // bytes
+	consumersElapsed               time.Duration
 }
 
-func (a *accountsCheck) mayRead(file fileInfo) bool { return spend(&a.changedLeft, file.Size) }
+func (a *accountsCheck) mayRead(file fileInfo) bool { return spend(&a.changedBudget, file.Size) }
 
 func (a *accountsCheck) mayReread(b *block) bool {
-	return a.isJudged && time.Now().Before(a.thoroughUntil) && spend(&a.unchangedLeft, b.File.Size)
+	return a.reportDamage && time.Now().Before(a.thoroughUntil) && spend(&a.unchangedBudget, b.File.Size)
 }
 
 // spend takes the cost of reading a file from a budget, and reports false if none was left.
@@ -49,8 +49,8 @@ func (s *Store) checkAccounts(
 	ctx context.Context, orders Orders, notices map[string]DamageNotice, thoroughUntil time.Time,
 ) (changed []DamageNotice, err error) {
 	a := &accountsCheck{
-		orders: orders, isJudged: s.judgesAccounts(orders), thoroughUntil: thoroughUntil,
-		changedLeft: startReadLimit, unchangedLeft: startReadLimit,
+		orders: orders, reportDamage: s.reportsAccountDamage(orders), thoroughUntil: thoroughUntil,
+		changedBudget: startReadLimit, unchangedBudget: startReadLimit,
 	}
 	var errs []error
 	for _, r := range s.accountReplicas() {
@@ -59,7 +59,7 @@ func (s *Store) checkAccounts(
 		}
 		before := notices[r.id()]
 		c := &replicaCheck{Store: s, replica: r, notice: before, order: orders.orderFor(r.id(), before), reread: a.mayReread}
-		if err := errors.Join(c.runForAccount(a), c.copySettingsBack()); err != nil {
+		if err := errors.Join(c.runForAccount(a), c.restoreInterestSettings()); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.id(), err))
 		}
 		if c.notice.isNewsAfter(before) {
@@ -79,18 +79,18 @@ func (c *replicaCheck) runForAccount(a *accountsCheck) error {
 		return err
 	}
 	r.App.Replicas = in.nextLedger.App.Replicas
-	if err := c.followStream(); err != nil {
+	if err := c.refreshAccountNotice(); err != nil {
 		return err
 	}
-	if !a.isJudged || !r.isRepairable() || r.raftDir == "" {
-		return c.mendWithoutRepair(in, a)
+	if !a.reportDamage || !r.isRepairable() || r.raftDir == "" {
+		return c.keepAccountReplica(in, a)
 	}
 	consumersErr := c.checkAccountConsumers(a)
-	return errors.Join(c.repairAccount(in, a), consumersErr)
+	return errors.Join(c.repairAccountReplica(in, a), consumersErr)
 }
 
-// followStream brings the notice in line with the stream, and removes it if it was about an earlier stream of this name.
-func (c *replicaCheck) followStream() error {
+// refreshAccountNotice brings the notice in line with the stream, and removes it if it was about an earlier stream of this name.
+func (c *replicaCheck) refreshAccountNotice() error {
 	n, isOver := c.noticeForStream(c.notice, c.replica)
 	if !isOver {
 		return c.update(n)
@@ -100,8 +100,8 @@ func (c *replicaCheck) followStream() error {
 	return c.removeNotice(c.replica.id())
 }
 
-// repairAccount is checkStream for a stream of an application account that has three replicas.
-func (c *replicaCheck) repairAccount(in *inspection, a *accountsCheck) error {
+// repairAccountReplica is checkStream for a stream of an application account that has three replicas.
+func (c *replicaCheck) repairAccountReplica(in *inspection, a *accountsCheck) error {
 	if isDone, err := c.followOrder(); isDone {
 		return err
 	}
@@ -113,34 +113,34 @@ func (c *replicaCheck) repairAccount(in *inspection, a *accountsCheck) error {
 			return err
 		}
 	case c.notice.State != StateInUse:
-		return c.mendAccount(in, a)
+		return c.prepareAccountReplica(in, a)
 	}
 	return c.repair(in, true)
 }
 
-// mendWithoutRepair ends the check of a replica whose files stay in use, whatever the inspection has found.
-func (c *replicaCheck) mendWithoutRepair(in *inspection, a *accountsCheck) error {
+// keepAccountReplica ends the check of a replica whose files stay in use, whatever the inspection has found.
+func (c *replicaCheck) keepAccountReplica(in *inspection, a *accountsCheck) error {
 	isSettled := c.replica.App.Replicas > 0
-	if a.isJudged && isSettled {
-		if err := c.update(c.notice.withUnrepaired(in)); err != nil {
+	if a.reportDamage && isSettled {
+		if err := c.update(c.notice.withUnrepairedFindings(in)); err != nil {
 			return err
 		}
 	}
 	in.findings = nil
-	return c.mendAccount(in, a)
+	return c.prepareAccountReplica(in, a)
 }
 
 func (c *replicaCheck) checkAccountConsumers(a *accountsCheck) error {
-	if a.consumersTime > startConsumersTimeout {
+	if a.consumersElapsed > startConsumersTimeout {
 		return nil
 	}
 	began := time.Now()
-	defer func() { a.consumersTime += time.Since(began) }()
+	defer func() { a.consumersElapsed += time.Since(began) }()
 	return c.checkItsConsumers()
 }
 
-// mendAccount prepares a replica of an account for the start of the server, and saves its ledger.
-func (c *replicaCheck) mendAccount(in *inspection, a *accountsCheck) error {
+// prepareAccountReplica prepares a replica of an account for the start of the server, and saves its ledger.
+func (c *replicaCheck) prepareAccountReplica(in *inspection, a *accountsCheck) error {
 	if in.nextLedger.App.Replicas == 0 {
 		return c.commitInspection(in)
 	}
@@ -164,7 +164,7 @@ func (c *replicaCheck) mendAccount(in *inspection, a *accountsCheck) error {
 		// deleted instead of copying them.
 		err = dropIndex(in.streamDir)
 		if !a.orders.marksEndInAccount() {
-			in.nextLedger.App.StalledAt = in.snapshot.index
+			in.nextLedger.App.StalledSnapshot = in.snapshot.index
 		}
 	}
 	return errors.Join(err, c.update(c.notice.withRefill(in)), c.commitInspection(in))
@@ -172,7 +172,7 @@ func (c *replicaCheck) mendAccount(in *inspection, a *accountsCheck) error {
 
 // isOrderedToMarkEnd reports whether the nodes have agreed that a replica does without the last messages of its snapshot.
 func (c *replicaCheck) isOrderedToMarkEnd(in *inspection) (bool, error) {
-	isStalled := !in.isComplete && in.snapshot.index != 0 && in.App.StalledAt == in.snapshot.index
+	isStalled := !in.isComplete && in.snapshot.index != 0 && in.App.StalledSnapshot == in.snapshot.index
 	if c.order.Action != MarkEnd || !isStalled || c.notice.HasCopy() {
 		return false, nil
 	}

@@ -8,20 +8,20 @@ const maxIndexLen = 64 << 20
 // blockIndex is what the server had when it last wrote its index: every two minutes if something has changed, and when it
 // stopped. The zero value means that there is no usable index.
 type blockIndex struct {
-	lastSeq uint64
-	blocks  []indexedBlock // those with messages, oldest first
-	newest  int            // number of the block to which the server was appending
+	lastSeq     uint64
+	blocks      []indexedBlock // those with messages, oldest first
+	newestBlock int            // number of the block to which the server was appending
 	// lastChecksum is the checksum at the end of the newest block.
 	lastChecksum uint64
 }
 
 // indexedBlock is one block of a blockIndex.
 type indexedBlock struct {
-	index          int
-	oldest, newest uint64 // of the messages that were not removed
-	messages       uint64
-	oldestAt       int64 // time of the oldest message
-	hasTimers      bool  // a message has a TTL or a schedule, and so may go without a trace
+	index                int
+	oldestSeq, newestSeq uint64 // of the messages that were not removed
+	messages             uint64
+	oldestAt             int64 // time of the oldest message
+	hasTimers            bool  // a message has a TTL or a schedule, and so may go without a trace
 }
 
 // parseBlockIndex returns the content of the named stream's index. An index that cannot be read is no damage: the server does not
@@ -50,7 +50,7 @@ func parseBlockIndex(stream string, data []byte) blockIndex {
 			index.blocks = append(index.blocks, b)
 		}
 	}
-	index.newest = int(d.uvarint())
+	index.newestBlock = int(d.uvarint())
 	index.lastChecksum = d.u64()
 	if d.failed {
 		return blockIndex{}
@@ -73,12 +73,12 @@ func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 		content.parseDeleted(d)
 		content.sortDeleted()
 	}
-	b.newest = content.newestLive()
-	b.oldest = content.firstSeq
-	if b.newest == 0 || content.isRemoved(b.oldest) {
-		b.oldest = b.newest
+	b.newestSeq = content.newestLive()
+	b.oldestSeq = content.firstSeq
+	if b.newestSeq == 0 || content.isRemoved(b.oldestSeq) {
+		b.oldestSeq = b.newestSeq
 	}
-	if span := content.lastSeq + 1 - content.firstSeq; b.newest > 0 && span > removed {
+	if span := content.lastSeq + 1 - content.firstSeq; b.newestSeq > 0 && span > removed {
 		b.messages = span - removed
 	}
 	return b

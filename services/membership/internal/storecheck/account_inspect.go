@@ -20,10 +20,10 @@ type accountInspection struct {
 	mayRead      func(fileInfo) bool
 	storeCreated time.Time // when this node's server first ran on this store; zero if unknown
 
-	config accountConfig
-	index  blockIndex
-	blocks map[int]block // by number: those whose present content is known
-	exists map[int]bool  // by number: all block files, also those that were not read
+	config     accountConfig
+	index      blockIndex
+	blocks     map[int]block // by number: those whose present content is known
+	fileExists map[int]bool  // by number: all block files, also those that were not read
 }
 
 func (in *inspection) runForAccount() error {
@@ -134,7 +134,7 @@ func (in *inspection) readBlocksWithin(reader blockReader) error {
 	known := blocksByIndex(in.Blocks)
 	a := &in.account
 	a.blocks = map[int]block{}
-	a.exists = map[int]bool{}
+	a.fileExists = map[int]bool{}
 	var blocks []block
 	hasEnd := false
 	for _, index := range slices.Backward(indexes) {
@@ -150,7 +150,7 @@ func (in *inspection) readBlocksWithin(reader blockReader) error {
 		} else if err != nil {
 			return err
 		}
-		a.exists[index] = true
+		a.fileExists[index] = true
 		if !isPostponed {
 			a.blocks[index] = b
 			hasEnd = hasEnd || b.Last != 0
@@ -165,11 +165,11 @@ func (in *inspection) readBlocksWithin(reader blockReader) error {
 }
 
 // highest returns the highest sequence number in the blocks that were read.
-func (a *accountInspection) highest() (highest uint64) {
+func (a *accountInspection) highest() (highestSeq uint64) {
 	for _, b := range a.blocks {
-		highest = max(highest, b.Highest)
+		highestSeq = max(highestSeq, b.Highest)
 	}
-	return highest
+	return highestSeq
 }
 
 // checkAccountRaft is like checkRaft, but does not compare the log with its earlier state in the ledger. The server resets the
@@ -205,7 +205,7 @@ func (in *inspection) checkAccountBlocks() {
 			continue
 		}
 		d := in.describeFault(b, max(b.Highest, highestSeq(blocks[:i])))
-		d.lostBytes = weigh(in.countLost(b, d))
+		d.lostBytes = estimateLostBytes(in.countLost(b, d))
 		d.isProven = was.Fault == "" && was.File.sameFile(b.File) && b.Valid < was.Valid
 		in.findings = append(in.findings, d)
 	}
@@ -234,23 +234,23 @@ func (in *inspection) checkAccountEnd() (err error) {
 	next := &in.nextLedger
 	if in.isComplete {
 		next.Synced = in.snapshot.lastSeq
-		next.App.StalledAt = 0
+		next.App.StalledSnapshot = 0
 		return nil
 	}
 	next.Synced = min(in.Synced, highest)
-	if next.App.StalledAt != in.snapshot.index {
-		next.App.StalledAt = 0
+	if next.App.StalledSnapshot != in.snapshot.index {
+		next.App.StalledSnapshot = 0
 	}
-	if in.serverStopped && len(in.findings) == 0 && in.hasOnlyLostItsMarker(highest) {
+	if in.serverStopped && len(in.findings) == 0 && in.hasLostOnlyEndMarker(highest) {
 		in.lacksMarker, err = in.explainsEnd(&messageFiles{config: in.account.config.streamConfig, highest: highest})
 	}
 	return err
 }
 
-// hasOnlyLostItsMarker reports whether the files are as a power cut leaves them after the server has removed the last messages: the
+// hasLostOnlyEndMarker reports whether the files are as a power cut leaves them after the server has removed the last messages: the
 // replica had the end of its snapshot, the blocks with that end are gone, and a newer block has no message. A replica that was
 // still copying, or whose last block was lost, must get the rest from the leader instead.
-func (in *inspection) hasOnlyLostItsMarker(highest uint64) bool {
+func (in *inspection) hasLostOnlyEndMarker(highest uint64) bool {
 	a := &in.account
 	hadEnd := max(in.Synced, highestSeq(in.Blocks), a.index.lastSeq) >= in.snapshot.lastSeq
 	blocks := in.nextLedger.Blocks
@@ -260,11 +260,11 @@ func (in *inspection) hasOnlyLostItsMarker(highest uint64) bool {
 	newest := blocks[len(blocks)-1]
 	contradicts := func(index int, first, last uint64) bool {
 		heldEnd := last > highest && first != 0 && first <= in.snapshot.lastSeq
-		return heldEnd && (a.exists[index] || index > newest.Index)
+		return heldEnd && (a.fileExists[index] || index > newest.Index)
 	}
 	// A replay can number the blocks anew, and leaves the index as it was.
 	isIndexStale := len(in.Blocks) > 0 && in.Blocks[len(in.Blocks)-1].File.ModTime > in.app.index.file.ModTime
 	return newest.Last == 0 &&
 		!slices.ContainsFunc(in.Blocks, func(b block) bool { return contradicts(b.Index, b.First, b.Last) }) &&
-		(isIndexStale || !slices.ContainsFunc(a.index.blocks, func(b indexedBlock) bool { return contradicts(b.index, b.oldest, b.newest) }))
+		(isIndexStale || !slices.ContainsFunc(a.index.blocks, func(b indexedBlock) bool { return contradicts(b.index, b.oldestSeq, b.newestSeq) }))
 }

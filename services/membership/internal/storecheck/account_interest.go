@@ -10,11 +10,11 @@ import (
 // interestRetention is the retention of a stream that keeps a message only while a consumer wants it.
 const interestRetention = "interest"
 
-// copySettingsBack gives a replica of an interest stream the settings that were set aside with its messages.
+// restoreInterestSettings gives a replica of an interest stream the settings that were set aside with its messages.
 //
 // A server that finds no settings makes the stream before its consumers, and drops each message that it replays or copies in
 // between, because no consumer wants it. With the settings it loads the consumers first. test/upstream verifies both.
-func (c *replicaCheck) copySettingsBack() error {
+func (c *replicaCheck) restoreInterestSettings() error {
 	r := c.replica
 	isToBeFilled := c.notice.State == StateQuarantined && !c.notice.Held
 	if !isToBeFilled || exists(filepath.Join(r.streamDir, "meta.inf")) {

@@ -13,9 +13,9 @@ const (
 	indexDelay = 5 * time.Second
 
 	// After the loss of a store, the server creates its streams again. The check recognizes such a stream while the new store
-	// is younger than newStoreAge, if the stream was created within remakeTime of the store.
-	newStoreAge = time.Hour
-	remakeTime  = 10 * time.Minute
+	// is younger than newStoreAge, if the stream was created within recreateWindow of the store.
+	newStoreAge    = time.Hour
+	recreateWindow = 10 * time.Minute
 )
 
 // absentBlock is a block that the index names, and that has no file.
@@ -33,18 +33,18 @@ func (in *inspection) checkIndexedBlocks() error {
 	isReported := in.hasDamage(Messages)
 	for _, named := range a.index.blocks {
 		now, isRead := a.blocks[named.index]
-		isPostponed := a.exists[named.index] && !isRead
-		if isPostponed || now.Highest >= named.newest || (now.Fault != "" && isReported) {
+		isPostponed := a.fileExists[named.index] && !isRead
+		if isPostponed || now.Highest >= named.newestSeq || (now.Fault != "" && isReported) {
 			continue
 		}
 		was := known[named.index]
-		wasIntact := was.Fault == "" && was.Last >= named.newest
+		wasIntact := was.Fault == "" && was.Last >= named.newestSeq
 		isLost, err := in.isCertainlyLost(named, now, was)
 		if err != nil {
 			return err
 		}
-		description := fmt.Sprintf("%s ends before message %d, which its index names", now.name(), named.newest)
-		if !a.exists[named.index] {
+		description := fmt.Sprintf("%s ends before message %d, which its index names", now.name(), named.newestSeq)
+		if !a.fileExists[named.index] {
 			description = fmt.Sprintf("%d.blk is gone with %d messages that its index names", named.index, named.messages)
 			first, isKnown := in.app.absent[named.index]
 			if !isKnown {
@@ -56,16 +56,16 @@ func (in *inspection) checkIndexedBlocks() error {
 			isLost = isLost || isNamedAgain
 		}
 		if isLost {
-			lost := min(named.messages, named.newest-now.Highest)
-			in.findings = append(in.findings, damage{part: Messages, description: description, isProven: wasIntact, lostBytes: weigh(lost)})
+			lost := min(named.messages, named.newestSeq-now.Highest)
+			in.findings = append(in.findings, damage{part: Messages, description: description, isProven: wasIntact, lostBytes: estimateLostBytes(lost)})
 		}
 	}
 	in.app.absent = absent
 	return nil
 }
 
-// weigh returns the value of lostBytes for a number of lost messages. Their sizes are not always known, so all count the same.
-func weigh(messages uint64) int64 { return int64(messages) * recordHeaderLen }
+// estimateLostBytes returns the value of lostBytes for a number of lost messages. Their sizes are not always known, so all count the same.
+func estimateLostBytes(messages uint64) int64 { return int64(messages) * recordHeaderLen }
 
 // countLost returns the number of messages that a block with an invalid record has lost. d is the description of that fault.
 func (in *inspection) countLost(b block, d damage) (messages uint64) {
@@ -73,8 +73,8 @@ func (in *inspection) countLost(b block, d damage) (messages uint64) {
 		messages += r.Last + 1 - r.First
 	}
 	for _, named := range in.account.index.blocks {
-		if named.index == b.Index && named.newest > d.lostKnownThrough {
-			messages += named.newest - d.lostKnownThrough
+		if named.index == b.Index && named.newestSeq > d.lostKnownThrough {
+			messages += named.newestSeq - d.lostKnownThrough
 		}
 	}
 	return messages
@@ -104,8 +104,8 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 	case removesWithoutLog && !in.isUntouchedSinceIndex(named):
 		return false, nil
 	}
-	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && named.newest > in.account.highest()
-	lacked := slices.DeleteFunc([]uint64{named.oldest, named.newest}, func(seq uint64) bool {
+	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && named.newestSeq > in.account.highest()
+	lacked := slices.DeleteFunc([]uint64{named.oldestSeq, named.newestSeq}, func(seq uint64) bool {
 		return seq <= now.Highest || seq > in.snapshot.lastSeq || in.snapshot.isRemoved(seq)
 	})
 	if isCopying || len(lacked) == 0 {
@@ -136,13 +136,13 @@ func (c *logChanges) mayRemove(seq uint64, config streamConfig) bool {
 // and begins a new block before it removes the newest.
 func (in *inspection) isUntouchedSinceIndex(named indexedBlock) bool {
 	a := &in.account
-	for index := range a.exists {
+	for index := range a.fileExists {
 		b, isRead := a.blocks[index]
 		if index != named.index && isRead && b.File.ModTime >= in.app.index.file.ModTime {
 			return false
 		}
 	}
-	leavesTrace := named.messages > 1 || named.index == a.index.newest
+	leavesTrace := named.messages > 1 || named.index == a.index.newestBlock
 	return in.serverStopped && leavesTrace && a.config.PersistMode != "async"
 }
 
@@ -150,10 +150,10 @@ func (in *inspection) isUntouchedSinceIndex(named indexedBlock) bool {
 func (in *inspection) checkSingleReplica() {
 	next := &in.nextLedger.App
 	switch {
-	case in.hasBegunAgain():
+	case in.hasRestartedSequence():
 		in.addDamage(Emptied, "", "it had messages up to %d", in.App.NewestSeq)
 		next.NewestSeq = 0
-	case in.isOlderThanStore():
+	case in.wasRecreatedAfterStoreLoss():
 		in.addDamage(Emptied, "", "the store of this node is newer than the stream")
 	}
 	next.NewestSeq = max(next.NewestSeq, in.account.highest())
@@ -162,8 +162,8 @@ func (in *inspection) checkSingleReplica() {
 	}
 }
 
-// hasBegunAgain reports whether a stream has started anew: its sequence numbers are back at 0, or some are used for a second time.
-func (in *inspection) hasBegunAgain() bool {
+// hasRestartedSequence reports whether a stream has started anew: its sequence numbers are back at 0, or some are used for a second time.
+func (in *inspection) hasRestartedSequence() bool {
 	was := in.App
 	if was.NewestSeq == 0 || in.account.config.PersistMode == "async" {
 		return false
@@ -176,10 +176,10 @@ func (in *inspection) hasBegunAgain() bool {
 	return in.account.highest() == 0
 }
 
-// isOlderThanStore reports whether the server has lost its whole store, and has then created this stream again from the other
+// wasRecreatedAfterStoreLoss reports whether the server has lost its whole store, and has then created this stream again from the other
 // nodes' list of streams. A stream that a program has moved here is older than the store too, but it had a Raft group during the
 // move, and has brought its older messages.
-func (in *inspection) isOlderThanStore() bool {
+func (in *inspection) wasRecreatedAfterStoreLoss() bool {
 	store := in.account.storeCreated
 	isNewStore := !store.IsZero() && in.now.Sub(store) < newStoreAge
 	if !isNewStore || in.App.WasReplicated || !in.App.Created.Before(store) {
@@ -192,6 +192,6 @@ func (in *inspection) isOlderThanStore() bool {
 	}
 	dir, err := stat(in.streamDir)
 	madeAfter := time.Unix(0, dir.Born).Sub(store)
-	isMadeSoonAfter := madeAfter > -time.Second && madeAfter < remakeTime
+	isMadeSoonAfter := madeAfter > -time.Second && madeAfter < recreateWindow
 	return err == nil && (dir.Born == 0 || isMadeSoonAfter)
 }

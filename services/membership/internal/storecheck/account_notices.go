@@ -53,9 +53,9 @@ func (n DamageNotice) isAbout(r *replica) bool {
 // removeNotice deletes a notice with the files that it has kept.
 func (s *Store) removeNotice(id string) error { return os.RemoveAll(s.noticeDir(id)) }
 
-// withUnrepaired returns the notice after an inspection of a stream with fewer than three replicas. It moves the findings from the
+// withUnrepairedFindings returns the notice after an inspection of a stream with fewer than three replicas. It moves the findings from the
 // inspection into the ledger, so that they are not reported again once an operator has accepted the loss.
-func (n DamageNotice) withUnrepaired(in *inspection) DamageNotice {
+func (n DamageNotice) withUnrepairedFindings(in *inspection) DamageNotice {
 	next := &in.nextLedger.App
 	for _, d := range in.findings {
 		if slices.Contains(next.Reported, d.description) || len(next.Reported) == maxReported {
@@ -74,15 +74,15 @@ func (n DamageNotice) withUnrepaired(in *inspection) DamageNotice {
 	return n
 }
 
-// hasUnreportedFindings reports whether an inspection has found something that withUnrepaired has not seen before.
+// hasUnreportedFindings reports whether an inspection has found something that withUnrepairedFindings has not seen before.
 func (in *inspection) hasUnreportedFindings() bool {
 	return len(in.App.Reported) < maxReported &&
 		slices.ContainsFunc(in.findings, func(d damage) bool { return !slices.Contains(in.App.Reported, d.description) })
 }
 
-// describeLoneConsumers names the durable consumers of a stream that have their only replica on this node, with their positions.
+// describeSingleReplicaConsumers names the durable consumers of a stream that have their only replica on this node, with their positions.
 // The server moves such a consumer back to the start when it finds the stream empty. It returns "" if there are none.
-func describeLoneConsumers(streamDir string) string {
+func describeSingleReplicaConsumers(streamDir string) string {
 	const maxNamed = 5
 	names, _ := listDir(filepath.Join(streamDir, "obs")) // what cannot be read is not named
 	var lone []string

@@ -19,10 +19,10 @@ type accountLedger struct {
 	Created  time.Time `json:"created"`  // of the stream, which tells it from another of the same name
 	Replicas int       `json:"replicas"` // 0 while their number changes
 
-	// StalledAt is set if the replica lacked the last messages of its Raft snapshot when its server was stopped, and still lacks
+	// StalledSnapshot is set if the replica lacked the last messages of its Raft snapshot when its server was stopped, and still lacks
 	// them. It is the index of that snapshot. Only such a replica can be ordered to do without these messages, so that no program
 	// can cause the restart that this order needs.
-	StalledAt uint64 `json:"stalled_at,omitempty"`
+	StalledSnapshot uint64 `json:"stalled_at,omitempty"`
 
 	// The newest message of a stream with one replica, by which the check sees that the stream has begun again.
 	NewestSeq uint64 `json:"newest_seq,omitempty"`
@@ -113,7 +113,7 @@ func (l *ledger) forgetLog() {
 	l.Committed = 0
 	l.Log = nil
 	l.Synced = 0
-	l.App.StalledAt = 0
+	l.App.StalledSnapshot = 0
 }
 
 // accountReplicas returns the replicas of application accounts that have files. The smallest come first, so that one large stream
@@ -138,9 +138,9 @@ func (s *Store) replicaOf(id string) *replica {
 	return nil
 }
 
-// judgesAccounts reports whether damage in application accounts gets notices. That begins at level 10, because nodes of earlier
+// reportsAccountDamage reports whether damage in application accounts gets notices. That begins at level 10, because nodes of earlier
 // levels know a stream by its name alone. What a crash has left is mended at every level.
-func (s *Store) judgesAccounts(orders Orders) bool {
+func (s *Store) reportsAccountDamage(orders Orders) bool {
 	level, _ := strconv.Atoi(s.remember("level", "")) // 0 before the first orders
 	// Keep the highest level seen: a level never falls, but a service that has just started reports the first level
 	// until it has a quorum.

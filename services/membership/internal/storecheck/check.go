@@ -233,7 +233,7 @@ func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
 	if !n.HasCopy() {
 		n.Copy.Snapshot = in.snapshot.index
 		if in.isOfApp() {
-			n.Rewound = describeLoneConsumers(in.streamDir)
+			n.Rewound = describeSingleReplicaConsumers(in.streamDir)
 		}
 		if n.Copy.Dir, err = c.freeDir(n.Stream, c.replica.movedPaths(withLog)); err != nil {
 			return err

@@ -30,7 +30,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		if r == nil {
 			return nil // the server makes a missing replica when it starts
 		}
-		if r.isOfApp() && !s.judgesAccounts(s.readOrders()) {
+		if r.isOfApp() && !s.reportsAccountDamage(s.readOrders()) {
 			return fmt.Errorf("a replica of %s cannot be replaced before level %d of the storage format", name, stream.Level10)
 		}
 		if !r.isRepairable() {

@@ -24,10 +24,10 @@ func (in *inspection) dropStaleExpiries() error {
 // describesEnd reports whether the blocks in dir end as they did when the index was written.
 func (index blockIndex) describesEnd(dir string) bool {
 	numbers, err := listBlocks(dir)
-	if err != nil || len(numbers) == 0 || numbers[len(numbers)-1] != index.newest {
+	if err != nil || len(numbers) == 0 || numbers[len(numbers)-1] != index.newestBlock {
 		return false
 	}
-	newest := block{Index: index.newest}
+	newest := block{Index: index.newestBlock}
 	f, err := os.Open(filepath.Join(dir, newest.name()))
 	if err != nil {
 		return false

@@ -11,7 +11,7 @@ import (
 )
 
 // This file gives the empty store of a refill the settings of its interest streams and their consumers. The server then has the
-// consumers before the first message, and skips none: see copySettingsBack.
+// consumers before the first message, and skips none: see restoreInterestSettings.
 
 const (
 	// formerStoreName is the directory beside the store to which a refill moves it, until the server has started.

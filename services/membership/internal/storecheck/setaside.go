@@ -30,7 +30,7 @@ func (r *replica) messagePaths() []movedPath {
 	}
 	// The consumers' files stay. A consumer with a single replica then gets the messages again; if it were created anew with the
 	// policy "new", it would skip them. The settings go, so that the server does not load the stream, but creates it again.
-	// An interest stream gets a copy of them back: see copySettingsBack.
+	// An interest stream gets a copy of them back: see restoreInterestSettings.
 	return []movedPath{
 		{"settings", filepath.Join(r.streamDir, "meta.inf")},
 		{"settings-sum", filepath.Join(r.streamDir, "meta.sum")},
