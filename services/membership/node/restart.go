@@ -41,7 +41,7 @@ type restartNeed struct {
 // code returns the fault with which a node requests this restart.
 func (need restartNeed) code() bus.FaultCode {
 	switch {
-	case need.stream == storecheck.StreamsInDoubt:
+	case need.stream == storecheck.SuspectStreams:
 		return condition.RestartToCopy
 	case need.needsPermit:
 		return condition.RestartForDamage

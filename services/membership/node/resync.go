@@ -49,7 +49,7 @@ func (s *doubtState) isComparing() bool { return !s.comparedAt.Equal(s.returnedA
 // doubtResult is the newest result of followDoubts. Its lists are only ever replaced.
 type doubtResult struct {
 	suspect.Decision
-	order    *storecheck.DoubtOrder // nil before the first decision
+	order    *storecheck.ResyncOrder // nil before the first decision
 	warnings []bus.NodeFault
 
 	doubted    []string            // the streams whose replica is short, or is being copied again
@@ -194,7 +194,7 @@ func (n *Node) decideDoubts(run *doubtRun) {
 	f, hasNewerPeer := n.gatherFactsLocked(run, now)
 	f.CanRestart = f.CanRestart && isKnownServer
 	isStopping := f.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
-	if n.doubts.ShouldReplace && isStopping && f.PeersServing && run.IsListComplete && n.doubts.order.Answers(&run.store) {
+	if n.doubts.ShouldReplace && isStopping && f.PeersServing && run.IsListComplete && n.doubts.order.AppliesTo(&run.store) {
 		return // a server that stops closes its streams, which would change the order
 	}
 	replace := n.judgeSuspectsLocked(run, found.standings, &f, now)
@@ -203,13 +203,13 @@ func (n *Node) decideDoubts(run *doubtRun) {
 		result.ShouldReplace = false
 		result.ShouldRestart = false
 	}
-	result.order.HasNoDoubts = result.Status == nil
-	result.order.DropsFiles = result.order.Finish && f.PeersServing && !hasNewerPeer
+	result.order.HasNoSuspects = result.Status == nil
+	result.order.DeleteOldFiles = result.order.Finish && f.PeersServing && !hasNewerPeer
 	if result.ShouldReplace {
 		result.order.Replace = replace
-		result.order.Given = now.UTC().Truncate(statsInterval) // each new order wakes the store check
+		result.order.IssuedAt = now.UTC().Truncate(statsInterval) // each new order wakes the store check
 		if f.IsEmptyStart {
-			result.order.Whole = slices.Clone(run.whole)
+			result.order.CompleteStreams = slices.Clone(run.whole)
 		}
 	}
 	n.listUnfitLocked(&result, run, found.standings)
@@ -258,7 +258,7 @@ func (n *Node) gatherFactsLocked(run *doubtRun, now time.Time) (f suspect.Facts,
 	f.ComparedFor = min(f.WaitedFor, now.Sub(run.listedAt))
 	f.PeersDownFor = now.Sub(run.awaySince)
 	f.RequestAge = now.Sub(store.RequestedAt)
-	f.IsRequested = f.RequestAge < storecheck.DoubtOrderTTL
+	f.IsRequested = f.RequestAge < storecheck.ResyncOrderTTL
 	f.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
 	f.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
 	isCheckWorking := n.cfg.StoreReport != "" && n.storeReport.Exchange == nil && (!store.IsEmptyStart() || !store.At.IsZero())
@@ -326,10 +326,10 @@ func (n *Node) judgeSuspectsLocked(run *doubtRun, standings map[string]suspect.C
 }
 
 // newOrder returns the order without its replacements. A repair is finished when its own suspects are whole, even if others remain.
-func (r *doubtRun) newOrder() *storecheck.DoubtOrder {
+func (r *doubtRun) newOrder() *storecheck.ResyncOrder {
 	isOfRepair := func(id string) bool { return r.store.IsEmptyStart() || slices.Contains(r.store.Prepared, id) }
 	isOver := r.IsListComplete && !slices.ContainsFunc(slices.Collect(maps.Keys(r.Suspects)), isOfRepair)
-	return &storecheck.DoubtOrder{At: r.store.At, Replacements: r.store.Replacements, Finish: r.store.IsRepairing() && isOver, Skips: r.skips}
+	return &storecheck.ResyncOrder{At: r.store.At, Replacements: r.store.Replacements, Finish: r.store.IsRepairing() && isOver, Skips: r.skips}
 }
 
 // listUnfitLocked adds the replicas of this node that should neither lead nor be copied.
@@ -352,7 +352,7 @@ func (n *Node) listUnfitLocked(result *doubtResult, run *doubtRun, standings map
 // doubtsLocked returns the newest result, or the first state of an empty start about which nothing has been decided.
 func (n *Node) doubtsLocked() doubtResult {
 	store := n.storeReport.Doubts
-	if store.IsEmptyStart() && !n.doubts.order.Answers(store) {
+	if store.IsEmptyStart() && !n.doubts.order.AppliesTo(store) {
 		return doubtResult{Decision: suspect.Decide(suspect.Facts{IsEmptyStart: true}), hasEmptyStartDoubts: true}
 	}
 	return n.doubts.doubtResult
@@ -381,10 +381,10 @@ func (n *Node) addDoubtsLocked(report *copyReport) {
 }
 
 // planDoubtsLocked adds the restart for the replicas in doubt, and returns their order, which may be nil.
-func (n *Node) planDoubtsLocked() *storecheck.DoubtOrder {
+func (n *Node) planDoubtsLocked() *storecheck.ResyncOrder {
 	result := n.doubtsLocked()
 	if result.ShouldRestart {
-		reason := restartReason{storecheck.StreamsInDoubt, storecheck.Replace, result.order.At.UnixNano() + int64(result.order.Replacements)}
+		reason := restartReason{storecheck.SuspectStreams, storecheck.Replace, result.order.At.UnixNano() + int64(result.order.Replacements)}
 		n.recovery.needs = append(n.recovery.needs, restartNeed{restartReason: reason, needsPermit: true})
 	}
 	return result.order

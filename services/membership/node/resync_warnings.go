@@ -59,7 +59,7 @@ func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFaul
 
 // noteSkips remembers the consumers that a short replica has led past messages that it may lack.
 func (n *Node) noteSkips(run *doubtRun, now time.Time) {
-	isCleared := func(s storecheck.Skip) bool { return !s.Found.After(run.store.SkipsClearedAt) }
+	isCleared := func(s storecheck.Skip) bool { return !s.FoundAt.After(run.store.SkipsClearedAt) }
 	run.skips = slices.DeleteFunc(slices.Clone(run.skips), isCleared)
 	for _, s := range run.Suspects {
 		for _, skip := range run.leads.NewSkips(s, now) {

@@ -58,7 +58,7 @@ func (s *Store) checkAccounts(
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)
 		}
 		before := notices[r.id()]
-		c := &replicaCheck{Store: s, replica: r, notice: before, order: orders.orderFor(r.id(), before), reread: a.mayReread}
+		c := &replicaCheck{Store: s, replica: r, notice: before, order: orders.orderFor(r.id(), before), shouldReread: a.mayReread}
 		if err := errors.Join(c.runForAccount(a), c.restoreInterestSettings()); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.id(), err))
 		}
@@ -74,7 +74,7 @@ func (c *replicaCheck) runForAccount(a *accountsCheck) error {
 	if c.notice.State == StateInUse { // read the whole log again, because damage that is not found again counts as gone
 		r.Log = nil
 	}
-	in, err := c.inspectWithin(r, true, c.reread, a.mayRead)
+	in, err := c.inspectWithin(r, true, c.shouldReread, a.mayRead)
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (c *replicaCheck) runForAccount(a *accountsCheck) error {
 func (c *replicaCheck) refreshAccountNotice() error {
 	n, isOver := c.noticeForStream(c.notice, c.replica)
 	if !isOver {
-		return c.update(n)
+		return c.storeNotice(n)
 	}
 	c.notice = DamageNotice{}
 	c.order = Order{}
@@ -102,14 +102,14 @@ func (c *replicaCheck) refreshAccountNotice() error {
 
 // repairAccountReplica is checkStream for a stream of an application account that has three replicas.
 func (c *replicaCheck) repairAccountReplica(in *inspection, a *accountsCheck) error {
-	if isDone, err := c.followOrder(); isDone {
+	if isDone, err := c.executeOrder(); isDone {
 		return err
 	}
 	switch {
 	case c.notice.isOverruled(in):
 		return nil
 	case len(in.findings) > 0:
-		if err := c.update(c.notice.withFindings(in)); err != nil {
+		if err := c.storeNotice(c.notice.withFindings(in)); err != nil {
 			return err
 		}
 	case c.notice.State != StateInUse:
@@ -122,7 +122,7 @@ func (c *replicaCheck) repairAccountReplica(in *inspection, a *accountsCheck) er
 func (c *replicaCheck) keepAccountReplica(in *inspection, a *accountsCheck) error {
 	isSettled := c.replica.App.Replicas > 0
 	if a.reportDamage && isSettled {
-		if err := c.update(c.notice.withUnrepairedFindings(in)); err != nil {
+		if err := c.storeNotice(c.notice.withUnrepairedFindings(in)); err != nil {
 			return err
 		}
 	}
@@ -136,7 +136,7 @@ func (c *replicaCheck) checkAccountConsumers(a *accountsCheck) error {
 	}
 	began := time.Now()
 	defer func() { a.consumersElapsed += time.Since(began) }()
-	return c.checkItsConsumers()
+	return c.checkReplicaConsumers()
 }
 
 // prepareAccountReplica prepares a replica of an account for the start of the server, and saves its ledger.
@@ -152,7 +152,7 @@ func (c *replicaCheck) prepareAccountReplica(in *inspection, a *accountsCheck) e
 		c.log.Warn("no node has the last messages of a snapshot, which count as removed", "stream", in.id(), "last", in.snapshot.lastSeq)
 		in.lacksMarker = true
 	}
-	changed, err := in.mendCrash()
+	changed, err := in.repairAfterCrash()
 	if changed && err == nil {
 		in, err = c.inspectWithin(c.replica, true, func(*block) bool { return false }, a.mayRead)
 	}
@@ -167,7 +167,7 @@ func (c *replicaCheck) prepareAccountReplica(in *inspection, a *accountsCheck) e
 			in.nextLedger.App.StalledSnapshot = in.snapshot.index
 		}
 	}
-	return errors.Join(err, c.update(c.notice.withRefill(in)), c.commitInspection(in))
+	return errors.Join(err, c.storeNotice(c.notice.withRefill(in)), c.commitInspection(in))
 }
 
 // isOrderedToMarkEnd reports whether the nodes have agreed that a replica does without the last messages of its snapshot.

@@ -167,7 +167,7 @@ func (in *inspection) readBlocksWithin(reader blockReader) error {
 // highest returns the highest sequence number in the blocks that were read.
 func (a *accountInspection) highest() (highestSeq uint64) {
 	for _, b := range a.blocks {
-		highestSeq = max(highestSeq, b.Highest)
+		highestSeq = max(highestSeq, b.HighestSeq)
 	}
 	return highestSeq
 }
@@ -204,7 +204,7 @@ func (in *inspection) checkAccountBlocks() {
 		case b.isTorn() && len(later) == 0:
 			continue
 		}
-		d := in.describeFault(b, max(b.Highest, highestSeq(blocks[:i])))
+		d := in.describeFault(b, max(b.HighestSeq, highestSeq(blocks[:i])))
 		d.lostBytes = estimateLostBytes(in.countLost(b, d))
 		d.isProven = was.Fault == "" && was.File.sameFile(b.File) && b.Valid < was.Valid
 		in.findings = append(in.findings, d)

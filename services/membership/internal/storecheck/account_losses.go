@@ -34,7 +34,7 @@ func (in *inspection) checkIndexedBlocks() error {
 	for _, named := range a.index.blocks {
 		now, isRead := a.blocks[named.index]
 		isPostponed := a.fileExists[named.index] && !isRead
-		if isPostponed || now.Highest >= named.newestSeq || (now.Fault != "" && isReported) {
+		if isPostponed || now.HighestSeq >= named.newestSeq || (now.Fault != "" && isReported) {
 			continue
 		}
 		was := known[named.index]
@@ -56,7 +56,7 @@ func (in *inspection) checkIndexedBlocks() error {
 			isLost = isLost || isNamedAgain
 		}
 		if isLost {
-			lost := min(named.messages, named.newestSeq-now.Highest)
+			lost := min(named.messages, named.newestSeq-now.HighestSeq)
 			in.findings = append(in.findings, damage{part: Messages, description: description, isProven: wasIntact, lostBytes: estimateLostBytes(lost)})
 		}
 	}
@@ -106,7 +106,7 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 	}
 	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && named.newestSeq > in.account.highest()
 	lacked := slices.DeleteFunc([]uint64{named.oldestSeq, named.newestSeq}, func(seq uint64) bool {
-		return seq <= now.Highest || seq > in.snapshot.lastSeq || in.snapshot.isRemoved(seq)
+		return seq <= now.HighestSeq || seq > in.snapshot.lastSeq || in.snapshot.isRemoved(seq)
 	})
 	if isCopying || len(lacked) == 0 {
 		return false, nil
@@ -191,7 +191,7 @@ func (in *inspection) wasRecreatedAfterStoreLoss() bool {
 		}
 	}
 	dir, err := stat(in.streamDir)
-	madeAfter := time.Unix(0, dir.Born).Sub(store)
+	madeAfter := time.Unix(0, dir.CreatedAt).Sub(store)
 	isMadeSoonAfter := madeAfter > -time.Second && madeAfter < recreateWindow
-	return err == nil && (dir.Born == 0 || isMadeSoonAfter)
+	return err == nil && (dir.CreatedAt == 0 || isMadeSoonAfter)
 }

@@ -322,7 +322,7 @@ func TestCheckOfAnAccountIsBounded(t *testing.T) {
 		f.edit(f.stream("msgs/1.blk"), flipBit)
 		s := f.open()
 		f.must(s.findReplicas())
-		c := &replicaCheck{Store: s, replica: s.replicaOf(f.id()), reread: rereadAll}
+		c := &replicaCheck{Store: s, replica: s.replicaOf(f.id()), shouldReread: rereadAll}
 		f.must(c.runForAccount(&accountsCheck{reportDamage: true, changedBudget: 1}))
 		if blocks := c.replica.Blocks; c.notice != (DamageNotice{}) || len(blocks) != 2 || blocks[0].Index != 2 {
 			t.Fatalf("%+v, after reading %+v", c.notice, blocks)

@@ -29,13 +29,13 @@ type sampleMessage struct {
 
 // fileInfo identifies one version of a file, so that a change can be detected.
 type fileInfo struct {
-	Inode   uint64 `json:"inode"`
-	Born    int64  `json:"born"` // creation time, which distinguishes two files that reuse an inode; 0 if unknown
-	Size    int64  `json:"size"`
-	ModTime int64  `json:"mod_time"`
+	Inode     uint64 `json:"inode"`
+	CreatedAt int64  `json:"born"` // creation time, which distinguishes two files that reuse an inode; 0 if unknown
+	Size      int64  `json:"size"`
+	ModTime   int64  `json:"mod_time"`
 }
 
-func (f fileInfo) sameFile(o fileInfo) bool { return f.Inode == o.Inode && f.Born == o.Born }
+func (f fileInfo) sameFile(o fileInfo) bool { return f.Inode == o.Inode && f.CreatedAt == o.CreatedAt }
 
 // block is what is known about a block file of a stream or of a Raft log.
 type block struct {
@@ -46,12 +46,12 @@ type block struct {
 	Checksum uint64 `json:"checksum"`        // checksum of the last valid record
 	Fault    string `json:"fault,omitempty"` // why the bytes after the valid records are invalid, if there are any
 
-	First      uint64          `json:"first"` // sequence number of its first message; 0 if it has none
-	Last       uint64          `json:"last"`
-	Highest    uint64          `json:"highest"`              // highest sequence number, including tombstones and erased messages
-	Tombstones bool            `json:"tombstones,omitempty"` // the block has records that are not messages
-	Commit     uint64          `json:"commit,omitempty"`     // in a Raft log: the highest committed index that the block mentions
-	Witnesses  []sampleMessage `json:"witnesses,omitempty"`  // in a stream: the sample messages, oldest first
+	First         uint64          `json:"first"` // sequence number of its first message; 0 if it has none
+	Last          uint64          `json:"last"`
+	HighestSeq    uint64          `json:"highest"`              // highest sequence number, including tombstones and erased messages
+	HasTombstones bool            `json:"tombstones,omitempty"` // the block has records that are not messages
+	Commit        uint64          `json:"commit,omitempty"`     // in a Raft log: the highest committed index that the block mentions
+	Samples       []sampleMessage `json:"witnesses,omitempty"`  // in a stream: the sample messages, oldest first
 
 	// Only blocks of application accounts have the next four fields. Such blocks have no Witnesses.
 	Compressed bool  `json:"compressed,omitempty"` // Valid then counts decompressed bytes
@@ -163,7 +163,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		continued = err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
 	}
 	if continued {
-		b.Witnesses = slices.Clone(b.Witnesses)
+		b.Samples = slices.Clone(b.Samples)
 		b.Grown = true
 		b.Fault = ""
 	} else {
@@ -195,7 +195,7 @@ func (r blockReader) readRecords(b *block, from io.Reader) error {
 	return readRecords(from, blockKey(r.name, b.Index), func(rec *record) {
 		b.Valid += rec.size
 		b.Checksum = rec.checksum
-		b.Highest = max(b.Highest, rec.seq)
+		b.HighestSeq = max(b.HighestSeq, rec.seq)
 		if rec.isMessage {
 			b.Last = rec.seq
 			if b.First == 0 {
@@ -203,7 +203,7 @@ func (r blockReader) readRecords(b *block, from io.Reader) error {
 			}
 			r.visit(b, rec)
 		} else {
-			b.Tombstones = true
+			b.HasTombstones = true
 		}
 	})
 }
@@ -217,17 +217,17 @@ const maxFileLen = 1 << 40
 func (b *block) addSample(r *record) {
 	sample := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
 	// One of each subject is enough: the older one is the first to be removed on purpose.
-	switch i := slices.IndexFunc(b.Witnesses, func(other sampleMessage) bool { return other.Subject == string(r.subject) }); {
+	switch i := slices.IndexFunc(b.Samples, func(other sampleMessage) bool { return other.Subject == string(r.subject) }); {
 	case i >= 0:
-		sample.Subject = b.Witnesses[i].Subject
-		b.Witnesses = slices.Delete(b.Witnesses, i, i+1)
-	case len(b.Witnesses) == maxSamples:
-		b.Witnesses = slices.Delete(b.Witnesses, 0, 1)
+		sample.Subject = b.Samples[i].Subject
+		b.Samples = slices.Delete(b.Samples, i, i+1)
+	case len(b.Samples) == maxSamples:
+		b.Samples = slices.Delete(b.Samples, 0, 1)
 		fallthrough
 	default:
 		sample.Subject = string(r.subject)
 	}
-	b.Witnesses = append(b.Witnesses, sample)
+	b.Samples = append(b.Samples, sample)
 }
 
 // listDir returns the names in a directory, and none if it does not exist.

@@ -14,7 +14,7 @@ import (
 // files. Of application accounts it reads a bounded amount. It returns the damage notices that it created or changed. The server may be started even if Check fails; Watch
 // then reports the error until a later Check succeeds. It does nothing while the store's disk is missing or was exchanged.
 func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
-	if s.diskRefusal() != nil {
+	if s.diskProblem() != nil {
 		return nil, nil
 	}
 	if err := s.keepInterestSettings(); err != nil {
@@ -53,7 +53,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 	if err != nil {
 		return nil, err
 	}
-	errs := []error{s.replaceDoubtedReplicas(orders.Doubts, notices), s.rememberSkips(orders.Doubts)}
+	errs := []error{s.replaceSuspectReplicas(orders.Doubts, notices), s.saveSkips(orders.Doubts)}
 	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)
@@ -61,7 +61,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 		before := notices[r.Stream]
 		c := &replicaCheck{
 			Store: s, replica: r, notice: before, order: orders.orderFor(r.Stream, before),
-			reread: func(*block) bool { return time.Now().Before(thoroughUntil) },
+			shouldReread: func(*block) bool { return time.Now().Before(thoroughUntil) },
 		}
 		if err := c.run(); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
@@ -77,14 +77,14 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 // replicaCheck is the work of Check on one replica.
 type replicaCheck struct {
 	*Store
-	replica *replica
-	notice  DamageNotice // the zero value if there is none
-	order   Order
-	reread  func(*block) bool
+	replica      *replica
+	notice       DamageNotice // the zero value if there is none
+	order        Order
+	shouldReread func(*block) bool
 }
 
-// update saves the notice if it has changed.
-func (c *replicaCheck) update(n DamageNotice) error {
+// storeNotice saves the notice if it has changed.
+func (c *replicaCheck) storeNotice(n DamageNotice) error {
 	n = c.followGroup(n, c.replica)
 	if n == c.notice {
 		return nil
@@ -94,29 +94,29 @@ func (c *replicaCheck) update(n DamageNotice) error {
 }
 
 func (c *replicaCheck) run() error {
-	if err := c.update(c.notice); err != nil { // see followGroup
+	if err := c.storeNotice(c.notice); err != nil { // see followGroup
 		return err
 	}
 	// The consumers come first, because their states are moved together with the messages.
-	consumersErr := c.checkItsConsumers()
+	consumersErr := c.checkReplicaConsumers()
 	return errors.Join(c.checkStream(), consumersErr)
 }
 
-// checkItsConsumers checks and repairs the consumers of the replica, and adds their damage to its notice.
-func (c *replicaCheck) checkItsConsumers() error {
+// checkReplicaConsumers checks and repairs the consumers of the replica, and adds their damage to its notice.
+func (c *replicaCheck) checkReplicaConsumers() error {
 	found, err := c.checkConsumers(c.replica)
 	if len(found) == 0 {
 		return err
 	}
 	n := addFindings(c.notice, c.replica.id(), found, c.now())
 	n.Created = c.replica.App.Created
-	return errors.Join(err, c.update(n))
+	return errors.Join(err, c.storeNotice(n))
 }
 
-// followOrder carries out what needs no inspection: an order, or what an earlier check has begun. isDone is false if there is no
+// executeOrder carries out what needs no inspection: an order, or what an earlier check has begun. isDone is false if there is no
 // such thing.
-func (c *replicaCheck) followOrder() (isDone bool, err error) {
-	if err := c.update(c.notice.withConsumersChecked(c.order)); err != nil {
+func (c *replicaCheck) executeOrder() (isDone bool, err error) {
+	if err := c.storeNotice(c.notice.withConsumersChecked(c.order)); err != nil {
 		return true, err
 	}
 	if c.notice.Begun != "" {
@@ -138,28 +138,28 @@ func (c *replicaCheck) followOrder() (isDone bool, err error) {
 }
 
 func (c *replicaCheck) checkStream() error {
-	if isDone, err := c.followOrder(); isDone {
+	if isDone, err := c.executeOrder(); isDone {
 		return err
 	}
-	in, err := c.inspect(c.replica, true, func(b *block) bool { return c.notice.State == StateInUse || c.reread(b) })
+	in, err := c.inspect(c.replica, true, func(b *block) bool { return c.notice.State == StateInUse || c.shouldReread(b) })
 	switch {
 	case err != nil && c.notice.State != StateInUse:
 		return err
 	case c.notice.isOverruled(in):
 		return nil
 	case len(in.findings) == 0 && c.notice.State != StateInUse:
-		return c.accept(in)
+		return c.acceptIntact(in)
 	case len(in.findings) > 0:
-		if err := c.update(c.notice.withFindings(in)); err != nil {
+		if err := c.storeNotice(c.notice.withFindings(in)); err != nil {
 			return err
 		}
 	}
 	return c.repair(in, err == nil)
 }
 
-// accept ends the check of a replica without damage.
-func (c *replicaCheck) accept(in *inspection) error {
-	changed, err := in.mendCrash()
+// acceptIntact ends the check of a replica without damage.
+func (c *replicaCheck) acceptIntact(in *inspection) error {
+	changed, err := in.repairAfterCrash()
 	if changed && err == nil {
 		in, err = c.inspect(c.replica, true, func(*block) bool { return false })
 	}
@@ -176,7 +176,7 @@ func (c *replicaCheck) accept(in *inspection) error {
 	if len(in.findings) > 0 { // the next check finds the damage again
 		return nil
 	}
-	return errors.Join(c.update(n.withRefill(in)), c.commitInspection(in))
+	return errors.Join(c.storeNotice(n.withRefill(in)), c.commitInspection(in))
 }
 
 // repair replaces the damaged files of a replica. isInspected is false if the inspection has failed.
@@ -194,7 +194,7 @@ func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
 	areMessagesDamaged := n.Forced || (n.State == StateInUse && n.Part == Messages)
 	switch {
 	case !isLogDamaged && !areMessagesDamaged:
-		return c.keep(in)
+		return c.keepFiles(in)
 	case c.order.Action == Replace && c.order.Found.Equal(n.Found): // a new finding invalidates the order
 		return c.discard()
 	case r.streamDir == "" && errors.Is(in.loadSnapshot(), errBadChecksum):
@@ -203,15 +203,15 @@ func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
 		return nil // wait for an order: three empty replicas of the meta group would agree to delete all streams
 	}
 	if !n.HasCopy() || isLogDamaged {
-		if err := c.planCopy(in, isLogDamaged); err != nil {
+		if err := c.recordQuarantinePlan(in, isLogDamaged); err != nil {
 			return err
 		}
 	}
 	return c.setAside(isLogDamaged)
 }
 
-// keep ends the repair of a replica whose messages and log stay.
-func (c *replicaCheck) keep(in *inspection) error {
+// keepFiles ends the repair of a replica whose messages and log stay.
+func (c *replicaCheck) keepFiles(in *inspection) error {
 	c.replica.ledger = in.nextLedger
 	if err := c.saveLedger(c.replica); err != nil {
 		return err
@@ -220,15 +220,15 @@ func (c *replicaCheck) keep(in *inspection) error {
 	if n.State == StateInUse {
 		n.State = StateQuarantined
 	}
-	if err := c.update(n); err != nil {
+	if err := c.storeNotice(n); err != nil {
 		return err
 	}
-	_, err := in.mendCrash()
+	_, err := in.repairAfterCrash()
 	return err
 }
 
-// planCopy notes where the files will be set aside and how complete they are, before any file is moved.
-func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
+// recordQuarantinePlan notes where the files will be set aside and how complete they are, before any file is moved.
+func (c *replicaCheck) recordQuarantinePlan(in *inspection, withLog bool) (err error) {
 	n := c.notice
 	if !n.HasCopy() {
 		n.Copy.Snapshot = in.snapshot.index
@@ -243,7 +243,7 @@ func (c *replicaCheck) planCopy(in *inspection, withLog bool) (err error) {
 	if withLog {
 		n.Copy.Position, _ = in.position() // a log that cannot be read has none
 	}
-	return c.update(n)
+	return c.storeNotice(n)
 }
 
 // setAside moves damaged files out of the store without an order from the other nodes. Those nodes may have the same
@@ -263,7 +263,7 @@ func (c *replicaCheck) setAside(withLog bool) error {
 	n := c.notice
 	n.State = StateQuarantined
 	n.Forced = false
-	return c.update(n)
+	return c.storeNotice(n)
 }
 
 // discard sets a replica aside together with its log, because the log's snapshot may list the lost messages as deleted.
@@ -288,5 +288,5 @@ func (c *replicaCheck) releaseEmpty() error {
 	if err := c.replica.release(); err != nil {
 		return err
 	}
-	return c.update(n)
+	return c.storeNotice(n)
 }

@@ -22,8 +22,8 @@ const orderTimeout = 12 * time.Second
 // waits for the order with which that check also replaces the Raft log. The nodes give it only if they can do without
 // this replica.
 func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
-	if meansStreamsInDoubt(name) {
-		return s.requestReplacement(ctx)
+	if meansSuspectStreams(name) {
+		return s.requestResync(ctx)
 	}
 	var marked DamageNotice
 	err := s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
@@ -82,7 +82,7 @@ func (s *Store) Override(ctx context.Context, name string) error {
 // Clear removes the notice of a replica and its quarantined files. It fails while the server uses
 // damaged files, and does nothing if there is no notice.
 func (s *Store) Clear(ctx context.Context, name string) error {
-	if meansStreamsInDoubt(name) {
+	if meansSuspectStreams(name) {
 		return s.clearSkips(ctx)
 	}
 	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {

@@ -40,14 +40,14 @@ func decompress(f io.ReaderAt, size int64) io.Reader {
 	_, sizeLen := binary.Uvarint(head[min(n, len(compressedMagic)):n])
 	start := int64(len(compressedMagic) + max(sizeLen, 0))
 	end := max(size-checksumLen, start)
-	records := s2Faults{s2.NewReader(io.NewSectionReader(f, start, end-start))}
+	records := s2ErrorMapper{s2.NewReader(io.NewSectionReader(f, start, end-start))}
 	return io.MultiReader(io.LimitReader(records, maxDecompressedLen), io.NewSectionReader(f, end, checksumLen))
 }
 
-// s2Faults turns the errors with which S2 rejects its input into errBadRecord.
-type s2Faults struct{ *s2.Reader }
+// s2ErrorMapper turns the errors with which S2 rejects its input into errBadRecord.
+type s2ErrorMapper struct{ *s2.Reader }
 
-func (s s2Faults) Read(p []byte) (int, error) {
+func (s s2ErrorMapper) Read(p []byte) (int, error) {
 	n, err := s.Reader.Read(p)
 	for _, fault := range []error{s2.ErrCorrupt, s2.ErrCRC, s2.ErrTooLarge, s2.ErrUnsupported, io.ErrUnexpectedEOF} {
 		if errors.Is(err, fault) {

@@ -96,15 +96,15 @@ func readConsumerConfig(dir string) (c consumerConfig, err error) {
 
 // consumerHistory summarizes the entries in the Raft log of a consumer.
 type consumerHistory struct {
-	start         uint64 // the first message that the consumer was to look at; 0 if no entry says so
-	firstDelivery uint64 // consumer sequence of the first delivery; 0 if there is none
-	reached       uint64 // the highest message that was delivered or passed over
-	isUnknown     bool   // an entry could not be understood
+	startSeq        uint64 // the first message that the consumer was to look at; 0 if no entry says so
+	firstDelivery   uint64 // consumer sequence of the first delivery; 0 if there is none
+	highestSeq      uint64 // the highest message that was delivered or passed over
+	hasUnknownEntry bool   // an entry could not be understood
 }
 
 func (h *consumerHistory) add(r *record) {
 	if !eachOperation(r, h.addOperation) {
-		h.isUnknown = true
+		h.hasUnknownEntry = true
 	}
 }
 
@@ -126,16 +126,16 @@ func (h *consumerHistory) addOperation(op byte, data []byte) {
 			h.firstDelivery = delivery.consumer
 		}
 		next = delivery.stream
-		h.reached = max(h.reached, delivery.stream)
+		h.highestSeq = max(h.highestSeq, delivery.stream)
 	case skipOp, resetOp:
 		next = max(d.u64(), 1)
-		h.reached = max(h.reached, next-1)
+		h.highestSeq = max(h.highestSeq, next-1)
 	case ackOp, addRequestOp, removeRequestOp:
 	default:
-		h.isUnknown = true
+		h.hasUnknownEntry = true
 	}
-	if h.start == 0 {
-		h.start = next
+	if h.startSeq == 0 {
+		h.startSeq = next
 	}
-	h.isUnknown = h.isUnknown || d.failed
+	h.hasUnknownEntry = h.hasUnknownEntry || d.failed
 }

@@ -17,11 +17,11 @@ import (
 // consumerCheck is the check of one consumer's replica.
 type consumerCheck struct {
 	*inspection
-	isOfApp  bool
-	name     string
-	stateDir string // the consumer's directory, inside that of its stream
-	asideDir string // for its damaged files
-	reached  uint64 // the newest message in its Raft log; 0 if the log does not say
+	isAppConsumer    bool
+	name             string
+	stateDir         string // the consumer's directory, inside that of its stream
+	asideDir         string // for its damaged files
+	highestLoggedSeq uint64 // the newest message in its Raft log; 0 if the log does not say
 }
 
 // checkConsumers checks and repairs the consumers of a stream, and returns the damage that it has found.
@@ -39,17 +39,17 @@ func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 		}
 		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
 		c := &consumerCheck{
-			inspection: &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, forgetsLog: r.isOfApp()},
-			isOfApp:    r.isOfApp(), name: name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
+			inspection:    &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, forgetsLog: r.isOfApp()},
+			isAppConsumer: r.isOfApp(), name: name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
 		}
 		if err := errors.Join(c.check(), s.repairConsumer(c)); err != nil {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
 		}
-		if c.reached > 0 && !c.hasDamage(Log) {
-			r.reached[name] = c.reached
+		if c.highestLoggedSeq > 0 && !c.hasDamage(Log) {
+			r.reached[name] = c.highestLoggedSeq
 		}
 		for _, d := range c.findings {
-			if c.isOfApp && d.part == PartIndex { // see parseBlockIndex
+			if c.isAppConsumer && d.part == PartIndex { // see parseBlockIndex
 				continue
 			}
 			found = append(found, damage{part: Consumer, description: fmt.Sprintf("consumer %s: %s", name, d.description)})
@@ -82,8 +82,8 @@ func (c *consumerCheck) check() error {
 	if err != nil {
 		return err
 	}
-	if snapshot, _ := parseConsumerState(c.snapshot.state); !history.isUnknown {
-		c.reached = max(snapshot.delivered.stream, history.reached)
+	if snapshot, _ := parseConsumerState(c.snapshot.state); !history.hasUnknownEntry {
+		c.highestLoggedSeq = max(snapshot.delivered.stream, history.highestSeq)
 	}
 	return c.resetState(history)
 }
@@ -111,12 +111,12 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 	case isReadable && state.equal(base):
 		return nil
 	}
-	reached := max(base.delivered.stream, history.reached)
+	reached := max(base.delivered.stream, history.highestSeq)
 	switch {
 	case !isReadable:
-	case c.isOfApp && !state.isAheadOf(reached):
+	case c.isAppConsumer && !state.isAheadOf(reached):
 		return nil
-	case c.isOfApp: // a purge or a feature that rooms lack may have moved the state, so this is not certain to be damage
+	case c.isAppConsumer: // a purge or a feature that rooms lack may have moved the state, so this is not certain to be damage
 	case state.isImpossible(reached):
 		c.addDamage(Consumer, path, "its state has reached message %d, and its Raft log only %d",
 			max(state.delivered.stream, state.ackFloor.stream), reached)
@@ -130,12 +130,12 @@ func (c *consumerCheck) baseState(history consumerHistory, present consumerState
 	hasNeverDelivered := history.firstDelivery == 0 && present.delivered.consumer == 0
 	isWhole := history.firstDelivery == 1 || hasNeverDelivered
 	switch {
-	case c.hasDamage(Log), history.isUnknown:
+	case c.hasDamage(Log), history.hasUnknownEntry:
 		return nil
 	case c.snapshot.path != "":
 		return c.snapshot.state
-	case history.start > 0 && isWhole:
-		return encodeStartState(history.start - 1)
+	case history.startSeq > 0 && isWhole:
+		return encodeStartState(history.startSeq - 1)
 	}
 	return nil
 }

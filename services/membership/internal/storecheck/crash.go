@@ -8,8 +8,8 @@ import (
 // This file mends what a power cut leaves in healthy files, where the server could not start from it. All replicas
 // write the same records at the same time, so no other node would have anything better.
 
-// mendCrash prepares an undamaged replica for the start of the server. It reports whether it has changed a block.
-func (in *inspection) mendCrash() (changed bool, err error) {
+// repairAfterCrash prepares an undamaged replica for the start of the server. It reports whether it has changed a block.
+func (in *inspection) repairAfterCrash() (changed bool, err error) {
 	if in.raftDir != "" {
 		err = dropMisleadingIndex(in.raftDir, in.nextLedger.Log)
 	}
@@ -25,7 +25,7 @@ func (in *inspection) mendCrash() (changed bool, err error) {
 	case err != nil:
 		return false, err
 	case in.lacksMarker:
-		return true, in.markEnd()
+		return true, in.writeEndMarker()
 	case in.isOfApp():
 		return in.protectCompressed()
 	}
@@ -46,16 +46,16 @@ func dropIndex(dir string) error {
 	return ignoreMissing(os.Remove(filepath.Join(dir, "msgs", "index.db")))
 }
 
-// mayCutFault reports whether the invalid end of a block of an account can be cut off without losing a message. The question
+// mayTruncateFault reports whether the invalid end of a block of an account can be cut off without losing a message. The question
 // arises because the replica of an account, unlike that of a room, is mended even if it has damage that cannot be repaired.
-func (in *inspection) mayCutFault(b block) bool {
+func (in *inspection) mayTruncateFault(b block) bool {
 	_, isRead := in.account.blocks[b.Index]
 	return isRead && !b.Compressed && !in.hasSyncedAfterFault(b, nil)
 }
 
-// markEnd writes the block that marks the snapshot's last sequence number. Without it the server waits for a leader
+// writeEndMarker writes the block that marks the snapshot's last sequence number. Without it the server waits for a leader
 // from which to copy the missing messages, and cannot become that leader.
-func (in *inspection) markEnd() error {
+func (in *inspection) writeEndMarker() error {
 	if err := dropIndex(in.streamDir); err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (in *inspection) appendBlock(encode func(key string) []byte) error {
 	marker := block{Index: 1}
 	for _, b := range in.nextLedger.Blocks {
 		marker.Index = b.Index + 1
-		if b.Fault == "" || (in.isOfApp() && !in.mayCutFault(b)) {
+		if b.Fault == "" || (in.isOfApp() && !in.mayTruncateFault(b)) {
 			continue
 		}
 		// Cut an invalid end off now. Once the new block follows it, it would no longer look like the result of a crash.

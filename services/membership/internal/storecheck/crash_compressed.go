@@ -25,7 +25,7 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 	written := []block{newest}
 	end := in.snapshot.lastSeq
 	willReplay := in.raftDir != "" && max(highestSeq(tail), in.account.index.lastSeq) > end
-	isCut := willReplay && oldest.First != 0 && oldest.First <= end && end <= oldest.Highest
+	isCut := willReplay && oldest.First != 0 && oldest.First <= end && end <= oldest.HighestSeq
 	if isCut && oldest.Index != newest.Index {
 		written = append(written, oldest)
 	}
@@ -45,7 +45,7 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 	// Append a block, which the server compresses instead of the one that it cuts, and then deletes. The block needs a record,
 	// because the server would skip an empty block, and a tombstone would remove a message. So it gets the record of an erased
 	// message, which only repeats the last sequence number.
-	return true, in.appendBlock(func(key string) []byte { return encodeEmptyRecord(key, newest.Highest|erasedBit, newest.LastAt) })
+	return true, in.appendBlock(func(key string) []byte { return encodeEmptyRecord(key, newest.HighestSeq|erasedBit, newest.LastAt) })
 }
 
 // readTail returns the blocks that have records, newest first, as far back as the one with the snapshot's last

@@ -15,14 +15,14 @@ import (
 func (in *inspection) dropStaleExpiries() error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	expiries := filepath.Join(dir, "thw.db")
-	if in.streamDir == "" || !exists(expiries) || in.account.index.describesEnd(dir) {
+	if in.streamDir == "" || !exists(expiries) || in.account.index.matchesNewestBlock(dir) {
 		return nil
 	}
 	return ignoreMissing(os.Remove(expiries))
 }
 
-// describesEnd reports whether the blocks in dir end as they did when the index was written.
-func (index blockIndex) describesEnd(dir string) bool {
+// matchesNewestBlock reports whether the blocks in dir end as they did when the index was written.
+func (index blockIndex) matchesNewestBlock(dir string) bool {
 	numbers, err := listBlocks(dir)
 	if err != nil || len(numbers) == 0 || numbers[len(numbers)-1] != index.newestBlock {
 		return false

@@ -15,21 +15,21 @@ func DiskRecords(reportPath string) storedisk.Records {
 	return storedisk.Records(filepath.Join(filepath.Dir(reportPath), "disk"))
 }
 
-// diskRefusal is not nil while the files at the store's path may be another store. They are then neither judged nor changed.
-func (s *Store) diskRefusal() *storedisk.Refusal { return DiskRecords(s.report).OwnRefusal() }
+// diskProblem is not nil while the files at the store's path may be another store. They are then neither judged nor changed.
+func (s *Store) diskProblem() *storedisk.Refusal { return DiskRecords(s.report).OwnRefusal() }
 
-// checkOwnFiles is checkAll, unless the store's disk is refused. The watcher then forgets what it knows of the former files.
-func (w *watcher) checkOwnFiles(ctx context.Context) Report {
-	if w.diskRefusal() == nil {
+// checkIfDiskUsable is checkAll, unless the store's disk is refused. The watcher then forgets what it knows of the former files.
+func (w *watcher) checkIfDiskUsable(ctx context.Context) Report {
+	if w.diskProblem() == nil {
 		return w.checkAll(ctx)
 	}
 	*w = *newWatcher(Open(filepath.Dir(w.root), w.report, w.log, w.now))
 	return Report{}
 }
 
-// withDiskRefusal replaces a report that may be about another store.
-func (s *Store) withDiskRefusal(r Report) Report {
-	refusal := s.diskRefusal()
+// withDiskProblem replaces a report that may be about another store.
+func (s *Store) withDiskProblem(r Report) Report {
+	refusal := s.diskProblem()
 	if refusal == nil {
 		return r
 	}

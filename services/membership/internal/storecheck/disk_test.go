@@ -15,7 +15,7 @@ func TestNothingIsRepairedAfterAnExchange(t *testing.T) {
 	if n := f.check(); n != (DamageNotice{}) || !exists(f.stream("msgs/1.blk")) {
 		t.Errorf("the check has acted: %+v", n)
 	}
-	if r := newWatcher(f.open()).checkOwnFiles(t.Context()); len(r.Notices) > 0 {
+	if r := newWatcher(f.open()).checkIfDiskUsable(t.Context()); len(r.Notices) > 0 {
 		t.Errorf("the watcher has judged the files: %+v", r)
 	}
 	f.open().Watch(t.Context(), func() bool { return true })

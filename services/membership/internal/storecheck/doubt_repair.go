@@ -16,16 +16,16 @@ import (
 // This file replaces the replicas that are in doubt. Nothing is damaged, so there are no notices for an operator to clear.
 
 const (
-	// StreamsInDoubt stands for all replicas that are in doubt, where a command takes the name of a stream.
-	StreamsInDoubt = "_in_doubt_"
-	// InterestStreams is the released name of StreamsInDoubt, from the time when only an empty start caused doubts.
+	// SuspectStreams stands for all replicas that are in doubt, where a command takes the name of a stream.
+	SuspectStreams = "_in_doubt_"
+	// InterestStreams is the released name of SuspectStreams, from the time when only an empty start caused doubts.
 	InterestStreams = "_interest_"
 )
 
 const (
-	// DoubtOrderTTL is how long an order to replace replicas is valid, and also an operator's request for one. After a longer
+	// ResyncOrderTTL is how long an order to replace replicas is valid, and also an operator's request for one. After a longer
 	// outage, the other nodes may no longer have what they had.
-	DoubtOrderTTL = 3 * time.Minute
+	ResyncOrderTTL = 3 * time.Minute
 	// comparisonTimeout is how long an operator's request waits for the nodes to compare their counts. The restart must
 	// follow within the two minutes that unibusctl gives a command over ssh.
 	comparisonTimeout = 70 * time.Second
@@ -34,32 +34,32 @@ const (
 	dirTimeLayout = "20060102T150405Z"
 )
 
-func meansStreamsInDoubt(name string) bool { return name == StreamsInDoubt || name == InterestStreams }
+func meansSuspectStreams(name string) bool { return name == SuspectStreams || name == InterestStreams }
 
-// DoubtOrder answers the Doubts that have the same At and Replacements.
-type DoubtOrder struct {
+// ResyncOrder answers the Doubts that have the same At and Replacements.
+type ResyncOrder struct {
 	At           time.Time `json:"at"`
 	Replacements int       `json:"replacements,omitempty"`
 
-	Replace map[string]string `json:"replace,omitempty"` // the Raft group of each replica to set aside, by stream
-	Whole   []string          `json:"whole,omitempty"`   // the streams that need no replacement after an empty start
-	Given   time.Time         `json:"given,omitzero"`
+	Replace         map[string]string `json:"replace,omitempty"` // the Raft group of each replica to set aside, by stream
+	CompleteStreams []string          `json:"whole,omitempty"`   // the streams that need no replacement after an empty start
+	IssuedAt        time.Time         `json:"given,omitzero"`
 
-	Finish     bool `json:"finish,omitempty"`      // the replicas of the empty start, and those that were replaced, are whole
-	DropsFiles bool `json:"drops_files,omitempty"` // with Finish: what was set aside is nobody's last copy
+	Finish         bool `json:"finish,omitempty"`      // the replicas of the empty start, and those that were replaced, are whole
+	DeleteOldFiles bool `json:"drops_files,omitempty"` // with Finish: what was set aside is nobody's last copy
 
-	HasNoDoubts bool   `json:"no_doubts,omitempty"`
-	Skips       []Skip `json:"skips,omitempty"` // to be remembered, whatever the order answers
+	HasNoSuspects bool   `json:"no_doubts,omitempty"`
+	Skips         []Skip `json:"skips,omitempty"` // to be remembered, whatever the order answers
 }
 
-// Answers reports whether the order is about the present files. Both may be nil.
-func (o *DoubtOrder) Answers(d *Doubts) bool {
+// AppliesTo reports whether the order is about the present files. Both may be nil.
+func (o *ResyncOrder) AppliesTo(d *Doubts) bool {
 	present := d.OrNone()
 	return o != nil && o.At.Equal(present.At) && o.Replacements == present.Replacements
 }
 
-func (o *DoubtOrder) allowsReplacement(d *Doubts, now time.Time) bool {
-	return o.Answers(d) && len(o.Replace) > 0 && now.Sub(o.Given).Abs() < DoubtOrderTTL
+func (o *ResyncOrder) allowsReplacement(d *Doubts, now time.Time) bool {
+	return o.AppliesTo(d) && len(o.Replace) > 0 && now.Sub(o.IssuedAt).Abs() < ResyncOrderTTL
 }
 
 // ReplacementsInLastDay returns the times of the replacements of the last 24 hours.
@@ -67,26 +67,26 @@ func (d *Doubts) ReplacementsInLastDay(now time.Time) []time.Time {
 	return slices.DeleteFunc(slices.Clone(d.ReplacedAt), func(at time.Time) bool { return now.Sub(at).Abs() >= day })
 }
 
-// doubtedDir holds the files that the present repair has set aside.
-func (s *Store) doubtedDir(d *Doubts) string {
+// resyncDir holds the files that the present repair has set aside.
+func (s *Store) resyncDir(d *Doubts) string {
 	if d.IsEmptyStart() {
 		return filepath.Join(s.stateDir, "empty-start", d.At.Format(dirTimeLayout))
 	}
 	return filepath.Join(s.stateDir, "short", d.SetAsideAt.Format(dirTimeLayout))
 }
 
-// finishRepair carries out the order that ends a repair.
-func (s *Store) finishRepair(order *DoubtOrder) error {
+// finishResync carries out the order that ends a repair.
+func (s *Store) finishResync(order *ResyncOrder) error {
 	d := s.readDoubts()
-	if !d.IsRepairing() || !order.Answers(d) || !order.Finish {
+	if !d.IsRepairing() || !order.AppliesTo(d) || !order.Finish {
 		return nil
 	}
-	if order.DropsFiles {
-		if err := os.RemoveAll(s.doubtedDir(d)); err != nil {
+	if order.DeleteOldFiles {
+		if err := os.RemoveAll(s.resyncDir(d)); err != nil {
 			return err
 		}
-	} else if exists(s.doubtedDir(d)) {
-		s.log.Warn("files that were set aside stay, because another node may have lost its own", "dir", s.doubtedDir(d))
+	} else if exists(s.resyncDir(d)) {
+		s.log.Warn("files that were set aside stay, because another node may have lost its own", "dir", s.resyncDir(d))
 	}
 	d.IsFinished = true
 	d.Prepared = nil
@@ -94,8 +94,8 @@ func (s *Store) finishRepair(order *DoubtOrder) error {
 	return s.saveDoubts(d)
 }
 
-// replaceDoubtedReplicas carries out an order to replace replicas, or the rest of an interrupted one. The server must be stopped.
-func (s *Store) replaceDoubtedReplicas(order *DoubtOrder, notices map[string]DamageNotice) error {
+// replaceSuspectReplicas carries out an order to replace replicas, or the rest of an interrupted one. The server must be stopped.
+func (s *Store) replaceSuspectReplicas(order *ResyncOrder, notices map[string]DamageNotice) error {
 	d := s.readDoubts().OrNone()
 	if now := s.now().UTC(); order.allowsReplacement(&d, now) {
 		if !d.IsRepairing() {
@@ -104,7 +104,7 @@ func (s *Store) replaceDoubtedReplicas(order *DoubtOrder, notices map[string]Dam
 		d.Replacements++
 		d.ReplacedAt = append(d.ReplacementsInLastDay(now), now)
 		d.Replacing = order.Replace
-		d.Prepared = append(d.Prepared, order.Whole...)
+		d.Prepared = append(d.Prepared, order.CompleteStreams...)
 		d.RequestedAt = time.Time{}
 		if err := s.saveDoubts(&d); err != nil {
 			return err
@@ -114,13 +114,13 @@ func (s *Store) replaceDoubtedReplicas(order *DoubtOrder, notices map[string]Dam
 		return nil
 	}
 	var errs []error
-	dir := filepath.Join(s.doubtedDir(&d), fmt.Sprint(d.Replacements))
+	dir := filepath.Join(s.resyncDir(&d), fmt.Sprint(d.Replacements))
 	for _, id := range slices.Sorted(maps.Keys(d.Replacing)) {
 		r := s.replicaOf(id)
 		if r == nil || !r.isStillReplaceable(d.Replacing[id], notices[id]) {
 			continue
 		}
-		if err := s.setDoubtedReplicaAside(r, filepath.Join(dir, idPath(id))); err != nil {
+		if err := s.setSuspectReplicaAside(r, filepath.Join(dir, idPath(id))); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", id, err))
 			continue
 		}
@@ -146,10 +146,10 @@ func (r *replica) isStillReplaceable(group string, notice DamageNotice) bool {
 // IsBeingRepaired reports whether the repair of damage decides what becomes of the replica's files.
 func (n DamageNotice) IsBeingRepaired() bool { return n.IsSuspected() || n.HasCopy() || n.Chosen }
 
-// setDoubtedReplicaAside moves the messages and the Raft log, whose snapshot may list the lost messages as deleted. The settings,
+// setSuspectReplicaAside moves the messages and the Raft log, whose snapshot may list the lost messages as deleted. The settings,
 // the consumers and the vote stay, so that the server knows what to keep before it copies anything. It can be repeated after an
 // interruption.
-func (s *Store) setDoubtedReplicaAside(r *replica, dir string) error {
+func (s *Store) setSuspectReplicaAside(r *replica, dir string) error {
 	r.forgetFiles(true)
 	if err := errors.Join(s.saveLedger(r), s.mkdir(dir)); err != nil {
 		return err
@@ -157,8 +157,8 @@ func (s *Store) setDoubtedReplicaAside(r *replica, dir string) error {
 	return moveAll(append([]movedPath{{"msgs", filepath.Join(r.streamDir, "msgs")}}, r.logPaths()...), dir)
 }
 
-// updateDoubts changes the Doubts under the store's lock.
-func (s *Store) updateDoubts(ctx context.Context, change func(*Doubts)) error {
+// updateResyncState changes the Doubts under the store's lock.
+func (s *Store) updateResyncState(ctx context.Context, change func(*Doubts)) error {
 	unlock, err := s.lock(ctx)
 	if err != nil {
 		return err
@@ -169,10 +169,10 @@ func (s *Store) updateDoubts(ctx context.Context, change func(*Doubts)) error {
 	return s.saveDoubts(&d)
 }
 
-// requestReplacement is MarkForQuarantine for StreamsInDoubt. It returns when the next Check will replace the replicas that are
+// requestResync is MarkForQuarantine for SuspectStreams. It returns when the next Check will replace the replicas that are
 // in doubt, or when there are none.
-func (s *Store) requestReplacement(ctx context.Context) error {
-	if err := s.updateDoubts(ctx, func(d *Doubts) { d.RequestedAt = s.now().UTC() }); err != nil {
+func (s *Store) requestResync(ctx context.Context) error {
+	if err := s.updateResyncState(ctx, func(d *Doubts) { d.RequestedAt = s.now().UTC() }); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, comparisonTimeout)
@@ -180,7 +180,7 @@ func (s *Store) requestReplacement(ctx context.Context) error {
 	for {
 		d := s.readDoubts()
 		order := s.readOrders().Doubts
-		if order.Answers(d) && (order.HasNoDoubts || order.allowsReplacement(d, s.now())) {
+		if order.AppliesTo(d) && (order.HasNoSuspects || order.allowsReplacement(d, s.now())) {
 			return nil
 		}
 		if stream.Pause(ctx, wakeInterval) != nil {

@@ -17,7 +17,7 @@ type Skip struct {
 	Consumer string    `json:"consumer"`
 	First    uint64    `json:"first"`
 	Last     uint64    `json:"last"`
-	Found    time.Time `json:"found"`
+	FoundAt  time.Time `json:"found"`
 }
 
 // AddSkip returns skips with a new one, or with a wider range for its consumer. It does not modify skips.
@@ -39,14 +39,14 @@ func AddSkip(skips []Skip, skip Skip) []Skip {
 func (d *Doubts) SkipsWith(others []Skip) []Skip {
 	skips := d.Skips
 	for _, skip := range others {
-		if skip.Found.After(d.SkipsClearedAt) {
+		if skip.FoundAt.After(d.SkipsClearedAt) {
 			skips = AddSkip(skips, skip)
 		}
 	}
 	return skips
 }
 
-func (s *Store) rememberSkips(order *DoubtOrder) error {
+func (s *Store) saveSkips(order *ResyncOrder) error {
 	if order == nil {
 		return nil
 	}
@@ -59,9 +59,9 @@ func (s *Store) rememberSkips(order *DoubtOrder) error {
 	return s.saveDoubts(&d)
 }
 
-// clearSkips is Clear for StreamsInDoubt.
+// clearSkips is Clear for SuspectStreams.
 func (s *Store) clearSkips(ctx context.Context) error {
-	return s.updateDoubts(ctx, func(d *Doubts) {
+	return s.updateResyncState(ctx, func(d *Doubts) {
 		d.Skips = nil
 		d.SkipsClearedAt = s.now().UTC()
 	})

@@ -12,21 +12,21 @@ import (
 )
 
 // newInterestFixture returns a new store with an interest stream, and the order that replaces its replica.
-func newInterestFixture(t *testing.T) (*fixture, *DoubtOrder) {
+func newInterestFixture(t *testing.T) (*fixture, *ResyncOrder) {
 	f := newAccountFixture(t, `,"retention":"interest"`)
 	f.write(f.stream("meta.sum"), []byte(settingsChecksum(testStream, f.read(f.stream("meta.inf")))))
 	f.write(f.stream("obs/all/meta.inf"), []byte("{}"))
 	f.write(f.stream("obs/all/meta.sum"), []byte(settingsChecksum(testStream+"/all", []byte("{}"))))
 	f.check()
-	return f, &DoubtOrder{At: f.now, Given: f.now, Replace: map[string]string{f.id(): testGroup}}
+	return f, &ResyncOrder{At: f.now, IssuedAt: f.now, Replace: map[string]string{f.id(): testGroup}}
 }
 
-func (f *fixture) orderRepair(order *DoubtOrder) {
+func (f *fixture) orderRepair(order *ResyncOrder) {
 	f.must(WriteOrders(OrdersPath(f.open().report), Orders{Doubts: order}))
 }
 
 func (f *fixture) skipped(name string) string {
-	return filepath.Join(f.open().doubtedDir(f.open().readDoubts()), "1", idPath(f.id()), name)
+	return filepath.Join(f.open().resyncDir(f.open().readDoubts()), "1", idPath(f.id()), name)
 }
 
 // A store that an earlier release has checked is no empty start, or an upgrade would restart every node twice.
@@ -92,7 +92,7 @@ func TestNewReplicaIsSetAside(t *testing.T) {
 			t.Error("the order was carried out twice")
 		}
 		dropsFiles, kept := !isInterrupted, f.skipped("msgs")
-		f.orderRepair(&DoubtOrder{At: order.At, Replacements: 1, Finish: true, DropsFiles: dropsFiles})
+		f.orderRepair(&ResyncOrder{At: order.At, Replacements: 1, Finish: true, DeleteOldFiles: dropsFiles})
 		f.watch(newWatcher(f.open()))
 		if f.open().readDoubts().IsEmptyStart() || exists(kept) == dropsFiles {
 			t.Errorf("after the end: %+v, files: %v", f.open().readDoubts(), exists(kept))
@@ -102,14 +102,14 @@ func TestNewReplicaIsSetAside(t *testing.T) {
 
 // An order moves nothing once the facts behind it may have changed.
 func TestOutdatedOrderLeavesNewReplica(t *testing.T) {
-	for name, change := range map[string]func(*fixture, *DoubtOrder){
-		"a long outage": func(f *fixture, _ *DoubtOrder) { f.now = f.now.Add(3 * time.Minute) },
-		"another disk":  func(_ *fixture, o *DoubtOrder) { o.At = o.At.Add(-time.Second) },
-		"a new stream":  func(f *fixture, o *DoubtOrder) { o.Replace[f.id()] = "S-R3F-earlier" },
-		"one replica": func(f *fixture, _ *DoubtOrder) {
+	for name, change := range map[string]func(*fixture, *ResyncOrder){
+		"a long outage": func(f *fixture, _ *ResyncOrder) { f.now = f.now.Add(3 * time.Minute) },
+		"another disk":  func(_ *fixture, o *ResyncOrder) { o.At = o.At.Add(-time.Second) },
+		"a new stream":  func(f *fixture, o *ResyncOrder) { o.Replace[f.id()] = "S-R3F-earlier" },
+		"one replica": func(f *fixture, _ *ResyncOrder) {
 			f.write(f.stream("meta.inf"), []byte(`{"num_replicas":1,"retention":"interest"}`))
 		},
-		"the chosen copy": func(f *fixture, _ *DoubtOrder) {
+		"the chosen copy": func(f *fixture, _ *ResyncOrder) {
 			f.must(f.open().saveNotice(DamageNotice{Stream: f.id(), State: StateRestored, Chosen: true}))
 		},
 	} {
@@ -158,10 +158,10 @@ func TestShortReplicaIsSetAside(t *testing.T) {
 	f.remove(doubtsPath(f.open().root))
 	for i, after := range []time.Duration{0, time.Hour, 23*time.Hour + time.Minute} {
 		f.now = f.now.Add(after)
-		f.orderRepair(&DoubtOrder{Replacements: i, Given: f.now, Replace: map[string]string{f.id(): testGroup}})
+		f.orderRepair(&ResyncOrder{Replacements: i, IssuedAt: f.now, Replace: map[string]string{f.id(): testGroup}})
 		f.check()
 		d := f.open().readDoubts()
-		kept := f.open().doubtedDir(d)
+		kept := f.open().resyncDir(d)
 		if exists(f.stream("msgs")) || !exists(f.stream("meta.inf")) || !d.IsRepairing() || d.IsEmptyStart() || !exists(kept) {
 			t.Fatalf("replacement %d: %+v", i+1, d)
 		}
@@ -169,7 +169,7 @@ func TestShortReplicaIsSetAside(t *testing.T) {
 			t.Errorf("replacement %d: %d in the last day, want %d", i+1, got, want)
 		}
 		f.block(1, 1, 10)
-		f.orderRepair(&DoubtOrder{Replacements: i + 1, Finish: true, DropsFiles: true})
+		f.orderRepair(&ResyncOrder{Replacements: i + 1, Finish: true, DeleteOldFiles: true})
 		f.watch(newWatcher(f.open()))
 		if d = f.open().readDoubts(); d.IsRepairing() || len(d.Prepared) > 0 || exists(kept) {
 			t.Fatalf("after replacement %d: %+v", i+1, d)
@@ -180,8 +180,8 @@ func TestShortReplicaIsSetAside(t *testing.T) {
 // The store remembers the consumers that may have skipped messages until an operator clears them. An old order brings none back.
 func TestSkipsStayUntilTheyAreCleared(t *testing.T) {
 	f, _ := newInterestFixture(t)
-	skip := Skip{Stream: f.id(), Consumer: "all", First: 3, Last: 8, Found: f.now.UTC()}
-	want := func(when string, order *DoubtOrder, count int) {
+	skip := Skip{Stream: f.id(), Consumer: "all", First: 3, Last: 8, FoundAt: f.now.UTC()}
+	want := func(when string, order *ResyncOrder, count int) {
 		t.Helper()
 		f.orderRepair(order)
 		f.watch(newWatcher(f.open()))
@@ -189,10 +189,10 @@ func TestSkipsStayUntilTheyAreCleared(t *testing.T) {
 			t.Errorf("%s: %+v", when, skips)
 		}
 	}
-	want("ordered", &DoubtOrder{Skips: []Skip{skip}}, 1)
-	want("after a restart of the node", &DoubtOrder{}, 1)
-	f.must(f.open().Clear(t.Context(), StreamsInDoubt))
-	want("cleared", &DoubtOrder{Skips: []Skip{skip}}, 0)
-	skip.Found = f.now.Add(time.Second)
-	want("found again", &DoubtOrder{Skips: []Skip{skip}}, 1)
+	want("ordered", &ResyncOrder{Skips: []Skip{skip}}, 1)
+	want("after a restart of the node", &ResyncOrder{}, 1)
+	f.must(f.open().Clear(t.Context(), SuspectStreams))
+	want("cleared", &ResyncOrder{Skips: []Skip{skip}}, 0)
+	skip.FoundAt = f.now.Add(time.Second)
+	want("found again", &ResyncOrder{Skips: []Skip{skip}}, 1)
 }

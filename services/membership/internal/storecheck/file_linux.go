@@ -14,7 +14,7 @@ func stat(path string) (fileInfo, error) {
 	}
 	info := fileInfo{Inode: s.Ino, Size: int64(s.Size), ModTime: s.Mtime.Sec*1e9 + int64(s.Mtime.Nsec)}
 	if s.Mask&unix.STATX_BTIME != 0 {
-		info.Born = s.Btime.Sec*1e9 + int64(s.Btime.Nsec)
+		info.CreatedAt = s.Btime.Sec*1e9 + int64(s.Btime.Nsec)
 	}
 	return info, nil
 }

@@ -55,7 +55,7 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 		return nil, err
 	}
 	for _, b := range in.Blocks {
-		for _, sample := range b.Witnesses {
+		for _, sample := range b.Samples {
 			m.seen[sample.Seq] = false
 		}
 	}
@@ -77,7 +77,7 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 
 func highestSeq(blocks []block) (highest uint64) {
 	for _, b := range blocks {
-		highest = max(highest, b.Highest)
+		highest = max(highest, b.HighestSeq)
 	}
 	return highest
 }
@@ -149,7 +149,7 @@ func (in *inspection) checkBlocks() {
 		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
 		// A new block may have reached the disk with no more than the tombstone that it begins with.
 		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
-		highest = max(highest, b.Highest)
+		highest = max(highest, b.HighestSeq)
 		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.isKnownTornTail(in.Blocks, b) {
 			in.findings = append(in.findings, in.describeFault(b, highest))
 		}
@@ -244,7 +244,7 @@ func (in *inspection) explainsEnd(m *messageFiles) (bool, error) {
 		return true, nil
 	}
 	for _, b := range in.Blocks {
-		for _, sample := range b.Witnesses {
+		for _, sample := range b.Samples {
 			if sample.Seq == newest.Seq {
 				return in.isRemovedOnPurpose(sample, m)
 			}
@@ -285,7 +285,7 @@ func (in *inspection) checkSamples(m *messageFiles) error {
 // findMissingSample describes the first sample of a block that is gone without an explanation. It returns "" if there
 // is none.
 func (in *inspection) findMissingSample(was block, m *messageFiles) (string, error) {
-	for _, sample := range was.Witnesses {
+	for _, sample := range was.Samples {
 		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(was)
 		wasBeforeMarker := in.lacksMarker && sample.Seq <= in.snapshot.lastSeq
 		// The leader's snapshot can end a replay early, and the server then copies what it has dropped.
@@ -326,19 +326,19 @@ func (in *inspection) isRemovedOnPurpose(sample sampleMessage, m *messageFiles) 
 func (in *inspection) lostSyncedPart(was block) bool {
 	lastSeq := in.snapshot.lastSeq
 	return in.serverStopped && was.First <= lastSeq && !slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {
-		return b.Index == was.Index && b.Highest >= lastSeq
+		return b.Index == was.Index && b.HighestSeq >= lastSeq
 	})
 }
 
 func (in *inspection) wasTruncated(was block) bool {
 	now := blockAt(in.nextLedger.Blocks, was.Index)
-	return was.File.Born != 0 && now.File.sameFile(was.File) && now.Valid < was.Valid
+	return was.File.CreatedAt != 0 && now.File.sameFile(was.File) && now.Valid < was.Valid
 }
 
 // mayBeCutForReplay reports whether the server's last start may have cut a block. For a replay, the server cuts the block with
 // the snapshot's last message. It cuts after the newest message that was not removed, so the records of removed messages go too.
 func (in *inspection) mayBeCutForReplay(was block) bool {
-	return was.First <= in.ReplayedFrom && in.ReplayedFrom <= was.Highest && was.Last <= in.Replayed
+	return was.First <= in.ReplayedFrom && in.ReplayedFrom <= was.HighestSeq && was.Last <= in.Replayed
 }
 
 func (in *inspection) describeMissing(sample sampleMessage, m *messageFiles) (missing missingSample, err error) {
@@ -354,7 +354,7 @@ func (in *inspection) describeMissing(sample sampleMessage, m *messageFiles) (mi
 			missing.newerBytes += b.File.Size
 		}
 		// A block with tombstones may outlive its messages, so it proves nothing.
-		if b.Last != 0 && b.Last < sample.Seq && !b.Tombstones {
+		if b.Last != 0 && b.Last < sample.Seq && !b.HasTombstones {
 			missing.isOldest = false
 		}
 	}

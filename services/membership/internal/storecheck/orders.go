@@ -48,7 +48,7 @@ type Orders struct {
 	Level         stream.Level     `json:"level,omitempty"`   // the cluster has at least this level
 	Streams       map[string]Order `json:"streams,omitempty"` // by ID
 
-	Doubts *DoubtOrder `json:"empty_start,omitempty"`
+	Doubts *ResyncOrder `json:"empty_start,omitempty"`
 }
 
 // marksEndInAccount reports whether the server stops for a MarkEnd order.

@@ -14,7 +14,7 @@ import (
 func (c *replicaCheck) begin(action Action) error {
 	n := c.notice
 	n.Begun = action
-	return c.update(n)
+	return c.storeNotice(n)
 }
 
 // choose makes a suspected replica the source of its stream.
@@ -45,7 +45,7 @@ func (c *replicaCheck) choose() error {
 	n.Copy = Copy{}
 	n.Held = false
 	n.Begun = ""
-	return c.update(n)
+	return c.storeNotice(n)
 }
 
 // makeUsable changes the files of a chosen replica so that the server can lead with them, and keeps the originals. The
@@ -86,7 +86,7 @@ func (c *replicaCheck) makeUsable() error {
 	if in, err = c.inspect(r, true, rereadAll); err != nil || highestSeq(in.nextLedger.Blocks) >= in.snapshot.lastSeq {
 		return err
 	}
-	return in.markEnd()
+	return in.writeEndMarker()
 }
 
 // keepOriginal copies a file into the notice's directory, unless it is there already, and returns its content.
@@ -125,7 +125,7 @@ func (c *replicaCheck) chooseIncomplete(in *inspection) error {
 	in.addDamage(Messages, "", "its messages end at %d, and its Raft snapshot at %d", highestSeq(in.nextLedger.Blocks), in.snapshot.lastSeq)
 	n := addFindings(c.notice, in.Stream, in.findings, in.now)
 	n.Begun = PutBack
-	if err := c.update(n); err != nil {
+	if err := c.storeNotice(n); err != nil {
 		return err
 	}
 	return c.choose()
@@ -142,7 +142,7 @@ func (c *replicaCheck) putLogBack() error {
 	n := c.notice
 	n.Held = false
 	n.Begun = ""
-	return c.update(n)
+	return c.storeNotice(n)
 }
 
 // preserve links the blocks of a running replica into the directory of its notice, and returns that notice. The server

@@ -174,7 +174,7 @@ const saveInterval = time.Minute
 func (s *Store) commitInspection(in *inspection) error {
 	_, stored := s.ledgers[in.id()]
 	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.nextLedger)
-	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Witnesses, b.Witnesses) }
+	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
 	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
 		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses) || in.hasUrgentAccountChange()
 	// Accounts may have thousands of streams, and a sync for each would delay every start of the server.

@@ -51,7 +51,7 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 			if n := f.check(); n != (DamageNotice{}) {
 				t.Fatalf("before the damage: %+v", n)
 			}
-			if info, _ := stat(f.dir); info.Born == 0 && strings.Contains(name, "forgot") {
+			if info, _ := stat(f.dir); info.CreatedAt == 0 && strings.Contains(name, "forgot") {
 				t.Skip("this file system does not tell a new file from an old one")
 			}
 			c.damage(f)

@@ -96,7 +96,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	publish := func(r Report) {
 		r.Doubts = s.readDoubts()
 		r.HasFailedAtStart = exists(s.failurePath())
-		r = s.withDiskRefusal(r)
+		r = s.withDiskProblem(r)
 		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
 			return
 		}
@@ -114,7 +114,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	for !stop() {
 		began := cpuTime() - w.accounts.cost
 		inputs := s.statInputs()
-		r := w.checkOwnFiles(ctx)
+		r := w.checkIfDiskUsable(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -168,7 +168,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		return newReport(notices, err)
 	}
 	orders := w.readOrders()
-	doubtsErr := errors.Join(w.finishRepair(orders.Doubts), w.rememberSkips(orders.Doubts))
+	doubtsErr := errors.Join(w.finishResync(orders.Doubts), w.saveSkips(orders.Doubts))
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
@@ -179,7 +179,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	}
 	errs := append(w.followOrders(orders, notices), doubtsErr)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
-	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskRefusal() == nil && w.findReplicas() == nil {
+	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil {
 		var again []*replica
 		for _, in := range suspects {
 			if w.replicas[in.Stream] == in.replica { // not deleted or made anew meanwhile

@@ -78,7 +78,7 @@ type Decision struct {
 
 // RefillCommand returns the command that makes a node resync its suspect replicas and clears its warnings about
 // consumers.
-func RefillCommand(node string) string { return refillCommand(node, storecheck.StreamsInDoubt) }
+func RefillCommand(node string) string { return refillCommand(node, storecheck.SuspectStreams) }
 
 func refillCommand(node, streams string) string {
 	return bus.Command("unibusctl cluster refill %s --stream %s", node, streams)

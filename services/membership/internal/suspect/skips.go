@@ -88,7 +88,7 @@ func (d *SkipDetector) NewSkips(suspect Suspect, now time.Time) (skips []storech
 		history.reported = skipped
 		d.byStream[suspect.ID()][consumer] = history
 		skips = append(skips, storecheck.Skip{
-			Stream: suspect.ID(), Consumer: consumer, First: skipped.First, Last: skipped.Last, Found: now.UTC(),
+			Stream: suspect.ID(), Consumer: consumer, First: skipped.First, Last: skipped.Last, FoundAt: now.UTC(),
 		})
 	}
 	return skips
