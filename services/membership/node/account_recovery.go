@@ -167,7 +167,7 @@ func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 func (n *Node) unfitLeadersLocked(node string) []string {
 	ids := n.damagedStreamsLocked(node)
 	for _, d := range n.noticesLocked(node) {
-		if d.State == storecheck.StateUnrepaired && d.Part == storecheck.Messages {
+		if d.State == storecheck.StateUnrepaired && d.Part == storecheck.PartMessages {
 			ids = append(ids, d.Stream)
 		}
 	}
@@ -207,7 +207,7 @@ func unrepairedWarning(node string, d storecheck.DamageNotice) bus.NodeFault {
 	const backup = "with a backup from before the loss: "
 	accept := "; then, or to accept the loss: " + refillCommand(node, d.Stream)
 	what := fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", d.Stream, d.What)
-	if d.Part == storecheck.Emptied {
+	if d.Part == storecheck.PartEmptied {
 		what = fmt.Sprintf("%s had its only replica here, and has come back empty: %s", d.Stream, d.What)
 		restore += " --replace-empty, or if it has new messages"
 	}

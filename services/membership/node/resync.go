@@ -75,7 +75,7 @@ type doubtRun struct {
 	suspect.Tracker
 	serverID    string
 	connectedAt time.Time
-	store       storecheck.Doubts
+	store       storecheck.ResyncState
 	whole       []string
 
 	countsVersion int
@@ -127,19 +127,19 @@ func (n *Node) prepareReading(run *doubtRun, serverID string, now time.Time) (is
 		n.doubts.returnedAt = now
 		wake(n.roundDue)
 	}
-	run.follow(serverID, n.storeReport.Doubts.OrNone(), now)
+	run.follow(serverID, n.storeReport.Doubts.OrDefault(), now)
 	if run.countsVersion != n.counts.Version {
 		run.countsVersion = n.counts.Version
 		run.differing = n.differingStreamsLocked(run.differing, now)
 	}
-	isUrgent = len(run.Suspects) > 0 || run.store.IsRepairing() || n.asksForRoundsLocked()
+	isUrgent = len(run.Suspects) > 0 || run.store.IsResyncing() || n.asksForRoundsLocked()
 	isUnread := func(id string) bool { _, wasRead := run.streams[id]; return !wasRead }
 	return isUrgent, isUrgent || now.Sub(run.readAt) >= statsInterval || slices.ContainsFunc(run.streamsOfInterest(), isUnread)
 }
 
 // follow forgets what was known about another run of the server, or about other files.
-func (r *doubtRun) follow(serverID string, store storecheck.Doubts, now time.Time) {
-	beginsRepair := store.IsRepairing() && !r.store.IsRepairing()
+func (r *doubtRun) follow(serverID string, store storecheck.ResyncState, now time.Time) {
+	beginsRepair := store.IsResyncing() && !r.store.IsResyncing()
 	isOtherStore := beginsRepair || !store.At.Equal(r.store.At) || store.Replacements != r.store.Replacements
 	if serverID != r.serverID {
 		r.ResetForNewServer()
@@ -152,7 +152,7 @@ func (r *doubtRun) follow(serverID string, store storecheck.Doubts, now time.Tim
 		r.servingSince = now
 	}
 	if isOtherStore {
-		r.Relist(store.Prepared)
+		r.Relist(store.SafeCopies)
 	}
 	r.serverID = serverID
 	r.store = store
@@ -236,7 +236,7 @@ func (n *Node) decideDoubts(run *doubtRun) {
 func (n *Node) gatherFactsLocked(run *doubtRun, now time.Time) (f suspect.Facts, hasNewerPeer bool) {
 	store := &run.store
 	f, hasNewerPeer = n.describePeersLocked(store, now)
-	isFirstDoubt := run.doubtedBefore == 0 && !store.IsRepairing()
+	isFirstDoubt := run.doubtedBefore == 0 && !store.IsResyncing()
 	if len(run.Suspects) > run.doubtedBefore && run.IsListComplete && (isFirstDoubt || now.Sub(run.beganAt) > newWaitAfter) {
 		run.beganAt = now
 		run.servingSince = now
@@ -268,7 +268,7 @@ func (n *Node) gatherFactsLocked(run *doubtRun, now time.Time) (f suspect.Facts,
 }
 
 // describePeersLocked returns the facts about the other nodes, and whether one of them has begun empty during the repair.
-func (n *Node) describePeersLocked(store *storecheck.Doubts, now time.Time) (f suspect.Facts, hasNewerPeer bool) {
+func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time) (f suspect.Facts, hasNewerPeer bool) {
 	f.Node = n.cfg.Node
 	repairBegan := store.SetAsideAt
 	if store.IsEmptyStart() {
@@ -287,7 +287,7 @@ func (n *Node) describePeersLocked(store *storecheck.Doubts, now time.Time) (f s
 			f.HasOlderPeer = true
 			continue
 		}
-		hasNewerPeer = hasNewerPeer || (store.IsRepairing() && start.At.After(repairBegan))
+		hasNewerPeer = hasNewerPeer || (store.IsResyncing() && start.At.After(repairBegan))
 		f.PeerStartedEmpty = f.PeerStartedEmpty || start.HasDoubts || hasNewerPeer
 	}
 	f.PeersServing = serving >= minServingPeers
@@ -327,9 +327,9 @@ func (n *Node) judgeSuspectsLocked(run *doubtRun, standings map[string]suspect.C
 
 // newOrder returns the order without its replacements. A repair is finished when its own suspects are whole, even if others remain.
 func (r *doubtRun) newOrder() *storecheck.ResyncOrder {
-	isOfRepair := func(id string) bool { return r.store.IsEmptyStart() || slices.Contains(r.store.Prepared, id) }
+	isOfRepair := func(id string) bool { return r.store.IsEmptyStart() || slices.Contains(r.store.SafeCopies, id) }
 	isOver := r.IsListComplete && !slices.ContainsFunc(slices.Collect(maps.Keys(r.Suspects)), isOfRepair)
-	return &storecheck.ResyncOrder{At: r.store.At, Replacements: r.store.Replacements, Finish: r.store.IsRepairing() && isOver, Skips: r.skips}
+	return &storecheck.ResyncOrder{At: r.store.At, Replacements: r.store.Replacements, Finish: r.store.IsResyncing() && isOver, Skips: r.skips}
 }
 
 // listUnfitLocked adds the replicas of this node that should neither lead nor be copied.
@@ -375,7 +375,7 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 // addDoubtsLocked tells the other nodes which replicas of this one they must not trust.
 func (n *Node) addDoubtsLocked(report *copyReport) {
 	result := n.doubtsLocked()
-	report.EmptyStart = &emptyStartReport{At: n.storeReport.Doubts.OrNone().At, HasDoubts: result.hasEmptyStartDoubts}
+	report.EmptyStart = &emptyStartReport{At: n.storeReport.Doubts.OrDefault().At, HasDoubts: result.hasEmptyStartDoubts}
 	report.Doubted = result.doubted[:min(len(result.doubted), maxDoubted)]
 	report.IsRepairing = result.isRepairing()
 }

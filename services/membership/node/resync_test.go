@@ -35,7 +35,7 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 		n.recovery.peers = map[string]peerCopies{
 			"n1": {copyReport: copyReport{EmptyStart: c.report}}, "n2": {copyReport: copyReport{EmptyStart: &emptyStartReport{}}},
 		}
-		f, isNewer := n.describePeersLocked(&storecheck.Doubts{At: now}, now)
+		f, isNewer := n.describePeersLocked(&storecheck.ResyncState{At: now}, now)
 		if got := (facts{f.PeersServing, f.PeerStartedEmpty, isNewer, f.HasOlderPeer}); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}

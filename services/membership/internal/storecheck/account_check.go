@@ -150,7 +150,7 @@ func (c *replicaCheck) prepareAccountReplica(in *inspection, a *accountsCheck) e
 	}
 	if isOrdered {
 		c.log.Warn("no node has the last messages of a snapshot, which count as removed", "stream", in.id(), "last", in.snapshot.lastSeq)
-		in.lacksMarker = true
+		in.needsEndMarker = true
 	}
 	changed, err := in.repairAfterCrash()
 	if changed && err == nil {

@@ -73,7 +73,7 @@ func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 		content.parseDeleted(d)
 		content.sortDeleted()
 	}
-	b.newestSeq = content.newestLive()
+	b.newestSeq = content.newestLiveSeq()
 	b.oldestSeq = content.firstSeq
 	if b.newestSeq == 0 || content.isRemoved(b.oldestSeq) {
 		b.oldestSeq = b.newestSeq

@@ -48,7 +48,7 @@ func (in *inspection) runForAccount() error {
 	if in.raftDir == "" {
 		in.checkSingleReplica()
 	}
-	if in.hasDamage(Log) { // only the log could explain a missing message
+	if in.hasDamage(PartLog) { // only the log could explain a missing message
 		return nil
 	}
 	if err := in.checkIndexedBlocks(); err != nil {
@@ -61,7 +61,7 @@ func (in *inspection) runForAccount() error {
 // can be judged: not before the server has made the stream, and not while it gains or loses its Raft group.
 func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	if in.raftDir != "" {
-		in.followReset()
+		in.detectGroupReset()
 	}
 	in.nextLedger = in.ledger
 	if exists(filepath.Join(in.streamDir, "meta.key")) {
@@ -75,7 +75,7 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	})
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, errBadChecksum) { // the server gets the settings from the other nodes
 		in.nextLedger.Blocks = nil
-		in.nextLedger.Synced = 0
+		in.nextLedger.SyncedSeq = 0
 		return false, nil
 	} else if err != nil {
 		return false, err
@@ -88,7 +88,7 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	}
 	in.account.config = config
 	next := &in.nextLedger
-	in.noteConfig(config.streamConfig, in.app.settings.file.ModTime)
+	in.recordConfig(config.streamConfig, in.app.settings.file.ModTime)
 	if in.raftDir != "" || config.Replicas > 1 {
 		next.App.WasReplicated = true
 		next.App.NewestSeq = 0
@@ -175,13 +175,13 @@ func (a *accountInspection) highest() (highestSeq uint64) {
 // checkAccountRaft is like checkRaft, but does not compare the log with its earlier state in the ledger. The server resets the
 // log of a replica that a program moves or scales, so a log that has gone back is not certain to be damaged.
 func (in *inspection) checkAccountRaft() error {
-	in.forgetsLog = true
+	in.allowsLogReset = true
 	if err := in.checkRaft(); err != nil {
 		return err
 	}
 	in.findings = slices.DeleteFunc(in.findings, func(d damage) bool { return d.part == PartIndex }) // see parseBlockIndex
 	for i := range in.findings {
-		in.findings[i].isProven = true // programs cannot write these files
+		in.findings[i].notCausedByApp = true // programs cannot write these files
 	}
 	return nil
 }
@@ -206,7 +206,7 @@ func (in *inspection) checkAccountBlocks() {
 		}
 		d := in.describeFault(b, max(b.HighestSeq, highestSeq(blocks[:i])))
 		d.lostBytes = estimateLostBytes(in.countLost(b, d))
-		d.isProven = was.Fault == "" && was.File.sameFile(b.File) && b.Valid < was.Valid
+		d.notCausedByApp = was.Fault == "" && was.File.sameFile(b.File) && b.Valid < was.Valid
 		in.findings = append(in.findings, d)
 	}
 }
@@ -233,16 +233,16 @@ func (in *inspection) checkAccountEnd() (err error) {
 	in.isComplete = highest >= in.snapshot.lastSeq
 	next := &in.nextLedger
 	if in.isComplete {
-		next.Synced = in.snapshot.lastSeq
+		next.SyncedSeq = in.snapshot.lastSeq
 		next.App.StalledSnapshot = 0
 		return nil
 	}
-	next.Synced = min(in.Synced, highest)
+	next.SyncedSeq = min(in.SyncedSeq, highest)
 	if next.App.StalledSnapshot != in.snapshot.index {
 		next.App.StalledSnapshot = 0
 	}
 	if in.serverStopped && len(in.findings) == 0 && in.hasLostOnlyEndMarker(highest) {
-		in.lacksMarker, err = in.explainsEnd(&messageFiles{config: in.account.config.streamConfig, highest: highest})
+		in.needsEndMarker, err = in.mayHaveRemovedLastMessages(&messageFiles{config: in.account.config.streamConfig, highestSeq: highest})
 	}
 	return err
 }
@@ -252,7 +252,7 @@ func (in *inspection) checkAccountEnd() (err error) {
 // still copying, or whose last block was lost, must get the rest from the leader instead.
 func (in *inspection) hasLostOnlyEndMarker(highest uint64) bool {
 	a := &in.account
-	hadEnd := max(in.Synced, highestSeq(in.Blocks), a.index.lastSeq) >= in.snapshot.lastSeq
+	hadEnd := max(in.SyncedSeq, highestSeq(in.Blocks), a.index.lastSeq) >= in.snapshot.lastSeq
 	blocks := in.nextLedger.Blocks
 	if !hadEnd || len(blocks) == 0 {
 		return false

@@ -30,7 +30,7 @@ func (in *inspection) checkIndexedBlocks() error {
 	a := &in.account
 	known := blocksByIndex(in.Blocks)
 	absent := map[int]absentBlock{}
-	isReported := in.hasDamage(Messages)
+	isReported := in.hasDamage(PartMessages)
 	for _, named := range a.index.blocks {
 		now, isRead := a.blocks[named.index]
 		isPostponed := a.fileExists[named.index] && !isRead
@@ -57,7 +57,7 @@ func (in *inspection) checkIndexedBlocks() error {
 		}
 		if isLost {
 			lost := min(named.messages, named.newestSeq-now.HighestSeq)
-			in.findings = append(in.findings, damage{part: Messages, description: description, isProven: wasIntact, lostBytes: estimateLostBytes(lost)})
+			in.findings = append(in.findings, damage{part: PartMessages, description: description, notCausedByApp: wasIntact, lostBytes: estimateLostBytes(lost)})
 		}
 	}
 	in.app.absent = absent
@@ -94,7 +94,7 @@ func (in *inspection) isCertainlyLost(named indexedBlock, now, was block) (bool,
 	}
 	mayHaveExpired := named.hasTimers || was.HasTTL || config.mayHaveExpired(oldest, in.now)
 	// Equal limits prove nothing: a program may have lowered them and raised them again, even just after the server has started.
-	isReconfigured := in.nextLedger.ConfigTime >= indexedAt.UnixNano()
+	isReconfigured := in.nextLedger.ConfigModTime >= indexedAt.UnixNano()
 	removesWithoutLog := config.Retention == interestRetention // each replica removes by itself what no consumer wants
 	switch {
 	case mayHaveExpired, isReconfigured:
@@ -151,10 +151,10 @@ func (in *inspection) checkSingleReplica() {
 	next := &in.nextLedger.App
 	switch {
 	case in.hasRestartedSequence():
-		in.addDamage(Emptied, "", "it had messages up to %d", in.App.NewestSeq)
+		in.addDamage(PartEmptied, "", "it had messages up to %d", in.App.NewestSeq)
 		next.NewestSeq = 0
 	case in.wasRecreatedAfterStoreLoss():
-		in.addDamage(Emptied, "", "the store of this node is newer than the stream")
+		in.addDamage(PartEmptied, "", "the store of this node is newer than the stream")
 	}
 	next.NewestSeq = max(next.NewestSeq, in.account.highest())
 	for _, b := range in.account.blocks {

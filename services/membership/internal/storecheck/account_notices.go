@@ -62,7 +62,7 @@ func (n DamageNotice) withUnrepairedFindings(in *inspection) DamageNotice {
 			continue
 		}
 		next.Reported = append(slices.Clip(next.Reported), d.description)
-		if n.State == StateUnrepaired && n.Part == Emptied {
+		if n.State == StateUnrepaired && n.Part == PartEmptied {
 			continue
 		}
 		now := in.now.UTC().Truncate(time.Millisecond)

@@ -110,9 +110,9 @@ func (l *ledger) forgetLog() {
 	l.GroupCreated = time.Time{}
 	l.Term = 0
 	l.Snapshot = 0
-	l.Committed = 0
+	l.CommittedIndex = 0
 	l.Log = nil
-	l.Synced = 0
+	l.SyncedSeq = 0
 	l.App.StalledSnapshot = 0
 }
 

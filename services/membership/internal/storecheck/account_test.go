@@ -254,10 +254,10 @@ func TestSingleReplicaIsOnlyReported(t *testing.T) {
 		damage func(*fixture)
 		part   Part
 	}{
-		"flipped bit": {func(f *fixture) { f.edit(f.stream("msgs/2.blk"), flipBit) }, Messages},
-		"block gone":  {withoutBlock(2), Messages},
-		"emptied":     {func(f *fixture) { f.remove(f.stream("msgs")) }, Emptied},
-		"begun again": {func(f *fixture) { f.remove(f.stream("msgs")); f.now = f.now.Add(time.Hour); f.block(1, 1, 50) }, Emptied},
+		"flipped bit": {func(f *fixture) { f.edit(f.stream("msgs/2.blk"), flipBit) }, PartMessages},
+		"block gone":  {withoutBlock(2), PartMessages},
+		"emptied":     {func(f *fixture) { f.remove(f.stream("msgs")) }, PartEmptied},
+		"begun again": {func(f *fixture) { f.remove(f.stream("msgs")); f.now = f.now.Add(time.Hour); f.block(1, 1, 50) }, PartEmptied},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newSingleFixture(t, "")

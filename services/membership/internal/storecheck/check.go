@@ -39,7 +39,7 @@ func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []Da
 
 func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
 	thoroughUntil := time.Now().Add(thorough)
-	if err := s.noteEmptyStart(); err != nil {
+	if err := s.recordEmptyStart(); err != nil {
 		return nil, err
 	}
 	orders := s.readOrders()
@@ -190,8 +190,8 @@ func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
 	}
 	// A log that was damaged but is intact now is kept: the server has replaced that part with a snapshot.
 	// But messages that look intact may still have gaps, which the server has recorded as deletions.
-	isLogDamaged := in.hasDamage(Log) || (!isInspected && n.Part == Log)
-	areMessagesDamaged := n.Forced || (n.State == StateInUse && n.Part == Messages)
+	isLogDamaged := in.hasDamage(PartLog) || (!isInspected && n.Part == PartLog)
+	areMessagesDamaged := n.Forced || (n.State == StateInUse && n.Part == PartMessages)
 	switch {
 	case !isLogDamaged && !areMessagesDamaged:
 		return c.keepFiles(in)

@@ -38,7 +38,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		}
 		now := s.now().UTC()
 		if n.State == "" {
-			n = DamageNotice{Stream: name, Part: Messages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created}
+			n = DamageNotice{Stream: name, Part: PartMessages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created}
 		}
 		if !n.Held {
 			n.State = StateInUse

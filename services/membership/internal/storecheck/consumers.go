@@ -27,7 +27,7 @@ type consumerCheck struct {
 // checkConsumers checks and repairs the consumers of a stream, and returns the damage that it has found.
 func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 	var errs []error
-	r.reached = map[string]uint64{}
+	r.loggedSeqByConsumer = map[string]uint64{}
 	for name, groups := range s.consumerGroups(r) {
 		stateDir := filepath.Join(r.streamDir, "obs", name)
 		config, _ := readConsumerConfig(stateDir) // the server does without this file
@@ -39,20 +39,20 @@ func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 		}
 		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
 		c := &consumerCheck{
-			inspection:    &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, forgetsLog: r.isOfApp()},
+			inspection:    &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, allowsLogReset: r.isOfApp()},
 			isAppConsumer: r.isOfApp(), name: name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
 		}
 		if err := errors.Join(c.check(), s.repairConsumer(c)); err != nil {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
 		}
-		if c.highestLoggedSeq > 0 && !c.hasDamage(Log) {
-			r.reached[name] = c.highestLoggedSeq
+		if c.highestLoggedSeq > 0 && !c.hasDamage(PartLog) {
+			r.loggedSeqByConsumer[name] = c.highestLoggedSeq
 		}
 		for _, d := range c.findings {
 			if c.isAppConsumer && d.part == PartIndex { // see parseBlockIndex
 				continue
 			}
-			found = append(found, damage{part: Consumer, description: fmt.Sprintf("consumer %s: %s", name, d.description)})
+			found = append(found, damage{part: PartConsumer, description: fmt.Sprintf("consumer %s: %s", name, d.description)})
 		}
 	}
 	return found, errors.Join(errs...)
@@ -99,7 +99,7 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 	state, parseErr := parseConsumerState(data) // what the disk cannot read is no state either
 	isReadable := err == nil && parseErr == nil
 	if !isReadable {
-		c.addDamage(Consumer, path, "its state cannot be read")
+		c.addDamage(PartConsumer, path, "its state cannot be read")
 	}
 	baseData := c.baseState(history, state)
 	base, err := parseConsumerState(baseData)
@@ -118,7 +118,7 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 		return nil
 	case c.isAppConsumer: // a purge or a feature that rooms lack may have moved the state, so this is not certain to be damage
 	case state.isImpossible(reached):
-		c.addDamage(Consumer, path, "its state has reached message %d, and its Raft log only %d",
+		c.addDamage(PartConsumer, path, "its state has reached message %d, and its Raft log only %d",
 			max(state.delivered.stream, state.ackFloor.stream), reached)
 	}
 	return writeFile(path, baseData, 0o600, true)
@@ -130,7 +130,7 @@ func (c *consumerCheck) baseState(history consumerHistory, present consumerState
 	hasNeverDelivered := history.firstDelivery == 0 && present.delivered.consumer == 0
 	isWhole := history.firstDelivery == 1 || hasNeverDelivered
 	switch {
-	case c.hasDamage(Log), history.hasUnknownEntry:
+	case c.hasDamage(PartLog), history.hasUnknownEntry:
 		return nil
 	case c.snapshot.path != "":
 		return c.snapshot.state
@@ -164,7 +164,7 @@ func (s *Store) repairConsumer(c *consumerCheck) error {
 			return err
 		}
 	}
-	if !c.hasDamage(Log) {
+	if !c.hasDamage(PartLog) {
 		return dropMisleadingIndex(c.raftDir, c.nextLedger.Log)
 	}
 	if err := errors.Join(os.RemoveAll(c.asideDir), s.mkdir(c.asideDir)); err != nil {

@@ -101,7 +101,7 @@ func TestCheckReportsDamagedConsumers(t *testing.T) {
 			f := newFixture(t, "")
 			want := f.consumer(true)
 			c.damage(f)
-			if n := f.check(); n.Part != Consumer || n.State != StateQuarantined || !exists(f.stream("msgs/1.blk")) {
+			if n := f.check(); n.Part != PartConsumer || n.State != StateQuarantined || !exists(f.stream("msgs/1.blk")) {
 				t.Errorf("%+v", n)
 			}
 			if !c.isLogIntact { // if all nodes have this verdict, the queue must not begin again

@@ -24,7 +24,7 @@ func (in *inspection) repairAfterCrash() (changed bool, err error) {
 	switch {
 	case err != nil:
 		return false, err
-	case in.lacksMarker:
+	case in.needsEndMarker:
 		return true, in.writeEndMarker()
 	case in.isOfApp():
 		return in.protectCompressed()

@@ -53,22 +53,22 @@ type ResyncOrder struct {
 }
 
 // AppliesTo reports whether the order is about the present files. Both may be nil.
-func (o *ResyncOrder) AppliesTo(d *Doubts) bool {
-	present := d.OrNone()
+func (o *ResyncOrder) AppliesTo(d *ResyncState) bool {
+	present := d.OrDefault()
 	return o != nil && o.At.Equal(present.At) && o.Replacements == present.Replacements
 }
 
-func (o *ResyncOrder) allowsReplacement(d *Doubts, now time.Time) bool {
+func (o *ResyncOrder) allowsReplacement(d *ResyncState, now time.Time) bool {
 	return o.AppliesTo(d) && len(o.Replace) > 0 && now.Sub(o.IssuedAt).Abs() < ResyncOrderTTL
 }
 
 // ReplacementsInLastDay returns the times of the replacements of the last 24 hours.
-func (d *Doubts) ReplacementsInLastDay(now time.Time) []time.Time {
+func (d *ResyncState) ReplacementsInLastDay(now time.Time) []time.Time {
 	return slices.DeleteFunc(slices.Clone(d.ReplacedAt), func(at time.Time) bool { return now.Sub(at).Abs() >= day })
 }
 
 // resyncDir holds the files that the present repair has set aside.
-func (s *Store) resyncDir(d *Doubts) string {
+func (s *Store) resyncDir(d *ResyncState) string {
 	if d.IsEmptyStart() {
 		return filepath.Join(s.stateDir, "empty-start", d.At.Format(dirTimeLayout))
 	}
@@ -77,8 +77,8 @@ func (s *Store) resyncDir(d *Doubts) string {
 
 // finishResync carries out the order that ends a repair.
 func (s *Store) finishResync(order *ResyncOrder) error {
-	d := s.readDoubts()
-	if !d.IsRepairing() || !order.AppliesTo(d) || !order.Finish {
+	d := s.readResyncState()
+	if !d.IsResyncing() || !order.AppliesTo(d) || !order.Finish {
 		return nil
 	}
 	if order.DeleteOldFiles {
@@ -88,25 +88,25 @@ func (s *Store) finishResync(order *ResyncOrder) error {
 	} else if exists(s.resyncDir(d)) {
 		s.log.Warn("files that were set aside stay, because another node may have lost its own", "dir", s.resyncDir(d))
 	}
-	d.IsFinished = true
-	d.Prepared = nil
+	d.EmptyStartFinished = true
+	d.SafeCopies = nil
 	d.SetAsideAt = time.Time{}
-	return s.saveDoubts(d)
+	return s.saveResyncState(d)
 }
 
 // replaceSuspectReplicas carries out an order to replace replicas, or the rest of an interrupted one. The server must be stopped.
 func (s *Store) replaceSuspectReplicas(order *ResyncOrder, notices map[string]DamageNotice) error {
-	d := s.readDoubts().OrNone()
+	d := s.readResyncState().OrDefault()
 	if now := s.now().UTC(); order.allowsReplacement(&d, now) {
-		if !d.IsRepairing() {
+		if !d.IsResyncing() {
 			d.SetAsideAt = now
 		}
 		d.Replacements++
 		d.ReplacedAt = append(d.ReplacementsInLastDay(now), now)
 		d.Replacing = order.Replace
-		d.Prepared = append(d.Prepared, order.CompleteStreams...)
+		d.SafeCopies = append(d.SafeCopies, order.CompleteStreams...)
 		d.RequestedAt = time.Time{}
-		if err := s.saveDoubts(&d); err != nil {
+		if err := s.saveResyncState(&d); err != nil {
 			return err
 		}
 	}
@@ -124,7 +124,7 @@ func (s *Store) replaceSuspectReplicas(order *ResyncOrder, notices map[string]Da
 			errs = append(errs, fmt.Errorf("%s: %w", id, err))
 			continue
 		}
-		d.Prepared = append(d.Prepared, id)
+		d.SafeCopies = append(d.SafeCopies, id)
 	}
 	if d.IsEmptyStart() {
 		s.log.Info("the server copies interest streams again, because it began with an empty store", "streams", len(d.Replacing))
@@ -132,7 +132,7 @@ func (s *Store) replaceSuspectReplicas(order *ResyncOrder, notices map[string]Da
 		s.log.Info("the server copies streams again, because its replicas lacked messages", "streams", len(d.Replacing))
 	}
 	d.Replacing = nil // also after an error: once the server has run, the order is out of date
-	return errors.Join(append(errs, s.saveDoubts(&d))...)
+	return errors.Join(append(errs, s.saveResyncState(&d))...)
 }
 
 // isStillReplaceable reports whether a replica is the one that an order means, and no repair of damage is using its files. A
@@ -158,27 +158,27 @@ func (s *Store) setSuspectReplicaAside(r *replica, dir string) error {
 }
 
 // updateResyncState changes the Doubts under the store's lock.
-func (s *Store) updateResyncState(ctx context.Context, change func(*Doubts)) error {
+func (s *Store) updateResyncState(ctx context.Context, change func(*ResyncState)) error {
 	unlock, err := s.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	d := s.readDoubts().OrNone()
+	d := s.readResyncState().OrDefault()
 	change(&d)
-	return s.saveDoubts(&d)
+	return s.saveResyncState(&d)
 }
 
 // requestResync is MarkForQuarantine for SuspectStreams. It returns when the next Check will replace the replicas that are
 // in doubt, or when there are none.
 func (s *Store) requestResync(ctx context.Context) error {
-	if err := s.updateResyncState(ctx, func(d *Doubts) { d.RequestedAt = s.now().UTC() }); err != nil {
+	if err := s.updateResyncState(ctx, func(d *ResyncState) { d.RequestedAt = s.now().UTC() }); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, comparisonTimeout)
 	defer cancel()
 	for {
-		d := s.readDoubts()
+		d := s.readResyncState()
 		order := s.readOrders().Doubts
 		if order.AppliesTo(d) && (order.HasNoSuspects || order.allowsReplacement(d, s.now())) {
 			return nil

@@ -36,7 +36,7 @@ func AddSkip(skips []Skip, skip Skip) []Skip {
 }
 
 // SkipsWith returns the remembered skips together with those of others that no operator has cleared.
-func (d *Doubts) SkipsWith(others []Skip) []Skip {
+func (d *ResyncState) SkipsWith(others []Skip) []Skip {
 	skips := d.Skips
 	for _, skip := range others {
 		if skip.FoundAt.After(d.SkipsClearedAt) {
@@ -50,18 +50,18 @@ func (s *Store) saveSkips(order *ResyncOrder) error {
 	if order == nil {
 		return nil
 	}
-	d := s.readDoubts().OrNone()
+	d := s.readResyncState().OrDefault()
 	skips := d.SkipsWith(order.Skips)
 	if slices.Equal(skips, d.Skips) {
 		return nil
 	}
 	d.Skips = skips
-	return s.saveDoubts(&d)
+	return s.saveResyncState(&d)
 }
 
 // clearSkips is Clear for SuspectStreams.
 func (s *Store) clearSkips(ctx context.Context) error {
-	return s.updateResyncState(ctx, func(d *Doubts) {
+	return s.updateResyncState(ctx, func(d *ResyncState) {
 		d.Skips = nil
 		d.SkipsClearedAt = s.now().UTC()
 	})

@@ -11,15 +11,15 @@ import (
 // This file remembers that the server has begun with an empty store, and what has been done about the replicas that are in doubt
 // for that or any other reason.
 
-// Doubts is what a store remembers about its replicas that may lack messages. Its file and JSON have the name of the first cause
+// ResyncState is what a store remembers about its replicas that may lack messages. Its file and JSON have the name of the first cause
 // that was known, the empty start.
-type Doubts struct {
-	At         time.Time `json:"at,omitzero"`        // when the store was last empty; zero until the server has made it, or if unknown
-	IsFinished bool      `json:"finished,omitempty"` // no doubt is left from that start
+type ResyncState struct {
+	At                 time.Time `json:"at,omitzero"`        // when the store was last empty; zero until the server has made it, or if unknown
+	EmptyStartFinished bool      `json:"finished,omitempty"` // no doubt is left from that start
 
-	// Prepared has the streams whose replica has had its settings and consumers from its first message on, or is otherwise known to
+	// SafeCopies has the streams whose replica has had its settings and consumers from its first message on, or is otherwise known to
 	// be whole. It is emptied when the nodes have compared them.
-	Prepared     []string `json:"prepared,omitempty"`
+	SafeCopies   []string `json:"prepared,omitempty"`
 	KeptSettings bool     `json:"kept_settings,omitempty"` // see keepInterestSettings
 
 	Replacements int               `json:"replacements,omitempty"` // how many orders have been carried out
@@ -33,44 +33,48 @@ type Doubts struct {
 }
 
 // IsEmptyStart reports whether replicas may still lack messages because the store has begun empty. d may be nil.
-func (d *Doubts) IsEmptyStart() bool { return d != nil && !d.IsFinished }
+func (d *ResyncState) IsEmptyStart() bool { return d != nil && !d.EmptyStartFinished }
 
-// IsRepairing reports whether the store waits for an order that ends a repair. d may be nil.
-func (d *Doubts) IsRepairing() bool { return d.IsEmptyStart() || (d != nil && !d.SetAsideAt.IsZero()) }
+// IsResyncing reports whether the store waits for an order that ends a repair. d may be nil.
+func (d *ResyncState) IsResyncing() bool {
+	return d.IsEmptyStart() || (d != nil && !d.SetAsideAt.IsZero())
+}
 
-// OrNone returns a copy of d, or for nil the Doubts of a store that has none.
-func (d *Doubts) OrNone() Doubts {
+// OrDefault returns a copy of d, or for nil the Doubts of a store that has none.
+func (d *ResyncState) OrDefault() ResyncState {
 	if d == nil {
-		return Doubts{IsFinished: true}
+		return ResyncState{EmptyStartFinished: true}
 	}
 	return *d
 }
 
-func doubtsPath(root string) string { return filepath.Join(root, stateDirName, "empty-start.json") }
+func resyncStatePath(root string) string {
+	return filepath.Join(root, stateDirName, "empty-start.json")
+}
 
 func (s *Store) metaGroupFile() string { return filepath.Join(s.raftRoot(), MetaGroup, "meta.inf") }
 
-// readDoubts returns nil for a store that an earlier release has begun. A file that cannot be read counts as a new start.
-func (s *Store) readDoubts() *Doubts {
-	var d Doubts
-	if readJSON(doubtsPath(s.root), &d) == nil {
+// readResyncState returns nil for a store that an earlier release has begun. A file that cannot be read counts as a new start.
+func (s *Store) readResyncState() *ResyncState {
+	var d ResyncState
+	if readJSON(resyncStatePath(s.root), &d) == nil {
 		return &d
 	}
 	wasChecked := exists(s.ledgerDir()) || exists(s.accountLedgerDir())
-	if wasChecked && !exists(doubtsPath(s.root)) {
+	if wasChecked && !exists(resyncStatePath(s.root)) {
 		return nil
 	}
-	return &Doubts{}
+	return &ResyncState{}
 }
 
-// saveDoubts writes the first file in the state directory of a new store. When nats-server starts or reloads, it removes every empty
+// saveResyncState writes the first file in the state directory of a new store. When nats-server starts or reloads, it removes every empty
 // directory in the store. That can happen just after ours was created, so the write gets a second try.
-func (s *Store) saveDoubts(d *Doubts) error {
+func (s *Store) saveResyncState(d *ResyncState) error {
 	write := func() error {
 		if err := s.mkdir(s.stateDir); err != nil {
 			return err
 		}
-		return errors.Join(writeJSON(doubtsPath(s.root), d, 0o600, true), syncDir(s.stateDir))
+		return errors.Join(writeJSON(resyncStatePath(s.root), d, 0o600, true), syncDir(s.stateDir))
 	}
 	if err := write(); !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -78,14 +82,14 @@ func (s *Store) saveDoubts(d *Doubts) error {
 	return write()
 }
 
-// noteEmptyStart records that the store is new. It must come before the first ledger is written.
-func (s *Store) noteEmptyStart() error {
-	d := s.readDoubts()
+// recordEmptyStart records that the store is new. It must come before the first ledger is written.
+func (s *Store) recordEmptyStart() error {
+	d := s.readResyncState()
 	if !d.IsEmptyStart() || !d.At.IsZero() {
 		return nil
 	}
 	var meta raftGroupMeta
 	_ = readJSON(s.metaGroupFile(), &meta) // the server may not have made it yet
 	d.At = cmp.Or(meta.Created, s.now()).UTC()
-	return s.saveDoubts(d)
+	return s.saveResyncState(d)
 }

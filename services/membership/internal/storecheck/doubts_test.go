@@ -26,7 +26,7 @@ func (f *fixture) orderRepair(order *ResyncOrder) {
 }
 
 func (f *fixture) skipped(name string) string {
-	return filepath.Join(f.open().resyncDir(f.open().readDoubts()), "1", idPath(f.id()), name)
+	return filepath.Join(f.open().resyncDir(f.open().readResyncState()), "1", idPath(f.id()), name)
 }
 
 // A store that an earlier release has checked is no empty start, or an upgrade would restart every node twice.
@@ -34,12 +34,12 @@ func TestOnlyANewStoreIsAnEmptyStart(t *testing.T) {
 	f, _ := newInterestFixture(t)
 	began := f.now
 	f.watch(newWatcher(f.open()))
-	if e := f.open().readDoubts(); !e.IsEmptyStart() || !e.At.Equal(began) {
+	if e := f.open().readResyncState(); !e.IsEmptyStart() || !e.At.Equal(began) {
 		t.Errorf("a new store: %+v", e)
 	}
-	f.remove(doubtsPath(f.open().root))
+	f.remove(resyncStatePath(f.open().root))
 	f.check()
-	if e := f.open().readDoubts(); e != nil {
+	if e := f.open().readResyncState(); e != nil {
 		t.Errorf("an upgraded store: %+v", e)
 	}
 }
@@ -56,10 +56,10 @@ func TestEmptyStartIsRecordedWhileTheServerStarts(t *testing.T) {
 				runtime.Gosched()
 			}
 		})
-		err := s.noteEmptyStart()
+		err := s.recordEmptyStart()
 		isSaved.Store(true)
 		server.Wait()
-		if err != nil || !exists(doubtsPath(s.root)) {
+		if err != nil || !exists(resyncStatePath(s.root)) {
 			t.Fatalf("the empty start was not recorded: %v", err)
 		}
 	}
@@ -70,14 +70,14 @@ func TestNewReplicaIsSetAside(t *testing.T) {
 	for _, isInterrupted := range []bool{false, true} {
 		f, order := newInterestFixture(t)
 		if isInterrupted {
-			f.must(f.open().saveDoubts(&Doubts{At: f.now, Replacements: 1, Replacing: order.Replace}))
+			f.must(f.open().saveResyncState(&ResyncState{At: f.now, Replacements: 1, Replacing: order.Replace}))
 			f.must(os.MkdirAll(f.skipped(""), 0o700))
 			f.must(os.Rename(f.stream("msgs"), f.skipped("msgs")))
 		} else {
 			f.orderRepair(order)
 		}
-		if n := f.check(); n.State != "" || !slices.Contains(f.open().readDoubts().Prepared, f.id()) {
-			t.Errorf("notice %+v, start %+v", n, f.open().readDoubts())
+		if n := f.check(); n.State != "" || !slices.Contains(f.open().readResyncState().SafeCopies, f.id()) {
+			t.Errorf("notice %+v, start %+v", n, f.open().readResyncState())
 		}
 		for path, want := range map[string]bool{
 			f.stream("msgs"): false, f.raft("snapshots"): false, f.raft("msgs"): false, f.skipped("msgs/1.blk"): true,
@@ -94,8 +94,8 @@ func TestNewReplicaIsSetAside(t *testing.T) {
 		dropsFiles, kept := !isInterrupted, f.skipped("msgs")
 		f.orderRepair(&ResyncOrder{At: order.At, Replacements: 1, Finish: true, DeleteOldFiles: dropsFiles})
 		f.watch(newWatcher(f.open()))
-		if f.open().readDoubts().IsEmptyStart() || exists(kept) == dropsFiles {
-			t.Errorf("after the end: %+v, files: %v", f.open().readDoubts(), exists(kept))
+		if f.open().readResyncState().IsEmptyStart() || exists(kept) == dropsFiles {
+			t.Errorf("after the end: %+v, files: %v", f.open().readResyncState(), exists(kept))
 		}
 	}
 }
@@ -116,7 +116,7 @@ func TestOutdatedOrderLeavesNewReplica(t *testing.T) {
 		f, order := newInterestFixture(t)
 		change(f, order)
 		f.orderRepair(order)
-		if f.check(); !exists(f.stream("msgs/1.blk")) || len(f.open().readDoubts().Prepared) > 0 {
+		if f.check(); !exists(f.stream("msgs/1.blk")) || len(f.open().readResyncState().SafeCopies) > 0 {
 			t.Errorf("%s: the replica was replaced", name)
 		}
 	}
@@ -142,8 +142,8 @@ func TestRefillKeepsInterestSettings(t *testing.T) {
 		f, _ := newInterestFixture(t)
 		c.before(f)
 		refill(f)
-		e := f.open().readDoubts()
-		kept := []bool{exists(f.stream("meta.inf")), exists(f.stream("obs/all/meta.inf")), slices.Contains(e.Prepared, f.id())}
+		e := f.open().readResyncState()
+		kept := []bool{exists(f.stream("meta.inf")), exists(f.stream("obs/all/meta.inf")), slices.Contains(e.SafeCopies, f.id())}
 		if slices.Contains(kept, !c.isKept) || exists(f.stream("msgs")) || !e.IsEmptyStart() {
 			t.Errorf("%s: kept %v, %+v", name, kept, e)
 		}
@@ -155,14 +155,14 @@ func TestRefillKeepsInterestSettings(t *testing.T) {
 func TestShortReplicaIsSetAside(t *testing.T) {
 	f := newFixture(t, `,"max_bytes":1000000`)
 	f.check()
-	f.remove(doubtsPath(f.open().root))
+	f.remove(resyncStatePath(f.open().root))
 	for i, after := range []time.Duration{0, time.Hour, 23*time.Hour + time.Minute} {
 		f.now = f.now.Add(after)
 		f.orderRepair(&ResyncOrder{Replacements: i, IssuedAt: f.now, Replace: map[string]string{f.id(): testGroup}})
 		f.check()
-		d := f.open().readDoubts()
+		d := f.open().readResyncState()
 		kept := f.open().resyncDir(d)
-		if exists(f.stream("msgs")) || !exists(f.stream("meta.inf")) || !d.IsRepairing() || d.IsEmptyStart() || !exists(kept) {
+		if exists(f.stream("msgs")) || !exists(f.stream("meta.inf")) || !d.IsResyncing() || d.IsEmptyStart() || !exists(kept) {
 			t.Fatalf("replacement %d: %+v", i+1, d)
 		}
 		if got, want := len(d.ReplacementsInLastDay(f.now)), min(i+1, 2); got != want {
@@ -171,7 +171,7 @@ func TestShortReplicaIsSetAside(t *testing.T) {
 		f.block(1, 1, 10)
 		f.orderRepair(&ResyncOrder{Replacements: i + 1, Finish: true, DeleteOldFiles: true})
 		f.watch(newWatcher(f.open()))
-		if d = f.open().readDoubts(); d.IsRepairing() || len(d.Prepared) > 0 || exists(kept) {
+		if d = f.open().readResyncState(); d.IsResyncing() || len(d.SafeCopies) > 0 || exists(kept) {
 			t.Fatalf("after replacement %d: %+v", i+1, d)
 		}
 	}
@@ -185,7 +185,7 @@ func TestSkipsStayUntilTheyAreCleared(t *testing.T) {
 		t.Helper()
 		f.orderRepair(order)
 		f.watch(newWatcher(f.open()))
-		if skips := f.open().readDoubts().Skips; len(skips) != count {
+		if skips := f.open().readResyncState().Skips; len(skips) != count {
 			t.Errorf("%s: %+v", when, skips)
 		}
 	}

@@ -26,15 +26,15 @@ func (s *Store) keepInterestSettings() error {
 	if exists(s.root) || !exists(former) {
 		return nil
 	}
-	var before Doubts
-	_ = readJSON(doubtsPath(former), &before) // an earlier release has written none
+	var before ResyncState
+	_ = readJSON(resyncStatePath(former), &before) // an earlier release has written none
 	if before.KeptSettings && s.now().Sub(before.At) < repeatedRefillTime {
 		return nil
 	}
 	if err := os.Mkdir(s.root, 0o700); err != nil {
 		return err
 	}
-	e := &Doubts{At: s.now().UTC(), KeptSettings: true}
+	e := &ResyncState{At: s.now().UTC(), KeptSettings: true}
 	accounts, _ := listDir(former) // what cannot be read is treated as on a new disk
 	for _, account := range accounts {
 		names, _ := listDir(filepath.Join(former, account, "streams"))
@@ -49,10 +49,10 @@ func (s *Store) keepInterestSettings() error {
 				_ = os.RemoveAll(filepath.Join(s.root, dir)) // or the server ignores it, for lack of the stream's settings
 				continue
 			}
-			e.Prepared = append(e.Prepared, id)
+			e.SafeCopies = append(e.SafeCopies, id)
 		}
 	}
-	return s.saveDoubts(e)
+	return s.saveResyncState(e)
 }
 
 func isReplicatedInterestStream(streamDir string) bool {

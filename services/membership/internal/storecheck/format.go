@@ -110,9 +110,9 @@ func recordLen(data []byte) int { return int(littleEndian.Uint32(data) &^ hasHea
 
 // salvage is what is left of a damaged block.
 type salvage struct {
-	data  []byte   // its valid records
-	seqs  []uint64 // of the messages among them
-	isCut bool     // the records no longer follow each other, so the server gives up the rest of the block
+	data             []byte   // its valid records
+	seqs             []uint64 // of the messages among them
+	hasBrokenFraming bool     // the records no longer follow each other, so the server gives up the rest of the block
 }
 
 // salvageRecords returns the valid records in data, also those after invalid ones.
@@ -138,7 +138,7 @@ func salvageRecords(data []byte, key string) (s salvage) {
 		}
 		at += size
 	}
-	s.isCut = next != len(data)
+	s.hasBrokenFraming = next != len(data)
 	return s
 }
 
@@ -263,8 +263,8 @@ func (s *snapshot) isRemoved(seq uint64) bool {
 	return found || seq < s.firstSeq
 }
 
-// newestLive returns the highest sequence number that the snapshot does not call removed, or 0.
-func (s *snapshot) newestLive() uint64 {
+// newestLiveSeq returns the highest sequence number that the snapshot does not call removed, or 0.
+func (s *snapshot) newestLiveSeq() uint64 {
 	seq := s.lastSeq
 	if n := len(s.deleted) - 1; n >= 0 && s.deleted[n].First <= seq && seq <= s.deleted[n].Last {
 		seq = max(s.deleted[n].First, 1) - 1

@@ -18,13 +18,13 @@ type Part string
 
 // The parts of a replica.
 const (
-	Messages  Part = "messages" // its block files or its settings
-	Log       Part = "log"      // its Raft log or snapshot
-	PartIndex Part = "index"    // an index.db, which the server rebuilds
-	Term      Part = "term"     // the file with its Raft term and vote
-	PartPeers Part = "peers"    // the file with the members of its Raft group, which the server rebuilds
-	Consumer  Part = "consumer" // the state or the Raft log of one of its consumers
-	Emptied   Part = "emptied"  // all of a stream with one replica, which the server has made again
+	PartMessages Part = "messages" // its block files or its settings
+	PartLog      Part = "log"      // its Raft log or snapshot
+	PartIndex    Part = "index"    // an index.db, which the server rebuilds
+	PartTerm     Part = "term"     // the file with its Raft term and vote
+	PartPeers    Part = "peers"    // the file with the members of its Raft group, which the server rebuilds
+	PartConsumer Part = "consumer" // the state or the Raft log of one of its consumers
+	PartEmptied  Part = "emptied"  // all of a stream with one replica, which the server has made again
 )
 
 // damage describes one damaged part of a replica.
@@ -32,9 +32,9 @@ type damage struct {
 	part        Part
 	file        string // path of the damaged file, for an index, term or peers file
 	description string
-	// isProven means that no program can have caused the finding, as it could by uploading files in a snapshot: the check had read
+	// notCausedByApp means that no program can have caused the finding, as it could by uploading files in a snapshot: the check had read
 	// these bytes intact. It is set only in application accounts.
-	isProven bool
+	notCausedByApp bool
 
 	lost      []SeqRange // messages that the server may not find
 	lostBytes int64
@@ -50,23 +50,23 @@ type ledger struct {
 
 	GroupCreated time.Time `json:"group_created,omitzero"`
 
-	Term      uint64  `json:"term"`
-	Snapshot  uint64  `json:"snapshot"`  // index of the newest snapshot
-	Committed uint64  `json:"committed"` // highest committed index seen; the log must never end before it
-	Log       []block `json:"log"`
+	Term           uint64  `json:"term"`
+	Snapshot       uint64  `json:"snapshot"`  // index of the newest snapshot
+	CommittedIndex uint64  `json:"committed"` // highest committed index seen; the log must never end before it
+	Log            []block `json:"log"`
 
-	Synced   uint64  `json:"synced"`   // messages up to this sequence number are synced, and survive a power cut
-	Replayed uint64  `json:"replayed"` // a starting server may drop and replay messages up to this sequence number
-	Blocks   []block `json:"blocks"`
+	SyncedSeq    uint64  `json:"synced"`   // messages up to this sequence number are synced, and survive a power cut
+	ReplayEndSeq uint64  `json:"replayed"` // a starting server may drop and replay messages up to this sequence number
+	Blocks       []block `json:"blocks"`
 
-	ReplayedFrom uint64            `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
-	Readers      map[string]reader `json:"readers,omitempty"`       // by name of the consumer
+	ReplayStartSeq uint64            `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
+	Readers        map[string]reader `json:"readers,omitempty"`       // by name of the consumer
 
 	Config    streamConfig `json:"config,omitzero"`
 	StoppedAt time.Time    `json:"stopped_at,omitzero"` // of the last check of a stopped server, which precedes each start
 
-	ConfigTime   int64  `json:"config_time"`  // modification time of the file with the stream's settings
-	Reconfigured uint64 `json:"reconfigured"` // snapshots before this index predate the last change of the settings, which may have removed messages
+	ConfigModTime     int64  `json:"config_time"`  // modification time of the file with the stream's settings
+	ReconfiguredIndex uint64 `json:"reconfigured"` // snapshots before this index predate the last change of the settings, which may have removed messages
 
 	App accountLedger `json:"app,omitzero"`
 }
@@ -80,16 +80,16 @@ type replica struct {
 	verifiedAt         time.Time // time of the last inspection without a finding; zero if another process has made it
 
 	// Files that are parsed again only when they have changed.
-	cachedAt time.Time
-	snapshot snapshot
-	config   cachedFile[streamConfig]
-	group    cachedFile[raftGroupMeta]
-	indexes  [2]cachedFile[uint64] // index files of the stream and of the log
-	term     cachedFile[uint64]
-	peers    cachedFile[bool]
-	states   map[string]*cachedFile[consumerState] // by name of the consumer
+	cachedAt       time.Time
+	snapshot       snapshot
+	config         cachedFile[streamConfig]
+	group          cachedFile[raftGroupMeta]
+	indexes        [2]cachedFile[uint64] // index files of the stream and of the log
+	term           cachedFile[uint64]
+	peers          cachedFile[bool]
+	consumerStates map[string]*cachedFile[consumerState] // by name of the consumer
 
-	reached map[string]uint64 // by name of the consumer: the newest message in its Raft log; only Check knows that
+	loggedSeqByConsumer map[string]uint64 // by name of the consumer: the newest message in its Raft log; only Check knows that
 
 	app accountReplica
 }
@@ -136,16 +136,16 @@ type inspection struct {
 	serverStopped bool // the server is not running, and may have lost power
 	shouldReread  func(*block) bool
 
-	nextLedger ledger
-	findings   []damage
-	log        *logChanges       // nil until it is needed
-	newReaders map[string]uint64 // consumers that the ledger lacks, with the message after which they are followed
+	nextLedger   ledger
+	findings     []damage
+	log          *logChanges       // nil until it is needed
+	newConsumers map[string]uint64 // consumers that the ledger lacks, with the message after which they are followed
 
-	isComplete  bool // the replica has every message up to its snapshot's last
-	lacksMarker bool // see explainsEnd
+	isComplete     bool // the replica has every message up to its snapshot's last
+	needsEndMarker bool // see mayHaveRemovedLastMessages
 
-	account    accountInspection
-	forgetsLog bool // the Raft log and term may go back without being damaged
+	account        accountInspection
+	allowsLogReset bool // the Raft log and term may go back without being damaged
 }
 
 // errSnapshotChanged means that the server wrote a snapshot during the inspection, so the findings are unreliable.
@@ -167,7 +167,7 @@ func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 // The order of reads matters while the server is running. Each file is read before the one that would explain a change
 // in it: the consumers and the index before the blocks, the blocks before the log, and the log before the snapshot.
 func (in *inspection) run() error {
-	in.followReset()
+	in.detectGroupReset()
 	in.nextLedger = in.ledger
 	for _, dir := range []string{in.raftDir, in.streamDir} {
 		if dir != "" && exists(filepath.Join(dir, "meta.key")) {
@@ -181,9 +181,9 @@ func (in *inspection) run() error {
 	if err := in.checkRaft(); err != nil || messages == nil {
 		return err
 	}
-	if in.hasDamage(Log) { // only the log could explain a missing message
+	if in.hasDamage(PartLog) { // only the log could explain a missing message
 		in.checkBlocks()
-		for _, was := range messages.stale {
+		for _, was := range messages.staleBlocks {
 			if now := blockAt(in.nextLedger.Blocks, was.Index); now.Last < was.Last {
 				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(was.First, now.Last+1), was.Last})
 			}
@@ -193,9 +193,9 @@ func (in *inspection) run() error {
 	return in.checkMessages(messages)
 }
 
-// followReset begins the ledger anew if the server has made the Raft group again. It does that when it cannot apply an
+// detectGroupReset begins the ledger anew if the server has made the Raft group again. It does that when it cannot apply an
 // entry, as on a full disk, and then catches up from the leader.
-func (in *inspection) followReset() {
+func (in *inspection) detectGroupReset() {
 	group, err := in.group.load(filepath.Join(in.raftDir, "meta.inf"), func(data []byte) (g raftGroupMeta, err error) {
 		return g, json.Unmarshal(data, &g)
 	})

@@ -14,9 +14,9 @@ import (
 type messageFiles struct {
 	config       streamConfig
 	indexLastSeq uint64          // last sequence number according to the index
-	stale        []block         // known blocks that were deleted or read again from the beginning
-	seen         map[uint64]bool // whether each known sample was found again
-	highest      uint64          // sequence number in any block
+	staleBlocks  []block         // known blocks that were deleted or read again from the beginning
+	sampleFound  map[uint64]bool // whether each known sample was found again
+	highestSeq   uint64          // sequence number in any block
 }
 
 // errNotReplicated is returned for a stream that has only one replica. Such a stream is not checked, because there is
@@ -50,28 +50,28 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 	if err := in.readConsumers(); err != nil {
 		return nil, err
 	}
-	m := &messageFiles{config: config, seen: map[uint64]bool{}}
+	m := &messageFiles{config: config, sampleFound: map[uint64]bool{}}
 	if m.indexLastSeq, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
 		return nil, err
 	}
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
-			m.seen[sample.Seq] = false
+			m.sampleFound[sample.Seq] = false
 		}
 	}
-	in.nextLedger.Blocks, m.stale, err = blockReader{
+	in.nextLedger.Blocks, m.staleBlocks, err = blockReader{
 		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now,
 		shouldReread: func(b *block) bool { return in.shouldReread(b) || (in.serverStopped && in.nextLedger.isPassed(b)) },
 		visit: func(b *block, r *record) {
-			if _, known := m.seen[r.seq]; known {
-				m.seen[r.seq] = true
+			if _, known := m.sampleFound[r.seq]; known {
+				m.sampleFound[r.seq] = true
 			}
 			if !r.hasTTL() && !in.snapshot.isRemoved(r.seq) {
 				b.addSample(r)
 			}
 		},
 	}.update(in.Blocks)
-	m.highest = highestSeq(in.nextLedger.Blocks)
+	m.highestSeq = highestSeq(in.nextLedger.Blocks)
 	return m, err
 }
 
@@ -83,7 +83,7 @@ func highestSeq(blocks []block) (highest uint64) {
 }
 
 func (in *inspection) addLostSettings() {
-	d := damage{part: Messages, description: "the file with its settings is gone or cannot be read"}
+	d := damage{part: PartMessages, description: "the file with its settings is gone or cannot be read"}
 	for _, b := range in.Blocks {
 		d.lostBytes += b.Valid
 		if b.Last > 0 {
@@ -96,45 +96,45 @@ func (in *inspection) addLostSettings() {
 // willReplay reports whether the server will store this message again from its log, regardless of
 // the blocks. A starting server does so for all messages after its snapshot.
 func (in *inspection) willReplay(seq uint64) bool {
-	return seq > in.snapshot.lastSeq && (in.serverStopped || seq <= in.Replayed)
+	return seq > in.snapshot.lastSeq && (in.serverStopped || seq <= in.ReplayEndSeq)
 }
 
 func (in *inspection) checkMessages(m *messageFiles) error {
-	in.followConfig(m.config)
+	in.detectConfigChange(m.config)
 	in.checkBlocks()
-	if err := in.checkEnd(m); err != nil {
+	if err := in.checkLastMessages(m); err != nil {
 		return err
 	}
 	// If the blocks end before the snapshot, the snapshot came from the leader, and the replica is still catching up.
-	in.isComplete = m.highest >= in.snapshot.lastSeq
+	in.isComplete = m.highestSeq >= in.snapshot.lastSeq
 	if in.isComplete {
-		in.nextLedger.Synced = in.snapshot.lastSeq
+		in.nextLedger.SyncedSeq = in.snapshot.lastSeq
 	}
 	if in.serverStopped {
-		in.nextLedger.ReplayedFrom = in.snapshot.lastSeq
-		in.nextLedger.Replayed = m.highest
+		in.nextLedger.ReplayStartSeq = in.snapshot.lastSeq
+		in.nextLedger.ReplayEndSeq = m.highestSeq
 	}
 	in.advanceReaders()
 	return in.checkSamples(m)
 }
 
-// followConfig notes whether the stream's limits may have been lower at some time. If the settings file was written
+// detectConfigChange notes whether the stream's limits may have been lower at some time. If the settings file was written
 // again, even equal limits may have been lowered and raised in between. The exception is a write by a starting
 // server, which sometimes rewrites the same settings.
-func (in *inspection) followConfig(config streamConfig) {
+func (in *inspection) detectConfigChange(config streamConfig) {
 	const startTime = 2 * time.Minute
 	written := in.config.file.ModTime
 	isFromStart := config == in.Config && time.Unix(0, written).Sub(in.StoppedAt).Abs() < startTime
-	if in.ConfigTime != 0 && in.ConfigTime != written && !isFromStart {
-		in.nextLedger.Reconfigured = in.snapshot.index + 1
+	if in.ConfigModTime != 0 && in.ConfigModTime != written && !isFromStart {
+		in.nextLedger.ReconfiguredIndex = in.snapshot.index + 1
 	}
-	in.noteConfig(config, written)
+	in.recordConfig(config, written)
 }
 
-// noteConfig keeps the stream's settings in the ledger, with the times of their file and of the server's stop.
-func (in *inspection) noteConfig(config streamConfig, written int64) {
+// recordConfig keeps the stream's settings in the ledger, with the times of their file and of the server's stop.
+func (in *inspection) recordConfig(config streamConfig, written int64) {
 	in.nextLedger.Config = config
-	in.nextLedger.ConfigTime = written
+	in.nextLedger.ConfigModTime = written
 	if in.serverStopped {
 		in.nextLedger.StoppedAt = in.now
 	}
@@ -158,16 +158,16 @@ func (in *inspection) checkBlocks() {
 
 // describeFault returns the damage of a block with an invalid record. before is the sequence number before that record.
 func (in *inspection) describeFault(b block, before uint64) damage {
-	d := damage{part: Messages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
+	d := damage{part: PartMessages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
 	rest := in.salvageAfterFault(b)
 	d.lostBytes = b.File.Size - b.Valid - int64(len(rest.data))
 	last := max(before+1, blockAt(in.Blocks, b.Index).Last)
 	for _, seq := range rest.seqs {
 		last = max(last, seq)
-		if !rest.isCut && seq > before+1 {
+		if !rest.hasBrokenFraming && seq > before+1 {
 			d.lost = append(d.lost, SeqRange{before + 1, seq - 1})
 		}
-		if !rest.isCut {
+		if !rest.hasBrokenFraming {
 			before = seq
 		}
 	}
@@ -192,24 +192,24 @@ func blockAt(blocks []block, index int) block {
 	return block{}
 }
 
-// checkEnd looks for synced messages that are missing at the end. Left alone, the server would trust its index, and
+// checkLastMessages looks for synced messages that are missing at the end. Left alone, the server would trust its index, and
 // mark them as deleted.
-func (in *inspection) checkEnd(m *messageFiles) (err error) {
-	end := min(max(m.indexLastSeq, in.Synced, highestSeq(in.Blocks)), in.snapshot.lastSeq)
-	if end <= m.highest {
+func (in *inspection) checkLastMessages(m *messageFiles) (err error) {
+	end := min(max(m.indexLastSeq, in.SyncedSeq, highestSeq(in.Blocks)), in.snapshot.lastSeq)
+	if end <= m.highestSeq {
 		return nil
 	}
 	if end == in.snapshot.lastSeq {
-		if in.lacksMarker, err = in.explainsEnd(m); in.lacksMarker || err != nil {
+		if in.needsEndMarker, err = in.mayHaveRemovedLastMessages(m); in.needsEndMarker || err != nil {
 			return err
 		}
 	}
 	// A replica that catches up has messages before its snapshot's last that it has not synced yet.
-	end = min(end, max(m.indexLastSeq, in.Synced))
-	if end > m.highest {
+	end = min(end, max(m.indexLastSeq, in.SyncedSeq))
+	if end > m.highestSeq {
 		in.findings = append(in.findings, damage{
-			part: Messages, description: fmt.Sprintf("its messages end at %d, and had reached %d", m.highest, end),
-			lost: in.unexplainedRange(m.highest, end), lostBytes: int64(end-m.highest) * recordHeaderLen,
+			part: PartMessages, description: fmt.Sprintf("its messages end at %d, and had reached %d", m.highestSeq, end),
+			lost: in.unexplainedRange(m.highestSeq, end), lostBytes: int64(end-m.highestSeq) * recordHeaderLen,
 		})
 	}
 	return nil
@@ -227,9 +227,9 @@ func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 	return []SeqRange{{after + 1, last}}
 }
 
-// explainsEnd reports whether the server may have removed the snapshot's last messages on purpose. It then deletes their block,
+// mayHaveRemovedLastMessages reports whether the server may have removed the snapshot's last messages on purpose. It then deletes their block,
 // and marks the last sequence number in a new one, which it does not sync. A power cut can leave that new block without records.
-func (in *inspection) explainsEnd(m *messageFiles) (bool, error) {
+func (in *inspection) mayHaveRemovedLastMessages(m *messageFiles) (bool, error) {
 	if n := len(in.nextLedger.Blocks); n > 0 {
 		newest := in.nextLedger.Blocks[n-1]
 		was := blockAt(in.Blocks, newest.Index)
@@ -239,8 +239,8 @@ func (in *inspection) explainsEnd(m *messageFiles) (bool, error) {
 		}
 	}
 	const maxMessageLen = 1 << 20
-	newest := sampleMessage{Seq: in.snapshot.newestLive(), Size: maxMessageLen}
-	if newest.Seq <= m.highest {
+	newest := sampleMessage{Seq: in.snapshot.newestLiveSeq(), Size: maxMessageLen}
+	if newest.Seq <= m.highestSeq {
 		return true, nil
 	}
 	for _, b := range in.Blocks {
@@ -265,16 +265,16 @@ func (in *inspection) isKnownTornTail(known []block, b block) bool {
 }
 
 func (in *inspection) checkSamples(m *messageFiles) error {
-	for _, was := range m.stale {
+	for _, was := range m.staleBlocks {
 		description, err := in.findMissingSample(was, m)
 		if err != nil {
 			return err
 		}
 		now := blockAt(in.nextLedger.Blocks, was.Index)
-		isReported := now.Fault != "" && !now.isTorn() && in.hasDamage(Messages)
+		isReported := now.Fault != "" && !now.isTorn() && in.hasDamage(PartMessages)
 		if description != "" && !isReported {
 			in.findings = append(in.findings, damage{
-				part: Messages, description: description,
+				part: PartMessages, description: description,
 				lost: []SeqRange{{max(was.First, now.Last+1), was.Last}}, lostBytes: max(was.Valid-now.Valid, 0),
 			})
 		}
@@ -287,16 +287,16 @@ func (in *inspection) checkSamples(m *messageFiles) error {
 func (in *inspection) findMissingSample(was block, m *messageFiles) (string, error) {
 	for _, sample := range was.Samples {
 		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(was)
-		wasBeforeMarker := in.lacksMarker && sample.Seq <= in.snapshot.lastSeq
+		wasBeforeMarker := in.needsEndMarker && sample.Seq <= in.snapshot.lastSeq
 		// The leader's snapshot can end a replay early, and the server then copies what it has dropped.
-		mayBeDropped := in.serverStopped || sample.Seq <= in.Replayed
-		wasUnsynced := mayBeDropped && sample.Seq > max(m.highest, in.Synced) && !wasBeforeMarker
-		if m.seen[sample.Seq] || isReplayed || wasUnsynced {
+		mayBeDropped := in.serverStopped || sample.Seq <= in.ReplayEndSeq
+		wasUnsynced := mayBeDropped && sample.Seq > max(m.highestSeq, in.SyncedSeq) && !wasBeforeMarker
+		if m.sampleFound[sample.Seq] || isReplayed || wasUnsynced {
 			continue
 		}
 		// The server removes messages by writing a new file. Except for a replay, it truncates a file only where it
 		// finds damage, and its next snapshot then lists the lost messages as deleted.
-		if sample.Seq <= in.Synced && in.wasTruncated(was) && !in.mayBeCutForReplay(was) {
+		if sample.Seq <= in.SyncedSeq && in.wasTruncated(was) && !in.mayBeTruncatedForReplay(was) {
 			return fmt.Sprintf("%s was cut, and message %d is gone", was.name(), sample.Seq), nil
 		}
 		isExplained, err := in.isRemovedOnPurpose(sample, m)
@@ -335,10 +335,10 @@ func (in *inspection) wasTruncated(was block) bool {
 	return was.File.CreatedAt != 0 && now.File.sameFile(was.File) && now.Valid < was.Valid
 }
 
-// mayBeCutForReplay reports whether the server's last start may have cut a block. For a replay, the server cuts the block with
+// mayBeTruncatedForReplay reports whether the server's last start may have cut a block. For a replay, the server cuts the block with
 // the snapshot's last message. It cuts after the newest message that was not removed, so the records of removed messages go too.
-func (in *inspection) mayBeCutForReplay(was block) bool {
-	return was.First <= in.ReplayedFrom && in.ReplayedFrom <= was.HighestSeq && was.Last <= in.Replayed
+func (in *inspection) mayBeTruncatedForReplay(was block) bool {
+	return was.First <= in.ReplayStartSeq && in.ReplayStartSeq <= was.HighestSeq && was.Last <= in.ReplayEndSeq
 }
 
 func (in *inspection) describeMissing(sample sampleMessage, m *messageFiles) (missing missingSample, err error) {
@@ -346,8 +346,8 @@ func (in *inspection) describeMissing(sample sampleMessage, m *messageFiles) (mi
 		return missing, err
 	}
 	missing = missingSample{
-		sampleMessage: sample, config: m.config, log: in.log, isOldest: true, reconfigured: in.nextLedger.Reconfigured > in.snapshot.index,
-		newerSeqs: int64(max(m.highest, in.snapshot.lastSeq)) - int64(sample.Seq),
+		sampleMessage: sample, config: m.config, log: in.log, isOldest: true, reconfigured: in.nextLedger.ReconfiguredIndex > in.snapshot.index,
+		newerSeqs: int64(max(m.highestSeq, in.snapshot.lastSeq)) - int64(sample.Seq),
 	}
 	for _, b := range in.nextLedger.Blocks {
 		if b.Last > sample.Seq {

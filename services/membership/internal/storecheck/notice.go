@@ -70,7 +70,7 @@ func (n DamageNotice) IsSuspected() bool {
 
 // isVerdictFinal reports whether no further inspection of the running server's files could change the notice.
 func (n DamageNotice) isVerdictFinal() bool {
-	return n.IsSuspected() && (n.Part == Messages || n.State == StateRestored)
+	return n.IsSuspected() && (n.Part == PartMessages || n.State == StateRestored)
 }
 
 // isNewsAfter reports whether a check has changed the notice in a way that is worth logging.
@@ -90,7 +90,7 @@ type Report struct {
 	// started, with the snapshot's last sequence number.
 	Stalled map[string]uint64 `json:"stalled,omitempty"`
 
-	Doubts *Doubts `json:"empty_start,omitempty"`
+	Doubts *ResyncState `json:"empty_start,omitempty"`
 
 	// Exchange is set from an exchange of the store under the running server until an operator accepts it. Meanwhile the server
 	// stays stopped, and no replica may be repaired.
@@ -118,7 +118,7 @@ func (s *Store) notices() (map[string]DamageNotice, error) {
 	for _, name := range names {
 		var n DamageNotice
 		if err := readJSON(filepath.Join(s.noticeDir(name), "notice.json"), &n); err != nil {
-			n = DamageNotice{Part: Messages, What: "the notice of its damage cannot be read", State: StateQuarantined}
+			n = DamageNotice{Part: PartMessages, What: "the notice of its damage cannot be read", State: StateQuarantined}
 		}
 		n.Stream = name
 		out[name] = n
@@ -140,7 +140,7 @@ func (s *Store) saveNotice(n DamageNotice) error {
 // severity ranks the parts of a replica, the least serious first. The check repairs the first two at once; the
 // others wait for a restart of the server.
 func severity(p Part) int {
-	return slices.Index([]Part{PartIndex, Consumer, PartPeers, Term, Log, Messages}, p)
+	return slices.Index([]Part{PartIndex, PartConsumer, PartPeers, PartTerm, PartLog, PartMessages}, p)
 }
 
 // addFindings returns a replica's damage notice updated with newly found damage. old is the existing notice, or the
@@ -154,7 +154,7 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 		n.Found = now
 	}
 	worst := slices.MaxFunc(found, func(a, b damage) int { return severity(a.part) - severity(b.part) })
-	switch isRepaired := severity(worst.part) <= severity(Consumer); {
+	switch isRepaired := severity(worst.part) <= severity(PartConsumer); {
 	case n.State == StateRestored && !n.Chosen, n.State == StateInUse && severity(n.Part) >= severity(worst.part):
 	case isRepaired && n.State == "":
 		n.Part = worst.part
@@ -181,7 +181,7 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 func (n DamageNotice) withFindings(in *inspection) DamageNotice {
 	updated := addFindings(n, in.id(), in.findings, in.now)
 	updated.Created = in.App.Created
-	isProven := slices.ContainsFunc(in.findings, func(d damage) bool { return d.isProven })
+	isProven := slices.ContainsFunc(in.findings, func(d damage) bool { return d.notCausedByApp })
 	updated.Proven = isProven || (n.Proven && (n.State == StateInUse || n.HasCopy()))
 	if updated.State == StateInUse {
 		updated.Exposure = in.exposure(n.Exposure)

@@ -36,11 +36,11 @@ func (in *inspection) checkRaft() (err error) {
 	}
 	switch err := in.loadSnapshot(); {
 	case errors.Is(err, errBadChecksum):
-		in.addDamage(Log, "", "its Raft snapshot has a wrong checksum")
+		in.addDamage(PartLog, "", "its Raft snapshot has a wrong checksum")
 	case err != nil:
 		return err
-	case in.snapshot.index < in.Snapshot && !in.forgetsLog:
-		in.addDamage(Log, "", "its Raft snapshot is gone")
+	case in.snapshot.index < in.Snapshot && !in.allowsLogReset:
+		in.addDamage(PartLog, "", "its Raft snapshot is gone")
 	default:
 		in.checkLog()
 	}
@@ -49,26 +49,26 @@ func (in *inspection) checkRaft() (err error) {
 
 func (in *inspection) checkLog() {
 	end := in.snapshot.index
-	committed := in.Committed
+	committed := in.CommittedIndex
 	for i, b := range in.nextLedger.Log {
 		// The server syncs each entry, so a crash can spoil only the last one, which the node has not acknowledged.
 		last := i == len(in.nextLedger.Log)-1
 		switch {
 		case b.Fault != "" && (!last || !in.mayBeUnsynced(b)):
-			in.addDamage(Log, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
+			in.addDamage(PartLog, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
 			return
 		case b.First > end+1:
-			in.addDamage(Log, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
+			in.addDamage(PartLog, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
 			return
 		}
 		end = max(end, b.Last)
 		committed = max(committed, b.Commit)
 	}
-	if end < committed && !in.forgetsLog {
-		in.addDamage(Log, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
+	if end < committed && !in.allowsLogReset {
+		in.addDamage(PartLog, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
 	}
 	in.nextLedger.Snapshot = in.snapshot.index
-	in.nextLedger.Committed = committed
+	in.nextLedger.CommittedIndex = committed
 }
 
 // mayBeUnsynced reports whether the invalid tail of the log's last block may be a single entry that
@@ -138,8 +138,8 @@ func (in *inspection) checkTermAndPeers() error {
 	switch unreadable := errors.Is(err, errUnknownFormat); {
 	case !unreadable && ignoreMissing(err) != nil:
 		return err
-	case unreadable, term < in.Term && !in.forgetsLog:
-		in.addDamage(Term, path, "its Raft term is lost; it was %d", in.Term)
+	case unreadable, term < in.Term && !in.allowsLogReset:
+		in.addDamage(PartTerm, path, "its Raft term is lost; it was %d", in.Term)
 	default:
 		in.nextLedger.Term = term
 	}

@@ -50,14 +50,14 @@ func (in *inspection) readConsumers() error {
 	names, err := listDir(dir)
 	in.nextLedger.Readers = nil
 	if err != nil || len(names) == 0 {
-		in.states = nil
+		in.consumerStates = nil
 		return err
 	}
 	readers := map[string]reader{}
 	states := map[string]*cachedFile[consumerState]{}
-	in.newReaders = map[string]uint64{}
+	in.newConsumers = map[string]uint64{}
 	for _, name := range names {
-		states[name] = in.states[name]
+		states[name] = in.consumerStates[name]
 		if states[name] == nil {
 			states[name] = &cachedFile[consumerState]{}
 		}
@@ -74,18 +74,18 @@ func (in *inspection) readConsumers() error {
 		case !known:
 			r.Verified = in.firstVerified(filepath.Join(dir, name), state)
 			r.Delivered = r.Verified
-			in.newReaders[name] = r.Verified
+			in.newConsumers[name] = r.Verified
 		}
 		if r.Verified == r.Delivered {
 			r.Since = in.verifiedAt
 		}
-		r.Delivered = max(state.delivered.stream, in.reached[name])
+		r.Delivered = max(state.delivered.stream, in.loggedSeqByConsumer[name])
 		r.Unfinished = state.oldestPending()
 		r.Verified = min(r.Verified, r.Delivered) // a consumer can be rewound, or created anew
 		readers[name] = r
 	}
 	in.nextLedger.Readers = readers
-	in.states = states
+	in.consumerStates = states
 	return nil
 }
 
@@ -158,7 +158,7 @@ func (in *inspection) exposure(earlier *Exposure) *Exposure {
 		e.Lost = e.Lost[:len(e.Lost)-1]
 	}
 	if in.serverStopped {
-		e.Reached = in.reached
+		e.Reached = in.loggedSeqByConsumer
 	}
 	return &e
 }
@@ -166,7 +166,7 @@ func (in *inspection) exposure(earlier *Exposure) *Exposure {
 // cursors returns the last verified position of each consumer.
 func (in *inspection) cursors() map[string]Cursor {
 	out := map[string]Cursor{}
-	for name, after := range in.newReaders {
+	for name, after := range in.newConsumers {
 		out[name] = Cursor{After: after, Since: in.verifiedAt}
 	}
 	for name, r := range in.Readers {

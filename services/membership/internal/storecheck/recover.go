@@ -61,7 +61,7 @@ func (c *replicaCheck) makeUsable() error {
 			return err
 		}
 	}
-	isLogDamaged := in.hasDamage(Log) || c.notice.Held
+	isLogDamaged := in.hasDamage(PartLog) || c.notice.Held
 	if isLogDamaged {
 		for _, b := range in.nextLedger.Log {
 			if _, err := c.keepOriginal(filepath.Join(r.raftDir, "msgs", b.name()), "raft-"+b.name()); err != nil {
@@ -122,7 +122,7 @@ func (c *replicaCheck) chooseIncomplete(in *inspection) error {
 	if err != nil || end.Index != c.order.Index || c.replica.streamDir == "" {
 		return err
 	}
-	in.addDamage(Messages, "", "its messages end at %d, and its Raft snapshot at %d", highestSeq(in.nextLedger.Blocks), in.snapshot.lastSeq)
+	in.addDamage(PartMessages, "", "its messages end at %d, and its Raft snapshot at %d", highestSeq(in.nextLedger.Blocks), in.snapshot.lastSeq)
 	n := addFindings(c.notice, in.Stream, in.findings, in.now)
 	n.Begun = PutBack
 	if err := c.storeNotice(n); err != nil {
@@ -155,7 +155,7 @@ func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
 		n.Created = r.App.Created
 		n.Since = now
 	}
-	n.Part = Messages
+	n.Part = PartMessages
 	n.State = StateQuarantined
 	n.Found = now
 	n.What = "it lacked confirmed messages"

@@ -205,7 +205,7 @@ func TestNoticeOfAnEarlierReleaseCanBeRecovered(t *testing.T) {
 	f := newFixture(t, `,"max_age":1`)
 	f.dropAllBlocks(nil)
 	s := f.open()
-	f.must(s.saveNotice(DamageNotice{Stream: testStream, Part: Messages, Since: f.now, State: StateQuarantined}))
+	f.must(s.saveNotice(DamageNotice{Stream: testStream, Part: PartMessages, Since: f.now, State: StateQuarantined}))
 	f.must(s.mkdir(s.asideDir(testStream, firstDir)))
 	f.must(os.Rename(f.stream(""), filepath.Join(s.asideDir(testStream, firstDir), "stream")))
 	f.startEmpty()

@@ -122,7 +122,7 @@ func (r *replica) forgetFiles(withLog bool) {
 	if !withLog {
 		forgotten.Log = r.Log
 		forgotten.Snapshot = r.Snapshot
-		forgotten.Committed = r.Committed
+		forgotten.CommittedIndex = r.CommittedIndex
 	}
 	r.ledger = forgotten
 	r.dropCaches()
@@ -177,7 +177,7 @@ func (r *replica) replaceFile(d damage) error {
 	switch d.part {
 	case PartIndex, PartPeers:
 		return ignoreMissing(os.Remove(d.file))
-	case Term:
+	case PartTerm:
 		if err := os.MkdirAll(r.raftDir, 0o700); err != nil {
 			return err
 		}

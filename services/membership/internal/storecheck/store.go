@@ -198,8 +198,8 @@ func (in *inspection) hasUrgentAccountChange() bool {
 	was := in.App
 	next := in.nextLedger.App
 	hasFirstMessage := was.NewestSeq == 0 && next.NewestSeq != 0
-	isNewStream := in.ConfigTime == 0 && in.nextLedger.ConfigTime != 0
-	hasOtherEnd := in.Synced != in.nextLedger.Synced
+	isNewStream := in.ConfigModTime == 0 && in.nextLedger.ConfigModTime != 0
+	hasOtherEnd := in.SyncedSeq != in.nextLedger.SyncedSeq
 	hasNewHistory := was.WasReplicated != next.WasReplicated || len(was.Reported) != len(next.Reported)
 	return in.isOfApp() && (hasFirstMessage || isNewStream || hasOtherEnd || hasNewHistory)
 }

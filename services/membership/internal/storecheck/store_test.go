@@ -24,25 +24,25 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 		part   Part
 		damage func(*fixture)
 	}{
-		"a bit in an older block":   {Messages, func(f *fixture) { f.edit(f.stream("msgs/1.blk"), flipBit) }},
-		"a cut inside a record":     {Messages, func(f *fixture) { f.edit(f.stream("msgs/1.blk"), func(b []byte) []byte { return b[:200] }) }},
-		"a cut between records":     {Messages, func(f *fixture) { f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10)) }},
-		"a cut in the newest block": {Messages, func(f *fixture) { f.edit(f.stream("msgs/3.blk"), keepRecords(2, 10)) }},
-		"the oldest block gone":     {Messages, func(f *fixture) { f.remove(f.stream("msgs/1.blk")) }},
-		"the same after a start":    {Messages, func(f *fixture) { f.rewriteConfig(time.Second); f.remove(f.stream("msgs/1.blk")) }},
-		"a middle block gone":       {Messages, func(f *fixture) { f.remove(f.stream("msgs/2.blk")) }},
-		"the snapshot's block gone": {Messages, func(f *fixture) { f.block(4, 31, 32); f.remove(f.stream("msgs/3.blk")) }},
-		"the settings gone":         {Messages, func(f *fixture) { f.remove(f.stream("meta.inf")) }},
-		"a cut that the server forgot": {Messages, func(f *fixture) {
+		"a bit in an older block":   {PartMessages, func(f *fixture) { f.edit(f.stream("msgs/1.blk"), flipBit) }},
+		"a cut inside a record":     {PartMessages, func(f *fixture) { f.edit(f.stream("msgs/1.blk"), func(b []byte) []byte { return b[:200] }) }},
+		"a cut between records":     {PartMessages, func(f *fixture) { f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10)) }},
+		"a cut in the newest block": {PartMessages, func(f *fixture) { f.edit(f.stream("msgs/3.blk"), keepRecords(2, 10)) }},
+		"the oldest block gone":     {PartMessages, func(f *fixture) { f.remove(f.stream("msgs/1.blk")) }},
+		"the same after a start":    {PartMessages, func(f *fixture) { f.rewriteConfig(time.Second); f.remove(f.stream("msgs/1.blk")) }},
+		"a middle block gone":       {PartMessages, func(f *fixture) { f.remove(f.stream("msgs/2.blk")) }},
+		"the snapshot's block gone": {PartMessages, func(f *fixture) { f.block(4, 31, 32); f.remove(f.stream("msgs/3.blk")) }},
+		"the settings gone":         {PartMessages, func(f *fixture) { f.remove(f.stream("meta.inf")) }},
+		"a cut that the server forgot": {PartMessages, func(f *fixture) {
 			f.edit(f.stream("msgs/2.blk"), keepRecords(5, 10))
 			f.snapshot(30, 1, 30, SeqRange{16, 20})
 		}},
-		"a bit in the snapshot": {Log, func(f *fixture) { f.edit(f.raft("snapshots/snap.7.25"), flipBit) }},
-		"the snapshot gone":     {Log, func(f *fixture) { f.remove(f.raft("snapshots")) }},
-		"a bit in the log":      {Log, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), flipBit) }},
-		"a cut in the log":      {Log, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), keepRecords(2, 5)) }},
-		"all Raft files gone":   {Log, func(f *fixture) { f.remove(f.raft("")) }},
-		"the term gone":         {Term, func(f *fixture) { f.remove(f.raft("tav.idx")) }},
+		"a bit in the snapshot": {PartLog, func(f *fixture) { f.edit(f.raft("snapshots/snap.7.25"), flipBit) }},
+		"the snapshot gone":     {PartLog, func(f *fixture) { f.remove(f.raft("snapshots")) }},
+		"a bit in the log":      {PartLog, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), flipBit) }},
+		"a cut in the log":      {PartLog, func(f *fixture) { f.edit(f.raft("msgs/1.blk"), keepRecords(2, 5)) }},
+		"all Raft files gone":   {PartLog, func(f *fixture) { f.remove(f.raft("")) }},
+		"the term gone":         {PartTerm, func(f *fixture) { f.remove(f.raft("tav.idx")) }},
 		"the peers cut":         {PartPeers, func(f *fixture) { f.edit(f.raft("peers.idx"), func(b []byte) []byte { return b[:12] }) }},
 		"a bit in the index":    {PartIndex, func(f *fixture) { f.index(30); f.edit(f.stream("msgs/index.db"), flipBit) }},
 	} {
@@ -59,13 +59,13 @@ func TestCheckSetsDamagedReplicasAside(t *testing.T) {
 			if n.Part != c.part || n.State != StateQuarantined {
 				t.Fatalf("%+v, want damage of the %s", n, c.part)
 			}
-			if stays := c.part != Messages && c.part != Log; exists(f.stream("")) != stays {
+			if stays := c.part != PartMessages && c.part != PartLog; exists(f.stream("")) != stays {
 				t.Errorf("the messages stay: %v, want %v", !stays, stays)
 			}
-			if stays := c.part != Log; exists(f.raft("msgs")) != stays {
+			if stays := c.part != PartLog; exists(f.raft("msgs")) != stays {
 				t.Errorf("the log stays: %v, want %v", !stays, stays)
 			}
-			if n.Held != (c.part == Log) || f.isHeld() != n.Held {
+			if n.Held != (c.part == PartLog) || f.isHeld() != n.Held {
 				t.Errorf("held: %v, with its file: %v", n.Held, f.isHeld())
 			}
 			if term, err := os.ReadFile(f.raft("tav.idx")); err != nil || littleEndian.Uint64(term) < 7 {
@@ -146,7 +146,7 @@ func TestCheckWithoutLedger(t *testing.T) {
 	f := newFixture(t, "")
 	f.index(30)
 	f.edit(f.stream("msgs/3.blk"), keepRecords(2, 10))
-	if n := f.check(); n.Part != Messages || n.What != "its messages end at 22, and had reached 25" {
+	if n := f.check(); n.Part != PartMessages || n.What != "its messages end at 22, and had reached 25" {
 		t.Errorf("%+v", n)
 	}
 }

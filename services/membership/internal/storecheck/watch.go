@@ -94,7 +94,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
 	var written *Report
 	publish := func(r Report) {
-		r.Doubts = s.readDoubts()
+		r.Doubts = s.readResyncState()
 		r.HasFailedAtStart = exists(s.failurePath())
 		r = s.withDiskProblem(r)
 		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
@@ -132,7 +132,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 func (s *Store) statInputs() (inputs [4]fileInfo) {
 	inputs[0], _ = stat(OrdersPath(s.report))
 	inputs[1], _ = stat(s.noticeDir(""))
-	inputs[2], _ = stat(doubtsPath(s.root))
+	inputs[2], _ = stat(resyncStatePath(s.root))
 	inputs[3], _ = stat(s.metaGroupFile())
 	return inputs
 }
@@ -160,7 +160,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	}
 	if err == nil {
 		defer unlock()
-		err = errors.Join(w.noteEmptyStart(), w.findReplicas())
+		err = errors.Join(w.recordEmptyStart(), w.findReplicas())
 	}
 	notices, unread := w.notices()
 	maps.Copy(notices, w.unsaved)
@@ -232,7 +232,7 @@ func (w *watcher) checkReplicas(
 				w.setNotice(notices, n.withRefill(in))
 				err = w.commitInspection(in)
 			}
-		case err == nil && (n.State != StateInUse || in.hasDamage(Messages)):
+		case err == nil && (n.State != StateInUse || in.hasDamage(PartMessages)):
 			suspects = append(suspects, in)
 		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // somebody has just moved the store away
@@ -333,12 +333,12 @@ func (w *watcher) chooseRereads() func(*block) bool {
 // others. It also lets the replicas read their small files again when those are due.
 func blocksToScrub(all []*replica, now time.Time) (passed, grown, old []*block) {
 	for _, r := range all {
-		for kind, blocks := range map[Part][]block{Messages: r.Blocks, Log: r.Log} {
+		for kind, blocks := range map[Part][]block{PartMessages: r.Blocks, PartLog: r.Log} {
 			for i := range blocks {
 				age := now.Sub(blocks[i].Read).Abs()
 				isResting := age >= passedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
 				switch {
-				case kind == Messages && isResting && r.isPassed(&blocks[i]):
+				case kind == PartMessages && isResting && r.isPassed(&blocks[i]):
 					passed = append(passed, &blocks[i])
 				case blocks[i].Grown && age >= activeScrubInterval:
 					grown = append(grown, &blocks[i])

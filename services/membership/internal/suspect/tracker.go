@@ -93,10 +93,10 @@ func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time)
 // the details of the streams that it fetched, by ID: those of every account that has a suspect or one of extraIDs, or
 // of all accounts while the list is incomplete.
 func (t *Tracker) Refresh(
-	ctx context.Context, server *sys.Monitor, resync storecheck.Doubts, extraIDs []string, now time.Time,
+	ctx context.Context, server *sys.Monitor, resync storecheck.ResyncState, extraIDs []string, now time.Time,
 ) (map[string]Stream, error) {
 	// Suspects are only presumed during a resync, so otherwise there is nothing to list.
-	t.IsListComplete = t.IsListComplete || !resync.IsRepairing()
+	t.IsListComplete = t.IsListComplete || !resync.IsResyncing()
 	if t.IsListComplete && len(t.Suspects)+len(extraIDs) == 0 {
 		return nil, nil
 	}
@@ -144,7 +144,7 @@ func accountsWithStreams(streamIDs, natsAccounts []string) []string {
 
 // update refreshes the suspects from a new poll of the server's streams, and drops those whose stream was deleted. A
 // stream's absence means nothing unless listsAllStreams is set.
-func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync storecheck.Doubts, now time.Time) {
+func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync storecheck.ResyncState, now time.Time) {
 	if !t.IsListComplete {
 		t.list(streams, resync, now)
 		t.IsListComplete = listsAllStreams
@@ -176,7 +176,7 @@ func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync
 // list rebuilds t.Suspects with the replicas that need verifying even though no loss has been seen. These are each new
 // copy and, after a start with an empty store, each interest stream that is older than the store. Suspects with a
 // confirmed loss are kept.
-func (t *Tracker) list(streams map[string]Stream, resync storecheck.Doubts, now time.Time) {
+func (t *Tracker) list(streams map[string]Stream, resync storecheck.ResyncState, now time.Time) {
 	suspects := map[string]Suspect{}
 	for id, s := range streams {
 		isOlderThanStore := resync.At.IsZero() || s.Created.Before(resync.At)
@@ -185,7 +185,7 @@ func (t *Tracker) list(streams map[string]Stream, resync storecheck.Doubts, now 
 		// Once the server is known to have all its consumers, it drops no more messages. So only those up to the
 		// current LastSeq are in question.
 		suspect := Suspect{Stream: s, Since: now, LastSuspectSeq: s.State.LastSeq}
-		suspect.IsSafeCopy = suspect.IsReplaceable() && slices.Contains(resync.Prepared, id)
+		suspect.IsSafeCopy = suspect.IsReplaceable() && slices.Contains(resync.SafeCopies, id)
 		if mayHaveSkipped || suspect.IsSafeCopy {
 			suspects[id] = suspect
 		}

@@ -39,7 +39,7 @@ func TestTrackerListsOnce(t *testing.T) {
 	read := func(streams map[string]Stream, isComplete bool, want string) {
 		t.Helper()
 		now = now.Add(6 * time.Second)
-		tracker.update(streams, isComplete, storecheck.Doubts{At: began}, now)
+		tracker.update(streams, isComplete, storecheck.ResyncState{At: began}, now)
 		if got := strings.Join(slices.Sorted(maps.Keys(tracker.Suspects)), " "); got != want {
 			t.Fatalf("suspects %q, want %q", got, want)
 		}
@@ -71,7 +71,7 @@ func TestShortReplicaOutlastsARestart(t *testing.T) {
 	}
 	tracker.ResetForNewServer()
 	tracker.Relist([]string{"replaced"})
-	tracker.update(streams, true, storecheck.Doubts{IsFinished: true, Prepared: []string{"replaced"}}, start)
+	tracker.update(streams, true, storecheck.ResyncState{EmptyStartFinished: true, SafeCopies: []string{"replaced"}}, start)
 	if kept, replaced := tracker.Suspects["kept"], tracker.Suspects["replaced"]; kept.LastSuspectSeq != 8 || kept.IsSafeCopy || !replaced.IsSafeCopy {
 		t.Errorf("%+v", tracker.Suspects)
 	}
