@@ -33,7 +33,7 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 	haveAllReported := replicas > 0 && len(all) == replicas
 	if isUndamaged && haveAllReported && !all.hasLeader() {
 		if source := chooseEndToMark(all); source != "" {
-			p.order(storecheck.MarkEnd, source)
+			p.order(storecheck.ActionMarkEnd, source)
 		}
 	}
 	return p
@@ -66,12 +66,12 @@ func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Acti
 	// A restart loses the streams whose only copy is in memory. A stream that goes on with two replicas can wait for an operator.
 	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine
 	// No program can cause MarkEnd: it requires that the replica already lacked its end when the server was last stopped.
-	return isWantedByOperator || action == storecheck.MarkEnd || (notice.Proven && isWorthTheLoss)
+	return isWantedByOperator || action == storecheck.ActionMarkEnd || (notice.NotCausedByApp && isWorthTheLoss)
 }
 
 // warnOfWithheldRestartLocked adds the warning for a stream that does not work until an operator restarts the server.
 func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
-	if !plan.isRoutine && action != storecheck.Preserve { // otherwise the warning about the notice names the command
+	if !plan.isRoutine && action != storecheck.ActionPreserve { // otherwise the warning about the notice names the command
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
 			Code: condition.RestartNeeded,
 			What: id + " can be recovered from this node's damaged replica, which needs a restart" + n.describeRestartLossLocked(),
@@ -115,7 +115,7 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 // troubledAccountStreamsLocked returns the streams of application accounts with which this node has trouble.
 func (n *Node) troubledAccountStreamsLocked() (ids []string) {
 	for _, d := range n.storeReport.Notices {
-		if storecheck.IsAccountStream(d.Stream) && (d.HasCopy() || d.IsSuspected()) {
+		if storecheck.IsAccountStream(d.Stream) && (d.AwaitsReplacement() || d.UsesDamagedFiles()) {
 			ids = append(ids, d.Stream)
 		}
 	}
@@ -230,5 +230,5 @@ func (n *Node) unrepaired() map[string]string {
 // closesGate reports whether a notice counts in /healthz, which closes the gate of a rollout. A notice about a stream
 // of an account counts only if no program can have caused the damage, and only while the damaged files are in use.
 func closesGate(d storecheck.DamageNotice) bool {
-	return !storecheck.IsAccountStream(d.Stream) || (d.Proven && d.State == storecheck.StateInUse)
+	return !storecheck.IsAccountStream(d.Stream) || (d.NotCausedByApp && d.State == storecheck.StateInUse)
 }

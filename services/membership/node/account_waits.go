@@ -42,7 +42,7 @@ func (w *startWaits) followServer(id string) {
 
 // observe notes a replica that lacks messages from before the start of its server, and has no leader to copy them from.
 func (w *startWaits) observe(id string, own replicaCopy, notice storecheck.DamageNotice, hasLeader bool) {
-	lacksMessages := own.State == copyStalled || (own.State == copySetAside && notice.Proven)
+	lacksMessages := own.State == copyStalled || (own.State == copySetAside && notice.NotCausedByApp)
 	if own.WaitsForSeq != 0 && lacksMessages && !hasLeader {
 		w.byStream[id] = startWait{}
 	}

@@ -76,7 +76,7 @@ func TestEndIsMarkedOnlyIfNoNodeHasIt(t *testing.T) {
 		actions := planAccountRecovery("shop/ORDERS", all).actions
 		isRight := len(actions) == 0
 		if c.want != "" {
-			isRight = len(actions) == 1 && actions[c.want] == storecheck.MarkEnd
+			isRight = len(actions) == 1 && actions[c.want] == storecheck.ActionMarkEnd
 		}
 		if !isRight {
 			t.Errorf("%s: %v, want %q", name, actions, c.want)
@@ -94,11 +94,11 @@ func TestProgramsCannotRestartAServer(t *testing.T) {
 	}{
 		"it may be uploaded":          {storecheck.DamageNotice{}, routine, false, false},
 		"uploaded, and no other copy": {storecheck.DamageNotice{}, recoveryPlan{}, false, false},
-		"proven":                      {storecheck.DamageNotice{Proven: true}, routine, false, true},
-		"a memory stream would go":    {storecheck.DamageNotice{Proven: true}, routine, true, false},
+		"proven":                      {storecheck.DamageNotice{NotCausedByApp: true}, routine, false, true},
+		"a memory stream would go":    {storecheck.DamageNotice{NotCausedByApp: true}, routine, true, false},
 		"an operator wants it":        {storecheck.DamageNotice{Forced: true}, routine, true, true},
 	} {
-		if got := mayRestartForAccount(c.notice, storecheck.Replace, c.plan, copies{}, c.inMemory); got != c.want {
+		if got := mayRestartForAccount(c.notice, storecheck.ActionReplace, c.plan, copies{}, c.inMemory); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -109,13 +109,13 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 	n.storeReport.Notices = []storecheck.DamageNotice{
 		{Stream: "shop/UPLOADED", State: storecheck.StateInUse},
 		{Stream: "shop/SINGLE", State: storecheck.StateUnrepaired},
-		{Stream: "shop/REPLACED", State: storecheck.StateQuarantined, Proven: true},
+		{Stream: "shop/REPLACED", State: storecheck.StateQuarantined, NotCausedByApp: true},
 	}
 	n.doubts.doubted = []string{"shop/ODD"}
 	if gate, metric := n.DamagedReplicas(), n.damagedLocked("n1"); gate != 0 || metric != 3 {
 		t.Errorf("%d replicas close the gate, and the metric is %d", gate, metric)
 	}
-	n.storeReport.Notices[0].Proven = true
+	n.storeReport.Notices[0].NotCausedByApp = true
 	if gate := n.DamagedReplicas(); gate != 1 {
 		t.Errorf("%d replicas close the gate, want the one with proven damage", gate)
 	}
@@ -123,7 +123,7 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 
 // The chosen replica of a room stays chosen while its server stops. One is discarded only by a present plan.
 func TestChoiceOfARoomOutlastsTheStop(t *testing.T) {
-	for action, stays := range map[storecheck.Action]bool{storecheck.PutBack: true, storecheck.Replace: false} {
+	for action, stays := range map[storecheck.Action]bool{storecheck.ActionRestore: true, storecheck.ActionReplace: false} {
 		n := New(Config{Node: "n1", Now: time.Now})
 		n.recovery.orders.Streams = map[string]storecheck.Order{"ROOM_ops": {Action: action}}
 		n.outOfService, n.causeCode = "in any words", condition.RestartToRecover
@@ -138,7 +138,7 @@ func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 	for name, isStopping := range map[string]bool{"it stops": true, "it serves": false} {
 		now := time.Now()
 		n := New(Config{Node: "n1", Now: func() time.Time { return now }})
-		n.recovery.orders.Streams = map[string]storecheck.Order{"shop/ORDERS": {Action: storecheck.PutBack}}
+		n.recovery.orders.Streams = map[string]storecheck.Order{"shop/ORDERS": {Action: storecheck.ActionRestore}}
 		if isStopping {
 			n.outOfService, n.causeCode = "in any words", condition.RestartToRecover
 		}
@@ -195,7 +195,7 @@ func TestAdvisedRestartNamesItsLoss(t *testing.T) {
 		n.accounts.hasOnlyCopyInMemory = inMemory
 		n.recovery.waits.byStream = map[string]startWait{"shop/A": {isStuck: true}}
 		n.warnOfStuckStartLocked()
-		n.warnOfWithheldRestartLocked("shop/B", storecheck.Replace, recoveryPlan{})
+		n.warnOfWithheldRestartLocked("shop/B", storecheck.ActionReplace, recoveryPlan{})
 		if len(n.recovery.warnings) != 2 {
 			t.Fatalf("the warnings are %+v", n.recovery.warnings)
 		}

@@ -20,7 +20,7 @@ type damagedRoom struct {
 
 // isAbout reports whether the progress in r belongs to this notice, and no further loss has been found since.
 func (r *damagedRoom) isAbout(notice storecheck.DamageNotice) bool {
-	return r.Exposure != nil && r.found.Equal(notice.Found) && slices.Equal(r.Exposure.Lost, notice.Exposure.Lost)
+	return r.Exposure != nil && r.found.Equal(notice.FoundAt) && slices.Equal(r.Exposure.Lost, notice.Exposure.Lost)
 }
 
 // protectConsumers moves the leaders of a room's consumers away from this node's damaged replica, and rewinds the consumers
@@ -37,7 +37,7 @@ func (n *Node) protectConsumers(ctx context.Context) {
 		for name, room := range rooms {
 			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
 				n.mu.Lock()
-				n.recovery.checked[name] = storecheck.Order{Found: room.found, ConsumersChecked: true, Skipped: room.Skipped()}
+				n.recovery.checked[name] = storecheck.Order{FoundAt: room.found, ConsumersChecked: true, Skipped: room.Skipped()}
 				n.mu.Unlock()
 			}
 		}
@@ -61,12 +61,12 @@ func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRo
 	}
 	for _, notice := range n.storeReport.Notices {
 		checked := n.recovery.checked[notice.Stream]
-		if notice.Exposure == nil || (checked.ConsumersChecked && checked.Found.Equal(notice.Found)) {
+		if notice.Exposure == nil || (checked.ConsumersChecked && checked.FoundAt.Equal(notice.FoundAt)) {
 			continue
 		}
 		room := known[notice.Stream]
 		if room == nil || !room.isAbout(notice) {
-			room = &damagedRoom{found: notice.Found}
+			room = &damagedRoom{found: notice.FoundAt}
 		}
 		room.Exposure = notice.Exposure
 		rooms[notice.Stream] = room

@@ -93,7 +93,7 @@ func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Ti
 	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
 	c := replicaCopy{
 		LostBytes: notice.LostBytes, Marked: notice.Forced,
-		Preserved: notice.Preserved && isRecent(notice.Found), Overridden: isRecent(notice.Overridden),
+		Preserved: notice.Preserved && isRecent(notice.FoundAt), Overridden: isRecent(notice.OverriddenAt),
 	}
 	switch {
 	case notice.Held:
@@ -114,11 +114,11 @@ func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Ti
 	switch {
 	case live.isFailed:
 		c.State = copyFailed
-	case notice.HasCopy():
+	case notice.AwaitsReplacement():
 		c.State = copySetAside
 	case notice.State == storecheck.StateInUse:
 		c.State = copySuspected
-	case notice.IsSuspected():
+	case notice.UsesDamagedFiles():
 		c.State = copyDoubted
 	case live.Index == 0:
 		c.State = copyEmpty

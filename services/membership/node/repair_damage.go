@@ -49,10 +49,10 @@ func storeWarnings(node string, r storecheck.Report) (out []bus.NodeFault) {
 			continue
 		}
 		out = append(out, bus.NodeFault{Code: condition.ReplicaDamaged, What: describeNotice(d), Next: refillCommand(node, d.Stream)})
-		if d.Rewound != "" {
+		if d.RewoundConsumers != "" {
 			out = append(out, bus.NodeFault{
 				Code: condition.ConsumerRewound,
-				What: fmt.Sprintf("in %s, consumers with one replica get all messages again: %s", d.Stream, d.Rewound), Next: accountsHelpCommand,
+				What: fmt.Sprintf("in %s, consumers with one replica get all messages again: %s", d.Stream, d.RewoundConsumers), Next: accountsHelpCommand,
 			})
 		}
 		if d.Skipped != "" {
@@ -190,7 +190,7 @@ func differenceWarning(d replica.Difference) bus.NodeFault {
 // of a catch-up.
 func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 	for _, d := range n.noticesLocked(node) {
-		if d.IsSuspected() {
+		if d.UsesDamagedFiles() {
 			streams = append(streams, d.Stream)
 		}
 	}

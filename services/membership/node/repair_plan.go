@@ -62,23 +62,23 @@ func planRecovery(name string, all copies) recoveryPlan {
 	switch {
 	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup:
 		p.isRoutine = true
-		p.order(storecheck.Replace, all.in(copyHeld)...)
+		p.order(storecheck.ActionReplace, all.in(copyHeld)...)
 		for node, c := range all {
 			if c.Marked && len(good) >= minServingPeers {
-				p.order(storecheck.Replace, node)
+				p.order(storecheck.ActionReplace, node)
 			}
 		}
 		// Replace one replica at a time, because two empty replicas would elect the third even if it lagged.
 		if haveAllReported && len(suspected) > 0 && all.areAll(copyGood, copySuspected, copyDoubted) {
-			p.order(storecheck.Replace, suspected[0])
+			p.order(storecheck.ActionReplace, suspected[0])
 		}
 	case all.hasLeader():
 		if haveAllReported && all.areAll(copySuspected, copyHeld) {
 			byLostBytes := func(a, b string) int { return cmp.Compare(all[a].LostBytes, all[b].LostBytes) }
-			p.order(storecheck.PutBack, slices.MinFunc(suspected, byLostBytes))
+			p.order(storecheck.ActionRestore, slices.MinFunc(suspected, byLostBytes))
 		}
 	case haveAllReported && len(all.in(copyFailed)) > 0: // their positions are unknown until they run again
-		p.order(storecheck.Restart, all.in(copyFailed)...)
+		p.order(storecheck.ActionRestart, all.in(copyFailed)...)
 	case haveAllReported, len(all) >= minServingPeers && all.isOverridden():
 		p.planElection(all)
 	default:
@@ -96,17 +96,17 @@ func (p *recoveryPlan) planElection(all copies) {
 		p.isLost = !all.areAll(copyEmpty) // if all are empty, the stream is new, and elects an empty replica
 	case all[source].State != copyGood && len(unpreserved) > 0 && !all.isOverridden():
 		// Once the good copies follow the source, they delete the messages that the source has lost. So preserve them first.
-		p.order(storecheck.Preserve, unpreserved...)
+		p.order(storecheck.ActionPreserve, unpreserved...)
 		p.waits = true
 	case all[source].State != copyGood:
-		p.order(storecheck.PutBack, source)
+		p.order(storecheck.ActionRestore, source)
 	case len(all) >= stream.Replicas:
-		p.order(storecheck.Replace, all.in(copyHeld)...)
+		p.order(storecheck.ActionReplace, all.in(copyHeld)...)
 	default: // the vote of an empty replica counts only if all three vote
 		for _, node := range all.in(copyHeld) {
 			p.isLost = all[node].Position.Index == 0
 			if !p.isLost {
-				p.order(storecheck.PutLogBack, node)
+				p.order(storecheck.ActionRestoreLog, node)
 			}
 		}
 	}

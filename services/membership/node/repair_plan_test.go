@@ -102,11 +102,11 @@ func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 		for node, action := range plan.actions {
 			ahead := slices.DeleteFunc(all.in(states...), func(o string) bool { return all[o].Position.Index <= all[node].Position.Index })
 			isCovered := all.any(func(c replicaCopy) bool { return c.State == copyGood && c.Position.Index >= all[node].Position.Index })
-			if action == storecheck.PutBack {
+			if action == storecheck.ActionRestore {
 				sources++
 			}
-			isBadSource := action == storecheck.PutBack && (len(all) < 3 || len(ahead) > 1 || sources > 1)
-			isBadDiscard := action == storecheck.Replace && !isCovered && len(all.in(copyGood)) < 2
+			isBadSource := action == storecheck.ActionRestore && (len(all) < 3 || len(ahead) > 1 || sources > 1)
+			isBadDiscard := action == storecheck.ActionReplace && !isCovered && len(all.in(copyGood)) < 2
 			if isBadSource || isBadDiscard {
 				t.Fatalf("%+v: %s", all, plan)
 			}

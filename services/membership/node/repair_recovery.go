@@ -167,7 +167,7 @@ func (n *Node) troubledStreams(isKnownServer bool) (own, all []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, d := range n.storeReport.Notices {
-		if !storecheck.IsAccountStream(d.Stream) && (d.HasCopy() || d.IsSuspected()) {
+		if !storecheck.IsAccountStream(d.Stream) && (d.AwaitsReplacement() || d.UsesDamagedFiles()) {
 			own = append(own, d.Stream)
 		}
 	}
@@ -276,8 +276,8 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	r.warnings = nil
 	r.blocker = bus.NodeFault{}
 	for _, d := range n.storeReport.Notices {
-		if o := r.checked[d.Stream]; d.Exposure != nil && o.ConsumersChecked && o.Found.Equal(d.Found) {
-			setOrder(d.Stream, storecheck.Order{Found: d.Found, ConsumersChecked: true, Skipped: o.Skipped})
+		if o := r.checked[d.Stream]; d.Exposure != nil && o.ConsumersChecked && o.FoundAt.Equal(d.FoundAt) {
+			setOrder(d.Stream, storecheck.Order{FoundAt: d.FoundAt, ConsumersChecked: true, Skipped: o.Skipped})
 		}
 	}
 	for _, name := range streams {
@@ -310,7 +310,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 			continue
 		}
 		order := orders.Streams[name]
-		order.Found = notice.Found
+		order.FoundAt = notice.FoundAt
 		order.Action = s.action
 		if own.State == copyStalled {
 			order.Index = own.Position.Index
@@ -330,7 +330,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	}
 	r.steps = steps
 	n.warnOfStuckStartLocked()
-	orders.Doubts = n.planDoubtsLocked()
+	orders.Resync = n.planDoubtsLocked()
 	for name, order := range n.ordersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)
@@ -354,7 +354,7 @@ func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 	}
 	kept := map[string]storecheck.Order{}
 	for id, order := range r.orders.Streams {
-		if storecheck.IsAccountStream(id) || order.Action == storecheck.PutBack {
+		if storecheck.IsAccountStream(id) || order.Action == storecheck.ActionRestore {
 			kept[id] = order
 		}
 	}
@@ -389,8 +389,8 @@ func restartFor(
 		needsPermit:   plan.isRoutine && !notice.Held,
 		overridden:    len(all) < stream.Replicas && all.isOverridden(),
 	}
-	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.Found) < markGrace
-	return need, action != storecheck.Preserve && !isLeftToOperator
+	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.FoundAt) < markGrace
+	return need, action != storecheck.ActionPreserve && !isLeftToOperator
 }
 
 // warnOfStepLocked adds the warning for a stream that this node has set aside, and that nothing recovers.

@@ -127,7 +127,7 @@ func (n *Node) prepareReading(run *doubtRun, serverID string, now time.Time) (is
 		n.doubts.returnedAt = now
 		wake(n.roundDue)
 	}
-	run.follow(serverID, n.storeReport.Doubts.OrDefault(), now)
+	run.follow(serverID, n.storeReport.Resync.OrDefault(), now)
 	if run.countsVersion != n.counts.Version {
 		run.countsVersion = n.counts.Version
 		run.differing = n.differingStreamsLocked(run.differing, now)
@@ -351,7 +351,7 @@ func (n *Node) listUnfitLocked(result *doubtResult, run *doubtRun, standings map
 
 // doubtsLocked returns the newest result, or the first state of an empty start about which nothing has been decided.
 func (n *Node) doubtsLocked() doubtResult {
-	store := n.storeReport.Doubts
+	store := n.storeReport.Resync
 	if store.IsEmptyStart() && !n.doubts.order.AppliesTo(store) {
 		return doubtResult{Decision: suspect.Decide(suspect.Facts{IsEmptyStart: true}), hasEmptyStartDoubts: true}
 	}
@@ -375,7 +375,7 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 // addDoubtsLocked tells the other nodes which replicas of this one they must not trust.
 func (n *Node) addDoubtsLocked(report *copyReport) {
 	result := n.doubtsLocked()
-	report.EmptyStart = &emptyStartReport{At: n.storeReport.Doubts.OrDefault().At, HasDoubts: result.hasEmptyStartDoubts}
+	report.EmptyStart = &emptyStartReport{At: n.storeReport.Resync.OrDefault().At, HasDoubts: result.hasEmptyStartDoubts}
 	report.Doubted = result.doubted[:min(len(result.doubted), maxDoubted)]
 	report.IsRepairing = result.isRepairing()
 }
@@ -384,7 +384,7 @@ func (n *Node) addDoubtsLocked(report *copyReport) {
 func (n *Node) planDoubtsLocked() *storecheck.ResyncOrder {
 	result := n.doubtsLocked()
 	if result.ShouldRestart {
-		reason := restartReason{storecheck.SuspectStreams, storecheck.Replace, result.order.At.UnixNano() + int64(result.order.Replacements)}
+		reason := restartReason{storecheck.SuspectStreams, storecheck.ActionReplace, result.order.At.UnixNano() + int64(result.order.Replacements)}
 		n.recovery.needs = append(n.recovery.needs, restartNeed{restartReason: reason, needsPermit: true})
 	}
 	return result.order

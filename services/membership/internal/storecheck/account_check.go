@@ -62,7 +62,7 @@ func (s *Store) checkAccounts(
 		if err := errors.Join(c.runForAccount(a), c.restoreInterestSettings()); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.id(), err))
 		}
-		if c.notice.isNewsAfter(before) {
+		if c.notice.hasNotableChangeFrom(before) {
 			changed = append(changed, c.notice)
 		}
 	}
@@ -106,7 +106,7 @@ func (c *replicaCheck) repairAccountReplica(in *inspection, a *accountsCheck) er
 		return err
 	}
 	switch {
-	case c.notice.isOverruled(in):
+	case c.notice.isAcceptedDamage(in):
 		return nil
 	case len(in.findings) > 0:
 		if err := c.storeNotice(c.notice.withFindings(in)); err != nil {
@@ -163,17 +163,17 @@ func (c *replicaCheck) prepareAccountReplica(in *inspection, a *accountsCheck) e
 		// Drop the index: if it is ahead of the blocks, the server would count the missing messages as
 		// deleted instead of copying them.
 		err = dropIndex(in.streamDir)
-		if !a.orders.marksEndInAccount() {
+		if !a.orders.hasMarkEndOrder() {
 			in.nextLedger.App.StalledSnapshot = in.snapshot.index
 		}
 	}
-	return errors.Join(err, c.storeNotice(c.notice.withRefill(in)), c.commitInspection(in))
+	return errors.Join(err, c.storeNotice(c.notice.withoutObsoleteQuarantine(in)), c.commitInspection(in))
 }
 
 // isOrderedToMarkEnd reports whether the nodes have agreed that a replica does without the last messages of its snapshot.
 func (c *replicaCheck) isOrderedToMarkEnd(in *inspection) (bool, error) {
 	isStalled := !in.isComplete && in.snapshot.index != 0 && in.App.StalledSnapshot == in.snapshot.index
-	if c.order.Action != MarkEnd || !isStalled || c.notice.HasCopy() {
+	if c.order.Action != ActionMarkEnd || !isStalled || c.notice.AwaitsReplacement() {
 		return false, nil
 	}
 	end, err := in.position()

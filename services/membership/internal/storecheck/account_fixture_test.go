@@ -34,7 +34,7 @@ func newSingleFixture(t *testing.T, config string) *fixture {
 }
 
 func (f *fixture) setLevel(level stream.Level) {
-	f.must(WriteOrders(OrdersPath(f.open().report), Orders{Level: level}))
+	f.must(WriteOrders(OrdersPath(f.open().reportPath), Orders{Level: level}))
 	f.remove(filepath.Join(f.open().stateDir, "level"))
 	f.open().reportsAccountDamage(Orders{Level: level})
 }

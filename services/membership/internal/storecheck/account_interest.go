@@ -21,7 +21,7 @@ func (c *replicaCheck) restoreInterestSettings() error {
 		return nil
 	}
 	for _, name := range []string{latestDir, firstDir} {
-		dir := c.asideDir(r.id(), name)
+		dir := c.quarantineDir(r.id(), name)
 		settings, settingsErr := os.ReadFile(filepath.Join(dir, "settings"))
 		checksum, checksumErr := os.ReadFile(filepath.Join(dir, "settings-sum"))
 		var config accountConfig

@@ -23,13 +23,13 @@ func TestReplacedInterestStreamKeepsItsSettings(t *testing.T) {
 		var n DamageNotice
 		for range 2 {
 			n = f.check()
-			if !n.HasCopy() || exists(f.stream("msgs/1.blk")) || exists(f.stream("meta.inf")) != c.hasSettings {
+			if !n.AwaitsReplacement() || exists(f.stream("msgs/1.blk")) || exists(f.stream("meta.inf")) != c.hasSettings {
 				t.Fatalf("%s: %+v, settings: %v", name, n, exists(f.stream("meta.inf")))
 			}
 		}
 		if n.Held {
-			orders := Orders{Streams: map[string]Order{f.id(): {Found: n.Found, Action: Replace}}}
-			f.must(WriteOrders(OrdersPath(f.open().report), orders))
+			orders := Orders{Streams: map[string]Order{f.id(): {FoundAt: n.FoundAt, Action: ActionReplace}}}
+			f.must(WriteOrders(OrdersPath(f.open().reportPath), orders))
 			f.check()
 		}
 		if c.retention != "interest" {

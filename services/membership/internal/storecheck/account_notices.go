@@ -24,20 +24,20 @@ func (s *Store) noticeForStream(n DamageNotice, r *replica) (_ DamageNotice, isO
 	if !isGone {
 		n.Created = r.App.Created
 	}
-	hasFiles := exists(s.asideDir(n.Stream, firstDir)) || exists(s.asideDir(n.Stream, originalDir))
+	hasFiles := exists(s.quarantineDir(n.Stream, firstDir)) || exists(s.quarantineDir(n.Stream, originalDir))
 	switch {
 	case isGone && !hasFiles:
 		return DamageNotice{}, true
 	case isGone:
-		return n.withFilesOnly(), false
+		return n.asWarningOnly(), false
 	case n.State == StateUnrepaired:
 		return n, false
 	case n.State == StateInUse && r.App.Replicas > 0 && !r.isRepairable():
 		return DamageNotice{
-			Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, Found: n.Found, Created: n.Created, State: StateUnrepaired,
+			Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, FoundAt: n.FoundAt, Created: n.Created, State: StateUnrepaired,
 		}, false
 	}
-	return s.followGroup(n, r), false
+	return s.noticeForGroup(n, r), false
 }
 
 // isAbout reports whether a notice is about the stream of this replica, which may be nil, and not about an earlier stream of that
@@ -67,7 +67,7 @@ func (n DamageNotice) withUnrepairedFindings(in *inspection) DamageNotice {
 		}
 		now := in.now.UTC().Truncate(time.Millisecond)
 		n = DamageNotice{
-			Stream: in.id(), Part: d.part, What: d.description, Since: now, Found: now, Created: next.Created, State: StateUnrepaired,
+			Stream: in.id(), Part: d.part, What: d.description, Since: now, FoundAt: now, Created: next.Created, State: StateUnrepaired,
 		}
 	}
 	in.findings = nil

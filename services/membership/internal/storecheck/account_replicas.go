@@ -50,7 +50,7 @@ type accountConfig struct {
 }
 
 // isRepairable reports whether two other nodes have the stream.
-func (l *ledger) isRepairable() bool { return !l.isOfApp() || l.App.Replicas >= stream.Replicas }
+func (l *ledger) isRepairable() bool { return !l.isAppStream() || l.App.Replicas >= stream.Replicas }
 
 // findAccountReplicas updates the replicas of application accounts. groups has the Raft group of each stream that has one, by ID.
 // A stream with one replica has none, and a stream in memory has no directory.
@@ -80,7 +80,7 @@ func (s *Store) findAccountReplicas(groups map[string]string) error {
 		}
 	}
 	for id, r := range s.replicas {
-		if !r.isOfApp() {
+		if !r.isAppStream() {
 			continue
 		}
 		r.streamDir = filepath.Join(s.root, r.Account, "streams", r.Stream)
@@ -120,7 +120,7 @@ func (l *ledger) forgetLog() {
 // cannot use up the read budget that all of them share.
 func (s *Store) accountReplicas() (all []*replica) {
 	for _, r := range s.replicas {
-		if r.isOfApp() && !r.app.isMissing {
+		if r.isAppStream() && !r.app.isMissing {
 			all = append(all, r)
 		}
 	}
@@ -141,12 +141,12 @@ func (s *Store) replicaOf(id string) *replica {
 // reportsAccountDamage reports whether damage in application accounts gets notices. That begins at level 10, because nodes of earlier
 // levels know a stream by its name alone. What a crash has left is mended at every level.
 func (s *Store) reportsAccountDamage(orders Orders) bool {
-	level, _ := strconv.Atoi(s.remember("level", "")) // 0 before the first orders
+	level, _ := strconv.Atoi(s.persistValue("level", "")) // 0 before the first orders
 	// Keep the highest level seen: a level never falls, but a service that has just started reports the first level
 	// until it has a quorum.
 	if int(orders.Level) > level {
 		level = int(orders.Level)
-		s.remember("level", strconv.Itoa(level))
+		s.persistValue("level", strconv.Itoa(level))
 	}
 	return stream.Level(level) >= stream.Level10
 }

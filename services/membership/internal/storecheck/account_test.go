@@ -40,7 +40,7 @@ func TestAccountDamageIsSetAside(t *testing.T) {
 				}
 				damage(f)
 				n := f.check()
-				if n.State != StateQuarantined || !n.HasCopy() || exists(f.stream("msgs")) || !exists(f.stream("obs/lone/o.dat")) {
+				if n.State != StateQuarantined || !n.AwaitsReplacement() || exists(f.stream("msgs")) || !exists(f.stream("obs/lone/o.dat")) {
 					t.Errorf("%s, %s, ledger %v: %+v", name, retention, hasLedger, n)
 				}
 			}
@@ -108,7 +108,7 @@ func TestBlockThatIsNamedAgainIsLost(t *testing.T) {
 			}
 		}
 		f.must(os.Chtimes(f.stream("msgs/index.db"), f.now, f.now))
-		if _, n := f.watch(w); n.State != StateInUse || !n.Proven {
+		if _, n := f.watch(w); n.State != StateInUse || !n.NotCausedByApp {
 			t.Errorf("%+v", n)
 		}
 	})
@@ -131,7 +131,7 @@ func TestUploadedDamageIsNotProven(t *testing.T) {
 					f.watch(w)
 				}
 				damage(f)
-				if _, n := f.watch(w); n.State != StateInUse || n.Proven != wasRead {
+				if _, n := f.watch(w); n.State != StateInUse || n.NotCausedByApp != wasRead {
 					t.Errorf("%s, read before: %v: %+v", name, wasRead, n)
 				}
 			})
@@ -155,7 +155,7 @@ func TestAccountsHaveNoNoticesBeforeLevel10(t *testing.T) {
 			t.Errorf("an earlier release would read %v", names)
 		}
 		f.setLevel(stream.Level10)
-		f.must(WriteOrders(OrdersPath(f.open().report), Orders{Level: stream.FirstLevel})) // of a service that has no quorum yet
+		f.must(WriteOrders(OrdersPath(f.open().reportPath), Orders{Level: stream.FirstLevel})) // of a service that has no quorum yet
 		if _, n := f.watch(w); n.State != StateInUse {
 			t.Errorf("after the finish: %+v", n)
 		}
@@ -196,7 +196,7 @@ func TestEndOfAnEmptiedAccountStream(t *testing.T) {
 	}
 }
 
-// The nodes can order MarkEnd only for a replica that lacked its end before the server started.
+// The nodes can order ActionMarkEnd only for a replica that lacked its end before the server started.
 func TestEndIsMarkedByOrder(t *testing.T) {
 	for name, c := range map[string]struct {
 		wasStopped bool
@@ -217,7 +217,7 @@ func TestEndIsMarkedByOrder(t *testing.T) {
 			if r, _ := f.watch(newWatcher(f.open())); (r.Stalled[f.id()] == 30) != c.wasStopped {
 				t.Errorf("%s: %+v", name, r)
 			}
-			f.orderWith(Order{Action: MarkEnd, Index: c.index})
+			f.orderWith(Order{Action: ActionMarkEnd, Index: c.index})
 			for range 2 { // after the stop, and before the start
 				if n := f.check(); n != (DamageNotice{}) {
 					t.Errorf("%s: %+v", name, n)

@@ -53,7 +53,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 	if err != nil {
 		return nil, err
 	}
-	errs := []error{s.replaceSuspectReplicas(orders.Doubts, notices), s.saveSkips(orders.Doubts)}
+	errs := []error{s.replaceSuspectReplicas(orders.Resync, notices), s.saveSkips(orders.Resync)}
 	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)
@@ -66,7 +66,7 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 		if err := c.run(); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
 		}
-		if c.notice.isNewsAfter(before) {
+		if c.notice.hasNotableChangeFrom(before) {
 			changed = append(changed, c.notice)
 		}
 	}
@@ -85,7 +85,7 @@ type replicaCheck struct {
 
 // storeNotice saves the notice if it has changed.
 func (c *replicaCheck) storeNotice(n DamageNotice) error {
-	n = c.followGroup(n, c.replica)
+	n = c.noticeForGroup(n, c.replica)
 	if n == c.notice {
 		return nil
 	}
@@ -94,7 +94,7 @@ func (c *replicaCheck) storeNotice(n DamageNotice) error {
 }
 
 func (c *replicaCheck) run() error {
-	if err := c.storeNotice(c.notice); err != nil { // see followGroup
+	if err := c.storeNotice(c.notice); err != nil { // see noticeForGroup
 		return err
 	}
 	// The consumers come first, because their states are moved together with the messages.
@@ -119,18 +119,18 @@ func (c *replicaCheck) executeOrder() (isDone bool, err error) {
 	if err := c.storeNotice(c.notice.withConsumersChecked(c.order)); err != nil {
 		return true, err
 	}
-	if c.notice.Begun != "" {
-		c.order = Order{Action: c.notice.Begun}
+	if c.notice.PendingAction != "" {
+		c.order = Order{Action: c.notice.PendingAction}
 	}
 	n := c.notice
-	canBeChosen := n.HasCopy() || n.IsSuspected() || n.Begun != ""
+	canBeChosen := n.AwaitsReplacement() || n.UsesDamagedFiles() || n.PendingAction != ""
 	switch action := c.order.Action; {
-	case action == PutBack && canBeChosen:
-		return true, c.choose()
-	case n.Held && action == Replace:
+	case action == ActionRestore && canBeChosen:
+		return true, c.restoreAsSource()
+	case n.Held && action == ActionReplace:
 		return true, c.releaseEmpty()
-	case n.Held && action == PutLogBack:
-		return true, c.putLogBack()
+	case n.Held && action == ActionRestoreLog:
+		return true, c.restoreLog()
 	case n.Held:
 		return true, c.setAside(true) // it may have been interrupted
 	}
@@ -145,7 +145,7 @@ func (c *replicaCheck) checkStream() error {
 	switch {
 	case err != nil && c.notice.State != StateInUse:
 		return err
-	case c.notice.isOverruled(in):
+	case c.notice.isAcceptedDamage(in):
 		return nil
 	case len(in.findings) == 0 && c.notice.State != StateInUse:
 		return c.acceptIntact(in)
@@ -166,17 +166,17 @@ func (c *replicaCheck) acceptIntact(in *inspection) error {
 	if err != nil {
 		return err
 	}
-	if c.order.Action == PutBack && !in.isComplete {
-		return c.chooseIncomplete(in)
+	if c.order.Action == ActionRestore && !in.isComplete {
+		return c.useIncompleteAsSource(in)
 	}
-	n, err := c.adoptOlderNotice(c.notice, in)
+	n, err := c.upgradeOldNotice(c.notice, in)
 	if err != nil {
 		return err
 	}
 	if len(in.findings) > 0 { // the next check finds the damage again
 		return nil
 	}
-	return errors.Join(c.storeNotice(n.withRefill(in)), c.commitInspection(in))
+	return errors.Join(c.storeNotice(n.withoutObsoleteQuarantine(in)), c.commitInspection(in))
 }
 
 // repair replaces the damaged files of a replica. isInspected is false if the inspection has failed.
@@ -184,7 +184,7 @@ func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
 	r := c.replica
 	n := c.notice
 	for _, d := range in.findings {
-		if err := r.replaceFile(d); err != nil {
+		if err := r.repairMetadataFile(d); err != nil {
 			return err
 		}
 	}
@@ -195,14 +195,14 @@ func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
 	switch {
 	case !isLogDamaged && !areMessagesDamaged:
 		return c.keepFiles(in)
-	case c.order.Action == Replace && c.order.Found.Equal(n.Found): // a new finding invalidates the order
+	case c.order.Action == ActionReplace && c.order.FoundAt.Equal(n.FoundAt): // a new finding invalidates the order
 		return c.discard()
 	case r.streamDir == "" && errors.Is(in.loadSnapshot(), errBadChecksum):
 		return c.discard() // the server would not start, so no order could ever come
 	case r.streamDir == "":
 		return nil // wait for an order: three empty replicas of the meta group would agree to delete all streams
 	}
-	if !n.HasCopy() || isLogDamaged {
+	if !n.AwaitsReplacement() || isLogDamaged {
 		if err := c.recordQuarantinePlan(in, isLogDamaged); err != nil {
 			return err
 		}
@@ -230,12 +230,12 @@ func (c *replicaCheck) keepFiles(in *inspection) error {
 // recordQuarantinePlan notes where the files will be set aside and how complete they are, before any file is moved.
 func (c *replicaCheck) recordQuarantinePlan(in *inspection, withLog bool) (err error) {
 	n := c.notice
-	if !n.HasCopy() {
+	if !n.AwaitsReplacement() {
 		n.Copy.Snapshot = in.snapshot.index
-		if in.isOfApp() {
-			n.Rewound = describeSingleReplicaConsumers(in.streamDir)
+		if in.isAppStream() {
+			n.RewoundConsumers = describeSingleReplicaConsumers(in.streamDir)
 		}
-		if n.Copy.Dir, err = c.freeDir(n.Stream, c.replica.movedPaths(withLog)); err != nil {
+		if n.Copy.Dir, err = c.prepareQuarantineDir(n.Stream, c.replica.movedPaths(withLog)); err != nil {
 			return err
 		}
 	}
@@ -269,7 +269,7 @@ func (c *replicaCheck) setAside(withLog bool) error {
 // discard sets a replica aside together with its log, because the log's snapshot may list the lost messages as deleted.
 // The server then runs an empty replica, whose vote counts only if all three vote.
 func (c *replicaCheck) discard() error {
-	dir, err := c.freeDir(c.notice.Stream, c.replica.movedPaths(true))
+	dir, err := c.prepareQuarantineDir(c.notice.Stream, c.replica.movedPaths(true))
 	if err != nil {
 		return err
 	}
@@ -283,9 +283,9 @@ func (c *replicaCheck) releaseEmpty() error {
 	n := c.notice
 	n.State = StateQuarantined
 	n.Forced = false
-	n.Copy = Copy{}
+	n.Copy = Quarantine{}
 	n.Held = false
-	if err := c.replica.release(); err != nil {
+	if err := c.replica.releaseHold(); err != nil {
 		return err
 	}
 	return c.storeNotice(n)

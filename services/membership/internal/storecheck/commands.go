@@ -30,7 +30,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		if r == nil {
 			return nil // the server makes a missing replica when it starts
 		}
-		if r.isOfApp() && !s.reportsAccountDamage(s.readOrders()) {
+		if r.isAppStream() && !s.reportsAccountDamage(s.readOrders()) {
 			return fmt.Errorf("a replica of %s cannot be replaced before level %d of the storage format", name, stream.Level10)
 		}
 		if !r.isRepairable() {
@@ -43,7 +43,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		if !n.Held {
 			n.State = StateInUse
 			n.Forced = true
-			n.Found = now
+			n.FoundAt = now
 			n.Chosen = false
 			n.Preserved = false
 		}
@@ -53,12 +53,12 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 	if err != nil || marked.State == "" {
 		return err
 	}
-	if _, checked, _ := ReadReport(s.report); s.now().Sub(checked) > 2*maxInterval { // the check is not running, so no order will come
+	if _, checked, _ := ReadReport(s.reportPath); s.now().Sub(checked) > 2*maxInterval { // the check is not running, so no order will come
 		return nil
 	}
 	const pollInterval = 100 * time.Millisecond
 	for waited := time.Duration(0); waited < orderTimeout; waited += pollInterval {
-		if s.readOrders().orderFor(name, marked).Action == Replace {
+		if s.readOrders().orderFor(name, marked).Action == ActionReplace {
 			break
 		}
 		if err := stream.Pause(ctx, pollInterval); err != nil {
@@ -71,10 +71,10 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 // Override lets the nodes that respond recover a stream without waiting for a silent node.
 func (s *Store) Override(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, _ *replica) error {
-		if !n.HasCopy() {
+		if !n.AwaitsReplacement() {
 			return storefault.NotWaiting.Errorf("this node's replica of %s does not wait for another node", name) // frozen text
 		}
-		n.Overridden = s.now().UTC()
+		n.OverriddenAt = s.now().UTC()
 		return s.saveNotice(n)
 	})
 }
@@ -90,7 +90,7 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name) // frozen text
 		}
 		if r != nil {
-			if err := r.release(); err != nil {
+			if err := r.releaseHold(); err != nil {
 				return err
 			}
 		}
@@ -103,23 +103,23 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
 		dir := firstDir
-		if n.HasCopy() {
+		if n.AwaitsReplacement() {
 			dir = n.Copy.Dir
 		}
-		files, err := listDir(s.asideDir(name, dir))
+		files, err := listDir(s.quarantineDir(name, dir))
 		if r == nil || len(files) == 0 {
 			return errors.Join(fmt.Errorf("this node has no quarantined files for %s", name), err)
 		}
 		n.State = StateRestored
 		n.Forced = false
 		n.Chosen = false
-		n.Copy = Copy{}
+		n.Copy = Quarantine{}
 		n.Held = false
 		if err := s.saveNotice(n); err != nil {
 			return err
 		}
 		withLog := slices.ContainsFunc(files, func(file string) bool { return strings.HasPrefix(file, "raft-") })
-		if err := r.release(); err != nil {
+		if err := r.releaseHold(); err != nil {
 			return err
 		}
 		// The log and the messages belong together, so nothing of the present replica may stay beside a part of the old one.
@@ -128,7 +128,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 			return err
 		}
 		r.forgetFiles(withLog)
-		return errors.Join(s.saveLedger(r), os.Remove(s.asideDir(name, dir)))
+		return errors.Join(s.saveLedger(r), os.Remove(s.quarantineDir(name, dir)))
 	})
 }
 
@@ -151,8 +151,8 @@ func (s *Store) updateNotice(ctx context.Context, name string, do func(DamageNot
 		return err
 	}
 	r := s.replicaOf(name)
-	if r == nil || !r.isOfApp() {
-		return do(s.followGroup(notices[name], r), r)
+	if r == nil || !r.isAppStream() {
+		return do(s.noticeForGroup(notices[name], r), r)
 	}
 	// A program may have made or scaled the stream since its ledger was saved.
 	in := &inspection{replica: r, now: s.now()}

@@ -34,13 +34,13 @@ func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
 		if len(groups) > 1 || config.Replicas == 1 {
 			continue // a group is left over from another consumer of this name
 		}
-		if r.isOfApp() && (config.Replicas == 2 || !exists(stateDir)) { // it has only two replicas, or is in memory
+		if r.isAppStream() && (config.Replicas == 2 || !exists(stateDir)) { // it has only two replicas, or is in memory
 			continue
 		}
 		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
 		c := &consumerCheck{
-			inspection:    &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, allowsLogReset: r.isOfApp()},
-			isAppConsumer: r.isOfApp(), name: name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
+			inspection:    &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, allowsLogReset: r.isAppStream()},
+			isAppConsumer: r.isAppStream(), name: name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
 		}
 		if err := errors.Join(c.check(), s.repairConsumer(c)); err != nil {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
@@ -160,7 +160,7 @@ func (s consumerState) isAheadOf(reached uint64) bool {
 // nodes do that, the consumer goes on from there.
 func (s *Store) repairConsumer(c *consumerCheck) error {
 	for _, d := range c.findings {
-		if err := c.replaceFile(d); err != nil {
+		if err := c.repairMetadataFile(d); err != nil {
 			return err
 		}
 	}

@@ -18,7 +18,7 @@ func (in *inspection) repairAfterCrash() (changed bool, err error) {
 	if in.streamDir != "" && err == nil && !isIndexNeeded {
 		err = dropMisleadingIndex(in.streamDir, in.nextLedger.Blocks)
 	}
-	if in.isOfApp() && in.raftDir != "" && err == nil {
+	if in.isAppStream() && in.raftDir != "" && err == nil {
 		err = in.dropStaleExpiries()
 	}
 	switch {
@@ -26,7 +26,7 @@ func (in *inspection) repairAfterCrash() (changed bool, err error) {
 		return false, err
 	case in.needsEndMarker:
 		return true, in.writeEndMarker()
-	case in.isOfApp():
+	case in.isAppStream():
 		return in.protectCompressed()
 	}
 	return false, nil
@@ -68,7 +68,7 @@ func (in *inspection) appendBlock(encode func(key string) []byte) error {
 	marker := block{Index: 1}
 	for _, b := range in.nextLedger.Blocks {
 		marker.Index = b.Index + 1
-		if b.Fault == "" || (in.isOfApp() && !in.mayTruncateFault(b)) {
+		if b.Fault == "" || (in.isAppStream() && !in.mayTruncateFault(b)) {
 			continue
 		}
 		// Cut an invalid end off now. Once the new block follows it, it would no longer look like the result of a crash.

@@ -130,7 +130,7 @@ func TestCompressedBlockIsUnchecked(t *testing.T) {
 func TestFilesOfAnUnknownServerAreUnchecked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t, "")
-		w, orders := newWatcher(f.open()), OrdersPath(f.open().report)
+		w, orders := newWatcher(f.open()), OrdersPath(f.open().reportPath)
 		f.write(f.raft("tav.idx"), []byte("another layout"))
 		if r := w.checkAll(t.Context()); len(r.Notices) != 1 {
 			t.Fatalf("%+v", r)

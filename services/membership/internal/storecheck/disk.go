@@ -16,14 +16,14 @@ func DiskRecords(reportPath string) storedisk.Records {
 }
 
 // diskProblem is not nil while the files at the store's path may be another store. They are then neither judged nor changed.
-func (s *Store) diskProblem() *storedisk.Refusal { return DiskRecords(s.report).OwnRefusal() }
+func (s *Store) diskProblem() *storedisk.Refusal { return DiskRecords(s.reportPath).OwnRefusal() }
 
 // checkIfDiskUsable is checkAll, unless the store's disk is refused. The watcher then forgets what it knows of the former files.
 func (w *watcher) checkIfDiskUsable(ctx context.Context) Report {
 	if w.diskProblem() == nil {
 		return w.checkAll(ctx)
 	}
-	*w = *newWatcher(Open(filepath.Dir(w.root), w.report, w.log, w.now))
+	*w = *newWatcher(Open(filepath.Dir(w.root), w.reportPath, w.log, w.now))
 	return Report{}
 }
 

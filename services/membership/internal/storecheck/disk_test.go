@@ -10,7 +10,7 @@ func TestNothingIsRepairedAfterAnExchange(t *testing.T) {
 	f := newFixture(t, `,"max_bytes":1000000`)
 	f.check()
 	f.edit(f.stream("msgs/1.blk"), flipBit)
-	records := DiskRecords(f.open().report)
+	records := DiskRecords(f.open().reportPath)
 	f.write(filepath.Join(string(records), "exchange.json"), nil)
 	if n := f.check(); n != (DamageNotice{}) || !exists(f.stream("msgs/1.blk")) {
 		t.Errorf("the check has acted: %+v", n)
@@ -19,7 +19,7 @@ func TestNothingIsRepairedAfterAnExchange(t *testing.T) {
 		t.Errorf("the watcher has judged the files: %+v", r)
 	}
 	f.open().Watch(t.Context(), func() bool { return true })
-	if r, _, err := ReadReport(f.open().report); r.Exchange == nil || r.Doubts != nil {
+	if r, _, err := ReadReport(f.open().reportPath); r.Exchange == nil || r.Resync != nil {
 		t.Errorf("the report is %+v (%v), want only the exchange", r, err)
 	}
 	f.must(records.Accept())

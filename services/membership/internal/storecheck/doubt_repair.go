@@ -144,7 +144,9 @@ func (r *replica) isStillReplaceable(group string, notice DamageNotice) bool {
 }
 
 // IsBeingRepaired reports whether the repair of damage decides what becomes of the replica's files.
-func (n DamageNotice) IsBeingRepaired() bool { return n.IsSuspected() || n.HasCopy() || n.Chosen }
+func (n DamageNotice) IsBeingRepaired() bool {
+	return n.UsesDamagedFiles() || n.AwaitsReplacement() || n.Chosen
+}
 
 // setSuspectReplicaAside moves the messages and the Raft log, whose snapshot may list the lost messages as deleted. The settings,
 // the consumers and the vote stay, so that the server knows what to keep before it copies anything. It can be repeated after an
@@ -179,7 +181,7 @@ func (s *Store) requestResync(ctx context.Context) error {
 	defer cancel()
 	for {
 		d := s.readResyncState()
-		order := s.readOrders().Doubts
+		order := s.readOrders().Resync
 		if order.AppliesTo(d) && (order.HasNoSuspects || order.allowsReplacement(d, s.now())) {
 			return nil
 		}

@@ -22,7 +22,7 @@ func newInterestFixture(t *testing.T) (*fixture, *ResyncOrder) {
 }
 
 func (f *fixture) orderRepair(order *ResyncOrder) {
-	f.must(WriteOrders(OrdersPath(f.open().report), Orders{Doubts: order}))
+	f.must(WriteOrders(OrdersPath(f.open().reportPath), Orders{Resync: order}))
 }
 
 func (f *fixture) skipped(name string) string {

@@ -173,8 +173,8 @@ func (f *fixture) orderWith(o Order) {
 	s := f.open()
 	notices, err := s.notices()
 	f.must(err)
-	o.Found = notices[f.id()].Found
-	f.must(WriteOrders(OrdersPath(s.report), Orders{Streams: map[string]Order{f.id(): o}}))
+	o.FoundAt = notices[f.id()].FoundAt
+	f.must(WriteOrders(OrdersPath(s.reportPath), Orders{Streams: map[string]Order{f.id(): o}}))
 }
 
 func (f *fixture) isHeld() bool { return exists((&replica{raftDir: f.raft("")}).holdFile()) }

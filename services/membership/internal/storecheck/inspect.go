@@ -59,8 +59,8 @@ type ledger struct {
 	ReplayEndSeq uint64  `json:"replayed"` // a starting server may drop and replay messages up to this sequence number
 	Blocks       []block `json:"blocks"`
 
-	ReplayStartSeq uint64            `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
-	Readers        map[string]reader `json:"readers,omitempty"`       // by name of the consumer
+	ReplayStartSeq uint64                      `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
+	Readers        map[string]consumerProgress `json:"readers,omitempty"`       // by name of the consumer
 
 	Config    streamConfig `json:"config,omitzero"`
 	StoppedAt time.Time    `json:"stopped_at,omitzero"` // of the last check of a stopped server, which precedes each start
@@ -203,7 +203,7 @@ func (in *inspection) detectGroupReset() {
 		return
 	}
 	switch isReset := !in.GroupCreated.IsZero() && !in.GroupCreated.Equal(group.Created); {
-	case isReset && in.isOfApp():
+	case isReset && in.isAppStream():
 		in.forgetLog()
 	case isReset:
 		in.ledger = ledger{Stream: in.Stream, Account: in.Account, Group: in.Group}

@@ -53,7 +53,7 @@ func (s *Store) writeLedger(r *replica, sync bool) error {
 	if err := writeJSON(path, ledgerFile{1, ledgerChecksum(data), data}, 0o600, sync); err != nil {
 		return err
 	}
-	s.ledgers[r.id()], err = stat(path)
+	s.ledgerFiles[r.id()], err = stat(path)
 	return err
 }
 
@@ -81,17 +81,17 @@ func (s *Store) loadLedgers() error {
 	if err != nil {
 		return err
 	}
-	for id := range s.ledgers {
+	for id := range s.ledgerFiles {
 		if _, found := files[id]; !found { // somebody has emptied the store
-			delete(s.ledgers, id)
+			delete(s.ledgerFiles, id)
 			delete(s.replicas, id)
 		}
 	}
 	for id, info := range files {
-		if info == s.ledgers[id] {
+		if info == s.ledgerFiles[id] {
 			continue
 		}
-		s.ledgers[id] = info
+		s.ledgerFiles[id] = info
 		var f ledgerFile
 		r := &replica{}
 		if readJSON(s.ledgerPath(id), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) ||
@@ -107,7 +107,7 @@ func (s *Store) loadLedgers() error {
 
 func (s *Store) removeLedger(id string) error {
 	delete(s.replicas, id)
-	delete(s.ledgers, id)
+	delete(s.ledgerFiles, id)
 	if IsAccountStream(id) {
 		return os.RemoveAll(filepath.Dir(s.ledgerPath(id)))
 	}

@@ -61,7 +61,9 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 	}
 	in.nextLedger.Blocks, m.staleBlocks, err = blockReader{
 		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now,
-		shouldReread: func(b *block) bool { return in.shouldReread(b) || (in.serverStopped && in.nextLedger.isPassed(b)) },
+		shouldReread: func(b *block) bool {
+			return in.shouldReread(b) || (in.serverStopped && in.nextLedger.hasUnverifiedReads(b))
+		},
 		visit: func(b *block, r *record) {
 			if _, known := m.sampleFound[r.seq]; known {
 				m.sampleFound[r.seq] = true
@@ -114,7 +116,7 @@ func (in *inspection) checkMessages(m *messageFiles) error {
 		in.nextLedger.ReplayStartSeq = in.snapshot.lastSeq
 		in.nextLedger.ReplayEndSeq = m.highestSeq
 	}
-	in.advanceReaders()
+	in.advanceVerifiedPositions()
 	return in.checkSamples(m)
 }
 

@@ -32,49 +32,49 @@ type DamageNotice struct {
 	Forced bool      `json:"forced,omitempty"` // quarantine the replica even if the next check finds nothing
 
 	Group     string    `json:"group,omitempty"`      // Raft group of the replica, which a new stream of the same name does not share
-	Found     time.Time `json:"found,omitzero"`       // time of the newest finding; an Order names it
+	FoundAt   time.Time `json:"found,omitzero"`       // time of the newest finding; an Order names it
 	LostBytes int64     `json:"lost_bytes,omitempty"` // an estimate, by which the nodes compare suspected copies
 
-	Copy  Copy   `json:"copy,omitzero"`   // the files that were set aside, for as long as nothing has replaced them
-	Held  bool   `json:"held,omitempty"`  // the replica does not run until an Order says what becomes of its log
-	Begun Action `json:"begun,omitempty"` // the order that a check was carrying out when it was interrupted
+	Copy          Quarantine `json:"copy,omitzero"`   // the files that were set aside, for as long as nothing has replaced them
+	Held          bool       `json:"held,omitempty"`  // the replica does not run until an Order says what becomes of its log
+	PendingAction Action     `json:"begun,omitempty"` // the order that a check was carrying out when it was interrupted
 
-	Overridden time.Time `json:"overridden,omitzero"` // when an operator has asked for a decision without the third node
+	OverriddenAt time.Time `json:"overridden,omitzero"` // when an operator has asked for a decision without the third node
 
 	Chosen    bool `json:"chosen,omitempty"`    // the nodes have recovered the stream from these files
 	Preserved bool `json:"preserved,omitempty"` // this replica was not suspected, but its files were kept because another was chosen
 
 	// Only streams of application accounts have the following three fields.
-	Created time.Time `json:"created,omitzero"`  // of the stream, which a new one of the same name does not share
-	Proven  bool      `json:"proven,omitempty"`  // no program can have caused the damage, so the server may restart for it
-	Rewound string    `json:"rewound,omitempty"` // the consumers that have lost their position with the replica
+	Created          time.Time `json:"created,omitzero"`  // of the stream, which a new one of the same name does not share
+	NotCausedByApp   bool      `json:"proven,omitempty"`  // no program can have caused the damage, so the server may restart for it
+	RewoundConsumers string    `json:"rewound,omitempty"` // the consumers that have lost their position with the replica
 
 	Exposure *Exposure `json:"exposure,omitempty"` // set until the consumers have been checked
 	Skipped  string    `json:"skipped,omitempty"`  // what consumers may have skipped for good
 }
 
-// Copy describes the files of a replica that were set aside, and from which the stream could still be recovered.
-type Copy struct {
+// Quarantine describes the files of a replica that were set aside, and from which the stream could still be recovered.
+type Quarantine struct {
 	Dir      string   `json:"dir"`
 	Snapshot uint64   `json:"snapshot,omitempty"` // index of the Raft snapshot that the messages go with
 	Position Position `json:"position,omitzero"`  // of the log, if the replica is held; zero if that is unusable
 }
 
-// HasCopy reports whether the files that were set aside still wait for a replacement.
-func (n DamageNotice) HasCopy() bool { return n.Copy.Dir != "" }
+// AwaitsReplacement reports whether the files that were set aside still wait for a replacement.
+func (n DamageNotice) AwaitsReplacement() bool { return n.Copy.Dir != "" }
 
-// IsSuspected reports whether the server runs on files that must not be the source of a catch-up.
-func (n DamageNotice) IsSuspected() bool {
+// UsesDamagedFiles reports whether the server runs on files that must not be the source of a catch-up.
+func (n DamageNotice) UsesDamagedFiles() bool {
 	return n.State == StateInUse || (n.State == StateRestored && !n.Chosen)
 }
 
 // isVerdictFinal reports whether no further inspection of the running server's files could change the notice.
 func (n DamageNotice) isVerdictFinal() bool {
-	return n.IsSuspected() && (n.Part == PartMessages || n.State == StateRestored)
+	return n.UsesDamagedFiles() && (n.Part == PartMessages || n.State == StateRestored)
 }
 
-// isNewsAfter reports whether a check has changed the notice in a way that is worth logging.
-func (n DamageNotice) isNewsAfter(before DamageNotice) bool {
+// hasNotableChangeFrom reports whether a check has changed the notice in a way that is worth logging.
+func (n DamageNotice) hasNotableChangeFrom(before DamageNotice) bool {
 	return n.State != "" && (n.State != before.State || n.What != before.What || n.Held != before.Held)
 }
 
@@ -90,7 +90,7 @@ type Report struct {
 	// started, with the snapshot's last sequence number.
 	Stalled map[string]uint64 `json:"stalled,omitempty"`
 
-	Doubts *ResyncState `json:"empty_start,omitempty"`
+	Resync *ResyncState `json:"empty_start,omitempty"`
 
 	// Exchange is set from an exchange of the store under the running server until an operator accepts it. Meanwhile the server
 	// stays stopped, and no replica may be repaired.
@@ -151,7 +151,7 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 	if n.Since.IsZero() {
 		n.Stream = stream
 		n.Since = now
-		n.Found = now
+		n.FoundAt = now
 	}
 	worst := slices.MaxFunc(found, func(a, b damage) int { return severity(a.part) - severity(b.part) })
 	switch isRepaired := severity(worst.part) <= severity(PartConsumer); {
@@ -164,10 +164,10 @@ func addFindings(old DamageNotice, stream string, found []damage, now time.Time)
 		n.Part = worst.part
 		n.What = worst.description
 		n.State = StateInUse
-		n.Found = now
+		n.FoundAt = now
 		n.Chosen = false
 		n.Preserved = false
-		if !n.HasCopy() {
+		if !n.AwaitsReplacement() {
 			n.LostBytes = 0
 			for _, d := range found {
 				n.LostBytes += d.lostBytes
@@ -182,46 +182,46 @@ func (n DamageNotice) withFindings(in *inspection) DamageNotice {
 	updated := addFindings(n, in.id(), in.findings, in.now)
 	updated.Created = in.App.Created
 	isProven := slices.ContainsFunc(in.findings, func(d damage) bool { return d.notCausedByApp })
-	updated.Proven = isProven || (n.Proven && (n.State == StateInUse || n.HasCopy()))
+	updated.NotCausedByApp = isProven || (n.NotCausedByApp && (n.State == StateInUse || n.AwaitsReplacement()))
 	if updated.State == StateInUse {
 		updated.Exposure = in.exposure(n.Exposure)
 	}
 	return updated
 }
 
-// isOverruled reports whether an inspection has only found the known damage again, in a replica that the nodes have
+// isAcceptedDamage reports whether an inspection has only found the known damage again, in a replica that the nodes have
 // chosen in spite of that damage.
-func (n DamageNotice) isOverruled(in *inspection) bool {
+func (n DamageNotice) isAcceptedDamage(in *inspection) bool {
 	return n.Chosen && in.firstFinding() == n.What
 }
 
-// withRefill returns the notice without its Copy if a replica that is running has got its messages from a leader, or
+// withoutObsoleteQuarantine returns the notice without its Copy if a replica that is running has got its messages from a leader, or
 // has begun to follow a newer snapshot. The files that were set aside must then never be put back.
-func (n DamageNotice) withRefill(in *inspection) DamageNotice {
+func (n DamageNotice) withoutObsoleteQuarantine(in *inspection) DamageNotice {
 	isSuperseded := in.isComplete || in.snapshot.index != n.Copy.Snapshot
-	if n.HasCopy() && !n.Held && isSuperseded {
-		n.Copy = Copy{}
+	if n.AwaitsReplacement() && !n.Held && isSuperseded {
+		n.Copy = Quarantine{}
 	}
 	return n
 }
 
-// followGroup returns the notice of a stream whose replica is r, which may be nil. If the stream was deleted, only the
+// noticeForGroup returns the notice of a stream whose replica is r, which may be nil. If the stream was deleted, only the
 // warning and the files stay: the rest must not apply to a stream that is restored or created under its name.
-func (s *Store) followGroup(n DamageNotice, r *replica) DamageNotice {
+func (s *Store) noticeForGroup(n DamageNotice, r *replica) DamageNotice {
 	switch {
 	case n.State == "", n.State == StateUnrepaired:
 	case n.Group == "" && r != nil:
 		n.Group = r.Group
 	case n.Group == "", r != nil && r.Group == n.Group:
-	case r != nil, n.HasCopy() && !exists(filepath.Join(s.raftRoot(), n.Group)):
-		return n.withFilesOnly()
+	case r != nil, n.AwaitsReplacement() && !exists(filepath.Join(s.raftRoot(), n.Group)):
+		return n.asWarningOnly()
 	}
 	return n
 }
 
-// withFilesOnly returns a notice that only warns, and keeps the files that were set aside.
-func (n DamageNotice) withFilesOnly() DamageNotice {
-	return DamageNotice{Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, Found: n.Found, Created: n.Created, State: StateQuarantined}
+// asWarningOnly returns a notice that only warns, and keeps the files that were set aside.
+func (n DamageNotice) asWarningOnly() DamageNotice {
+	return DamageNotice{Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, FoundAt: n.FoundAt, Created: n.Created, State: StateQuarantined}
 }
 
 // withConsumersChecked returns the notice after the membership service has dealt with its Exposure, if the order says so.

@@ -28,18 +28,18 @@ type Action string
 
 // The actions of an Order. All but Preserve wait for a restart of the server.
 const (
-	// Replace discards a suspected replica with its Raft log, because another node has all that was confirmed.
-	Replace Action = "replace"
-	// PutBack makes the suspected files the copy from which the other nodes recover.
-	PutBack Action = "put_back"
-	// PutLogBack lets a held replica vote again. Its messages stay set aside.
-	PutLogBack Action = "put_log_back"
-	// Preserve keeps a copy of the files of an unsuspected replica, before that replica follows a suspected one.
-	Preserve Action = "preserve"
-	// Restart changes no file. It is for a replica that has failed in the memory of the server.
-	Restart Action = "restart"
-	// MarkEnd lets a replica of an application account do without the last messages of its Raft snapshot, which no node has.
-	MarkEnd Action = "mark_end"
+	// ActionReplace discards a suspected replica with its Raft log, because another node has all that was confirmed.
+	ActionReplace Action = "replace"
+	// ActionRestore makes the suspected files the copy from which the other nodes recover.
+	ActionRestore Action = "put_back"
+	// ActionRestoreLog lets a held replica vote again. Its messages stay set aside.
+	ActionRestoreLog Action = "put_log_back"
+	// ActionPreserve keeps a copy of the files of an unsuspected replica, before that replica follows a suspected one.
+	ActionPreserve Action = "preserve"
+	// ActionRestart changes no file. It is for a replica that has failed in the memory of the server.
+	ActionRestart Action = "restart"
+	// ActionMarkEnd lets a replica of an application account do without the last messages of its Raft snapshot, which no node has.
+	ActionMarkEnd Action = "mark_end"
 )
 
 // Orders is what the membership service tells the check.
@@ -48,18 +48,18 @@ type Orders struct {
 	Level         stream.Level     `json:"level,omitempty"`   // the cluster has at least this level
 	Streams       map[string]Order `json:"streams,omitempty"` // by ID
 
-	Doubts *ResyncOrder `json:"empty_start,omitempty"`
+	Resync *ResyncOrder `json:"empty_start,omitempty"`
 }
 
-// marksEndInAccount reports whether the server stops for a MarkEnd order.
-func (o Orders) marksEndInAccount() bool {
-	return slices.ContainsFunc(slices.Collect(maps.Values(o.Streams)), func(order Order) bool { return order.Action == MarkEnd })
+// hasMarkEndOrder reports whether the server stops for a ActionMarkEnd order.
+func (o Orders) hasMarkEndOrder() bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(o.Streams)), func(order Order) bool { return order.Action == ActionMarkEnd })
 }
 
 // Order concerns one replica. It lapses when the facts from which it was made have changed.
 type Order struct {
-	Found  time.Time `json:"found,omitzero"` // of the notice that it answers
-	Action Action    `json:"action,omitempty"`
+	FoundAt time.Time `json:"found,omitzero"` // of the notice that it answers
+	Action  Action    `json:"action,omitempty"`
 	// Index is the end of the replica's Raft log, in an order for a replica that is not suspected.
 	Index uint64 `json:"index,omitempty"`
 
@@ -81,7 +81,7 @@ func WriteOrders(path string, orders Orders) error { return writeJSON(path, orde
 
 // orderFor returns the order that answers a stream's notice, which may be the zero value.
 func (o Orders) orderFor(stream string, n DamageNotice) Order {
-	if order := o.Streams[stream]; order.Found.Equal(n.Found) {
+	if order := o.Streams[stream]; order.FoundAt.Equal(n.FoundAt) {
 		return order
 	}
 	return Order{}

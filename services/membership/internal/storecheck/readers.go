@@ -18,12 +18,12 @@ import (
 // newConsumerAge is the age up to which a consumer that the check sees for the first time is followed from its start.
 const newConsumerAge = 2 * time.Minute
 
-// reader is what the ledger knows about one consumer.
-type reader struct {
-	Delivered  uint64    `json:"delivered"`            // the newest message that it has delivered
-	Unfinished uint64    `json:"unfinished,omitempty"` // its oldest message without an ack, which it may read again
-	Verified   uint64    `json:"verified"`             // the messages up to here were found intact after it had read them
-	Since      time.Time `json:"since,omitzero"`       // it has read the later messages after this time; zero if unknown
+// consumerProgress is what the ledger knows about one consumer.
+type consumerProgress struct {
+	Delivered     uint64    `json:"delivered"`            // the newest message that it has delivered
+	OldestUnacked uint64    `json:"unfinished,omitempty"` // its oldest message without an ack, which it may read again
+	Verified      uint64    `json:"verified"`             // the messages up to here were found intact after it had read them
+	Since         time.Time `json:"since,omitzero"`       // it has read the later messages after this time; zero if unknown
 }
 
 // Exposure says which consumers may have read the messages that a replica has lost.
@@ -53,7 +53,7 @@ func (in *inspection) readConsumers() error {
 		in.consumerStates = nil
 		return err
 	}
-	readers := map[string]reader{}
+	readers := map[string]consumerProgress{}
 	states := map[string]*cachedFile[consumerState]{}
 	in.newConsumers = map[string]uint64{}
 	for _, name := range names {
@@ -72,7 +72,7 @@ func (in *inspection) readConsumers() error {
 		case err != nil:
 			return err
 		case !known:
-			r.Verified = in.firstVerified(filepath.Join(dir, name), state)
+			r.Verified = in.initialVerifiedSeq(filepath.Join(dir, name), state)
 			r.Delivered = r.Verified
 			in.newConsumers[name] = r.Verified
 		}
@@ -80,7 +80,7 @@ func (in *inspection) readConsumers() error {
 			r.Since = in.verifiedAt
 		}
 		r.Delivered = max(state.delivered.stream, in.loggedSeqByConsumer[name])
-		r.Unfinished = state.oldestPending()
+		r.OldestUnacked = state.oldestPending()
 		r.Verified = min(r.Verified, r.Delivered) // a consumer can be rewound, or created anew
 		readers[name] = r
 	}
@@ -89,8 +89,8 @@ func (in *inspection) readConsumers() error {
 	return nil
 }
 
-// firstVerified returns the sequence number after which a consumer is followed.
-func (in *inspection) firstVerified(dir string, state consumerState) uint64 {
+// initialVerifiedSeq returns the sequence number after which a consumer is followed.
+func (in *inspection) initialVerifiedSeq(dir string, state consumerState) uint64 {
 	config, err := readConsumerConfig(dir)
 	isNew := err == nil && in.now.Sub(config.Created) < newConsumerAge
 	if !isNew || config.DeliverPolicy == "new" || config.DeliverPolicy == "last" {
@@ -99,8 +99,8 @@ func (in *inspection) firstVerified(dir string, state consumerState) uint64 {
 	return max(config.StartSeq, 1) - 1
 }
 
-// advanceReaders moves each reader past the messages that this inspection has read from the disk.
-func (in *inspection) advanceReaders() {
+// advanceVerifiedPositions moves each reader past the messages that this inspection has read from the disk.
+func (in *inspection) advanceVerifiedPositions() {
 	if len(in.nextLedger.Readers) == 0 {
 		return
 	}
@@ -121,8 +121,8 @@ func (in *inspection) advanceReaders() {
 	}
 }
 
-// isPassed reports whether a consumer has read messages of a block since they were last found intact.
-func (l *ledger) isPassed(b *block) bool {
+// hasUnverifiedReads reports whether a consumer has read messages of a block since they were last found intact.
+func (l *ledger) hasUnverifiedReads(b *block) bool {
 	for r := range maps.Values(l.Readers) {
 		if b.hasMessagesIn(r.Verified, r.Delivered) {
 			return true
@@ -171,8 +171,8 @@ func (in *inspection) cursors() map[string]Cursor {
 	}
 	for name, r := range in.Readers {
 		c := Cursor{After: r.Verified, Since: r.Since}
-		if r.Unfinished > 0 {
-			c.After = min(c.After, r.Unfinished-1)
+		if r.OldestUnacked > 0 {
+			c.After = min(c.After, r.OldestUnacked-1)
 		}
 		if r.Verified == r.Delivered {
 			c.Since = in.verifiedAt

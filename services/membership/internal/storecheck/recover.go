@@ -10,21 +10,21 @@ import (
 
 // This file carries out the orders with which the nodes recover a stream that has fewer than two unsuspected copies.
 
-// begin records an order in the notice, so that a later check finishes it if this one is interrupted.
-func (c *replicaCheck) begin(action Action) error {
+// recordPendingAction records an order in the notice, so that a later check finishes it if this one is interrupted.
+func (c *replicaCheck) recordPendingAction(action Action) error {
 	n := c.notice
-	n.Begun = action
+	n.PendingAction = action
 	return c.storeNotice(n)
 }
 
-// choose makes a suspected replica the source of its stream.
-func (c *replicaCheck) choose() error {
+// restoreAsSource makes a suspected replica the source of its stream.
+func (c *replicaCheck) restoreAsSource() error {
 	r := c.replica
-	if err := c.begin(PutBack); err != nil {
+	if err := c.recordPendingAction(ActionRestore); err != nil {
 		return err
 	}
-	if c.notice.HasCopy() {
-		if err := errors.Join(r.release(), c.moveBack(r.id(), r.movedPaths(c.notice.Held), c.notice.Copy.Dir)); err != nil {
+	if c.notice.AwaitsReplacement() {
+		if err := errors.Join(r.releaseHold(), c.moveBack(r.id(), r.movedPaths(c.notice.Held), c.notice.Copy.Dir)); err != nil {
 			return err
 		}
 	}
@@ -42,9 +42,9 @@ func (c *replicaCheck) choose() error {
 	n.State = StateRestored
 	n.Chosen = true
 	n.Forced = false
-	n.Copy = Copy{}
+	n.Copy = Quarantine{}
 	n.Held = false
-	n.Begun = ""
+	n.PendingAction = ""
 	return c.storeNotice(n)
 }
 
@@ -57,14 +57,14 @@ func (c *replicaCheck) makeUsable() error {
 		return err
 	}
 	for _, d := range in.findings {
-		if err := r.replaceFile(d); err != nil {
+		if err := r.repairMetadataFile(d); err != nil {
 			return err
 		}
 	}
 	isLogDamaged := in.hasDamage(PartLog) || c.notice.Held
 	if isLogDamaged {
 		for _, b := range in.nextLedger.Log {
-			if _, err := c.keepOriginal(filepath.Join(r.raftDir, "msgs", b.name()), "raft-"+b.name()); err != nil {
+			if _, err := c.backUpOriginal(filepath.Join(r.raftDir, "msgs", b.name()), "raft-"+b.name()); err != nil {
 				return err
 			}
 		}
@@ -89,13 +89,13 @@ func (c *replicaCheck) makeUsable() error {
 	return in.writeEndMarker()
 }
 
-// keepOriginal copies a file into the notice's directory, unless it is there already, and returns its content.
-func (c *replicaCheck) keepOriginal(path, name string) ([]byte, error) {
+// backUpOriginal copies a file into the notice's directory, unless it is there already, and returns its content.
+func (c *replicaCheck) backUpOriginal(path, name string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
-	dir := c.originalsDir(c.replica.id(), c.notice.Found)
+	dir := c.originalsDir(c.replica.id(), c.notice.FoundAt)
 	if err := c.mkdir(dir); err != nil || exists(filepath.Join(dir, name)) {
 		return data, err
 	}
@@ -105,7 +105,7 @@ func (c *replicaCheck) keepOriginal(path, name string) ([]byte, error) {
 // salvageBlock writes a block again without its invalid records.
 func (c *replicaCheck) salvageBlock(b block) error {
 	path := filepath.Join(c.replica.streamDir, "msgs", b.name())
-	data, err := c.keepOriginal(path, b.name())
+	data, err := c.backUpOriginal(path, b.name())
 	if err != nil || b.Fault == "" {
 		return err
 	}
@@ -115,33 +115,33 @@ func (c *replicaCheck) salvageBlock(b block) error {
 	return writeFile(path, salvageRecords(data, blockKey(c.replica.Stream, b.Index)).data, 0o600, true)
 }
 
-// chooseIncomplete makes a replica the source although it lacks the end of its snapshot. The nodes order that if all
+// useIncompleteAsSource makes a replica the source although it lacks the end of its snapshot. The nodes order that if all
 // three replicas lack these messages, and no check had seen the messages before they were gone.
-func (c *replicaCheck) chooseIncomplete(in *inspection) error {
+func (c *replicaCheck) useIncompleteAsSource(in *inspection) error {
 	end, err := in.position()
 	if err != nil || end.Index != c.order.Index || c.replica.streamDir == "" {
 		return err
 	}
 	in.addDamage(PartMessages, "", "its messages end at %d, and its Raft snapshot at %d", highestSeq(in.nextLedger.Blocks), in.snapshot.lastSeq)
 	n := addFindings(c.notice, in.Stream, in.findings, in.now)
-	n.Begun = PutBack
+	n.PendingAction = ActionRestore
 	if err := c.storeNotice(n); err != nil {
 		return err
 	}
-	return c.choose()
+	return c.restoreAsSource()
 }
 
-func (c *replicaCheck) putLogBack() error {
+func (c *replicaCheck) restoreLog() error {
 	r := c.replica
-	if err := c.begin(PutLogBack); err != nil {
+	if err := c.recordPendingAction(ActionRestoreLog); err != nil {
 		return err
 	}
-	if err := errors.Join(r.release(), c.moveBack(r.id(), r.logPaths(), c.notice.Copy.Dir)); err != nil {
+	if err := errors.Join(r.releaseHold(), c.moveBack(r.id(), r.logPaths(), c.notice.Copy.Dir)); err != nil {
 		return err
 	}
 	n := c.notice
 	n.Held = false
-	n.Begun = ""
+	n.PendingAction = ""
 	return c.storeNotice(n)
 }
 
@@ -157,7 +157,7 @@ func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
 	}
 	n.Part = PartMessages
 	n.State = StateQuarantined
-	n.Found = now
+	n.FoundAt = now
 	n.What = "it lacked confirmed messages"
 	n.Preserved = true
 	n.Chosen = false
@@ -178,18 +178,18 @@ func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
 	return n, syncDir(to)
 }
 
-// adoptOlderNotice completes a notice from an earlier release, which did not describe the files that it set aside.
-func (s *Store) adoptOlderNotice(n DamageNotice, in *inspection) (DamageNotice, error) {
-	if n.State == "" || !n.Found.IsZero() || n.Since.IsZero() {
+// upgradeOldNotice completes a notice from an earlier release, which did not describe the files that it set aside.
+func (s *Store) upgradeOldNotice(n DamageNotice, in *inspection) (DamageNotice, error) {
+	if n.State == "" || !n.FoundAt.IsZero() || n.Since.IsZero() {
 		return n, nil
 	}
-	n.Found = n.Since
+	n.FoundAt = n.Since
 	if n.State != StateQuarantined || in.isComplete || in.streamDir == "" {
 		return n, nil
 	}
 	highest := uint64(0)
 	for _, name := range []string{firstDir, latestDir} {
-		dir := filepath.Join(s.asideDir(n.Stream, name), "stream")
+		dir := filepath.Join(s.quarantineDir(n.Stream, name), "stream")
 		if !exists(dir) {
 			continue
 		}
@@ -199,11 +199,11 @@ func (s *Store) adoptOlderNotice(n DamageNotice, in *inspection) (DamageNotice, 
 		if err != nil && !errors.Is(err, errCompressed) {
 			return n, err
 		}
-		if n.HasCopy() && highestSeq(blocks) <= highest {
+		if n.AwaitsReplacement() && highestSeq(blocks) <= highest {
 			continue
 		}
 		highest = highestSeq(blocks)
-		n.Copy = Copy{Dir: name, Snapshot: in.snapshot.index}
+		n.Copy = Quarantine{Dir: name, Snapshot: in.snapshot.index}
 		n.LostBytes = int64(in.snapshot.lastSeq-min(highest, in.snapshot.lastSeq)) * recordHeaderLen
 		for _, b := range blocks {
 			n.LostBytes += b.File.Size - b.Valid

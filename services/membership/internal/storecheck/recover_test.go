@@ -21,7 +21,7 @@ func (f *fixture) mark() { f.must(f.open().MarkForQuarantine(f.t.Context(), test
 func TestLogIsDiscardedOnlyByOrder(t *testing.T) {
 	f := newFixture(t, "")
 	f.mark()
-	if n := f.check(); !n.HasCopy() || n.Held || exists(f.stream("")) || !exists(f.raft("msgs/1.blk")) {
+	if n := f.check(); !n.AwaitsReplacement() || n.Held || exists(f.stream("")) || !exists(f.raft("msgs/1.blk")) {
 		t.Errorf("without an order: %+v", n)
 	}
 
@@ -30,8 +30,8 @@ func TestLogIsDiscardedOnlyByOrder(t *testing.T) {
 	if n := f.check(); !f.isHeld() || n.Copy.Position != (Position{Term: 7, Index: 27}) {
 		t.Fatalf("a damaged log: %+v", n)
 	}
-	f.order(Replace)
-	if n := f.check(); f.isHeld() || n.Held || n.HasCopy() || len(f.kept("first/raft-msgs/1.blk")) != 1 {
+	f.order(ActionReplace)
+	if n := f.check(); f.isHeld() || n.Held || n.AwaitsReplacement() || len(f.kept("first/raft-msgs/1.blk")) != 1 {
 		t.Errorf("after the order: %+v", n)
 	}
 }
@@ -39,7 +39,7 @@ func TestLogIsDiscardedOnlyByOrder(t *testing.T) {
 func TestOrderLapsesWithANewFinding(t *testing.T) {
 	f := newFixture(t, "")
 	f.mark()
-	f.order(Replace)
+	f.order(ActionReplace)
 	f.check()
 	f.must(os.RemoveAll(f.raft("snapshots")))
 	f.startEmpty()
@@ -49,7 +49,7 @@ func TestOrderLapsesWithANewFinding(t *testing.T) {
 	f.check()
 	f.now = f.now.Add(time.Hour)
 	f.edit(f.stream("msgs/1.blk"), flipBit)
-	if n := f.check(); !n.HasCopy() || !exists(f.raft("msgs/1.blk")) {
+	if n := f.check(); !n.AwaitsReplacement() || !exists(f.raft("msgs/1.blk")) {
 		t.Errorf("the old order has discarded the log: %+v", n)
 	}
 }
@@ -63,7 +63,7 @@ func TestMetaGroupWaitsForAnOrder(t *testing.T) {
 	if err != nil || len(changed) != 1 || changed[0].State != StateInUse || !exists(log) {
 		t.Fatalf("%+v, %v", changed, err)
 	}
-	f.must(WriteOrders(OrdersPath(f.open().report), Orders{Streams: map[string]Order{MetaGroup: {Found: changed[0].Found, Action: Replace}}}))
+	f.must(WriteOrders(OrdersPath(f.open().reportPath), Orders{Streams: map[string]Order{MetaGroup: {FoundAt: changed[0].FoundAt, Action: ActionReplace}}}))
 	if f.check(); exists(log) {
 		t.Error("the order is not carried out")
 	}
@@ -79,9 +79,9 @@ func TestPutBackSalvagesAndKeepsTheOriginal(t *testing.T) {
 		t.Errorf("%d bytes are lost, want one record of 142", n.LostBytes)
 	}
 	f.startEmpty()
-	f.order(PutBack)
+	f.order(ActionRestore)
 	for range 2 {
-		if n := f.check(); !n.Chosen || n.IsSuspected() || n.HasCopy() {
+		if n := f.check(); !n.Chosen || n.UsesDamagedFiles() || n.AwaitsReplacement() {
 			t.Fatalf("%+v", n)
 		}
 	}
@@ -92,7 +92,7 @@ func TestPutBackSalvagesAndKeepsTheOriginal(t *testing.T) {
 		t.Errorf("the original is not kept: %v", kept)
 	}
 	f.edit(f.stream("msgs/2.blk"), flipBit)
-	if n := f.check(); n.Chosen || !n.HasCopy() {
+	if n := f.check(); n.Chosen || !n.AwaitsReplacement() {
 		t.Errorf("later damage: %+v", n)
 	}
 }
@@ -103,7 +103,7 @@ func TestChosenReplicaMayBeReplayed(t *testing.T) {
 		f := newFixture(t, "")
 		f.mark()
 		f.check()
-		f.order(PutBack)
+		f.order(ActionRestore)
 		f.check()
 		w := newWatcher(f.open())
 		w.checkAll(t.Context())
@@ -148,7 +148,7 @@ func TestPutBackOfAHeldReplicaSurvivesAnInterruption(t *testing.T) {
 	f.check()
 	f.edit(f.raft("msgs/1.blk"), keepRecords(2, 5))
 	n := f.check()
-	n.Begun = PutBack // and the power has failed after the first move
+	n.PendingAction = ActionRestore // and the power has failed after the first move
 	f.must(f.open().saveNotice(n))
 	f.must(os.Rename(f.kept("first/raft-msgs")[0], f.raft("msgs")))
 	n = f.check()
@@ -171,13 +171,13 @@ func TestReplacedFilesAreNeverPutBack(t *testing.T) {
 		f.check()
 		f.startEmpty()
 		w := newWatcher(f.open())
-		if r := w.checkAll(t.Context()); !r.Notices[0].HasCopy() {
+		if r := w.checkAll(t.Context()); !r.Notices[0].AwaitsReplacement() {
 			t.Fatalf("while it is empty: %+v", r)
 		}
 		change(f)
 		w.checkAll(t.Context())
-		f.order(PutBack)
-		if n := f.check(); n.HasCopy() || n.Chosen || exists(f.stream("msgs/3.blk")) {
+		f.order(ActionRestore)
+		if n := f.check(); n.AwaitsReplacement() || n.Chosen || exists(f.stream("msgs/3.blk")) {
 			t.Errorf("%s: %+v", name, n)
 		}
 	}
@@ -193,7 +193,7 @@ func TestSecondFindingKeepsTheOnlyCopy(t *testing.T) {
 		f.mark()
 		f.check()
 	}
-	f.order(PutBack)
+	f.order(ActionRestore)
 	f.check()
 	if messages, _ := f.blocks(); len(messages) != 30 {
 		t.Errorf("the replica has %v", messages)
@@ -206,13 +206,13 @@ func TestNoticeOfAnEarlierReleaseCanBeRecovered(t *testing.T) {
 	f.dropAllBlocks(nil)
 	s := f.open()
 	f.must(s.saveNotice(DamageNotice{Stream: testStream, Part: PartMessages, Since: f.now, State: StateQuarantined}))
-	f.must(s.mkdir(s.asideDir(testStream, firstDir)))
-	f.must(os.Rename(f.stream(""), filepath.Join(s.asideDir(testStream, firstDir), "stream")))
+	f.must(s.mkdir(s.quarantineDir(testStream, firstDir)))
+	f.must(os.Rename(f.stream(""), filepath.Join(s.quarantineDir(testStream, firstDir), "stream")))
 	f.startEmpty()
-	if n := f.check(); !n.HasCopy() {
+	if n := f.check(); !n.AwaitsReplacement() {
 		t.Fatalf("%+v", n)
 	}
-	f.order(PutBack)
+	f.order(ActionRestore)
 	n := f.check()
 	if _, highest := f.blocks(); !n.Chosen || highest != 25 {
 		t.Errorf("%+v, ending at %d", n, highest)
@@ -223,7 +223,7 @@ func TestStalledReplicaIsChosenOnlyAtTheOrderedPosition(t *testing.T) {
 	for index, want := range map[uint64]uint64{30: 25, 29: 0} {
 		f := newFixture(t, "")
 		f.dropAllBlocks(nil)
-		f.orderWith(Order{Action: PutBack, Index: index})
+		f.orderWith(Order{Action: ActionRestore, Index: index})
 		n := f.check()
 		if _, highest := f.blocks(); highest != want || n.Chosen != (want > 0) {
 			t.Errorf("ordered at entry %d: %+v, ending at %d", index, n, highest)
@@ -236,8 +236,8 @@ func TestPreserveOutlastsTheDeletionOfBlocks(t *testing.T) {
 		f := newFixture(t, "")
 		w := newWatcher(f.open())
 		w.checkAll(t.Context())
-		f.order(Preserve)
-		if r := w.checkAll(t.Context()); len(r.Notices) != 1 || !r.Notices[0].Preserved || r.Notices[0].IsSuspected() {
+		f.order(ActionPreserve)
+		if r := w.checkAll(t.Context()); len(r.Notices) != 1 || !r.Notices[0].Preserved || r.Notices[0].UsesDamagedFiles() {
 			t.Fatalf("%+v", r)
 		}
 		f.remove(f.stream("msgs"))
@@ -256,9 +256,9 @@ func TestNoticeDoesNotApplyToANewStreamOfItsName(t *testing.T) {
 	f.write(f.raft("../S-R3F-new/meta.inf"), []byte(`{"metadata":{"type":"stream","account":"BUS","stream":"ROOM_ops"}}`))
 	f.startEmpty()
 	f.block(1, 1, 3)
-	f.order(PutBack)
+	f.order(ActionRestore)
 	n := f.check()
-	if messages, _ := f.blocks(); n.Held || n.HasCopy() || len(messages) != 3 || len(f.kept("first/stream/msgs/*.blk")) != 3 {
+	if messages, _ := f.blocks(); n.Held || n.AwaitsReplacement() || len(messages) != 3 || len(f.kept("first/stream/msgs/*.blk")) != 3 {
 		t.Errorf("%+v, with %v", n, messages)
 	}
 }

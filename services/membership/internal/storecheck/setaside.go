@@ -25,7 +25,7 @@ func (r *replica) messagePaths() []movedPath {
 	if r.streamDir == "" {
 		return nil
 	}
-	if !r.isOfApp() {
+	if !r.isAppStream() {
 		return []movedPath{{"stream", r.streamDir}}
 	}
 	// The consumers' files stay. A consumer with a single replica then gets the messages again; if it were created anew with the
@@ -63,36 +63,38 @@ func moveAll(paths []movedPath, to string) error {
 	return nil
 }
 
-// isTaken reports whether one of the paths would replace something in a directory.
-func isTaken(paths []movedPath, dir string) bool {
+// wouldOverwrite reports whether one of the paths would replace something in a directory.
+func wouldOverwrite(paths []movedPath, dir string) bool {
 	return slices.ContainsFunc(paths, func(p movedPath) bool { return exists(p.path) && exists(filepath.Join(dir, p.name)) })
 }
 
-// freeDir returns the name of an existing directory into which the paths can be moved.
-func (s *Store) freeDir(stream string, paths []movedPath) (string, error) {
+// prepareQuarantineDir returns the name of an existing directory into which the paths can be moved.
+func (s *Store) prepareQuarantineDir(stream string, paths []movedPath) (string, error) {
 	name := firstDir
-	if isTaken(paths, s.asideDir(stream, name)) {
+	if wouldOverwrite(paths, s.quarantineDir(stream, name)) {
 		name = latestDir
-		if err := os.RemoveAll(s.asideDir(stream, name)); err != nil {
+		if err := os.RemoveAll(s.quarantineDir(stream, name)); err != nil {
 			return "", err
 		}
 	}
-	return name, s.mkdir(s.asideDir(stream, name))
+	return name, s.mkdir(s.quarantineDir(stream, name))
 }
 
-func (s *Store) asideDir(stream, name string) string { return filepath.Join(s.noticeDir(stream), name) }
+func (s *Store) quarantineDir(stream, name string) string {
+	return filepath.Join(s.noticeDir(stream), name)
+}
 
 func (s *Store) originalsDir(stream string, found time.Time) string {
-	return filepath.Join(s.asideDir(stream, originalDir), found.Format(dirTimeLayout))
+	return filepath.Join(s.quarantineDir(stream, originalDir), found.Format(dirTimeLayout))
 }
 
 // moveAside moves paths of a replica into a directory of its notice. What is in that directory stays: a path whose
 // place is taken goes to partialDir.
 func (s *Store) moveAside(stream string, paths []movedPath, dir string) error {
 	for _, p := range paths {
-		to := s.asideDir(stream, dir)
-		if isTaken([]movedPath{p}, to) {
-			to = s.asideDir(stream, partialDir)
+		to := s.quarantineDir(stream, dir)
+		if wouldOverwrite([]movedPath{p}, to) {
+			to = s.quarantineDir(stream, partialDir)
 			if err := os.RemoveAll(filepath.Join(to, p.name)); err != nil {
 				return err
 			}
@@ -116,7 +118,7 @@ func (s *Store) quarantine(r *replica, withLog bool, dir string) error {
 
 func (r *replica) forgetFiles(withLog bool) {
 	forgotten := ledger{Stream: r.Stream, Account: r.Account, Group: r.Group, Term: r.Term}
-	if r.isOfApp() {
+	if r.isAppStream() {
 		forgotten.App = accountLedger{Created: r.App.Created, Replicas: r.App.Replicas, WasReplicated: true}
 	}
 	if !withLog {
@@ -145,7 +147,7 @@ func (r *replica) hold() error {
 	return errors.Join(syncDir(dir), syncDir(r.raftDir))
 }
 
-func (r *replica) release() error {
+func (r *replica) releaseHold() error {
 	if r.raftDir == "" {
 		return nil
 	}
@@ -156,7 +158,7 @@ func (r *replica) release() error {
 // after an interruption.
 func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 	for _, p := range slices.Backward(paths) {
-		from := filepath.Join(s.asideDir(stream, dir), p.name)
+		from := filepath.Join(s.quarantineDir(stream, dir), p.name)
 		if !exists(from) {
 			continue
 		}
@@ -170,10 +172,10 @@ func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 	return nil
 }
 
-// replaceFile repairs a damaged index, peers or term file. It deletes an index or peers file, which the server
+// repairMetadataFile repairs a damaged index, peers or term file. It deletes an index or peers file, which the server
 // rebuilds. It overwrites a term file with the term that follows the last term in the ledger, since the replica is not
 // known to have voted in that term.
-func (r *replica) replaceFile(d damage) error {
+func (r *replica) repairMetadataFile(d damage) error {
 	switch d.part {
 	case PartIndex, PartPeers:
 		return ignoreMissing(os.Remove(d.file))

@@ -27,15 +27,15 @@ type Store struct {
 	// ServerBinary is the nats-server that starts after Check. It may be empty.
 	ServerBinary string
 
-	root     string // the directory "jetstream" in the server's store_dir
-	stateDir string // ledgers and notices
-	report   string // the file for the Report
-	log      *slog.Logger
-	now      func() time.Time
+	root       string // the directory "jetstream" in the server's store_dir
+	stateDir   string // ledgers and notices
+	reportPath string // the file for the Report
+	log        *slog.Logger
+	now        func() time.Time
 
-	replicas map[string]*replica      // replicas by ID: see streamID
-	ledgers  map[string]fileInfo      // the ledger files, as this process last read or wrote them
-	groups   map[string]raftGroupMeta // Raft groups by directory name
+	replicas    map[string]*replica      // replicas by ID: see streamID
+	ledgerFiles map[string]fileInfo      // the ledger files, as this process last read or wrote them
+	groups      map[string]raftGroupMeta // Raft groups by directory name
 }
 
 // raftGroupMeta is the meta.inf of a Raft group.
@@ -58,8 +58,8 @@ func (g raftGroupMeta) isValid() bool {
 func Open(dir, reportPath string, log *slog.Logger, now func() time.Time) *Store {
 	root := filepath.Join(dir, "jetstream")
 	return &Store{
-		root: root, stateDir: filepath.Join(root, stateDirName), report: reportPath, log: log, now: now,
-		replicas: map[string]*replica{}, ledgers: map[string]fileInfo{}, groups: map[string]raftGroupMeta{},
+		root: root, stateDir: filepath.Join(root, stateDirName), reportPath: reportPath, log: log, now: now,
+		replicas: map[string]*replica{}, ledgerFiles: map[string]fileInfo{}, groups: map[string]raftGroupMeta{},
 	}
 }
 
@@ -87,7 +87,7 @@ func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
 
 func (s *Store) raftRoot() string { return filepath.Join(s.root, "SYS", "_js_") }
 
-func (s *Store) readOrders() Orders { return ReadOrders(OrdersPath(s.report)) }
+func (s *Store) readOrders() Orders { return ReadOrders(OrdersPath(s.reportPath)) }
 
 // findReplicas scans the store and updates s.replicas. It includes every replica that has a Raft group directory, and
 // previously known replicas whose messages are still on disk.
@@ -126,7 +126,7 @@ func (s *Store) findReplicas() error {
 		}
 	}
 	for name, r := range s.replicas {
-		if r.isOfApp() {
+		if r.isAppStream() {
 			continue
 		}
 		r.raftDir = filepath.Join(raftRoot, r.Group)
@@ -151,7 +151,7 @@ func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*in
 // inspectWithin is like inspect. Of a replica of an application account it reads only the new blocks that mayRead allows.
 func (s *Store) inspectWithin(r *replica, stopped bool, reread func(*block) bool, mayRead func(fileInfo) bool) (*inspection, error) {
 	in := &inspection{replica: r, now: s.now(), serverStopped: stopped, shouldReread: reread}
-	if r.isOfApp() {
+	if r.isAppStream() {
 		in.account = accountInspection{mayRead: mayRead, storeCreated: s.groups[MetaGroup].Created}
 		return in, in.runForAccount()
 	}
@@ -172,13 +172,13 @@ const saveInterval = time.Minute
 // commitInspection adopts the state found by an inspection as the replica's last verified state. It writes the state to
 // disk at once if the change is important, and otherwise at most once per saveInterval.
 func (s *Store) commitInspection(in *inspection) error {
-	_, stored := s.ledgers[in.id()]
+	_, stored := s.ledgerFiles[in.id()]
 	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.nextLedger)
 	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
 	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
 		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses) || in.hasUrgentAccountChange()
 	// Accounts may have thousands of streams, and a sync for each would delay every start of the server.
-	needsSync := !in.isOfApp() || !stored || in.hasUrgentAccountChange()
+	needsSync := !in.isAppStream() || !stored || in.hasUrgentAccountChange()
 	in.ledger = in.nextLedger
 	in.verifiedAt = in.now
 	isDue := urgent || in.now.Sub(in.savedAt).Abs() >= saveInterval
@@ -201,12 +201,12 @@ func (in *inspection) hasUrgentAccountChange() bool {
 	isNewStream := in.ConfigModTime == 0 && in.nextLedger.ConfigModTime != 0
 	hasOtherEnd := in.SyncedSeq != in.nextLedger.SyncedSeq
 	hasNewHistory := was.WasReplicated != next.WasReplicated || len(was.Reported) != len(next.Reported)
-	return in.isOfApp() && (hasFirstMessage || isNewStream || hasOtherEnd || hasNewHistory)
+	return in.isAppStream() && (hasFirstMessage || isNewStream || hasOtherEnd || hasNewHistory)
 }
 
 // replicasByPriority returns the replicas of unibus itself, starting with the streams on which access decisions depend.
 func (s *Store) replicasByPriority() []*replica {
-	all := slices.DeleteFunc(slices.Collect(maps.Values(s.replicas)), func(r *replica) bool { return r.isOfApp() })
+	all := slices.DeleteFunc(slices.Collect(maps.Values(s.replicas)), func(r *replica) bool { return r.isAppStream() })
 	slices.SortFunc(all, func(a, b *replica) int {
 		return cmp.Or(-strings.Compare(a.Account, b.Account), strings.Compare(a.Stream, b.Stream)) // CTRL before BUS
 	})

@@ -237,7 +237,7 @@ func TestPutBackReturnsTheFirstFiles(t *testing.T) {
 		t.Errorf("%+v, with %d bytes", n, len(now))
 	}
 	f.must(f.open().MarkForQuarantine(t.Context(), testStream))
-	f.order(Replace)
+	f.order(ActionReplace)
 	if n := f.check(); n.State != StateQuarantined || exists(f.stream("")) || exists(f.raft("msgs")) {
 		t.Errorf("after Mark: %+v", n)
 	}

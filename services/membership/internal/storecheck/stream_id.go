@@ -48,7 +48,7 @@ func streamID(natsAccount, stream string) string {
 
 func (l *ledger) id() string { return streamID(l.Account, l.Stream) }
 
-func (l *ledger) isOfApp() bool {
+func (l *ledger) isAppStream() bool {
 	_, isApp := bus.AppAccountOf(l.Account)
 	return isApp
 }

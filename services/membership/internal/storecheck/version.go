@@ -18,7 +18,7 @@ func IsKnownServer(version string) bool { return natsversion.IsTested(version) }
 // checkServerVersion returns an error if the server that last ran on this store has a version that the check does not
 // know.
 func (s *Store) checkServerVersion(orders Orders) error {
-	version := s.remember("server-version", orders.ServerVersion)
+	version := s.persistValue("server-version", orders.ServerVersion)
 	if !versionPattern.MatchString(version) || IsKnownServer(version) { // a damaged version file must not stop the checks
 		return nil
 	}
@@ -31,9 +31,9 @@ func (s *Store) mayCheckStopped(ctx context.Context, orders Orders) bool {
 	return s.checkServerVersion(orders) == nil || IsKnownServer(natsversion.OfBinary(ctx, s.ServerBinary))
 }
 
-// remember keeps a value from the orders in a file of the store, because a reboot removes the orders. It returns value, or the
+// persistValue keeps a value from the orders in a file of the store, because a reboot removes the orders. It returns value, or the
 // stored value if value is empty.
-func (s *Store) remember(name, value string) string {
+func (s *Store) persistValue(name, value string) string {
 	path := filepath.Join(s.stateDir, name)
 	stored, _ := os.ReadFile(path) // missing before the first orders
 	if value == "" || value == string(stored) {

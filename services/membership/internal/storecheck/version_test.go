@@ -13,7 +13,7 @@ func TestCheckResumesForATestedServer(t *testing.T) {
 		f := newFixture(t, "")
 		f.write(f.raft("tav.idx"), []byte("another layout"))
 		s := f.open()
-		f.must(WriteOrders(OrdersPath(s.report), Orders{ServerVersion: "2.16.0"}))
+		f.must(WriteOrders(OrdersPath(s.reportPath), Orders{ServerVersion: "2.16.0"}))
 		s.ServerBinary = filepath.Join(t.TempDir(), "nats-server")
 		f.must(os.WriteFile(s.ServerBinary, []byte("#!/bin/sh\necho nats-server: v"+installed+"\n"), 0o700))
 		if found, err := s.Check(t.Context(), time.Minute); err != nil || len(found) != want {

@@ -94,16 +94,16 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
 	var written *Report
 	publish := func(r Report) {
-		r.Doubts = s.readResyncState()
+		r.Resync = s.readResyncState()
 		r.HasFailedAtStart = exists(s.failurePath())
 		r = s.withDiskProblem(r)
-		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.report, now, now) == nil {
+		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.reportPath, now, now) == nil {
 			return
 		}
 		if r.Problem != "" && (written == nil || written.Problem != r.Problem) {
 			s.log.Error("some files of the store are not checked", "why", r.Problem)
 		}
-		if err := writeJSON(s.report, r, 0o644, false); err != nil {
+		if err := writeJSON(s.reportPath, r, 0o644, false); err != nil {
 			s.log.Error("the report cannot be written", "err", err)
 			return
 		}
@@ -130,7 +130,7 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 
 // statInputs returns a value that changes when another process writes orders or a notice, or begins the store.
 func (s *Store) statInputs() (inputs [4]fileInfo) {
-	inputs[0], _ = stat(OrdersPath(s.report))
+	inputs[0], _ = stat(OrdersPath(s.reportPath))
 	inputs[1], _ = stat(s.noticeDir(""))
 	inputs[2], _ = stat(resyncStatePath(s.root))
 	inputs[3], _ = stat(s.metaGroupFile())
@@ -168,13 +168,13 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		return newReport(notices, err)
 	}
 	orders := w.readOrders()
-	doubtsErr := errors.Join(w.finishResync(orders.Doubts), w.saveSkips(orders.Doubts))
+	doubtsErr := errors.Join(w.finishResync(orders.Resync), w.saveSkips(orders.Resync))
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
 	for name, n := range notices {
 		if !IsAccountStream(name) {
-			w.setNotice(notices, w.followGroup(n, w.replicas[name]))
+			w.setNotice(notices, w.noticeForGroup(n, w.replicas[name]))
 		}
 	}
 	errs := append(w.followOrders(orders, notices), doubtsErr)
@@ -193,7 +193,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	}
 	errs = append(errs, w.checkAccounts(ctx, orders, notices)...)
 	for name, n := range notices {
-		if w.replicas[name] == nil && n.State == StateInUse && !exists(w.asideDir(name, firstDir)) {
+		if w.replicas[name] == nil && n.State == StateInUse && !exists(w.quarantineDir(name, firstDir)) {
 			// the stream was deleted
 			delete(notices, name)
 			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
@@ -225,11 +225,11 @@ func (w *watcher) checkReplicas(
 		}
 		in, err := w.inspect(r, false, reread)
 		switch {
-		case errors.Is(err, errSnapshotChanged), n.isOverruled(in):
+		case errors.Is(err, errSnapshotChanged), n.isAcceptedDamage(in):
 			continue
 		case err == nil && len(in.findings) == 0:
-			if n, err = w.adoptOlderNotice(n, in); err == nil {
-				w.setNotice(notices, n.withRefill(in))
+			if n, err = w.upgradeOldNotice(n, in); err == nil {
+				w.setNotice(notices, n.withoutObsoleteQuarantine(in))
 				err = w.commitInspection(in)
 			}
 		case err == nil && (n.State != StateInUse || in.hasDamage(PartMessages)):
@@ -262,13 +262,13 @@ func (w *watcher) recordFinding(in *inspection, notices map[string]DamageNotice)
 	for _, d := range in.findings {
 		w.log.Error("a replica is damaged", "stream", in.id(), "what", d.description)
 		if d.part == PartIndex { // the server reads it only when it starts
-			_ = in.replaceFile(d) // or the next check finds it again
+			_ = in.repairMetadataFile(d) // or the next check finds it again
 		}
 	}
 	if _, known := notices[in.id()]; !known {
 		w.ownNotices[in.id()] = true
 	}
-	w.setNotice(notices, w.followGroup(notices[in.id()].withFindings(in), in.replica))
+	w.setNotice(notices, w.noticeForGroup(notices[in.id()].withFindings(in), in.replica))
 }
 
 // setNotice replaces one of the notices, and queues it for saving if it has changed.
@@ -283,7 +283,7 @@ func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 // the server. It returns the remaining notices.
 func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
 	for name := range w.ownNotices {
-		if !exists(w.asideDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil {
+		if !exists(w.quarantineDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil {
 			delete(notices, name)
 			delete(w.unsaved, name)
 		}
@@ -299,7 +299,7 @@ func (w *watcher) followOrders(orders Orders, notices map[string]DamageNotice) (
 		r := w.replicaOf(name)
 		order := orders.orderFor(name, n)
 		n = n.withConsumersChecked(order)
-		if order.Action == Preserve && r != nil && !n.IsSuspected() {
+		if order.Action == ActionPreserve && r != nil && !n.UsesDamagedFiles() {
 			preserved, err := w.preserve(r, n)
 			if err != nil {
 				errs = append(errs, fmt.Errorf("%s: %w", name, err))
@@ -338,7 +338,7 @@ func blocksToScrub(all []*replica, now time.Time) (passed, grown, old []*block) 
 				age := now.Sub(blocks[i].Read).Abs()
 				isResting := age >= passedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
 				switch {
-				case kind == PartMessages && isResting && r.isPassed(&blocks[i]):
+				case kind == PartMessages && isResting && r.hasUnverifiedReads(&blocks[i]):
 					passed = append(passed, &blocks[i])
 				case blocks[i].Grown && age >= activeScrubInterval:
 					grown = append(grown, &blocks[i])
