@@ -66,7 +66,7 @@ func (n *Node) publishAccountCounts(replicas []appstream.Replica, faults []sys.S
 	n.counts.AddPeriodic(n.cfg.Node, counts.Replicas, n.cfg.Now())
 	for _, r := range replicas {
 		if _, isCounted := counts.Replicas[countsKey(r)]; isCounted {
-			n.doubts.replicas[countsKey(r)] = suspect.Replica{ID: r.FullName(), Created: r.Created, Replicas: r.Replicas}
+			n.resync.replicas[countsKey(r)] = suspect.Replica{ID: r.FullName(), Created: r.Created, Replicas: r.Replicas}
 		}
 	}
 	n.mu.Unlock()
@@ -98,8 +98,8 @@ func (n *Node) recordRoomCountsLocked(stats *nodeStats) {
 		}
 		key := suspect.Key(name, "")
 		counts[key] = suspect.Counts{Messages: r.Messages, FirstSeq: r.FirstSeq, LastSeq: r.LastSeq, IsBehind: r.IsBehind, IsOverdue: r.IsOverdue}
-		if _, isKnown := n.doubts.replicas[key]; !isKnown && stats.Node == n.cfg.Node {
-			n.doubts.replicas[key] = suspect.Replica{ID: name, Replicas: stream.Replicas}
+		if _, isKnown := n.resync.replicas[key]; !isKnown && stats.Node == n.cfg.Node {
+			n.resync.replicas[key] = suspect.Replica{ID: name, Replicas: stream.Replicas}
 		}
 	}
 	n.counts.AddPeriodic(stats.Node, counts, n.cfg.Now())

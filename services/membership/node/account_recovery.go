@@ -32,17 +32,17 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 	p := recoveryPlan{actions: map[string]storecheck.Action{}}
 	haveAllReported := replicas > 0 && len(all) == replicas
 	if isUndamaged && haveAllReported && !all.hasLeader() {
-		if source := chooseEndToMark(all); source != "" {
+		if source := chooseNodeToMarkEnd(all); source != "" {
 			p.order(storecheck.ActionMarkEnd, source)
 		}
 	}
 	return p
 }
 
-// chooseEndToMark returns the node whose replica is to do without the last messages of its Raft snapshot, or "". After a power cut
+// chooseNodeToMarkEnd returns the node whose replica is to do without the last messages of its Raft snapshot, or "". After a power cut
 // all replicas may wait for such messages, which they had removed themselves. A replica is chosen only if no complete replica can
 // be elected, and no other replica has any of those messages.
-func chooseEndToMark(all copies) string {
+func chooseNodeToMarkEnd(all copies) string {
 	confirmed := confirmedPosition(all)
 	isElectable := func(c replicaCopy) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
 	if all.any(func(c replicaCopy) bool { return c.State == copyGood && isElectable(c) }) {
@@ -69,8 +69,8 @@ func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Acti
 	return isWantedByOperator || action == storecheck.ActionMarkEnd || (notice.NotCausedByApp && isWorthTheLoss)
 }
 
-// warnOfWithheldRestartLocked adds the warning for a stream that does not work until an operator restarts the server.
-func (n *Node) warnOfWithheldRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
+// warnOfManualRestartLocked adds the warning for a stream that does not work until an operator restarts the server.
+func (n *Node) warnOfManualRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
 	if !plan.isRoutine && action != storecheck.ActionPreserve { // otherwise the warning about the notice names the command
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
 			Code: condition.RestartNeeded,
@@ -149,7 +149,7 @@ func (n *Node) stepDownInAccounts(ctx context.Context) {
 // damagedAccountLeaders returns the damaged replicas of application accounts that lead their streams.
 func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 	n.mu.Lock()
-	damaged := slices.DeleteFunc(n.unfitLeadersLocked(n.cfg.Node), func(id string) bool { return !storecheck.IsAccountStream(id) })
+	damaged := slices.DeleteFunc(n.unfitToLeadLocked(n.cfg.Node), func(id string) bool { return !storecheck.IsAccountStream(id) })
 	n.mu.Unlock()
 	if len(damaged) == 0 {
 		return nil
@@ -162,9 +162,9 @@ func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 	})
 }
 
-// unfitLeadersLocked returns the streams that node should not lead: those of damagedStreamsLocked, and the damaged
+// unfitToLeadLocked returns the streams that node should not lead: those of damagedStreamsLocked, and the damaged
 // streams that have too few replicas to be repaired.
-func (n *Node) unfitLeadersLocked(node string) []string {
+func (n *Node) unfitToLeadLocked(node string) []string {
 	ids := n.damagedStreamsLocked(node)
 	for _, d := range n.noticesLocked(node) {
 		if d.State == storecheck.StateUnrepaired && d.Part == storecheck.PartMessages {
@@ -182,7 +182,7 @@ func (n *Node) accountSuccessor(r appstream.Replica) string {
 	defer n.mu.Unlock()
 	all := n.counts.Of(key, now)
 	for _, node := range slices.Sorted(maps.Keys(all)) {
-		if node != n.cfg.Node && !all[node].Newest().IsBehind && !slices.Contains(n.unfitLeadersLocked(node), r.FullName()) {
+		if node != n.cfg.Node && !all[node].Newest().IsBehind && !slices.Contains(n.unfitToLeadLocked(node), r.FullName()) {
 			return node
 		}
 	}
@@ -214,8 +214,8 @@ func unrepairedWarning(node string, d storecheck.DamageNotice) bus.NodeFault {
 	return bus.NodeFault{Code: condition.ReplicaDamaged, What: what, Next: backup + restore + " --as NAME" + accept}
 }
 
-// unrepaired returns what the store check has found in the replicas that cannot be repaired, by stream.
-func (n *Node) unrepaired() map[string]string {
+// unrepairedStreams returns what the store check has found in the replicas that cannot be repaired, by stream.
+func (n *Node) unrepairedStreams() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	found := map[string]string{}
@@ -227,8 +227,8 @@ func (n *Node) unrepaired() map[string]string {
 	return found
 }
 
-// closesGate reports whether a notice counts in /healthz, which closes the gate of a rollout. A notice about a stream
+// blocksReadiness reports whether a notice counts in /healthz, which closes the gate of a rollout. A notice about a stream
 // of an account counts only if no program can have caused the damage, and only while the damaged files are in use.
-func closesGate(d storecheck.DamageNotice) bool {
+func blocksReadiness(d storecheck.DamageNotice) bool {
 	return !storecheck.IsAccountStream(d.Stream) || (d.NotCausedByApp && d.State == storecheck.StateInUse)
 }

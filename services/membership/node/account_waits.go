@@ -20,53 +20,53 @@ import (
 // compactionTime is longer than the two to three minutes after which a server compacts each Raft log.
 const compactionTime = 4 * time.Minute
 
-// startWaits follows the replicas that have waited for a leader since the server started.
-type startWaits struct {
-	serverID   string               // changes with each start
-	byStream   map[string]startWait // by ID
-	followedAt time.Time
+// stuckStartWatch follows the replicas that have waited for a leader since the server started.
+type stuckStartWatch struct {
+	serverID  string                    // changes with each start
+	byStream  map[string]waitingReplica // by ID
+	checkedAt time.Time
 }
 
-type startWait struct {
+type waitingReplica struct {
 	since   time.Time // since when it has had its messages and a leader; zero before that
 	applied uint64    // its position in the Raft log then
 	isStuck bool
 }
 
-// followServer forgets everything if the server has restarted.
-func (w *startWaits) followServer(id string) {
+// resetIfRestarted forgets everything if the server has restarted.
+func (w *stuckStartWatch) resetIfRestarted(id string) {
 	if id != w.serverID || w.byStream == nil {
-		*w = startWaits{serverID: id, byStream: map[string]startWait{}}
+		*w = stuckStartWatch{serverID: id, byStream: map[string]waitingReplica{}}
 	}
 }
 
 // observe notes a replica that lacks messages from before the start of its server, and has no leader to copy them from.
-func (w *startWaits) observe(id string, own replicaCopy, notice storecheck.DamageNotice, hasLeader bool) {
+func (w *stuckStartWatch) observe(id string, own replicaCopy, notice storecheck.DamageNotice, hasLeader bool) {
 	lacksMessages := own.State == copyStalled || (own.State == copySetAside && notice.NotCausedByApp)
 	if own.WaitsForSeq != 0 && lacksMessages && !hasLeader {
-		w.byStream[id] = startWait{}
+		w.byStream[id] = waitingReplica{}
 	}
 }
 
-func (w *startWaits) streams() []string { return slices.Sorted(maps.Keys(w.byStream)) }
+func (w *stuckStartWatch) streams() []string { return slices.Sorted(maps.Keys(w.byStream)) }
 
-// followStarts looks at the replicas that have waited for a leader, at the pace of the stats.
-func (n *Node) followStarts(ctx context.Context) {
+// checkStuckStarts looks at the replicas that have waited for a leader, at the pace of the stats.
+func (n *Node) checkStuckStarts(ctx context.Context) {
 	w := &n.recovery.waits
 	now := n.cfg.Now()
-	if len(w.byStream) == 0 || now.Sub(w.followedAt) < statsInterval {
+	if len(w.byStream) == 0 || now.Sub(w.checkedAt) < statsInterval {
 		return
 	}
-	w.followedAt = now
+	w.checkedAt = now
 	live := map[string]*liveReplica{}
 	addLiveAccountReplicas(ctx, n.cfg.Monitor, w.streams(), live)
-	for _, id := range w.follow(live, now) {
+	for _, id := range w.findStuck(live, now) {
 		n.cfg.Log.Warn("a replica has started without a leader, and makes no snapshots", "stream", id)
 	}
 }
 
-// follow looks at the logs of the replicas that have waited, and returns those that have just turned out to be stuck.
-func (w *startWaits) follow(live map[string]*liveReplica, now time.Time) (newlyStuck []string) {
+// findStuck looks at the logs of the replicas that have waited, and returns those that have just turned out to be stuck.
+func (w *stuckStartWatch) findStuck(live map[string]*liveReplica, now time.Time) (newlyStuck []string) {
 	for id, wait := range w.byStream {
 		r := live[id]
 		switch {
@@ -75,7 +75,7 @@ func (w *startWaits) follow(live map[string]*liveReplica, now time.Time) (newlyS
 			continue
 		case r == nil || r.leader == "" || r.Paused:
 		case wait.since.IsZero():
-			wait = startWait{since: now, applied: r.Applied}
+			wait = waitingReplica{since: now, applied: r.Applied}
 		case r.Log.Entries == 0 || r.Log.First > wait.applied:
 			delete(w.byStream, id)
 			continue

@@ -111,7 +111,7 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 		{Stream: "shop/SINGLE", State: storecheck.StateUnrepaired},
 		{Stream: "shop/REPLACED", State: storecheck.StateQuarantined, NotCausedByApp: true},
 	}
-	n.doubts.doubted = []string{"shop/ODD"}
+	n.resync.doubted = []string{"shop/ODD"}
 	if gate, metric := n.DamagedReplicas(), n.damagedLocked("n1"); gate != 0 || metric != 3 {
 		t.Errorf("%d replicas close the gate, and the metric is %d", gate, metric)
 	}
@@ -171,17 +171,17 @@ func TestWarningAfterAStartWithoutALeader(t *testing.T) {
 		live := &liveReplica{leader: "n2", Applied: 50}
 		live.Log.Entries, live.Log.First = 11, 40
 		for _, after := range []time.Duration{0, 3 * time.Minute} {
-			n.recovery.waits.follow(map[string]*liveReplica{id: live}, now.Add(after))
+			n.recovery.waits.findStuck(map[string]*liveReplica{id: live}, now.Add(after))
 		}
 		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
 			t.Errorf("%s: a warning before a snapshot is due", name)
 		}
 		live.Log.First = c.firstInLog
-		n.recovery.waits.follow(map[string]*liveReplica{id: live}, now.Add(4*time.Minute))
+		n.recovery.waits.findStuck(map[string]*liveReplica{id: live}, now.Add(4*time.Minute))
 		if n.planOrders(nil, nil); len(n.recovery.needs) > 0 || len(n.recovery.warnings) != c.want {
 			t.Errorf("%s: %+v, %v", name, n.recovery.needs, n.recovery.warnings)
 		}
-		n.recovery.waits.followServer("another")
+		n.recovery.waits.resetIfRestarted("another")
 		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
 			t.Errorf("%s, after a restart: %+v", name, n.recovery.warnings)
 		}
@@ -193,9 +193,9 @@ func TestAdvisedRestartNamesItsLoss(t *testing.T) {
 	for _, inMemory := range []bool{false, true} {
 		n := &Node{cfg: Config{Node: "n1"}}
 		n.accounts.hasOnlyCopyInMemory = inMemory
-		n.recovery.waits.byStream = map[string]startWait{"shop/A": {isStuck: true}}
+		n.recovery.waits.byStream = map[string]waitingReplica{"shop/A": {isStuck: true}}
 		n.warnOfStuckStartLocked()
-		n.warnOfWithheldRestartLocked("shop/B", storecheck.ActionReplace, recoveryPlan{})
+		n.warnOfManualRestartLocked("shop/B", storecheck.ActionReplace, recoveryPlan{})
 		if len(n.recovery.warnings) != 2 {
 			t.Fatalf("the warnings are %+v", n.recovery.warnings)
 		}

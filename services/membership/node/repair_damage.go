@@ -112,11 +112,11 @@ func refillCommand(node, stream string) string {
 }
 
 // DamagedReplicas returns the number of replicas of this node that are damaged or that differ from the others, until an
-// operator has repaired them. It counts only some of the replicas of application accounts: see closesGate.
+// operator has repaired them. It counts only some of the replicas of application accounts: see blocksReadiness.
 func (n *Node) DamagedReplicas() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.countDamagedLocked(n.cfg.Node, closesGate)
+	return n.countDamagedLocked(n.cfg.Node, blocksReadiness)
 }
 
 // damagedLocked returns the number of replicas of a node that are damaged or differ. Unlike DamagedReplicas, it
@@ -231,7 +231,7 @@ func (n *Node) successors() map[string]string {
 			out[name] = n.healthyPeerLocked(name)
 		}
 	}
-	for name, nodes := range n.doubts.successors {
+	for name, nodes := range n.resync.successors {
 		if suspect.IsRoomStream(name) {
 			out[name] = nodes[max(0, slices.IndexFunc(nodes, n.isReportingLocked))]
 		}

@@ -40,7 +40,7 @@ type recovery struct {
 
 	orders     storecheck.Orders // as they were last written
 	steps      map[string]step   // by stream
-	waits      startWaits
+	waits      stuckStartWatch
 	stoppingAt time.Time // when the server was last seen to stop for an order
 }
 
@@ -59,7 +59,7 @@ type step struct {
 
 func newRecovery(cfg Config) recovery {
 	r := recovery{peers: map[string]peerCopies{}, stalled: map[string][]sys.StoreFault{}, checked: map[string]storecheck.Order{}}
-	r.waits.followServer("")
+	r.waits.resetIfRestarted("")
 	r.own.Recovers = cfg.StoreReport != ""
 	if r.own.Recovers {
 		r.orders = storecheck.ReadOrders(storecheck.OrdersPath(cfg.StoreReport))
@@ -113,8 +113,8 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 		return false
 	}
 	version := n.cfg.Conn.ConnectedServerVersion()
-	n.recovery.waits.followServer(n.cfg.Conn.ConnectedServerId())
-	n.followStarts(ctx)
+	n.recovery.waits.resetIfRestarted(n.cfg.Conn.ConnectedServerId())
+	n.checkStuckStarts(ctx)
 	ownTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
 	if len(allTroubled) > 0 {
@@ -211,7 +211,7 @@ func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) ma
 			replica = &liveReplica{isFailed: true}
 		}
 		c, known := describeCopy(n.noticeLocked(name), replica, n.cfg.Now())
-		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.doubts.doubted, name)
+		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.doubted, name)
 		if c.State == copyGood && hasFewerMessages {
 			c.State = copyDoubted
 		}
@@ -321,7 +321,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 			n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies", "stream", name, "step", s.action, "copies", all)
 		}
 		if isOfAccount && !mayRestartForAccount(notice, s.action, plan, all, n.accounts.hasOnlyCopyInMemory) {
-			n.warnOfWithheldRestartLocked(name, s.action, plan)
+			n.warnOfManualRestartLocked(name, s.action, plan)
 			continue
 		}
 		if need, isDue := restartFor(name, notice, s.action, plan, all, now); isDue {

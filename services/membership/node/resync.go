@@ -124,7 +124,7 @@ func (n *Node) prepareReading(run *doubtRun, serverID string, now time.Time) (is
 	defer n.mu.Unlock()
 	if serverID != run.serverID {
 		n.counts.Forget(n.cfg.Node) // they may be those of replaced files
-		n.doubts.returnedAt = now
+		n.resync.returnedAt = now
 		wake(n.roundDue)
 	}
 	run.follow(serverID, n.storeReport.Resync.OrDefault(), now)
@@ -194,7 +194,7 @@ func (n *Node) decideDoubts(run *doubtRun) {
 	f, hasNewerPeer := n.gatherFactsLocked(run, now)
 	f.CanRestart = f.CanRestart && isKnownServer
 	isStopping := f.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
-	if n.doubts.ShouldReplace && isStopping && f.PeersServing && run.IsListComplete && n.doubts.order.AppliesTo(&run.store) {
+	if n.resync.ShouldReplace && isStopping && f.PeersServing && run.IsListComplete && n.resync.order.AppliesTo(&run.store) {
 		return // a server that stops closes its streams, which would change the order
 	}
 	replace := n.judgeSuspectsLocked(run, found.standings, &f, now)
@@ -218,9 +218,9 @@ func (n *Node) decideDoubts(run *doubtRun) {
 		limitWarnings(found.warnings),
 		skipWarnings(n.cfg.Node, run.store.SkipsWith(run.skips)),
 	)
-	n.logDoubts(n.doubts.Status, result.Status)
+	n.logDoubts(n.resync.Status, result.Status)
 	hadWarnings := len(n.doubtWarningsLocked()) > 0
-	n.doubts.doubtResult = result
+	n.resync.doubtResult = result
 	if hasWarnings := len(n.doubtWarningsLocked()) > 0; hasWarnings != hadWarnings { // the gate counts them
 		wake(n.statsDue)
 	}
@@ -352,10 +352,10 @@ func (n *Node) listUnfitLocked(result *doubtResult, run *doubtRun, standings map
 // doubtsLocked returns the newest result, or the first state of an empty start about which nothing has been decided.
 func (n *Node) doubtsLocked() doubtResult {
 	store := n.storeReport.Resync
-	if store.IsEmptyStart() && !n.doubts.order.AppliesTo(store) {
+	if store.IsEmptyStart() && !n.resync.order.AppliesTo(store) {
 		return doubtResult{Decision: suspect.Decide(suspect.Facts{IsEmptyStart: true}), hasEmptyStartDoubts: true}
 	}
-	return n.doubts.doubtResult
+	return n.resync.doubtResult
 }
 
 // Doubts returns why replicas of this node may lack messages, or nil. isComparing is true from the return of any node until this
@@ -369,7 +369,7 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 	if status == nil && own != nil && own.IsRepairing && own.isFresh(n.cfg.Now()) {
 		status = suspect.FinishingStatus()
 	}
-	return status, n.doubts.isComparing()
+	return status, n.resync.isComparing()
 }
 
 // addDoubtsLocked tells the other nodes which replicas of this one they must not trust.

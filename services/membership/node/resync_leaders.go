@@ -44,7 +44,7 @@ func (n *Node) planHandovers(run *doubtRun) map[bus.AppAccount][]handover {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	byAccount := map[bus.AppAccount][]handover{}
-	for id, successors := range n.doubts.successors {
+	for id, successors := range n.resync.successors {
 		s := run.streams[id]
 		add := func(subject string, group suspect.Group) {
 			i := slices.IndexFunc(successors, group.IsCurrent)

@@ -47,7 +47,7 @@ type heardRound struct {
 func (n *Node) noteReturn() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.doubts.returnedAt = n.cfg.Now()
+	n.resync.returnedAt = n.cfg.Now()
 	wake(n.roundDue)
 }
 
@@ -65,7 +65,7 @@ func (n *Node) isRoundWanted() bool {
 	return n.asksForRoundsLocked() || n.cfg.Now().Sub(n.rounds.askedAt) < askTTL
 }
 
-func (n *Node) asksForRoundsLocked() bool { return n.rounds.asks || n.doubts.isComparing() }
+func (n *Node) asksForRoundsLocked() bool { return n.rounds.asks || n.resync.isComparing() }
 
 // publishRounds runs until ctx ends.
 func (n *Node) publishRounds(ctx context.Context) {
@@ -112,7 +112,7 @@ func (n *Node) publishRound(ctx context.Context, counter *suspect.Counter, numbe
 	now := n.cfg.Now()
 	n.mu.Lock()
 	n.counts.AddRound(round, began, now)
-	maps.Copy(n.doubts.replicas, replicas)
+	maps.Copy(n.resync.replicas, replicas)
 	if isComplete {
 		n.rounds.completeAt = [2]time.Time{n.rounds.completeAt[1], began}
 	}

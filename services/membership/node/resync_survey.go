@@ -25,14 +25,14 @@ const replayTime = time.Minute
 // too large to fetch for every stream, so the caller fetches it for the streams returned here.
 func (n *Node) differingStreamsLocked(previous map[string]time.Time, now time.Time) map[string]time.Time {
 	differing := map[string]time.Time{}
-	for key, replica := range n.doubts.replicas {
+	for key, replica := range n.resync.replicas {
 		comparison := n.compareWithPeersLocked(key, replica.ID, suspect.Expiry{}, now)
 		since, differedBefore := previous[replica.ID]
 
 		switch {
 		case len(comparison.Local) == 0:
 			// This node has no recent counts for the replica, so stop tracking it.
-			delete(n.doubts.replicas, key)
+			delete(n.resync.replicas, key)
 		case comparison.Differs(), differedBefore && comparison.HasUnknownPeer():
 			// An earlier difference still counts while a peer can't be compared, as during an election.
 			differing[replica.ID] = cmp.Or(since, now)
@@ -53,7 +53,7 @@ func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expir
 func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
 	start := n.recovery.peers[node].EmptyStart
 	mayBeIncomplete := start != nil && start.HasDoubts && !suspect.IsRoomStream(streamID)
-	return !mayBeIncomplete && !slices.Contains(n.unfitLeadersLocked(node), streamID)
+	return !mayBeIncomplete && !slices.Contains(n.unfitToLeadLocked(node), streamID)
 }
 
 // checkDifferencesLocked examines the streams whose replicas are suspect, differ, or recently differed. It marks
@@ -134,10 +134,10 @@ func (r *doubtRun) explainsSurplus(s suspect.Stream, comparison suspect.Comparis
 // The check finishes when every replica has been compared with its peers or is a suspect, or when it times out.
 func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
 	// Start over if a node has rejoined since the last call.
-	if !run.rejoin.At.Equal(n.doubts.returnedAt) {
-		run.rejoin = suspect.RejoinCheck{At: n.doubts.returnedAt}
+	if !run.rejoin.At.Equal(n.resync.returnedAt) {
+		run.rejoin = suspect.RejoinCheck{At: n.resync.returnedAt}
 	}
-	if !n.doubts.isComparing() {
+	if !n.resync.isComparing() {
 		return
 	}
 
@@ -151,7 +151,7 @@ func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
 	// The first round of message counts after the rejoin may be stale, so wait for two. completeAt[0] is when
 	// the older of the last two rounds began.
 	allCompared := !n.rounds.completeAt[0].Before(run.rejoin.At)
-	for key, replica := range n.doubts.replicas {
+	for key, replica := range n.resync.replicas {
 		_, isSuspect := run.Suspects[replica.ID]
 		if isSuspect || replica.Created.After(run.rejoin.At) {
 			continue
@@ -166,6 +166,6 @@ func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
 	}
 
 	if allCompared || run.rejoin.HasTimedOut(now) {
-		n.doubts.comparedAt = run.rejoin.At // marks the check as finished
+		n.resync.comparedAt = run.rejoin.At // marks the check as finished
 	}
 }

@@ -82,11 +82,11 @@ func (n *Node) logDoubts(was, is *suspect.Status) {
 
 // isRepairedByNodeLocked reports whether a difference is that of a room whose node compares or repairs it, and so needs no operator yet.
 func (n *Node) isRepairedByNodeLocked(d replica.Difference) bool {
-	if n.doubts.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
+	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
 		return true
 	}
 	if d.Node == n.cfg.Node {
-		return n.doubts.isRepairing() && slices.Contains(n.doubts.doubted, d.Stream)
+		return n.resync.isRepairing() && slices.Contains(n.resync.doubted, d.Stream)
 	}
 	report := n.recovery.peers[d.Node]
 	return report.IsRepairing && slices.Contains(report.Doubted, d.Stream)

@@ -36,8 +36,8 @@ const (
 	burstTime           = time.Minute
 
 	// A block from which a consumer has read is scrubbed sooner, because the consumer may have skipped a damaged message.
-	passedScrubInterval = 10 * time.Second
-	passedScrubRate     = 4 << 20
+	consumedScrubInterval = 10 * time.Second
+	consumedScrubRate     = 4 << 20
 
 	// wakeInterval is how often a pausing Watch looks for new orders and notices.
 	wakeInterval = time.Second
@@ -70,11 +70,11 @@ func (b *readBudget) selectBlocks(due []*block, chosen map[uint64]bool) {
 // watcher is the state of Watch.
 type watcher struct {
 	*Store
-	activeBudget, scrubBudget, passedBudget readBudget
+	activeBudget, scrubBudget, consumedBudget readBudget
 
-	lastCheckAt time.Time
-	unsaved     map[string]DamageNotice // notices that could not be written to disk
-	ownNotices  map[string]bool         // streams whose first notice this process has made
+	lastCheckAt    time.Time
+	unsaved        map[string]DamageNotice // notices that could not be written to disk
+	createdNotices map[string]bool         // streams whose first notice this process has made
 
 	accounts accountsWatcher
 }
@@ -82,8 +82,8 @@ type watcher struct {
 func newWatcher(s *Store) *watcher {
 	return &watcher{
 		Store: s, activeBudget: readBudget{rate: activeScrubRate}, scrubBudget: readBudget{rate: scrubRate},
-		passedBudget: readBudget{rate: passedScrubRate},
-		lastCheckAt:  s.now(), unsaved: map[string]DamageNotice{}, ownNotices: map[string]bool{},
+		consumedBudget: readBudget{rate: consumedScrubRate},
+		lastCheckAt:    s.now(), unsaved: map[string]DamageNotice{}, createdNotices: map[string]bool{},
 		accounts: newAccountsWatcher(s.now()),
 	}
 }
@@ -177,7 +177,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 			w.setNotice(notices, w.noticeForGroup(n, w.replicas[name]))
 		}
 	}
-	errs := append(w.followOrders(orders, notices), doubtsErr)
+	errs := append(w.executeLiveOrders(orders, notices), doubtsErr)
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil {
 		var again []*replica
@@ -266,7 +266,7 @@ func (w *watcher) recordFinding(in *inspection, notices map[string]DamageNotice)
 		}
 	}
 	if _, known := notices[in.id()]; !known {
-		w.ownNotices[in.id()] = true
+		w.createdNotices[in.id()] = true
 	}
 	w.setNotice(notices, w.noticeForGroup(notices[in.id()].withFindings(in), in.replica))
 }
@@ -282,18 +282,18 @@ func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 // withdrawFindings removes the notices that this process has made before it learned that it cannot read the files of
 // the server. It returns the remaining notices.
 func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
-	for name := range w.ownNotices {
+	for name := range w.createdNotices {
 		if !exists(w.quarantineDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil {
 			delete(notices, name)
 			delete(w.unsaved, name)
 		}
 	}
-	clear(w.ownNotices)
+	clear(w.createdNotices)
 	return notices
 }
 
-// followOrders carries out the orders that need no restart of the server.
-func (w *watcher) followOrders(orders Orders, notices map[string]DamageNotice) (errs []error) {
+// executeLiveOrders carries out the orders that need no restart of the server.
+func (w *watcher) executeLiveOrders(orders Orders, notices map[string]DamageNotice) (errs []error) {
 	for name := range orders.Streams {
 		n := notices[name]
 		r := w.replicaOf(name)
@@ -320,8 +320,8 @@ func (w *watcher) chooseRereads() func(*block) bool {
 	w.lastCheckAt = now
 	passed, grown, old := blocksToScrub(w.replicasByPriority(), now)
 	chosen := map[uint64]bool{}
-	w.passedBudget.refill(elapsed)
-	w.passedBudget.selectBlocks(passed, chosen)
+	w.consumedBudget.refill(elapsed)
+	w.consumedBudget.selectBlocks(passed, chosen)
 	w.activeBudget.refill(elapsed)
 	w.activeBudget.selectBlocks(grown, chosen)
 	w.scrubBudget.refill(elapsed)
@@ -336,7 +336,7 @@ func blocksToScrub(all []*replica, now time.Time) (passed, grown, old []*block) 
 		for kind, blocks := range map[Part][]block{PartMessages: r.Blocks, PartLog: r.Log} {
 			for i := range blocks {
 				age := now.Sub(blocks[i].Read).Abs()
-				isResting := age >= passedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
+				isResting := age >= consumedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
 				switch {
 				case kind == PartMessages && isResting && r.hasUnverifiedReads(&blocks[i]):
 					passed = append(passed, &blocks[i])
