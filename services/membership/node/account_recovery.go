@@ -24,7 +24,7 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 	for _, c := range all {
 		replicas = max(replicas, c.Replicas)
 	}
-	isUndamaged := all.areAll(copyGood, copyStalled, copyEmpty) && !all.any(func(c replicaCopy) bool { return c.Marked })
+	isUndamaged := all.areAll(replicaGood, replicaStalled, replicaEmpty) && !all.any(func(c replicaStatus) bool { return c.Marked })
 	hasTooFew := replicas > 0 && replicas < stream.Replicas // a held replica reports 0 replicas
 	if !isUndamaged && !hasTooFew {
 		return planRecovery(id, all)
@@ -44,13 +44,13 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 // be elected, and no other replica has any of those messages.
 func chooseNodeToMarkEnd(all copies) string {
 	confirmed := confirmedPosition(all)
-	isElectable := func(c replicaCopy) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
-	if all.any(func(c replicaCopy) bool { return c.State == copyGood && isElectable(c) }) {
+	isElectable := func(c replicaStatus) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
+	if all.any(func(c replicaStatus) bool { return c.State == replicaGood && isElectable(c) }) {
 		return ""
 	}
-	for _, node := range all.in(copyStalled) {
+	for _, node := range all.in(replicaStalled) {
 		c := all[node]
-		hasWhatItLacks := func(other replicaCopy) bool {
+		hasWhatItLacks := func(other replicaStatus) bool {
 			return other.Messages > 0 && other.LastSeq > c.LastSeq && other.FirstSeq <= c.WaitsForSeq
 		}
 		if c.WaitsForSeq != 0 && isElectable(c) && !all.any(hasWhatItLacks) {

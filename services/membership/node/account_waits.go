@@ -41,8 +41,8 @@ func (w *stuckStartWatch) resetIfRestarted(id string) {
 }
 
 // observe notes a replica that lacks messages from before the start of its server, and has no leader to copy them from.
-func (w *stuckStartWatch) observe(id string, own replicaCopy, notice storecheck.DamageNotice, hasLeader bool) {
-	lacksMessages := own.State == copyStalled || (own.State == copySetAside && notice.NotCausedByApp)
+func (w *stuckStartWatch) observe(id string, own replicaStatus, notice storecheck.DamageNotice, hasLeader bool) {
+	lacksMessages := own.State == replicaStalled || (own.State == replicaSetAside && notice.NotCausedByApp)
 	if own.WaitsForSeq != 0 && lacksMessages && !hasLeader {
 		w.byStream[id] = waitingReplica{}
 	}

@@ -45,28 +45,28 @@ func TestLeaderlessStreamWarnsAfterAnElectionWouldHaveEnded(t *testing.T) {
 // An end is marked only if that loses no message that any node has.
 func TestEndIsMarkedOnlyIfNoNodeHasIt(t *testing.T) {
 	at := func(index uint64) storecheck.Position { return storecheck.Position{Term: 1, Index: index} }
-	stalled := func(index, messages uint64) replicaCopy {
-		return replicaCopy{State: copyStalled, Position: at(index), Messages: messages, FirstSeq: 1, LastSeq: messages, WaitsForSeq: 100}
+	stalled := func(index, messages uint64) replicaStatus {
+		return replicaStatus{State: replicaStalled, Position: at(index), Messages: messages, FirstSeq: 1, LastSeq: messages, WaitsForSeq: 100}
 	}
-	good := func(index, first, last uint64) replicaCopy {
-		return replicaCopy{State: copyGood, Position: at(index), Messages: last + 1 - first, FirstSeq: first, LastSeq: last}
+	good := func(index, first, last uint64) replicaStatus {
+		return replicaStatus{State: replicaGood, Position: at(index), Messages: last + 1 - first, FirstSeq: first, LastSeq: last}
 	}
 	sinceAfterStart := stalled(50, 0)
 	sinceAfterStart.WaitsForSeq = 0
 	for name, c := range map[string]struct {
 		replicas int
-		copies   []replicaCopy
+		copies   []replicaStatus
 		want     string
 	}{
-		"all are empty":                   {3, []replicaCopy{stalled(50, 0), stalled(50, 0), stalled(50, 0)}, "n1"},
-		"the first lacks confirmed ones":  {3, []replicaCopy{stalled(49, 0), stalled(50, 0), stalled(50, 0)}, "n2"},
-		"one has more messages":           {3, []replicaCopy{stalled(50, 0), stalled(50, 7), stalled(50, 30)}, "n3"},
-		"a complete one can be elected":   {3, []replicaCopy{stalled(50, 0), stalled(50, 0), good(50, 101, 100)}, ""},
-		"a lagging one has only new ones": {3, []replicaCopy{stalled(50, 0), stalled(50, 0), good(49, 101, 105)}, "n1"},
-		"a lagging one has the messages":  {3, []replicaCopy{stalled(50, 0), stalled(50, 0), good(49, 1, 100)}, ""},
-		"a node is silent":                {3, []replicaCopy{stalled(50, 0), stalled(50, 0)}, ""},
-		"two replicas":                    {2, []replicaCopy{stalled(49, 0), stalled(50, 0)}, "n2"},
-		"a program has caused it":         {3, []replicaCopy{sinceAfterStart, sinceAfterStart, sinceAfterStart}, ""},
+		"all are empty":                   {3, []replicaStatus{stalled(50, 0), stalled(50, 0), stalled(50, 0)}, "n1"},
+		"the first lacks confirmed ones":  {3, []replicaStatus{stalled(49, 0), stalled(50, 0), stalled(50, 0)}, "n2"},
+		"one has more messages":           {3, []replicaStatus{stalled(50, 0), stalled(50, 7), stalled(50, 30)}, "n3"},
+		"a complete one can be elected":   {3, []replicaStatus{stalled(50, 0), stalled(50, 0), good(50, 101, 100)}, ""},
+		"a lagging one has only new ones": {3, []replicaStatus{stalled(50, 0), stalled(50, 0), good(49, 101, 105)}, "n1"},
+		"a lagging one has the messages":  {3, []replicaStatus{stalled(50, 0), stalled(50, 0), good(49, 1, 100)}, ""},
+		"a node is silent":                {3, []replicaStatus{stalled(50, 0), stalled(50, 0)}, ""},
+		"two replicas":                    {2, []replicaStatus{stalled(49, 0), stalled(50, 0)}, "n2"},
+		"a program has caused it":         {3, []replicaStatus{sinceAfterStart, sinceAfterStart, sinceAfterStart}, ""},
 	} {
 		all := copies{}
 		for i, described := range c.copies {
@@ -167,7 +167,7 @@ func TestWarningAfterAStartWithoutALeader(t *testing.T) {
 	} {
 		now := time.Now()
 		n := New(Config{Node: "n1", Now: time.Now})
-		n.recovery.waits.observe(id, replicaCopy{State: copyStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader)
+		n.recovery.waits.observe(id, replicaStatus{State: replicaStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader)
 		live := &liveReplica{leader: "n2", Applied: 50}
 		live.Log.Entries, live.Log.First = 11, 40
 		for _, after := range []time.Duration{0, 3 * time.Minute} {

@@ -20,7 +20,7 @@ func (p *peer) updateClockOffset(self string, now time.Time) (isSkewed, hasJumpe
 	theirMillis, hasMeasured := p.Ahead[self]
 	theirOffset := time.Duration(theirMillis) * time.Millisecond
 	if hasMeasured {
-		p.clockOffset = certainOffset(p.rawClockOffset, -theirOffset)
+		p.clockOffset = minimumOffset(p.rawClockOffset, -theirOffset)
 		p.hasClockOffset = true
 	}
 	isSkewed = max(p.rawClockOffset.Abs(), theirOffset.Abs()) > stream.ClockTolerance
@@ -28,9 +28,9 @@ func (p *peer) updateClockOffset(self string, now time.Time) (isSkewed, hasJumpe
 	return isSkewed, hasJumped
 }
 
-// certainOffset returns the offset nearest to zero between two readings. A delay makes the sender's clock look behind, so the
+// minimumOffset returns the offset nearest to zero between two readings. A delay makes the sender's clock look behind, so the
 // readings of the two directions enclose the true offset. Their mean would take a queue in one direction for a wrong clock.
-func certainOffset(ours, theirs time.Duration) time.Duration {
+func minimumOffset(ours, theirs time.Duration) time.Duration {
 	lowest := min(ours, theirs)
 	highest := max(ours, theirs)
 	return min(max(0, lowest), highest)

@@ -15,12 +15,12 @@ import (
 // damagedRoom is a room whose consumers are being protected from this node's replica.
 type damagedRoom struct {
 	queues.Damage
-	found time.Time // identifies the notice of the damage
+	noticeFoundAt time.Time // identifies the notice of the damage
 }
 
 // isAbout reports whether the progress in r belongs to this notice, and no further loss has been found since.
 func (r *damagedRoom) isAbout(notice storecheck.DamageNotice) bool {
-	return r.Exposure != nil && r.found.Equal(notice.FoundAt) && slices.Equal(r.Exposure.Lost, notice.Exposure.Lost)
+	return r.Exposure != nil && r.noticeFoundAt.Equal(notice.FoundAt) && slices.Equal(r.Exposure.Lost, notice.Exposure.Lost)
 }
 
 // protectConsumers moves the leaders of a room's consumers away from this node's damaged replica, and rewinds the consumers
@@ -37,7 +37,7 @@ func (n *Node) protectConsumers(ctx context.Context) {
 		for name, room := range rooms {
 			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
 				n.mu.Lock()
-				n.recovery.checked[name] = storecheck.Order{FoundAt: room.found, ConsumersChecked: true, Skipped: room.Skipped()}
+				n.recovery.checked[name] = storecheck.Order{FoundAt: room.noticeFoundAt, ConsumersChecked: true, Skipped: room.Skipped()}
 				n.mu.Unlock()
 			}
 		}
@@ -66,7 +66,7 @@ func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRo
 		}
 		room := known[notice.Stream]
 		if room == nil || !room.isAbout(notice) {
-			room = &damagedRoom{found: notice.FoundAt}
+			room = &damagedRoom{noticeFoundAt: notice.FoundAt}
 		}
 		room.Exposure = notice.Exposure
 		rooms[notice.Stream] = room

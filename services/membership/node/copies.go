@@ -18,23 +18,23 @@ import (
 // overrideTTL is how long "cluster recover" lets the nodes go on without a silent one.
 const overrideTTL = 10 * time.Minute
 
-// copyState is the condition of a node's replica of a stream.
-type copyState string
+// replicaState is the condition of a node's replica of a stream.
+type replicaState string
 
 const (
-	copyGood      copyState = "good"      // complete, and either not suspected of damage or chosen as the source
-	copySuspected copyState = "suspected" // the server runs on suspected files
-	copyDoubted   copyState = "doubted"   // like copySuspected, but only an operator may replace the files
-	copySetAside  copyState = "set_aside" // its messages are set aside; it votes, and cannot be elected
-	copyHeld      copyState = "held"      // its log is set aside too, and it does not run
-	copyStalled   copyState = "stalled"   // not suspected, but it waits for messages from a leader
-	copyEmpty     copyState = "empty"     // it has no log
-	copyFailed    copyState = "failed"    // the server has stopped it after an error
+	replicaGood      replicaState = "good"      // complete, and either not suspected of damage or chosen as the source
+	replicaDamaged   replicaState = "suspected" // the server runs on suspected files
+	replicaUntrusted replicaState = "doubted"   // like replicaDamaged, but only an operator may replace the files
+	replicaSetAside  replicaState = "set_aside" // its messages are set aside; it votes, and cannot be elected
+	replicaHeld      replicaState = "held"      // its log is set aside too, and it does not run
+	replicaStalled   replicaState = "stalled"   // not suspected, but it waits for messages from a leader
+	replicaEmpty     replicaState = "empty"     // it has no log
+	replicaFailed    replicaState = "failed"    // the server has stopped it after an error
 )
 
-// replicaCopy is one node's replica of a stream.
-type replicaCopy struct {
-	State    copyState           `json:"state"`
+// replicaStatus is one node's replica of a stream.
+type replicaStatus struct {
+	State    replicaState        `json:"state"`
 	Position storecheck.Position `json:"position"`
 	LastSeq  uint64              `json:"last_seq,omitempty"`
 	Leads    bool                `json:"leads,omitempty"`
@@ -51,11 +51,11 @@ type replicaCopy struct {
 	WaitsForSeq uint64 `json:"waits_for_seq,omitempty"` // see storecheck.Report.Stalled
 }
 
-// copyReport is the part of a health report that is about the recovery of streams.
-type copyReport struct {
-	Recovers bool                   `json:"recovers,omitempty"` // false in the reports of earlier releases
-	Troubled []string               `json:"troubled,omitempty"` // the streams whose copies this node asks its peers to describe
-	Copies   map[string]replicaCopy `json:"copies,omitempty"`
+// recoveryReport is the part of a health report that is about the recovery of streams.
+type recoveryReport struct {
+	Recovers bool                     `json:"recovers,omitempty"` // false in the reports of earlier releases
+	Troubled []string                 `json:"troubled,omitempty"` // the streams whose copies this node asks its peers to describe
+	Copies   map[string]replicaStatus `json:"copies,omitempty"`
 
 	EmptyStart  *emptyStartReport `json:"empty_start,omitempty"` // nil in the reports of earlier releases
 	Doubted     []string          `json:"doubted,omitempty"`     // the streams whose replica is in doubt for another reason
@@ -65,7 +65,7 @@ type copyReport struct {
 // wireReport is a health report as it is published. Earlier releases read only its first part.
 type wireReport struct {
 	bus.NodeReport
-	copyReport
+	recoveryReport
 	// Unrepaired says what the streams of application accounts have lost that cannot be repaired. Backups read it.
 	Unrepaired map[string]string `json:"unrepaired,omitempty"`
 }
@@ -87,21 +87,21 @@ type liveReplica struct {
 	account  appstream.Replica // the zero value for a stream of unibus itself
 }
 
-// describeCopy combines the store check's notice with the server's state. It returns false if the server does not run the
+// describeReplica combines the store check's notice with the server's state. It returns false if the server does not run the
 // replica and no notice explains that, because the server may still be starting, and may have the best copy.
-func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaCopy, bool) {
+func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaStatus, bool) {
 	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
-	c := replicaCopy{
+	c := replicaStatus{
 		LostBytes: notice.LostBytes, Marked: notice.Forced,
 		Preserved: notice.Preserved && isRecent(notice.FoundAt), Overridden: isRecent(notice.OverriddenAt),
 	}
 	switch {
 	case notice.Held:
-		c.State = copyHeld
+		c.State = replicaHeld
 		c.Position = notice.Copy.Position
 		return c, true
 	case live == nil && notice.Forced:
-		c.State = copyFailed
+		c.State = replicaFailed
 		return c, true
 	case live == nil:
 		return c, false
@@ -113,19 +113,19 @@ func describeCopy(notice storecheck.DamageNotice, live *liveReplica, now time.Ti
 	c.FirstSeq = live.account.State.FirstSeq
 	switch {
 	case live.isFailed:
-		c.State = copyFailed
+		c.State = replicaFailed
 	case notice.AwaitsReplacement():
-		c.State = copySetAside
+		c.State = replicaSetAside
 	case notice.State == storecheck.StateInUse:
-		c.State = copySuspected
+		c.State = replicaDamaged
 	case notice.UsesDamagedFiles():
-		c.State = copyDoubted
+		c.State = replicaUntrusted
 	case live.Index == 0:
-		c.State = copyEmpty
+		c.State = replicaEmpty
 	case live.Paused:
-		c.State = copyStalled
+		c.State = replicaStalled
 	default:
-		c.State = copyGood
+		c.State = replicaGood
 	}
 	c.Leads = live.State == "LEADER" && !live.isFailed
 	return c, true

@@ -209,7 +209,7 @@ func (n *Node) healthyPeerLocked(name string) string {
 	for _, p := range n.allNodes {
 		described, isDescribed := n.recovery.peers[p.Node].Copies[name]
 		isLive := p.Node != n.cfg.Node && n.isReportingLocked(p.Node)
-		canLead := !isDescribed || described.State == copyGood
+		canLead := !isDescribed || described.State == replicaGood
 		if isLive && canLead && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
 			return p.Node
 		}

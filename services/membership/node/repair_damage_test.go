@@ -55,7 +55,7 @@ func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "n3" {
 		t.Errorf("n2 is damaged too, and %q gets the leadership", got)
 	}
-	n.recovery.peers = map[string]peerCopies{"n3": {copyReport: copyReport{Copies: copies{"ROOM_ops": {State: copyHeld}}}}}
+	n.recovery.peers = map[string]peerCopies{"n3": {recoveryReport: recoveryReport{Copies: copies{"ROOM_ops": {State: replicaHeld}}}}}
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "" {
 		t.Errorf("n3 cannot be elected, and %q gets the leadership", got)
 	}

@@ -10,27 +10,27 @@ import (
 )
 
 // copies are the replicas of one stream on the nodes that have described theirs.
-type copies map[string]replicaCopy
+type copies map[string]replicaStatus
 
 // in returns the nodes whose copy has one of these states, sorted by name.
-func (cs copies) in(states ...copyState) []string {
+func (cs copies) in(states ...replicaState) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(cs)), func(node string) bool { return !slices.Contains(states, cs[node].State) })
 }
 
-func (cs copies) any(is func(replicaCopy) bool) bool {
+func (cs copies) any(is func(replicaStatus) bool) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Values(cs)), is)
 }
 
 func (cs copies) isOverridden() bool {
-	return cs.any(func(c replicaCopy) bool { return c.Overridden })
+	return cs.any(func(c replicaStatus) bool { return c.Overridden })
 }
 
 func (cs copies) hasLeader() bool {
-	return cs.any(func(c replicaCopy) bool { return c.Leads })
+	return cs.any(func(c replicaStatus) bool { return c.Leads })
 }
 
 // areAll reports whether every copy has one of these states.
-func (cs copies) areAll(states ...copyState) bool { return len(cs.in(states...)) == len(cs) }
+func (cs copies) areAll(states ...replicaState) bool { return len(cs.in(states...)) == len(cs) }
 
 // recoveryPlan is the next step for a stream with which a node has trouble.
 type recoveryPlan struct {
@@ -53,32 +53,32 @@ func (p *recoveryPlan) order(action storecheck.Action, nodes ...string) {
 // trusted copy has all confirmed messages. If there is no such copy, the best suspected one becomes trusted.
 func planRecovery(name string, all copies) recoveryPlan {
 	p := recoveryPlan{actions: map[string]storecheck.Action{}}
-	good := all.in(copyGood)
-	suspected := all.in(copySuspected)
+	good := all.in(replicaGood)
+	suspected := all.in(replicaDamaged)
 	haveAllReported := len(all) >= stream.Replicas
-	hasGoodLeader := all.any(func(c replicaCopy) bool { return c.Leads && c.State == copyGood })
+	hasGoodLeader := all.any(func(c replicaStatus) bool { return c.Leads && c.State == replicaGood })
 	// Any leader of the meta group will do: that group has no messages that it could have lost, and no node can make it step down.
 	isWorkingMetaGroup := name == storecheck.MetaGroup && all.hasLeader() && len(good) > 0
 	switch {
 	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup:
 		p.isRoutine = true
-		p.order(storecheck.ActionReplace, all.in(copyHeld)...)
+		p.order(storecheck.ActionReplace, all.in(replicaHeld)...)
 		for node, c := range all {
 			if c.Marked && len(good) >= minServingPeers {
 				p.order(storecheck.ActionReplace, node)
 			}
 		}
 		// Replace one replica at a time, because two empty replicas would elect the third even if it lagged.
-		if haveAllReported && len(suspected) > 0 && all.areAll(copyGood, copySuspected, copyDoubted) {
+		if haveAllReported && len(suspected) > 0 && all.areAll(replicaGood, replicaDamaged, replicaUntrusted) {
 			p.order(storecheck.ActionReplace, suspected[0])
 		}
 	case all.hasLeader():
-		if haveAllReported && all.areAll(copySuspected, copyHeld) {
+		if haveAllReported && all.areAll(replicaDamaged, replicaHeld) {
 			byLostBytes := func(a, b string) int { return cmp.Compare(all[a].LostBytes, all[b].LostBytes) }
 			p.order(storecheck.ActionRestore, slices.MinFunc(suspected, byLostBytes))
 		}
-	case haveAllReported && len(all.in(copyFailed)) > 0: // their positions are unknown until they run again
-		p.order(storecheck.ActionRestart, all.in(copyFailed)...)
+	case haveAllReported && len(all.in(replicaFailed)) > 0: // their positions are unknown until they run again
+		p.order(storecheck.ActionRestart, all.in(replicaFailed)...)
 	case haveAllReported, len(all) >= minServingPeers && all.isOverridden():
 		p.planElection(all)
 	default:
@@ -90,20 +90,20 @@ func planRecovery(name string, all copies) recoveryPlan {
 // planElection plans for a stream without a leader, so that its best copy can be elected.
 func (p *recoveryPlan) planElection(all copies) {
 	source := chooseSource(all)
-	unpreserved := slices.DeleteFunc(all.in(copyGood), func(node string) bool { return all[node].Preserved })
+	unpreserved := slices.DeleteFunc(all.in(replicaGood), func(node string) bool { return all[node].Preserved })
 	switch {
 	case source == "":
-		p.isLost = !all.areAll(copyEmpty) // if all are empty, the stream is new, and elects an empty replica
-	case all[source].State != copyGood && len(unpreserved) > 0 && !all.isOverridden():
+		p.isLost = !all.areAll(replicaEmpty) // if all are empty, the stream is new, and elects an empty replica
+	case all[source].State != replicaGood && len(unpreserved) > 0 && !all.isOverridden():
 		// Once the good copies follow the source, they delete the messages that the source has lost. So preserve them first.
 		p.order(storecheck.ActionPreserve, unpreserved...)
 		p.waits = true
-	case all[source].State != copyGood:
+	case all[source].State != replicaGood:
 		p.order(storecheck.ActionRestore, source)
 	case len(all) >= stream.Replicas:
-		p.order(storecheck.ActionReplace, all.in(copyHeld)...)
+		p.order(storecheck.ActionReplace, all.in(replicaHeld)...)
 	default: // the vote of an empty replica counts only if all three vote
-		for _, node := range all.in(copyHeld) {
+		for _, node := range all.in(replicaHeld) {
 			p.isLost = all[node].Position.Index == 0
 			if !p.isLost {
 				p.order(storecheck.ActionRestoreLog, node)
@@ -115,8 +115,8 @@ func (p *recoveryPlan) planElection(all copies) {
 // chooseSource returns the node from whose copy a stream is recovered, or "". Among the copies that have all
 // confirmed messages it prefers an unsuspected copy, and otherwise takes the copy with the fewest losses.
 func chooseSource(all copies) string {
-	candidates := all.in(copyGood, copySuspected, copyDoubted, copySetAside, copyHeld)
-	if stalled := all.in(copyStalled); len(stalled) >= stream.Replicas {
+	candidates := all.in(replicaGood, replicaDamaged, replicaUntrusted, replicaSetAside, replicaHeld)
+	if stalled := all.in(replicaStalled); len(stalled) >= stream.Replicas {
 		// Choose the stalled replica with the newest message, because the other replicas delete whatever the source lacks.
 		var newest uint64
 		for _, node := range stalled {
@@ -131,8 +131,8 @@ func chooseSource(all copies) string {
 	if len(candidates) == 0 {
 		return ""
 	}
-	losses := func(c replicaCopy) int64 {
-		if c.State == copyGood {
+	losses := func(c replicaStatus) int64 {
+		if c.State == replicaGood {
 			return -1
 		}
 		return c.LostBytes
@@ -150,7 +150,7 @@ func confirmedPosition(all copies) storecheck.Position {
 		positions = append(positions, c.Position)
 	}
 	slices.SortFunc(positions, func(a, b storecheck.Position) int { return b.Compare(a) })
-	if len(all) >= stream.Replicas && len(all.in(copyHeld, copyEmpty)) == 0 {
+	if len(all) >= stream.Replicas && len(all.in(replicaHeld, replicaEmpty)) == 0 {
 		return positions[1]
 	}
 	return positions[0]

@@ -14,16 +14,16 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-func at(state copyState, index uint64, lostBytes int64) replicaCopy {
-	return replicaCopy{State: state, Position: storecheck.Position{Term: 1, Index: index}, LostBytes: lostBytes}
+func at(state replicaState, index uint64, lostBytes int64) replicaStatus {
+	return replicaStatus{State: state, Position: storecheck.Position{Term: 1, Index: index}, LostBytes: lostBytes}
 }
 
-func leading(c replicaCopy) replicaCopy    { c.Leads = true; return c }
-func preserved(c replicaCopy) replicaCopy  { c.Preserved = true; return c }
-func overridden(c replicaCopy) replicaCopy { c.Overridden = true; return c }
+func leading(c replicaStatus) replicaStatus    { c.Leads = true; return c }
+func preserved(c replicaStatus) replicaStatus  { c.Preserved = true; return c }
+func overridden(c replicaStatus) replicaStatus { c.Overridden = true; return c }
 
-func stalledAt(lastSeq uint64) replicaCopy {
-	c := at(copyStalled, 9, 0)
+func stalledAt(lastSeq uint64) replicaStatus {
+	c := at(replicaStalled, 9, 0)
 	c.LastSeq = lastSeq
 	return c
 }
@@ -43,40 +43,40 @@ func (p recoveryPlan) String() string {
 }
 
 func TestPlanRecovery(t *testing.T) {
-	good := at(copyGood, 9, 0)
-	aside := at(copySetAside, 9, 0)
-	held := at(copyHeld, 9, 0)
-	suspected := at(copySuspected, 9, 0)
+	good := at(replicaGood, 9, 0)
+	aside := at(replicaSetAside, 9, 0)
+	held := at(replicaHeld, 9, 0)
+	suspected := at(replicaDamaged, 9, 0)
 	for name, c := range map[string]struct {
-		copies []replicaCopy
+		copies []replicaStatus
 		want   string
 	}{
-		"one is set aside":                 {[]replicaCopy{aside, good, good}, ""},
-		"one is held":                      {[]replicaCopy{good, held, good}, "n2 replace"},
-		"one is suspected":                 {[]replicaCopy{good, good, suspected}, "n3 replace"},
-		"two are suspected":                {[]replicaCopy{leading(good), suspected, suspected}, "n2 replace"},
-		"the first is still filled":        {[]replicaCopy{leading(good), at(copyEmpty, 0, 0), suspected}, ""},
-		"a suspected one still leads":      {[]replicaCopy{good, leading(suspected), suspected}, ""},
-		"three are suspected":              {[]replicaCopy{leading(at(copySuspected, 9, 5)), at(copySuspected, 8, 1), at(copySuspected, 9, 7)}, "n2 put_back"},
-		"three were put back by hand":      {[]replicaCopy{leading(at(copyDoubted, 9, 0)), at(copyDoubted, 9, 0), at(copyDoubted, 9, 0)}, ""},
-		"the good one is current":          {[]replicaCopy{aside, at(copySetAside, 10, 0), good}, ""},
-		"the good one lags":                {[]replicaCopy{aside, aside, at(copyGood, 8, 0)}, "n3 preserve, waits"},
-		"it lags, and cannot be preserved": {[]replicaCopy{overridden(aside), aside, at(copyGood, 8, 0)}, "n1 put_back"},
-		"a failed one is marked":           {[]replicaCopy{good, good, {State: copyFailed, Marked: true}}, "n3 replace"},
-		"it lags, and is preserved":        {[]replicaCopy{aside, aside, preserved(at(copyGood, 8, 0))}, "n1 put_back"},
-		"three are set aside":              {[]replicaCopy{at(copySetAside, 10, 5), at(copySetAside, 9, 1), at(copySetAside, 8, 0)}, "n2 put_back"},
-		"equal losses":                     {[]replicaCopy{aside, at(copySetAside, 10, 0), aside}, "n2 put_back"},
-		"two are held":                     {[]replicaCopy{held, held, good}, "n1 replace, n2 replace"},
-		"two are held, and one lags":       {[]replicaCopy{at(copyHeld, 8, 0), at(copyHeld, 10, 9), preserved(good)}, "n2 put_back"},
-		"no log can be read":               {[]replicaCopy{{State: copyHeld}, {State: copyHeld}, {State: copyHeld}}, "lost"},
-		"three are stalled":                {[]replicaCopy{stalledAt(3), stalledAt(4), stalledAt(3)}, "n2 put_back"},
-		"only a stalled one is current":    {[]replicaCopy{stalledAt(3), at(copyEmpty, 0, 0), at(copyGood, 8, 0)}, "lost"},
-		"two have failed":                  {[]replicaCopy{good, {State: copyFailed}, {State: copyFailed}}, "n2 restart, n3 restart"},
-		"the third is silent":              {[]replicaCopy{aside, aside}, "waits"},
-		"a held one beside a good one":     {[]replicaCopy{held, good}, "waits"},
-		"an override":                      {[]replicaCopy{overridden(aside), at(copySetAside, 10, 9)}, "n2 put_back"},
-		"an override for a held one":       {[]replicaCopy{overridden(held), good}, "n1 put_log_back"},
-		"an override on the only node":     {[]replicaCopy{overridden(aside)}, "waits"},
+		"one is set aside":                 {[]replicaStatus{aside, good, good}, ""},
+		"one is held":                      {[]replicaStatus{good, held, good}, "n2 replace"},
+		"one is suspected":                 {[]replicaStatus{good, good, suspected}, "n3 replace"},
+		"two are suspected":                {[]replicaStatus{leading(good), suspected, suspected}, "n2 replace"},
+		"the first is still filled":        {[]replicaStatus{leading(good), at(replicaEmpty, 0, 0), suspected}, ""},
+		"a suspected one still leads":      {[]replicaStatus{good, leading(suspected), suspected}, ""},
+		"three are suspected":              {[]replicaStatus{leading(at(replicaDamaged, 9, 5)), at(replicaDamaged, 8, 1), at(replicaDamaged, 9, 7)}, "n2 put_back"},
+		"three were put back by hand":      {[]replicaStatus{leading(at(replicaUntrusted, 9, 0)), at(replicaUntrusted, 9, 0), at(replicaUntrusted, 9, 0)}, ""},
+		"the good one is current":          {[]replicaStatus{aside, at(replicaSetAside, 10, 0), good}, ""},
+		"the good one lags":                {[]replicaStatus{aside, aside, at(replicaGood, 8, 0)}, "n3 preserve, waits"},
+		"it lags, and cannot be preserved": {[]replicaStatus{overridden(aside), aside, at(replicaGood, 8, 0)}, "n1 put_back"},
+		"a failed one is marked":           {[]replicaStatus{good, good, {State: replicaFailed, Marked: true}}, "n3 replace"},
+		"it lags, and is preserved":        {[]replicaStatus{aside, aside, preserved(at(replicaGood, 8, 0))}, "n1 put_back"},
+		"three are set aside":              {[]replicaStatus{at(replicaSetAside, 10, 5), at(replicaSetAside, 9, 1), at(replicaSetAside, 8, 0)}, "n2 put_back"},
+		"equal losses":                     {[]replicaStatus{aside, at(replicaSetAside, 10, 0), aside}, "n2 put_back"},
+		"two are held":                     {[]replicaStatus{held, held, good}, "n1 replace, n2 replace"},
+		"two are held, and one lags":       {[]replicaStatus{at(replicaHeld, 8, 0), at(replicaHeld, 10, 9), preserved(good)}, "n2 put_back"},
+		"no log can be read":               {[]replicaStatus{{State: replicaHeld}, {State: replicaHeld}, {State: replicaHeld}}, "lost"},
+		"three are stalled":                {[]replicaStatus{stalledAt(3), stalledAt(4), stalledAt(3)}, "n2 put_back"},
+		"only a stalled one is current":    {[]replicaStatus{stalledAt(3), at(replicaEmpty, 0, 0), at(replicaGood, 8, 0)}, "lost"},
+		"two have failed":                  {[]replicaStatus{good, {State: replicaFailed}, {State: replicaFailed}}, "n2 restart, n3 restart"},
+		"the third is silent":              {[]replicaStatus{aside, aside}, "waits"},
+		"a held one beside a good one":     {[]replicaStatus{held, good}, "waits"},
+		"an override":                      {[]replicaStatus{overridden(aside), at(replicaSetAside, 10, 9)}, "n2 put_back"},
+		"an override for a held one":       {[]replicaStatus{overridden(held), good}, "n1 put_log_back"},
+		"an override on the only node":     {[]replicaStatus{overridden(aside)}, "waits"},
 	} {
 		all := copies{}
 		for i, replica := range c.copies {
@@ -92,7 +92,7 @@ func TestPlanRecovery(t *testing.T) {
 // given up unless a good copy has all of it or two are good.
 func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 0))
-	states := []copyState{copyGood, copySuspected, copyDoubted, copySetAside, copyHeld, copyStalled, copyEmpty}
+	states := []replicaState{replicaGood, replicaDamaged, replicaUntrusted, replicaSetAside, replicaHeld, replicaStalled, replicaEmpty}
 	for range 20_000 {
 		all := copies{}
 		for _, node := range []string{"n1", "n2", "n3"}[:2+random.IntN(2)] {
@@ -101,12 +101,14 @@ func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 		plan, sources := planRecovery("ROOM_ops", all), 0
 		for node, action := range plan.actions {
 			ahead := slices.DeleteFunc(all.in(states...), func(o string) bool { return all[o].Position.Index <= all[node].Position.Index })
-			isCovered := all.any(func(c replicaCopy) bool { return c.State == copyGood && c.Position.Index >= all[node].Position.Index })
+			isCovered := all.any(func(c replicaStatus) bool {
+				return c.State == replicaGood && c.Position.Index >= all[node].Position.Index
+			})
 			if action == storecheck.ActionRestore {
 				sources++
 			}
 			isBadSource := action == storecheck.ActionRestore && (len(all) < 3 || len(ahead) > 1 || sources > 1)
-			isBadDiscard := action == storecheck.ActionReplace && !isCovered && len(all.in(copyGood)) < 2
+			isBadDiscard := action == storecheck.ActionReplace && !isCovered && len(all.in(replicaGood)) < 2
 			if isBadSource || isBadDiscard {
 				t.Fatalf("%+v: %s", all, plan)
 			}

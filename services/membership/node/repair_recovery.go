@@ -30,7 +30,7 @@ const (
 
 // recovery is the state of the recovery of streams. Node.mu guards all fields but the last four, which only watchStore uses.
 type recovery struct {
-	own      copyReport
+	own      recoveryReport
 	peers    map[string]peerCopies
 	stalled  map[string][]sys.StoreFault // by account: streams that wait for messages or have failed
 	needs    []restartNeed
@@ -45,7 +45,7 @@ type recovery struct {
 }
 
 type peerCopies struct {
-	copyReport
+	recoveryReport
 	at time.Time
 }
 
@@ -68,7 +68,7 @@ func newRecovery(cfg Config) recovery {
 	return r
 }
 
-func (n *Node) ownCopies() copyReport {
+func (n *Node) ownCopies() recoveryReport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	own := n.recovery.own
@@ -76,7 +76,7 @@ func (n *Node) ownCopies() copyReport {
 	return own
 }
 
-func (n *Node) setPeerCopies(node string, r copyReport) {
+func (n *Node) setPeerCopies(node string, r recoveryReport) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.recovery.peers[node] = peerCopies{r, n.cfg.Now()}
@@ -109,7 +109,7 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 		return false
 	}
 	if !n.cfg.Conn.IsConnected() { // the orders must outlast the stop of the server for which they wait
-		n.setOwnCopies(copyReport{Recovers: true})
+		n.setOwnCopies(recoveryReport{Recovers: true})
 		return false
 	}
 	version := n.cfg.Conn.ConnectedServerVersion()
@@ -120,12 +120,12 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 	if len(allTroubled) > 0 {
 		var err error
 		if live, err = readLiveReplicas(ctx, n.cfg.Monitor); err != nil { // runChecks reports an unresponsive server
-			n.setOwnCopies(copyReport{Recovers: true, Troubled: ownTroubled})
+			n.setOwnCopies(recoveryReport{Recovers: true, Troubled: ownTroubled})
 			return true
 		}
 		addLiveAccountReplicas(ctx, n.cfg.Monitor, allTroubled, live)
 	}
-	n.setOwnCopies(copyReport{Recovers: true, Troubled: ownTroubled, Copies: n.describeCopies(allTroubled, live)})
+	n.setOwnCopies(recoveryReport{Recovers: true, Troubled: ownTroubled, Copies: n.describeCopies(allTroubled, live)})
 	orders := n.planOrders(allTroubled, live)
 	orders.ServerVersion = version
 	orders.Level = n.cfg.Level()
@@ -152,7 +152,7 @@ func (n *Node) cancelRestarts(err error) {
 	}
 }
 
-func (n *Node) setOwnCopies(r copyReport) {
+func (n *Node) setOwnCopies(r recoveryReport) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.recovery.own = r
@@ -200,8 +200,8 @@ func (n *Node) noticeLocked(name string) storecheck.DamageNotice {
 	return storecheck.DamageNotice{}
 }
 
-func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) map[string]replicaCopy {
-	out := map[string]replicaCopy{}
+func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) map[string]replicaStatus {
+	out := map[string]replicaStatus{}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, name := range streams {
@@ -210,10 +210,10 @@ func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) ma
 		if slices.ContainsFunc(n.recovery.stalled[sys.UserAccount], isFailure) {
 			replica = &liveReplica{isFailed: true}
 		}
-		c, known := describeCopy(n.noticeLocked(name), replica, n.cfg.Now())
+		c, known := describeReplica(n.noticeLocked(name), replica, n.cfg.Now())
 		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.doubted, name)
-		if c.State == copyGood && hasFewerMessages {
-			c.State = copyDoubted
+		if c.State == replicaGood && hasFewerMessages {
+			c.State = replicaUntrusted
 		}
 		c.WaitsForSeq = n.storeReport.Stalled[name]
 		if known {
@@ -238,7 +238,7 @@ func (n *Node) copiesLocked(name, leader string) copies {
 		if c, known := p.Copies[name]; known {
 			all[node] = c
 		} else if !p.Recovers && n.isGoodByStatsLocked(node, name) {
-			all[node] = replicaCopy{State: copyGood, Leads: node == leader}
+			all[node] = replicaStatus{State: replicaGood, Leads: node == leader}
 		}
 	}
 	return all
@@ -312,7 +312,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		order := orders.Streams[name]
 		order.FoundAt = notice.FoundAt
 		order.Action = s.action
-		if own.State == copyStalled {
+		if own.State == replicaStalled {
 			order.Index = own.Position.Index
 		}
 		setOrder(name, order)
@@ -370,11 +370,11 @@ func (n *Node) hasOlderPeerLocked() bool {
 }
 
 // delay returns how long a step must have been planned before it is taken.
-func (s step) delay(own replicaCopy, plan recoveryPlan) time.Duration {
+func (s step) delay(own replicaStatus, plan recoveryPlan) time.Duration {
 	switch {
 	case plan.isRoutine:
 		return 0
-	case s.action == "", own.State == copyStalled, own.State == copyFailed, own.State == copySuspected, own.State == copyDoubted:
+	case s.action == "", own.State == replicaStalled, own.State == replicaFailed, own.State == replicaDamaged, own.State == replicaUntrusted:
 		return electionTime
 	}
 	return settleTime
@@ -396,7 +396,7 @@ func restartFor(
 // warnOfStepLocked adds the warning for a stream that this node has set aside, and that nothing recovers.
 func (n *Node) warnOfStepLocked(name string, s step, all copies) {
 	state := all[n.cfg.Node].State
-	if state != copySetAside && state != copyHeld {
+	if state != replicaSetAside && state != replicaHeld {
 		return
 	}
 	var w bus.NodeFault
@@ -412,7 +412,7 @@ func (n *Node) warnOfStepLocked(name string, s step, all copies) {
 		w = bus.NodeFault{
 			Code: condition.RecoveryBlocked,
 			What: fmt.Sprintf("%s waits until the store check of %s has kept its files; repair that, or go on without them", name,
-				strings.Join(all.in(copyGood), " and ")),
+				strings.Join(all.in(replicaGood), " and ")),
 			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
 		}
 	case s.waits:

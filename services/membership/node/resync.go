@@ -373,7 +373,7 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 }
 
 // addDoubtsLocked tells the other nodes which replicas of this one they must not trust.
-func (n *Node) addDoubtsLocked(report *copyReport) {
+func (n *Node) addDoubtsLocked(report *recoveryReport) {
 	result := n.doubtsLocked()
 	report.EmptyStart = &emptyStartReport{At: n.storeReport.Resync.OrDefault().At, HasDoubts: result.hasEmptyStartDoubts}
 	report.Doubted = result.doubted[:min(len(result.doubted), maxDoubted)]

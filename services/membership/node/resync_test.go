@@ -33,7 +33,7 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 			{NodeReport: bus.NodeReport{Node: "n3", Able: true}, lastSeen: now},
 		}}
 		n.recovery.peers = map[string]peerCopies{
-			"n1": {copyReport: copyReport{EmptyStart: c.report}}, "n2": {copyReport: copyReport{EmptyStart: &emptyStartReport{}}},
+			"n1": {recoveryReport: recoveryReport{EmptyStart: c.report}}, "n2": {recoveryReport: recoveryReport{EmptyStart: &emptyStartReport{}}},
 		}
 		f, isNewer := n.describePeersLocked(&storecheck.ResyncState{At: now}, now)
 		if got := (facts{f.PeersServing, f.PeerStartedEmpty, isNewer, f.HasOlderPeer}); got != c.want {
