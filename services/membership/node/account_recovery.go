@@ -19,12 +19,12 @@ import (
 // to cause a restart of a server, and a stream may have fewer than three replicas.
 
 // planAccountRecovery is planRecovery for a stream of an application account.
-func planAccountRecovery(id string, all copies) recoveryPlan {
+func planAccountRecovery(id string, all replicaSet) recoveryPlan {
 	replicas := 0
 	for _, c := range all {
 		replicas = max(replicas, c.Replicas)
 	}
-	isUndamaged := all.areAll(replicaGood, replicaStalled, replicaEmpty) && !all.any(func(c replicaStatus) bool { return c.Marked })
+	isUndamaged := all.areAll(replicaGood, replicaStalled, replicaEmpty) && !all.anyReplica(func(c replicaStatus) bool { return c.Marked })
 	hasTooFew := replicas > 0 && replicas < stream.Replicas // a held replica reports 0 replicas
 	if !isUndamaged && !hasTooFew {
 		return planRecovery(id, all)
@@ -33,7 +33,7 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 	haveAllReported := replicas > 0 && len(all) == replicas
 	if isUndamaged && haveAllReported && !all.hasLeader() {
 		if source := chooseNodeToMarkEnd(all); source != "" {
-			p.order(storecheck.ActionMarkEnd, source)
+			p.assign(storecheck.ActionMarkEnd, source)
 		}
 	}
 	return p
@@ -42,18 +42,18 @@ func planAccountRecovery(id string, all copies) recoveryPlan {
 // chooseNodeToMarkEnd returns the node whose replica is to do without the last messages of its Raft snapshot, or "". After a power cut
 // all replicas may wait for such messages, which they had removed themselves. A replica is chosen only if no complete replica can
 // be elected, and no other replica has any of those messages.
-func chooseNodeToMarkEnd(all copies) string {
+func chooseNodeToMarkEnd(all replicaSet) string {
 	confirmed := confirmedPosition(all)
 	isElectable := func(c replicaStatus) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
-	if all.any(func(c replicaStatus) bool { return c.State == replicaGood && isElectable(c) }) {
+	if all.anyReplica(func(c replicaStatus) bool { return c.State == replicaGood && isElectable(c) }) {
 		return ""
 	}
-	for _, node := range all.in(replicaStalled) {
+	for _, node := range all.nodesIn(replicaStalled) {
 		c := all[node]
 		hasWhatItLacks := func(other replicaStatus) bool {
 			return other.Messages > 0 && other.LastSeq > c.LastSeq && other.FirstSeq <= c.WaitsForSeq
 		}
-		if c.WaitsForSeq != 0 && isElectable(c) && !all.any(hasWhatItLacks) {
+		if c.WaitsForSeq != 0 && isElectable(c) && !all.anyReplica(hasWhatItLacks) {
 			return node
 		}
 	}
@@ -61,7 +61,7 @@ func chooseNodeToMarkEnd(all copies) string {
 }
 
 // mayRestartForAccount reports whether the server may restart by itself to carry out an order about a stream of an account.
-func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all copies, hasOnlyCopyInMemory bool) bool {
+func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all replicaSet, hasOnlyCopyInMemory bool) bool {
 	isWantedByOperator := notice.Forced || all.isOverridden()
 	// A restart loses the streams whose only copy is in memory. A stream that goes on with two replicas can wait for an operator.
 	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine

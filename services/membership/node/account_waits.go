@@ -52,7 +52,7 @@ func (w *stuckStartWatch) streams() []string { return slices.Sorted(maps.Keys(w.
 
 // checkStuckStarts looks at the replicas that have waited for a leader, at the pace of the stats.
 func (n *Node) checkStuckStarts(ctx context.Context) {
-	w := &n.recovery.waits
+	w := &n.recovery.stuckStarts
 	now := n.cfg.Now()
 	if len(w.byStream) == 0 || now.Sub(w.checkedAt) < statsInterval {
 		return
@@ -91,8 +91,8 @@ func (w *stuckStartWatch) findStuck(live map[string]*liveReplica, now time.Time)
 // warnOfStuckStartLocked names the first stuck replica. One restart serves all.
 func (n *Node) warnOfStuckStartLocked() {
 	r := &n.recovery
-	for _, id := range r.waits.streams() {
-		if r.waits.byStream[id].isStuck {
+	for _, id := range r.stuckStarts.streams() {
+		if r.stuckStarts.byStream[id].isStuck {
 			r.warnings = append(r.warnings, bus.NodeFault{
 				Code: condition.RestartNeeded,
 				What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts" + n.describeRestartLossLocked(),

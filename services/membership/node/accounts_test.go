@@ -13,7 +13,7 @@ import (
 )
 
 func TestReplicaCopiesOnlyWhileItAdvances(t *testing.T) {
-	var p copyProgress
+	var p stallDetector
 	copying := []sys.StoreFault{{Kind: sys.FaultCopying, Stream: "shop/ORDERS"}}
 	for i, c := range []struct {
 		last      uint64
@@ -68,7 +68,7 @@ func TestEndIsMarkedOnlyIfNoNodeHasIt(t *testing.T) {
 		"two replicas":                    {2, []replicaStatus{stalled(49, 0), stalled(50, 0)}, "n2"},
 		"a program has caused it":         {3, []replicaStatus{sinceAfterStart, sinceAfterStart, sinceAfterStart}, ""},
 	} {
-		all := copies{}
+		all := replicaSet{}
 		for i, described := range c.copies {
 			described.Replicas = c.replicas
 			all["n"+string(rune('1'+i))] = described
@@ -98,7 +98,7 @@ func TestProgramsCannotRestartAServer(t *testing.T) {
 		"a memory stream would go":    {storecheck.DamageNotice{NotCausedByApp: true}, routine, true, false},
 		"an operator wants it":        {storecheck.DamageNotice{Forced: true}, routine, true, true},
 	} {
-		if got := mayRestartForAccount(c.notice, storecheck.ActionReplace, c.plan, copies{}, c.inMemory); got != c.want {
+		if got := mayRestartForAccount(c.notice, storecheck.ActionReplace, c.plan, replicaSet{}, c.inMemory); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
@@ -112,7 +112,7 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 		{Stream: "shop/REPLACED", State: storecheck.StateQuarantined, NotCausedByApp: true},
 	}
 	n.resync.doubted = []string{"shop/ODD"}
-	if gate, metric := n.DamagedReplicas(), n.damagedLocked("n1"); gate != 0 || metric != 3 {
+	if gate, metric := n.DamagedReplicas(), n.countAllDamagedLocked("n1"); gate != 0 || metric != 3 {
 		t.Errorf("%d replicas close the gate, and the metric is %d", gate, metric)
 	}
 	n.storeReport.Notices[0].NotCausedByApp = true
@@ -167,21 +167,21 @@ func TestWarningAfterAStartWithoutALeader(t *testing.T) {
 	} {
 		now := time.Now()
 		n := New(Config{Node: "n1", Now: time.Now})
-		n.recovery.waits.observe(id, replicaStatus{State: replicaStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader)
+		n.recovery.stuckStarts.observe(id, replicaStatus{State: replicaStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader)
 		live := &liveReplica{leader: "n2", Applied: 50}
 		live.Log.Entries, live.Log.First = 11, 40
 		for _, after := range []time.Duration{0, 3 * time.Minute} {
-			n.recovery.waits.findStuck(map[string]*liveReplica{id: live}, now.Add(after))
+			n.recovery.stuckStarts.findStuck(map[string]*liveReplica{id: live}, now.Add(after))
 		}
 		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
 			t.Errorf("%s: a warning before a snapshot is due", name)
 		}
 		live.Log.First = c.firstInLog
-		n.recovery.waits.findStuck(map[string]*liveReplica{id: live}, now.Add(4*time.Minute))
-		if n.planOrders(nil, nil); len(n.recovery.needs) > 0 || len(n.recovery.warnings) != c.want {
-			t.Errorf("%s: %+v, %v", name, n.recovery.needs, n.recovery.warnings)
+		n.recovery.stuckStarts.findStuck(map[string]*liveReplica{id: live}, now.Add(4*time.Minute))
+		if n.planOrders(nil, nil); len(n.recovery.restartNeeds) > 0 || len(n.recovery.warnings) != c.want {
+			t.Errorf("%s: %+v, %v", name, n.recovery.restartNeeds, n.recovery.warnings)
 		}
-		n.recovery.waits.resetIfRestarted("another")
+		n.recovery.stuckStarts.resetIfRestarted("another")
 		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
 			t.Errorf("%s, after a restart: %+v", name, n.recovery.warnings)
 		}
@@ -193,7 +193,7 @@ func TestAdvisedRestartNamesItsLoss(t *testing.T) {
 	for _, inMemory := range []bool{false, true} {
 		n := &Node{cfg: Config{Node: "n1"}}
 		n.accounts.hasOnlyCopyInMemory = inMemory
-		n.recovery.waits.byStream = map[string]waitingReplica{"shop/A": {isStuck: true}}
+		n.recovery.stuckStarts.byStream = map[string]waitingReplica{"shop/A": {isStuck: true}}
 		n.warnOfStuckStartLocked()
 		n.warnOfManualRestartLocked("shop/B", storecheck.ActionReplace, recoveryPlan{})
 		if len(n.recovery.warnings) != 2 {

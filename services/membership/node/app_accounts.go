@@ -33,7 +33,7 @@ type appCollector struct {
 	checkedAt time.Time
 	isCurrent bool // the last measurement is complete
 
-	progress        copyProgress
+	progress        stallDetector
 	faultySince     map[string]time.Time
 	leaderlessSince map[string]time.Time
 }

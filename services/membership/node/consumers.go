@@ -37,7 +37,7 @@ func (n *Node) protectConsumers(ctx context.Context) {
 		for name, room := range rooms {
 			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
 				n.mu.Lock()
-				n.recovery.checked[name] = storecheck.Order{FoundAt: room.noticeFoundAt, ConsumersChecked: true, Skipped: room.Skipped()}
+				n.recovery.consumerChecks[name] = storecheck.Order{FoundAt: room.noticeFoundAt, ConsumersChecked: true, Skipped: room.Skipped()}
 				n.mu.Unlock()
 			}
 		}
@@ -60,7 +60,7 @@ func (n *Node) damagedRooms(known map[string]*damagedRoom) map[string]*damagedRo
 		rooms[name] = &damagedRoom{}
 	}
 	for _, notice := range n.storeReport.Notices {
-		checked := n.recovery.checked[notice.Stream]
+		checked := n.recovery.consumerChecks[notice.Stream]
 		if notice.Exposure == nil || (checked.ConsumersChecked && checked.FoundAt.Equal(notice.FoundAt)) {
 			continue
 		}

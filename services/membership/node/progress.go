@@ -6,9 +6,9 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// copyProgress follows the replicas that the local server copies from their leaders. The server calls a replica "catching up" for as
+// stallDetector follows the replicas that the local server copies from their leaders. The server calls a replica "catching up" for as
 // long as it waits, also if its stream has no leader, or a leader that cannot read the next message.
-type copyProgress struct {
+type stallDetector struct {
 	lastSeqs map[string]uint64 // by stream, at the previous measurement
 	// isAnyAdvancing, if set, tells whether any replica on the server advances. It copies only some at once, and the others wait.
 	isAnyAdvancing func() bool
@@ -16,7 +16,7 @@ type copyProgress struct {
 
 // markStalled returns a copy of faults in which sys.FaultCopying has become sys.FaultBehind for each replica that has not advanced
 // since the previous call.
-func (p *copyProgress) markStalled(faults []sys.StoreFault, lastSeqOf func(stream string) uint64) []sys.StoreFault {
+func (p *stallDetector) markStalled(faults []sys.StoreFault, lastSeqOf func(stream string) uint64) []sys.StoreFault {
 	faults = slices.Clone(faults)
 	lastSeqs := map[string]uint64{}
 	mayWaitItsTurn := p.isAnyAdvancing != nil && p.isAnyAdvancing()

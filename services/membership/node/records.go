@@ -53,13 +53,13 @@ func (n *Node) countRecords(ctx context.Context) {
 // recordCount is the content of a bucket without its barriers, and the server's counts from which it was derived.
 type recordCount struct{ raw, records sys.ReplicaState }
 
-// leaveOutBarriers corrects the counts in replicas for the buckets other than the users bucket, once their replicas have differed: it
+// excludeBarriers corrects the counts in replicas for the buckets other than the users bucket, once their replicas have differed: it
 // counts only their records, and not their barriers. A backup writes barriers to these buckets too, and a server that was killed keeps
 // them for ever. counted has these buckets by stream, with their last counts.
-func (n *Node) leaveOutBarriers(ctx context.Context, replicas replica.Report, counted map[string]recordCount) {
+func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, counted map[string]recordCount) {
 	n.mu.Lock()
 	for _, d := range n.differences {
-		if _, isKnown := counted[d.Stream]; !isKnown && !d.Lags && !provesDamage(d) {
+		if _, isKnown := counted[d.Stream]; !isKnown && !d.Lags && !indicatesDamage(d) {
 			counted[d.Stream] = recordCount{}
 		}
 	}

@@ -119,9 +119,9 @@ func (n *Node) DamagedReplicas() int {
 	return n.countDamagedLocked(n.cfg.Node, blocksReadiness)
 }
 
-// damagedLocked returns the number of replicas of a node that are damaged or differ. Unlike DamagedReplicas, it
+// countAllDamagedLocked returns the number of replicas of a node that are damaged or differ. Unlike DamagedReplicas, it
 // counts every notice.
-func (n *Node) damagedLocked(node string) int {
+func (n *Node) countAllDamagedLocked(node string) int {
 	return n.countDamagedLocked(node, func(storecheck.DamageNotice) bool { return true })
 }
 
@@ -133,7 +133,7 @@ func (n *Node) countDamagedLocked(node string, counts func(storecheck.DamageNoti
 		}
 	}
 	for _, d := range n.differences {
-		if affectsNode(d, node) && provesDamage(d) {
+		if affectsNode(d, node) && indicatesDamage(d) {
 			streams[d.Stream] = true
 		}
 	}
@@ -150,23 +150,23 @@ func (n *Node) noticesLocked(node string) []storecheck.DamageNotice {
 	return nil
 }
 
-// provesDamage reports whether a difference between replicas can only have been caused by damage. Lag is not damage.
+// indicatesDamage reports whether a difference between replicas can only have been caused by damage. Lag is not damage.
 // Neither is a difference in a KV bucket, because a server that was killed may keep expired messages forever. The users
 // bucket is an exception, because its counts exclude those messages.
-func provesDamage(d replica.Difference) bool {
+func indicatesDamage(d replica.Difference) bool {
 	return !d.Lags && (d.Stream == stream.Name(stream.Users) || !strings.HasPrefix(d.Stream, "KV_"))
 }
 
 // affectsNode reports whether replica difference d should be shown as a warning for node. If d indicates damage but no
 // single node can be blamed, two may be damaged, so it applies to every node.
 func affectsNode(d replica.Difference, node string) bool {
-	return d.Node == node || (d.Node == "" && provesDamage(d))
+	return d.Node == node || (d.Node == "" && indicatesDamage(d))
 }
 
 // differenceWarning returns the warning of a node for a difference that concerns it.
 func differenceWarning(d replica.Difference) bus.NodeFault {
 	code := condition.ReplicaLags
-	if provesDamage(d) {
+	if indicatesDamage(d) {
 		code = condition.ReplicaDamaged
 	}
 	switch {
@@ -195,7 +195,7 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 		}
 	}
 	for _, d := range n.differences {
-		if d.Node == node && provesDamage(d) {
+		if d.Node == node && indicatesDamage(d) {
 			streams = append(streams, d.Stream)
 		}
 	}

@@ -55,7 +55,7 @@ func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "n3" {
 		t.Errorf("n2 is damaged too, and %q gets the leadership", got)
 	}
-	n.recovery.peers = map[string]peerCopies{"n3": {recoveryReport: recoveryReport{Copies: copies{"ROOM_ops": {State: replicaHeld}}}}}
+	n.recovery.peers = map[string]peerReport{"n3": {recoveryReport: recoveryReport{Copies: replicaSet{"ROOM_ops": {State: replicaHeld}}}}}
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "" {
 		t.Errorf("n3 cannot be elected, and %q gets the leadership", got)
 	}
@@ -77,7 +77,7 @@ func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
 	}
 	n.differences = n.differencesLocked()
 	for _, c := range n.Cluster().Nodes {
-		if len(c.Warnings) != 1 || c.Warnings[0].Next != "unibusctl cluster check --deep" || n.damagedLocked(c.Node) != 1 {
+		if len(c.Warnings) != 1 || c.Warnings[0].Next != "unibusctl cluster check --deep" || n.countAllDamagedLocked(c.Node) != 1 {
 			t.Errorf("%s: %+v", c.Node, c.Warnings)
 		}
 	}

@@ -33,7 +33,7 @@ func (p recoveryPlan) String() string {
 	for _, node := range slices.Sorted(maps.Keys(p.actions)) {
 		parts = append(parts, fmt.Sprint(node, " ", p.actions[node]))
 	}
-	if p.waits {
+	if p.isWaiting {
 		parts = append(parts, "waits")
 	}
 	if p.isLost {
@@ -78,7 +78,7 @@ func TestPlanRecovery(t *testing.T) {
 		"an override for a held one":       {[]replicaStatus{overridden(held), good}, "n1 put_log_back"},
 		"an override on the only node":     {[]replicaStatus{overridden(aside)}, "waits"},
 	} {
-		all := copies{}
+		all := replicaSet{}
 		for i, replica := range c.copies {
 			all[fmt.Sprint("n", i+1)] = replica
 		}
@@ -94,21 +94,21 @@ func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 0))
 	states := []replicaState{replicaGood, replicaDamaged, replicaUntrusted, replicaSetAside, replicaHeld, replicaStalled, replicaEmpty}
 	for range 20_000 {
-		all := copies{}
+		all := replicaSet{}
 		for _, node := range []string{"n1", "n2", "n3"}[:2+random.IntN(2)] {
 			all[node] = preserved(at(states[random.IntN(len(states))], 1+random.Uint64N(3), random.Int64N(3)))
 		}
 		plan, sources := planRecovery("ROOM_ops", all), 0
 		for node, action := range plan.actions {
-			ahead := slices.DeleteFunc(all.in(states...), func(o string) bool { return all[o].Position.Index <= all[node].Position.Index })
-			isCovered := all.any(func(c replicaStatus) bool {
+			ahead := slices.DeleteFunc(all.nodesIn(states...), func(o string) bool { return all[o].Position.Index <= all[node].Position.Index })
+			isCovered := all.anyReplica(func(c replicaStatus) bool {
 				return c.State == replicaGood && c.Position.Index >= all[node].Position.Index
 			})
 			if action == storecheck.ActionRestore {
 				sources++
 			}
 			isBadSource := action == storecheck.ActionRestore && (len(all) < 3 || len(ahead) > 1 || sources > 1)
-			isBadDiscard := action == storecheck.ActionReplace && !isCovered && len(all.in(replicaGood)) < 2
+			isBadDiscard := action == storecheck.ActionReplace && !isCovered && len(all.nodesIn(replicaGood)) < 2
 			if isBadSource || isBadDiscard {
 				t.Fatalf("%+v: %s", all, plan)
 			}

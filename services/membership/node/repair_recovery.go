@@ -30,61 +30,61 @@ const (
 
 // recovery is the state of the recovery of streams. Node.mu guards all fields but the last four, which only watchStore uses.
 type recovery struct {
-	own      recoveryReport
-	peers    map[string]peerCopies
-	stalled  map[string][]sys.StoreFault // by account: streams that wait for messages or have failed
-	needs    []restartNeed
-	warnings []bus.NodeFault
-	blocker  bus.NodeFault               // the warning about a stream without which no node serves
-	checked  map[string]storecheck.Order // by stream: the result of protectConsumers
+	local          recoveryReport
+	peers          map[string]peerReport
+	stalled        map[string][]sys.StoreFault // by account: streams that wait for messages or have failed
+	restartNeeds   []restartNeed
+	warnings       []bus.NodeFault
+	blocker        bus.NodeFault               // the warning about a stream without which no node serves
+	consumerChecks map[string]storecheck.Order // by stream: the result of protectConsumers
 
-	orders     storecheck.Orders // as they were last written
-	steps      map[string]step   // by stream
-	waits      stuckStartWatch
-	stoppingAt time.Time // when the server was last seen to stop for an order
+	orders      storecheck.Orders       // as they were last written
+	steps       map[string]recoveryStep // by stream
+	stuckStarts stuckStartWatch
+	stoppingAt  time.Time // when the server was last seen to stop for an order
 }
 
-type peerCopies struct {
+type peerReport struct {
 	recoveryReport
-	at time.Time
+	receivedAt time.Time
 }
 
-// step is this node's part of the plan for a stream.
-type step struct {
-	action storecheck.Action
-	waits  bool
-	isLost bool
-	since  time.Time
+// recoveryStep is this node's part of the plan for a stream.
+type recoveryStep struct {
+	action    storecheck.Action
+	isWaiting bool
+	isLost    bool
+	since     time.Time
 }
 
 func newRecovery(cfg Config) recovery {
-	r := recovery{peers: map[string]peerCopies{}, stalled: map[string][]sys.StoreFault{}, checked: map[string]storecheck.Order{}}
-	r.waits.resetIfRestarted("")
-	r.own.Recovers = cfg.StoreReport != ""
-	if r.own.Recovers {
+	r := recovery{peers: map[string]peerReport{}, stalled: map[string][]sys.StoreFault{}, consumerChecks: map[string]storecheck.Order{}}
+	r.stuckStarts.resetIfRestarted("")
+	r.local.Recovers = cfg.StoreReport != ""
+	if r.local.Recovers {
 		r.orders = storecheck.ReadOrders(storecheck.OrdersPath(cfg.StoreReport))
-		maps.Copy(r.checked, r.orders.Streams)
+		maps.Copy(r.consumerChecks, r.orders.Streams)
 	}
 	return r
 }
 
-func (n *Node) ownCopies() recoveryReport {
+func (n *Node) localRecoveryReport() recoveryReport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	own := n.recovery.own
+	own := n.recovery.local
 	n.addDoubtsLocked(&own)
 	return own
 }
 
-func (n *Node) setPeerCopies(node string, r recoveryReport) {
+func (n *Node) setPeerRecoveryReport(node string, r recoveryReport) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.recovery.peers[node] = peerCopies{r, n.cfg.Now()}
+	n.recovery.peers[node] = peerReport{r, n.cfg.Now()}
 }
 
-// noteStalled remembers the streams of an account that the local server cannot bring up by itself. A failed write in
+// recordStalled remembers the streams of an account that the local server cannot bring up by itself. A failed write in
 // monitoredAccount is a fault of the whole node.
-func (n *Node) noteStalled(account string, faults []sys.StoreFault) {
+func (n *Node) recordStalled(account string, faults []sys.StoreFault) {
 	faults = slices.DeleteFunc(slices.Clone(faults), func(f sys.StoreFault) bool {
 		hasFailed := f.Kind == sys.FaultWriteFailed && account != monitoredAccount
 		isStalled := f.Kind == sys.FaultCopying || hasFailed
@@ -109,23 +109,23 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 		return false
 	}
 	if !n.cfg.Conn.IsConnected() { // the orders must outlast the stop of the server for which they wait
-		n.setOwnCopies(recoveryReport{Recovers: true})
+		n.setLocalRecoveryReport(recoveryReport{Recovers: true})
 		return false
 	}
 	version := n.cfg.Conn.ConnectedServerVersion()
-	n.recovery.waits.resetIfRestarted(n.cfg.Conn.ConnectedServerId())
+	n.recovery.stuckStarts.resetIfRestarted(n.cfg.Conn.ConnectedServerId())
 	n.checkStuckStarts(ctx)
 	ownTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
 	if len(allTroubled) > 0 {
 		var err error
 		if live, err = readLiveReplicas(ctx, n.cfg.Monitor); err != nil { // runChecks reports an unresponsive server
-			n.setOwnCopies(recoveryReport{Recovers: true, Troubled: ownTroubled})
+			n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: ownTroubled})
 			return true
 		}
 		addLiveAccountReplicas(ctx, n.cfg.Monitor, allTroubled, live)
 	}
-	n.setOwnCopies(recoveryReport{Recovers: true, Troubled: ownTroubled, Copies: n.describeCopies(allTroubled, live)})
+	n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: ownTroubled, Copies: n.describeLocalReplicas(allTroubled, live)})
 	orders := n.planOrders(allTroubled, live)
 	orders.ServerVersion = version
 	orders.Level = n.cfg.Level()
@@ -143,8 +143,8 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 func (n *Node) cancelRestarts(err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if len(n.recovery.needs) > 0 {
-		n.recovery.needs = nil
+	if len(n.recovery.restartNeeds) > 0 {
+		n.recovery.restartNeeds = nil
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
 			Code: condition.RepairFailed,
 			What: "it cannot repair its store: " + shortCause(err.Error()), Next: "df -h /run, on " + n.cfg.Node,
@@ -152,10 +152,10 @@ func (n *Node) cancelRestarts(err error) {
 	}
 }
 
-func (n *Node) setOwnCopies(r recoveryReport) {
+func (n *Node) setLocalRecoveryReport(r recoveryReport) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.recovery.own = r
+	n.recovery.local = r
 	if len(r.Copies) > 0 {
 		wake(n.reportDue)
 	}
@@ -185,7 +185,7 @@ func (n *Node) troubledStreams(isKnownServer bool) (own, all []string) {
 	own = append(own, n.troubledAccountStreamsLocked()...)
 	all = slices.Clone(own)
 	for _, p := range n.recovery.peers {
-		if now.Sub(p.at) < reportTTL {
+		if now.Sub(p.receivedAt) < reportTTL {
 			all = append(all, p.Troubled...)
 		}
 	}
@@ -200,7 +200,7 @@ func (n *Node) noticeLocked(name string) storecheck.DamageNotice {
 	return storecheck.DamageNotice{}
 }
 
-func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) map[string]replicaStatus {
+func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveReplica) map[string]replicaStatus {
 	out := map[string]replicaStatus{}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -223,16 +223,16 @@ func (n *Node) describeCopies(streams []string, live map[string]*liveReplica) ma
 	return out
 }
 
-// copiesLocked returns the copies of a stream that the nodes have described. leader is its leader, as the local server
+// replicaSetLocked returns the copies of a stream that the nodes have described. leader is its leader, as the local server
 // knows it.
-func (n *Node) copiesLocked(name, leader string) copies {
+func (n *Node) replicaSetLocked(name, leader string) replicaSet {
 	now := n.cfg.Now()
-	all := copies{}
-	if c, known := n.recovery.own.Copies[name]; known {
+	all := replicaSet{}
+	if c, known := n.recovery.local.Copies[name]; known {
 		all[n.cfg.Node] = c
 	}
 	for node, p := range n.recovery.peers {
-		if now.Sub(p.at) >= reportTTL {
+		if now.Sub(p.receivedAt) >= reportTTL {
 			continue
 		}
 		if c, known := p.Copies[name]; known {
@@ -263,7 +263,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	now := n.cfg.Now()
 	r := &n.recovery
 	orders := storecheck.Orders{}
-	steps := map[string]step{}
+	steps := map[string]recoveryStep{}
 	setOrder := func(name string, o storecheck.Order) {
 		if orders.Streams == nil {
 			orders.Streams = map[string]storecheck.Order{}
@@ -272,11 +272,11 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	r.needs = nil
+	r.restartNeeds = nil
 	r.warnings = nil
 	r.blocker = bus.NodeFault{}
 	for _, d := range n.storeReport.Notices {
-		if o := r.checked[d.Stream]; d.Exposure != nil && o.ConsumersChecked && o.FoundAt.Equal(d.FoundAt) {
+		if o := r.consumerChecks[d.Stream]; d.Exposure != nil && o.ConsumersChecked && o.FoundAt.Equal(d.FoundAt) {
 			setOrder(d.Stream, storecheck.Order{FoundAt: d.FoundAt, ConsumersChecked: true, Skipped: o.Skipped})
 		}
 	}
@@ -285,19 +285,19 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		if live[name] != nil {
 			leader = live[name].leader
 		}
-		all := n.copiesLocked(name, leader)
+		all := n.replicaSetLocked(name, leader)
 		notice := n.noticeLocked(name)
 		own := all[n.cfg.Node]
 		isOfAccount := storecheck.IsAccountStream(name)
 		plan := planRecovery(name, all)
 		if isOfAccount {
 			plan = planAccountRecovery(name, all)
-			r.waits.observe(name, own, notice, leader != "")
+			r.stuckStarts.observe(name, own, notice, leader != "")
 		}
 		if !plan.isRoutine && n.hasOlderPeerLocked() { // that peer's position is unknown, and it would not do its part
-			plan = recoveryPlan{waits: !all.hasLeader()}
+			plan = recoveryPlan{isWaiting: !all.hasLeader()}
 		}
-		s := step{action: plan.actions[n.cfg.Node], waits: plan.waits, isLost: plan.isLost, since: r.steps[name].since}
+		s := recoveryStep{action: plan.actions[n.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: r.steps[name].since}
 		if s != r.steps[name] || s.since.IsZero() {
 			s.since = now
 		}
@@ -325,7 +325,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 			continue
 		}
 		if need, isDue := restartFor(name, notice, s.action, plan, all, now); isDue {
-			r.needs = append(r.needs, need)
+			r.restartNeeds = append(r.restartNeeds, need)
 		}
 	}
 	r.steps = steps
@@ -364,13 +364,13 @@ func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 // hasOlderPeerLocked reports whether a live peer takes no part in the recovery of streams.
 func (n *Node) hasOlderPeerLocked() bool {
 	now := n.cfg.Now()
-	return slices.ContainsFunc(slices.Collect(maps.Values(n.recovery.peers)), func(p peerCopies) bool {
-		return !p.Recovers && now.Sub(p.at) < reportTTL
+	return slices.ContainsFunc(slices.Collect(maps.Values(n.recovery.peers)), func(p peerReport) bool {
+		return !p.Recovers && now.Sub(p.receivedAt) < reportTTL
 	})
 }
 
 // delay returns how long a step must have been planned before it is taken.
-func (s step) delay(own replicaStatus, plan recoveryPlan) time.Duration {
+func (s recoveryStep) delay(own replicaStatus, plan recoveryPlan) time.Duration {
 	switch {
 	case plan.isRoutine:
 		return 0
@@ -382,7 +382,7 @@ func (s step) delay(own replicaStatus, plan recoveryPlan) time.Duration {
 
 // restartFor returns the restart that an order needs, and whether it is due.
 func restartFor(
-	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all copies, now time.Time,
+	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all replicaSet, now time.Time,
 ) (restartNeed, bool) {
 	need := restartNeed{
 		restartReason: restartReason{name, action, notice.Since.UnixNano()},
@@ -394,7 +394,7 @@ func restartFor(
 }
 
 // warnOfStepLocked adds the warning for a stream that this node has set aside, and that nothing recovers.
-func (n *Node) warnOfStepLocked(name string, s step, all copies) {
+func (n *Node) warnOfStepLocked(name string, s recoveryStep, all replicaSet) {
 	state := all[n.cfg.Node].State
 	if state != replicaSetAside && state != replicaHeld {
 		return
@@ -406,16 +406,16 @@ func (n *Node) warnOfStepLocked(name string, s step, all copies) {
 			Code: condition.StreamUnrecoverable,
 			What: "no node has a copy from which " + name + " can be recovered", Next: "unibusctl help when-something-is-wrong",
 		}
-	case s.waits && n.hasOlderPeerLocked():
+	case s.isWaiting && n.hasOlderPeerLocked():
 		w = bus.NodeFault{Code: condition.RecoveryBlocked, What: name + " waits until all nodes run this release", Next: "unibusctl help upgrade"}
-	case s.waits && len(all) >= stream.Replicas:
+	case s.isWaiting && len(all) >= stream.Replicas:
 		w = bus.NodeFault{
 			Code: condition.RecoveryBlocked,
 			What: fmt.Sprintf("%s waits until the store check of %s has kept its files; repair that, or go on without them", name,
-				strings.Join(all.in(replicaGood), " and ")),
+				strings.Join(all.nodesIn(replicaGood), " and ")),
 			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
 		}
-	case s.waits:
+	case s.isWaiting:
 		w = bus.NodeFault{
 			Code: condition.RecoveryBlocked,
 			What: fmt.Sprintf("%s waits for %s, which may have the only good copy; start it, or go on without it", name, n.silentNodesLocked(all)),
@@ -431,7 +431,7 @@ func (n *Node) warnOfStepLocked(name string, s step, all copies) {
 }
 
 // silentNodesLocked names the nodes that have not described their copy.
-func (n *Node) silentNodesLocked(all copies) string {
+func (n *Node) silentNodesLocked(all replicaSet) string {
 	var silent []string
 	for _, p := range n.allNodes {
 		if _, known := all[p.Node]; !known {

@@ -63,7 +63,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 	if len(n.cfg.ServerCommand) == 0 {
 		return nil
 	}
-	if needs := n.restartNeeds(condition.RestartToRecover); len(needs) > 0 {
+	if needs := n.pendingRestarts(condition.RestartToRecover); len(needs) > 0 {
 		if n.recoveryRequestedAt.IsZero() {
 			n.recoveryRequestedAt = in.now
 		}
@@ -75,7 +75,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 	}
 	n.recoveryRequestedAt = time.Time{}
 	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy} {
-		if len(n.restartNeeds(code)) == 0 {
+		if len(n.pendingRestarts(code)) == 0 {
 			continue
 		}
 		isSafe := !n.isPeerCatchingUp() && in.mayRequestRestart()
@@ -100,14 +100,14 @@ func (n *Node) isStoppingFor(code bus.FaultCode) bool {
 	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.Code == code })
 }
 
-// restartNeeds returns the untried orders that need the restart with this code. If the server has stopped for that restart, it
+// pendingRestarts returns the untried orders that need the restart with this code. If the server has stopped for that restart, it
 // marks all orders as tried.
-func (n *Node) restartNeeds(code bus.FaultCode) (needs []restartNeed) {
+func (n *Node) pendingRestarts(code bus.FaultCode) (needs []restartNeed) {
 	hasStopped := !n.health.unreachableSince.IsZero() && n.supervisor.stopCode == code
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, need := range n.recovery.needs {
+	for _, need := range n.recovery.restartNeeds {
 		if hasStopped { // the check carries out all orders
 			n.restartedFor[need.restartReason] = now
 		}

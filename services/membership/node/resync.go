@@ -385,7 +385,7 @@ func (n *Node) planDoubtsLocked() *storecheck.ResyncOrder {
 	result := n.doubtsLocked()
 	if result.ShouldRestart {
 		reason := restartReason{storecheck.SuspectStreams, storecheck.ActionReplace, result.order.At.UnixNano() + int64(result.order.Replacements)}
-		n.recovery.needs = append(n.recovery.needs, restartNeed{restartReason: reason, needsPermit: true})
+		n.recovery.restartNeeds = append(n.recovery.restartNeeds, restartNeed{restartReason: reason, needsPermit: true})
 	}
 	return result.order
 }

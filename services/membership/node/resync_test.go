@@ -32,7 +32,7 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 			{NodeReport: bus.NodeReport{Node: "n2", Able: true}, lastSeen: now},
 			{NodeReport: bus.NodeReport{Node: "n3", Able: true}, lastSeen: now},
 		}}
-		n.recovery.peers = map[string]peerCopies{
+		n.recovery.peers = map[string]peerReport{
 			"n1": {recoveryReport: recoveryReport{EmptyStart: c.report}}, "n2": {recoveryReport: recoveryReport{EmptyStart: &emptyStartReport{}}},
 		}
 		f, isNewer := n.describePeersLocked(&storecheck.ResyncState{At: now}, now)

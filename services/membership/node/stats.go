@@ -84,7 +84,7 @@ type statsCollector struct {
 	perMinute    []int64 // messages of each minute, oldest first
 
 	config      loadedconf.Reader
-	progress    copyProgress
+	progress    stallDetector
 	faults      []sys.StoreFault     // of account BUS, at the last measurement
 	faultySince map[string]time.Time // since when the server has reported each stream of account BUS as unhealthy
 	idleSince   map[string]time.Time // by stream: since when the local replica has failed, or has known no leader
