@@ -111,7 +111,7 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 		{Stream: "shop/SINGLE", State: storecheck.StateUnrepaired},
 		{Stream: "shop/REPLACED", State: storecheck.StateQuarantined, NotCausedByApp: true},
 	}
-	n.resync.doubted = []string{"shop/ODD"}
+	n.resync.suspectIDs = []string{"shop/ODD"}
 	if gate, metric := n.DamagedReplicas(), n.countAllDamagedLocked("n1"); gate != 0 || metric != 3 {
 		t.Errorf("%d replicas close the gate, and the metric is %d", gate, metric)
 	}

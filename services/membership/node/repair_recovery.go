@@ -72,7 +72,7 @@ func (n *Node) localRecoveryReport() recoveryReport {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	own := n.recovery.local
-	n.addDoubtsLocked(&own)
+	n.addSuspectsLocked(&own)
 	return own
 }
 
@@ -211,7 +211,7 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 			replica = &liveReplica{isFailed: true}
 		}
 		c, known := describeReplica(n.noticeLocked(name), replica, n.cfg.Now())
-		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.doubted, name)
+		hasFewerMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.suspectIDs, name)
 		if c.State == replicaGood && hasFewerMessages {
 			c.State = replicaUntrusted
 		}
@@ -330,7 +330,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	}
 	r.steps = steps
 	n.warnOfStuckStartLocked()
-	orders.Resync = n.planDoubtsLocked()
+	orders.Resync = n.planResyncLocked()
 	for name, order := range n.ordersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)

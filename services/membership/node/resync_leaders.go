@@ -15,7 +15,7 @@ import (
 // cannot decline an election, so this only shortens the time in which a consumer can skip messages. For rooms, see stepDownDamaged
 // and protectConsumers.
 
-func (n *Node) stepDownDoubted(ctx context.Context, run *doubtRun) (failed error) {
+func (n *Node) stepDownSuspects(ctx context.Context, run *suspectMonitor) (failed error) {
 	for account, handovers := range n.planHandovers(run) {
 		if err := n.handOver(ctx, account, handovers); err != nil {
 			n.cfg.Log.Error("this node leads what may lack messages, and cannot step down", "account", account, "err", err)
@@ -40,7 +40,7 @@ func (n *Node) chooseSuccessorsLocked(s suspect.Stream, standing suspect.Compari
 	return nodes
 }
 
-func (n *Node) planHandovers(run *doubtRun) map[bus.AppAccount][]handover {
+func (n *Node) planHandovers(run *suspectMonitor) map[bus.AppAccount][]handover {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	byAccount := map[bus.AppAccount][]handover{}

@@ -19,35 +19,35 @@ const (
 	roundInterval = time.Second
 	// roundPausePerReplica is added for each replica, which bounds the bytes that the rounds put on the links.
 	roundPausePerReplica = time.Millisecond
-	// askTTL is how long a node publishes rounds after another has asked for them.
-	askTTL = 15 * time.Second
+	// roundRequestTTL is how long a node publishes rounds after another has asked for them.
+	roundRequestTTL = 15 * time.Second
 	// echoTTL is how long a node names a round that it has heard.
 	echoTTL = time.Minute
-	// absenceTime is the pause between two health reports of a node after which one of the two nodes has been away.
-	absenceTime = checkInterval + 1500*time.Millisecond
+	// outageThreshold is the pause between two health reports of a node after which one of the two nodes has been away.
+	outageThreshold = checkInterval + 1500*time.Millisecond
 )
 
 // rounds is the state of the exchange. Node.mu guards it.
 type rounds struct {
-	asks    bool // this node has a replica to compare
-	askedAt time.Time
+	isNeeded    bool // this node has a replica to compare
+	requestedAt time.Time
 
-	sentAt map[uint64]time.Time // by the number of this node's round
-	heard  map[string]heardRound
+	sentAt       map[uint64]time.Time // by the number of this node's round
+	lastReceived map[string]receivedRound
 
 	completeAt [2]time.Time // when the two newest complete rounds of this node began, the older first
 }
 
-type heardRound struct {
+type receivedRound struct {
 	number uint64
 	at     time.Time
 }
 
-// noteReturn begins a comparison of all replicas, because this node or another has been away.
-func (n *Node) noteReturn() {
+// recordRejoin begins a comparison of all replicas, because this node or another has been away.
+func (n *Node) recordRejoin() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.resync.returnedAt = n.cfg.Now()
+	n.resync.rejoinedAt = n.cfg.Now()
 	wake(n.roundDue)
 }
 
@@ -62,10 +62,10 @@ func wake(due chan<- struct{}) {
 func (n *Node) isRoundWanted() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.asksForRoundsLocked() || n.cfg.Now().Sub(n.rounds.askedAt) < askTTL
+	return n.needsRoundsLocked() || n.cfg.Now().Sub(n.rounds.requestedAt) < roundRequestTTL
 }
 
-func (n *Node) asksForRoundsLocked() bool { return n.rounds.asks || n.resync.isComparing() }
+func (n *Node) needsRoundsLocked() bool { return n.rounds.isNeeded || n.resync.isComparing() }
 
 // publishRounds runs until ctx ends.
 func (n *Node) publishRounds(ctx context.Context) {
@@ -81,7 +81,7 @@ func (n *Node) publishRounds(ctx context.Context) {
 		began := time.Now()
 		replicas := n.publishRound(ctx, &counter, number)
 		pause := roundInterval*3/4 + rand.N(roundInterval/2) + time.Duration(replicas)*roundPausePerReplica
-		_ = stream.Pause(ctx, max(pause, doubtPauseFactor*time.Since(began)))
+		_ = stream.Pause(ctx, max(pause, pollPauseFactor*time.Since(began)))
 	}
 }
 
@@ -93,15 +93,15 @@ func (n *Node) publishRound(ctx context.Context, counter *suspect.Counter, numbe
 	}
 	began := n.cfg.Now()
 	n.mu.Lock()
-	round.WantsRounds = n.asksForRoundsLocked()
-	for node, heard := range n.rounds.heard {
+	round.WantsRounds = n.needsRoundsLocked()
+	for node, heard := range n.rounds.lastReceived {
 		if age := began.Sub(heard.at); age >= 0 && age < echoTTL {
 			round.LastReceived[node] = suspect.Echo{Number: heard.number, Age: age}
 		}
 	}
 	n.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(ctx, doubtTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	counts, replicas, isComplete, err := counter.Count(ctx, n.cfg.Monitor, n.cfg.Node, began)
 	if err != nil { // runChecks reports an unresponsive server
@@ -137,9 +137,9 @@ func (n *Node) recordRound(data []byte) bool {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.rounds.heard[round.Node] = heardRound{round.Number, now}
+	n.rounds.lastReceived[round.Node] = receivedRound{round.Number, now}
 	if round.WantsRounds {
-		n.rounds.askedAt = now
+		n.rounds.requestedAt = now
 		wake(n.roundDue)
 	}
 	echo := round.LastReceived[n.cfg.Node]

@@ -59,17 +59,17 @@ func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
 // checkDifferencesLocked examines the streams whose replicas are suspect, differ, or recently differed. It marks
 // a local replica as a suspect if it is missing messages, and returns a warning if it has unexplained extra
 // messages. It doesn't decide on repairs.
-func (n *Node) checkDifferencesLocked(run *doubtRun, now time.Time) (found doubtFindings) {
-	found.standings = map[string]suspect.Comparison{}
+func (n *Node) checkDifferencesLocked(run *suspectMonitor, now time.Time) (found comparisonFindings) {
+	found.comparisons = map[string]suspect.Comparison{}
 	var checked []suspect.Stream
-	for _, id := range run.streamsOfInterest() {
+	for _, id := range run.watchedStreams() {
 		s, wasFetched := run.streams[id]
 		if !wasFetched {
 			continue
 		}
 
 		comparison := n.compareWithPeersLocked(s.Key(), id, s.Config.Expiry, now)
-		found.standings[id] = comparison
+		found.comparisons[id] = comparison
 		checked = append(checked, s)
 		found.isUnsettled = found.isUnsettled || comparison.IsUnsettled()
 
@@ -90,22 +90,22 @@ func (n *Node) checkDifferencesLocked(run *doubtRun, now time.Time) (found doubt
 		if slices.ContainsFunc(comparison.Peers, func(p suspect.Peer) bool {
 			return !p.IsTrusted && p.HasFewer >= suspect.Certain
 		}) {
-			run.hadLoss[id] = true
+			run.peerHadLoss[id] = true
 		}
 	}
 
 	// Forget a loss once all replicas are equal again, or the stream is deleted.
-	maps.DeleteFunc(run.hadLoss, func(id string, _ bool) bool {
-		return found.standings[id].AreAllEqual() || run.isGone(id)
+	maps.DeleteFunc(run.peerHadLoss, func(id string, _ bool) bool {
+		return found.comparisons[id].AreAllEqual() || run.isGone(id)
 	})
 
 	// Track consumer leaders, because a consumer led by an incomplete replica may skip messages.
-	run.leads.Observe(n.cfg.Node, checked)
+	run.skipDetector.Observe(n.cfg.Node, checked)
 	return found
 }
 
 // markMissingMessages records that the local replica of s is missing messages, and logs it the first time.
-func (n *Node) markMissingMessages(run *doubtRun, s suspect.Stream, comparison suspect.Comparison, now time.Time) {
+func (n *Node) markMissingMessages(run *suspectMonitor, s suspect.Stream, comparison suspect.Comparison, now time.Time) {
 	if !run.Suspects[s.ID()].HasConfirmedLoss() {
 		n.cfg.Log.Warn("this node's replica of a stream is short", "stream", s.ID(), "found", comparison.String())
 	}
@@ -114,9 +114,9 @@ func (n *Node) markMissingMessages(run *doubtRun, s suspect.Stream, comparison s
 
 // explainsSurplus reports whether there is a harmless explanation for the local replica of s having more
 // messages than both peers.
-func (r *doubtRun) explainsSurplus(s suspect.Stream, comparison suspect.Comparison) bool {
+func (r *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Comparison) bool {
 	// If one peer lost messages, the loss may have spread to the other. Ours may then be the last copy.
-	if r.hadLoss[s.ID()] {
+	if r.peerHadLoss[s.ID()] {
 		return false
 	}
 
@@ -132,10 +132,10 @@ func (r *doubtRun) explainsSurplus(s suspect.Stream, comparison suspect.Comparis
 
 // updateRejoinCheckLocked advances the check of all local replicas that runs after any node rejoins the cluster.
 // The check finishes when every replica has been compared with its peers or is a suspect, or when it times out.
-func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
+func (n *Node) updateRejoinCheckLocked(run *suspectMonitor, now time.Time) {
 	// Start over if a node has rejoined since the last call.
-	if !run.rejoin.At.Equal(n.resync.returnedAt) {
-		run.rejoin = suspect.RejoinCheck{At: n.resync.returnedAt}
+	if !run.rejoin.At.Equal(n.resync.rejoinedAt) {
+		run.rejoin = suspect.RejoinCheck{At: n.resync.rejoinedAt}
 	}
 	if !n.resync.isComparing() {
 		return
@@ -166,6 +166,6 @@ func (n *Node) updateRejoinCheckLocked(run *doubtRun, now time.Time) {
 	}
 
 	if allCompared || run.rejoin.HasTimedOut(now) {
-		n.resync.comparedAt = run.rejoin.At // marks the check as finished
+		n.resync.comparedRejoinAt = run.rejoin.At // marks the check as finished
 	}
 }

@@ -16,17 +16,17 @@ import (
 
 // This file tells operators about the replicas in doubt, and about the consumers that they have led.
 
-// doubtWarningsLocked returns the state of the repair, followed by the streams and consumers concerned.
-func (n *Node) doubtWarningsLocked() (warnings []bus.NodeFault) {
-	result := n.doubtsLocked()
+// resyncWarningsLocked returns the state of the repair, followed by the streams and consumers concerned.
+func (n *Node) resyncWarningsLocked() (warnings []bus.NodeFault) {
+	result := n.resyncResultLocked()
 	if s := result.Status; s != nil && s.IsWarning {
 		warnings = append(warnings, bus.NodeFault{Code: condition.ReplicaIncomplete, What: s.What, Next: s.Next})
 	}
 	return append(warnings, result.warnings...)
 }
 
-// shortWarningsLocked names the replicas whose counts have shown a loss.
-func (n *Node) shortWarningsLocked(run *doubtRun, standings map[string]suspect.Comparison, status *suspect.Status) (warnings []bus.NodeFault) {
+// missingMessageWarningsLocked names the replicas whose counts have shown a loss.
+func (n *Node) missingMessageWarningsLocked(run *suspectMonitor, standings map[string]suspect.Comparison, status *suspect.Status) (warnings []bus.NodeFault) {
 	for _, id := range slices.Sorted(maps.Keys(run.Suspects)) {
 		s := run.Suspects[id]
 		hasWarning := slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == id && d.Node == n.cfg.Node })
@@ -57,12 +57,12 @@ func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFaul
 	return warnings
 }
 
-// noteSkips remembers the consumers that a short replica has led past messages that it may lack.
-func (n *Node) noteSkips(run *doubtRun, now time.Time) {
+// recordSkips remembers the consumers that a short replica has led past messages that it may lack.
+func (n *Node) recordSkips(run *suspectMonitor, now time.Time) {
 	isCleared := func(s storecheck.Skip) bool { return !s.FoundAt.After(run.store.SkipsClearedAt) }
 	run.skips = slices.DeleteFunc(slices.Clone(run.skips), isCleared)
 	for _, s := range run.Suspects {
-		for _, skip := range run.leads.NewSkips(s, now) {
+		for _, skip := range run.skipDetector.NewSkips(s, now) {
 			n.cfg.Log.Error("a consumer may have skipped messages, because a short replica led it",
 				"stream", skip.Stream, "consumer", skip.Consumer, "first", skip.First, "last", skip.Last)
 			run.skips = storecheck.AddSkip(run.skips, skip)
@@ -70,7 +70,7 @@ func (n *Node) noteSkips(run *doubtRun, now time.Time) {
 	}
 }
 
-func (n *Node) logDoubts(was, is *suspect.Status) {
+func (n *Node) logResyncStatus(was, is *suspect.Status) {
 	wasWarning := was != nil && was.IsWarning
 	switch {
 	case is == nil && wasWarning:
@@ -80,13 +80,13 @@ func (n *Node) logDoubts(was, is *suspect.Status) {
 	}
 }
 
-// isRepairedByNodeLocked reports whether a difference is that of a room whose node compares or repairs it, and so needs no operator yet.
-func (n *Node) isRepairedByNodeLocked(d replica.Difference) bool {
+// isHandledByResyncLocked reports whether a difference is that of a room whose node compares or repairs it, and so needs no operator yet.
+func (n *Node) isHandledByResyncLocked(d replica.Difference) bool {
 	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
 		return true
 	}
 	if d.Node == n.cfg.Node {
-		return n.resync.isRepairing() && slices.Contains(n.resync.doubted, d.Stream)
+		return n.resync.isResyncing() && slices.Contains(n.resync.suspectIDs, d.Stream)
 	}
 	report := n.recovery.peers[d.Node]
 	return report.IsRepairing && slices.Contains(report.Doubted, d.Stream)

@@ -45,10 +45,10 @@ type supervisor struct {
 	isConnected func() bool // this process has a connection to the server
 	actions     chan string // the next argument for the command: "start" or "stop"
 
-	stopReason     string        // why the server was stopped; "" once it answers again
-	stopCode       bus.FaultCode // the code of stopReason
-	restartsAtOnce bool          // see isStoppedToRestart
-	requestedAt    time.Time
+	stopReason          string        // why the server was stopped; "" once it answers again
+	stopCode            bus.FaultCode // the code of stopReason
+	restartsImmediately bool          // see isStoppedToRestart
+	requestedAt         time.Time
 
 	mu       sync.Mutex
 	peerAPIs map[string]string // host:port by node
@@ -91,44 +91,44 @@ func (s *supervisor) decide(d decision, health *serverHealth) string {
 		}
 	case d.outOfService && d.stopFault().mustStop:
 		f := d.stopFault()
-		s.noteStop(f.Code, "its nats-server was stopped: "+f.What, condition.IsRepairRestart(f.Code))
+		s.recordStop(f.Code, "its nats-server was stopped: "+f.What, condition.IsRepairRestart(f.Code))
 		request("stop", stopRetryInterval)
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
 		// Restart without the peers' consent: if all disks were full, none can give it. This server runs no
 		// streams, so the restart harms nothing, and nothing else enables JetStream again.
-		s.noteStop(condition.WriteFailed, enableJetStreamText, true)
+		s.recordStop(condition.WriteFailed, enableJetStreamText, true)
 		request("stop", stopRetryInterval)
 	case !health.hangingSince.IsZero() && now.Sub(health.hangingSince) >= frozenTimeout && !s.isConnected():
 		switch hasTriedStop := s.requestedAt.After(health.hangingSince); {
-		case hasTriedStop && s.stopCode == condition.ServerHangs && s.restartsAtOnce:
+		case hasTriedStop && s.stopCode == condition.ServerHangs && s.restartsImmediately:
 			// A firewall that drops packets looks like a frozen server, but a stop does not
 			// help. The server may be down now, or somebody has started it.
 			request("start", startRetryInterval)
 		case !hasTriedStop && health.peersServing:
 			// Stop without the peers' consent, which cannot arrive through a frozen server. They already
 			// serve without it, and its clients move to them only when their connections close.
-			s.noteStop(condition.ServerHangs, frozenText, true)
+			s.recordStop(condition.ServerHangs, frozenText, true)
 			request("stop", stopRetryInterval)
 		}
 	case health.hangingSince.IsZero():
 		// The server responds again, so a later fault need not wait for a retry interval.
-		s.noteStop("", "", false)
+		s.recordStop("", "", false)
 		s.requestedAt = time.Time{}
 	}
 	return s.stopReason
 }
 
-func (s *supervisor) noteStop(code bus.FaultCode, reason string, restartsAtOnce bool) {
+func (s *supervisor) recordStop(code bus.FaultCode, reason string, restartsAtOnce bool) {
 	s.stopCode = code
 	s.stopReason = reason
-	s.restartsAtOnce = restartsAtOnce
+	s.restartsImmediately = restartsAtOnce
 }
 
 // isStoppedToRestart reports whether this node has stopped its server only to start it again, and not for a fault of the disk or
 // the clock that takes time to pass. Until the server is back, its streams with one replica are away, and a second failure costs
 // the quorum. A start that does not help is repeated at the usual pace.
 func (s *supervisor) isStoppedToRestart(downtime time.Duration) bool {
-	return s.restartsAtOnce && downtime < stopRetryInterval
+	return s.restartsImmediately && downtime < stopRetryInterval
 }
 
 // enoughFreeBytes is the free space that suffices for a restart on a disk of any size.
