@@ -13,7 +13,7 @@ func (n *Node) DiskFault() bus.NodeFault {
 	if n.cfg.StoreReport == "" {
 		return bus.NodeFault{}
 	}
-	refusal := storecheck.DiskRecords(n.cfg.StoreReport).OwnRefusal()
+	refusal := storecheck.DiskRecords(n.cfg.StoreReport).FindLocalBlocker()
 	if refusal == nil {
 		return bus.NodeFault{}
 	}

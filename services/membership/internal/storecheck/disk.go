@@ -16,7 +16,7 @@ func DiskRecords(reportPath string) storedisk.Records {
 }
 
 // diskProblem is not nil while the files at the store's path may be another store. They are then neither judged nor changed.
-func (s *Store) diskProblem() *storedisk.Refusal { return DiskRecords(s.reportPath).OwnRefusal() }
+func (s *Store) diskProblem() *storedisk.Refusal { return DiskRecords(s.reportPath).FindLocalBlocker() }
 
 // checkIfDiskUsable is checkAll, unless the store's disk is refused. The watcher then forgets what it knows of the former files.
 func (w *watcher) checkIfDiskUsable(ctx context.Context) Report {

@@ -14,13 +14,13 @@ import (
 // Exchange records that the path of the store led to other files while the server ran. It is the zero value if the details
 // could not be saved.
 type Exchange struct {
-	At      time.Time `json:"at,omitzero"`
-	Former  string    `json:"former,omitempty"`  // where the files are on which the server ran
-	Present string    `json:"present,omitempty"` // where the path led afterwards
+	At             time.Time `json:"at,omitzero"`
+	FormerLocation string    `json:"former,omitempty"`  // where the files are on which the server ran
+	Present        string    `json:"present,omitempty"` // where the path led afterwards
 
 	// The server ran these streams, so it may have written to them in either place.
-	OnlyCopies []string `json:"only_copies,omitempty"` // they have one replica
-	Replicated []string `json:"replicated,omitempty"`
+	SingleReplica []string `json:"only_copies,omitempty"` // they have one replica
+	Replicated    []string `json:"replicated,omitempty"`
 }
 
 // readExchange returns nil if there was none.
@@ -57,7 +57,7 @@ func (e *Exchange) addStreams(root *os.Root) {
 		if json.Unmarshal(data, &config) == nil && config.Replicas > 1 {
 			e.Replicated = append(e.Replicated, name)
 		} else {
-			e.OnlyCopies = append(e.OnlyCopies, name)
+			e.SingleReplica = append(e.SingleReplica, name)
 		}
 	}
 }

@@ -32,7 +32,7 @@ func (r Records) Guard(storeDir string, pid int, now func() time.Time) (*Exchang
 		return nil, err
 	}
 	defer store.close()
-	_, _ = unix.InotifyAddWatch(g.renames, storeDir, unix.IN_MOVE_SELF|unix.IN_MOVE|unix.IN_DELETE) // else guardInterval must do
+	_, _ = unix.InotifyAddWatch(g.renamesFD, storeDir, unix.IN_MOVE_SELF|unix.IN_MOVE|unix.IN_DELETE) // else guardInterval must do
 	for {
 		if store.isExchanged() && g.isServerRunning() { // whoever has stopped the server may change its store
 			return r.killServer(g, store, now())
@@ -54,23 +54,23 @@ func (r Records) killServer(g *guard, store *openStore, now time.Time) (*Exchang
 }
 
 // guard has the descriptors by which the kernel announces changes. They are no os.File, whose poller would consume the events.
-type guard struct{ server, mounts, renames int }
+type guard struct{ serverFD, mountsFD, renamesFD int }
 
 func newGuard(pid int) (*guard, error) {
 	server, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open process %d: %w", pid, err)
 	}
-	mounts, err := unix.Open(ownMountsFile, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	mounts, err := unix.Open(mountInfoFile, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open %s: %w", ownMountsFile, err), unix.Close(server))
+		return nil, errors.Join(fmt.Errorf("open %s: %w", mountInfoFile, err), unix.Close(server))
 	}
 	renames, _ := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK) // a user has only few; poll ignores the -1 of a failure
 	return &guard{server, mounts, renames}, nil
 }
 
 func (g *guard) close() {
-	for _, fd := range []int{g.server, g.mounts, g.renames} {
+	for _, fd := range []int{g.serverFD, g.mountsFD, g.renamesFD} {
 		_ = unix.Close(fd) // nothing was written
 	}
 }
@@ -78,15 +78,15 @@ func (g *guard) close() {
 // wait returns when something may have changed, or after the timeout.
 func (g *guard) wait(timeout time.Duration) (hasServerEnded bool, err error) {
 	events := []unix.PollFd{
-		{Fd: int32(g.server), Events: unix.POLLIN},
-		{Fd: int32(g.mounts), Events: unix.POLLPRI},
-		{Fd: int32(g.renames), Events: unix.POLLIN},
+		{Fd: int32(g.serverFD), Events: unix.POLLIN},
+		{Fd: int32(g.mountsFD), Events: unix.POLLPRI},
+		{Fd: int32(g.renamesFD), Events: unix.POLLIN},
 	}
 	if _, err := unix.Poll(events, int(timeout.Milliseconds())); err != nil && !errors.Is(err, unix.EINTR) {
 		return false, fmt.Errorf("wait for a change of the mounts: %w", err)
 	}
 	if events[2].Revents != 0 {
-		_, _ = unix.Read(g.renames, make([]byte, 4096)) // which name it was does not matter
+		_, _ = unix.Read(g.renamesFD, make([]byte, 4096)) // which name it was does not matter
 	}
 	return events[0].Revents != 0, nil
 }
@@ -109,14 +109,14 @@ func (g *guard) isServerRunning() bool {
 }
 
 func (g *guard) signal(sig unix.Signal) {
-	_ = unix.PidfdSendSignal(g.server, sig, nil, 0) // it fails if the server has ended
+	_ = unix.PidfdSendSignal(g.serverFD, sig, nil, 0) // it fails if the server has ended
 }
 
 // openStore is the directory on which the server runs. It stays readable after it was covered, unmounted or moved.
 type openStore struct {
 	path     string
 	root     *os.Root
-	identity fs.FileInfo
+	dirInfo  fs.FileInfo
 	realPath string // without symbolic links
 	mount    mount
 }
@@ -126,12 +126,12 @@ func openRoot(path string) (*openStore, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &openStore{path: path, root: root, realPath: resolve(path)}
-	if s.identity, err = root.Stat("."); err != nil {
+	s := &openStore{path: path, root: root, realPath: resolveSymlinks(path)}
+	if s.dirInfo, err = root.Stat("."); err != nil {
 		return nil, errors.Join(err, root.Close())
 	}
 	mounts, _ := OwnMounts() // only for the words of an Exchange
-	s.mount = mounts.holding(s.realPath)
+	s.mount = mounts.containing(s.realPath)
 	return s, nil
 }
 
@@ -143,18 +143,18 @@ func (s *openStore) isExchanged() bool {
 	if err != nil {
 		return errors.Is(err, fs.ErrNotExist)
 	}
-	return !os.SameFile(present, s.identity)
+	return !os.SameFile(present, s.dirInfo)
 }
 
 func (s *openStore) describeExchange(now time.Time) *Exchange {
 	mounts, _ := OwnMounts() // only for the words
-	presentPath := resolve(s.path)
-	present := mounts.holding(presentPath)
+	presentPath := resolveSymlinks(s.path)
+	present := mounts.containing(presentPath)
 	formerPath := s.realPath
 	if present == s.mount {
 		formerPath = s.movedPath()
 	}
-	e := &Exchange{At: now.UTC(), Former: s.mount.describe(formerPath), Present: present.describe(presentPath)}
+	e := &Exchange{At: now.UTC(), FormerLocation: s.mount.describe(formerPath), Present: present.describe(presentPath)}
 	e.addStreams(s.root)
 	return e
 }

@@ -21,7 +21,7 @@ type guarded struct {
 
 func startGuarded(t *testing.T) *guarded {
 	t.Helper()
-	g := &guarded{records: newRecords(t), dir: filepath.Join(resolve(t.TempDir()), "store"), result: make(chan *Exchange, 1)}
+	g := &guarded{records: newRecords(t), dir: filepath.Join(resolveSymlinks(t.TempDir()), "store"), result: make(chan *Exchange, 1)}
 	for stream, config := range map[string]string{"APP_shop/streams/KV_carts": `{"num_replicas":1}`, "BUS/streams/ROOM_ops": `{"num_replicas":3}`} {
 		check(t, os.MkdirAll(filepath.Join(rootOf(g.dir), stream), 0o700))
 		check(t, os.WriteFile(filepath.Join(rootOf(g.dir), stream, "meta.inf"), []byte(config), 0o600))
@@ -62,16 +62,16 @@ func TestGuardKillsTheServerOfAMovedStore(t *testing.T) {
 	if got := g.endingSignal(); got != syscall.SIGKILL {
 		t.Fatalf("the server has ended by %v", got)
 	}
-	if refusal := g.records.OwnRefusal(); refusal == nil || refusal.Exchange == nil {
+	if refusal := g.records.FindLocalBlocker(); refusal == nil || refusal.Exchange == nil {
 		t.Fatalf("the next start is not refused: %+v", refusal)
 	}
 	<-g.result
-	e := g.records.OwnRefusal().Exchange
-	if !slices.Equal(e.OnlyCopies, []string{"shop/KV_carts"}) || !slices.Equal(e.Replicated, []string{"ROOM_ops"}) {
-		t.Errorf("it names %q and %q", e.OnlyCopies, e.Replicated)
+	e := g.records.FindLocalBlocker().Exchange
+	if !slices.Equal(e.SingleReplica, []string{"shop/KV_carts"}) || !slices.Equal(e.Replicated, []string{"ROOM_ops"}) {
+		t.Errorf("it names %q and %q", e.SingleReplica, e.Replicated)
 	}
-	if !strings.Contains(e.Former, "/store.old/jetstream") || !strings.Contains(e.Present, "/store/jetstream") {
-		t.Errorf("the places are %q and %q", e.Former, e.Present)
+	if !strings.Contains(e.FormerLocation, "/store.old/jetstream") || !strings.Contains(e.Present, "/store/jetstream") {
+		t.Errorf("the places are %q and %q", e.FormerLocation, e.Present)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestGuardEndsWithItsServer(t *testing.T) {
 		t.Errorf("the server has ended by %v", got)
 	}
 	check(t, os.RemoveAll(g.dir))
-	if e := <-g.result; e != nil || g.records.OwnRefusal() != nil {
+	if e := <-g.result; e != nil || g.records.FindLocalBlocker() != nil {
 		t.Errorf("an exchange is reported: %+v", e)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-const ownMountsFile = "/proc/self/mountinfo"
+const mountInfoFile = "/proc/self/mountinfo"
 
 // mount is a line of mountinfo: see proc_pid_mountinfo(5).
 type mount struct {
@@ -28,7 +28,7 @@ type Mounts struct{ all []mount }
 // OwnMounts returns the mounts of this process. In the sandbox of a unit they include bind mounts that systemd has made, so a
 // directory may look mounted when it is not.
 func OwnMounts() (Mounts, error) {
-	f, err := os.Open(ownMountsFile)
+	f, err := os.Open(mountInfoFile)
 	if err != nil {
 		return Mounts{}, err
 	}
@@ -79,8 +79,8 @@ func (m Mounts) leadingTo(path string) (chain []mount) {
 	return slices.DeleteFunc(chain, func(link mount) bool { return link.fsType == "autofs" })
 }
 
-// holding returns the mount that has the files of a path. It is the zero value in a chroot, whose root is not listed.
-func (m Mounts) holding(path string) mount {
+// containing returns the mount that has the files of a path. It is the zero value in a chroot, whose root is not listed.
+func (m Mounts) containing(path string) mount {
 	chain := m.leadingTo(path)
 	if len(chain) == 0 {
 		return mount{}
@@ -98,22 +98,22 @@ func (m mount) describe(path string) string {
 
 // DescribeStore says on which file system the server with this store_dir would find its files now.
 func (m Mounts) DescribeStore(storeDir string) string {
-	path := resolve(rootOf(storeDir))
-	return m.holding(path).describe(path)
+	path := resolveSymlinks(rootOf(storeDir))
+	return m.containing(path).describe(path)
 }
 
 func isWithin(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
 
-// resolve follows the symbolic links in as much of a path as exists.
-func resolve(path string) string {
+// resolveSymlinks follows the symbolic links in as much of a path as exists.
+func resolveSymlinks(path string) string {
 	path, _ = filepath.Abs(path) // it fails only without a working directory
 	if resolved, err := filepath.EvalSymlinks(path); err == nil {
 		return resolved
 	}
 	if parent := filepath.Dir(path); parent != path {
-		return filepath.Join(resolve(parent), filepath.Base(path))
+		return filepath.Join(resolveSymlinks(parent), filepath.Base(path))
 	}
 	return path
 }

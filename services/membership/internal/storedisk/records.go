@@ -16,39 +16,39 @@ const DefaultDir = "/etc/unibus/disk"
 // the membership service reads.
 type Records string
 
-func (r Records) placeFile() string { return filepath.Join(string(r), "mount.json") }
+func (r Records) locationFile() string { return filepath.Join(string(r), "mount.json") }
 
 func (r Records) exchangeFile() string { return filepath.Join(string(r), "exchange.json") }
 
-// place is where the store was at the last start of the server.
-type place struct {
+// storeLocation is where the store was at the last start of the server.
+type storeLocation struct {
 	// Mount is the mount point. It is empty if the store has no mount of its own, and so cannot be missing without the Records.
 	Mount string `json:"mount"`
 	// IsOwnDevice tells the disk from a bind mount of the empty directory on which the disk belongs.
 	IsOwnDevice bool `json:"own_device,omitempty"`
 }
 
-// placeOf returns the place of a path that has no symbolic links.
-func (r Records) placeOf(path string, mounts Mounts) place {
-	records := resolve(string(r))
-	m := mounts.holding(path)
+// locationOf returns the place of a path that has no symbolic links.
+func (r Records) locationOf(path string, mounts Mounts) storeLocation {
+	records := resolveSymlinks(string(r))
+	m := mounts.containing(path)
 	if m == (mount{}) || slices.Contains(mounts.leadingTo(records), m) {
-		return place{}
+		return storeLocation{}
 	}
-	return place{Mount: m.point, IsOwnDevice: m.device != mounts.holding(records).device}
+	return storeLocation{Mount: m.point, IsOwnDevice: m.device != mounts.containing(records).device}
 }
 
-func (r Records) isMounted(was place, mounts Mounts) bool {
-	now := r.placeOf(was.Mount, mounts)
+func (r Records) isMounted(was storeLocation, mounts Mounts) bool {
+	now := r.locationOf(was.Mount, mounts)
 	return now.Mount == was.Mount && (now.IsOwnDevice || !was.IsOwnDevice)
 }
 
 // Refusal returns why the server must not start, or nil. It touches no store, so it returns even if the disk hangs.
 func (r Records) Refusal(mounts Mounts) *Refusal {
 	refusal := Refusal{Exchange: r.readExchange()}
-	var was place
-	if exists(r.placeFile()) {
-		refusal.Unreadable = readJSON(r.placeFile(), &was)
+	var was storeLocation
+	if exists(r.locationFile()) {
+		refusal.Unreadable = readJSON(r.locationFile(), &was)
 	}
 	if was.Mount != "" && !r.isMounted(was, mounts) {
 		refusal.MissingMount = was.Mount
@@ -59,8 +59,8 @@ func (r Records) Refusal(mounts Mounts) *Refusal {
 	return &refusal
 }
 
-// OwnRefusal is Refusal with the mounts of this process. In a sandbox it may miss what Admit refuses.
-func (r Records) OwnRefusal() *Refusal {
+// FindLocalBlocker is Refusal with the mounts of this process. In a sandbox it may miss what Admit refuses.
+func (r Records) FindLocalBlocker() *Refusal {
 	mounts, _ := OwnMounts() // without them, a recorded mount counts as missing
 	return r.Refusal(mounts)
 }
@@ -71,17 +71,17 @@ func (r Records) Admit(storeDir string, mounts Mounts) (*Refusal, error) {
 	if refusal := r.Refusal(mounts); refusal != nil {
 		return refusal, nil
 	}
-	var was place
-	now := r.placeOf(resolve(rootOf(storeDir)), mounts)
-	if readJSON(r.placeFile(), &was) == nil && was == now {
+	var was storeLocation
+	now := r.locationOf(resolveSymlinks(rootOf(storeDir)), mounts)
+	if readJSON(r.locationFile(), &was) == nil && was == now {
 		return nil, nil
 	}
-	return nil, r.write(r.placeFile(), now)
+	return nil, r.write(r.locationFile(), now)
 }
 
 // Accept ends a refusal: the next start adopts what it finds. It needs no free space.
 func (r Records) Accept() error {
-	for _, file := range []string{r.placeFile(), r.exchangeFile()} {
+	for _, file := range []string{r.locationFile(), r.exchangeFile()} {
 		if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -111,7 +111,7 @@ func TestAdmitFollowsTheStore(t *testing.T) {
 
 // A mount that also holds the records is not the store's own: a sandbox or a container may make it, and a shell lack it.
 func TestAdmitIgnoresTheMountOfTheRecords(t *testing.T) {
-	dir := resolve(t.TempDir())
+	dir := resolveSymlinks(t.TempDir())
 	r := Records(filepath.Join(dir, "disk"))
 	_, err := r.Admit(filepath.Join(dir, "state"), table(t, "2 1 8:16 / "+dir+" ext4"))
 	check(t, err)
@@ -121,7 +121,7 @@ func TestAdmitIgnoresTheMountOfTheRecords(t *testing.T) {
 }
 
 func TestAdmitFollowsLinks(t *testing.T) {
-	dir := resolve(t.TempDir())
+	dir := resolveSymlinks(t.TempDir())
 	disk := filepath.Join(dir, "my disk")
 	check(t, os.Mkdir(disk, 0o700))
 	check(t, os.Symlink(disk, filepath.Join(dir, "link")))
@@ -153,7 +153,7 @@ func FuzzReadMounts(f *testing.F) {
 	f.Add("1 2 8:1 / / rw - ext4 a rw\n2 1 8:1 / / rw - ext4 a rw\n")
 	f.Fuzz(func(_ *testing.T, text string) {
 		if mounts, err := ReadMounts(strings.NewReader(text)); err == nil {
-			mounts.holding("/var x/lib").describe("/var x/lib")
+			mounts.containing("/var x/lib").describe("/var x/lib")
 		}
 	})
 }
