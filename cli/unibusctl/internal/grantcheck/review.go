@@ -177,14 +177,14 @@ func (in *Inquiry) answerForNewUsers(granted []bus.AccountAccess, usernames stri
 	}
 
 	// Ask for a generic username first. If that gives no access, a specially chosen username still might.
-	a := in.Answer(bus.HandlePlaceholder, permissions)
+	answer := in.Answer(bus.HandlePlaceholder, permissions)
 	for _, user := range in.usernamesToTry(permissions) {
-		if a.Verdict == No && strings.HasPrefix(string(user), prefix) {
+		if answer.Verdict == No && strings.HasPrefix(string(user), prefix) {
 			userAnswer := in.Answer(user, permissions.For(user))
-			a.keepBest(fmt.Sprintf("%s, with the username %s", userAnswer.How, user), Possibly, userAnswer.Verdict)
+			answer.keepBest(fmt.Sprintf("%s, with the username %s", userAnswer.How, user), Possibly, userAnswer.Verdict)
 		}
 	}
-	return a
+	return answer
 }
 
 // usernamesToTry returns the usernames that could give access under permissions that contain the {handle} placeholder
