@@ -69,13 +69,14 @@ type Patterns struct {
 // grantFields is Grant without its methods.
 type grantFields Grant
 
-// UnmarshalYAML has the older of the YAML library's two signatures, because with the newer one the library accepts unknown fields.
+// UnmarshalYAML decodes a grant from either a mapping or just the value of its access field. It uses the older of the
+// YAML library's two signatures, because with the newer one the library accepts unknown fields.
 func (g *Grant) UnmarshalYAML(decode func(any) error) error {
-	var found nodeFinder
-	if err := decode(&found); err != nil {
+	var captured nodeFinder
+	if err := decode(&captured); err != nil {
 		return err
 	}
-	if found.node != nil && found.node.Kind == yaml.ScalarNode {
+	if captured.node != nil && captured.node.Kind == yaml.ScalarNode {
 		return decode(&g.Access)
 	}
 	return decode((*grantFields)(g))
@@ -92,11 +93,14 @@ func (g Grant) MarshalYAML() (any, error) {
 	return &n, err
 }
 
-// rights is like rightsFor, but leaves {handle} in the patterns. It is for the entry of a group or an invite.
+// permissions is like permissionsFor, but leaves the {handle} placeholder in the patterns. It is for the entry of a
+// group or an invite.
 func (g Grant) rights() (bus.AccountRights, error) { return g.rightsFor(bus.HandlePlaceholder) }
 
-// rightsFor returns what the entry grants the user h. A missing or empty field never means full access.
-func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
+// permissionsFor validates the grant entry, and returns the permissions that it gives to a user. A missing or empty
+// field never means full access.
+func (g Grant) rightsFor(username bus.Handle) (r bus.AccountRights, err error) {
+	// Determine the mode.
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
@@ -113,6 +117,8 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 	default:
 		r.Mode = g.Access
 	}
+
+	// Copy the individual permissions.
 	if r.Publish, err = g.Publish.patterns(); err != nil {
 		return r, err
 	}
@@ -128,17 +134,19 @@ func (g Grant) rightsFor(h bus.Handle) (r bus.AccountRights, err error) {
 			return r, err
 		}
 	}
+
+	// The cluster has no read-only mode, so expand it into the permissions that it stands for.
 	if g.Access == readOnlyAccess {
 		if r, err = bus.ReadOnlyRightsWith(r); err != nil {
 			return r, err
 		}
 	}
-	r = r.For(h)
+	r = r.For(username) // fill in the {handle} placeholder
 	return r, r.Validate()
 }
 
-// connectionLimit returns the entry's max_connections. It refuses 0: a reader could take that for "no connections", while the cluster
-// takes it for "any number".
+// connectionLimit returns the entry's max_connections. It returns 0 (no limit) if the field is missing, but rejects an
+// explicit 0: a reader could take that for "no connections", while the cluster takes it for "any number".
 func (g Grant) connectionLimit() (bus.ConnectionLimit, error) {
 	if g.MaxConnections == nil {
 		return 0, nil
@@ -150,6 +158,8 @@ func (g Grant) connectionLimit() (bus.ConnectionLimit, error) {
 	return limit, limit.Validate()
 }
 
+// patterns converts p, which may be nil, to the cluster's type. It rejects an empty allow list or an empty entry,
+// because NATS would treat those as allowing everything.
 func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 	if p == nil {
 		return bus.SubjectPatterns{}, nil
@@ -161,11 +171,14 @@ func (p *Patterns) patterns() (bus.SubjectPatterns, error) {
 	return out, nil
 }
 
+// exportGrant returns the access file entry for the permissions r, with the given expiry ("" for none).
 func exportGrant(r bus.AccountRights, expires string) Grant {
+	// Write the permissions that make up read-only access in their short form.
 	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
 		r = extra
 		r.Mode = readOnlyAccess
 	}
+
 	g := Grant{
 		Access: omitDefault(r.Mode, bus.AccountPatterns), Presets: r.Presets, Responses: r.Responses.Text(), PrivateInbox: r.Inbox != "",
 		Expires: expires,
@@ -179,37 +192,42 @@ func exportGrant(r bus.AccountRights, expires string) Grant {
 	return g
 }
 
+// exportUserGrant returns the access file entry for a user's grant, including its connection limit and the grant that
+// takes over when it expires.
 func exportUserGrant(g bus.GrantInfo) Grant {
-	limit := func(l bus.ConnectionLimit) *int {
+	optionalLimit := func(l bus.ConnectionLimit) *int {
 		if l == 0 {
 			return nil
 		}
 		return new(int(l))
 	}
+
 	entry := exportGrant(g.AccountRights, formatOptionalTime(g.ExpiresAt))
-	entry.MaxConnections = limit(g.MaxConnections)
+	entry.MaxConnections = optionalLimit(g.MaxConnections)
+
 	if next := ownAfterwards(g); next != nil {
 		then := exportGrant(next.AccountRights, formatOptionalTime(next.ExpiresAt))
 		entry.Then = &LaterGrant{
-			then.Access, then.Publish, then.Subscribe, then.Presets, then.Responses, then.PrivateInbox, then.Expires, limit(next.MaxConnections),
+			then.Access, then.Publish, then.Subscribe, then.Presets, then.Responses, then.PrivateInbox, then.Expires, optionalLimit(next.MaxConnections),
 		}
 	}
 	return entry
 }
 
-// exportAccounts adds the grants of f's users and of the groups to f. If there are no grants, f keeps the version that
-// earlier releases can read.
+// exportAccounts adds to f the account grants of the users in f, and those of all single sign-on groups. If there are
+// no grants, f keeps the version that earlier releases can read.
 func exportAccounts(f *File, s State) {
 	for _, g := range s.Grants {
-		if _, named := f.Users[g.Handle]; named {
+		if _, isInFile := f.Users[g.Handle]; isInFile {
 			f.ensureAccount(g.Account).Users[g.Handle] = exportUserGrant(g)
 		}
 	}
 	for _, group := range s.SSO.Groups {
-		for _, given := range group.Accounts {
-			f.ensureAccount(given.Account).Groups[group.Group] = exportGrant(given.AccountRights, "")
+		for _, granted := range group.Accounts {
+			f.ensureAccount(granted.Account).Groups[group.Group] = exportGrant(granted.AccountRights, "")
 		}
 	}
+
 	if f.namesAccounts() {
 		f.Version = fullVersion
 	}
@@ -226,29 +244,33 @@ func (f *File) ensureAccount(name bus.AppAccount) Account {
 	return f.Accounts[name]
 }
 
-// UnstatedGrants returns a sentence for each part of a grant in s that its entry in the export f cannot state.
-func (s State) UnstatedGrants(f File) (gaps []string) {
+// UnstatedGrants returns a warning for each part of a user's grant that the exported file f can't express.
+func (s State) UnstatedGrants(f File) (warnings []string) {
 	for _, g := range s.Grants {
-		if _, named := f.Accounts[g.Account].Users[g.Handle]; !named {
+		if _, isInFile := f.Accounts[g.Account].Users[g.Handle]; !isInFile {
 			continue
 		}
-		stated := []bus.AccountRights{g.AccountRights}
+
+		// An entry can describe the current grant and the one that follows it, but not a third.
+		exportedPermissions := []bus.AccountRights{g.AccountRights}
 		next := ownAfterwards(g)
 		if next != nil {
-			stated = append(stated, next.AccountRights)
+			exportedPermissions = append(exportedPermissions, next.AccountRights)
 		}
 		if next != nil && next.Afterwards != nil {
-			gaps = append(gaps, fmt.Sprintf("the exported file cannot state what %s has in account %s from %s on. If you apply the file, the "+
+			warnings = append(warnings, fmt.Sprintf("the exported file cannot state what %s has in account %s from %s on. If you apply the file, the "+
 				"user loses these scheduled permissions: %s",
 				g.Handle, g.Account, formatOptionalTime(next.ExpiresAt), next.Afterwards))
 		}
-		if i := slices.IndexFunc(stated, func(r bus.AccountRights) bool { return r.Inbox != r.For(g.Handle).Inbox }); i >= 0 {
-			gaps = append(gaps, fmt.Sprintf("the exported file cannot state the inbox %s of %s in account %s. The user's existing grant "+
+
+		// An entry can't set the prefix of a private inbox, which differs from the default if the user was renamed.
+		if i := slices.IndexFunc(exportedPermissions, func(r bus.AccountRights) bool { return r.Inbox != r.For(g.Handle).Inbox }); i >= 0 {
+			warnings = append(warnings, fmt.Sprintf("the exported file cannot state the inbox %s of %s in account %s. The user's existing grant "+
 				"keeps that inbox prefix, but a new grant would get %s",
-				stated[i].Inbox, g.Handle, g.Account, stated[i].For(g.Handle).Inbox))
+				exportedPermissions[i].Inbox, g.Handle, g.Account, exportedPermissions[i].For(g.Handle).Inbox))
 		}
 	}
-	return gaps
+	return warnings
 }
 
 // namesAccounts reports whether f has anything that needs fullVersion.
@@ -282,16 +304,21 @@ func (s *State) readTokens(ctx context.Context, from Grants) (err error) {
 	return err
 }
 
-// readDeclaredAccounts reads the accounts that the servers have, if f may grant or test one. It ignores an error and leaves the accounts
-// unknown: the cluster checks each grant again, and servers that do not answer must not keep a file from taking access away.
+// readDeclaredAccounts sets s.DeclaredAccounts to the application accounts that the servers are configured with. It
+// does nothing unless f grants or tests access to an account.
 func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
-	if len(f.Accounts) == 0 && !f.Tests.nameAccounts() && !slices.ContainsFunc(f.Invites, func(i Invite) bool { return len(i.Accounts) > 0 }) {
+	if len(f.Accounts) == 0 && !f.Tests.nameAccounts() &&
+		!slices.ContainsFunc(f.Invites, func(i Invite) bool { return len(i.Accounts) > 0 }) {
 		return
 	}
+
 	list, err := from.AppAccounts(ctx, bus.AppAccountQuery{})
 	if err != nil {
+		// Leave the accounts unknown. The cluster checks each grant again, and unresponsive servers must not keep a
+		// file from taking access away.
 		return
 	}
+
 	s.hasAllNodes = len(list.Missing) == 0
 	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{}
 	for _, a := range list.Accounts {
@@ -301,21 +328,23 @@ func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
 	}
 }
 
-// groupAccounts returns the accounts that a group has after the file is applied. have holds the group's present accounts; it keeps any
-// that the file does not name.
-func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.AccountAccess, error) {
-	var out []bus.AccountAccess
-	for _, given := range have {
-		if _, named := f.Accounts[given.Account]; !named {
-			out = append(out, given)
+// groupAccounts returns the account grants that a single sign-on group has after f is applied, given its current ones.
+func (f File) groupAccounts(group string, current []bus.AccountAccess) ([]bus.AccountAccess, error) {
+	// The group keeps its grants for the accounts that the file doesn't mention.
+	var result []bus.AccountAccess
+	for _, granted := range current {
+		if _, isInFile := f.Accounts[granted.Account]; !isInFile {
+			result = append(result, granted)
 		}
 	}
+
 	for name, account := range f.Accounts {
-		entry, named := account.Groups[group]
-		if !named {
+		entry, isInFile := account.Groups[group]
+		if !isInFile {
 			continue
 		}
-		rights, err := entry.rights()
+
+		permissions, err := entry.rights()
 		if err == nil && (entry.Expires != "" || entry.Then != nil) {
 			err = errors.New("a grant for a single sign-on group cannot have an expiry")
 		}
@@ -325,10 +354,11 @@ func (f File) groupAccounts(group string, have []bus.AccountAccess) ([]bus.Accou
 		if err != nil {
 			return nil, bus.E(bus.Invalid, "account %s, group %s: %w", name, group, err)
 		}
-		if i := slices.IndexFunc(have, func(old bus.AccountAccess) bool { return old.Account == name && old.Equal(rights) }); i >= 0 {
-			rights = have[i].AccountRights // patterns in a different order are not a change
+
+		if i := slices.IndexFunc(current, func(old bus.AccountAccess) bool { return old.Account == name && old.Equal(permissions) }); i >= 0 {
+			permissions = current[i].AccountRights // patterns in a different order are not a change
 		}
-		out = append(out, bus.AccountAccess{Account: name, AccountRights: rights})
+		result = append(result, bus.AccountAccess{Account: name, AccountRights: permissions})
 	}
-	return sortedAccounts(out), nil
+	return sortedAccounts(result), nil
 }

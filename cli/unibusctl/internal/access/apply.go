@@ -123,8 +123,8 @@ type applier struct {
 	totalSteps           int       // number of steps in this run, including finished ones
 	lastProgressAt       time.Time // when progress was last printed
 
-	isOldInvite map[string]bool // by ID: it existed before this run
-	isOwnInvite map[string]bool // by ID: this run has created it
+	isPreexistingInvite map[string]bool // by ID: the invite existed before this run
+	isInviteFromThisRun map[string]bool // by ID: this run created the invite
 
 	reworded map[string]string // see Plan
 }
@@ -137,17 +137,21 @@ func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o Ap
 		Console: con, ApplyOptions: o, cluster: cluster, file: f, rooms: append([]bus.RoomID{}, slices.Sorted(maps.Keys(f.Rooms))...),
 		result: ApplyResult{Steps: []appliedStep{}, Joins: []appliedJoin{}, Hooks: []appliedHook{}, Invites: []appliedInvite{}},
 
-		isOldInvite: map[string]bool{}, isOwnInvite: map[string]bool{},
+		isPreexistingInvite: map[string]bool{}, isInviteFromThisRun: map[string]bool{},
 	}
+
 	plan, err := a.makePlan(ctx)
 	if err != nil {
 		return err
 	}
+
 	if a.Check || !a.Yes || plan.Refusal != nil || plan.Obstacle != nil {
 		return a.printPlan(plan)
 	}
+
+	// Remember which invites exist already, to recognise those that a concurrent run creates.
 	for _, i := range plan.state.Invites {
-		a.isOldInvite[i.ID] = true
+		a.isPreexistingInvite[i.ID] = true
 	}
 	if err := a.converge(ctx, plan); err != nil {
 		return a.reportFailure(err)
@@ -155,30 +159,34 @@ func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o Ap
 	return a.reportSuccess(ctx)
 }
 
-// converge applies plan, and then plans and applies again until the state matches the file.
+// converge applies plan, and then plans and applies again until the cluster matches the file. It retries temporary
+// failures, and gives up after maxApplyAttempts rounds.
 func (a *applier) converge(ctx context.Context, plan Plan) error {
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		err := a.applyPlan(ctx, plan)
-		// The state may not show an unconfirmed change yet, and a run with an unconfirmed change fails anyway.
+		// Skip the final comparison if the caller is no longer an admin, or if the run fails anyway because a change is
+		// unconfirmed or part of the state couldn't be read. The state may not show an unconfirmed change yet.
 		cannotCompare := plan.ResignsCaller || a.unconfirmedError() != nil || a.incomplete != nil
+
 		switch {
 		case err == nil && (len(a.result.Steps) == 0 || cannotCompare):
 			return nil
 		case err == nil:
+			// Check that nothing is left to do.
 			if plan, err = a.compareAgain(ctx); err != nil || len(plan.Steps) == 0 {
 				a.incomplete = plan.Incomplete
 				return err
 			}
-			if try >= maxApplyAttempts {
+			if attempt >= maxApplyAttempts {
 				return bus.E(bus.Conflict, "the cluster's state keeps changing during apply, so it still "+
 					"doesn't match the file").WithHint("unibusctl audit list")
 			}
 			a.Infof("after comparing the state with the file again, apply found more to do: %s", term.Pluralize(len(plan.Steps), "change"))
-		case !isWorthRetrying(err), try >= maxApplyAttempts, ctx.Err() != nil:
+		case !isWorthRetrying(err), attempt >= maxApplyAttempts, ctx.Err() != nil:
 			return err
 		default: // the next plan shows whether the last step was made
 			a.Infof("WARNING: %v; comparing the state with the file again", err)
-			_ = stream.Pause(ctx, time.Second) // if ctx has ended, the next plan fails
+			_ = stream.Pause(ctx, time.Second) // if ctx is canceled, the next plan fails
 			if plan, err = a.planAgain(ctx); err != nil {
 				return err
 			}
@@ -208,42 +216,45 @@ func (a *applier) printJSON() error {
 	return a.Print(a.result, nil)
 }
 
+// makePlan reads the parts of the cluster's state that the access file depends on, and plans the steps that make the
+// cluster match the file. It also checks a new identity provider, if the file has one.
 func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	ctx, cancel := a.WithTimeout(ctx, StateTimeout)
 	defer cancel()
-	s, err := ReadState(ctx, a.cluster, a.Now(), a.Direct, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
+
+	state, err := ReadState(ctx, a.cluster, a.Now(), a.Direct, append(slices.Clip(a.rooms), a.file.Tests.Rooms()...))
 	if err == nil {
-		err = s.readLimits(ctx, a.cluster, a.file)
+		err = state.readLimits(ctx, a.cluster, a.file)
 	}
-	if err == nil && a.needsSSO(s) {
-		err = s.ReadSSO(ctx, a.Accounts)
+	if err == nil && a.needsSSO(state) {
+		err = state.ReadSSO(ctx, a.Accounts)
 	}
 	if err == nil && a.file.Version >= fullVersion {
-		s.readDeclaredAccounts(ctx, a.Grants, a.file)
+		state.readDeclaredAccounts(ctx, a.Grants, a.file)
 	}
 	if err == nil { // a file of any version can end grants and tokens
-		err = cmp.Or(s.ReadGrants(ctx, a.Grants), s.readTokens(ctx, a.Grants))
+		err = cmp.Or(state.ReadGrants(ctx, a.Grants), state.readTokens(ctx, a.Grants))
 	}
 	if err == nil && a.Workloads != nil {
-		err = s.ReadWorkloads(ctx, a.Workloads)
+		err = state.ReadWorkloads(ctx, a.Workloads)
 	}
 	if err == nil {
-		s.readSeenKeys(ctx, a.cluster, a.file, a.Options)
-		err = s.readUnnamedRooms(ctx, a.cluster, a.file, a.Options)
+		state.readSeenKeys(ctx, a.cluster, a.file, a.Options)
+		err = state.readUnnamedRooms(ctx, a.cluster, a.file, a.Options)
 	}
 	if err == nil {
-		err = a.checkIssuer(ctx, s.SSO)
+		err = a.checkIssuer(ctx, state.SSO)
 	}
 	if err == nil && a.ReadStreams != nil {
-		s.readTestedStreams(ctx, a.ReadStreams, a.file.Tests)
+		state.readTestedStreams(ctx, a.ReadStreams, a.file.Tests)
 	}
 	if err == nil && a.file.Version >= fullVersion { // last, because a broken stream may use up the time
-		err = s.ReadQueues(ctx, a.Queues)
+		err = state.ReadQueues(ctx, a.Queues)
 	}
 	if err != nil {
 		return Plan{}, err
 	}
-	return MakePlan(a.file, s, a.Options)
+	return MakePlan(a.file, state, a.Options)
 }
 
 // needsSSO reports whether the plan can depend on the settings of single sign-on.
@@ -254,11 +265,13 @@ func (a *applier) needsSSO(s State) bool {
 // maxListedLeftAlone keeps a small file for a large cluster from printing all of its users.
 const maxListedLeftAlone = 20
 
-// printLeftAlone says what the cluster has beyond the file.
+// printLeftAlone lists what exists in the cluster but not in the file: first the steps that --prune would add, and then
+// what even --prune wouldn't touch.
 func (a *applier) printLeftAlone() {
 	if a.JSON {
 		return
 	}
+
 	if steps := a.result.LeftAlone; len(steps) > 0 {
 		a.Infof("left alone, because the file doesn't list it; --prune would:")
 		if !a.Verbose {
@@ -271,11 +284,14 @@ func (a *applier) printLeftAlone() {
 			a.Infof("and %d more, which --verbose lists", more)
 		}
 	}
+
 	if len(a.result.Unnamed) > 0 {
 		a.Infof("not in the file, and left alone even by --prune: %s", formatNameList(a.result.Unnamed))
 	}
 }
 
+// recordNotes copies everything from p except its steps into the applier and its result. It prints the notes and
+// warnings that no earlier plan of this run had.
 func (a *applier) recordNotes(p Plan) {
 	a.reworded = p.reworded
 	a.incomplete = p.Incomplete
@@ -283,24 +299,27 @@ func (a *applier) recordNotes(p Plan) {
 	a.result.Unnamed = append([]string{}, p.Unnamed...)
 	a.awaitsInvitee = p.AwaitsInvitee
 	a.manualFixes = p.ManualFixes
-	notes := appendNew(&a.result.Notes, p.Notes)
+
+	newNotes := appendNew(&a.result.Notes, p.Notes)
 	appendNew(&a.result.LosingAccess, p.LosingAccess)
-	warnings := appendNew(&a.result.Warnings, p.Warnings)
-	for _, n := range notes {
-		n = a.forOutput(n)
+	newWarnings := appendNew(&a.result.Warnings, p.Warnings)
+
+	for _, note := range newNotes {
+		note = a.forOutput(note)
 		if a.CompleteCommands != nil {
-			n = a.CompleteCommands(n)
+			note = a.CompleteCommands(note)
 		}
 		if !a.JSON {
-			a.Infof("%s", n)
+			a.Infof("%s", note)
 		}
 	}
-	for _, w := range warnings {
+	for _, w := range newWarnings {
 		a.Infof("WARNING: %s", w)
 	}
 }
 
-// forOutput returns a note, or a step that is left alone, in the same wording as the steps on stdout.
+// forOutput returns the wording of a note or step description that suits stdout. released is the original wording,
+// which pipes get. A terminal may get a newer one.
 func (a *applier) forOutput(released string) string {
 	return a.ForStdout(term.Text{Released: released, Reworded: a.reworded[released]})
 }
@@ -316,14 +335,15 @@ func appendNew(list *[]string, texts []string) []string {
 	return fresh
 }
 
-// printPlan prints the steps of a plan without running them. If a.Check is set, it returns an error when the plan has any
-// steps.
+// printPlan prints the steps of a plan without running them, and says what to do next. It returns an error if the plan
+// was rejected or is incomplete, if --yes was given for a blocked plan, or if --check finds differences.
 func (a *applier) printPlan(p Plan) error {
 	for _, s := range p.Steps {
 		if err := a.recordStep(s); err != nil {
 			return err
 		}
 	}
+
 	if p.Obstacle != nil {
 		a.result.Blocked = p.Obstacle.Msg
 	}
@@ -332,13 +352,14 @@ func (a *applier) printPlan(p Plan) error {
 	if err := a.printJSON(); err != nil {
 		return err
 	}
+
 	switch {
 	case p.Refusal != nil:
 		return p.Refusal
 	case p.Obstacle != nil && a.Yes && !a.Check:
-		refusal := *p.Obstacle
-		refusal.Msg = nothingChanged + refusal.Msg
-		return &refusal
+		blockedErr := *p.Obstacle
+		blockedErr.Msg = nothingChanged + blockedErr.Msg
+		return &blockedErr
 	case p.Incomplete != nil:
 		return p.Incomplete
 	case len(p.Steps) == 0 && a.Check && p.ManualFixes > 0:
@@ -357,15 +378,17 @@ func (a *applier) printPlan(p Plan) error {
 		return bus.E(bus.Conflict, "%s needed", term.CountAre(len(p.Steps), "change")).WithHint("unibusctl apply %s --yes", a.Args)
 	case p.Obstacle != nil:
 		a.Infof("nothing was changed, and --yes would be refused: %v", p.Obstacle)
-		if p.Obstacle.Code != bus.Forbidden { // the fault is in the file, not in the caller's rights
+		if p.Obstacle.Code != bus.Forbidden { // the mistake is in the file, not in the caller's permissions
 			a.Infof("Try: %s", p.Obstacle.Hint)
 		}
 		return nil
 	}
+
 	a.Infof("nothing was changed; add --yes to make these changes")
 	return nil
 }
 
+// printNoChanges reports that the plan has no steps, and whether the cluster still differs from the file in some way.
 func (a *applier) printNoChanges() error {
 	if a.manualFixes > 0 {
 		line := term.Textf("nothing to change by apply, but the state differs from the file in %s", term.ReleasedCount(a.manualFixes, "place"))
@@ -380,28 +403,34 @@ func (a *applier) printNoChanges() error {
 	return a.printLine("nothing to change: the state matches the file")
 }
 
-// applyPlan performs the steps of a plan. After an interrupt it finishes the current step.
+// applyPlan runs the steps of a plan, one stage after another. If parent is canceled, it finishes the steps that have
+// started.
 func (a *applier) applyPlan(parent context.Context, p Plan) (err error) {
 	if len(p.Steps) > 0 {
 		if a.joinCommand, err = a.Join(parent); err != nil {
 			return err
 		}
 	}
+
 	a.recordNotes(p)
 	a.totalSteps = len(a.result.Steps) + len(p.Steps)
-	for rest := p.Steps; len(rest) > 0; {
-		n := 1
-		for n < len(rest) && rest[n].Stage == rest[0].Stage {
-			n++
+
+	for remaining := p.Steps; len(remaining) > 0; {
+		stageSize := 1
+		for stageSize < len(remaining) && remaining[stageSize].Stage == remaining[0].Stage {
+			stageSize++
 		}
-		if !rest[0].Revokes {
+
+		// Repeat unconfirmed revocations before granting anything, because a later repeat could undo a grant.
+		if !remaining[0].Revokes {
 			a.confirmRevocations(parent)
 		}
-		if err := a.applyStage(parent, rest[:n]); err != nil {
+		if err := a.applyStage(parent, remaining[:stageSize]); err != nil {
 			return err
 		}
-		rest = rest[n:]
+		remaining = remaining[stageSize:]
 	}
+
 	a.confirmRevocations(parent)
 	return nil
 }
@@ -412,58 +441,65 @@ type stepResult struct {
 	err error
 }
 
-// applyStage runs the steps of one stage concurrently, and prints them in order.
+// applyStage runs the steps of one stage concurrently, and reports their results in order. It starts no more steps
+// after one fails, and returns the first error.
 func (a *applier) applyStage(parent context.Context, steps []Step) error {
 	return admin.RunConcurrently(len(steps), steps[0].Concurrency, func(i int) string { return steps[i].ConflictKey },
 		func(i int) (*stepResult, error) {
 			if err := parent.Err(); err != nil {
 				return nil, err
 			}
-			done, err := a.applyStep(parent, steps[i])
+			outcome, err := a.applyStep(parent, steps[i])
 			if err != nil {
-				return &stepResult{done, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].Description, err)
+				return &stepResult{outcome, err}, bus.E(bus.CodeOf(err), "%s: %w", steps[i].Description, err)
 			}
-			return &stepResult{done, nil}, nil
+			return &stepResult{outcome, nil}, nil
 		}, func(i int, result *stepResult) error {
 			if result == nil {
-				return nil // it was not begun
+				return nil // the step was never started
 			}
 			a.trackOutcome(steps[i], result.StepResult, result.err)
 			if result.err != nil {
-				return nil
+				return nil // RunConcurrently returns the step's error
 			}
 			return a.reportStep(steps[i], result.StepResult)
 		})
 }
 
 // reportStep records and prints a completed step, including secrets that are shown only once.
-func (a *applier) reportStep(s Step, done StepResult) error {
+func (a *applier) reportStep(s Step, outcome StepResult) error {
 	if err := a.recordStep(s); err != nil {
 		return err
 	}
+
+	// Print progress every few seconds. The first step only starts the clock.
 	if now := a.Now(); now.Sub(a.lastProgressAt) > progressInterval {
 		if !a.lastProgressAt.IsZero() {
 			a.Infof("%d of %d changes made", len(a.result.Steps), a.totalSteps)
 		}
 		a.lastProgressAt = now
 	}
-	if done.Hook != nil {
-		if err := a.reportHook(done.Hook); err != nil {
+
+	if outcome.Hook != nil {
+		if err := a.reportHook(outcome.Hook); err != nil {
 			return err
 		}
 	}
-	a.result.Steps[len(a.result.Steps)-1].Hooks = done.Change.Hooks
-	if c := done.Change.Consequences; c != nil {
+
+	// Record the credentials that the affected user knows, and that stay valid.
+	a.result.Steps[len(a.result.Steps)-1].Hooks = outcome.Change.Hooks
+	if c := outcome.Change.Consequences; c != nil {
 		a.result.Steps[len(a.result.Steps)-1].Left = c.Left
 	}
-	a.PrintExposedHooks(done.Change)
-	if w := done.Change.Workload; w != nil {
+	a.PrintExposedHooks(outcome.Change)
+
+	if w := outcome.Change.Workload; w != nil {
 		a.result.Steps[len(a.result.Steps)-1].Audience = w.Audience
 		return a.printLine("%saudience %s", detailIndent, w.Audience)
 	}
-	if done.Invite != nil {
-		a.isOwnInvite[done.Invite.ID] = !a.isOldInvite[done.Invite.ID]
-		return a.reportInvite(done.Invite)
+	if outcome.Invite != nil {
+		a.isInviteFromThisRun[outcome.Invite.ID] = !a.isPreexistingInvite[outcome.Invite.ID]
+		return a.reportInvite(outcome.Invite)
 	}
 	return nil
 }
@@ -475,28 +511,34 @@ func (a *applier) applyStep(parent context.Context, s Step) (StepResult, error) 
 	return s.Do(ctx, a.cluster)
 }
 
-// trackOutcome remembers what a step has left unresolved: a change that the services have not confirmed, or a new secret whose
-// response was lost.
-func (a *applier) trackOutcome(s Step, done StepResult, err error) {
-	mayBeDone := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
-	a.revocationsToConfirm = slices.DeleteFunc(a.revocationsToConfirm, func(d Step) bool { return d.Description == s.Description })
+// trackOutcome remembers what a step has left unresolved: a change that the services have not confirmed, or a new
+// secret whose response was lost. outcome and err are the step's results.
+func (a *applier) trackOutcome(s Step, outcome StepResult, err error) {
+	mayHaveTakenEffect := err == nil || bus.CodeOf(err) == bus.Unavailable || bus.CodeOf(err) == bus.Internal
+
+	// Track unconfirmed changes. This outcome replaces that of any earlier attempt at the same revocation.
+	a.revocationsToConfirm = slices.DeleteFunc(a.revocationsToConfirm, func(earlier Step) bool { return earlier.Description == s.Description })
 	switch {
-	case err == nil && done.Change.Verified, !mayBeDone:
+	case err == nil && outcome.Change.Verified, !mayHaveTakenEffect: // confirmed, or certainly not made
 	case s.Revokes:
 		a.revocationsToConfirm = append(a.revocationsToConfirm, s)
 	case err == nil:
 		a.unconfirmed = append(a.unconfirmed, s)
 	}
+
+	// Track lost secrets, so that the next plan creates them again.
 	switch {
 	case err == nil:
 		a.LostSecrets = slices.DeleteFunc(a.LostSecrets, func(secret string) bool { return secret == s.Secret })
-	case s.Secret != "" && mayBeDone && !slices.Contains(a.LostSecrets, s.Secret):
+	case s.Secret != "" && mayHaveTakenEffect && !slices.Contains(a.LostSecrets, s.Secret):
 		a.LostSecrets = append(a.LostSecrets, s.Secret)
 	}
 }
 
-// confirmRevocations repeats the steps that removed access but were not confirmed by the services, because the next plan will
-// not contain them. It must run before any step that grants access, since a repeated step could undo the grant.
+// confirmRevocations repeats the steps that removed access but were not confirmed by the services, because the next
+// plan will not contain them. Steps that still aren't confirmed move to a.unconfirmed.
+//
+// It must run before any step that grants access, since a repeated step could undo the grant.
 func (a *applier) confirmRevocations(parent context.Context) {
 	for _, s := range a.revocationsToConfirm {
 		if parent.Err() == nil {
@@ -509,25 +551,27 @@ func (a *applier) confirmRevocations(parent context.Context) {
 	a.revocationsToConfirm = nil
 }
 
-// unconfirmedError returns an error that lists the unconfirmed steps and the commands that confirm them, or nil.
+// unconfirmedError returns an error that lists the steps that some nodes didn't confirm, with the commands that confirm
+// them as its hint. It returns nil if there are no such steps.
 func (a *applier) unconfirmedError() error {
-	var what, next []string
+	var descriptions, commands []string
 	for _, s := range slices.Concat(a.unconfirmed, a.revocationsToConfirm) {
-		what = append(what, s.Description)
+		descriptions = append(descriptions, s.Description)
 		switch {
 		case s.ConfirmCommand == "":
 		case a.Direct:
-			next = append(next, strings.Replace(s.ConfirmCommand, term.Program, term.Program+" --direct", 1))
+			commands = append(commands, strings.Replace(s.ConfirmCommand, term.Program, term.Program+" --direct", 1))
 		default:
-			next = append(next, s.ConfirmCommand)
+			commands = append(commands, s.ConfirmCommand)
 		}
 	}
-	if len(what) == 0 {
+
+	if len(descriptions) == 0 {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "some nodes did not confirm the following changes, and rerunning apply may not be enough to fix that: %s",
-		strings.Join(what, "; ")).
-		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(next, "; "), "unibusctl cluster status")))
+		strings.Join(descriptions, "; ")).
+		WithHint("%s", bus.ShellLiteral(cmp.Or(strings.Join(commands, "; "), "unibusctl cluster status")))
 }
 
 // reportFailure prints the partial result of a run that failed with err. The result must be printed because it contains
@@ -541,6 +585,7 @@ func (a *applier) reportFailure(err error) error {
 	if unconfirmed := a.unconfirmedError(); unconfirmed != nil {
 		a.Warn(unconfirmed)
 	}
+
 	if len(a.result.Steps) == 0 {
 		return err
 	}
@@ -549,20 +594,23 @@ func (a *applier) reportFailure(err error) error {
 	return errors.Join(err, a.printJSON())
 }
 
-// reportSuccess prints the result of a run that has performed all steps.
+// reportSuccess prints the result of a run that has performed all its steps. It still returns an error if a change is
+// unconfirmed, or if part of the state couldn't be compared with the file.
 func (a *applier) reportSuccess(ctx context.Context) error {
 	a.result.Applied = true
 	if err := a.printJSON(); err != nil {
 		return err
 	}
 	a.printLeftAlone()
-	unsettled := cmp.Or(a.unconfirmedError(), a.incomplete)
-	if len(a.result.Steps) == 0 && unsettled == nil {
+
+	unresolvedErr := cmp.Or(a.unconfirmedError(), a.incomplete)
+	if len(a.result.Steps) == 0 && unresolvedErr == nil {
 		return a.printNoChanges()
 	}
+
 	a.PrintNote(a.AfterWrite(ctx))
-	if unsettled != nil {
-		return &term.OutcomeError{Err: unsettled}
+	if unresolvedErr != nil {
+		return &term.OutcomeError{Err: unresolvedErr}
 	}
 	return nil
 }

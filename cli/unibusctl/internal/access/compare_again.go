@@ -20,35 +20,40 @@ import (
 // maxComparisons gives a queue's replicas time to show a change, and another run time to withdraw its invites.
 const maxComparisons = 3
 
-// compareAgain returns the steps that are still needed after a plan was applied, for example to replace an invite that has ended
-// together with its admin's rights. It returns an error if these steps would repeat an earlier step or take access away: somebody
-// else is then changing the cluster, and two runs must not undo each other's work.
+// compareAgain plans again after a plan was applied, and returns the steps that are still needed. For example, an
+// invite must be replaced if it became invalid when its creator lost the admin role. It also withdraws invites that
+// duplicate those of a concurrent run.
+//
+// It returns an error if the new steps suggest that somebody else is changing the cluster.
 func (a *applier) compareAgain(ctx context.Context) (Plan, error) {
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		plan, err := a.planAgain(ctx)
 		if err == nil {
-			if err := a.withdrawSecondInvites(ctx, plan.state); err != nil {
+			if err := a.withdrawDuplicateInvites(ctx, plan.state); err != nil {
 				return plan, err
 			}
-			err = a.checkFollowUp(plan)
+			err = a.checkForConcurrentChanges(plan)
 		}
-		if err == nil || try == maxComparisons || !isWorthRetrying(err) || ctx.Err() != nil {
+
+		if err == nil || attempt == maxComparisons || !isWorthRetrying(err) || ctx.Err() != nil {
 			return plan, err
 		}
-		_ = stream.Pause(ctx, time.Second) // if ctx has ended, the next plan fails
+		_ = stream.Pause(ctx, time.Second) // if ctx is canceled, the next plan fails
 	}
 }
 
-// planAgain is like makePlan, for a run that may have made changes already. Its errors therefore never say that
-// nothing was changed.
+// planAgain is like makePlan, for a run that may have made changes already. A blocked plan counts as an error.
 func (a *applier) planAgain(ctx context.Context) (Plan, error) {
 	plan, err := a.makePlan(ctx)
 	if err == nil && plan.Obstacle != nil {
 		err = plan.Obstacle
 	}
+
 	if err == nil || len(a.result.Steps) == 0 || ctx.Err() != nil {
 		return plan, err
 	}
+
+	// Some steps have run, so the error must not say that nothing was changed.
 	if errors.Is(err, errFileProblem) {
 		return plan, bus.E(bus.Conflict, "the cluster changed during apply, and "+
 			"the file can no longer be applied to it: %s", strings.TrimPrefix(err.Error(), nothingChanged))
@@ -56,44 +61,54 @@ func (a *applier) planAgain(ctx context.Context) (Plan, error) {
 	return plan, fmt.Errorf("cannot check whether the cluster now matches the file: %w", err)
 }
 
-func (a *applier) checkFollowUp(plan Plan) error {
-	isDone := map[string]bool{}
+// checkForConcurrentChanges checks a plan that was made after all steps had run. It returns an error if that plan would
+// repeat a step or take access away, or has steps but was rejected. Somebody else is then changing the cluster, and two
+// runs must not undo each other's work.
+func (a *applier) checkForConcurrentChanges(plan Plan) error {
+	wasApplied := map[string]bool{}
 	for _, s := range a.result.Steps {
-		isDone[s.What] = true
+		wasApplied[s.What] = true
 	}
-	var contested []string
+
+	var conflicting []string
 	for _, s := range plan.Steps {
-		isHarmful := (s.Revokes || s.Irreversible) && !s.isCleanup
-		if isDone[s.Description] || isHarmful || plan.Refusal != nil {
-			contested = append(contested, s.Description)
+		isDestructive := (s.Revokes || s.Irreversible) && !s.isCleanup
+		if wasApplied[s.Description] || isDestructive || plan.Refusal != nil {
+			conflicting = append(conflicting, s.Description)
 		}
 	}
-	if len(contested) == 0 {
+
+	if len(conflicting) == 0 {
 		return nil
 	}
 	return bus.E(bus.Conflict, "somebody else changed the cluster during apply, so it doesn't match the file. These changes are still needed: %s",
-		term.JoinFirst(contested, maxReportedMistakes, len(contested))).WithHint("unibusctl audit list")
+		term.JoinFirst(conflicting, maxReportedMistakes, len(conflicting))).WithHint("unibusctl audit list")
 }
 
-// withdrawSecondInvites withdraws each invite that this run has created after a concurrent run created the same invite. Both runs
-// see the invites in the same order, so exactly one stays.
-func (a *applier) withdrawSecondInvites(ctx context.Context, s State) error {
+// withdrawDuplicateInvites withdraws each invite that this run created after a concurrent run had created the same one.
+// Both runs see the invites in the same order, so exactly one stays. If it withdraws any, it returns a conflict error
+// that lists them.
+func (a *applier) withdrawDuplicateInvites(ctx context.Context, s State) error {
 	var withdrawn []string
-	for _, own := range s.Invites {
-		if !a.isOwnInvite[own.ID] || !a.hasEarlierInvite(s, own) {
+	for _, invite := range s.Invites {
+		if !a.isInviteFromThisRun[invite.ID] || !a.hasEarlierInvite(s, invite) {
 			continue
 		}
+
 		stepCtx, cancel := a.WithTimeout(context.WithoutCancel(ctx), term.ChangeTimeout)
-		_, _, err := a.cluster.WithdrawInvite(stepCtx, own.ID)
+		_, _, err := a.cluster.WithdrawInvite(stepCtx, invite.ID)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("somebody else created an invite like %s at the same time, and the duplicate could not be withdrawn: %w",
-				describeOpenInvite(own), err)
+				describeOpenInvite(invite), err)
 		}
-		withdrawn = append(withdrawn, describeOpenInvite(own))
-		a.result.Joins = slices.DeleteFunc(a.result.Joins, func(j appliedJoin) bool { return j.Handle == own.Handle })
-		a.result.Invites = slices.DeleteFunc(a.result.Invites, func(i appliedInvite) bool { return i.ID == own.ID })
+
+		// Don't report the withdrawn invite's token in the result.
+		withdrawn = append(withdrawn, describeOpenInvite(invite))
+		a.result.Joins = slices.DeleteFunc(a.result.Joins, func(j appliedJoin) bool { return j.Handle == invite.Handle })
+		a.result.Invites = slices.DeleteFunc(a.result.Invites, func(i appliedInvite) bool { return i.ID == invite.ID })
 	}
+
 	if len(withdrawn) == 0 {
 		return nil
 	}
@@ -101,20 +116,22 @@ func (a *applier) withdrawSecondInvites(ctx context.Context, s State) error {
 		strings.Join(withdrawn, "; ")).WithHint("unibusctl invite list")
 }
 
-// hasEarlierInvite reports whether somebody else has created an invite like own during this run, and before own.
-func (a *applier) hasEarlierInvite(s State, own bus.InviteInfo) bool {
+// hasEarlierInvite reports whether somebody else created an equivalent invite during this run, before this run created
+// ours. Both invites must still be usable.
+func (a *applier) hasEarlierInvite(s State, ours bus.InviteInfo) bool {
 	isUsable := func(i bus.InviteInfo) bool {
 		return i.Status == bus.InviteOpen && i.Dead == "" && i.ExpiresAt.After(s.Now)
 	}
-	return isUsable(own) && slices.ContainsFunc(s.Invites, func(other bus.InviteInfo) bool {
-		isForeign := !a.isOwnInvite[other.ID] && !a.isOldInvite[other.ID]
-		return other.Handle == own.Handle && isForeign && isUsable(other) && other.Revision < own.Revision && isSameReuse(own, other)
+	return isUsable(ours) && slices.ContainsFunc(s.Invites, func(other bus.InviteInfo) bool {
+		isFromOtherRun := !a.isInviteFromThisRun[other.ID] && !a.isPreexistingInvite[other.ID]
+		return other.Handle == ours.Handle && isFromOtherRun &&
+			isUsable(other) && other.Revision < ours.Revision && isSameKindOfInvite(ours, other)
 	})
 }
 
-// isSameReuse reports whether a and b are both single-use invites, or both reusable invites that give the same
+// isSameKindOfInvite reports whether a and b are both single-use invites, or both reusable invites that give the same
 // access to the same hosts.
-func isSameReuse(a, b bus.InviteInfo) bool {
+func isSameKindOfInvite(a, b bus.InviteInfo) bool {
 	if a.Reusable == nil || b.Reusable == nil {
 		return a.Reusable == b.Reusable
 	}

@@ -35,24 +35,25 @@ func (n Note) String() string {
 	return line
 }
 
-// Describe returns the notes about c. It leaves out what the name of a command says already, such as that a revoke ends a key.
+// Describe returns the notes about a change's consequences. It leaves out what is obvious from the command's name, such
+// as that revoking a user ends their key.
 func Describe(c bus.Consequences) []Note {
 	return slices.Concat(
 		describeGrants(c.Grants),
 		describeEnded("Ends permanently", c.Ended),
 		describeEnded("Ends when their access expires", c.Expiring),
 		describeStillEnded(c.StillEnded),
-		describeLeftIn(c.LeftIn),
-		describeLeft(c.Left),
+		describeLeftRunning(c.LeftIn),
+		describeKnownCredentials(c.Left),
 	)
 }
 
-// describeGrants lists the rights that each changed grant gains and loses. The flags of a command do not show these, because
-// they only amend the existing grant.
+// describeGrants lists the permissions that each changed grant gains and loses. The flags of a command do not show
+// these, because they only amend the existing grant.
 func describeGrants(diffs []bus.GrantDiff) (notes []Note) {
 	for _, d := range diffs {
 		if d.Before == nil || d.After == nil || d.Before.Equal(d.After.AccountRights) {
-			continue
+			continue // only a changed grant needs this, not a new or removed one
 		}
 		if len(d.Removed) > 0 {
 			notes = append(notes, Note{Text: "Removed from the grant: " + strings.Join(d.Removed, ", ")})
@@ -64,32 +65,38 @@ func describeGrants(diffs []bus.GrantDiff) (notes []Note) {
 	return notes
 }
 
-func describeEnded(when string, ended bus.Credentials) (notes []Note) {
+// describeEnded returns a note for each credential that stops working, with the command that renews it if there is one.
+// Each note starts with prefix, such as "Ends permanently".
+func describeEnded(prefix string, ended bus.Credentials) (notes []Note) {
 	for _, t := range ended.Tokens {
-		notes = append(notes, Note{Text: when + ": " + nameToken(t)})
+		notes = append(notes, Note{Text: prefix + ": " + describeToken(t)})
 	}
 	for _, w := range ended.Workloads {
-		notes = append(notes, Note{Text: when + ": " + w.String()})
+		notes = append(notes, Note{Text: prefix + ": " + w.String()})
 	}
-	for _, h := range ended.Hooks {
-		note := Note{Text: fmt.Sprintf("%s: hook %s of room %s", when, h.Name, h.Room)}
-		if h.Reads {
-			note.Text = fmt.Sprintf("%s: the secret of read token %s of room %s. A room owner can create a new one", when, h.Name, h.Room)
-			note.Command = renewHookCommand(h)
+
+	for _, hook := range ended.Hooks {
+		note := Note{Text: fmt.Sprintf("%s: hook %s of room %s", prefix, hook.Name, hook.Room)}
+		if hook.Reads {
+			note.Text = fmt.Sprintf("%s: the secret of read token %s of room %s. A room owner can create a new one", prefix, hook.Name, hook.Room)
+			note.Command = renewHookCommand(hook)
 		}
 		notes = append(notes, note)
 	}
-	for _, i := range ended.Invites {
-		note := Note{Text: fmt.Sprintf("%s: their invite %s", when, i.ID)}
-		if i.Reusable != nil {
-			note.Text += fmt.Sprintf(" for the hosts %s. Another admin can give it a new token", i.Reusable.Handles)
-			note.Command = renewInviteCommand(i)
+
+	for _, invite := range ended.Invites {
+		note := Note{Text: fmt.Sprintf("%s: their invite %s", prefix, invite.ID)}
+		if invite.Reusable != nil {
+			note.Text += fmt.Sprintf(" for the hosts %s. Another admin can give it a new token", invite.Reusable.Handles)
+			note.Command = renewInviteCommand(invite)
 		}
 		notes = append(notes, note)
 	}
 	return notes
 }
 
+// describeStillEnded warns about the workload logins that ended with an earlier grant, because a new grant doesn't
+// bring them back.
 func describeStillEnded(logins []bus.WorkloadInfo) (notes []Note) {
 	for _, w := range logins {
 		notes = append(notes, Note{
@@ -101,7 +108,7 @@ func describeStillEnded(logins []bus.WorkloadInfo) (notes []Note) {
 	return notes
 }
 
-func describeLeftIn(accounts []bus.AppAccount) (notes []Note) {
+func describeLeftRunning(accounts []bus.AppAccount) (notes []Note) {
 	for _, account := range accounts {
 		notes = append(notes, Note{
 			Text: fmt.Sprintf("What they have set up in account %s goes on running: streams, schedules, republishing and push consumers", account),
@@ -110,36 +117,41 @@ func describeLeftIn(accounts []bus.AppAccount) (notes []Note) {
 	return notes
 }
 
-func describeLeft(left bus.Credentials) (notes []Note) {
+// describeKnownCredentials warns about each credential that a user created or has seen, and that stays valid after the
+// user loses access. Each warning says how to replace or check the credential.
+func describeKnownCredentials(known bus.Credentials) (notes []Note) {
 	warn := func(command, format string, args ...any) {
 		notes = append(notes, Note{Text: fmt.Sprintf(format, args...), Command: command, IsWarning: true})
 	}
 	// Tokens come first, because disabling a key also ends the tokens that were created with it.
-	for _, t := range left.Tokens {
+	for _, t := range known.Tokens {
 		notes = append(notes, describeTokenReplacement(t)...)
 	}
-	for _, u := range left.Keys {
+	for _, u := range known.Keys {
 		notes = append(notes, describeKeyReplacement(u)...)
 	}
-	for _, w := range left.Workloads {
+
+	for _, w := range known.Workloads {
 		warn(bus.Command("unibusctl workload show %s %s", w.Handle, w.Name), "this user created the %s, which stays valid. Check who can log "+
 			"in with it", w)
 	}
-	for _, name := range left.Issuers {
+	for _, name := range known.Issuers {
 		warn(bus.Command("unibusctl issuer show %s", name), "this user set up issuer %s, which stays valid. Check its URL and keys", name)
 	}
-	for _, h := range left.Hooks {
+
+	for _, hook := range known.Hooks {
 		kind := "hook"
-		if h.Reads {
+		if hook.Reads {
 			kind = "read token"
 		}
-		knows := "this user has seen"
-		if h.SeenThrough != "" {
-			knows = fmt.Sprintf("with the key of %s, this user may have seen", h.SeenThrough)
+		howKnown := "this user has seen"
+		if hook.SeenThrough != "" {
+			howKnown = fmt.Sprintf("with the key of %s, this user may have seen", hook.SeenThrough)
 		}
-		warn(renewHookCommand(h), "%s the secret of %s %s of room %s, which stays valid. Replace it", knows, kind, h.Name, h.Room)
+		warn(renewHookCommand(hook), "%s the secret of %s %s of room %s, which stays valid. Replace it", howKnown, kind, hook.Name, hook.Room)
 	}
-	for _, i := range left.Invites {
+
+	for _, i := range known.Invites {
 		warn(renewInviteCommand(i), "this user may know the token of invite %s, which another admin has taken over. Replace it", i.ID)
 	}
 	return notes
@@ -158,7 +170,8 @@ func renewInviteCommand(i bus.InviteInfo) string {
 	return bus.Command("unibusctl invite renew %s", i.ID)
 }
 
-func nameToken(t bus.LoginTokenInfo) string {
+// describeToken identifies a login token in words, such as "login token ID (NAME) of bob for account shop".
+func describeToken(t bus.LoginTokenInfo) string {
 	name, target := "", "the rooms"
 	if t.Name != "" {
 		name = " (" + term.Printable(t.Name) + ")"

@@ -11,51 +11,62 @@ import (
 	"unibus.internal/cli/unibusctl/internal/selftest"
 )
 
-// DescribeDirect names what was made with the ops seed and still gives access. The records do not say which operator made it.
+// DescribeDirect warns about the keys, tokens, invites and other credentials that operators created with --direct
+// (using the ops seed instead of a user's key), and that still give access. The records don't say which operator
+// created them.
 func DescribeDirect(state access.State, invites []bus.InviteInfo) []Note {
-	var left bus.Credentials
-	var notes []Note
+	var known bus.Credentials
+	var personNotes []Note
+
 	for u := range access.UsersAfter(state, "") {
+		// A token counts if an operator created it, or if a machine user created it with a key that an operator
+		// registered.
 		for _, t := range u.LoginTokens() {
 			isMadeWithDirectKey := t.CreatedBy == u.Key.NKey() && u.Kind().IsMachine() && isDirectKey(state, u.User)
 			if (t.CreatedBy == admin.Direct || isMadeWithDirectKey) && u.TokenEnd(t, state.Now) == "" {
-				left.Tokens = append(left.Tokens, access.TokenInfo(u.User, t, state.Now))
+				known.Tokens = append(known.Tokens, access.TokenInfo(u.User, t, state.Now))
 			}
 		}
+
 		switch {
-		case u.Status == bus.Revoked, u.KeyDisabled, u.Hook != nil, isTestUser(u.User, state.Now), !isDirectKey(state, u.User):
+		case u.Status == bus.Revoked, u.KeyDisabled, u.Hook != nil, isTestUser(u.User, state.Now), !isDirectKey(state, u.User): // nothing to warn about
 		case u.Kind().IsMachine():
-			left.Keys = append(left.Keys, state.UserInfo(u))
+			known.Keys = append(known.Keys, state.UserInfo(u))
 		default:
 			text := fmt.Sprintf("an operator registered the key of %s (%s). Check that the key really belongs to that person", u.Handle, u.Role)
-			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl user show %s", u.Handle), IsWarning: true})
+			personNotes = append(personNotes, Note{Text: text, Command: bus.Command("unibusctl user show %s", u.Handle), IsWarning: true})
 		}
 	}
+
 	for _, w := range state.WorkloadLogins() {
 		if w.CreatedBy == admin.Direct && w.Ended == "" {
-			left.Workloads = append(left.Workloads, w)
+			known.Workloads = append(known.Workloads, w)
 		}
 	}
 	for _, i := range state.Issuers() {
 		if i.ChangedBy == admin.Direct && !i.Removed {
-			left.Issuers = append(left.Issuers, i.Name)
+			known.Issuers = append(known.Issuers, i.Name)
 		}
 	}
+
 	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown handle causes an error
-	for _, h := range hooks {
-		if slices.ContainsFunc(h.Secrets, func(s bus.HookSecretInfo) bool { return s.SeenBy == admin.Direct }) {
-			left.Hooks = append(left.Hooks, h)
+	for _, hook := range hooks {
+		if slices.ContainsFunc(hook.Secrets, func(s bus.HookSecretInfo) bool { return s.SeenBy == admin.Direct }) {
+			known.Hooks = append(known.Hooks, hook)
 		}
 	}
-	return slices.Concat(describeLeft(left), describeDirectInvites(invites, state.Now), notes)
+
+	return slices.Concat(describeKnownCredentials(known), describeDirectInvites(invites, state.Now), personNotes)
 }
 
-// isTestUser asks for more than the handle, which anybody with the ops seed can give to a user of their own.
+// isTestUser reports whether u is a short-lived member that unibusctl created to test the cluster. It checks more than
+// the username, because anybody with the ops seed can give such a name to a user of their own.
 func isTestUser(u bus.User, now time.Time) bool {
 	return selftest.IsUser(string(u.Handle)) && u.Role == bus.Member && u.ExpiresAt != nil && u.ExpiresAt.Before(now.Add(time.Hour))
 }
 
-// isDirectKey follows a user's own rotations back, because anybody who had the former key could have made them.
+// isDirectKey reports whether an operator registered u's key with --direct. It follows the user's own key rotations
+// back to the first key, because anybody who had a former key could have made those rotations.
 func isDirectKey(state access.State, u bus.User) bool {
 	for seen := map[bus.UserKey]bool{}; access.IsSelfRotated(u) && !seen[u.Key]; u, _, _ = state.User(*u.Rotates) {
 		seen[u.Key] = true
@@ -63,12 +74,14 @@ func isDirectKey(state access.State, u bus.User) bool {
 	return u.CreatedBy == admin.Direct
 }
 
+// describeDirectInvites warns about each usable invite that an operator created with --direct, even if an admin has
+// taken it over since.
 func describeDirectInvites(invites []bus.InviteInfo, now time.Time) (notes []Note) {
-	for _, i := range invites {
-		isDirect := i.CreatedBy == admin.Direct || i.TakenOverFrom == admin.Direct
-		if isDirect && i.Status == bus.InviteOpen && i.Dead == "" && now.Before(i.ExpiresAt) {
-			text := fmt.Sprintf("they have created invite %s (%s), which stays valid. Withdraw it", i.ID, i.Role)
-			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl invite withdraw %s", i.ID), IsWarning: true})
+	for _, invite := range invites {
+		isDirect := invite.CreatedBy == admin.Direct || invite.TakenOverFrom == admin.Direct
+		if isDirect && invite.Status == bus.InviteOpen && invite.Dead == "" && now.Before(invite.ExpiresAt) {
+			text := fmt.Sprintf("they have created invite %s (%s), which stays valid. Withdraw it", invite.ID, invite.Role)
+			notes = append(notes, Note{Text: text, Command: bus.Command("unibusctl invite withdraw %s", invite.ID), IsWarning: true})
 		}
 	}
 	return notes

@@ -10,18 +10,21 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// DescribeWithdrawnKeys says which tokens stop working if an issuer gets the settings next. It returns "" if none do.
-func DescribeWithdrawnKeys(have bus.IssuerInfo, next bus.IssuerSettings) string {
-	pasted, err := bus.ParseIssuerKeys([]byte(next.Keys))
-	if err != nil || have.Logins == 0 { // without pasted keys, the present ones stay until a fetch
+// DescribeWithdrawnKeys returns a sentence about the signing keys that an issuer of workload tokens loses if it gets
+// the settings next. It returns "" if no workload login is affected.
+func DescribeWithdrawnKeys(current bus.IssuerInfo, next bus.IssuerSettings) string {
+	newKeys, err := bus.ParseIssuerKeys([]byte(next.Keys))
+	if err != nil || current.Logins == 0 { // if next lists no keys, the current ones stay until the next fetch
 		return ""
 	}
-	withdrawn := slices.DeleteFunc(slices.Clone(have.Keys), func(old bus.IssuerKey) bool {
-		return slices.ContainsFunc(pasted, func(k bus.IssuerKey) bool { return k.ID == old.ID && bytes.Equal(k.Public, old.Public) })
+
+	withdrawn := slices.DeleteFunc(slices.Clone(current.Keys), func(old bus.IssuerKey) bool {
+		return slices.ContainsFunc(newKeys, func(k bus.IssuerKey) bool { return k.ID == old.ID && bytes.Equal(k.Public, old.Public) })
 	})
 	if len(withdrawn) == 0 {
 		return ""
 	}
+
 	return fmt.Sprintf("tokens signed with key %s stop working for %s of issuer %s",
-		strings.Join(bus.IssuerKeyIDs(withdrawn), " or "), term.Pluralize(have.Logins, "workload login"), have.Name)
+		strings.Join(bus.IssuerKeyIDs(withdrawn), " or "), term.Pluralize(current.Logins, "workload login"), current.Name)
 }

@@ -7,7 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// Edit makes a change to what a user has, without making it on the cluster. It must not modify the entries of a list.
+// Edit simulates a change to a user's access, without making it on the cluster. It must not modify the entries of a
+// list.
 type Edit func(a *bus.UserAccess)
 
 // Predict returns what a change would do to a user at now.
@@ -33,7 +34,8 @@ func Rotate(to bus.UserKey) Edit {
 	}
 }
 
-// Patch returns the Edit of user set, as far as it can end something.
+// Patch returns the Edit that simulates the command "user set". It applies only the parts of p that can end access or
+// credentials.
 func Patch(p bus.UserPatch) Edit {
 	return func(a *bus.UserAccess) {
 		if p.Role != nil {
@@ -45,11 +47,14 @@ func Patch(p bus.UserPatch) Edit {
 		if p.DisableKey {
 			a.User.KeyDisabled = true
 		}
+
 		switch {
-		case !p.Expires:
+		case !p.Expires: // the expiry is unchanged
 		case a.User.Account == nil:
 			a.User.ExpiresAt = p.ExpiresAt
 		default:
+			// A single sign-on user's expiry is stored with their identity. Copy it, because the caller shares the
+			// pointer.
 			a.User.Account = new(*a.User.Account)
 			a.User.Account.Until = p.ExpiresAt
 		}
@@ -63,7 +68,8 @@ func RevokeAccount(account bus.AppAccount) Edit {
 	}
 }
 
-// FollowGroups returns the Edit of account grant --follow-groups, as far as it can end something.
+// FollowGroups returns the Edit that simulates "account grant --follow-groups", as far as it can end access: a single
+// sign-on user loses their grant for account, unless one of their groups gives them the account.
 func FollowGroups(account bus.AppAccount) Edit {
 	return func(a *bus.UserAccess) {
 		a.Grants = slices.DeleteFunc(slices.Clone(a.Grants), func(g bus.GrantInfo) bool {

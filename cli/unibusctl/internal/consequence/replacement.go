@@ -10,10 +10,12 @@ import (
 // This file has the steps that replace a credential which a former admin may know. The new credential always works before the
 // old one stops, so that no application is locked out.
 
+// describeTokenReplacement warns that a user may still know the login token t, and lists the steps that replace it
+// without an outage.
 func describeTokenReplacement(t bus.LoginTokenInfo) []Note {
-	warning := fmt.Sprintf("this user has seen the %s, which stays valid", nameToken(t))
+	warning := fmt.Sprintf("this user has seen the %s, which stays valid", describeToken(t))
 	if t.CreatedBy == t.NKey {
-		warning = fmt.Sprintf("this user may know the %s, which was created with that machine's key and stays valid", nameToken(t))
+		warning = fmt.Sprintf("this user may know the %s, which was created with that machine's key and stays valid", describeToken(t))
 	}
 	return []Note{
 		{Text: warning + ". To replace it without an outage, follow these steps", IsWarning: true},
@@ -33,6 +35,7 @@ func CreateTokenCommand(t bus.LoginTokenInfo) string {
 	if t.Name != "" {
 		command += bus.Command(" --name %s", t.Name)
 	}
+
 	const day = 24 * time.Hour
 	if t.ExpiresAt == nil {
 		command += " --expires never"
@@ -41,27 +44,31 @@ func CreateTokenCommand(t bus.LoginTokenInfo) string {
 	} else {
 		command += fmt.Sprintf(" --expires %dd", lifetime.Round(day)/day)
 	}
+
 	if t.Leaf {
 		command += bus.Command(" --leaf --out %s-new", t.Handle)
 	}
 	return command
 }
 
+// describeKeyReplacement warns that a user may still have the key of the machine user u, and lists the steps that
+// retire the key without an outage.
 func describeKeyReplacement(u bus.UserInfo) []Note {
-	move := "1. If an application logs in with this key, switch it to a token, or to a second machine user"
-	last := Note{Text: "2. After replacing any of its tokens listed above, disable the key", Command: DisableKeyCommand(u), IsStep: true}
+	firstStep := "1. If an application logs in with this key, switch it to a token, or to a second machine user"
+	secondStep := Note{Text: "2. After replacing any of its tokens listed above, disable the key", Command: DisableKeyCommand(u), IsStep: true}
 	if u.Role == bus.Admin || u.Kind().UsesSSO() { // their keys can't be disabled
-		move = "1. Switch all its applications to a second machine user"
-		last = Note{Text: "2. Revoke the first one", Command: bus.Command("unibusctl user revoke %s", u.Handle), IsStep: true}
+		firstStep = "1. Switch all its applications to a second machine user"
+		secondStep = Note{Text: "2. Revoke the first one", Command: bus.Command("unibusctl user revoke %s", u.Handle), IsStep: true}
 	}
+
 	return []Note{
 		{
 			Text: fmt.Sprintf("this user may have the key of machine %s (%s), which stays valid. To retire it without an outage, follow "+
 				"these steps", u.Handle, u.Role),
 			IsWarning: true,
 		},
-		{Text: move, Command: bus.Command("unibusctl credential create %s --like %s", secondHandle(u.Handle), u.Handle), IsStep: true},
-		last,
+		{Text: firstStep, Command: bus.Command("unibusctl credential create %s --like %s", secondHandle(u.Handle), u.Handle), IsStep: true},
+		secondStep,
 		{Text: "In an emergency, lock out the key and all its tokens immediately instead", Command: ReplaceCommand(u), IsStep: true},
 	}
 }
