@@ -117,7 +117,7 @@ func (s *shop) screen(text string, o Options) string {
 	}
 	var lines []string
 	for _, step := range p.Steps {
-		lines = append(lines, step.wholeForm(step.describeEffects(false))...)
+		lines = append(lines, step.fullForm(step.describeEffects(false))...)
 	}
 	lines = append(lines, p.Notes...)
 	for _, w := range p.Warnings {

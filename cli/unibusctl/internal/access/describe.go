@@ -24,32 +24,36 @@ const (
 	maxListedUsers = 20
 )
 
-// recordStep adds a step to the result, and prints it.
+// recordStep adds a step to the result, and prints it. A terminal gets the full form. A pipe gets the short form that
+// scripts rely on, and anything more goes to stderr.
 func (a *applier) recordStep(s Step) error {
 	a.result.Steps = append(a.result.Steps, appliedStep{
 		What: s.Description, RevokesAccess: s.Revokes, Widens: s.Widens, Details: s.Details,
 		Changes: s.Changes, Irreversible: s.Irreversible, Remarks: s.Remarks, Effects: s.Effects,
 	})
-	more := s.describeEffects(a.Verbose)
+
+	effectLines := s.describeEffects(a.Verbose)
 	if a.IsPretty() {
-		return a.printLines(s.wholeForm(more))
+		return a.printLines(s.fullForm(effectLines))
 	}
+
 	if !a.JSON {
-		if err := a.printLines(s.releasedForm(a.isOutputFrozen())); err != nil {
+		if err := a.printLines(s.pipeForm(a.isOutputFrozen())); err != nil {
 			return err
 		}
 	}
-	hasMore := len(more) > 0 || s.Irreversible
+
+	hasMore := len(effectLines) > 0 || s.Irreversible
 	switch {
 	case a.Verbose, hasMore && !a.JSON:
-		for _, line := range s.wholeForm(more) {
-			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail { // stderr drops the indent, so "- PATTERN" would look like a step
+		for _, line := range s.fullForm(effectLines) {
+			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail { // Infof drops the indent, so "- PATTERN" would look like a step
 				line = "|   " + rest
 			}
 			a.Infof("%s", line)
 		}
 	case !a.JSON && a.isOutputFrozen():
-		a.annotateFrozenStep(s)
+		a.printStepExtras(s)
 	}
 	return nil
 }
@@ -62,8 +66,9 @@ func (a *applier) printLines(lines []string) error {
 // pipe, and the file has a version that those releases can read.
 func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fullVersion }
 
-// annotateFrozenStep prints on stderr what a frozen stdout lacks.
-func (a *applier) annotateFrozenStep(s Step) {
+// printStepExtras prints a step's widening mark and details on stderr, for when stdout must omit them: see
+// isOutputFrozen.
+func (a *applier) printStepExtras(s Step) {
 	if s.Widens {
 		a.Infof("%s %s", wideningMark, s.Description)
 	}
@@ -79,10 +84,10 @@ func (s Step) sign() string {
 	return "+ "
 }
 
-// releasedForm returns the lines that a pipe gets. isBare leaves out the mark and the details.
-func (s Step) releasedForm(isBare bool) []string {
+// pipeForm returns the lines about the step that a pipe gets. descriptionOnly leaves out the mark and the details.
+func (s Step) pipeForm(descriptionOnly bool) []string {
 	line := s.sign() + term.OneLine(s.Description)
-	if isBare {
+	if descriptionOnly {
 		return []string{line}
 	}
 	if s.Widens {
@@ -91,12 +96,14 @@ func (s Step) releasedForm(isBare bool) []string {
 	return append([]string{line}, indent(s.Details)...)
 }
 
-// wholeForm returns the lines that a terminal gets. more is the result of describeEffects.
-func (s Step) wholeForm(more []string) []string {
+// fullForm returns the lines about the step that a terminal gets: a headline with marks such as [widens access],
+// followed by the details and effectLines (from describeEffects).
+func (s Step) fullForm(effectLines []string) []string {
 	sign := s.sign()
 	if s.Changes {
 		sign = "~ "
 	}
+
 	line := sign + term.OneLine(cmp.Or(s.Headline, s.Description))
 	if s.Widens {
 		line += "  " + wideningMark
@@ -107,8 +114,9 @@ func (s Step) wholeForm(more []string) []string {
 	if s.Irreversible {
 		line += "  " + irreversibleMark
 	}
+
 	lines := append([]string{line}, indent(s.Details)...)
-	return append(lines, indent(more)...)
+	return append(lines, indent(effectLines)...)
 }
 
 func (s Step) narrows() bool {
@@ -122,23 +130,27 @@ func indent(lines []string) (indented []string) {
 	return indented
 }
 
-// describeEffects returns the lines about all that the step does beyond its description and its details. Unless listsAll is set, it
-// shortens the list of a group's people. It never omits what cannot be undone.
-func (s Step) describeEffects(listsAll bool) []string {
+// describeEffects returns lines about what the step does beyond its description and details: its remarks, the
+// permissions that users gain or lose, and the affected credentials.
+func (s Step) describeEffects(listAllUsers bool) []string {
 	lines := append([]string{}, s.Remarks...)
-	var users int
+
+	// A change to a group can affect many users, so list only the first few unless listAllUsers is set.
+	var affectedUsers int
 	for _, e := range s.Effects {
-		rights := describeRights(string(e.User), e, s.subject)
-		if len(rights) > 0 {
-			users++
+		permissionLines := describePermissionChanges(string(e.User), e, s.subject)
+		if len(permissionLines) > 0 {
+			affectedUsers++
 		}
-		if listsAll || users <= maxListedUsers {
-			lines = append(lines, rights...)
+		if listAllUsers || affectedUsers <= maxListedUsers {
+			lines = append(lines, permissionLines...)
 		}
 	}
-	if !listsAll && users > maxListedUsers {
-		lines = append(lines, fmt.Sprintf("and the rights of %d more, whom --verbose lists", users-maxListedUsers))
+	if !listAllUsers && affectedUsers > maxListedUsers {
+		lines = append(lines, fmt.Sprintf("and the rights of %d more, whom --verbose lists", affectedUsers-maxListedUsers))
 	}
+
+	// Never shorten the list of credentials, because ending them can't be undone.
 	for _, e := range s.Effects {
 		lines = append(lines, describeCredentials(e)...)
 	}
@@ -152,10 +164,12 @@ const (
 	subjectDefault = "default account"
 )
 
-// describeRights returns a line for each right of the user who that begins, changes or ends. subject, such as "room ops", is named
-// in the step's description already, so for it the lines list only the terms that are added and removed.
-func describeRights(who string, e Effect, subject string) (lines []string) {
-	describe := func(thing, before, after string, added, removed []string) {
+// describePermissionChanges returns a line for each role, room or account that e gives to, changes for, or takes from
+// the named user or group. stepSubject, such as "room ops", is what the step's description mentions already, so it
+// isn't repeated.
+func describePermissionChanges(name string, e Effect, stepSubject string) (lines []string) {
+	// describe adds the lines for one room or account. before and after are empty if there is no access at that time.
+	describe := func(target, before, after string, added, removed []string) {
 		var terms []string
 		for _, text := range removed {
 			terms = append(terms, "- "+text)
@@ -163,20 +177,22 @@ func describeRights(who string, e Effect, subject string) (lines []string) {
 		for _, text := range added {
 			terms = append(terms, "+ "+text)
 		}
+
 		switch isChanged := before != "" && after != ""; {
-		case thing == subject && isChanged:
+		case target == stepSubject && isChanged:
 			lines = append(lines, terms...)
-		case thing == subject, subject == subjectDefault:
+		case target == stepSubject, stepSubject == subjectDefault: // the step's description says enough
 		case isChanged:
-			lines = append(lines, fmt.Sprintf("%s in %s: %s", who, thing, strings.Join(terms, ", ")))
+			lines = append(lines, fmt.Sprintf("%s in %s: %s", name, target, strings.Join(terms, ", ")))
 		case after == "":
-			lines = append(lines, fmt.Sprintf("%s loses %s: %s", who, thing, before))
+			lines = append(lines, fmt.Sprintf("%s loses %s: %s", name, target, before))
 		default:
-			lines = append(lines, fmt.Sprintf("%s gets %s: %s", who, thing, after))
+			lines = append(lines, fmt.Sprintf("%s gets %s: %s", name, target, after))
 		}
 	}
-	if e.Role != nil && subject != subjectRole {
-		lines = append(lines, fmt.Sprintf("%s gets the role %s instead of %s", who, e.Role.After, e.Role.Before))
+
+	if e.Role != nil && stepSubject != subjectRole {
+		lines = append(lines, fmt.Sprintf("%s gets the role %s instead of %s", name, e.Role.After, e.Role.Before))
 	}
 	for _, d := range e.Rooms {
 		describe("room "+string(d.Room), d.Before, d.After, d.Added, d.Removed)
@@ -184,12 +200,13 @@ func describeRights(who string, e Effect, subject string) (lines []string) {
 	for _, d := range e.Grants {
 		describe("account "+string(d.Account), describeGrant(d.Before), describeGrant(d.After), d.Added, d.Removed)
 	}
+
 	switch {
-	case !e.LosesAccess, subject == subjectLogin:
+	case !e.LosesAccess, stepSubject == subjectLogin: // nothing to add
 	case e.keepsLogin:
-		lines = append(lines, who+" is left without any room or account")
+		lines = append(lines, name+" is left without any room or account")
 	default:
-		lines = append(lines, "the access of "+who+" ends at once")
+		lines = append(lines, "the access of "+name+" ends at once")
 	}
 	return lines
 }
@@ -201,10 +218,10 @@ func describeGrant(g *bus.GrantInfo) string {
 	return g.String()
 }
 
-// describeCredentials returns a line for each secret that ends with the step, and for each secret that the user
-// knows and that stays valid.
+// describeCredentials returns a line for each credential that ends with a step, now or at a new expiry, and for each
+// credential that the user knows and that stays valid.
 func describeCredentials(e Effect) (lines []string) {
-	list := func(prefix string, c bus.Credentials) {
+	addLines := func(prefix string, c bus.Credentials) {
 		for _, t := range c.Tokens {
 			lines = append(lines, prefix+describeToken(t))
 		}
@@ -221,16 +238,19 @@ func describeCredentials(e Effect) (lines []string) {
 			lines = append(lines, prefix+describeOpenInvite(i))
 		}
 	}
-	list("ends for good: ", e.Ended)
-	list("ends for good at the expiry: ", e.Expiring)
-	stays := fmt.Sprintf("%s has seen it, and it stays valid: ", e.User)
+
+	addLines("ends for good: ", e.Ended)
+	addLines("ends for good at the expiry: ", e.Expiring)
+
+	staysValidPrefix := fmt.Sprintf("%s has seen it, and it stays valid: ", e.User)
 	for _, u := range e.Left.Keys {
-		lines = append(lines, fmt.Sprintf("%sthe credential of %s", stays, u.Handle))
+		lines = append(lines, fmt.Sprintf("%sthe credential of %s", staysValidPrefix, u.Handle))
 	}
-	list(stays, e.Left)
+	addLines(staysValidPrefix, e.Left)
 	return lines
 }
 
+// describeToken identifies a login token in words, such as "token ID (NAME) of bob, for account shop".
 func describeToken(t bus.LoginTokenInfo) string {
 	text := "token " + t.ID
 	if t.Name != "" {

@@ -52,14 +52,14 @@ const (
 	fullVersion = 3
 )
 
-// settingOrDefault resolves an optional setting that version 1 of the file format did not export. stated is false if the
-// setting should be left unchanged, which is what a nil value means in version 1. From version 2 on, nil means the default
-// (usual), so that apply notices when someone has changed the setting.
-func settingOrDefault[T any](f File, value *T, usual T) (_ T, stated bool) {
+// settingOrDefault resolves an optional setting that version 1 of the file format did not export. stated is false if
+// the setting should be left unchanged, which is what a nil value means in version 1. From version 2 on, nil means the
+// default (defaultValue), so that apply notices when someone has changed the setting.
+func settingOrDefault[T any](f File, value *T, defaultValue T) (_ T, stated bool) {
 	if value != nil {
 		return *value, true
 	}
-	return usual, f.Version >= 2
+	return defaultValue, f.Version >= 2
 }
 
 // User is one user's entry in an access file.
@@ -69,7 +69,7 @@ type User struct {
 	Status  bus.Status `yaml:"status,omitempty" json:"status,omitempty"`   // empty: unchanged
 	Expires string     `yaml:"expires,omitempty" json:"expires,omitempty"` // a time, or never; empty: unchanged
 	Budget  *int       `yaml:"budget,omitempty" json:"budget,omitempty"`   // quota multiplier; if nil, see settingOrDefault
-	Machine *bool      `yaml:"machine,omitempty" json:"machine,omitempty"` // a host or program; if nil, see settingOrDefault
+	Machine *bool      `yaml:"machine,omitempty" json:"machine,omitempty"` // a host or application; if nil, see settingOrDefault
 
 	// GenerateKey gives a new machine a key that nobody holds, in place of an invite. It then logs in only with login tokens.
 	GenerateKey bool `yaml:"generate_key,omitempty" json:"generate_key,omitempty"`
@@ -125,9 +125,9 @@ type Hook struct {
 type membership struct {
 	role       bus.RoomRole
 	until      *time.Time
-	afterwards bus.RoomRole
-	invited    bool
-	through    bus.RoomID
+	afterwards bus.RoomRole // the permanent role that remains after until
+	invited    bool         // the user hasn't accepted the invitation to the room yet
+	through    bus.RoomID   // the room whose members are admitted automatically (grant_to)
 
 	// If the file has neither, a member keeps their limits, because lifting them grants access.
 	topics    *bus.TopicPermissions
@@ -139,21 +139,24 @@ func membershipOf(m bus.MemberInfo) membership {
 	return membership{role: m.Role, until: m.ExpiresAt, afterwards: m.Afterwards, topics: m.Topics}
 }
 
-// exportMembership formats a room member's role for an access file. Applying the result later or on another cluster must not
-// turn an invitation into a membership. Nor may it grant a role that outlives the membership from which the role was derived.
+// exportMembership formats a room member's role for an access file. Applying the result later or on another cluster
+// must not turn an invitation into a membership.
 func exportMembership(m bus.MemberInfo) string {
-	out := membershipOf(m)
+	entry := membershipOf(m)
 	switch {
 	case m.Status == bus.Invited:
-		out.invited = true
+		entry.invited = true
 	case m.Through != "" && m.Afterwards != "":
-		out = membership{role: m.Afterwards, topics: m.Topics}
+		// m.Role is derived from a membership in the room m.Through, and an exported role must not outlive that
+		// membership. So export only the member's own role, or else a form that grants nothing.
+		entry = membership{role: m.Afterwards, topics: m.Topics}
 	case m.Through != "":
-		out = membership{role: m.Role, through: m.Through, topics: m.Topics}
+		entry = membership{role: m.Role, through: m.Through, topics: m.Topics}
 	}
-	return out.String()
+	return entry.String()
 }
 
+// String returns the membership as it is written in an access file.
 func (m membership) String() string {
 	s := string(m.role)
 	if m.invited {
@@ -194,8 +197,8 @@ func Parse(r io.Reader) (File, error) {
 	return parse(r, new(yaml.Node))
 }
 
-// parse implements Parse, and also stores the file's YAML tree in whole.
-func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
+// parse implements Parse, and also stores the file's YAML tree in root.
+func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 	text, err := bus.ReadAll(r, maxFileBytes)
 	switch {
 	case errors.Is(err, bus.ErrFileTooLarge):
@@ -204,28 +207,34 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 	case err != nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	}
+
 	text = bus.NormalizeText(text)
-	d := yaml.NewDecoder(bytes.NewReader(text))
-	d.KnownFields(true)
-	if err := d.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	decoder.KnownFields(true)
+	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), explainTypeError(fixErrorLine(err))))
 	}
+
 	var next yaml.Node
-	switch err := d.Decode(&next); {
+	switch err := decoder.Decode(&next); {
 	case err == nil:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file has more than one document: the second begins at line %d", next.Line)
 	case !errors.Is(err, io.EOF):
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", term.ExplainSyntax(string(text), fixErrorLine(err)))
 	}
-	if err := yaml.Unmarshal(text, whole); err != nil {
+
+	// Decoding hides some mistakes, such as empty values, so look for those in the YAML tree.
+	if err := yaml.Unmarshal(text, root); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
-	if err := checkValues(whole, nil); err != nil {
+	if err := checkValues(root, nil); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
 	if err := f.checkGeneratedKeys(); err != nil {
 		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
 	}
+
+	// Check that the file's version supports everything in it.
 	switch {
 	case f.Version < 0 || f.Version > fullVersion:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, but this release supports "+
@@ -238,7 +247,8 @@ func parse(r io.Reader, whole *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fullVersion)
 	case f.Version < fullVersion && f.namesWorkloads():
 		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d at the top of the file", fullVersion)
-	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0: // an empty file would match every cluster
+	// An empty file would match every cluster.
+	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it defines no users, rooms, tests or sso settings").
 			WithHint("check the command that wrote it, such as: unibusctl access export")
 	}
@@ -263,21 +273,24 @@ func fixErrorLine(err error) error {
 	return fmt.Errorf("yaml: line %d: %s", n+1, m[2])
 }
 
-// checkValues returns an error if the YAML tree contains an empty name or value, as an unset template variable
-// produces. The YAML parser skips an entry without a name, and treats an empty value as absent. It also refuses numbers that
-// the parser would change.
+// checkValues returns an error if the YAML tree at n contains an empty name or value, as an unset template variable
+// produces. The YAML parser would skip an entry without a name, and treat an empty value as absent. It also rejects
+// numbers that the parser would change. path is the list of keys that leads to n.
 func checkValues(n *yaml.Node, path []string) error {
 	if n.Kind != yaml.MappingNode {
-		for _, c := range n.Content {
-			if n.Kind == yaml.SequenceNode && len(path) > 0 && path[0] != "sso" && c.ShortTag() == "!!null" { // the parser drops it
-				return fmt.Errorf("line %d: an item of %s has no value", c.Line, path[len(path)-1])
+		for _, child := range n.Content {
+			// The parser would silently drop a list item without a value.
+			if n.Kind == yaml.SequenceNode && len(path) > 0 && path[0] != "sso" && child.ShortTag() == "!!null" {
+				return fmt.Errorf("line %d: an item of %s has no value", child.Line, path[len(path)-1])
 			}
-			if err := checkValues(c, path); err != nil {
+			if err := checkValues(child, path); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
+
+	// A mapping's Content alternates between names and values.
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		name := n.Content[i]
 		value := n.Content[i+1]
@@ -287,21 +300,24 @@ func checkValues(n *yaml.Node, path []string) error {
 		if name.ShortTag() == "!!null" {
 			return fmt.Errorf("line %d: a name is missing before the colon; if the name really is null, put it in quotes: \"null\"", n.Content[i].Line)
 		}
-		at := append(slices.Clip(path), name.Value)
+
+		valuePath := append(slices.Clip(path), name.Value)
 		if name.ShortTag() == "!!merge" { // its values belong to this mapping
-			at = path
+			valuePath = path
 		}
+
 		if value.Kind == yaml.AliasNode {
 			value = value.Alias
 		}
-		blank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(blankableSettings, name.Value)
-		if (value.ShortTag() == "!!null" || blank) && isScalarSetting(at) {
+		isBlank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(blankableSettings, name.Value)
+		if (value.ShortTag() == "!!null" || isBlank) && isScalarSetting(valuePath) {
 			return fmt.Errorf("line %d: %s has no value%s", name.Line, name.Value, explainSplitValue(n, name))
 		}
-		if err := checkWholeNumber(at, value); err != nil {
+
+		if err := checkWholeNumber(valuePath, value); err != nil {
 			return err
 		}
-		if err := checkValues(value, at); err != nil {
+		if err := checkValues(value, valuePath); err != nil {
 			return err
 		}
 	}
@@ -315,8 +331,8 @@ var blankableSettings = []string{
 	"client_secret", "ca",
 }
 
-// isScalarSetting reports whether a YAML path leads to a single value. All other paths lead to a
-// list of names, which may be empty.
+// isScalarSetting reports whether path, a list of keys in an access file, leads to a setting that must have a value.
+// All other paths lead to a section of named entries, which may be empty. The comments show the paths that match.
 func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
 		isSetting := len(path) == 2 && path[1] != "groups" && path[1] != "previous"
@@ -325,7 +341,7 @@ func isScalarSetting(path []string) bool {
 	if len(path) > 1 && path[0] == "accounts" { // accounts NAME users NAME, and all below it
 		return len(path) >= 4
 	}
-	if len(path) > 1 && path[0] == "invites" { // the positions in a list are no part of a path
+	if len(path) > 1 && path[0] == "invites" { // list indexes aren't part of a path
 		return true
 	}
 	if len(path) > 2 && path[0] == "rooms" && path[2] == "queues" { // rooms NAME queues NAME topics
@@ -334,6 +350,7 @@ func isScalarSetting(path []string) bool {
 	if len(path) > 2 && path[0] == "users" && path[2] == "workload_logins" { // users NAME workload_logins NAME, and all below it
 		return len(path) >= 4
 	}
+
 	switch len(path) {
 	case 1:
 		return path[0] == "version"
@@ -367,8 +384,7 @@ func (t Text) MarshalYAML() (any, error) {
 	return n, nil
 }
 
-// Export returns the file that describes a state. Applying it to the same state
-// changes nothing.
+// Export returns the access file that describes a state. Applying it to the same state changes nothing.
 func Export(s State) File {
 	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
 	f.Invites = s.exportInvites()
@@ -378,19 +394,22 @@ func Export(s State) File {
 	exportInvitedUsers(&f, s)
 	exportAccounts(&f, s)
 	exportWorkloads(&f, s)
+
 	if f.namesQueuesOrInvites() || f.namesAuditors() {
 		f.Version = fullVersion
 	}
 	return f
 }
 
-// exportUsers adds the users to f, except those whom something other than the file manages.
+// exportUsers adds the users to f. It leaves out revoked users, and those that something other than the file manages:
+// services, single sign-on users, and hosts that have only what their invite gave them.
 func exportUsers(f *File, s State) {
-	omitted := s.hostsToOmit()
+	omittedHosts := s.hostsToOmit()
 	for _, u := range s.Users {
-		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Kind().UsesSSO() || omitted[u.SignPub] {
+		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Kind().UsesSSO() || omittedHosts[u.SignPub] {
 			continue
 		}
+
 		entry := User{
 			Key: u.SignPub.NKey(), Role: omitDefault(u.Role, bus.Member),
 			Status: omitDefault(u.Status, bus.Active), Expires: formatOptionalTime(u.ExpiresAt), DefaultAccount: u.DefaultAccount,
@@ -408,74 +427,81 @@ func exportUsers(f *File, s State) {
 	}
 }
 
-// exportRooms adds the active rooms to f, with only the members who are users of f.
+// exportRooms adds the active rooms to f, except the test room of "unibusctl doctor". It includes only the members who
+// are users in f.
 func exportRooms(f *File, s State) {
 	for _, r := range s.Rooms {
 		if r.Status != bus.RoomActive || s.isDoctorsRoom(r) {
 			continue
 		}
-		out := s.exportRoom(r.RoomInfo)
+
+		entry := s.exportRoom(r.RoomInfo)
 		for _, m := range r.Members {
-			if _, named := f.Users[m.Handle]; named && m.UserStatus != bus.Revoked {
-				out.Members[m.Handle] = Member(exportMembership(m))
+			if _, isInFile := f.Users[m.Handle]; isInFile && m.UserStatus != bus.Revoked {
+				entry.Members[m.Handle] = Member(exportMembership(m))
 			}
 		}
-		f.Rooms[r.Room] = out
+		f.Rooms[r.Room] = entry
 	}
 }
 
 // exportHooks adds the webhooks of f's rooms to f.
 func exportHooks(f *File, s State) {
-	for _, h := range s.Hooks {
-		room, exists := f.Rooms[h.Room]
+	for _, hook := range s.Hooks {
+		room, exists := f.Rooms[hook.Room]
 		if !exists {
 			continue
 		}
 		if room.Hooks == nil {
 			room.Hooks = map[bus.HookName]Hook{}
 		}
+
 		entry := Hook{
-			Topic: omitDefault(h.Topic, string(h.Name)), Template: Text(h.Template), Reads: h.Reads,
-			Expires: formatOptionalTime(h.ExpiresAt),
+			Topic: omitDefault(hook.Topic, string(hook.Name)), Template: Text(hook.Template), Reads: hook.Reads,
+			Expires: formatOptionalTime(hook.ExpiresAt),
 		}
-		if h.Signed {
+		if hook.Signed {
 			entry.Signed = new(true)
 		}
-		if h.ExpectSeconds > 0 {
-			entry.Expect = formatSeconds(h.ExpectSeconds)
+		if hook.ExpectSeconds > 0 {
+			entry.Expect = formatSeconds(hook.ExpectSeconds)
 		}
-		room.Hooks[h.Name] = entry
-		f.Rooms[h.Room] = room
+
+		room.Hooks[hook.Name] = entry
+		f.Rooms[hook.Room] = room
 	}
 }
 
-// exportInvitedUsers adds each user who has a usable invite to f, without a key, and to the rooms and accounts of that invite.
+// exportInvitedUsers adds to f each user who hasn't joined yet but has a usable invite. The user gets an entry without
+// a key, and is listed in the rooms and accounts that the invite grants.
 func exportInvitedUsers(f *File, s State) {
-	for _, i := range s.Invites {
-		_, named := f.Users[i.Handle]
-		isOpen := i.Status == bus.InviteOpen && i.ExpiresAt.After(s.Now)
-		if i.Handle == "" || named || !isOpen || s.isInviteInvalidated(i) {
+	for _, invite := range s.Invites {
+		_, isInFile := f.Users[invite.Handle]
+		isOpen := invite.Status == bus.InviteOpen && invite.ExpiresAt.After(s.Now)
+		if invite.Handle == "" || isInFile || !isOpen || s.isInviteInvalidated(invite) {
 			continue
 		}
-		entry := User{Role: omitDefault(i.Role, bus.Member), Expires: formatOptionalTime(i.Until), DefaultAccount: i.DefaultAccount}
-		if i.Access != 0 {
-			entry.ExpiresAfter = formatSeconds(i.Access)
+
+		entry := User{Role: omitDefault(invite.Role, bus.Member), Expires: formatOptionalTime(invite.Until), DefaultAccount: invite.DefaultAccount}
+		if invite.Access != 0 {
+			entry.ExpiresAfter = formatSeconds(invite.Access)
 		}
-		f.Users[i.Handle] = entry
-		for _, given := range i.Accounts {
-			f.ensureAccount(given.Account).Users[i.Handle] = exportGrant(given.AccountRights, "")
+		f.Users[invite.Handle] = entry
+
+		for _, granted := range invite.Accounts {
+			f.ensureAccount(granted.Account).Users[invite.Handle] = exportGrant(granted.AccountRights, "")
 		}
-		for _, r := range i.Rooms {
+		for _, r := range invite.Rooms {
 			if room, exists := f.Rooms[r.Room]; exists {
-				room.Members[i.Handle] = Member(membership{role: r.Role, topics: r.Topics}.String())
+				room.Members[invite.Handle] = Member(membership{role: r.Role, topics: r.Topics}.String())
 			}
 		}
 	}
 }
 
 // omitDefault returns "" if value is the default, so that the file omits it.
-func omitDefault[T ~string](value, usual T) T {
-	if value == usual {
+func omitDefault[T ~string](value, defaultValue T) T {
+	if value == defaultValue {
 		return ""
 	}
 	return value
@@ -497,28 +523,32 @@ func parseMembership(s Member) (m membership, err error) {
 	return m, err
 }
 
+// parseRoles parses the part of a membership before its first comma. That is "ROLE [until TIME [then ROLE]]", which may
+// start with "invited as", or else "ROLE through ROOM".
 func parseRoles(s string) (m membership, err error) {
-	w := strings.Fields(s)
-	m.invited = len(w) > 2 && w[0] == "invited" && w[1] == "as"
+	words := strings.Fields(s)
+	m.invited = len(words) > 2 && words[0] == "invited" && words[1] == "as"
 	if m.invited {
-		w = w[2:]
-	} else if len(w) == 3 && w[1] == "through" {
-		if m.through, err = bus.ParseRoomID(w[2]); err != nil {
+		words = words[2:]
+	} else if len(words) == 3 && words[1] == "through" {
+		if m.through, err = bus.ParseRoomID(words[2]); err != nil {
 			return m, err
 		}
-		w = w[:1]
+		words = words[:1]
 	}
-	isPermanent := len(w) == 1
-	isTemporary := len(w) == 3 && w[1] == "until"
-	hasLaterRole := len(w) == 5 && w[1] == "until" && w[3] == "then"
+
+	isPermanent := len(words) == 1
+	isTemporary := len(words) == 3 && words[1] == "until"
+	hasLaterRole := len(words) == 5 && words[1] == "until" && words[3] == "then"
 	if !isPermanent && !isTemporary && !hasLaterRole {
 		return m, bus.E(bus.Invalid, "invalid membership %.80q: expected ROLE, ROLE until TIME, or ROLE until TIME then ROLE", s)
 	}
-	if m.role, err = bus.ParseRoomRole(w[0]); err == nil && len(w) > 1 {
-		m.until, err = parseTime(w[2])
+
+	if m.role, err = bus.ParseRoomRole(words[0]); err == nil && len(words) > 1 {
+		m.until, err = parseTime(words[2])
 	}
-	if err == nil && len(w) > 3 {
-		m.afterwards, err = bus.ParseRoomRole(w[4])
+	if err == nil && len(words) > 3 {
+		m.afterwards, err = bus.ParseRoomRole(words[4])
 	}
 	return m, err
 }

@@ -15,27 +15,31 @@ import (
 // StreamReader returns what the caller can see of an account's streams, for questions about these subjects.
 type StreamReader func(ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams
 
-// parseQuestion completes t from a sentence whose second word is read, write or delete.
+// parseQuestion completes t from the words of a test such as "can read orders.> in shop" or "cannot delete stream
+// ORDERS in shop". The second word must be read, write or delete.
 func (t Test) parseQuestion(user string, words []string) (Test, error) {
 	t.Verb = grantcheck.Verb(words[1])
 	t.Allowed = words[0] == "can"
-	hasForm := (t.Allowed || words[0] == "cannot") && words[len(words)-2] == "in"
+
+	isWellFormed := (t.Allowed || words[0] == "cannot") && words[len(words)-2] == "in"
 	var userErr, accountErr, subjectErr error
 	switch {
-	case hasForm && len(words) == 5:
+	case isWellFormed && len(words) == 5:
 		t.Subject = words[2]
 		subjectErr = t.checkSubject()
-	case hasForm && len(words) == 6 && words[2] == "stream" && !strings.ContainsAny(words[3], ".*>/"):
+	case isWellFormed && len(words) == 6 && words[2] == "stream" && !strings.ContainsAny(words[3], ".*>/"):
 		t.Stream = words[3]
 	default:
 		return t, fmt.Errorf("invalid test %.80q: expected %s", t.text, testSyntax)
 	}
+
 	t.User, userErr = bus.ParseHandle(user)
 	t.Account, accountErr = bus.ParseAppAccount(words[len(words)-1])
 	return t, errors.Join(userErr, accountErr, subjectErr)
 }
 
-// readTestedStreams sets s.Streams. It connects only to the accounts that have such a test.
+// readTestedStreams fills s.Streams with the stream settings that the file's read, write and delete tests depend on. It
+// connects only to the accounts that have such a test.
 func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests Tests) {
 	subjects := map[bus.AppAccount][]string{}
 	for _, t := range tests {
@@ -43,6 +47,7 @@ func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests 
 			subjects[t.Account] = append(subjects[t.Account], t.Subject)
 		}
 	}
+
 	s.Streams = map[bus.AppAccount]grantcheck.Streams{}
 	for name := range subjects {
 		account, isDeclared := s.DeclaredAccounts[name]
@@ -51,7 +56,8 @@ func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests 
 	}
 }
 
-// runQuestionTest checks the planned permissions against the streams that exist now. "Possibly" proves neither can nor cannot.
+// runQuestionTest runs a read, write or delete test. It checks the user's planned permissions against the streams that
+// exist now, and records a problem if the test fails.
 func (p *planner) runQuestionTest(t Test) {
 	account, streams := p.DeclaredAccounts[t.Account], p.Streams[t.Account]
 	account.Name = t.Account
@@ -60,14 +66,18 @@ func (p *planner) runQuestionTest(t Test) {
 		p.addTestProblem(t, "fails: "+err.Error())
 		return
 	}
-	var answer grantcheck.Answer
-	rights, hasGrant := p.plannedRights(t.Account, t.User)
+
+	var answer grantcheck.Answer // "no", unless the user will have access to the account
+	permissions, hasGrant := p.plannedRights(t.Account, t.User)
 	if hasGrant && !p.isLockedOut(t.User) {
-		answer = inquiry.Answer(t.User, rights)
+		answer = inquiry.Answer(t.User, permissions)
 	}
+
+	// "Possibly" proves neither "can" nor "cannot", so it fails both kinds of test.
 	switch {
 	case answer.Verdict == grantcheck.Possibly && streams.Problem != nil:
-		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s (can't read all stream settings: %v)", t.User, answer.How, streams.Problem))
+		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s (can't read all stream settings: %v)",
+			t.User, answer.How, streams.Problem))
 	case answer.Verdict == grantcheck.Possibly:
 		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s", t.User, answer.How))
 	case answer.Verdict == grantcheck.Yes && !t.Allowed:
@@ -79,7 +89,8 @@ func (p *planner) runQuestionTest(t Test) {
 	}
 }
 
-// noteAccessThroughStreams follows a "cannot publish" or "cannot subscribe" test that passes, but may prove less than it seems to.
+// noteAccessThroughStreams adds a note to a passing "cannot publish" or "cannot subscribe" test, if the user may still
+// reach the messages through JetStream.
 func (p *planner) noteAccessThroughStreams(t Test, rights bus.AccountRights) {
 	if verb, ok := grantcheck.WiderVerb(rights, bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue}); ok {
 		p.addNote("the test %q passes, but doesn't cover JetStream. To include it, write: cannot %s %s in %s", t.text, verb, t.Subject, t.Account)

@@ -59,65 +59,78 @@ func (t Tests) nameAccounts() bool {
 	return slices.ContainsFunc(t, func(one Test) bool { return one.Account != "" })
 }
 
-// UnmarshalYAML parses the tests of a file.
+// UnmarshalYAML parses the tests section of an access file. The section is a mapping, or a list of mappings, from a
+// username to one sentence or a list of sentences.
 func (t *Tests) UnmarshalYAML(n *yaml.Node) error {
-	pairs := []*yaml.Node{n}
+	mappings := []*yaml.Node{n}
 	if n.Kind == yaml.SequenceNode {
-		pairs = n.Content
+		mappings = n.Content
 	}
-	for _, p := range pairs {
-		if p.Kind != yaml.MappingNode {
-			return fmt.Errorf("line %d: invalid test: expected %s", p.Line, testSyntax)
+
+	for _, mapping := range mappings {
+		if mapping.Kind != yaml.MappingNode {
+			return fmt.Errorf("line %d: invalid test: expected %s", mapping.Line, testSyntax)
 		}
-		for i := 0; i < len(p.Content); i += 2 {
-			sentences := []*yaml.Node{p.Content[i+1]}
+
+		// A mapping's Content alternates between keys (usernames) and values.
+		for i := 0; i < len(mapping.Content); i += 2 {
+			sentences := []*yaml.Node{mapping.Content[i+1]}
 			if sentences[0].Kind == yaml.SequenceNode {
 				sentences = sentences[0].Content
 			}
-			for _, s := range sentences {
-				one, err := parseTest(p.Content[i].Value, s.Value)
+			for _, sentence := range sentences {
+				test, err := parseTest(mapping.Content[i].Value, sentence.Value)
 				if err != nil {
-					return fmt.Errorf("line %d: %w", s.Line, err)
+					return fmt.Errorf("line %d: %w", sentence.Line, err)
 				}
-				one.line = s.Line
-				*t = append(*t, one)
+				test.line = sentence.Line
+				*t = append(*t, test)
 			}
 		}
 	}
 	return nil
 }
 
+// parseTest parses one test about user, such as "can publish ops alerts" or "cannot subscribe orders.> in shop". See
+// testSyntax.
 func parseTest(user, sentence string) (Test, error) {
 	t := Test{text: user + ": " + sentence}
-	w := strings.Fields(sentence)
-	if len(w) > 1 && grantcheck.IsVerb(w[1]) {
-		return t.parseQuestion(user, w)
+	words := strings.Fields(sentence)
+	if len(words) > 1 && grantcheck.IsVerb(words[1]) {
+		return t.parseQuestion(user, words)
 	}
-	if namesQueue := len(w) == 7 && w[1] == "subscribe" && w[3] == "queue"; namesQueue {
-		t.Queue = w[4]
-		w = slices.Delete(w, 3, 5)
+
+	// Take out the optional "queue GROUP".
+	if namesQueue := len(words) == 7 && words[1] == "subscribe" && words[3] == "queue"; namesQueue {
+		t.Queue = words[4]
+		words = slices.Delete(words, 3, 5)
 	}
-	if !isTestSentence(w) {
+	if !isTestSentence(words) {
 		return t, fmt.Errorf("invalid test %.80q: expected %s", t.text, testSyntax)
 	}
-	t.Allowed = w[0] == "can"
-	t.Publish = w[1] == "publish"
-	var userErr, placeErr, topicErr error
+
+	t.Allowed = words[0] == "can"
+	t.Publish = words[1] == "publish"
+	var userErr, targetErr, topicErr error
 	t.User, userErr = bus.ParseHandle(user)
-	if len(w) == 5 {
-		t.Subject = w[2]
-		t.Account, placeErr = bus.ParseAppAccount(w[4])
-		return t, errors.Join(userErr, placeErr, t.checkSubject())
+
+	// Five words are a test of an account: "can publish SUBJECT in ACCOUNT".
+	if len(words) == 5 {
+		t.Subject = words[2]
+		t.Account, targetErr = bus.ParseAppAccount(words[4])
+		return t, errors.Join(userErr, targetErr, t.checkSubject())
 	}
-	t.Room, placeErr = bus.ParseRoomID(w[2])
-	looksLikeSubject := strings.ContainsAny(w[2], ".*>") && wildcard.IsValid(w[2], func(string) bool { return true })
-	if placeErr != nil && looksLikeSubject {
-		placeErr = fmt.Errorf("invalid test %.80q: the room name is invalid; for a subject, write SUBJECT in ACCOUNT", t.text)
+
+	// Anything else is a test of a room: "can publish ROOM [TOPIC]".
+	t.Room, targetErr = bus.ParseRoomID(words[2])
+	looksLikeSubject := strings.ContainsAny(words[2], ".*>") && wildcard.IsValid(words[2], func(string) bool { return true })
+	if targetErr != nil && looksLikeSubject {
+		targetErr = fmt.Errorf("invalid test %.80q: the room name is invalid; for a subject, write SUBJECT in ACCOUNT", t.text)
 	}
-	if len(w) == 4 {
-		t.Topic, topicErr = bus.ParseTopic(w[3])
+	if len(words) == 4 {
+		t.Topic, topicErr = bus.ParseTopic(words[3])
 	}
-	return t, errors.Join(userErr, placeErr, topicErr)
+	return t, errors.Join(userErr, targetErr, topicErr)
 }
 
 // isTestSentence reports whether words have the form of testSyntax.
@@ -132,7 +145,8 @@ func isTestSentence(words []string) bool {
 	return hasVerdict && hasAction
 }
 
-// checkSubject refuses a subject that is probably a mistake, because "cannot" would pass for it and prove nothing.
+// checkSubject rejects a test's subject or queue group that is probably a mistake, because "cannot" would pass for it
+// and prove nothing.
 func (t Test) checkSubject() error {
 	isLiteral := func(token string) bool { return !strings.ContainsAny(token, `*>,"'{}`) }
 	switch {
@@ -157,16 +171,19 @@ func (p *planner) runFileTests() {
 	}
 }
 
+// runRoomTest checks a test about a room against the role and topic permissions that the user has once the file is
+// applied. It records a problem if the test fails.
 func (p *planner) runRoomTest(t Test) {
 	_, exists := p.rooms[t.Room]
-	_, planned := p.file.Rooms[t.Room]
-	hasRoom := exists || planned
+	_, isInFile := p.file.Rooms[t.Room]
+	hasRoom := exists || isInFile
 	if !hasRoom || !p.knowsUser(t.User) {
 		p.addTestProblem(t, "names a user or a room that does not exist"+cmp.Or(p.suggestRoom(t.Room), p.suggestUser(t.User)))
 		return
 	}
+
 	role := p.roles[t.Room][t.User]
-	roleAllows := role.Rank() > 0 && !p.isLockedOut(t.User)
+	roleAllows := role.Rank() > 0 && !p.isLockedOut(t.User) // a non-member has rank 0
 	if t.Publish {
 		roleAllows = roleAllows && role.MayPublish()
 	}
@@ -175,8 +192,8 @@ func (p *planner) runRoomTest(t Test) {
 	}
 }
 
-// runAccountTest decides as acl can-i does. A "cannot subscribe" test is meant to prove that messages are private. So it fails
-// if a wider subscription would get these messages, even if the server refuses the subscription that the test names.
+// runAccountTest checks a test about an application account against the permissions that the user has once the file is
+// applied. It decides as "acl can-i" does, and records a problem if the test fails.
 func (p *planner) runAccountTest(t Test) {
 	if !p.knowsAccount(t.Account) || !p.knowsUser(t.User) {
 		p.addTestProblem(t, "names a user or an account that does not exist"+
@@ -187,20 +204,26 @@ func (p *planner) runAccountTest(t Test) {
 		p.runQuestionTest(t)
 		return
 	}
-	rights, hasGrant := p.plannedRights(t.Account, t.User)
+
+	permissions, hasGrant := p.plannedRights(t.Account, t.User)
 	if !hasGrant || p.isLockedOut(t.User) {
 		if t.Allowed {
 			p.addTestProblem(t, fmt.Sprintf("fails: %s would have no access to account %s", t.User, t.Account))
 		}
 		return
 	}
-	d := rights.CredentialPermissions().DecideIn(p.DeclaredAccounts[t.Account], bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue})
-	isExposed := !t.Allowed && d.ReceivedThrough != ""
-	if d.Allowed != t.Allowed || isExposed {
-		verdict := map[bool]string{true: "accepts", false: "refuses"}[d.Allowed]
-		p.addTestProblem(t, strings.Join(append([]string{"fails: the server " + verdict + " it"}, d.Remarks()...), ", "))
+
+	decision := permissions.CredentialPermissions().DecideIn(p.DeclaredAccounts[t.Account],
+		bus.SubjectUse{Publish: t.Publish, Subject: t.Subject, Queue: t.Queue})
+
+	// A "cannot subscribe" test is meant to prove that messages are private. So it also fails if a wider subscription
+	// would get them, even though the server rejects the subscription in the test.
+	isExposed := !t.Allowed && decision.ReceivedThrough != ""
+	if decision.Allowed != t.Allowed || isExposed {
+		verdict := map[bool]string{true: "accepts", false: "refuses"}[decision.Allowed]
+		p.addTestProblem(t, strings.Join(append([]string{"fails: the server " + verdict + " it"}, decision.Remarks()...), ", "))
 	} else if !t.Allowed {
-		p.noteAccessThroughStreams(t, rights)
+		p.noteAccessThroughStreams(t, permissions)
 	}
 }
 
@@ -208,10 +231,10 @@ func (p *planner) addTestProblem(t Test, what string) {
 	p.addProblem("%sthe test %q %s", p.file.source.atLine(t.line), t.text, what)
 }
 
-func (p *planner) knowsUser(h bus.Handle) bool {
-	_, isNamed := p.file.Users[h]
-	_, isInvited := p.invited[h]
-	return isNamed || isInvited || p.users[h].Handle != ""
+func (p *planner) knowsUser(username bus.Handle) bool {
+	_, isInFile := p.file.Users[username]
+	_, isInvited := p.invited[username]
+	return isInFile || isInvited || p.users[username].Handle != ""
 }
 
 // knowsAccount reports whether an account exists. If the servers have not said which accounts they have, it
@@ -222,23 +245,25 @@ func (p *planner) knowsAccount(name bus.AppAccount) bool {
 }
 
 // isLockedOut reports whether a user has no access at all once the file is applied.
-func (p *planner) isLockedOut(h bus.Handle) bool {
-	status := p.file.Users[h].Status
-	return p.noAccess[h] || status == bus.Suspended || status == bus.Revoked
+func (p *planner) isLockedOut(username bus.Handle) bool {
+	status := p.file.Users[username].Status
+	return p.noAccess[username] || status == bus.Suspended || status == bus.Revoked
 }
 
-// plannedRights returns the rights that a user's grant for an account has once the file is applied.
-func (p *planner) plannedRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, hasGrant bool) {
-	if _, isUser := p.users[h]; !isUser { // an invited user gets the grant after joining
-		if rights, isInvited := p.keptInviteRights(name, h); isInvited {
+// plannedPermissions returns the permissions that a user has in an account once the file is applied. hasGrant is false
+// if the user will have no grant for the account.
+func (p *planner) plannedRights(account bus.AppAccount, username bus.Handle) (_ bus.AccountRights, hasGrant bool) {
+	if _, isUser := p.users[username]; !isUser { // an invited user gets the grant after joining
+		if rights, isInvited := p.keptInviteRights(account, username); isInvited {
 			return rights, true
 		}
-		entry, isListed := p.file.Accounts[name].Users[h]
-		want, hasEnded, _ := entry.terms(h, p.Now) // planGrant reports the entry's mistakes
-		return want.AccountRights, isListed && !hasEnded
+		entry, isListed := p.file.Accounts[account].Users[username]
+		want, hasExpired, _ := entry.terms(username, p.Now) // planGrant reports the entry's mistakes
+		return want.AccountRights, isListed && !hasExpired
 	}
-	for _, g := range p.currentHoldings(h).Grants {
-		if g.Account == name {
+
+	for _, g := range p.currentHoldings(username).Grants {
+		if g.Account == account {
 			return g.AccountRights, true
 		}
 	}

@@ -39,17 +39,17 @@ type RoomDiff struct {
 	Removed []string `json:"removed,omitempty"`
 }
 
-// holdings is what one user has at one point of a plan.
+// userSnapshot is the access that one user has at one point of a plan.
 type holdings struct {
-	bus.UserAccess // its Rooms follow from seats
+	bus.UserAccess // its Rooms are derived from memberships
 	seats          map[bus.RoomID]seat
 	newSSO         *bus.SSOSettings // nil until a step has changed the settings of single sign-on
 }
 
-// seat is a present membership.
+// activeMembership is a membership that is in effect, as opposed to an invitation or an entry in a file.
 type seat struct {
 	membership
-	isByGroup bool
+	isByGroup bool // a single sign-on group gives the membership
 }
 
 func seatOf(m bus.MemberInfo) seat {
@@ -58,8 +58,9 @@ func seatOf(m bus.MemberInfo) seat {
 	return s
 }
 
-// permanentRole returns the role that stays once a temporary role has expired. Unlike membership.permanentRole, it also does
-// so for a seat with through set: an entry in a file has either through or afterwards, but a seat can have both.
+// permanentRole returns the role that stays once a temporary role has expired. Unlike membership.permanentRole, it also
+// does so if through is set: an entry in a file has either through or afterwards, but an active membership can have
+// both.
 func (s seat) permanentRole() bus.RoomRole {
 	if s.until != nil {
 		return s.afterwards
@@ -67,34 +68,39 @@ func (s seat) permanentRole() bus.RoomRole {
 	return s.role
 }
 
-// edited returns a copy of h after edit, without the memberships that end because of the edit.
+// edited returns a copy of the snapshot with edit applied, and without the roles that end as a result.
 func (h holdings) edited(edit func(*holdings)) holdings {
 	next := h
 	next.Grants = slices.Clone(h.Grants)
 	next.seats = map[bus.RoomID]seat{}
 	maps.Copy(next.seats, h.seats)
 	edit(&next)
-	for id, s := range next.seats {
-		_, hadTrusted := h.seats[s.through]
-		trusted, hasTrusted := next.seats[s.through]
-		if hadTrusted && (!hasTrusted || trusted.topics != nil) { // grant_to admits only members without topic limits
-			next.setSeat(id, seat{membership{role: s.afterwards, topics: s.topics}, s.isByGroup})
+
+	// A role that was granted automatically to members of another room (grant_to) ends if the user leaves that room, or
+	// becomes limited to some topics there. The user falls back to their permanent role, if any.
+	for roomID, m := range next.seats {
+		_, wasInSource := h.seats[m.through]
+		source, isInSource := next.seats[m.through]
+		if wasInSource && (!isInSource || source.topics != nil) {
+			next.setSeat(roomID, seat{membership{role: m.afterwards, topics: m.topics}, m.isByGroup})
 		}
 	}
+
 	next.Rooms = next.roomGrants()
 	return next
 }
 
-// setSeat replaces a membership. If s has no role, the membership ends.
-func (h *holdings) setSeat(id bus.RoomID, s seat) {
+// setMembership replaces the user's membership in a room, or ends it if s has no role. It drops publish patterns that
+// the role doesn't allow.
+func (h *holdings) setSeat(roomID bus.RoomID, s seat) {
 	if s.role == "" {
-		delete(h.seats, id)
+		delete(h.seats, roomID)
 		return
 	}
 	if s.topics != nil && !s.role.MayPublish() {
 		s.topics = &bus.TopicPermissions{Subscribe: s.topics.Subscribe}
 	}
-	h.seats[id] = s
+	h.seats[roomID] = s
 }
 
 func (h holdings) roomGrants() (rooms []bus.RoomGrant) {
@@ -120,134 +126,148 @@ func (h *holdings) setDefaultAccount(account bus.AppAccount) {
 	}
 }
 
-// holdingsOf returns what user h has before the plan. It is zero for a user who does not exist yet.
-func (p *planner) holdingsOf(h bus.Handle) holdings {
+// initialSnapshot returns the access that a user has before the plan. It is zero for a user who does not exist yet.
+func (p *planner) holdingsOf(username bus.Handle) holdings {
 	if p.initialHoldings == nil {
 		p.initialHoldings = p.indexHoldings()
 	}
-	if have := p.initialHoldings[h]; have != nil {
+	if have := p.initialHoldings[username]; have != nil {
 		return *have
 	}
 	return holdings{}
 }
 
+// buildInitialSnapshots returns the access that each existing user has before the plan: their rooms, grants and tokens,
+// and the credentials of others that they created or have seen.
 func (p *planner) indexHoldings() map[bus.Handle]*holdings {
-	all := map[bus.Handle]*holdings{}
-	for h, u := range p.existingUsers {
-		all[h] = &holdings{UserAccess: bus.UserAccess{User: u}, seats: map[bus.RoomID]seat{}}
+	snapshots := map[bus.Handle]*holdings{}
+	for username, u := range p.existingUsers {
+		snapshots[username] = &holdings{UserAccess: bus.UserAccess{User: u}, seats: map[bus.RoomID]seat{}}
 	}
-	of := func(h bus.Handle) *holdings {
-		if all[h] == nil { // a revoked user, or an operator
+
+	// These lookups return a throwaway snapshot for a revoked user or an operator, so that callers needn't check.
+	byUsername := func(username bus.Handle) *holdings {
+		if snapshots[username] == nil {
 			return &holdings{seats: map[bus.RoomID]seat{}}
 		}
-		return all[h]
+		return snapshots[username]
 	}
-	ofKey := func(nkey string) *holdings {
+	byNKey := func(nkey string) *holdings {
 		k, err := bus.ParseUserKey(nkey)
 		if err != nil {
-			return of("")
+			return byUsername("")
 		}
-		return of(p.handlesByKey[k])
+		return byUsername(p.handlesByKey[k])
 	}
-	addUnreadRoom := func(h *holdings, id bus.RoomID) { // no step changes this room, so any role will do
-		if _, isKnown := h.seats[id]; !isKnown {
-			h.seats[id] = seat{membership: membership{role: bus.Reader}}
+	addUnreadRoom := func(snapshot *holdings, id bus.RoomID) { // no step changes this room, so any role will do
+		if _, isKnown := snapshot.seats[id]; !isKnown {
+			snapshot.seats[id] = seat{membership: membership{role: bus.Reader}}
 		}
 	}
+
+	// Add the memberships.
 	for _, r := range p.Rooms {
 		for _, m := range slices.Concat(r.Members, p.RelatedMembers[r.Room]) {
 			if m.Status == bus.Present && !m.Kind().IsHook() && m.UserStatus != bus.Revoked {
-				of(m.Handle).seats[r.Room] = seatOf(m)
+				byUsername(m.Handle).seats[r.Room] = seatOf(m)
 			}
 		}
 	}
-	for h, ids := range p.OtherRooms {
+	for username, ids := range p.OtherRooms {
 		for _, id := range ids {
-			addUnreadRoom(of(h), id)
+			addUnreadRoom(byUsername(username), id)
 		}
 	}
+
+	// Add the grants and credentials. Whoever created a credential for somebody else has seen it.
 	for _, g := range p.Grants {
-		of(g.Handle).Grants = append(of(g.Handle).Grants, g)
+		byUsername(g.Handle).Grants = append(byUsername(g.Handle).Grants, g)
 	}
 	for _, t := range p.Tokens {
-		holder, creator := ofKey(t.NKey), ofKey(t.CreatedBy)
+		holder, creator := byNKey(t.NKey), byNKey(t.CreatedBy)
 		holder.Tokens = append(holder.Tokens, t)
 		if creator != holder {
 			creator.Seen.Tokens = append(creator.Seen.Tokens, t)
 		}
 	}
-	p.indexWorkloads(ofKey)
+	p.indexWorkloads(byNKey)
 	for _, i := range p.Invites {
-		creator := ofKey(i.CreatedBy)
+		creator := byNKey(i.CreatedBy)
 		creator.Seen.Invites = append(creator.Seen.Invites, i)
 	}
 	for _, hook := range p.Hooks {
 		if len(hook.Secrets) == 0 {
 			continue
 		}
-		creator := ofKey(hook.Secrets[0].SeenBy) // an older secret ends within the hour
+		creator := byNKey(hook.Secrets[0].SeenBy) // an older secret ends within the hour
 		creator.Seen.Hooks = append(creator.Seen.Hooks, hook)
 		if hook.Reads && !hook.Stopped { // a read token works only while its creator is in the room
 			addUnreadRoom(creator, hook.Room)
 		}
 	}
-	for handle, h := range all {
-		h.Rooms = h.roomGrants()
-		h.Seen.Keys = p.SeenKeys[handle]
+
+	for username, snapshot := range snapshots {
+		snapshot.Rooms = snapshot.roomGrants()
+		snapshot.Seen.Keys = p.SeenKeys[username]
 	}
-	return all
+	return snapshots
 }
 
-// consequencesOf returns what edit alone would do to user h.
-func (p *planner) consequencesOf(h bus.Handle, edit func(*holdings)) bus.Consequences {
-	have := p.holdingsOf(h)
+// consequencesOf returns what edit alone would do to a user, ignoring the rest of the plan.
+func (p *planner) consequencesOf(username bus.Handle, edit func(*holdings)) bus.Consequences {
+	have := p.holdingsOf(username)
 	return bus.ConsequencesOf(have.UserAccess, have.edited(edit).UserAccess, p.Now)
 }
 
-// predict records what the last step does to each of these users.
+// recordEffect records how the last step changes each of these users, so that computeStepEffects can simulate it.
 func (p *planner) predict(edit func(*holdings), users ...bus.Handle) {
 	p.lastStep().edit = edit
 	p.lastStep().users = users
 }
 
-// predictFor is like predict, for a step whose description names the user h. subject is what the step changes, such as "room ops".
-func (p *planner) predictFor(h bus.Handle, subject string, edit func(*holdings)) {
-	p.predict(edit, h)
+// recordEffectOn is like recordEffect, for a step whose description names the user. subject is what the step changes,
+// such as "room ops".
+func (p *planner) predictFor(username bus.Handle, subject string, edit func(*holdings)) {
+	p.predict(edit, username)
 	p.lastStep().subject = subject
 }
 
-// currentHoldings returns what user h has after the steps that forecast has processed so far.
-func (p *planner) currentHoldings(h bus.Handle) holdings {
-	if have, isChanged := p.changedHoldings[h]; isChanged {
+// currentSnapshot returns the access that a user has after the steps that computeStepEffects has simulated so far.
+func (p *planner) currentHoldings(username bus.Handle) holdings {
+	if have, isChanged := p.changedHoldings[username]; isChanged {
 		return have
 	}
-	return p.holdingsOf(h)
+	return p.holdingsOf(username)
 }
 
-// forecast goes through the steps, which must be in their final order. It adds their effects, and checks that the caller may make
-// each of them.
+// computeStepEffects simulates the steps, which must be in their final order. It records what each step does to each
+// user, and checks that the caller may perform the step.
 func (p *planner) forecast() {
 	for i := range p.steps {
 		step := &p.steps[i]
-		permit := p.newPermit()
+		checker := p.newPermit()
 		if len(step.users) == 0 {
-			permit.check(step, holdings{}, holdings{})
+			checker.check(step, holdings{}, holdings{})
 		}
-		for _, h := range step.users {
-			before := p.currentHoldings(h)
+
+		for _, username := range step.users {
+			before := p.currentHoldings(username)
 			after := before.edited(step.edit)
-			permit.check(step, before, after)
+			checker.check(step, before, after)
 			effect := effectOf(before, after, p.Now)
 			effect.keepsLogin = p.hasAccess(after.User)
-			effect.Left = newlyLeft(before, after, effect)
-			p.changedHoldings[h] = withoutEnded(after, effect.Ended)
-			p.isNarrowed[h] = p.isNarrowed[h] || effect.Narrows
+			effect.Left = knownCredentialsToShow(before, after, effect)
+			p.changedHoldings[username] = withoutEnded(after, effect.Ended)
+			p.isNarrowed[username] = p.isNarrowed[username] || effect.Narrows
 			step.addEffect(effect)
 		}
 	}
+
+	// A user who moves to another room lacks access only between two steps. So report the loss of a user's last room or
+	// grant only if it still holds at the end of the plan.
 	for _, step := range p.steps {
 		for i, e := range step.Effects {
-			if e.LosesAccess && e.keepsLogin { // a user who moves to another room lacks access only between two steps
+			if e.LosesAccess && e.keepsLogin {
 				final := bus.ConsequencesOf(p.holdingsOf(e.User).UserAccess, p.changedHoldings[e.User].UserAccess, p.Now)
 				step.Effects[i].LosesAccess = final.LosesAccess && p.hasAccess(p.changedHoldings[e.User].User)
 			}
@@ -255,45 +275,52 @@ func (p *planner) forecast() {
 	}
 }
 
+// effectOf returns the difference between two snapshots of a user: the general consequences, and the changes of role
+// and memberships.
 func effectOf(before, after holdings, now time.Time) Effect {
-	e := Effect{User: after.User.Handle, Consequences: bus.ConsequencesOf(before.UserAccess, after.UserAccess, now)}
+	effect := Effect{User: after.User.Handle, Consequences: bus.ConsequencesOf(before.UserAccess, after.UserAccess, now)}
 	if before.User.Role != "" && before.User.Role != after.User.Role {
-		e.Role = &RoleDiff{before.User.Role, after.User.Role}
+		effect.Role = &RoleDiff{before.User.Role, after.User.Role}
 	}
-	var changed []bus.RoomID
+
+	var changedRooms []bus.RoomID
 	for id, s := range before.seats {
 		if s != after.seats[id] {
-			changed = append(changed, id)
+			changedRooms = append(changedRooms, id)
 		}
 	}
 	for id := range after.seats {
 		if _, had := before.seats[id]; !had {
-			changed = append(changed, id)
+			changedRooms = append(changedRooms, id)
 		}
 	}
-	slices.Sort(changed)
-	for _, id := range changed {
-		was, is := before.seats[id], after.seats[id]
-		d := RoomDiff{Room: id, Before: was.String(), After: is.String()}
-		d.Added, d.Removed = diffTerms(was.terms(), is.terms())
-		if len(d.Added)+len(d.Removed) > 0 {
-			e.Rooms = append(e.Rooms, d)
+	slices.Sort(changedRooms)
+
+	for _, id := range changedRooms {
+		oldMembership, newMembership := before.seats[id], after.seats[id]
+		diff := RoomDiff{Room: id, Before: oldMembership.String(), After: newMembership.String()}
+		diff.Added, diff.Removed = diffTerms(oldMembership.terms(), newMembership.terms())
+		if len(diff.Added)+len(diff.Removed) > 0 {
+			effect.Rooms = append(effect.Rooms, diff)
 		}
 	}
-	return e
+	return effect
 }
 
-// terms lists the terms of the membership, such as its role and each topic pattern.
+// attributes lists the parts of the membership in words, such as its role and each topic pattern, so that two
+// memberships can be compared. It returns nil for a non-member.
 func (s seat) terms() (terms []string) {
 	if s.role == "" {
 		return nil
 	}
-	roles := s.membership
-	roles.topics = nil
-	terms = append(terms, roles.String())
+
+	withoutTopics := s.membership
+	withoutTopics.topics = nil
+	terms = append(terms, withoutTopics.String())
 	if s.isByGroup {
 		terms = append(terms, "through a group")
 	}
+
 	if s.topics == nil {
 		return append(terms, "all topics")
 	}
@@ -313,52 +340,57 @@ func diffTerms(before, after []string) (added, removed []string) {
 	return without(after, before), without(before, after)
 }
 
-// newlyLeft returns the part of e.Left that is worth showing with this step. That is all of it if the step ends or shortens the user's
-// login or ends their admin role, and otherwise only the hooks in the rooms that the step changes. e.Left describes a state, so in
-// full it would be repeated with each step of the user.
-func newlyLeft(before, after holdings, e Effect) bus.Credentials {
-	endsAdmin := before.User.Role == bus.Admin && after.User.Role != bus.Admin
-	endsSooner := endsBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
+// knownCredentialsToShow picks the credentials to show with a step from e.Left, those that the user knows and that stay
+// valid. e.Left describes a state rather than a change, so in full it would be repeated with each of the user's steps.
+func knownCredentialsToShow(before, after holdings, e Effect) bus.Credentials {
+	losesAdminRole := before.User.Role == bus.Admin && after.User.Role != bus.Admin
+	expiresSooner := endsBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
 	switch {
 	case !e.Narrows:
 		return bus.Credentials{}
-	case !e.keepsLogin, endsAdmin, endsSooner:
+	case !e.keepsLogin, losesAdminRole, expiresSooner:
 		return e.Left
 	}
-	var left bus.Credentials
+
+	// For any smaller loss of access, show only the hooks in the rooms that it changes.
+	var shown bus.Credentials
 	for _, hook := range e.Left.Hooks {
 		if slices.ContainsFunc(e.Rooms, func(d RoomDiff) bool { return d.Room == hook.Room }) {
-			left.Hooks = append(left.Hooks, hook)
+			shown.Hooks = append(shown.Hooks, hook)
 		}
 	}
-	return left
+	return shown
 }
 
-// withoutEnded returns h without the credentials that have ended, so that no later step brings them back or ends them again.
-func withoutEnded(h holdings, ended bus.Credentials) holdings {
-	h.Tokens = slices.DeleteFunc(slices.Clone(h.Tokens), func(t bus.LoginTokenInfo) bool {
+// withoutEnded returns snapshot without the credentials that have ended, so that no later step brings them back or ends
+// them again.
+func withoutEnded(snapshot holdings, ended bus.Credentials) holdings {
+	snapshot.Tokens = slices.DeleteFunc(slices.Clone(snapshot.Tokens), func(t bus.LoginTokenInfo) bool {
 		return slices.ContainsFunc(ended.Tokens, func(gone bus.LoginTokenInfo) bool { return gone.ID == t.ID })
 	})
 	for _, w := range ended.Workloads {
-		h.removeWorkload(w.Name)
+		snapshot.removeWorkload(w.Name)
 	}
-	h.Seen.Hooks = slices.DeleteFunc(slices.Clone(h.Seen.Hooks), func(hook bus.HookInfo) bool {
+
+	snapshot.Seen.Hooks = slices.DeleteFunc(slices.Clone(snapshot.Seen.Hooks), func(hook bus.HookInfo) bool {
 		return slices.ContainsFunc(ended.Hooks, func(gone bus.HookInfo) bool { return gone.Handle == hook.Handle })
 	})
-	h.Seen.Invites = slices.DeleteFunc(slices.Clone(h.Seen.Invites), func(i bus.InviteInfo) bool {
+	snapshot.Seen.Invites = slices.DeleteFunc(slices.Clone(snapshot.Seen.Invites), func(i bus.InviteInfo) bool {
 		return slices.ContainsFunc(ended.Invites, func(gone bus.InviteInfo) bool { return gone.ID == i.ID })
 	})
-	return h
+	return snapshot
 }
 
-// addEffect adds e to the step, unless it changes nothing.
+// addEffect adds e to the step, unless e changes nothing. It also marks the step as irreversible if e ends a
+// credential, and as a change if e alters an existing membership in the step's room.
 func (s *Step) addEffect(e Effect) {
-	ends := countCredentials(e.Ended) > 0
+	endsCredentials := countCredentials(e.Ended) > 0
 	hasDiff := e.Role != nil || len(e.Rooms)+len(e.Grants) > 0
-	if ends || hasDiff || e.Widens || e.Narrows {
+	if endsCredentials || hasDiff || e.Widens || e.Narrows {
 		s.Effects = append(s.Effects, e)
 	}
-	s.Irreversible = s.Irreversible || ends
+
+	s.Irreversible = s.Irreversible || endsCredentials
 	changesRoom := func(d RoomDiff) bool { return s.subject == "room "+string(d.Room) && d.Before != "" && d.After != "" }
 	s.Changes = s.Changes || slices.ContainsFunc(e.Rooms, changesRoom)
 }

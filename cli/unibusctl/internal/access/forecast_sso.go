@@ -162,7 +162,7 @@ func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []stri
 		if was.Role != bus.Auditor {
 			e.Role = nil
 		}
-		lines = append(lines, describeRights("group "+was.Group, e, "")...)
+		lines = append(lines, describePermissionChanges("group "+was.Group, e, "")...)
 	}
 	return lines
 }
