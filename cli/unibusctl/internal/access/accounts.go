@@ -72,7 +72,7 @@ type grantFields Grant
 // UnmarshalYAML decodes a grant from either a mapping or just the value of its access field. It uses the older of the
 // YAML library's two signatures, because with the newer one the library accepts unknown fields.
 func (g *Grant) UnmarshalYAML(decode func(any) error) error {
-	var captured nodeFinder
+	var captured nodeCapture
 	if err := decode(&captured); err != nil {
 		return err
 	}

@@ -12,52 +12,58 @@ import (
 
 // ssoUsers returns the users of single sign-on, sorted.
 func (p *planner) ssoUsers() (handles []bus.Handle) {
-	for h, u := range p.existingUsers {
+	for username, u := range p.existingUsers {
 		if u.Kind().UsesSSO() {
-			handles = append(handles, h)
+			handles = append(handles, username)
 		}
 	}
 	slices.Sort(handles)
 	return handles
 }
 
-// followSSO gives h the access that the user's groups give under the settings want.
-func (p *planner) followSSO(h *holdings, want bus.SSOSettings) {
-	if h.User.Status == bus.Revoked { // by an earlier step
+// simulateSSOChange updates the snapshot of a single sign-on user with the role, expiry, rooms and accounts that their
+// groups give under the new settings, want.
+func (p *planner) followSSO(snapshot *holdings, want bus.SSOSettings) {
+	if snapshot.User.Status == bus.Revoked { // by an earlier step
 		return
 	}
-	account := h.User.Account
-	h.newSSO = &want
-	followGroupRole(&h.User, want)
-	if !account.BelongsTo(want) { // they keep their rooms and grants until their access expires
+
+	identity := snapshot.User.Account
+	snapshot.newSSO = &want
+	followGroupRole(&snapshot.User, want)
+	if !identity.BelongsTo(want) { // from another provider: the user keeps their rooms and grants until their access expires
 		return
 	}
-	if !endsBy(h.User.ExpiresAt, p.Now) {
-		h.User.ExpiresAt = new(account.Expiry(want))
+	if !endsBy(snapshot.User.ExpiresAt, p.Now) {
+		snapshot.User.ExpiresAt = new(identity.Expiry(want))
 	}
-	roles := map[bus.RoomID]bus.RoomRole{}
+
+	// Find the highest role that the user's groups give in each room.
+	roomRoles := map[bus.RoomID]bus.RoomRole{}
 	for _, g := range want.Groups {
-		if !slices.Contains(account.Groups, g.Group) {
+		if !slices.Contains(identity.Groups, g.Group) {
 			continue
 		}
 		for _, r := range g.Rooms {
-			if r.Role.Rank() > roles[r.Room].Rank() {
-				roles[r.Room] = r.Role
+			if r.Role.Rank() > roomRoles[r.Room].Rank() {
+				roomRoles[r.Room] = r.Role
 			}
 		}
 	}
-	p.followGroupRooms(h, roles)
-	p.followGroupAccounts(h, want)
+
+	p.followGroupRooms(snapshot, roomRoles)
+	p.followGroupAccounts(snapshot, want)
 }
 
-// followGroupRole makes u an auditor if u's own role is member and a group gives that role under these settings. Otherwise it leaves
-// u with their own role.
+// applyGroupRole recomputes u's role under the given single sign-on settings. A user whose own role is member becomes
+// an auditor if one of their groups gives that role. Everybody else gets their own role.
 func followGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
 	u.Role = ownRole(*u)
 	u.RoleGroup = ""
 	if u.Role != bus.Member || !u.Kind().UsesSSO() || !u.Account.BelongsTo(settings) {
 		return
 	}
+
 	for _, g := range settings.Groups {
 		if g.Role == bus.Auditor && slices.Contains(u.Account.Groups, g.Group) {
 			u.Role = bus.Auditor
@@ -67,107 +73,123 @@ func followGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
 	}
 }
 
-// followGroupRooms gives h the roles that the user's groups give. It does not change memberships that were given by hand.
-func (p *planner) followGroupRooms(h *holdings, roles map[bus.RoomID]bus.RoomRole) {
-	for id, s := range h.seats {
-		if s.isByGroup && roles[id] == "" {
-			roles[id] = ""
+// applyGroupRooms updates a user's snapshot with roles, the room roles that their single sign-on groups give. It does
+// not change memberships that were given manually.
+func (p *planner) followGroupRooms(snapshot *holdings, roles map[bus.RoomID]bus.RoomRole) {
+	// Add an empty role for each room that the groups no longer give, so that the next loop ends that membership.
+	for roomID, existing := range snapshot.seats {
+		if existing.isByGroup && roles[roomID] == "" {
+			roles[roomID] = ""
 		}
 	}
-	for id, role := range roles {
-		s, isMember := h.seats[id]
+
+	for roomID, role := range roles {
+		current, isMember := snapshot.seats[roomID]
 		if !isMember {
-			s = seat{membership{topics: p.formerTopics(id, h.User.Handle)}, true}
+			current = seat{membership{topics: p.formerTopics(roomID, snapshot.User.Handle)}, true /* isByGroup */}
 		}
-		if s.topics != nil && role == bus.Owner { // an owner cannot be limited
+		if current.topics != nil && role == bus.Owner { // an owner cannot be limited
 			role = bus.Writer
 		}
+
 		switch {
-		case !s.isByGroup, !isMember && !p.mayJoinByGroup(h.User, id):
-		case s.until != nil && s.role.Rank() > role.Rank():
-			s.afterwards = role
-			h.setSeat(id, s)
+		case !current.isByGroup, !isMember && !p.mayJoinByGroup(snapshot.User, roomID): // added or removed manually, or otherwise unable to join
+		case current.until != nil && current.role.Rank() > role.Rank():
+			// A higher temporary role stays until it expires.
+			current.afterwards = role
+			snapshot.setSeat(roomID, current)
 		default:
-			h.setSeat(id, seat{membership{role: role, topics: s.topics}, true})
+			snapshot.setSeat(roomID, seat{membership{role: role, topics: current.topics}, true /* isByGroup */})
 		}
 	}
 }
 
-// mayJoinByGroup reports whether a group can add u to room id, of which u is not a member. If u's groups give
-// that room already, somebody has removed u by hand, and that overrules all groups. The API shows no other
-// trace of such a removal, so in doubt the result is true.
-func (p *planner) mayJoinByGroup(u bus.UserInfo, id bus.RoomID) bool {
+// mayJoinByGroup reports whether a single sign-on group can add u to a room that u isn't a member of. It can't if u has
+// a default account, or was removed from the room manually, which overrules all groups.
+func (p *planner) mayJoinByGroup(u bus.UserInfo, roomID bus.RoomID) bool {
 	givesRoom := func(g bus.SSOGroup) bool {
-		return slices.Contains(u.Account.Groups, g.Group) && slices.ContainsFunc(g.Rooms, func(r bus.InvitedRoom) bool { return r.Room == id })
+		return slices.Contains(u.Account.Groups, g.Group) && slices.ContainsFunc(g.Rooms, func(r bus.InvitedRoom) bool { return r.Room == roomID })
 	}
-	wasRemoved := u.Account.BelongsTo(p.SSO) && slices.ContainsFunc(p.SSO.Groups, givesRoom) && p.lastMembership(id, u.Handle).Status == bus.Removed
+
+	// If u is out of the room although their current groups give it, somebody removed u manually. The API shows no
+	// other trace of such a removal, so assume that there was none in every other case.
+	wasRemoved := u.Account.BelongsTo(p.SSO) && slices.ContainsFunc(p.SSO.Groups, givesRoom) &&
+		p.lastMembership(roomID, u.Handle).Status == bus.Removed
 	return u.DefaultAccount == "" && !wasRemoved
 }
 
-// followGroupAccounts gives h the grants that the user's groups give. It does not change grants that were given
-// or revoked by hand.
-func (p *planner) followGroupAccounts(h *holdings, want bus.SSOSettings) {
-	have := map[bus.AppAccount]bus.GrantInfo{}
-	for _, g := range h.Grants {
-		have[g.Account] = g
+// applyGroupAccounts updates a user's snapshot with the account grants that their single sign-on groups give under the
+// new settings, want. It does not change grants that were given or revoked manually.
+func (p *planner) followGroupAccounts(snapshot *holdings, want bus.SSOSettings) {
+	oldGrants := map[bus.AppAccount]bus.GrantInfo{}
+	for _, g := range snapshot.Grants {
+		oldGrants[g.Account] = g
 	}
-	h.Grants = slices.DeleteFunc(h.Grants, func(g bus.GrantInfo) bool { return g.GrantedBy == bus.SSOActor })
-	for _, given := range want.AccountsOf(h.User.Account.Groups) {
-		given.AccountRights = given.For(h.User.Handle)
-		g, hasGrant := have[given.Account]
-		was, wasGiven := groupRights(p.SSO, h.User, given.Account)
+
+	// Remove all grants that came from groups, and add them again from the new settings.
+	snapshot.Grants = slices.DeleteFunc(snapshot.Grants, func(g bus.GrantInfo) bool { return g.GrantedBy == bus.SSOActor })
+	for _, granted := range want.AccountsOf(snapshot.User.Account.Groups) {
+		granted.AccountRights = granted.For(snapshot.User.Handle)
+		grant, hasGrant := oldGrants[granted.Account]
+		oldGroupPermissions, wasGivenByGroup := groupRights(p.SSO, snapshot.User, granted.Account)
+
 		switch {
-		case hasGrant && g.GrantedBy != bus.SSOActor, !hasGrant && wasGiven: // given by hand, or revoked by hand
+		case hasGrant && grant.GrantedBy != bus.SSOActor, !hasGrant && wasGivenByGroup: // given manually, or revoked manually
 			continue
-		case g.Limited && was.Includes(given.AccountRights):
-			g.AccountRights = given.Intersect(g.WithOverlaps(given.AccountRights))
-		default: // the API does not show which of the new rights the user's limits exclude, so assume none
-			g.AccountAccess = given
+		case grant.Limited && oldGroupPermissions.Includes(granted.AccountRights):
+			// An admin has limited this user's grant, and those limits still apply.
+			grant.AccountRights = granted.Intersect(grant.WithOverlaps(granted.AccountRights))
+		default: // the API doesn't show which new permissions the user's limits exclude, so assume none
+			grant.AccountAccess = granted
 		}
-		g.GrantedBy = bus.SSOActor
-		g.Default = h.User.DefaultAccount == given.Account
-		h.setGrant(g)
+
+		grant.GrantedBy = bus.SSOActor
+		grant.Default = snapshot.User.DefaultAccount == granted.Account
+		snapshot.setGrant(grant)
 	}
 }
 
-// groupRights returns what the groups of u give in an account under these settings.
+// groupPermissions returns the permissions in account that u's single sign-on groups give under settings. isGiven is
+// false if they give none.
 func groupRights(settings bus.SSOSettings, u bus.UserInfo, account bus.AppAccount) (_ bus.AccountRights, isGiven bool) {
 	if u.Account == nil || !u.Account.BelongsTo(settings) {
 		return bus.AccountRights{}, false
 	}
-	for _, given := range settings.AccountsOf(u.Account.Groups) {
-		if given.Account == account {
-			return given.For(u.Handle), true
+	for _, granted := range settings.AccountsOf(u.Account.Groups) {
+		if granted.Account == account {
+			return granted.For(u.Handle), true
 		}
 	}
 	return bus.AccountRights{}, false
 }
 
-// describeGroupChanges returns a line for each thing that a group loses, and for each pattern of its grants that is added or
-// removed. describeSSOGains has the rest.
+// describeGroupChanges returns a line for each thing that a single sign-on group loses when the settings change from
+// have to want, and for each pattern that its grants gain or lose. It returns nil if the provider changes.
 func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []string) {
 	if have.Issuer != want.Issuer || have.Client != want.Client {
 		return nil
 	}
-	for _, was := range have.Groups {
-		n := slices.IndexFunc(want.Groups, func(g bus.SSOGroup) bool { return g.Group == was.Group })
-		if n < 0 {
-			lines = append(lines, fmt.Sprintf("group %s may no longer sign in", was.Group))
+	for _, oldGroup := range have.Groups {
+		index := slices.IndexFunc(want.Groups, func(g bus.SSOGroup) bool { return g.Group == oldGroup.Group })
+		if index < 0 {
+			lines = append(lines, fmt.Sprintf("group %s may no longer sign in", oldGroup.Group))
 			continue
 		}
-		e := effectOf(groupHoldings(was), groupHoldings(want.Groups[n]), p.Now)
-		e.Rooms = slices.DeleteFunc(e.Rooms, func(d RoomDiff) bool { return d.Before == "" })
-		e.Grants = slices.DeleteFunc(e.Grants, func(d bus.GrantDiff) bool { return d.Before == nil })
-		e.LosesAccess = false
-		if was.Role != bus.Auditor {
-			e.Role = nil
+
+		// Compare the group's access as if it were a user's, and drop what is new: describeSSOGains reports that.
+		effect := effectOf(groupHoldings(oldGroup), groupHoldings(want.Groups[index]), p.Now)
+		effect.Rooms = slices.DeleteFunc(effect.Rooms, func(d RoomDiff) bool { return d.Before == "" })
+		effect.Grants = slices.DeleteFunc(effect.Grants, func(d bus.GrantDiff) bool { return d.Before == nil })
+		effect.LosesAccess = false
+		if oldGroup.Role != bus.Auditor {
+			effect.Role = nil
 		}
-		lines = append(lines, describePermissionChanges("group "+was.Group, e, "")...)
+		lines = append(lines, describePermissionChanges("group "+oldGroup.Group, effect, "")...)
 	}
 	return lines
 }
 
-// groupHoldings returns the access that g gives, as if the group were a user.
+// snapshotOfGroup returns the access that g gives, as if the group were a user.
 func groupHoldings(g bus.SSOGroup) holdings {
 	return holdings{}.edited(func(h *holdings) {
 		h.User = bus.UserInfo{Status: bus.Active, Role: bus.Member}
@@ -177,32 +199,34 @@ func groupHoldings(g bus.SSOGroup) holdings {
 		for _, r := range g.Rooms {
 			h.setSeat(r.Room, seat{membership: membership{role: r.Role}})
 		}
-		for _, given := range g.Accounts {
-			h.setGrant(bus.GrantInfo{AccountAccess: given})
+		for _, granted := range g.Accounts {
+			h.setGrant(bus.GrantInfo{AccountAccess: granted})
 		}
 	})
 }
 
-// relatedRooms returns the rooms in which f can change a membership without naming it: the rooms that groups give, and the rooms
-// that admit the members of a room in f.
+// relatedRooms returns the rooms whose members haven't been read, but in which f can change a membership indirectly.
+// These are the rooms that single sign-on groups give, and those that automatically admit (with grant_to) the members
+// of such a room or of a room in f.
 func (s State) relatedRooms(f File) []bus.RoomID {
-	byGroup := map[bus.RoomID]bool{}
+	isGivenByGroup := map[bus.RoomID]bool{}
 	if f.SSO != nil {
 		for _, g := range s.SSO.Groups {
 			for _, r := range g.Rooms {
-				byGroup[r.Room] = true
+				isGivenByGroup[r.Room] = true
 			}
 		}
 		for _, rooms := range f.SSO.Groups {
 			for id := range rooms {
-				byGroup[id] = true
+				isGivenByGroup[id] = true
 			}
 		}
 	}
+
 	related := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {
-		_, trustsNamed := f.Rooms[r.GrantTo]
-		if isUnread(r) && (byGroup[r.Room] || byGroup[r.GrantTo] || trustsNamed) {
+		_, admitsFromRoomInFile := f.Rooms[r.GrantTo]
+		if isUnread(r) && (isGivenByGroup[r.Room] || isGivenByGroup[r.GrantTo] || admitsFromRoomInFile) {
 			related[r.Room] = true
 		}
 	}

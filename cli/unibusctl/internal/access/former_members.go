@@ -6,24 +6,25 @@ import (
 	"unibus.internal/bus"
 )
 
-// formerTopics returns the topic permissions that user h last had in room id, or nil. They apply again when h is added.
-func (p *planner) formerTopics(id bus.RoomID, h bus.Handle) *bus.TopicPermissions {
-	return p.lastMembership(id, h).Topics
+// formerTopics returns the topic permissions that a user last had in a room, or nil. They apply again when the user is
+// added.
+func (p *planner) formerTopics(roomID bus.RoomID, username bus.Handle) *bus.TopicPermissions {
+	return p.lastMembership(roomID, username).Topics
 }
 
-// lastMembership returns the present or last membership of user h in room id. It is zero if they never had one.
-func (p *planner) lastMembership(id bus.RoomID, h bus.Handle) bus.MemberInfo {
-	if p.lastMembers[id] == nil {
-		p.lastMembers[id] = p.indexLastMembers(id)
+// lastMembership returns a user's current or most recent membership in a room. It is zero if they never had one.
+func (p *planner) lastMembership(roomID bus.RoomID, username bus.Handle) bus.MemberInfo {
+	if p.lastMembers[roomID] == nil {
+		p.lastMembers[roomID] = p.indexLastMembers(roomID)
 	}
-	return p.lastMembers[id][h]
+	return p.lastMembers[roomID][username]
 }
 
-// indexLastMembers returns the present or former membership of each handle in room id. If several keys of a user have
-// had a membership, that of the newest key counts.
-func (p *planner) indexLastMembers(id bus.RoomID) map[bus.Handle]bus.MemberInfo {
+// indexLastMembers returns the current or former membership of each user in a room, by username. If several keys of a
+// user have had a membership, the newest key's counts.
+func (p *planner) indexLastMembers(roomID bus.RoomID) map[bus.Handle]bus.MemberInfo {
 	last := map[bus.Handle]bus.MemberInfo{}
-	for _, m := range slices.Concat(p.FormerMembers[id], p.rooms[id].Members, p.RelatedMembers[id]) {
+	for _, m := range slices.Concat(p.FormerMembers[roomID], p.rooms[roomID].Members, p.RelatedMembers[roomID]) {
 		other, isKnown := last[m.Handle]
 		if !isKnown || p.keyCreatedAt[m.SignPub].After(p.keyCreatedAt[other.SignPub]) {
 			last[m.Handle] = m

@@ -13,14 +13,16 @@ import (
 
 // This file has generate_key, for machines that log in only with login tokens.
 
-// generateKey returns a public key whose second half is a digest of the first. Nobody can find the private
-// key of such a point, and IsGeneratedKey recognizes it. A later run can thus tell the user that the entry
-// has created from another user with the same handle. The key begins with prefix.
+// generateKey returns a new public key that begins with prefix, and whose private key nobody can find.
+//
+// The key's second half is a digest of its first half, which IsGeneratedKey recognizes. A later run can thus tell the
+// user that generate_key created from another user with the same username.
 func generateKey(prefix ...byte) (key bus.UserKey) {
+	// Not every byte string is a valid public key, so try until one is.
 	for {
 		_, _ = rand.Read(key[:keyHalf]) // never fails
 		copy(key[:], prefix)
-		copy(key[keyHalf:], keyMark(key))
+		copy(key[keyHalf:], digestOfFirstHalf(key))
 		if bus.CheckUserKey(key) == nil {
 			return key
 		}
@@ -29,54 +31,56 @@ func generateKey(prefix ...byte) (key bus.UserKey) {
 
 const keyHalf = len(bus.UserKey{}) / 2
 
-func keyMark(key bus.UserKey) []byte {
+func digestOfFirstHalf(key bus.UserKey) []byte {
 	digest := sha256.Sum256(append([]byte("unibus generate_key "), key[:keyHalf]...))
 	return digest[:keyHalf]
 }
 
 // IsGeneratedKey reports whether generate_key has made a key, so that nobody holds it.
-func IsGeneratedKey(key bus.UserKey) bool { return bytes.Equal(key[keyHalf:], keyMark(key)) }
+func IsGeneratedKey(key bus.UserKey) bool { return bytes.Equal(key[keyHalf:], digestOfFirstHalf(key)) }
 
-// checkGeneratedKeys refuses generate_key beside a setting that needs somebody to hold the key, and key_disabled without a key.
+// checkGeneratedKeys validates each user's generate_key and key_disabled settings. It rejects generate_key together
+// with a setting that needs somebody to hold the key, and key_disabled without a key.
 func (f File) checkGeneratedKeys() error {
-	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
-		switch u := f.Users[h]; {
+	for _, username := range slices.Sorted(maps.Keys(f.Users)) {
+		switch u := f.Users[username]; {
 		case u.KeyDisabled != nil && *u.KeyDisabled && u.Key == "" && !u.GenerateKey:
-			return fmt.Errorf("user %.40s: key_disabled needs `key` or `generate_key`, because an invited user chooses their own key", h)
-		case !u.GenerateKey:
+			return fmt.Errorf("user %.40s: key_disabled needs `key` or `generate_key`, because an invited user chooses their own key", username)
+		case !u.GenerateKey: // the remaining checks are about generate_key
 		case u.Key != "":
-			return fmt.Errorf("user %.40s: set either `key` or `generate_key`, not both", h)
+			return fmt.Errorf("user %.40s: set either `key` or `generate_key`, not both", username)
 		case u.Machine == nil || !*u.Machine:
 			return fmt.Errorf("%.40s: generate_key needs machine: true, because a user with a generated key logs in with a token, and "+
-				"admins can create tokens only for machine users (applications and hosts)", h)
+				"admins can create tokens only for machine users (applications and hosts)", username)
 		case u.Role != "" && u.Role != bus.Member:
 			return fmt.Errorf("%.40s: generate_key is only for the role member, not for admins or auditors. A user with a generated key "+
-				"logs in with a token, and tokens can't be used for administration", h)
+				"logs in with a token, and tokens can't be used for administration", username)
 		}
 	}
 	return nil
 }
 
-// withGeneratedKeys returns f with a key in each entry that has generate_key: the existing user's
-// key, or else a new key.
+// withGeneratedKeys returns a copy of f with a key in each entry that has generate_key: the existing user's key, or
+// else a new one.
 func (f File) withGeneratedKeys(s State) File {
-	present := map[bus.Handle]bus.UserKey{}
+	existingKeys := map[bus.Handle]bus.UserKey{}
 	for _, u := range s.Users {
 		if u.Status != bus.Revoked {
-			present[u.Handle] = u.SignPub
+			existingKeys[u.Handle] = u.SignPub
 		}
 	}
+
 	f.Users = maps.Clone(f.Users)
-	for h, u := range f.Users {
+	for username, u := range f.Users {
 		if !u.GenerateKey || u.Status == bus.Revoked {
 			continue
 		}
-		key, exists := present[h]
+		key, exists := existingKeys[username]
 		if !exists {
-			key = generateKey(f.keyPrefixFor(h)...)
+			key = generateKey(f.keyPrefixFor(username)...)
 		}
 		u.Key = key.NKey()
-		f.Users[h] = u
+		f.Users[username] = u
 	}
 	return f
 }

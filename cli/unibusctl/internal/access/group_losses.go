@@ -6,29 +6,35 @@ import (
 	"unibus.internal/bus"
 )
 
-// warnOfGroupLosses says what a member of two groups loses under the settings want, and did not lose under have. It begins with the
-// losses of people who have signed in.
+// warnOfGroupLosses warns about grants that a member of two single sign-on groups doesn't get in full, because the
+// permissions of groups aren't combined. It reports only the losses that are new when the settings change from have to
+// want.
 func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 	const maxWarnings = 20
 	isNew := func(loss bus.GroupLoss, groups []string) bool {
 		return !slices.ContainsFunc(have.LossesOf(groups), func(old bus.GroupLoss) bool { return old.String() == loss.String() })
 	}
+
 	var losses []string
-	members := map[string][]string{}
+	usersByLoss := map[string][]string{}
 	add := func(loss string, handles ...string) {
-		if _, isListed := members[loss]; !isListed {
+		if _, isListed := usersByLoss[loss]; !isListed {
 			losses = append(losses, loss)
 		}
-		members[loss] = append(members[loss], handles...)
+		usersByLoss[loss] = append(usersByLoss[loss], handles...)
 	}
-	for _, h := range p.ssoUsers() {
-		account := p.existingUsers[h].Account
-		for _, loss := range want.LossesOf(account.Groups) {
-			if account.BelongsTo(want) && isNew(loss, account.Groups) {
-				add(loss.String(), string(h))
+
+	// Start with the losses of people who have actually signed in.
+	for _, username := range p.ssoUsers() {
+		identity := p.existingUsers[username].Account
+		for _, loss := range want.LossesOf(identity.Groups) {
+			if identity.BelongsTo(want) && isNew(loss, identity.Groups) {
+				add(loss.String(), string(username))
 			}
 		}
 	}
+
+	// Then add what a member of any pair of groups would lose.
 	for loss := range want.LossesOfPairs() {
 		if len(losses) > maxWarnings {
 			break
@@ -37,8 +43,9 @@ func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 			add(loss.String())
 		}
 	}
+
 	for _, loss := range losses[:min(len(losses), maxWarnings)] {
-		if handles := members[loss]; len(handles) > 0 {
+		if handles := usersByLoss[loss]; len(handles) > 0 {
 			loss += "; today that is " + formatNameList(handles)
 		}
 		p.warnings = append(p.warnings, loss)

@@ -22,7 +22,7 @@ func (s State) hostInvites() hostInvites {
 	return out
 }
 
-// gives reports whether m, a membership of u in room, is no more than u's invite gives.
+// gives reports whether m, a membership of u in room, is no more than u's reusable invite gives.
 func (h hostInvites) gives(u bus.UserInfo, room bus.RoomID, m bus.MemberInfo) bool {
 	return slices.ContainsFunc(h[u.Invite], func(r bus.InvitedRoom) bool {
 		return r.Room == room && m.Role.Rank() <= r.Role.Rank() && r.Topics.Expand(u.Handle).Includes(m.Topics.Expand(u.Handle))
@@ -32,17 +32,22 @@ func (h hostInvites) gives(u bus.UserInfo, room bus.RoomID, m bus.MemberInfo) bo
 // hasDefaultQuota reports whether a user's quota is not multiplied. A Budget of 0 counts as 1.
 func hasDefaultQuota(u bus.UserInfo) bool { return u.Budget <= 1 }
 
-// hostsToOmit returns the hosts that export leaves out: those that have nothing beyond their invite.
+// hostsToOmit returns the keys of the hosts that an export leaves out: those that enrolled with a reusable invite, and
+// have nothing beyond what that invite gives.
 func (s State) hostsToOmit() map[bus.UserKey]bool {
 	invites := s.hostInvites()
 	hosts := map[bus.UserKey]bus.UserInfo{}
 	omit := map[bus.UserKey]bool{}
+
+	// Start with every host that has the default quota.
 	for _, u := range s.Users {
 		if u.Kind().IsHost() && hasDefaultQuota(u) {
 			hosts[u.SignPub] = u
 			omit[u.SignPub] = true
 		}
 	}
+
+	// Keep a host in the export if it has a membership beyond its invite.
 	for _, r := range s.Rooms {
 		for _, m := range r.Members {
 			if r.Status == bus.RoomActive && omit[m.SignPub] && !invites.gives(hosts[m.SignPub], r.Room, m) {
@@ -50,6 +55,8 @@ func (s State) hostsToOmit() map[bus.UserKey]bool {
 			}
 		}
 	}
+
+	// Do the same if it has an account grant beyond its invite.
 	byNKey := map[string]bus.UserInfo{}
 	for _, u := range hosts {
 		byNKey[u.SignPub.NKey()] = u
@@ -64,8 +71,8 @@ func (s State) hostsToOmit() map[bus.UserKey]bool {
 
 // inviteGives reports whether g, a grant of u, is no more than u's reusable invite gives.
 func (s State) inviteGives(u bus.UserInfo, g bus.GrantInfo) bool {
-	gives := func(given bus.AccountAccess) bool {
-		return given.Account == g.Account && given.For(u.Handle).Includes(g.AccountRights)
+	gives := func(granted bus.AccountAccess) bool {
+		return granted.Account == g.Account && granted.For(u.Handle).Includes(g.AccountRights)
 	}
 	return u.Invite != "" && slices.ContainsFunc(s.Invites, func(i bus.InviteInfo) bool {
 		return i.ID == u.Invite && slices.ContainsFunc(i.Accounts, gives)

@@ -9,9 +9,11 @@ import (
 	"unibus.internal/bus"
 )
 
-// Installation is a plain NATS installation from which accounts of the file have moved. Names such as app and worker are common, so
-// they cannot tell a second plan for one installation from the plan for another. The keys of the machines do: each was either kept,
-// or generated with a prefix that follows from the installation's ID.
+// Installation is a plain NATS installation from which accounts in the file were migrated.
+//
+// Usernames such as app and worker are common, so they don't show whether a migration plan is for the same installation
+// as an earlier one. The machine users' keys do: each was either kept, or generated with a prefix that is derived from
+// the installation's ID.
 type Installation struct {
 	Sources  []string         `yaml:"sources,omitempty" json:"sources,omitempty"` // only for migrate plan
 	Accounts []bus.AppAccount `yaml:"accounts,omitempty" json:"accounts,omitempty"`
@@ -29,153 +31,178 @@ func isGeneratedFor(installation string, key bus.UserKey) bool {
 	return IsGeneratedKey(key) && bytes.HasPrefix(key[:], keyPrefixOf(installation))
 }
 
-func (f File) hasGrant(account bus.AppAccount, h bus.Handle) bool {
-	_, isListed := f.Accounts[account].Users[h]
+func (f File) hasGrant(account bus.AppAccount, username bus.Handle) bool {
+	_, isListed := f.Accounts[account].Users[username]
 	return isListed
 }
 
-// installationsOf returns the IDs of the installations with an account that the file grants to h, sorted.
-func (f File) installationsOf(h bus.Handle) []string {
+// installationsOf returns the sorted IDs of the installations that have an account which the file grants to the user.
+func (f File) installationsOf(username bus.Handle) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(f.Installations)), func(id string) bool {
-		return !slices.ContainsFunc(f.Installations[id].Accounts, func(a bus.AppAccount) bool { return f.hasGrant(a, h) })
+		return !slices.ContainsFunc(f.Installations[id].Accounts, func(a bus.AppAccount) bool { return f.hasGrant(a, username) })
 	})
 }
 
-func (f File) keyPrefixFor(h bus.Handle) []byte {
-	if ids := f.installationsOf(h); len(ids) > 0 {
+func (f File) keyPrefixFor(username bus.Handle) []byte {
+	if ids := f.installationsOf(username); len(ids) > 0 {
 		return keyPrefixOf(ids[0])
 	}
 	return nil
 }
 
-// IsNamesake reports whether u has the handle of a machine that the file generates for an installation, and is another user.
+// IsNamesake reports whether u is a different user with the same username as a machine user that the file generates for
+// a migrated installation.
 func (f File) IsNamesake(u bus.UserInfo) bool {
 	ids := f.installationsOf(u.Handle)
 	isTheirs := slices.ContainsFunc(ids, func(id string) bool { return isGeneratedFor(id, u.SignPub) })
 	return f.Users[u.Handle].GenerateKey && len(ids) > 0 && !isTheirs
 }
 
-// planInstallations refuses a file that would join an installation with what others use, and ends the access that an earlier plan
-// for it has given and this one lacks.
+// planInstallations checks the file's installations section, which lists the plain NATS installations that accounts
+// were migrated from. It records a problem if an installation would be mixed up with other users or accounts. It also
+// plans to end the access that an earlier migration plan gave and this file doesn't.
 func (p *planner) planInstallations() {
-	owners := map[bus.AppAccount]string{}
+	installationByAccount := map[bus.AppAccount]string{}
 	for _, id := range slices.Sorted(maps.Keys(p.file.Installations)) {
 		p.enter("installations", id)
-		moved := p.findMovedMachines(id)
+		migratedUsers := p.findMigratedUsers(id)
 		for _, account := range p.file.Installations[id].Accounts {
-			if other, isTaken := owners[account]; isTaken && other != id {
+			if other, isTaken := installationByAccount[account]; isTaken && other != id {
 				p.addProblem("two installations that you are migrating both have an account %.40s: run `unibusctl migrate plan` again for "+
 					"one of them with --rename OLD=NEW", account)
 			}
-			owners[account] = id
-			p.checkOtherUsers(account, moved)
+			installationByAccount[account] = id
+			p.checkAccountSharing(account, migratedUsers)
 		}
-		if !p.opts.Prune { // which does all of this
-			p.planDepartures(p.file.Installations[id], moved)
+
+		if !p.opts.Prune { // --prune removes that access anyway
+			p.planDroppedMigratedUsers(p.file.Installations[id], migratedUsers)
 		}
 	}
-	p.checkNamesakes()
+
+	p.checkUsernameClashes()
 }
 
-// findMovedMachines returns the machines that are known to be from an installation: those with a key that the file has, leaves out
-// or would generate.
-func (p *planner) findMovedMachines(id string) map[bus.Handle]bool {
-	moved := map[bus.Handle]bool{}
-	for h, u := range p.existingUsers {
-		entry := p.file.Users[h]
-		hasKeptKey := !entry.GenerateKey && entry.Key == u.SignPub.NKey() && slices.Contains(p.file.installationsOf(h), id)
-		if u.Machine && (hasKeptKey || isGeneratedFor(id, u.SignPub)) {
-			moved[h] = true
+// findMigratedUsers returns the existing machine users that are known to come from a migrated NATS installation,
+// judging by their keys.
+func (p *planner) findMigratedUsers(installationID string) map[bus.Handle]bool {
+	migrated := map[bus.Handle]bool{}
+
+	// Find the users whose original key the file keeps, or whose key was generated for this installation.
+	for username, u := range p.existingUsers {
+		entry := p.file.Users[username]
+		hasKeptKey := !entry.GenerateKey && entry.Key == u.SignPub.NKey() && slices.Contains(p.file.installationsOf(username), installationID)
+		if u.Machine && (hasKeptKey || isGeneratedFor(installationID, u.SignPub)) {
+			migrated[username] = true
 		}
 	}
-	for _, text := range p.file.Installations[id].LeftOut {
+
+	// Add the users with a key that the file leaves out, but that an earlier migration plan may have kept.
+	for _, text := range p.file.Installations[installationID].LeftOut {
 		key, err := bus.ParseUserKey(text)
 		if err != nil {
 			p.addProblem("left_out: %v", err)
 			continue
 		}
-		h := p.handlesByKey[key] // also if its holder has replaced the key since
-		if !p.existingUsers[h].Machine {
+		username := p.handlesByKey[key] // works even if the user has replaced the key since
+		if !p.existingUsers[username].Machine {
 			continue
 		}
-		moved[h] = true
-		if p.file.Users[h].GenerateKey {
+		migrated[username] = true
+		if p.file.Users[username].GenerateKey {
 			p.addProblem("%s still logs in with a key that must not work any more: choose a new username with the --rename flag of "+
-				"`unibusctl migrate plan`. Applying that plan suspends the old user", h)
+				"`unibusctl migrate plan`. Applying that plan suspends the old user", username)
 		}
 	}
-	return moved
+	return migrated
 }
 
-// unnamedAccount is what migrate plan calls the account of every server that has none.
-const unnamedAccount bus.AppAccount = "app"
+// defaultMigratedAccount is what migrate plan calls the account of every server that has none.
+const defaultMigratedAccount bus.AppAccount = "app"
 
-// checkOtherUsers refuses to let an installation's users into the account of another one. A kept key looks like one that was added
-// by hand, and a move into an account that an admin has prepared must work, so without a sign of a move it only warns. Admins do not
-// count, because they copy the streams. Nor do other people, once the installation has moved in.
-func (p *planner) checkOtherUsers(account bus.AppAccount, moved map[bus.Handle]bool) {
-	hasMovedIn := slices.ContainsFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == account && moved[g.Handle] })
-	newcomers := maps.Clone(p.file.Accounts[account].Users)
-	var others []string
-	isFromMove := false
+// checkAccountSharing checks whether an account of a migrated NATS installation is already used by outsiders: users who
+// are neither in migratedUsers nor listed for the account in the file. It records a problem if the file would add users
+// to an account that another migrated installation seems to use. Otherwise, it at most adds a note.
+func (p *planner) checkAccountSharing(account bus.AppAccount, migratedUsers map[bus.Handle]bool) {
+	isAlreadyMigrated := slices.ContainsFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == account && migratedUsers[g.Handle] })
+	newUsers := maps.Clone(p.file.Accounts[account].Users)
+	var outsiders []string
+	hasMigratedOutsider := false
+
 	for _, g := range p.Grants {
 		if g.Account != account {
 			continue
 		}
-		delete(newcomers, g.Handle)
+		delete(newUsers, g.Handle)
 		u, exists := p.existingUsers[g.Handle]
-		counts := u.Machine || (u.Role != bus.Admin && !hasMovedIn)
-		if exists && counts && !moved[g.Handle] && !p.file.hasGrant(account, g.Handle) {
-			others = append(others, string(g.Handle))
-			isFromMove = isFromMove || IsGeneratedKey(u.SignPub) || (u.Machine && account == unnamedAccount)
+
+		// Admins don't count, because they copy the streams. Nor do other people, once the installation has been
+		// migrated.
+		isRelevant := u.Machine || (u.Role != bus.Admin && !isAlreadyMigrated)
+		if exists && isRelevant && !migratedUsers[g.Handle] && !p.file.hasGrant(account, g.Handle) {
+			outsiders = append(outsiders, string(g.Handle))
+			hasMigratedOutsider = hasMigratedOutsider || IsGeneratedKey(u.SignPub) || (u.Machine && account == defaultMigratedAccount)
 		}
 	}
-	slices.Sort(others)
+
+	slices.Sort(outsiders)
 	switch {
-	case len(others) == 0:
-	case len(newcomers) > 0 && !isFromMove:
+	case len(outsiders) == 0:
+	case len(newUsers) > 0 && !hasMigratedOutsider:
+		// Only warn: a migrated key that was kept looks like one that was added manually, and migrating into an account
+		// that an admin has prepared must work.
 		p.addNote("the new users share account %s with %s, whom this installation lacks; to keep them apart, repeat migrate plan with "+
-			"--rename OLD=NEW", account, formatNameList(others))
-	case len(newcomers) > 0:
+			"--rename OLD=NEW", account, formatNameList(outsiders))
+	case len(newUsers) > 0:
 		p.addProblem("account %s is in use by %s from outside the NATS installation being migrated. To use a separate account, run "+
 			"`unibusctl migrate plan` again with --rename OLD=NEW (OLD is '$G' if it had no accounts). To share the account, "+
-			"list those users under it in the file", account, formatNameList(others))
+			"list those users under it in the file", account, formatNameList(outsiders))
 	case !p.opts.Prune:
 		p.addNote("account %s is also in use by %s; for one whom the old cluster no longer has: unibusctl user suspend USER",
-			account, formatNameList(others))
+			account, formatNameList(outsiders))
 	}
 }
 
-func (p *planner) checkNamesakes() {
-	var namesakes []string
-	for h, u := range p.existingUsers {
-		if IsGeneratedKey(u.SignPub) && p.file.IsNamesake(u) { // planUser refuses the other keys
-			namesakes = append(namesakes, string(h))
+// checkUsernameClashes records a problem if a machine user that the file would generate for a migrated installation
+// exists already, with a key that was generated for another installation or file.
+func (p *planner) checkUsernameClashes() {
+	var clashing []string
+	for username, u := range p.existingUsers {
+		if IsGeneratedKey(u.SignPub) && p.file.IsNamesake(u) { // planUser rejects keys that weren't generated
+			clashing = append(clashing, string(username))
 		}
 	}
-	if len(namesakes) == 0 {
+	if len(clashing) == 0 {
 		return
 	}
-	slices.Sort(namesakes)
-	p.enter("users", bus.Handle(namesakes[0]))
+
+	slices.Sort(clashing)
+	p.enter("users", bus.Handle(clashing[0]))
 	p.addProblem("the cluster has %s from another installation or plan. If these are different users, run `unibusctl migrate plan` again "+
 		"with --rename OLD=NEW. If they are the same, reuse the earlier plan's directory, or delete the file's "+
-		"`installations` section", formatNameList(namesakes))
+		"`installations` section", formatNameList(clashing))
 }
 
-// planDepartures suspends the moved machines that the file lacks, and revokes the grants that the others no longer have. A revoke
-// of the machine could not be undone, and its creds file may only have been forgotten.
-func (p *planner) planDepartures(from Installation, moved map[bus.Handle]bool) {
-	for _, h := range slices.Sorted(maps.Keys(moved)) {
-		if _, isNamed := p.file.Users[h]; !isNamed && !p.noAccess[h] {
-			p.planSuspend(h)
+// planDroppedMigratedUsers ends the access that an earlier migration plan for installation gave, and that the file no
+// longer gives. migratedUsers are the existing users that came from the installation.
+func (p *planner) planDroppedMigratedUsers(installation Installation, migratedUsers map[bus.Handle]bool) {
+	// Suspend the users that are missing from the file. Revoking them couldn't be undone, and their creds file may only
+	// have been forgotten.
+	for _, username := range slices.Sorted(maps.Keys(migratedUsers)) {
+		if _, isInFile := p.file.Users[username]; !isInFile && !p.noAccess[username] {
+			p.planSuspend(username)
 			p.addRemarks("the plan of its installation no longer has it")
-			p.opts.MaxLosingAccess++ // the other way past that limit is --prune, which would suspend the users of all other files
+
+			// Don't count this user towards the limit on lost access. The only other way past that limit is --prune,
+			// which would suspend the users of all other files.
+			p.opts.MaxLosingAccess++
 		}
 	}
+
+	// Revoke the grants that the remaining users no longer have.
 	for _, g := range p.Grants {
-		_, isNamed := p.file.Users[g.Handle]
-		if isNamed && moved[g.Handle] && slices.Contains(from.Accounts, g.Account) && !p.file.hasGrant(g.Account, g.Handle) {
+		_, isInFile := p.file.Users[g.Handle]
+		if isInFile && migratedUsers[g.Handle] && slices.Contains(installation.Accounts, g.Account) && !p.file.hasGrant(g.Account, g.Handle) {
 			p.planRevokeGrant(grantKey{g.Account, g.Handle})
 		}
 	}

@@ -12,20 +12,26 @@ type largeMap[K comparable, V any] map[K]V
 
 const keysPerDecode = 64
 
-// UnmarshalYAML has the older of the library's two signatures, because only that one keeps refusing unknown fields.
+// UnmarshalYAML decodes a large mapping in chunks of keysPerDecode, because the YAML library's check for duplicate keys
+// takes quadratic time. It uses the older of the library's two signatures, because only that one keeps rejecting
+// unknown fields.
 func (m *largeMap[K, V]) UnmarshalYAML(decode func(any) error) error {
-	var found nodeFinder
-	if err := decode(&found); err != nil {
+	var captured nodeCapture
+	if err := decode(&captured); err != nil {
 		return err
 	}
-	n := found.node
+
+	// Content has two nodes for each entry: its key and its value.
+	n := captured.node
 	if n == nil || n.Kind != yaml.MappingNode || len(n.Content) <= 2*keysPerDecode || !hasDistinctPlainKeys(n) {
 		return decode((*map[K]V)(m))
 	}
-	all := n.Content
-	defer func() { n.Content = all }()
-	for some := range slices.Chunk(all, 2*keysPerDecode) {
-		n.Content = some
+
+	// decode reads from n, so show it one chunk at a time.
+	allContent := n.Content
+	defer func() { n.Content = allContent }()
+	for chunk := range slices.Chunk(allContent, 2*keysPerDecode) {
+		n.Content = chunk
 		if err := decode((*map[K]V)(m)); err != nil {
 			return err
 		}
@@ -33,10 +39,10 @@ func (m *largeMap[K, V]) UnmarshalYAML(decode func(any) error) error {
 	return nil
 }
 
-// nodeFinder receives the node that is being decoded.
-type nodeFinder struct{ node *yaml.Node }
+// nodeCapture receives the node that is being decoded.
+type nodeCapture struct{ node *yaml.Node }
 
-func (f *nodeFinder) UnmarshalYAML(n *yaml.Node) error {
+func (f *nodeCapture) UnmarshalYAML(n *yaml.Node) error {
 	f.node = n
 	return nil
 }

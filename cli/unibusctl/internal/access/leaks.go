@@ -9,40 +9,42 @@ import (
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
-// warnOfLeaks notes each pattern of the file that delivers more than it names, and each preset that a deny breaks. It also notes
-// the grants that the cluster has already. These notes never make a check fail.
-//
-// Restricting only one direction is often intended, so that is noted only for new or changed permissions.
-func (p *planner) warnOfLeaks() {
-	present := p.presentRights()
-	warn := func(g Grant, h grantHolder) {
-		holder := fmt.Sprintf("account %s, %s %s", h.account, h.kind, h.name)
-		rights, err := g.rights()
+// warnOfRiskyPermissions adds a note for each grant in the file whose patterns deliver more than they seem to, or whose
+// deny rules break a preset. It does so even if the cluster has the grant already. These notes never make --check fail.
+func (p *planner) warnOfRiskyPermissions() {
+	currentPermissions := p.permissionsByHolder()
+	checkGrant := func(g Grant, holder grantHolder) {
+		label := fmt.Sprintf("account %s, %s %s", holder.account, holder.kind, holder.name)
+		permissions, err := g.rights()
 		if err != nil { // the step that plans this entry reports the error
 			return
 		}
-		for _, warning := range rights.Warnings() {
-			p.addNote("WARNING: %s: %s", holder, warning)
+		for _, warning := range permissions.Warnings() {
+			p.addNote("WARNING: %s: %s", label, warning)
 		}
-		if h.kind == "user" {
-			rights = rights.For(bus.Handle(h.name))
+
+		// Restricting only publishing or only subscribing is often intended, so note that only for new or changed
+		// permissions.
+		if holder.kind == "user" {
+			permissions = permissions.For(bus.Handle(holder.name))
 		}
-		if direction, warning := grantcheck.OpenDirection(rights); direction != "" && !rights.Equal(present[h]) {
-			p.addNote(`WARNING: %s: %s. If you intend that, add %s: {allow: [">"]}`, holder, warning, direction)
+		if direction, warning := grantcheck.OpenDirection(permissions); direction != "" && !permissions.Equal(currentPermissions[holder]) {
+			p.addNote(`WARNING: %s: %s. If you intend that, add %s: {allow: [">"]}`, label, warning, direction)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(p.file.Accounts)) {
 		account := p.file.Accounts[name]
-		for _, h := range slices.Sorted(maps.Keys(account.Users)) {
-			warn(account.Users[h], grantHolder{name, "user", string(h)})
+		for _, username := range slices.Sorted(maps.Keys(account.Users)) {
+			checkGrant(account.Users[username], grantHolder{name, "user", string(username)})
 		}
 		for _, group := range slices.Sorted(maps.Keys(account.Groups)) {
-			warn(account.Groups[group], grantHolder{name, "group", group})
+			checkGrant(account.Groups[group], grantHolder{name, "group", group})
 		}
 	}
 	for _, invite := range p.file.Invites {
 		for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
-			warn(invite.Accounts[name], grantHolder{name, "invite for", invite.Handles})
+			checkGrant(invite.Accounts[name], grantHolder{name, "invite for", invite.Handles})
 		}
 	}
 }
@@ -53,28 +55,31 @@ type grantHolder struct {
 	kind, name string
 }
 
-func (s State) presentRights() map[grantHolder]bus.AccountRights {
-	present := map[grantHolder]bus.AccountRights{}
+// permissionsByHolder returns the account permissions that each user, single sign-on group and open invite has now. A
+// personal invite is listed as the user that it is for.
+func (s State) permissionsByHolder() map[grantHolder]bus.AccountRights {
+	permissions := map[grantHolder]bus.AccountRights{}
 	add := func(kind, name string, granted ...bus.AccountAccess) {
 		for _, a := range granted {
-			present[grantHolder{a.Account, kind, name}] = a.AccountRights
+			permissions[grantHolder{a.Account, kind, name}] = a.AccountRights
 		}
 	}
+
 	for _, g := range s.Grants {
 		add("user", string(g.Handle), g.AccountAccess)
 	}
 	for _, g := range s.SSO.Groups {
 		add("group", g.Group, g.Accounts...)
 	}
-	for _, i := range s.Invites {
-		if i.Reusable != nil && i.Status == bus.InviteOpen {
-			add("invite for", i.Reusable.Handles, i.Accounts...)
-		} else if i.Handle != "" && i.Status == bus.InviteOpen {
-			for _, given := range i.Accounts {
-				key := grantHolder{given.Account, "user", string(i.Handle)}
-				present[key] = given.For(i.Handle)
+	for _, invite := range s.Invites {
+		if invite.Reusable != nil && invite.Status == bus.InviteOpen {
+			add("invite for", invite.Reusable.Handles, invite.Accounts...)
+		} else if invite.Handle != "" && invite.Status == bus.InviteOpen {
+			for _, granted := range invite.Accounts {
+				key := grantHolder{granted.Account, "user", string(invite.Handle)}
+				permissions[key] = granted.For(invite.Handle)
 			}
 		}
 	}
-	return present
+	return permissions
 }

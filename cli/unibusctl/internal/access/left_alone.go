@@ -10,78 +10,85 @@ import (
 
 // This file finds what exists in the cluster but is not in the access file.
 
-// leftAlone returns the steps that Options.Prune would add. It plans again with that option, so the two cannot disagree.
-func (p *planner) leftAlone() (steps []string) {
+// stepsPruneWouldAdd returns the descriptions of the steps that --prune would add to remove access. It plans again with
+// that option, so the two cannot disagree. It also stores the terminal wording of those steps in p.reworded.
+func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
 	if p.opts.Prune {
 		return nil
 	}
-	planned := map[string]int{}
+
+	plannedCount := map[string]int{}
 	for _, s := range p.steps {
-		planned[s.Description]++
+		plannedCount[s.Description]++
 	}
-	pruning := p.opts
-	pruning.Prune = true
-	for _, s := range runPlanner(p.file, p.State, pruning).steps {
-		planned[s.Description]--
-		if s.Revokes && planned[s.Description] < 0 {
-			steps = append(steps, s.Description)
+
+	pruneOpts := p.opts
+	pruneOpts.Prune = true
+	for _, s := range runPlanner(p.file, p.State, pruneOpts).steps {
+		plannedCount[s.Description]--
+		if s.Revokes && plannedCount[s.Description] < 0 {
+			descriptions = append(descriptions, s.Description)
 			p.reworded[s.Description] = s.Headline
 		}
 	}
-	return steps
+	return descriptions
 }
 
-// unnamed returns the rooms, and the accounts that have users, which the file does not name. Even Options.Prune does not touch them.
-func (p *planner) unnamed() (things []string) {
+// missingFromFile describes the rooms, and the accounts with users, that exist in the cluster but not in the file. Even
+// --prune doesn't touch them. With --strict, it also lists single sign-on if the file omits it.
+func (p *planner) missingFromFile() (descriptions []string) {
 	for _, r := range p.Rooms {
-		if _, named := p.file.Rooms[r.Room]; !named && r.Status == bus.RoomActive && !p.isDoctorsRoom(r) {
-			things = append(things, "room "+string(r.Room))
+		if _, isInFile := p.file.Rooms[r.Room]; !isInFile && r.Status == bus.RoomActive && !p.isDoctorsRoom(r) {
+			descriptions = append(descriptions, "room "+string(r.Room))
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(p.unnamedAccounts())) {
-		things = append(things, "account "+string(name))
+	for _, name := range slices.Sorted(maps.Keys(p.accountsMissingFromFile())) {
+		descriptions = append(descriptions, "account "+string(name))
 	}
 	if p.opts.Strict && p.file.SSO == nil && p.SSO.Issuer != "" {
-		things = append(things, "single sign-on")
+		descriptions = append(descriptions, "single sign-on")
 	}
-	return things
+	return descriptions
 }
 
-// unnamedAccounts returns, for each account that the file does not name, the users and groups who have a grant for it. A file older
-// than fullVersion cannot name any account.
-func (p *planner) unnamedAccounts() map[bus.AppAccount][]string {
+// accountsMissingFromFile returns, for each account that the file doesn't mention, the users and single sign-on groups
+// that have a grant for it.
+func (p *planner) accountsMissingFromFile() map[bus.AppAccount][]string {
 	holders := map[bus.AppAccount][]string{}
 	if p.file.Version < fullVersion && !p.opts.Strict {
-		return holders
+		return holders // this file version can't mention any account
 	}
+
 	for _, g := range p.Grants {
-		if _, named := p.file.Accounts[g.Account]; !named && p.isPrunable(g) {
+		if _, isInFile := p.file.Accounts[g.Account]; !isInFile && p.isPrunable(g) {
 			holders[g.Account] = append(holders[g.Account], string(g.Handle))
 		}
 	}
 	for _, group := range p.plannedSSO.Groups {
-		for _, given := range group.Accounts {
-			if _, named := p.file.Accounts[given.Account]; !named && p.file.SSO != nil {
-				holders[given.Account] = append(holders[given.Account], "group "+group.Group)
+		for _, granted := range group.Accounts {
+			if _, isInFile := p.file.Accounts[granted.Account]; !isInFile && p.file.SSO != nil {
+				holders[granted.Account] = append(holders[granted.Account], "group "+group.Group)
 			}
 		}
 	}
 	return holders
 }
 
-// checkUnnamed warns of the accounts that Options.Prune does not touch, because somebody who deletes an account's entry expects its
-// grants to end. With Options.Strict, anything that the file does not name is refused.
-func (p *planner) checkUnnamed(unnamed []string) {
-	if p.opts.Strict && len(unnamed) > 0 {
-		p.refuse("the cluster has entries that are missing from the file: "+formatNameList(unnamed),
+// checkMissingFromFile handles the rooms and accounts in missing, which exist in the cluster but not in the file. With
+// --strict, it rejects the plan. With --prune, it warns that the missing accounts keep their grants, because somebody
+// who deletes an account's entry expects those to end.
+func (p *planner) checkMissingFromFile(missing []string) {
+	if p.opts.Strict && len(missing) > 0 {
+		p.refuse("the cluster has entries that are missing from the file: "+formatNameList(missing),
 			"copy their entries from the output of `unibusctl access export`. To revoke all grants for an account, give it an empty "+
 				"entry and use --prune")
 		return
 	}
+
 	if !p.opts.Prune {
 		return
 	}
-	holders := p.unnamedAccounts()
+	holders := p.accountsMissingFromFile()
 	for _, name := range slices.Sorted(maps.Keys(holders)) {
 		slices.Sort(holders[name])
 		p.warnings = append(p.warnings, fmt.Sprintf(

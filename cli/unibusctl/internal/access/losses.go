@@ -12,33 +12,35 @@ import (
 
 // This file limits how many users one plan may leave without access.
 
-// findLosses sorts the users whom the plan leaves without access, now or within a day, into p.losingAccess and p.leftWithNothing.
-//
-// Only p.losingAccess counts towards the limit on losses. It has the users who can no longer log in, and the users whose last grant
-// ends under Options.Prune. Users in p.leftWithNothing can still log in and ask for a room, and earlier releases let a file take a
-// user's last room without any flag. With Options.Strict, these users go into p.losingAccess too.
+// findLosses finds the users whom the plan leaves without access, now or within a day. It adds each to p.losingAccess,
+// which counts towards the limit on such losses, or to p.leftWithNothing, which doesn't.
 func (p *planner) findLosses() {
 	tomorrow := p.Now.Add(imminentExpiry)
-	for _, h := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		before, after := p.holdingsOf(h), p.changedHoldings[h]
-		now := bus.ConsequencesOf(before.lastingAt(p.Now), after.lastingAt(p.Now), p.Now)
-		soon := bus.ConsequencesOf(before.lastingAt(tomorrow), after.lastingAt(tomorrow), tomorrow)
+	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
+		before, after := p.holdingsOf(username), p.changedHoldings[username]
+		changeNow := bus.ConsequencesOf(before.accessAt(p.Now), after.accessAt(p.Now), p.Now)
+		changeTomorrow := bus.ConsequencesOf(before.accessAt(tomorrow), after.accessAt(tomorrow), tomorrow)
 		losesLogin := after.User.Status != bus.Active || endsBy(after.User.FixedExpiry(), tomorrow)
-		losesGrant := slices.ContainsFunc(slices.Concat(now.Grants, soon.Grants), func(d bus.GrantDiff) bool { return d.After == nil })
+		losesGrant := slices.ContainsFunc(slices.Concat(changeNow.Grants, changeTomorrow.Grants), func(d bus.GrantDiff) bool { return d.After == nil })
+
 		switch {
-		case !now.LosesAccess && !soon.LosesAccess, !p.hasAccess(p.existingUsers[h]):
+		case !changeNow.LosesAccess && !changeTomorrow.LosesAccess, !p.hasAccess(p.existingUsers[username]): // loses nothing, or had no access before
 		case losesLogin, losesGrant && p.opts.Prune, p.opts.Strict:
-			p.losingAccess = append(p.losingAccess, string(h))
+			p.losingAccess = append(p.losingAccess, string(username))
 		default:
-			p.leftWithNothing = append(p.leftWithNothing, string(h))
+			// The user can still log in and ask for a room. Earlier releases let a file take a user's last room without
+			// any flag.
+			p.leftWithNothing = append(p.leftWithNothing, string(username))
 		}
 	}
 }
 
-// lastingAt returns the access that h has at t, when each grant that has expired by then is replaced by its successor. Of the user's
-// expiries it keeps only the one that an admin has set, because a user who must sign in again has lost nothing.
-func (h holdings) lastingAt(t time.Time) bus.UserAccess {
+// accessAt returns the access that the user has at time t, with each grant that has expired by then replaced by its
+// successor.
+func (h holdings) accessAt(t time.Time) bus.UserAccess {
+	// Count only an expiry that an admin has set, because a user who merely has to sign in again has lost nothing.
 	h.User.ExpiresAt = h.User.FixedExpiry()
+
 	h.Grants = slices.Clone(h.Grants)
 	for i, g := range h.Grants {
 		for next := g.Afterwards; next != nil && endsBy(h.Grants[i].ExpiresAt, t); next = next.Afterwards {
@@ -50,38 +52,43 @@ func (h holdings) lastingAt(t time.Time) bus.UserAccess {
 	return h.UserAccess
 }
 
-// checkLossOfAccess records a problem if the caller, or more than a tenth of the people, would lose all access.
-func (p *planner) checkLossOfAccess(people int) {
-	const maxNamed = 10
-	exceedsLimit := func(handles []string) bool {
-		isDrastic := 10*len(handles) > people || slices.Contains(handles, string(p.Caller))
-		return isDrastic && len(handles) > p.opts.MaxLosingAccess
+// checkLossOfAccess records a problem if the caller, or more than a tenth of all userCount users, would lose all
+// access, unless --prune=N allows that many. It only warns about users who can still log in but are left without any
+// room or account.
+func (p *planner) checkLossOfAccess(userCount int) {
+	const maxListed = 10
+	exceedsLimit := func(usernames []string) bool {
+		isDrastic := 10*len(usernames) > userCount || slices.Contains(usernames, string(p.Caller))
+		return isDrastic && len(usernames) > p.opts.MaxLosingAccess
 	}
+
 	if len(p.leftWithNothing) > 0 && exceedsLimit(slices.Concat(p.losingAccess, p.leftWithNothing)) {
 		p.warnings = append(p.warnings, fmt.Sprintf("%d of %d people would be left without any room or account: %s",
-			len(p.leftWithNothing), people, formatNameList(p.leftWithNothing)))
+			len(p.leftWithNothing), userCount, formatNameList(p.leftWithNothing)))
 	}
+
 	if !exceedsLimit(p.losingAccess) {
 		return
 	}
-	n := len(p.losingAccess)
-	also := ""
+	lossCount := len(p.losingAccess)
+	pruneCaveat := ""
 	if !p.opts.Prune {
-		also = ", and also suspends users and removes members and hooks that the file does not name"
+		pruneCaveat = ", and also suspends users and removes members and hooks that the file does not name"
 	}
 	p.addProblem("%d of %d people would lose all their access, now or within a day (%s): --prune=%d allows it%s",
-		n, people, strings.Join(p.losingAccess[:min(n, maxNamed)], ", "), n, also)
+		lossCount, userCount, strings.Join(p.losingAccess[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
 }
 
-// usersInDoubt returns the users for whom the plan depends on rooms whose members were not read: users who seem to lose all access,
-// and users who get a default account.
-func (p *planner) usersInDoubt() (users []bus.UserInfo) {
-	for _, h := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		after := p.changedHoldings[h]
-		u, exists := p.existingUsers[h]
+// usersDependingOnUnreadRooms returns the users for whom the plan depends on rooms whose members were not read. These
+// are the users who seem to be left without a room, and those who get a default account, which a member of a room can't
+// have.
+func (p *planner) usersDependingOnUnreadRooms() (users []bus.UserInfo) {
+	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
+		after := p.changedHoldings[username]
+		u, exists := p.existingUsers[username]
 		mayHaveRooms := exists && u.DefaultAccount == ""
-		seemsBare := len(after.seats) == 0 && p.hasAccess(after.User) && p.isNarrowed[h]
-		if mayHaveRooms && (seemsBare || p.newDefaults[h]) {
+		seemsToLoseAllRooms := len(after.seats) == 0 && p.hasAccess(after.User) && p.isNarrowed[username]
+		if mayHaveRooms && (seemsToLoseAllRooms || p.newDefaults[username]) {
 			users = append(users, u)
 		}
 	}

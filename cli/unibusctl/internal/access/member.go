@@ -23,30 +23,31 @@ type memberFields struct {
 	Topics    string   `yaml:"topics,omitempty" json:"topics,omitempty"` // all or none
 }
 
-// UnmarshalYAML has the older of the YAML library's two signatures, because with the newer one the
-// library accepts unknown fields.
+// UnmarshalYAML decodes a member from either a line of text or a mapping, and stores it as a line. It uses the older of
+// the YAML library's two signatures, because with the newer one the library accepts unknown fields.
 func (m *Member) UnmarshalYAML(decode func(any) error) error {
-	var found nodeFinder
-	if err := decode(&found); err != nil {
+	var captured nodeCapture
+	if err := decode(&captured); err != nil {
 		return err
 	}
-	if found.node == nil || found.node.Kind != yaml.MappingNode {
+	if captured.node == nil || captured.node.Kind != yaml.MappingNode {
 		return decode((*string)(m))
 	}
+
 	var fields memberFields
 	if err := decode(&fields); err != nil {
 		return err
 	}
 	parsed, err := fields.membership()
 	if err != nil {
-		return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: %v", found.node.Line, err)}}
+		return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: %v", captured.node.Line, err)}}
 	}
 	*m = Member(parsed.String())
 	return nil
 }
 
-// membership converts the mapping. It checks every value, because the result is written as one line, in which a value
-// with a space would add words.
+// membership validates the mapping form of a room member, and converts it. It checks every value, because the result is
+// written as one line, in which a value with a space would add words.
 func (f memberFields) membership() (m membership, err error) {
 	hasPatterns := f.Subscribe != nil || f.Publish != nil
 	switch {
@@ -63,6 +64,7 @@ func (f memberFields) membership() (m membership, err error) {
 		m.topics = &bus.TopicPermissions{Subscribe: f.Subscribe, Publish: f.Publish}
 	}
 	m.allTopics = f.Topics == "all"
+
 	var roleErr, untilErr, thenErr error
 	m.role, roleErr = bus.ParseRoomRole(f.Role)
 	if f.Until != "" {

@@ -18,28 +18,32 @@ import (
 // usable afterwards. It returns an error if two parts define the same thing. Several parts may grant the same
 // account, as long as they name different users and groups.
 func Merge(parts ...File) (File, error) {
-	all := parts[0]
+	merged := parts[0]
 	var clashes []string
 	for _, part := range parts[1:] {
-		clashes = append(clashes, findClashes(all, part)...)
-		all.add(part)
+		clashes = append(clashes, findClashes(merged, part)...)
+		merged.add(part)
 	}
 	if len(clashes) == 0 {
-		return all, nil
+		return merged, nil
 	}
 	return File{}, bus.E(bus.Invalid, "%s%s", nothingChanged, joinMistakes(clashes))
 }
 
-// findClashes returns a line for each thing that both files define.
+// findClashes returns an error message for each user, room or other entry that both files define, and one if their
+// versions differ.
 func findClashes(first, second File) (clashes []string) {
-	place := func(f File, path ...any) string { return strings.TrimSuffix(f.source.locate(path), ": ") }
+	position := func(f File, path ...any) string { return strings.TrimSuffix(f.source.locate(path), ": ") }
 	report := func(thing string, path ...any) {
-		clashes = append(clashes, fmt.Sprintf("%s: %s is already defined at %s", place(second, path...), thing, place(first, path...)))
+		clashes = append(clashes, fmt.Sprintf("%s: %s is already defined at %s", position(second, path...), thing, position(first, path...)))
 	}
-	if was, is := cmp.Or(first.Version, 1), cmp.Or(second.Version, 1); was != is { // the version decides what an omission means
+
+	// The versions must match, because the version decides what an omission means.
+	if firstVersion, secondVersion := cmp.Or(first.Version, 1), cmp.Or(second.Version, 1); firstVersion != secondVersion {
 		clashes = append(clashes, fmt.Sprintf("%s: the file has version %d, and %s has version %d: all files need the same version",
-			place(second, "version"), is, first.source.name, was))
+			position(second, "version"), secondVersion, first.source.name, firstVersion))
 	}
+
 	if first.SSO != nil && second.SSO != nil {
 		report("the section sso", "sso")
 	}
@@ -55,6 +59,8 @@ func findClashes(first, second File) (clashes []string) {
 	for _, id := range commonKeys(first.Rooms, second.Rooms) {
 		report(fmt.Sprintf("room %.40s", id), "rooms", id)
 	}
+
+	// Both files may have the same account, as long as they grant it to different users and groups.
 	for _, name := range commonKeys(first.Accounts, second.Accounts) {
 		for _, h := range commonKeys(first.Accounts[name].Users, second.Accounts[name].Users) {
 			report(fmt.Sprintf("the grant of %.40s for account %.40s", h, name), "accounts", name, "users", h)
@@ -63,10 +69,11 @@ func findClashes(first, second File) (clashes []string) {
 			report(fmt.Sprintf("the grant of group %.80q for account %.40s", group, name), "accounts", name, "groups", group)
 		}
 	}
+
 	for n, invite := range second.Invites {
 		if other := slices.IndexFunc(first.Invites, func(i Invite) bool { return i.Handles == invite.Handles }); other >= 0 {
 			clashes = append(clashes, fmt.Sprintf("%s: an invite for %.40q is already defined at %s",
-				place(second, "invites", n), invite.Handles, place(first, "invites", other)))
+				position(second, "invites", n), invite.Handles, position(first, "invites", other)))
 		}
 	}
 	return clashes
@@ -82,19 +89,23 @@ func commonKeys[M ~map[K]V, K cmp.Ordered, V any](a, b M) (keys []K) {
 	return keys
 }
 
-// add adds the entries of part to f.
+// add adds the entries of part to f. It modifies part.
 func (f *File) add(part File) {
 	f.SSO = cmp.Or(f.SSO, part.SSO)
 	f.Users = union(f.Users, part.Users)
 	f.Issuers = union(f.Issuers, part.Issuers)
 	f.Installations = union(f.Installations, part.Installations)
 	f.Rooms = union(f.Rooms, part.Rooms)
+
+	// Combine the users and groups of the accounts that both files have.
 	for name, account := range part.Accounts {
-		have := f.Accounts[name]
-		part.Accounts[name] = Account{Users: union(have.Users, account.Users), Groups: union(have.Groups, account.Groups)}
+		existing := f.Accounts[name]
+		part.Accounts[name] = Account{Users: union(existing.Users, account.Users), Groups: union(existing.Groups, account.Groups)}
 	}
 	f.Accounts = union(f.Accounts, part.Accounts)
 	f.Invites = append(f.Invites, part.Invites...)
+
+	// The merged document numbers part's lines after f's, so shift the line numbers of its tests too.
 	offset := f.source.add(part.source)
 	for _, t := range part.Tests {
 		t.line += offset
@@ -102,6 +113,7 @@ func (f *File) add(part File) {
 	}
 }
 
+// union copies the entries of b into a and returns a. If a is nil, it returns b.
 func union[M ~map[K]V, K comparable, V any](a, b M) M {
 	if a == nil {
 		return b
@@ -137,22 +149,24 @@ func shiftLines(n *yaml.Node, offset int) {
 	}
 }
 
-// mergeNodes adds the entries of the node from to the node to, so that source.locate finds the entries of both files.
+// mergeNodes recursively adds the entries of the YAML node from to the node to, so that source.locate finds the entries
+// of both files.
 func mergeNodes(to, from *yaml.Node) {
 	switch {
 	case to.Kind == yaml.ScalarNode && from.Kind != yaml.ScalarNode: // a section without entries
 		*to = *from
-	case to.Kind != from.Kind:
+	case to.Kind != from.Kind: // can't be merged, so keep to
 	case to.Kind == yaml.SequenceNode:
 		to.Content = append(to.Content, from.Content...)
 	case to.Kind == yaml.MappingNode:
+		// Content alternates between keys and values.
 		values := map[string]*yaml.Node{}
 		for pair := range slices.Chunk(to.Content, 2) {
 			values[pair[0].Value] = pair[1]
 		}
 		for pair := range slices.Chunk(from.Content, 2) {
-			if have := values[pair[0].Value]; have != nil {
-				mergeNodes(have, pair[1])
+			if existing := values[pair[0].Value]; existing != nil {
+				mergeNodes(existing, pair[1])
 			} else {
 				to.Content = append(to.Content, pair...)
 			}

@@ -26,21 +26,26 @@ var (
 // maxReportedMistakes limits an error, because one wrong indentation can repeat a mistake in every entry.
 const maxReportedMistakes = 5
 
-// explainTypeError rewrites the library's list of unknown fields and wrong types. It returns any other error unchanged.
+// explainTypeError rewrites the YAML library's list of unknown fields and wrong types in terms of the access file,
+// instead of Go types. It returns any other error unchanged.
 func explainTypeError(err error) error {
 	list, ok := errors.AsType[*yaml.TypeError](err)
 	if !ok {
 		return err
 	}
+
 	var mistakes []string
 	for _, text := range list.Errors[:min(len(list.Errors), maxReportedMistakes)] {
 		if m := unknownFieldPattern.FindStringSubmatch(text); m != nil {
+			// The groups are the start of the message, the field and the Go type.
 			text = m[1] + suggestField(m[2], m[3])
 		} else if m := wrongTypePattern.FindStringSubmatch(text); m != nil {
+			// The groups are the line, the YAML tag, the value and the Go type.
 			text = fmt.Sprintf("%s: expected %s, found %s", m[1], describeType(m[4]), describeValue(m[2], m[3]))
 		}
 		mistakes = append(mistakes, text)
 	}
+
 	if more := len(list.Errors) - len(mistakes); more > 0 {
 		mistakes = append(mistakes, fmt.Sprintf("and %d more", more))
 	}
@@ -56,7 +61,8 @@ func joinMistakes(mistakes []string) string {
 	return text
 }
 
-// suggestField returns the end of the error about an unknown field of the named Go type.
+// suggestField returns the end of the error message about an unknown field in the named Go type. It suggests a similar
+// field, or else lists the valid ones. It returns "" for a type that it doesn't know.
 func suggestField(field, goType string) string {
 	entries := map[string]any{
 		"a file": File{}, "a user": User{}, "a room": Room{}, "a hook": Hook{}, "retention": Retention{},
@@ -64,19 +70,22 @@ func suggestField(field, goType string) string {
 		"a member": memberFields{}, "a later grant": LaterGrant{}, "a queue": Queue{}, "an invite": Invite{},
 		"an issuer": Issuer{}, "a workload login": WorkloadLogin{}, "an installation": Installation{},
 	}
+
 	for noun, entry := range entries {
 		t := reflect.TypeOf(entry)
 		if t.String() != goType {
 			continue
 		}
+
 		var names []string
 		for f := range t.Fields() {
 			if name, _, _ := strings.Cut(f.Tag.Get("yaml"), ","); name != "" {
 				names = append(names, name)
 			}
 		}
-		if near := term.DidYouMean(strings.ToLower(field), names); near != "" {
-			return near
+
+		if suggestion := term.DidYouMean(strings.ToLower(field), names); suggestion != "" {
+			return suggestion
 		}
 		return fmt.Sprintf(": %s has %s", noun, strings.Join(names, ", "))
 	}
@@ -95,17 +104,18 @@ func suggestName[K ~string, V any](name K, known map[K]V) string {
 	return term.DidYouMean(string(name), names)
 }
 
-func (p *planner) suggestRoom(id bus.RoomID) string { return suggestName(id, p.rooms) }
+func (p *planner) suggestRoom(roomID bus.RoomID) string { return suggestName(roomID, p.rooms) }
 
-// suggestUser is like suggestName, for a handle. It compares h with every user, so it stops suggesting
-// once there are many problems.
-func (p *planner) suggestUser(h bus.Handle) string {
+// suggestUser is like suggestName, for a username. It compares the name with every user, so it stops suggesting once
+// there are many problems.
+func (p *planner) suggestUser(username bus.Handle) string {
 	if len(p.problems) >= maxExplainedProblems {
 		return ""
 	}
-	return suggestName(h, p.users)
+	return suggestName(username, p.users)
 }
 
+// describeValue describes a YAML value with the given tag, for an error message.
 func describeValue(tag, value string) string {
 	switch tag {
 	case "!!map":
@@ -118,6 +128,7 @@ func describeValue(tag, value string) string {
 	return "the value " + value
 }
 
+// describeType says what an access file must contain for a field of the given Go type, for an error message.
 func describeType(goType string) string {
 	switch {
 	case goType == "int":
@@ -140,7 +151,8 @@ func explainSplitValue(mapping, name *yaml.Node) string {
 	return "; between { and } a comma ends the entry, so put the whole value into quotes"
 }
 
-// checkWholeNumber refuses a number that the library would change: it drops a fraction, and reads 010 as 8.
+// checkWholeNumber validates value if path, a list of keys in the access file, leads to one of the integer settings
+// below. It rejects a number that the YAML library would change: the library drops a fraction, and reads 010 as 8.
 func checkWholeNumber(path []string, value *yaml.Node) error {
 	isVersion := len(path) == 1 && path[0] == "version"
 	isBudget := len(path) == 3 && path[0] == "users" && path[2] == "budget"
@@ -149,6 +161,7 @@ func checkWholeNumber(path []string, value *yaml.Node) error {
 	if !isVersion && !isBudget && !isUses && !isMaxPending {
 		return nil
 	}
+
 	if digits := strings.TrimSuffix(value.Value, ".0"); !wholeNumberPattern.MatchString(digits) {
 		return fmt.Errorf("line %d: %s must be a whole number without leading zeros, not %.40s", value.Line, path[len(path)-1], value.Value)
 	}

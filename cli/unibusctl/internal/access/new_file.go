@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Machine is a program that uses one application account.
+// Machine is a machine user (an application) that uses one application account.
 type Machine struct {
 	Handle    bus.Handle
 	Account   bus.AppAccount
@@ -15,15 +15,17 @@ type Machine struct {
 	ExpiresAt *time.Time
 }
 
-// FileOfMachines returns the file that adds the machines, and grants each its account.
+// FileOfMachines returns an access file that adds the machine users, and grants each its account. accounts must include
+// all of those accounts.
 func FileOfMachines(accounts []bus.AppAccount, machines []Machine) File {
 	f := File{Version: fullVersion, Users: map[bus.Handle]User{}, Accounts: map[bus.AppAccount]Account{}}
 	for _, name := range accounts {
 		f.Accounts[name] = Account{Users: map[bus.Handle]Grant{}}
 	}
+
 	for _, m := range machines {
 		u := User{Key: m.NKey, GenerateKey: m.NKey == "", Machine: new(true), Expires: formatOptionalTime(m.ExpiresAt)}
-		if m.NKey != "" { // a login token names its account itself
+		if m.NKey != "" { // a key needs a default account, whereas a login token specifies its own
 			u.DefaultAccount = m.Account
 		}
 		f.Users[m.Handle] = u

@@ -10,11 +10,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file finds the steps that the cluster would refuse to the caller, so that apply does not stop halfway.
+// This file finds the steps that the cluster would not let the caller perform, so that apply does not stop halfway.
 
 const askPermanentAdmin = "ask another admin, whose access doesn't expire, to apply the file"
 
-// permit checks one step against what the caller has when it runs.
+// permissionChecker checks one step against the permissions that the caller has when that step runs.
 type permit struct {
 	*planner
 	caller bus.UserInfo // zero for an operator, who may do everything
@@ -27,49 +27,55 @@ func (p *planner) newPermit() permit {
 	return permit{p, p.currentHoldings(p.Caller).User}
 }
 
-// check records a problem if the caller may not make step. before and after are the access of the step's user around it; both are
-// zero if the step changes no user.
+// check records whether the cluster would forbid the caller to perform step. before and after are the access of the
+// affected user around the step. Both are zero if the step changes no user.
 func (p permit) check(step *phasedStep, before, after holdings) {
 	var reason string
 	switch {
-	case p.caller.Handle == "":
+	case p.caller.Handle == "": // an operator may do everything
 	case ownRole(p.existingUsers[p.Caller]) != bus.Admin:
 		p.forbid("only an admin may apply a file", "without --yes, apply shows the changes")
 	case p.caller.Role != bus.Admin || !p.hasAccess(p.caller):
 		reason = "an earlier step ends your own rights as an admin"
 	case p.caller.ExpiresAt != nil:
-		reason = p.refusalToDelegate(step, before, after)
+		// An admin whose access expires may not grant access that outlasts their own.
+		reason = p.explainExcessDelegation(step, before, after)
 	}
+
 	if reason != "" && !step.isForbidden {
 		step.isForbidden = true
 		p.forbiddenSteps = append(p.forbiddenSteps, fmt.Sprintf("%s (%s)", step.Description, reason))
 	}
 }
 
-// refusalToDelegate returns why a step gives more than the caller holds, or "". The cluster decides with the same function.
-func (p permit) refusalToDelegate(step *phasedStep, before, after holdings) string {
-	var gifts []rules.Delegation
+// explainExcessDelegation returns the reason why step grants more access than the caller has, or "" if it doesn't.
+// before and after are the access of the affected user around the step.
+func (p permit) explainExcessDelegation(step *phasedStep, before, after holdings) string {
+	// Collect what the step grants, both explicitly and by changing the user's own record.
+	var delegations []rules.Delegation
 	if step.gives != nil {
-		gift := *step.gives
+		delegation := *step.gives
 		if len(step.users) == 1 && !step.givesToAnybody {
-			gift.To = recordOf(after.User)
+			delegation.To = recordOf(after.User)
 		}
-		gifts = append(gifts, gift)
+		delegations = append(delegations, delegation)
 	}
-	if gift, gains := rules.UserDelegation(recordOf(before.User), recordOf(after.User), p.caller.SignPub); gains {
-		gifts = append(gifts, gift)
+	if delegation, gainsAccess := rules.UserDelegation(recordOf(before.User), recordOf(after.User), p.caller.SignPub); gainsAccess {
+		delegations = append(delegations, delegation)
 	}
-	if len(gifts) == 0 {
+	if len(delegations) == 0 {
 		return ""
 	}
+
+	// Decide with the same function as the cluster, on a table that contains only the caller's record.
 	record, err := json.Marshal(recordOf(p.caller))
 	if err != nil {
 		return err.Error()
 	}
 	table := rules.NewTable(rules.Keep{})
 	table.Put(stream.Record{Key: p.caller.SignPub.Hex(), Revision: 1, Value: record})
-	for _, gift := range gifts {
-		if err := rules.MayDelegate(table.At(p.Now, p.Level), p.caller.SignPub.NKey(), gift); err != nil {
+	for _, delegation := range delegations {
+		if err := rules.MayDelegate(table.At(p.Now, p.Level), p.caller.SignPub.NKey(), delegation); err != nil {
 			return err.Error()
 		}
 	}
@@ -83,15 +89,16 @@ func recordOf(u bus.UserInfo) bus.User {
 	}
 }
 
-// markGift records that the last step gives its user access that lasts up to until, or permanently if until is nil.
+// recordDelegation records that the last step grants its user access to a room ("" for none) until the given time, or
+// permanently if until is nil. The caller's permission to grant that is checked later.
 func (p *planner) markGift(room bus.RoomID, until *time.Time) {
 	p.lastStep().gives = &rules.Delegation{Room: room, Until: until}
 }
 
-// markOpenGift is like markGift for a step whose recipients are not known yet. No recipient's own expiry can
-// then be counted on to end the access.
-func (p *planner) markOpenGift(gift rules.Delegation) {
-	p.lastStep().gives = &gift
+// recordOpenDelegation is like recordDelegation, for a step whose recipients are not known yet. No recipient's own
+// expiry can then be counted on to end the access.
+func (p *planner) markOpenGift(delegation rules.Delegation) {
+	p.lastStep().gives = &delegation
 	p.lastStep().givesToAnybody = true
 }
 

@@ -55,7 +55,7 @@ type State struct {
 
 	// RelatedMembers has the members, former ones too, of rooms that the file changes without naming them: see relatedRooms.
 	RelatedMembers map[bus.RoomID][]bus.MemberInfo
-	// OtherRooms has, for some users, their rooms whose members were not loaded into Rooms: see usersInDoubt.
+	// OtherRooms has, for some users, their rooms whose members were not loaded into Rooms: see usersDependingOnUnreadRooms.
 	OtherRooms map[bus.Handle][]bus.RoomID
 
 	// SeenKeys has, for each admin whose role the file may end, the users whose key that admin has made: see readSeenKeys.
@@ -277,11 +277,11 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		return Plan{}, bus.E(bus.Invalid, "%w%s", errFileProblem, strings.Join(p.problems, "; "))
 	}
 	p.foreseeReplacedInvites()
-	unnamed := p.unnamed()
-	p.checkUnnamed(unnamed)
+	unnamed := p.missingFromFile()
+	p.checkMissingFromFile(unnamed)
 	out := Plan{
 		Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
-		LeftAlone: p.leftAlone(), Unnamed: unnamed, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
+		LeftAlone: p.stepsPruneWouldAdd(), Unnamed: unnamed, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
 	}
 	if note, failure := s.DescribeUnreadQueues(); note != "" {
 		out.Notes = append(out.Notes, note)
@@ -401,7 +401,7 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.checkUserLimits()
 	p.findLosses()
 	p.runFileTests()
-	p.warnOfLeaks()
+	p.warnOfRiskyPermissions()
 	p.checkLockout(people, adminsBefore)
 	p.checkForbiddenSteps()
 	if p.firstDateOnlyExpiry != "" {

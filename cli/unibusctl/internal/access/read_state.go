@@ -247,7 +247,7 @@ func (s *State) readUnnamedRooms(ctx context.Context, cluster Cluster, f File, o
 	if err != nil {
 		return err
 	}
-	users := runPlanner(f, *s, o).usersInDoubt()
+	users := runPlanner(f, *s, o).usersDependingOnUnreadRooms()
 	s.OtherRooms = map[bus.Handle][]bus.RoomID{}
 	return admin.RunConcurrently(len(users), admin.MaxConcurrentChanges, func(i int) string { return string(users[i].Handle) },
 		func(i int) (bus.UserDetail, error) { return cluster.User(ctx, users[i].SignPub.NKey()) },
