@@ -202,8 +202,7 @@ func evaluateCounts(result AppComparison, samples []replicaSet, caveats countCav
 		result.ReadFailed = false
 	case inSyncIndex >= 0:
 		result.Compared = ByCounts
-	// Too few samples. After a failed read, keep its error in result.Why, because that is more informative.
-	case len(samples) < minSamples && result.ReadFailed:
+	case len(samples) < minSamples && result.ReadFailed: // keep the read's error in result.Why: it is more informative
 	case len(samples) < minSamples:
 		result.Why = "the servers did not report it in time"
 	case slices.ContainsFunc(samples, func(s replicaSet) bool { return !s.isSameStreamAs(samples[0]) }):
