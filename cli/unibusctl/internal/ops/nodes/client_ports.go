@@ -8,29 +8,32 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// ClosedPort is a client port with which this machine gets no TLS connection.
-type ClosedPort struct {
+// ClosedPort is a NATS client port to which this host can't make a TLS connection.
+type ClosedPort struct { // empty if the addresses don't identify the node, as behind a load balancer
 	Node    string `json:"node,omitempty"` // empty if the addresses do not tell, as behind a load balancer
 	Address string `json:"address"`
 	Error   string `json:"error"`
 
-	apiURL string // of the same node, if that is known
+	apiURL string // the same node's API, if known
 }
 
-// TryClientPorts returns those of r.NATS that fail a TLS handshake. It logs nobody in, and skips addresses of WebSocket.
+// TryClientPorts attempts a TLS handshake with each server in r.NATS, and returns the ports at which it fails. It
+// doesn't log in, and it skips WebSocket URLs.
 func (r Reach) TryClientPorts(ctx context.Context) (closed []ClosedPort) {
-	trust, err := sys.TLSConfig(r.CA)
+	tlsConfig, err := sys.TLSConfig(r.CA)
 	if err != nil {
-		return nil // Health reports that
+		return nil // Reach.Health reports a bad CA file
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(healthTimeout))
 	defer cancel()
 	failures, _ := MapConcurrently(r.NATS, func(server string) (error, error) {
 		if strings.HasPrefix(server, "wss://") {
 			return nil, nil
 		}
-		return sys.CheckTLS(ctx, "tls://"+HostPort(server), trust), nil
+		return sys.CheckTLS(ctx, "tls://"+HostPort(server), tlsConfig), nil
 	})
+
 	for i, err := range failures {
 		if err == nil {
 			continue
@@ -42,7 +45,8 @@ func (r Reach) TryClientPorts(ctx context.Context) (closed []ClosedPort) {
 	return closed
 }
 
-// APIBeside returns the URL of the API on the node of r.NATS[i], or "" if the addresses do not tell.
+// APIURLForServer returns the URL of the API on the same node as the server r.NATS[i], or "" if the two lists of URLs
+// don't correspond.
 func (r Reach) APIBeside(i int) string {
 	if len(r.API) != len(r.NATS) || hostOf(r.API[i]) != hostOf(r.NATS[i]) {
 		return ""
@@ -52,8 +56,9 @@ func (r Reach) APIBeside(i int) string {
 
 func hostOf(address string) string { return (&url.URL{Host: HostPort(address)}).Hostname() }
 
-// ClosedAtServingNodes returns the closed ports that no missing node explains, with the names of their nodes. They are no part of
-// the verdict, because some teams let only their programs reach that port.
+// ClosedAtServingNodes returns those of the closed NATS client ports that aren't explained by a node being out of
+// service, with the node's name filled in where it is known. Closed ports aren't part of the verdict, because some
+// teams let only their applications reach that port.
 func (v Verdict) ClosedAtServingNodes(closed []ClosedPort) []ClosedPort {
 	unexplained := []ClosedPort{}
 	for _, port := range closed {
@@ -62,6 +67,8 @@ func (v Verdict) ClosedAtServingNodes(closed []ClosedPort) []ClosedPort {
 				port.Node = n.Name
 			}
 		}
+
+		// A port that can't be matched to a serving node may belong to a missing one.
 		if port.Node != "" || len(v.Missing()) == 0 {
 			unexplained = append(unexplained, port)
 		}

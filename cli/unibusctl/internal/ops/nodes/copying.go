@@ -9,8 +9,9 @@ import (
 	"unibus.internal/internal/healthz"
 )
 
-// heardOf returns what a node's response says about the named node, if anything.
-func (h Health) heardOf(node string) (healthz.Node, bool) {
+// overviewOf returns the named node's entry in h.Overview, which is what the responding node knows about all nodes. It
+// returns false if there is no such entry.
+func (h Health) overviewOf(node string) (healthz.Node, bool) {
 	if h.Overview == nil {
 		return healthz.Node{}, false
 	}
@@ -21,52 +22,55 @@ func (h Health) heardOf(node string) (healthz.Node, bool) {
 	return h.Overview.Nodes[i], true
 }
 
-// copyOf returns how far a node is with copying replicas, or nil. The node's own word counts, because the others hear it later, and
-// those of an earlier release not at all.
-func copyOf(health []Health, node string) (progress *bus.CopyProgress) {
+// copyProgressOf returns a node's progress in copying replicas from its peers, or nil if it isn't copying. The node's
+// own response takes precedence, because its peers learn of the progress later, or not at all if they run an earlier
+// release.
+func copyProgressOf(health []Health, node string) (progress *bus.CopyProgress) {
 	for _, h := range health {
-		heard, isKnown := h.heardOf(node)
+		entry, isKnown := h.overviewOf(node)
 		if isKnown && h.Node == node {
-			return heard.Copying
+			return entry.Copying
 		}
-		if heard.Copying != nil {
-			progress = heard.Copying
+		if entry.Copying != nil {
+			progress = entry.Copying
 		}
 	}
 	return progress
 }
 
-// otherProblems returns how many problems a node has beside its copy.
-func otherProblems(heard healthz.Node) int {
-	if heard.Copying != nil {
-		return heard.Problems - 1
+// countProblemsExceptCopying returns how many problems a node has, not counting that it is copying replicas.
+func countProblemsExceptCopying(entry healthz.Node) int {
+	if entry.Copying != nil {
+		return entry.Problems - 1
 	}
-	return heard.Problems
+	return entry.Problems
 }
 
 func describeCopy(node string, progress bus.CopyProgress) string {
 	return fmt.Sprintf("%s is copying, %s", node, progress)
 }
 
-// DescribeAnyCopy says how far the first node is, other than except, that reports a copy. It returns "" if none does.
-func DescribeAnyCopy(health []Health, except string) string {
+// DescribeAnyCopy describes the progress of the first node, other than exceptNode, that reports that it is copying
+// replicas from its peers. It returns "" if there is none.
+func DescribeAnyCopy(health []Health, exceptNode string) string {
 	for _, h := range health {
-		if own, _ := h.heardOf(h.Node); own.Copying != nil && h.Node != except {
-			return describeCopy(h.Node, *own.Copying)
+		if self, _ := h.overviewOf(h.Node); self.Copying != nil && h.Node != exceptNode {
+			return describeCopy(h.Node, *self.Copying)
 		}
 	}
 	return ""
 }
 
-// DescribeIncomplete says why a node may still lack data although it is ready, or returns "".
+// DescribeIncomplete explains why the node may still be missing data even though it reports that it is ready. It
+// returns "" if there is no such reason.
 func (h Health) DescribeIncomplete() string {
-	own, _ := h.heardOf(h.Node)
+	self, _ := h.overviewOf(h.Node)
 	switch {
-	case own.Copying != nil:
-		return describeCopy(h.Node, *own.Copying)
-	case h.Doubts != nil && h.Doubts.Waits:
+	case self.Copying != nil:
+		return describeCopy(h.Node, *self.Copying)
+	case h.Doubts != nil && h.Doubts.Waits: // it has suspect replicas, and other nodes shouldn't restart yet
 		return h.DescribeDoubts()
-	case own.Starting:
+	case self.Starting:
 		return h.Node + " has just started, and is checking its replicas"
 	case h.IsComparing:
 		return h.Node + " compares its replicas with those of the other nodes"
@@ -74,12 +78,13 @@ func (h Health) DescribeIncomplete() string {
 	return ""
 }
 
-// DescribeReplicaWarnings returns a line for each node, other than except, that may be warning of a replica. Only admins learn what a
-// node warns of. A copy does not count, because who asks the servers knows better how far it is.
-func DescribeReplicaWarnings(health []Health, except string) (lines []string) {
+// DescribeReplicaWarnings returns a line for each node, other than exceptNode, that reports problems which may concern
+// its replicas. The lines give only a count, because only admins can see the details. Copying replicas doesn't count as
+// a problem, because a caller that queries the servers has better information about its progress.
+func DescribeReplicaWarnings(health []Health, exceptNode string) (lines []string) {
 	for _, h := range health {
-		own, _ := h.heardOf(h.Node)
-		if count := otherProblems(own) - own.Unrelated; count > 0 && h.Node != except {
+		self, _ := h.overviewOf(h.Node)
+		if count := countProblemsExceptCopying(self) - self.Unrelated; count > 0 && h.Node != exceptNode {
 			lines = append(lines, fmt.Sprintf("%s reports %s that may be about its replicas; next: %s",
 				h.Node, term.Pluralize(count, "problem"), StatusCommand))
 		}

@@ -36,12 +36,13 @@ type Reach struct {
 	API  []string // URLs of the membership APIs
 	CA   string   // file with the CA of the servers' certificates
 
-	OpsSeed, SysSeed string // files of the nkeys ops and sys; may be empty
+	OpsSeed, SysSeed string // seed files of the operator's key and the system account's key; may be empty
 
-	Pings   time.Duration // as in sys.ConnectOptions
+	Pings   time.Duration // the ping interval, as in sys.ConnectOptions
 	Timeout time.Duration // the value of --timeout, or 0: see StepTimeout
 
-	// OnCompared, if not nil, is replica.CheckOptions.OnProgress for all comparisons of replicas. It is called concurrently.
+	// OnCompared, if not nil, reports the progress of replica comparisons. It receives the number of messages compared
+	// since the previous call, and is called concurrently.
 	OnCompared func(messages int)
 }
 
@@ -67,17 +68,18 @@ func (r Reach) requireCA() error {
 	return nil
 }
 
-// DialOps connects to CTRL, the NATS account of the control-plane state, with the operator's key in r.OpsSeed. It refuses a
-// seed file that others can read.
+// DialOps connects to CTRL, the NATS account of the control-plane state, with the operator's key in r.OpsSeed. It
+// rejects a seed file that others can read.
 func (r Reach) DialOps(ctx context.Context) (*nats.Conn, error) {
 	return r.dialWithSeedCheck(ctx, r.OpsSeed, "_INBOX_ops")
 }
 
-// DialSys connects to the NATS system account with the key in r.SysSeed. It refuses a seed file that others can read.
+// DialSys connects to the NATS system account with the key in r.SysSeed. It rejects a seed file that others can read.
 func (r Reach) DialSys(ctx context.Context) (*nats.Conn, error) {
 	return r.dialWithSeedCheck(ctx, r.SysSeed, sysInbox)
 }
 
+// dialWithSeedCheck checks that only its owner can read the seed file, and then calls Dial.
 func (r Reach) dialWithSeedCheck(ctx context.Context, seed, inbox string) (*nats.Conn, error) {
 	if _, err := bus.ReadSecret(seed); err != nil {
 		return nil, err
@@ -87,12 +89,12 @@ func (r Reach) dialWithSeedCheck(ctx context.Context, seed, inbox string) (*nats
 
 const sysInbox = "_INBOX_sys"
 
-// DialSysAt is like DialSys but connects to the named node's server if it is among r.NATS. A reload may reopen that server's
-// routes, which would lose a response sent through another server.
+// DialSysAt connects to the system account on the named node's server, or on any server if that one can't be reached.
+// Use it for a reload, which may reopen the server's routes and would lose a response sent through another server.
 func (r Reach) DialSysAt(ctx context.Context, node string) (*nats.Conn, error) {
 	for _, u := range r.NATS {
 		switch nc, err := r.dialOne(u, r.SysSeed, sysInbox, r.StepTimeout(dialTimeout)); {
-		case err != nil:
+		case err != nil: // try the next server
 		case nc.ConnectedServerName() == node:
 			return nc, nil
 		default:
@@ -108,7 +110,7 @@ func (r Reach) dialOne(url, seed, inbox string, timeout time.Duration) (*nats.Co
 	})
 }
 
-// Varz asks the server at one URL for its VARZ. It connects with the key sys.
+// Varz returns the VARZ of the server at url. It connects to the system account.
 func (r Reach) Varz(ctx context.Context, url string) (sys.Varz, error) {
 	nc, err := r.dialOne(url, r.SysSeed, sysInbox, r.StepTimeout(dialTimeout))
 	if err != nil {
@@ -139,97 +141,110 @@ func (r Reach) Dial(ctx context.Context, seed, inbox string) (*nats.Conn, error)
 	})
 }
 
-// dialFirst does the work of Dial. dial connects to one server.
+// dialFirst calls dial for all servers concurrently, returns the first successful connection, and closes the others. A
+// server that is cut off from its cluster is used only as a last resort. If no server can be used, the error gives the
+// most likely cause.
 func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time.Duration) (*nats.Conn, error)) (*nats.Conn, error) {
 	if err := r.requireCA(); err != nil {
 		return nil, err
 	}
-	type dialed struct {
-		nc    *nats.Conn
-		alone bool
-		err   error
+
+	type dialResult struct {
+		nc         *nats.Conn
+		isIsolated bool // the server knows of no JetStream leader
+		err        error
 	}
+
 	timeout := r.StepTimeout(dialTimeout)
-	if by, ok := ctx.Deadline(); ok { // dials run concurrently, so each may use the caller's whole deadline
-		timeout = min(max(time.Until(by), dialTimeout), MaxDialTimeout)
+	if deadline, ok := ctx.Deadline(); ok { // dials run concurrently, so each may use the caller's whole deadline
+		timeout = min(max(time.Until(deadline), dialTimeout), MaxDialTimeout)
 	}
-	results := make(chan dialed, len(r.NATS))
-	for _, u := range r.NATS {
+
+	results := make(chan dialResult, len(r.NATS))
+	for _, serverURL := range r.NATS {
 		go func() {
-			nc, err := dial(u, timeout)
-			results <- dialed{nc, err == nil && len(r.NATS) > 1 && sys.IsLeaderless(nc, leaderCheckTimeout), err}
+			nc, err := dial(serverURL, timeout)
+			results <- dialResult{nc, err == nil && len(r.NATS) > 1 && sys.IsLeaderless(nc, leaderCheckTimeout), err}
 		}()
 	}
+
 	var failures []string
 	var isolated *nats.Conn
-	hasTimedOut, isRefused := false, false
-	for n := range r.NATS {
+	hasTimedOut, wasRejected := false, false
+	for received := range r.NATS {
 		select {
-		case d := <-results:
-			if d.alone && isolated == nil {
-				isolated = d.nc
+		case result := <-results:
+			if result.isIsolated && isolated == nil {
+				isolated = result.nc
 				continue
 			}
-			if d.err == nil {
+
+			if result.err == nil {
+				// Close the unused connections in the background, including those that are still being dialed.
 				go func() {
 					if isolated != nil {
 						isolated.Close()
 					}
-					for range len(r.NATS) - n - 1 {
+					for range len(r.NATS) - received - 1 {
 						if late := <-results; late.nc != nil {
 							late.nc.Close()
 						}
 					}
 				}()
-				return d.nc, nil
+				return result.nc, nil
 			}
-			if code := bus.CodeOf(d.err); code != bus.Unavailable {
-				return nil, d.err
+
+			if code := bus.CodeOf(result.err); code != bus.Unavailable {
+				return nil, result.err // any other kind of error is final
 			}
-			failures = append(failures, d.err.Error())
-			hasTimedOut = hasTimedOut || IsTimeout(d.err)
-			isRefused = isRefused || errors.Is(d.err, nats.ErrAuthorization)
+			failures = append(failures, result.err.Error())
+			hasTimedOut = hasTimedOut || IsTimeout(result.err)
+			wasRejected = wasRejected || errors.Is(result.err, nats.ErrAuthorization)
 		case <-ctx.Done():
 			failures = append(failures, "no answer in time")
 			hasTimedOut = true
 		}
 	}
+
 	if isolated != nil {
 		return isolated, nil
 	}
-	if trust, err := sys.TLSConfig(r.CA); err == nil && ctx.Err() == nil {
-		if err := sys.CheckServers(ctx, r.NATS, trust); err != nil {
+
+	// No login succeeded. If no server even completes a TLS handshake, report that instead.
+	if tlsConfig, err := sys.TLSConfig(r.CA); err == nil && ctx.Err() == nil {
+		if err := sys.CheckServers(ctx, r.NATS, tlsConfig); err != nil {
 			return nil, err
 		}
 	}
+
 	slices.Sort(failures)
 	causes := strings.Join(slices.Compact(failures), "; ")
-	if isRefused { // still unavailable, because a reload also refuses the logins that it interrupts
+	if wasRejected { // still bus.Unavailable, because a reload also rejects the logins that it interrupts
 		return nil, bus.E(bus.Unavailable, "cannot log in to NATS, because the servers refuse the key: %s", causes).
 			WithHint("check that the seed file belongs to this cluster: unibusctl env; if another operator has replaced it: " +
 				"unibusctl recovery use FILE")
 	}
-	if hasTimedOut { // that says nothing about a quorum
-		late := bus.E(bus.Unavailable, "cannot connect to any server: %s", causes)
-		late.Err = context.DeadlineExceeded
-		return nil, late.WithHint("unibusctl cluster status")
+	if hasTimedOut { // a timeout says nothing about the quorum
+		timeoutErr := bus.E(bus.Unavailable, "cannot connect to any server: %s", causes)
+		timeoutErr.Err = context.DeadlineExceeded
+		return nil, timeoutErr.WithHint("unibusctl cluster status")
 	}
 	return nil, bus.E(bus.Unavailable, "no quorum: %s", causes).WithHint("unibusctl cluster status")
 }
 
 // MapConcurrently calls fn for all items concurrently. It returns the results in the same order, and the joined errors.
-func MapConcurrently[T, A any](all []T, fn func(T) (A, error)) ([]A, error) {
-	results := make([]A, len(all))
-	errs := make([]error, len(all))
-	var wait sync.WaitGroup
-	for i, one := range all {
-		wait.Go(func() { results[i], errs[i] = fn(one) })
+func MapConcurrently[T, A any](items []T, fn func(T) (A, error)) ([]A, error) {
+	results := make([]A, len(items))
+	errs := make([]error, len(items))
+	var wg sync.WaitGroup
+	for i, item := range items {
+		wg.Go(func() { results[i], errs[i] = fn(item) })
 	}
-	wait.Wait()
+	wg.Wait()
 	return results, errors.Join(errs...)
 }
 
-// SplitURLs splits a comma list.
+// SplitURLs splits a comma-separated list of URLs, and trims the spaces around each.
 func SplitURLs(list string) (urls []string) {
 	for u := range strings.SplitSeq(list, ",") {
 		urls = append(urls, strings.TrimSpace(u))
@@ -237,8 +252,8 @@ func SplitURLs(list string) (urls []string) {
 	return urls
 }
 
-// DeriveNATSURLs guesses the NATS URLs from a comma-separated list of API URLs. It keeps the hosts, and gives each NATS port
-// the offset that the API port has from its default.
+// DeriveNATSURLs guesses the NATS URLs from a comma-separated list of API URLs. It keeps the hosts, and if an API port
+// is slightly above the default, it raises the NATS port by the same offset. Invalid URLs are skipped.
 func DeriveNATSURLs(apiURLs string) string {
 	var out []string
 	for raw := range strings.SplitSeq(apiURLs, ",") {
@@ -246,6 +261,7 @@ func DeriveNATSURLs(apiURLs string) string {
 		if err != nil {
 			continue
 		}
+
 		const maxOffset = 999 // a higher offset would reach the default port of the admin listener
 		defaults := inventory.DefaultPorts()
 		port := defaults.NATS
@@ -267,8 +283,7 @@ func WebSocketURLs(apiURLs []string) string {
 	return strings.Join(out, ",")
 }
 
-// WithoutUserinfo hides the password or token that a NATS URL may contain. It is for
-// values that are printed; the setting keeps the password.
+// WithoutUserinfo masks any password or token in a list of NATS URLs, so that the list can be printed.
 func WithoutUserinfo(urls string) string { return userinfoPattern.ReplaceAllString(urls, "//xxxxx@") }
 
 var userinfoPattern = regexp.MustCompile(`//[^/,]*@`)

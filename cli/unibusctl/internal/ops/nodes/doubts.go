@@ -2,14 +2,18 @@ package nodes
 
 import "unibus.internal/internal/condition"
 
-// Doubts says why replicas of a node may lack messages: they are short, or the node has begun with an empty store.
+// Doubts explains why a node's replicas are suspect: either they are known to be missing messages, or the node started
+// with an empty store.
 type Doubts struct {
-	What  string `json:"what"`
-	Next  string `json:"next"`
-	Waits bool   `json:"waits,omitempty"` // no other node should restart yet; the node limits how long programs can cause that
+	What string `json:"what"`
+	Next string `json:"next"` // what the operator should do
+
+	// Waits means that no other node should restart yet. The node limits how long applications can keep it set.
+	Waits bool `json:"waits,omitempty"`
 }
 
-// DescribeDoubts returns the node's Doubts as one line, or "".
+// DescribeDoubts explains in one line why the node's replicas may be missing messages, or returns "" if they aren't
+// suspect.
 func (h Health) DescribeDoubts() string {
 	if h.Doubts == nil {
 		return ""
@@ -17,15 +21,17 @@ func (h Health) DescribeDoubts() string {
 	return h.Node + ": " + h.Doubts.What + "; next: " + h.Doubts.Next
 }
 
-// IsRepairing reports whether the node is at a repair that needs no operator. Only its own response counts, because its last report
-// to the others would outlive it.
+// IsRepairing reports whether the node is carrying out an automatic repair that needs no operator. Only the node's own
+// response counts, because its peers keep its last report even after it has died.
 func (n NodeVerdict) IsRepairing() bool {
-	own := n.Health
+	health := n.Health
 	switch {
-	case own == nil, own.Hint != "":
-		return false
-	case !own.Ready:
-		return condition.IsRepairRestart(condition.Of(own.fault()).Code)
+	case health == nil, health.Hint != "":
+		return false // no response, or the operator has something to fix
+	case !health.Ready:
+		return condition.IsRepairRestart(condition.Of(health.fault()).Code)
 	}
-	return len(n.Problems) > 0 && own.Doubts != nil && own.Doubts.Waits && own.Doubts.Next == WaitCommand
+
+	// The node is serving, but has suspect replicas, and its advice is simply to wait.
+	return len(n.Problems) > 0 && health.Doubts != nil && health.Doubts.Waits && health.Doubts.Next == WaitCommand
 }

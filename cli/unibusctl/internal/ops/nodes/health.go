@@ -47,14 +47,16 @@ type Health struct {
 	DamagedReplicas int `json:"damaged,omitempty"`
 	// UnavailableStreams is the number of streams of rooms and files that work on too few nodes, as far as the node knows.
 	UnavailableStreams int `json:"unavailable_streams,omitempty"`
-	// NoAuthService says that the node knows of no auth service with a lease in the whole cluster.
+	// NoAuthService means that, as far as the node knows, no auth service in the cluster holds a lease and can accept
+	// logins.
 	NoAuthService bool `json:"no_auth_service,omitempty"`
-	// Doubts is set while replicas of the node may lack messages. Its JSON has the name of the first known cause.
+	// Doubts is set while the node's replicas may be missing messages. The JSON field is named after the first known
+	// cause, an empty start.
 	Doubts *Doubts `json:"empty_start,omitempty"`
-	// IsComparing says that a node has been away, and that this one has not compared all its replicas since.
+	// IsComparing means that some node has rejoined the cluster, and this node hasn't compared all its replicas since.
 	IsComparing bool `json:"comparing,omitempty"`
 
-	// Releases up to level 10 send none of these.
+	// Releases up to storage format level 10 send none of these.
 	Reason   string            `json:"reason,omitempty"` // the code of Error
 	Fix      string            `json:"fix,omitempty"`    // the command with which Error ends
 	Overview *healthz.Overview `json:"overview,omitempty"`
@@ -69,22 +71,23 @@ type Health struct {
 // Name returns the name of the node, or else its address.
 func (h Health) Name() string { return cmp.Or(h.Node, strings.TrimPrefix(h.URL, "https://")) }
 
-// fault returns the node's error, and apart from it the command that helps.
+// fault returns the node's error, split into the description and the suggested command.
 func (h Health) fault() bus.NodeFault {
 	f := bus.NodeFault{Code: h.Code, What: strings.TrimSuffix(h.Error, ": "+h.Fix), Next: h.Fix}
-	if h.Reason == "" {
+	if h.Reason == "" { // older releases put both in Error
 		f = healthz.SplitFix(h.Error)
 	}
 	f.Next = cmp.Or(f.Next, h.Hint)
 	return f
 }
 
-// HasCondition reports whether the node's own response has a condition.
+// HasCondition reports whether the node's own response lists the problem with the given code.
 func (h Health) HasCondition(code bus.FaultCode) bool {
 	return condition.Has(h.Conditions, code) || condition.Of(h.fault()).Code == code
 }
 
-func (h Health) lacksServer() bool {
+// isServerDown reports whether the node responded that it has no working nats-server.
+func (h Health) isServerDown() bool {
 	if h.Reason == "" { // an older release
 		return h.Error == condition.NoServerText
 	}
@@ -103,6 +106,7 @@ func (h Health) Problem(now time.Time) string {
 	return h.Error
 }
 
+// certificateWarning returns a warning if the API's certificate is due for renewal, and otherwise the zero value.
 func (h Health) certificateWarning(now time.Time) bus.NodeFault {
 	if h.Until == nil || h.Until.Sub(now) >= renewThreshold {
 		return bus.NodeFault{}
@@ -117,7 +121,8 @@ func RenewCommand(node string) string {
 	return bus.Command("unibusctl pki renew --node %s --dir pki --inventory nodes.env", node)
 }
 
-// NextCommand returns a suggested command for the first node that is not ready.
+// NextCommand returns the command that the operator should run next: the first fix that a node suggests, or else the
+// command that waits for the nodes to recover.
 func NextCommand(nodes []Health) string {
 	for _, h := range nodes {
 		if h.Hint != "" {
@@ -141,12 +146,13 @@ func (r Reach) Health(ctx context.Context) ([]Health, error) {
 	if err := r.requireCA(); err != nil {
 		return nil, err
 	}
-	trust, err := sys.TLSConfig(r.CA)
+	tlsConfig, err := sys.TLSConfig(r.CA)
 	if err != nil {
 		return nil, err
 	}
+
 	dial := func(ctx context.Context, _, address string) (net.Conn, error) {
-		conn, err := sdk.DialTLS(ctx, address, trust)
+		conn, err := sdk.DialTLS(ctx, address, tlsConfig)
 		if err != nil {
 			return nil, err
 		}
@@ -157,10 +163,12 @@ func (r Reach) Health(ctx context.Context) ([]Health, error) {
 		Transport:     &http.Transport{DialTLSContext: dial, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
+
 	return MapConcurrently(r.API, func(u string) (Health, error) { return fetchHealth(ctx, client, u), nil })
 }
 
-// fetchHealth queries /healthz of one node. url must not end with a slash.
+// fetchHealth queries one node's /healthz. It reports a failure in the result's Error field. url must not end with a
+// slash.
 func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	h := Health{URL: url, Status: "unreachable"}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url+"/healthz", nil)
@@ -168,6 +176,7 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 		h.Error = err.Error()
 		return h
 	}
+
 	resp, err := client.Do(req)
 	if err != nil {
 		h.Error = err.Error()
@@ -175,21 +184,23 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 			h.HasTimedOut = true
 			h.Error = fmt.Sprintf("no answer within %s", client.Timeout)
 		}
-		if why := bus.CertificateError(url, err); why != nil {
-			h.Error = why.Msg
-			h.Hint = why.Hint
+		if certErr := bus.CertificateError(url, err); certErr != nil {
+			h.Error = certErr.Msg
+			h.Hint = certErr.Hint
 		}
 		return h
 	}
 	defer func() { _ = resp.Body.Close() }()
+
 	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, 64<<10)).Decode(&h); err != nil {
 		h.Error = "the answer is not that of a membership service: " + err.Error()
 		return h
 	}
+
 	h.URL = url
 	h.Reached = true
 	h.Ready = resp.StatusCode == http.StatusOK
-	h.Until = nil
+	h.Until = nil // take the expiry from the TLS connection, not from the response body
 	h.Date = resp.Header.Get("Date")
 	if resp.TLS != nil && len(resp.TLS.VerifiedChains) > 0 {
 		chain := resp.TLS.VerifiedChains[0]
@@ -200,21 +211,22 @@ func fetchHealth(ctx context.Context, client *http.Client, url string) Health {
 	return h
 }
 
-// NameSilent fills in the Node field of an unreachable node in health, by finding the one node in known that did not respond.
-// It works only if exactly one known node did not respond.
+// IdentifyUnreachable fills in the Node field of an unreachable node in health, which has only a URL. It finds the name
+// by elimination, so it does nothing unless exactly one of the known nodes didn't respond.
 func NameSilent(health []Health, known []bus.ClusterNode) {
-	var silent []*Health
-	answers := map[string]bool{}
+	var unnamed []*Health
+	responded := map[string]bool{}
 	for i := range health {
 		if h := &health[i]; h.Node == "" {
-			silent = append(silent, h)
+			unnamed = append(unnamed, h)
 		} else {
-			answers[h.Node] = true
+			responded[h.Node] = true
 		}
 	}
-	left := slices.DeleteFunc(slices.Clone(known), func(n bus.ClusterNode) bool { return answers[n.Node] })
-	if len(silent) == 1 && len(left) == 1 {
-		silent[0].Node = left[0].Node
+
+	unaccounted := slices.DeleteFunc(slices.Clone(known), func(n bus.ClusterNode) bool { return responded[n.Node] })
+	if len(unnamed) == 1 && len(unaccounted) == 1 {
+		unnamed[0].Node = unaccounted[0].Node
 	}
 }
 
@@ -255,7 +267,8 @@ func (s StreamHealth) IsCurrent() bool {
 	return s.Error == "" && s.Leader != "" && s.FollowersCurrent >= stream.Replicas-1
 }
 
-// Streams reads the health of every stream. It connects with the key ops.
+// Streams returns the health of unibus's internal streams, using the operator's key. A problem with one stream is
+// reported in that stream's Error field.
 func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.StepTimeout(StreamsTimeout))
 	defer cancel()
@@ -264,6 +277,7 @@ func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
 		return nil, err
 	}
 	defer nc.Close()
+
 	out := []StreamHealth{}
 	for _, h := range stream.SettledHealthOfAll(ctx, nc) {
 		s := StreamHealth{Health: h}
@@ -278,9 +292,9 @@ func (r Reach) Streams(ctx context.Context) ([]StreamHealth, error) {
 	return out, nil
 }
 
-// ProbeWrites writes to every stream with the key ops, and returns an error for
-// each stream that refused. A stream can refuse writes although it has a leader
-// and current followers.
+// ProbeWrites makes a test write to each of unibus's internal streams, using the operator's key. It returns the errors
+// by stream name, or under "connection" if it can't connect. A stream can reject writes even though it has a leader and
+// current followers.
 func (r Reach) ProbeWrites(ctx context.Context) map[string]error {
 	nc, err := r.DialOps(ctx)
 	if err != nil {

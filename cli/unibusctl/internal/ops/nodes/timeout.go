@@ -21,13 +21,15 @@ const (
 	SlowLinkHint = "on a slow link, a longer --timeout"
 )
 
-// StepTimeout returns the time limit of one connection or request: byDefault, unless r.Timeout extends it.
-func (r Reach) StepTimeout(byDefault time.Duration) time.Duration {
-	return max(byDefault, min(r.Timeout/stepsPerTimeout, maxStepTimeout))
+// StepTimeout returns the time limit for one connection or request. That is defaultTimeout, unless the command's
+// --timeout is long enough to allow more.
+func (r Reach) StepTimeout(defaultTimeout time.Duration) time.Duration {
+	return max(defaultTimeout, min(r.Timeout/stepsPerTimeout, maxStepTimeout))
 }
 
-// TravelTime measures how much longer a step takes because of the distance to the server. A default limit that grows by it
-// works from far away, and still reports a lost quorum quickly from nearby.
+// TravelTime estimates how much time one step of a command spends on network round trips to the server, or returns 0 if
+// the server doesn't respond. Adding it to a default timeout makes the command work from far away, and still report a
+// lost quorum quickly from nearby.
 func TravelTime(nc *nats.Conn) time.Duration {
 	began := time.Now()
 	if nc.FlushTimeout(dialTimeout) != nil {
@@ -41,7 +43,8 @@ func IsTimeout(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, nats.ErrTimeout)
 }
 
-// HasEnded reports whether ctx is done or past its deadline. A connection with that deadline can fail just before ctx is done.
+// IsDoneOrExpired reports whether ctx is done or past its deadline. Checking ctx.Err isn't enough, because a connection
+// with the same deadline can fail just before ctx is done.
 func HasEnded(ctx context.Context) bool {
 	deadline, hasDeadline := ctx.Deadline()
 	return ctx.Err() != nil || (hasDeadline && time.Until(deadline) <= 0)

@@ -18,33 +18,34 @@ import (
 
 const quorum = stream.Replicas/2 + 1
 
-// StatusCommand shows all problems.
+// StatusCommand is the command that shows all of a cluster's problems.
 const StatusCommand = "unibusctl cluster status"
 
-// WaitCommand returns when the nodes have recovered by themselves.
+// WaitCommand is the command that waits until the nodes have recovered on their own.
 const WaitCommand = "unibusctl cluster wait" // frozen text
 
 // Evidence is what a caller has learned about a cluster. Health is enough for a verdict on the nodes and their links.
 type Evidence struct {
-	Health  []Health         // of each address
-	Report  *bus.Cluster     // has the texts of the problems that Health only counts; nil without a quorum or the right to it
+	Health  []Health         // the /healthz response from each address
+	Report  *bus.Cluster     // the details of the problems that Health only counts; nil without a quorum or permission
 	Streams []StreamHealth   // from Reach.Streams
 	Writes  map[string]error // from Reach.ProbeWrites
 
 	ClosedPorts []ClosedPort // from Reach.TryClientPorts
 
-	// IsDeep says that the caller compares the replicas itself. The warnings of the nodes' periodic measurements then do not count,
-	// because they outlast the repair that such a comparison is to confirm.
+	// IsDeep means that the caller compares the replicas itself. Warnings from the nodes' periodic measurements are
+	// then ignored, because they linger after the repair that the comparison is meant to confirm.
 	IsDeep bool
 }
 
-// NeedsReport reports whether Report could add to the verdict: something is wrong, or the nodes are of an earlier release.
+// NeedsReport reports whether it is worth fetching e.Report: either something is wrong, or the nodes run an earlier
+// release whose /healthz has no overview of the cluster.
 func (e Evidence) NeedsReport(now time.Time) bool {
 	hasOverview := slices.ContainsFunc(e.Health, func(h Health) bool { return h.Overview != nil })
 	return !e.IsDeep && CountReady(e.Health) > 0 && (!hasOverview || Assess(e, now).State != Healthy)
 }
 
-// ClusterState is the worst thing that is true of a cluster.
+// ClusterState summarizes a cluster's health as the most serious state that applies.
 type ClusterState string
 
 // The states of a cluster, the worst first.
@@ -83,9 +84,9 @@ const (
 	ProblemSilent       ProblemKind = "silent"    // a node does not answer, or does not report
 	ProblemNoServer     ProblemKind = "no_server" // a node says that its nats-server is gone
 	ProblemNotReady     ProblemKind = "not_ready"
-	ProblemFault        ProblemKind = "fault" // for which a node leaves service if it can
+	ProblemFault        ProblemKind = "fault" // a problem for which a node leaves service if it can
 	ProblemWarning      ProblemKind = "warning"
-	ProblemCopying      ProblemKind = "copying" // a node lacks data that it is getting from the others
+	ProblemCopying      ProblemKind = "copying" // a node is still copying replicas from its peers
 	ProblemCut          ProblemKind = "link_cut"
 	ProblemCongested    ProblemKind = "link_congested"
 	ProblemBrokenStream ProblemKind = "stream_broken"
@@ -104,12 +105,13 @@ type Problem struct {
 	Severity condition.Severity `json:"severity"`
 	Runbook  string             `json:"runbook"`
 
-	IsOwnAnswer bool `json:"-"` // it repeats Health.Problem
+	IsOwnAnswer bool `json:"-"` // the problem repeats Health.Problem, from the node's own response
 
-	reworded string // if set, a terminal shows it in place of String in the line of a check
+	reworded string // if set, replaces String in a check's status line on a terminal
 }
 
-// String returns What, after the name of the node if the problem is that of one node and does not name it.
+// String returns the problem's description, prefixed with the node's name if it concerns a single node. The description
+// of a copy in progress already contains the name.
 func (p Problem) String() string {
 	if len(p.Nodes) == 1 && p.Kind != ProblemCopying {
 		return p.Nodes[0] + ": " + p.What
@@ -117,8 +119,8 @@ func (p Problem) String() string {
 	return p.What
 }
 
-// withRow fills in what the table of conditions says about the problem.
-func (p Problem) withRow() Problem {
+// withConditionInfo returns p with the severity and runbook that the condition table lists for its code.
+func (p Problem) withConditionInfo() Problem {
 	row := condition.Lookup(p.Code)
 	p.Severity = row.Severity
 	p.Runbook = row.Runbook()
@@ -129,21 +131,28 @@ func (p Problem) withRow() Problem {
 type Verdict struct {
 	State    ClusterState  `json:"state"`
 	Nodes    []NodeVerdict `json:"nodes"`
-	Problems []Problem     `json:"problems"` // those of links first, because they can explain the others
+	Problems []Problem     `json:"problems"` // link problems come first, because they can explain the others
 
 	// Advisories are the problems that do not affect State: see condition.Advisory.
 	Advisories []Problem `json:"advisories,omitempty"`
 
-	// Outage says what does not work for users although nodes serve, or is empty.
+	// Outage describes what doesn't work for users even though nodes are serving. It is empty if there is no such
+	// outage.
 	Outage     string `json:"-"`
 	loginsFail bool
 }
 
-// Assess judges a cluster. It does no I/O, and does not change the evidence.
+// Assess evaluates the evidence about a cluster, and returns the state of the cluster and of each node, with a list of
+// all problems. It does no I/O, and doesn't modify the evidence.
 func Assess(e Evidence, now time.Time) Verdict {
-	seen := mergeOverviews(e, now)
-	v := Verdict{Nodes: judgeNodes(e, seen, now), Problems: []Problem{}, Outage: outage(e.Health), loginsFail: loginsFail(e.Health)}
-	for _, l := range seen.Links {
+	overview := mergeOverviews(e, now)
+	v := Verdict{
+		Nodes: assessNodes(e, overview, now), Problems: []Problem{},
+		Outage: describeOutage(e.Health), loginsFail: loginsFail(e.Health),
+	}
+
+	// List link problems first, because they can explain the others.
+	for _, l := range overview.Links {
 		v.Problems = append(v.Problems, linkProblem(l, e.Report))
 	}
 	for _, n := range v.Nodes {
@@ -151,9 +160,10 @@ func Assess(e Evidence, now time.Time) Verdict {
 		v.addAdvisories(n.advisories)
 	}
 	v.Problems = append(v.Problems, v.streamProblems(e.Streams, e.Writes)...)
-	v.Problems = append(v.Problems, limitProblems(e.Report, seen, now)...)
+	v.Problems = append(v.Problems, limitProblems(e.Report, overview, now)...)
+
 	for i, p := range v.Problems {
-		v.Problems[i] = p.withRow()
+		v.Problems[i] = p.withConditionInfo()
 		if row := condition.Lookup(p.Code); row.Is(condition.Outage) {
 			v.Outage = cmp.Or(v.Outage, row.Summary)
 		}
@@ -177,32 +187,36 @@ func (v *Verdict) addAdvisories(advisories []Problem) {
 // Conditions returns every current problem, including the advisories.
 func (v Verdict) Conditions() []Problem { return append(slices.Clip(v.Problems), v.Advisories...) }
 
-// Has reports whether one of the problems has a code.
+// Has reports whether any of the problems has the given code.
 func (v Verdict) Has(code bus.FaultCode) bool { return hasCode(v.Problems, code) }
 
 func hasCode(problems []Problem, code bus.FaultCode) bool {
 	return slices.ContainsFunc(problems, func(p Problem) bool { return p.Code == code })
 }
 
-// EvaluateHealth is the part of the verdict for which the gate and `cluster wait` wait: whether the nodes that were asked are
-// ready, and the streams current. A warning must not stop the rollout that would end it.
+// EvaluateHealth checks only what the readiness check and `cluster wait` wait for: that the queried nodes are ready,
+// and that the streams are current and accept writes. It ignores warnings, because a warning must not block the rollout
+// that would fix it.
 func EvaluateHealth(health []Health, streams []StreamHealth, writes map[string]error) term.CheckResult {
 	return assessReadiness(health, streams, writes).Check()
 }
 
-// DescribeWait is the line of EvaluateHealth for somebody who is still waiting. Most faults that it names heal within seconds, so it
-// has no severity, and suggests no repair.
+// DescribeWait returns a progress line that says which nodes or streams aren't ready yet. It is EvaluateHealth's status
+// line without the severity or any suggested repair, because most of these problems clear within seconds.
 func DescribeWait(health []Health, streams []StreamHealth, writes map[string]error) string {
 	v := assessReadiness(health, streams, writes)
 	for i := range v.Problems {
 		v.Problems[i].What, _, _ = strings.Cut(v.Problems[i].What, fixSeparator)
 		v.Problems[i].Next = ""
 	}
+
 	result := v.Check()
-	_, line, _ := strings.Cut(result.Text().Current(), ": ")
+	_, line, _ := strings.Cut(result.Text().Current(), ": ") // drop the "WARNING: " or similar prefix
 	return line
 }
 
+// assessReadiness returns a reduced verdict that covers only the readiness of the queried nodes and the health of the
+// streams.
 func assessReadiness(health []Health, streams []StreamHealth, writes map[string]error) Verdict {
 	var v Verdict
 	for _, h := range health {
@@ -213,11 +227,12 @@ func assessReadiness(health []Health, streams []StreamHealth, writes map[string]
 	return v
 }
 
+// worstState returns the most serious ClusterState that applies to v's nodes and problems.
 func (v Verdict) worstState() ClusterState {
-	hasAnswered := func(n NodeVerdict) bool { return n.Health != nil && n.Health.Reached }
+	hasResponded := func(n NodeVerdict) bool { return n.Health != nil && n.Health.Reached }
 	serving := v.Serving()
 	switch {
-	case !slices.ContainsFunc(v.Nodes, hasAnswered):
+	case !slices.ContainsFunc(v.Nodes, hasResponded):
 		return NoAnswer
 	case serving == 0 && v.TooFewRun():
 		return NoQuorum
@@ -244,7 +259,7 @@ func (v Verdict) NodesIn(states ...NodeState) []NodeVerdict {
 	return slices.DeleteFunc(slices.Clone(v.Nodes), func(n NodeVerdict) bool { return !slices.Contains(states, n.State) })
 }
 
-// Missing returns the nodes that do not serve the caller.
+// Missing returns the nodes that aren't serving, or that the caller can't reach.
 func (v Verdict) Missing() []NodeVerdict { return v.NodesIn(NotReady, Unreachable, Down) }
 
 // Serving returns the number of nodes that are not missing.
@@ -252,7 +267,8 @@ func (v Verdict) Serving() int { return len(v.Nodes) - len(v.Missing()) }
 
 func (v Verdict) running() int { return len(v.Nodes) - len(v.NodesIn(Down)) }
 
-// TooFewRun reports whether a node runs, but fewer than a quorum do. It may still be ready, until its lease expires.
+// LacksQuorum reports whether at least one node is running, but fewer than a quorum. Such a node may still report that
+// it is ready, until its lease expires.
 func (v Verdict) TooFewRun() bool {
 	return v.running() > 0 && v.running() < quorum && len(v.Nodes) >= stream.Replicas
 }
@@ -265,36 +281,42 @@ func (v Verdict) ProblemsOf(kinds ...ProblemKind) []Problem {
 // LinkProblems returns the cut and the congested links.
 func (v Verdict) LinkProblems() []Problem { return v.ProblemsOf(ProblemCut, ProblemCongested) }
 
-func linkProblem(l bus.LinkFault, report *bus.Cluster) Problem {
-	ends := []string{l.From, l.To}
-	if l.State == bus.LinkCongested {
-		delay := time.Duration(l.DelayMS) * time.Millisecond
+// linkProblem describes a congested or cut link between two nodes. report, which may be nil, supplies the route ports
+// for the advice.
+func linkProblem(link bus.LinkFault, report *bus.Cluster) Problem {
+	endpoints := []string{link.From, link.To}
+	if link.State == bus.LinkCongested {
+		delay := time.Duration(link.DelayMS) * time.Millisecond
 		return Problem{
-			Kind: ProblemCongested, Code: condition.LinkCongested, Nodes: ends,
-			What: fmt.Sprintf("the link from %s to %s is congested: messages take %.0f s", l.From, l.To, delay.Seconds()),
+			Kind: ProblemCongested, Code: condition.LinkCongested, Nodes: endpoints,
+			What: fmt.Sprintf("the link from %s to %s is congested: messages take %.0f s", link.From, link.To, delay.Seconds()),
 			Next: "unibusctl conn list --busiest",
 		}
 	}
+
 	ports := fmt.Sprintf("%d by default", inventory.DefaultPorts().Route)
-	if from, to := routePort(report, l.From), routePort(report, l.To); from != 0 && to != 0 {
-		ports = fmt.Sprintf("%d of %s and %d of %s", from, l.From, to, l.To)
+	if from, to := routePort(report, link.From), routePort(report, link.To); from != 0 && to != 0 {
+		ports = fmt.Sprintf("%d of %s and %d of %s", from, link.From, to, link.To)
 	}
 	return Problem{
-		Kind: ProblemCut, Code: condition.LinkCut, Nodes: ends,
-		What: fmt.Sprintf("%s and %s cannot reach each other", l.From, l.To),
+		Kind: ProblemCut, Code: condition.LinkCut, Nodes: endpoints,
+		What: fmt.Sprintf("%s and %s cannot reach each other", link.From, link.To),
 		Next: "check that the network and the firewalls let them reach each other's route port, " + ports,
 	}
 }
 
+// routePort returns the node's route port from report, or 0 if it isn't known.
 func routePort(report *bus.Cluster, node string) int {
-	if r := reportOn(report, node); r != nil {
+	if r := findNodeReport(report, node); r != nil {
 		return r.RoutePort
 	}
 	return 0
 }
 
-// streamProblems needs v.Nodes: while a node is missing, every stream lacks a replica, which is no problem of its own.
-func (v Verdict) streamProblems(streams []StreamHealth, writes map[string]error) (problems []Problem) {
+// streamProblems returns the problems of streams that fail, lag or reject writes. writeErrors holds the failed test
+// writes by stream name. v.Nodes must already be set: while a node is missing, every stream is short of a replica, so
+// lag isn't reported separately.
+func (v Verdict) streamProblems(streams []StreamHealth, writeErrors map[string]error) (problems []Problem) {
 	for _, s := range streams {
 		switch {
 		case s.Error != "":
@@ -304,12 +326,14 @@ func (v Verdict) streamProblems(streams []StreamHealth, writes map[string]error)
 			}
 			problems = append(problems, Problem{Kind: ProblemBrokenStream, Code: condition.InternalStreamFails, What: what})
 		case !s.IsCurrent() && len(v.Missing()) == 0:
-			what := fmt.Sprintf("stream %s: leader=%s followers_current=%d/%d", s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)
+			what := fmt.Sprintf("stream %s: leader=%s followers_current=%d/%d",
+				s.Stream, s.Leader, s.FollowersCurrent, stream.Replicas-1)
 			problems = append(problems, Problem{Kind: ProblemLag, Code: condition.ReplicaLags, What: what})
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(writes)) {
-		what := term.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writes[name])
+
+	for _, name := range slices.Sorted(maps.Keys(writeErrors)) {
+		what := term.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writeErrors[name])
 		problems = append(problems, Problem{
 			Kind:     ProblemBrokenStream,
 			Code:     condition.InternalStreamFails,
@@ -321,7 +345,9 @@ func (v Verdict) streamProblems(streams []StreamHealth, writes map[string]error)
 	return problems
 }
 
-func limitProblems(report *bus.Cluster, seen healthz.Overview, now time.Time) (problems []Problem) {
+// limitProblems returns a problem for each capacity limit that the cluster will soon reach. Without the detailed
+// report, which may be nil, it returns a single problem with the count from the public overview.
+func limitProblems(report *bus.Cluster, overview healthz.Overview, now time.Time) (problems []Problem) {
 	switch {
 	case report != nil:
 		for _, l := range report.Limits {
@@ -329,37 +355,39 @@ func limitProblems(report *bus.Cluster, seen healthz.Overview, now time.Time) (p
 				problems = append(problems, Problem{Kind: ProblemLimit, Code: condition.LimitNear, What: l.String(), Next: l.Next})
 			}
 		}
-	case seen.NearLimits > 0:
-		what := "the cluster will soon reach " + term.Pluralize(seen.NearLimits, "limit") + forAdmins
+	case overview.NearLimits > 0:
+		what := "the cluster will soon reach " + term.Pluralize(overview.NearLimits, "limit") + forAdmins
 		problems = append(problems, Problem{Kind: ProblemLimit, Code: condition.LimitNear, What: what, Next: StatusCommand})
 	}
 	return problems
 }
 
-// loginsFail reports whether all ready nodes agree that no auth service works. A single node's word is not enough, because it
-// may not yet have seen an auth service that has just started.
+// loginsFail reports whether all ready nodes agree that no auth service works. One node's report isn't enough, because
+// it may not yet have seen an auth service that has just started.
 func loginsFail(nodes []Health) bool {
 	knowsAuthService := func(n Health) bool { return n.Ready && !n.NoAuthService }
 	return CountReady(nodes) > 0 && !slices.ContainsFunc(nodes, knowsAuthService)
 }
 
-// outage describes what does not work for users although nodes may serve, or returns "".
-func outage(nodes []Health) string {
+// describeOutage describes what doesn't work for users even though nodes may be serving, or returns "".
+func describeOutage(nodes []Health) string {
 	if loginsFail(nodes) {
 		return "no auth service works, so nobody can connect"
 	}
-	most := 0
+
+	unavailableStreams := 0
 	for _, n := range nodes {
-		most = max(most, n.UnavailableStreams)
+		unavailableStreams = max(unavailableStreams, n.UnavailableStreams)
 	}
-	switch most {
+	switch unavailableStreams {
 	case 0:
 		return ""
 	case 1:
 		return "1 stream of rooms or files does not work"
 	}
-	return fmt.Sprintf("%d streams of rooms or files do not work", most)
+	return fmt.Sprintf("%d streams of rooms or files do not work", unavailableStreams)
 }
 
-// IsRefusedDisk reports whether a node keeps its server stopped because of its disk, so that starting it does not help.
+// IsRefusedDisk reports whether the problem is that a node keeps its server stopped because it doesn't trust its disk.
+// Starting the server doesn't help in that case.
 func (p Problem) IsRefusedDisk() bool { return p.Code == condition.DiskRefused }

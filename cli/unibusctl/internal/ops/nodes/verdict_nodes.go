@@ -13,21 +13,21 @@ import (
 )
 
 const (
-	// unnamedNode stands for a member that has been silent since before the responding nodes started.
+	// unnamedNode is the placeholder name for a member that hasn't reported since the responding nodes started.
 	unnamedNode = "another node"
-	// forAdmins ends a problem of which only the count is known.
+	// forAdmins is appended to a description that gives only the number of problems.
 	forAdmins = ", which admins can list"
 )
 
-// NodeState is what a node does.
+// NodeState says whether a node is up and serving.
 type NodeState string
 
 // The states of a node.
 const (
 	Serving     NodeState = "serving"
-	Running     NodeState = "running" // it was not asked, and a faulty link keeps its reports from the nodes that were
+	Running     NodeState = "running" // it wasn't queried, and a faulty link keeps its reports from the nodes that were
 	NotReady    NodeState = "not_ready"
-	Unreachable NodeState = "unreachable" // it runs, but does not answer this machine
+	Unreachable NodeState = "unreachable" // it is running, but doesn't respond to this host
 	Down        NodeState = "down"
 )
 
@@ -42,51 +42,58 @@ type NodeVerdict struct {
 	Copying *bus.CopyProgress `json:"copying,omitempty"`
 
 	Problems []Problem        `json:"-"`
-	Health   *Health          `json:"-"` // its own response; nil if it was not asked
-	Report   *bus.ClusterNode `json:"-"` // may be nil
+	Health   *Health          `json:"-"` // its own /healthz response; nil if it wasn't queried
+	Report   *bus.ClusterNode `json:"-"` // its entry in the detailed cluster report; may be nil
 
 	advisories []Problem
 }
 
-// mergeOverviews combines what the responding nodes know about all nodes. A node is silent only if none of them hears it.
-func mergeOverviews(e Evidence, now time.Time) (all healthz.Overview) {
+// mergeOverviews combines the overviews in the nodes' /healthz responses, each of which describes all nodes and links,
+// into one. A node counts as unresponsive only if none of the responding nodes hears from it.
+func mergeOverviews(e Evidence, now time.Time) (merged healthz.Overview) {
 	var overviews []*healthz.Overview
 	for _, h := range e.Health {
 		if h.Overview != nil {
 			overviews = append(overviews, h.Overview)
 		}
 	}
-	if len(overviews) == 0 && e.Report != nil { // nodes of an earlier release
+	if len(overviews) == 0 && e.Report != nil { // nodes of an earlier release send no overview
 		overviews = append(overviews, healthz.OverviewOf(*e.Report, now))
 	}
-	for _, o := range overviews {
-		all.Size = max(all.Size, o.Size)
-		all.NearLimits = max(all.NearLimits, o.NearLimits)
-		for _, n := range o.Nodes {
-			switch i := slices.IndexFunc(all.Nodes, func(known healthz.Node) bool { return known.Node == n.Node }); {
+
+	for _, overview := range overviews {
+		merged.Size = max(merged.Size, overview.Size)
+		merged.NearLimits = max(merged.NearLimits, overview.NearLimits)
+
+		for _, n := range overview.Nodes {
+			switch i := slices.IndexFunc(merged.Nodes, func(known healthz.Node) bool { return known.Node == n.Node }); {
 			case i < 0:
-				all.Nodes = append(all.Nodes, n)
-			case all.Nodes[i].Status == bus.NodeUnresponsive:
-				all.Nodes[i] = n
-			case all.Nodes[i].Problems > 0 && len(all.Nodes[i].Conditions) == 0: // from an older release
-				all.Nodes[i].Conditions = n.Conditions
+				merged.Nodes = append(merged.Nodes, n)
+			case merged.Nodes[i].Status == bus.NodeUnresponsive:
+				merged.Nodes[i] = n
+			case merged.Nodes[i].Problems > 0 && len(merged.Nodes[i].Conditions) == 0: // an older release omits Conditions
+				merged.Nodes[i].Conditions = n.Conditions
 			}
 		}
-		for _, l := range o.Links {
-			switch i := slices.IndexFunc(all.Links, func(known bus.LinkFault) bool { return hasEnd(known, l.From) && hasEnd(known, l.To) }); {
+
+		for _, l := range overview.Links {
+			switch i := slices.IndexFunc(merged.Links,
+				func(known bus.LinkFault) bool { return involvesNode(known, l.From) && involvesNode(known, l.To) }); {
 			case i < 0:
-				all.Links = append(all.Links, l)
-			case l.DelayMS > all.Links[i].DelayMS: // a link on which any node measures a delay is not cut
-				all.Links[i] = l
+				merged.Links = append(merged.Links, l)
+			case l.DelayMS > merged.Links[i].DelayMS: // a link on which any node measures a delay is not cut
+				merged.Links[i] = l
 			}
 		}
 	}
-	return all
+	return merged
 }
 
-func hasEnd(l bus.LinkFault, node string) bool { return l.From == node || l.To == node }
+// involvesNode reports whether node is at either end of the link.
+func involvesNode(l bus.LinkFault, node string) bool { return l.From == node || l.To == node }
 
-func reportOn(report *bus.Cluster, node string) *bus.ClusterNode {
+// findNodeReport returns the node's entry in report, or nil if there is none or report is nil.
+func findNodeReport(report *bus.Cluster, node string) *bus.ClusterNode {
 	if report == nil {
 		return nil
 	}
@@ -96,52 +103,64 @@ func reportOn(report *bus.Cluster, node string) *bus.ClusterNode {
 	return nil
 }
 
-// listNodes returns the nodes that were asked, and those that they know of. Several addresses may lead to one node.
-func listNodes(health []Health, seen healthz.Overview) (all []NodeVerdict) {
+// listNodes returns an entry, with only Name and Health set, for each of the cluster's nodes: those that were queried,
+// and those that appear only in the merged overview.
+func listNodes(health []Health, overview healthz.Overview) (list []NodeVerdict) {
 	health = slices.Clone(health)
 	var known []bus.ClusterNode
-	for _, n := range seen.Nodes {
+	for _, n := range overview.Nodes {
 		known = append(known, bus.ClusterNode{Node: n.Node})
 	}
 	NameSilent(health, known)
+
+	// Several addresses may lead to the same node. List it once, unless its responses disagree about its readiness.
 	for _, h := range health {
-		if !slices.ContainsFunc(all, func(n NodeVerdict) bool { return n.Name == h.Name() && n.Health.Ready == h.Ready }) {
-			all = append(all, NodeVerdict{Name: h.Name(), Health: &h})
+		if !slices.ContainsFunc(list, func(n NodeVerdict) bool { return n.Name == h.Name() && n.Health.Ready == h.Ready }) {
+			list = append(list, NodeVerdict{Name: h.Name(), Health: &h})
 		}
 	}
 	if slices.ContainsFunc(health, func(h Health) bool { return h.Node == "" }) {
-		return all // any other node might be counted twice
+		return list // an address has no node name, so adding the overview's nodes could list a node twice
 	}
+
+	// Add the nodes that weren't queried.
 	for _, k := range known {
-		if !slices.ContainsFunc(all, func(n NodeVerdict) bool { return n.Name == k.Node }) {
-			all = append(all, NodeVerdict{Name: k.Node})
+		if !slices.ContainsFunc(list, func(n NodeVerdict) bool { return n.Name == k.Node }) {
+			list = append(list, NodeVerdict{Name: k.Node})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b NodeVerdict) int { return cmp.Compare(a.Name, b.Name) })
-	for range min(seen.Size-len(all), quorum) { // the size is foreign input
-		all = append(all, NodeVerdict{Name: unnamedNode})
+	slices.SortStableFunc(list, func(a, b NodeVerdict) int { return cmp.Compare(a.Name, b.Name) })
+
+	// Add placeholders for members that no node can name. Limit their number, because the size is untrusted input.
+	for range min(overview.Size-len(list), quorum) {
+		list = append(list, NodeVerdict{Name: unnamedNode})
 	}
-	return all
+	return list
 }
 
-func judgeNodes(e Evidence, seen healthz.Overview, now time.Time) []NodeVerdict {
-	all := listNodes(e.Health, seen)
-	for i := range all {
-		n := &all[i]
-		heard := healthz.Node{Status: bus.NodeUnresponsive}
-		if j := slices.IndexFunc(seen.Nodes, func(s healthz.Node) bool { return s.Node == n.Name }); j >= 0 {
-			heard = seen.Nodes[j]
+// assessNodes returns the state and problems of each of the cluster's nodes. overview is what the responding nodes
+// together know about all nodes.
+func assessNodes(e Evidence, overview healthz.Overview, now time.Time) []NodeVerdict {
+	verdicts := listNodes(e.Health, overview)
+	for i := range verdicts {
+		n := &verdicts[i]
+
+		entry := healthz.Node{Status: bus.NodeUnresponsive}
+		if j := slices.IndexFunc(overview.Nodes, func(s healthz.Node) bool { return s.Node == n.Name }); j >= 0 {
+			entry = overview.Nodes[j]
 		}
 		if e.IsDeep {
-			heard = healthz.Node{Status: heard.Status}
+			entry = healthz.Node{Status: entry.Status} // keep only the status: the caller does its own comparison
 		}
-		hasFaultyLink := slices.ContainsFunc(seen.Links, func(l bus.LinkFault) bool { return hasEnd(l, n.Name) })
-		n.Report = reportOn(e.Report, n.Name)
-		n.State = nodeState(n.Health, heard.Status, hasFaultyLink)
+
+		hasFaultyLink := slices.ContainsFunc(overview.Links, func(l bus.LinkFault) bool { return involvesNode(l, n.Name) })
+		n.Report = findNodeReport(e.Report, n.Name)
+		n.State = nodeState(n.Health, entry.Status, hasFaultyLink)
 		if n.State != Down {
-			n.Copying = copyOf(e.Health, n.Name)
+			n.Copying = copyProgressOf(e.Health, n.Name)
 		}
-		for _, p := range n.findProblems(heard, e.IsDeep, now) {
+
+		for _, p := range n.findProblems(entry, e.IsDeep, now) {
 			if condition.Lookup(p.Code).Is(condition.Advisory) {
 				n.advisories = append(n.advisories, p)
 			} else {
@@ -149,24 +168,27 @@ func judgeNodes(e Evidence, seen healthz.Overview, now time.Time) []NodeVerdict 
 			}
 		}
 	}
-	return all
+	return verdicts
 }
 
-// nodeState prefers a node's own response, because the others take seconds to miss it. Only a link between two running nodes is
-// ever called faulty.
-func nodeState(own *Health, heard bus.NodeStatus, hasFaultyLink bool) NodeState {
-	isHeard := heard != bus.NodeUnresponsive
-	if own != nil {
-		isMerelyLate := own.HasTimedOut && isHeard
-		if own.isSilent() && (hasFaultyLink || isMerelyLate) {
+// nodeState determines a node's state. health is the node's own response, or nil if it wasn't queried. It takes
+// precedence over reportedStatus, the status known to the responding nodes, because they take seconds to notice that a
+// node is gone. hasFaultyLink implies that the node is running, because only a link between two running nodes is
+// reported as faulty.
+func nodeState(health *Health, reportedStatus bus.NodeStatus, hasFaultyLink bool) NodeState {
+	isHeardByPeers := reportedStatus != bus.NodeUnresponsive
+	if health != nil {
+		isMerelyLate := health.HasTimedOut && isHeardByPeers
+		if health.isSilent() && (hasFaultyLink || isMerelyLate) {
 			return Unreachable
 		}
-		return own.state()
+		return health.state()
 	}
+
 	switch {
-	case heard == bus.NodeServing:
+	case reportedStatus == bus.NodeServing:
 		return Serving
-	case isHeard:
+	case isHeardByPeers:
 		return NotReady
 	case hasFaultyLink:
 		return Running
@@ -174,68 +196,84 @@ func nodeState(own *Health, heard bus.NodeStatus, hasFaultyLink bool) NodeState 
 	return Down
 }
 
-// isSilent reports whether nothing came from the address, not even a wrong certificate.
+// isSilent reports whether nothing responded at the address, not even with a wrong certificate (which sets Hint).
 func (h Health) isSilent() bool { return !h.Reached && h.Hint == "" }
 
-// IsDown reports whether the node does not answer, or says that its server does not.
+// IsDown reports whether the node doesn't respond, or responds that its nats-server is down.
 func (h Health) IsDown() bool { return h.state() == Down }
 
 func (h Health) state() NodeState {
 	switch {
 	case h.Ready:
 		return Serving
-	case h.isSilent(), h.lacksServer():
+	case h.isSilent(), h.isServerDown():
 		return Down
 	}
 	return NotReady
 }
 
-func (n NodeVerdict) findProblems(heard healthz.Node, isDeep bool, now time.Time) (problems []Problem) {
+// findProblems collects all of the node's problems, from its own /healthz response, the detailed cluster report, and
+// entry, which is its entry in the cluster overview. It avoids listing a problem twice. isDeep is Evidence.IsDeep.
+func (n NodeVerdict) findProblems(entry healthz.Node, isDeep bool, now time.Time) (problems []Problem) {
 	add := func(kind ProblemKind, faults ...bus.NodeFault) {
 		for _, f := range faults {
 			p := Problem{Kind: kind, Nodes: []string{n.Name}, What: f.What, Next: f.Next, Code: condition.Of(f).Code}
-			problems = append(problems, p.withRow())
+			problems = append(problems, p.withConditionInfo())
 		}
 	}
+
+	// Start with the primary problem, unless the detailed report repeats it.
 	report := cmp.Or(n.Report, &bus.ClusterNode{})
-	kind, first := n.firstProblem(report.Why, heard, now)
-	isRepeated := func(f bus.NodeFault) bool { return strings.Contains(first.What, f.What) }
-	if first.What != "" && !slices.ContainsFunc(slices.Concat(report.Faults, report.Warnings), isRepeated) {
-		add(kind, first)
+	kind, primary := n.primaryProblem(report.Why, entry, now)
+	repeatsPrimary := func(f bus.NodeFault) bool { return strings.Contains(primary.What, f.What) }
+	if primary.What != "" && !slices.ContainsFunc(slices.Concat(report.Faults, report.Warnings), repeatsPrimary) {
+		add(kind, primary)
 		problems[0].IsOwnAnswer = n.Health != nil
 	}
+
+	// Add the problems from the detailed report. A copy in progress is added last, with its latest progress.
 	add(ProblemFault, report.Faults...)
-	isCopy := func(f bus.NodeFault) bool { return f.Code == bus.FaultCopying }
-	add(ProblemWarning, slices.DeleteFunc(slices.Clone(report.Warnings), isCopy)...)
+	isCopyWarning := func(f bus.NodeFault) bool { return f.Code == bus.FaultCopying }
+	add(ProblemWarning, slices.DeleteFunc(slices.Clone(report.Warnings), isCopyWarning)...)
+
+	// Add the conditions from /healthz that aren't covered yet.
 	detailed := slices.Clip(problems)
-	isListed := map[bus.FaultCode]bool{}
-	for _, f := range n.publicConditions(heard, isDeep) {
-		// A serving node can list a code several times, such as once per full bucket. firstProblem covers only the first.
-		isAdditional := n.State == Serving && isListed[f.Code]
+	seenCodes := map[bus.FaultCode]bool{}
+	for _, f := range n.publicConditions(entry, isDeep) {
+		// A serving node can list a code several times, such as once per full bucket. primaryProblem covers only the
+		// first.
+		isAdditional := n.State == Serving && seenCodes[f.Code]
 		if isAdditional || !hasCode(detailed, f.Code) {
 			add(ProblemWarning, f)
 		}
-		isListed[f.Code] = true
+		seenCodes[f.Code] = true
 	}
-	if count := otherProblems(heard); n.Report == nil && len(problems) == 0 && count > 0 { // older releases send only a count
+
+	// Older releases send only the number of problems.
+	if count := countProblemsExceptCopying(entry); n.Report == nil && len(problems) == 0 && count > 0 {
 		what := "it reports " + term.Pluralize(count, "problem") + forAdmins
 		add(ProblemWarning, bus.NodeFault{Code: condition.Unclassified, What: what, Next: StatusCommand})
 	}
+
 	if n.Copying != nil {
-		add(ProblemCopying, bus.NodeFault{Code: condition.Copying, What: describeCopy(n.Name, *n.Copying), Next: n.Copying.Warning().Next})
+		add(ProblemCopying,
+			bus.NodeFault{Code: condition.Copying, What: describeCopy(n.Name, *n.Copying), Next: n.Copying.Warning().Next})
 	}
 	return problems
 }
 
-// publicConditions returns what /healthz lists for the node. Its own response is preferred, because the others hear of a change
-// up to ten seconds later.
-func (n NodeVerdict) publicConditions(heard healthz.Node, isDeep bool) (faults []bus.NodeFault) {
-	listed := heard.Conditions
-	if own := n.Health; own != nil && own.Reached {
-		// Keep what others have measured: an older node lists nothing itself, and no node sees its own clock skew.
-		isOutdated := func(c condition.Active) bool { return !c.IsSummary || condition.Has(own.Conditions, c.Code) }
-		listed = slices.Concat(own.Conditions, slices.DeleteFunc(slices.Clone(listed), isOutdated))
+// publicConditions returns the problems that /healthz lists for the node, leaving out those that the caller reports in
+// another way. The node's own response is preferred to entry, its entry in the cluster overview, because peers learn of
+// a change up to ten seconds later.
+func (n NodeVerdict) publicConditions(entry healthz.Node, isDeep bool) (faults []bus.NodeFault) {
+	listed := entry.Conditions
+	if health := n.Health; health != nil && health.Reached {
+		// From the overview, keep only the measured (summary) conditions that the node doesn't list itself. An older
+		// node lists nothing, and no node sees its own clock skew.
+		isOutdated := func(c condition.Active) bool { return !c.IsSummary || condition.Has(health.Conditions, c.Code) }
+		listed = slices.Concat(health.Conditions, slices.DeleteFunc(slices.Clone(listed), isOutdated))
 	}
+
 	for _, c := range listed {
 		switch {
 		case c.Code == condition.Copying, c.Code == condition.NotReady: // the node's state shows these
@@ -247,28 +285,30 @@ func (n NodeVerdict) publicConditions(heard healthz.Node, isDeep bool) (faults [
 	return faults
 }
 
-// firstProblem returns what the node's /healthz says or would say, which may be nothing. why is from the report.
-func (n NodeVerdict) firstProblem(why string, heard healthz.Node, now time.Time) (ProblemKind, bus.NodeFault) {
-	switch own := n.Health; {
-	case own == nil && n.State == Down:
+// primaryProblem returns the main problem that the node's /healthz reports, or the reason why it couldn't be read. The
+// fault is empty if there is no problem. For a node that wasn't queried, it relies on entry, from the cluster overview,
+// and on notReadyReason, from the detailed report.
+func (n NodeVerdict) primaryProblem(notReadyReason string, entry healthz.Node, now time.Time) (ProblemKind, bus.NodeFault) {
+	switch health := n.Health; {
+	case health == nil && n.State == Down:
 		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: "it does not report"}
-	case own == nil && n.State == NotReady:
-		return ProblemNotReady, bus.NodeFault{Code: condition.NotReady, What: cmp.Or(why, "it reports that it is not ready")}
-	case own == nil:
-		return ProblemWarning, *cmp.Or(heard.Notice, &bus.NodeFault{})
-	case own.HasTimedOut:
-		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: own.Error}
-	case own.isSilent():
-		cause := own.Error[strings.LastIndex(own.Error, ": ")+1:] // of an error of package net
+	case health == nil && n.State == NotReady:
+		return ProblemNotReady, bus.NodeFault{Code: condition.NotReady, What: cmp.Or(notReadyReason, "it reports that it is not ready")}
+	case health == nil:
+		return ProblemWarning, *cmp.Or(entry.Notice, &bus.NodeFault{})
+	case health.HasTimedOut:
+		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: health.Error}
+	case health.isSilent():
+		cause := health.Error[strings.LastIndex(health.Error, ": ")+1:] // the last part of a net error, such as "connection refused"
 		return ProblemSilent, bus.NodeFault{Code: condition.NodeDown, What: "no answer: " + strings.TrimSpace(cause)}
-	case !own.Reached: // the node is there, but its certificate is not acceptable
-		return ProblemNotReady, bus.NodeFault{Code: condition.NotReady, What: own.Error, Next: own.Hint}
-	case own.lacksServer():
-		return ProblemNoServer, own.fault()
-	case !own.Ready:
-		return ProblemNotReady, own.fault()
-	case own.Error != "":
-		return ProblemWarning, own.fault()
+	case !health.Reached: // the node is there, but its certificate is not acceptable
+		return ProblemNotReady, bus.NodeFault{Code: condition.NotReady, What: health.Error, Next: health.Hint}
+	case health.isServerDown():
+		return ProblemNoServer, health.fault()
+	case !health.Ready:
+		return ProblemNotReady, health.fault()
+	case health.Error != "":
+		return ProblemWarning, health.fault()
 	}
 	return ProblemWarning, n.Health.certificateWarning(now)
 }
