@@ -11,10 +11,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// maxProblemsInLine is the number of problems that the line of a check names, unless it needs more to show each condition.
+// maxProblemsInLine is how many problems a check's status line lists, unless it needs more to show each kind of
+// problem.
 const maxProblemsInLine = 6
 
-// Headline says the state in a few words, without a capital or a full stop.
+// Headline summarizes the cluster's state in a few words, without an initial capital or a final period.
 func (v Verdict) Headline() string {
 	var parts []string
 	switch v.State {
@@ -56,7 +57,7 @@ func (v Verdict) Headline() string {
 	return strings.Join(parts, ", ")
 }
 
-// DescribeQuorum puts TooFewRun into words.
+// DescribeQuorum says that too few nodes are running for a quorum. Use it if LacksQuorum is true.
 func (v Verdict) DescribeQuorum() string {
 	return fmt.Sprintf("no quorum: only %d of %d nodes is running, and %d are needed", v.running(), len(v.Nodes), quorum)
 }
@@ -75,10 +76,13 @@ func (v Verdict) DescribeReady() term.Text {
 	return term.Reworded("%d of %d nodes are ready", "%d of %d nodes may serve", v.Serving(), len(v.Nodes))
 }
 
-// Check returns the verdict as a Nagios exit code and one line. Programs read that line, so its released forms must stay.
+// Check returns the verdict as a Nagios exit code and a one-line status: the cluster's main problem first, then other
+// problems and advisories. Scripts parse that line, so its released wording must not change.
 func (v Verdict) Check() term.CheckResult {
-	broken := v.ProblemsOf(ProblemBrokenStream)
-	further := v.problemsBesideState()
+	brokenStreams := v.ProblemsOf(ProblemBrokenStream)
+	otherProblems := v.additionalProblems()
+
+	// Describe the main problem, and decide which other problems remain to be listed.
 	var parts []term.Text
 	switch {
 	case v.State == Healthy:
@@ -87,33 +91,36 @@ func (v Verdict) Check() term.CheckResult {
 		parts = append(parts, term.Textf("no node answers: %s", v.describeMissing()))
 	case v.Serving() == 0:
 		parts = append(parts, term.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
-	case len(broken) > 0:
-		parts = append(parts, broken[0].withNext())
-		further = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream })
+	case len(brokenStreams) > 0:
+		parts = append(parts, brokenStreams[0].withNext())
+		otherProblems = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream })
 	case v.Outage != "":
 		parts = append(parts, term.Textf("%s; next: %s", v.Outage, StatusCommand))
-		further = v.Problems
+		otherProblems = v.Problems
 	case len(v.Missing()) > 0:
 		parts = append(parts, term.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
 	default:
-		further = v.Problems
+		otherProblems = v.Problems
 	}
-	chosen := chooseForLine(further)
-	for _, p := range chosen {
+
+	listed := chooseForLine(otherProblems)
+	for _, p := range listed {
 		parts = append(parts, p.withNext())
 	}
-	if more := len(further) - len(chosen); more > 0 {
-		parts = append(parts, term.Textf("and %d more", more))
+	if omitted := len(otherProblems) - len(listed); omitted > 0 {
+		parts = append(parts, term.Textf("and %d more", omitted))
 	}
 	for _, p := range v.Advisories {
 		parts = append(parts, term.Textf("advisory: %s", p.withNext()))
 	}
+
 	severity := v.State.Severity()
 	return term.NewCheckResult(severity, term.Textf("%s: %s", strings.ToUpper(severity.String()), term.JoinTexts(parts, "; ")))
 }
 
-// problemsBesideState returns the problems that describeMissing does not cover.
-func (v Verdict) problemsBesideState() []Problem {
+// additionalProblems returns the link, node and limit problems, except for the first problem of each missing node,
+// which describeMissing already reports.
+func (v Verdict) additionalProblems() []Problem {
 	problems := v.LinkProblems()
 	for _, n := range v.Nodes {
 		if n.State == Serving || n.State == Running {
@@ -125,57 +132,64 @@ func (v Verdict) problemsBesideState() []Problem {
 	return append(problems, v.ProblemsOf(ProblemLimit)...)
 }
 
-// chooseForLine returns the problems that fit into the line of a check, in their order. The nodes take turns, because one with a
-// warning for each of its streams would hide what the others need. Each condition of a node appears at least once.
+// chooseForLine selects the problems to show in a check's status line, keeping their order. It picks up to
+// maxProblemsInLine, and adds more if needed so that each kind of problem appears at least once for each node.
 func chooseForLine(problems []Problem) (chosen []Problem) {
+	// Pick problems from the nodes in turn. Otherwise, a node with a warning for each of its streams would hide the
+	// other nodes' problems.
 	isChosen := make([]bool, len(problems))
-	for room := min(len(problems), maxProblemsInLine); room > 0; {
+	for slotsLeft := min(len(problems), maxProblemsInLine); slotsLeft > 0; {
 		hasHadTurn := map[string]bool{}
 		for i, p := range problems {
-			nodes := strings.Join(p.Nodes, " ")
-			if room > 0 && !isChosen[i] && !hasHadTurn[nodes] {
+			nodesKey := strings.Join(p.Nodes, " ")
+			if slotsLeft > 0 && !isChosen[i] && !hasHadTurn[nodesKey] {
 				isChosen[i] = true
-				hasHadTurn[nodes] = true
-				room--
+				hasHadTurn[nodesKey] = true
+				slotsLeft--
 			}
 		}
 	}
+
+	// Add the picked problems, and any other whose code hasn't appeared yet for its nodes.
 	for i, p := range problems {
-		isSame := func(c Problem) bool { return c.Code == p.Code && slices.Equal(c.Nodes, p.Nodes) }
-		if isChosen[i] || !slices.ContainsFunc(chosen, isSame) {
+		isSameKind := func(c Problem) bool { return c.Code == p.Code && slices.Equal(c.Nodes, p.Nodes) }
+		if isChosen[i] || !slices.ContainsFunc(chosen, isSameKind) {
 			chosen = append(chosen, p)
 		}
 	}
 	return chosen
 }
 
+// describeMissing lists the nodes that aren't serving, each with the reason.
 func (v Verdict) describeMissing() string {
 	var parts []string
 	for _, n := range v.Missing() {
 		if h := n.Health; h != nil {
 			parts = append(parts, cmp.Or(h.Node, h.URL)+": "+h.Error)
 		} else {
-			parts = append(parts, n.Problems[0].String())
+			parts = append(parts, n.Problems[0].String()) // the node wasn't queried
 		}
 	}
 	return strings.Join(parts, "; ")
 }
 
+// withNext returns the problem's description, followed by the suggested next step if there is one.
 func (p Problem) withNext() term.Text {
 	what := term.Text{Released: p.String(), Reworded: p.reworded}
 	switch {
 	case p.Next == "":
 		return what
-	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // as in the node's /healthz
+	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // use the same format as the node's /healthz
 		return term.Textf("%s: %s", what, p.Next)
 	}
 	return term.Textf("%s; next: %s", what, p.Next)
 }
 
-// maxNamedStreams is how many streams a message names.
+// maxNamedStreams is how many streams a message lists by name.
 const maxNamedStreams = 5
 
-// NameStreams lists the full names of streams for a message, each once.
+// NameStreams formats streams for a message, as a sorted list of ACCOUNT/STREAM names without duplicates. A long list
+// is shortened.
 func NameStreams(streams []bus.AppStream) string {
 	var names []string
 	for _, s := range streams {
@@ -186,7 +200,7 @@ func NameStreams(streams []bus.AppStream) string {
 	return NameFirst(names, len(names))
 }
 
-// NameFirst lists the first of total names, and says how many more there are.
+// NameFirst formats the first few names as a list for a message, and says how many more of total there are.
 func NameFirst(names []string, total int) string {
 	return term.JoinFirst(names, maxNamedStreams, total)
 }

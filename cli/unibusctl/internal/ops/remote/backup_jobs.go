@@ -11,8 +11,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
-// OffsiteSecretsFile is the file on a node with the files of BACKUP_SECRETS, as JSON. A stage removes no file, so separate ones
-// would stay for ever.
+// OffsiteSecretsFile is the file on a node that holds all the files of BACKUP_SECRETS, as JSON. A deployment never
+// removes files, so separate files would stay forever.
 const OffsiteSecretsFile = "creds/offsite.json"
 
 // The jobs of `backup run`, which are the instances of unibus-backup@.service.
@@ -23,7 +23,8 @@ const (
 	BackupJobStateNow = "state-now"
 )
 
-// CheckBackupUnits returns an error if the inventory declares backups, and the node's release would silently make none.
+// CheckBackupUnits returns an error if the inventory schedules backups, but the node's release is too old and would
+// silently make none.
 func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) error {
 	if !inv.Backup.IsDeclared() || h.IsLocal() {
 		return nil
@@ -36,16 +37,20 @@ func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) e
 	return err
 }
 
-// RunBackupJob runs a job on the node, and waits for its end. It also starts timers that were stopped. It needs no lock: the
-// timers start the same job at any time, and a backup of hours must not hold up a repair.
+// RunBackupJob starts a backup job on the node and waits for it to finish. It also starts any backup timers that were
+// stopped. It doesn't need the deployment lock: the timers can start the same job at any time, and a backup that takes
+// hours must not delay a repair.
 func (h *Host) RunBackupJob(ctx context.Context, job string) error {
 	output, err := h.call(ctx, "backup_start", job)
+
+	// Each backup_wait call returns after about a minute at most, with either the result or a progress line.
 	for err == nil && output.Get("result") == "" {
 		output, err = h.Run(ctx, "backup_wait", job)
 		if line := output.Get("progress"); line != "" {
 			longwork.Report(ctx, func() string { return h.Name + ": " + line })
 		}
 	}
+
 	if err != nil || output.Get("result") == "success" {
 		return err
 	}
@@ -60,12 +65,13 @@ type StoredBackup struct {
 	Head []byte // its first bytes, or all of a small one
 }
 
-// NewestBackup returns the newest complete one of the node's declared backups.
+// NewestBackup returns the path, size and first bytes of the newest complete scheduled backup on the node.
 func (h *Host) NewestBackup(ctx context.Context) (StoredBackup, error) {
-	output, err := h.Run(ctx, "backup_newest", strconv.Itoa(maxStdoutBytes/2))
+	output, err := h.Run(ctx, "backup_newest", strconv.Itoa(maxStdoutBytes/2)) // the argument is how many bytes to return
 	if err != nil {
 		return StoredBackup{}, err
 	}
+
 	size, sizeErr := strconv.ParseInt(output.Get("size"), 10, 64)
 	head, headErr := base64.StdEncoding.DecodeString(output.Get("head"))
 	if cmp.Or(sizeErr, headErr) != nil {

@@ -11,15 +11,17 @@ import (
 )
 
 var (
-	// quotedPattern matches the parts of a command in which an operator of the shell is only text.
+	// quotedPattern matches the parts of a command line in which shell operators are only text: escapes, double-quoted
+	// strings and comments.
 	quotedPattern = regexp.MustCompile(`\\.|"(\\.|[^"\\])*"|\s#.*`)
 	// programPattern matches the first word of a command, after any variables, if it is a plain name or an absolute path.
 	programPattern = regexp.MustCompile(`^\s*(?:\w+=[^\s(]*\s+)*(/[\w/.+-]+|\w[\w.+-]*)(?:\s|$)`)
-	// separatorPattern matches what stands between two commands.
+	// separatorPattern matches the operators that separate two commands.
 	separatorPattern = regexp.MustCompile(`&&|[;|]`)
 )
 
-// programsOf returns the programs that a line for sh plainly calls.
+// programsOf returns the programs that a shell command line calls, without duplicates. It recognizes only plain names
+// and absolute paths.
 func programsOf(line string) (programs []string) {
 	for _, command := range separatorPattern.Split(quotedPattern.ReplaceAllString(line, `""`), -1) {
 		if m := programPattern.FindStringSubmatch(command); m != nil && !slices.Contains(programs, m[1]) {
@@ -29,7 +31,8 @@ func programsOf(line string) (programs []string) {
 	return programs
 }
 
-// CheckBackupPrograms finds the programs that the machine lacks for copying backups off the site.
+// CheckBackupPrograms checks that the host has the programs needed to upload backups off-site. If any are missing, it
+// returns a finding with the given severity.
 func (m *Machine) CheckBackupPrograms(ctx context.Context, inv *inventory.Inventory, severity term.Severity) (term.Findings, error) {
 	programs := programsOf(inv.Backup.Command)
 	if inv.Backup.Place.IsRemote() {
@@ -38,6 +41,7 @@ func (m *Machine) CheckBackupPrograms(ctx context.Context, inv *inventory.Invent
 	if len(programs) == 0 {
 		return nil, nil
 	}
+
 	output, err := m.Host.Run(ctx, append([]string{"machine_programs"}, programs...)...)
 	missing := output.All("missing")
 	if len(missing) == 0 {

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// DescribeDisk returns the lines that say why the node's server must not start on the files that it finds. There are none if it may.
+// DescribeDisk returns the node's explanation, as lines of text, of why its server must not start with the data on its
+// current disk. The result is empty if the server may start.
 func (h *Host) DescribeDisk(ctx context.Context) ([]string, error) {
 	if h.IsLocal() {
 		output, err := h.outputOfLocal(ctx, "show-disk")

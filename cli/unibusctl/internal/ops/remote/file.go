@@ -21,9 +21,9 @@ type File struct {
 	Name       string // slash-separated path, relative to the node's etc directory or absolute
 	Mode       fs.FileMode
 	Data       []byte
-	CreateOnly bool // belongs to the operator: created if it is missing, never changed
+	CreateOnly bool // the file belongs to the operator: it is created if missing, but never changed
 
-	ReplaceOnly bool // written only where it exists: it empties the file of a feature that was switched off
+	ReplaceOnly bool // written only if it exists, to empty the file of a feature that was turned off
 }
 
 func (f File) checksum() string {
@@ -40,34 +40,34 @@ func Names(changes []Change) []string {
 	return out
 }
 
-// Install writes the files that differ into the directory etc of this machine,
-// each atomically. It returns them sorted by name. It never removes a file. With
-// dryRun it writes nothing.
-func Install(files []File, etc string, dryRun bool) ([]Change, error) {
+// Install writes the files that are missing or differ into the local directory etcDir, each atomically, and returns
+// those changes sorted by name. It never removes a file. With dryRun, it only returns the changes.
+func Install(files []File, etcDir string, dryRun bool) ([]Change, error) {
 	var changes []Change
 	for _, f := range slices.SortedFunc(slices.Values(files), func(a, b File) int { return strings.Compare(a.Name, b.Name) }) {
-		target := filepath.Join(etc, filepath.FromSlash(f.Name))
-		what, err := f.compare(target)
+		target := filepath.Join(etcDir, filepath.FromSlash(f.Name))
+		action, err := f.compare(target)
 		if err != nil {
 			return nil, err
 		}
-		if what == "" {
-			continue
+		if action == "" {
+			continue // already up to date
 		}
-		changes = append(changes, Change{File: f, Target: Target{Path: target, Mode: f.Mode}, Action: what})
+
+		changes = append(changes, Change{File: f, Target: Target{Path: target, Mode: f.Mode}, Action: action})
 		if dryRun {
 			continue
 		}
-		if err := f.write(etc, target); err != nil {
+		if err := f.write(etcDir, target); err != nil {
 			return nil, err
 		}
 	}
 	return changes, nil
 }
 
-// compare returns the action needed to make the file at target match f: "create", "owner" or "replace". It returns "" if the
-// file already matches.
-func (f File) compare(target string) (what string, err error) {
+// compare returns the action needed to make the local file at target match f: "create", "replace", or "owner" to
+// correct its mode. It returns "" if nothing needs to be done.
+func (f File) compare(target string) (action string, err error) {
 	info, err := os.Stat(target)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && f.ReplaceOnly:
@@ -79,11 +79,12 @@ func (f File) compare(target string) (what string, err error) {
 	case f.CreateOnly:
 		return "", nil
 	}
-	// If others can read a secret, a render has to correct the mode. Other modes
-	// and all owners are the operator's choice.
+	// Correct the mode if f is private but everyone can access the existing file. Other modes, and all owners, are the
+	// operator's choice.
 	if f.Mode&0o077 == 0 && info.Mode().Perm()&0o007 != 0 {
 		return "owner", nil
 	}
+
 	data, err := os.ReadFile(target)
 	if err != nil {
 		return "", fmt.Errorf("cannot compare with the rendered file: %w", err)
@@ -94,18 +95,21 @@ func (f File) compare(target string) (what string, err error) {
 	return "", nil
 }
 
-func (f File) write(etc, target string) error {
-	mode := fs.FileMode(0o755)
+// write creates or replaces the local file at target with f's content. It creates any missing directories, making the
+// credentials directory private.
+func (f File) write(etcDir, target string) error {
+	dirMode := fs.FileMode(0o755)
 	if path.Dir(f.Name) == "creds" {
-		mode = 0o700
+		dirMode = 0o700
 	}
-	if err := os.MkdirAll(etc, 0o755); err != nil {
+
+	if err := os.MkdirAll(etcDir, 0o755); err != nil {
 		return fmt.Errorf("cannot write the configuration: %w", err)
 	}
-	if err := os.MkdirAll(filepath.Dir(target), mode); err != nil {
+	if err := os.MkdirAll(filepath.Dir(target), dirMode); err != nil {
 		return fmt.Errorf("cannot write the configuration: %w", err)
 	}
-	return term.WriteFile(target, f.Data, f.Mode, true)
+	return term.WriteFile(target, f.Data, f.Mode, true /* overwrite */)
 }
 
 // EtcDir and State are the directories for configuration and data on a node that is
@@ -145,13 +149,14 @@ var etcOwners = []struct {
 	{"*.env", 0o640, "root", false},
 }
 
-// Target returns the path, mode and owner of f on a node that is reached by ssh.
-// Files outside of Etc are programs and units. They belong to root and keep the
-// mode of f.
+// Target returns the path, mode and owner of f on a node that is reached by ssh. Files with an absolute name are
+// binaries and systemd units, which belong to root and keep f's mode.
 func (f File) Target() Target {
 	if path.IsAbs(f.Name) {
 		return Target{Path: f.Name, Mode: f.Mode, Owner: "root:root"}
 	}
+
+	// A file under EtcDir is a root-only secret, unless etcOwners says otherwise.
 	t := Target{Path: path.Join(EtcDir, f.Name), Mode: 0o600, Owner: "root:root", Secret: true}
 	for _, o := range etcOwners {
 		if ok, _ := path.Match(o.pattern, f.Name); ok {

@@ -21,16 +21,18 @@ type NeededPort struct {
 	Name    string
 	Address func(inventory.Node) string // host:port
 
-	// These say how bad it is if the port is closed to the other nodes, and to the operator. With term.OK that is not tried.
+	// ForNodes and ForOperator are the severities of finding the port closed to the other nodes and to the operator's
+	// host. With term.OK, that connection isn't tested.
 	ForNodes    term.Severity
 	ForOperator term.Severity
 }
 
-// NeededPorts returns the ports that the nodes of an inventory offer to other machines.
+// NeededPorts returns the ports on the inventory's nodes that other hosts must be able to reach.
 func NeededPorts(inv *inventory.Inventory) []NeededPort {
 	ports := []NeededPort{
 		{Name: "client", Address: inventory.Node.NATSAddress, ForOperator: term.Critical},
-		{Name: "API", Address: inventory.Node.APIAddress, ForOperator: term.Critical, ForNodes: term.Warning}, // healthy nodes do without
+		// While they are healthy, nodes don't need each other's API.
+		{Name: "API", Address: inventory.Node.APIAddress, ForOperator: term.Critical, ForNodes: term.Warning},
 		{Name: "route", Address: inv.RouteAddress, ForNodes: term.Critical},
 	}
 	if inv.HasLeafListener() {
@@ -39,24 +41,25 @@ func NeededPorts(inv *inventory.Inventory) []NeededPort {
 	return ports
 }
 
-// LeafPort returns the port for leaf nodes. No site can be asked, so the operator's machine stands for them.
+// LeafPort returns the port for leaf nodes. It can't be tested from the leaf sites, so the operator's host stands in
+// for them.
 func LeafPort() NeededPort {
 	return NeededPort{Name: "leaf", Address: inventory.Node.LeafAddress, ForOperator: term.Warning}
 }
 
-// The results of an attempt to connect. Any other means that nothing has answered.
+// The results of a connection attempt. Any other value means that nothing responded.
 const (
 	portAccepted = "accepted"
 	portRefused  = "refused"
 )
 
-// Link is the way from one machine to a port of a node.
+// Link is the network path from one host to a port of a node.
 type Link struct {
-	From     string // a node, or "" for the operator's machine
+	From     string // a node, or "" for the operator's host
 	To       string
-	Port     string // its name
+	Port     string // the port's name
 	Address  string
-	Severity term.Severity // if it is closed
+	Severity term.Severity // how serious it is if the link is closed
 
 	result string
 }
@@ -82,7 +85,7 @@ func (l Link) Fix() string {
 	return fmt.Sprintf("check the address, and open port %s between the nodes", port)
 }
 
-// LinkFindings returns closed links for ReportMachines.
+// LinkFindings converts closed links to findings for ReportMachines.
 func LinkFindings(closed []Link) (findings term.Findings) {
 	for _, l := range closed {
 		findings = append(findings, term.Finding{Severity: l.Severity, Problem: l.String(), Fix: l.Fix()})
@@ -90,50 +93,57 @@ func LinkFindings(closed []Link) (findings term.Findings) {
 	return findings
 }
 
-// PortCheck tries the ports of nodes from the other nodes, and from this machine.
+// PortCheck tests that the nodes' ports can be reached from the other nodes and from this host.
 type PortCheck struct {
 	Ports []NeededPort
 	Hosts []*Host
-	// Empty are those of Hosts on which no node runs yet. They listen while the check lasts. If there are any, only the links
-	// from and to them are tried.
+	// Empty lists those of Hosts that don't run a node yet. They get temporary listeners for the duration of the check.
+	// If there are any, only the links to and from them are tested.
 	Empty []*Host
 }
 
-// FindClosed returns the links that do not work. If ssh does not reach a node, it returns an error beside what the others have found.
+// FindClosed tests the links between the hosts, and returns those that don't work. If a node can't be reached by ssh,
+// it returns an error along with the results from the other nodes.
 func (c PortCheck) FindClosed(ctx context.Context) ([]Link, error) {
-	stops, _ := nodes.MapConcurrently(c.Empty, func(h *Host) (func(), error) { return h.listen(ctx, c.Ports), nil })
+	// Start temporary listeners on the hosts that don't run a node yet.
+	stopFuncs, _ := nodes.MapConcurrently(c.Empty, func(h *Host) (func(), error) { return h.listen(ctx, c.Ports), nil })
 	lacksListener := map[string]bool{}
-	for i, stop := range stops {
+	for i, stop := range stopFuncs {
 		if stop == nil {
 			lacksListener[c.Empty[i].Name] = true
 			continue
 		}
 		defer stop()
 	}
-	tried, err := nodes.MapConcurrently(append([]*Host{nil}, c.Hosts...), func(from *Host) ([]Link, error) {
+
+	// Test from every host at once. A nil host stands for the operator's own.
+	tested, err := nodes.MapConcurrently(append([]*Host{nil}, c.Hosts...), func(from *Host) ([]Link, error) {
 		if from == nil {
 			return nodes.MapConcurrently(c.linksFrom(nil), func(l Link) (Link, error) { return tryFromHere(ctx, l), nil })
 		}
 		return from.tryLinks(ctx, c.linksFrom(from))
 	})
+
+	// Without a listener, a refused connection doesn't show that a firewall is blocking the port.
 	mayWork := func(l Link) bool { return l.result == portAccepted || (l.result == portRefused && lacksListener[l.To]) }
-	return slices.DeleteFunc(slices.Concat(tried...), mayWork), cmp.Or(ctx.Err(), err)
+	return slices.DeleteFunc(slices.Concat(tested...), mayWork), cmp.Or(ctx.Err(), err)
 }
 
-// linksFrom returns the links to try from a node, or for nil from this machine.
+// linksFrom returns the links to test from a node, or from the operator's host if from is nil.
 func (c PortCheck) linksFrom(from *Host) (links []Link) {
 	for _, to := range c.Hosts {
 		isWanted := len(c.Empty) == 0 || slices.Contains(c.Empty, from) || slices.Contains(c.Empty, to)
 		if to == from || !isWanted {
 			continue
 		}
+
 		for _, port := range c.Ports {
 			l := Link{To: to.Name, Port: port.Name, Address: port.Address(to.Node), Severity: port.ForOperator}
 			if from != nil {
 				l.From = from.Name
 				l.Severity = port.ForNodes
 			}
-			if l.Severity != term.OK {
+			if l.Severity != term.OK { // term.OK means that this link isn't needed
 				links = append(links, l)
 			}
 		}
@@ -141,6 +151,7 @@ func (c PortCheck) linksFrom(from *Host) (links []Link) {
 	return links
 }
 
+// tryFromHere connects to l's address from this host, and returns l with its result set.
 func tryFromHere(ctx context.Context, l Link) Link {
 	switch conn, err := (Port{Address: l.Address}).Dial(ctx); {
 	case err == nil:
@@ -152,36 +163,40 @@ func tryFromHere(ctx context.Context, l Link) Link {
 	return l
 }
 
-// IsRefused reports whether a machine has refused a connection.
+// IsRefused reports whether err is a "connection refused" error.
 func IsRefused(err error) bool {
 	const refusedOnWindows = syscall.Errno(10061) // WSAECONNREFUSED
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, refusedOnWindows)
 }
 
+// tryLinks makes the node connect to each link's address, and returns the links with their results set.
 func (h *Host) tryLinks(ctx context.Context, links []Link) ([]Link, error) {
 	var targets []string
 	for _, l := range links {
 		host, port, _ := net.SplitHostPort(l.Address)
 		targets = append(targets, host+"/"+port)
 	}
+
 	output, err := h.Run(ctx, append([]string{"machine_reach"}, targets...)...)
 	if err != nil {
 		return nil, err
 	}
+
 	for i, target := range targets {
 		links[i].result = output.Get(target)
 	}
 	return links, nil
 }
 
-// listen makes the machine accept connections until stop is called, or this program dies: either closes the stdin of the remote
-// shell. It returns nil if the machine cannot.
+// listen makes the host accept connections on the given ports until stop is called or this process dies, either of
+// which closes the remote shell's stdin. It returns nil if the listeners couldn't be started.
 func (h *Host) listen(ctx context.Context, ports []NeededPort) (stop func()) {
-	call := "machine_listen"
+	scriptCall := "machine_listen"
 	for _, port := range ports {
 		_, number, _ := net.SplitHostPort(port.Address(h.Node))
-		call += " " + number
+		scriptCall += " " + number
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
 	cmd := h.sshCommand(ctx, rootShellCommand)
 	stdin, inErr := cmd.StdinPipe()
@@ -190,13 +205,15 @@ func (h *Host) listen(ctx context.Context, ports []NeededPort) (stop func()) {
 		cancel()
 		return nil
 	}
-	context.AfterFunc(ctx, func() { _ = stdout.Close() }) // a shared connection would keep it open
+
+	context.AfterFunc(ctx, func() { _ = stdout.Close() }) // a shared ssh connection would keep the pipe open
 	stop = func() {
 		_ = stdin.Close()
-		_ = cmd.Wait() // the ports are free then
+		_ = cmd.Wait() // wait until the ports are free
 		cancel()
 	}
-	_, _ = io.WriteString(stdin, nodeScript+call+"\n") // after a failure the answer is missing
+
+	_, _ = io.WriteString(stdin, nodeScript+scriptCall+"\n") // if this fails, the "listening" line below never arrives
 	if !skipToLine(bufio.NewReader(io.LimitReader(stdout, maxStdoutBytes)), "listening\n") {
 		stop()
 		return nil

@@ -20,19 +20,19 @@ import (
 // Access says how to reach the nodes of an inventory: over ssh, or in a local directory.
 type Access struct {
 	SSHConfig string // file for ssh -F; empty: the operator's own
-	Local     string // a directory of this machine with the nodes' files in Local/NODE; empty: use ssh
+	Local     string // a local directory with the nodes' files in Local/NODE; empty: use ssh
 
-	isTyped bool
+	hasExplicitLogin bool
 }
 
-// Typed returns the access to machines whose logins are from the command line, so that no saved login replaces them.
+// WithExplicitLogin returns a copy of a for hosts whose ssh logins were given on the command line. The operator's saved
+// logins don't override those.
 func (a Access) Typed() Access {
-	a.isTyped = true
+	a.hasExplicitLogin = true
 	return a
 }
 
-// Host gives access to the files of one node, over ssh or in a directory of this
-// machine. It is not safe for concurrent use.
+// Host gives access to one node's files, either over ssh or in a local directory. It is not safe for concurrent use.
 type Host struct {
 	inventory.Node
 	EtcDir, State string // directories for configuration and data
@@ -41,47 +41,48 @@ type Host struct {
 	peers         []inventory.Node // all nodes of the inventory
 }
 
-// Hosts returns all nodes in the order of the inventory. It does not connect to
-// them.
-func Hosts(inv *inventory.Inventory, by Access) ([]*Host, error) {
-	var out []*Host
-	seen := map[string]string{}
+// Hosts returns a Host for each node, in inventory order. It checks that each node has its local directory or its own
+// ssh login, but doesn't connect.
+func Hosts(inv *inventory.Inventory, access Access) ([]*Host, error) {
+	var hosts []*Host
+	nodeByLogin := map[string]string{}
 	for _, n := range inv.Nodes {
-		h := &Host{Node: n, EtcDir: EtcDir, State: State, transport: by, inventoryPath: inv.Path, peers: inv.Nodes}
-		out = append(out, h)
-		if by.Local != "" {
-			h.EtcDir = filepath.Join(by.Local, n.Name, "etc")
-			h.State = filepath.Join(by.Local, n.Name, "state")
+		h := &Host{Node: n, EtcDir: EtcDir, State: State, transport: access, inventoryPath: inv.Path, peers: inv.Nodes}
+		hosts = append(hosts, h)
+
+		if access.Local != "" {
+			h.EtcDir = filepath.Join(access.Local, n.Name, "etc")
+			h.State = filepath.Join(access.Local, n.Name, "state")
 			if _, err := os.Stat(filepath.Join(h.EtcDir, "tls")); err != nil {
 				return nil, bus.E(bus.NotFound, "%s is not the directory of a node: %w", h.EtcDir,
 					err).WithHint("set --local DIR to the output directory of config render, which contains DIR/NODE/etc")
 			}
 			continue
 		}
+
 		if n.SSH == "" {
 			return nil, bus.E(bus.Invalid, "%s:%d: %s: ssh=USER@HOST is missing", inv.Path, n.Line,
 				n.Name).WithHint("add it to the node's row in the inventory")
 		}
-		if other := seen[n.SSH]; other != "" {
+		if other := nodeByLogin[n.SSH]; other != "" {
 			return nil, bus.E(bus.Invalid, "%s:%d: %s and %s are the same machine %s"+
 				", but each node needs its own host", inv.Path, n.Line, other, n.Name, n.SSH).
 				WithHint("give each node its own machine")
 		}
-		seen[n.SSH] = n.Name
+		nodeByLogin[n.SSH] = n.Name
 	}
-	return out, nil
+	return hosts, nil
 }
 
-// HostAt returns the machine at [USER@]HOST, for a caller that has no inventory yet.
-func HostAt(address string, by Access) (*Host, error) {
+// HostAt returns the host at [USER@]HOST, for a caller that has no inventory yet.
+func HostAt(address string, access Access) (*Host, error) {
 	if !inventory.IsLogin(address) {
 		return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(address))
 	}
-	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: by.Typed()}, nil
+	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: access.Typed()}, nil
 }
 
-// IsLocal reports whether the node is a directory of this machine. Such a node has
-// no systemd units.
+// IsLocal reports whether the node is a local directory rather than a remote host. Such a node has no systemd units.
 func (h *Host) IsLocal() bool { return h.transport.Local != "" }
 
 // Change is a file that must be installed or fixed on a node, because the node's copy is missing or differs.
@@ -95,17 +96,18 @@ type Change struct {
 // differs from the inventory, or if the changes cannot be installed there.
 func (h *Host) Compare(ctx context.Context, files []File) ([]Change, error) {
 	if h.IsLocal() {
-		return Install(files, h.EtcDir, true)
+		return Install(files, h.EtcDir, true /* dryRun */)
 	}
-	p, err := h.Probe(ctx, files)
+
+	probe, err := h.Probe(ctx, files)
 	if err != nil {
 		return nil, err
 	}
-	if p.Name == "" {
+	if probe.Name == "" {
 		return nil, bus.E(bus.Conflict, "unibus was never deployed to host %s, but the inventory lists that host as %s", h.SSH,
 			h.Name).WithHint("for a new cluster: unibusctl cluster init; for an added node: unibusctl cluster apply")
 	}
-	return p.Changes, h.CheckDeployable(p)
+	return probe.Changes, h.CheckDeployable(probe)
 }
 
 // Read returns the contents of the named files on the node, keyed by name. Names are interpreted like File.Name. Missing files
@@ -114,7 +116,8 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 	if !h.IsLocal() {
 		return h.readBySSH(ctx, names)
 	}
-	out := map[string][]byte{}
+
+	contents := map[string][]byte{}
 	for _, name := range names {
 		data, err := os.ReadFile(filepath.Join(h.EtcDir, name))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -123,9 +126,9 @@ func (h *Host) Read(ctx context.Context, names ...string) (map[string][]byte, er
 		if err != nil {
 			return nil, fmt.Errorf("cannot read the files of node %s: %w", h.Name, err)
 		}
-		out[name] = data
+		contents[name] = data
 	}
-	return out, nil
+	return contents, nil
 }
 
 // BackupID returns the id of the backups that one run makes on the nodes. The ids
@@ -146,7 +149,7 @@ func (o ScriptOutput) Get(kind string) string {
 	return ""
 }
 
-// All is like Get, for every such line.
+// All returns the text after the first word of every line that starts with kind.
 func (o ScriptOutput) All(kind string) (texts []string) {
 	for _, l := range o {
 		if rest, ok := strings.CutPrefix(l, kind+" "); ok {
@@ -159,7 +162,7 @@ func (o ScriptOutput) All(kind string) (texts []string) {
 // Unit is a systemd unit of unibus on one node.
 type Unit struct {
 	Name        string `json:"unit"`
-	State       string `json:"state"`    // in the words of systemd: active, failed, ...
+	State       string `json:"state"`    // the state as systemd reports it: active, failed, ...
 	StaleReason string `json:"stale"`    // program, environment or credentials, if that has changed since the unit started; else ""
 	Restarts    string `json:"restarts"` // number of restarts by systemd
 	Status      string `json:"status"`   // status text that the service reports
@@ -172,22 +175,24 @@ func (u Unit) IsCurrent() bool { return u.State == "active" && u.StaleReason == 
 // script's report or due function.
 func (o ScriptOutput) IsPacingPending() bool { return o.Get("pacing") == "pending" }
 
-// Units returns the units in the output of the script's report, start or restart function.
+// Units parses the systemd units in the output of the script's report, start or restart function.
 func (o ScriptOutput) Units() []Unit {
-	var out []Unit
-	for _, l := range o {
-		rest, ok := strings.CutPrefix(l, "unit ")
-		f := strings.SplitN(rest, " ", 5)
-		if !ok || len(f) < 4 {
+	var units []Unit
+	for _, line := range o {
+		// The line is "unit NAME STATE STALE_REASON RESTARTS [STATUS]", and the status may contain spaces.
+		rest, ok := strings.CutPrefix(line, "unit ")
+		fields := strings.SplitN(rest, " ", 5)
+		if !ok || len(fields) < 4 {
 			continue
 		}
-		u := Unit{Name: "unibus-" + f[0], State: f[1], StaleReason: f[2], Restarts: f[3], Status: strings.Join(f[4:], "")}
+
+		u := Unit{Name: "unibus-" + fields[0], State: fields[1], StaleReason: fields[2], Restarts: fields[3], Status: strings.Join(fields[4:], "")}
 		if u.StaleReason == "no" {
 			u.StaleReason = ""
 		}
-		out = append(out, u)
+		units = append(units, u)
 	}
-	return out
+	return units
 }
 
 // Probe describes the state of a remote node before a deployment. Host.Probe returns it.
@@ -196,66 +201,71 @@ type Probe struct {
 	Arch             string           // architecture, as uname -m prints it
 	MachineID        string           // its machine-id, or "unknown"
 	MissingPrograms  []string         // missing programs that a deployment needs
-	StageInterrupted bool             // a stage was interrupted there
+	StageInterrupted bool             // an earlier deployment was interrupted while installing files
 	FreeBytes        map[string]int64 // free bytes by directory
 	Changes          []Change         // the files that differ, in the order in which they were given
 	AppStreams       []bus.AppStream  // the streams of application accounts in its store
 }
 
-// Probe inspects the node before a deployment and compares its files with the given ones. It changes nothing.
+// Probe inspects the node before a deployment, and compares its files with the given ones. It changes nothing.
 func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
-	words := []string{"probe"}
+	scriptArgs := []string{"probe"}
 	for _, f := range files {
-		words = append(words, f.Target().Path)
+		scriptArgs = append(scriptArgs, f.Target().Path)
 	}
-	output, err := h.Run(ctx, words...)
+	output, err := h.Run(ctx, scriptArgs...)
 	if err != nil {
 		return nil, err
 	}
-	p := &Probe{
+
+	probe := &Probe{
 		Name: output.Get("node"), Arch: output.Get("arch"), MachineID: output.Get("machine"),
 		StageInterrupted: output.Get("unfinished") != "", FreeBytes: map[string]int64{}, AppStreams: output.AppStreams(),
 	}
+
 	existing := map[string]remoteFile{}
-	for _, l := range output {
-		f := strings.Fields(l)
+	for _, line := range output {
+		fields := strings.Fields(line)
 		switch {
-		case len(f) == 2 && f[0] == "missing":
-			p.MissingPrograms = append(p.MissingPrograms, f[1])
-		case len(f) == 3 && f[0] == "free":
-			kib, err := strconv.ParseInt(f[1], 10, 64)
+		case len(fields) == 2 && fields[0] == "missing":
+			probe.MissingPrograms = append(probe.MissingPrograms, fields[1])
+		case len(fields) == 3 && fields[0] == "free": // free KIB DIRECTORY
+			kib, err := strconv.ParseInt(fields[1], 10, 64)
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: cannot parse the free disk space that the node reported: %s", h.Name, term.Quote(l))
+				return nil, bus.E(bus.Internal, "%s: cannot parse the free disk space that the node reported: %s", h.Name, term.Quote(line))
 			}
-			p.FreeBytes[f[2]] = kib << 10
-		case len(f) == 5 && f[0] == "file":
-			existing[f[4]] = remoteFile{sum: f[1], mode: f[2], owner: f[3]}
+			probe.FreeBytes[fields[2]] = kib << 10
+		case len(fields) == 5 && fields[0] == "file": // file CHECKSUM MODE OWNER PATH
+			existing[fields[4]] = remoteFile{sum: fields[1], mode: fields[2], owner: fields[3]}
 		}
 	}
-	p.Changes = diffFiles(files, existing)
-	return p, nil
+
+	probe.Changes = diffFiles(files, existing)
+	return probe, nil
 }
 
 // remoteFile is the state of a file on a node.
 type remoteFile struct{ sum, mode, owner string }
 
+// diffFiles returns the changes that a node needs in order to have files. existing describes the node's current files,
+// by path.
 func diffFiles(files []File, existing map[string]remoteFile) []Change {
 	changes := []Change{}
 	for _, f := range files {
-		c := Change{File: f, Target: f.Target()}
-		remote, ok := existing[c.Target.Path]
+		change := Change{File: f, Target: f.Target()}
+		current, exists := existing[change.Target.Path]
 		switch {
-		case !ok && f.ReplaceOnly:
-		case !ok:
-			c.Action = "create"
-		case f.CreateOnly:
-		case remote.sum != f.checksum():
-			c.Action = "replace"
-		case remote.mode != strconv.FormatInt(int64(c.Target.Mode), 8) || remote.owner != c.Target.Owner:
-			c.Action = "owner"
+		case !exists && f.ReplaceOnly: // never created
+		case !exists:
+			change.Action = "create"
+		case f.CreateOnly: // never changed
+		case current.sum != f.checksum():
+			change.Action = "replace"
+		case current.mode != strconv.FormatInt(int64(change.Target.Mode), 8) || current.owner != change.Target.Owner:
+			change.Action = "owner"
 		}
-		if c.Action != "" {
-			changes = append(changes, c)
+		if change.Action != "" {
+			changes = append(changes, change)
 		}
 	}
 	return changes
@@ -282,36 +292,40 @@ func (h *Host) CheckDeployable(p *Probe) error {
 // with them the bus.
 const minFreeBytes = 64 << 20
 
-// checkFreeSpace returns an error if the node has too little disk space for p.Changes. It counts each file three times: the
-// transferred file, its copy beside the target, and the backup of the replaced file. Usually all directories share a file
-// system, so /var/lib needs space for all three.
+// checkFreeSpace returns an error if the node has too little disk space for p.Changes. It counts each file three times:
+// the transferred file, its copy beside the target, and the backup of the replaced file. Usually all directories share
+// a file system, so /var/lib needs space for all three.
 func (h *Host) checkFreeSpace(p *Probe) error {
-	need := map[string]int64{}
+	neededBytes := map[string]int64{}
 	for _, c := range p.Changes {
 		size := int64(len(c.Data))
-		need["/var/lib"] += 3 * size
+		neededBytes["/var/lib"] += 3 * size
 		if strings.HasPrefix(c.Target.Path, "/usr/") {
-			need["/usr"] += size
+			neededBytes["/usr"] += size
 		} else {
-			need["/etc"] += size
+			neededBytes["/etc"] += size
 		}
 	}
+
 	for _, dir := range []string{"/var/lib", "/usr", "/etc"} {
-		if want := need[dir]; want > 0 && p.FreeBytes[dir] < want+minFreeBytes {
+		if needed := neededBytes[dir]; needed > 0 && p.FreeBytes[dir] < needed+minFreeBytes {
 			return bus.E(bus.Conflict, "node %s has %d MiB free in %s, but the new files need %d MiB", h.Name, p.FreeBytes[dir]>>20, dir,
-				(want+minFreeBytes)>>20).
+				(needed+minFreeBytes)>>20).
 				WithHint("free some disk space on %s", h.SSH)
 		}
 	}
 	return nil
 }
 
+// outputOfLocal runs "unibusctl local node VERB NODE ARGS..." for a node in a local directory, and returns its output.
 func (h *Host) outputOfLocal(ctx context.Context, verb string, args ...string) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return "", fmt.Errorf("cannot find the binary: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, self, append([]string{"local", "node", "--quiet", "--dir", h.transport.Local, verb, h.Name}, args...)...)
+
+	cmd := exec.CommandContext(ctx, self,
+		append([]string{"local", "node", "--quiet", "--dir", h.transport.Local, verb, h.Name}, args...)...)
 	output, err := cmd.CombinedOutput()
 	if err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n") // a hint may follow

@@ -167,7 +167,7 @@ func (o *ownLogins) find(n inventory.Node) string {
 // Login returns the [USER@]HOST with which this operator reaches the node. If they have logins of their own, but none for this
 // node, it connects to find one.
 func (h *Host) Login(ctx context.Context) string {
-	if h.transport.isTyped {
+	if h.transport.hasExplicitLogin {
 		return h.SSH
 	}
 	return ownLoginsOf(ctx).chooser(ctx, h)()

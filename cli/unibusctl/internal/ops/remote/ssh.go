@@ -173,7 +173,7 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 }
 
 func (h *Host) loginHint(first string) bus.ShellLiteral {
-	if h.transport.isTyped {
+	if h.transport.hasExplicitLogin {
 		return bus.ShellLiteral(first)
 	}
 	return bus.ShellLiteral(first + bus.Command("; to set your own login: unibusctl cluster login %s USER@HOST", h.Name))

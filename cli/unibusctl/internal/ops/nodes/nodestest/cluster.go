@@ -23,13 +23,14 @@ import (
 
 const size = 3
 
-// cluster is what the nodes respond.
+// cluster holds the responses that the simulated nodes give.
 type cluster struct {
-	health  map[int]*nodes.Health // by the number of each running node
-	report  bus.Cluster
-	isOlder bool
+	health         map[int]*nodes.Health // by the number of each running node
+	report         bus.Cluster
+	isOlderRelease bool // simulate an earlier release, whose /healthz has no overview
 }
 
+// newCluster returns a healthy cluster with the nodes n1 to n3.
 func newCluster() *cluster {
 	c := &cluster{health: map[int]*nodes.Health{}, report: bus.Cluster{Node: "n1", Size: size}}
 	for i := 1; i <= size; i++ {
@@ -42,6 +43,7 @@ func newCluster() *cluster {
 
 func (c *cluster) node(i int) *bus.ClusterNode { return &c.report.Nodes[i-1] }
 
+// kill makes the nodes with the given numbers stop responding.
 func (c *cluster) kill(numbers ...int) {
 	for _, i := range numbers {
 		delete(c.health, i)
@@ -49,13 +51,14 @@ func (c *cluster) kill(numbers ...int) {
 	}
 }
 
+// fail makes node i respond that it isn't ready, with the given reason code and error text.
 func (c *cluster) fail(i int, reason, why string) {
 	c.health[i] = &nodes.Health{Node: c.node(i).Node, Reason: reason, Error: why}
 	c.node(i).Status = bus.NodeUnavailable
 	c.node(i).Why = why
 }
 
-// notify gives a serving node problems that its services have found.
+// notify makes node i, which keeps serving, report the given problems.
 func (c *cluster) notify(i int, notices ...bus.NodeFault) {
 	c.node(i).Notices = notices
 	c.health[i].Conditions = condition.ListPublic(notices, nil)
@@ -67,15 +70,19 @@ func (c *cluster) notify(i int, notices ...bus.NodeFault) {
 	}
 }
 
+// handler serves node i's /healthz and /v1/cluster.
 func (c *cluster) handler(i int) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if c.health[i] == nil {
-			panic(http.ErrAbortHandler) // a closed port might be given to another test
+			// Simulate a dead node by aborting the request. If its port were closed, another test might be given it.
+			panic(http.ErrAbortHandler)
 		}
+
 		health := *c.health[i]
-		if !c.isOlder {
+		if !c.isOlderRelease {
 			health.Overview = healthz.OverviewOf(c.report, time.Now())
 		}
+
 		w.Header().Set("Content-Type", "application/json")
 		if !health.Ready {
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -84,51 +91,58 @@ func (c *cluster) handler(i int) http.HandlerFunc {
 	}
 }
 
-// Case is one way to ask a cluster that has a Fault.
+// Case is a simulated cluster with a Fault, and one way of querying it.
 type Case struct {
 	Fault
 	Reach    nodes.Reach
-	SeedFile string // of an admin; empty if the caller has no identity, and then Words is empty too
+	SeedFile string // an admin's key; empty for an anonymous caller, in which case Words is empty too
 }
 
-// Run calls check for each fault: with three addresses and with one, as an admin and without an identity.
+// Run simulates a cluster with each of the known faults, and calls check for it in a subtest. Each fault is checked
+// with the addresses of all nodes and with only one, and both as an admin and anonymously.
 func Run(t *testing.T, check func(*testing.T, Case)) {
 	t.Helper()
 	key, err := nkeys.CreateUser()
 	if err != nil {
 		t.Fatal(err)
 	}
-	seed, _ := key.Seed() // a new key has one
+	seed, _ := key.Seed() // can't fail for a new key
 	seedFile := writeFile(t, seed)
-	// One at a time: on a busy machine, many handshakes at once would outlast the longest timeout of a step.
+	// Run the subtests one at a time: on a busy host, many concurrent TLS handshakes would exceed the longest step
+	// timeout.
 	run := func(name string, c Case) { t.Run(name, func(t *testing.T) { check(t, c) }) }
 	for _, f := range faults() {
 		c := newCluster()
 		f.cause(c)
 		reach := c.serve(t)
-		for _, addresses := range []int{size, 1} {
-			reach.API = reach.API[:addresses]
-			name := fmt.Sprintf("%s/%d addresses", f.Name, addresses)
+
+		for _, addressCount := range []int{size, 1} {
+			reach.API = reach.API[:addressCount]
+			name := fmt.Sprintf("%s/%d addresses", f.Name, addressCount)
 			run(name+"/admin", Case{f, reach, seedFile})
-			if !c.isOlder {
-				anybody := Case{Fault: f, Reach: reach}
-				anybody.Words = ""
-				run(name+"/anybody", anybody)
+			if !c.isOlderRelease {
+				anonymous := Case{Fault: f, Reach: reach}
+				anonymous.Words = "" // only admins see the details
+				run(name+"/anybody", anonymous)
 			}
 		}
 	}
 }
 
+// serve starts an HTTPS server for each simulated node, and returns their addresses and CA file.
 func (c *cluster) serve(t *testing.T) (reach nodes.Reach) {
-	reach.Timeout = time.Minute // or a busy machine makes a node look silent
+	reach.Timeout = time.Minute // otherwise a busy host can make a node look unresponsive
 	t.Helper()
+
 	for i := 1; i <= size; i++ {
 		s := httptest.NewUnstartedServer(c.handler(i))
 		s.Config.ErrorLog = log.New(io.Discard, "", 0)
 		s.StartTLS()
 		t.Cleanup(s.Close)
 		reach.API = append(reach.API, s.URL)
-		reach.CA = writeFile(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw})) // the same for all
+
+		// All httptest servers use the same certificate.
+		reach.CA = writeFile(t, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
 	}
 	return reach
 }

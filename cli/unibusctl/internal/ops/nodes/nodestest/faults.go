@@ -10,17 +10,19 @@ import (
 	"unibus.internal/internal/condition"
 )
 
-// Fault is a fault with its verdict.
+// Fault is a simulated failure, with the verdict that is expected for it.
 type Fault struct {
 	Name       string
 	State      nodes.ClusterState
 	CheckCode  int    // the exit code of cluster check
 	StatusCode int    // the exit code of status
-	Words      string // which each front end shows to an admin
+	Words      string // text that each front end must show to an admin
 
 	cause func(c *cluster)
 }
 
+// faults returns the table of simulated failures. Each row has a name, the expected state, the exit codes of "cluster
+// check" and "status", the text that an admin must see, and a function that causes the failure.
 func faults() []Fault {
 	const congested = "link from n1 to n2 is congested: messages take 8 s"
 	congestion := []bus.LinkFault{{From: "n1", To: "n2", State: bus.LinkCongested, DelayMS: 8200}}
@@ -99,7 +101,7 @@ func faults() []Fault {
 			c.report.Limits = []bus.Limit{{What: "the space for rooms", Used: 9, Limit: 9, Full: new(time.Now())}}
 		}},
 		{"a dead node of an earlier release", nodes.NodeMissing, 1, 3, "n3", func(c *cluster) {
-			c.isOlder = true
+			c.isOlderRelease = true
 			c.kill(3)
 		}},
 	}
