@@ -20,82 +20,91 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file decides with which login an operator reaches a node. The inventory is shared, so its login is only a default.
+// This file chooses the ssh login with which an operator reaches a node. The inventory is shared between operators, so
+// the login that it lists is only a default.
 
 const (
 	loginsFile   = "ssh-logins.txt"
 	loginsHeader = "# Your ssh logins: a node, its addresses, and the login. See unibusctl cluster login --help.\n"
 )
 
-// ownLogins are the logins of one operator. Its maps have the keys of loginKey.
-type ownLogins struct {
-	dir string // of loginsFile; empty if the operator has no home
+// operatorLogins holds one operator's personal ssh logins, which override those in the inventory. Its maps are keyed by
+// loginKey.
+type operatorLogins struct {
+	dir string // the directory of loginsFile; empty if the operator has no home directory
 
-	mu      sync.Mutex
-	saved   map[string]string // nil until it is needed
-	unsaved map[string]string // named or found in this run
-	chosen  map[string]func() string
-	users   []string // to try on every node, each with its @; "" leaves the user to ssh
+	mu       sync.Mutex
+	saved    map[string]string        // the contents of loginsFile; nil until needed
+	unsaved  map[string]string        // logins that were given or discovered during this command
+	searches map[string]func() string // each searches for a node's login once, and caches the result
+	users    []string                 // users to try on every node, each ending in @; "" lets ssh choose the user
 }
 
-type ownLoginsKey struct{}
+type operatorLoginsKey struct{}
 
-// WithOwnLogins returns a context in which nodes are reached by the logins that are saved in dir.
+// WithOwnLogins returns a context in which nodes are reached with the operator's personal ssh logins, which are saved
+// in dir.
 func WithOwnLogins(ctx context.Context, dir string) context.Context {
-	return context.WithValue(ctx, ownLoginsKey{}, newOwnLogins(dir))
+	return context.WithValue(ctx, operatorLoginsKey{}, newOperatorLogins(dir))
 }
 
-func newOwnLogins(dir string) *ownLogins {
-	return &ownLogins{dir: dir, unsaved: map[string]string{}, chosen: map[string]func() string{}}
+func newOperatorLogins(dir string) *operatorLogins {
+	return &operatorLogins{dir: dir, unsaved: map[string]string{}, searches: map[string]func() string{}}
 }
 
-func ownLoginsOf(ctx context.Context) *ownLogins {
-	if own, ok := ctx.Value(ownLoginsKey{}).(*ownLogins); ok {
-		return own
+func operatorLoginsOf(ctx context.Context) *operatorLogins {
+	if logins, ok := ctx.Value(operatorLoginsKey{}).(*operatorLogins); ok {
+		return logins
 	}
-	return newOwnLogins("")
+	return newOperatorLogins("")
 }
 
-// loginKey has the addresses, so that a login serves neither another cluster, nor a node that has moved to another machine.
+// loginKey returns the key under which a node's login is saved. It includes the node's addresses, so that the login
+// isn't used for another cluster, or for a node that has moved to another host.
 func loginKey(n inventory.Node) string {
 	return strings.TrimSpace(n.Name + " " + n.Public + " " + n.Private)
 }
 
-// UseLogin makes login the operator's way to a node, for this run. SaveLogins makes that last.
+// UseLogin makes this command reach node n with the given ssh login. Call SaveLogins to keep it for later commands.
 func UseLogin(ctx context.Context, n inventory.Node, login string) {
-	own := ownLoginsOf(ctx)
-	own.mu.Lock()
-	defer own.mu.Unlock()
-	own.unsaved[loginKey(n)] = login
+	logins := operatorLoginsOf(ctx)
+	logins.mu.Lock()
+	defer logins.mu.Unlock()
+	logins.unsaved[loginKey(n)] = login
 }
 
-// UseWrittenLogins calls UseLogin for the rows of an inventory whose logins the operator has just typed.
+// UseWrittenLogins makes this command use the inventory's ssh logins as they are written. It is for an inventory whose
+// logins the operator has just typed.
 func UseWrittenLogins(ctx context.Context, inv *inventory.Inventory) {
 	for _, n := range inv.Nodes {
 		UseLogin(ctx, n, n.SSH)
 	}
 }
 
-// SearchLogins is for an operator who is new to a cluster. This run also tries the users of some logins on each node, or else the
-// user of the operator's ssh configuration.
-func SearchLogins(ctx context.Context, named []string) {
-	own := ownLoginsOf(ctx)
-	own.mu.Lock()
-	defer own.mu.Unlock()
-	for _, login := range named {
+// SearchLogins makes this command search for a working ssh login on each node for which the operator has none, as when
+// they are new to the cluster. The search tries the users from knownLogins, or if there are none, the user in the
+// operator's ssh configuration.
+func SearchLogins(ctx context.Context, knownLogins []string) {
+	logins := operatorLoginsOf(ctx)
+	logins.mu.Lock()
+	defer logins.mu.Unlock()
+
+	for _, login := range knownLogins {
 		user, _ := inventory.SplitLogin(login)
-		own.users = append(own.users, user)
+		logins.users = append(logins.users, user)
 	}
-	if len(named) == 0 {
-		own.users = []string{""}
+	if len(knownLogins) == 0 {
+		logins.users = []string{""} // an empty user lets ssh choose
 	}
 }
 
-// SetLogin saves a login as the operator's own, unless it fails or leads to another node.
+// SetLogin tests an ssh login, and saves it as the operator's personal login for this node. It returns an error if the
+// login fails or leads to another node.
 func (h *Host) SetLogin(ctx context.Context, login string) error {
 	if !inventory.IsLogin(login) {
 		return term.Usagef("the ssh login %s is not in the form [USER@]HOST", term.Quote(login))
 	}
+
 	probe, err := h.At(login).Probe(ctx, nil)
 	if err != nil {
 		return err
@@ -103,41 +112,48 @@ func (h *Host) SetLogin(ctx context.Context, login string) error {
 	if probe.Name != "" && probe.Name != h.Name {
 		return bus.E(bus.Conflict, "the host at %s is node %s, not node %s", login, probe.Name, h.Name)
 	}
+
 	UseLogin(ctx, h.Node, login)
 	return SaveLogins(ctx)
 }
 
-// SaveLogins stores the logins that this run has been given or has found.
+// SaveLogins saves the ssh logins that were given or discovered during this command, for later commands to use.
 func SaveLogins(ctx context.Context) error {
-	own := ownLoginsOf(ctx)
-	own.mu.Lock()
-	defer own.mu.Unlock()
-	if len(own.unsaved) == 0 {
+	logins := operatorLoginsOf(ctx)
+	logins.mu.Lock()
+	defer logins.mu.Unlock()
+
+	if len(logins.unsaved) == 0 {
 		return nil
 	}
-	if err := own.write(); err != nil {
+	if err := logins.write(); err != nil {
 		return fmt.Errorf("cannot save your ssh logins: %w", err)
 	}
 	return nil
 }
 
-func (o *ownLogins) write() error {
-	logins, err := o.read() // another run may have added some
+// write adds the unsaved logins to the logins file. The caller must hold o.mu.
+func (o *operatorLogins) write() error {
+	logins, err := o.read() // reread, because another command may have added some
 	if err != nil {
 		return err
 	}
 	maps.Copy(logins, o.unsaved)
+
 	text := []byte(loginsHeader)
 	for _, key := range slices.Sorted(maps.Keys(logins)) {
 		text = fmt.Appendf(text, "%s %s\n", key, logins[key])
 	}
+
 	if err := os.MkdirAll(o.dir, 0o700); err != nil {
 		return err
 	}
-	return term.WriteFile(filepath.Join(o.dir, loginsFile), text, 0o600, true)
+	return term.WriteFile(filepath.Join(o.dir, loginsFile), text, 0o600, true /* overwrite */)
 }
 
-func (o *ownLogins) read() (map[string]string, error) {
+// read returns the saved logins, by loginKey. A missing file counts as empty, and comments and malformed lines are
+// skipped.
+func (o *operatorLogins) read() (map[string]string, error) {
 	logins := map[string]string{}
 	if o.dir == "" {
 		return logins, errors.New("cannot find your configuration directory: neither HOME nor XDG_CONFIG_HOME is set")
@@ -146,6 +162,8 @@ func (o *ownLogins) read() (map[string]string, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return logins, nil
 	}
+
+	// Each line has a node's name and addresses, followed by the login.
 	for line := range strings.Lines(string(text)) {
 		words := strings.Fields(line)
 		last := len(words) - 1
@@ -156,30 +174,35 @@ func (o *ownLogins) read() (map[string]string, error) {
 	return logins, err
 }
 
-// find returns the operator's own login for a node, or "". The caller holds o.mu.
-func (o *ownLogins) find(n inventory.Node) string {
+// find returns the operator's personal login for a node, or "". The caller must hold o.mu.
+func (o *operatorLogins) find(n inventory.Node) string {
 	if o.saved == nil {
-		o.saved, _ = o.read() // SaveLogins reports that, and a failed login says which one it was
+		o.saved, _ = o.read() // SaveLogins reports a read error, and an ssh failure shows which login was used
 	}
 	return cmp.Or(o.unsaved[loginKey(n)], o.saved[loginKey(n)])
 }
 
-// Login returns the [USER@]HOST with which this operator reaches the node. If they have logins of their own, but none for this
-// node, it connects to find one.
+// Login returns the [USER@]HOST with which this operator reaches the node. If the operator has personal logins, but
+// none for this node, Login connects to the node to find one that works.
 func (h *Host) Login(ctx context.Context) string {
 	if h.transport.hasExplicitLogin {
 		return h.SSH
 	}
-	return ownLoginsOf(ctx).chooser(ctx, h)()
+	return operatorLoginsOf(ctx).loginFunc(ctx, h)()
 }
 
-// chooser returns a function, so that a node which does not answer holds up no other.
-func (o *ownLogins) chooser(ctx context.Context, h *Host) func() string {
+// loginFunc returns a function that yields the ssh login for h: the operator's personal login, one that it finds by
+// trying likely users, or else the inventory's. The search runs in that function, outside o.mu, so that an unresponsive
+// node doesn't delay the others.
+func (o *operatorLogins) loginFunc(ctx context.Context, h *Host) func() string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if login := o.find(h.Node); login != "" {
 		return func() string { return login }
 	}
+
+	// Also try the users with which the operator logs in to the other nodes.
 	users := slices.Clone(o.users)
 	for _, peer := range h.peers {
 		if user, host := inventory.SplitLogin(o.find(peer)); host != "" {
@@ -189,22 +212,25 @@ func (o *ownLogins) chooser(ctx context.Context, h *Host) func() string {
 	if len(users) == 0 {
 		return func() string { return h.SSH }
 	}
+
 	key := loginKey(h.Node)
-	if o.chosen[key] == nil {
-		o.chosen[key] = sync.OnceValue(func() string { return h.tryLogins(ctx, candidateLogins(h.Node, users)) })
+	if o.searches[key] == nil {
+		o.searches[key] = sync.OnceValue(func() string { return h.tryLogins(ctx, candidateLogins(h.Node, users)) })
 	}
-	return o.chosen[key]
+	return o.searches[key]
 }
 
-// candidateLogins returns the logins to try, the operator's own users first. The host of the row may be an alias that only its
-// author has, so the public address follows.
+// candidateLogins returns the ssh logins to try for a node, in order. It combines users, and then the inventory's user,
+// with the inventory's ssh host and then with the node's public address. The address is needed because the ssh host may
+// be an alias that only the inventory's author has.
 func candidateLogins(n inventory.Node, users []string) (logins []string) {
-	writtenUser, writtenHost := inventory.SplitLogin(n.SSH)
-	if slices.Contains(users, writtenUser) {
+	inventoryUser, inventoryHost := inventory.SplitLogin(n.SSH)
+	if slices.Contains(users, inventoryUser) {
 		logins = []string{n.SSH}
 	}
-	for _, host := range []string{writtenHost, n.Public} {
-		for _, user := range append(slices.Clone(users), writtenUser) {
+
+	for _, host := range []string{inventoryHost, n.Public} {
+		for _, user := range append(slices.Clone(users), inventoryUser) {
 			if !slices.Contains(logins, user+host) {
 				logins = append(logins, user+host)
 			}
@@ -213,41 +239,45 @@ func candidateLogins(n inventory.Node, users []string) (logins []string) {
 	return logins
 }
 
-// tryLogins returns the first login that leads to root. If none does, it returns the one whose failure says most.
+// tryLogins returns the first of the ssh logins that gives a root shell, and remembers it for this command. If none
+// does, it returns the one whose error will be most informative: the first that reached its host, or else the first of
+// all.
 func (h *Host) tryLogins(ctx context.Context, logins []string) string {
-	isSilent := map[string]bool{}
-	refused := ""
+	isUnreachable := map[string]bool{}
+	firstRejected := ""
 	for _, login := range logins {
 		_, host := inventory.SplitLogin(login)
-		if isSilent[host] {
+		if isUnreachable[host] {
 			continue
 		}
+
 		stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
-		attempt, cancel := context.WithTimeout(ctx, loginTimeout)
-		cmd := h.At(login).sshCommand(attempt, rootShellCommand)
+		attemptCtx, cancel := context.WithTimeout(ctx, loginTimeout)
+		cmd := h.At(login).sshCommand(attemptCtx, rootShellCommand)
 		cmd.Stderr = &stderr
 		err := cmd.Run()
 		cancel()
+
 		switch {
-		case err == nil, errors.Is(err, exec.ErrWaitDelay):
+		case err == nil, errors.Is(err, exec.ErrWaitDelay): // ErrWaitDelay means that ssh succeeded, but its pipes stayed open
 			UseLogin(ctx, h.Node, login)
 			return login
-		case silentHostPattern.MatchString(stderr.String()):
-			isSilent[host] = true
+		case unreachableHostPattern.MatchString(stderr.String()):
+			isUnreachable[host] = true // no point in trying other users on this host
 		default:
-			refused = cmp.Or(refused, login)
+			firstRejected = cmp.Or(firstRejected, login)
 		}
 	}
-	return cmp.Or(refused, logins[0])
+	return cmp.Or(firstRejected, logins[0])
 }
 
-// silentHostPattern matches the failures of ssh that another user would have too.
-var silentHostPattern = regexp.MustCompile(`ssh: (connect to host|Could not resolve)|timed out`)
+// unreachableHostPattern matches the ssh errors that would occur with any user.
+var unreachableHostPattern = regexp.MustCompile(`ssh: (connect to host|Could not resolve)|timed out`)
 
-// At returns the node as it is reached by exactly this login.
+// At returns a copy of h that is reached with exactly this ssh login.
 func (h *Host) At(login string) *Host {
-	typed := *h
-	typed.SSH = login
-	typed.transport = h.transport.Typed()
-	return &typed
+	clone := *h
+	clone.SSH = login
+	clone.transport = h.transport.Typed()
+	return &clone
 }

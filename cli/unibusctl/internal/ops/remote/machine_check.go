@@ -13,28 +13,30 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// What docs/operate/requirements.md asks of a machine.
+// The requirements for a host, from docs/operate/requirements.md.
 const (
 	oldestSystemd      = 252
 	maxClockOffset     = 2 * time.Second
 	nodeMemoryBytes    = 2 << 30
-	kernelMemoryBytes  = 384 << 20 // what a machine of 2 GiB may not report as its own
+	kernelMemoryBytes  = 384 << 20 // memory that a 2 GiB host may leave out of its reported total
 	minNodeMemoryBytes = 768 << 20
 )
 
-// Check compares the machine with what its node of inv needs: system, clock, memory, disk and ports. With a critical finding
-// the node would not work. The File of a finding is the node's name.
+// Check compares the host's system, clock, memory, disk and ports with what its node in inv needs. A critical finding
+// means that the node wouldn't work. Each finding's File field holds the node's name.
 func (m *Machine) Check(inv *inventory.Inventory) term.Findings {
 	if m.isAnotherNode() {
 		return m.finding(term.Critical, "name another machine", "%s is node %s already", m.Host.SSH, m.Name)
 	}
-	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(), m.checkDisk(inv), m.checkAccounts(inv), m.checkPorts(inv))
+	return slices.Concat(m.checkSystem(), m.checkClock(), m.checkMemory(), m.checkDisk(inv),
+		m.checkAccounts(inv), m.checkPorts(inv))
 }
 
 func (m *Machine) finding(s term.Severity, fix, format string, args ...any) term.Findings {
 	return term.Findings{{Severity: s, File: m.Host.Name, Problem: fmt.Sprintf(format, args...), Fix: fix}}
 }
 
+// checkSystem checks that the host runs a recent enough systemd and has the required programs.
 func (m *Machine) checkSystem() term.Findings {
 	const newerSystem = "use Debian 12, or another Linux that is at least as new"
 	switch {
@@ -48,6 +50,7 @@ func (m *Machine) checkSystem() term.Findings {
 	return nil
 }
 
+// checkClock checks that the host's clock is synchronized and close to the operator's.
 func (m *Machine) checkClock() term.Findings {
 	const fix = "run an NTP client, such as chrony, on the machine whose clock is wrong"
 	offset := m.ClockOffset.Abs().Round(time.Second)
@@ -62,6 +65,7 @@ func (m *Machine) checkClock() term.Findings {
 	return nil
 }
 
+// checkMemory warns if the host has less than the recommended memory. Less than the minimum is critical.
 func (m *Machine) checkMemory() term.Findings {
 	if m.MemoryBytes >= nodeMemoryBytes-kernelMemoryBytes {
 		return nil
@@ -74,40 +78,49 @@ func (m *Machine) checkMemory() term.Findings {
 		term.FormatSize(m.MemoryBytes), term.FormatSize(nodeMemoryBytes))
 }
 
+// checkDisk checks that the host has room for the inventory's storage size, and then for its backups.
 func (m *Machine) checkDisk(inv *inventory.Inventory) term.Findings {
-	store := int64(inv.StorageGB) << 30
-	if m.Store.UsableBytes() < store {
+	storeBytes := int64(inv.StorageGB) << 30
+	if m.Store.UsableBytes() < storeBytes {
 		return m.finding(term.Critical, "mount a larger disk there", "it has %s for %s, and needs %s",
-			term.FormatSize(m.Store.UsableBytes()), m.Host.State, term.FormatSize(store))
+			term.FormatSize(m.Store.UsableBytes()), m.Host.State, term.FormatSize(storeBytes))
 	}
 	return m.checkBackupDisk(inv)
 }
 
-// checkBackupDisk only warns: few stores are full, and a backup that does not fit fails without harm.
+// checkBackupDisk warns if the backups that the node keeps wouldn't fit on its disk once its store is full. This is
+// only a warning, because few stores are full, and a backup that doesn't fit fails harmlessly.
 func (m *Machine) checkBackupDisk(inv *inventory.Inventory) term.Findings {
 	const gib = 1 << 30
-	keep := inv.Backup.KeptOn(m.Host.Name)
-	if keep == 0 {
+	keptBackups := inv.Backup.KeptOn(m.Host.Name)
+	if keptBackups == 0 {
 		return nil
 	}
-	allowed := int64(inv.StorageGB) * gib
+
+	// The store can grow to unibus's own limit, plus this node's share of each account's limit.
+	maxStoreBytes := int64(inv.StorageGB) * gib
 	for _, account := range inv.Accounts {
-		allowed += account.Limits.Disk / stream.Replicas
+		maxStoreBytes += account.Limits.Disk / stream.Replicas
 	}
-	space := m.Backups.UsableBytes()
-	needPerGiB := inventory.BackupDiskNeed(keep, gib)
+
+	// Work out how many GiB of messages can be backed up. If the store is on the same disk, each GiB of messages needs
+	// room there too.
+	availableBytes := m.Backups.UsableBytes()
+	needPerGiB := inventory.BackupDiskNeed(keptBackups, gib)
 	if m.Backups.Device == m.Store.Device {
-		space += m.Store.HeldBytes
+		availableBytes += m.Store.UsedBytes
 		needPerGiB += gib
 	}
-	fittingGiB := space / needPerGiB
-	if fittingGiB >= allowed/gib {
+	fittingGiB := availableBytes / needPerGiB
+	if fittingGiB >= maxStoreBytes/gib {
 		return nil
 	}
+
 	return m.finding(term.Warning, "for more, mount a larger disk at "+machineBackupDir,
-		"keeping %s, its disk is enough for at most %d GiB of messages", term.Pluralize(keep, "backup"), fittingGiB)
+		"keeping %s, its disk is enough for at most %d GiB of messages", term.Pluralize(keptBackups, "backup"), fittingGiB)
 }
 
+// checkAccounts warns if the application accounts' limits add up to more disk or memory than the host has.
 func (m *Machine) checkAccounts(inv *inventory.Inventory) (findings term.Findings) {
 	for _, warning := range SpaceWarnings(inv, m) {
 		problem := "it" + strings.TrimPrefix(warning, m.Host.Name)
@@ -116,10 +129,12 @@ func (m *Machine) checkAccounts(inv *inventory.Inventory) (findings term.Finding
 	return findings
 }
 
+// checkPorts reports the node's ports on which another program is already listening.
 func (m *Machine) checkPorts(inv *inventory.Inventory) (findings term.Findings) {
-	if m.HasStore { // the node itself listens
+	if m.HasStore { // the listeners may be the node's own
 		return nil
 	}
+
 	ports := inv.PortsInUse(m.Host.Node)
 	for _, name := range slices.Sorted(maps.Keys(ports)) {
 		if port := ports[name]; slices.Contains(m.Listening, port) {
@@ -130,8 +145,10 @@ func (m *Machine) checkPorts(inv *inventory.Inventory) (findings term.Findings) 
 	return findings
 }
 
-// ReportMachines prints findings about machines, and returns an error if one is critical. Nodes with the same problem share a line.
+// ReportMachines prints the warnings among the findings about hosts, and combines the critical ones into the returned
+// error.
 func ReportMachines(c *term.Console, findings term.Findings) error {
+	// Merge identical problems on several nodes into one finding. File holds the node names.
 	var merged term.Findings
 	for _, f := range findings {
 		if i := slices.IndexFunc(merged, func(g term.Finding) bool { return g.Problem == f.Problem }); i >= 0 {
@@ -140,6 +157,7 @@ func ReportMachines(c *term.Console, findings term.Findings) error {
 			merged = append(merged, f)
 		}
 	}
+
 	var problems, fixes []string
 	for _, f := range merged {
 		if f.File != "" {
@@ -154,6 +172,7 @@ func ReportMachines(c *term.Console, findings term.Findings) error {
 			fixes = append(fixes, f.Fix)
 		}
 	}
+
 	if len(problems) == 0 {
 		return nil
 	}

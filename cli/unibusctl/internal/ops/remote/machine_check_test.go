@@ -46,7 +46,7 @@ func TestMachineCheck(t *testing.T) {
 		{"listens 109A\nstore /var/lib/unibus", term.OK, ""},
 	} {
 		m := &Machine{Host: &Host{Node: inventory.Node{Name: "n1", Ports: inventory.DefaultPorts()}, State: State}}
-		if err := m.readFacts(strings.Split(c.facts+"\n"+fitMachineFacts, "\n"), time.Unix(1000, 0), time.Unix(1010, 0)); err != nil {
+		if err := m.parseFacts(strings.Split(c.facts+"\n"+fitMachineFacts, "\n"), time.Unix(1000, 0), time.Unix(1010, 0)); err != nil {
 			t.Fatal(err)
 		}
 		got := m.Check(inv)
@@ -61,7 +61,7 @@ func FuzzMachineFacts(f *testing.F) {
 	f.Add("disk x\naddress eth0\nlistens")
 	f.Fuzz(func(_ *testing.T, facts string) {
 		m := &Machine{Host: &Host{}}
-		if m.readFacts(strings.Split(facts, "\n"), time.Time{}, time.Time{}) == nil {
+		if m.parseFacts(strings.Split(facts, "\n"), time.Time{}, time.Time{}) == nil {
 			m.Check(&inventory.Inventory{StorageGB: 16, Backup: inventory.BackupSettings{Keep: 2}})
 		}
 	})

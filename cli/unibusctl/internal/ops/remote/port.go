@@ -24,24 +24,25 @@ type Port struct {
 	// Timeout limits the connection, and then the handshake; 0 means 5 s. An ssh login has more time.
 	Timeout time.Duration
 
-	through *Host // whose ssh login reaches the port if this machine does not; may be nil
+	tunnelHost *Host // if not nil, Dial tunnels through this host's ssh login when a direct connection fails
 }
 
-// RoutePort returns the route port of a node. Only the nodes need to reach it, so its Dial falls back on ssh.
-func RoutePort(inv *inventory.Inventory, n inventory.Node, by Access) Port {
+// RoutePort returns a node's route port. Only the other nodes have to be able to reach that port, so its Dial falls
+// back to an ssh tunnel.
+func RoutePort(inv *inventory.Inventory, n inventory.Node, access Access) Port {
 	p := Port{Address: inv.RouteAddress(n), CertRole: "route"}
-	if n.SSH != "" && by.Local == "" {
-		p.through = &Host{Node: n, transport: by, peers: inv.Nodes}
+	if n.SSH != "" && access.Local == "" {
+		p.tunnelHost = &Host{Node: n, transport: access, peers: inv.Nodes}
 	}
 	return p
 }
 
 // TLSPorts returns the TLS ports of a node.
-func TLSPorts(inv *inventory.Inventory, n inventory.Node, by Access) []Port {
+func TLSPorts(inv *inventory.Inventory, n inventory.Node, access Access) []Port {
 	return []Port{
 		{Address: n.NATSAddress(), CertRole: "server"},
 		{Address: n.APIAddress(), CertRole: "api"},
-		RoutePort(inv, n, by),
+		RoutePort(inv, n, access),
 	}
 }
 
@@ -59,32 +60,39 @@ func EndpointPorts(r nodes.Reach) []Port {
 
 const (
 	handshakeTimeout = 5 * time.Second
-	// directTimeout is how long a direct connection may take before ssh is tried. A firewall usually says nothing.
+	// directTimeout is how long a direct connection may take before ssh is tried. It is short because a firewall
+	// usually drops packets silently.
 	directTimeout = 500 * time.Millisecond
 )
 
-// Dial connects to the port. The error matches ErrNoTunnel if this machine can neither reach a route port nor log in to its node.
+// Dial connects to the port. For a route port, it tunnels through ssh if a direct connection fails. The error matches
+// ErrNoTunnel if ssh itself failed too.
 func (p Port) Dial(ctx context.Context) (net.Conn, error) {
-	patient := net.Dialer{Timeout: cmp.Or(p.Timeout, handshakeTimeout)}
-	if p.through == nil {
-		return patient.DialContext(ctx, "tcp", p.Address)
+	dialer := net.Dialer{Timeout: cmp.Or(p.Timeout, handshakeTimeout)}
+	if p.tunnelHost == nil {
+		return dialer.DialContext(ctx, "tcp", p.Address)
 	}
-	hasty := net.Dialer{Timeout: directTimeout}
-	if conn, err := hasty.DialContext(ctx, "tcp", p.Address); err == nil {
+
+	quickDialer := net.Dialer{Timeout: directTimeout}
+	if conn, err := quickDialer.DialContext(ctx, "tcp", p.Address); err == nil {
 		return conn, nil
 	}
-	login, cancel := context.WithTimeout(ctx, loginTimeout)
+
+	loginCtx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	conn, err := p.through.dialTunnel(login, p.Address)
+	conn, err := p.tunnelHost.dialTunnel(loginCtx, p.Address)
 	if err == nil {
 		return conn, nil
 	}
-	if errors.Is(err, ErrNoTunnel) { // an operator without ssh may just be far away
-		if conn, err := patient.DialContext(ctx, "tcp", p.Address); err == nil {
+
+	// If ssh itself failed, try directly again with the full timeout. The operator may have no ssh access and just be
+	// far away.
+	if errors.Is(err, ErrNoTunnel) {
+		if conn, err := dialer.DialContext(ctx, "tcp", p.Address); err == nil {
 			return conn, nil
 		}
 	}
-	return nil, fmt.Errorf("%s cannot be reached, either directly or through %s: %w", p.Address, p.through.Login(ctx), err)
+	return nil, fmt.Errorf("%s cannot be reached, either directly or through %s: %w", p.Address, p.tunnelHost.Login(ctx), err)
 }
 
 // Access returns how the node is reached.
@@ -99,59 +107,61 @@ type Handshake struct {
 	AcceptedCAs [][]byte
 }
 
-// Probe reads the certificate of a port in a full handshake, so the port has
-// proven that it has the key. Probe sends no credentials and does not verify the
-// certificate; the caller does.
+// Probe performs a full TLS handshake with the port, which proves that the server has the private key, and returns the
+// certificate. It sends no credentials, and leaves it to the caller to verify the certificate.
 func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 	host, _, err := net.SplitHostPort(p.Address)
 	if err != nil {
 		return nil, fmt.Errorf("is not host:port: %w", err)
 	}
+
 	conn, err := p.Dial(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("no connection: %w", err)
 	}
 	defer func() { _ = conn.Close() }()
+
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Timeout, handshakeTimeout))
 	defer cancel()
-	greeted := sys.NewTLSConn(conn)
-	shown := &Handshake{Port: p}
-	session := tls.Client(greeted, &tls.Config{
+	natsConn := sys.NewTLSConn(conn) // skips the plaintext INFO line that a NATS server may send first
+	result := &Handshake{Port: p}
+	session := tls.Client(natsConn, &tls.Config{
 		ServerName: host,
 		// The caller wants to see expired and foreign certificates too.
 		InsecureSkipVerify: true,
 		MinVersion:         tls.VersionTLS12,
-		GetClientCertificate: func(asked *tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			shown.AcceptedCAs = asked.AcceptableCAs
-			return &tls.Certificate{}, nil
+		GetClientCertificate: func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			result.AcceptedCAs = request.AcceptableCAs
+			return &tls.Certificate{}, nil // send no client certificate
 		},
 	})
+
 	if err := session.HandshakeContext(ctx); err != nil {
-		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
+		if _, isPlaintext := errors.AsType[tls.RecordHeaderError](err); isPlaintext {
 			return nil, errors.New("does not speak TLS")
 		}
 		return nil, fmt.Errorf("no TLS handshake: %w", err)
 	}
-	shown.Cert = session.ConnectionState().PeerCertificates[0]
-	if shown.CertRole == "" && greeted.ReceivedInfo() {
-		shown.CertRole = "server"
+
+	result.Cert = session.ConnectionState().PeerCertificates[0]
+	if result.CertRole == "" && natsConn.ReceivedInfo() {
+		result.CertRole = "server"
 	}
-	return shown, nil
+	return result, nil
 }
 
-// ProbePorts reads the certificates of all TLS ports of a node at once. If one port
-// does not answer, it returns an error.
-func ProbePorts(ctx context.Context, inv *inventory.Inventory, n inventory.Node, by Access) ([]*Handshake, error) {
-	out, err := nodes.MapConcurrently(TLSPorts(inv, n, by), func(p Port) (*Handshake, error) {
-		shown, err := p.Probe(ctx)
+// ProbePorts reads the certificates of all of a node's TLS ports concurrently. It returns an error if any port fails.
+func ProbePorts(ctx context.Context, inv *inventory.Inventory, n inventory.Node, access Access) ([]*Handshake, error) {
+	handshakes, err := nodes.MapConcurrently(TLSPorts(inv, n, access), func(p Port) (*Handshake, error) {
+		handshake, err := p.Probe(ctx)
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "%s does not show the certificate of its %s port %s: %w", n.Name, p.CertRole,
 				p.Address, err).WithHint("unibusctl cluster status")
 		}
-		return shown, nil
+		return handshake, nil
 	})
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "%w", err)
 	}
-	return out, nil
+	return handshakes, nil
 }

@@ -9,8 +9,8 @@ import (
 //go:embed *.sh
 var scriptFiles embed.FS
 
-// nodeScript is what runs on a node: node.sh, and the scripts beside it, which only define functions. Every call sends it again,
-// so its version is always that of unibusctl.
+// nodeScript is the script that runs on a node: node.sh and the other scripts in this directory, which only define
+// functions. Every call sends it again, so it always matches the version of unibusctl.
 var nodeScript = joinScripts()
 
 func joinScripts() string {
@@ -23,7 +23,7 @@ func joinScripts() string {
 	return all.String()
 }
 
-// IsReadOnly reports whether a function of the script leaves the node as it is.
+// IsReadOnly reports whether the named function of the node script leaves the node unchanged.
 func IsReadOnly(function string) bool {
 	return slices.Contains([]string{
 		"applied_record", "applied_state", "backup_files", "backup_newest", "backup_units", "backup_wait", "contents", "digest", "disk_show", "due",

@@ -27,7 +27,8 @@ const exitSSHFailed = 255
 // single-quoted argument.
 const rootShellCommand = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else exec sudo -n sh -s; fi'`
 
-// beginMark separates an answer from what the profile of the login shell has printed, perhaps without a line break.
+// beginMark separates the script's output from anything that the login shell's profile printed, which may not end in a
+// newline.
 const beginMark = "\nbegin\n"
 
 // Limits on the output read from a node. They protect the operator's machine from a compromised node; legitimate output
@@ -37,10 +38,9 @@ const (
 	maxStderrBytes = 64 << 10
 )
 
-// sshOptions returns the options for every call of ssh. ssh must not ask for
-// input and must not wait long. The operator's own configuration still decides
-// about keys and known hosts. But nothing is forwarded: over a forwarded agent,
-// display or port, root on one node could reach the others.
+// sshOptions returns the options for every ssh call. They keep ssh from prompting or waiting long. The operator's own
+// configuration still determines keys and known hosts. However, nothing is forwarded, because root on one node could
+// use a forwarded agent, display or port to reach the other nodes.
 func (h *Host) sshOptions() []string {
 	out := []string{
 		"-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3",
@@ -52,12 +52,13 @@ func (h *Host) sshOptions() []string {
 	return out
 }
 
-// Run calls a function of the script node.sh on the node, as root. words holds the function's name and arguments, which
-// reach it as they are. The script first checks that the machine has the node name from the inventory,
-// because an address can point at another machine. Run returns a bus.Conflict error if the function reports a failure. It
-// returns a bus.Unavailable error if the output is incomplete; the function may or may not have done its work.
+// Run calls a read-only function of the node script on the node, as root. words holds the function's name and its
+// arguments, which are passed unchanged. The script first checks that the host has the node name from the inventory,
+// because an address can point to a different host.
 //
-// Run refuses a function that changes the node: that is for LockedHost.Change.
+// Run returns a bus.Conflict error if the function reports a failure. It returns a bus.Unavailable error if the output
+// is incomplete, in which case the function may or may not have done its work. It rejects functions that modify the
+// node: use LockedHost.Change for those.
 func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if !IsReadOnly(words[0]) {
 		return nil, bus.E(bus.Internal, "internal error: action %s would change node %s without the lock that prevents concurrent deployments", words[0], h.Name)
@@ -65,10 +66,13 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 	return h.call(ctx, words...)
 }
 
+// call runs a function of the node script over ssh, as root, and returns the lines that it printed. words holds the
+// function's name and arguments. Unlike Run, it also allows functions that modify the node.
 func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) {
 	if h.IsLocal() {
 		return nil, bus.E(bus.Invalid, "node %s has no systemd units, because it is deployed to a local directory rather than a host", h.Name)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
 	defer cancel()
 	stdout := limitedBuffer{limit: maxStdoutBytes}
@@ -78,48 +82,55 @@ func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) 
 	cmd.Stdout = &stdout
 	cmd.Stderr = &stderr
 	err := cmd.Run()
-	if errors.Is(err, exec.ErrWaitDelay) { // the output tells whether it is complete
+	if errors.Is(err, exec.ErrWaitDelay) { // the pipes stayed open; the "end" line shows whether the output is complete
 		err = nil
 	}
+
 	if stdout.overflowed {
 		return nil, bus.E(bus.Unavailable, "the output of an ssh command is too large: node "+
 			"%s sends more than %d MiB, which no healthy node does", h.Name,
 			maxStdoutBytes>>20).WithHint("investigate the host %s: it may be compromised", h.SSH)
 	}
-	preamble, text, begun := strings.Cut("\n"+stdout.String(), beginMark)
-	if !begun {
+
+	// Drop whatever the login shell printed before the script began.
+	preamble, text, hasBegun := strings.Cut("\n"+stdout.String(), beginMark)
+	if !hasBegun {
 		text = stdout.String()
 	}
 	output := ScriptOutput(strings.Split(strings.TrimSuffix(text, "\n"), "\n"))
-	if why := output.Get("fault"); why != "" {
-		return nil, bus.E(bus.Conflict, "%s: %s", h.Name, why)
+	if fault := output.Get("fault"); fault != "" {
+		return nil, bus.E(bus.Conflict, "%s: %s", h.Name, fault)
 	}
-	// A complete answer ends with "end". The login shell may print more as it exits.
-	end := slices.Index(output, "end")
-	if err != nil || end < 0 {
-		if begun {
+	// Complete output ends with an "end" line, after which the login shell may print more.
+	endIndex := slices.Index(output, "end")
+	if err != nil || endIndex < 0 {
+		if hasBegun {
 			preamble = ""
 		}
-		return nil, h.commandError(ctx, "ssh", err, preamble+"\n"+stderr.String()) // cloud images print the permitted login user on stdout
+
+		// If the script never began, include stdout in the error: cloud images print the permitted login user there.
+		return nil, h.commandError(ctx, "ssh", err, preamble+"\n"+stderr.String())
 	}
-	return output[:end], nil
+	return output[:endIndex], nil
 }
 
-// scriptCalling returns the script for a node, with a call of the function in words.
+// scriptCalling returns the input for the node's root shell: the node script, this command's lock token, and a call of
+// the script's main function with the node's name and words as quoted arguments.
 func (h *Host) scriptCalling(ctx context.Context, words []string) *bytes.Buffer {
-	var in bytes.Buffer
-	in.WriteString(nodeScript)
-	fmt.Fprintf(&in, "lock_token=%s\n", tokensOf(ctx)[h.SSH])
-	in.WriteString("main")
-	for _, w := range append([]string{h.Name}, words...) {
-		fmt.Fprintf(&in, " '%s'", strings.ReplaceAll(w, "'", `'\''`))
+	var script bytes.Buffer
+	script.WriteString(nodeScript)
+	fmt.Fprintf(&script, "lock_token=%s\n", tokensOf(ctx)[h.SSH])
+
+	script.WriteString("main")
+	for _, word := range append([]string{h.Name}, words...) {
+		fmt.Fprintf(&script, " '%s'", strings.ReplaceAll(word, "'", `'\''`))
 	}
-	in.WriteString("\n")
-	return &in
+	script.WriteString("\n")
+	return &script
 }
 
-// limitedBuffer keeps the first limit bytes of a program's output. Beyond that, writes fail, which ends the program;
-// with discardOverflow the excess is dropped instead.
+// limitedBuffer keeps the first limit bytes of a program's output. Beyond that, writes fail, which terminates the
+// program. With discardOverflow, the excess is dropped instead.
 type limitedBuffer struct {
 	strings.Builder
 	limit                       int
@@ -128,12 +139,15 @@ type limitedBuffer struct {
 
 var errOutputTooLarge = errors.New("too much output")
 
+// Write stores as much of p as fits within the limit. If some is left over, it returns errOutputTooLarge, unless
+// discardOverflow is set.
 func (b *limitedBuffer) Write(p []byte) (int, error) {
 	keep := min(len(p), b.limit-b.Len())
 	b.Builder.Write(p[:keep])
 	if keep == len(p) {
 		return keep, nil
 	}
+
 	b.overflowed = true
 	if b.discardOverflow {
 		return len(p), nil
@@ -141,18 +155,21 @@ func (b *limitedBuffer) Write(p []byte) (int, error) {
 	return keep, errOutputTooLarge
 }
 
-// commandError returns an error with the node's name and the most useful line of the
-// program's output.
+// commandError returns a bus.Unavailable error for a program, usually ssh, that failed for this node. It includes the
+// most useful line of the program's output, and a hint for fixing the problem.
 func (h *Host) commandError(ctx context.Context, program string, err error, output string) error {
 	var exit *exec.ExitError
 	if ctx.Err() != nil {
 		err = ctx.Err()
 	}
+
+	// Use the last line, unless another has a known cause: ssh may print a warning after the real reason. Some patterns
+	// omit their first letter, so that they match either case.
 	lines := strings.Split(strings.TrimSpace(output), "\n")
 	detail := lines[len(lines)-1]
-	for _, l := range lines { // ssh may print a warning behind the reason
+	for _, l := range lines {
 		switch {
-		case strings.Contains(l, "lease login as"):
+		case strings.Contains(l, "lease login as"): // a cloud image that permits only a certain user
 			return bus.E(bus.Unavailable, "%s: %s", h.Name,
 				term.OneLine(l)).
 				WithHint("%s", h.loginHint("log in as that user, who needs sudo without a password"))
@@ -163,6 +180,7 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 	if detail == "" && err != nil {
 		detail = err.Error()
 	}
+
 	if errors.As(err, &exit) && exit.ExitCode() == exitSSHFailed {
 		login := h.Login(ctx)
 		return bus.E(bus.Unavailable, "%s is not reached by ssh %s: %s", h.Name, login, detail).
@@ -172,40 +190,48 @@ func (h *Host) commandError(ctx context.Context, program string, err error, outp
 		detail).WithHint("fix the problem on %s, and repeat the command to continue", h.Name)
 }
 
-func (h *Host) loginHint(first string) bus.ShellLiteral {
+// loginHint returns advice for a failed ssh login. Unless the login came from the command line, it adds how to save a
+// personal one.
+func (h *Host) loginHint(advice string) bus.ShellLiteral {
 	if h.transport.hasExplicitLogin {
-		return bus.ShellLiteral(first)
+		return bus.ShellLiteral(advice)
 	}
-	return bus.ShellLiteral(first + bus.Command("; to set your own login: unibusctl cluster login %s USER@HOST", h.Name))
+	return bus.ShellLiteral(advice + bus.Command("; to set your own login: unibusctl cluster login %s USER@HOST", h.Name))
 }
 
+// readBySSH returns the contents of the named files on a remote node, by name. Relative names are in EtcDir, and
+// missing files are omitted.
 func (h *Host) readBySSH(ctx context.Context, names []string) (map[string][]byte, error) {
-	out := map[string][]byte{}
-	called := map[string]string{}
+	contents := map[string][]byte{}
+	nameByPath := map[string]string{}
 	if len(names) == 0 {
-		return out, nil
+		return contents, nil
 	}
-	words := []string{"contents"}
+
+	scriptArgs := []string{"contents"}
 	for _, name := range names {
-		at := name
+		fullPath := name
 		if !path.IsAbs(name) {
-			at = path.Join(EtcDir, name)
+			fullPath = path.Join(EtcDir, name)
 		}
-		called[at] = name
-		words = append(words, at)
+		nameByPath[fullPath] = name
+		scriptArgs = append(scriptArgs, fullPath)
 	}
-	output, err := h.Run(ctx, words...)
+
+	output, err := h.Run(ctx, scriptArgs...)
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range output {
-		if f := strings.Fields(l); len(f) >= 2 && f[0] == "content" {
-			data, err := base64.StdEncoding.DecodeString(strings.Join(f[2:], ""))
+
+	// Each file is printed as "content PATH BASE64". The last field is absent for an empty file.
+	for _, line := range output {
+		if fields := strings.Fields(line); len(fields) >= 2 && fields[0] == "content" {
+			data, err := base64.StdEncoding.DecodeString(strings.Join(fields[2:], ""))
 			if err != nil {
-				return nil, bus.E(bus.Internal, "%s: cannot decode the copy of %s received from the node", h.Name, f[1])
+				return nil, bus.E(bus.Internal, "%s: cannot decode the copy of %s received from the node", h.Name, fields[1])
 			}
-			out[called[f[1]]] = data
+			contents[nameByPath[fields[1]]] = data
 		}
 	}
-	return out, nil
+	return contents, nil
 }

@@ -14,40 +14,45 @@ import (
 )
 
 const (
-	// sharedIdleTime ends the connections of a killed run.
+	// sharedIdleTime is how long an idle shared connection stays open, so that those of a killed command eventually
+	// close.
 	sharedIdleTime = "60s"
-	// sshWaitDelay limits the wait for the pipes of an ssh that has ended. A shared connection may keep them open.
+	// sshWaitDelay limits the wait for the pipes of an ssh process that has exited. A shared connection may keep them
+	// open.
 	sshWaitDelay = 5 * time.Second
 )
 
 // socketDirPattern matches the paths that need no quotes for ssh, and leave space for the name of a socket.
 var socketDirPattern = regexp.MustCompile(`^/[\w/.+-]{1,78}$`)
 
-// sharedLogins has one ssh connection for each node. A change calls a node dozens of times, and each login costs round trips, perhaps
-// the touch of a key, and a count of the firewall's rate limit.
-type sharedLogins struct {
+// sharedConnections keeps one multiplexed ssh connection to each node. A change calls a node dozens of times, and each
+// login costs round trips, may require touching a hardware key, and counts toward the firewall's rate limit.
+type sharedConnections struct {
 	mu      sync.Mutex
-	dir     string // of the sockets; only the operator can enter it
-	options map[login][]string
+	dir     string                     // holds the control sockets; only the operator can access it
+	options map[connectionKey][]string // the ssh options that select each connection; nil if it isn't shared
 }
 
-type login struct{ config, address string }
+type connectionKey struct{ config, address string }
 
-type sharedLoginsKey struct{}
+type sharedConnectionsKey struct{}
 
-// ShareLogins returns a context in which all calls of a node use one ssh connection, until end is called.
-func ShareLogins(ctx context.Context) (shared context.Context, end func()) {
-	s := &sharedLogins{options: map[login][]string{}}
-	return context.WithValue(ctx, sharedLoginsKey{}, s), func() { s.close(context.WithoutCancel(ctx)) }
+// ShareLogins returns a context in which all calls to a node share one ssh connection. Call closeAll to close the
+// connections.
+func ShareLogins(ctx context.Context) (sharedCtx context.Context, closeAll func()) {
+	s := &sharedConnections{options: map[connectionKey][]string{}}
+	return context.WithValue(ctx, sharedConnectionsKey{}, s), func() { s.close(context.WithoutCancel(ctx)) }
 }
 
-// sharedOptions is sshOptions for a call that may use a shared connection. If that has ended, ssh makes a new one.
+// sharedOptions returns the ssh options for a call to this node. If ctx comes from ShareLogins, they include the
+// options that reuse one connection, except on Windows. If that connection has closed, ssh opens a new one.
 func (h *Host) sharedOptions(ctx context.Context) []string {
-	s, ok := ctx.Value(sharedLoginsKey{}).(*sharedLogins)
+	s, ok := ctx.Value(sharedConnectionsKey{}).(*sharedConnections)
 	if !ok || runtime.GOOS == "windows" {
 		return h.sshOptions()
 	}
-	key := login{h.transport.SSHConfig, h.SSH}
+
+	key := connectionKey{h.transport.SSHConfig, h.SSH}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if _, isKnown := s.options[key]; !isKnown {
@@ -56,39 +61,45 @@ func (h *Host) sharedOptions(ctx context.Context) []string {
 	return append(h.sshOptions(), s.options[key]...)
 }
 
-// newOptions returns nil if the connection cannot be shared, or the operator shares it already: theirs may be the only way in.
-func (s *sharedLogins) newOptions(ctx context.Context, h *Host) []string {
-	settings, _ := h.sshSettings(ctx) // the command itself reports a faulty configuration
+// newOptions returns the ssh options that create and reuse a control socket for h. It returns nil if no socket can be
+// created, or if the operator's ssh configuration already shares connections, because theirs may be the only way in.
+func (s *sharedConnections) newOptions(ctx context.Context, h *Host) []string {
+	settings, _ := h.sshSettings(ctx) // the actual ssh call reports a faulty configuration
 	if settings.Get("controlmaster") != "false" || settings.Get("controlpath") != "" {
 		return nil
 	}
+
 	if s.dir == "" {
-		s.dir, _ = os.MkdirTemp("", "unibus-ssh-")
+		s.dir, _ = os.MkdirTemp("", "unibus-ssh-") // on error, the empty path fails the check below
 	}
 	if !socketDirPattern.MatchString(s.dir) {
 		return nil
 	}
+
 	socket := filepath.Join(s.dir, strconv.Itoa(len(s.options)))
 	return []string{"-o", "ControlMaster=auto", "-o", "ControlPath=" + socket, "-o", "ControlPersist=" + sharedIdleTime}
 }
 
-func (s *sharedLogins) close(ctx context.Context) {
+// close shuts down the shared ssh connections and removes their sockets.
+func (s *sharedConnections) close(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, sshWaitDelay)
 	defer cancel()
+
 	for key, options := range s.options {
 		if options != nil {
-			_ = exec.CommandContext(ctx, "ssh", slices.Concat(options, []string{"-O", "exit", "--", key.address})...).Run() // or else it idles out
+			// If this fails, the connection closes after sharedIdleTime.
+			_ = exec.CommandContext(ctx, "ssh", slices.Concat(options, []string{"-O", "exit", "--", key.address})...).Run()
 		}
 	}
 	_ = os.RemoveAll(s.dir)
 }
 
-// sshCommand returns the command that runs remote in the node's login shell.
-func (h *Host) sshCommand(ctx context.Context, remote string) *exec.Cmd {
-	own := h.At(h.Login(ctx))
-	cmd := exec.CommandContext(ctx, "ssh", append(own.sharedOptions(ctx), "--", own.SSH, remote)...)
+// sshCommand returns the ssh command that runs remoteCommand in the node's login shell, using the operator's login.
+func (h *Host) sshCommand(ctx context.Context, remoteCommand string) *exec.Cmd {
+	target := h.At(h.Login(ctx))
+	cmd := exec.CommandContext(ctx, "ssh", append(target.sharedOptions(ctx), "--", target.SSH, remoteCommand)...)
 	cmd.WaitDelay = sshWaitDelay
 	return cmd
 }

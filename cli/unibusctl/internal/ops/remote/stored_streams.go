@@ -11,17 +11,18 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// StoredAppStreams returns the streams of application accounts that have files in a store of this machine, which is the
-// store_dir of a nats-server. It works whether the server runs or not, and cannot see memory streams.
+// StoredAppStreams returns the application streams that have files in storeDir, the store_dir of a nats-server on this
+// host. It works whether or not the server is running, but can't see memory streams.
 func StoredAppStreams(storeDir string) (streams []bus.AppStream, err error) {
-	list := func(dir ...string) ([]os.DirEntry, error) {
+	listDir := func(dir ...string) ([]os.DirEntry, error) {
 		entries, err := os.ReadDir(filepath.Join(append([]string{storeDir, "jetstream"}, dir...)...))
 		if os.IsNotExist(err) {
 			return nil, nil
 		}
 		return entries, err
 	}
-	accounts, err := list()
+
+	accounts, err := listDir()
 	if err != nil {
 		return nil, err
 	}
@@ -30,7 +31,8 @@ func StoredAppStreams(storeDir string) (streams []bus.AppStream, err error) {
 		if !isApp {
 			continue
 		}
-		entries, err := list(dir.Name(), "streams")
+
+		entries, err := listDir(dir.Name(), "streams")
 		if err != nil {
 			return nil, err
 		}
@@ -43,7 +45,7 @@ func StoredAppStreams(storeDir string) (streams []bus.AppStream, err error) {
 	return streams, nil
 }
 
-// StoredAppStreams is like the function of that name, for the store of the node.
+// StoredAppStreams returns the application streams that have files in the node's store.
 func (h *Host) StoredAppStreams(ctx context.Context) ([]bus.AppStream, error) {
 	if h.IsLocal() {
 		return StoredAppStreams(filepath.Join(h.State, "jetstream"))
@@ -52,29 +54,32 @@ func (h *Host) StoredAppStreams(ctx context.Context) ([]bus.AppStream, error) {
 	return output.AppStreams(), err
 }
 
-// AppStreams returns the streams in the output of the script's functions streams, probe and entries.
+// AppStreams parses the application streams in the output of the script's streams, probe or entries function.
 func (o ScriptOutput) AppStreams() (streams []bus.AppStream) {
-	for _, l := range o {
-		f := strings.SplitN(l, " ", 3)
-		if len(f) != 3 || f[0] != "stream" {
+	for _, line := range o {
+		fields := strings.SplitN(line, " ", 3) // stream ACCOUNT NAME
+		if len(fields) != 3 || fields[0] != "stream" {
 			continue
 		}
-		if account, isApp := bus.AppAccountOf(f[1]); isApp {
-			streams = append(streams, bus.AppStream{Account: account, Name: f[2]})
+		if account, isApp := bus.AppAccountOf(fields[1]); isApp {
+			streams = append(streams, bus.AppStream{Account: account, Name: fields[2]})
 		}
 	}
 	return streams
 }
 
-// CheckAccountsKept returns a bus.Conflict error if one of the streams is in an account that a new configuration lacks. A server
-// accepts such a configuration, and then keeps the streams where nobody can read or delete them.
+// CheckAccountsKept returns a bus.Conflict error if any of the streams is in an account that isn't in kept, the
+// accounts of a new configuration. A server would accept such a configuration, and then keep the streams where nobody
+// can read or delete them.
 func CheckAccountsKept(kept []bus.AppAccount, streams []bus.AppStream) error {
-	lost := slices.DeleteFunc(slices.Clone(streams), func(s bus.AppStream) bool { return slices.Contains(kept, s.Account) })
-	if len(lost) == 0 {
+	orphaned := slices.DeleteFunc(slices.Clone(streams), func(s bus.AppStream) bool { return slices.Contains(kept, s.Account) })
+	if len(orphaned) == 0 {
 		return nil
 	}
-	account := lost[0].Account
-	lost = slices.DeleteFunc(lost, func(s bus.AppStream) bool { return s.Account != account })
-	return bus.E(bus.Conflict, "account %s cannot be removed while it has streams: %s", account, nodes.NameStreams(lost)).
+
+	// Report only the first affected account.
+	account := orphaned[0].Account
+	orphaned = slices.DeleteFunc(orphaned, func(s bus.AppStream) bool { return s.Account != account })
+	return bus.E(bus.Conflict, "account %s cannot be removed while it has streams: %s", account, nodes.NameStreams(orphaned)).
 		WithHint("delete the streams with nats stream rm before you remove the account. To list them: unibusctl account show %s", account)
 }

@@ -19,42 +19,45 @@ const (
 	// loginTimeout limits an ssh login, which may pass a jump host.
 	loginTimeout = 15 * time.Second
 
-	// relayCommand joins ssh's streams to a host and a port, for at most a minute. Unlike ssh -W, it says when it is connected,
-	// so that a closed port is not taken for a server that refuses a certificate.
+	// relayCommand connects ssh's stdin and stdout to a host and port, for at most a minute. Unlike ssh -W, it reports
+	// when it is connected, so that a closed port isn't mistaken for a server that rejects a certificate.
 	relayCommand = `timeout 60 bash -c 'exec 3<>/dev/tcp/%s/%s || exit 1; echo; echo connected; cat <&0 >&3 2>/dev/null & cat <&3; exit 0'`
 	// exitNotConnected is the exit code of relayCommand for a closed port.
 	exitNotConnected = 1
 )
 
-// tunnel is a TCP connection that a node has opened for this machine.
+// tunnel is a TCP connection that a node has opened on behalf of this host, relayed over ssh.
 type tunnel struct {
 	net.Conn
 	stop    context.CancelFunc
 	ended   chan struct{}
-	failure error // why the relay has ended, unless the port has closed the connection; set before ended is closed
+	failure error // why the relay ended; nil if the port closed the connection. It is set before ended is closed.
 }
 
-// dialTunnel connects from the node to an address of the inventory. ctx limits only the dial.
+// dialTunnel connects to address from the node, and relays the connection over ssh. The address must come from the
+// inventory. ctx limits only the dial, not the life of the connection.
 func (h *Host) dialTunnel(ctx context.Context, address string) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
 	}
-	life, stop := context.WithCancel(context.WithoutCancel(ctx))
-	near, far := net.Pipe()
-	t := &tunnel{Conn: near, stop: stop, ended: make(chan struct{})}
-	cmd := h.sshCommand(life, fmt.Sprintf(relayCommand, host, port))
+
+	tunnelCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
+	callerEnd, relayEnd := net.Pipe()
+	t := &tunnel{Conn: callerEnd, stop: stop, ended: make(chan struct{})}
+	cmd := h.sshCommand(tunnelCtx, fmt.Sprintf(relayCommand, host, port))
 	connected := make(chan struct{})
 	go func() {
-		t.failure = relay(cmd, far, connected)
+		t.failure = relay(cmd, relayEnd, connected)
 		close(t.ended)
-		_ = far.Close()
+		_ = relayEnd.Close()
 	}()
+
 	select {
 	case <-connected:
 		return t, nil
 	case <-t.ended:
-		if err = t.failure; err == nil { // the port has closed the connection at once
+		if err = t.failure; err == nil { // the port accepted the connection and closed it immediately
 			return t, nil
 		}
 	case <-ctx.Done():
@@ -64,7 +67,9 @@ func (h *Host) dialTunnel(ctx context.Context, address string) (net.Conn, error)
 	return nil, err
 }
 
-// relay runs ssh, and copies between it and conn. It closes connected once the node has reached the port.
+// relay runs cmd, an ssh call of relayCommand, and copies data between it and conn until it exits. It closes connected
+// once the node has reached the port. It returns nil if the port closed the connection, and an error that matches
+// ErrNoTunnel if ssh itself failed.
 func relay(cmd *exec.Cmd, conn net.Conn, connected chan<- struct{}) error {
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
 	cmd.Stderr = &stderr
@@ -74,6 +79,7 @@ func relay(cmd *exec.Cmd, conn net.Conn, connected chan<- struct{}) error {
 	if err := errors.Join(inErr, outErr); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoTunnel, err)
 	}
+
 	cmd.Cancel = func() error { // a shared connection would keep the pipes open
 		_ = stdin.Close()
 		_ = stdout.Close()
@@ -82,30 +88,36 @@ func relay(cmd *exec.Cmd, conn net.Conn, connected chan<- struct{}) error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoTunnel, err)
 	}
+
 	output := bufio.NewReader(io.LimitReader(stdout, maxStdoutBytes))
 	isConnected := skipToLine(output, "connected\n") // the profile of the login shell may print something first
 	if isConnected {
 		close(connected)
 		go func() {
 			_, _ = io.Copy(stdin, conn)
-			_, _ = io.Copy(io.Discard, conn) // a writer must not block while the port's last words are unread
+			_, _ = io.Copy(io.Discard, conn) // keep draining, so that a writer doesn't block before it has read the port's last data
 		}()
 		_, _ = io.Copy(conn, output)
 	}
-	_ = cmd.Wait() // the exit code says more
+
+	// Work out why ssh exited.
+	_ = cmd.Wait() // the exit code below is more informative
 	lines := strings.Split(strings.TrimSpace(stderr.String()), "\n")
-	last := lines[len(lines)-1]
+	lastLine := lines[len(lines)-1]
 	switch code := cmd.ProcessState.ExitCode(); {
 	case isConnected && code == 0:
 		return nil
-	case !isConnected && code == exitNotConnected && strings.Contains(last, "/dev/tcp/"):
-		return errors.New(strings.TrimSpace(last[strings.LastIndexByte(last, ':')+1:]))
-	case last == "":
+	case !isConnected && code == exitNotConnected && strings.Contains(lastLine, "/dev/tcp/"):
+		// The node couldn't connect. Keep only the end of bash's message, such as "Connection refused".
+		return errors.New(strings.TrimSpace(lastLine[strings.LastIndexByte(lastLine, ':')+1:]))
+	case lastLine == "":
 		return fmt.Errorf("%w: %s", ErrNoTunnel, cmd.ProcessState)
 	}
-	return fmt.Errorf("%w: %s", ErrNoTunnel, last)
+	return fmt.Errorf("%w: %s", ErrNoTunnel, lastLine)
 }
 
+// skipToLine reads up to and including the line wanted, which must end in a newline. It returns false if the input ends
+// first.
 func skipToLine(r *bufio.Reader, wanted string) (isFound bool) {
 	for {
 		if line, err := r.ReadString('\n'); err != nil || line == wanted {
@@ -124,7 +136,8 @@ func (t *tunnel) Write(p []byte) (int, error) {
 	return n, t.explain(err)
 }
 
-// explain keeps a broken ssh connection from looking like one that the port has closed.
+// explain replaces a read or write error with the relay's failure, if there was one. That keeps a broken ssh connection
+// from looking as if the port had closed the connection.
 func (t *tunnel) explain(err error) error {
 	select {
 	case <-t.ended:

@@ -82,7 +82,7 @@ func TestBrokenTunnelIsNoRefusal(t *testing.T) {
 }
 
 func TestReachablePortNeedsNoSSH(t *testing.T) {
-	port := Port{Address: listenAndEcho(t).Addr().String(), through: useSSHScript(t, "exit 255")}
+	port := Port{Address: listenAndEcho(t).Addr().String(), tunnelHost: useSSHScript(t, "exit 255")}
 	conn, err := port.Dial(t.Context())
 	if err != nil {
 		t.Fatal(err)
