@@ -216,8 +216,8 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 	}
 	state := f.cfg.View.State()
 
-	// Each room has a size-limited list of its deleted ("hidden") messages. Report half of the maximum, which only
-	// owners may exceed.
+	// Each room has a size-limited list of its deleted ("hidden") messages. Report the limit for ordinary members. An
+	// owner can delete twice as many.
 	hiddenLimit := bus.MaxDeletedSetBytes / 2
 	if state.Level < stream.Level7 {
 		hiddenLimit = bus.MaxSequences / 2
@@ -243,10 +243,10 @@ func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
 		if !u.Kind().MayJoinRooms() || !u.ActiveAt(state.Now) {
 			continue
 		}
-		if a, err := state.Access(u.Key); err == nil && a != nil {
+		if userAccess, err := state.Access(u.Key); err == nil && userAccess != nil {
 			addIfHigh(bus.Limit{
 				Name: limitMember + " " + u.Key.NKey(), What: fmt.Sprintf("the rooms in which %s may be", u.Handle),
-				Used: int64(len(a.Rooms)), Limit: bus.MaxRoomsPerUser,
+				Used: int64(len(userAccess.Rooms)), Limit: bus.MaxRoomsPerUser,
 				Next: bus.Command("unibusctl user show %s", u.Handle),
 			})
 		}
