@@ -77,9 +77,9 @@ type leafProbeResult struct {
 	bypassesAuth bool
 }
 
-// probeLeafListener checks with a test login that the local server's leaf node listener sends logins to the auth
-// callout. It returns a description of the problem, or "" if there is none or the server has no such listener. The
-// result is cached until the server restarts, because a reload can't change that listener's logins.
+// probeLeafListener checks with a test login that the local server's leaf node listener has no users of its own, who
+// would bypass the auth callout. It returns a description of the problem, or "" if there is none or the server has no
+// such listener. The result is cached until the server restarts, because a reload can't change that listener's logins.
 func (h *Health) probeLeafListener(ctx context.Context, varz *sys.Varz) string {
 	if varz.Leaf.Port == 0 {
 		return ""
@@ -101,7 +101,7 @@ func (h *Health) probeLeafListener(ctx context.Context, varz *sys.Varz) string {
 }
 
 // loginAsLeaf makes a test login at the local server's leaf node listener on port. It returns leafguard.ErrForeign if
-// the listener handles logins without the auth callout.
+// the listener has users of its own, who would bypass the auth callout.
 func (h *Health) loginAsLeaf(ctx context.Context, port int) error {
 	server, err := url.Parse(h.cfg.Conn.Servers()[0])
 	if err != nil {

@@ -112,12 +112,13 @@ func (t target) checkRoomStatus(act action) error {
 	return nil
 }
 
-// checkPermission checks whether the user who may perform act on target t. It makes every authorization decision of the
-// API, and returns nil, a bus.Forbidden error or a bus.NotFound error. It is called with the latest state before a
-// response is sent and before each write.
+// checkPermission checks whether the user who attempts act may perform it on target t. It makes every authorization
+// decision of the API, and returns nil, a bus.Forbidden error or a bus.NotFound error. It is called with the latest
+// state before a response is sent and before each write.
 //
-// For any action on a room, a non-member gets bus.NotFound, with the same text as for a room that does not exist. A
-// member who lacks the permission gets bus.Forbidden. An unknown action is forbidden to everybody.
+// For any action on a room, a non-member (whose role has rank 0) gets bus.NotFound, with the same text as for a room
+// that does not exist. A member who lacks the permission gets bus.Forbidden. An unknown action is forbidden to
+// everybody.
 func checkPermission(who principal, act action, t target) error {
 	if who.role == bus.Auditor && isAllowedForAuditors(act) {
 		return nil
