@@ -160,7 +160,7 @@ func NewServer(cfg Config) *Server {
 		}),
 		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,
 		reservations:   cfg.AppReservations,
-		figures:        cfg.AppFigures,
+		appStats:       cfg.AppFigures,
 		clientCA:       cfg.ClientCA,
 		changeTimeout:  cfg.Lease + ProofMargin,
 		auditVerifySem: make(chan struct{}, 1), metrics: apiMetrics,

@@ -56,23 +56,23 @@ func (c *caller) statsVisibility() appwatch.Visibility {
 }
 
 func (a *api) listAppStreams(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppStreamList, error) {
-	return a.figures.Streams(in.query(), c.statsVisibility())
+	return a.appStats.Streams(in.query(), c.statsVisibility())
 }
 
 func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery) (bus.AppConsumerList, error) {
-	return a.figures.Consumers(in.query(), c.statsVisibility())
+	return a.appStats.Consumers(in.query(), c.statsVisibility())
 }
 
 // listAttention returns the problems in application accounts that the caller may see, urgent ones first, along with
 // upcoming expiries and the state of remote sites.
 func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
-	streamItems, coverage := a.figures.Attention(c.statsVisibility())
+	streamItems, coverage := a.appStats.Attention(c.statsVisibility())
 	expiries, expiryItems := a.listExpiries(c)
 	attention := newAttention(slices.Concat(streamItems, a.clientAttentionItems(ctx, c), expiryItems), coverage)
 
 	attention.Expiries = expiries[:min(len(expiries), maxExpiries)]
 	attention.ExpiryTotal = len(expiries)
-	attention.Sites = a.figures.Sites(c.statsVisibility())
+	attention.Sites = a.appStats.Sites(c.statsVisibility())
 	return attention, ctx.Err()
 }
 

@@ -576,7 +576,7 @@ func (h *Health) healthzHandler(cluster func() bus.Cluster) http.HandlerFunc {
 		if h.isConnected() {
 			overview.expireOnChange(report.Reason, report.Doubts != nil)
 			report.Overview = overview.get(cluster, h.cfg.Now())
-			report.addMeasuredConditions(overview.own(report.Node))
+			report.addMeasuredConditions(overview.problemsOf(report.Node))
 		}
 		writeJSON(w, healthStatusCode(isReady), report)
 	}

@@ -33,17 +33,21 @@ type nonceCache struct {
 // whose nonce is stored in the cluster.
 func (c *nonceCache) consume(key bus.UserKey, nonce string, now time.Time) error {
 	sum := sha256.Sum256(append(key[:], nonce...))
-	id := [16]byte(sum[:])
+	id := [16]byte(sum[:]) // a truncated hash saves memory
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	// Rotate the two maps, so that each nonce is remembered for at least nonceRetention.
 	if age := now.Sub(c.rotatedAt); c.current == nil || age > nonceRetention {
 		c.previous = c.current
 		c.current = map[[16]byte]struct{}{}
 		c.rotatedAt = now
 	}
-	_, young := c.current[id]
-	_, old := c.previous[id]
-	if young || old {
+
+	_, inCurrent := c.current[id]
+	_, inPrevious := c.previous[id]
+	if inCurrent || inPrevious {
 		return bus.E(bus.Unauthenticated, "the nonce was used before")
 	}
 	if len(c.current) >= c.capacity {

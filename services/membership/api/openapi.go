@@ -53,10 +53,12 @@ var statusDescriptions = map[int]string{
 // jsonObject is a JSON object. encoding/json sorts its keys.
 type jsonObject map[string]any
 
-// buildOpenAPI makes the OpenAPI document from the table that the router uses.
+// buildOpenAPI returns the OpenAPI document as JSON. It is generated from the same table of operations as the router.
 func buildOpenAPI(version string) []byte {
 	schemas := &schemaBuilder{components: map[string]*schema{}}
 	problem := schemas.schemaFor(reflect.TypeFor[bus.Problem]())
+
+	// The error responses are shared by all operations.
 	responses := jsonObject{}
 	for status, text := range statusDescriptions {
 		if status < http.StatusBadRequest {
@@ -82,6 +84,7 @@ func buildOpenAPI(version string) []byte {
 			"content": jsonObject{"application/problem+json": jsonObject{"schema": problem, "example": exampleProblem(status)}},
 		}
 	}
+
 	paths := jsonObject{}
 	for _, o := range operations() {
 		if paths[o.path] == nil {
@@ -89,6 +92,8 @@ func buildOpenAPI(version string) []byte {
 		}
 		paths[o.path].(jsonObject)[strings.ToLower(o.method)] = o.openAPIOperation(schemas)
 	}
+
+	// The health probes and other public routes aren't in the table.
 	for path, summary := range map[string]string{
 		"/healthz": "Whether this node may serve",
 		"/livez":   "Whether the process is running", "/readyz": "The result of each check of /healthz",
@@ -108,6 +113,7 @@ func buildOpenAPI(version string) []byte {
 	}
 	paths[ssoPath] = ssoOfferOpenAPI(schemas)
 	paths[bus.WebSocketPath] = webSocketOpenAPI()
+
 	doc := jsonObject{
 		"openapi": "3.1.0",
 		"info": jsonObject{
@@ -143,9 +149,10 @@ func buildOpenAPI(version string) []byte {
 			}},
 		},
 	}
+
 	out, err := json.MarshalIndent(doc, "", "  ")
 	if err != nil {
-		// can happen only at the start, and then in every test too
+		// This can happen only at startup, and would then fail every test too.
 		panic(fmt.Sprintf("api: the documentation cannot be written: %v", err))
 	}
 	return append(out, '\n')
@@ -154,14 +161,16 @@ func buildOpenAPI(version string) []byte {
 // binarySchema is the schema of a body that is not JSON.
 var binarySchema = jsonObject{"type": "string", "format": "binary"}
 
+// openAPIOperation returns the OpenAPI description of o. It adds the schemas of o's response types to schemas.
 func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
 	doc := jsonObject{"operationId": o.id, "tags": []string{o.tag}, "summary": o.summary}
 	if o.detail != "" {
 		doc["description"] = o.detail
 	}
+
 	var params []jsonObject
 	for _, p := range o.shape.params {
-		s := *p.schema
+		s := *p.schema // a copy, because the description moves from the schema to the parameter
 		param := jsonObject{"name": p.name, "in": p.location, "schema": &s}
 		if s.Description != "" {
 			param["description"] = s.Description
@@ -175,6 +184,7 @@ func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
 	if params != nil {
 		doc["parameters"] = params
 	}
+
 	if o.shape.body != nil {
 		content := jsonObject{"schema": o.shape.body}
 		if o.body != nil {
@@ -188,21 +198,23 @@ func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
 			"content":  jsonObject{contentTypeBinary: jsonObject{"schema": binarySchema}},
 		}
 	}
+
 	responses := jsonObject{}
 	headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
 	content := jsonObject{"application/json": jsonObject{"schema": schemas.schemaFor(o.responseType), "example": o.response}}
 	switch {
-	case o.contentType != "":
+	case o.contentType != "": // a file download
 		content = jsonObject{o.contentType: jsonObject{"schema": binarySchema}}
-		for name, what := range map[string]string{
+		for name, description := range map[string]string{
 			"ETag": "The SHA-256 in hex, for If-Match.", "Repr-Digest": "Digest of the whole file (RFC 9530).",
 			"Accept-Ranges": "bytes", "Content-Range": "With 206.",
 		} {
-			headers[name] = jsonObject{"description": what, "schema": jsonObject{"type": "string"}}
+			headers[name] = jsonObject{"description": description, "schema": jsonObject{"type": "string"}}
 		}
 	case o.hasETag:
 		headers["ETag"] = jsonObject{"description": "The revision, for If-Match.", "schema": jsonObject{"type": "string"}}
 	}
+
 	for _, status := range o.statuses {
 		responses[strconv.Itoa(status)] = jsonObject{
 			"description": statusDescriptions[status], "headers": headers,

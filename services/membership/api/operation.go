@@ -29,12 +29,12 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
-// operationSpec is the documentation of an operation.
+// operationSpec identifies and documents an API operation.
 type operationSpec struct {
 	id, method, path string
 	summary, detail  string
 	tag              string
-	body, response   any           // examples; the default is that of a change
+	body, response   any           // examples; response defaults to exampleChange
 	errors           []int         // besides commonErrorStatuses; writeOperation has a default
 	timeout          time.Duration // only for queryOperation; 0 means changeTimeout
 	// leaseOnly marks an operation that this node may serve on its lease alone, without checking for a quorum. Such an
@@ -53,7 +53,7 @@ type operation struct {
 	hasETag      bool   // the response has an ETag
 	streamsBody  bool   // the handler reads the body itself
 	contentType  string // media type of the response, if it is not JSON
-	maxBodySize  int64  // largest size of a body that is read only after the authorization; 0: the body is small
+	maxBodySize  int64  // limit for a large body, which is read only after authorization; 0 for ordinary small bodies
 	serve        func(a *api, x *exchange) error
 }
 
@@ -72,7 +72,7 @@ type api struct {
 	isClockContradicted func() bool
 
 	reservations func(bus.AppAccount) *bus.AppReservations
-	figures      *appwatch.Watcher
+	appStats     *appwatch.Watcher
 	clientCA     func() string
 
 	forecaster *capacityForecaster
@@ -86,7 +86,7 @@ type api struct {
 
 	connectionPages connectionPages
 
-	changeTimeout time.Duration // time limit of a change: a lease and ProofMargin
+	changeTimeout time.Duration // time limit for a change: one lease duration plus ProofMargin
 
 	routes     chi.Router
 	operations map[string]*operation // by method and path, such as "GET /v1/me"
@@ -113,14 +113,16 @@ type (
 	userResolver interface{ resolve(c *caller) error }
 )
 
+// targetOf returns the user and room that the decoded request in applies to, or the zero target if it names neither.
 func targetOf(c *caller, in any) target {
-	if d, ok := in.(targetedRequest); ok {
-		return d.target(c)
+	if request, ok := in.(targetedRequest); ok {
+		return request.target(c)
 	}
 	return target{}
 }
 
-// newOperation returns an operation that validates the request and authorizes act before it calls serve.
+// newOperation returns an operation that decodes the request into an In, validates it and checks that the caller may
+// perform act, before it calls serve. statuses lists the HTTP statuses of success.
 func newOperation[In, Out any](
 	s operationSpec, act action, statuses []int, serve func(a *api, x *exchange, in *In) error,
 ) operation {
@@ -133,6 +135,7 @@ func newOperation[In, Out any](
 				return err
 			}
 		}
+
 		if err := o.shape.bind(x.r, x.body, in); err != nil {
 			return err
 		}
@@ -141,6 +144,7 @@ func newOperation[In, Out any](
 				return err
 			}
 		}
+
 		if err := a.authorizeRequest(c, act, in); err != nil {
 			return err
 		}
@@ -166,16 +170,19 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 	if err != nil {
 		return err
 	}
+
 	release, err := a.largeBodies.acquire(x.caller.key)
 	if err != nil {
 		return x.markNoEffect(err)
 	}
 	defer release()
+
 	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(bodyTimeout))
 	body, err := io.ReadAll(io.LimitReader(x.r.Body, x.op.maxBodySize+1))
 	if err != nil {
 		return invalidf("the request body was incomplete or arrived too slowly")
 	}
+
 	if int64(len(body)) > x.op.maxBodySize {
 		return bodyTooLarge(x.op.maxBodySize)
 	}
@@ -186,8 +193,9 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 	return nil
 }
 
-// authorizeRequest authorizes the caller for a request, resolves user names, and sets c.reauthorize and
-// c.admin.
+// authorizeRequest checks that the caller may perform act as described by the decoded request in, and resolves any
+// usernames in the request. It then sets c.reauthorize, which repeats the check against a later state, and c.admin,
+// which calls c.reauthorize before each write.
 func (a *api) authorizeRequest(c *caller, act action, in any) error {
 	if err := a.authorize(c, act, targetOf(c, in)); err != nil {
 		return err
@@ -197,6 +205,7 @@ func (a *api) authorizeRequest(c *caller, act action, in any) error {
 			return err
 		}
 	}
+
 	c.reauthorize = func(state access.State) error { _, err := a.reauthorize(state, c, act, in); return err }
 	c.admin = a.adminAs(c, c.reauthorize)
 	return nil
@@ -213,8 +222,9 @@ func (a *api) authorize(c *caller, act action, t target) error {
 	return t.checkRoomStatus(act)
 }
 
-// readOperation returns an operation that is served from the in-memory View. It authorizes and reads in one atomic
-// step. Once a change to the caller's access has returned, no response is therefore built from their earlier access.
+// readOperation returns an operation that is served from the View, this node's in-memory copy of the access records. It
+// authorizes and reads in one atomic step. Once a change to the caller's access has returned, no response is therefore
+// built from their earlier access.
 func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
 	s.leaseOnly = true
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
@@ -231,48 +241,55 @@ func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out])
 	})
 }
 
-// queryOperation returns a read operation that needs data outside the in-memory View and may be slow. Changes to the
-// caller's access are not blocked while it runs. Instead, the caller is authorized again once the result is ready.
+// queryOperation returns a read operation that needs data beyond the in-memory access records, and so may be slow.
+// Changes to the caller's access are not blocked while it runs. Instead, the caller is authorized again once the result
+// is ready.
 func queryOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
 		timeout := cmp.Or(s.timeout, a.changeTimeout)
-		if s.timeout != 0 { // the server would end the request earlier
+		if s.timeout != 0 { // otherwise the HTTP server's write timeout could end the request earlier
 			_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(timeout + ProofMargin))
 		}
+
 		ctx, cancel := context.WithTimeout(x.r.Context(), timeout)
 		defer cancel()
 		out, err := h(a, ctx, x.caller, in)
 		if err != nil {
 			return err
 		}
+
 		release, err := a.view.Decide(x.caller.key, x.caller.reauthorize)
 		release()
 		return x.writeResult(out, err)
 	})
 }
 
-// writeOperation returns an operation that changes state. successStatus is sent if the request changed
-// something.
+// writeOperation returns an operation that changes state. successStatus is sent if the request changed something.
 func writeOperation[In, Out any](s operationSpec, successStatus int, act action, h handler[In, Out]) operation {
 	if s.errors == nil {
 		s.errors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	}
+
 	statuses := []int{successStatus}
 	if reflect.TypeFor[Out]() == reflect.TypeFor[bus.Change]() {
+		// A bus.Change may also turn out to be unnecessary (200), or be stored but not yet confirmed by all services
+		// (202).
 		statuses = []int{http.StatusOK, successStatus, http.StatusAccepted}
 	}
+
 	return newOperation[In, Out](s, act, statuses, func(a *api, x *exchange, in *In) error {
 		return a.applyChange(x, successStatus, act, func(ctx context.Context) (any, error) { return h(a, ctx, x.caller, in) })
 	})
 }
 
-// applyChange charges a write request to the caller's quota, runs do and sends the response. The change continues if
+// applyChange charges a write request to the caller's quota, runs apply and sends the response. The change continues if
 // the client disconnects, because a half-finished change would be worse. The caller is authorized again right before
 // each write.
-func (a *api) applyChange(x *exchange, successStatus int, act action, do func(ctx context.Context) (any, error)) error {
+func (a *api) applyChange(x *exchange, successStatus int, act action, apply func(ctx context.Context) (any, error)) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
 	defer cancel()
-	// A change stores the time, and permanently ends those of the user's tokens that have expired by it.
+	// A wrong clock would do lasting harm: a change stores the current time, and permanently invalidates the user's
+	// tokens that have expired by then.
 	if a.isClockContradicted != nil && a.isClockContradicted() {
 		return x.markNoEffect(bus.E(bus.Unavailable, "this node rejects changes because its clock differs from both other nodes").
 			WithHint("unibusctl help clocks"))
@@ -280,7 +297,8 @@ func (a *api) applyChange(x *exchange, successStatus int, act action, do func(ct
 	if err := a.quotas.chargeChange(x.caller, act, len(x.body)); err != nil {
 		return x.markNoEffect(err)
 	}
-	out, err := do(ctx)
+
+	out, err := apply(ctx)
 	return x.writeChangeResult(successStatus, out, err)
 }
 
@@ -292,58 +310,65 @@ func (a *api) adminAs(c *caller, check func(state access.State) error) *admin.Li
 	})
 }
 
-// reauthorize checks against the given state that the caller is still active and authorized for act. It
-// returns a copy of the caller with that state.
+// reauthorize checks against the given state that the caller is still active and may perform act as described by the
+// decoded request in. It returns a copy of the caller with that state.
 func (a *api) reauthorize(state access.State, c *caller, act action, in any) (*caller, error) {
+	// Users who rotate their own key lose access before the new key is active, and the rotation must still finish.
 	if r, ok := in.(*rotateRequest); ok && r.isApplied(state, c.key) {
 		return c, nil
 	}
-	fresh := *c
+
+	updated := *c
 	var err error
-	fresh.state = state
-	fresh.access, err = a.view.Access(c.key)
-	if keyStatus(fresh.access, err, state.Now) != keyStatusActive {
+	updated.state = state
+	updated.access, err = a.view.Access(c.key)
+	if keyStatus(updated.access, err, state.Now) != keyStatusActive {
 		return nil, errUnauthenticated
 	}
-	t := targetOf(&fresh, in)
-	return &fresh, cmp.Or(checkPermission(fresh.principal(), act, t), t.checkRoomStatus(act))
+
+	t := targetOf(&updated, in)
+	return &updated, cmp.Or(checkPermission(updated.principal(), act, t), t.checkRoomStatus(act))
 }
 
 // writeChangeResult sends the response to a write request. The status is successStatus for a new change that all
 // services have confirmed, 202 for one that is committed but not yet confirmed, and 200 if nothing had to change. If
 // err is not nil, it returns err instead.
 func (e *exchange) writeChangeResult(successStatus int, out any, err error) error {
-	if errors.Is(err, admin.ErrUnrecorded) {
+	if errors.Is(err, admin.ErrUnrecorded) { // the audit entry couldn't be stored, so the change wasn't attempted
 		return e.markNoEffect(err)
 	}
 	if err != nil {
 		return err
 	}
-	switch done := out.(type) {
+
+	switch result := out.(type) {
 	case bus.Change:
-		if done.Already {
+		if result.Already {
 			successStatus = http.StatusOK
 		}
-		if !done.Verified {
+		if !result.Verified {
 			successStatus = http.StatusAccepted
-			done.Congestion = e.describeCongestion()
-			out = done
+			result.Congestion = e.describeCongestion()
+			out = result
 		}
 	case bus.BlobChange:
-		if done.Already {
+		if result.Already {
 			successStatus = http.StatusOK
 		}
 	}
+
 	e.writeResponse(successStatus, out)
 	return nil
 }
 
+// writeResult sends out as a 200 response, with an ETag if out describes one record. If err is not nil, it returns err
+// instead.
 func (e *exchange) writeResult(out any, err error) error {
 	if err != nil {
 		return err
 	}
-	if t, ok := out.(revisioned); ok {
-		e.w.Header().Set("ETag", strconv.Quote(strconv.FormatUint(t.revision(), 10)))
+	if record, ok := out.(revisioned); ok {
+		e.w.Header().Set("ETag", strconv.Quote(strconv.FormatUint(record.revision(), 10)))
 	}
 	e.writeResponse(http.StatusOK, out)
 	return nil
@@ -355,15 +380,15 @@ func (e *exchange) markNoEffect(err error) error {
 	return err
 }
 
-// baseOperation makes an operation without a handler.
+// baseOperation returns an operation without a handler, whose request and response schemas are derived from In and Out.
 func baseOperation[In, Out any](s operationSpec, statuses ...int) operation {
-	_, isTagged := any(*new(Out)).(revisioned)
+	_, hasETag := any(*new(Out)).(revisioned)
 	if s.response == nil {
 		s.response = exampleChange
 	}
 	return operation{
 		operationSpec: s, shape: newRequestShape(reflect.TypeFor[In]()),
-		responseType: reflect.TypeFor[Out](), statuses: statuses, hasETag: isTagged,
+		responseType: reflect.TypeFor[Out](), statuses: statuses, hasETag: hasETag,
 	}
 }
 

@@ -9,24 +9,25 @@ import (
 	"unibus.internal/internal/healthz"
 )
 
-// overviewTTL is how long /healthz repeats an overview. Anybody can request it, and a new one compares all replicas.
+// overviewTTL is how long /healthz reuses an overview. Anybody can request one, and building it compares all replicas.
 const overviewTTL = 500 * time.Millisecond
 
-// overviewCache has the overview of the cluster for /healthz and for errors. It is safe for concurrent use.
+// overviewCache caches the overview of the cluster for /healthz and for error responses. It is safe for concurrent use.
 type overviewCache struct {
-	mu        sync.Mutex
-	overview  *healthz.Overview
-	nodes     []bus.ClusterNode // from which overview was made
-	reason    string            // see expireOnChange
-	hasDoubts bool
-	madeAt    time.Time
+	mu          sync.Mutex
+	overview    *healthz.Overview
+	nodes       []bus.ClusterNode // from which overview was made
+	reason      string            // see expireOnChange
+	hasSuspects bool
+	madeAt      time.Time
 }
 
-func (c *overviewCache) get(report func() bus.Cluster, now time.Time) *healthz.Overview {
+// get returns the cached overview of the cluster. If that is older than overviewTTL, get rebuilds it from loadCluster.
+func (c *overviewCache) get(loadCluster func() bus.Cluster, now time.Time) *healthz.Overview {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now.Sub(c.madeAt).Abs() >= overviewTTL {
-		cluster := report()
+		cluster := loadCluster()
 		c.nodes = cluster.Nodes
 		c.overview = healthz.OverviewOf(cluster, now)
 		c.madeAt = now
@@ -34,8 +35,8 @@ func (c *overviewCache) get(report func() bus.Cluster, now time.Time) *healthz.O
 	return c.overview
 }
 
-// own returns the faults and warnings of a node, as of the last call of get.
-func (c *overviewCache) own(node string) []bus.NodeFault {
+// problemsOf returns the faults and warnings of a node, as of the last call to get.
+func (c *overviewCache) problemsOf(node string) []bus.NodeFault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.nodes {
@@ -46,19 +47,21 @@ func (c *overviewCache) own(node string) []bus.NodeFault {
 	return nil
 }
 
-// expireOnChange drops the overview when the node's own report has a new reason, or when its doubts about replicas begin or end, so
-// that the two do not contradict each other.
-func (c *overviewCache) expireOnChange(reason string, hasDoubts bool) {
+// expireOnChange drops the cached overview when this node's own health report changes, so that the two don't contradict
+// each other. reason is the report's reason code, and hasSuspects says whether any local replicas may be missing
+// messages.
+func (c *overviewCache) expireOnChange(reason string, hasSuspects bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if reason != c.reason || hasDoubts != c.hasDoubts {
+	if reason != c.reason || hasSuspects != c.hasSuspects {
 		c.reason = reason
-		c.hasDoubts = hasDoubts
+		c.hasSuspects = hasSuspects
 		c.madeAt = time.Time{}
 	}
 }
 
-// knownCluster returns the nodes and the limits. Unlike getCluster, it causes no new measurement.
+// knownCluster returns the state of the nodes and the capacity limits. Unlike getCluster, it triggers no new
+// measurement.
 func (a *api) knownCluster() bus.Cluster {
 	out := a.cluster()
 	out.Limits = a.forecaster.lastLimits()

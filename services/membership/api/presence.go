@@ -18,6 +18,7 @@ func presenceOperations() []operation {
 		Room: "ops", At: at, Since: &at, Silent: []string{},
 		Members: []bus.MemberPresence{{NKey: exampleMember.NKey, Handle: exampleMember.Handle, State: bus.PresenceConnected, LastSeen: &at}},
 	}
+
 	return []operation{
 		queryOperation(operationSpec{
 			id: "showPresence", method: http.MethodGet, path: "/v1/rooms/{room}/presence", tag: "rooms",

@@ -40,11 +40,11 @@ type rateLimitedError struct {
 	retry time.Duration
 }
 
-// tooManyRequests returns the error for an address or a key that exceeds the rate r. setting
-// is the name of the setting with that rate.
-func tooManyRequests(retry time.Duration, who string, r Rate, setting string) error {
+// tooManyRequests returns the error for a client that exceeds the rate r. limitKind is "address" or "key", and setting
+// is the name of the environment variable that configures the rate.
+func tooManyRequests(retry time.Duration, limitKind string, r Rate, setting string) error {
 	return &rateLimitedError{
-		bus.E(bus.Unavailable, "too many requests from this %s: the limit is %g a second, and %d at once", who,
+		bus.E(bus.Unavailable, "too many requests from this %s: the limit is %g a second, and %d at once", limitKind,
 			r.PerSecond, r.Burst).
 			WithHint("ask again in a second, and less often; %s in membership.env is the limit", setting), retry,
 	}
@@ -54,30 +54,33 @@ func (l *rateLimitedError) Error() string { return l.err.Error() }
 
 func (l *rateLimitedError) Unwrap() error { return l.err }
 
-// newProblem converts an error to a problem document. An error without a code becomes an internal one, and
-// the client does not get its text. An unauthenticated caller always gets the same response, without a
-// request id.
+// newProblem converts an error to a JSON problem document and the headers to send with it. An error without a code
+// becomes an internal one, and the client does not get its text. An unauthenticated caller always gets the same
+// response, without a request ID.
 func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 	code := bus.CodeOf(err)
-	h := http.Header{}
+	header := http.Header{}
 	status := statusByCode[code]
 	if status == 0 {
 		code = bus.Internal
 		status = http.StatusInternalServerError
 	}
+
 	p := bus.Problem{Title: http.StatusText(status), Status: status, RequestID: requestID}
 	switch e := new(bus.Error); {
 	case code == bus.Unauthenticated:
 		p.Detail = "a signed request of an active user is needed" // frozen text
 		p.Reason = bus.ReasonKeyRefused
 		p.RequestID = ""
-		h.Set("WWW-Authenticate", "Signature")
-	case code == bus.Internal:
+		header.Set("WWW-Authenticate", "Signature")
+	case code == bus.Internal: // the details go only to the log
 	case errors.As(err, &e):
 		p.Detail = e.Msg
 		p.Hint = e.Hint
 		p.Reason, p.Room = bus.ReasonOf(e)
 	}
+
+	// A few errors have a more specific HTTP status than their code.
 	if errors.Is(err, errMethod) {
 		p.Status = http.StatusMethodNotAllowed
 		p.Title = http.StatusText(http.StatusMethodNotAllowed)
@@ -90,17 +93,19 @@ func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 		p.Status = http.StatusRequestEntityTooLarge
 		p.Title = http.StatusText(http.StatusRequestEntityTooLarge)
 	}
+
 	if code == bus.Unavailable {
 		retry := retryAfter
-		if l := new(rateLimitedError); errors.As(err, &l) {
+		if limited := new(rateLimitedError); errors.As(err, &limited) {
 			p.Status = http.StatusTooManyRequests
 			p.Title = http.StatusText(http.StatusTooManyRequests)
-			retry = l.retry
+			retry = limited.retry
 		}
-		h.Set("Retry-After", strconv.Itoa(max(1, int((retry+time.Second-1)/time.Second))))
+		header.Set("Retry-After", strconv.Itoa(max(1, int((retry+time.Second-1)/time.Second)))) // whole seconds, rounded up
 	}
+
 	p.Type = bus.ProblemType + string(code)
-	return p, h
+	return p, header
 }
 
 func writeJSON(w http.ResponseWriter, status int, v any) {

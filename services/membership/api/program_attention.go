@@ -11,78 +11,87 @@ import (
 	"unibus.internal/services/membership/internal/streamaudit"
 )
 
-// attentionLinkFailing is the kind of an item about a leaf node whose link is closed again and again, or as too slow.
+// attentionLinkFailing is the kind of attention item for a leaf node whose link is closed repeatedly, or for being too
+// slow.
 const attentionLinkFailing bus.AttentionKind = "link_failing"
 
-// clientAttentionItems lists the programs that are refused, the slow consumers that were dropped, the links that keep failing, and the
-// streams that somebody has asked to remove. It reads only memory. Anybody but an admin or auditor gets only their own refusals and
-// disconnects.
+// clientAttentionItems lists the problems with NATS clients: rejected logins, dropped slow consumers, leaf node links
+// that keep failing, and recent requests to delete or purge streams. It reads only memory. Callers other than admins
+// and auditors get only their own rejections and disconnects.
 func (a *api) clientAttentionItems(_ context.Context, c *caller) (items []bus.AttentionItem) {
-	type subject struct {
+	// List only the newest problem of each kind for each user.
+	type problemKey struct {
 		nkey string
 		kind bus.ConnectionEventKind
 	}
-	listed := map[subject]bool{}
-	for _, t := range a.connEvents.Troubles(c.state) {
-		isVisible := c.isAdminOrAuditor() || t.NKey == c.key.NKey()
-		if s := (subject{t.NKey, t.Kind}); isVisible && !listed[s] {
-			listed[s] = true
-			items = append(items, troubleItem(t, c.state.Now))
+	listed := map[problemKey]bool{}
+	for _, trouble := range a.connEvents.Troubles(c.state) {
+		isVisible := c.isAdminOrAuditor() || trouble.NKey == c.key.NKey()
+		if key := (problemKey{trouble.NKey, trouble.Kind}); isVisible && !listed[key] {
+			listed[key] = true
+			items = append(items, connectionProblemItem(trouble, c.state.Now))
 		}
 	}
+
 	if !c.isAdminOrAuditor() {
 		return items
 	}
-	for _, r := range a.streamAudit.RemovedSince(c.state.Now.Add(-connevents.AttentionWindow)) {
-		u, _, _ := c.state.Find(r.NKey)
-		items = append(items, removalItem(r, u.Handle, c.state.Now))
+	for _, removal := range a.streamAudit.RemovedSince(c.state.Now.Add(-connevents.AttentionWindow)) {
+		u, _, _ := c.state.Find(removal.NKey)
+		items = append(items, streamRemovalItem(removal, u.Handle, c.state.Now))
 	}
 	return items
 }
 
-func troubleItem(t connevents.Trouble, now time.Time) bus.AttentionItem {
+// connectionProblemItem describes a rejected login, a dropped slow consumer or a failing leaf node link as an attention
+// item, with a command to investigate it.
+func connectionProblemItem(t connevents.Trouble, now time.Time) bus.AttentionItem {
 	item := bus.AttentionItem{
 		Kind: bus.AttentionLoginRefused, Urgent: true, Account: t.Account, User: t.Handle, Next: bus.Command("unibusctl user show %s", t.Handle),
 	}
-	place := ""
+
+	inAccount := ""
 	if t.Account != "" {
-		place = " in account " + string(t.Account)
+		inAccount = " in account " + string(t.Account)
 	}
 	when := describeAge(now.Sub(t.Last))
-	if t.RunCount > 1 {
+	if t.RunCount > 1 { // it has happened repeatedly
 		when = fmt.Sprintf("%d times, last %s", t.RunCount, when)
 	}
 	who := string(t.Handle)
 	if t.IsLink {
 		who = "the link of " + who
 	}
+
 	switch {
 	case t.Kind == bus.Disconnect && t.IsLink:
 		item.Kind = attentionLinkFailing
-		item.What = fmt.Sprintf("%s was closed%s %s: %s", who, place, when, t.Summary)
+		item.What = fmt.Sprintf("%s was closed%s %s: %s", who, inAccount, when, t.Summary)
 	case t.Kind == bus.Disconnect:
 		item.Kind = bus.AttentionSlowConsumer
-		item.What = fmt.Sprintf("%s was dropped as a slow consumer%s %s, and lost messages", who, place, when)
-	case t.Handle == "":
-		item.Urgent = false // anybody can cause such a refusal
+		item.What = fmt.Sprintf("%s was dropped as a slow consumer%s %s, and lost messages", who, inAccount, when)
+	case t.Handle == "": // not a known user
+		item.Urgent = false // anybody can cause such a rejection
 		item.What = fmt.Sprintf("a client at %s was refused %s: %s", t.Address, when, t.Summary)
 		item.Next = "unibusctl conn problems"
 	case t.IsLockedOut && now.Sub(t.Last) >= time.Minute:
-		item.What = fmt.Sprintf("%s was refused%s %s, and has not connected since: %s", who, place, when, t.Summary)
+		item.What = fmt.Sprintf("%s was refused%s %s, and has not connected since: %s", who, inAccount, when, t.Summary)
 	default:
-		item.What = fmt.Sprintf("%s was refused%s %s: %s", who, place, when, t.Summary)
+		item.What = fmt.Sprintf("%s was refused%s %s: %s", who, inAccount, when, t.Summary)
 	}
 	return item
 }
 
-func removalItem(r streamaudit.Summary, by bus.Handle, now time.Time) bus.AttentionItem {
+// streamRemovalItem describes a request to delete or purge a stream as an attention item. requester is "" if unknown.
+func streamRemovalItem(r streamaudit.Summary, requester bus.Handle, now time.Time) bus.AttentionItem {
 	verb := "delete"
 	if r.IsPurge {
 		verb = "purge"
 	}
+
 	item := bus.AttentionItem{
-		Kind: bus.AttentionStreamRemoved, Account: r.Account, Stream: r.Stream, User: by,
-		What: fmt.Sprintf("%s asked to %s stream %s/%s %s", cmp.Or(string(by), "somebody"), verb, r.Account, r.Stream, describeAge(now.Sub(r.At))),
+		Kind: bus.AttentionStreamRemoved, Account: r.Account, Stream: r.Stream, User: requester,
+		What: fmt.Sprintf("%s asked to %s stream %s/%s %s", cmp.Or(string(requester), "somebody"), verb, r.Account, r.Stream, describeAge(now.Sub(r.At))),
 		Next: bus.Command("unibusctl audit list --account %s --action 'stream.*'", r.Account),
 	}
 	if r.Others > 0 {
@@ -92,6 +101,7 @@ func removalItem(r streamaudit.Summary, by bus.Handle, now time.Time) bus.Attent
 	return item
 }
 
+// describeAge formats d as a short age, such as "5m ago".
 func describeAge(d time.Duration) string {
 	if d < time.Minute {
 		return fmt.Sprintf("%ds ago", max(0, int(d.Seconds())))
