@@ -58,8 +58,8 @@ func (a *api) deleteConsumer(ctx context.Context, c *caller, in *deleteConsumerR
 		entry.User = in.owner.NKey()
 	}
 
-	err := audited(ctx, c, consumerDelete, entry, func() (already bool, err error) {
-		return false, a.queues.DeleteConsumer(ctx, in.Room, in.owner, in.Consumer, a.guard(c))
+	err := runAudited(ctx, c, consumerDelete, entry, func() (already bool, err error) {
+		return false, a.queues.DeleteConsumer(ctx, in.Room, in.owner, in.Consumer, a.writeGuard(c))
 	})
 	return deleteConsumerResponse{true}, err
 }

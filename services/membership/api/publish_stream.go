@@ -29,15 +29,17 @@ type publishStreamQuery struct {
 	Name    string   `query:"name" maxLength:"64"`
 }
 
-// publishStreamOperation returns the operation that upgrades an HTTP connection to a publish stream, a direct
-// connection for publishing to durable rooms.
+// publishStreamOperation returns the operation that upgrades an HTTP connection to a publish stream: a direct
+// connection to this node's recorder, the component that stores the messages of durable rooms. The request must name
+// this node and be signed for this TLS connection, and the caller must have write access to a durable room.
 func publishStreamOperation() operation {
 	slots := newSemaphore("publish streams", maxPublishStreams, maxPublishStreamsPerUser)
 	spec := operationSpec{id: "openLine", method: http.MethodGet, path: publishStreamPath}
+
 	return newOperation[publishStreamQuery, emptyRequest](spec, publishStreamOpen, []int{http.StatusSwitchingProtocols},
 		func(a *api, x *exchange, in *publishStreamQuery) error {
-			if here := a.view.Config().Node; string(in.Node) != here {
-				return bus.E(bus.Conflict, "this is node %s", here)
+			if localNode := a.view.Config().Node; string(in.Node) != localNode {
+				return bus.E(bus.Conflict, "this is node %s", localNode)
 			}
 			if !matchesTLSBinding(x.r.TLS, in.Binding) {
 				return bus.E(bus.Conflict,
@@ -46,6 +48,7 @@ func publishStreamOperation() operation {
 			if !slices.ContainsFunc(x.caller.access.Rooms, func(g access.Grant) bool { return g.Durable && g.Role.MayPublish() }) {
 				return bus.E(bus.Forbidden, "you do not have write access to any durable room")
 			}
+
 			release, err := slots.acquire(x.caller.key)
 			if err != nil {
 				return err
@@ -55,20 +58,21 @@ func publishStreamOperation() operation {
 				release()
 				return invalidf("a publish stream needs HTTP/1.1")
 			}
+
 			x.status = http.StatusSwitchingProtocols
-			who := recorder.Caller{
+			publisher := recorder.Caller{
 				Key: x.caller.key, Access: x.caller.access, From: conn.RemoteAddr().String(),
 				Name: strings.ToValidUTF8(in.Name, ""),
 			}
-			early := buffered.Reader.Buffered() > 0 // a client has to wait for the response
+			sentTooEarly := buffered.Reader.Buffered() > 0 // a client must wait for the response before it sends anything
 			go func() {
 				defer release()
-				defer x.auth.conns.onConnState(conn, http.StateClosed)
-				if early {
+				defer x.auth.conns.onConnState(conn, http.StateClosed) // net/http doesn't report the close of a hijacked connection
+				if sentTooEarly {
 					line.ForceClose(conn)
 					return
 				}
-				a.recorder.PublishStreams.Serve(conn, who)
+				a.recorder.PublishStreams.Serve(conn, publisher)
 			}()
 			return nil
 		})
@@ -80,6 +84,6 @@ func matchesTLSBinding(c *tls.ConnectionState, binding string) bool {
 	if c == nil {
 		return false
 	}
-	ours, err := line.ChannelBinding(c)
-	return err == nil && subtle.ConstantTimeCompare([]byte(ours), []byte(binding)) == 1
+	expected, err := line.ChannelBinding(c)
+	return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(binding)) == 1
 }

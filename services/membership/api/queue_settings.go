@@ -32,13 +32,15 @@ type queueChangeResponse struct {
 	Already bool `json:"already" doc:"nothing had to change"`
 }
 
+// setQueue creates a work queue or changes its settings, and records that in the audit log.
 func (a *api) setQueue(ctx context.Context, c *caller, in *setQueueRequest) (out queueChangeResponse, err error) {
 	entry := in.auditEntry()
 	entry.Detail += fmt.Sprintf(", max deliver %d, ack wait %s, max pending %d, topics %.200s", in.MaxDeliver,
 		bus.BriefDuration(in.AckWait()), in.MaxAckPending, strings.Join(in.Topics, " "))
-	err = audited(ctx, c, queueSet, entry, func() (_ bool, err error) {
+
+	err = runAudited(ctx, c, queueSet, entry, func() (_ bool, err error) {
 		out.Already, err = a.gateway.SetQueue(ctx, gateway.QueueChange{
-			Admin: c.key, Room: in.Room, Name: in.Queue, Settings: in.QueueSettings, FromNow: in.FromNow, Guard: a.guard(c),
+			Admin: c.key, Room: in.Room, Name: in.Queue, Settings: in.QueueSettings, FromNow: in.FromNow, Guard: a.writeGuard(c),
 		})
 		return out.Already, err
 	})
@@ -50,20 +52,22 @@ type deleteQueueRequest struct {
 	Force bool `query:"force" json:"-" doc:"also if it has unfinished jobs"`
 }
 
+// deleteQueue deletes a work queue, and records that in the audit log.
 func (a *api) deleteQueue(ctx context.Context, c *caller, in *deleteQueueRequest) (out queueChangeResponse, err error) {
 	entry := in.auditEntry()
 	if in.Force {
 		entry.Detail += ", forced"
 	}
-	err = audited(ctx, c, queueDelete, entry, func() (_ bool, err error) {
-		out.Already, err = a.queues.Delete(ctx, in.Room, in.Queue, in.Force, a.guard(c))
+
+	err = runAudited(ctx, c, queueDelete, entry, func() (_ bool, err error) {
+		out.Already, err = a.queues.Delete(ctx, in.Room, in.Queue, in.Force, a.writeGuard(c))
 		return out.Already, err
 	})
 	return out, err
 }
 
-// queueSettingsOperations returns the routes with which admins configure the queues of rooms that they need not be in. These
-// routes reveal no job.
+// queueSettingsOperations returns the routes with which admins configure a room's queues. These routes reveal no jobs,
+// so the admin need not be a member of the room.
 func queueSettingsOperations() []operation {
 	const path = "/v1/rooms/{room}/queue-settings"
 	example := bus.DefaultQueueSettings("resize")

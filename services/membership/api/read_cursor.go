@@ -10,23 +10,23 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
-// This file finds the cursors of /read that are from before a restore. A restored room gives the
+// This file detects /read cursors that date from before a room was restored from a backup. A restored room gives the
 // sequence numbers of lost messages to new ones, which such a cursor would skip.
 
 // readResult is the result of reading a room's messages from a cursor for GET /read.
 type readResult struct {
 	recorder.Page
-	after    uint64    // the page follows this sequence
-	at       time.Time // when that message was stored; zero: not known
-	restored bool      // the cursor was moved back to after
-	resumeAt uint64    // not 0: the cursor is refused, and its reader must continue here
-	pastEnd  bool      // it is refused only because the room ends before it, which may be the reader's mistake
+	after    uint64    // the page starts after this sequence
+	at       time.Time // when the message at after was stored; zero if unknown
+	restored bool      // the cursor was moved back, because the room was restored
+	resumeAt uint64    // if not 0, the cursor is rejected, and the reader must continue from this sequence
+	pastEnd  bool      // the cursor is rejected only because the room ends before it, which may be the reader's mistake
 }
 
 // advances reports whether the result moves the cursor forward.
 func (r readResult) advances() bool { return len(r.Messages) > 0 || r.ExpiredTo > r.after }
 
-// conflictText explains why the cursor is refused.
+// conflictText explains why the cursor is rejected.
 func (r readResult) conflictText(room bus.RoomID) string {
 	if r.pastEnd {
 		return fmt.Sprintf("room %s ends with message %d, before your cursor. Either from is wrong, or an older state of the room was "+
@@ -36,14 +36,15 @@ func (r readResult) conflictText(room bus.RoomID) string {
 		"go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 }
 
-// readPage reads the messages that follow the cursor in q. It then checks whether the room was restored from a backup,
-// which can invalidate the cursor. Checking after the read ensures that no restore is missed. final means that the
-// result will be sent even if it is empty, so the check cannot be skipped.
-func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, final bool) (out readResult, err error) {
+// readPage reads the messages that follow the cursor in q, in the room of the read token hook. It then checks whether
+// the room was restored from a backup, which can invalidate the cursor. Checking after the read ensures that no restore
+// is missed. isFinal means that the result will be sent even if it is empty, so the check can't be skipped.
+func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, isFinal bool) (out readResult, err error) {
 	room := hook.Hook.Room
 	out.after = q.after
 	out.at = q.at
-	if q.newest {
+
+	if q.newest { // the reader wants no messages, only a cursor at the end of the room
 		newest, err := wh.recorder.Latest(ctx, room, 1)
 		if err != nil {
 			return out, err
@@ -56,36 +57,43 @@ func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQue
 	} else if out.Page, err = wh.recorder.Messages(ctx, room, q.after, time.Time{}, recorder.MaxMessages); err != nil {
 		return out, err
 	}
+
 	switch {
-	case !q.at.IsZero() && !q.newest:
+	case !q.at.IsZero() && !q.newest: // the cursor has a timestamp, which reveals a restore
 		return wh.rewindByTime(ctx, room, out)
-	case !out.advances() && !final:
+	case !out.advances() && !isFinal: // nothing to send yet, so the caller will poll again
 		return out, nil
 	}
+
+	// The cursor is only a sequence number.
 	if out.resumeAt, err = wh.checkSequenceCursor(ctx, hook, q); err != nil || out.resumeAt > 0 {
 		return out, err
 	}
 	if !out.advances() && !q.newest {
-		if last, back := wh.detectRollback(ctx, room, q.after); back {
-			out.resumeAt = last + 1
+		if lastSeq, isPastEnd := wh.detectRollback(ctx, room, q.after); isPastEnd {
+			out.resumeAt = lastSeq + 1
 			out.pastEnd = true
 		}
 	}
 	return out, nil
 }
 
-// rewindByTime moves a cursor back, and reads the page again, if a message at or before the cursor's sequence was
-// stored after the cursor's timestamp. That happens when a restored room reuses sequence numbers.
+// rewindByTime checks a cursor that has both a sequence (r.after) and a timestamp (r.at). If a message at or before
+// that sequence was stored after the timestamp, the room was restored from a backup and has reused sequence numbers.
+// rewindByTime then moves the cursor back to that message and reads the page again. Otherwise it returns r unchanged.
 func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
-	newer, err := wh.recorder.Messages(ctx, room, 0, r.at.Add(1), 1)
+	// Find the first message that was stored after the cursor's timestamp.
+	newer, err := wh.recorder.Messages(ctx, room, 0, r.at.Add(1), 1 /* limit */)
 	switch {
 	case err != nil:
 		return r, err
 	case len(newer.Messages) == 0 && len(r.Messages) > 0 && r.Messages[0].Time.After(r.at):
+		// The page has a newer message that this second read didn't find, so the read went to a lagging replica.
 		return r, bus.E(bus.Unavailable, "a replica of room %s is still catching up", room)
 	case len(newer.Messages) == 0 || newer.Messages[0].Seq > r.after:
-		return r, nil
+		return r, nil // the cursor is still valid
 	}
+
 	r.after = newer.Messages[0].Seq - 1
 	r.restored = true
 	r.Page, err = wh.recorder.Messages(ctx, room, r.after, time.Time{}, recorder.MaxMessages)
@@ -93,29 +101,37 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 }
 
 // checkSequenceCursor validates a read cursor that has a sequence number but no timestamp. It returns 0 if the cursor
-// is valid, and otherwise the sequence at which the reader must resume. A sequence alone does not show whether it
-// predates a restore from backup. After a restore, all sequences past the end of the backup are therefore rejected
-// until the hook has read once from that point.
+// is valid, and otherwise the sequence at which the reader must resume.
+//
+// A sequence alone does not show whether it predates a restore from backup. After a restore, all sequences past the end
+// of the backup are therefore rejected, until the read token hook has been used once with a cursor at or before that
+// point.
 func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
 	room := hook.Hook.Room
 	store := wh.auth.cfg.Store
-	created, last, err := wh.recorder.StreamCreated(ctx, room)
-	if err != nil || !created.After(hook.CreatedAt) || wh.auth.cfg.Now().Sub(created) > change.RewindTTL {
+
+	// A stream that is newer than the token has been restored. Ignore a restore so old that the record of the reader's
+	// rewind may have expired.
+	streamCreated, lastSeq, err := wh.recorder.StreamCreated(ctx, room)
+	if err != nil || !streamCreated.After(hook.CreatedAt) || wh.auth.cfg.Now().Sub(streamCreated) > change.RewindTTL {
 		return 0, err
 	}
-	if done, err := change.HasRewound(ctx, store, hook.Key, created); err != nil || done {
+	if hasRewound, err := change.HasRewound(ctx, store, hook.Key, streamCreated); err != nil || hasRewound {
 		return 0, err
 	}
-	first, err := wh.recorder.Messages(ctx, room, 0, created, 1)
+
+	// Find the end of the backup: it precedes the first message that was stored in the new stream.
+	firstSinceRestore, err := wh.recorder.Messages(ctx, room, 0, streamCreated, 1)
 	if err != nil {
 		return 0, err
 	}
-	resume = last + 1
-	if len(first.Messages) > 0 {
-		resume = first.Messages[0].Seq
+	resume = lastSeq + 1
+	if len(firstSinceRestore.Messages) > 0 {
+		resume = firstSinceRestore.Messages[0].Seq
 	}
+
 	if q.after >= resume && !q.newest {
 		return resume, nil
 	}
-	return 0, change.Rewound(ctx, store, hook.Key, created)
+	return 0, change.Rewound(ctx, store, hook.Key, streamCreated) // record that this reader has rewound
 }

@@ -17,7 +17,8 @@ type respondersAnswer struct {
 	Machines []responder `json:"machines"`
 }
 
-// responder is much shorter than bus.MemberInfo, because each request to a fleet begins with this list.
+// responder is much shorter than bus.MemberInfo, because a client fetches this list before each request to many
+// machines.
 type responder struct {
 	NKey   string     `json:"nkey"`
 	Handle bus.Handle `json:"handle"`
@@ -28,12 +29,15 @@ func (q *respondersQuery) check(*caller) error {
 	return err
 }
 
+// listResponders returns the machine users that may respond to a request on a topic of a room: the active ones that can
+// write in the room and read the topic, whether or not they are connected.
 func (*api) listResponders(_ context.Context, c *caller, in *respondersQuery) (respondersAnswer, error) {
 	out := respondersAnswer{[]responder{}}
-	if access.TopicsOf(c.state, in.Room, c.key) != nil { // the list would reveal the topics of others
+	if access.TopicsOf(c.state, in.Room, c.key) != nil { // the list would reveal the topics of other members
 		return out, bus.E(bus.Forbidden, "you are limited to some topics of room %s, and cannot see which machines may respond", in.Room).
 			WithHint("unibusctl request %s %s --count 0", in.Room, in.Topic)
 	}
+
 	for _, m := range c.state.Members(in.Room) {
 		u, _, _ := c.state.User(m.User)
 		if u.Kind().MustRespond() && u.ActiveAt(c.state.Now) && m.Status == bus.Present && m.Role.MayPublish() &&

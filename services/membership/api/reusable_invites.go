@@ -12,7 +12,7 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// reclaimRetryAfter is the Retry-After delay for a host whose handle is not free yet.
+// reclaimRetryAfter is the Retry-After delay for a host whose username is still in use by another host.
 const reclaimRetryAfter = 10 * time.Second
 
 type inviteTakenOverAnswer struct {
@@ -21,8 +21,8 @@ type inviteTakenOverAnswer struct {
 }
 
 func (a *api) takeOverInvite(ctx context.Context, c *caller, in *invitePath) (inviteTakenOverAnswer, error) {
-	i, already, err := c.admin.TakeOverInvite(ctx, string(in.ID))
-	return inviteTakenOverAnswer{i, already}, err
+	invite, already, err := c.admin.TakeOverInvite(ctx, string(in.ID))
+	return inviteTakenOverAnswer{invite, already}, err
 }
 
 type renewInviteRequest struct {
@@ -33,29 +33,31 @@ type renewInviteRequest struct {
 
 func (a *api) renewInvite(ctx context.Context, c *caller, in *renewInviteRequest) (inviteCreatedAnswer, error) {
 	renewal := bus.InviteRenewal{TTL: time.Duration(in.ExpiresInSeconds) * time.Second, MaxUses: in.MaxUses}
-	i, err := c.admin.RenewInvite(ctx, string(in.ID), renewal)
-	return inviteCreatedAnswer{i}, err
+	invite, err := c.admin.RenewInvite(ctx, string(in.ID), renewal)
+	return inviteCreatedAnswer{invite}, err
 }
 
 func (a *api) revokeInviteUsers(ctx context.Context, c *caller, in *invitePath) (bus.Change, error) {
 	return c.admin.RevokeInviteUsers(ctx, string(in.ID))
 }
 
-// planEnrollment sets x.enrollment if in has the token of a reusable invite with which the request's key may enrol. It decides
-// before anything is written, so that a host which is refused in a loop fills neither the nonces nor the audit log.
+// planEnrollment sets x.enrollment if in has the token of a reusable invite with which the request's key may enroll. It
+// does nothing for a single-use invite. It decides before anything is written, so that a host which is rejected in a
+// loop fills neither the nonce bucket nor the audit log.
 func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enrollRequest) error {
 	plan, err := m.cfg.Store.PlanEnrollment(ctx, string(in.Token), x.key, bus.Handle(in.Handle), m.cfg.Presence.IsAbsent)
 	if e := new(bus.Error); errors.As(err, &e) && e.Code != bus.Unauthenticated {
-		// The key is nobody's. Entries with this code are folded whatever key they name.
+		// The key belongs to no user. The audit log merges repeated denials with this code, whichever key they name.
+		// Only the invite's public ID, which follows the "ubi_" prefix, is logged.
 		m.audit.recordDenial(x.newCaller(), inviteRedeem, target{}, bus.Unauthenticated, fmt.Sprintf("invite %.16s: %s", in.Token[4:], e.Msg))
-		if errors.Is(err, change.ErrNotAbsent) {
+		if errors.Is(err, change.ErrNotAbsent) { // the host that has this username hasn't been gone for long enough
 			return &rateLimitedError{e, reclaimRetryAfter}
 		}
 	}
 	if plan == nil {
 		return err
 	}
-	// Hosts join one after another. Those that would only wait must not take the slots of other requests.
+	// Hosts enroll one at a time. Limit those that are waiting, so that they can't take the slots of other requests.
 	if x.releaseEnrollment, err = m.acquireSlot(m.enrollments, bus.UserKey{}); err != nil {
 		return &rateLimitedError{bus.E(bus.Unavailable, "too many hosts are joining at the "+
 			"moment; try again").WithHint("repeat the command"), time.Second}
@@ -70,6 +72,7 @@ func reusableInviteOperations() []operation {
 	reusable.Handle = ""
 	reusable.Reusable = &bus.InviteReuse{MaxUses: 400, Handles: "web-*"}
 	reusable.Uses = 12
+
 	return []operation{
 		writeOperation(operationSpec{
 			id: "takeOverInvite", method: http.MethodPost, path: "/v1/invites/{id}/take-over", tag: "invites",
