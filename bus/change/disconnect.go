@@ -98,8 +98,8 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 	res.Swept = &DisconnectResult{}
 	state := a.State()
 	affected := make(map[bus.UserKey]bool, len(users))
-	for _, k := range users {
-		affected[k] = true
+	for _, user := range users {
+		affected[user] = true
 	}
 
 	a.servers.closeConnections(ctx, res, lists, timeout, func(c sys.Connection) bool {
