@@ -161,6 +161,6 @@ func limitGrantToRequest(state access.State, grant grantCommand) (grantCommand, 
 	}
 
 	grant.ExpiresAt = earlier(grant.ExpiresAt, requested.ExpiresAt)
-	grant.request = approvedRequest{at: requestedAt, through: trustedRoom}
+	grant.request = approvedRequest{at: requestedAt, trustedRoom: trustedRoom}
 	return grant, nil
 }

@@ -106,7 +106,7 @@ func (s *Store) updateLogins(
 			return Result{}, err
 		}
 
-		u := withEndedTokens(oldUser, decision.user, state.Now)
+		u := markEndedLogins(oldUser, decision.user, state.Now)
 		res, err := a.writeAndConfirm(ctx, userKey.Hex(), u, cond)
 		res.Already = reflect.DeepEqual(oldUser, decision.user)
 		res.OldUser, res.NewUser = oldUser, u

@@ -89,7 +89,7 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, userKey bus.UserK
 			if err := checkRoomLimit(state, userKey); err != nil {
 				return Result{}, err
 			}
-			membership = changeBy(a.caller, state).Accept(membership)
+			membership = transitionsBy(a.caller, state).Accept(membership)
 		}
 
 		res, err := a.putMembership(ctx, membership, cond, releaseInviter)

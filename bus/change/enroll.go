@@ -269,7 +269,7 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 			}
 
 			role, topics := hostGrant(state, current, invited)
-			transitions := changeBy(b.caller, state)
+			transitions := transitionsBy(b.caller, state)
 			membership := transitions.Add(transitions.SetTopics(transition.Current(state, invited.Room, plan.key), topics), role, nil /* no expiry */)
 			return plannedWrite{access.MemberKey(invited.Room, plan.key), membership, cond}, checkRoomLimit(state, plan.key)
 		})
@@ -289,7 +289,7 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 			if membership.Status != bus.Present {
 				return plannedWrite{}, nil
 			}
-			return plannedWrite{access.MemberKey(membership.Room, membership.User), changeBy(b.caller, state).Retire(membership), cond}, nil
+			return plannedWrite{access.MemberKey(membership.Room, membership.User), transitionsBy(b.caller, state).Retire(membership), cond}, nil
 		})
 		if err != nil {
 			return err

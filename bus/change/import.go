@@ -141,7 +141,7 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.Use
 
 		grant := grantCommand{MemberGrant: bus.MemberGrant{Role: role}, caller: a.caller, room: id, user: userKey}
 		former := transition.Current(state, id, userKey) // carries over the limits of the user's former keys
-		membership := changeBy(a.caller, state).Add(former, role, nil /* no expiry */)
+		membership := transitionsBy(a.caller, state).Add(former, role, nil /* no expiry */)
 		if err := cmp.Or(checkGrantedTopics(state, grant, former, membership), checkWidening(state, grant, former, membership),
 			checkRoomLimit(state, userKey)); err != nil {
 			return Result{}, err

@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus/internal/transition"
 )
 
-// This file decides what a bus.MemberGrant does, as pure functions: which transitions it names, and whether the caller may
-// make them. members.go stores the result.
+// This file decides what a bus.MemberGrant does to a membership, and whether the caller may do that. The functions are
+// pure: members.go stores the result.
 
 // grantCommand is one caller's grant for one user in one room.
 type grantCommand struct {
@@ -18,149 +18,185 @@ type grantCommand struct {
 	caller  Caller
 	room    bus.RoomID
 	user    bus.UserKey
-	request approvedRequest // zero unless Asked
+	request approvedRequest // zero unless the grant approves an access request (Asked)
 }
 
 // approvedRequest is the access request that a grant approves.
 type approvedRequest struct {
-	at      time.Time
-	through bus.RoomID // the room whose members are approved automatically; empty if an owner approves
+	at          time.Time
+	trustedRoom bus.RoomID // the room whose members are approved automatically; empty if an owner approves
 }
 
-func (g grantCommand) namesTopics() bool { return g.Topics != nil || g.AllTopics }
+// specifiesTopics reports whether g sets the member's topics, rather than keeping them.
+func (g grantCommand) specifiesTopics() bool { return g.Topics != nil || g.AllTopics }
 
-// decideGrant returns the membership or invitation that g leads to. isRepeated is true if the user has this invitation
-// already, so that nothing needs to be written. Room and user must be active.
-func decideGrant(state access.State, g grantCommand) (next bus.Membership, isRepeated bool, err error) {
-	by, needsConsent := callerNeedingConsent(state, g.caller, g.user)
-	needsConsent = needsConsent && !g.Asked // the request is the consent
-	old := transition.Current(state, g.room, g.user)
-	user, _, _ := state.User(g.user)
-	onlyInvites := needsConsent && !state.Person(by).CoveredBy(user.Consent, g.room)
-	next = applyGrant(state, g, old, onlyInvites)
+// decideGrant returns the room membership or invitation that results from a grant, or an error if the caller may not
+// make it. isRepeated is true if the user has this invitation already, so that nothing needs to be written. The room
+// and the user must be active.
+func decideGrant(state access.State, grant grantCommand) (next bus.Membership, isRepeated bool, err error) {
+	// A caller who needs the user's consent, and doesn't have it in advance, can only invite them.
+	callerKey, needsConsent := callerNeedingConsent(state, grant.caller, grant.user)
+	needsConsent = needsConsent && !grant.Asked // an access request counts as consent
+	old := transition.Current(state, grant.room, grant.user)
+	user, _, _ := state.User(grant.user)
+	inviteOnly := needsConsent && !state.Person(callerKey).CoveredBy(user.Consent, grant.room)
+	next = applyGrant(state, grant, old, inviteOnly)
 
-	if err := checkGrantedTopics(state, g, old, next); err != nil {
+	if err := checkGrantedTopics(state, grant, old, next); err != nil {
 		return next, false, err
 	}
-	if err := checkWidening(state, g, old, next); err != nil {
+	if err := checkWidening(state, grant, old, next); err != nil {
 		return next, false, err
 	}
-	if takesResponsibility(state, g, old, next) {
-		next = changeBy(g.caller, state).Adopt(next)
+
+	if takesResponsibility(state, grant, old, next) {
+		next = transitionsBy(grant.caller, state).Adopt(next)
 	}
+
+	// Limit how often such a caller adds the user or raises their role, because each time may force the user to
+	// reconnect.
 	next.Adds = recentAdds(old.Adds, state.Now)
 	raisesRole := old.Status != bus.Present || next.Role.Rank() > old.Role.Rank()
 	if needsConsent && raisesRole {
 		if isSameInvitation(state, old, next) {
 			return old, true, nil
 		}
-		if err := checkAddRateLimit(state, by, g.user); err != nil {
+		if err := checkAddRateLimit(state, callerKey, grant.user); err != nil {
 			return next, false, err
 		}
-		next.Adds = append(next.Adds, bus.MemberAdd{By: by, At: *timestampOf(state)})
+		next.Adds = append(next.Adds, bus.MemberAdd{By: callerKey, At: *timestampOf(state)})
 	}
+
 	if old.Status != bus.Present && next.Status == bus.Present {
-		err = checkRoomLimit(state, g.user)
+		err = checkRoomLimit(state, grant.user)
 	}
 	return next, false, err
 }
 
-func changeBy(c Caller, state access.State) transition.Change {
+// transitionsBy returns the helper that changes membership records, with c as the author and state's time and level.
+func transitionsBy(c Caller, state access.State) transition.Change {
 	return transition.New(c.Name, state.Now, state.Level)
 }
 
-// applyGrant makes the transitions that g names. If onlyInvites is true, a user who is not in the room gets an invitation.
-func applyGrant(state access.State, g grantCommand, old bus.Membership, onlyInvites bool) bus.Membership {
-	c := changeBy(g.caller, state)
-	m := old
-	if g.namesTopics() {
-		m = c.SetTopics(m, g.Topics)
+// applyGrant returns the membership old as changed by grant. It doesn't check whether the caller may make the change.
+// If inviteOnly is true, a user who is not in the room gets an invitation instead of a membership.
+func applyGrant(state access.State, grant grantCommand, old bus.Membership, inviteOnly bool) bus.Membership {
+	transitions := transitionsBy(grant.caller, state)
+	next := old
+	if grant.specifiesTopics() {
+		next = transitions.SetTopics(next, grant.Topics)
 	}
+
 	switch {
-	case old.Status != bus.Present && onlyInvites:
-		inviter, _ := bus.ParseUserKey(g.caller.Name) // only users need consent
-		m = c.Invite(m, g.Role, g.ExpiresAt, access.GrantTimestamp(state, inviter, g.room))
-		m.Admission = g.Admission
+	case old.Status != bus.Present && inviteOnly:
+		inviter, _ := bus.ParseUserKey(grant.caller.Name) // only users need consent
+		next = transitions.Invite(next, grant.Role, grant.ExpiresAt, access.GrantTimestamp(state, inviter, grant.room))
+		next.Admission = grant.Admission
 	case old.Status != bus.Present:
-		m = c.DependOn(c.Add(m, g.Role, g.ExpiresAt), g.request.through)
-		m.Admission = g.Admission
-	case g.limitsGroupMember(old):
-		m = c.SetPermanentRole(m, g.Role)
-	case g.ExpiresAt == nil && transition.IsByGroup(old):
-		m = c.Adopt(c.SetPermanentRole(m, g.Role))
-	case g.ExpiresAt == nil:
-		m = c.SetPermanentRole(m, g.Role)
-	case g.isCoveredBy(old): // a temporary grant never reduces a role that outlasts it
-	case g.restatesTerm(old):
-		m = c.SetRole(m, g.Role)
+		// An automatically approved member stays only while they are in the trusted room.
+		next = transitions.DependOn(transitions.Add(next, grant.Role, grant.ExpiresAt), grant.request.trustedRoom)
+		next.Admission = grant.Admission
+	case grant.onlyLimitsGroupMemberTopics(old):
+		// Only the topics change, so the membership still ends with its single sign-on group.
+		next = transitions.SetPermanentRole(next, grant.Role)
+	case grant.ExpiresAt == nil && transition.IsByGroup(old):
+		// A permanent grant detaches the membership from its single sign-on group.
+		next = transitions.Adopt(transitions.SetPermanentRole(next, grant.Role))
+	case grant.ExpiresAt == nil:
+		next = transitions.SetPermanentRole(next, grant.Role)
+	case grant.isCoveredBy(old): // a temporary grant never reduces a role that outlasts it
+	// The expiry stays the same, and so does any dependence on a group or another room.
+	case grant.repeatsExpiry(old):
+		next = transitions.SetRole(next, grant.Role)
 	default:
-		m = c.DependOn(c.SetTemporaryRole(m, g.Role, *g.ExpiresAt), g.request.through)
+		next = transitions.DependOn(transitions.SetTemporaryRole(next, grant.Role, *grant.ExpiresAt), grant.request.trustedRoom)
 	}
-	if g.Asked {
-		m = c.Approve(old, m, g.request.at)
+
+	// Record which access request the grant approves.
+	if grant.Asked {
+		next = transitions.Approve(old, next, grant.request.at)
 	}
-	return m
+	return next
 }
 
-// Every grant has a role and an expiry, so a client that wants to change something else repeats the member's present role
-// and expiry. limitsGroupMember and restatesTerm recognize such a repetition. A membership that ends with a group or with
+// Every grant has a role and an expiry, so a client that wants to change something else repeats the member's present
+// role and expiry. The next two methods recognize such a repetition. A membership that ends with a group or with
 // another room then still does so.
 
-func (g grantCommand) limitsGroupMember(old bus.Membership) bool {
-	return transition.IsByGroup(old) && g.namesTopics() && g.ExpiresAt == nil && g.Role == old.PermanentRole()
+// onlyLimitsGroupMemberTopics reports whether g repeats the role that old has from a single sign-on group, only to set
+// the topics.
+func (g grantCommand) onlyLimitsGroupMemberTopics(old bus.Membership) bool {
+	return transition.IsByGroup(old) && g.specifiesTopics() && g.ExpiresAt == nil && g.Role == old.PermanentRole()
 }
 
-func (g grantCommand) restatesTerm(old bus.Membership) bool {
+// repeatsExpiry reports whether g keeps old's expiry without raising the role, and doesn't approve an access request.
+func (g grantCommand) repeatsExpiry(old bus.Membership) bool {
 	return !g.Asked && sameTime(g.ExpiresAt, old.ExpiresAt) && g.Role.Rank() <= old.Role.Rank()
 }
 
-// isCoveredBy reports whether the present member old keeps their role in spite of g, a temporary grant. A temporary role
-// that outlasts g is kept only if g approves an access request, because any other grant is meant to change the expiry.
+// isCoveredBy reports whether the existing membership old already gives at least as much as g, a temporary grant, and
+// so keeps its role.
 func (g grantCommand) isCoveredBy(old bus.Membership) bool {
 	if old.PermanentRole().Rank() >= g.Role.Rank() {
 		return true
 	}
+
+	// A temporary role that outlasts g is kept only if g approves an access request, because any other grant is meant
+	// to change the expiry. A role that ends with another room (Through) doesn't count as outlasting g.
 	lastsLonger := old.Through == "" && old.ExpiresAt != nil && old.ExpiresAt.After(*g.ExpiresAt)
 	return g.Asked && lastsLonger && old.Role.Rank() >= g.Role.Rank()
 }
 
-// checkWidening returns an error if next gives more than old, and the caller may not grant that.
-func checkWidening(state access.State, g grantCommand, old, next bus.Membership) error {
-	gain := transition.Compare(old, next)
-	if g.request.through != "" { // an automatic approval: whoever set grant_to has allowed the temporary role, and nothing else
-		gain.TemporaryRole = false
+// checkWidening returns an error if the membership next gives more access than old, and grant's caller may not give
+// that.
+func checkWidening(state access.State, grant grantCommand, old, next bus.Membership) error {
+	widening := transition.Compare(old, next)
+
+	// In an automatic approval, whoever set the room's grant_to has allowed the temporary role, but nothing else.
+	if grant.request.trustedRoom != "" {
+		widening.TemporaryRole = false
 	}
-	if gain == (transition.Widening{}) {
+
+	if widening == (transition.Widening{}) {
 		return nil
 	}
-	return mayGrantUntil(state, g, gain.Until(next), gain.LeavesGroup || next.Role == bus.Owner)
+	return mayGrantUntil(state, grant, widening.Until(next), widening.LeavesGroup || next.Role == bus.Owner)
 }
 
+// mayGrantUntil returns an error if g's caller may not give access to g's room until the given time (nil means
+// permanently). givesControl marks access with which the caller could get back in after losing their own, such as the
+// owner role.
 func mayGrantUntil(state access.State, g grantCommand, until *time.Time, givesControl bool) error {
-	to, _, _ := state.User(g.user)
-	return access.MayDelegate(state, g.caller.Name, access.Delegation{Room: g.room, To: to, Until: until, Control: givesControl})
+	recipient, _, _ := state.User(g.user)
+	return access.MayDelegate(state, g.caller.Name, access.Delegation{Room: g.room, To: recipient, Until: until, Control: givesControl})
 }
 
-// takesResponsibility reports whether the caller has granted the whole of an existing membership again, and was entitled to.
-// That is how an owner confirms a grant that access.Violations reports.
-func takesResponsibility(state access.State, g grantCommand, old, next bus.Membership) bool {
-	if old.Status != bus.Present || transition.IsByGroup(old) || g.caller.Name == g.user.NKey() {
+// takesResponsibility reports whether grant's caller becomes responsible for an existing membership, by granting all of
+// it again while being entitled to. That is how an owner confirms a membership that access.Violations reports as
+// outlasting its grantor's permissions. old and next are the membership before and after the grant.
+func takesResponsibility(state access.State, grant grantCommand, old, next bus.Membership) bool {
+	// This doesn't apply to new members, to memberships from a single sign-on group, or to the caller's own membership.
+	if old.Status != bus.Present || transition.IsByGroup(old) || grant.caller.Name == grant.user.NKey() {
 		return false
 	}
-	isCovered := g.ExpiresAt != nil && g.isCoveredBy(old)
-	onlySetsTopics := g.namesTopics() && next.Role == old.Role && sameTime(next.ExpiresAt, old.ExpiresAt)
+
+	// Nor does it apply if the grant doesn't determine the role.
+	isCovered := grant.ExpiresAt != nil && grant.isCoveredBy(old)
+	onlySetsTopics := grant.specifiesTopics() && next.Role == old.Role && sameTime(next.ExpiresAt, old.ExpiresAt)
 	if isCovered || onlySetsTopics {
 		return false
 	}
-	return next.Afterwards == "" && mayGrantUntil(state, g, g.ExpiresAt, g.Role == bus.Owner) == nil
+
+	// If a permanent role remains behind a temporary one (Afterwards), the grant covers only a part of the membership.
+	return next.Afterwards == "" && mayGrantUntil(state, grant, grant.ExpiresAt, grant.Role == bus.Owner) == nil
 }
 
 // isSameInvitation reports whether old is a valid invitation to the membership that next describes.
 func isSameInvitation(state access.State, old, next bus.Membership) bool {
 	checked, _ := state.Invitation(old)
-	return checked.Status == bus.Invited && hasSameRights(old, next) && bytes.Equal(old.Admission, next.Admission)
+	return checked.Status == bus.Invited && hasSamePermissions(old, next) && bytes.Equal(old.Admission, next.Admission)
 }
 
-func hasSameRights(a, b bus.Membership) bool {
+func hasSamePermissions(a, b bus.Membership) bool {
 	return a.Role == b.Role && sameTime(a.ExpiresAt, b.ExpiresAt) && a.Topics.Equal(b.Topics)
 }

@@ -10,7 +10,8 @@ import (
 	"unibus.internal/bus/internal/transition"
 )
 
-// putMembership writes the membership m, unless it has too many patterns, and waits until the change is confirmed.
+// putMembership writes the membership m, unless it has too many topic patterns, and waits until the change is
+// confirmed. It calls the functions in releases between the write and the wait.
 func (a *Attempt) putMembership(ctx context.Context, m bus.Membership, cond writeCondition, releases ...func()) (Result, error) {
 	if err := checkPatternLimit(a.State(), m); err != nil {
 		return Result{}, err
@@ -36,56 +37,65 @@ func (s *Store) SetMember(ctx context.Context, id bus.RoomID, k bus.UserKey, rol
 
 // AdmitMember adds a user to a room or changes their role there.
 //
-// If the caller is a non-admin user, the new member is only invited, unless they have consented in advance. Result.Invited is
-// then true, and the user joins with AcceptRoom.
+// If the caller is a non-admin user, the new member is only invited, unless they have consented in advance.
+// Result.Invited is then true, and the user joins with AcceptRoom.
 //
-// A temporary grant never reduces access: a member who has the same rights permanently keeps them. Repeating a temporary grant
-// updates its expiry. A permanent grant replaces a role that came from a single sign-on group, and no group can remove it
-// afterwards, unless the grant only repeats that role to change the topics. A present or former member keeps their topic
-// permissions unless the grant names others.
-func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, k bus.UserKey, grant bus.MemberGrant) (Result, error) {
+// A temporary grant never reduces access: a member who has the same permissions permanently keeps them. Repeating a
+// temporary grant updates its expiry. A permanent grant replaces a role that came from a single sign-on group, and no
+// group can remove it afterwards, unless the grant only repeats that role to change the topics. A present or former
+// member keeps their topic permissions unless the grant specifies others.
+func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.UserKey, grant bus.MemberGrant) (Result, error) {
 	if err := grant.Validate(s.core.now()); err != nil {
 		return Result{}, err
 	}
 	grant.ExpiresAt = truncateTime(grant.ExpiresAt)
-	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
-		state, cond := a.beginMembershipWrite(ctx, id, k)
-		g := grantCommand{MemberGrant: grant, caller: a.caller, room: id, user: k}
-		if err := cmp.Or(requireActiveRoom(state, id), requireActiveUser(state, k)); err != nil {
+
+	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
+		state, cond := a.beginMembershipWrite(ctx, id, userKey)
+		command := grantCommand{MemberGrant: grant, caller: a.caller, room: id, user: userKey}
+		if err := cmp.Or(requireActiveRoom(state, id), requireActiveUser(state, userKey)); err != nil {
 			return Result{}, err
 		}
-		release := func() {}
-		if g.Asked {
-			release = a.holdRequest(state, id, k)
-			defer release()
+
+		// A grant that approves an access request may give no more than was requested.
+		releaseHolds := func() {}
+		if command.Asked {
+			releaseHolds = a.holdRequest(state, id, userKey)
+			defer releaseHolds()
 			var err error
-			if g, err = limitGrantToRequest(a.State(), g); err != nil {
+			if command, err = limitGrantToRequest(a.State(), command); err != nil {
 				return Result{}, err
 			}
 		}
-		next, isRepeated, err := decideGrant(state, g)
+
+		next, isRepeated, err := decideGrant(state, command)
 		if err != nil {
 			return Result{}, err
 		}
-		old, revision, _ := state.Membership(id, k)
-		name := state.NameOf(k)
+
+		old, revision, _ := state.Membership(id, userKey)
+		name := state.NameOf(userKey)
 		if isRepeated {
 			what := fmt.Sprintf("already_invited %s to room %s", name, id)
 			return Result{Already: true, Invited: true, Revision: revision, What: what}, nil
 		}
-		res, err := a.putMembership(ctx, next, cond, release)
+
+		res, err := a.putMembership(ctx, next, cond, releaseHolds)
 		res.Invited = next.Status == bus.Invited
-		res.Already = old.Status == bus.Present && hasSameRights(old, next) && transition.IsByGroup(old) == transition.IsByGroup(next)
+		res.Already = old.Status == bus.Present && hasSamePermissions(old, next) && transition.IsByGroup(old) == transition.IsByGroup(next)
 		res.What = describeGrant(name, next, res.Already)
-		mayHaveLostRights := !next.Role.MayPublish() || next.Topics != nil
-		if old.Status == bus.Present && mayHaveLostRights { // also when repeated, so that an unconfirmed change can be confirmed
-			return a.closeStaleConnections(ctx, res, err, k)
+
+		// Check for stale connections even if nothing changed, so that repeating an unconfirmed change confirms it.
+		mayHaveLostAccess := !next.Role.MayPublish() || next.Topics != nil
+		if old.Status == bus.Present && mayHaveLostAccess {
+			return a.closeStaleConnections(ctx, res, err, userKey)
 		}
 		return res, err
 	})
 }
 
-// describeGrant returns Result.What for a grant that has led to m.
+// describeGrant returns the summary (Result.What) of a grant that has given the user called name the membership m.
+// already says that the grant changed nothing.
 func describeGrant(name string, m bus.Membership, already bool) string {
 	switch {
 	case m.Status == bus.Invited:
@@ -96,13 +106,14 @@ func describeGrant(name string, m bus.Membership, already bool) string {
 	return fmt.Sprintf("%s is %s of room %s%s", name, formatRole(m), m.Room, formatTopics(m))
 }
 
-// holdRequest delays changes to the access of the requester k, and of the user who set the room's GrantTo, until release is
-// called. Withdrawing the access request, or removing that user's access, then waits until the request is decided.
+// holdRequest delays changes to the access of the requester k, and of the user who enabled the room's automatic
+// approvals (GrantTo), until release is called. Withdrawing the access request, or removing that user's access, then
+// waits until the request is decided.
 func (a *Attempt) holdRequest(state access.State, id bus.RoomID, k bus.UserKey) (release func()) {
 	room, _, _ := state.Room(id)
-	by, _ := bus.ParseUserKey(room.GrantToBy) // the zero key for an operator
+	grantor, _ := bus.ParseUserKey(room.GrantToBy) // the zero key for an operator
 	releaseRequester := a.view.Hold(k)
-	releaseGrantor := a.view.Hold(state.Person(by).Key)
+	releaseGrantor := a.view.Hold(state.Person(grantor).Key)
 	return func() { releaseRequester(); releaseGrantor() }
 }
 
@@ -118,59 +129,67 @@ func formatRole(m bus.Membership) string {
 }
 
 // RemoveMember removes a user from a room, or cancels their invitation to it. An invited user also calls it to decline.
-func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, k bus.UserKey) (Result, error) {
-	return s.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
-		state, cond := a.beginMembershipWrite(ctx, id, k)
+func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, userKey bus.UserKey) (Result, error) {
+	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
+		state, cond := a.beginMembershipWrite(ctx, id, userKey)
 		if _, _, ok := state.Room(id); !ok {
 			return Result{}, RoomNotFoundError(id)
 		}
-		m, _, ok := state.Membership(id, k)
+		membership, _, ok := state.Membership(id, userKey)
 		if !ok {
 			return Result{}, bus.E(bus.NotFound, "no such member of room %s", id).WithHint("unibusctl room members %s", id)
 		}
-		if m.Status == bus.Invited || m.Status == bus.Declined {
-			already := m.Status == bus.Declined
-			res, err := a.putMembership(ctx, changeBy(a.caller, state).Decline(m), cond)
-			res.Already = already
-			res.What = fmt.Sprintf("the invitation of %s to room %s has ended", state.NameOf(k), id)
-			if already {
+
+		// The user was only invited, so cancel the invitation.
+		if membership.Status == bus.Invited || membership.Status == bus.Declined {
+			wasDeclined := membership.Status == bus.Declined
+			res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Decline(membership), cond)
+			res.Already = wasDeclined
+			res.What = fmt.Sprintf("the invitation of %s to room %s has ended", state.NameOf(userKey), id)
+			if wasDeclined {
 				res.What = "already_declined: " + res.What
 			}
-			return res, err // no connection has rights in this room yet
+			return res, err // no connection has permissions in this room yet
 		}
-		already := m.Status == bus.Removed
-		res, err := a.putMembership(ctx, changeBy(a.caller, state).Remove(m), cond)
-		res.Already = already
-		res.What = fmt.Sprintf("%s is removed from room %s", state.NameOf(k), id)
-		if already {
-			res.What = fmt.Sprintf("already_removed %s from room %s", state.NameOf(k), id)
+
+		wasRemoved := membership.Status == bus.Removed
+		res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Remove(membership), cond)
+		res.Already = wasRemoved
+		res.What = fmt.Sprintf("%s is removed from room %s", state.NameOf(userKey), id)
+		if wasRemoved {
+			res.What = fmt.Sprintf("already_removed %s from room %s", state.NameOf(userKey), id)
 		}
-		return a.closeStaleConnections(ctx, res, err, k)
+		return a.closeStaleConnections(ctx, res, err, userKey)
 	})
 }
 
-// ExpireMembership records and confirms the expiry of a temporary membership or role. The expiry itself takes effect in every
-// service without a write: see bus.Membership.At. Like a removal, ExpireMembership writes the updated record and closes the
-// connections that have lost a right. It is idempotent. If the user has a new temporary role by now, it does nothing and sets
-// Result.Already.
-func (s *Store) ExpireMembership(ctx context.Context, e access.ExpiredMembership) (Result, error) {
-	return s.withRetry(ctx, access.MemberKey(e.Room, e.User), func(a *Attempt) (Result, error) {
-		state, cond := a.beginMembershipWrite(ctx, e.Room, e.User)
-		m, rev, ok := state.Membership(e.Room, e.User)
+// ExpireMembership records and confirms the expiry of a temporary membership or role. The expiry itself takes effect in
+// every service without a write: see bus.Membership.At. Like a removal, ExpireMembership writes the updated record and
+// closes the connections that have lost a permission. It is idempotent. If the user has a new temporary role by now, it
+// does nothing and sets Result.Already.
+func (s *Store) ExpireMembership(ctx context.Context, expired access.ExpiredMembership) (Result, error) {
+	return s.withRetry(ctx, access.MemberKey(expired.Room, expired.User), func(a *Attempt) (Result, error) {
+		state, cond := a.beginMembershipWrite(ctx, expired.Room, expired.User)
+
+		// The state returns the membership with the expiry already applied, so any remaining expiry hasn't passed yet.
+		m, rev, ok := state.Membership(expired.Room, expired.User)
 		if !ok || m.ExpiresAt != nil {
 			return Result{
 				Already: true, Revision: rev,
-				What: fmt.Sprintf("already_so: %s in room %s", state.NameOf(e.User), e.Room),
+				What: fmt.Sprintf("already_so: %s in room %s", state.NameOf(expired.User), expired.Room),
 			}, nil
 		}
-		res, err := a.writeAndConfirm(ctx, access.MemberKey(e.Room, e.User), m, cond) // also if another key has replaced this one
+
+		// Unlike writeMembership, this also works if the user's key has been replaced.
+		res, err := a.writeAndConfirm(ctx, access.MemberKey(expired.Room, expired.User), m, cond)
 		err = retryOnConflict(err)
-		res.Already = !state.IsExpiryPending(e)
+		res.Already = !state.IsExpiryPending(expired)
 		res.What = fmt.Sprintf("the shift of %s in room %s has ended",
-			state.NameOf(e.User), e.Room)
+			state.NameOf(expired.User), expired.Room)
+
 		if m.Status == bus.Declined { // the user never accepted the invitation
 			return res, err
 		}
-		return a.closeStaleConnections(ctx, res, err, e.User)
+		return a.closeStaleConnections(ctx, res, err, expired.User)
 	})
 }

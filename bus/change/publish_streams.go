@@ -42,8 +42,8 @@ func (s *serverClient) queryPublishStreams(ctx context.Context, q line.Query) (o
 	return line.QueryRecorders(ctx, s.conn, recorderNodes(s.leaseHolders()), q)
 }
 
-// addPublishStreams adds to list the direct publishing connections in streams for which include returns true, and the nodes in
-// missing. It keeps list sorted.
+// addPublishStreams adds to list the direct publishing connections in streams for which include returns true, and the
+// unresponsive nodes in missing. include may modify the connection. The list stays sorted.
 func addPublishStreams(
 	list *bus.ConnectionList, streams []bus.ConnectionInfo, missing []string, include func(*bus.ConnectionInfo) bool,
 ) {
@@ -57,6 +57,7 @@ func addPublishStreams(
 			list.Missing = append(list.Missing, node)
 		}
 	}
+
 	slices.Sort(list.Missing)
 	slices.SortFunc(list.Connections, func(a, b bus.ConnectionInfo) int {
 		return cmp.Or(cmp.Compare(a.Server, b.Server), cmp.Compare(a.CID, b.CID))

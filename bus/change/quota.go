@@ -8,11 +8,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file reserves a part of every bucket for admins and services. nats-server has
-// one limit for all writers. If members could fill a bucket, it would accept no
-// barrier and no revoke, and nobody could connect.
-// docs/design/decisions/limits.md#members-can-fill-a-bucket-to-80- explains the size of the
-// reserve.
+// This file reserves a part of every bucket for admins and services. nats-server has one limit for all writers. If
+// members could fill a bucket, it would accept no barrier and no revocation, and nobody could connect.
+// docs/design/decisions/limits.md#members-can-fill-a-bucket-to-80- explains the size of the reserve.
 
 const (
 	// memberShare is the fraction of a bucket that non-admin users may fill.
@@ -20,27 +18,28 @@ const (
 	// maxMeasurementAge is how long a measurement of a bucket's usage stays valid. Five newer ones are due in that time, but a
 	// leader election may prevent some of them.
 	maxMeasurementAge = 30 * time.Second
-	// recordOverhead is the largest number of bytes that a server adds to a record:
-	// its subject, the headers of a compare-and-set and of the writer, and the frame.
+	// recordOverhead is the largest number of bytes that a server adds to a record: its subject, the headers of a
+	// compare-and-set and of the writer, and the frame.
 	recordOverhead = 500
 )
 
-// checkBucketQuota returns an error if a writer with the given role may not use more space in bucket. Admins, which here
-// includes operators and services, always may. Other users may if the used fraction, filled, is known and below memberShare.
-// They also may if exempt is true, which marks a write that removes access or completes an operation.
-func checkBucketQuota(role bus.Role, exempt bool, bucket string, filled float64, known bool) error {
+// checkBucketQuota returns an error if a writer with the given role may not use more space in bucket. Admins, which
+// here includes operators and services, always may. Other users may if the bucket's usage is known and below
+// memberShare. They also may if exempt is true, which marks a write that removes access or completes an operation.
+func checkBucketQuota(role bus.Role, exempt bool, bucket string, usedFraction float64, isUsageKnown bool) error {
 	switch {
 	case role == bus.Admin || exempt:
 		return nil
-	case !known:
+	case !isUsageKnown:
 		return bus.E(bus.Unavailable, "cannot determine how full bucket %s is", bucket).
 			WithHint("unibusctl cluster status")
-	case filled < memberShare:
+	case usedFraction < memberShare:
 		return nil
 	}
+
 	return bus.E(bus.Forbidden,
 		"internal bucket %s is %.0f %% full. Regular users may fill %.0f %% of it, and the rest is reserved for admins",
-		bucket, 100*filled, 100*memberShare).
+		bucket, 100*usedFraction, 100*memberShare).
 		WithHint("ask an admin to raise the bucket's size limit: nats --context unibus-ops stream edit %s --max-bytes SIZE",
 			stream.Name(bucket))
 }
@@ -52,14 +51,14 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 	switch next := newRecord.(type) {
 	case bus.User:
 		old, known := oldRecord.(bus.User)
-		endsAccess := old.Status == bus.Active && next.Status != bus.Active
-		endsRotation := old.Becomes != "" && next.Becomes == ""
-		return known && (endsAccess || endsRotation || revokesLoginToken(old, next))
+		removesAccess := old.Status == bus.Active && next.Status != bus.Active
+		finishesRotation := old.Becomes != "" && next.Becomes == ""
+		return known && (removesAccess || finishesRotation || revokesLoginToken(old, next))
 	case bus.Room:
 		old, known := oldRecord.(bus.Room)
 		archives := old.Status == bus.RoomActive && next.Status == bus.RoomArchived
 		purges := !old.Purged && next.Purged
-		return known && (archives || purges || next.Hidden != old.Hidden)
+		return known && (archives || purges || next.Hidden != old.Hidden) // Hidden lists the deleted messages
 	case bus.Membership:
 		old, known := oldRecord.(bus.Membership)
 		limitsTopics := old.Topics == nil && next.Topics != nil
@@ -67,9 +66,9 @@ func isQuotaExempt(oldRecord, newRecord any) bool {
 		declines := old.Status == bus.Invited && next.Status == bus.Declined
 		return known && ((old.Status == bus.Present && narrows) || declines)
 	case invite:
-		return next.Status != bus.InviteOpen
+		return next.Status != bus.InviteOpen // the invite is being redeemed or withdrawn
 	case Reservation:
-		return next.User == ""
+		return next.User == "" // a username reservation without an owner
 	case QuotaExempt, bus.Forward: // forwarders have limits of their own: see maxForwardBytes
 		return true
 	}
@@ -99,21 +98,24 @@ func previousRecord(state access.State, record any) any {
 	return nil
 }
 
-// chargeQuota checks that who may write to bucket, and adds the write to the bucket's last measured usage. The write consists
-// of the given number of records, with size bytes in total. who is zero for a service or an operator.
-func (c *storeCore) chargeQuota(who bus.UserKey, bucket string, exempt bool, records, size int) error {
+// chargeQuota checks that writer may use more space in bucket, and adds the write to the bucket's last measured usage.
+// The write consists of the given number of records, with size bytes in total. exempt skips the check. writer is zero
+// for a service or an operator, who count as admins.
+func (c *storeCore) chargeQuota(writer bus.UserKey, bucket string, exempt bool, records, size int) error {
 	role := bus.Admin
-	if who != (bus.UserKey{}) {
-		u, _, _ := c.State().User(who)
+	if writer != (bus.UserKey{}) {
+		u, _, _ := c.State().User(writer)
 		role = u.Role
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sample := c.bucketUsage[stream.Name(bucket)]
-	known := c.now().Sub(sample.at) < maxMeasurementAge
-	if err := checkBucketQuota(role, exempt, bucket, sample.UsedFraction(), known); err != nil {
+	isRecent := c.now().Sub(sample.at) < maxMeasurementAge
+	if err := checkBucketQuota(role, exempt, bucket, sample.UsedFraction(), isRecent); err != nil {
 		return err
 	}
+
 	sample.Messages += uint64(records)
 	sample.Bytes += uint64(size + records*recordOverhead)
 	c.bucketUsage[stream.Name(bucket)] = sample

@@ -105,11 +105,11 @@ func newTestStore(t *testing.T) (s *Store, r *fakeStream, alice bus.UserKey) {
 
 // removedMembership returns the record of a former member of the room ops.
 func removedMembership(s *Store, k bus.UserKey) bus.Membership {
-	return changeBy(s.caller, s.State()).Retire(newMembership(s, "ops", k, bus.Owner))
+	return transitionsBy(s.caller, s.State()).Retire(newMembership(s, "ops", k, bus.Owner))
 }
 
 func newMembership(s *Store, id bus.RoomID, k bus.UserKey, role bus.RoomRole) bus.Membership {
-	return changeBy(s.caller, s.State()).Add(bus.Membership{Room: id, User: k}, role, nil)
+	return transitionsBy(s.caller, s.State()).Add(bus.Membership{Room: id, User: k}, role, nil)
 }
 
 // An owner who is removed while being granted a temporary role ends up with only the temporary role.

@@ -22,12 +22,12 @@ type rewindRecord struct {
 // HasRewound reports whether the cursor of the read token hook has been reset for the restored room stream that was created at
 // streamCreated. See [Rewound].
 func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) (bool, error) {
-	m, err := s.Last(ctx, stream.Rewinds, hook.Hex())
+	msg, err := s.Last(ctx, stream.Rewinds, hook.Hex())
 	if err != nil {
 		return false, bus.E(bus.Unavailable, "%s: can't load the read token's saved position: %w", quorum.Fault(err), err)
 	}
-	var r rewindRecord
-	return m != nil && json.Unmarshal(m.Data, &r) == nil && r.Stream.Equal(streamCreated), nil
+	var record rewindRecord
+	return msg != nil && json.Unmarshal(msg.Data, &record) == nil && record.Stream.Equal(streamCreated), nil
 }
 
 // Rewound records that the reader of the read token hook has moved its cursor back after its room was restored from a backup.
@@ -36,10 +36,12 @@ func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time
 	if err := requireLevel(s.State(), stream.Level8, "cursors of read hooks need"); err != nil {
 		return err
 	}
+
 	value, err := json.Marshal(rewindRecord{1, streamCreated.UTC()})
 	if err != nil {
 		return bus.E(bus.Internal, "encode the cursor of a hook: %w", err)
 	}
+
 	a := s.newAttempt()
 	defer a.End()
 	if err := a.Put(ctx, stream.Rewinds, hook.Hex(), value); err != nil {

@@ -9,34 +9,47 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// RenewInvite gives a reusable invite a new token and a new expiry, and makes the caller its admin. The old token stops
-// working. The invite keeps its ID, and so its hosts, which no other invite can rebuild. An invite that has ended, in
-// whatever way, can be renewed too: the caller decides anew, as for a new invite, and nobody else has the new token.
-func (s *Store) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error) {
+// RenewInvite gives a reusable invite a new token and a new expiry, and makes the caller its responsible admin. The old
+// token stops working. The invite keeps its ID, and so its enrolled hosts, which can't be rebuilt with any other
+// invite.
+//
+// An invite that is no longer valid, for whatever reason, can be renewed too: the caller makes a fresh decision, as for
+// a new invite, and nobody else has the new token.
+func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRenewal) (bus.InviteCreated, error) {
 	token := newInviteToken()
 	token.id = id
-	info, _, err := s.updateReusableInvite(ctx, id, func(state access.State, i *access.ReusableInvite) (bool, error) {
-		if i.ID == "" {
+
+	info, _, err := s.updateReusableInvite(ctx, id, func(state access.State, invite *access.ReusableInvite) (bool, error) {
+		if invite.ID == "" {
 			return false, noReusableInviteError(id)
 		}
-		i.Reuse.MaxUses = cmp.Or(r.MaxUses, i.Reuse.MaxUses)
-		if err := s.checkRenewal(state, *i, r); err != nil {
+
+		invite.Reuse.MaxUses = cmp.Or(renewal.MaxUses, invite.Reuse.MaxUses)
+		if err := s.checkRenewal(state, *invite, renewal); err != nil {
 			return false, err
 		}
-		if i.CreatedBy != s.caller.Name {
-			i.TakenOverFrom = i.CreatedBy
+
+		// The invite's validity depends on the caller's admin role from here on.
+		if invite.CreatedBy != s.caller.Name {
+			invite.TakenOverFrom = invite.CreatedBy
 		}
-		i.CreatedBy = s.caller.Name
-		i.HeldSince = access.GrantTimestamp(state, s.caller.Key, "")
-		i.Status = bus.InviteOpen
-		i.Secret = token.hash()
+		invite.CreatedBy = s.caller.Name
+		invite.HeldSince = access.GrantTimestamp(state, s.caller.Key, "")
+
+		invite.Status = bus.InviteOpen
+		invite.Secret = token.hash()
 		if state.Level >= stream.Level10 {
-			i.SeenBy = []string{s.caller.Name}
+			invite.SeenBy = []string{s.caller.Name} // the admins who may know the token
 		}
-		i.ExpiresAt = *earlier(new(timestampOf(state).Add(cmp.Or(r.TTL, bus.DefaultInviteTTL))), i.Until)
+
+		// The invite never outlasts the access that it gives (Until).
+		invite.ExpiresAt = *earlier(new(timestampOf(state).Add(cmp.Or(renewal.TTL, bus.DefaultInviteTTL))), invite.Until)
 		return true, nil
 	})
-	if err == nil { // the barrier keeps anybody from joining with the old token after this call: see commitInvite
+
+	// A join with the old token may still be in flight. The barrier keeps it from being stored after this call returns:
+	// see commitInvite.
+	if err == nil {
 		err = s.core.barrier(ctx)
 	}
 	if err != nil {
@@ -45,20 +58,24 @@ func (s *Store) RenewInvite(ctx context.Context, id string, r bus.InviteRenewal)
 	return bus.InviteCreated{InviteInfo: info, Token: token.String()}, nil
 }
 
-func (s *Store) checkRenewal(state access.State, i access.ReusableInvite, r bus.InviteRenewal) error {
-	if err := (bus.NewInvite{Role: bus.Member, TTL: r.TTL, Reusable: &i.Reuse}).Validate(); err != nil {
+// checkRenewal returns an error if the renewal's settings are invalid, if the reusable invite can no longer be renewed,
+// or if it gives access for longer than the caller may.
+func (s *Store) checkRenewal(state access.State, invite access.ReusableInvite, renewal bus.InviteRenewal) error {
+	if err := (bus.NewInvite{Role: bus.Member, TTL: renewal.TTL, Reusable: &invite.Reuse}).Validate(); err != nil {
 		return err
 	}
-	refusal := func(reason string) *bus.Error {
-		return bus.E(bus.Conflict, "invite %s cannot be renewed: %s", i.ID, reason).WithHint("unibusctl invite create --help")
+
+	rejection := func(reason string) *bus.Error {
+		return bus.E(bus.Conflict, "invite %s cannot be renewed: %s", invite.ID, reason).WithHint("unibusctl invite create --help")
 	}
 	switch {
-	case i.RevokingSince != nil:
-		return refusal("its users are being revoked").WithHint("unibusctl invite withdraw %s --revoke-users", i.ID)
-	case hasOnlyArchivedRooms(state, i):
-		return refusal(roomsArchivedReason)
-	case hasPassed(i.Until, state.Now):
-		return refusal("the access that it gives has ended")
+	case invite.RevokingSince != nil:
+		return rejection("its users are being revoked").WithHint("unibusctl invite withdraw %s --revoke-users", invite.ID)
+	case hasOnlyArchivedRooms(state, invite):
+		return rejection(roomsArchivedReason)
+	case hasPassed(invite.Until, state.Now):
+		return rejection("the access that it gives has ended")
 	}
-	return access.MayDelegate(state, s.caller.Name, access.Delegation{Until: cmp.Or(i.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
+
+	return access.MayDelegate(state, s.caller.Name, access.Delegation{Until: cmp.Or(invite.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
 }

@@ -20,7 +20,7 @@ func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) 
 		if !r.Purged {
 			return bus.E(bus.Conflict, "room %s is not purged", id)
 		}
-		r.Returns = true
+		r.Returns = true // tells the services that the room is being restored
 		return nil
 	})
 }
@@ -35,24 +35,28 @@ func FinishUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error)
 		if r.Purged {
 			r.Purged = false
 			r.Returns = false
-			r.Holds = 0 // the stream is a new one, of another size
+			r.Holds = 0 // the size reserved by the old stream doesn't apply to the new one
 		}
 		return nil
 	})
 }
 
+// updatePurgedRoom applies edit to the record of room id, writes it, and waits until the change is confirmed. It
+// implements both steps of restoring a purged room.
 func updatePurgedRoom(ctx context.Context, s *Store, id bus.RoomID, edit func(*bus.Room) error) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		oldRoom, rev, ok := a.State().Room(id)
 		if !ok {
 			return Result{}, RoomNotFoundError(id)
 		}
-		r := oldRoom
-		if err := edit(&r); err != nil {
+
+		newRoom := oldRoom
+		if err := edit(&newRoom); err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
-		res.Already = r == oldRoom
+
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), newRoom, writeCondition{revision: rev})
+		res.Already = newRoom == oldRoom
 		res.What = fmt.Sprintf("room %s gets back what was purged", id)
 		return res, retryOnConflict(err)
 	})

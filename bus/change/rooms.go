@@ -44,7 +44,7 @@ func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey
 		if err := a.checkRoomOwner(state, owner); err != nil {
 			return Result{}, err
 		}
-		res, err := a.putMembership(ctx, changeBy(a.caller, state).Add(bus.Membership{Room: id, User: owner}, bus.Owner, nil), cond)
+		res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Add(bus.Membership{Room: id, User: owner}, bus.Owner, nil), cond)
 		res.What = fmt.Sprintf("room %s, owned by %s", id, state.NameOf(owner))
 		return res, err
 	})

@@ -269,7 +269,7 @@ func (a *Attempt) endMembership(
 	ctx context.Context, state access.State, id bus.RoomID, k bus.UserKey, cond writeCondition,
 ) error {
 	m, _, _ := state.Membership(id, k)
-	_, err := a.writeAndConfirm(ctx, access.MemberKey(id, k), changeBy(a.caller, state).Retire(m), cond)
+	_, err := a.writeAndConfirm(ctx, access.MemberKey(id, k), transitionsBy(a.caller, state).Retire(m), cond)
 	return retryOnConflict(err)
 }
 

@@ -14,7 +14,7 @@ import (
 // checkGrantedTopics returns an error if the grant g cannot turn the membership old into next, because of their topics.
 func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Membership) error {
 	name := state.NameOf(g.user)
-	changesTopics := g.namesTopics() && !g.Topics.Equal(old.Topics)
+	changesTopics := g.specifiesTopics() && !g.Topics.Equal(old.Topics)
 	// A membership has one set of topics, so a temporary grant with other topics would also change the topics of
 	// the role that outlasts it.
 	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
@@ -24,7 +24,7 @@ func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Member
 	case changesTopics && g.ExpiresAt != nil && hasLastingRole:
 		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, g.room).
 			WithHint("change the permanent role first: give --role %s and the topics, without --expires", cmp.Or(old.PermanentRole(), old.Role))
-	case !g.namesTopics() && next.Topics != nil && next.Role == bus.Owner:
+	case !g.specifiesTopics() && next.Topics != nil && next.Role == bus.Owner:
 		return limitedOwnerError(name, old, g.ExpiresAt)
 	case limitsItself && user.Role != bus.Admin: // a user could spend their whole quota of patterns, and then nobody else could limit them
 		return bus.E(bus.Forbidden,

@@ -231,7 +231,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch)
 		if p.NoAccount || u.Handle != oldUser.Handle {
 			u = syncGroupGrants(state, u, a.caller.Name)
 		}
-		u = withEndedTokens(oldUser, u, state.Now)
+		u = markEndedLogins(oldUser, u, state.Now)
 		if u.Machine {
 			if err := requireLevel(state, stream.Level8, "machines need"); err != nil {
 				return Result{}, err
@@ -374,7 +374,7 @@ func (s *Store) updateUser(
 		if err != nil {
 			return Result{}, err
 		}
-		u = withEndedTokens(oldUser, u, state.Now)
+		u = markEndedLogins(oldUser, u, state.Now)
 		if changed {
 			if err := a.checkUserChange(ctx, state, oldUser, u); err != nil {
 				return Result{}, err

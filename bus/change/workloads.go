@@ -130,7 +130,7 @@ func (s *Store) RevokeWorkloadLogin(ctx context.Context, k bus.UserKey, name str
 	})
 }
 
-// withEndedWorkloads is like withEndedTokens, for workload logins.
+// withEndedWorkloads is like markEndedLogins, for workload logins.
 func withEndedWorkloads(was, u bus.User, now time.Time) bus.User {
 	logins := slices.Clone(u.WorkloadLogins())
 	for i, w := range logins {
