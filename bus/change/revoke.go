@@ -18,15 +18,15 @@ const (
 	selfRotationWindow = 24 * time.Hour
 )
 
-// RevokePerson revokes user, given as a handle or a key, together with every key that the user has rotated to since. So a
-// thief who has rotated a stolen key has no access when RevokePerson returns.
+// RevokePerson revokes user, given as a handle or a key, together with every key that the user has rotated to since. So
+// a thief who has rotated a stolen key has no access when RevokePerson returns.
 //
-// For a handle, it revokes the person's newest key, whoever created it. For a key, it revokes only that key and the successors
-// that its holder created. If an admin has given the person a later key, that key remains valid and is returned in
-// Result.Kept.
+// For a handle, it revokes the person's newest key, whoever created it. For a key, it revokes only that key and the
+// successors that its holder created. If an admin has given the person a later key, that key remains valid and is
+// returned in Result.Kept.
 //
-// Both a revoke and a rotation use a compare-and-set over all users. If a rotation wins the race, RevokePerson sees the new
-// key and revokes that one.
+// Both a revocation and a rotation use a compare-and-set over all users. If a rotation wins the race, RevokePerson sees
+// the new key and revokes that one.
 func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 	for {
 		if err := s.core.ensureCurrent(ctx); err != nil {
@@ -36,13 +36,16 @@ func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 		if err != nil {
 			return Result{}, err
 		}
+
 		res, err := s.updateUser(ctx, lineage.Last, "revoked", func(state access.State, u *bus.User) (bool, error) {
+			// Start again if the user has rotated to another key since the lookup above.
 			lineage, err := state.Lineage(user)
 			if err != nil || lineage.Last != u.Key {
 				return false, cmp.Or(err, errReplaced)
 			}
 			return markRevoked(state, u), nil
 		})
+
 		if errors.Is(err, errReplaced) {
 			continue
 		}
@@ -56,10 +59,11 @@ func (s *Store) RevokePerson(ctx context.Context, user string) (Result, error) {
 // errReplaced means that the key to revoke has been replaced meanwhile.
 var errReplaced = errors.New("the key was replaced")
 
-// revokeRelatedKeys revokes the remaining keys of a person after their newest key has been revoked, and merges the results
-// into res. It revokes the new key of an unfinished rotation, so that the rotation cannot complete. It also revokes keys that
-// were just replaced, because their revocation may not be confirmed yet.
+// revokeRelatedKeys revokes the remaining keys of a user after their newest key has been revoked, and merges the
+// results into res. It revokes the new key of an unfinished rotation, so that the rotation cannot complete. It also
+// revokes keys that were just replaced, because their revocation may not be confirmed yet.
 func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, res Result) (Result, error) {
+	// Say in the summary if the revoked key isn't the one that was specified, or if a newer key stays valid.
 	if lineage.Last != lineage.Named {
 		res.Ended = lineage.Last
 		res.What += fmt.Sprintf(", with the key %s that replaced %s", lineage.Last, lineage.Named)
@@ -68,9 +72,10 @@ func (s *Store) revokeRelatedKeys(ctx context.Context, lineage access.Lineage, r
 		res.Kept = lineage.Kept
 		res.What += fmt.Sprintf("; an admin gave them another key, %s, which is not revoked", lineage.Kept)
 	}
+
 	for _, k := range s.core.State().RelatedKeys(lineage) {
-		more, err := s.RevokeUser(ctx, k)
-		res = res.merge(more)
+		keyResult, err := s.RevokeUser(ctx, k)
+		res = res.merge(keyResult)
 		if err != nil {
 			return res, err
 		}
@@ -85,19 +90,23 @@ func markRevoked(state access.State, u *bus.User) bool {
 	}
 	u.Status = bus.Revoked
 	u.RevokedAt = timestampOf(state)
-	u.Becomes = ""
+	u.Becomes = "" // cancels an unfinished rotation to this key
 	return true
 }
 
-// checkSelfRotationLimit refuses users who have replaced their own key too often.
+// checkSelfRotationLimit returns an error if user u has already replaced their own key maxSelfRotations times within
+// selfRotationWindow.
 func checkSelfRotationLimit(state access.State, u bus.User) error {
 	rotations := 0
-	since := state.Now.Add(-selfRotationWindow)
+	windowStart := state.Now.Add(-selfRotationWindow)
 	handle := u.Handle
-	for ok := true; ok && access.IsSelfRotated(u) && u.CreatedAt.After(since) &&
+
+	// Walk back through the former keys, for as long as the user created each one themselves within the window.
+	for ok := true; ok && access.IsSelfRotated(u) && u.CreatedAt.After(windowStart) &&
 		rotations < maxSelfRotations; rotations++ {
 		u, _, ok = state.User(*u.Rotates)
 	}
+
 	if rotations < maxSelfRotations {
 		return nil
 	}

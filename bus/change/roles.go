@@ -6,7 +6,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// checkRoleLevel returns an error if an older service may run, which would deny all access to a user with this role.
+// checkRoleLevel returns an error if the cluster's storage format level is too old for this role. An older service
+// would deny all access to a user who has it.
 func checkRoleLevel(state access.State, role bus.Role) error {
 	if role != bus.Auditor {
 		return nil
@@ -14,10 +15,10 @@ func checkRoleLevel(state access.State, role bus.Role) error {
 	return requireLevel(state, stream.Level9, "auditors need")
 }
 
-// checkRoleTakesEffect refuses to make u a member if a group would keep them an auditor.
+// checkRoleTakesEffect rejects a patch p that makes u a member, if a single sign-on group would keep them an auditor.
 func checkRoleTakesEffect(state access.State, u bus.User, p bus.UserPatch) error {
-	staysMember := p.Role != nil && *p.Role == bus.Member && !p.NoAccount
-	if _, group := state.RoleOf(u); group != "" && staysMember {
+	setsMemberWithSSO := p.Role != nil && *p.Role == bus.Member && !p.NoAccount
+	if _, group := state.RoleOf(u); group != "" && setsMemberWithSSO {
 		return bus.E(bus.Conflict, "%s is an auditor through the single sign-on group %q", u.Handle, group).
 			WithHint("remove the user from that group at the identity provider, or remove the group from sso.auditors in the access file")
 	}

@@ -14,37 +14,43 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// CreateRoom creates a room with its first owner. It first writes the room record, which grants no access, on condition that
-// the ID was never used. Then it writes the owner's membership. If it is interrupted in between, the room has no members, and
-// repeating the call completes it.
-func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey, o bus.RoomOptions) (Result, error) {
-	if err := o.Validate(); err != nil {
+// CreateRoom creates a room with its first owner, in two writes. If it is interrupted in between, the room has no
+// members, and repeating the call completes it.
+func (s *Store) CreateRoom(ctx context.Context, id bus.RoomID, owner bus.UserKey, opts bus.RoomOptions) (Result, error) {
+	if err := opts.Validate(); err != nil {
 		return Result{}, err
 	}
+
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		state := a.State()
-		if err := cmp.Or(a.checkRoomOwner(state, owner), checkRetentionLevel(state, o.Retention),
-			checkRestrictQueuesLevel(state, o.RestrictQueues)); err != nil {
+		if err := cmp.Or(a.checkRoomOwner(state, owner), checkRetentionLevel(state, opts.Retention),
+			checkRestrictQueuesLevel(state, opts.RestrictQueues)); err != nil {
 			return Result{}, err
 		}
-		if r, _, ok := state.Room(id); ok {
-			same := r.Settings() == o.Settings()
-			if !same || r.Creator != owner || len(state.Members(id)) > 0 || r.Status != bus.RoomActive {
-				return Result{}, roomExistsError(r)
+
+		// First write the room record, which grants no access, on condition that the ID was never used. An existing
+		// record is accepted only if an interrupted call with the same arguments may have left it.
+		if existing, _, ok := state.Room(id); ok {
+			hasSameSettings := existing.Settings() == opts.Settings()
+			if !hasSameSettings || existing.Creator != owner || len(state.Members(id)) > 0 || existing.Status != bus.RoomActive {
+				return Result{}, roomExistsError(existing)
 			}
 		} else if _, err := a.writeNewRoom(ctx, bus.Room{
-			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: o.Durable, Encrypted: o.Encrypted,
-			Description: o.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: o.Retention,
-			Begun:          o.Begun && state.Level >= stream.Level7,
-			RestrictQueues: o.RestrictQueues,
+			V: bus.RoomVersion, ID: id, Status: bus.RoomActive, Durable: opts.Durable, Encrypted: opts.Encrypted,
+			Description: opts.Description, Creator: owner, CreatedAt: a.timestamp(), Retention: opts.Retention,
+			Begun:          opts.Begun && state.Level >= stream.Level7,
+			RestrictQueues: opts.RestrictQueues,
 		}); err != nil {
 			return Result{}, err
 		}
+
+		// Then write the owner's membership. Check the owner again, against the state on which this write is based.
 		state, cond := a.beginMembershipWrite(ctx, id, owner)
 		if err := a.checkRoomOwner(state, owner); err != nil {
 			return Result{}, err
 		}
-		res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Add(bus.Membership{Room: id, User: owner}, bus.Owner, nil), cond)
+		res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Add(bus.Membership{Room: id, User: owner}, bus.Owner, nil /* no expiry */),
+			cond)
 		res.What = fmt.Sprintf("room %s, owned by %s", id, state.NameOf(owner))
 		return res, err
 	})
@@ -66,41 +72,50 @@ func (s *Store) MayOwnRoom(owner bus.UserKey) error {
 	return a.checkRoomOwner(a.State(), owner)
 }
 
+// checkRoomOwner returns an error if owner can't be added to another room, or if the caller's share of the users bucket
+// is full.
 func (a *Attempt) checkRoomOwner(state access.State, owner bus.UserKey) error {
 	if err := cmp.Or(requireActiveUser(state, owner), checkRoomLimit(state, owner)); err != nil {
 		return err
 	}
-	return a.chargeQuota(a.caller.Key, stream.Users, false, 0, 0)
+	return a.chargeQuota(a.caller.Key, stream.Users, false /* exempt */, 0 /* records */, 0 /* size */)
 }
 
-// PatchRoom changes the settings of a room.
-func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (Result, error) {
+// PatchRoom changes the settings of a room. If the patch restricts queue groups, it also closes the members'
+// connections that have the old permissions.
+func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		state := a.State()
 		oldRoom, rev, ok := state.Room(id)
 		if !ok {
 			return Result{}, RoomNotFoundError(id)
 		}
-		r, err := applyRoomPatch(state, oldRoom, p)
-		if err = cmp.Or(err, checkRevision(p.Revision, rev, string(id)),
-			checkRetentionLevel(state, r.Retention)); err != nil {
+
+		newRoom, err := applyRoomPatch(state, oldRoom, patch)
+		if err = cmp.Or(err, checkRevision(patch.Revision, rev, string(id)),
+			checkRetentionLevel(state, newRoom.Retention)); err != nil {
 			return Result{}, err
 		}
-		if p.GrantTo != nil && r.Status == bus.RoomActive {
-			if r, err = withGrantTo(state, a.caller, oldRoom, r); err != nil {
+		if patch.GrantTo != nil && newRoom.Status == bus.RoomActive {
+			if newRoom, err = withGrantTo(state, a.caller, oldRoom, newRoom); err != nil {
 				return Result{}, err
 			}
 		}
-		if state.Level >= stream.Level7 && r.ReservedBytes() > oldRoom.ReservedBytes() && a.caller.Key != (bus.UserKey{}) {
-			r.Payer = a.caller.Key
+
+		// The user who raises the room's size limit is charged for its storage.
+		if state.Level >= stream.Level7 && newRoom.ReservedBytes() > oldRoom.ReservedBytes() && a.caller.Key != (bus.UserKey{}) {
+			newRoom.Payer = a.caller.Key
 		}
-		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
-		res.Already = r == oldRoom
+
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), newRoom, writeCondition{revision: rev})
+		res.Already = newRoom == oldRoom
 		res.What = fmt.Sprintf("changed room %s", id)
 		if res.Already {
 			res.What = fmt.Sprintf("already_so: room %s", id)
 		}
-		if p.RestrictQueues != nil && r.RestrictQueues { // also when repeated, so that an unproven change can be proven
+
+		// Check the connections even if nothing changed, so that repeating an unconfirmed change confirms it.
+		if patch.RestrictQueues != nil && newRoom.RestrictQueues {
 			return a.closeStaleConnections(ctx, res, retryOnConflict(err), presentMembers(a.State(), id)...)
 		}
 		return res, retryOnConflict(err)
@@ -112,60 +127,67 @@ func (s *Store) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (
 // archived. Otherwise its former members can still read them.
 func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
-		r, rev, ok := a.State().Room(id)
+		room, rev, ok := a.State().Room(id)
 		if !ok {
 			return Result{}, RoomNotFoundError(id)
 		}
-		already := r.Status == bus.RoomArchived
+
+		wasArchived := room.Status == bus.RoomArchived
 		if purge {
-			r.Purged = true
-			r.Returns = false
+			room.Purged = true
+			room.Returns = false // cancels a restore in progress
 		}
-		if !already {
+		if !wasArchived {
 			now := a.timestamp()
-			r.Status = bus.RoomArchived
-			r.ArchivedAt = &now
+			room.Status = bus.RoomArchived
+			room.ArchivedAt = &now
 		}
-		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
-		res.Already = already
+
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), room, writeCondition{revision: rev})
+		res.Already = wasArchived
 		res.What = fmt.Sprintf("archived room %s", id)
-		if already {
+		if wasArchived {
 			res.What = fmt.Sprintf("already_archived room %s", id)
 		}
 		return a.closeStaleConnections(ctx, res, retryOnConflict(err), presentMembers(a.State(), id)...)
 	})
 }
 
-// HideMessage marks message seq of a durable room as deleted. The room may be archived. To save space, it also drops the
-// deletion marks of messages before oldest, which no node stores any more.
-func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint64) (Result, error) {
+// HideMessage marks message seq of a durable room as deleted. The room may be archived. To save space, it also drops
+// the deletion marks of messages before oldestSeq, which no node stores any more.
+func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldestSeq uint64) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		state := a.State()
-		r, rev, ok := state.Room(id)
+		room, rev, ok := state.Room(id)
 		switch {
 		case !ok:
 			return Result{}, RoomNotFoundError(id)
-		case !r.Durable:
+		case !room.Durable:
 			return Result{}, NotDurableError(id)
 		}
+
+		// The list of deletions has a size limit. Ordinary members may use only half of it. Otherwise one member could
+		// fill the list, and nobody could delete a leaked password.
 		limit := bus.MaxSequences
 		if state.Level >= stream.Level7 {
 			limit = bus.MaxDeletedSetBytes
 		}
-		u, _, _ := state.User(a.caller.Key)
-		m, _, _ := state.Membership(id, a.caller.Key)
-		if a.caller.Key != (bus.UserKey{}) && u.Role != bus.Admin && m.Role != bus.Owner {
-			limit /= 2 // otherwise one member could fill the list, and nobody could delete a leaked password
+		callerUser, _, _ := state.User(a.caller.Key)
+		callerMembership, _, _ := state.Membership(id, a.caller.Key)
+		if a.caller.Key != (bus.UserKey{}) && callerUser.Role != bus.Admin && callerMembership.Role != bus.Owner {
+			limit /= 2
 		}
-		already := r.Hidden.Has(seq)
+
+		wasDeleted := room.Hidden.Has(seq)
 		var err error
-		if r.Hidden, err = r.Hidden.From(oldest).With(seq, limit); err != nil {
+		if room.Hidden, err = room.Hidden.From(oldestSeq).With(seq, limit); err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
-		res.Already = already
+
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), room, writeCondition{revision: rev})
+		res.Already = wasDeleted
 		res.What = fmt.Sprintf("hidden message %d of room %s", seq, id)
-		if already {
+		if wasDeleted {
 			res.What = "already_" + res.What
 		}
 		return res, retryOnConflict(err)
@@ -176,14 +198,15 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldest uint
 // with the ones recorded earlier. Below storage format level 7 it records nothing.
 func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nodes []string) ([]string, error) {
 	room, _, _ := s.State().Room(id)
-	kept := nodesKeeping(room.Unerased, seq)
-	more := slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return slices.Contains(kept, n) })
-	all := slices.Sorted(slices.Values(slices.Concat(kept, more)))
-	if len(more) == 0 || s.State().Level < stream.Level7 {
+	recorded := nodesWithUnerased(room.Unerased, seq)
+	newNodes := slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return slices.Contains(recorded, n) })
+	all := slices.Sorted(slices.Values(slices.Concat(recorded, newNodes)))
+	if len(newNodes) == 0 || s.State().Level < stream.Level7 {
 		return all, nil
 	}
+
 	return all, s.editUnerased(ctx, id, func(unerased bus.UnerasedMessages) (err error) {
-		for _, node := range more {
+		for _, node := range newNodes {
 			if unerased[node], err = unerased[node].With(seq, bus.MaxSequences); err != nil {
 				return err
 			}
@@ -192,11 +215,13 @@ func (s *Store) MarkUnerased(ctx context.Context, id bus.RoomID, seq uint64, nod
 	})
 }
 
-// MarkRefilled records that a node was wiped and resynced from the others, so it no longer has any deleted message.
+// MarkRefilled records that a node was wiped and resynced from its peers, so it no longer has any deleted message.
 func (s *Store) MarkRefilled(ctx context.Context, node string) error {
-	isNode := func(name string, _ bus.Sequences) bool { // a server that was away for long is known by its id only
+	// A server that was offline for long is known only by its peer ID.
+	isNode := func(name string, _ bus.Sequences) bool {
 		return name == node || strings.Contains(name, "peerID: "+sys.PeerID(node))
 	}
+
 	for _, r := range s.State().Rooms() {
 		if r.Unerased == nil {
 			continue
@@ -208,10 +233,12 @@ func (s *Store) MarkRefilled(ctx context.Context, node string) error {
 	return nil
 }
 
-func nodesKeeping(unerased *bus.UnerasedMessages, seq uint64) (nodes []string) {
+// nodesWithUnerased returns the nodes that may still have the deleted message seq on disk, according to unerased, which
+// may be nil.
+func nodesWithUnerased(unerased *bus.UnerasedMessages, seq uint64) (nodes []string) {
 	if unerased != nil {
-		for node, kept := range *unerased {
-			if kept.Has(seq) {
+		for node, sequences := range *unerased {
+			if sequences.Has(seq) {
 				nodes = append(nodes, node)
 			}
 		}
@@ -219,24 +246,29 @@ func nodesKeeping(unerased *bus.UnerasedMessages, seq uint64) (nodes []string) {
 	return nodes
 }
 
+// editUnerased applies edit to room id's list of the deleted messages that each node may still have on disk, and writes
+// the room's record. edit gets a copy of the list, which is never nil.
 func (s *Store) editUnerased(ctx context.Context, id bus.RoomID, edit func(unerased bus.UnerasedMessages) error) error {
 	_, err := s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
-		r, rev, ok := a.State().Room(id)
+		room, rev, ok := a.State().Room(id)
 		if !ok {
 			return Result{}, RoomNotFoundError(id)
 		}
+
 		unerased := bus.UnerasedMessages{}
-		if r.Unerased != nil {
-			maps.Copy(unerased, *r.Unerased)
+		if room.Unerased != nil {
+			maps.Copy(unerased, *room.Unerased)
 		}
 		if err := edit(unerased); err != nil {
 			return Result{}, err
 		}
-		r.Unerased = nil
+
+		room.Unerased = nil
 		if len(unerased) > 0 {
-			r.Unerased = &unerased
+			room.Unerased = &unerased
 		}
-		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), r, writeCondition{revision: rev})
+
+		res, err := a.writeAndConfirm(ctx, access.RoomKey(id), room, writeCondition{revision: rev})
 		return res, retryOnConflict(err)
 	})
 	return err
@@ -280,20 +312,24 @@ func requireActiveRoom(state access.State, id bus.RoomID) error {
 	return nil
 }
 
+// requireActiveUser returns an error if user k can't be added to rooms: the user is unknown, revoked or a webhook, or k
+// is the new key of a rotation that hasn't replaced the old key yet. Suspended and expired users are accepted.
 func requireActiveUser(state access.State, k bus.UserKey) error {
-	u, _, ok := state.User(k)
+	user, _, ok := state.User(k)
 	if !ok {
 		return state.UserNotFoundError(k)
 	}
-	if !u.Kind().MayJoinRooms() {
-		return hookNotAllowedError(u)
+	if !user.Kind().MayJoinRooms() {
+		return hookNotAllowedError(user)
 	}
-	if u.Status == bus.Revoked {
-		return bus.E(bus.Conflict, "%s is revoked", u.Handle).WithHint("unibusctl user show %s", u.Handle)
+	if user.Status == bus.Revoked {
+		return bus.E(bus.Conflict, "%s is revoked", user.Handle).WithHint("unibusctl user show %s", user.Handle)
 	}
-	if u.Becomes != "" { // the new key of a rotation, which gives it the rooms of the old one
-		if old, _, _ := state.User(*u.Rotates); old.RotatedTo == nil {
-			return checkUserMutable(u)
+
+	// The rotation will give the new key the rooms of the old one.
+	if user.Becomes != "" {
+		if old, _, _ := state.User(*user.Rotates); old.RotatedTo == nil {
+			return checkUserMutable(user) // returns the "rotation is not finished" error
 		}
 	}
 	return nil
@@ -302,16 +338,17 @@ func requireActiveUser(state access.State, k bus.UserKey) error {
 // checkRoomLimit returns an error if user k is already in bus.MaxRoomsPerUser rooms. The permissions for more rooms would not
 // fit into one connection. The limit of a user with a default account is zero.
 func checkRoomLimit(state access.State, k bus.UserKey) error {
-	a, err := state.Access(k)
+	userAccess, err := state.Access(k)
 	if err != nil {
 		return err
 	}
-	if a != nil && a.User.DefaultAccount != "" {
-		return bus.E(bus.Conflict, "%s has a default account, and so cannot be a member of rooms", a.User.Handle).
-			WithHint("an admin runs: unibusctl user set %s --no-default-account", a.User.Handle)
+
+	if userAccess != nil && userAccess.User.DefaultAccount != "" {
+		return bus.E(bus.Conflict, "%s has a default account, and so cannot be a member of rooms", userAccess.User.Handle).
+			WithHint("an admin runs: unibusctl user set %s --no-default-account", userAccess.User.Handle)
 	}
-	if a != nil && len(a.Rooms) >= bus.MaxRoomsPerUser {
-		return bus.E(bus.Conflict, "%s is in %d rooms, the most a user may be in", a.User.Handle, len(a.Rooms))
+	if userAccess != nil && len(userAccess.Rooms) >= bus.MaxRoomsPerUser {
+		return bus.E(bus.Conflict, "%s is in %d rooms, the most a user may be in", userAccess.User.Handle, len(userAccess.Rooms))
 	}
 	return nil
 }

@@ -11,253 +11,287 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// RotateUser gives a person's handle, role and rooms to a new key and revokes the old
-// one. The old key may be revoked already, for example after a theft.
+// RotateUser gives a user's name, role and rooms to the new key to, and revokes the old key from. The old key may be
+// revoked already, for example after a theft.
 //
-// Each step is a compare-and-set. After an interruption the same call, or the
-// reconciler, continues with the next step:
+// Each step is a compare-and-set. After an interruption the same call, or Reconcile, continues with the next step:
 //
-//  1. Write the new key's record as suspended. This grants nothing, but reserves the key.
-//     A later call writes it again, because the old key may have changed meanwhile.
+//  1. Write the new key's record as suspended. This grants nothing, but reserves the key. A later call writes it again,
+//     because the old key may have changed meanwhile.
 //  2. Write the new key's memberships. They grant nothing, because the user is suspended.
-//  3. Write the old key's record as revoked, with the new key as its successor.
-//     From here on the person has no access until step 4.
+//  3. Write the old key's record as revoked, with the new key as its successor. From here on the user has no access
+//     until step 4.
 //  4. Write the new key's record with the former status of the old key.
 //  5. Write the old key's memberships as removed. This only cleans up.
 //
 // An admin, even the last one, lacks access only between steps 3 and 4.
-func (s *Store) RotateUser(ctx context.Context, from, to bus.UserKey) (Result, error) {
-	return s.RotateUserWithAdmissions(ctx, from, to, nil)
+func (s *Store) RotateUser(ctx context.Context, oldKey, newKey bus.UserKey) (Result, error) {
+	return s.RotateUserWithAdmissions(ctx, oldKey, newKey, nil)
 }
 
 // RotateUserWithAdmissions is like RotateUser, but also stores an admission for each encrypted room in admissions. An
 // admission is the old key's request that the room's owners share the room key with the new key.
-func (s *Store) RotateUserWithAdmissions(ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte) (Result, error) {
-	if from == to {
+func (s *Store) RotateUserWithAdmissions(ctx context.Context, oldKey, newKey bus.UserKey, admissions map[bus.RoomID][]byte) (Result, error) {
+	if oldKey == newKey {
 		return Result{}, bus.E(bus.Invalid, "the new key must differ from the old one")
 	}
-	return s.withRetry(ctx, from.Hex(), func(a *Attempt) (Result, error) {
-		before := a.State()
-		already, err := a.registerNewKey(ctx, from, to)
+
+	return s.withRetry(ctx, oldKey.Hex(), func(a *Attempt) (Result, error) {
+		// Prepare the new key, which has no access yet.
+		initialState := a.State()
+		wasFinished, err := a.registerNewKey(ctx, oldKey, newKey)
 		if err != nil {
-			return Result{}, a.unfinishedRotationError(from, err)
+			return Result{}, a.unfinishedRotationError(oldKey, err)
 		}
-		what := fmt.Sprintf("rotated %s from %s to %s", a.State().NameOf(to), from, to)
-		moved, err := a.copyMemberships(ctx, from, to, admissions)
+		summary := fmt.Sprintf("rotated %s from %s to %s", a.State().NameOf(newKey), oldKey, newKey)
+		copied, err := a.copyMemberships(ctx, oldKey, newKey, admissions)
 		if err != nil {
-			return Result{What: what}, a.unfinishedRotationError(from, err)
+			return Result{What: summary}, a.unfinishedRotationError(oldKey, err)
 		}
-		revoked, err := a.revokeOldKey(ctx, from, to, before)
+
+		// Revoke the old key. Then copy again, because somebody may have removed the user from a room just before that.
+		revocation, err := a.revokeOldKey(ctx, oldKey, newKey, initialState)
 		if err != nil {
-			return Result{What: what}, err
+			return Result{What: summary}, err
 		}
-		if _, err := a.copyMemberships(ctx, from, to, admissions); err != nil { // somebody may have removed the user right before step 3
-			return Result{What: what}, err
+		if _, err := a.copyMemberships(ctx, oldKey, newKey, admissions); err != nil {
+			return Result{What: summary}, err
 		}
-		res, err := a.finishRotation(ctx, from, to)
-		res.Closed = revoked.Closed
-		res.Already = already && moved == 0
-		res.What = what
+
+		// Activate the new key, and close the old key's connections.
+		res, err := a.finishRotation(ctx, oldKey, newKey)
+		res.Closed = revocation.Closed
+		res.Already = wasFinished && copied == 0
+		res.What = summary
 		if res.Already {
 			res.What = "already_" + res.What
 		}
-		return a.closeStaleConnections(ctx, res, err, from)
+		return a.closeStaleConnections(ctx, res, err, oldKey)
 	})
 }
 
-// unfinishedRotationError turns an *Unproven error into a bus.Unavailable error if the old key from has not been revoked yet
+// unfinishedRotationError turns an *Unproven error into a bus.Unavailable error if oldKey has not been revoked yet
 // (step 3 of RotateUser). Otherwise callers would treat the rotation as done, although the old key is still valid and
 // Reconcile would not finish it. Other errors are returned unchanged.
-func (a *Attempt) unfinishedRotationError(from bus.UserKey, err error) error {
-	u := new(Unproven)
-	if old, _, _ := a.State().User(from); old.RotatedTo != nil || !errors.As(err, &u) {
+func (a *Attempt) unfinishedRotationError(oldKey bus.UserKey, err error) error {
+	unconfirmed := new(Unproven)
+	if old, _, _ := a.State().User(oldKey); old.RotatedTo != nil || !errors.As(err, &unconfirmed) {
 		return err
 	}
 	return bus.E(bus.Unavailable, "the key rotation has started, but the old key isn't revoked yet: still waiting for %s",
-		u.Waiting[0].Instance).
+		unconfirmed.Waiting[0].Instance).
 		WithHint("repeat the command")
 }
 
-// registerNewKey writes the record of the new key to as suspended (step 1 of RotateUser). already reports whether the rotation
-// had been completed before.
-func (a *Attempt) registerNewKey(ctx context.Context, from, to bus.UserKey) (already bool, err error) {
+// registerNewKey starts a key rotation by writing a suspended user record for newKey (step 1 of RotateUser). already
+// reports whether the rotation had been completed before.
+func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey) (already bool, err error) {
 	state, cond := a.beginUserWrite(ctx)
-	old, _, ok := state.User(from)
+	oldUser, _, ok := state.User(oldKey)
 	if !ok {
-		return false, state.UserNotFoundError(from)
+		return false, state.UserNotFoundError(oldKey)
 	}
-	if old.RotatedTo != nil && *old.RotatedTo != to {
-		return false, bus.E(bus.Conflict, "the key of %s has already been replaced by %s", old.Handle, *old.RotatedTo).
-			WithHint("unibusctl user rotate %s --sign-pub KEY", *old.RotatedTo)
+	if oldUser.RotatedTo != nil && *oldUser.RotatedTo != newKey {
+		return false, bus.E(bus.Conflict, "the key of %s has already been replaced by %s", oldUser.Handle, *oldUser.RotatedTo).
+			WithHint("unibusctl user rotate %s --sign-pub KEY", *oldUser.RotatedTo)
 	}
-	if known, _, ok := state.User(to); ok && known.Rotates != nil && *known.Rotates == from {
-		if known.Status == bus.Revoked {
-			return false, successorRevokedError(to)
+
+	// The new key must be unused, unless an earlier call for this rotation has registered it.
+	if existing, _, ok := state.User(newKey); ok && existing.Rotates != nil && *existing.Rotates == oldKey {
+		if existing.Status == bus.Revoked {
+			return false, successorRevokedError(newKey)
 		}
-		if known.Becomes == "" || old.RotatedTo != nil {
-			return known.Becomes == "", nil
+
+		// Keep the record if the rotation is complete (Becomes is empty), or has already revoked the old key.
+		if existing.Becomes == "" || oldUser.RotatedTo != nil {
+			return existing.Becomes == "", nil
 		}
-	} else if state.Unreadable(to.Hex()) != nil {
-		return false, state.UserNotFoundError(to)
-	} else if err := requireUnregistered(state, to); err != nil {
+	} else if state.Unreadable(newKey.Hex()) != nil {
+		return false, state.UserNotFoundError(newKey)
+	} else if err := requireUnregistered(state, newKey); err != nil {
 		return false, err
 	}
-	if old.Becomes != "" || !old.Kind().MayBeChanged() {
-		return false, checkUserMutable(old)
+
+	// A webhook's key can't be rotated, nor can the new key of an unfinished rotation.
+	if oldUser.Becomes != "" || !oldUser.Kind().MayBeChanged() {
+		return false, checkUserMutable(oldUser)
 	}
-	u := successorRecord(old, to, a.caller.Name, a.timestamp())
-	if a.caller.Key == from {
-		err = checkSelfRotationLimit(state, old)
-	} else { // the caller may hold the new key, and so gets all that the user has
-		err = mayChangeUser(state, a.caller, bus.User{}, u)
+
+	newUser := successorRecord(oldUser, newKey, a.caller.Name, a.timestamp())
+	if a.caller.Key == oldKey {
+		err = checkSelfRotationLimit(state, oldUser)
+	} else { // the caller may hold the new key, and so must be allowed to grant all that the user has
+		err = mayChangeUser(state, a.caller, bus.User{}, newUser)
 	}
 	if err != nil {
 		return false, err
 	}
-	_, err = a.writeAndConfirm(ctx, to.Hex(), u, cond)
+
+	_, err = a.writeAndConfirm(ctx, newKey.Hex(), newUser, cond)
 	return false, retryOnConflict(err)
 }
 
-// successorRecord returns the initial user record for the key to, which replaces old in a rotation. It copies all of old, so
-// that fields added in the future carry over unless they are cleared here.
-func successorRecord(old bus.User, to bus.UserKey, by string, at time.Time) bus.User {
-	u := withEndedWorkloads(old, old, at) // the new key must not revive workload logins that ended under the old key
-	u.Key = to
-	u.CreatedAt = at
-	u.CreatedBy = by
-	u.EncryptionKey = nil
-	u.RevokedAt = nil
-	u.RotatedTo = nil
-	u.Tokens = nil // a thief of the old key may have created them
-	if by != old.Key.NKey() {
-		u.KeyDisabled = false // the holder of a disabled key must not be able to get a working one
+// successorRecord returns the initial user record for newKey, which replaces oldUser's key in a rotation. It copies all
+// of oldUser, so that fields added in the future carry over unless they are cleared here.
+func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now time.Time) bus.User {
+	next := withEndedWorkloads(oldUser, oldUser, now) // the new key must not revive workload logins that ended under the old key
+	next.Key = newKey
+	next.CreatedAt = now
+	next.CreatedBy = createdBy
+	next.EncryptionKey = nil
+	next.RevokedAt = nil
+	next.RotatedTo = nil
+	next.Tokens = nil // a thief of the old key may have created them
+	if createdBy != oldUser.Key.NKey() {
+		next.KeyDisabled = false // the holder of a disabled key must not be able to get a working one
 	}
-	u.Status = bus.Suspended
-	u.Rotates = &old.Key
-	u.Becomes = bus.Active
-	if old.Status == bus.Suspended {
-		u.Becomes = bus.Suspended // a suspended user stays suspended with the new key
+
+	// The new key stays suspended until the rotation finishes, and then gets the status in Becomes.
+	next.Status = bus.Suspended
+	next.Rotates = &oldUser.Key
+	next.Becomes = bus.Active
+	if oldUser.Status == bus.Suspended {
+		next.Becomes = bus.Suspended // a suspended user stays suspended with the new key
 	}
-	// Only the order of these two times says that the revoke came first, and clocks differ.
-	if old.RevokedAt != nil && !old.RevokedAt.Before(at) {
-		u.CreatedAt = old.RevokedAt.Add(time.Millisecond)
+	// Only the order of these two times shows that the revocation came before the new key, and clocks differ.
+	if oldUser.RevokedAt != nil && !oldUser.RevokedAt.Before(now) {
+		next.CreatedAt = oldUser.RevokedAt.Add(time.Millisecond)
 	}
-	return u
+	return next
 }
 
-// movedMembership returns a copy of m for the user's new key to. Like successorRecord, it copies the whole record. It replaces
-// the admission to an encrypted room, because an admission is valid for only one key.
-func movedMembership(m bus.Membership, to bus.UserKey, admission []byte) bus.Membership {
-	m.User = to
+// movedMembership returns a copy of m for the user's new key. Like successorRecord, it copies the whole record. It
+// replaces the admission to an encrypted room, because an admission is valid for only one key.
+func movedMembership(m bus.Membership, newKey bus.UserKey, admission []byte) bus.Membership {
+	m.User = newKey
 	m.Admission = admission
 	return m
 }
 
-// copyMemberships copies the memberships of the old key from to the new key to (step 2 of RotateUser), and returns the number
-// that it wrote. Once the old key is revoked, changes made directly to the new key's memberships are preserved. Until the new
-// key is active, later changes to the old key's memberships are still copied, because revokeOldKey may have missed them.
+// copyMemberships copies a user's memberships from oldKey to newKey (step 2 of RotateUser), and returns the number of
+// records that it wrote. admissions has the new key's admissions to encrypted rooms.
+//
+// Once the old key is revoked, changes made directly to the new key's memberships are preserved. Until the new key is
+// active, later changes to the old key's memberships are still copied, because revokeOldKey may have missed them.
 func (a *Attempt) copyMemberships(
-	ctx context.Context, from, to bus.UserKey, admissions map[bus.RoomID][]byte,
-) (moved int, err error) {
-	if u, _, _ := a.State().User(to); u.IsReclaimed() { // a rebuilt host gets only the rooms of its invite
+	ctx context.Context, oldKey, newKey bus.UserKey, admissions map[bus.RoomID][]byte,
+) (written int, err error) {
+	if u, _, _ := a.State().User(newKey); u.IsReclaimed() { // a rebuilt host gets only the rooms of its invite
 		return 0, nil
 	}
-	// Another call may be faster, and step 5 ends the memberships of the old key.
-	keepCopy := func(state access.State, original, copied uint64) bool {
-		old, _, _ := state.User(from)
-		u, _, _ := state.User(to)
-		return old.RotatedTo != nil && (u.Becomes == "" || copied > original)
+	// Once the old key is revoked, keep the new key's record if that key is active or its record is newer. A concurrent
+	// call may be further along, and the last step of a rotation removes the old key's memberships.
+	mustKeepTarget := func(state access.State, sourceRev, targetRev uint64) bool {
+		oldUser, _, _ := state.User(oldKey)
+		newUser, _, _ := state.User(newKey)
+		return oldUser.RotatedTo != nil && (newUser.Becomes == "" || targetRev > sourceRev)
 	}
 	isLive := func(m bus.Membership) bool { return m.Status == bus.Present || m.Status == bus.Invited }
-	for _, m := range a.State().MembershipsOf(to) { // rooms that the old key has lost since an earlier attempt
-		state, cond := a.beginMembershipWrite(ctx, m.Room, to)
-		target, copied, _ := state.Membership(m.Room, to)
-		source, original, _ := state.Membership(m.Room, from)
-		if !isLive(target) || isLive(source) || keepCopy(state, original, copied) {
+
+	// Remove the new key from the rooms that the old key has lost since an earlier attempt.
+	for _, m := range a.State().MembershipsOf(newKey) {
+		state, cond := a.beginMembershipWrite(ctx, m.Room, newKey)
+		target, targetRev, _ := state.Membership(m.Room, newKey)
+		source, sourceRev, _ := state.Membership(m.Room, oldKey)
+		if !isLive(target) || isLive(source) || mustKeepTarget(state, sourceRev, targetRev) {
 			continue
 		}
-		if err := a.endMembership(ctx, state, m.Room, to, cond); err != nil {
-			return moved, err
+		if err := a.endMembership(ctx, state, m.Room, newKey, cond); err != nil {
+			return written, err
 		}
-		moved++
+		written++
 	}
-	for _, m := range a.State().MembershipsOf(from) {
-		if m.Through != "" && m.ExpiresAt != nil { // access granted through another room must be requested again
+
+	// Copy the old key's memberships and invitations.
+	for _, m := range a.State().MembershipsOf(oldKey) {
+		// Access granted through another room must be requested again, so treat it as expired.
+		if m.Through != "" && m.ExpiresAt != nil {
 			m.Membership = m.At(*m.ExpiresAt)
 		}
 		room, _, _ := a.State().Room(m.Room)
 		if !isLive(m.Membership) || room.Purged { // an archived room stays readable for its last members
 			continue
 		}
-		state, cond := a.beginMembershipWrite(ctx, m.Room, to)
-		target, copied, ok := state.Membership(m.Room, to)
-		updated := movedMembership(m.Membership, to, admissions[m.Room])
-		if updated.Admission == nil && isLive(target) { // the reconciler passes no admissions
+
+		state, cond := a.beginMembershipWrite(ctx, m.Room, newKey)
+		target, targetRev, ok := state.Membership(m.Room, newKey)
+		updated := movedMembership(m.Membership, newKey, admissions[m.Room])
+		if updated.Admission == nil && isLive(target) { // Reconcile passes no admissions
 			updated.Admission = target.Admission
 		}
-		if keepCopy(state, m.Revision, copied) || (ok && reflect.DeepEqual(target, updated)) {
+		if mustKeepTarget(state, m.Revision, targetRev) || (ok && reflect.DeepEqual(target, updated)) {
 			continue
 		}
-		if _, err := a.writeMembership(ctx, updated, cond); err != nil { // no check of the pattern limit: a copy adds no patterns
-			return moved, err
+
+		// The limit on topic patterns isn't checked, because a copy adds no patterns.
+		if _, err := a.writeMembership(ctx, updated, cond); err != nil {
+			return written, err
 		}
-		moved++
+		written++
 	}
-	return moved, nil
+
+	return written, nil
 }
 
-// revokeOldKey revokes the key from, and records the key to as its successor (step 3 of RotateUser). before is the state at
-// the start of the rotation. If the old key's record or memberships have changed since, it returns errRaced to restart the
-// rotation, which could otherwise restore rights that were removed meanwhile.
-func (a *Attempt) revokeOldKey(ctx context.Context, from, to bus.UserKey, before access.State) (Result, error) {
-	state, cond := a.beginUserWrite(ctx) // nobody may revoke the new key meanwhile: it may belong to the last admin
-	old, rev, ok := state.User(from)
+// revokeOldKey revokes oldKey, and records newKey as its successor (step 3 of RotateUser). initialState is the state at
+// the start of the rotation. If the old key's record or memberships have changed since, it returns errRaced to restart
+// the rotation, which could otherwise restore permissions that were removed meanwhile.
+func (a *Attempt) revokeOldKey(ctx context.Context, oldKey, newKey bus.UserKey, initialState access.State) (Result, error) {
+	// The write's condition covers all users, so nobody can revoke the new key meanwhile. It may belong to the last
+	// admin.
+	state, cond := a.beginUserWrite(ctx)
+	oldUser, rev, ok := state.User(oldKey)
 	if !ok {
-		return Result{}, state.UserNotFoundError(from)
+		return Result{}, state.UserNotFoundError(oldKey)
 	}
-	if u, _, ok := state.User(to); !ok || u.Status == bus.Revoked {
-		return Result{}, successorRevokedError(to)
+	if u, _, ok := state.User(newKey); !ok || u.Status == bus.Revoked {
+		return Result{}, successorRevokedError(newKey)
 	}
-	_, was, _ := before.User(from)
-	same := rev == was && state.NewestMembership(from) == before.NewestMembership(from)
-	if (old.RotatedTo == nil && !same) || (old.RotatedTo != nil && *old.RotatedTo != to) {
+
+	_, initialRev, _ := initialState.User(oldKey)
+	isUnchanged := rev == initialRev && state.NewestMembership(oldKey) == initialState.NewestMembership(oldKey)
+	if (oldUser.RotatedTo == nil && !isUnchanged) || (oldUser.RotatedTo != nil && *oldUser.RotatedTo != newKey) {
 		return Result{}, errRaced
 	}
-	if old.Status != bus.Revoked {
-		old.Status = bus.Revoked
-		old.RevokedAt = timestampOf(state)
+
+	if oldUser.Status != bus.Revoked {
+		oldUser.Status = bus.Revoked
+		oldUser.RevokedAt = timestampOf(state)
 	}
-	old.RotatedTo = &to
-	// The record is written even without a change, which proves it again.
-	res, err := a.writeAndConfirm(ctx, from.Hex(), old, cond)
+	oldUser.RotatedTo = &newKey
+	// The record is written even without a change, which confirms it again.
+	res, err := a.writeAndConfirm(ctx, oldKey.Hex(), oldUser, cond)
 	return res, retryOnConflict(err)
 }
 
 // finishRotation activates the new key and removes the old key's memberships (steps 4 and 5 of RotateUser). Reconcile also
 // runs it for rotations that were interrupted after the old key was revoked.
-func (a *Attempt) finishRotation(ctx context.Context, from, to bus.UserKey) (Result, error) {
+func (a *Attempt) finishRotation(ctx context.Context, oldKey, newKey bus.UserKey) (Result, error) {
 	state, cond := a.beginUserWrite(ctx)
-	u, _, ok := state.User(to)
+	newUser, _, ok := state.User(newKey)
 	if !ok {
-		return Result{}, state.UserNotFoundError(to)
+		return Result{}, state.UserNotFoundError(newKey)
 	}
-	if u.Status == bus.Revoked {
-		return Result{}, successorRevokedError(to)
+	if newUser.Status == bus.Revoked {
+		return Result{}, successorRevokedError(newKey)
 	}
-	if u.Becomes != "" {
-		u.Status = u.Becomes
-		u.Becomes = ""
+
+	// Becomes holds the status that the new key is to get. It is empty if an earlier call has activated the key.
+	if newUser.Becomes != "" {
+		newUser.Status = newUser.Becomes
+		newUser.Becomes = ""
 	}
-	res, err := a.writeAndConfirm(ctx, to.Hex(), u, cond)
+	res, err := a.writeAndConfirm(ctx, newKey.Hex(), newUser, cond)
 	if err != nil {
 		return res, retryOnConflict(err)
 	}
-	for _, m := range a.State().MembershipsOf(from) {
+
+	for _, m := range a.State().MembershipsOf(oldKey) {
 		if m.Status != bus.Present {
 			continue
 		}
-		state, cond := a.beginMembershipWrite(ctx, m.Room, from)
-		if err := a.endMembership(ctx, state, m.Room, from, cond); err != nil {
+		state, cond := a.beginMembershipWrite(ctx, m.Room, oldKey)
+		if err := a.endMembership(ctx, state, m.Room, oldKey, cond); err != nil {
 			return res, err
 		}
 	}
@@ -283,11 +317,14 @@ func (s *Store) Reconcile(ctx context.Context) error {
 	if err := s.core.barrier(ctx); err != nil {
 		return err
 	}
+
 	for _, old := range s.core.State().InterruptedRotations() {
 		if _, err := s.RotateUser(ctx, old.Key, *old.RotatedTo); err != nil {
 			return err
 		}
 		s.core.log.Warn("interrupted rotation finished", "from", old.Key, "to", *old.RotatedTo)
 	}
+
+	// Also clean up after hosts that began to replace an absent host, and never finished.
 	return s.revokeAbandonedReclaims(ctx)
 }

@@ -16,48 +16,50 @@ const (
 	// maxInviteFill is the fraction of the invites bucket that new invites may fill. The rest is reserved for the cursors of
 	// forwarders and read tokens, the daily usage records, and for redeeming and withdrawing invites.
 	maxInviteFill = bus.MemberStorageFraction
-	// maxRecordFill is the fraction of the users bucket that new users, rooms and memberships may fill. The rest is reserved
-	// for revokes, and for the lease renewal records without which nobody can log in.
+	// maxRecordFill is the fraction of the users bucket that new users, rooms and memberships may fill. The rest is
+	// reserved for revocations, and for the lease renewal records without which nobody can log in.
 	maxRecordFill = 0.95
 	// maxForwardBytes is the maximum size of a forwarder's record. At this size, bus.MaxForwards records with all their
 	// revisions take less than half of the bucket, so they need no other limit.
 	maxForwardBytes = 800
 )
 
-// mayUseSharedBucket returns a bus.Forbidden error if bucket is too full for a new record of this kind. filled is the fraction
-// of the bucket in use. exists says that record replaces an existing one, which is always allowed.
-func mayUseSharedBucket(record any, exists bool, bucket string, filled float64) error {
+// mayUseSharedBucket returns a bus.Forbidden error if bucket is too full for a new record of this kind. Each kind may
+// fill only a part of the bucket. isUpdate says that record replaces an existing one, which is always allowed. For
+// invites, that is derived from the record itself.
+func mayUseSharedBucket(record any, isUpdate bool, bucket string, usedFraction float64) error {
 	var limit float64
-	var kind, rest string
+	var kind, reservedFor string
 	switch r := record.(type) {
 	case invite:
-		exists = r.Status != bus.InviteOpen
+		isUpdate = r.Status != bus.InviteOpen
 		limit = maxInviteFill
 		kind = "invites"
-		rest = "cursors; invites leave it after 31 days"
+		reservedFor = "cursors; invites leave it after 31 days"
 	case bus.User, bus.Room, bus.Membership:
 		limit = maxRecordFill
 		kind = "users, rooms and members"
-		rest = "logins and revokes"
+		reservedFor = "logins and revokes"
 	case access.ReusableInvite:
-		exists = r.Status != bus.InviteOpen || r.TakenOverFrom != ""
+		isUpdate = r.Status != bus.InviteOpen || r.TakenOverFrom != ""
 		limit = maxRecordFill
 		kind = "reusable invites"
-		rest = "logins and revokes"
+		reservedFor = "logins and revokes"
 	default:
 		return nil
 	}
-	if exists || filled < limit {
+
+	if isUpdate || usedFraction < limit {
 		return nil
 	}
 	return bus.E(bus.Forbidden, "internal bucket %s is %.0f %% full, and new %s may fill %.0f %% of it: the rest is for %s",
-		stream.Name(bucket), 100*filled, kind, 100*limit, rest).
+		stream.Name(bucket), 100*usedFraction, kind, 100*limit, reservedFor).
 		WithHint("ask an admin to raise the bucket's size limit: nats --context unibus-ops stream edit %s --max-bytes SIZE",
 			stream.Name(bucket))
 }
 
-// checkSharedBucket returns an error if bucket is too full for record: see mayUseSharedBucket. Without a recent measurement
-// it allows the write, because emergency commands take no measurements.
+// checkSharedBucket returns an error if bucket is too full for a new record of this kind: see mayUseSharedBucket.
+// Without a recent measurement it allows the write, because emergency commands take no measurements.
 func (a *Attempt) checkSharedBucket(ctx context.Context, bucket string, record any) error {
 	a.mu.Lock()
 	sample := a.bucketUsage[stream.Name(bucket)]
@@ -65,24 +67,26 @@ func (a *Attempt) checkSharedBucket(ctx context.Context, bucket string, record a
 	if a.now().Sub(sample.at) >= maxMeasurementAge {
 		return nil
 	}
-	exists := previousRecord(a.State(), record) != nil
-	refusal := mayUseSharedBucket(record, exists, bucket, sample.UsedFraction())
-	if refusal == nil {
+
+	isUpdate := previousRecord(a.State(), record) != nil
+	fullErr := mayUseSharedBucket(record, isUpdate, bucket, sample.UsedFraction())
+	if fullErr == nil {
 		return nil
 	}
 
-	// The admin may have raised the limit since the measurement, as the refusal suggests.
+	// Measure again: the admin may have raised the limit since the last measurement, as the error suggests.
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	current := stream.HealthOf(ctx, a.conn, stream.Name(bucket))
 	if current.Replicas == 0 { // the stream has not responded
-		return refusal
+		return fullErr
 	}
-	return mayUseSharedBucket(record, exists, bucket, current.UsedFraction())
+	return mayUseSharedBucket(record, isUpdate, bucket, current.UsedFraction())
 }
 
-// truncateForwarder shortens f.Why until the encoded record fits into maxForwardBytes, and returns an error if it cannot. It
-// never shortens f.Holder, because that field is used in comparisons.
+// truncateForwarder shortens f.Why, the last delivery error, until the encoded record fits into maxForwardBytes. It
+// returns an error if that isn't enough. It never shortens f.Holder, the active worker's name, because that field is
+// used in comparisons.
 func truncateForwarder(f bus.Forward) (bus.Forward, error) {
 	for {
 		raw, err := json.Marshal(f)
@@ -92,6 +96,6 @@ func truncateForwarder(f bus.Forward) (bus.Forward, error) {
 		case err != nil || f.Why == "":
 			return f, bus.E(bus.Invalid, "the state of forwarder %s takes more than %d bytes", f.Name, maxForwardBytes)
 		}
-		f.Why = string([]rune(f.Why)[:len([]rune(f.Why))*3/4])
+		f.Why = string([]rune(f.Why)[:len([]rune(f.Why))*3/4]) // drop the last quarter
 	}
 }
