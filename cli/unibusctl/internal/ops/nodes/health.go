@@ -45,7 +45,8 @@ type Health struct {
 	Hint string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
 	// DamagedReplicas is the number of stream replicas on the node that were found damaged and have not been repaired.
 	DamagedReplicas int `json:"damaged,omitempty"`
-	// UnavailableStreams is the number of streams of rooms and files that work on too few nodes, as far as the node knows.
+	// UnavailableStreams is the number of streams of rooms and files that have working replicas on too few nodes, as
+	// far as the node knows.
 	UnavailableStreams int `json:"unavailable_streams,omitempty"`
 	// NoAuthService means that, as far as the node knows, no auth service in the cluster holds a lease and can accept
 	// logins.
