@@ -210,8 +210,8 @@ type Probe struct {
 // Probe inspects the node before a deployment, and compares its files with the given ones. It changes nothing.
 func (h *Host) Probe(ctx context.Context, files []File) (*Probe, error) {
 	scriptArgs := []string{"probe"}
-	for _, f := range files {
-		scriptArgs = append(scriptArgs, f.Target().Path)
+	for _, file := range files {
+		scriptArgs = append(scriptArgs, file.Target().Path)
 	}
 	output, err := h.Run(ctx, scriptArgs...)
 	if err != nil {
