@@ -105,8 +105,8 @@ func applyGrant(state access.State, grant grantCommand, old bus.Membership, invi
 	case grant.ExpiresAt == nil:
 		next = transitions.SetPermanentRole(next, grant.Role)
 	case grant.isCoveredBy(old): // a temporary grant never reduces a role that outlasts it
-	// The expiry stays the same, and so does any dependence on a group or another room.
 	case grant.repeatsExpiry(old):
+		// The expiry stays the same, and so does any dependence on a group or another room.
 		next = transitions.SetRole(next, grant.Role)
 	default:
 		next = transitions.DependOn(transitions.SetTemporaryRole(next, grant.Role, *grant.ExpiresAt), grant.request.trustedRoom)
