@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// RotateUser gives a user's name, role and rooms to the new key to, and revokes the old key from. The old key may be
-// revoked already, for example after a theft.
+// RotateUser gives a user's name, role and rooms to newKey, and revokes oldKey. The old key may be revoked already, for
+// example after a theft.
 //
 // Each step is a compare-and-set. After an interruption the same call, or Reconcile, continues with the next step:
 //
