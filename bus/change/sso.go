@@ -32,121 +32,143 @@ const (
 type ssoWriter struct{ store *Store }
 
 func newSSOWriter(s *Store) ssoWriter {
-	// a non-nil Check requires a valid lease
+	// The check always passes, but having one makes every write require a valid lease.
 	return ssoWriter{s.As(Caller{Name: bus.SSOActor, Check: func(access.State) error { return nil }})}
 }
 
-// SignIn registers the user whom the OIDC token t identifies, or refreshes their access. handle may be empty. If replace is
-// true, k replaces the key that the user has on another machine, and that key is revoked.
+// SignIn registers the user whom the OIDC token identifies, or refreshes their access. handle is the username for a new
+// user, and may be empty. If replace is true, key replaces the key that the user has on another host, and that key is
+// revoked.
 //
-// SignIn first removes the rights that the user's groups no longer grant, then writes the user record, and then adds new
-// rights. After an interruption, a call with the same token resumes.
-func SignIn(ctx context.Context, s *Store, t access.Token, k bus.UserKey, handle bus.Handle, replace bool) (Result, error) {
-	w := newSSOWriter(s)
-	s = w.store
+// SignIn first removes the permissions that the user's groups no longer grant, then writes the user record, and then
+// adds new permissions. After an interruption, a call with the same token resumes.
+func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, handle bus.Handle, replace bool) (Result, error) {
+	writer := newSSOWriter(s)
+	s = writer.store
 	if err := s.core.ensureCurrent(ctx); err != nil {
 		return Result{}, err
 	}
-	admission, err := access.Admit(s.core.State(), t, k, replace)
+
+	// Decide the sign-in. If the key replaces another one, rotate to it first and decide again.
+	admission, err := access.Admit(s.core.State(), token, key, replace)
 	replacedKey := admission.Replaces
 	if err == nil && admission.Replaces != (bus.UserKey{}) {
-		if _, err := s.RotateUser(ctx, admission.Replaces, k); err != nil {
+		if _, err := s.RotateUser(ctx, admission.Replaces, key); err != nil {
 			return Result{}, err
 		}
-		admission, err = access.Admit(s.core.State(), t, k, false)
+		admission, err = access.Admit(s.core.State(), token, key, false /* replace */)
 	}
 	if err != nil {
 		return Result{}, err
 	}
+
 	if admission.New {
-		return w.registerUser(ctx, t, k, cmp.Or(handle, bus.HandleFrom(t.Name)))
+		return writer.registerUser(ctx, token, key, cmp.Or(handle, bus.HandleFrom(token.Name)))
 	}
+
 	// Whether a token without a groups claim removes memberships depends on the other users. Only the write of the user
 	// record serializes that decision, so for such a token the user record is written first.
-	if t.Groups != nil {
-		if err := w.reconcileRooms(ctx, k, admission.User.Account, true); err != nil {
+	if token.Groups != nil {
+		if err := writer.reconcileRooms(ctx, key, admission.User.Account, true /* reduce */); err != nil {
 			return Result{}, err
 		}
 	}
+
+	// Write the user record, deciding again on the latest state. A user who lacks the required group is still updated,
+	// and gets the error afterwards.
 	var missingGroupErr error
 	groupsChanged := false
-	res, err := s.updateUser(ctx, k, "signed_in", func(state access.State, u *bus.User) (bool, error) {
-		latest, err := access.Admit(state, t, k, false)
+	res, err := s.updateUser(ctx, key, "signed_in", func(state access.State, user *bus.User) (bool, error) {
+		latest, err := access.Admit(state, token, key, false /* replace */)
 		if err == nil && (latest.New || latest.Replaces != (bus.UserKey{})) {
-			err = checkUserMutable(*u)
+			err = checkUserMutable(*user)
 		}
 		if err != nil {
 			return false, err
 		}
+
 		latest.User = syncGroupGrants(state, latest.User, bus.SSOActor)
-		changed := !reflect.DeepEqual(*u, latest.User)
-		groupsChanged = groupsChanged || u.Account == nil || !slices.Equal(u.Account.Groups, latest.User.Account.Groups)
-		*u = latest.User
+		changed := !reflect.DeepEqual(*user, latest.User)
+		groupsChanged = groupsChanged || user.Account == nil || !slices.Equal(user.Account.Groups, latest.User.Account.Groups)
+		*user = latest.User
 		missingGroupErr = latest.Lacks
 		return changed, nil
 	})
-	if err == nil && groupsChanged { // an older token may have just added a membership
+
+	// A sign-in with an older token may have just added a membership, so catch up and remove rooms once more.
+	if err == nil && groupsChanged {
 		err = s.core.barrier(ctx)
 	}
 	if err == nil {
-		err = w.reconcileRooms(ctx, k, nil, true)
+		err = writer.reconcileRooms(ctx, key, nil, true /* reduce */)
 	}
+
 	res.Ended = replacedKey
 	if err = cmp.Or(err, missingGroupErr); err != nil {
 		return res, err
 	}
-	return res, w.reconcileRooms(ctx, k, nil, false)
+
+	// Add the rooms that the groups grant.
+	return res, writer.reconcileRooms(ctx, key, nil, false /* reduce */)
 }
 
-// registerUser registers the key of a user who signs in for the first time.
-func (w ssoWriter) registerUser(ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle) (Result, error) {
+// registerUser registers the key of a user who signs in for the first time, under the username handle, and adds them to
+// the rooms that their groups grant.
+func (w ssoWriter) registerUser(ctx context.Context, token access.Token, key bus.UserKey, handle bus.Handle) (Result, error) {
 	if handle == "" {
 		return Result{}, bus.E(bus.Invalid,
 			"your single sign-on account has no name that is a valid unibus username, so you need to choose one").
 			WithHint("unibusctl join ... --handle NAME")
 	}
+
+	// The writer acts as a service, so apply the stricter username rules for users here.
 	a := w.store.newAttempt()
-	handleErr := cmp.Or(bus.CheckReservedHandle(handle, false), a.checkChosenHandle(ctx, handle, k)) // the handle rules for users, not for services
+	handleErr := cmp.Or(bus.CheckReservedHandle(handle, false /* byOps */), a.checkChosenHandle(ctx, handle, key))
 	a.End()
 	if bus.CodeOf(handleErr) == bus.Conflict {
-		e := bus.E(bus.Conflict, "handle %s is taken", handle).
+		takenErr := bus.E(bus.Conflict, "handle %s is taken", handle).
 			WithHint("unibusctl join ... --handle %s-b", handle[:min(len(handle), 30)])
-		e.Err = handleErr
-		return Result{}, e
+		takenErr.Err = handleErr
+		return Result{}, takenErr
 	}
 	if handleErr != nil {
 		return Result{}, handleErr
 	}
+
 	res, err := w.store.register(ctx, func(a *Attempt) (bus.User, error) {
-		admission, err := access.Admit(a.State(), t, k, false)
-		u := a.newUser(k, handle, bus.Member)
-		u.Account = admission.User.Account
-		u.ExpiresAt = admission.User.ExpiresAt
-		return syncGroupGrants(a.State(), u, bus.SSOActor), err
-	}, k, handle, false)
+		admission, err := access.Admit(a.State(), token, key, false /* replace */)
+		user := a.newUser(key, handle, bus.Member)
+		user.Account = admission.User.Account
+		user.ExpiresAt = admission.User.ExpiresAt
+		return syncGroupGrants(a.State(), user, bus.SSOActor), err
+	}, key, handle, false /* invited */)
 	if err != nil {
 		return res, err
 	}
-	res.What = fmt.Sprintf("registered %s as %s, %s", k, handle, bus.Member)
-	return res, w.reconcileRooms(ctx, k, nil, false)
+
+	res.What = fmt.Sprintf("registered %s as %s, %s", key, handle, bus.Member)
+	return res, w.reconcileRooms(ctx, key, nil, false /* reduce */)
 }
 
-// reconcileRooms brings user k's memberships in line with their SSO groups. If reduce is true, it makes only the changes that
-// remove a right; otherwise it makes all the others. pending is the account that is about to be stored, or nil to use the
-// stored one. Rooms are handled concurrently, because each removal closes connections, which is slow.
+// reconcileRooms brings user k's memberships in line with their single sign-on groups. If reduce is true, it makes only
+// the changes that remove a permission; otherwise it makes all the others. pending is the SSO identity that is about to
+// be stored for the user, or nil to use the stored one.
 func (w ssoWriter) reconcileRooms(ctx context.Context, k bus.UserKey, pending *bus.Account, reduce bool) error {
 	state := w.store.core.State()
-	rooms := access.GroupMembershipChanges(state, withAccount(state, k, pending), reduce)
-	failed := make([]error, len(rooms))
+	changes := access.GroupMembershipChanges(state, userWithIdentity(state, k, pending), reduce)
+
+	// Handle the rooms concurrently, because each removal closes connections, which is slow.
+	errs := make([]error, len(changes))
 	var wg sync.WaitGroup
-	for i, m := range rooms {
-		wg.Go(func() { failed[i] = w.reconcileRoom(ctx, k, pending, m.Room, reduce) })
+	for i, m := range changes {
+		wg.Go(func() { errs[i] = w.reconcileRoom(ctx, k, pending, m.Room, reduce) })
 	}
 	wg.Wait()
-	return cmp.Or(failed...)
+	return cmp.Or(errs...)
 }
 
-func withAccount(state access.State, k bus.UserKey, pending *bus.Account) bus.User {
+// userWithIdentity returns user k's record, with its single sign-on identity replaced by pending unless that is nil.
+func userWithIdentity(state access.State, k bus.UserKey, pending *bus.Account) bus.User {
 	u, _, _ := state.User(k)
 	if pending != nil {
 		u.Account = pending
@@ -154,16 +176,19 @@ func withAccount(state access.State, k bus.UserKey, pending *bus.Account) bus.Us
 	return u
 }
 
-// reconcileRoom makes the one change that user k's SSO groups call for in room id; pending and reduce are as for reconcileRooms. Each
-// attempt works the change out again from the current state, so that it never writes what a newer token or provider has withdrawn. A
-// new membership beyond the user's limits is logged and skipped. With reduce, it also closes the connections that have the old rights.
+// reconcileRoom makes the change, if any, that user k's single sign-on groups call for in room id. If reduce is true,
+// it makes only a change that removes a permission, and closes the connections that still have it; otherwise it makes
+// only other changes. pending is the SSO identity that is about to be stored for the user, or nil to use the stored
+// one.
 func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, reduce bool) error {
 	_, err := w.store.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		_, cond := a.beginMembershipWrite(ctx, id, k)
 		release := a.view.Hold(k) // a newer token that removes the group waits for this decision
 		defer release()
 		state := a.State()
-		u := withAccount(state, k, pending)
+		user := userWithIdentity(state, k, pending)
+
+		// Reject the write if the SSO settings change before it is made.
 		_, ssoRevision := access.SSO(state)
 		a.caller.Check = func(state access.State) error {
 			if _, revision := access.SSO(state); revision != ssoRevision {
@@ -171,18 +196,24 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 			}
 			return nil
 		}
-		due := access.GroupMembershipChanges(state, u, reduce)
-		i := slices.IndexFunc(due, func(m bus.Membership) bool { return m.Room == id })
+
+		// Work the change out again on each attempt, so that nothing is written that a newer token or provider has
+		// withdrawn.
+		changes := access.GroupMembershipChanges(state, user, reduce)
+		i := slices.IndexFunc(changes, func(m bus.Membership) bool { return m.Room == id })
 		if i < 0 {
 			return Result{}, nil
 		}
+
+		// A new membership beyond the user's limits is logged and skipped.
 		if m, _, _ := state.Membership(id, k); m.Status != bus.Present {
-			if err := cmp.Or(checkRoomLimit(state, k), checkPatternLimit(state, due[i])); err != nil {
-				a.log.Warn("the groups of the account grant too many rooms", "user", u.Handle, "room", id, "err", err)
+			if err := cmp.Or(checkRoomLimit(state, k), checkPatternLimit(state, changes[i])); err != nil {
+				a.log.Warn("the groups of the account grant too many rooms", "user", user.Handle, "room", id, "err", err)
 				return Result{}, nil
 			}
 		}
-		res, err := a.putMembership(ctx, due[i], cond, release)
+
+		res, err := a.putMembership(ctx, changes[i], cond, release)
 		if !reduce {
 			return res, err
 		}
@@ -191,15 +222,16 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 	return err
 }
 
-// SetSSO changes the single sign-on settings, and returns once they are applied to every user with an SSO account.
+// SetSSO changes the single sign-on settings, and returns once they are applied to every user with an SSO identity.
 // After an interruption, the same call resumes.
-func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
-	if err := to.Validate(); err != nil {
+func SetSSO(ctx context.Context, s *Store, requested bus.SSOSettings) (Result, error) {
+	if err := requested.Validate(); err != nil {
 		return Result{}, err
 	}
-	if to.Groups == nil {
-		to.Groups = []bus.SSOGroup{}
+	if requested.Groups == nil {
+		requested.Groups = []bus.SSOGroup{}
 	}
+
 	res, err := s.withRetry(ctx, access.SSOKey, func(a *Attempt) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
 		if state.Level < ssoLevel {
@@ -210,7 +242,9 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 			return Result{}, bus.E(bus.Conflict, "this cluster has no admin yet").
 				WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 		}
-		for _, g := range to.Groups {
+
+		// Groups may grant only rooms that are active and not encrypted.
+		for _, g := range requested.Groups {
 			for _, r := range g.Rooms {
 				if room, _, _ := state.Room(r.Room); room.Encrypted {
 					return Result{}, bus.E(bus.Conflict,
@@ -221,31 +255,37 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 				}
 			}
 		}
+
 		current, _ := access.SSO(state)
-		to := withOmittedSettings(to, current.SSOSettings)
-		if err := to.Validate(); err != nil { // validate again, now with the omitted settings filled in
+		settings := withOmittedSettings(requested, current.SSOSettings)
+		if err := settings.Validate(); err != nil { // validate again, now with the omitted settings filled in
 			return Result{}, err
 		}
-		if err := checkSSOLevel(state, to, current.SSOSettings); err != nil {
+		if err := checkSSOLevel(state, settings, current.SSOSettings); err != nil {
 			return Result{}, err
 		}
-		if err := access.MayChangeProvider(state, to); err != nil {
+		if err := access.MayChangeProvider(state, settings); err != nil {
 			return Result{}, err
 		}
-		record := bus.SSO{V: bus.SSOVersion, SSOSettings: to, ChangedAt: a.timestamp(), ChangedBy: a.caller.Name}
-		already := reflect.DeepEqual(current.SSOSettings, to)
-		if !already && to.Issuer != "" { // the provider grants access that does not expire
+
+		// Unchanged settings are written too, which confirms them again.
+		record := bus.SSO{V: bus.SSOVersion, SSOSettings: settings, ChangedAt: a.timestamp(), ChangedBy: a.caller.Name}
+		isUnchanged := reflect.DeepEqual(current.SSOSettings, settings)
+
+		// The provider grants access that does not expire, so the caller must be able to grant permanent access.
+		if !isUnchanged && settings.Issuer != "" {
 			if err := access.MayDelegate(state, a.caller.Name, access.Delegation{}); err != nil {
 				return Result{}, err
 			}
 		}
-		if already && current.V != 0 {
+		if isUnchanged && current.V != 0 {
 			record = current
 		}
+
 		res, err := a.writeAndConfirm(ctx, access.SSOKey, record, cond)
-		res.Already = already
+		res.Already = isUnchanged
 		res.What = "changed the provider of accounts"
-		if already {
+		if isUnchanged {
 			res.What = "already_so: the provider of accounts"
 		}
 		return res, retryOnConflict(err)
@@ -253,64 +293,74 @@ func SetSSO(ctx context.Context, s *Store, to bus.SSOSettings) (Result, error) {
 	if err != nil {
 		return res, err
 	}
-	if err := s.core.barrier(ctx); err != nil { // a sign-in under the old settings may have just been written
+
+	// Apply the settings to all users. Catch up first, because a sign-in under the old settings may have just been
+	// written.
+	if err := s.core.barrier(ctx); err != nil {
 		return res, wrapPartialSSOError(err)
 	}
 	return res, wrapPartialSSOError(newSSOWriter(s).reconcileUsers(ctx))
 }
 
-// withOmittedSettings returns the new settings to, completed from the stored settings was. If the provider is
-// unchanged, it copies each setting of levels 8 and 9 that the new settings omit. A client that does not know
-// these settings therefore cannot erase them.
-func withOmittedSettings(to, was bus.SSOSettings) bus.SSOSettings {
-	sameProvider := to.Issuer == was.Issuer && to.Client == was.Client
-	if to.Previous == nil && sameProvider {
-		to.Previous = was.Previous
+// withOmittedSettings returns the new single sign-on settings, completed from the stored ones. If the provider is
+// unchanged, it copies each setting of storage format levels 8 and 9 that the new settings omit. A client that does not
+// know these settings therefore cannot erase them.
+func withOmittedSettings(settings, stored bus.SSOSettings) bus.SSOSettings {
+	sameProvider := settings.Issuer == stored.Issuer && settings.Client == stored.Client
+	if settings.Previous == nil && sameProvider {
+		settings.Previous = stored.Previous
 	}
-	if to.Userinfo == nil && sameProvider {
-		to.Userinfo = was.Userinfo
+	if settings.Userinfo == nil && sameProvider {
+		settings.Userinfo = stored.Userinfo
 	}
-	to.Groups = slices.Clone(to.Groups)
-	for i, g := range to.Groups {
-		stored := slices.IndexFunc(was.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group })
+
+	// In a group, nil accounts and an empty role mean "omitted". An empty list and the member role clear the setting.
+	settings.Groups = slices.Clone(settings.Groups)
+	for i, g := range settings.Groups {
+		storedIdx := slices.IndexFunc(stored.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group })
 		switch {
-		case g.Accounts == nil && sameProvider && stored >= 0:
-			to.Groups[i].Accounts = was.Groups[stored].Accounts
+		case g.Accounts == nil && sameProvider && storedIdx >= 0:
+			settings.Groups[i].Accounts = stored.Groups[storedIdx].Accounts
 		case len(g.Accounts) == 0:
-			to.Groups[i].Accounts = nil
+			settings.Groups[i].Accounts = nil
 		}
 		switch {
-		case g.Role == "" && sameProvider && stored >= 0:
-			to.Groups[i].Role = was.Groups[stored].Role
+		case g.Role == "" && sameProvider && storedIdx >= 0:
+			settings.Groups[i].Role = stored.Groups[storedIdx].Role
 		case g.Role == bus.Member:
-			to.Groups[i].Role = ""
+			settings.Groups[i].Role = ""
 		}
 	}
-	if len(to.Previous) == 0 || to.Issuer == "" {
-		to.Previous = nil
+
+	// Store settings that have no effect as nil.
+	if len(settings.Previous) == 0 || settings.Issuer == "" {
+		settings.Previous = nil
 	}
-	if !to.UsesUserinfo() || to.Issuer == "" {
-		to.Userinfo = nil
+	if !settings.UsesUserinfo() || settings.Issuer == "" {
+		settings.Userinfo = nil
 	}
-	return to
+	return settings
 }
 
-// checkSSOLevel returns an error if an older service may run, and would misread the new settings to.
-func checkSSOLevel(state access.State, to, was bus.SSOSettings) error {
+// checkSSOLevel returns an error if the new single sign-on settings use a feature that the cluster's storage format
+// level doesn't support, because an older service would misread them. stored has the current settings.
+func checkSSOLevel(state access.State, settings, stored bus.SSOSettings) error {
 	var accounts []bus.AccountAccess
-	for _, g := range to.Groups {
+	for _, g := range settings.Groups {
 		accounts = append(accounts, g.Accounts...)
 	}
+
+	// The cases are ordered from the highest required level to the lowest.
 	switch {
 	case len(accounts) > 0:
 		return checkGrantableAccounts(state, accounts)
-	case slices.ContainsFunc(to.Groups, func(g bus.SSOGroup) bool { return g.Role != "" }):
+	case slices.ContainsFunc(settings.Groups, func(g bus.SSOGroup) bool { return g.Role != "" }):
 		return checkRoleLevel(state, bus.Auditor)
-	case to.Previous != nil:
+	case settings.Previous != nil:
 		return requireLevel(state, stream.Level8, "a list of previous providers needs")
-	case to.UsesUserinfo():
+	case settings.UsesUserinfo():
 		return requireLevel(state, stream.Level8, "reading groups from userinfo needs")
-	case to.Claim != was.Claim && strings.Contains(to.Claim, ".") && !strings.Contains(to.Claim, "://"): // a URL is one name
+	case settings.Claim != stored.Claim && strings.Contains(settings.Claim, ".") && !strings.Contains(settings.Claim, "://"): // the dots in a URL don't mean nesting
 		return requireLevel(state, stream.Level8, "a nested claim needs")
 	}
 	return nil
@@ -326,56 +376,64 @@ func wrapPartialSSOError(err error) error {
 		WithHint("repeat the command")
 }
 
-// reconcileUsers applies the SSO settings to every user with an SSO account.
+// reconcileUsers applies the single sign-on settings to every user with an SSO identity, several users at a time. It
+// continues after an error, and returns the first one.
 func (w ssoWriter) reconcileUsers(ctx context.Context) error {
 	users := make(chan bus.User)
 	var mu sync.Mutex
-	var failed error
+	var firstErr error
 	var wg sync.WaitGroup
 	for range maxConcurrentReconciles {
 		wg.Go(func() {
 			for u := range users {
 				if err := w.reconcileUser(ctx, u); err != nil {
 					mu.Lock()
-					failed = cmp.Or(failed, err)
+					firstErr = cmp.Or(firstErr, err)
 					mu.Unlock()
 				}
 			}
 		})
 	}
+
 	for _, u := range w.store.core.State().Users() {
-		if u.Kind().UsesSSO() && u.RotatedTo == nil {
+		if u.Kind().UsesSSO() && u.RotatedTo == nil { // skip keys that have been replaced
 			users <- u.User
 		}
 	}
 	close(users)
 	wg.Wait()
-	return failed
+	return firstErr
 }
 
+// reconcileUser applies the current single sign-on settings to one user. It removes the rooms that their groups no
+// longer grant, updates their expiry and application account grants, and then adds new rooms.
 func (w ssoWriter) reconcileUser(ctx context.Context, u bus.User) error {
 	// A revoked user loses rooms and grants too, because an admin can give them a new key.
-	if err := w.reconcileRooms(ctx, u.Key, nil, true); err != nil {
+	if err := w.reconcileRooms(ctx, u.Key, nil, true /* reduce */); err != nil {
 		return err
 	}
-	settle := func(state access.State, u bus.User) (_ bus.User, changed bool) {
-		if !u.Kind().UsesSSO() { // an admin has just unlinked them
+
+	applySettings := func(state access.State, u bus.User) (_ bus.User, changed bool) {
+		if !u.Kind().UsesSSO() { // an admin has just unlinked the user from single sign-on
 			return u, false
 		}
 		next := syncGroupGrants(state, access.WithSSOExpiry(state, u), bus.SSOActor)
 		return next, !sameTime(next.ExpiresAt, u.ExpiresAt) || !reflect.DeepEqual(next.Grants, u.Grants)
 	}
-	if _, changed := settle(w.store.core.State(), u); changed {
+
+	// Write the user's record only if it changes.
+	if _, changed := applySettings(w.store.core.State(), u); changed {
 		_, err := w.store.updateUser(ctx, u.Key, "settled", func(state access.State, u *bus.User) (changed bool, _ error) {
-			*u, changed = settle(state, *u)
+			*u, changed = applySettings(state, *u)
 			return changed, nil
 		})
 		if err != nil {
 			return err
 		}
 	}
+
 	if u.Status == bus.Revoked {
 		return nil
 	}
-	return w.reconcileRooms(ctx, u.Key, nil, false)
+	return w.reconcileRooms(ctx, u.Key, nil, false /* reduce */)
 }

@@ -20,15 +20,16 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// Store changes users, rooms and memberships. It checks each change against a state that is known to be current, and writes
-// the record that grants or denies access with one compare-and-set. It returns once the change is confirmed, meaning that no
-// service uses the old state any more.
+// Store changes users, rooms and memberships. It checks each change against a state that is known to be current, and
+// writes the record that grants or denies access with one compare-and-set. It returns once the change is confirmed,
+// meaning that no service uses the old state any more.
 //
 // If a change needs two writes, the first one grants nothing; each method documents the order. After an interruption,
-// repeating the call finishes the change. Reconcile finishes key rotations. Repeating a completed change confirms it again,
-// except that adding a user, room or hook twice returns a bus.Conflict error.
+// repeating the call finishes the change. Reconcile finishes key rotations. Repeating a completed change confirms it
+// again, except that adding a user, room or hook twice returns a bus.Conflict error.
 //
-// A Store is safe for concurrent use. Changes of one key are serialized: each starts after the previous one is confirmed.
+// A Store is safe for concurrent use. Changes of one key are serialized: each starts after the previous one is
+// confirmed.
 type Store struct {
 	core   *storeCore
 	caller Caller
@@ -71,10 +72,11 @@ type stateView interface {
 // Caller is the user or service on whose behalf a Store makes a change.
 //
 // Check returns an error if the caller may no longer make the change. The Store calls it right before every write, with
-// records that are known to be current, because the process may have been paused or the caller revoked since the request.
+// records that are known to be current, because the process may have been paused or the caller revoked since the
+// request.
 //
-// From before the check until the write is committed, the Store also delays the confirmation of any change to Key's access. So
-// once a revoke of the caller returns, none of their changes can be stored any more.
+// From before the check until the write is committed, the Store also delays the confirmation of any change to Key's
+// access. So once a revocation of the caller returns, none of their changes can be stored any more.
 type Caller struct {
 	Name  string                         // name in the record of the change: an nkey, or "direct"
 	Key   bus.UserKey                    // zero: a caller whose access cannot change
@@ -112,6 +114,7 @@ func New(cfg Config) (*Store, error) {
 	if !viewConfig.Keep.EncryptionKeys {
 		return nil, bus.E(bus.Internal, "a Store needs a View with Keep.EncryptionKeys, or it would erase them when it changes a user")
 	}
+
 	js := stream.JetStream(viewConfig.Conn)
 	proofs, err := cfg.View.Proofs()
 	if err != nil {
@@ -120,6 +123,7 @@ func New(cfg Config) (*Store, error) {
 	if cfg.OnWait == nil {
 		cfg.OnWait = func(lease.Holder, time.Duration) {}
 	}
+
 	core := &storeCore{
 		bucketReader: leaderReader{viewConfig.Conn}, view: cfg.View, proofs: proofs, conn: viewConfig.Conn, js: js,
 		log: viewConfig.Log, now: viewConfig.Now,
@@ -158,8 +162,8 @@ type Result struct {
 	Elapsed  time.Duration     // time from the write to its confirmation
 	Swept    *DisconnectResult // nil if the change removes no access, or is not confirmed
 	Invited  bool              // set by SetMember if the user is only invited
-	Ended    bus.UserKey       // set by a revoke: the revoked key, if it is not the named one
-	Kept     bus.UserKey       // set by a revoke: the key by which an admin has replaced the revoked one, and which remains valid
+	Ended    bus.UserKey       // set by a revocation: the revoked key, if it is not the named one
+	Kept     bus.UserKey       // set by a revocation: the key by which an admin has replaced the revoked one, and which remains valid
 	lease.Proven
 
 	// OldUser and NewUser are a user's record before and after a change of that user. Both are zero for a new user, for a
@@ -172,41 +176,47 @@ type Result struct {
 
 // Acknowledged returns how many instances of service acknowledged the change, out of those that had to, in the form "2/3".
 func (r Result) Acknowledged(service string) string {
-	count := func(hs []lease.Holder) (n int) {
-		for _, h := range hs {
+	count := func(holders []lease.Holder) (n int) {
+		for _, h := range holders {
 			if h.Service == service {
 				n++
 			}
 		}
 		return n
 	}
+
 	acked := count(r.Acked)
 	return fmt.Sprintf("%d/%d", acked, acked+count(r.Expired))
 }
 
-// merge returns r combined with o, the result of another write of the same operation. It keeps r's summary and revision.
-func (r Result) merge(o Result) Result {
-	r.Closed += o.Closed
-	r.Elapsed += o.Elapsed
-	if len(o.Expired) > len(r.Expired) {
-		r.Holders = o.Holders
-		r.Acked = o.Acked
-		r.Expired = o.Expired
+// merge returns r combined with other, the result of another write of the same operation. It keeps r's summary and
+// revision.
+func (r Result) merge(other Result) Result {
+	r.Closed += other.Closed
+	r.Elapsed += other.Elapsed
+
+	// Report the acknowledgements of the write for which more services failed to respond.
+	if len(other.Expired) > len(r.Expired) {
+		r.Holders = other.Holders
+		r.Acked = other.Acked
+		r.Expired = other.Expired
 	}
+
+	// Combine the servers' connection checks. A node that is missing from either check counts as missing.
 	switch {
-	case o.Swept == nil:
+	case other.Swept == nil:
 	case r.Swept == nil:
-		r.Swept = o.Swept
+		r.Swept = other.Swept
 	default:
-		both := DisconnectResult{Missing: slices.Concat(r.Swept.Missing, o.Swept.Missing)}
-		slices.Sort(both.Missing)
-		both.Missing = slices.Compact(both.Missing)
-		for _, n := range r.Swept.Answered {
-			if !slices.Contains(both.Missing, n) {
-				both.Answered = append(both.Answered, n)
+		merged := DisconnectResult{Missing: slices.Concat(r.Swept.Missing, other.Swept.Missing)}
+		slices.Sort(merged.Missing)
+		merged.Missing = slices.Compact(merged.Missing)
+		for _, node := range r.Swept.Answered {
+			if !slices.Contains(merged.Missing, node) {
+				merged.Answered = append(merged.Answered, node)
 			}
 		}
-		r.Swept = &both
+		r.Swept = &merged
 	}
 	return r
 }
@@ -214,28 +224,31 @@ func (r Result) merge(o Result) Result {
 // ToChange converts the result and error of a Store method into the response of the API and of unibusctl --direct. For a
 // change that is committed but not confirmed, it returns Verified = false and a nil error.
 func ToChange(res Result, err error) (bus.Change, error) {
-	c := bus.Change{
+	out := bus.Change{
 		What: res.What, Revision: res.Revision, Already: res.Already, Holders: res.Holders, Expired: instanceNames(res.Expired),
 		Callouts: res.Acknowledged("authcallout"), ElapsedMS: res.Elapsed.Milliseconds(), Verified: err == nil,
 		Closed: res.Closed, Invited: res.Invited,
 	}
 	if res.Ended != (bus.UserKey{}) {
-		c.Ended = &res.Ended
+		out.Ended = &res.Ended
 	}
 	if res.Kept != (bus.UserKey{}) {
-		c.Kept = &res.Kept
+		out.Kept = &res.Kept
 	}
-	if result := res.Swept; result != nil {
-		c.Servers = fmt.Sprintf("%d/%d", len(result.Answered), len(result.Answered)+len(result.Missing))
-		c.Unproven = result.Missing
-		c.Verified = c.Verified && len(result.Missing) == 0
+
+	// A change that removes access is verified only if every server has confirmed that the connections are closed.
+	if swept := res.Swept; swept != nil {
+		out.Servers = fmt.Sprintf("%d/%d", len(swept.Answered), len(swept.Answered)+len(swept.Missing))
+		out.Unproven = swept.Missing
+		out.Verified = out.Verified && len(swept.Missing) == 0
 	}
-	if u := new(Unproven); errors.As(err, &u) {
-		c.Revision = u.Revision
-		c.Waiting = instanceNames(u.Waiting)
+
+	if unconfirmed := new(Unproven); errors.As(err, &unconfirmed) {
+		out.Revision = unconfirmed.Revision
+		out.Waiting = instanceNames(unconfirmed.Waiting)
 		err = nil
 	}
-	return c, err
+	return out, err
 }
 
 func instanceNames(hs []lease.Holder) []string {
@@ -260,29 +273,32 @@ func (u *Unproven) Error() string {
 // maxRaceRetries is how often withRetry repeats a change that has lost a race.
 const maxRaceRetries = 64
 
-// withRetry locks key and calls try, retrying if another writer changed the record first. The first attempt uses the in-memory
-// View as it is, if it has a lease. Before each retry the View is brought up to date with a barrier, because it may lack the
-// competing change, which need not be confirmed yet.
+// withRetry locks key and calls try with up-to-date records. It calls try again, up to maxRaceRetries times, if try
+// returns errRaced because another writer changed the record first.
 func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) (Result, error)) (Result, error) {
-	done, err := s.core.lockKey(ctx, key)
+	unlock, err := s.core.lockKey(ctx, key)
 	if err != nil {
 		return Result{}, err
 	}
-	defer done()
+	defer unlock()
+
 	a := s.newAttempt()
 	defer a.End()
-	for n := 0; ; n++ {
-		prove := a.ensureCurrent
-		if n > 0 {
-			a.End()
-			prove = a.barrier
+	for retries := 0; ; retries++ {
+		// The first attempt uses the in-memory View as it is, if that has a lease. A retry needs a barrier, because the
+		// View may lack the competing change, which need not be confirmed yet.
+		catchUp := a.ensureCurrent
+		if retries > 0 {
+			a.End() // releases the previous attempt's hold and write lock
+			catchUp = a.barrier
 		}
-		if err := prove(ctx); err != nil {
+		if err := catchUp(ctx); err != nil {
 			return Result{}, err
 		}
+
 		a.holdCaller()
 		res, err := try(a)
-		if !errors.Is(err, errRaced) || n == maxRaceRetries {
+		if !errors.Is(err, errRaced) || retries == maxRaceRetries {
 			return res, err
 		}
 	}
@@ -290,9 +306,9 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 
 // keyLock is the lock of one key. It exists while somebody holds it or waits for it.
 type keyLock struct {
-	held    chan struct{} // has an element while the lock is held
-	callers int           // the holder and those who wait; guarded by storeCore.mu
-	writes  int           // since the lock was last free; guarded likewise
+	held     chan struct{} // has an element while the lock is held
+	refCount int           // counts the holder and the waiters; guarded by storeCore.mu
+	writes   int           // writes since the lock was last free; guarded by storeCore.mu
 }
 
 // lockKey serializes changes of one key in this process, and returns the unlock function. Without the lock, a second
@@ -308,32 +324,37 @@ func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 		lock.held <- struct{}{}
 		c.keyLocks[key] = lock
 	}
-	lock.callers++
+	lock.refCount++
 	c.mu.Unlock()
-	leave := func() {
+
+	dropRef := func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if lock.callers--; lock.callers == 0 {
+		if lock.refCount--; lock.refCount == 0 {
 			delete(c.keyLocks, key)
 		}
 	}
+
 	if isTaken {
 		select {
 		case lock.held <- struct{}{}:
 		case <-ctx.Done():
-			leave()
+			dropRef()
 			return nil, bus.E(bus.Unavailable, "another change of %s is still being confirmed", key)
 		}
 	}
+
 	return func() {
 		<-lock.held
-		leave()
+		dropRef()
 	}, nil
 }
 
 // errRaced marks a lost compare-and-set after which the change may be tried again.
 var errRaced = errors.New("lost a race")
 
+// retryOnConflict marks a bus.Conflict error as errRaced, so that the change is tried again. Other errors are
+// unchanged.
 func retryOnConflict(err error) error {
 	if bus.CodeOf(err) == bus.Conflict {
 		return fmt.Errorf("%w: %w", errRaced, err)

@@ -20,17 +20,22 @@ func (s *serverClient) keepSubscribers(ctx context.Context, lists sys.Connection
 	if !wildcard.IsValid(q.Subject, func(token string) bool { return !strings.ContainsAny(token, " \t\r\n\x00") }) {
 		return lists, bus.E(bus.Invalid, "%q is not a valid subject", q.Subject)
 	}
+
 	var nodes []string
 	for _, l := range lists.Whole {
 		nodes = append(nodes, l.Node)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
 	subscribers := sys.ListSubscribers(ctx, s.conn, nodes, q.Account.NATSAccount(), q.Subject)
 	maps.DeleteFunc(subscribers.Whole, func(_ string, l *sys.Listing) bool { return !slices.Contains(nodes, l.Node) })
-	for _, l := range subscribers.Whole { // the server doesn't apply the filter ">"
-		l.Rows = slices.DeleteFunc(l.Rows, func(c sys.Connection) bool { return c.Traffic().Subs == 0 })
+
+	// The server doesn't apply the filter ">", so drop the connections without subscriptions here.
+	for _, listing := range subscribers.Whole {
+		listing.Rows = slices.DeleteFunc(listing.Rows, func(c sys.Connection) bool { return c.Traffic().Subs == 0 })
 	}
+
 	subscribers.Missing = slices.Concat(lists.Missing, subscribers.Missing)
 	slices.Sort(subscribers.Missing)
 	return subscribers, nil

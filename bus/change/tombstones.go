@@ -31,10 +31,11 @@ func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	name := stream.Name(bucket)
-	str, err := s.core.js.Stream(ctx, name)
-	if err == nil && str.CachedInfo().Config.MaxMsgsPerSubject != 1 {
+	bucketStream, err := s.core.js.Stream(ctx, name)
+	if err == nil && bucketStream.CachedInfo().Config.MaxMsgsPerSubject != 1 {
 		return nil, nil
 	}
+
 	var keys []string
 	if err == nil {
 		keys, err = stream.Subjects(ctx, s.core.conn, name, stream.Subject(bucket, filter))
@@ -42,6 +43,7 @@ func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "the keys of bucket %s cannot be listed: %w", bucket, err)
 	}
+
 	for i, k := range keys {
 		keys[i] = strings.TrimPrefix(k, stream.Subject(bucket, ""))
 	}
@@ -54,20 +56,21 @@ func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string
 	for batch := range slices.Chunk(keys, tombstoneBatchSize) {
 		var acks []jetstream.PubAckFuture
 		for _, key := range batch {
-			m := nats.NewMsg(stream.Subject(bucket, key))
-			m.Header.Set("KV-Operation", "PURGE")
-			m.Header.Set("Nats-TTL", tombstoneTTL.String())
-			f, err := s.core.js.PublishMsgAsync(m, jetstream.WithExpectStream(stream.Name(bucket)))
+			msg := nats.NewMsg(stream.Subject(bucket, key))
+			msg.Header.Set("KV-Operation", "PURGE")
+			msg.Header.Set("Nats-TTL", tombstoneTTL.String())
+			ack, err := s.core.js.PublishMsgAsync(msg, jetstream.WithExpectStream(stream.Name(bucket)))
 			if err != nil {
 				return bus.E(bus.Unavailable, "can't remove outdated records from bucket %s: %w", bucket, err)
 			}
-			acks = append(acks, f)
+			acks = append(acks, ack)
 		}
-		for _, f := range acks {
+
+		for _, ack := range acks {
 			var err error
 			select {
-			case <-f.Ok():
-			case err = <-f.Err():
+			case <-ack.Ok():
+			case err = <-ack.Err():
 			case <-ctx.Done():
 				err = ctx.Err()
 			}
@@ -79,18 +82,19 @@ func WriteTombstones(ctx context.Context, s *Store, bucket string, keys []string
 	return nil
 }
 
-// RestoreRecord stores r, a record copied from elsewhere, if its key is absent from bucket or was removed by WriteTombstones.
-// Otherwise it does nothing.
-func RestoreRecord(ctx context.Context, s *Store, bucket string, r stream.Record) error {
-	last, err := s.core.Last(ctx, bucket, r.Key)
+// RestoreRecord stores a record that was copied from elsewhere, if its key is absent from bucket or was removed by
+// WriteTombstones. Otherwise it does nothing.
+func RestoreRecord(ctx context.Context, s *Store, bucket string, record stream.Record) error {
+	last, err := s.core.Last(ctx, bucket, record.Key)
 	if err != nil || (last != nil && !IsTombstone(last)) {
 		return err
 	}
+
 	var cond writeCondition
 	if last != nil {
 		cond.revision = last.Sequence
 	}
-	return addRecord(ctx, s, bucket, r, cond)
+	return addRecord(ctx, s, bucket, record, cond)
 }
 
 // IsTombstone reports whether a message is a tombstone that WriteTombstones wrote.

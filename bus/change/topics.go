@@ -11,37 +11,43 @@ import (
 	"unibus.internal/bus/internal/transition"
 )
 
-// checkGrantedTopics returns an error if the grant g cannot turn the membership old into next, because of their topics.
-func checkGrantedTopics(state access.State, g grantCommand, old, next bus.Membership) error {
-	name := state.NameOf(g.user)
-	changesTopics := g.specifiesTopics() && !g.Topics.Equal(old.Topics)
-	// A membership has one set of topics, so a temporary grant with other topics would also change the topics of
-	// the role that outlasts it.
+// checkGrantedTopics returns an error if grant cannot turn the membership old into next, because of their topic
+// permissions.
+func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Membership) error {
+	name := state.NameOf(grant.user)
+	changesTopics := grant.specifiesTopics() && !grant.Topics.Equal(old.Topics)
 	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
-	limitsItself := g.caller.Name == g.user.NKey() && changesTopics && countPatterns(next) > 0
-	user, _, _ := state.User(g.user)
+	limitsOwnTopics := grant.caller.Name == grant.user.NKey() && changesTopics && countPatterns(next) > 0
+	user, _, _ := state.User(grant.user)
+
 	switch {
-	case changesTopics && g.ExpiresAt != nil && hasLastingRole:
-		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, g.room).
+	case changesTopics && grant.ExpiresAt != nil && hasLastingRole:
+		// A membership has one set of topics, so a temporary grant with other topics would also change the topics of
+		// the role that outlasts it.
+		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, grant.room).
 			WithHint("change the permanent role first: give --role %s and the topics, without --expires", cmp.Or(old.PermanentRole(), old.Role))
-	case !g.specifiesTopics() && next.Topics != nil && next.Role == bus.Owner:
-		return limitedOwnerError(name, old, g.ExpiresAt)
-	case limitsItself && user.Role != bus.Admin: // a user could spend their whole quota of patterns, and then nobody else could limit them
+	case !grant.specifiesTopics() && next.Topics != nil && next.Role == bus.Owner:
+		// An owner can't be limited to some topics, and this grant would keep the earlier limits.
+		return limitedOwnerError(name, old, grant.ExpiresAt)
+	case limitsOwnTopics && user.Role != bus.Admin:
+		// A user could spend their whole quota of patterns, and then nobody else could limit them.
 		return bus.E(bus.Forbidden,
-			"you cannot restrict your own topic permissions").WithHint("ask another owner of room %s, or an admin", g.room)
+			"you cannot restrict your own topic permissions").WithHint("ask another owner of room %s, or an admin", grant.room)
 	}
-	if err := access.CheckTopics(state, g.room, next.Role, next.Topics); err != nil {
+
+	if err := access.CheckTopics(state, grant.room, next.Role, next.Topics); err != nil {
 		return err
 	}
 	if next.Topics != nil && transition.IsByGroup(next) && state.Level < transition.LimitedGroupLevel {
 		return bus.E(bus.Conflict, "%s has room %s through a single sign-on group, and limiting such a member needs a cluster of level %d",
-			name, g.room, transition.LimitedGroupLevel).
-			WithHint("unibusctl cluster rollout finish; or first make the membership permanent: unibusctl room add %s %s", g.room, name)
+			name, grant.room, transition.LimitedGroupLevel).
+			WithHint("unibusctl cluster rollout finish; or first make the membership permanent: unibusctl room add %s %s", grant.room, name)
 	}
 	return nil
 }
 
-// limitedOwnerError returns the error for making an owner of a user who has, or last had, the limited membership m.
+// limitedOwnerError returns the error for making a user an owner although their current or last membership, m, is
+// limited to some topics.
 func limitedOwnerError(name string, m bus.Membership, until *time.Time) error {
 	verb := "was"
 	if m.Status == bus.Present || m.Status == bus.Invited {
@@ -51,7 +57,8 @@ func limitedOwnerError(name string, m bus.Membership, until *time.Time) error {
 		WithHint("unibusctl room add %s %s %s --all-topics", m.Room, name, roleFlags(bus.Owner, until))
 }
 
-// roleFlags returns the flags of room add for a role. A hint that left out the expiry would give the role for good.
+// roleFlags returns the flags of "unibusctl room add" for a role, for use in hints. A hint that left out the expiry
+// would give the role permanently.
 func roleFlags(role bus.RoomRole, until *time.Time) []string {
 	flags := []string{"--role", string(role)}
 	if until != nil {
@@ -60,24 +67,31 @@ func roleFlags(role bus.RoomRole, until *time.Time) []string {
 	return flags
 }
 
-// narrowerTopics returns permissions that allow the member h only what both old and offered allow. In each direction it returns
-// the offered patterns if the old ones cover them all, and otherwise those old patterns that the offered ones cover.
-func narrowerTopics(old, offered *bus.TopicPermissions, h bus.Handle) *bus.TopicPermissions {
+// narrowerTopics returns topic permissions that allow only what both old and offered allow. nil means all topics.
+// handle is the member's username, which patterns may contain as a placeholder.
+func narrowerTopics(old, offered *bus.TopicPermissions, handle bus.Handle) *bus.TopicPermissions {
 	if old == nil || offered == nil {
 		return cmp.Or(old, offered)
 	}
-	covered := func(patterns, by []string) []string {
-		limit := (&bus.TopicPermissions{Subscribe: by}).Expand(h)
+
+	// coveredBy returns those patterns that the allowed patterns fully include. Coverage is the same for publishing and
+	// subscribing, so the check for subscriptions serves both.
+	coveredBy := func(patterns, allowed []string) []string {
+		limit := (&bus.TopicPermissions{Subscribe: allowed}).Expand(handle)
 		return slices.DeleteFunc(slices.Clone(patterns), func(p string) bool {
-			return !limit.MaySubscribe(strings.ReplaceAll(p, bus.HandlePlaceholder, string(h)))
+			return !limit.MaySubscribe(strings.ReplaceAll(p, bus.HandlePlaceholder, string(handle)))
 		})
 	}
+
+	// In each direction, use the offered patterns if the old ones cover them all. Otherwise use those old patterns that
+	// the offered ones cover.
 	narrower := func(old, offered []string) []string {
-		if len(covered(offered, old)) == len(offered) {
+		if len(coveredBy(offered, old)) == len(offered) {
 			return offered
 		}
-		return covered(old, offered)
+		return coveredBy(old, offered)
 	}
+
 	return &bus.TopicPermissions{Subscribe: narrower(old.Subscribe, offered.Subscribe), Publish: narrower(old.Publish, offered.Publish)}
 }
 
@@ -97,13 +111,15 @@ func countPatterns(m bus.Membership) int {
 	return len(m.Topics.Subscribe) + len(m.Topics.Publish)
 }
 
-// checkPatternLimit returns an error if writing m would take its user beyond bus.MaxTopicPatternsPerUser.
+// checkPatternLimit returns an error if writing membership m would give its user more than bus.MaxTopicPatternsPerUser
+// topic patterns across all active rooms. A write that doesn't increase the number is always allowed.
 func checkPatternLimit(state access.State, m bus.Membership) error {
-	was, _, _ := state.Membership(m.Room, m.User)
+	stored, _, _ := state.Membership(m.Room, m.User)
 	total := countPatterns(m)
-	if total <= countPatterns(was) {
+	if total <= countPatterns(stored) {
 		return nil
 	}
+
 	for _, other := range state.MembershipsOf(m.User) {
 		if room, _, _ := state.Room(other.Room); other.Room != m.Room && room.Status == bus.RoomActive {
 			total += countPatterns(other.Membership)
@@ -117,18 +133,20 @@ func checkPatternLimit(state access.State, m bus.Membership) error {
 	return nil
 }
 
-// checkRename returns an error if a new handle would change the topics that u may use. Only a change of a membership may
-// do that, because only it ends the deliveries of consumers. Nor may it give them anything in an application account.
+// checkRename returns an error if a new username would change the room topics that u may use, because a topic pattern
+// contains the username. Only a change of a membership may do that, because only such a change stops the deliveries of
+// consumers. Nor may the new name give u anything in an application account.
 func checkRename(state access.State, u, renamed bus.User) error {
-	hasHandle := func(pattern string) bool { return strings.Contains(pattern, bus.HandlePlaceholder) }
+	usesHandle := func(pattern string) bool { return strings.Contains(pattern, bus.HandlePlaceholder) }
 	for _, m := range state.MembershipsOf(u.Key) {
 		room, _, _ := state.Room(m.Room)
 		if m.Status == bus.Present && m.Topics != nil && room.Status == bus.RoomActive &&
-			slices.ContainsFunc(slices.Concat(m.Topics.Subscribe, m.Topics.Publish), hasHandle) {
+			slices.ContainsFunc(slices.Concat(m.Topics.Subscribe, m.Topics.Publish), usesHandle) {
 			return bus.E(bus.Conflict, "can't rename the user: the topics of %s in room %s depend on the handle (username)",
 				u.Handle, m.Room).
 				WithHint("unibusctl room remove %s %s, and add them again after the rename", m.Room, u.Handle)
 		}
 	}
+
 	return transition.New("", state.Now, state.Level).CheckRename(u, renamed)
 }

@@ -24,6 +24,7 @@ func SaveUsage(ctx context.Context, s *Store, u Usage) error {
 	if s.State().Level < stream.Level7 {
 		return nil
 	}
+
 	a := s.newAttempt()
 	defer a.End()
 	_, err := a.Write(ctx, stream.Usage, u.At.UTC().Format(time.DateOnly), u, 0)
@@ -33,24 +34,27 @@ func SaveUsage(ctx context.Context, s *Store, u Usage) error {
 	return err
 }
 
-// LoadUsageHistory returns the stored daily usage samples, oldest first.
-func LoadUsageHistory(ctx context.Context, s *Store) (out []Usage, err error) {
+// LoadUsageHistory returns the stored daily usage samples, oldest first. It skips unreadable records.
+func LoadUsageHistory(ctx context.Context, s *Store) (samples []Usage, err error) {
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	for m, err := range s.core.latestRecords(ctx, stream.Usage) {
+
+	for msg, err := range s.core.latestRecords(ctx, stream.Usage) {
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "read the usage history of the cluster: %w", err)
 		}
-		var u Usage
-		if json.Unmarshal(m.Data, &u) == nil && !u.At.IsZero() {
-			out = append(out, u)
+		var sample Usage
+		if json.Unmarshal(msg.Data, &sample) == nil && !sample.At.IsZero() {
+			samples = append(samples, sample)
 		}
 	}
-	slices.SortFunc(out, func(a, b Usage) int { return cmp.Compare(a.At.Unix(), b.At.Unix()) })
-	return out, nil
+
+	slices.SortFunc(samples, func(a, b Usage) int { return cmp.Compare(a.At.Unix(), b.At.Unix()) })
+	return samples, nil
 }
 
-// LastStreamHealth returns the last measurement of each stream of account CTRL.
+// LastStreamHealth returns the last measurement of each stream in CTRL, the NATS account that holds unibus's own
+// buckets.
 func LastStreamHealth(s *Store) []stream.Health {
 	s.core.mu.Lock()
 	defer s.core.mu.Unlock()

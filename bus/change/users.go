@@ -13,17 +13,19 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Bootstrap creates the first admin. It succeeds once in the life of a cluster,
-// because its write requires that no user record has ever existed.
+// Bootstrap creates the first admin. It succeeds once in the life of a cluster, because its write requires that no user
+// record has ever existed.
 func (s *Store) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handle) (Result, error) {
 	return s.withRetry(ctx, key.Hex(), func(a *Attempt) (Result, error) {
 		if a.State().LastUserSequence() != 0 {
 			return Result{}, alreadyBootstrappedError()
 		}
-		reserved, err := a.reserveHandle(ctx, handle, key, false)
+
+		reserved, err := a.reserveHandle(ctx, handle, key, false /* invited */)
 		if err != nil {
 			return Result{}, retryOnConflict(err) // there is no user yet, so the other writer is a Bootstrap too
 		}
+
 		res, err := a.writeAndConfirm(ctx, key.Hex(), a.newUser(key, handle, bus.Admin),
 			writeCondition{filter: allUsersFilter})
 		if bus.CodeOf(err) == bus.Conflict {
@@ -46,62 +48,66 @@ func (a *Attempt) newUser(key bus.UserKey, handle bus.Handle, role bus.Role) bus
 	}
 }
 
-// AddUser registers key as a new user. It first reserves the handle, which grants nothing. Then it writes the user record, on
-// condition that no user record has changed since the check. If key was ever registered, it returns a bus.Conflict error and
-// changes nothing. A non-admin user's access expires no later than that of the admin who adds them.
+// AddUser registers key as a new user. It first reserves the username, which grants nothing. Then it writes the user
+// record, on condition that no user record has changed since the check. If key was ever registered, it returns a
+// bus.Conflict error and changes nothing. A non-admin user's access expires no later than that of the admin who adds
+// them.
 func (s *Store) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (Result, error) {
-	return s.addUser(ctx, key, handle, false, role, func(_ access.State, u bus.User) bus.User { return u })
+	return s.addUser(ctx, key, handle, false /* invited */, role, func(_ access.State, u bus.User) bus.User { return u })
 }
 
 // addUser implements AddUser. prepare can add an expiry and grants to the new record, and may be called more than once.
-// invited says that the user has an invite that names the handle.
+// invited says that the user has an invite for this username.
 func (s *Store) addUser(
 	ctx context.Context, key bus.UserKey, handle bus.Handle, invited bool, role bus.Role, prepare func(access.State, bus.User) bus.User,
 ) (Result, error) {
-	note := ""
+	expiryNote := ""
 	res, err := s.register(ctx, func(a *Attempt) (bus.User, error) {
 		u := prepare(a.State(), a.newUser(key, handle, role))
 		requested := u.ExpiresAt
 		u.ExpiresAt = newUserExpiry(a.State(), a.caller, role, requested)
 		if u.ExpiresAt != requested {
-			note = fmt.Sprintf(", until %s like the admin who let them in", formatExpiry(u.ExpiresAt))
+			expiryNote = fmt.Sprintf(", until %s like the admin who let them in", formatExpiry(u.ExpiresAt))
 		}
 		return u, nil
 	}, key, handle, invited)
-	res.What = fmt.Sprintf("registered %s as %s, %s%s", key, handle, role, note)
+
+	res.What = fmt.Sprintf("registered %s as %s, %s%s", key, handle, role, expiryNote)
 	return res, err
 }
 
-// newUserExpiry returns the expiry for a user whom c creates. For a non-admin it is requested, capped at the caller's own
-// expiry, because AddUser has no parameter for it. For a new admin it is not capped: access.MayDelegate rejects one that is
-// too late.
-func newUserExpiry(state access.State, c Caller, role bus.Role, requested *time.Time) *time.Time {
-	k, err := bus.ParseUserKey(c.Name)
+// newUserExpiry returns the expiry for a user whom caller creates. For a non-admin it is requested, capped at the
+// caller's own expiry, because AddUser has no parameter for it. For a new admin it is not capped: access.MayDelegate
+// rejects one that is too late.
+func newUserExpiry(state access.State, caller Caller, role bus.Role, requested *time.Time) *time.Time {
+	k, err := bus.ParseUserKey(caller.Name)
 	if err != nil || role == bus.Admin {
 		return requested
 	}
-	by, _, _ := state.User(k)
-	return capExpiry(by, requested)
+	creator, _, _ := state.User(k)
+	return capExpiry(creator, requested)
 }
 
-// register reserves handle and writes the first user record of key. It calls record to build the record in each attempt, once
-// the state is current. invited says that the user has an invite that names the handle.
+// register reserves the username handle and writes the first user record of key. It calls buildRecord in each attempt,
+// once the state is current. invited says that the user has an invite for that username.
 func (s *Store) register(
-	ctx context.Context, record func(*Attempt) (bus.User, error), key bus.UserKey, handle bus.Handle, invited bool,
+	ctx context.Context, buildRecord func(*Attempt) (bus.User, error), key bus.UserKey, handle bus.Handle, invited bool,
 ) (Result, error) {
 	return s.withHandleReservation(ctx, key, func(a *Attempt, reserved *reservedHandle) (Result, error) {
 		if err := requireUnregistered(a.State(), key); err != nil {
 			return Result{}, err
 		}
-		if *reserved == (reservedHandle{}) { // before taking the write lock, so that others can write meanwhile
+
+		// Reserve the name, unless an earlier attempt has. Do so before taking the write lock, so that others can write
+		// meanwhile.
+		if *reserved == (reservedHandle{}) {
 			var err error
 			if *reserved, err = a.reserveHandle(ctx, handle, key, invited); err != nil {
 				return Result{}, err
 			}
 		}
-		// Another caller may replace a reservation without a user while its first owner is
-		// still at work. Only the condition prevents two calls from giving one handle to two
-		// keys.
+		// Check again, against the state on which the write is based. Another caller may replace a reservation whose
+		// user doesn't exist yet, so only the write's condition prevents two calls from giving one name to two keys.
 		state, cond := a.beginUserWrite(ctx)
 		if err := requireUnregistered(state, key); err != nil {
 			return Result{}, err
@@ -109,20 +115,22 @@ func (s *Store) register(
 		if err := checkHandleAvailable(state, a.caller, &handleClaim{handle: handle, key: key}); err != nil {
 			return Result{}, err
 		}
-		u, err := record(a)
+
+		user, err := buildRecord(a)
 		if err == nil {
-			err = mayChangeUser(state, a.caller, bus.User{}, u)
+			err = mayChangeUser(state, a.caller, bus.User{}, user)
 		}
 		if err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
+
+		res, err := a.writeAndConfirm(ctx, key.Hex(), user, cond)
 		return res, retryOnConflict(err)
 	})
 }
 
-// withHandleReservation runs try like withRetry, for a user change that may reserve a handle. try stores the reservation in
-// reserved, which is undone if the change ends in a bus.Conflict error.
+// withHandleReservation runs try like withRetry, for a user change that may reserve a username. try stores the
+// reservation in reserved, which is undone if the change ends in a bus.Conflict error.
 func (s *Store) withHandleReservation(
 	ctx context.Context, key bus.UserKey, try func(a *Attempt, reserved *reservedHandle) (Result, error),
 ) (Result, error) {
@@ -141,6 +149,7 @@ func requireUnregistered(state access.State, key bus.UserKey) error {
 	if key == bus.SystemKey() { // the nodes' notices in rooms would appear under that user's name
 		return bus.E(bus.Invalid, "the key %s is reserved for the nodes", key)
 	}
+
 	u, _, known := state.User(key)
 	if known {
 		return bus.E(bus.Conflict, "already registered: %s is %s (%s, %s)", key, u.Handle, u.Role, u.Status).
@@ -164,6 +173,8 @@ func (s *Store) SuspendUser(ctx context.Context, key bus.UserKey) (Result, error
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
+
+		// InterruptedAt records the gap in access, so that the user's earlier read tokens and invitations stay invalid.
 		changed := u.Status != bus.Suspended
 		if changed {
 			u.InterruptedAt = timestampOf(state)
@@ -209,117 +220,132 @@ func checkUserMutable(u bus.User) error {
 	return nil
 }
 
-// PatchUser changes a user's handle, role, expiry or quota. It first reserves a new handle, which grants nothing. Then
-// it writes the record. The old handle stays reserved for the user.
-func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, p bus.UserPatch) (Result, error) {
-	if err := p.Validate(s.core.now()); err != nil {
+// PatchUser changes a user's settings, such as their username, role, expiry or quota, and closes the connections that
+// are no longer allowed. It first reserves a new username, which grants nothing. Then it writes the record. The old
+// username stays reserved for the user.
+func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPatch) (Result, error) {
+	if err := patch.Validate(s.core.now()); err != nil {
 		return Result{}, err
 	}
+
 	return s.withHandleReservation(ctx, key, func(a *Attempt, reserved *reservedHandle) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
 		oldUser, rev, ok := state.User(key)
 		if !ok {
 			return Result{}, state.UserNotFoundError(key)
 		}
-		if err := cmp.Or(checkRevision(p.Revision, rev, string(oldUser.Handle)), checkUserMutable(oldUser)); err != nil {
+		if err := cmp.Or(checkRevision(patch.Revision, rev, string(oldUser.Handle)), checkUserMutable(oldUser)); err != nil {
 			return Result{}, err
 		}
-		if err := checkRoleTakesEffect(state, oldUser, p); err != nil {
+		if err := checkRoleTakesEffect(state, oldUser, patch); err != nil {
 			return Result{}, err
 		}
-		u := applyUserPatch(oldUser, p, state)
-		if p.NoAccount || u.Handle != oldUser.Handle {
-			u = syncGroupGrants(state, u, a.caller.Name)
+
+		// Build the new record. The grants from single sign-on groups depend on the user's SSO identity (Account) and
+		// username.
+		newUser := applyUserPatch(oldUser, patch, state)
+		if patch.NoAccount || newUser.Handle != oldUser.Handle {
+			newUser = syncGroupGrants(state, newUser, a.caller.Name)
 		}
-		u = markEndedLogins(oldUser, u, state.Now)
-		if u.Machine {
+		newUser = markEndedLogins(oldUser, newUser, state.Now)
+
+		if newUser.Machine {
 			if err := requireLevel(state, stream.Level8, "machines need"); err != nil {
 				return Result{}, err
 			}
 		}
-		if err := checkDisabledKey(state, oldUser, u); err != nil {
+		if err := checkDisabledKey(state, oldUser, newUser); err != nil {
 			return Result{}, err
 		}
-		if u.Handle != oldUser.Handle {
-			err := cmp.Or(checkRename(state, oldUser, u), checkHandleAvailable(state, a.caller, &handleClaim{handle: u.Handle, key: key}))
+
+		if newUser.Handle != oldUser.Handle {
+			err := cmp.Or(checkRename(state, oldUser, newUser), checkHandleAvailable(state, a.caller, &handleClaim{handle: newUser.Handle, key: key}))
 			if err == nil && *reserved == (reservedHandle{}) {
-				*reserved, err = a.reserveHandle(ctx, u.Handle, key, false)
+				*reserved, err = a.reserveHandle(ctx, newUser.Handle, key, false /* invited */)
 			}
 			if err != nil {
 				return Result{}, err
 			}
 		}
-		if err := a.checkUserChange(ctx, state, oldUser, u); err != nil {
+
+		if err := a.checkUserChange(ctx, state, oldUser, newUser); err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
-		res.OldUser, res.NewUser = oldUser, u
-		unlinksAccount := p.NoAccount && oldUser.Account != nil
-		res.Already = u.Handle == oldUser.Handle && u.Role == oldUser.Role && sameTime(u.ExpiresAt, oldUser.ExpiresAt) &&
-			u.Budget == oldUser.Budget && u.Machine == oldUser.Machine && !unlinksAccount && u.DefaultAccount == oldUser.DefaultAccount &&
-			u.KeyDisabled == oldUser.KeyDisabled
-		role, _ := state.RoleOf(u)
-		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, u.Handle, role, formatExpiry(u.ExpiresAt))
+		res, err := a.writeAndConfirm(ctx, key.Hex(), newUser, cond)
+		res.OldUser, res.NewUser = oldUser, newUser
+
+		// Summarize the change.
+		unlinksSSO := patch.NoAccount && oldUser.Account != nil
+		res.Already = newUser.Handle == oldUser.Handle && newUser.Role == oldUser.Role && sameTime(newUser.ExpiresAt, oldUser.ExpiresAt) &&
+			newUser.Budget == oldUser.Budget && newUser.Machine == oldUser.Machine && !unlinksSSO && newUser.DefaultAccount == oldUser.DefaultAccount &&
+			newUser.KeyDisabled == oldUser.KeyDisabled
+		role, _ := state.RoleOf(newUser)
+		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, newUser.Handle, role, formatExpiry(newUser.ExpiresAt))
 		if res.Already {
-			res.What = fmt.Sprintf("already_so %s: %s, expires %s", u.Handle, role, formatExpiry(u.ExpiresAt))
+			res.What = fmt.Sprintf("already_so %s: %s, expires %s", newUser.Handle, role, formatExpiry(newUser.ExpiresAt))
 		}
-		if p.Machine != nil {
-			res.What += map[bool]string{true: ", a machine", false: ", a person"}[u.Machine]
+		if patch.Machine != nil {
+			res.What += map[bool]string{true: ", a machine", false: ", a person"}[newUser.Machine]
 		}
-		if p.NoDefaultAccount {
+		if patch.NoDefaultAccount {
 			res.What += ", no default account"
 		}
-		if p.DisableKey {
+		if patch.DisableKey {
 			res.What += ", key disabled"
 		}
+
 		// A repeated request must confirm that the key's connections are closed.
-		if p.DisableKey && oldUser.KeyDisabled {
+		if patch.DisableKey && oldUser.KeyDisabled {
 			return a.closeStaleConnections(ctx, res, retryOnConflict(err), key)
 		}
-		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, u)
+		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, newUser)
 	})
 }
 
 // applyUserPatch returns a user's record with the changes of a patch.
-func applyUserPatch(u bus.User, p bus.UserPatch, state access.State) bus.User {
-	if p.NoAccount && u.Account != nil {
-		if !p.Expires { // drop the expiry that came from the SSO account
-			p.Expires = true
-			p.ExpiresAt = u.Account.Until
+func applyUserPatch(user bus.User, patch bus.UserPatch, state access.State) bus.User {
+	// Unlink the user from single sign-on.
+	if patch.NoAccount && user.Account != nil {
+		if !patch.Expires { // go back from the SSO expiry to the one that an admin set, if any
+			patch.Expires = true
+			patch.ExpiresAt = user.Account.Until
 		}
-		u.Account = nil
+		user.Account = nil
 	}
-	if p.Role != nil {
-		if u.Role != bus.Admin && *p.Role == bus.Admin && state.Level >= stream.Level8 {
-			u.AdminSince = timestampOf(state)
+
+	if patch.Role != nil {
+		if user.Role != bus.Admin && *patch.Role == bus.Admin && state.Level >= stream.Level8 {
+			user.AdminSince = timestampOf(state)
 		}
-		u.Role = *p.Role
+		user.Role = *patch.Role
 	}
-	if p.Expires {
-		if u.ExpiredAt(state.Now) {
-			u.InterruptedAt = timestampOf(state)
+
+	if patch.Expires {
+		if user.ExpiredAt(state.Now) {
+			user.InterruptedAt = timestampOf(state) // records the gap in access
 		}
-		u.ExpiresAt = truncateTime(p.ExpiresAt)
-		if u.Account != nil {
-			u = access.WithAdminExpiry(state, u, u.ExpiresAt)
+		user.ExpiresAt = truncateTime(patch.ExpiresAt)
+		if user.Account != nil {
+			user = access.WithAdminExpiry(state, user, user.ExpiresAt)
 		}
 	}
-	if p.Budget != nil {
-		u.Budget = *p.Budget
+
+	if patch.Budget != nil {
+		user.Budget = *patch.Budget
 	}
-	if p.Machine != nil {
-		u.Machine = *p.Machine
+	if patch.Machine != nil {
+		user.Machine = *patch.Machine
 	}
-	if p.DisableKey {
-		u.KeyDisabled = true
+	if patch.DisableKey {
+		user.KeyDisabled = true
 	}
-	if p.NoDefaultAccount {
-		u.DefaultAccount = ""
+	if patch.NoDefaultAccount {
+		user.DefaultAccount = ""
 	}
-	if p.Handle != nil {
-		u.Handle = *p.Handle
+	if patch.Handle != nil {
+		user.Handle = *patch.Handle
 	}
-	return u
+	return user
 }
 
 func sameTime(a, b *time.Time) bool {
@@ -336,30 +362,33 @@ func formatExpiry(t *time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// SetEncryptionKey stores a user's public encryption key, with which others encrypt room keys for that user. k.N must be
-// higher than the number of the previous key.
-func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, k bus.EncryptionKey) (Result, error) {
-	k.CreatedAt = k.CreatedAt.UTC()
-	if err := k.Verify(key); err != nil {
+// SetEncryptionKey stores a user's public encryption key, with which others encrypt room keys for that user. newKey.N,
+// the key's sequence number, must be higher than that of the previous key. Setting the current key again changes
+// nothing.
+func (s *Store) SetEncryptionKey(ctx context.Context, key bus.UserKey, newKey bus.EncryptionKey) (Result, error) {
+	newKey.CreatedAt = newKey.CreatedAt.UTC()
+	if err := newKey.Verify(key); err != nil {
 		return Result{}, err
 	}
-	return s.updateUser(ctx, key, fmt.Sprintf("encryption_key_%d", k.N), func(_ access.State, u *bus.User) (bool, error) {
+
+	return s.updateUser(ctx, key, fmt.Sprintf("encryption_key_%d", newKey.N), func(_ access.State, u *bus.User) (bool, error) {
 		if err := checkUserMutable(*u); err != nil {
 			return false, err
 		}
-		if old := u.EncryptionKey; old != nil && old.N >= k.N {
-			if old.N == k.N && bytes.Equal(old.Public, k.Public) {
+		if old := u.EncryptionKey; old != nil && old.N >= newKey.N {
+			if old.N == newKey.N && bytes.Equal(old.Public, newKey.Public) {
 				return false, nil
 			}
 			return false, bus.E(bus.Conflict, "%s has encryption key %d; the next one must have a higher number", u.Handle, old.N)
 		}
-		u.EncryptionKey = &k
+		u.EncryptionKey = &newKey
 		return true, nil
 	})
 }
 
-// updateUser applies edit to the record of the user with the given key, and writes it. edit reports whether it changed the
-// record. An unchanged record is written too, to confirm it again. outcome is the first word of Result.What.
+// updateUser applies edit to the record of the user with the given key, writes it, and closes the connections that are
+// no longer allowed. edit reports whether it changed the record. An unchanged record is written too, to confirm it
+// again. outcome is the first word of Result.What.
 func (s *Store) updateUser(
 	ctx context.Context, key bus.UserKey, outcome string, edit func(state access.State, u *bus.User) (bool, error),
 ) (Result, error) {
@@ -369,35 +398,38 @@ func (s *Store) updateUser(
 		if !ok {
 			return Result{}, state.UserNotFoundError(key)
 		}
-		u := oldUser
-		changed, err := edit(state, &u)
+
+		newUser := oldUser
+		changed, err := edit(state, &newUser)
 		if err != nil {
 			return Result{}, err
 		}
-		u = markEndedLogins(oldUser, u, state.Now)
+		newUser = markEndedLogins(oldUser, newUser, state.Now)
 		if changed {
-			if err := a.checkUserChange(ctx, state, oldUser, u); err != nil {
+			if err := a.checkUserChange(ctx, state, oldUser, newUser); err != nil {
 				return Result{}, err
 			}
 		}
-		res, err := a.writeAndConfirm(ctx, key.Hex(), u, cond)
-		res.OldUser, res.NewUser = oldUser, u
+
+		res, err := a.writeAndConfirm(ctx, key.Hex(), newUser, cond)
+		res.OldUser, res.NewUser = oldUser, newUser
 		res.Already = !changed
-		res.What = fmt.Sprintf("%s %s", outcome, u.Handle)
+		res.What = fmt.Sprintf("%s %s", outcome, newUser.Handle)
 		if !changed {
 			res.What = "already_" + res.What
 		}
-		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, u)
+		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, newUser)
 	})
 }
 
-// disconnectIfDenied closes the user's connections if the user may no longer connect, or has lost a grant or login token
-// compared with their old record, was.
-func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, was, u bus.User) (Result, error) {
-	if in, _ := (&access.Access{User: u}).Admitted(a.now()); in && !hasLostLogin(was, u, a.now()) {
+// disconnectIfDenied closes the user's stale connections if the user may no longer connect, or has lost a grant or
+// login token compared with oldUser. res and err are the results of the change, which it returns with the outcome
+// added.
+func (a *Attempt) disconnectIfDenied(ctx context.Context, res Result, err error, oldUser, newUser bus.User) (Result, error) {
+	if mayConnect, _ := (&access.Access{User: newUser}).Admitted(a.now()); mayConnect && !hasLostLogin(oldUser, newUser, a.now()) {
 		return res, err
 	}
-	return a.closeStaleConnections(ctx, res, err, u.Key)
+	return a.closeStaleConnections(ctx, res, err, newUser.Key)
 }
 
 // checkUserChange returns an error if changing oldUser to newUser would remove the last permanent admin, or grant more than
@@ -412,19 +444,20 @@ func (a *Attempt) checkUserChange(ctx context.Context, state access.State, oldUs
 	return nil
 }
 
-// mayChangeUser returns an error if changing oldUser to newUser would grant more access than the caller c has. oldUser is zero
-// for a new user or key.
-func mayChangeUser(state access.State, c Caller, oldUser, newUser bus.User) error {
+// mayChangeUser returns an error if changing oldUser to newUser would grant more access than caller has. oldUser is
+// zero for a new user or key.
+func mayChangeUser(state access.State, caller Caller, oldUser, newUser bus.User) error {
 	if err := checkRoleLevel(state, newUser.Role); err != nil {
 		return err
 	}
-	if d, gains := access.UserDelegation(oldUser, newUser, c.Key); gains {
-		return access.MayDelegate(state, c.Name, d)
+	if delegation, gainsAccess := access.UserDelegation(oldUser, newUser, caller.Key); gainsAccess {
+		return access.MayDelegate(state, caller.Name, delegation)
 	}
 	return nil
 }
 
-// checkLastAdmin refuses a change that leaves no active admin without an expiry.
+// checkLastAdmin rejects a change from oldUser to newUser that would leave the cluster with no active admin without an
+// expiry.
 func checkLastAdmin(state access.State, oldUser, newUser bus.User) error {
 	if !isPermanentAdmin(state, oldUser) || isPermanentAdmin(state, newUser) {
 		return nil
@@ -434,13 +467,14 @@ func checkLastAdmin(state access.State, oldUser, newUser bus.User) error {
 	}) {
 		return nil
 	}
-	e := bus.E(bus.Conflict, "%s is the last active admin without an expiry, and cannot be %s", oldUser.Handle,
+
+	conflict := bus.E(bus.Conflict, "%s is the last active admin without an expiry, and cannot be %s", oldUser.Handle,
 		describeAdminLoss(newUser))
 	if newUser.Status == bus.Revoked {
-		return e.WithHint("unibusctl user rotate %s --sign-pub KEY, if the key was stolen; otherwise make another admin first",
+		return conflict.WithHint("unibusctl user rotate %s --sign-pub KEY, if the key was stolen; otherwise make another admin first",
 			oldUser.Handle)
 	}
-	return e.WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
+	return conflict.WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
 }
 
 // isPermanentAdmin reports whether u is an active admin without an expiry. During a key rotation, the new key is treated as
@@ -449,13 +483,15 @@ func isPermanentAdmin(state access.State, u bus.User) bool {
 	if u.Role != bus.Admin || u.ExpiresAt != nil {
 		return false
 	}
-	if u.Becomes == bus.Active {
+	if u.Becomes == bus.Active { // the new key of an unfinished rotation
 		old, _, ok := state.User(*u.Rotates)
 		return ok && old.RotatedTo != nil && *old.RotatedTo == u.Key
 	}
 	return u.Status == bus.Active
 }
 
+// describeAdminLoss says how newUser has stopped being a permanent admin. The phrase completes "cannot be ..." in an
+// error.
 func describeAdminLoss(newUser bus.User) string {
 	switch {
 	case newUser.Status != bus.Active:
