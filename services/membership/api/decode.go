@@ -140,7 +140,7 @@ type requestShape struct {
 // path, query or header are parameters; fields tagged json form the body.
 func newRequestShape(t reflect.Type) *requestShape {
 	s := &requestShape{}
-	builder := &schemaBuilder{inline: true}
+	builder := &schemaBuilder{forRequest: true}
 	for _, f := range reflect.VisibleFields(t) {
 		for _, location := range []string{"path", "query", "header"} {
 			if name := f.Tag.Get(location); name != "" {

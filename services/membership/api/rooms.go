@@ -35,6 +35,7 @@ func (p *memberPath) target(c *caller) target {
 	return c.roomTarget(p.Room, c.lookupUserKey(p.User, p.Room))
 }
 
+// resolve checks that the room exists, and replaces the username in the path with that user's key.
 func (p *memberPath) resolve(c *caller) error {
 	if _, _, ok := c.state.Room(p.Room); !ok {
 		return roomNotFound(p.Room)
@@ -67,10 +68,10 @@ type membersAnswer struct {
 // there. The role is reported even for an archived room, so that an owner can repeat the archive request.
 func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 	t := target{room: id, user: user}
-	m, _, ok := c.state.Membership(id, c.key)
-	t.wasEverMember = ok
-	if m.Status == bus.Present {
-		t.callerRole = m.Role
+	membership, _, hasMembership := c.state.Membership(id, c.key)
+	t.wasEverMember = hasMembership
+	if membership.Status == bus.Present {
+		t.callerRole = membership.Role
 		t.topicLimits = access.TopicsOf(c.state, id, c.key)
 	}
 	t.roomRecord, _, t.roomExists = c.state.Room(id)
@@ -83,6 +84,8 @@ type listRoomsQuery struct {
 	All   bool   `query:"all" doc:"all rooms, not only those of the caller; admins only"`
 }
 
+// listRooms returns a page of the caller's rooms. With in.All it lists every room, which only admins and auditors may
+// do.
 func (a *api) listRooms(ctx context.Context, c *caller, in *listRoomsQuery) (roomsAnswer, error) {
 	if in.All {
 		if err := a.authorize(c, roomListAll, target{}); err != nil {
@@ -98,17 +101,22 @@ type getRoomQuery struct {
 	Brief bool `query:"brief" doc:"leave the list of members empty, which is faster in a large room"`
 }
 
+// getRoom returns a room's settings, its members unless in.Brief is set, and any topics that the caller is limited to.
 func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAnswer, error) {
-	if err := c.requireTopicsFeature(in.Room); err != nil { // the SDK asks for the room before it publishes or subscribes
+	// The SDK fetches the room before it publishes or subscribes, so this is where an older client learns that it can't
+	// be used.
+	if err := c.requireTopicsFeature(in.Room); err != nil {
 		return roomAnswer{}, err
 	}
+
 	topics := c.roomTarget(in.Room, bus.UserKey{}).topicLimits
 	if info, ok := access.RoomInfo(c.state, in.Room); ok && in.Brief {
 		return roomAnswer{bus.RoomDetail{RoomInfo: info, Members: []bus.MemberInfo{}}, info.Members, topics}, nil
 	}
-	r, err := c.admin.Room(ctx, in.Room)
-	r.Members = c.visibleMembers(in.Room, r.Members)
-	return roomAnswer{r, r.RoomInfo.Members, topics}, err
+
+	detail, err := c.admin.Room(ctx, in.Room)
+	detail.Members = c.visibleMembers(in.Room, detail.Members)
+	return roomAnswer{detail, detail.RoomInfo.Members, topics}, err
 }
 
 type createRoomRequest struct {
@@ -130,6 +138,7 @@ func (r *createRoomRequest) target(c *caller) target {
 	return t
 }
 
+// resolve replaces r.Owner with the key of the room's first owner, who is the caller by default.
 func (r *createRoomRequest) resolve(c *caller) error {
 	owner := r.target(c).user
 	if owner == (bus.UserKey{}) {
@@ -139,24 +148,28 @@ func (r *createRoomRequest) resolve(c *caller) error {
 	return nil
 }
 
+// createRoom creates a room, after checking that its first owner has enough quota for it.
 func (a *api) createRoom(ctx context.Context, c *caller, in *createRoomRequest) (bus.Change, error) {
-	r := bus.NewRoom{
+	room := bus.NewRoom{
 		Room: in.Room, Owner: string(in.Owner),
 		RoomOptions: bus.RoomOptions{Durable: in.Durable, Encrypted: in.Encrypted, Description: in.Description},
 	}
-	r.RestrictQueues = in.RestrictQueues
+	room.RestrictQueues = in.RestrictQueues
 	if in.Retention != nil {
-		r.Retention = *in.Retention
+		room.Retention = *in.Retention
 	}
-	if _, _, there := a.view.State().Room(r.Room); !there { // otherwise the Store refuses
-		bytes := bus.Room{Durable: r.Durable, Retention: r.Retention}.ReservedBytes()
-		release, err := a.quotas.checkRoomQuota(ctx, c, in.target(c).user, 1, bytes, bytes)
+
+	// Skip the quota check if the room exists, because the creation is then rejected anyway.
+	if _, _, exists := a.view.State().Room(room.Room); !exists {
+		reservedBytes := bus.Room{Durable: room.Durable, Retention: room.Retention}.ReservedBytes()
+		release, err := a.quotas.checkRoomQuota(ctx, c, in.target(c).user, 1 /* new rooms */, reservedBytes, reservedBytes)
 		if err != nil {
 			return bus.Change{}, err
 		}
 		defer release()
 	}
-	return c.admin.CreateRoom(ctx, r)
+
+	return c.admin.CreateRoom(ctx, room)
 }
 
 // roomContents gives package admin access to the messages and files of rooms.
@@ -174,15 +187,16 @@ const keyPurgeTimeout = 2 * time.Second
 // Purge deletes a room's messages, files and encryption keys. Anything that it fails to delete is removed later in the
 // background, by a recorder or by the periodic cleanup of files and keys.
 func (c roomContents) Purge(ctx context.Context, id bus.RoomID) (err error) {
-	r, _, _ := c.view.State().Room(id)
-	if r.Durable {
+	room, _, _ := c.view.State().Room(id)
+	if room.Durable {
 		err = c.Recorder.Purge(ctx, id)
 	}
 	err = errors.Join(err, c.blobs.PurgeRoom(ctx, id))
-	if err == nil && r.Encrypted && r.Purged {
-		bound, cancel := context.WithTimeout(ctx, keyPurgeTimeout)
+
+	if err == nil && room.Encrypted && room.Purged {
+		pruneCtx, cancel := context.WithTimeout(ctx, keyPurgeTimeout)
 		defer cancel()
-		_, _ = roomkeys.PruneKeys(bound, c.store, r, nil)
+		_, _ = roomkeys.PruneKeys(pruneCtx, c.store, room, nil) // the periodic cleanup removes any keys that are left
 	}
 	return err
 }
@@ -198,6 +212,7 @@ type patchRoomRequest struct {
 	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey; true closes their connections"`
 }
 
+// check validates the name of the grant_to room, and rejects a request that changes nothing.
 func (r *patchRoomRequest) check(*caller) error {
 	if r.GrantTo != nil && *r.GrantTo != "" {
 		if _, err := bus.ParseRoomID(*r.GrantTo); err != nil {
@@ -210,21 +225,26 @@ func (r *patchRoomRequest) check(*caller) error {
 	return nil
 }
 
+// patchRoom changes a room's settings. If that changes how much space the room reserves, it first checks the caller's
+// quota.
 func (a *api) patchRoom(ctx context.Context, c *caller, in *patchRoomRequest) (bus.Change, error) {
-	p := bus.RoomPatch{
+	patch := bus.RoomPatch{
 		Description: in.Description, Durable: in.Durable, Retention: in.Retention,
 		GrantTo: (*bus.RoomID)(in.GrantTo), Revision: in.IfMatch.revision(),
 	}
-	p.RestrictQueues = in.RestrictQueues
-	r, _, _ := a.view.State().Room(in.Room)
-	if next, err := p.Apply(r); err == nil && next.ReservedBytes() != r.ReservedBytes() && r.Status == bus.RoomActive {
-		release, err := a.quotas.checkRoomGrowth(ctx, c, r, next.ReservedBytes())
+	patch.RestrictQueues = in.RestrictQueues
+
+	// If the patch is invalid or the room isn't active, skip the quota check and leave the error to PatchRoom.
+	room, _, _ := a.view.State().Room(in.Room)
+	if patched, err := patch.Apply(room); err == nil && patched.ReservedBytes() != room.ReservedBytes() && room.Status == bus.RoomActive {
+		release, err := a.quotas.checkRoomGrowth(ctx, c, room, patched.ReservedBytes())
 		if err != nil {
 			return bus.Change{}, err
 		}
 		defer release()
 	}
-	return c.admin.PatchRoom(ctx, in.Room, p)
+
+	return c.admin.PatchRoom(ctx, in.Room, patch)
 }
 
 type archiveRoomRequest struct {
@@ -240,7 +260,7 @@ type listMessagesQuery struct {
 	Limit  int         `query:"limit" minimum:"1" maximum:"1000" default:"100"`
 	Topic  topicFilter `query:"topic"`
 
-	reads []string // the topic filters that the page covers; none until it is read
+	reads []string // the topic filters that the page covers; empty until it is read
 }
 
 func (q *listMessagesQuery) target(c *caller) target { return c.topicTarget(q.Room, q.reads...) }
@@ -257,24 +277,28 @@ type messagesAnswer struct {
 	Through   uint64              `json:"through,omitempty" doc:"with filtered: the page has all of the caller's messages up to this sequence"`
 }
 
+// listMessages returns a page of a durable room's stored messages. It includes only the topics that the query selects
+// and that the caller may read.
 func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery) (messagesAnswer, error) {
 	out := messagesAnswer{Room: in.Room, Messages: []bus.StoredMessage{}, Hidden: []uint64{}, Lost: []history.Gap{}}
-	r, _, ok := c.state.Room(in.Room)
+	room, _, ok := c.state.Room(in.Room)
 	switch {
 	case !ok:
 		return out, roomNotFound(in.Room)
-	case !r.Durable:
+	case !room.Durable:
 		return out, change.NotDurableError(in.Room)
-	case r.Purged:
+	case room.Purged:
 		return out, nil
 	}
-	topics := access.TopicsOf(c.state, in.Room, c.key)
-	in.reads = topics.Readable(cmp.Or(string(in.Topic), ">"))
-	filtered := topics != nil || in.Topic != ""
+
+	topicLimits := access.TopicsOf(c.state, in.Room, c.key)
+	in.reads = topicLimits.Readable(cmp.Or(string(in.Topic), ">")) // checked again before the response is sent
+	filtered := topicLimits != nil || in.Topic != ""
+
 	var page recorder.Page
 	err := c.requireTopicsFeature(in.Room) // an older client would report the other topics' sequences as gaps
 	switch {
-	case err != nil:
+	case err != nil: // returned below
 	case filtered && in.Newest:
 		page, err = a.recorder.LatestMatching(ctx, in.Room, in.reads, in.Limit)
 	case filtered:
@@ -284,8 +308,9 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	default:
 		page, err = a.recorder.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
+
 	return messagesAnswer{
-		Room: in.Room, Messages: page.Messages, Hidden: page.Hidden, Last: page.Last, Lost: page.Lost, State: r.Retention.IsSparse(),
+		Room: in.Room, Messages: page.Messages, Hidden: page.Hidden, Last: page.Last, Lost: page.Lost, State: room.Retention.IsSparse(),
 		ExpiredTo: page.ExpiredTo, Filtered: filtered, Through: page.Through,
 	}, err
 }
@@ -299,62 +324,75 @@ type messagePath struct {
 
 func (p *messagePath) target(c *caller) target { return c.roomTarget(p.Room, p.sender) }
 
-// hideMessage deletes one message from a durable room, and the dead letters and retries that copy it. The caller is authorized twice. The first check, before this
-// handler runs, gives a non-member the same response as for an unknown room. Only then does hideMessage look up the
-// message's sender and check the permission to delete, which depends on the sender.
+// hideMessage deletes one message from a durable room, along with the dead letters and retries that contain a copy of
+// it.
+//
+// The caller is authorized twice. The first check, before this handler runs, gives a non-member the same response as
+// for an unknown room. Only then does hideMessage look up the message's sender and check the permission to delete,
+// which depends on the sender.
 func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	c := x.caller
-	r, _, ok := c.state.Room(in.Room)
+	room, _, ok := c.state.Room(in.Room)
 	switch {
 	case !ok:
 		return roomNotFound(in.Room)
-	case !r.Durable || r.Purged:
+	case !room.Durable || room.Purged:
 		return bus.E(bus.Conflict, "room %s has no stored messages", in.Room)
 	}
-	sender, job, err := a.findSender(x.r.Context(), r, in.Seq)
-	if bus.CodeOf(err) == bus.NotFound && r.Hidden.Has(in.Seq) {
-		// Every member sees that the message is deleted, and may repeat the command to confirm the change.
+
+	sender, job, err := a.findSender(x.r.Context(), room, in.Seq)
+	if bus.CodeOf(err) == bus.NotFound && room.Hidden.Has(in.Seq) {
+		// The message is already deleted. Every member can see that, and may repeat the request to confirm the change.
 		sender = c.key
 		err = nil
 	}
 	if err != nil {
 		return err
 	}
+
 	in.sender = c.state.NewestKey(sender)
 	if err := a.authorizeRequest(c, admin.RoomHide, in); err != nil {
 		return err
 	}
+
 	return a.applyChange(x, http.StatusOK, admin.RoomHide, func(ctx context.Context) (any, error) {
-		change, err := a.hideOne(ctx, c, in.Room, in.Seq)
+		result, err := a.hideOneMessage(ctx, c, in.Room, in.Seq)
 		if err != nil {
-			return change, err
+			return result, err
 		}
-		copies, err := a.copiesOf(ctx, r, job) // afterwards, because a deleted job gets no more dead letters
+
+		// Look for copies only now, because a deleted job gets no more dead letters.
+		copies, err := a.copiesOf(ctx, room, job)
 		if err != nil {
-			return change, bus.E(bus.Unavailable, "message %d is deleted, but a dead letter may "+
+			return result, bus.E(bus.Unavailable, "message %d is deleted, but a dead letter may "+
 				"still contain a copy of it: %w", in.Seq, err).WithHint("repeat it")
 		}
 		for _, seq := range copies.Seqs {
-			more, err := a.hideOne(ctx, c, in.Room, seq)
+			copyResult, err := a.hideOneMessage(ctx, c, in.Room, seq)
 			if err != nil {
-				return change, err
+				return result, err
 			}
-			change.Verified = change.Verified && more.Verified
+			result.Verified = result.Verified && copyResult.Verified // confirmed only if every deletion is
 		}
-		return change, nil
+		return result, nil
 	})
 }
 
-// findSender returns the sender of a message, who may delete it. A dead letter or a retry belongs to the sender of its job,
-// even after the job is gone. job is the sequence number of that job, or seq for any other message.
+// findSender returns the sender of a room's message, who may delete it. A dead letter or a retry of a queue job belongs
+// to the sender of that job, even after the job is gone. job is the sequence number of that job, or seq for any other
+// message.
 func (a *api) findSender(ctx context.Context, room bus.Room, seq uint64) (sender bus.UserKey, job uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, a.changeTimeout)
 	defer cancel()
+
 	sender, err = a.recorder.Sender(ctx, room.ID, seq)
 	isRemoved := bus.CodeOf(err) == bus.NotFound && !room.Hidden.Has(seq)
 	if !isRemoved && sender != bus.SystemKey() {
 		return sender, seq, err
 	}
+
+	// Either the message is no longer stored, like a finished job, or unibus itself wrote it, like a dead letter. In
+	// both cases, the job's dead letters and retries name the original sender.
 	copies, lookupErr := a.copiesOf(ctx, room, seq)
 	if len(copies.Seqs) == 0 {
 		return sender, seq, cmp.Or(lookupErr, err)
@@ -362,17 +400,18 @@ func (a *api) findSender(ctx context.Context, room bus.Room, seq uint64) (sender
 	return copies.Sender, copies.Job, lookupErr
 }
 
-func (a *api) hideOne(ctx context.Context, c *caller, room bus.RoomID, seq uint64) (bus.Change, error) {
-	change, err := c.admin.HideMessage(ctx, room, seq)
+// hideOneMessage records that a stored message is deleted, and notifies the recorder, which stores the room's messages.
+func (a *api) hideOneMessage(ctx context.Context, c *caller, room bus.RoomID, seq uint64) (bus.Change, error) {
+	result, err := c.admin.HideMessage(ctx, room, seq)
 	if err == nil {
 		a.recorder.NotifyHidden(room, seq)
 	}
-	return change, err
+	return result, err
 }
 
-// copiesOf returns the dead letters and retries that have the content of a message.
+// copiesOf returns the dead letters and retries that contain a copy of a message.
 func (a *api) copiesOf(ctx context.Context, room bus.Room, seq uint64) (queues.Copies, error) {
-	if room.Encrypted || room.Retention.State { // it has no queues
+	if room.Encrypted || room.Retention.State { // such rooms have no queues
 		return queues.Copies{}, nil
 	}
 	return a.queues.CopiesOf(ctx, room.ID, seq)
@@ -386,6 +425,7 @@ type listMembersQuery struct {
 	Owners bool     `query:"owners" doc:"only the present owners, and the user if one is named"`
 }
 
+// listMembers returns a room's members, adapted to what the caller may see. in.User and in.Owners narrow the list.
 func (a *api) listMembers(ctx context.Context, c *caller, in *listMembersQuery) (membersAnswer, error) {
 	if _, _, ok := c.state.Room(in.Room); ok && (in.User != "" || in.Owners) {
 		members := access.SelectMembers(c.state, in.Room, in.All, string(in.User), in.Owners)
@@ -406,6 +446,8 @@ type setMemberRequest struct {
 	AllTopics bool                  `json:"all_topics,omitempty" doc:"lifts the member's limits"`
 }
 
+// check verifies the request's admission, if it has one. An admission is the caller's signed statement that the new
+// member may receive an encrypted room's key.
 func (r *setMemberRequest) check(c *caller) error {
 	if len(r.Admission) == 0 {
 		return nil
@@ -424,8 +466,8 @@ func (a *api) setMember(ctx context.Context, c *caller, in *setMemberRequest) (b
 
 // roomOperations returns the routes for rooms.
 func roomOperations() []operation {
-	notFound := []int{http.StatusNotFound}
-	changes := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
+	notFoundErrors := []int{http.StatusNotFound}
+	writeErrors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	return []operation{
 		writeOperation(operationSpec{
 			id: "createRoom", method: http.MethodPost, path: "/v1/rooms", tag: "rooms", summary: "Create a room",
@@ -469,13 +511,13 @@ func roomOperations() []operation {
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
 			summary:  "Delete a stored message of a durable room",
 			detail:   "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. The dead letters and retries of a job go with it. From then on no response, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit log cannot be written. " + notFoundNote,
-			response: exampleChange, errors: changes,
+			response: exampleChange, errors: writeErrors,
 		}, roomShow, []int{http.StatusOK, http.StatusAccepted}, (*api).hideMessage),
 		readOperation(operationSpec{
 			id: "listMembers", method: http.MethodGet, path: "/v1/rooms/{room}/members", tag: "rooms",
 			summary:  "List the members of a room",
 			detail:   "Members, admins and auditors. " + notFoundNote,
-			response: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, errors: notFound,
+			response: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, errors: notFoundErrors,
 		}, memberList, (*api).listMembers),
 		writeOperation(operationSpec{
 			id: "setMember", method: http.MethodPut, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",

@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// schema is one JSON Schema (2020-12) of the OpenAPI document. The checks of
-// requests use the same values, so they always match the documentation.
+// schema is one JSON Schema (2020-12) of the OpenAPI document. Request validation uses the same values, so it always
+// matches the documentation.
 type schema struct {
 	Ref         string             `json:"$ref,omitempty"`
 	Type        any                `json:"type,omitempty"` // a string, or a list with "null"
@@ -61,7 +61,7 @@ func enumSchema[T ~string](description string, values ...T) schema {
 	return s
 }
 
-// userName names a user in a request: a handle, or a key as hex or nkey.
+// userName names a user in a request: a username, or a key as hex or nkey.
 type userName string
 
 // topicFilter is a topic in which a token may be *, and the last one may be >.
@@ -93,8 +93,8 @@ type inviteID string
 // loginTokenID is the public id of a login token.
 type loginTokenID string
 
-// rfc3339Pattern checks rules of RFC 3339 (section 5.6) that package time does not: the
-// hours of an offset end at 23, and a full stop separates the fraction.
+// rfc3339Pattern checks rules of RFC 3339 (section 5.6) that package time does not: an offset has at most 23 hours, and
+// the fraction follows a period.
 var rfc3339Pattern = regexp.MustCompile(`^[0-9]{4}-[0-9]{2}-[0-9]{2}T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$`)
 
 // nodeName is the name of a node.
@@ -155,7 +155,7 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[[]byte]():             {Type: "string", Encoding: "base64"},
 }
 
-// scalarSchema returns the schema of a type without fields or items.
+// scalarSchema returns the schema of a type without fields or items. It returns false for any other type.
 func scalarSchema(t reflect.Type) (schema, bool) {
 	if s, ok := scalarSchemas[t]; ok {
 		return s, true
@@ -175,19 +175,21 @@ func scalarSchema(t reflect.Type) (schema, bool) {
 	return schema{}, false
 }
 
-// schemaBuilder builds JSON schemas from Go types. With inline set, it builds request schemas: they have no references,
-// allow no additional properties, and treat a pointer as an optional field. Otherwise it builds response schemas, in
-// which a pointer is a nullable field.
+// schemaBuilder builds JSON schemas from Go types. With forRequest set, it builds request schemas: they have no
+// references, allow no additional properties, and treat a pointer as an optional field. Otherwise it builds response
+// schemas, in which a pointer is a nullable field, and collects the schemas of named structs in components.
 type schemaBuilder struct {
-	inline     bool
+	forRequest bool
 	components map[string]*schema
 }
 
+// schemaFor returns the JSON schema of type t. In a response schema, a named struct is added to b.components and
+// returned as a reference. schemaFor panics if t is unsupported.
 func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 	if t.Kind() == reflect.Pointer {
 		s := b.schemaFor(t.Elem())
 		switch {
-		case b.inline:
+		case b.forRequest: // in a request, a pointer makes the field optional instead of nullable
 			return s
 		case s.Ref != "":
 			return &schema{AnyOf: []*schema{s, {Type: "null"}}}
@@ -196,30 +198,35 @@ func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		s.nullable = true
 		return s
 	}
+
 	if s, ok := scalarSchema(t); ok {
-		if !b.inline && s.MaxLength != nil {
+		if !b.forRequest && s.MaxLength != nil {
 			s.MaxLength = nil // the limit is only for requests
 		}
-		if !b.inline && t == reflect.TypeFor[bus.RoomRole]() {
+
+		// Responses can contain two placeholder values for older clients, which aren't valid in requests.
+		if !b.forRequest && t == reflect.TypeFor[bus.RoomRole]() {
 			s.Enum = append(slices.Clip(s.Enum), string(bus.LimitedRole))
 		}
-		if !b.inline && t == reflect.TypeFor[bus.AccountMode]() {
+		if !b.forRequest && t == reflect.TypeFor[bus.AccountMode]() {
 			s.Enum = append(slices.Clip(s.Enum), string(bus.AccountExtended))
 		}
+
 		if s.Pattern != "" {
 			s.pattern = regexp.MustCompile(s.Pattern)
 		}
 		return &s
 	}
+
 	switch t.Kind() {
 	case reflect.Slice:
 		s := &schema{Type: "array", Items: b.schemaFor(t.Elem())}
-		if b.inline {
+		if b.forRequest {
 			s.MaxItems = new(int64(maxListItems))
 		}
 		return s
 	case reflect.Struct:
-		if b.inline || t.Name() == "" {
+		if b.forRequest || t.Name() == "" {
 			return b.objectSchema(t)
 		}
 		name := schemaName(t)
@@ -229,7 +236,7 @@ func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		}
 		return &schema{Ref: "#/components/schemas/" + name}
 	}
-	panic(fmt.Sprintf("api: no schema for %s", t)) // a mistake in the table of routes, found at the start
+	panic(fmt.Sprintf("api: no schema for %s", t)) // a mistake in the route table, found at startup
 }
 
 // releasedSchemaNames maps the names of renamed Go types to their original schema names. Schema names must not change,
@@ -238,6 +245,7 @@ var releasedSchemaNames = map[string]string{
 	"BatchResponse": "BatchAnswer", "BatchResponses": "BatchAnswers", "QuotaUsage": "Share",
 }
 
+// schemaName returns the name of struct type t in the OpenAPI document.
 func schemaName(t reflect.Type) string {
 	name := strings.ToUpper(t.Name()[:1]) + t.Name()[1:]
 	if released, ok := releasedSchemaNames[name]; ok {
@@ -249,21 +257,25 @@ func schemaName(t reflect.Type) string {
 // maxListItems limits every list in a request.
 const maxListItems = bus.MaxRoomsPerUser
 
+// objectSchema returns the JSON schema of struct type t, with a property for each field that has a JSON name.
 func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 	s := &schema{Type: "object", Properties: map[string]*schema{}}
-	if b.inline {
+	if b.forRequest {
 		s.Additional = new(false)
 	}
+
 	for _, f := range reflect.VisibleFields(t) {
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
-		if f.Anonymous || name == "" || name == "-" {
+		if f.Anonymous || name == "" || name == "-" { // VisibleFields lists an embedded struct's fields separately
 			continue
 		}
-		p := b.schemaFor(f.Type)
-		applyTags(p, f.Tag)
-		s.Properties[name] = p
+
+		property := b.schemaFor(f.Type)
+		applyTags(property, f.Tag)
+		s.Properties[name] = property
+
 		mayBeAbsent := f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()
-		isOptional := strings.Contains(options, "omit") || (b.inline && mayBeAbsent)
+		isOptional := strings.Contains(options, "omit") || (b.forRequest && mayBeAbsent)
 		if !isOptional {
 			s.Required = append(s.Required, name)
 		}
@@ -271,25 +283,27 @@ func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 	return s
 }
 
-// applyTags copies the tags of a field into its schema.
+// applyTags copies a struct field's doc, default, enum and limit tags into its schema.
 func applyTags(s *schema, tag reflect.StructTag) {
-	if d := tag.Get("doc"); d != "" {
-		s.Description = d
+	if description := tag.Get("doc"); description != "" {
+		s.Description = description
 	}
-	bound := func(name string, into **int64) {
+
+	setLimit := func(name string, into **int64) {
 		if n, err := strconv.ParseInt(tag.Get(name), 10, 64); err == nil {
 			*into = &n
 		}
 	}
-	bound("minimum", &s.Minimum)
-	bound("maximum", &s.Maximum)
-	bound("maxLength", &s.MaxLength)
-	bound("maxItems", &s.MaxItems)
-	if d := tag.Get("default"); d != "" {
-		if n, err := strconv.ParseInt(d, 10, 64); err == nil {
+	setLimit("minimum", &s.Minimum)
+	setLimit("maximum", &s.Maximum)
+	setLimit("maxLength", &s.MaxLength)
+	setLimit("maxItems", &s.MaxItems)
+
+	if defaultValue := tag.Get("default"); defaultValue != "" {
+		if n, err := strconv.ParseInt(defaultValue, 10, 64); err == nil {
 			s.Default = n
 		} else {
-			s.Default = d
+			s.Default = defaultValue
 		}
 	}
 	if e := tag.Get("enum"); e != "" {
@@ -301,7 +315,7 @@ func applyTags(s *schema, tag reflect.StructTag) {
 }
 
 // check validates a scalar JSON value against s. It returns why the value is invalid, or "" if it is valid. The text
-// never contains the value, because a seed pasted into the wrong field must not appear in a response or a log.
+// never contains the value, because a secret key pasted into the wrong field must not appear in a response or a log.
 func (s *schema) check(v any) (why string) {
 	switch v := v.(type) {
 	case nil:
@@ -319,8 +333,7 @@ func (s *schema) check(v any) (why string) {
 		case s.MaxLength != nil && int64(len([]rune(v))) > *s.MaxLength:
 			return fmt.Sprintf("must not be longer than %d characters", *s.MaxLength)
 		case s.Format == "date-time":
-			// Records have times in UTC. There the year 9999 with an offset can
-			// become 10000, which no record can hold.
+			// Times are stored in UTC, where the year 9999 with an offset can become 10000, which can't be encoded.
 			if t, err := time.Parse(time.RFC3339, v); err != nil || !rfc3339Pattern.MatchString(v) ||
 				t.UTC().Year() < 1970 || t.UTC().Year() > 9999 {
 				return "must be a time such as 2026-01-31T12:00:00Z"

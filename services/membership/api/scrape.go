@@ -5,8 +5,9 @@ import (
 	"net/netip"
 )
 
-// limitScrapes returns cfg.Scrapes behind the rate limit of an address. Scrapes are counted apart from other requests, so
-// that a busy program at the address of Prometheus cannot make a node look dead. Like health probes, they are not logged.
+// limitScrapes returns cfg.Scrapes, the handler for Prometheus, behind a rate limit per address. Scrapes are counted
+// separately from other requests, so that a busy application at Prometheus's address can't make a node look dead. Like
+// health probes, scrapes are not logged.
 func limitScrapes(cfg Config, m *metrics) http.HandlerFunc {
 	limiter := newRateLimiter[netip.Prefix](cfg.AddressRate)
 	return func(w http.ResponseWriter, r *http.Request) {

@@ -24,7 +24,8 @@ const (
 	tokenVerifyTimeout = 8 * time.Second
 )
 
-// handleSSOOffer returns the identity provider's settings and a challenge to any client.
+// handleSSOOffer serves GET /sso, which needs no authentication. It tells a client which identity provider to sign in
+// with, and gives it a challenge for that sign-in.
 func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
 		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
@@ -32,6 +33,7 @@ func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) 
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.requestID)
+
 	offer, err := m.buildSSOOffer(x)
 	if err != nil {
 		x.writeError(err)
@@ -40,10 +42,13 @@ func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) 
 	x.writeResponse(http.StatusOK, offer)
 }
 
+// buildSSOOffer returns the identity provider's client settings and a new sign-in challenge. It fails if the client is
+// rate limited, this node's access data may be stale, or single sign-on is off.
 func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
 		return bus.SSOOffer{}, x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
+
 	var provider bus.SSO
 	if err := m.cfg.View.Recheck(func(state access.State) error { provider, _ = access.SSO(state); return nil }); err != nil {
 		return bus.SSOOffer{}, err
@@ -52,6 +57,7 @@ func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 		return bus.SSOOffer{}, bus.E(bus.NotFound, "nobody signs in with a company account here").
 			WithHint("ask an admin for an invite: unibusctl invite create")
 	}
+
 	offer := provider.ClientConfig()
 	var err error
 	offer.Challenge, err = m.ssoVerifier.Challenge()
@@ -64,6 +70,7 @@ func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
 		Issuer: "https://id.example.org/realms/corp", ClientID: "unibus", Redirect: bus.SSORedirect,
 		Renews: true, Challenge: "1798093226.gmPh",
 	}
+
 	responses := jsonObject{
 		"200": jsonObject{
 			"description": "The provider, and a challenge.",
@@ -76,6 +83,7 @@ func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
 	for _, status := range []string{"404", "429", "500", "503"} {
 		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
 	}
+
 	return jsonObject{"get": jsonObject{
 		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Show where to sign in through single sign-on",
 		"security": []jsonObject{}, "responses": responses,
@@ -83,8 +91,8 @@ func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
 	}}
 }
 
-// verifyIDToken verifies an OIDC ID token. Every invalid token gets the same response; the reason is only
-// logged.
+// verifyIDToken verifies the OIDC ID token in an enrollment request, and stores the result in x.token. Every invalid
+// token gets the same response; the reason is only logged.
 func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	var provider bus.SSO
 	var revision uint64
@@ -94,6 +102,7 @@ func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 	}); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(x.r.Context(), tokenVerifyTimeout)
 	defer cancel()
 	token, err := m.ssoVerifier.VerifyToken(ctx, provider, revision, x.key,
@@ -106,6 +115,7 @@ func (m *authMiddleware) verifyIDToken(x *exchange, in enrollRequest) error {
 		m.cfg.Log.Warn("cannot verify an ID token", "request", x.requestID, "err", err)
 		return err
 	}
+
 	x.token = &token
 	return nil
 }
@@ -138,6 +148,8 @@ type ssoTestResponse struct {
 	Test sso.Inspection `json:"test"`
 }
 
+// testSSO verifies an ID token under the settings in the request, and returns what it read from the token. It changes
+// nothing.
 func (a *api) testSSO(ctx context.Context, c *caller, in *ssoTestRequest) (ssoTestResponse, error) {
 	now := func() time.Time { return c.state.Now }
 	return ssoTestResponse{sso.Inspect(ctx, in.SSO, now, bus.SignIn{IDToken: in.IDToken, AccessToken: in.AccessToken}, in.Nonce)}, nil

@@ -10,7 +10,8 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// This file adapts responses to memberships that are limited to some topics, and to clients that do not know of them.
+// This file adapts responses to memberships that are limited to some topics, and to older clients that don't know about
+// such limits.
 
 // hasFeature reports whether a request lists a feature in bus.FeaturesHeader.
 func hasFeature(h http.Header, feature string) bool {
@@ -18,7 +19,8 @@ func hasFeature(h http.Header, feature string) bool {
 		func(s string) bool { return strings.TrimSpace(s) == feature })
 }
 
-// topicTarget returns the authorization target of a request that obeys topic permissions, and reads the given filters.
+// topicTarget returns the authorization target of a request that honors topic limits, and that reads the given topic
+// filters.
 func (c *caller) topicTarget(id bus.RoomID, reads ...string) target {
 	t := c.roomTarget(id, bus.UserKey{})
 	t.honorsTopicLimits = true
@@ -26,12 +28,15 @@ func (c *caller) topicTarget(id bus.RoomID, reads ...string) target {
 	return t
 }
 
+// wholeRoomError returns the error for a member who is limited to some topics and attempts something that needs the
+// whole room.
 func wholeRoomError(id bus.RoomID) error {
 	return bus.E(bus.Forbidden, "you are limited to some topics of room %s, but using its files and hooks requires access to the whole room", id).
 		WithHint("unibusctl room members %s", id)
 }
 
-// requireTopicsFeature returns an error if the caller is limited in a room, and their client cannot work with that.
+// requireTopicsFeature returns an error if the caller is limited to some topics of a room, and their client is too old
+// for that.
 func (c *caller) requireTopicsFeature(id bus.RoomID) error {
 	if c.knowsTopics || c.roomTarget(id, bus.UserKey{}).topicLimits == nil {
 		return nil
@@ -40,8 +45,8 @@ func (c *caller) requireTopicsFeature(id bus.RoomID) error {
 		WithHint("upgrade the client; if you wrote your own HTTP client, send the header %s: %s", bus.FeaturesHeader, bus.TopicsFeature)
 }
 
-// visibleRole returns the role to show for a membership with these topics. An older client would copy a known role
-// without the limits, into an access file or another room.
+// visibleRole returns the role to show for a membership that is limited to topics. An older client gets bus.LimitedRole
+// instead of the real role, which it would copy without the limits, into an access file or another room.
 func (c *caller) visibleRole(role bus.RoomRole, topics *bus.TopicPermissions) bus.RoomRole {
 	if topics == nil || role == "" || c.knowsTopics {
 		return role
@@ -49,35 +54,37 @@ func (c *caller) visibleRole(role bus.RoomRole, topics *bus.TopicPermissions) bu
 	return bus.LimitedRole
 }
 
-// visibleMembers adapts members to the caller. A limited caller does not see the patterns of others, or the names of
-// hooks, because both name topics.
+// visibleMembers adapts a room's member list, in place, to what the caller may see and their client understands. A
+// caller who is limited to some topics doesn't see other members' topic limits or the names of webhooks, because both
+// reveal topics.
 func (c *caller) visibleMembers(id bus.RoomID, members []bus.MemberInfo) []bus.MemberInfo {
 	isLimited := !c.isAdminOrAuditor() && access.TopicsOf(c.state, id, c.key) != nil
 	for i := range members {
 		m := &members[i]
 		m.Role = c.visibleRole(m.Role, m.Topics)
-		m.Afterwards = c.visibleRole(m.Afterwards, m.Topics)
+		m.Afterwards = c.visibleRole(m.Afterwards, m.Topics) // the role after a temporary membership expires
 		if isLimited && m.Topics != nil && m.SignPub != c.key {
 			m.Topics = &bus.TopicPermissions{}
 		}
 		if m.Kind().IsHook() && c.hidesHookName(m.SignPub) {
-			m.Hook = bus.HookName(m.Handle)
+			m.Hook = bus.HookName(m.Handle) // show the hook's generated username instead
 		}
 	}
 	return members
 }
 
-// hidesHookName reports whether the caller must see the handle of the hook with key k in place of its name, which is the hook's
-// topic by default. A limited member sees the names only of hooks whose topic they may read.
-func (c *caller) hidesHookName(k bus.UserKey) bool {
-	u, _, _ := c.state.User(k)
+// hidesHookName reports whether hookKey belongs to a webhook whose name must be hidden from the caller. A hook's name
+// is its topic by default, so a member who is limited to some topics sees only the names of hooks whose topic they may
+// read.
+func (c *caller) hidesHookName(hookKey bus.UserKey) bool {
+	u, _, _ := c.state.User(hookKey)
 	if !u.Kind().IsHook() || c.isAdminOrAuditor() {
 		return false
 	}
 	return !access.TopicsOf(c.state, u.Hook.Room, c.key).MaySubscribe(cmp.Or(u.Hook.Topic, string(u.Hook.Name)))
 }
 
-// visibleGrants adapts the rooms of a user to the caller.
+// visibleGrants adapts the roles in a user's rooms, in place, for older clients that don't know topic limits.
 func (c *caller) visibleGrants(rooms []bus.RoomGrant) []bus.RoomGrant {
 	for i, g := range rooms {
 		rooms[i].Role = c.visibleRole(g.Role, g.Topics)
@@ -85,10 +92,10 @@ func (c *caller) visibleGrants(rooms []bus.RoomGrant) []bus.RoomGrant {
 	return rooms
 }
 
-// visibleInvites adapts the rooms of invites to the caller.
+// visibleInvites adapts the roles in invites for older clients that don't know topic limits or auditors.
 func (c *caller) visibleInvites(invites []bus.InviteInfo) []bus.InviteInfo {
 	for i := range invites {
-		rooms := slices.Clone(invites[i].Rooms) // they may belong to a record in the View
+		rooms := slices.Clone(invites[i].Rooms) // the original may be shared with the in-memory access records
 		for j, r := range rooms {
 			rooms[j].Role = c.visibleRole(r.Role, r.Topics)
 		}
