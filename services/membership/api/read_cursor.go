@@ -70,7 +70,7 @@ func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQue
 		return out, err
 	}
 	if !out.advances() && !q.newest {
-		if lastSeq, isPastEnd := wh.detectRollback(ctx, room, q.after); isPastEnd {
+		if lastSeq, isPastEnd := wh.roomEndsBefore(ctx, room, q.after); isPastEnd {
 			out.resumeAt = lastSeq + 1
 			out.pastEnd = true
 		}

@@ -22,6 +22,7 @@ type userPath struct {
 
 func (p *userPath) target(c *caller) target { return target{user: c.lookupUserKey(p.User, "")} }
 
+// resolve replaces the username in the path with that user's key.
 func (p *userPath) resolve(c *caller) error {
 	u, err := c.findUser(p.User, "")
 	p.User = userName(u.Key.NKey())
@@ -47,14 +48,15 @@ func userNotFound(name userName) error {
 	return bus.E(bus.NotFound, "no user %s", name).WithHint("unibusctl user list")
 }
 
-// findUser looks up a user by handle or key, subject to what the caller may see. Admins and auditors find every user.
-// Other callers can find themselves, active users, and current or former members of room. Any other user is reported as not
-// found, exactly like an unknown one.
+// findUser looks up a user by username or key, subject to what the caller may see. Admins and auditors find every user.
+// Other callers can find themselves, active users, and current or former members of room, which may be "". Any other
+// user is reported as not found, exactly like an unknown one.
 func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
 	u, _, err := c.state.Find(string(name))
 	code := bus.CodeOf(err)
 	_, _, isInRoom := c.state.Membership(room, u.Key)
 	isVisible := c.isAdminOrAuditor() || u.Key == c.key || u.ActiveAt(c.state.Now) || isInRoom
+
 	switch {
 	case code == bus.Internal && c.isAdminOrAuditor(): // an unreadable record
 		return bus.User{}, err
@@ -72,10 +74,10 @@ func (c *caller) lookupUserKey(name userName, room bus.RoomID) bus.UserKey {
 }
 
 func (a *api) getMe(_ context.Context, c *caller, _ *emptyRequest) (userAnswer, error) {
-	d, err := access.UserDetail(c.state, c.key)
-	d.UserInfo = c.visibleUser(d.UserInfo)
-	d.Rooms = c.visibleGrants(d.Rooms)
-	return userAnswer{d}, err
+	detail, err := access.UserDetail(c.state, c.key)
+	detail.UserInfo = c.visibleUser(detail.UserInfo)
+	detail.Rooms = c.visibleGrants(detail.Rooms)
+	return userAnswer{detail}, err
 }
 
 type budgetAnswer struct {
@@ -113,6 +115,7 @@ type consentRequest struct {
 	keys []bus.UserKey // keys of Users
 }
 
+// resolve looks up the keys of the users that the request names.
 func (r *consentRequest) resolve(c *caller) error {
 	r.keys = []bus.UserKey{}
 	for _, name := range r.Users {
@@ -125,6 +128,7 @@ func (r *consentRequest) resolve(c *caller) error {
 	return nil
 }
 
+// setConsent stores who may add the caller to rooms without an invitation.
 func (a *api) setConsent(ctx context.Context, c *caller, in *consentRequest) (bus.Change, error) {
 	return c.admin.Change(ctx, string(meConsent), bus.AuditEntry{User: c.key.NKey()}, func() (change.Result, error) {
 		return c.admin.Store.SetConsent(ctx, c.key, bus.Consent{Users: in.keys, Rooms: in.Rooms})
@@ -146,25 +150,29 @@ func (a *api) listUsers(ctx context.Context, c *caller, in *listUsersQuery) (use
 	return usersAnswer{users, next}, err
 }
 
+// getUser returns a user's details. Only admins, auditors and that user see the rooms, groups, grants and invitations.
 func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer, error) {
-	d, err := c.admin.User(ctx, string(in.User))
-	d.Rooms = c.visibleGrants(d.Rooms)
-	d.UserInfo = c.visibleUser(d.UserInfo)
-	if !c.isAdminOrAuditor() && d.SignPub != c.key {
-		d.Rooms = []bus.RoomGrant{} // only admins and auditors see the rooms of other users, and their groups
-		d.Account = nil
-		d.RoleGroup = ""
-		d.Grants = nil
-		d.GroupLimits = nil
-		d.DefaultAccount = ""
-		d.Invitations = []bus.RoomInvitation{}
-		d.Consent = (*bus.Consent)(nil).WithNonNilLists()
+	detail, err := c.admin.User(ctx, string(in.User))
+	detail.Rooms = c.visibleGrants(detail.Rooms)
+	detail.UserInfo = c.visibleUser(detail.UserInfo)
+
+	if !c.isAdminOrAuditor() && detail.SignPub != c.key {
+		detail.Rooms = []bus.RoomGrant{}
+		detail.Account = nil
+		detail.RoleGroup = ""
+		detail.Grants = nil
+		detail.GroupLimits = nil
+		detail.DefaultAccount = ""
+		detail.Invitations = []bus.RoomInvitation{}
+		detail.Consent = (*bus.Consent)(nil).WithNonNilLists() // empty lists
 	}
-	if c.hidesHookName(d.SignPub) {
-		room, _, _ := strings.Cut(d.Hook, "/")
-		d.Hook = room + "/" + string(d.Handle)
+
+	if c.hidesHookName(detail.SignPub) {
+		// Hook is "room/name". The name may reveal a topic, so replace it with the hook's generated username.
+		room, _, _ := strings.Cut(detail.Hook, "/")
+		detail.Hook = room + "/" + string(detail.Handle)
 	}
-	return userAnswer{d}, err
+	return userAnswer{detail}, err
 }
 
 type formerNamesAnswer struct {
@@ -206,6 +214,7 @@ type patchUserRequest struct {
 	DisableKey       bool `json:"disable_key,omitempty" doc:"permanently disable the key of a machine, and end the login tokens that it created with that key"`
 }
 
+// check rejects a request that changes nothing.
 func (r *patchUserRequest) check(*caller) error {
 	removesSomething := r.NoAccount || r.NoDefaultAccount || r.DisableKey
 	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.set && r.Budget == nil && r.Machine == nil && !removesSomething {
@@ -228,7 +237,7 @@ type revokeRequest struct {
 }
 
 // resolve checks that the user to be revoked exists. Unlike userPath.resolve, it does not replace the name with a key,
-// because revoking by handle affects different keys than revoking by key.
+// because revoking by username affects different keys than revoking by key.
 func (r *revokeRequest) resolve(c *caller) error {
 	_, err := c.findUser(r.User, "")
 	return err
@@ -253,19 +262,18 @@ func (r *rotateRequest) check(*caller) error {
 // isApplied reports whether the caller's key has already been replaced by the new key in this request. Users who rotate
 // their own key lose access before the new key is active, and the rotation must still be allowed to finish.
 func (r *rotateRequest) isApplied(state access.State, caller bus.UserKey) bool {
-	next, err := bus.ParseUserKey(string(r.SignPub))
+	newKey, err := bus.ParseUserKey(string(r.SignPub))
 	u, _, _ := state.User(caller)
-	return err == nil && u.RotatedTo != nil && *u.RotatedTo == next
+	return err == nil && u.RotatedTo != nil && *u.RotatedTo == newKey
 }
 
 // parseAdmissions verifies the admissions in a key rotation request and returns them by room. An admission is a signed
-// statement that a key may receive an encrypted room's key. Each must be signed by the old key, from, and name the new
-// key, to.
-func parseAdmissions(in []roomAdmission, from, to bus.UserKey) (map[bus.RoomID][]byte, error) {
+// statement that a key may receive an encrypted room's key. Each must be signed by oldKey and name newKey.
+func parseAdmissions(in []roomAdmission, oldKey, newKey bus.UserKey) (map[bus.RoomID][]byte, error) {
 	out := map[bus.RoomID][]byte{}
 	for _, a := range in {
 		admission, err := seal.ParseAdmission(a.Admission)
-		if err != nil || admission.Owner != from || admission.User != to || admission.Room != a.Room {
+		if err != nil || admission.Owner != oldKey || admission.User != newKey || admission.Room != a.Room {
 			return nil, invalidf("an admission must be signed by the old key, and name the new key and its room")
 		}
 		out[a.Room] = a.Admission
@@ -273,45 +281,51 @@ func parseAdmissions(in []roomAdmission, from, to bus.UserKey) (map[bus.RoomID][
 	return out, nil
 }
 
+// rotateUser replaces a user's key with a new one. The request may include admissions, which are the old key's signed
+// statements that the new key may receive the keys of encrypted rooms.
 func (a *api) rotateUser(ctx context.Context, c *caller, in *rotateRequest) (bus.Change, error) {
-	from, err1 := bus.ParseUserKey(string(in.User))
-	next, err2 := bus.ParseUserKey(string(in.SignPub))
+	oldKey, err1 := bus.ParseUserKey(string(in.User))
+	newKey, err2 := bus.ParseUserKey(string(in.SignPub))
 	if err := cmp.Or(err1, err2); err != nil {
 		return bus.Change{}, err
 	}
-	admissions, err := parseAdmissions(in.Admissions, from, next)
+	admissions, err := parseAdmissions(in.Admissions, oldKey, newKey)
 	if err != nil {
 		return bus.Change{}, err
 	}
-	done, err := c.admin.Change(ctx, admin.UserRotate, bus.AuditEntry{User: from.NKey(), Detail: "to " + next.NKey()},
+
+	result, err := c.admin.Change(ctx, admin.UserRotate, bus.AuditEntry{User: oldKey.NKey(), Detail: "to " + newKey.NKey()},
 		func() (change.Result, error) {
-			return c.admin.Store.RotateUserWithAdmissions(ctx, from, next, admissions)
+			return c.admin.Store.RotateUserWithAdmissions(ctx, oldKey, newKey, admissions)
 		})
-	if err == nil && !done.Already && from == c.key {
+	if err == nil && !result.Already && oldKey == c.key { // users who replace their own key are counted
 		a.metrics.selfRotations.Inc()
 	}
-	return done, err
+	return result, err
 }
 
+// explainAccess returns what a user may do on NATS.
 func (a *api) explainAccess(ctx context.Context, c *caller, in *userPath) (accessAnswer, error) {
-	x, err := c.admin.Access(ctx, string(in.User))
-	x.User = c.visibleUser(x.User)
-	x.Rooms = c.visibleGrants(x.Rooms)
-	return accessAnswer{x}, err
+	info, err := c.admin.Access(ctx, string(in.User))
+	info.User = c.visibleUser(info.User)
+	info.Rooms = c.visibleGrants(info.Rooms)
+	return accessAnswer{info}, err
 }
 
 type credentialsAnswer struct {
 	Access bus.UserAccess `json:"access"`
 }
 
+// listCredentials returns a user's access, and the other users' credentials that they have created or seen. Only admins
+// and auditors get the latter.
 func (a *api) listCredentials(ctx context.Context, c *caller, in *userPath) (credentialsAnswer, error) {
-	x, err := c.admin.UserAccess(ctx, string(in.User))
-	x.User = c.visibleUser(x.User)
-	x.Rooms = c.visibleGrants(x.Rooms)
+	info, err := c.admin.UserAccess(ctx, string(in.User))
+	info.User = c.visibleUser(info.User)
+	info.Rooms = c.visibleGrants(info.Rooms)
 	if !c.isAdminOrAuditor() { // the list describes other users
-		x.Seen = bus.Credentials{}
+		info.Seen = bus.Credentials{}
 	}
-	return credentialsAnswer{x}, err
+	return credentialsAnswer{info}, err
 }
 
 // userOperations returns the routes for users.

@@ -42,10 +42,10 @@ const (
 // unknownHookText is the response to every invalid secret.
 const unknownHookText = "no such hook, or it has expired or was revoked: see unibusctl hook list"
 
-// webhookHandler serves webhooks, for programs that know nothing of unibus and cannot sign requests. The
-// hook's secret authenticates them. Such programs interpret HTTP status codes loosely: 503 is the only
-// status that all of them retry. So every failure that may be temporary gets a 503 without a body. A 4xx
-// response has a text body, because some programs log it.
+// webhookHandler serves webhooks, for applications that know nothing of unibus and cannot sign requests. The hook's
+// secret authenticates them. Such applications interpret HTTP status codes loosely: 503 is the only status that all of
+// them retry. So every failure that may be temporary gets a 503 without a body. A 4xx response has a text body, because
+// some applications log it.
 type webhookHandler struct {
 	auth        *authMiddleware
 	recorder    *recorder.Recorder
@@ -79,20 +79,23 @@ func isWebhookPath(path string) bool {
 	return path == webhookPath || strings.HasPrefix(path, webhookPath+"/") || path == readPath
 }
 
+// ServeHTTP serves POST /hooks, which stores a message in a room, and GET /read, which reads a room's messages.
 func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// x.route is used in log and metrics, so it is the path without the secret.
+	// x.route appears in the log and in metrics, so it omits the secret that the path may contain.
 	x := &exchange{
 		auth: wh.auth, w: w, r: r, requestID: newRequestID(), start: wh.auth.cfg.Now(),
 		remoteAddr: clientAddress(r, wh.auth.cfg.Proxies), route: webhookPath,
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.requestID)
+
 	handle := wh.handlePost
 	if r.URL.Path == readPath {
 		x.route = readPath
 		handle = wh.handleRead
 	}
 	resp := handle(x)
+
 	x.discardBody()
 	x.status = resp.status
 	switch {
@@ -114,8 +117,9 @@ func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// handlePost serves a webhook POST. It checks the secret before buffering any of the body, so that unauthenticated
-// clients use no memory. Every invalid secret gets the same response and costs one map lookup.
+// handlePost serves a webhook POST, which stores the body as a message in the hook's room. It checks the secret before
+// buffering any of the body, so that unauthenticated clients use no memory. Every invalid secret gets the same response
+// and costs one map lookup.
 func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 	auth := wh.auth
 	if x.r.Method != http.MethodPost {
@@ -125,53 +129,61 @@ func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {
 		return wh.unavailable(x, "rate_address")
 	}
-	var a *access.Access
+
+	var hookAccess *access.Access
 	var signature *signedBody
 	if err := auth.cfg.View.Recheck(func(state access.State) error {
-		a, signature = authenticateHook(state, x.r)
+		hookAccess, signature = authenticateHook(state, x.r)
 		return nil
 	}); err != nil {
-		return wh.unavailable(x, "no_lease")
+		return wh.unavailable(x, "no_lease") // this node's access data may be stale
 	}
-	if a == nil {
+	if hookAccess == nil {
 		return wh.rejectSecret(x)
 	}
-	topic := a.User.Hook.Topic
+
+	topic := hookAccess.User.Hook.Topic
 	if t := x.r.URL.Query().Get("topic"); t != "" {
 		var err error
 		if topic, err = bus.ParseTopic(t); err != nil {
 			return hookResponse{status: http.StatusBadRequest, text: err.Error()}
 		}
 	}
+
+	// A signed request is authenticated only once its whole body has been read through the verifier.
 	if signature != nil {
 		x.r.Body = signature
 	} else {
-		wh.markAuthenticated(x, a)
+		wh.markAuthenticated(x, hookAccess)
 	}
-	return wh.ingestMessage(x, a, topic)
+	return wh.ingestMessage(x, hookAccess, topic)
 }
 
-// authenticateHook returns the hook whose secret the request carries. If the request has only the hook's
-// handle and a signature, the returned signedBody must be verified before the message is accepted. It
-// returns nil if the request has no valid credentials.
+// authenticateHook returns the access of the webhook that the request identifies, or nil if it has no valid
+// credentials. A request carries either the hook's secret, or only the hook's public username and a signature of the
+// body. In the second case, the returned signedBody must be verified before the message is accepted.
 func authenticateHook(state access.State, r *http.Request) (*access.Access, *signedBody) {
 	secret := requestSecret(r)
 	hash := bus.HashHookSecret(secret)
-	if a := state.HookBySecret(hash); a.MayPostWithSecret(hash, state.Now) {
-		return a, nil
+	if bySecret := state.HookBySecret(hash); bySecret.MayPostWithSecret(hash, state.Now) {
+		return bySecret, nil
 	}
-	a := state.SignedHook(bus.Handle(secret))
-	if a == nil || !a.MayPublish(a.User.Hook.Room, state.Now) {
+
+	// It isn't a secret, so try it as the username of a hook that accepts signatures.
+	byName := state.SignedHook(bus.Handle(secret))
+	if byName == nil || !byName.MayPublish(byName.User.Hook.Room, state.Now) {
 		return nil, nil
 	}
-	if body := newSignedBody(r, a.User.Hook, state.Now); body != nil {
-		return a, body
+	if body := newSignedBody(r, byName.User.Hook, state.Now); body != nil {
+		return byName, body
 	}
 	return nil, nil
 }
 
-func (wh *webhookHandler) markAuthenticated(x *exchange, a *access.Access) {
-	x.key = a.User.Key
+// markAuthenticated records that the request comes from this hook. If the hook has too many connections, this one is
+// closed.
+func (wh *webhookHandler) markAuthenticated(x *exchange, hookAccess *access.Access) {
+	x.key = hookAccess.User.Key
 	x.authenticated = true
 	if !wh.auth.conns.markAuthenticated(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close")
@@ -184,6 +196,7 @@ func (wh *webhookHandler) rejectSecret(x *exchange) hookResponse {
 	return hookResponse{status: http.StatusNotFound, text: unknownHookText}
 }
 
+// unavailable returns a 503 response without a body, and explains reason in a header.
 func (wh *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
 	x.reason = reason
 	x.w.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
@@ -206,8 +219,8 @@ func requestSecret(r *http.Request) string {
 	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, webhookPath), "/\r\n"), headerSecret(r))
 }
 
-// headerSecret returns the hook secret from the request headers, or "". It accepts a bearer token. For programs that
-// cannot send one, it also accepts a basic auth password or X-Gitlab-Token.
+// headerSecret returns the hook secret from the request headers, or "". It accepts a bearer token. For applications
+// that cannot send one, it also accepts a basic auth password or X-Gitlab-Token.
 func headerSecret(r *http.Request) string {
 	if secret := r.Header.Get("X-Gitlab-Token"); secret != "" {
 		return secret
@@ -225,15 +238,19 @@ func headerSecret(r *http.Request) string {
 // ingestMessage reads a webhook's body and stores it as a message in the hook's room. Concurrency limits are charged to
 // the hook's creator. As with a signed API request, the request is counted as in flight only after its body has been
 // read.
-func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic string) hookResponse {
+func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
 	auth := wh.auth
-	h := a.User.Hook
-	rateKey := a.User.Key
-	if by, err := bus.ParseUserKey(a.User.CreatedBy); err == nil && signature == nil {
-		// unverified senders must not use the creator's slots
-		rateKey = auth.cfg.View.State().Person(by).Key // the hooks of a former key still work, and share the same slots
+	hookConfig := hookAccess.User.Hook
+
+	// Charge the creator's current key, so that hooks created under an earlier key share the same slots. A signed
+	// request isn't verified yet, and must not use the creator's slots.
+	rateKey := hookAccess.User.Key
+	if creator, err := bus.ParseUserKey(hookAccess.User.CreatedBy); err == nil && signature == nil {
+		rateKey = auth.cfg.View.State().Person(creator).Key
 	}
+
+	// Read the body, and verify its signature if it has one.
 	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
 		release, err := wh.largeBodies.acquire(rateKey)
 		if err != nil {
@@ -254,13 +271,16 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 		return wh.rejectSecret(x)
 	}
 	if signature != nil {
-		wh.markAuthenticated(x, a)
+		wh.markAuthenticated(x, hookAccess)
 	}
-	done, err := wh.inFlight.acquire(rateKey)
+
+	releaseInFlight, err := wh.inFlight.acquire(rateKey)
 	if err != nil {
 		return wh.unavailable(x, "concurrency")
 	}
-	defer done()
+	defer releaseInFlight()
+
+	// Turn the body into a message.
 	body, truncated, err := received.text(x.r.Header)
 	if err != nil {
 		return hookResponse{status: http.StatusBadRequest, text: err.Error()}
@@ -271,60 +291,65 @@ func (wh *webhookHandler) ingestMessage(x *exchange, a *access.Access, topic str
 	if truncated {
 		body = append([]byte("[cut: this is the beginning of a larger document]\n"), body...)
 	}
-	m, ok := wh.parseMessage(x.r.Context(), topic, body, h.Template)
+	message, ok := wh.parseMessage(x.r.Context(), topic, body, hookConfig.Template)
 	if !ok {
 		return wh.unavailable(x, "concurrency")
 	}
-	m.Text += expiryWarning(a.User, auth.cfg.Now())
-	room, _, _ := auth.cfg.View.State().Room(h.Room)
-	if !m.Alerts { // a hook cannot tell a repeated request from a repeated state, so it stores both
-		m.ID = nuid.Next()
+
+	message.Text += expiryWarning(hookAccess.User, auth.cfg.Now())
+	room, _, _ := auth.cfg.View.State().Room(hookConfig.Room)
+	if !message.Alerts { // a hook can't tell a retry from a repeated event, so only alerts are deduplicated
+		message.ID = nuid.Next()
 	}
-	if h.ExpectSeconds > 0 {
-		m = asHeartbeat(m, h.ExpectSeconds, auth.cfg.Now())
+	if hookConfig.ExpectSeconds > 0 {
+		message = asHeartbeat(message, hookConfig.ExpectSeconds, auth.cfg.Now())
 	}
-	data, header := encodeHookMessage(m, wh.recorder.MaxPayload(room.Retention), auth.cfg.View.Level())
-	// Many programs send an event only once, so it is stored even if they have hung up.
+	data, header := encodeHookMessage(message, wh.recorder.MaxPayload(room.Retention), auth.cfg.View.Level())
+	// Many applications send an event only once, so store it even if the sender has disconnected.
 	ctx := context.WithoutCancel(x.r.Context())
 	msg := recorder.Message{
-		Sender: a.User.Key, RateKey: rateKey, Topic: topic,
+		Sender: hookAccess.User.Key, RateKey: rateKey, Topic: topic,
 		Header: header, Data: data,
 	}
-	stored := wh.recorder.PublishWithRetry(ctx, h.Room, msg)
-	if stored.Duplicate {
-		if seq, ok := wh.hasAlertReturned(ctx, h.Room, msg, m); ok {
-			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", m.ID[:40], seq)} // every sender of this alert derives the same ID
-			stored = wh.recorder.PublishWithRetry(ctx, h.Room, msg)
+	result := wh.recorder.PublishWithRetry(ctx, hookConfig.Room, msg)
+
+	// An alert that has changed and then returned to an earlier state looks like a duplicate. Store it under a new ID.
+	if result.Duplicate {
+		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, msg, message); ok {
+			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", message.ID[:40], seq)} // every sender of this alert derives the same ID
+			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, msg)
 		}
 	}
-	x.code = stored.Code
+
+	x.code = result.Code
 	switch {
-	case stored.Seq != 0:
-		return hookResponse{status: http.StatusOK, ack: &publishAck{h.Room, stored.Seq, stored.Duplicate}}
-	case stored.Code == bus.Forbidden: // the hook was revoked a moment ago
+	case result.Seq != 0:
+		return hookResponse{status: http.StatusOK, ack: &publishAck{hookConfig.Room, result.Seq, result.Duplicate}}
+	case result.Code == bus.Forbidden: // the hook was revoked a moment ago
 		return hookResponse{status: http.StatusNotFound, text: unknownHookText}
-	case stored.Code == bus.Invalid:
-		return hookResponse{status: http.StatusBadRequest, text: stored.Detail}
+	case result.Code == bus.Invalid:
+		return hookResponse{status: http.StatusBadRequest, text: result.Detail}
 	}
 	response := wh.unavailable(x, "not_stored")
-	x.w.Header().Set(reasonHeader, stored.Detail)
+	x.w.Header().Set(reasonHeader, result.Detail)
 	return response
 }
 
-// hasAlertReturned reports whether m, which the stream took for a duplicate, returns to an earlier state and so must be stored
-// again: see hook.Returned. seq is the hook's newest message on the topic.
+// hasAlertReturned reports whether the alert m, which the stream rejected as a duplicate, is really a return to an
+// earlier state, such as firing again after being resolved. It must then be stored again. sent is m as it was
+// published. seq is the sequence of the hook's newest message on the topic.
 func (wh *webhookHandler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
 	last, err := wh.recorder.LastMessage(ctx, room, sent.Sender, sent.Topic)
 	if err != nil {
 		return 0, false
 	}
-	_, document := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data)
-	return last.Sequence, hook.Returned(document, m.Original)
+	_, lastDocument := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data)
+	return last.Sequence, hook.Returned(lastDocument, m.Original)
 }
 
 // asHeartbeat adapts a message for a hook that raises an alert after expectSeconds of silence. Only a stored message
-// shows that the sender is alive. The message ID is therefore changed so that repeats are deduplicated only within a
-// quarter of that interval.
+// shows that the sender is alive, so the message ID is changed to deduplicate repeats only within a quarter of that
+// interval. Watchdog alerts, which always fire, are left out of the message's alert report.
 func asHeartbeat(m hook.Message, expectSeconds int64, now time.Time) hook.Message {
 	if quarter := max(1, expectSeconds/4); m.Alerts && quarter < int64(bus.DuplicateWindow/time.Second) {
 		m.ID = fmt.Sprintf("%s.%d", m.ID[:48], now.Unix()/quarter)
@@ -332,18 +357,20 @@ func asHeartbeat(m hook.Message, expectSeconds int64, now time.Time) hook.Messag
 	return m.WithoutWatchdog()
 }
 
-// encodeHookMessage returns the payload and the headers with which a message is stored.
+// encodeHookMessage returns the payload, of at most maxSize bytes, and the headers with which a webhook's message is
+// stored. From storage format level 8 on, the headers also summarize the message's alerts.
 func encodeHookMessage(m hook.Message, maxSize int, level stream.Level) (data []byte, header nats.Header) {
-	var original int
+	var originalSize int // size of the sender's original document within data; 0 if it isn't included
 	var alerts string
 	if level >= stream.Level8 {
-		data, original, alerts = m.Encode(maxSize)
+		data, originalSize, alerts = m.Encode(maxSize)
 	} else {
-		data, original = m.Payload(maxSize)
+		data, originalSize = m.Payload(maxSize)
 	}
+
 	header = nats.Header{bus.MessageIDHeader: {m.ID}}
-	if original > 0 {
-		header[bus.OriginalHeader] = []string{strconv.Itoa(original)}
+	if originalSize > 0 {
+		header[bus.OriginalHeader] = []string{strconv.Itoa(originalSize)}
 	}
 	if alerts != "" {
 		header[hook.AlertsHeader] = []string{alerts}
@@ -351,8 +378,8 @@ func encodeHookMessage(m hook.Message, maxSize int, level stream.Level) (data []
 	return data, header
 }
 
-// parseMessage converts a body to a message. Only a few bodies are parsed at a time; it returns false if
-// no parser slot becomes free in time.
+// parseMessage converts a webhook's body to a message, using the hook's text template if it has one. To bound memory
+// use, only a few bodies are parsed at a time. It returns false if no parser slot becomes free in time.
 func (wh *webhookHandler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
 	ctx, cancel := context.WithTimeout(ctx, parseWaitTimeout)
 	defer cancel()
@@ -362,25 +389,26 @@ func (wh *webhookHandler) parseMessage(ctx context.Context, topic string, body [
 	case <-ctx.Done():
 		return hook.Message{}, false
 	}
+
 	t, err := hook.Parse(template)
 	if err != nil {
-		t = nil // another build has accepted the template; the message is readable without it
+		t = nil // another release accepted this template, and the message is readable without it
 	}
 	return hook.Read(topic, body, t), true
 }
 
-// expiryWarningStart returns the time from which a hook warns of its expiry; the zero time if it
-// never expires.
+// expiryWarningStart returns the time from which the webhook user u warns of its expiry: the last tenth of its secret's
+// lifetime, but at most expiryWarningPeriod. It returns the zero time if the hook never expires.
 func expiryWarningStart(u bus.User) time.Time {
 	if u.ExpiresAt == nil || len(u.Hook.Secrets) == 0 {
 		return time.Time{}
 	}
-	life := u.ExpiresAt.Sub(u.Hook.Secrets[0].MadeAt)
-	return u.ExpiresAt.Add(-min(life/10, expiryWarningPeriod))
+	lifetime := u.ExpiresAt.Sub(u.Hook.Secrets[0].MadeAt)
+	return u.ExpiresAt.Add(-min(lifetime/10, expiryWarningPeriod))
 }
 
-// expiryWarning returns a warning that the hook expires soon; "" if it does not. Without the
-// warning the users of the room would take the missing messages for an outage.
+// expiryWarning returns a line to append to the messages of the webhook user u if it expires soon, and otherwise "".
+// Without the warning, the room's members would mistake the expiry for an outage.
 func expiryWarning(u bus.User, now time.Time) string {
 	if from := expiryWarningStart(u); from.IsZero() || now.Before(from) {
 		return ""
@@ -389,44 +417,50 @@ func expiryWarning(u bus.User, now time.Time) string {
 		u.Hook.Room, u.Hook.Name) + "]"
 }
 
-// WarnExpiringHooks publishes an expiry warning for each hook that has sent nothing in the first half of
-// its warning period. Such a hook might otherwise stay silent until it expires, and then lose an alert.
+// WarnExpiringHooks publishes an expiry warning for each webhook that has sent nothing in the first half of its warning
+// period. Warnings are normally appended to a hook's messages, so a quiet hook could otherwise expire unnoticed and
+// then lose an alert.
 func (s *Server) WarnExpiringHooks(ctx context.Context) {
 	state := s.webhooks.auth.cfg.View.State()
 	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
-		a, err := state.Access(h.SignPub)
-		// A warning in the name of a hook that expects messages would count as one. Such a hook is never silent unnoticed.
-		if err != nil || a == nil || !a.MayPublish(h.Room, state.Now) || h.ExpectSeconds > 0 {
+		hookAccess, err := state.Access(h.SignPub)
+		// Skip hooks that expect regular messages. The warning would count as one, and their silence raises an alert
+		// anyway.
+		if err != nil || hookAccess == nil || !hookAccess.MayPublish(h.Room, state.Now) || h.ExpectSeconds > 0 {
 			continue
 		}
-		from := expiryWarningStart(a.User)
-		text := expiryWarning(a.User, state.Now)
-		if text == "" || a.User.ExpiresAt.Sub(state.Now) > a.User.ExpiresAt.Sub(from)/2 {
-			continue
+
+		warningStart := expiryWarningStart(hookAccess.User)
+		text := expiryWarning(hookAccess.User, state.Now)
+		if text == "" || hookAccess.User.ExpiresAt.Sub(state.Now) > hookAccess.User.ExpiresAt.Sub(warningStart)/2 {
+			continue // not yet halfway through the warning period
 		}
-		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", a.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
+
+		// text[1:] drops the leading newline.
+		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
 			last, err := s.webhooks.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
-			return err == nil && last.Time.Before(from), err
+			return err == nil && last.Time.Before(warningStart), err
 		})
 	}
 }
 
-// publishWarning publishes text to a hook's room with the hook as sender, provided that needed returns true. It
-// publishes at most once for each id. The id is also the message ID, because another node may publish the same warning
-// concurrently.
-func (wh *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, needed func() (bool, error)) {
+// publishWarning publishes text to a hook's room with the hook as sender, provided that isNeeded returns true. It
+// publishes at most once for each id, and a failed attempt is repeated at the next call. The id is also the message ID,
+// because another node may publish the same warning concurrently.
+func (wh *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
 	warningKey := h.SignPub.Hex() + id
 	if wh.warned[warningKey] {
 		return
 	}
-	need, err := needed()
-	if err == nil && need {
+
+	isPending, err := isNeeded()
+	if err == nil && isPending {
 		m := recorder.Message{
 			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
 			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
 		}
-		need = wh.recorder.Publish(ctx, h.Room, m).Seq == 0
+		isPending = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // sequence 0 means that it wasn't stored
 	}
-	wh.warned[warningKey] = err == nil && !need
+	wh.warned[warningKey] = err == nil && !isPending
 }

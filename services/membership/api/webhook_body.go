@@ -35,18 +35,19 @@ type hookBody struct {
 func readHookBody(h http.Header, body io.Reader) (b hookBody, err error) {
 	source := &stickyReader{r: body}
 	if boundary, ok := formBoundary(h); ok && h.Get("Content-Encoding") == "" {
-		field, err := readFormField(source, boundary, false)
+		field, err := readFormField(source, boundary, false /* truncated */)
 		b = hookBody{data: field.value, truncated: field.truncated, fromForm: true, formErr: err}
 	} else {
 		b.data, b.truncated, _ = readWithinLimit(source) // the copy below returns the error
 	}
-	more, err := io.Copy(io.Discard, source)
-	b.truncated = b.truncated || (more > 0 && !b.fromForm)
+
+	unreadBytes, err := io.Copy(io.Discard, source)
+	b.truncated = b.truncated || (unreadBytes > 0 && !b.fromForm)
 	return b, err
 }
 
-// readWithinLimit reads up to maxHookBodySize bytes from r, or up to maxAlertsBodySize if the data is an Alertmanager
-// document. truncated reports whether r had more.
+// readWithinLimit reads up to maxHookBodySize bytes from r, or up to maxAlertsBodySize if the data begins like an
+// Alertmanager document. truncated reports whether r had more.
 func readWithinLimit(r io.Reader) (data []byte, truncated bool, err error) {
 	limit := maxHookBodySize
 	data, err = io.ReadAll(io.LimitReader(r, maxHookBodySize+1))
@@ -70,7 +71,7 @@ func (s *stickyReader) Read(p []byte) (n int, err error) {
 	return n, s.err
 }
 
-// text returns the message in the body, like decodeHookBody.
+// text returns the message in the body as UTF-8, and whether it was truncated. h is the request's header.
 func (b hookBody) text(h http.Header) (text []byte, truncated bool, err error) {
 	switch {
 	case !b.fromForm:
@@ -78,6 +79,8 @@ func (b hookBody) text(h http.Header) (text []byte, truncated bool, err error) {
 	case b.formErr != nil:
 		return nil, false, b.formErr
 	}
+
+	// b.data is a form field that has already been extracted, so only its character set is left to convert.
 	_, params, _ := mime.ParseMediaType(h.Get("Content-Type")) // formBoundary has parsed it
 	text, err = toUTF8(params["charset"], b.data)
 	return text, b.truncated, err
@@ -91,22 +94,25 @@ func decodeHookBody(h http.Header, body []byte, bodyTruncated bool) (text []byte
 	if err != nil {
 		return nil, false, err
 	}
-	kind, params, err := mime.ParseMediaType(h.Get("Content-Type"))
+
+	mediaType, params, err := mime.ParseMediaType(h.Get("Content-Type"))
 	if err != nil {
-		kind, params = "", nil // treat it as plain text
+		mediaType, params = "", nil // treat it as plain text
 	}
+
 	text, err = toUTF8(params["charset"], text)
 	switch {
 	case err != nil:
 		return nil, false, err
-	case kind == "multipart/form-data":
+	case mediaType == "multipart/form-data":
 		var field formField
 		field, err = readFormField(bytes.NewReader(text), params["boundary"], truncated)
 		text = field.value
 		truncated = field.truncated
-	case kind == "application/x-www-form-urlencoded" && bytes.HasPrefix(text, []byte("payload=")):
-		// GitHub and Slack; curl gives this type to every text
-		if i := bytes.LastIndexByte(text, '%'); truncated && i >= len(text)-2 { // the cut has split an escape
+	case mediaType == "application/x-www-form-urlencoded" && bytes.HasPrefix(text, []byte("payload=")):
+		// GitHub and Slack put the message in the field "payload". Any other body is left as it is, because curl sends
+		// every text with this content type.
+		if i := bytes.LastIndexByte(text, '%'); truncated && i >= len(text)-2 { // the truncation split a %XX escape
 			text = text[:i]
 		}
 		var form url.Values
@@ -118,9 +124,12 @@ func decodeHookBody(h http.Header, body []byte, bodyTruncated bool) (text []byte
 	return text, truncated, err
 }
 
-func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, truncated bool, err error) {
+// decompress undoes the Content-Encoding of a webhook's body, within the size limits of readWithinLimit. bodyTruncated
+// says that body is already incomplete, so that it may end abruptly. truncated reports whether the result is
+// incomplete.
+func decompress(encoding string, body []byte, bodyTruncated bool) (text []byte, truncated bool, err error) {
 	var r io.Reader
-	switch strings.ToLower(strings.TrimSpace(coding)) {
+	switch strings.ToLower(strings.TrimSpace(encoding)) {
 	case "", "identity":
 		return body, bodyTruncated, nil
 	case "gzip", "x-gzip":
@@ -128,8 +137,9 @@ func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, tr
 	case "deflate":
 		r, err = zlib.NewReader(bytes.NewReader(body))
 	default:
-		return nil, false, bus.E(bus.Invalid, "unsupported Content-Encoding %.20q: send the body uncompressed, or with gzip", coding)
+		return nil, false, bus.E(bus.Invalid, "unsupported Content-Encoding %.20q: send the body uncompressed, or with gzip", encoding)
 	}
+
 	if err == nil {
 		text, truncated, err = readWithinLimit(r)
 	}
@@ -140,30 +150,34 @@ func decompress(coding string, body []byte, bodyTruncated bool) (text []byte, tr
 	return text, truncated || bodyTruncated, nil
 }
 
-// revealsEncoding reports whether text begins with a byte order mark, or with the zero byte of a UTF-16 character.
-func revealsEncoding(text []byte) bool {
+// hasEncodingMarker reports whether text begins with a byte order mark, or with a UTF-16 character that has a zero
+// byte.
+func hasEncodingMarker(text []byte) bool {
 	if len(text) < 2 {
 		return false
 	}
-	hasMark := text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))
-	return hasMark || text[0] == 0 || text[1] == 0
+	hasBOM := text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))
+	return hasBOM || text[0] == 0 || text[1] == 0
 }
 
-// toUTF8 returns a text in UTF-8, without a byte order mark. It recognises UTF-16 also if
-// the sender does not name it.
+// toUTF8 converts text from the declared charset, which may be "", to UTF-8 without a byte order mark. It recognizes
+// UTF-16 even if the sender doesn't declare it.
 func toUTF8(charset string, text []byte) ([]byte, error) {
-	if revealsEncoding(text) {
+	if hasEncodingMarker(text) {
 		return bus.NormalizeText(text), nil
 	}
+
+	// Text that is valid UTF-8 is taken as such, whatever the declared charset, unless that is UTF-16.
 	claimsUTF16 := strings.HasPrefix(strings.ToLower(charset), "utf-16")
 	if charset == "" || (!claimsUTF16 && utf8.Valid(text)) {
 		return text, nil
 	}
-	named, err := htmlindex.Get(charset)
+
+	encoding, err := htmlindex.Get(charset)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the body has the charset %.20q: send it in UTF-8", charset)
 	}
-	if text, err = named.NewDecoder().Bytes(text); err != nil {
+	if text, err = encoding.NewDecoder().Bytes(text); err != nil {
 		return nil, bus.E(bus.Invalid, "the body is not valid in its declared charset %.20q: %w", charset, err)
 	}
 	return text, nil

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// readPath is the route on which programs read a room with a read token. It is separate from webhookPath because
-	// webhook senders turn a redirected POST into a GET, and would mistake its 200 for a successful delivery.
+	// readPath is the route on which applications read a room with a read token. It is separate from webhookPath
+	// because webhook senders turn a redirected POST into a GET, and would mistake its 200 for a successful delivery.
 	readPath = "/read"
 	// defaultReadWait is how long a long poll waits for new messages by default. maxReadWait is below the
 	// 60 s after which load balancers time out.
@@ -31,7 +31,7 @@ const (
 	readPollInterval = time.Second
 	// readResponseTimeout is the time for sending a response.
 	readResponseTimeout = time.Minute
-	// maxIgnoredNames is how many ignored parameters a warning names.
+	// maxIgnoredNames is the most ignored parameters that a warning lists.
 	maxIgnoredNames = 5
 )
 
@@ -44,18 +44,19 @@ const warningHeader = "Unibus-Warning"
 
 // readQuery holds the parsed parameters of GET /read.
 type readQuery struct {
-	after       uint64
-	hasCursor   bool      // from is a cursor, so messages that have expired since are missing
-	newest      bool      // return only the cursor after the newest message
-	at          time.Time // when the message before the cursor was stored; zero: not known
-	includeTime bool      // the response has the time of its cursor
-	wait        time.Duration
-	warning     string // about parameters that are ignored
-	warnInBody  bool   // the warning is in the last line too
+	after       uint64        // return the messages after this sequence
+	hasCursor   bool          // the reader gave a cursor, so messages that have expired since count as missing
+	newest      bool          // return only the cursor after the newest message
+	at          time.Time     // when the message before the cursor was stored; zero if unknown
+	includeTime bool          // the response includes the time of its cursor
+	wait        time.Duration // how long to wait for new messages
+	warning     string        // lists the parameters that were ignored
+	warnInBody  bool          // repeat the warning in the last line of the response
 }
 
-// parseReadQuery parses the query parameters of GET /read. Unknown parameters produce a warning instead of an error,
-// because clients written for earlier releases may send them.
+// parseReadQuery parses the query parameters of GET /read: from (the cursor), wait (the long poll's duration) and at
+// (the cursor's timestamp). Unknown parameters and an invalid at produce a warning instead of an error, because clients
+// written for earlier releases may send them.
 func parseReadQuery(query url.Values) (q readQuery, err error) {
 	q.wait = defaultReadWait
 	if s := query.Get("from"); s == "new" {
@@ -65,9 +66,10 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 		if err != nil {
 			return q, bus.E(bus.Invalid, "from must be the number after \"next\" in the last line of the previous response, or new")
 		}
-		q.after = max(from, 1) - 1
+		q.after = max(from, 1) - 1 // from is the first sequence to return
 		q.hasCursor = from > 0
 	}
+
 	if s := query.Get("wait"); s != "" {
 		seconds, err := strconv.ParseUint(s, 10, 16)
 		q.wait = time.Duration(seconds) * time.Second
@@ -75,11 +77,13 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 			return q, bus.E(bus.Invalid, "wait must be 0 to %d seconds", int(maxReadWait/time.Second))
 		}
 	}
-	var unreadable error
+
+	var atErr error
 	if s := query.Get("at"); s != "" {
-		q.at, unreadable = time.Parse(time.RFC3339Nano, strings.Replace(s, " ", "+", 1)) // an offset that was not escaped
+		q.at, atErr = time.Parse(time.RFC3339Nano, strings.Replace(s, " ", "+", 1)) // an unescaped "+" arrives as a space
 	}
-	q.includeTime = query.Has("at") && unreadable == nil
+	q.includeTime = query.Has("at") && atErr == nil
+
 	var ignored []string
 	for _, name := range slices.Sorted(maps.Keys(query)) {
 		isUsed := name == "from" || name == "wait" || (name == "at" && q.includeTime)
@@ -90,7 +94,7 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 	if len(ignored) > 0 {
 		q.warning = "ignored: " + strings.Join(ignored, ", ") +
 			". The parameters are from, wait, and at with the time of the last answer"
-		q.warnInBody = query.Get("from") == "" // its caller probably meant one of them as the cursor
+		q.warnInBody = query.Get("from") == "" // the client probably meant an ignored parameter as its cursor
 	}
 	return q, nil
 }
@@ -118,17 +122,17 @@ func (wh *webhookHandler) retryLater(x *exchange, reason, text string) hookRespo
 
 const noLeaseText = "this node has no quorum"
 
-// handleRead serves GET /read. It returns the messages from a cursor on as NDJSON, with the next cursor as
-// the last line. If there are none, it long-polls. The client keeps the cursor, so any node can serve the
-// next request, and no message is lost or repeated.
+// handleRead serves GET /read, with which an application reads a room using a read token. It returns the messages from
+// a cursor on as NDJSON, with the next cursor as the last line. If there are none, it long-polls. The client keeps the
+// cursor, so any node can serve the next request, and no message is lost or repeated.
 //
-// A waiting request must not block access changes. So each response is authorized when it is complete,
-// against the state of that moment.
+// A waiting request must not block access changes. So each response is authorized when it is complete, against the
+// state at that moment.
 func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 	auth := wh.auth
-	crossOrigin := auth.allowCrossOrigin(x)
+	isOriginAllowed := auth.allowCrossOrigin(x)
 	if x.r.Method == http.MethodOptions && x.r.Header.Get("Access-Control-Request-Method") != "" {
-		return handleReadPreflight(x, crossOrigin)
+		return handleReadPreflight(x, isOriginAllowed)
 	}
 	if x.r.Method != http.MethodGet {
 		x.w.Header().Set("Allow", http.MethodGet)
@@ -137,18 +141,20 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 			text:   "use GET to read messages; to send a message, use POST " + webhookPath,
 		}
 	}
+
 	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {
 		return wh.retryLater(x, "rate_address", "too many requests from this address")
 	}
-	hash := bus.HashHookSecret(headerSecret(x.r))
-	a, err := wh.authorizeReader(hash, func(access.State) {})
+	secretHash := bus.HashHookSecret(headerSecret(x.r))
+	tokenAccess, err := wh.authorizeReader(secretHash, func(access.State) {})
 	if err != nil {
 		return wh.retryLater(x, "no_lease", noLeaseText)
 	}
-	if a == nil {
+	if tokenAccess == nil {
 		return wh.rejectReadToken(x)
 	}
-	wh.markAuthenticated(x, a)
+	wh.markAuthenticated(x, tokenAccess)
+
 	q, err := parseReadQuery(x.r.URL.Query())
 	if err != nil {
 		return hookResponse{status: http.StatusBadRequest, text: err.Error()}
@@ -156,66 +162,76 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 	if q.warning != "" {
 		x.w.Header().Add(warningHeader, q.warning)
 	}
-	conn := http.NewResponseController(x.w)
-	_ = conn.SetReadDeadline(time.Now().Add(q.wait + readResponseTimeout)) // the server's own would end the request while it waits
-	_ = conn.SetWriteDeadline(time.Now().Add(q.wait + readResponseTimeout))
+
+	// Extend the server's deadlines, which would otherwise end the request while it waits.
+	control := http.NewResponseController(x.w)
+	_ = control.SetReadDeadline(time.Now().Add(q.wait + readResponseTimeout))
+	_ = control.SetWriteDeadline(time.Now().Add(q.wait + readResponseTimeout))
+
 	if q.wait > 0 && !q.newest {
-		release, err := wh.longPolls.acquire(a.User.Key)
+		release, err := wh.longPolls.acquire(tokenAccess.User.Key)
 		if err == nil {
 			defer release()
-			return wh.longPoll(x, hash, a.User, q)
+			return wh.longPoll(x, secretHash, tokenAccess.User, q)
 		}
-		// Waiting readers must not shut out others. These poll instead, and the pause is their rate limit.
+		// All long poll slots are taken, and waiting readers must not shut out others. Fall back to a single read. The
+		// pause limits how fast such a reader can poll.
 		x.w.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
 		q.wait = 0
 		if stream.Pause(x.r.Context(), readPollInterval) != nil {
-			return wh.unavailable(x, "gone")
+			return wh.unavailable(x, "gone") // the client has disconnected
 		}
 	}
-	creator, _ := bus.ParseUserKey(a.User.CreatedBy) // an owner
+
+	// Reads that don't wait are limited per token creator, who is identified by their first key.
+	creator, _ := bus.ParseUserKey(tokenAccess.User.CreatedBy)
 	release, err := wh.shortPolls.acquire(wh.auth.cfg.View.State().Person(creator).First)
 	if err != nil {
 		return wh.retryLater(x, "concurrency", err.Error())
 	}
 	defer release()
-	return wh.longPoll(x, hash, a.User, q)
+	return wh.longPoll(x, secretHash, tokenAccess.User, q)
 }
 
-// longPoll polls the room until it has messages or the wait has elapsed.
-func (wh *webhookHandler) longPoll(x *exchange, hash string, hook bus.User, q readQuery) hookResponse {
+// longPoll reads the room of the read token hook repeatedly, until there is something to return or q.wait has elapsed.
+// It checks the token again after each read, and returns early if the server is shutting down.
+func (wh *webhookHandler) longPoll(x *exchange, secretHash string, hook bus.User, q readQuery) hookResponse {
 	ctx := x.r.Context()
 	room := hook.Hook.Room
-	for until := time.Now().Add(q.wait); ; {
-		final := q.newest || !time.Now().Add(readPollInterval).Before(until)
+	for deadline := time.Now().Add(q.wait); ; {
+		isLastAttempt := q.newest || !time.Now().Add(readPollInterval).Before(deadline)
 		select {
 		case <-wh.stopping:
-			final = true
+			isLastAttempt = true
 		default:
 		}
-		found, err := wh.readPage(ctx, hook, q, final)
+
+		// Encode the response against the same state with which the token is checked.
+		result, err := wh.readPage(ctx, hook, q, isLastAttempt)
 		var lines *bytes.Buffer
-		a, leaseErr := wh.authorizeReader(hash, func(state access.State) { lines = encodeReadResponse(state, room, q, found) })
+		tokenAccess, leaseErr := wh.authorizeReader(secretHash, func(state access.State) { lines = encodeReadResponse(state, room, q, result) })
 		switch {
 		case leaseErr != nil:
 			return wh.retryLater(x, "no_lease", noLeaseText)
-		case a == nil:
+		case tokenAccess == nil:
 			return wh.rejectReadToken(x)
-		case err == nil && found.resumeAt > 0:
-			return hookResponse{status: http.StatusConflict, text: found.conflictText(room)}
-		case err == nil && (final || found.advances()):
+		case err == nil && result.resumeAt > 0: // the cursor is invalid, as after a restore
+			return hookResponse{status: http.StatusConflict, text: result.conflictText(room)}
+		case err == nil && (isLastAttempt || result.advances()):
 			return hookResponse{status: http.StatusOK, lines: lines}
-		case final:
+		case isLastAttempt:
 			return wh.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
 		}
+
 		if stream.Pause(ctx, readPollInterval) != nil {
-			return wh.unavailable(x, "gone")
+			return wh.unavailable(x, "gone") // the client has disconnected
 		}
 	}
 }
 
 // authorizeReader looks up the read token whose secret has the given hash. If the token is valid, it calls fn with the
 // state used for the check and returns the token's access; otherwise it returns nil. An error means that this node has
-// no lease, so its state may be stale.
+// lost contact with a quorum, so its state may be stale.
 func (wh *webhookHandler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
 	err = wh.auth.cfg.View.Recheck(func(state access.State) error {
 		if a = access.LookupReadToken(state, hash); a != nil {
@@ -232,17 +248,18 @@ func (wh *webhookHandler) rejectReadToken(x *exchange) hookResponse {
 	return resp
 }
 
-// detectRollback reports whether a room ends before a reader's cursor. It checks three times, because a
-// new leader may briefly report an old sequence.
-func (wh *webhookHandler) detectRollback(ctx context.Context, room bus.RoomID, after uint64) (last uint64, back bool) {
+// roomEndsBefore reports whether a room's last sequence is lower than a reader's cursor, and if so returns that
+// sequence. It checks three times, because a new stream leader may briefly report an old sequence. An error counts as
+// false.
+func (wh *webhookHandler) roomEndsBefore(ctx context.Context, room bus.RoomID, cursorSeq uint64) (lastSeq uint64, endsBefore bool) {
 	for range 3 {
 		_, end, err := wh.recorder.StreamCreated(ctx, room)
-		if err != nil || end >= after || stream.Pause(ctx, readPollInterval) != nil {
+		if err != nil || end >= cursorSeq || stream.Pause(ctx, readPollInterval) != nil {
 			return 0, false
 		}
-		last = end
+		lastSeq = end
 	}
-	return last, true
+	return lastSeq, true
 }
 
 // These are the lines of a response other than messages.
@@ -263,59 +280,66 @@ type (
 
 // encodeReadResponse returns the NDJSON body of a GET /read response. Its lines are, in order: a notice if the room was
 // restored, a count of missing messages if there are any, the messages, and the next cursor. Messages that were deleted
-// since they were read are left out.
-func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, found readResult) *bytes.Buffer {
-	r, _, _ := state.Room(room)
-	page := found.Messages
-	next := max(found.after, found.ExpiredTo) + 1
-	at := found.at
-	if n := len(page); n > 0 {
-		next = page[n-1].Seq + 1
-		at = page[n-1].Time
+// ("hidden") since they were read are left out.
+func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result readResult) *bytes.Buffer {
+	roomRecord, _, _ := state.Room(room)
+	messages := result.Messages
+	nextSeq := max(result.after, result.ExpiredTo) + 1
+	cursorTime := result.at
+	if n := len(messages); n > 0 {
+		nextSeq = messages[n-1].Seq + 1
+		cursorTime = messages[n-1].Time
 	}
-	page = slices.DeleteFunc(slices.Clone(page), func(m bus.StoredMessage) bool { return r.Hidden.Has(m.Seq) })
+	messages = slices.DeleteFunc(slices.Clone(messages), func(m bus.StoredMessage) bool { return roomRecord.Hidden.Has(m.Seq) })
+
 	out := new(bytes.Buffer)
-	lines := json.NewEncoder(out)
-	lines.SetEscapeHTML(false)
-	if found.restored {
-		_ = lines.Encode(restoredLine{found.after + 1})
+	encoder := json.NewEncoder(out)
+	encoder.SetEscapeHTML(false)
+	if result.restored {
+		_ = encoder.Encode(restoredLine{result.after + 1})
 	}
-	var gone missingLine
-	for _, g := range found.Lost {
-		if g.Last < next { // later gaps are reported when the cursor reaches them
-			gone.Lost += g.Last - g.First + 1
+
+	var missing missingLine
+	for _, gap := range result.Lost {
+		if gap.Last < nextSeq { // later gaps are reported when the cursor reaches them
+			missing.Lost += gap.Last - gap.First + 1
 		}
 	}
-	// A reader without a cursor does not miss expired messages, and nobody misses replaced ones.
-	gone.Missing = gone.Lost
-	if q.hasCursor && !r.Retention.IsSparse() {
-		gone.Missing = next - 1 - found.after - uint64(len(page)+len(r.Hidden.Between(found.after+1, next-1, math.MaxInt)))
+	// Messages that the cluster lost always count as missing. So do expired ones, which are all other skipped sequences
+	// except deleted messages. But a reader without a cursor doesn't miss those, and in a sparse room they were only
+	// replaced or finished.
+	missing.Missing = missing.Lost
+	if q.hasCursor && !roomRecord.Retention.IsSparse() {
+		missing.Missing = nextSeq - 1 - result.after - uint64(len(messages)+len(roomRecord.Hidden.Between(result.after+1, nextSeq-1, math.MaxInt)))
 	}
-	if gone.Missing > 0 {
-		_ = lines.Encode(gone)
+	if missing.Missing > 0 {
+		_ = encoder.Encode(missing)
 	}
-	for _, m := range page {
-		var by bus.Handle
-		var hook bus.HookName
+
+	// Name the sender only if they have a membership in this room, or are one of its webhooks.
+	for _, m := range messages {
+		var senderName bus.Handle
+		var hookName bus.HookName
 		u, _, _ := state.User(m.Sender)
-		if _, _, member := state.Membership(room, m.Sender); member {
-			by = u.Handle
+		if _, _, isMember := state.Membership(room, m.Sender); isMember {
+			senderName = u.Handle
 		} else if u.Kind().IsHook() && u.Hook.Room == room {
-			by = u.Handle
-			hook = u.Hook.Name
+			senderName = u.Handle
+			hookName = u.Hook.Name
 		}
-		_ = lines.Encode(m.ToReceived(room, by, hook, m.Seq+1)) // only valid documents
+		_ = encoder.Encode(m.ToReceived(room, senderName, hookName, m.Seq+1)) // can't fail, because any embedded JSON is valid
 	}
-	last := cursorLine{Next: next}
+
+	cursor := cursorLine{Next: nextSeq}
 	if q.includeTime {
-		last.At = new("")
-		if !at.IsZero() {
-			*last.At = at.UTC().Format(time.RFC3339Nano)
+		cursor.At = new("")
+		if !cursorTime.IsZero() {
+			*cursor.At = cursorTime.UTC().Format(time.RFC3339Nano)
 		}
 	}
 	if q.warnInBody {
-		last.Warning = q.warning
+		cursor.Warning = q.warning
 	}
-	_ = lines.Encode(last)
+	_ = encoder.Encode(cursor)
 	return out
 }

@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// GitHub, Gitea, Forgejo and others sign their messages with a secret that they never send.
-// The URL then has only the handle of the hook.
+// GitHub, Gitea, Forgejo and others sign their messages with a secret that they never send. The URL then contains only
+// the hook's username.
 
 // signedBody verifies the signature of a body that is read through it.
 type signedBody struct {
@@ -35,18 +35,21 @@ func newSignedBody(r *http.Request, h *bus.Hook, now time.Time) *signedBody {
 			break
 		}
 	}
-	all := []io.Writer{}
+
+	// The hook can have several valid secrets after a renewal, so compute a MAC for each.
+	macWriters := []io.Writer{}
 	for _, secret := range h.ValidSecrets(now) {
 		if secret.Signing != "" {
 			mac := hmac.New(sha256.New, []byte(secret.Signing))
 			s.macs = append(s.macs, mac)
-			all = append(all, mac)
+			macWriters = append(macWriters, mac)
 		}
 	}
-	if s.signature == nil || len(all) == 0 {
+	if s.signature == nil || len(macWriters) == 0 {
 		return nil
 	}
-	s.Reader = io.TeeReader(r.Body, io.MultiWriter(all...))
+
+	s.Reader = io.TeeReader(r.Body, io.MultiWriter(macWriters...))
 	return s
 }
 
@@ -56,9 +59,9 @@ func (s *signedBody) isValid() bool {
 	if s == nil {
 		return true
 	}
-	good := false
+	matches := false
 	for _, mac := range s.macs {
-		good = hmac.Equal(mac.Sum(nil), s.signature) || good
+		matches = hmac.Equal(mac.Sum(nil), s.signature) || matches
 	}
-	return good
+	return matches
 }
