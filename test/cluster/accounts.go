@@ -33,7 +33,7 @@ func (c *Cluster) RenderShares(rows ...string) {
 	c.RenderAccounts(c.Accounts...)
 }
 
-// ReloadServer makes the nats-server of node i load its configuration, and returns when it has.
+// ReloadServer makes node i's nats-server reload its configuration, and waits until it has done so.
 func (c *Cluster) ReloadServer(i int) {
 	c.t.Helper()
 	nc, err := sys.Connect(sys.ConnectOptions{
@@ -44,6 +44,7 @@ func (c *Cluster) ReloadServer(i int) {
 		c.t.Fatalf("connect to %s as sys: %v", c.Node(i), err)
 	}
 	defer nc.Close()
+
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
 	if err := sys.Reload(ctx, nc, nc.ConnectedServerId()); err != nil {

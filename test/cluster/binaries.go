@@ -26,15 +26,15 @@ var programs = []struct{ name, module, pkg string }{
 	{"unibus-local", "test", "./cmd/unibus-local"},
 }
 
-// ProgramsEnv is the environment variable that overrides the directory of the binaries for all
-// clusters of a test process. make test sets it to bin/. A negative control sets it to the binaries
-// that it has built without a protection.
+// ProgramsEnv is the environment variable that overrides the directory of the binaries for all clusters in a test
+// process. `make test` sets it to bin/. A negative control sets it to binaries that it has built with one protection
+// removed.
 const ProgramsEnv = "UNIBUS_TEST_PROGRAMS"
 
-var buildCache sync.Map // by kind: func() (dir string, err error)
+var buildCache sync.Map // by build variant: func() (dir string, err error)
 
-// Binaries builds every program of the repository as for a release, once per test
-// process, and returns their directory. With edits it builds them from edited sources.
+// Binaries builds all of the repository's binaries as for a release, once per test process, and returns their
+// directory. Any edits are applied to the sources first. If ProgramsEnv is set, it returns that directory instead.
 func Binaries(t testing.TB, edits ...controls.Edit) string {
 	t.Helper()
 	if len(edits) > 0 {
@@ -43,21 +43,24 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 	if dir := os.Getenv(ProgramsEnv); dir != "" {
 		return dir
 	}
-	kind := fmt.Sprint(edits, tier.HasRaceDetector(), os.Getenv(ServerEnv))
-	build, _ := buildCache.LoadOrStore(kind, sync.OnceValues(func() (string, error) {
-		// In the user's cache directory the next go build finds the programs up to date.
-		// The lock lets two test runs share them.
-		dir, unlock, err := lockBinaryCache(kind)
+
+	variant := fmt.Sprint(edits, tier.HasRaceDetector(), os.Getenv(ServerEnv))
+	build, _ := buildCache.LoadOrStore(variant, sync.OnceValues(func() (string, error) {
+		// Build in the user's cache directory, where the next go build finds the binaries up to date. The lock lets two
+		// test runs share them.
+		dir, unlock, err := lockBinaryCache(variant)
 		if err != nil {
 			return "", err
 		}
 		defer unlock()
+
 		overlay, err := controls.Overlay(repositoryRoot(), dir, edits)
 		if err != nil {
 			return "", err
 		}
 		return dir, Build(dir, overlay)
 	}))
+
 	dir, err := build.(func() (string, error))()
 	if err != nil {
 		t.Fatal(err)
@@ -68,23 +71,26 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 // raceFlags are those of the Makefile, so that the programs reuse what was compiled for the unit tests.
 var raceFlags = []string{"-race", "-gcflags=all=-dwarf=false", "-gcflags=crypto/internal/...=-race=false"}
 
-// Build builds our programs into a directory, and puts nats-server beside them. For overlay see controls.Overlay.
+// Build builds our binaries into dir, and puts nats-server beside them. overlay is the file for go build -overlay (see
+// controls.Overlay).
 func Build(dir, overlay string) error {
-	// GOFLAGS of the Makefile apply, and the binaries are the same as those of make.
-	build := []string{"build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-overlay=" + overlay}
+	// The Makefile's GOFLAGS still apply, so the binaries are the same as those that make builds.
+	buildArgs := []string{"build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-overlay=" + overlay}
 	cgo := "CGO_ENABLED=0"
 	if tier.HasRaceDetector() {
-		build = append(build, raceFlags...)
+		buildArgs = append(buildArgs, raceFlags...)
 		cgo = "CGO_ENABLED=1"
 	}
+
 	for _, p := range programs {
-		cmd := goCommand(context.Background(), slices.Concat(build, []string{"-o", filepath.Join(dir, p.name), p.pkg})...)
+		cmd := goCommand(context.Background(), slices.Concat(buildArgs, []string{"-o", filepath.Join(dir, p.name), p.pkg})...)
 		cmd.Dir = filepath.Join(repositoryRoot(), p.module)
 		cmd.Env = append(os.Environ(), "GOWORK=off", cgo)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build %s: %w\n%s", p.name, err, bytes.TrimSpace(out))
 		}
 	}
+
 	server, err := testedServer()
 	if err != nil {
 		return err
@@ -92,8 +98,8 @@ func Build(dir, overlay string) error {
 	return copyProgram(server, filepath.Join(dir, natsServer.name))
 }
 
-// goCommand returns a command of the Go tool with a low priority. A compiler uses all processors, and
-// the clusters of other tests would miss their deadlines.
+// goCommand returns a command that runs the Go tool at low priority. The compiler uses every CPU, and would otherwise
+// make other tests' clusters miss their deadlines.
 func goCommand(ctx context.Context, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nice", append([]string{"go"}, args...)...)
 }
@@ -114,13 +120,14 @@ func ReadRepositoryFile(t testing.TB, name string) string {
 	return string(text)
 }
 
-// repositoryRoot returns the root of the repository. The Go tool starts tests in the
-// directory of their package.
+// repositoryRoot returns the nearest directory at or above the working directory that contains go.work. The Go tool
+// starts tests in their package's directory.
 func repositoryRoot() string {
 	dir, err := os.Getwd()
 	if err != nil {
 		return ""
 	}
+
 	for dir != "/" {
 		if _, err := os.Stat(filepath.Join(dir, "go.work")); err == nil {
 			return dir
@@ -130,20 +137,21 @@ func repositoryRoot() string {
 	return dir
 }
 
-// lockBinaryCache returns a directory of this user for one kind of binaries of this
-// checkout. It is locked until unlock is called.
-func lockBinaryCache(kind string) (dir string, unlock func(), err error) {
-	id := sha256.Sum256([]byte(repositoryRoot() + "\x00" + kind))
+// lockBinaryCache returns this user's cache directory for one variant of this checkout's binaries. It stays locked
+// until unlock is called.
+func lockBinaryCache(variant string) (dir string, unlock func(), err error) {
+	id := sha256.Sum256([]byte(repositoryRoot() + "\x00" + variant))
 	return lockUserCache(hex.EncodeToString(id[:8]))
 }
 
-// lockUserCache returns a directory that outlives the tests, and that all checkouts of
-// this user share. It is locked until unlock is called.
+// lockUserCache returns the named cache directory, which outlives the tests and is shared by all of this user's
+// checkouts. It stays locked until unlock is called.
 func lockUserCache(name string) (dir string, unlock func(), err error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		cache = os.TempDir()
 	}
+
 	dir = filepath.Join(cache, "unibus-test", name)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", nil, err
@@ -152,13 +160,13 @@ func lockUserCache(name string) (dir string, unlock func(), err error) {
 	return dir, unlock, err
 }
 
-// lockFile waits for an exclusive lock. It is released by unlock, or when the
-// process ends.
+// lockFile waits for an exclusive lock on path. The lock is released by unlock, or when the process exits.
 func lockFile(path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
+
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX); err != nil {
 		_ = f.Close()
 		return nil, fmt.Errorf("lock %s: %w", path, err)

@@ -34,9 +34,8 @@ var binaryNames = map[Service]string{
 	NATS: "nats-server", Authcallout: "unibus-authcallout", Membership: "unibus-membership",
 }
 
-// Layout has the directory, the binaries and the ports of a cluster on this
-// machine. Its configuration is made with the same unibusctl commands that an
-// operator runs, so it cannot differ from production.
+// Layout holds the directory, binaries and ports of a cluster on this host. Its configuration is generated with the
+// same unibusctl commands that an operator runs, so it can't differ from production.
 //
 //	DIR/nodes.env            inventory
 //	DIR/secrets/, DIR/pki/   output of config init, pki init and pki issue
@@ -48,14 +47,14 @@ type Layout struct {
 	Ports []Ports
 	Env   map[Service]map[string]string // added to the rendered environment files
 
-	// AccountsDiskGB raises the disk of all accounts together above 8 GB.
+	// AccountsDiskGB raises the total disk space for all accounts above the default of 8 GB.
 	AccountsDiskGB int
 	// Accounts are the inventory's rows of application accounts, such as "shop" or "shop disk=8MB streams=3". Prepare renders them.
 	Accounts []string
-	// Shares are its rows of shares, such as "from=shop to=ci subjects=orders.>".
+	// Shares are the inventory's rows of shares, such as "from=shop to=ci subjects=orders.>".
 	Shares []string
 
-	network  *network            // nil: all nodes use the network of this machine
+	network  *network            // nil: all nodes use the host's network
 	isPaused func(node int) bool // nil: no node is ever paused
 }
 
@@ -116,7 +115,7 @@ func (l *Layout) AdminURL(i int, s Service) string {
 	return "http://" + Loopback(port)
 }
 
-// URLs returns one URL of every node, separated by commas.
+// URLs calls nodeURL for every node, and returns the results separated by commas.
 func (l *Layout) URLs(nodeURL func(i int) string) string {
 	urls := make([]string, len(l.Ports))
 	for i := range urls {
@@ -140,9 +139,8 @@ func (l *Layout) CLIEnv(identity string) map[string]string {
 	}
 }
 
-// Prepare makes the inventory, the secrets, the certificates and the
-// configuration. It keeps existing files. Only the configuration is rendered
-// again, which changes nothing if its input is the same.
+// Prepare creates the cluster's inventory, secrets, certificates and configuration. It can be called again: existing
+// secrets and certificates are kept, while the inventory and configuration are regenerated.
 func (l *Layout) Prepare(ctx context.Context) error {
 	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
 		return err
@@ -150,12 +148,14 @@ func (l *Layout) Prepare(ctx context.Context) error {
 	if err := WriteFile(l.Inventory(), l.inventory(), 0o600); err != nil {
 		return err
 	}
+
 	if err := l.runIfMissing(ctx, l.Seed("issuer"), "config", "init", "--dir", l.Secrets()); err != nil {
 		return err
 	}
 	if err := l.runIfMissing(ctx, l.CA(), "pki", "init", "--dir", l.PKI(), "--inventory", l.Inventory()); err != nil {
 		return err
 	}
+
 	for i := range l.Ports {
 		if err := l.prepareNode(ctx, i+1); err != nil {
 			return err
@@ -164,6 +164,7 @@ func (l *Layout) Prepare(ctx context.Context) error {
 	return nil
 }
 
+// prepareNode issues node i's certificate if it is missing, and renders the node's configuration.
 func (l *Layout) prepareNode(ctx context.Context, i int) error {
 	name := l.Node(i)
 	err := l.runIfMissing(ctx, filepath.Join(l.PKI(), name, "server.crt"),
@@ -171,6 +172,7 @@ func (l *Layout) prepareNode(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(filepath.Join(l.NodeDir(i), "log"), 0o700); err != nil {
 		return err
 	}
@@ -178,30 +180,38 @@ func (l *Layout) prepareNode(ctx context.Context, i int) error {
 		"--node", name, "--out", l.Etc(i), "--state", filepath.Join(l.NodeDir(i), "state"))
 }
 
+// inventory returns the contents of nodes.env, which lists the cluster's nodes, application accounts and shares.
 func (l *Layout) inventory() []byte {
 	var b bytes.Buffer
 	b.WriteString("# Local cluster: all nodes on this machine, each with ports of its own.\n")
 	b.WriteString("UNIBUS_CLUSTER=unibus\nROUTE_NETWORK=private\n")
-	for i, p := range l.Ports {
+
+	for i, ports := range l.Ports {
 		host := l.Host(i + 1)
-		fmt.Fprintf(&b, "NODE_%d=\"%s public=%s private=%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d%s\"\n",
-			i+1, l.Node(i+1), host, host, p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin, l.leafField(i+1))
+		fmt.Fprintf(&b,
+			"NODE_%d=\"%s public=%s private=%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d%s\"\n",
+			i+1, l.Node(i+1), host, host, ports.NATS, ports.Route, ports.Monitor, ports.API,
+			ports.MembershipAdmin, ports.AuthcalloutAdmin, l.leafField(i+1))
 	}
+
 	for i, row := range l.Accounts {
 		fmt.Fprintf(&b, "ACCOUNT_%d=\"%s\"\n", i+1, row)
 	}
 	for i, row := range l.Shares {
 		fmt.Fprintf(&b, "SHARE_%d=\"%s\"\n", i+1, row)
 	}
-	if l.Accounts != nil { // also after the last account is removed, because a reload cannot lower this space
+
+	// Accounts stays non-nil after the last account is removed. The space must stay reserved then, because a reload
+	// can't lower it.
+	if l.Accounts != nil {
 		fmt.Fprintf(&b, "ACCOUNTS_DISK_GB=%d\nACCOUNTS_MEMORY_MB=512\n", max(l.AccountsDiskGB, 8))
 	}
 	return b.Bytes()
 }
 
-// runIfMissing runs a command that makes the file product, unless that exists.
-func (l *Layout) runIfMissing(ctx context.Context, product string, args ...string) error {
-	switch _, err := os.Stat(product); {
+// runIfMissing runs unibusctl with args to create the file at path, unless that file already exists.
+func (l *Layout) runIfMissing(ctx context.Context, path string, args ...string) error {
+	switch _, err := os.Stat(path); {
 	case err == nil:
 		return nil
 	case !errors.Is(err, fs.ErrNotExist):
@@ -210,6 +220,7 @@ func (l *Layout) runIfMissing(ctx context.Context, product string, args ...strin
 	return l.unibusctl(ctx, args...)
 }
 
+// unibusctl runs a unibusctl subcommand of two words, such as "config render". An error includes the command's output.
 func (l *Layout) unibusctl(ctx context.Context, args ...string) error {
 	cmd := exec.CommandContext(ctx, filepath.Join(l.Bin, "unibusctl"), args...)
 	cmd.Env = baseEnv(l.Dir)
@@ -220,8 +231,8 @@ func (l *Layout) unibusctl(ctx context.Context, args ...string) error {
 	return nil
 }
 
-// baseEnv returns the base environment of our programs. It has no UNIBUS_*
-// variables of the shell, so that these cannot change a test or a local cluster.
+// baseEnv returns the base environment for our processes. It leaves out the shell's UNIBUS_* variables, so that they
+// can't affect a test or a local cluster.
 func baseEnv(home string) []string {
 	env := []string{
 		"PATH=" + os.Getenv("PATH"), "HOME=" + home, "LC_ALL=C.UTF-8",
@@ -230,8 +241,8 @@ func baseEnv(home string) []string {
 	return WithRaceOptions(env)
 }
 
-// WithRaceOptions adds the options of the race detector to the environment of one of our programs. They say where
-// make test-race collects the reports, which a program's exit code or log would not always show.
+// WithRaceOptions adds the race detector's options (GORACE) to the environment for one of our processes. They say where
+// `make test-race` collects the reports, which the exit code or log wouldn't always show.
 func WithRaceOptions(env []string) []string {
 	if options := os.Getenv("GORACE"); options != "" {
 		return append(env, "GORACE="+options)
@@ -239,49 +250,52 @@ func WithRaceOptions(env []string) []string {
 	return env
 }
 
-// Command returns the command line and the environment of one service of node i.
-// They are the same as in its unit file.
+// Command returns the command line and environment of one service on node i. They match the service's systemd unit,
+// apart from the settings that systemd itself would provide.
 func (l *Layout) Command(i int, s Service) (Command, error) {
-	c := Command{
+	cmd := Command{
 		Path: filepath.Join(l.Bin, binaryNames[s]),
 		Env:  baseEnv(l.NodeDir(i)),
 		Log:  l.LogFile(i, s),
 	}
-	path, err := filepath.EvalSymlinks(c.Path) // /proc/PID/exe has the real path
+
+	path, err := filepath.EvalSymlinks(cmd.Path) // /proc/PID/exe has the real path
 	if err != nil {
 		return Command{}, err
 	}
-	c.Path = path
+	cmd.Path = path
+
 	env := map[string]string{}
 	if s == NATS {
-		c.Args = []string{"-c", filepath.Join(l.Etc(i), "nats", "nats-server.conf")}
+		cmd.Args = []string{"-c", filepath.Join(l.Etc(i), "nats", "nats-server.conf")}
 	} else {
 		if env, err = readEnvFile(filepath.Join(l.Etc(i), string(s)+".env")); err != nil {
 			return Command{}, err
 		}
 		env["UNIBUS_CREDS_DIR"] = filepath.Join(l.Etc(i), "creds") // in production: LoadCredential of systemd
-		env["UNIBUS_DRAIN_DELAY"] = "0s"                           // there is no load balancer that has to notice
+		env["UNIBUS_DRAIN_DELAY"] = "0s"                           // no load balancer needs time to notice a shutdown
 		env["UNIBUS_STOP_SERVER"] = ""                             // in production the units do this
 		env["UNIBUS_STATE_DIR"] = l.NodeDir(i)                     // in production: StateDirectory of systemd
 	}
 	if s == Membership {
 		env["UNIBUS_STORE_REPORT"] = l.StoreReport(i) // in production: the unit
 	}
+
 	maps.Copy(env, l.Env[s])
 	for _, k := range slices.Sorted(maps.Keys(env)) {
-		c.Env = append(c.Env, k+"="+env[k])
+		cmd.Env = append(cmd.Env, k+"="+env[k])
 	}
-	return c, nil
+	return cmd, nil
 }
 
-// readEnvFile parses KEY=VALUE lines like EnvironmentFile of systemd. It knows
-// only the forms that our rendered files have: comments, and values with or
-// without quotes.
+// readEnvFile parses KEY=VALUE lines like systemd's EnvironmentFile. It supports only the forms that occur in our
+// rendered files: comments, and values with or without quotes.
 func readEnvFile(path string) (map[string]string, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
+
 	env := map[string]string{}
 	lines := bufio.NewScanner(bytes.NewReader(b))
 	for lines.Scan() {
@@ -289,10 +303,13 @@ func readEnvFile(path string) (map[string]string, error) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
+
 		key, value, ok := strings.Cut(line, "=")
 		if !ok {
 			return nil, fmt.Errorf("%s: %q is not KEY=VALUE", path, line)
 		}
+
+		// Strip matching quotes.
 		if n := len(value); n >= 2 && (value[0] == '"' || value[0] == '\'') && value[n-1] == value[0] {
 			value = value[1 : n-1]
 		}
@@ -311,17 +328,18 @@ func Tail(file string, lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// WriteFile replaces a file atomically. If the content is the same, it changes
-// nothing.
+// WriteFile replaces a file atomically. It leaves the file alone if the content is already the same.
 func WriteFile(path string, content []byte, mode fs.FileMode) error {
 	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, content) {
 		return nil
 	}
+
 	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {
 		return err
 	}
 	defer func() { _ = os.Remove(tmp.Name()) }()
+
 	_, err = tmp.Write(content)
 	if err := errors.Join(err, tmp.Chmod(mode), tmp.Close()); err != nil {
 		return err

@@ -5,13 +5,15 @@ import (
 	"strings"
 )
 
-// LeafPort returns the port for leaf nodes of node i in a block of ports. It counts from the block's end, and so suits five nodes.
+// LeafPort returns node i's leaf node port in the port block that starts at base. These ports count down from the end
+// of the block, which leaves room for five nodes.
 func LeafPort(i, base int) int { return base + blockSize - i }
 
 // LeafAddress returns the host:port at which node i listens if an account has leaves=on.
 func (l *Layout) LeafAddress(i int) string { return l.hostPort(i, LeafPort(i, l.Ports[0].NATS)) }
 
-// leafField returns the end of node i's row. It is empty unless it is needed, because earlier releases do not know the key.
+// leafField returns the leaf port setting for node i's inventory row. It is empty unless an account mentions leaf
+// nodes, because earlier releases don't know the setting.
 func (l *Layout) leafField(i int) string {
 	if !strings.Contains(strings.Join(l.Accounts, " "), "leaves=") {
 		return ""
