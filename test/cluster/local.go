@@ -22,29 +22,31 @@ type LocalRunner struct {
 	Env            []string
 }
 
-// NewLocalRunner starts nothing. When the test ends it stops the cluster, and fails if a process is left.
+// NewLocalRunner returns a runner without starting a cluster. When the test ends, it stops any cluster that was
+// started, and fails the test if a process is left running.
 func NewLocalRunner(t *testing.T) *LocalRunner {
 	t.Helper()
 	dir := filepath.Join(TempDir(t), "run")
-	r := &LocalRunner{
+	runner := &LocalRunner{
 		T: t, Bin: Binaries(t), Dir: dir,
 		Home: t.TempDir(),
 	}
-	r.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + r.Home, "UNIBUS_RUN_DIR=" + dir, fmt.Sprintf("UNIBUS_PORT_BASE=%d", ReservePorts(t))}
+	runner.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + runner.Home, "UNIBUS_RUN_DIR=" + dir, fmt.Sprintf("UNIBUS_PORT_BASE=%d", ReservePorts(t))}
+
 	t.Cleanup(func() {
-		if res := r.Run(context.WithoutCancel(t.Context()), "down"); res.Code != 0 {
+		if res := runner.Run(context.WithoutCancel(t.Context()), "down"); res.Code != 0 {
 			t.Errorf("down: exit %d\n%s", res.Code, res.Stderr)
 		}
-		for name, p := range r.Processes() {
+		for name, p := range runner.Processes() {
 			if p.Alive() {
 				t.Errorf("%s (pid %d) is left behind", name, p.PID)
 			}
 		}
 	})
-	return r
+	return runner
 }
 
-// Command prepares a run of unibus-local, which is interrupted when ctx ends.
+// Command returns an unstarted unibus-local command, which gets SIGINT when ctx is canceled.
 func (r *LocalRunner) Command(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(r.Bin, "unibus-local"), args...)
 	cmd.Env = r.Env
@@ -52,12 +54,13 @@ func (r *LocalRunner) Command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// Run runs unibus-local.
+// Run runs unibus-local, and returns its output and exit code.
 func (r *LocalRunner) Run(ctx context.Context, args ...string) Result {
 	r.T.Helper()
 	cmd := r.Command(ctx, args...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+
 	var exit *exec.ExitError
 	if err := cmd.Run(); err != nil && !errors.As(err, &exit) {
 		r.T.Fatal(err)
@@ -65,7 +68,7 @@ func (r *LocalRunner) Run(ctx context.Context, args ...string) Result {
 	return Result{Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
 }
 
-// Must runs a command, which must exit with this code.
+// Must runs unibus-local, and fails the test unless it exits with the given code.
 func (r *LocalRunner) Must(code int, args ...string) Result {
 	r.T.Helper()
 	res := r.Run(r.T.Context(), args...)
@@ -75,33 +78,37 @@ func (r *LocalRunner) Must(code int, args ...string) Result {
 	return res
 }
 
-// CLICommand returns unibusctl for the user with this home directory.
+// CLICommand returns an unstarted unibusctl command for the user with the given home directory.
 func (r *LocalRunner) CLICommand(home string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(context.WithoutCancel(r.T.Context()), filepath.Join(r.Bin, "unibusctl"), args...)
-	cmd.Env = append(slices.Clone(r.Env), "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, ".config")) // without it, join writes to the real home
+
+	// Without XDG_CONFIG_HOME, `unibusctl join` would write to the real home directory.
+	cmd.Env = append(slices.Clone(r.Env), "HOME="+home, "XDG_CONFIG_HOME="+filepath.Join(home, ".config"))
 	return cmd
 }
 
-// CLI runs unibusctl, which must exit with this code and print these words. It returns the output.
-func (r *LocalRunner) CLI(home string, code int, words string, args ...string) string {
+// CLI runs unibusctl as the user with the given home directory, and returns its combined output. It marks the test as
+// failed unless the exit code is code and the output contains wantText.
+func (r *LocalRunner) CLI(home string, code int, wantText string, args ...string) string {
 	r.T.Helper()
 	cmd := r.CLICommand(home, args...)
 	out, err := cmd.CombinedOutput()
-	if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), words) {
-		r.T.Errorf("unibusctl %s: %v, want exit %d and %q:\n%s", strings.Join(args, " "), err, code, words, out)
+	if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), wantText) {
+		r.T.Errorf("unibusctl %s: %v, want exit %d and %q:\n%s", strings.Join(args, " "), err, code, wantText, out)
 	}
 	return string(out)
 }
 
-// Getenv is an environment that has only the runner's HOME.
+// Getenv is a replacement for os.Getenv that knows only the runner's HOME.
 func (r *LocalRunner) Getenv(name string) string { return map[string]string{"HOME": r.Home}[name] }
 
-// Processes returns the processes that up has started and down has not stopped.
+// Processes returns, by name, the processes that `unibus-local up` has started and `down` has not stopped.
 func (r *LocalRunner) Processes() map[string]Process {
 	b, err := os.ReadFile(filepath.Join(r.Dir, "processes.json"))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	var state struct{ Processes map[string]Process }
 	if err == nil {
 		err = json.Unmarshal(b, &state)
@@ -112,7 +119,7 @@ func (r *LocalRunner) Processes() map[string]Process {
 	return state.Processes
 }
 
-// LocalDescription is cluster.json as programs read it.
+// LocalDescription is the content of cluster.json, which describes a local cluster to applications.
 type LocalDescription struct {
 	Name          string   `json:"name"`
 	NATSURLs      []string `json:"nats_urls"`
@@ -132,7 +139,7 @@ type LocalDescription struct {
 	} `json:"nodes"`
 }
 
-// Describe reads cluster.json.
+// Describe reads cluster.json, in which unibus-local describes the running cluster.
 func (r *LocalRunner) Describe() (d LocalDescription) {
 	r.T.Helper()
 	b, err := os.ReadFile(filepath.Join(r.Dir, "cluster.json"))
@@ -145,24 +152,28 @@ func (r *LocalRunner) Describe() (d LocalDescription) {
 	return d
 }
 
-// EditStreamFile changes a file of a stream on n3 at the last occurrence of words.
-func (r *LocalRunner) EditStreamFile(account, name, words string, change func(data []byte, at int) []byte) {
+// EditStreamFile tampers with a stream's stored messages on node n3. It finds the first message block file that
+// contains text, and replaces its data with the result of change, which is given the offset of the last occurrence.
+func (r *LocalRunner) EditStreamFile(account, stream, text string, change func(data []byte, at int) []byte) {
 	r.T.Helper()
-	files, err := filepath.Glob(filepath.Join(r.Dir, "n3", "state", "jetstream", "jetstream", account, "streams", name, "msgs", "*.blk"))
+	files, err := filepath.Glob(filepath.Join(r.Dir, "n3", "state", "jetstream", "jetstream", account,
+		"streams", stream, "msgs", "*.blk"))
 	if err != nil {
 		r.T.Fatal(err)
 	}
+
 	for _, file := range files {
 		data, err := os.ReadFile(file)
 		if err != nil {
 			r.T.Fatal(err)
 		}
-		if at := bytes.LastIndex(data, []byte(words)); at >= 0 {
+		if at := bytes.LastIndex(data, []byte(text)); at >= 0 {
 			if err := os.WriteFile(file, change(data, at), 0o600); err != nil {
 				r.T.Fatal(err)
 			}
 			return
 		}
 	}
-	r.T.Fatalf("%s on n3 has no %q in %v", name, words, files)
+
+	r.T.Fatalf("%s on n3 has no %q in %v", stream, text, files)
 }

@@ -35,9 +35,9 @@ func (c Cut) String() string { return [...]string{"both directions", "outwards",
 // other and with this process. It needs root.
 type network struct {
 	name           string // prefix of all kernel objects, with our process id
-	prefix         string // of the addresses, with the last dot
+	prefix         string // the first three octets of the addresses, with the trailing dot
 	namespaceFiles []*os.File
-	paths          map[[2]int]*atomic.Pointer[Path] // by their ends, the lower one first
+	paths          map[[2]int]*atomic.Pointer[Path] // by their two endpoints, the lower one first
 }
 
 // networkNamePattern matches the names of our kernel objects. They contain the process
@@ -46,7 +46,7 @@ var networkNamePattern = regexp.MustCompile(`^ub(\d+)x\d+[bnv]\d*$`)
 
 var networkCount atomic.Int64 // number of networks that this process has made
 
-// requireNamespaces skips the test if this machine cannot make network namespaces.
+// requireNamespaces skips the test if this host can't create network namespaces.
 func requireNamespaces(t testing.TB) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -55,6 +55,7 @@ func requireNamespaces(t testing.TB) {
 	if _, err := exec.LookPath("ip"); err != nil {
 		t.Skip("there is no ip (Debian: apt-get install iproute2)")
 	}
+
 	probe := nextNetworkName() + "n0"
 	if err := runIP("netns", "add", probe); err != nil {
 		t.Skipf("no network namespace can be made here: %v", err)
@@ -66,23 +67,26 @@ func requireNamespaces(t testing.TB) {
 
 func nextNetworkName() string { return fmt.Sprintf("ub%dx%d", os.Getpid(), networkCount.Add(1)) }
 
-// startNetwork makes a network of n nodes for the time of the test. No other
-// running test may use the same number.
-func startNetwork(t testing.TB, number, n int) *network {
+// startNetwork creates a network with a namespace for each node, and removes it when the test ends. subnet selects the
+// address range, and must not be in use by any other running test.
+func startNetwork(t testing.TB, subnet, nodes int) *network {
 	t.Helper()
 	removeStaleNetworks()
+
 	// RFC 2544 reserves 198.18.0.0/15 for tests, so no real network has these
 	// addresses.
-	nw := &network{name: nextNetworkName(), prefix: fmt.Sprintf("198.%d.%d.", 18+number/256, number%256)}
+	nw := &network{name: nextNetworkName(), prefix: fmt.Sprintf("198.%d.%d.", 18+subnet/256, subnet%256)}
 	nw.paths = map[[2]int]*atomic.Pointer[Path]{}
 	t.Cleanup(nw.close)
-	if err := nw.create(n); err != nil {
+
+	if err := nw.create(nodes); err != nil {
 		t.Fatal(err)
 	}
 	return nw
 }
 
-func (nw *network) create(n int) error {
+// create sets up a bridge, and for each node a network namespace that is connected to the bridge by a veth pair.
+func (nw *network) create(nodes int) error {
 	for _, args := range [][]string{
 		{"link", "add", nw.bridge(), "type", "bridge"},
 		{"addr", "add", nw.host(Outside) + "/24", "dev", nw.bridge()},
@@ -92,7 +96,8 @@ func (nw *network) create(n int) error {
 			return err
 		}
 	}
-	for i := 1; i <= n; i++ {
+
+	for i := 1; i <= nodes; i++ {
 		ns := nw.namespaceName(i)
 		for _, args := range [][]string{
 			{"netns", "add", ns},
@@ -106,11 +111,13 @@ func (nw *network) create(n int) error {
 				return err
 			}
 		}
-		f, err := os.Open(filepath.Join(netnsDir, ns))
+
+		// Keep the namespace open, so that threads can enter it later.
+		nsFile, err := os.Open(filepath.Join(netnsDir, ns))
 		if err != nil {
 			return err
 		}
-		nw.namespaceFiles = append(nw.namespaceFiles, f)
+		nw.namespaceFiles = append(nw.namespaceFiles, nsFile)
 	}
 	return nil
 }
@@ -119,6 +126,7 @@ func (nw *network) bridge() string             { return nw.name + "b" }
 func (nw *network) namespaceName(i int) string { return fmt.Sprintf("%sn%d", nw.name, i) }
 func (nw *network) vethName(i int) string      { return fmt.Sprintf("%sv%d", nw.name, i) }
 
+// host returns the IP address of node i, or of the test process if i is Outside.
 func (nw *network) host(i int) string {
 	if i == Outside {
 		return nw.prefix + "254"
@@ -126,11 +134,10 @@ func (nw *network) host(i int) string {
 	return nw.prefix + strconv.Itoa(i)
 }
 
-// cut isolates node i from the other nodes. With CutBoth this process cannot
-// reach it either.
+// cut isolates node i from the other nodes. With CutBoth, this process can't reach the node either.
 func (nw *network) cut(i int, how Cut) error {
 	switch how {
-	case CutBoth: // removes the port of the bridge, so the node does not see its link go down
+	case CutBoth: // detach the node from the bridge, so that it doesn't see its link go down
 		return runIP("link", "set", nw.vethName(i), "nomaster")
 	case CutOut:
 		return nw.forEachPeer(i, func(j int) error { return nw.blackhole("add", i, j) })
@@ -140,6 +147,7 @@ func (nw *network) cut(i int, how Cut) error {
 	return fmt.Errorf("there is no cut %d", how)
 }
 
+// heal undoes a cut of the same kind.
 func (nw *network) heal(i int, how Cut) error {
 	switch how {
 	case CutBoth:
@@ -152,11 +160,12 @@ func (nw *network) heal(i int, how Cut) error {
 	return fmt.Errorf("there is no cut %d", how)
 }
 
-// blackhole makes node from drop its packets to node to.
+// blackhole adds (verb "add") or removes (verb "del") a route that drops the packets from one node to another.
 func (nw *network) blackhole(verb string, from, to int) error {
 	return runIP("-n", nw.namespaceName(from), "route", verb, "blackhole", nw.host(to)+"/32")
 }
 
+// forEachPeer calls do for every node except i, and stops at the first error.
 func (nw *network) forEachPeer(i int, do func(j int) error) error {
 	for j := 1; j <= len(nw.namespaceFiles); j++ {
 		if j == i {
@@ -169,8 +178,8 @@ func (nw *network) forEachPeer(i int, do func(j int) error) error {
 	return nil
 }
 
-// close removes everything. It removes the links first, because a namespace with
-// its processes exists as long as a socket in it is open.
+// close removes the network's links, namespaces and bridge, ignoring errors. The links go first, because a namespace
+// continues to exist as long as a socket in it is open.
 func (nw *network) close() {
 	for i, f := range nw.namespaceFiles {
 		_ = runIP("link", "del", nw.vethName(i+1))
@@ -184,11 +193,11 @@ func (nw *network) close() {
 
 const netnsDir = "/run/netns" // the ip command keeps them here
 
-// removeStaleNetworks removes the networks of processes that have ended.
+// removeStaleNetworks removes the links and namespaces that were left behind by test processes that have exited.
 func removeStaleNetworks() {
 	for dir, verbs := range map[string][]string{"/sys/class/net": {"link", "del"}, netnsDir: {"netns", "del"}} {
 		removeStaleEntries(dir, networkNamePattern, func(name string) {
-			_ = runIP(append(verbs, name)...) // fails for a link that has gone with its other end
+			_ = runIP(append(verbs, name)...) // fails for a link that disappeared together with its other end
 		})
 	}
 }
@@ -201,38 +210,40 @@ func runIP(args ...string) error {
 	return nil
 }
 
-// enterNamespace moves the calling thread into the namespace of node i. The goroutine must
-// have locked its thread. back returns the thread to its own namespace.
-func (nw *network) enterNamespace(i int) (back func() error, err error) {
-	home, err := os.Open("/proc/thread-self/ns/net")
+// enterNamespace moves the calling thread into node i's network namespace. The goroutine must be locked to its thread.
+// leave returns the thread to its original namespace.
+func (nw *network) enterNamespace(i int) (leave func() error, err error) {
+	original, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
 		return nil, err
 	}
+
 	if err := unix.Setns(int(nw.namespaceFiles[i-1].Fd()), unix.CLONE_NEWNET); err != nil {
-		_ = home.Close()
+		_ = original.Close()
 		return nil, fmt.Errorf("enter %s: %w", nw.namespaceName(i), err)
 	}
+
 	return func() error {
-		defer func() { _ = home.Close() }()
-		if err := unix.Setns(int(home.Fd()), unix.CLONE_NEWNET); err != nil {
+		defer func() { _ = original.Close() }()
+		if err := unix.Setns(int(original.Fd()), unix.CLONE_NEWNET); err != nil {
 			return fmt.Errorf("leave %s: %w", nw.namespaceName(i), err)
 		}
 		return nil
 	}, nil
 }
 
-// dial connects from inside the namespace of node i. A socket belongs to the
-// namespace in which it was made, even if another thread uses it. address must
-// not be a name.
+// dial connects from inside node i's network namespace. A socket stays in the namespace in which it was created, even
+// if another thread uses it. address must be an IP address and port, not a host name.
 func (nw *network) dial(ctx context.Context, i int, network, address string) (net.Conn, error) {
 	type result struct {
 		conn net.Conn
 		err  error
 	}
 	dialled := make(chan result, 1)
+
 	go func() {
-		// The goroutine never unlocks its thread, so the thread ends here and
-		// nobody reuses it in the wrong namespace.
+		// The goroutine never unlocks its thread, so the thread exits with it and can't be reused in the wrong
+		// namespace.
 		runtime.LockOSThread()
 		if _, err := nw.enterNamespace(i); err != nil {
 			dialled <- result{nil, err}
@@ -241,11 +252,12 @@ func (nw *network) dial(ctx context.Context, i int, network, address string) (ne
 		conn, err := new(net.Dialer).DialContext(ctx, network, address)
 		dialled <- result{conn, err}
 	}()
+
 	r := <-dialled
 	return r.conn, r.err
 }
 
-// Dialer connects from the machine of one node. It is a nats.CustomDialer.
+// Dialer connects from one node's host. It implements nats.CustomDialer.
 type Dialer struct {
 	layout *Layout
 	node   int
@@ -263,7 +275,7 @@ func (d Dialer) Dial(network, address string) (net.Conn, error) {
 	return d.DialContext(ctx, network, address)
 }
 
-// DialContext connects until ctx ends.
+// DialContext connects to address, from inside the node's network namespace if it has one.
 func (d Dialer) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	if d.layout.network == nil {
 		return new(net.Dialer).DialContext(ctx, network, address)
@@ -279,7 +291,7 @@ func (c *Cluster) Cut(i int, how Cut) {
 	}
 }
 
-// RunIP runs the command ip on the machine of node i. It needs Options.Networks.
+// RunIP runs the ip command in node i's network namespace. It needs Options.Networks.
 func (c *Cluster) RunIP(i int, args ...string) {
 	c.t.Helper()
 	if err := runIP(append([]string{"-n", c.network.namespaceName(i)}, args...)...); err != nil {
@@ -287,7 +299,7 @@ func (c *Cluster) RunIP(i int, args ...string) {
 	}
 }
 
-// Heal ends a Cut.
+// Heal undoes a Cut.
 func (c *Cluster) Heal(i int, how Cut) {
 	c.t.Helper()
 	if err := c.network.heal(i, how); err != nil {

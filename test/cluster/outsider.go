@@ -7,23 +7,29 @@ import (
 	"testing"
 )
 
-// Outsider is a machine behind a strict firewall: a network namespace that reaches one address of this machine,
-// and nothing that listens on loopback. It needs root.
+// Outsider simulates a host behind a strict firewall. It is a network namespace that can reach one address of this
+// host, and nothing that listens on loopback. It needs root.
 type Outsider struct {
 	network *network
-	// Gateway is the address that it reaches. Hidden is another address of this machine; packets to it vanish.
+	// Gateway is the address that the Outsider can reach. Hidden is another address of this host, to which its packets
+	// are dropped.
 	Gateway, Hidden string
 }
 
-// StartOutsider makes an Outsider for the time of the test, or skips the test if that is impossible.
+// StartOutsider creates a simulated host behind a firewall, which lasts until the test ends. It skips the test if
+// network namespaces aren't available.
 func StartOutsider(t testing.TB) *Outsider {
 	t.Helper()
 	requireNamespaces(t)
+
+	// The reserved port block only serves to get a subnet that no other test uses.
 	nw := startNetwork(t, (ReservePorts(t)-firstBlock)/blockSize, 1)
 	o := &Outsider{network: nw, Gateway: nw.host(254), Hidden: nw.host(253)}
+
+	// Give this host the Hidden address, and make the Outsider send packets for it to a MAC address that doesn't exist.
 	for _, args := range [][]string{
 		{"addr", "add", o.Hidden + "/32", "dev", nw.bridge()},
-		{"-n", nw.namespaceName(1), "neigh", "add", o.Hidden, "lladdr", "02:00:00:00:00:01", "dev", "eth0"}, // a MAC address that nobody has
+		{"-n", nw.namespaceName(1), "neigh", "add", o.Hidden, "lladdr", "02:00:00:00:00:01", "dev", "eth0"},
 	} {
 		if err := runIP(args...); err != nil {
 			t.Fatal(err)

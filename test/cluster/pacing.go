@@ -10,11 +10,13 @@ import (
 	"time"
 )
 
-// Pacer is the script of unibus-pace.service. It runs only after EnablePacing.
+// Pacer is the script in unibus-pace.service, which limits the rate of new connections. It runs only after
+// EnablePacing.
 const Pacer Service = "pace"
 
-// EnablePacing does what unibus-pace.path does on each node: it runs the script of unibus-pace.service whenever the auth service
-// changes its request. It needs Options.Networks, and skips the test without nftables.
+// EnablePacing simulates unibus-pace.path on each node: whenever the auth service changes its request to limit new
+// connections, it runs the firewall script from unibus-pace.service. It needs Options.Networks, and skips the test
+// without nftables.
 func (c *Cluster) EnablePacing() {
 	c.t.Helper()
 	if c.network == nil {
@@ -23,30 +25,36 @@ func (c *Cluster) EnablePacing() {
 	if _, err := exec.LookPath("/usr/sbin/nft"); err != nil {
 		c.t.Skip("there is no nft (Debian: apt-get install nftables)")
 	}
-	unit := strings.NewReplacer("\\\n", " ", "$$", "$", "%%", "%").Replace(ReadRepositoryFile(c.t, "deploy/systemd/unibus-pace.service"))
+
+	// Extract the shell script from the unit file, undoing systemd's line continuations and escapes.
+	unit := strings.NewReplacer("\\\n", " ", "$$", "$", "%%", "%").Replace(
+		ReadRepositoryFile(c.t, "deploy/systemd/unibus-pace.service"))
 	_, script, _ := strings.Cut(unit, "ExecStart=/bin/sh -c '")
 	script, _, _ = strings.Cut(script, "'\n")
+
 	var loops sync.WaitGroup
 	c.t.Cleanup(loops.Wait)
 	for _, i := range c.Nodes() {
-		auth, err := c.Command(i, Authcallout)
+		authService, err := c.Command(i, Authcallout)
 		if err != nil {
 			c.t.Fatal(err)
 		}
-		cmd := Command{Path: "/bin/sh", Args: []string{"-c", `cd "$UNIBUS_STATE_DIR"; ` + script}, Env: auth.Env, Log: c.LogFile(i, Pacer)}
+		cmd := Command{Path: "/bin/sh", Args: []string{"-c", `cd "$UNIBUS_STATE_DIR"; ` + script}, Env: authService.Env, Log: c.LogFile(i, Pacer)}
 		loops.Go(func() { c.runPacerOnRequest(c.t.Context(), i, cmd) })
 	}
 }
 
+// runPacerOnRequest polls the file in which node i's auth service requests pacing, until ctx is canceled. Whenever the
+// file changes, it starts cmd, the pacing script, unless that is still running.
 func (c *Cluster) runPacerOnRequest(ctx context.Context, i int, cmd Command) {
-	for last := ""; ctx.Err() == nil; Wait(ctx, 100*time.Millisecond) {
-		request, _ := os.ReadFile(filepath.Join(c.NodeDir(i), "pace")) // usually there is none
-		if string(request) != last && !c.Alive(i, Pacer) {
+	for previous := ""; ctx.Err() == nil; Wait(ctx, 100*time.Millisecond) {
+		request, _ := os.ReadFile(filepath.Join(c.NodeDir(i), "pace")) // the file usually doesn't exist
+		if string(request) != previous && !c.Alive(i, Pacer) {
 			if err := c.launch(procKey{i, Pacer}, cmd); err != nil {
 				c.t.Error(err)
 			}
 		}
-		last = string(request)
+		previous = string(request)
 	}
 }
 

@@ -10,49 +10,54 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Outside stands for the test's own machine, with all its clients and commands, where SetPath takes the number of a node.
+// Outside takes the place of a node number in SetPath. It stands for the test's own host, with all its clients and
+// commands.
 const Outside = 0
 
 const (
 	tunDevice = "/dev/net/tun"
-	// pathMTU is larger than on the internet, so that the relay needs less processor time.
+	// pathMTU is larger than on the internet, so that the relay needs less CPU time.
 	pathMTU = 9000
-	// pathQueueTime is the buffer of a router. It drops the packets that would wait longer.
+	// pathQueueTime simulates a router's buffer. Packets that would wait longer are dropped.
 	pathQueueTime      = 100 * time.Millisecond
 	maxPacketsInFlight = 16 << 10
 )
 
-// Path describes the network between two machines, in both directions. The zero value is a perfect one.
+// Path describes the network between two hosts, in both directions. The zero value is a perfect network.
 type Path struct {
 	RoundTrip     time.Duration
 	BitsPerSecond int64 // 0: unlimited
 	IsCut         bool
 }
 
-// SetPath changes the network between two nodes, or between Outside and a node, also for open connections. It needs
-// Options.Networks. Unlike a Link it relays IP packets, so TCP is real, and no port or announced address leads around it.
+// SetPath sets the delay, bandwidth or outage between two nodes, or between Outside and a node. It also affects open
+// connections, and needs Options.Networks. Unlike a Link, it relays IP packets, so TCP behaves realistically and no
+// connection can bypass it.
 func (c *Cluster) SetPath(a, b int, p Path) {
 	c.t.Helper()
-	ends := [2]int{min(a, b), max(a, b)}
-	if current := c.network.paths[ends]; current != nil {
+	endpoints := [2]int{min(a, b), max(a, b)}
+	if current := c.network.paths[endpoints]; current != nil {
 		current.Store(&p)
-		return
+		return // the relays already run, and pick up the new settings
 	}
+
+	// On first use, divert both hosts' packets to TUN devices, and relay between them.
 	if _, err := os.Stat(tunDevice); err != nil {
 		c.t.Skipf("this machine has no TUN devices: %v", err)
 	}
 	current := new(atomic.Pointer[Path])
 	current.Store(&p)
-	c.network.paths[ends] = current
-	atA := c.divert(a, b)
-	atB := c.divert(b, a)
+	c.network.paths[endpoints] = current
+
+	deviceA := c.divertToTUN(a, b)
+	deviceB := c.divertToTUN(b, a)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(c.t.Context()))
 	c.t.Cleanup(cancel)
-	go relayPackets(ctx, atB, atA, current)
-	go relayPackets(ctx, atA, atB, current)
+	go relayPackets(ctx, deviceB, deviceA, current)
+	go relayPackets(ctx, deviceA, deviceB, current)
 }
 
-// SetPathsFrom is SetPath between one machine and all other nodes.
+// SetPathsFrom calls SetPath between a and every other node.
 func (c *Cluster) SetPathsFrom(a int, p Path) {
 	c.t.Helper()
 	for _, b := range c.Nodes() {
@@ -62,8 +67,9 @@ func (c *Cluster) SetPathsFrom(a int, p Path) {
 	}
 }
 
-// divert returns a TUN device on one machine that gets its packets to another. The device and its route end with the test.
-func (c *Cluster) divert(from, to int) *os.File {
+// divertToTUN creates a TUN device on host from, and routes that host's packets for host to into it. It returns the
+// device, from which the packets can be read. The device and its route are removed when the test ends.
+func (c *Cluster) divertToTUN(from, to int) *os.File {
 	c.t.Helper()
 	nw := c.network
 	name := fmt.Sprintf("%st%d%d", nw.name, from, to)
@@ -72,27 +78,32 @@ func (c *Cluster) divert(from, to int) *os.File {
 		c.t.Fatalf("make the device %s: %v", name, err)
 	}
 	c.t.Cleanup(func() { _ = device.Close() })
-	var namespace []string
+
+	// If the host is a node, move the device into its namespace and run the remaining commands there.
+	var namespaceArgs []string
 	ip := func(args ...string) {
-		if err := runIP(append(namespace, args...)...); err != nil {
+		if err := runIP(append(namespaceArgs, args...)...); err != nil {
 			c.t.Fatal(err)
 		}
 	}
 	if from != Outside {
 		ip("link", "set", name, "netns", nw.namespaceName(from))
-		namespace = []string{"-n", nw.namespaceName(from)}
+		namespaceArgs = []string{"-n", nw.namespaceName(from)}
 	}
+
 	ip("link", "set", name, "mtu", fmt.Sprint(pathMTU), "txqueuelen", fmt.Sprint(maxPacketsInFlight), "up")
 	ip("addr", "add", nw.host(from), "peer", nw.host(to), "dev", name)
 	return device
 }
 
+// openTUN creates the named TUN device, and returns a file that reads and writes its raw IP packets.
 func openTUN(name string) (*os.File, error) {
 	request, err := unix.NewIfreq(name)
 	if err != nil {
 		return nil, err
 	}
 	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
+
 	fd, err := unix.Open(tunDevice, unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
@@ -104,20 +115,25 @@ func openTUN(name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// relayPackets is one direction of a Path. It ends when from is closed.
+// relayPackets forwards packets from one TUN device to another, applying path's current delay and bandwidth. It returns
+// when from is closed.
 func relayPackets(ctx context.Context, to, from *os.File, path *atomic.Pointer[Path]) {
 	type packet struct {
 		data    []byte
 		arrival time.Time
 	}
+
 	inFlight := make(chan packet, maxPacketsInFlight)
 	defer close(inFlight)
+
+	// Deliver each packet at its arrival time.
 	go func() {
-		for p := range inFlight {
-			Wait(ctx, time.Until(p.arrival))
-			_, _ = to.Write(p.data) // a lost packet
+		for next := range inFlight {
+			Wait(ctx, time.Until(next.arrival))
+			_, _ = to.Write(next.data) // a failed write is just a lost packet
 		}
 	}()
+
 	var busyUntil time.Time
 	buffer := make([]byte, pathMTU)
 	for {
@@ -125,15 +141,16 @@ func relayPackets(ctx context.Context, to, from *os.File, path *atomic.Pointer[P
 		if err != nil {
 			return
 		}
-		p := path.Load()
-		queued := max(0, time.Until(busyUntil))
-		if p.IsCut || queued > pathQueueTime {
-			continue
+
+		settings := path.Load()
+		queueDelay := max(0, time.Until(busyUntil))
+		if settings.IsCut || queueDelay > pathQueueTime {
+			continue // drop the packet, as a broken link or a full router buffer would
 		}
-		if p.BitsPerSecond > 0 {
-			queued += time.Duration(8*n) * time.Second / time.Duration(p.BitsPerSecond)
+		if settings.BitsPerSecond > 0 {
+			queueDelay += time.Duration(8*n) * time.Second / time.Duration(settings.BitsPerSecond)
 		}
-		busyUntil = time.Now().Add(queued)
-		inFlight <- packet{append([]byte(nil), buffer[:n]...), busyUntil.Add(p.RoundTrip / 2)}
+		busyUntil = time.Now().Add(queueDelay)
+		inFlight <- packet{append([]byte(nil), buffer[:n]...), busyUntil.Add(settings.RoundTrip / 2)}
 	}
 }

@@ -6,15 +6,15 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Patience is how long a test waits for something that an idle machine does at once. It is shorter than the 30 s after
-// which a sweep, a refresh of keys or a redelivery would hide a fault.
+// Patience is how long a test waits for something that an idle host does immediately. It is shorter than the 30 s after
+// which a periodic sweep, key refresh or redelivery would hide a bug.
 const Patience = 25 * time.Second
 
-// Patient returns how long to wait for something that takes an idle machine at most d.
+// Patient returns how long to wait for something that takes at most d on an idle host.
 func Patient(d time.Duration) time.Duration { return tier.Limit(d, max(d, Patience)) }
 
 const (
-	// healthPatience is how long nodes may take to become healthy on a slow machine, where elections fail and repeat.
+	// healthPatience is how long nodes may take to become healthy on a slow host, where elections fail and repeat.
 	healthPatience = 2 * time.Minute
 	// probeTimeout limits one request to a running process. pausedProbeTimeout limits a request that
 	// a paused process may never answer.
@@ -22,7 +22,8 @@ const (
 	pausedProbeTimeout = 2 * time.Second
 )
 
-// probeTimeoutOf returns the limit of one request to any of the nodes.
+// probeTimeoutOf returns the timeout for one request to any of the given nodes. It is short if one of them has a paused
+// process, which may never answer.
 func (l *Layout) probeTimeoutOf(nodes ...int) time.Duration {
 	for _, i := range nodes {
 		if l.isPaused != nil && l.isPaused(i) {

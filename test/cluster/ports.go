@@ -37,9 +37,8 @@ func (p Ports) ForService(s Service) []int {
 const (
 	portsPerNode = 6
 	blockSize    = 40 // enough for six nodes
-	// These are below the kernel's range for outgoing connections (from 32768).
-	// From that range a connection could take a port while its server is down in
-	// a test.
+	// The port blocks lie below the kernel's range for outgoing connections, which starts at 32768. Within that range,
+	// an outgoing connection could take a server's port while a test has stopped the server.
 	firstBlock, lastBlock = 20000, 32000
 )
 
@@ -54,14 +53,14 @@ func ReservePorts(t testing.TB) (base int) {
 	return base
 }
 
-// reservePorts finds a block of free ports and reserves it until release is
-// called. Each block has a lock file. So another test run does not take the
-// block, even while a server is down and its port looks free.
+// reservePorts finds a block of free ports, and reserves it until release is called. Each block has a lock file, so
+// another test run won't take the block even while a server is down and its port looks free.
 func reservePorts() (base int, release func(), err error) {
 	dir := filepath.Join(os.TempDir(), "unibus-test-ports-"+strconv.Itoa(os.Getuid()))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return 0, nil, err
 	}
+
 	for base := firstBlock; base < lastBlock; base += blockSize {
 		lock, err := os.OpenFile(filepath.Join(dir, strconv.Itoa(base)), os.O_CREATE|os.O_RDWR, 0o600)
 		if err != nil {
@@ -105,5 +104,5 @@ func FreePort(t testing.TB) int {
 	return l.Addr().(*net.TCPAddr).Port
 }
 
-// Loopback returns the address of a port on this machine.
+// Loopback returns the address of a port on 127.0.0.1.
 func Loopback(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }

@@ -39,8 +39,8 @@ type Health struct {
 // Client returns an HTTPS client that trusts only this cluster's client CA.
 func (l *Layout) Client() (*http.Client, error) { return l.client(0) }
 
-// client returns a client that connects from node i, or from this process if i is
-// 0.
+// client returns an HTTPS client that trusts only the cluster's client CA. It connects from node i, or from this
+// process if i is 0.
 func (l *Layout) client(i int) (*http.Client, error) {
 	pem, err := os.ReadFile(l.CA())
 	if err != nil {
@@ -50,6 +50,7 @@ func (l *Layout) client(i int) (*http.Client, error) {
 	if !roots.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("%s holds no certificate", l.CA())
 	}
+
 	return &http.Client{
 		Timeout: l.probeTimeoutOf(i),
 		// Each probe opens a new connection, as a load balancer does. An open
@@ -58,6 +59,7 @@ func (l *Layout) client(i int) (*http.Client, error) {
 	}, nil
 }
 
+// dialContext returns the dial function that connects from node i, or nil (the default dialer) if i is 0.
 func (l *Layout) dialContext(i int) func(context.Context, string, string) (net.Conn, error) {
 	if i == 0 {
 		return nil
@@ -84,6 +86,7 @@ func (l *Layout) Healthz(ctx context.Context, i int) (Health, error) {
 	if err != nil {
 		return Health{}, err
 	}
+
 	h := Health{Code: code}
 	if err := json.Unmarshal(body, &h); err != nil {
 		return Health{}, fmt.Errorf("%s/healthz answered %d %.80q: %w", l.APIURL(i), code, body, err)
@@ -91,7 +94,7 @@ func (l *Layout) Healthz(ctx context.Context, i int) (Health, error) {
 	return h, nil
 }
 
-// Healthy returns nil if /healthz of node i answers 200.
+// Healthy returns nil if the membership service on node i answers /healthz with 200.
 func (l *Layout) Healthy(ctx context.Context, i int) error {
 	h, err := l.Healthz(ctx, i)
 	if err != nil {
@@ -103,8 +106,7 @@ func (l *Layout) Healthy(ctx context.Context, i int) error {
 	return nil
 }
 
-// NATSHealthy returns nil if the nats-server of node i knows the leader of
-// JetStream and has caught up.
+// NATSHealthy returns nil if node i's nats-server knows the JetStream leader and has caught up.
 func (l *Layout) NATSHealthy(ctx context.Context, i int) error {
 	code, body, err := httpGet(ctx, l.probeClient(i), l.MonitorURL(i)+"/healthz")
 	if err != nil {
@@ -116,7 +118,7 @@ func (l *Layout) NATSHealthy(ctx context.Context, i int) error {
 	return nil
 }
 
-// CalloutReady returns nil if the auth service of node i answers requests.
+// CalloutReady returns nil if node i's auth service reports that it is ready to handle logins.
 func (l *Layout) CalloutReady(ctx context.Context, i int) error {
 	code, body, err := httpGet(ctx, l.probeClient(i), l.AdminURL(i, Authcallout)+"/readyz")
 	if err != nil {
@@ -137,6 +139,7 @@ func (l *Layout) Monitor(ctx context.Context, i int, path string) ([]byte, error
 	return body, err
 }
 
+// httpGet sends a GET request, and returns the status code and up to 1 MiB of the body.
 func httpGet(ctx context.Context, client *http.Client, url string) (int, []byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -147,6 +150,7 @@ func httpGet(ctx context.Context, client *http.Client, url string) (int, []byte,
 		return 0, nil, err
 	}
 	defer func() { _ = resp.Body.Close() }()
+
 	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	return resp.StatusCode, body, err
 }
@@ -155,34 +159,38 @@ func httpGet(ctx context.Context, client *http.Client, url string) (int, []byte,
 // and a test waits for hundreds of them.
 const (
 	firstPollInterval, pollInterval = 5 * time.Millisecond, 100 * time.Millisecond
-	// maxPollInterval limits the pause after a condition that took long, such as a
-	// command.
+	// maxPollInterval limits the pause after a slow check, such as one that runs a command.
 	maxPollInterval = 500 * time.Millisecond
 	// holdInterval is the interval at which Hold checks its condition.
 	holdInterval = 200 * time.Millisecond
 )
 
-// Poll calls cond until it returns nil or ctx ends. In the latter case the error wraps the last error of cond.
-// The pauses grow to a tenth of a second, or to the time that cond took. So waiting never costs more than half
-// of a processor.
+// Poll calls cond until it returns nil or ctx is canceled. In the latter case, the error wraps cond's last error. The
+// pauses grow to a tenth of a second, or to the time that cond took, so that polling doesn't keep a CPU busy.
 func Poll(ctx context.Context, cond func(context.Context) error) error {
 	return poll(ctx, pollInterval, cond)
 }
 
-func poll(ctx context.Context, interval time.Duration, cond func(context.Context) error) error {
-	var last error
-	for pause := firstPollInterval; ; pause = min(2*pause, interval) {
+// poll calls cond until it returns nil or ctx is canceled. In the latter case, the error wraps cond's last error. The
+// pause between calls doubles up to maxPause.
+func poll(ctx context.Context, maxPause time.Duration, cond func(context.Context) error) error {
+	var lastErr error
+	for pause := firstPollInterval; ; pause = min(2*pause, maxPause) {
 		began := time.Now()
 		err := cond(ctx)
 		if err == nil {
 			return nil
 		}
-		if ctx.Err() == nil || last == nil {
-			last = err // ignore the "deadline exceeded" of the last call
+
+		// Prefer a real error to the "deadline exceeded" from a call that ctx interrupted.
+		if ctx.Err() == nil || lastErr == nil {
+			lastErr = err
 		}
+
+		// After a slow call, pause for as long as the call took, up to maxPollInterval.
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", context.Cause(ctx), last)
+			return fmt.Errorf("%w: %w", context.Cause(ctx), lastErr)
 		case <-time.After(max(pause, min(time.Since(began), maxPollInterval))):
 		}
 	}
@@ -198,13 +206,13 @@ func Get(ctx context.Context, url string) (int, string, error) {
 	if err != nil {
 		return 0, "", err
 	}
+
 	defer func() { _ = res.Body.Close() }()
 	body, err := io.ReadAll(res.Body)
 	return res.StatusCode, string(body), err
 }
 
-// Wait returns after d, or when ctx ends. It is for planned outages. To wait for
-// something, use WaitFor.
+// Wait returns after d, or when ctx is canceled. It is for planned outages. To wait for a condition, use WaitFor.
 func Wait(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -212,8 +220,8 @@ func Wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// WaitFor asserts that cond returns nil in time. timeout is enough for an idle machine; outside timed
-// runs it waits at least for Patience. what names the condition, such as "all messages to arrive".
+// WaitFor fails the test unless cond returns nil in time. timeout should be enough for an idle host, and is extended to
+// Patience except in runs that check timing. what describes the condition, such as "all messages to arrive".
 func WaitFor(t testing.TB, timeout time.Duration, what string, cond func() error) {
 	t.Helper()
 	WaitWithin(t, Patient(timeout), what, cond)
@@ -228,8 +236,9 @@ func WaitWithin(t testing.TB, timeout time.Duration, what string, cond func() er
 	}
 }
 
-// WaitReady is like WaitFor, for what a test only needs in order to go on: a leader, a listening port, a connection. If that
-// does not come, the test may get a second try. So it is never for a message or the end of access: see tier.GiveUp.
+// WaitReady is like WaitFor, but for a precondition of the test, such as a leader, a listening port or a connection. If
+// the wait fails, the test may get a second try. So never use it to wait for a message or for access to be revoked (see
+// tier.GiveUp).
 func WaitReady(t testing.TB, timeout time.Duration, what string, cond func() error) {
 	t.Helper()
 	if err := wait(t, Patient(timeout), what, cond); err != nil {
@@ -237,10 +246,13 @@ func WaitReady(t testing.TB, timeout time.Duration, what string, cond func() err
 	}
 }
 
+// wait polls cond until it returns nil, and logs how long that took. It returns an error after timeout. what describes
+// the condition in the log and the error.
 func wait(t testing.TB, timeout time.Duration, what string, cond func() error) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
+
 	start := time.Now()
 	if err := Poll(ctx, func(context.Context) error { return cond() }); err != nil {
 		return fmt.Errorf("waited %s for %s: %w", time.Since(start).Round(time.Millisecond), what, err)
@@ -249,20 +261,23 @@ func wait(t testing.TB, timeout time.Duration, what string, cond func() error) e
 	return nil
 }
 
-// Hold fails the test if cond returns an error during the given time.
+// Hold polls cond for the given time, and fails the test if cond ever returns an error.
 func Hold(t testing.TB, during time.Duration, what string, cond func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), during)
 	defer cancel()
-	errHolds := errors.New("holds")
-	var broken error
+
+	// poll stops at the first nil result, so invert cond: keep polling while it holds.
+	errStillHolds := errors.New("holds")
+	var violation error
 	_ = poll(ctx, holdInterval, func(context.Context) error {
-		if broken = cond(); broken != nil {
+		if violation = cond(); violation != nil {
 			return nil
 		}
-		return errHolds
+		return errStillHolds
 	})
-	if broken != nil {
-		t.Fatalf("%s did not hold for %s: %v", what, during, broken)
+
+	if violation != nil {
+		t.Fatalf("%s did not hold for %s: %v", what, during, violation)
 	}
 }

@@ -23,7 +23,7 @@ type Command struct {
 	Log  string   // file to which stdout and stderr are appended
 }
 
-// Buffer is an output that a test may read while a process writes to it.
+// Buffer collects a process's output. A test may read it while the process is writing.
 type Buffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -41,9 +41,8 @@ func (b *Buffer) String() string {
 	return b.b.String()
 }
 
-// Process identifies one running process. The pid alone is not enough, because
-// the kernel reuses it, and a signal could then reach another process. Together
-// with Start and Exe from /proc it is unique.
+// Process identifies one running process. The PID alone isn't enough, because the kernel reuses it, and a signal could
+// then reach another process. Together with Start and Exe from /proc, it is unique.
 type Process struct {
 	PID   int    `json:"pid"`
 	Start uint64 `json:"start"` // start of the process, in clock ticks since boot
@@ -56,6 +55,7 @@ func ProcessMemoryKiB(pid int, field string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	for line := range strings.SplitSeq(string(text), "\n") {
 		if value, ok := strings.CutPrefix(line, field+":"); ok {
 			return strconv.ParseInt(strings.TrimSpace(strings.TrimSuffix(value, "kB")), 10, 64)
@@ -64,47 +64,51 @@ func ProcessMemoryKiB(pid int, field string) (int64, error) {
 	return 0, fmt.Errorf("no %s of %d", field, pid)
 }
 
-// Alive reports whether this process is still running. A zombie is not; a process
-// stopped by SIGSTOP is.
+// Alive reports whether this process is still running. A zombie isn't, but a process stopped by SIGSTOP is.
 func (p Process) Alive() bool {
 	if p.PID <= 0 {
 		return false
 	}
-	now, state, err := inspectProcess(p.PID)
-	return err == nil && state != 'Z' && state != 'X' && now == p
+
+	// In /proc, state Z is a zombie and X is dead. A different identity means that the PID was reused.
+	current, state, err := inspectProcess(p.PID)
+	return err == nil && state != 'Z' && state != 'X' && current == p
 }
 
-// Signal sends sig to this process, and never to a later one with the same pid:
-// it first opens a handle of the process, and then checks the identity. If the
-// process has ended, it returns os.ErrProcessDone.
+// Signal sends sig to this process, and never to a later one with the same PID. To ensure that, it opens a handle to
+// the process first, and checks its identity afterwards. It returns os.ErrProcessDone if the process has exited.
 func (p Process) Signal(sig syscall.Signal) error {
 	if p.PID <= 0 {
 		return os.ErrProcessDone
 	}
+
 	handle, err := os.FindProcess(p.PID)
 	if err != nil {
 		return fmt.Errorf("open process %d: %w", p.PID, err)
 	}
 	defer func() { _ = handle.Release() }()
+
 	if !p.Alive() {
 		return os.ErrProcessDone
 	}
 	return handle.Signal(sig)
 }
 
-// Stopped reports whether every thread of the process has stopped. After SIGSTOP
-// a process stops only when the kernel schedules one of its threads. On a busy
-// machine the others run for some milliseconds after kill(2) has returned.
+// Stopped reports whether every thread of the process has stopped. After SIGSTOP, a process stops only when the kernel
+// schedules one of its threads. On a busy host, the other threads can run for milliseconds after kill(2) has returned.
 func (p Process) Stopped() bool {
 	threads, err := filepath.Glob(filepath.Join("/proc", strconv.Itoa(p.PID), "task", "*", "stat"))
 	if err != nil || len(threads) == 0 {
 		return false
 	}
+
 	for _, file := range threads {
 		stat, err := os.ReadFile(file)
 		if err != nil {
 			return false
 		}
+
+		// The state follows the command name, which is in parentheses. "T" means stopped.
 		if state := strings.TrimPrefix(string(stat[bytes.LastIndexByte(stat, ')')+1:]), " "); !strings.HasPrefix(state, "T") {
 			return false
 		}
@@ -112,14 +116,14 @@ func (p Process) Stopped() bool {
 	return true
 }
 
-// inspectProcess returns the identity and the state letter of a process.
+// inspectProcess reads a process's identity and state letter (such as R, T or Z) from /proc.
 func inspectProcess(pid int) (Process, byte, error) {
 	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
 		return Process{}, 0, err
 	}
-	// The second field is the command in parentheses. It may contain spaces and
-	// parentheses itself, so the fields are counted from the last parenthesis.
+	// The second field is the command name in parentheses. It may itself contain spaces and parentheses, so count from
+	// the last parenthesis: fields[0] is then the state, and fields[19] the start time.
 	_, rest, ok := strings.Cut(string(stat[strings.LastIndexByte(string(stat), ')'):]), ") ")
 	fields := strings.Fields(rest)
 	if !ok || len(fields) < 20 {
@@ -129,8 +133,9 @@ func inspectProcess(pid int) (Process, byte, error) {
 	if err != nil {
 		return Process{}, 0, fmt.Errorf("start time of process %d: %w", pid, err)
 	}
+
 	exe, err := os.Readlink(filepath.Join("/proc", strconv.Itoa(pid), "exe"))
-	if err != nil && fields[0] != "Z" {
+	if err != nil && fields[0] != "Z" { // a zombie has no executable
 		return Process{}, 0, err
 	}
 	// If the binary was rebuilt, the kernel marks the old one as deleted.
@@ -138,13 +143,13 @@ func inspectProcess(pid int) (Process, byte, error) {
 	return Process{PID: pid, Start: start, Exe: exe}, fields[0][0], nil
 }
 
-// Launch starts c in its own session, so that neither signals of the terminal nor
-// the end of the caller reach it.
+// Launch starts c in its own session, so that it isn't affected by the terminal's signals or by the caller exiting.
 func Launch(c Command) (Process, error) {
 	cmd, err := c.start(&syscall.SysProcAttr{Setsid: true})
 	if err != nil {
 		return Process{}, err
 	}
+
 	p, _, err := inspectProcess(cmd.Process.Pid)
 	if err != nil {
 		return Process{}, fmt.Errorf("%s ended at once: see %s", filepath.Base(c.Path), c.Log)
@@ -152,12 +157,14 @@ func Launch(c Command) (Process, error) {
 	return p, cmd.Process.Release()
 }
 
+// start starts the command in the directory of its log file, to which it appends its output.
 func (c Command) start(attr *syscall.SysProcAttr) (*exec.Cmd, error) {
 	log, err := os.OpenFile(c.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
 	defer func() { _ = log.Close() }() // the child has its own copy
+
 	cmd := exec.Command(c.Path, c.Args...)
 	cmd.Env = c.Env
 	cmd.Stdout = log
@@ -170,15 +177,17 @@ func (c Command) start(attr *syscall.SysProcAttr) (*exec.Cmd, error) {
 	return cmd, nil
 }
 
-// processSpawner starts child processes that the kernel kills when this process ends,
-// for whatever reason. The kernel sends that signal when the *thread* that forked
-// a child ends. So one goroutine starts all children and keeps its thread.
+// processSpawner starts child processes that the kernel kills when this process exits for any reason. The kernel sends
+// that signal when the *thread* that forked a child exits, so all children are started by one goroutine that is locked
+// to its thread.
 type processSpawner struct {
 	jobs     chan func()
 	done     chan struct{}
-	cpuNanos atomic.Int64 // processor time of all ended children, in nanoseconds
+	cpuNanos atomic.Int64 // CPU time of all children that have exited, in nanoseconds
 }
 
+// newProcessSpawner starts the goroutine that forks all children. It stays on one OS thread until close is called,
+// because the kernel kills a child when the thread that forked it exits.
 func newProcessSpawner() *processSpawner {
 	s := &processSpawner{jobs: make(chan func()), done: make(chan struct{})}
 	go func() {
@@ -192,49 +201,51 @@ func newProcessSpawner() *processSpawner {
 	return s
 }
 
-// child is a child process. It is reaped as soon as it ends.
+// child is a child process. It is reaped as soon as it exits.
 type child struct {
 	Process
-	exited chan struct{} // closed when the process has ended
+	exited chan struct{} // closed when the process has exited
 }
 
-// start starts c as a child process. With a network it runs in the namespace of
-// node i: the forking thread enters the namespace itself, so that no wrapper is
-// needed and the pid is that of the program.
+// start starts c as a child process that is killed if this process dies. If nw isn't nil, the child runs in node i's
+// network namespace.
 func (s *processSpawner) start(c Command, nw *network, i int) (*child, error) {
 	var cmd *exec.Cmd
 	err := errors.New("not started")
 	started := make(chan struct{})
 	s.jobs <- func() {
 		defer close(started)
-		back := func() error { return nil }
+
+		// The forking thread enters the namespace itself, so no wrapper command is needed and the PID is that of c.
+		leaveNamespace := func() error { return nil }
 		if nw != nil {
-			if back, err = nw.enterNamespace(i); err != nil {
+			if leaveNamespace, err = nw.enterNamespace(i); err != nil {
 				return
 			}
 		}
 		cmd, err = c.start(&syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL})
-		err = errors.Join(err, back())
+		err = errors.Join(err, leaveNamespace())
 	}
 	<-started
 	if err != nil {
 		return nil, err
 	}
-	// The child was not reaped yet, so no other process can have its pid.
-	p, _, err := inspectProcess(cmd.Process.Pid)
+	// The child hasn't been reaped yet, so no other process can have its PID.
+	identity, _, err := inspectProcess(cmd.Process.Pid)
 	if err != nil {
 		return nil, err
 	}
-	ch := &child{Process: p, exited: make(chan struct{})}
+
+	proc := &child{Process: identity, exited: make(chan struct{})}
 	go func() {
-		_ = cmd.Wait() // a killed service has no exit code of interest
+		_ = cmd.Wait() // the exit code of a killed service is of no interest
 		s.cpuNanos.Add(int64(cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()))
-		close(ch.exited)
+		close(proc.exited)
 	}()
-	return ch, nil
+	return proc, nil
 }
 
-// close ends the thread. All children must have ended before.
+// close stops the spawner's thread. All children must have exited first.
 func (s *processSpawner) close() {
 	close(s.jobs)
 	<-s.done
