@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-// StartTimeout is how long a node may take to serve after its start.
+// StartTimeout is how long a node may take to start serving.
 const StartTimeout = time.Minute
 
-// CheckUnavailable returns nil if node i answers 503 for a reason that contains why.
-func CheckUnavailable(ctx context.Context, c *Cluster, i int, why string) error {
-	h, err := c.Healthz(ctx, i)
+// CheckUnavailable returns nil if node i answers /healthz with 503, and an error message that contains wantReason.
+func CheckUnavailable(ctx context.Context, c *Cluster, i int, wantReason string) error {
+	health, err := c.Healthz(ctx, i)
 	switch {
 	case err != nil:
 		return err
-	case h.Code != http.StatusServiceUnavailable || h.Status == "ok":
-		return fmt.Errorf("n%d answers %d %q", i, h.Code, h.Status)
-	case !strings.Contains(h.Error, why):
-		return fmt.Errorf("n%d says %q", i, h.Error)
+	case health.Code != http.StatusServiceUnavailable || health.Status == "ok":
+		return fmt.Errorf("n%d answers %d %q", i, health.Code, health.Status)
+	case !strings.Contains(health.Error, wantReason):
+		return fmt.Errorf("n%d says %q", i, health.Error)
 	}
 	return nil
 }

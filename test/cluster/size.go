@@ -11,7 +11,7 @@ import (
 // run: see package tier.
 var Full = os.Getenv("UNIBUS_FULL") != ""
 
-// RequireFull skips a subtest that belongs only to the full size of its test.
+// RequireFull skips a subtest unless tests run at full size.
 func RequireFull(t testing.TB) {
 	t.Helper()
 	if !Full {

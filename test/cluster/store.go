@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// StoreCheck is the check of a node's store. It is not listed in Services: it starts and ends with
-// nats-server.
+// StoreCheck is the process that checks a node's JetStream store for corruption. It isn't listed in Services, because
+// it starts and stops with nats-server.
 const StoreCheck Service = "store"
 
 // StoreDir returns the store_dir of the nats-server of node i.
 func (l *Layout) StoreDir(i int) string { return filepath.Join(l.NodeDir(i), "state", "jetstream") }
 
-// StoreReport returns the file in which the check of node i's store reports.
+// StoreReport returns the file to which node i's store check writes its report.
 func (l *Layout) StoreReport(i int) string { return filepath.Join(l.NodeDir(i), "store-report.json") }
 
 // StoreCommand returns "unibus-membership store VERB" for node i, as the units run it.
@@ -22,12 +22,11 @@ func (l *Layout) StoreCommand(i int, verb string, args ...string) (Command, erro
 	path, err := filepath.EvalSymlinks(filepath.Join(l.Bin, binaryNames[Membership]))
 	return Command{
 		Path: path, Args: append([]string{"store", verb, "--dir", l.StoreDir(i), "--report", l.StoreReport(i)}, args...),
-		// Without this setting a program with the race detector waits a second at its end.
 		Env: baseEnv(l.NodeDir(i)), Log: l.LogFile(i, StoreCheck),
 	}, err
 }
 
-// Run runs c to its end.
+// Run runs c and waits for it to exit. An error includes the last line of its log.
 func (c Command) Run() error {
 	cmd, err := c.start(nil)
 	if err == nil {
@@ -39,13 +38,15 @@ func (c Command) Run() error {
 	return nil
 }
 
+// storeCommand is like StoreCommand, but applies the test's overrides for the membership service's binary and
+// environment.
 func (c *Cluster) storeCommand(i int, verb string, args ...string) (Command, error) {
 	cmd, err := c.StoreCommand(i, verb, args...)
 	return c.applyOverrides(procKey{i, Membership}, cmd), err
 }
 
-// checkStore checks the store of a stopped server. As in its unit, a failure is only logged. Older releases have no
-// such command.
+// checkStore checks the store of node i's stopped server, and records how long that took. As in the systemd unit, a
+// failure is only logged. Older releases don't have this command.
 func (c *Cluster) checkStore(i int, args ...string) {
 	if cmd, err := c.storeCommand(i, "check", args...); err == nil {
 		began := time.Now()
@@ -54,17 +55,20 @@ func (c *Cluster) checkStore(i int, args ...string) {
 	}
 }
 
-// LastStoreCheck returns how long the newest check of the stopped server of node i has taken.
+// LastStoreCheck returns how long the most recent store check took while node i's server was stopped.
 func (c *Cluster) LastStoreCheck(i int) time.Duration {
 	stored, _ := c.storeCheckTimes.Load(i)
 	took, _ := stored.(time.Duration)
 	return took
 }
 
+// startStoreWatch starts the process that checks node i's store in the background. It does nothing if that process is
+// already running, or if nats-server isn't.
 func (c *Cluster) startStoreWatch(i int) error {
 	if c.Alive(i, StoreCheck) || !c.Alive(i, NATS) {
 		return nil
 	}
+
 	cmd, err := c.storeCommand(i, "watch")
 	if err != nil {
 		return err

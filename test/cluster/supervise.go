@@ -19,8 +19,9 @@ const HaltCommand = "/usr/bin/touch"
 // restartDelay is RestartSec of unibus-nats.service.
 const restartDelay = 2 * time.Second
 
-// Supervise does for the server of node i what unibus-nats.service and unibus-halt.service do, until the test ends or calls stop.
-// It guards the server, stops it when the membership service asks, and starts it again once it is admitted.
+// Supervise stands in for systemd (unibus-nats.service and unibus-halt.service) for node i's nats-server, until the
+// test ends or calls stop. It runs the disk and clock guard, stops and starts the server when the membership service
+// asks, and restarts a server that has exited.
 func (c *Cluster) Supervise(i int) (stop func()) {
 	c.t.Helper()
 	if c.Alive(i, NATS) {
@@ -28,15 +29,19 @@ func (c *Cluster) Supervise(i int) (stop func()) {
 			c.t.Fatal(err)
 		}
 	}
-	isRequested := func(word string) bool { return os.Remove(filepath.Join(c.NodeDir(i), "log", word)) == nil }
+
+	// The membership service makes a request by running HaltCommand, which creates a file named "start" or "stop" in
+	// its working directory. Removing the file consumes the request.
+	takeRequest := func(verb string) bool { return os.Remove(filepath.Join(c.NodeDir(i), "log", verb)) == nil }
+
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var loop sync.WaitGroup
 	loop.Go(func() {
 		for isHalted := false; ctx.Err() == nil; Wait(ctx, 100*time.Millisecond) {
 			switch {
-			case isRequested("start"):
+			case takeRequest("start"):
 				isHalted = false
-			case isRequested("stop"):
+			case takeRequest("stop"):
 				isHalted = true
 				_ = c.proc(i, NATS).Signal(syscall.SIGKILL)
 			case !isHalted && !c.Alive(i, NATS):
@@ -46,14 +51,18 @@ func (c *Cluster) Supervise(i int) (stop func()) {
 			}
 		}
 	})
+
 	stop = func() { cancel(); loop.Wait() }
 	c.t.Cleanup(stop)
 	return stop
 }
 
+// startIfAdmitted restarts node i's nats-server as its systemd unit would. It checks the store, and starts the server
+// and its guard only if `store admit` approves the node's disk and clock.
 func (c *Cluster) startIfAdmitted(i int) error {
 	c.stopStoreWatch(i)
 	c.checkStore(i)
+
 	admit, err := c.storeCommand(i, "admit")
 	if err != nil {
 		return err
@@ -61,12 +70,14 @@ func (c *Cluster) startIfAdmitted(i int) error {
 	if err := admit.Run(); err != nil {
 		return err
 	}
+
 	if err := c.start(procKey{i, NATS}); err != nil {
 		return err
 	}
 	return c.startGuard(i)
 }
 
+// startGuard starts the process that guards the disk and clock of node i's running nats-server.
 func (c *Cluster) startGuard(i int) error {
 	cmd, err := c.storeCommand(i, "guard", "--pid", strconv.Itoa(c.PID(i, NATS)))
 	if err != nil {

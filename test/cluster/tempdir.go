@@ -20,17 +20,20 @@ const (
 // so that a later run can remove those of killed processes.
 var tempDirPattern = regexp.MustCompile(`^unibus-test-(\d+)-`)
 
-// TempDir returns a temporary directory for the stores of a cluster. It is
-// removed when the test ends. If there is space, it is in memory, because each
-// server waits for its disk at every write. That changes no result: the tests
-// only kill processes, and a write survives this in memory as well as in the page
-// cache of a disk. In long runs, such as benchmarks, it is on disk.
+// TempDir returns a temporary directory for a cluster's stores, which is removed when the test ends. It is in memory if
+// there is enough space, because the servers wait for the disk on every write. Full-size runs, such as benchmarks, use
+// the disk.
+//
+// Using memory doesn't change any result: the tests only kill processes, and a write survives that in memory just as it
+// does in a disk's page cache.
 func TempDir(t testing.TB) string {
 	t.Helper()
 	var fs syscall.Statfs_t
-	if Full || syscall.Statfs(tmpfsDir, &fs) != nil || fs.Type != tmpfsMagic || fs.Bavail*uint64(fs.Bsize) < minTmpfsFreeBytes {
+	if Full || syscall.Statfs(tmpfsDir, &fs) != nil || fs.Type != tmpfsMagic ||
+		fs.Bavail*uint64(fs.Bsize) < minTmpfsFreeBytes {
 		return t.TempDir()
 	}
+
 	removeStaleEntries(tmpfsDir, tempDirPattern, func(name string) { _ = os.RemoveAll(filepath.Join(tmpfsDir, name)) })
 	dir, err := os.MkdirTemp(tmpfsDir, fmt.Sprintf("unibus-test-%d-", os.Getpid()))
 	if err != nil {
@@ -44,14 +47,14 @@ func TempDir(t testing.TB) string {
 	return dir
 }
 
-// removeStaleEntries removes the entries of dir whose names contain the id of a process
-// that has ended.
-func removeStaleEntries(dir string, names *regexp.Regexp, remove func(name string)) {
+// removeStaleEntries calls remove for each entry in dir that belongs to a process that has exited. pattern selects the
+// entries, and its first group must capture the process ID.
+func removeStaleEntries(dir string, pattern *regexp.Regexp, remove func(name string)) {
 	entries, _ := os.ReadDir(dir) // if dir does not exist, there is nothing to remove
-	for _, e := range entries {
-		if m := names.FindStringSubmatch(e.Name()); m != nil {
-			if _, err := os.Stat(filepath.Join("/proc", m[1])); errors.Is(err, os.ErrNotExist) {
-				remove(e.Name())
+	for _, entry := range entries {
+		if match := pattern.FindStringSubmatch(entry.Name()); match != nil {
+			if _, err := os.Stat(filepath.Join("/proc", match[1])); errors.Is(err, os.ErrNotExist) {
+				remove(entry.Name())
 			}
 		}
 	}

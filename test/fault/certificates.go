@@ -13,14 +13,16 @@ import (
 	"unibus.internal/test/team"
 )
 
-// CertExpiringIn returns a node's certificate with another expiry, signed by the same CA for the same key.
-func CertExpiringIn(t *testing.T, w *team.World, certFile string, left time.Duration) string {
+// CertExpiringIn returns a copy of a node's certificate that expires after the given time, in PEM form. It has the same
+// key and is signed by the cluster's client CA.
+func CertExpiringIn(t *testing.T, w *team.World, certFile string, validFor time.Duration) string {
 	t.Helper()
-	return ReissueCert(t, w.CA(), certFile, left)
+	return ReissueCert(t, w.CA(), certFile, validFor)
 }
 
-// ReissueCert is CertExpiringIn for any CA whose key is beside its certificate.
-func ReissueCert(t *testing.T, caFile, certFile string, left time.Duration) string {
+// ReissueCert returns a copy of the certificate in certFile that expires after validFor, in PEM form. It is signed by
+// the CA in caFile, whose key must be in the matching .key file.
+func ReissueCert(t *testing.T, caFile, certFile string, validFor time.Duration) string {
 	t.Helper()
 	text, err := os.ReadFile(certFile)
 	if err != nil {
@@ -34,11 +36,13 @@ func ReissueCert(t *testing.T, caFile, certFile string, left time.Duration) stri
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ca, err := tls.LoadX509KeyPair(caFile, strings.TrimSuffix(caFile, ".crt")+".key")
 	if err != nil {
 		t.Fatal(err)
 	}
-	cert.NotAfter = time.Now().Add(left)
+
+	cert.NotAfter = time.Now().Add(validFor)
 	der, err := x509.CreateCertificate(rand.Reader, cert, ca.Leaf, cert.PublicKey, ca.PrivateKey)
 	if err != nil {
 		t.Fatal(err)

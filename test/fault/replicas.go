@@ -16,7 +16,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-// The files of a replica.
+// The kinds of file in a replica, for ReplicaFile.
 const (
 	NewestBlock  = "newest block"
 	OlderBlock   = "older block"
@@ -25,13 +25,18 @@ const (
 	RaftSnapshot = "snapshot"
 )
 
-// ReplicaDirs returns the directories of a stream and of its Raft group on a node.
+// ReplicaDirs returns the directories in which a node stores the named stream and its Raft group.
 func ReplicaDirs(c *cluster.Cluster, node int, name string) (streamDir, raftDir string) {
 	root := filepath.Join(c.StoreDir(node), "jetstream")
+
+	// The internal buckets are in account CTRL, and the rooms' streams in BUS.
 	account := "BUS"
 	if slices.Contains(stream.Names(), name) {
 		account = "CTRL"
 	}
+
+	// Look for the Raft group whose metadata names the stream. If there is none, assume that the group has the stream's
+	// name.
 	raftDir = filepath.Join(root, "SYS", "_js_", name)
 	groups, _ := filepath.Glob(filepath.Join(root, "SYS", "_js_", "S-*", "meta.inf"))
 	for _, path := range groups {
@@ -39,51 +44,60 @@ func ReplicaDirs(c *cluster.Cluster, node int, name string) (streamDir, raftDir 
 			raftDir = filepath.Dir(path)
 		}
 	}
+
 	return filepath.Join(root, account, "streams", name), raftDir
 }
 
-// ReplicaFile returns the path of a file of a stream on a node, such as NewestBlock, or "" if it has none.
-func ReplicaFile(c *cluster.Cluster, node int, name, file string) string {
+// ReplicaFile returns the path of one of a stream's files on a node, or "" if there is no such non-empty file. kind is
+// a constant such as NewestBlock.
+func ReplicaFile(c *cluster.Cluster, node int, name, kind string) string {
 	streamDir, raftDir := ReplicaDirs(c, node, name)
 	pattern := map[string]string{
 		NewestBlock: streamDir + "/msgs/*.blk", OlderBlock: streamDir + "/msgs/*.blk", IndexFile: streamDir + "/msgs/index.db",
 		RaftLog: raftDir + "/msgs/*.blk", RaftSnapshot: raftDir + "/snapshots/snap.*[0-9]",
-	}[file]
-	found, _ := filepath.Glob(pattern)
-	found = slices.DeleteFunc(found, func(path string) bool { info, err := os.Stat(path); return err != nil || info.Size() == 0 })
-	slices.SortFunc(found, func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) })
+	}[kind]
+
+	paths, _ := filepath.Glob(pattern)
+	paths = slices.DeleteFunc(paths, func(path string) bool { info, err := os.Stat(path); return err != nil || info.Size() == 0 })
+
+	// The files are numbered, so sorting by length first puts the oldest first.
+	slices.SortFunc(paths, func(a, b string) int { return cmp.Or(len(a)-len(b), strings.Compare(a, b)) })
+
 	switch {
-	case len(found) == 0, file == OlderBlock && len(found) == 1:
+	case len(paths) == 0, kind == OlderBlock && len(paths) == 1:
 		return ""
-	case file == OlderBlock:
-		return found[0]
+	case kind == OlderBlock:
+		return paths[0]
 	}
-	return found[len(found)-1]
+	return paths[len(paths)-1]
 }
 
-// DamageFile damages the middle of a file, in place.
+// DamageFile corrupts a file in place, at about its middle. kind is "truncate", "zero" (up to 4 KiB), "flip" (one bit)
+// or "delete".
 func DamageFile(t *testing.T, kind, path string) {
 	t.Helper()
 	data, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatalf("no file to %s: %v", kind, err)
 	}
-	at := len(data) / 2
+
+	offset := len(data) / 2
 	switch kind {
 	case "truncate":
-		// A crash can leave an index that ends with a sector or in zeros, so that is no damage.
+		// A crash can leave an index that ends at a sector boundary or in zeros, so that wouldn't count as corruption.
+		// Cut it elsewhere.
 		const sector = 512
-		for filepath.Base(path) == "index.db" && at > 0 && (at%sector == 0 || data[at-1] == 0) {
-			at--
+		for filepath.Base(path) == "index.db" && offset > 0 && (offset%sector == 0 || data[offset-1] == 0) {
+			offset--
 		}
-		err = os.Truncate(path, int64(at))
+		err = os.Truncate(path, int64(offset))
 	case "zero":
-		for at < len(data)-1 && data[at] == 0 { // much of a snapshot is zeros already
-			at++
+		for offset < len(data)-1 && data[offset] == 0 { // much of a snapshot is zeros already
+			offset++
 		}
-		Overwrite(t, path, at, make([]byte, min(4096, len(data)/4, len(data)-at)))
+		Overwrite(t, path, offset, make([]byte, min(4096, len(data)/4, len(data)-offset)))
 	case "flip":
-		Overwrite(t, path, at, []byte{data[at] ^ 1})
+		Overwrite(t, path, offset, []byte{data[offset] ^ 1})
 	case "delete":
 		err = os.Remove(path)
 	}
@@ -92,12 +106,12 @@ func DamageFile(t *testing.T, kind, path string) {
 	}
 }
 
-// Overwrite changes bytes of a file in place.
-func Overwrite(t *testing.T, path string, at int, with []byte) {
+// Overwrite writes data into an existing file at the given offset.
+func Overwrite(t *testing.T, path string, offset int, data []byte) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err == nil {
-		_, err = f.WriteAt(with, int64(at))
+		_, err = f.WriteAt(data, int64(offset))
 		err = cmp.Or(err, f.Close())
 	}
 	if err != nil {
@@ -105,28 +119,31 @@ func Overwrite(t *testing.T, path string, at int, with []byte) {
 	}
 }
 
-// AllowServerStop lets the membership service of a node end its nats-server with a signal,
-// and after 2 s with SIGKILL. An installed package begins with TERM, on which a server
-// with a working disk hands over its leaders. Call started after each start of that
-// server.
+// AllowServerStop lets a node's membership service stop its nats-server, by installing a script that sends the given
+// signal and then SIGKILL 2 s later. An installed package sends TERM first, on which a server with a working disk hands
+// over its leaderships.
+//
+// Call started after each start of that server, to tell the script the new PID.
 func AllowServerStop(t *testing.T, w *team.World, node int, signal string) (started func()) {
 	t.Helper()
 	dir := t.TempDir()
-	pid, command := filepath.Join(dir, "pid"), filepath.Join(dir, "command")
-	script := "#!/bin/sh\n[ \"$1\" = start ] && exit\np=$(cat " + pid + ")\nkill -" + signal + " \"$p\" && sleep 2 && kill -KILL \"$p\" 2>/dev/null\nexit 0\n"
-	if err := os.WriteFile(command, []byte(script), 0o700); err != nil {
+	pidFile, scriptFile := filepath.Join(dir, "pid"), filepath.Join(dir, "command")
+	script := "#!/bin/sh\n[ \"$1\" = start ] && exit\np=$(cat " + pidFile + ")\nkill -" +
+		signal + " \"$p\" && sleep 2 && kill -KILL \"$p\" 2>/dev/null\nexit 0\n"
+	if err := os.WriteFile(scriptFile, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	w.SetEnv(node, cluster.Membership, "UNIBUS_STOP_SERVER", command)
+
+	w.SetEnv(node, cluster.Membership, "UNIBUS_STOP_SERVER", scriptFile)
 	return func() {
-		if err := os.WriteFile(pid, fmt.Append(nil, w.PID(node, cluster.NATS)), 0o600); err != nil {
+		if err := os.WriteFile(pidFile, fmt.Append(nil, w.PID(node, cluster.NATS)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// CutOffReplicas keeps the Raft messages of one room from these nodes, through the permissions of their routes. Everything else
-// still reaches them.
+// CutOffReplicas blocks the Raft messages of one room's stream on the given nodes, until heal is called. All other
+// traffic still reaches them. It restarts those nodes' servers (see CutOffGroup).
 func CutOffReplicas(t *testing.T, w *team.World, room bus.RoomID, nodes ...int) (heal func()) {
 	t.Helper()
 	s, err := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster)).Stream(t.Context(), bus.RoomStream(room))
@@ -136,12 +153,14 @@ func CutOffReplicas(t *testing.T, w *team.World, room bus.RoomID, nodes ...int) 
 	return CutOffGroup(t, w, s.CachedInfo().Cluster.RaftGroup, nodes...)
 }
 
-// CutOffGroup is CutOffReplicas for any Raft group.
+// CutOffGroup blocks one Raft group's messages to and from the given nodes, by denying its subjects in their route
+// permissions. heal removes the block. Both restart the nodes' servers, one at a time.
 func CutOffGroup(t *testing.T, w *team.World, group string, nodes ...int) (heal func()) {
 	t.Helper()
 	deny := fmt.Sprintf("{ deny: [%q] }", "$NRG.*."+group)
 	permissions := fmt.Sprintf("permissions { import: %s, export: %[1]s }\n", deny)
-	edit := func(change func(string) string) {
+
+	editAndRestart := func(change func(string) string) {
 		for _, i := range nodes {
 			file := filepath.Join(w.Etc(i), "nats", "conf.d", "cluster.conf")
 			text, err := os.ReadFile(file)
@@ -151,13 +170,18 @@ func CutOffGroup(t *testing.T, w *team.World, group string, nodes ...int) (heal 
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			w.Term(i, cluster.NATS)
 			w.StartNode(i, cluster.NATS)
-			cluster.WaitFor(t, cluster.StartTimeout, "the node to serve", func() error { // its server's own health check fails
+
+			// Check only the two unibus services, because nats-server's own health check fails while the group is
+			// blocked.
+			cluster.WaitFor(t, cluster.StartTimeout, "the node to serve", func() error {
 				return errors.Join(w.Healthy(t.Context(), i), w.CalloutReady(t.Context(), i))
 			})
 		}
 	}
-	edit(func(text string) string { return text + permissions })
-	return func() { edit(func(text string) string { return strings.TrimSuffix(text, permissions) }) }
+
+	editAndRestart(func(text string) string { return text + permissions })
+	return func() { editAndRestart(func(text string) string { return strings.TrimSuffix(text, permissions) }) }
 }

@@ -16,7 +16,8 @@ func ReserveFourGiB(w *team.World) {
 	}
 }
 
-// StoreGrowingUsage stores the usage of the last days, in which rooms have reserved more each day.
+// StoreGrowingUsage stores a usage history for the last ten days, in which the space reserved by rooms grows by 200 MiB
+// a day towards the current 4 GiB.
 func StoreGrowingUsage(t *testing.T, w *team.World) {
 	t.Helper()
 	ReserveFourGiB(w)

@@ -18,16 +18,15 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// Client sends requests to the API of one node for one person, exactly as a test
-// builds them. Unlike the SDK, Send neither retries requests nor interprets responses. It is safe for
-// concurrent use.
+// Client sends requests to one node's API as one user, exactly as a test builds them. Unlike the SDK, Send neither
+// retries requests nor interprets responses. It is safe for concurrent use.
 type Client struct {
 	URL    string     // https://host:port of the node
 	Signer sig.Signer // nil: requests are not signed
 	HTTP   *http.Client
 }
 
-// API returns a client of node i that signs as p. If p is nil, it does not sign.
+// API returns a client for node i's API that signs requests as p. If p is nil, requests are unsigned.
 func (w *World) API(i int, p *Person) *Client {
 	c := &Client{URL: w.APIURL(i), HTTP: w.HTTP}
 	if p != nil {
@@ -36,7 +35,7 @@ func (w *World) API(i int, p *Person) *Client {
 	return c
 }
 
-// MustAdminRequest sends a request of the admin to node 1, and fails the test unless it succeeds.
+// MustAdminRequest sends a request to node 1 as the admin, and fails the test unless it succeeds.
 func (w *World) MustAdminRequest(t testing.TB, method, path string, body any) {
 	t.Helper()
 	if r := w.API(1, w.Admin).Do(t, method, path, body); r.Status > 299 {
@@ -72,7 +71,7 @@ type Request struct {
 	Method, Path string
 	Host         string // the authority to sign for; empty: that of the node
 	Body         []byte
-	Stream       bool                  // the body is a file
+	Stream       bool                  // sign the body as a streamed file upload
 	Header       http.Header           // added to those of the signature and the body
 	Created      time.Time             // zero: now
 	Nonce        string                // empty: a new one
@@ -88,7 +87,7 @@ type Response struct {
 
 func (r *Response) String() string { return fmt.Sprintf("%d %s", r.Status, r.Body) }
 
-// Decode reads the JSON of the body.
+// Decode unmarshals the JSON body, and fails the test if it is invalid.
 func (r *Response) Decode(t testing.TB, into any) {
 	t.Helper()
 	if err := json.Unmarshal(r.Body, into); err != nil {
@@ -96,7 +95,7 @@ func (r *Response) Decode(t testing.TB, into any) {
 	}
 }
 
-// Code returns the code of an error, or "" for a success.
+// Code returns the unibus error code in the response, or "" if the response isn't an error.
 func (r *Response) Code() bus.Code {
 	var p bus.Problem
 	if r.Status < 400 || json.Unmarshal(r.Body, &p) != nil || len(p.Type) < len(bus.ProblemType) {
@@ -105,7 +104,7 @@ func (r *Response) Code() bus.Code {
 	return bus.Code(p.Type[len(bus.ProblemType):])
 }
 
-// Change reads the result of a change.
+// Change decodes the response to a request that changed something.
 func (r *Response) Change(t testing.TB) bus.Change {
 	t.Helper()
 	var c bus.Change
@@ -113,13 +112,14 @@ func (r *Response) Change(t testing.TB) bus.Change {
 	return c
 }
 
-// Build signs a request. A test may send it more than once. Each time after the first
-// is a replay.
+// Build returns the HTTP request for req, signed if the client has a Signer. A test may send it more than once to
+// simulate a replay.
 func (c *Client) Build(ctx context.Context, req Request) (*http.Request, error) {
 	r, err := http.NewRequestWithContext(ctx, req.Method, c.URL+req.Path, bytes.NewReader(req.Body))
 	if err != nil {
 		return nil, err
 	}
+
 	if req.Body != nil {
 		r.Header.Set("Content-Type", "application/json")
 	}
@@ -129,6 +129,7 @@ func (c *Client) Build(ctx context.Context, req Request) (*http.Request, error) 
 	if req.Host != "" {
 		r.Host = req.Host
 	}
+
 	if c.Signer != nil {
 		if req.Nonce == "" {
 			if req.Nonce, err = sig.NewNonce(rand.Reader); err != nil {
@@ -138,6 +139,7 @@ func (c *Client) Build(ctx context.Context, req Request) (*http.Request, error) 
 		if req.Created.IsZero() {
 			req.Created = time.Now()
 		}
+
 		if req.Stream {
 			err = sig.SignStream(r, sig.DigestOf(req.Body), c.Signer, req.Created, req.Nonce)
 		} else {
@@ -147,13 +149,15 @@ func (c *Client) Build(ctx context.Context, req Request) (*http.Request, error) 
 			return nil, err
 		}
 	}
+
 	if req.Edit != nil {
 		req.Edit(r)
 	}
 	return r, nil
 }
 
-// RoundTrip sends a request that Build made, even if it was sent before.
+// RoundTrip sends a request from Build, and reads the whole response. It works on a copy with a fresh body, so the same
+// request can be sent again.
 func (c *Client) RoundTrip(r *http.Request) (*Response, error) {
 	r = r.Clone(r.Context())
 	if r.GetBody != nil {
@@ -163,6 +167,7 @@ func (c *Client) RoundTrip(r *http.Request) (*Response, error) {
 		}
 		r.Body = body
 	}
+
 	resp, err := c.HTTP.Do(r)
 	if err != nil {
 		return nil, err
@@ -181,10 +186,11 @@ func (c *Client) Send(ctx context.Context, req Request) (*Response, error) {
 	return c.RoundTrip(r)
 }
 
-// File is a body that Do sends as it is.
+// File is a request body that Do uploads unchanged, instead of encoding it as JSON.
 type File []byte
 
-// Do sends body as JSON, or nothing if it is nil. It fails the test if there is no response.
+// Do sends a request with body encoded as JSON, or unchanged if it is a File. A nil body sends nothing. It fails the
+// test if there is no response.
 func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 	t.Helper()
 	req := Request{Method: method, Path: path}
@@ -198,6 +204,7 @@ func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 		}
 		req.Body = raw
 	}
+
 	resp, err := c.Send(t.Context(), req)
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, path, err)
@@ -205,13 +212,14 @@ func (c *Client) Do(t testing.TB, method, path string, body any) *Response {
 	return resp
 }
 
-// DoWithRetry retries a request while the node is temporarily unavailable, for up to 30 s. If the machine
-// pauses for longer than a lease, the node has no lease for a moment, and must answer 503. Only a request that
-// has changed nothing is repeated.
+// DoWithRetry is like Do, but retries for up to 30 s while the node answers 503 without having changed anything. That
+// happens briefly after the host stalls, until the node has confirmed that its records are current. It returns the last
+// response.
 func (c *Client) DoWithRetry(t testing.TB, method, path string, body any) (resp *Response) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
+
 	_ = cluster.Poll(ctx, func(context.Context) error {
 		resp = c.Do(t, method, path, body)
 		if resp.IsRetryable(method) {
@@ -223,23 +231,25 @@ func (c *Client) DoWithRetry(t testing.TB, method, path string, body any) (resp 
 	return resp
 }
 
-// IsRetryable reports whether the request failed with 503 without changing anything.
+// IsRetryable reports whether a request with this method failed with 503 before it could change anything.
 func (r *Response) IsRetryable(method string) bool {
 	if r.Status != http.StatusServiceUnavailable || r.Code() != bus.Unavailable {
 		return false
 	}
-	wasNotRecorded := bytes.Contains(r.Body, []byte("the nonce was not recorded")) || bytes.Contains(r.Body, []byte("so nothing was changed"))
+	wasNotRecorded := bytes.Contains(r.Body, []byte("the nonce was not recorded")) ||
+		bytes.Contains(r.Body, []byte("so nothing was changed"))
 	return method == http.MethodGet || cluster.IsNoLeaseError(string(r.Body)) || wasNotRecorded
 }
 
-// Want sends a request like Do, and fails the test unless the response has this status. It retries while the
-// node is briefly without a lease.
+// Want sends a request like Do, and fails the test unless the response has the given status. It retries temporary 503
+// responses, unless 503 is the status that the test wants.
 func (c *Client) Want(t testing.TB, status int, method, path string, body any) *Response {
 	t.Helper()
 	send := c.DoWithRetry
 	if status == http.StatusServiceUnavailable {
 		send = c.Do
 	}
+
 	resp := send(t, method, path, body)
 	if resp.Status != status {
 		t.Fatalf("%s %s: %s, want %d", method, path, resp, status)

@@ -48,10 +48,12 @@ type DoctorReport struct {
 	Checks  []struct{ Status, Node, Check, Found, Proves, Next string }
 }
 
-// HasFailure reports whether this check of a node has failed with these words.
-func (d DoctorReport) HasFailure(node, check, words string) bool {
-	for _, s := range d.Checks {
-		if s.Node == node && s.Check == check && s.Status != "ok" && strings.Contains(s.Found, words) && s.Proves != "" && s.Next != "" {
+// HasFailure reports whether the named check failed on node with a finding that contains text. The failure must also
+// explain what the check proves and what to do next.
+func (d DoctorReport) HasFailure(node, check, text string) bool {
+	for _, result := range d.Checks {
+		if result.Node == node && result.Check == check && result.Status != "ok" && strings.Contains(result.Found, text) &&
+			result.Proves != "" && result.Next != "" {
 			return true
 		}
 	}
@@ -68,7 +70,9 @@ func (d DoctorReport) Failures() (out []string) {
 	return out
 }
 
-// StartBareServer starts a nats-server with the given configuration.
+// StartBareServer starts a standalone nats-server with the given configuration on a free port, and returns its tls://
+// URL. It doesn't wait for the server to listen. The server is killed when the test ends, and its log is printed if the
+// test failed.
 func (w *World) StartBareServer(t *testing.T, config string) (url string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -78,6 +82,7 @@ func (w *World) StartBareServer(t *testing.T, config string) (url string) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	cmd := exec.CommandContext(ctx, filepath.Join(w.Bin, "nats-server"), "-c", file)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -87,6 +92,7 @@ func (w *World) StartBareServer(t *testing.T, config string) (url string) {
 		cancel()
 		t.Fatal(err)
 	}
+
 	t.Cleanup(func() {
 		cancel()
 		_ = cmd.Wait() // the process was killed on purpose

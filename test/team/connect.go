@@ -33,8 +33,8 @@ const (
 
 func (r LoginResult) String() string { return [...]string{"admitted", "refused", "silent"}[r] }
 
-// MaxDenialLatency distinguishes an explicit denial from a timeout. The auth service denies at once. If it
-// does not answer, the server sends the same error, but only after its own deadline.
+// MaxDenialLatency distinguishes an explicit denial from a timeout. The auth service denies a login immediately. If it
+// doesn't answer, the server sends the same error, but only after its own deadline.
 const MaxDenialLatency = 1900 * time.Millisecond
 
 // DialRaw opens a connection to node i, from inside the node's network namespace if it
@@ -47,33 +47,35 @@ func (w *World) DialRaw(i int, timeout time.Duration) (*wire.Conn, error) {
 	return wire.NewConn(raw, w.TLSConfig, timeout)
 }
 
-// ErrSuspended means that the server has admitted a suspended user, but to an account in
-// which nobody can send messages.
+// ErrSuspended means that the server accepted a suspended user, but into an account in which nobody can send messages.
 var ErrSuspended = errors.New("suspended, and waits")
 
-// TryLogin connects once to node i with a valid signature, and returns the outcome. It
-// may be called from any goroutine.
+// TryLogin makes one attempt to log in to node i as p, and returns the outcome. It may be called from any goroutine.
 func (w *World) TryLogin(i int, p *Person) (LoginResult, error) {
 	c, err := w.DialRaw(i, 3*time.Second)
 	if err != nil {
 		return LoginTimedOut, err
 	}
 	defer c.Close()
+
 	started := time.Now()
 	err = c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce))
+
+	// A suspended user can connect, but isn't allowed to subscribe to this subject, as an active user is.
 	if err == nil && errors.Is(c.Sub(bus.NoticeSubject(p.key, bus.NoticeAdmitted), "", "1"), wire.ErrDenied) {
 		return LoginDenied, ErrSuspended
 	}
+
 	switch {
 	case err == nil:
 		return LoginAccepted, nil
-	case errors.Is(err, wire.ErrDenied) && time.Since(started) < MaxDenialLatency:
+	case errors.Is(err, wire.ErrDenied) && time.Since(started) < MaxDenialLatency: // a late denial is really a timeout
 		return LoginDenied, err
 	}
 	return LoginTimedOut, err
 }
 
-// WaitForLogin waits until each of the nodes admits p.
+// WaitForLogin waits until each of the nodes accepts p's login.
 func (w *World) WaitForLogin(p *Person, nodes ...int) {
 	w.T.Helper()
 	for _, i := range nodes {
@@ -81,6 +83,7 @@ func (w *World) WaitForLogin(p *Person, nodes ...int) {
 	}
 }
 
+// checkLogin returns an error unless node i accepts p's login.
 func (w *World) checkLogin(i int, p *Person) error {
 	if result, err := w.TryLogin(i, p); result != LoginAccepted {
 		return fmt.Errorf("%s: %w", result, err)
@@ -88,7 +91,7 @@ func (w *World) checkLogin(i int, p *Person) error {
 	return nil
 }
 
-// WantLoginClosed fails the test unless every node closes a login of p without an answer.
+// WantLoginClosed fails the test unless every node closes p's connection during login, without accepting or denying it.
 func (w *World) WantLoginClosed(p *Person) {
 	w.T.Helper()
 	for _, i := range w.Nodes() {
@@ -97,6 +100,9 @@ func (w *World) WantLoginClosed(p *Person) {
 			if result != LoginTimedOut {
 				w.T.Fatalf("%s on n%d: %s", p.Name, i, result)
 			}
+
+			// TryLogin reports both a closed connection and a timeout as LoginTimedOut. Retry until the connection is
+			// closed.
 			if errors.Is(err, io.EOF) {
 				return nil
 			}
@@ -105,8 +111,8 @@ func (w *World) WantLoginClosed(p *Person) {
 	}
 }
 
-// WantLoginResult fails the test unless every node gives this login result. A login that times out, as when
-// the machine stalls briefly, is retried.
+// WantLoginResult fails the test unless logging in as p gives the wanted result on every node. A login that times out,
+// as when the host stalls briefly, is retried.
 func (w *World) WantLoginResult(want LoginResult, p *Person) {
 	w.T.Helper()
 	for _, i := range w.Nodes() {
@@ -121,6 +127,7 @@ func (w *World) WantLoginResult(want LoginResult, p *Person) {
 			return nil
 		})
 		cancel()
+
 		if got != want {
 			w.T.Errorf("%s on n%d: %s (%v), want %s", p.Name, i, got, err, want)
 		}
@@ -139,21 +146,26 @@ func (w *World) TryLoginOnAllNodes(p *Person) [3]LoginResult {
 	return out
 }
 
-// ConnectRaw connects p to node i with package wire. It tries again for up to 30 s if
-// the node does not answer, and fails the test if the node refuses.
+// ConnectRaw logs in to node i as p with the low-level protocol client in package wire. It retries for up to 30 s if
+// the node doesn't answer, and fails the test if the login is denied. The connection is closed when the test ends.
 func (w *World) ConnectRaw(i int, p *Person) (c *wire.Conn) {
 	w.T.Helper()
 	ctx, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
 	defer cancel()
+
 	var err error
 	_ = cluster.Poll(ctx, func(context.Context) error {
 		if c, err = w.DialRaw(i, 5*time.Second); err != nil {
 			return err
 		}
+
 		began := time.Now()
 		if err = c.Connect(wire.AuthFields(p.Pair, c.Info.Nonce)); err != nil {
 			c.Close()
 		}
+
+		// A prompt denial is final, so stop polling and report err below. A late one means that the auth service timed
+		// out.
 		if errors.Is(err, wire.ErrDenied) && time.Since(began) < MaxDenialLatency {
 			return nil
 		}
@@ -177,8 +189,8 @@ func (w *World) ConnectRawToAllNodes(p *Person) (out []*wire.Conn) {
 	return out
 }
 
-// CloseTimeout is the time after a change has returned within which the connections that it ends are closed. It holds
-// on a slow machine too, because a confirmed change returns only after the servers have closed them.
+// CloseTimeout is how soon after a change has returned the connections that it revokes must be closed. It also holds on
+// a slow host, because a confirmed change returns only after the servers have closed them.
 const CloseTimeout = time.Second
 
 // WantClosed waits until the server has closed every connection. It fails the test if a connection answers a ping that
@@ -188,19 +200,21 @@ func WantClosed(t testing.TB, cs ...*wire.Conn) {
 	wantClosedWithin(t, CloseTimeout, cs)
 }
 
-// WantClosedSoon is like WantClosed, for cases in which nothing has confirmed the closing, as at an expiry. It gives a
-// slow machine more time, but less than the 4 to 5 s after which the server itself ends an expired credential.
+// WantClosedSoon is like WantClosed, for cases in which nothing has confirmed the closing, such as an expiry. It gives
+// a slow host more time, but less than the 4 to 5 s after which the server itself disconnects an expired credential.
 func WantClosedSoon(t testing.TB, cs ...*wire.Conn) {
 	t.Helper()
 	wantClosedWithin(t, tier.Limit(CloseTimeout, 3*time.Second), cs)
 }
 
-func wantClosedWithin(t testing.TB, limit time.Duration, cs []*wire.Conn) {
+// wantClosedWithin pings each connection until the server has closed it. It fails the test if a connection still
+// answers a ping that was sent after limit had passed.
+func wantClosedWithin(t testing.TB, limit time.Duration, conns []*wire.Conn) {
 	t.Helper()
 	began := time.Now()
-	for i, c := range cs {
-		for asked := time.Now(); c.Flush() == nil; asked = time.Now() {
-			if asked.Sub(began) > limit {
+	for i, c := range conns {
+		for pingedAt := time.Now(); c.Flush() == nil; pingedAt = time.Now() {
+			if pingedAt.Sub(began) > limit {
 				t.Fatalf("connection %d is alive %s after the change returned", i, limit)
 			}
 			cluster.Wait(t.Context(), time.Millisecond)
@@ -240,7 +254,7 @@ func (w *World) ConnectNATS(t testing.TB, i int, p *Person) *nats.Conn {
 	return nc
 }
 
-// SDK returns a client of the API for p, as in a Go program. It uses all nodes.
+// SDK returns an SDK client that calls the API as p, on any node. It is closed when the test ends.
 func (w *World) SDK(t testing.TB, p *Person) *sdk.Client {
 	t.Helper()
 	c, err := sdk.New(sdk.Config{URLs: strings.Split(w.URLs(w.APIURL), ","), TLS: w.TLSConfig, Identity: p})
@@ -251,14 +265,15 @@ func (w *World) SDK(t testing.TB, p *Person) *sdk.Client {
 	return c
 }
 
-// Connect connects p with the SDK, to any node. edit may change the configuration, or
-// be nil.
+// Connect connects to any node as p with the SDK, and closes the connection when the test ends. If edit isn't nil, it
+// can change the configuration first.
 func (w *World) Connect(t testing.TB, p *Person, edit func(*sdk.DialConfig)) *sdk.Conn {
 	t.Helper()
 	cfg := sdk.DialConfig{URLs: strings.Split(w.URLs(w.NATSURL), ","), TLS: w.TLSConfig, Identity: p, Name: p.Name, API: w.SDK(t, p)}
 	if edit != nil {
 		edit(&cfg)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 	defer cancel()
 	c, err := sdk.Dial(ctx, cfg)
@@ -269,33 +284,35 @@ func (w *World) Connect(t testing.TB, p *Person, edit func(*sdk.DialConfig)) *sd
 	return c
 }
 
-// OpenRoom connects p with the SDK, and returns one of their rooms. It retries while the API is unavailable: after a
-// node has died, each stream elects its leader by itself, so a room may work again before the nonces can be stored.
+// OpenRoom connects as p with the SDK, and returns one of p's rooms. It retries while the API is unavailable: after a
+// node dies, each stream elects its leader separately, so a room may work again before the API can store request
+// nonces.
 func (w *World) OpenRoom(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 	t.Helper()
 	conn := w.Connect(t, p, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), cluster.Patience)
 	defer cancel()
+
 	var (
 		room *sdk.Room
 		err  error
 	)
-	timedOut := cluster.Poll(ctx, func(ctx context.Context) error {
+	timeoutErr := cluster.Poll(ctx, func(ctx context.Context) error {
 		room, err = conn.Room(ctx, id)
 		if err != nil && bus.CodeOf(err) == bus.Unavailable {
 			t.Logf("room %s is opened again: %v", id, err)
 			return err
 		}
-		return nil
+		return nil // success or a permanent error, which is checked below
 	})
-	if err := cmp.Or(timedOut, err); err != nil {
+	if err := cmp.Or(timeoutErr, err); err != nil {
 		t.Fatal(err)
 	}
 	return room
 }
 
-// PublishDurable sends a message into a durable room, and returns the recorder's acknowledgement. id is the
-// message's own id; it may be empty.
+// PublishDurable publishes a message to a durable room as p, and returns the acknowledgement that it was stored. id is
+// the message ID, and may be empty.
 func PublishDurable(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text string, header nats.Header) (bus.Recorded, error) {
 	m := nats.NewMsg(bus.RoomSubject(room, p.key, topic))
 	m.Data = []byte(text)
@@ -305,6 +322,7 @@ func PublishDurable(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text s
 	if id != "" {
 		m.Header.Set(bus.MessageIDHeader, id)
 	}
+
 	var recorded bus.Recorded
 	reply, err := nc.RequestMsg(m, 5*time.Second)
 	if err == nil {

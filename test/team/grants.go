@@ -20,13 +20,14 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// GrantWorld is a cluster with the account shop, which the single sign-on group dev has.
+// GrantWorld is a cluster with the application account "shop", to which the single sign-on group "dev" has access.
 type GrantWorld struct {
 	*World
 	T *testing.T
 }
 
-// Want runs a command, which must end with code and print each of words. It returns stdout.
+// Want runs unibusctl with the space-separated arguments in line, and returns its stdout. It fails the test unless the
+// exit code is code and the output contains each of words.
 func (w GrantWorld) Want(code int, line string, words ...string) string {
 	w.T.Helper()
 	r := RetryCommand(func() cluster.Result { return w.CLI(strings.Fields(line)...) })
@@ -47,11 +48,13 @@ func (w GrantWorld) WriteFile(text string) string {
 	return file
 }
 
-// SetUpGroups configures single sign-on. The provider has nothing to do, because signIn makes the tokens.
+// SetUpGroups configures single sign-on with two groups: "dev" has full access to the account "shop", and "staff" has
+// none. The identity provider is a stub, because SignIn creates the tokens itself.
 func (w GrantWorld) SetUpGroups() {
 	w.T.Helper()
 	provider := httptest.NewServer(http.NotFoundHandler())
 	w.T.Cleanup(provider.Close)
+
 	full := []bus.AccountAccess{{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}}
 	w.Must(change.SetSSO(w.T.Context(), w.Store, bus.SSOSettings{
 		Issuer: provider.URL, Client: "unibus", Lasts: 86400, SignIn: 86400,
@@ -65,11 +68,11 @@ func (w GrantWorld) Issuer() string {
 	return sso.Issuer
 }
 
-// SignIn does what a node does with a verified token of the provider.
+// SignIn signs p in with the given groups, as a node does after it has verified the identity provider's token.
 func (w GrantWorld) SignIn(p *Person, groups ...string) {
 	w.T.Helper()
 	token := access.Token{Issuer: w.Issuer(), Client: "unibus", Subject: p.Name, Name: p.Name, At: time.Now(), SignedIn: time.Now(), Groups: groups}
-	w.Must(change.SignIn(w.T.Context(), w.Store, token, p.Key(), "", false))
+	w.Must(change.SignIn(w.T.Context(), w.Store, token, p.Key(), "" /* handle */, false /* replace */))
 }
 
 // AddMember adds a user who has signed in with the groups dev and staff.
@@ -83,8 +86,8 @@ func (w GrantWorld) AddMember(name string) *Person {
 // KeyOfPerson logs in with a person's nkey.
 func KeyOfPerson(p *Person) nats.Option { return nats.Nkey(p.Key().NKey(), p.Sign) }
 
-// WaitForRights waits until a login may publish to exactly want of the subjects orders.new, orders.cancel and payments.new, or
-// until it is "refused".
+// WaitForRights waits until the subjects in ShopSubjects that a login may publish to are exactly want, separated by
+// spaces. If want is "refused", it waits until the login is rejected.
 func (w GrantWorld) WaitForRights(key nats.Option, want string) {
 	w.T.Helper()
 	cluster.WaitFor(w.T, time.Minute, fmt.Sprintf("the rights to be %q", want), func() error {
@@ -99,19 +102,25 @@ func (w GrantWorld) WaitForRights(key nats.Option, want string) {
 // ShopSubjects are the subjects that WaitForRights tries.
 const ShopSubjects = "orders.new orders.cancel payments.new"
 
+// tryPublishing logs in to the account "shop" with key, and publishes to each of ShopSubjects. It returns the subjects
+// that were allowed, separated by spaces, or "refused" if the login was rejected.
 func (w GrantWorld) tryPublishing(key nats.Option) (string, error) {
-	nc, err := w.Dial(1, key, nats.Token("APP_shop"), nats.NoReconnect(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	nc, err := w.Dial(1, key, nats.Token("APP_shop"), nats.NoReconnect(),
+		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 	if errors.Is(err, nats.ErrAuthorization) {
 		return "refused", nil
 	} else if err != nil {
 		return "", err
 	}
 	defer nc.Close()
+
 	var allowed []string
 	for subject := range strings.FieldsSeq(ShopSubjects) {
 		if err := errors.Join(nc.Publish(subject, nil), nc.Flush()); err != nil {
 			return "", err
 		}
+
+		// After the flush, a denied publish shows up as a permissions error that quotes the subject.
 		if !strings.Contains(fmt.Sprint(nc.LastError()), subject) {
 			allowed = append(allowed, subject)
 		}

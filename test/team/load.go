@@ -14,42 +14,45 @@ import (
 // Put stores a record in a bucket of account CTRL.
 type Put = func(bucket, key string, record any)
 
-// BulkLoad stores records directly, bypassing the Store, which confirms each change and needs milliseconds for
-// it. It returns when all of them are stored.
+// BulkLoad writes the records that fill passes to put directly into their buckets, and waits until all are stored. It
+// bypasses w.Store, which takes milliseconds to confirm each change.
 func (w *World) BulkLoad(fill func(put Put)) {
 	w.T.Helper()
 	js, err := jetstream.New(w.Ops(), jetstream.WithPublishAsyncMaxPending(1000), jetstream.WithPublishAsyncTimeout(30*time.Second))
 	if err != nil {
 		w.T.Fatal(err)
 	}
-	var written []jetstream.PubAckFuture
+
+	var acks []jetstream.PubAckFuture
 	fill(func(bucket, key string, record any) {
 		value, err := json.Marshal(record)
 		if err != nil {
 			w.T.Fatal(err)
 		}
-		f, err := js.PublishAsync(stream.Subject(bucket, key), value, jetstream.WithStallWait(30*time.Second))
+		ack, err := js.PublishAsync(stream.Subject(bucket, key), value, jetstream.WithStallWait(30*time.Second))
 		if err != nil {
 			w.T.Fatal(err)
 		}
-		written = append(written, f)
+		acks = append(acks, ack)
 	})
-	for _, f := range written {
+
+	for _, ack := range acks {
 		select {
-		case <-f.Ok():
-		case err := <-f.Err():
+		case <-ack.Ok():
+		case err := <-ack.Err():
 			w.T.Fatal(err)
 		}
 	}
 }
 
-// AddUsers registers n members, called prefix-0 and so on. Each may write in the room,
-// unless it is "". Only the last one is added by the Store: its changes return when
-// every service has all records before them, because the stream is ordered.
+// AddUsers registers n users named prefix-0, prefix-1 and so on. Unless room is "", it also makes each of them a writer
+// in that room.
 func (w *World) AddUsers(n int, prefix string, room bus.RoomID) []*Person {
 	w.T.Helper()
 	people := make([]*Person, n)
 	now := time.Now().UTC().Truncate(time.Millisecond)
+
+	// For speed, write all but the last user's records directly.
 	w.BulkLoad(func(put Put) {
 		for i := range people[:n-1] {
 			p := NewPerson(w.T, fmt.Sprintf("%s-%d", prefix, i))
@@ -64,6 +67,9 @@ func (w *World) AddUsers(n int, prefix string, room bus.RoomID) []*Person {
 			}
 		}
 	})
+
+	// Add the last user through the Store, which waits until every service has seen the change. The stream is ordered,
+	// so the services then have all earlier records too.
 	people[n-1] = w.AddUser(fmt.Sprintf("%s-%d", prefix, n-1))
 	if room != "" {
 		w.Join(room, people[n-1], bus.Writer)
@@ -71,12 +77,13 @@ func (w *World) AddUsers(n int, prefix string, room bus.RoomID) []*Person {
 	return people
 }
 
-// AddRooms creates n rooms of one owner, called prefix0 and so on, in the same way as
-// AddUsers.
+// AddRooms creates n rooms with the same owner, named prefix0, prefix1 and so on.
 func (w *World) AddRooms(n int, prefix string, owner *Person) {
 	w.T.Helper()
 	id := func(i int) bus.RoomID { return bus.RoomID(fmt.Sprintf("%s%d", prefix, i)) }
 	now := time.Now().UTC().Truncate(time.Millisecond)
+
+	// For speed, write all but the last room's records directly.
 	w.BulkLoad(func(put Put) {
 		for i := range n - 1 {
 			put(stream.Rooms, string(id(i)), bus.Room{
@@ -86,10 +93,13 @@ func (w *World) AddRooms(n int, prefix string, owner *Person) {
 			putMembership(put, id(i), owner, bus.Owner, now)
 		}
 	})
+
+	// Create the last room through the Store, which waits until every service has seen it, and so all earlier records
+	// too.
 	w.AddRoom(id(n-1), owner, bus.RoomOptions{})
 }
 
-// putMembership stores a membership.
+// putMembership stores the record that gives p a role in a room.
 func putMembership(put Put, room bus.RoomID, p *Person, role bus.RoomRole, at time.Time) {
 	put(stream.Members, string(room)+"."+p.key.Hex(),
 		bus.Membership{V: bus.MembershipVersion, Room: room, User: p.key, Role: role, Status: bus.Present, AddedAt: at})
