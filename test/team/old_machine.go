@@ -7,23 +7,27 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// AddOldMachine adds a machine with an account, and returns its login token, which has only left of its 90 days. It writes the
-// records itself, because no command creates anything in the past.
-func (w *World) AddOldMachine(name string, account bus.AppAccount, left time.Duration) (secret string) {
+// AddOldMachine adds a machine user with full access to account, and returns the secret of its login token. The token
+// is backdated so that only remaining is left of its 90 days. The records are written directly, because no command can
+// create anything in the past.
+func (w *World) AddOldMachine(name string, account bus.AppAccount, remaining time.Duration) (secret string) {
 	w.T.Helper()
-	end := time.Now().UTC().Truncate(time.Second).Add(left)
-	start := end.Add(-bus.DefaultLoginTokenTTL)
+	expiresAt := time.Now().UTC().Truncate(time.Second).Add(remaining)
+	createdAt := expiresAt.Add(-bus.DefaultLoginTokenTTL)
+
 	secret, token := bus.GenerateLoginToken()
 	token.Account = account
-	token.CreatedAt, token.CreatedBy = start, "direct"
-	token.ExpiresAt = &end
-	grant := bus.AccountGrant{GrantedAt: start, GrantedBy: "direct"}
+	token.CreatedAt, token.CreatedBy = createdAt, "direct"
+	token.ExpiresAt = &expiresAt
+
+	grant := bus.AccountGrant{GrantedAt: createdAt, GrantedBy: "direct"}
 	grant.Account = account
 	grant.Mode = bus.AccountFull
 	machine := bus.User{
 		V: bus.UserVersion, Key: NewPerson(w.T, name).Key(), Handle: bus.Handle(name),
-		Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: start,
+		Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: createdAt,
 	}.WithAccountGrants([]bus.AccountGrant{grant}).WithLoginTokens([]bus.LoginToken{token})
+
 	w.BulkLoad(func(put Put) {
 		put(stream.Handles, name, map[string]any{"v": 1, "user": machine.Key.Hex(), "handle": name})
 		put(stream.Users, machine.Key.Hex(), machine)

@@ -36,7 +36,7 @@ func NewPerson(t testing.TB, name string) *Person {
 	return p
 }
 
-// PersonFromKeyPair returns the owner of a key pair of the kind user.
+// PersonFromKeyPair returns the Person who owns pair, which must be a user nkey.
 func PersonFromKeyPair(name string, pair nkeys.KeyPair) (*Person, error) {
 	public, err := pair.PublicKey()
 	if err != nil {
@@ -60,6 +60,7 @@ func (p *Person) SeedFile(t testing.TB) string {
 	return path
 }
 
+// writeSeed writes the person's private nkey seed to path.
 func (p *Person) writeSeed(t testing.TB, path string) {
 	t.Helper()
 	seed, err := p.Pair.Seed()
@@ -79,7 +80,7 @@ func (p *Person) Options(ca string) []nats.Option {
 	}
 }
 
-// Identity returns the person as the SDK and package seal need them.
+// Identity returns the person's key in the form that the SDK and package seal need.
 func (p *Person) Identity(t testing.TB) *sig.Identity {
 	t.Helper()
 	seed, err := p.Pair.Seed()
@@ -93,7 +94,8 @@ func (p *Person) Identity(t testing.TB) *sig.Identity {
 	return id
 }
 
-// SealKey returns the person's n-th encryption key.
+// SealKey returns the person's n-th key for encrypted rooms: the private key, and the public key bound to their
+// identity.
 func (p *Person) SealKey(t testing.TB, n uint64) (*seal.PrivateKey, bus.EncryptionKey) {
 	t.Helper()
 	private, err := seal.NewPrivateKey(p.Identity(t), n)
@@ -107,16 +109,17 @@ func (p *Person) SealKey(t testing.TB, n uint64) (*seal.PrivateKey, bus.Encrypti
 	return private, public
 }
 
-// ReadKeyPair reads the key pair of a seed file of any kind.
+// ReadKeyPair reads the key pair from an nkey seed file of any kind.
 func ReadKeyPair(t testing.TB, file string) nkeys.KeyPair {
 	t.Helper()
 	raw, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text := bytes.TrimSpace(raw)
 	pair, err := nkeys.FromSeed(text)
-	if bytes.HasPrefix(text, []byte("SX")) {
+	if bytes.HasPrefix(text, []byte("SX")) { // a curve (encryption) key
 		pair, err = nkeys.FromCurveSeed(text)
 	}
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// Proxy is unibusctl proxy on a free port, without a profile or any setting but its flags.
+// Proxy runs `unibusctl proxy` on a free port. It has no profile, and is configured only by its flags.
 type Proxy struct {
 	Address string
 	Log     cluster.Buffer
@@ -25,11 +25,13 @@ type Proxy struct {
 	cmd     *exec.Cmd
 }
 
-// StartProxy starts a proxy that runs until the test ends.
+// StartProxy starts `unibusctl proxy` with the given flags. When the test ends, the proxy is killed, and its log is
+// printed if the test failed.
 func StartProxy(t testing.TB, flags ...string) *Proxy {
 	t.Helper()
 	p := &Proxy{Address: cluster.Loopback(cluster.FreePort(t)), t: t, program: filepath.Join(cluster.Binaries(t), "unibusctl"), flags: flags}
 	p.Start()
+
 	t.Cleanup(func() {
 		p.Kill()
 		if t.Failed() {
@@ -46,7 +48,8 @@ func StartTokenProxy(t testing.TB, c *cluster.Cluster, account bus.AppAccount, f
 	return StartProxy(t, append(login, flags...)...)
 }
 
-// Start starts the proxy again, and waits until it listens.
+// Start starts the proxy process, which may be a restart after Stop or Kill, and waits until it prints its listening
+// address.
 func (p *Proxy) Start() {
 	p.t.Helper()
 	var stdout cluster.Buffer
@@ -55,6 +58,7 @@ func (p *Proxy) Start() {
 	p.cmd.Stdout = &stdout
 	p.cmd.Stderr = &p.Log
 	NoError(p.t, p.cmd.Start())
+
 	cluster.WaitFor(p.t, cluster.Patience, "the proxy's address", func() error {
 		if !strings.Contains(stdout.String(), p.Address) {
 			return errors.New(p.Log.String())
@@ -70,7 +74,7 @@ func (p *Proxy) Stop() {
 	NoError(p.t, p.cmd.Wait())
 }
 
-// Kill ends the proxy as a crash does, if it runs.
+// Kill kills the proxy to simulate a crash. It does nothing if the proxy isn't running.
 func (p *Proxy) Kill() {
 	_ = p.cmd.Process.Kill()
 	_ = p.cmd.Wait()
@@ -79,10 +83,11 @@ func (p *Proxy) Kill() {
 // PID returns the ID of its process.
 func (p *Proxy) PID() int { return p.cmd.Process.Pid }
 
-// URL returns what a program connects to.
+// URL returns the URL that applications connect to.
 func (p *Proxy) URL() string { return "nats://" + p.Address }
 
-// Connect connects as a program does, until that succeeds. The connection is closed when the test ends.
+// Connect connects through the proxy as an application would, retrying until it succeeds. The connection is closed when
+// the test ends.
 func (p *Proxy) Connect(options ...nats.Option) (nc *nats.Conn) {
 	p.t.Helper()
 	cluster.WaitFor(p.t, cluster.Patience, "a connection through the proxy", func() (err error) {
@@ -93,11 +98,11 @@ func (p *Proxy) Connect(options ...nats.Option) (nc *nats.Conn) {
 	return nc
 }
 
-// WaitForLog waits until the log has these words.
-func (p *Proxy) WaitForLog(words string) {
+// WaitForLog waits until the proxy's log contains text.
+func (p *Proxy) WaitForLog(text string) {
 	p.t.Helper()
-	cluster.WaitFor(p.t, cluster.Patience, "the proxy to log "+words, func() error {
-		if !strings.Contains(p.Log.String(), words) {
+	cluster.WaitFor(p.t, cluster.Patience, "the proxy to log "+text, func() error {
+		if !strings.Contains(p.Log.String(), text) {
 			return errors.New("it has not")
 		}
 		return nil

@@ -24,7 +24,7 @@ func ConnectRoomsAccount(t testing.TB, c *cluster.Cluster) *nats.Conn {
 	return nc
 }
 
-// EditStream changes the settings of a stream in account CTRL, as an operator could.
+// EditStream applies change to the configuration of a stream in the control account, CTRL, as an operator could.
 func EditStream(t *testing.T, ops *nats.Conn, stream string, change func(*jetstream.StreamConfig)) {
 	t.Helper()
 	js, err := jetstream.New(ops)
@@ -35,6 +35,7 @@ func EditStream(t *testing.T, ops *nats.Conn, stream string, change func(*jetstr
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	config := s.CachedInfo().Config
 	change(&config)
 	if _, err := js.UpdateStream(t.Context(), config); err != nil {

@@ -28,8 +28,8 @@ import (
 	"unibus.internal/test/wire"
 )
 
-// World is a test cluster together with a lease.View and a change.Store for the test. They obey the same rules
-// as unibusctl --direct.
+// World is a test cluster together with a lease.View and a change.Store, with which the test reads and changes users
+// and rooms. They follow the same rules as unibusctl --direct.
 type World struct {
 	*cluster.Cluster
 	T         testing.TB
@@ -41,52 +41,60 @@ type World struct {
 	HTTP      *http.Client // shared by all API requests
 }
 
-// Start starts a cluster with all services, and registers its first admin.
+// Start starts a cluster with all services, registers its first admin, and waits until every node accepts the admin's
+// login.
 func Start(t testing.TB, o cluster.Options) *World {
 	t.Helper()
 	o.Authcallout = true
 	o.Membership = true
 	w := Open(t, cluster.Start(t, o))
+
 	w.Admin = NewPerson(t, "admin")
 	w.MustSetUp("bootstrap", func(ctx context.Context) error {
 		_, err := w.Store.Bootstrap(ctx, w.Admin.key, "admin")
 		return err
 	})
+
 	for _, i := range w.Nodes() {
-		cluster.WaitReady(t, 30*time.Second, fmt.Sprintf("n%d to admit admin", i), func() error { return w.checkLogin(i, w.Admin) })
+		cluster.WaitReady(t, 30*time.Second, fmt.Sprintf("n%d to admit admin", i),
+			func() error { return w.checkLogin(i, w.Admin) })
 	}
 	return w
 }
 
-// Open returns the World of a running cluster, which may have no admin yet.
+// Open returns a World for a running cluster, which may have no admin yet. It connects with the operator's key, so that
+// the test can read and change users and rooms directly.
 func Open(t testing.TB, c *cluster.Cluster) *World {
 	t.Helper()
-	trust, err := wire.LoadTLSConfig(c.CA())
+	tlsConfig, err := wire.LoadTLSConfig(c.CA())
 	if err != nil {
 		t.Fatal(err)
 	}
-	link, err := sys.Connect(sys.ConnectOptions{
+	nc, err := sys.Connect(sys.ConnectOptions{
 		URL: c.URLs(c.NATSURL), SeedFile: c.Seed("ops"), CAFile: c.CA(), Name: "test-store", Inbox: "_INBOX_ops", Timeout: 2 * time.Second,
 	})
 	if err != nil {
 		tier.GiveUp(t, "connect as ops: %v", err)
 	}
-	view, err := lease.New(lease.Config{Conn: link, Service: "unibusctl", Node: "test", Keep: access.Keep{EncryptionKeys: true}})
+
+	// Keep a view of the access records up to date until the test's cleanup.
+	view, err := lease.New(lease.Config{Conn: nc, Service: "unibusctl", Node: "test", Keep: access.Keep{EncryptionKeys: true}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	done := make(chan struct{})
 	go func() { view.Run(ctx); close(done) }()
-	t.Cleanup(func() { cancel(); <-done; link.Close() })
+	t.Cleanup(func() { cancel(); <-done; nc.Close() })
+
 	store, err := change.New(change.Config{View: view, Actor: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &World{Cluster: c, T: t, Store: store, View: view, StoreConn: link, TLSConfig: trust, HTTP: newHTTPClient(t, trust)}
+	return &World{Cluster: c, T: t, Store: store, View: view, StoreConn: nc, TLSConfig: tlsConfig, HTTP: newHTTPClient(t, tlsConfig)}
 }
 
-// In returns the same World for a subtest. A failure then ends only that subtest.
+// In returns the same World for use in a subtest. A failure then stops only that subtest.
 func (w *World) In(t testing.TB) *World {
 	in := *w
 	in.Cluster = w.Cluster.In(t)
@@ -100,26 +108,29 @@ func (w *World) WriteAdminSeed(p *Person) {
 	p.writeSeed(w.T, filepath.Join(w.Dir, "admin.nk"))
 }
 
-// RetryChange repeats a change until the cluster has the quorum for it.
+// RetryChange retries a change for up to 90 s while the cluster lacks the quorum to make or confirm it. Any other error
+// fails the test. what describes the change in the log.
 func (w *World) RetryChange(what string, do func(context.Context) (change.Result, error)) change.Result {
 	w.T.Helper()
 	ctx, cancel := context.WithTimeout(w.T.Context(), 90*time.Second)
 	defer cancel()
+
 	began := time.Now()
 	for {
 		res, err := do(ctx)
 		w.T.Logf("%s: %s: %v", what, time.Since(began).Round(time.Millisecond), err)
-		var u *change.Unproven
+
+		var unconfirmed *change.Unproven
 		switch {
 		case err == nil:
 			return res
-		case ctx.Err() != nil, bus.CodeOf(err) != bus.Unavailable && !errors.As(err, &u):
+		case ctx.Err() != nil, bus.CodeOf(err) != bus.Unavailable && !errors.As(err, &unconfirmed):
 			w.T.Fatalf("%s: %v", what, err)
 		}
 	}
 }
 
-// AddUser registers a new person as a member.
+// AddUser registers a new user with the member role.
 func (w *World) AddUser(name string) *Person {
 	w.T.Helper()
 	p := NewPerson(w.T, name)
@@ -148,12 +159,14 @@ func (w *World) Join(id bus.RoomID, p *Person, role bus.RoomRole) {
 	})
 }
 
-// MustSetUp makes a change that the test needs before it begins. While the View of the
-// test has no lease, nothing is written, and it tries again for up to 30 s.
+// MustSetUp makes a change that the test needs as a precondition. It retries for up to 30 s while the test's View can't
+// yet confirm that its records are current, because nothing is written in that case. what describes the change in
+// messages.
 func (w *World) MustSetUp(what string, do func(context.Context) error) {
 	w.T.Helper()
 	ctx, cancel := context.WithTimeout(w.T.Context(), 30*time.Second)
 	defer cancel()
+
 	var err error
 	_ = cluster.Poll(ctx, func(context.Context) error {
 		if err = do(w.T.Context()); bus.CodeOf(err) == bus.Unavailable && cluster.IsNoLeaseError(err.Error()) {
@@ -162,8 +175,11 @@ func (w *World) MustSetUp(what string, do func(context.Context) error) {
 		}
 		return nil
 	})
-	var unproven *change.Unproven
-	if bus.CodeOf(err) == bus.Unavailable || errors.As(err, &unproven) {
+
+	// If the cluster was unavailable or couldn't confirm the change, the test may get a second try. Other errors fail
+	// it.
+	var unconfirmed *change.Unproven
+	if bus.CodeOf(err) == bus.Unavailable || errors.As(err, &unconfirmed) {
 		tier.GiveUp(w.T, "%s: %v", what, err)
 	}
 	if err != nil {
@@ -171,9 +187,9 @@ func (w *World) MustSetUp(what string, do func(context.Context) error) {
 	}
 }
 
-// RetryCommand repeats a command while it ends with exit code 3 and reports that it has
-// changed nothing, for up to 30 s. This happens if the machine pauses for a moment:
-// the command then has no lease, or cannot write to the audit log.
+// RetryCommand repeats a command for up to 30 s while it exits with code 3 and reports that it changed nothing. This
+// happens if the host stalls briefly: the command then can't confirm that its records are current, or can't write to
+// the audit log.
 func RetryCommand(run func() cluster.Result) (r cluster.Result) {
 	for began := time.Now(); ; {
 		r = run()
@@ -193,7 +209,7 @@ func (w *World) Must(res change.Result, err error) change.Result {
 	return res
 }
 
-// CurrentView returns the View after a barrier has proven that it is current.
+// CurrentView returns the View after waiting until it contains every earlier change.
 func (w *World) CurrentView() *lease.View {
 	w.T.Helper()
 	if err := w.View.Barrier(w.T.Context()); err != nil {

@@ -13,7 +13,7 @@ const (
 	DefaultSeed = 1
 )
 
-// Seed returns the seed for the random choices of a test, and logs it.
+// Seed returns the seed for a test's random choices, from SeedEnv or else DefaultSeed, and logs it.
 func Seed(t testing.TB) uint64 {
 	t.Helper()
 	seed := uint64(DefaultSeed)

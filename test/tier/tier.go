@@ -1,10 +1,10 @@
 // Package tier lets a test declare which make target runs it. Put the declaration first in the test:
 //
 //	func TestSickDisk(t *testing.T) {
-//		tier.Long(t, tier.Alone) // a long test that needs the machine to itself
+//		tier.Long(t, tier.Alone) // a long test that needs the host to itself
 //
-// A test with no declaration is a quick test, and must not start a cluster. Pass only this package's constants as arguments,
-// because cmd/verify reads the declarations from the source code.
+// A test with no declaration is a quick test, and must not start a cluster. Pass only this package's constants as
+// arguments, because cmd/verify reads the declarations from the source code.
 //
 // The tier only controls when a test runs. To choose between a small and a large workload, a test checks cluster.Full.
 // That is true for every test in "make soak", and for the tests listed in test/gate.txt in "make verify".
@@ -20,18 +20,18 @@ import (
 	"testing"
 )
 
-// Env is the environment variable that names the highest tier that runs. Without it the quick and the slow
-// tests run, and any other whose whole name is in the pattern of go test -run.
+// Env is the environment variable that names the highest tier to run. If it is unset, the quick and slow tests run,
+// along with any other test whose full name appears in the pattern of go test -run.
 const Env = "UNIBUS_TIER"
 
-// RaceEnv is the environment variable with which our programs are built with the race detector. Of the tests with a
-// tier, only those with the option Race run then.
+// RaceEnv is the environment variable that makes tests build our binaries with the race detector. Of the tests that
+// have a tier, only those with the Race option then run.
 const RaceEnv = "UNIBUS_RACE"
 
 // HasRaceDetector reports whether RaceEnv is set.
 func HasRaceDetector() bool { return os.Getenv(RaceEnv) != "" }
 
-// SkipPrefix begins the message of each skip that another target makes up for.
+// SkipPrefix starts the message of a skipped test that another make target runs.
 const SkipPrefix = "left to make "
 
 // Names lists the tiers, the lowest first.
@@ -41,11 +41,11 @@ var Names = []string{"quick", "slow", "long"}
 type Option string
 
 const (
-	// Alone is for a test that needs the processors, the disk or bin for itself. A test that asserts a promised
-	// time is Timed instead.
+	// Alone is for a test that needs the CPUs, the disk or bin/ to itself. A test that asserts a promised time is Timed
+	// instead.
 	Alone Option = "Alone"
-	// Race is for a quick or slow test that make test-race runs too, with the race detector in the test and in
-	// our programs.
+	// Race is for a quick or slow test that `make test-race` also runs, with the race detector in both the test and our
+	// binaries.
 	Race Option = "Race"
 )
 
@@ -69,6 +69,8 @@ func Long(t *testing.T, options ...Option) {
 
 var declared sync.Map // the tier of each test that has one, by name
 
+// declare records a top-level test's tier, and skips the test if this run doesn't include it. target is the make target
+// that runs the tier, for the skip message.
 func declare(t *testing.T, tier, target string, options []Option) {
 	t.Helper()
 	if strings.Contains(t.Name(), "/") {
@@ -78,6 +80,7 @@ func declare(t *testing.T, tier, target string, options []Option) {
 	if highest != "" && !slices.Contains(Names, highest) {
 		t.Fatalf("%s is %q: want one of %s", Env, highest, strings.Join(Names, ", "))
 	}
+
 	declared.Store(t.Name(), tier)
 	if !isSelected(t.Name(), tier, highest, flag.Lookup("test.run").Value.String()) {
 		t.Skipf("%s%s; go test -run %s runs it too", SkipPrefix, target, t.Name())
@@ -87,11 +90,13 @@ func declare(t *testing.T, tier, target string, options []Option) {
 	}
 }
 
-var word = regexp.MustCompile(`\w+`)
+var wordPattern = regexp.MustCompile(`\w+`)
 
-func isSelected(test, tier, highest, pattern string) bool {
+// isSelected reports whether a test in the given tier should run. highest is the highest tier to run. If it is empty,
+// tiers up to "slow" run, as does any test that is named in full in runPattern, the value of go test -run.
+func isSelected(test, tier, highest, runPattern string) bool {
 	if highest == "" {
-		if slices.Contains(word.FindAllString(pattern, -1), test) {
+		if slices.Contains(wordPattern.FindAllString(runPattern, -1), test) {
 			return true
 		}
 		highest = "slow"
@@ -99,8 +104,8 @@ func isSelected(test, tier, highest, pattern string) bool {
 	return slices.Index(Names, tier) <= slices.Index(Names, highest)
 }
 
-// RequireDeclared fails a test that has declared no tier, so that nothing expensive gets into make test by
-// oversight. Benchmarks have no tier.
+// RequireDeclared fails a test that hasn't declared a tier, so that nothing expensive gets into `make test` by
+// accident. Benchmarks have no tier.
 func RequireDeclared(t testing.TB) {
 	t.Helper()
 	name, _, _ := strings.Cut(t.Name(), "/")
@@ -110,8 +115,8 @@ func RequireDeclared(t testing.TB) {
 	}
 }
 
-// RefuseQuick fails a test of make test, which builds nothing and needs no git history. The argument names what the
-// test asks for.
+// RefuseQuick fails the test if it is in the quick tier, because `make test` builds nothing and needs no git history.
+// need describes what the test asked for. Benchmarks are exempt.
 func RefuseQuick(t testing.TB, need string) {
 	t.Helper()
 	name, _, _ := strings.Cut(t.Name(), "/")
