@@ -360,17 +360,17 @@ func asHeartbeat(m hook.Message, expectSeconds int64, now time.Time) hook.Messag
 // encodeHookMessage returns the payload, of at most maxSize bytes, and the headers with which a webhook's message is
 // stored. From storage format level 8 on, the headers also summarize the message's alerts.
 func encodeHookMessage(m hook.Message, maxSize int, level stream.Level) (data []byte, header nats.Header) {
-	var originalSize int // size of the sender's original document within data; 0 if it isn't included
+	var originalOffset int // where the sender's original document starts in data; 0 if it isn't included
 	var alerts string
 	if level >= stream.Level8 {
-		data, originalSize, alerts = m.Encode(maxSize)
+		data, originalOffset, alerts = m.Encode(maxSize)
 	} else {
-		data, originalSize = m.Payload(maxSize)
+		data, originalOffset = m.Payload(maxSize)
 	}
 
 	header = nats.Header{bus.MessageIDHeader: {m.ID}}
-	if originalSize > 0 {
-		header[bus.OriginalHeader] = []string{strconv.Itoa(originalSize)}
+	if originalOffset > 0 {
+		header[bus.OriginalHeader] = []string{strconv.Itoa(originalOffset)}
 	}
 	if alerts != "" {
 		header[hook.AlertsHeader] = []string{alerts}
