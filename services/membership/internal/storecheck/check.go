@@ -283,7 +283,7 @@ func (c *replicaCheck) releaseEmpty() error {
 	n := c.notice
 	n.State = StateQuarantined
 	n.Forced = false
-	n.Copy = Quarantine{}
+	n.Copy = QuarantinedCopy{}
 	n.Held = false
 	if err := c.replica.releaseHold(); err != nil {
 		return err

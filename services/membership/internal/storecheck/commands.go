@@ -113,7 +113,7 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 		n.State = StateRestored
 		n.Forced = false
 		n.Chosen = false
-		n.Copy = Quarantine{}
+		n.Copy = QuarantinedCopy{}
 		n.Held = false
 		if err := s.saveNotice(n); err != nil {
 			return err

@@ -59,8 +59,8 @@ type ledger struct {
 	ReplayEndSeq uint64  `json:"replayed"` // a starting server may drop and replay messages up to this sequence number
 	Blocks       []block `json:"blocks"`
 
-	ReplayStartSeq uint64                      `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
-	Readers        map[string]consumerProgress `json:"readers,omitempty"`       // by name of the consumer
+	ReplayStartSeq    uint64                      `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
+	ConsumerPositions map[string]consumerProgress `json:"readers,omitempty"`       // by name of the consumer
 
 	Config    streamConfig `json:"config,omitzero"`
 	StoppedAt time.Time    `json:"stopped_at,omitzero"` // of the last check of a stopped server, which precedes each start

@@ -35,9 +35,9 @@ type DamageNotice struct {
 	FoundAt   time.Time `json:"found,omitzero"`       // time of the newest finding; an Order names it
 	LostBytes int64     `json:"lost_bytes,omitempty"` // an estimate, by which the nodes compare suspected copies
 
-	Copy          Quarantine `json:"copy,omitzero"`   // the files that were set aside, for as long as nothing has replaced them
-	Held          bool       `json:"held,omitempty"`  // the replica does not run until an Order says what becomes of its log
-	PendingAction Action     `json:"begun,omitempty"` // the order that a check was carrying out when it was interrupted
+	Copy          QuarantinedCopy `json:"copy,omitzero"`   // the files that were set aside, for as long as nothing has replaced them
+	Held          bool            `json:"held,omitempty"`  // the replica does not run until an Order says what becomes of its log
+	PendingAction Action          `json:"begun,omitempty"` // the order that a check was carrying out when it was interrupted
 
 	OverriddenAt time.Time `json:"overridden,omitzero"` // when an operator has asked for a decision without the third node
 
@@ -53,8 +53,8 @@ type DamageNotice struct {
 	Skipped  string    `json:"skipped,omitempty"`  // what consumers may have skipped for good
 }
 
-// Quarantine describes the files of a replica that were set aside, and from which the stream could still be recovered.
-type Quarantine struct {
+// QuarantinedCopy describes the files of a replica that were set aside, and from which the stream could still be recovered.
+type QuarantinedCopy struct {
 	Dir      string   `json:"dir"`
 	Snapshot uint64   `json:"snapshot,omitempty"` // index of the Raft snapshot that the messages go with
 	Position Position `json:"position,omitzero"`  // of the log, if the replica is held; zero if that is unusable
@@ -200,7 +200,7 @@ func (n DamageNotice) isAcceptedDamage(in *inspection) bool {
 func (n DamageNotice) withoutObsoleteQuarantine(in *inspection) DamageNotice {
 	isSuperseded := in.isComplete || in.snapshot.index != n.Copy.Snapshot
 	if n.AwaitsReplacement() && !n.Held && isSuperseded {
-		n.Copy = Quarantine{}
+		n.Copy = QuarantinedCopy{}
 	}
 	return n
 }

@@ -48,7 +48,7 @@ type Cursor struct {
 func (in *inspection) readConsumers() error {
 	dir := filepath.Join(in.streamDir, "obs")
 	names, err := listDir(dir)
-	in.nextLedger.Readers = nil
+	in.nextLedger.ConsumerPositions = nil
 	if err != nil || len(names) == 0 {
 		in.consumerStates = nil
 		return err
@@ -61,7 +61,7 @@ func (in *inspection) readConsumers() error {
 		if states[name] == nil {
 			states[name] = &cachedFile[consumerState]{}
 		}
-		r, known := in.Readers[name]
+		r, known := in.ConsumerPositions[name]
 		state, err := states[name].load(filepath.Join(dir, name, stateFile), parseConsumerState)
 		switch {
 		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errBadState): // a running server does not read the file
@@ -84,7 +84,7 @@ func (in *inspection) readConsumers() error {
 		r.Verified = min(r.Verified, r.Delivered) // a consumer can be rewound, or created anew
 		readers[name] = r
 	}
-	in.nextLedger.Readers = readers
+	in.nextLedger.ConsumerPositions = readers
 	in.consumerStates = states
 	return nil
 }
@@ -101,11 +101,11 @@ func (in *inspection) initialVerifiedSeq(dir string, state consumerState) uint64
 
 // advanceVerifiedPositions moves each reader past the messages that this inspection has read from the disk.
 func (in *inspection) advanceVerifiedPositions() {
-	if len(in.nextLedger.Readers) == 0 {
+	if len(in.nextLedger.ConsumerPositions) == 0 {
 		return
 	}
 	lastKnown := highestSeq(in.Blocks) // later messages are new, and were read just now
-	for name, r := range in.nextLedger.Readers {
+	for name, r := range in.nextLedger.ConsumerPositions {
 		verified := r.Delivered
 		for _, b := range in.nextLedger.Blocks {
 			if b.hasMessagesIn(r.Verified, min(r.Delivered, lastKnown)) && !b.Read.Equal(in.now) {
@@ -117,13 +117,13 @@ func (in *inspection) advanceVerifiedPositions() {
 		if verified == r.Delivered {
 			r.Since = time.Time{}
 		}
-		in.nextLedger.Readers[name] = r
+		in.nextLedger.ConsumerPositions[name] = r
 	}
 }
 
 // hasUnverifiedReads reports whether a consumer has read messages of a block since they were last found intact.
 func (l *ledger) hasUnverifiedReads(b *block) bool {
-	for r := range maps.Values(l.Readers) {
+	for r := range maps.Values(l.ConsumerPositions) {
 		if b.hasMessagesIn(r.Verified, r.Delivered) {
 			return true
 		}
@@ -169,7 +169,7 @@ func (in *inspection) cursors() map[string]Cursor {
 	for name, after := range in.newConsumers {
 		out[name] = Cursor{After: after, Since: in.verifiedAt}
 	}
-	for name, r := range in.Readers {
+	for name, r := range in.ConsumerPositions {
 		c := Cursor{After: r.Verified, Since: r.Since}
 		if r.OldestUnacked > 0 {
 			c.After = min(c.After, r.OldestUnacked-1)

@@ -42,7 +42,7 @@ func (c *replicaCheck) restoreAsSource() error {
 	n.State = StateRestored
 	n.Chosen = true
 	n.Forced = false
-	n.Copy = Quarantine{}
+	n.Copy = QuarantinedCopy{}
 	n.Held = false
 	n.PendingAction = ""
 	return c.storeNotice(n)
@@ -203,7 +203,7 @@ func (s *Store) upgradeOldNotice(n DamageNotice, in *inspection) (DamageNotice, 
 			continue
 		}
 		highest = highestSeq(blocks)
-		n.Copy = Quarantine{Dir: name, Snapshot: in.snapshot.index}
+		n.Copy = QuarantinedCopy{Dir: name, Snapshot: in.snapshot.index}
 		n.LostBytes = int64(in.snapshot.lastSeq-min(highest, in.snapshot.lastSeq)) * recordHeaderLen
 		for _, b := range blocks {
 			n.LostBytes += b.File.Size - b.Valid
