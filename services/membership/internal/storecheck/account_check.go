@@ -7,26 +7,26 @@ import (
 	"time"
 )
 
-// This file checks the replicas of application accounts before the server starts. They may be of any size, so the check reads a
-// bounded amount of them, and leaves the rest to Watch.
+// This file checks the replicas in application accounts before the server starts. They can be any size, so the check
+// reads a limited amount of data and leaves the rest to Watch.
 
 const (
 	// startReadLimit is how many bytes of new or changed blocks a check reads, with the same limit again for
 	// unchanged blocks. Beyond this limit, the check reads what has changed in each stream's Raft log and newest
 	// block, which a crash may have left unusable.
 	startReadLimit = 256 << 20
-	// startConsumersTimeout is the time after which a check leaves the remaining consumers of accounts to the server.
+	// startConsumersTimeout limits the total time spent on application consumers. The remaining ones go unchecked.
 	startConsumersTimeout = 10 * time.Second
 )
 
-// accountsCheck is the work of Check on all replicas of application accounts.
+// accountsCheck holds the state and budgets that Check shares between all replicas in application accounts.
 type accountsCheck struct {
 	orders        Orders
-	reportDamage  bool // see reportsAccountDamage
-	thoroughUntil time.Time
+	reportDamage  bool      // see reportsAccountDamage
+	thoroughUntil time.Time // unchanged blocks are re-read only until this time
 
-	changedBudget, unchangedBudget int64 // bytes
-	consumersElapsed               time.Duration
+	changedBudget, unchangedBudget int64         // bytes left for reading changed and unchanged blocks
+	consumersElapsed               time.Duration // time spent on consumers so far
 }
 
 func (a *accountsCheck) mayRead(file fileInfo) bool { return spend(&a.changedBudget, file.Size) }
@@ -35,147 +35,181 @@ func (a *accountsCheck) mayReread(b *block) bool {
 	return a.reportDamage && time.Now().Before(a.thoroughUntil) && spend(&a.unchangedBudget, b.File.Size)
 }
 
-// spend takes the cost of reading a file from a budget, and reports false if none was left.
-func spend(left *int64, size int64) bool {
-	if *left <= 0 {
+// spend charges the cost of reading a file of the given size to budget. It returns false if the budget was already used
+// up.
+func spend(budget *int64, size int64) bool {
+	if *budget <= 0 {
 		return false
 	}
-	*left -= size + fileReadCost
+	*budget -= size + fileReadCost
 	return true
 }
 
-// checkAccounts checks and mends the replicas of application accounts, and returns the notices that it has changed.
+// checkAccounts checks and repairs the replicas in application accounts while the server is stopped. It returns the
+// damage notices that it created or changed. An error in one replica doesn't stop the others from being checked.
 func (s *Store) checkAccounts(
 	ctx context.Context, orders Orders, notices map[string]DamageNotice, thoroughUntil time.Time,
 ) (changed []DamageNotice, err error) {
-	a := &accountsCheck{
+	shared := &accountsCheck{
 		orders: orders, reportDamage: s.reportsAccountDamage(orders), thoroughUntil: thoroughUntil,
 		changedBudget: startReadLimit, unchangedBudget: startReadLimit,
 	}
+
 	var errs []error
 	for _, r := range s.accountReplicas() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)
 		}
-		before := notices[r.id()]
-		c := &replicaCheck{Store: s, replica: r, notice: before, order: orders.orderFor(r.id(), before), shouldReread: a.mayReread}
-		if err := errors.Join(c.runForAccount(a), c.restoreInterestSettings()); err != nil {
+
+		oldNotice := notices[r.id()]
+		check := &replicaCheck{
+			Store: s, replica: r, notice: oldNotice, order: orders.orderFor(r.id(), oldNotice), shouldReread: shared.mayReread,
+		}
+		if err := errors.Join(check.runForAccount(shared), check.restoreInterestSettings()); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.id(), err))
 		}
-		if c.notice.hasNotableChangeFrom(before) {
-			changed = append(changed, c.notice)
+		if check.notice.hasNotableChangeFrom(oldNotice) {
+			changed = append(changed, check.notice)
 		}
 	}
 	return changed, errors.Join(errs...)
 }
 
-func (c *replicaCheck) runForAccount(a *accountsCheck) error {
+// runForAccount checks one replica of an application stream for corruption while the server is stopped, and prepares it
+// for the server's start. Corrupt files are moved aside only if the stream can be repaired from its other replicas.
+func (c *replicaCheck) runForAccount(shared *accountsCheck) error {
 	r := c.replica
-	if c.notice.State == StateInUse { // read the whole log again, because damage that is not found again counts as gone
+
+	// If damage is already known, forget the verified log blocks so that all are read again. Damage that isn't found
+	// again counts as gone.
+	if c.notice.State == StateInUse {
 		r.Log = nil
 	}
-	in, err := c.inspectWithin(r, true, c.shouldReread, a.mayRead)
+	result, err := c.inspectWithin(r, true /* server stopped */, c.shouldReread, shared.mayRead)
 	if err != nil {
 		return err
 	}
-	r.App.Replicas = in.nextLedger.App.Replicas
+
+	r.App.Replicas = result.nextLedger.App.Replicas
 	if err := c.refreshAccountNotice(); err != nil {
 		return err
 	}
-	if !a.reportDamage || !r.isRepairable() || r.raftDir == "" {
-		return c.keepAccountReplica(in, a)
+
+	if !shared.reportDamage || !r.isRepairable() || r.raftDir == "" {
+		return c.keepAccountReplica(result, shared)
 	}
-	consumersErr := c.checkAccountConsumers(a)
-	return errors.Join(c.repairAccountReplica(in, a), consumersErr)
+	consumersErr := c.checkAccountConsumers(shared)
+	return errors.Join(c.repairAccountReplica(result, shared), consumersErr)
 }
 
-// refreshAccountNotice brings the notice in line with the stream, and removes it if it was about an earlier stream of this name.
+// refreshAccountNotice updates the damage notice after an application has scaled, deleted or recreated the stream. It
+// removes an obsolete notice about an earlier stream with the same name.
 func (c *replicaCheck) refreshAccountNotice() error {
-	n, isOver := c.noticeForStream(c.notice, c.replica)
-	if !isOver {
-		return c.storeNotice(n)
+	notice, isObsolete := c.noticeForStream(c.notice, c.replica)
+	if !isObsolete {
+		return c.storeNotice(notice)
 	}
+
 	c.notice = DamageNotice{}
 	c.order = Order{}
 	return c.removeNotice(c.replica.id())
 }
 
-// repairAccountReplica is checkStream for a stream of an application account that has three replicas.
-func (c *replicaCheck) repairAccountReplica(in *inspection, a *accountsCheck) error {
+// repairAccountReplica acts on the inspection of an application stream that has three replicas. It carries out any
+// order from the nodes. Otherwise it records and repairs damage, or prepares an intact replica for the server's start.
+func (c *replicaCheck) repairAccountReplica(result *inspection, shared *accountsCheck) error {
 	if isDone, err := c.executeOrder(); isDone {
 		return err
 	}
+
 	switch {
-	case c.notice.isAcceptedDamage(in):
+	case c.notice.isAcceptedDamage(result): // the nodes chose this replica despite the damage
 		return nil
-	case len(in.findings) > 0:
-		if err := c.storeNotice(c.notice.withFindings(in)); err != nil {
+	case len(result.findings) > 0:
+		if err := c.storeNotice(c.notice.withFindings(result)); err != nil {
 			return err
 		}
-	case c.notice.State != StateInUse:
-		return c.prepareAccountReplica(in, a)
+	case c.notice.State != StateInUse: // no damage now, and none awaiting repair
+		return c.prepareAccountReplica(result, shared)
 	}
-	return c.repair(in, true)
+	return c.repair(result, true /* isInspected */)
 }
 
-// keepAccountReplica ends the check of a replica whose files stay in use, whatever the inspection has found.
-func (c *replicaCheck) keepAccountReplica(in *inspection, a *accountsCheck) error {
-	isSettled := c.replica.App.Replicas > 0
-	if a.reportDamage && isSettled {
-		if err := c.storeNotice(c.notice.withUnrepairedFindings(in)); err != nil {
+// keepAccountReplica finishes the check of an application replica whose files must stay in use even if they are
+// corrupt. It records any findings as unrepaired, and prepares the replica for the server's start.
+func (c *replicaCheck) keepAccountReplica(result *inspection, shared *accountsCheck) error {
+	isSettled := c.replica.App.Replicas > 0 // Replicas is 0 while the stream is being scaled
+	if shared.reportDamage && isSettled {
+		if err := c.storeNotice(c.notice.withUnrepairedFindings(result)); err != nil {
 			return err
 		}
 	}
-	in.findings = nil
-	return c.prepareAccountReplica(in, a)
+
+	result.findings = nil
+	return c.prepareAccountReplica(result, shared)
 }
 
-func (c *replicaCheck) checkAccountConsumers(a *accountsCheck) error {
-	if a.consumersElapsed > startConsumersTimeout {
+// checkAccountConsumers checks and repairs the stream's consumers, unless the time allowed for all application
+// consumers has run out.
+func (c *replicaCheck) checkAccountConsumers(shared *accountsCheck) error {
+	if shared.consumersElapsed > startConsumersTimeout {
 		return nil
 	}
 	began := time.Now()
-	defer func() { a.consumersElapsed += time.Since(began) }()
+	defer func() { shared.consumersElapsed += time.Since(began) }()
 	return c.checkReplicaConsumers()
 }
 
-// prepareAccountReplica prepares a replica of an account for the start of the server, and saves its ledger.
-func (c *replicaCheck) prepareAccountReplica(in *inspection, a *accountsCheck) error {
-	if in.nextLedger.App.Replicas == 0 {
-		return c.commitInspection(in)
+// prepareAccountReplica makes an application replica safe for the server to load, by repairing what a crash may have
+// left. It then saves the inspected state as the replica's ledger (its last verified state).
+func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *accountsCheck) error {
+	if result.nextLedger.App.Replicas == 0 { // the stream is being scaled, or doesn't exist yet
+		return c.commitInspection(result)
 	}
-	isOrdered, err := c.isOrderedToMarkEnd(in)
+
+	isOrdered, err := c.isOrderedToMarkEnd(result)
 	if err != nil {
 		return err
 	}
 	if isOrdered {
-		c.log.Warn("no node has the last messages of a snapshot, which count as removed", "stream", in.id(), "last", in.snapshot.lastSeq)
-		in.needsEndMarker = true
+		c.log.Warn("no node has the last messages of a snapshot, which count as removed",
+			"stream", result.id(), "last", result.snapshot.lastSeq)
+		result.needsEndMarker = true
 	}
-	changed, err := in.repairAfterCrash()
+
+	// If the repair changes any blocks, inspect them again so that the ledger matches.
+	changed, err := result.repairAfterCrash()
 	if changed && err == nil {
-		in, err = c.inspectWithin(c.replica, true, func(*block) bool { return false }, a.mayRead)
+		result, err = c.inspectWithin(c.replica, true /* server stopped */, func(*block) bool { return false }, shared.mayRead)
 	}
 	if err != nil {
 		return err
 	}
-	if !in.isComplete {
+
+	// The replica is missing the last messages of its Raft snapshot.
+	if !result.isComplete {
 		// Drop the index: if it is ahead of the blocks, the server would count the missing messages as
 		// deleted instead of copying them.
-		err = dropIndex(in.streamDir)
-		if !a.orders.hasMarkEndOrder() {
-			in.nextLedger.App.StalledSnapshot = in.snapshot.index
+		err = dropIndex(result.streamDir)
+
+		// Record it as stalled, unless this restart was itself caused by an ActionMarkEnd order.
+		if !shared.orders.hasMarkEndOrder() {
+			result.nextLedger.App.StalledSnapshot = result.snapshot.index
 		}
 	}
-	return errors.Join(err, c.storeNotice(c.notice.withoutObsoleteQuarantine(in)), c.commitInspection(in))
+
+	return errors.Join(err, c.storeNotice(c.notice.withoutObsoleteQuarantine(result)), c.commitInspection(result))
 }
 
-// isOrderedToMarkEnd reports whether the nodes have agreed that a replica does without the last messages of its snapshot.
-func (c *replicaCheck) isOrderedToMarkEnd(in *inspection) (bool, error) {
-	isStalled := !in.isComplete && in.snapshot.index != 0 && in.App.StalledSnapshot == in.snapshot.index
+// isOrderedToMarkEnd reports whether the nodes have agreed that this stalled replica should treat the last messages of
+// its Raft snapshot as removed. The order applies only if the Raft log still ends where it did when the order was
+// given.
+func (c *replicaCheck) isOrderedToMarkEnd(result *inspection) (bool, error) {
+	isStalled := !result.isComplete && result.snapshot.index != 0 && result.App.StalledSnapshot == result.snapshot.index
 	if c.order.Action != ActionMarkEnd || !isStalled || c.notice.AwaitsReplacement() {
 		return false, nil
 	}
-	end, err := in.position()
-	return err == nil && end.Index == c.order.Index, err
+
+	logEnd, err := result.position()
+	return err == nil && logEnd.Index == c.order.Index, err
 }

@@ -2,14 +2,15 @@ package storecheck
 
 // This file reads the list of blocks in an index.db (nats-server filestore.go, _writeFullState).
 
-// maxIndexLen is the size above which an index is not read. It has every subject of its stream, so programs choose its size.
+// maxIndexLen is the size above which an index isn't read. An index lists every subject in its stream, so applications
+// control its size.
 const maxIndexLen = 64 << 20
 
-// blockIndex is what the server had when it last wrote its index: every two minutes if something has changed, and when it
-// stopped. The zero value means that there is no usable index.
+// blockIndex is the content of a stream's index.db, which the server writes every two minutes if something has changed,
+// and when it stops. The zero value means that there is no usable index.
 type blockIndex struct {
 	lastSeq     uint64
-	blocks      []indexedBlock // those with messages, oldest first
+	blocks      []indexedBlock // the blocks that have messages, oldest first
 	newestBlock int            // number of the block to which the server was appending
 	// lastChecksum is the checksum at the end of the newest block.
 	lastChecksum uint64
@@ -18,14 +19,14 @@ type blockIndex struct {
 // indexedBlock is one block of a blockIndex.
 type indexedBlock struct {
 	index                int
-	oldestSeq, newestSeq uint64 // of the messages that were not removed
+	oldestSeq, newestSeq uint64 // of the messages that weren't removed
 	messages             uint64
 	oldestAt             int64 // time of the oldest message
-	hasTimers            bool  // a message has a TTL or a schedule, and so may go without a trace
+	hasTimers            bool  // a message has a TTL or a schedule, so it may disappear without a trace
 }
 
-// parseBlockIndex returns the content of the named stream's index. An index that cannot be read is no damage: the server does not
-// sync it, and makes it anew from the blocks.
+// parseBlockIndex parses the named stream's index.db. It returns the zero value if the data is invalid. That doesn't
+// count as corruption, because the server doesn't sync the index, and rebuilds it from the blocks.
 func parseBlockIndex(stream string, data []byte) blockIndex {
 	const indexMagic, indexVersion = 11, 4
 	body, ok := verifyChecksum(stream, data)
@@ -33,23 +34,28 @@ func parseBlockIndex(stream string, data []byte) blockIndex {
 	if !ok || d.u8() != indexMagic || d.u8() != indexVersion {
 		return blockIndex{}
 	}
+
 	d.uvarint() // messages
 	d.uvarint() // bytes
 	d.uvarint() // first sequence number
 	baseTime := d.varint()
 	index := blockIndex{lastSeq: d.uvarint()}
 	d.varint() // time of the last message
+
+	// Skip the list of subjects.
 	for subjects := d.uvarint(); subjects > 0 && !d.failed; subjects-- {
-		d.take(d.uvarint())
-		d.uvarint() // messages
-		d.uvarint() // first block
-		d.uvarint() // last block
+		d.take(d.uvarint()) // subject
+		d.uvarint()         // messages
+		d.uvarint()         // first block
+		d.uvarint()         // last block
 	}
+
 	for blocks := d.uvarint(); blocks > 0 && !d.failed; blocks-- {
 		if b := parseIndexedBlock(&d, baseTime); b.messages > 0 {
 			index.blocks = append(index.blocks, b)
 		}
 	}
+
 	index.newestBlock = int(d.uvarint())
 	index.lastChecksum = d.u64()
 	if d.failed {
@@ -58,9 +64,12 @@ func parseBlockIndex(stream string, data []byte) blockIndex {
 	return index
 }
 
+// parseIndexedBlock reads one block's entry from an index.db. Its times are stored relative to baseTime.
 func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 	b := indexedBlock{index: int(d.uvarint())}
 	d.uvarint() // bytes
+
+	// The entry lists removed messages in the same format as a Raft snapshot, so borrow that type's parser.
 	content := snapshot{firstSeq: d.uvarint()}
 	b.oldestAt = baseTime + d.varint()
 	content.lastSeq = d.uvarint()
@@ -73,13 +82,15 @@ func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 		content.parseDeleted(d)
 		content.sortDeleted()
 	}
+
+	// If the first message was removed, fall back to the newest one, which is known to exist.
 	b.newestSeq = content.newestLiveSeq()
 	b.oldestSeq = content.firstSeq
 	if b.newestSeq == 0 || content.isRemoved(b.oldestSeq) {
 		b.oldestSeq = b.newestSeq
 	}
-	if span := content.lastSeq + 1 - content.firstSeq; b.newestSeq > 0 && span > removed {
-		b.messages = span - removed
+	if seqCount := content.lastSeq + 1 - content.firstSeq; b.newestSeq > 0 && seqCount > removed {
+		b.messages = seqCount - removed
 	}
 	return b
 }

@@ -9,34 +9,37 @@ import (
 	"time"
 )
 
-// This file inspects a replica of an application account. Its program may use every feature of the server, and may
-// even upload block files in a snapshot. So only two certain signs count as damage: a wrong checksum that no crash
-// explains, and a missing message that the server's own index names, and that nothing can have removed. The nodes
-// find other losses by comparing their counts.
+// This file inspects a replica in an application account. An application may use every feature of the server, and can
+// even upload block files in a snapshot. So only two definite signs count as damage: a wrong checksum that no crash
+// explains, and a missing message that the server's own index lists and that nothing can have removed. The nodes find
+// other losses by comparing their message counts.
 
-// accountInspection is the part of an inspection that only a replica of an application account has.
+// accountInspection is the part of an inspection that applies only to replicas in application accounts.
 type accountInspection struct {
-	// mayRead reports whether a new or changed block is read now. If it is nil, all are.
+	// mayRead reports whether to read a new or changed block now. If it is nil, all blocks are read.
 	mayRead      func(fileInfo) bool
 	storeCreated time.Time // when this node's server first ran on this store; zero if unknown
 
 	config     accountConfig
 	index      blockIndex
-	blocks     map[int]block // by number: those whose present content is known
-	fileExists map[int]bool  // by number: all block files, also those that were not read
+	blocks     map[int]block // by block number: the blocks whose current content is known
+	fileExists map[int]bool  // by block number: all block files, including those that weren't read
 }
 
+// runForAccount checks the files of an application replica for corruption. It stores what it finds in in.findings, and
+// the files' new state in in.nextLedger. While the stream is being created or scaled, only its Raft files are checked.
 func (in *inspection) runForAccount() error {
 	isSettled, err := in.readAccountConfig()
 	if err != nil {
 		return err
 	}
+
 	if isSettled {
 		if err := in.readAccountBlocks(); err != nil {
 			return err
 		}
 	}
-	if in.raftDir != "" {
+	if in.raftDir != "" { // a stream with one replica has no Raft group
 		if err := in.checkAccountRaft(); err != nil {
 			return err
 		}
@@ -44,11 +47,14 @@ func (in *inspection) runForAccount() error {
 	if !isSettled {
 		return nil
 	}
+
 	in.checkAccountBlocks()
 	if in.raftDir == "" {
 		in.checkSingleReplica()
 	}
-	if in.hasDamage(PartLog) { // only the log could explain a missing message
+
+	// Without an intact Raft log, a missing message can't be told from one that was removed on purpose.
+	if in.hasDamage(PartLog) {
 		return nil
 	}
 	if err := in.checkIndexedBlocks(); err != nil {
@@ -57,8 +63,9 @@ func (in *inspection) runForAccount() error {
 	return in.checkAccountEnd()
 }
 
-// readAccountConfig reads the settings, and begins the ledger anew if they belong to another stream. It reports whether the blocks
-// can be judged: not before the server has made the stream, and not while it gains or loses its Raft group.
+// readAccountConfig loads an application stream's settings, and resets the ledger (the last verified state) if the
+// stream was recreated. isSettled reports whether the blocks can be checked. It is false until the server has created
+// the stream, and while the stream is gaining or losing its Raft group.
 func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	if in.raftDir != "" {
 		in.detectGroupReset()
@@ -67,6 +74,7 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	if exists(filepath.Join(in.streamDir, "meta.key")) {
 		return false, errEncrypted
 	}
+
 	config, err := in.app.settings.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c accountConfig, err error) {
 		if json.Unmarshal(data, &c) != nil {
 			err = errBadChecksum
@@ -80,12 +88,15 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	} else if err != nil {
 		return false, err
 	}
+
+	// A different creation time means a new stream with the same name.
 	if !config.Created.Equal(in.App.Created) {
 		in.ledger = ledger{Stream: in.Stream, Account: in.Account, Group: in.Group, GroupCreated: in.GroupCreated}
 		in.App.Created = config.Created
 		in.app.absent = nil
 		in.nextLedger = in.ledger
 	}
+
 	in.account.config = config
 	next := &in.nextLedger
 	in.recordConfig(config.streamConfig, in.app.settings.file.ModTime)
@@ -94,6 +105,8 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 		next.App.NewestSeq = 0
 		next.App.NewestAt = 0
 	}
+
+	// A stream should have a Raft group exactly if it has several replicas.
 	isSettled = (in.raftDir != "") == (config.Replicas > 1)
 	next.App.Replicas = 0
 	if isSettled {
@@ -102,7 +115,8 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	return isSettled, nil
 }
 
-// readAccountBlocks reads the index, and then the blocks.
+// readAccountBlocks reads an application stream's index.db and then its message blocks. For each block, it records the
+// times of the first and last message, and whether any message has a TTL.
 func (in *inspection) readAccountBlocks() (err error) {
 	dir := filepath.Join(in.streamDir, "msgs")
 	indexPath := filepath.Join(dir, "index.db")
@@ -110,6 +124,7 @@ func (in *inspection) readAccountBlocks() (err error) {
 		parse := func(data []byte) (blockIndex, error) { return parseBlockIndex(in.Stream, data), nil }
 		in.account.index, _ = in.app.index.load(indexPath, parse) // an unreadable index counts as no index
 	}
+
 	reader := blockReader{
 		dir: dir, name: in.Stream, now: in.now, shouldReread: in.shouldReread, decompresses: true,
 		visit: func(b *block, r *record) {
@@ -123,42 +138,46 @@ func (in *inspection) readAccountBlocks() (err error) {
 	return in.readBlocksWithin(reader)
 }
 
-// readBlocksWithin reads the blocks, newest first. It always reads up to the newest message, which tells where the
-// replica ends. Of the older blocks that are new or changed it reads those that mayRead allows. The blocks that it
-// skips keep their former state in the ledger.
+// readBlocksWithin reads an application stream's new and changed blocks, newest first, and stores their state in
+// in.nextLedger. It always reads back as far as the newest message, to find where the replica ends. Older blocks are
+// read only if mayRead allows it, and otherwise keep their previous state.
 func (in *inspection) readBlocksWithin(reader blockReader) error {
 	indexes, err := listBlocks(reader.dir)
 	if err != nil {
 		return err
 	}
+
 	known := blocksByIndex(in.Blocks)
-	a := &in.account
-	a.blocks = map[int]block{}
-	a.fileExists = map[int]bool{}
+	account := &in.account
+	account.blocks = map[int]block{}
+	account.fileExists = map[int]bool{}
 	var blocks []block
-	hasEnd := false
+	foundNewestMessage := false
+
 	for _, index := range slices.Backward(indexes) {
 		b, isKnown := known[index]
 		b.Index = index
 		info, err := stat(filepath.Join(reader.dir, b.name()))
-		isPostponed := err == nil && hasEnd && info != b.File && a.mayRead != nil && !a.mayRead(info)
+		isPostponed := err == nil && foundNewestMessage && info != b.File && account.mayRead != nil && !account.mayRead(info)
 		if err == nil && !isPostponed {
 			_, err = reader.updateBlock(&b)
 		}
-		if errors.Is(err, fs.ErrNotExist) {
+		if errors.Is(err, fs.ErrNotExist) { // the server has just deleted the block
 			continue
 		} else if err != nil {
 			return err
 		}
-		a.fileExists[index] = true
+
+		account.fileExists[index] = true
 		if !isPostponed {
-			a.blocks[index] = b
-			hasEnd = hasEnd || b.Last != 0
+			account.blocks[index] = b
+			foundNewestMessage = foundNewestMessage || b.Last != 0
 		}
 		if isKnown || !isPostponed {
 			blocks = append(blocks, b)
 		}
 	}
+
 	slices.Reverse(blocks)
 	in.nextLedger.Blocks = blocks
 	return nil
@@ -172,21 +191,24 @@ func (a *accountInspection) highest() (highestSeq uint64) {
 	return highestSeq
 }
 
-// checkAccountRaft is like checkRaft, but does not compare the log with its earlier state in the ledger. The server resets the
-// log of a replica that a program moves or scales, so a log that has gone back is not certain to be damaged.
+// checkAccountRaft is like checkRaft, but doesn't compare the log with its earlier state in the ledger. The server
+// resets the log of a replica that an application moves or scales, so a log that has shrunk isn't necessarily corrupt.
 func (in *inspection) checkAccountRaft() error {
 	in.allowsLogReset = true
 	if err := in.checkRaft(); err != nil {
 		return err
 	}
-	in.findings = slices.DeleteFunc(in.findings, func(d damage) bool { return d.part == PartIndex }) // see parseBlockIndex
+
+	// A bad index isn't damage, because the server rebuilds it.
+	in.findings = slices.DeleteFunc(in.findings, func(d damage) bool { return d.part == PartIndex })
 	for i := range in.findings {
-		in.findings[i].notCausedByApp = true // programs cannot write these files
+		in.findings[i].notCausedByApp = true // applications can't write Raft files
 	}
 	return nil
 }
 
-// checkAccountBlocks looks for invalid records that neither a crash nor a write in progress explains.
+// checkAccountBlocks adds a finding for each block of an application stream that has an invalid record which neither a
+// crash nor a write in progress explains.
 func (in *inspection) checkAccountBlocks() {
 	known := blocksByIndex(in.Blocks)
 	blocks := in.nextLedger.Blocks
@@ -194,40 +216,50 @@ func (in *inspection) checkAccountBlocks() {
 		if _, isRead := in.account.blocks[b.Index]; b.Fault == "" || !isRead {
 			continue
 		}
-		was := known[b.Index]
-		isFromBeforeStart := in.serverStopped || b.File.ModTime < in.StoppedAt.UnixNano() || (was.Fault != "" && was.File == b.File)
-		later := blocks[i+1:]
+
+		previous := known[b.Index]
+		predatesServerStart := in.serverStopped || b.File.ModTime < in.StoppedAt.UnixNano() ||
+			(previous.Fault != "" && previous.File == b.File)
+		laterBlocks := blocks[i+1:]
 		switch {
-		case b.Compressed:
-		case isFromBeforeStart && !in.hasSyncedAfterFault(b, later):
+		case b.Compressed: // a compressed block is written in one step, so nothing excuses the fault
+		case predatesServerStart && !in.hasSyncedAfterFault(b, laterBlocks): // a crash may have torn unsynced data
 			continue
-		case b.isTorn() && len(later) == 0:
+		case b.isTorn() && len(laterBlocks) == 0: // the server may be in the middle of a write
 			continue
 		}
-		d := in.describeFault(b, max(b.HighestSeq, highestSeq(blocks[:i])))
-		d.lostBytes = estimateLostBytes(in.countLost(b, d))
-		d.notCausedByApp = was.Fault == "" && was.File.sameFile(b.File) && b.Valid < was.Valid
-		in.findings = append(in.findings, d)
+
+		finding := in.describeFault(b, max(b.HighestSeq, highestSeq(blocks[:i])))
+		finding.lostBytes = estimateLostBytes(in.countLost(b, finding))
+
+		// If these bytes were valid in an earlier check of the same file, an application can't have uploaded the
+		// damage.
+		finding.notCausedByApp = previous.Fault == "" && previous.File.sameFile(b.File) && b.Valid < previous.Valid
+		in.findings = append(in.findings, finding)
 	}
 }
 
-// hasSyncedAfterFault reports whether a message that the server has synced follows the first invalid record of a block. A crash can
-// spoil only what comes after the last synced message.
+// hasSyncedAfterFault reports whether a message that the server has synced to disk comes after the first invalid record
+// in b, either in b or in a later block. If so, the fault isn't from a crash, which can only affect what follows the
+// last synced message.
 func (in *inspection) hasSyncedAfterFault(b block, later []block) bool {
 	if in.account.config.PersistMode == "async" {
 		return false
 	}
+
 	isSynced := func(seq uint64) bool {
 		isInSnapshot := seq <= in.snapshot.lastSeq
 		return seq > b.Last && (isInSnapshot || in.raftDir == "") // with one replica, the server syncs each message
 	}
+
 	if slices.ContainsFunc(later, func(next block) bool { return isSynced(next.First) }) {
 		return true
 	}
 	return slices.ContainsFunc(in.salvageAfterFault(b).seqs, isSynced)
 }
 
-// checkAccountEnd notes whether a replica has the last message of its Raft snapshot, and if not, whether a crash explains the gap.
+// checkAccountEnd sets in.isComplete to whether an application replica has the last message of its Raft snapshot. If it
+// doesn't, and a power cut explains that, it sets in.needsEndMarker.
 func (in *inspection) checkAccountEnd() (err error) {
 	highest := in.account.highest()
 	in.isComplete = highest >= in.snapshot.lastSeq
@@ -237,34 +269,48 @@ func (in *inspection) checkAccountEnd() (err error) {
 		next.App.StalledSnapshot = 0
 		return nil
 	}
+
 	next.SyncedSeq = min(in.SyncedSeq, highest)
+
+	// A stall that was recorded for an older snapshot no longer applies.
 	if next.App.StalledSnapshot != in.snapshot.index {
 		next.App.StalledSnapshot = 0
 	}
+
 	if in.serverStopped && len(in.findings) == 0 && in.hasLostOnlyEndMarker(highest) {
 		in.needsEndMarker, err = in.mayHaveRemovedLastMessages(&messageFiles{config: in.account.config.streamConfig, highestSeq: highest})
 	}
 	return err
 }
 
-// hasLostOnlyEndMarker reports whether the files are as a power cut leaves them after the server has removed the last messages: the
-// replica had the end of its snapshot, the blocks with that end are gone, and a newer block has no message. A replica that was
-// still copying, or whose last block was lost, must get the rest from the leader instead.
+// hasLostOnlyEndMarker reports whether the files look like the result of a power cut just after the server removed the
+// stream's last messages. In that case, the replica once had the last message of its Raft snapshot, the blocks with
+// those messages are gone, and a newer block is empty. highest is the highest sequence number on disk.
+//
+// A replica that was still copying, or that lost its last block, must get the rest from the leader instead.
 func (in *inspection) hasLostOnlyEndMarker(highest uint64) bool {
-	a := &in.account
-	hadEnd := max(in.SyncedSeq, highestSeq(in.Blocks), a.index.lastSeq) >= in.snapshot.lastSeq
+	account := &in.account
+	hadLastMessage := max(in.SyncedSeq, highestSeq(in.Blocks), account.index.lastSeq) >= in.snapshot.lastSeq
 	blocks := in.nextLedger.Blocks
-	if !hadEnd || len(blocks) == 0 {
+	if !hadLastMessage || len(blocks) == 0 {
 		return false
 	}
+
 	newest := blocks[len(blocks)-1]
-	contradicts := func(index int, first, last uint64) bool {
-		heldEnd := last > highest && first != 0 && first <= in.snapshot.lastSeq
-		return heldEnd && (a.fileExists[index] || index > newest.Index)
+
+	// A block that held the missing messages must have been deleted. If it still exists, or was newer than the newest
+	// remaining block, then the messages were lost instead.
+	indicatesLoss := func(index int, first, last uint64) bool {
+		heldMissingMessages := last > highest && first != 0 && first <= in.snapshot.lastSeq
+		return heldMissingMessages && (account.fileExists[index] || index > newest.Index)
 	}
-	// A replay can number the blocks anew, and leaves the index as it was.
+	// A replay can renumber the blocks without updating the index, so ignore an index that is older than the last
+	// block.
 	isIndexStale := len(in.Blocks) > 0 && in.Blocks[len(in.Blocks)-1].File.ModTime > in.app.index.file.ModTime
+
 	return newest.Last == 0 &&
-		!slices.ContainsFunc(in.Blocks, func(b block) bool { return contradicts(b.Index, b.First, b.Last) }) &&
-		(isIndexStale || !slices.ContainsFunc(a.index.blocks, func(b indexedBlock) bool { return contradicts(b.index, b.oldestSeq, b.newestSeq) }))
+		!slices.ContainsFunc(in.Blocks, func(b block) bool { return indicatesLoss(b.Index, b.First, b.Last) }) &&
+		(isIndexStale || !slices.ContainsFunc(account.index.blocks, func(b indexedBlock) bool {
+			return indicatesLoss(b.index, b.oldestSeq, b.newestSeq)
+		}))
 }

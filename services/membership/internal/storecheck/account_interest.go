@@ -10,16 +10,20 @@ import (
 // interestRetention is the retention of a stream that keeps a message only while a consumer wants it.
 const interestRetention = "interest"
 
-// restoreInterestSettings gives a replica of an interest stream the settings that were set aside with its messages.
+// restoreInterestSettings copies an interest stream's settings back into the store after they were quarantined with its
+// messages. It does nothing for other streams.
 //
-// A server that finds no settings makes the stream before its consumers, and drops each message that it replays or copies in
-// between, because no consumer wants it. With the settings it loads the consumers first. test/upstream verifies both.
+// A server that finds no settings creates the stream before its consumers, and drops every message that it replays or
+// copies in between, because no consumer wants it. With the settings in place, it loads the consumers first.
+// test/upstream verifies both.
 func (c *replicaCheck) restoreInterestSettings() error {
 	r := c.replica
-	isToBeFilled := c.notice.State == StateQuarantined && !c.notice.Held
-	if !isToBeFilled || exists(filepath.Join(r.streamDir, "meta.inf")) {
+	awaitsResync := c.notice.State == StateQuarantined && !c.notice.Held
+	if !awaitsResync || exists(filepath.Join(r.streamDir, "meta.inf")) {
 		return nil
 	}
+
+	// Use the newest readable settings that belong to this stream, and not to an earlier one with the same name.
 	for _, name := range []string{latestDir, firstDir} {
 		dir := c.quarantineDir(r.id(), name)
 		settings, settingsErr := os.ReadFile(filepath.Join(dir, "settings"))
@@ -32,11 +36,11 @@ func (c *replicaCheck) restoreInterestSettings() error {
 		if config.Retention != interestRetention {
 			return nil
 		}
-		// The settings come last, so that the next check finishes a copy that was interrupted.
-		if err := writeFile(filepath.Join(r.streamDir, "meta.sum"), checksum, 0o600, true); err != nil {
+		// Write meta.inf last, so that the next check finishes an interrupted copy.
+		if err := writeFile(filepath.Join(r.streamDir, "meta.sum"), checksum, 0o600, true /* sync */); err != nil {
 			return err
 		}
-		return errors.Join(writeFile(filepath.Join(r.streamDir, "meta.inf"), settings, 0o600, true), syncDir(r.streamDir))
+		return errors.Join(writeFile(filepath.Join(r.streamDir, "meta.inf"), settings, 0o600, true /* sync */), syncDir(r.streamDir))
 	}
 	return nil
 }

@@ -9,39 +9,44 @@ import (
 	"time"
 )
 
-// This file keeps the notices about streams of application accounts, which programs delete, make again and scale at any time.
+// This file maintains the damage notices for streams in application accounts, which applications can delete, recreate
+// and scale at any time.
 
 // maxReported is the number of findings that a ledger remembers as reported.
 const maxReported = 64
 
-// noticeForStream returns the notice of a stream of an account as it applies now. r is the stream's replica, and may be nil. isOver
-// means that the stream is gone with all files that the notice was about, so that nothing is left to warn of.
-func (s *Store) noticeForStream(n DamageNotice, r *replica) (_ DamageNotice, isOver bool) {
-	if n.State == "" {
-		return n, false
+// noticeForStream updates an application stream's damage notice after the stream was deleted, recreated or scaled. r is
+// the stream's current replica, or nil. isObsolete means that both the stream and its quarantined files are gone, so
+// there is nothing left to warn about.
+func (s *Store) noticeForStream(notice DamageNotice, r *replica) (_ DamageNotice, isObsolete bool) {
+	if notice.State == "" { // there is no notice
+		return notice, false
 	}
-	isGone := !n.isAbout(r)
+
+	isGone := !notice.isAbout(r)
 	if !isGone {
-		n.Created = r.App.Created
+		notice.Created = r.App.Created
 	}
-	hasFiles := exists(s.quarantineDir(n.Stream, firstDir)) || exists(s.quarantineDir(n.Stream, originalDir))
+	hasFiles := exists(s.quarantineDir(notice.Stream, firstDir)) || exists(s.quarantineDir(notice.Stream, originalDir))
+
 	switch {
 	case isGone && !hasFiles:
 		return DamageNotice{}, true
 	case isGone:
-		return n.asWarningOnly(), false
-	case n.State == StateUnrepaired:
-		return n, false
-	case n.State == StateInUse && r.App.Replicas > 0 && !r.isRepairable():
+		return notice.asWarningOnly(), false
+	case notice.State == StateUnrepaired:
+		return notice, false
+	case notice.State == StateInUse && r.App.Replicas > 0 && !r.isRepairable(): // the stream was scaled down, so no repair is possible
 		return DamageNotice{
-			Stream: n.Stream, Part: n.Part, What: n.What, Since: n.Since, FoundAt: n.FoundAt, Created: n.Created, State: StateUnrepaired,
+			Stream: notice.Stream, Part: notice.Part, What: notice.What, Since: notice.Since,
+			FoundAt: notice.FoundAt, Created: notice.Created, State: StateUnrepaired,
 		}, false
 	}
-	return s.noticeForGroup(n, r), false
+	return s.noticeForGroup(notice, r), false
 }
 
-// isAbout reports whether a notice is about the stream of this replica, which may be nil, and not about an earlier stream of that
-// name. A notice that could not be read applies to any stream of that name.
+// isAbout reports whether the notice is about r's stream, and not an earlier stream with the same name. r may be nil. A
+// notice that couldn't be read applies to any stream with that name.
 func (n DamageNotice) isAbout(r *replica) bool {
 	if r == nil {
 		return false
@@ -50,53 +55,62 @@ func (n DamageNotice) isAbout(r *replica) bool {
 	return isSameGroup || n.Created.IsZero() || n.Created.Equal(r.App.Created)
 }
 
-// removeNotice deletes a notice with the files that it has kept.
+// removeNotice deletes a stream's damage notice, together with its quarantined files.
 func (s *Store) removeNotice(id string) error { return os.RemoveAll(s.noticeDir(id)) }
 
-// withUnrepairedFindings returns the notice after an inspection of a stream with fewer than three replicas. It moves the findings from the
-// inspection into the ledger, so that they are not reported again once an operator has accepted the loss.
-func (n DamageNotice) withUnrepairedFindings(in *inspection) DamageNotice {
-	next := &in.nextLedger.App
-	for _, d := range in.findings {
-		if slices.Contains(next.Reported, d.description) || len(next.Reported) == maxReported {
+// withUnrepairedFindings returns the notice updated with new damage in a stream that has too few replicas for a repair.
+// It moves the findings from result into the next ledger, so that they aren't reported again once an operator has
+// accepted the loss.
+func (n DamageNotice) withUnrepairedFindings(result *inspection) DamageNotice {
+	next := &result.nextLedger.App
+	for _, finding := range result.findings {
+		if slices.Contains(next.Reported, finding.description) || len(next.Reported) == maxReported {
 			continue
 		}
-		next.Reported = append(slices.Clip(next.Reported), d.description)
+		next.Reported = append(slices.Clip(next.Reported), finding.description)
+
+		// A notice that the whole stream was emptied outranks later findings.
 		if n.State == StateUnrepaired && n.Part == PartEmptied {
 			continue
 		}
-		now := in.now.UTC().Truncate(time.Millisecond)
+
+		now := result.now.UTC().Truncate(time.Millisecond)
 		n = DamageNotice{
-			Stream: in.id(), Part: d.part, What: d.description, Since: now, FoundAt: now, Created: next.Created, State: StateUnrepaired,
+			Stream: result.id(), Part: finding.part, What: finding.description,
+			Since: now, FoundAt: now, Created: next.Created, State: StateUnrepaired,
 		}
 	}
-	in.findings = nil
+
+	result.findings = nil
 	return n
 }
 
-// hasUnreportedFindings reports whether an inspection has found something that withUnrepairedFindings has not seen before.
+// hasUnreportedFindings reports whether the inspection has found damage that withUnrepairedFindings hasn't recorded
+// before.
 func (in *inspection) hasUnreportedFindings() bool {
 	return len(in.App.Reported) < maxReported &&
 		slices.ContainsFunc(in.findings, func(d damage) bool { return !slices.Contains(in.App.Reported, d.description) })
 }
 
-// describeSingleReplicaConsumers names the durable consumers of a stream that have their only replica on this node, with their positions.
-// The server moves such a consumer back to the start when it finds the stream empty. It returns "" if there are none.
+// describeSingleReplicaConsumers lists the stream's durable consumers that have their only replica on this node, with
+// their positions. The server rewinds such a consumer to the start when it finds the stream empty. The result is "" if
+// there are none.
 func describeSingleReplicaConsumers(streamDir string) string {
-	const maxNamed = 5
-	names, _ := listDir(filepath.Join(streamDir, "obs")) // what cannot be read is not named
-	var lone []string
+	const maxListed = 5
+	names, _ := listDir(filepath.Join(streamDir, "obs")) // anything unreadable is left out, here and below
+	var descriptions []string
 	for _, name := range names {
 		dir := filepath.Join(streamDir, "obs", name)
 		config, _ := readConsumerConfig(dir)
 		data, _ := os.ReadFile(filepath.Join(dir, stateFile))
 		state, _ := parseConsumerState(data)
 		if config.Replicas == 1 && config.Durable != "" && state.delivered.stream > 0 {
-			lone = append(lone, fmt.Sprintf("%s, which had finished up to message %d", name, state.ackFloor.stream))
+			descriptions = append(descriptions, fmt.Sprintf("%s, which had finished up to message %d", name, state.ackFloor.stream))
 		}
 	}
-	if len(lone) > maxNamed {
-		lone = append(lone[:maxNamed], fmt.Sprintf("%d more", len(lone)-maxNamed))
+
+	if len(descriptions) > maxListed {
+		descriptions = append(descriptions[:maxListed], fmt.Sprintf("%d more", len(descriptions)-maxListed))
 	}
-	return strings.Join(lone, "; ")
+	return strings.Join(descriptions, "; ")
 }

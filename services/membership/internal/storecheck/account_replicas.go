@@ -12,19 +12,19 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file finds the replicas of application accounts, and says what the check may do with them.
+// This file finds the replicas in application accounts, and determines what the check may do with them.
 
-// accountLedger is the part of a ledger that only a stream of an application account has.
+// accountLedger is the part of a ledger that applies only to streams in application accounts.
 type accountLedger struct {
-	Created  time.Time `json:"created"`  // of the stream, which tells it from another of the same name
-	Replicas int       `json:"replicas"` // 0 while their number changes
+	Created  time.Time `json:"created"`  // when the stream was created, to tell it from others with the same name
+	Replicas int       `json:"replicas"` // 0 while the stream is being created or scaled
 
-	// StalledSnapshot is set if the replica lacked the last messages of its Raft snapshot when its server was stopped, and still lacks
-	// them. It is the index of that snapshot. Only such a replica can be ordered to do without these messages, so that no program
-	// can cause the restart that this order needs.
+	// StalledSnapshot is the index of the Raft snapshot whose last messages the replica was missing when its server was
+	// stopped, and is still missing. Otherwise it is 0. Only such a replica can be ordered to do without those
+	// messages, so that no application can cause the restart that this order needs.
 	StalledSnapshot uint64 `json:"stalled_at,omitempty"`
 
-	// The newest message of a stream with one replica, by which the check sees that the stream has begun again.
+	// The newest message of a stream with one replica, which reveals if its sequence numbers start over.
 	NewestSeq uint64 `json:"newest_seq,omitempty"`
 	NewestAt  int64  `json:"newest_at,omitempty"`
 
@@ -32,33 +32,35 @@ type accountLedger struct {
 	Reported      []string `json:"reported,omitempty"`       // findings that cannot be repaired, and are not reported again
 }
 
-// accountReplica is what a process remembers of a replica of an application account, besides its ledger.
+// accountReplica is what this process keeps in memory about an application replica, besides its ledger.
 type accountReplica struct {
-	isMissing bool // it has no files now; its ledger stays, because the server may yet make the stream again
+	isMissing bool // it has no files; its ledger is kept, because the server may still recreate the stream
 	wasFound  bool // this process has seen its files
 
 	settings cachedFile[accountConfig]
 	index    cachedFile[blockIndex]
-	absent   map[int]absentBlock // by number: blocks that the index names, and that may have been removed on purpose
+	absent   map[int]absentBlock // by block number: blocks that the index lists, but that may have been removed on purpose
 }
 
-// accountConfig is the meta.inf of a stream of an application account.
+// accountConfig is the settings file (meta.inf) of a stream in an application account.
 type accountConfig struct {
 	streamConfig
 	Created     time.Time `json:"Created"`
 	PersistMode string    `json:"persist_mode"`
 }
 
-// isRepairable reports whether two other nodes have the stream.
+// isRepairable reports whether two other nodes have the stream, so that this replica can be copied from them.
 func (l *ledger) isRepairable() bool { return !l.isAppStream() || l.App.Replicas >= stream.Replicas }
 
-// findAccountReplicas updates the replicas of application accounts. groups has the Raft group of each stream that has one, by ID.
-// A stream with one replica has none, and a stream in memory has no directory.
+// findAccountReplicas scans the store for streams in application accounts, and updates s.replicas to match. groups maps
+// stream IDs to Raft group names. A stream with one replica has no group, and a memory stream isn't found because it
+// has no directory.
 func (s *Store) findAccountReplicas(groups map[string]string) error {
 	accounts, err := listDir(s.root)
 	if err != nil {
 		return err
 	}
+
 	found := map[string]bool{}
 	for _, account := range accounts {
 		if _, isApp := bus.AppAccountOf(account); !isApp {
@@ -79,6 +81,8 @@ func (s *Store) findAccountReplicas(groups map[string]string) error {
 			}
 		}
 	}
+
+	// Replicas whose files are gone stay in s.replicas, marked as missing.
 	for id, r := range s.replicas {
 		if !r.isAppStream() {
 			continue
@@ -91,21 +95,23 @@ func (s *Store) findAccountReplicas(groups map[string]string) error {
 	return nil
 }
 
-// setGroup gives a replica of an account its Raft group, which a program changes by changing the number of replicas.
+// setGroup sets the Raft group of an application replica, and forgets the old group's log if it has changed. That
+// happens when an application scales the stream. group is "" for a stream with one replica.
 func (r *replica) setGroup(group, raftRoot string) {
 	if group != r.Group {
 		r.Group = group
 		r.forgetLog()
 		r.dropCaches()
 	}
+
 	r.raftDir = ""
 	if group != "" {
 		r.raftDir = filepath.Join(raftRoot, group)
 	}
 }
 
-// forgetLog clears everything in a ledger that depends on the Raft group. The rest stays, because the stream of an
-// account keeps its messages when its group changes.
+// forgetLog clears everything in the ledger that depends on the Raft group. The rest stays, because an application
+// stream keeps its messages when its group changes.
 func (l *ledger) forgetLog() {
 	l.GroupCreated = time.Time{}
 	l.Term = 0
@@ -116,18 +122,18 @@ func (l *ledger) forgetLog() {
 	l.App.StalledSnapshot = 0
 }
 
-// accountReplicas returns the replicas of application accounts that have files. The smallest come first, so that one large stream
-// cannot use up the read budget that all of them share.
-func (s *Store) accountReplicas() (all []*replica) {
+// accountReplicas returns the replicas in application accounts that have files. The smallest come first, so that one
+// large stream can't use up the read budget that they all share.
+func (s *Store) accountReplicas() (replicas []*replica) {
 	for _, r := range s.replicas {
 		if r.isAppStream() && !r.app.isMissing {
-			all = append(all, r)
+			replicas = append(replicas, r)
 		}
 	}
-	slices.SortFunc(all, func(a, b *replica) int {
+	slices.SortFunc(replicas, func(a, b *replica) int {
 		return cmp.Or(cmp.Compare(len(a.Blocks), len(b.Blocks)), strings.Compare(a.id(), b.id()))
 	})
-	return all
+	return replicas
 }
 
 // replicaOf returns the replica with this ID, or nil if the store has none.
@@ -138,10 +144,11 @@ func (s *Store) replicaOf(id string) *replica {
 	return nil
 }
 
-// reportsAccountDamage reports whether damage in application accounts gets notices. That begins at level 10, because nodes of earlier
-// levels know a stream by its name alone. What a crash has left is mended at every level.
+// reportsAccountDamage reports whether corruption in application accounts gets damage notices. That needs storage
+// format level 10, because nodes at earlier levels identify a stream by its name alone. Crash repair happens at every
+// level. The function also saves the highest level that it has seen.
 func (s *Store) reportsAccountDamage(orders Orders) bool {
-	level, _ := strconv.Atoi(s.persistValue("level", "")) // 0 before the first orders
+	level, _ := strconv.Atoi(s.persistValue("level", "" /* read only */)) // 0 before the first orders
 	// Keep the highest level seen: a level never falls, but a service that has just started reports the first level
 	// until it has a quorum.
 	if int(orders.Level) > level {

@@ -8,7 +8,7 @@
 // a stream limit explains it.
 //
 // [Store.Check] runs while the server is stopped, and moves corrupt files aside. It could be wrong, and the other nodes
-// could make the same mistake, so on its own it only takes steps that can be undone:
+// could make the same mistake, so without their agreement it only takes steps that can be undone:
 //
 //   - If only messages are corrupt, Check leaves the Raft log in place. The replica can then vote, but can't become the
 //     leader until it has copied the stream from the current leader.
@@ -18,13 +18,13 @@
 // The Raft term and vote are always kept. Check discards a log or puts files back only on [Orders] from the membership
 // service, which has reports from all nodes. test/upstream verifies the server's behaviour in each case.
 //
-// [Store.Watch] runs while the server is up, and never moves a replica. It writes a [Report] for the membership service,
-// which then transfers leadership, restarts the server to carry out orders, and rewinds consumers that may have skipped a
-// lost message.
+// [Store.Watch] runs while the server is up, and never moves a replica. It writes a [Report] for the membership
+// service, which then transfers leadership, restarts the server to carry out orders, and rewinds consumers that may
+// have skipped a lost message.
 //
-// Each finding leaves a [DamageNotice], with the quarantined files, until an operator has compared
-// the replicas and calls [Store.Clear]. All state is in one directory inside the store, so it is
-// copied or removed together with the store.
+// Each finding leaves a [DamageNotice], with the quarantined files, until an operator has compared the replicas and
+// calls [Store.Clear]. All state is in one directory inside the store, so it is copied or removed together with the
+// store.
 //
 // Unsynced writes that are torn or lost in a crash don't count as corruption. The server replays them from its log, and
 // crash.go repairs the rest. Files in an unknown format (encrypted files, compressed room files, or those from a newer
