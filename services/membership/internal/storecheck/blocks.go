@@ -18,8 +18,8 @@ import (
 // because some may be removed on purpose.
 const maxSamples = 4
 
-// sampleMessage is a message without a TTL that the node has seen on its disk. If it disappears without
-// an explanation, the store is damaged.
+// sampleMessage is a message without a TTL that this node has seen on its disk. If it disappears without an
+// explanation, the store is damaged.
 type sampleMessage struct {
 	Seq     uint64 `json:"seq"`
 	Time    int64  `json:"time"`
@@ -35,25 +35,27 @@ type fileInfo struct {
 	ModTime   int64  `json:"mod_time"`
 }
 
-func (f fileInfo) sameFile(o fileInfo) bool { return f.Inode == o.Inode && f.CreatedAt == o.CreatedAt }
+func (f fileInfo) sameFile(other fileInfo) bool {
+	return f.Inode == other.Inode && f.CreatedAt == other.CreatedAt
+}
 
-// block is what is known about a block file of a stream or of a Raft log.
+// block is what is known about one block file (N.blk) of a stream or a Raft log.
 type block struct {
-	Index int      `json:"index"`
+	Index int      `json:"index"` // the number in the file's name
 	File  fileInfo `json:"file"`
 
 	Valid    int64  `json:"valid"`           // length in bytes of the valid records at the start of the file
 	Checksum uint64 `json:"checksum"`        // checksum of the last valid record
 	Fault    string `json:"fault,omitempty"` // why the bytes after the valid records are invalid, if there are any
 
-	First         uint64          `json:"first"` // sequence number of its first message; 0 if it has none
-	Last          uint64          `json:"last"`
+	First         uint64          `json:"first"`                // sequence number of its first message; 0 if it has none
+	Last          uint64          `json:"last"`                 // sequence number of its last message
 	HighestSeq    uint64          `json:"highest"`              // highest sequence number, including tombstones and erased messages
-	HasTombstones bool            `json:"tombstones,omitempty"` // the block has records that are not messages
+	HasTombstones bool            `json:"tombstones,omitempty"` // the block has records that aren't messages
 	Commit        uint64          `json:"commit,omitempty"`     // in a Raft log: the highest committed index that the block mentions
 	Samples       []sampleMessage `json:"witnesses,omitempty"`  // in a stream: the sample messages, oldest first
 
-	// Only blocks of application accounts have the next four fields. Such blocks have no Witnesses.
+	// The next four fields are set only in application accounts, whose blocks have no Samples.
 	Compressed bool  `json:"compressed,omitempty"` // Valid then counts decompressed bytes
 	FirstAt    int64 `json:"first_at,omitempty"`   // time of its first message
 	LastAt     int64 `json:"last_at,omitempty"`
@@ -63,9 +65,10 @@ type block struct {
 	Grown bool      `json:"grown,omitempty"` // the file has grown since it was last read from its beginning
 }
 
+// isTorn reports whether the file ends in the middle of a record.
 func (b *block) isTorn() bool { return b.Fault == errTorn.Error() }
 
-// hasMessagesIn reports whether the block may have messages after one sequence number, and up to another.
+// hasMessagesIn reports whether the block may have messages with sequence numbers in (after, upTo].
 func (b *block) hasMessagesIn(after, upTo uint64) bool {
 	return after < upTo && b.Last > after && b.First <= upTo
 }
@@ -80,33 +83,36 @@ type blockReader struct {
 	now          time.Time
 	shouldReread func(*block) bool     // reports whether to read a known block from its beginning
 	visit        func(*block, *record) // is called with each record that is read
-	decompresses bool                  // otherwise a compressed block is errCompressed
+	decompresses bool                  // if false, a compressed block causes errCompressed
 }
 
-// update returns the blocks that exist now, oldest first. It reads only new data. stale lists the
-// known blocks that were deleted or read again from the beginning.
+// update reads the directory's new data, given the previously known blocks, and returns the blocks that exist now,
+// oldest first. stale lists the known blocks that were deleted or read again from the beginning.
 func (r blockReader) update(known []block) (blocks, stale []block, err error) {
 	indexes, err := listBlocks(r.dir)
 	if err != nil {
 		return nil, nil, err
 	}
-	left := blocksByIndex(known)
+
+	// Every known block counts as stale until its earlier contents turn out to be kept.
+	staleByIndex := blocksByIndex(known)
 	for _, index := range indexes {
-		b := left[index]
+		b := staleByIndex[index]
 		b.Index = index
 		continued, err := r.updateBlock(&b)
-		if errors.Is(err, fs.ErrNotExist) {
+		if errors.Is(err, fs.ErrNotExist) { // the server has just deleted the block
 			continue
 		} else if err != nil {
 			return nil, nil, err
 		}
 		blocks = append(blocks, b)
 		if continued {
-			delete(left, index)
+			delete(staleByIndex, index)
 		}
 	}
+
 	for _, b := range known {
-		if _, ok := left[b.Index]; ok {
+		if _, ok := staleByIndex[b.Index]; ok {
 			stale = append(stale, b)
 		}
 	}
@@ -136,40 +142,48 @@ func blocksByIndex(blocks []block) map[int]block {
 }
 
 // updateBlock updates b from its block file, reading only the new records if possible. continued reports whether the
-// earlier contents of b were kept; it is false if the file was read again from the beginning.
+// earlier contents of b were kept, and is false if the file was read again from the beginning. Corruption isn't an
+// error, and is recorded in b.Fault.
 func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	path := filepath.Join(r.dir, b.name())
 	info, err := stat(path)
 	if err != nil {
 		return false, err
 	}
+
 	unchanged := info == b.File
 	hasGrown := info.sameFile(b.File) && info.Size > b.File.Size && !b.Compressed
 	continued = (unchanged || hasGrown) && !r.shouldReread(b)
 	if unchanged && continued {
 		return true, nil
 	}
+
 	f, err := os.Open(path)
 	if err != nil {
 		return false, err
 	}
 	defer func() { _ = f.Close() }()
 	if unchanged {
-		dropCache(f) // or a fault of the disk would stay hidden until the next boot
+		dropCache(f) // otherwise the page cache would hide a disk fault until the next boot
 	}
+
+	// Continue only if the last known record is still in place.
 	if continued && b.Valid > 0 {
 		var sum [checksumLen]byte
 		_, err := f.ReadAt(sum[:], b.Valid-checksumLen)
 		continued = err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
 	}
 	if continued {
-		b.Samples = slices.Clone(b.Samples)
+		b.Samples = slices.Clone(b.Samples) // don't modify the slice in the caller's ledger
 		b.Grown = true
 		b.Fault = ""
 	} else {
 		*b = block{Index: b.Index, Read: r.now}
 	}
+
 	b.File = info
+
+	// A compressed block is read as a whole, and any other from the end of its known valid records.
 	if b.Valid == 0 && isCompressed(f) {
 		if !r.decompresses {
 			return continued, errCompressed
@@ -179,6 +193,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	} else {
 		err = r.readRecords(b, io.NewSectionReader(f, b.Valid, maxFileLen))
 	}
+
 	switch {
 	case errors.Is(err, errTorn), errors.Is(err, errBadRecord):
 		b.Fault = err.Error()
@@ -190,12 +205,13 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	return continued, err
 }
 
-// readRecords adds the records in from to what is known about b.
+// readRecords reads records from the given reader and adds them to b's state, calling r.visit for each message.
 func (r blockReader) readRecords(b *block, from io.Reader) error {
 	return readRecords(from, blockKey(r.name, b.Index), func(rec *record) {
 		b.Valid += rec.size
 		b.Checksum = rec.checksum
 		b.HighestSeq = max(b.HighestSeq, rec.seq)
+
 		if rec.isMessage {
 			b.Last = rec.seq
 			if b.First == 0 {
@@ -216,10 +232,10 @@ const maxFileLen = 1 << 40
 // The block keeps one sample per subject, and at most maxSamples.
 func (b *block) addSample(r *record) {
 	sample := sampleMessage{Seq: r.seq, Time: r.time, Size: r.size}
-	// One of each subject is enough: the older one is the first to be removed on purpose.
+	// Keep one sample per subject, because the older message is the first to be removed on purpose.
 	switch i := slices.IndexFunc(b.Samples, func(other sampleMessage) bool { return other.Subject == string(r.subject) }); {
 	case i >= 0:
-		sample.Subject = b.Samples[i].Subject
+		sample.Subject = b.Samples[i].Subject // reuse the string
 		b.Samples = slices.Delete(b.Samples, i, i+1)
 	case len(b.Samples) == maxSamples:
 		b.Samples = slices.Delete(b.Samples, 0, 1)
@@ -230,7 +246,7 @@ func (b *block) addSample(r *record) {
 	b.Samples = append(b.Samples, sample)
 }
 
-// listDir returns the names in a directory, and none if it does not exist.
+// listDir returns the sorted names in a directory. A missing directory counts as empty.
 func listDir(dir string) ([]string, error) {
 	f, err := os.Open(dir)
 	if err != nil {

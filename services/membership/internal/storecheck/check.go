@@ -9,43 +9,56 @@ import (
 	"time"
 )
 
-// Check looks for damage while the server is stopped, quarantines damaged replicas, and carries out the Orders. It
-// reads everything that has changed since the last check, and spends up to the duration thorough re-reading unchanged
-// files. Of application accounts it reads a bounded amount. It returns the damage notices that it created or changed. The server may be started even if Check fails; Watch
-// then reports the error until a later Check succeeds. It does nothing while the store's disk is missing or was exchanged.
-func (s *Store) Check(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
+// Check looks for corruption while the server is stopped, quarantines corrupt replicas, and carries out the [Orders].
+// It returns the damage notices that it created or changed. It does nothing while the store's disk is missing or has
+// been swapped.
+//
+// Check reads everything that has changed since the last check, except that it limits how much it reads in application
+// accounts. It spends up to rereadTime on re-reading unchanged files.
+//
+// The server may be started even if Check fails. Watch then reports the error until a later Check succeeds.
+func (s *Store) Check(ctx context.Context, rereadTime time.Duration) (changed []DamageNotice, err error) {
 	if s.diskProblem() != nil {
 		return nil, nil
 	}
+
 	if err := s.keepInterestSettings(); err != nil {
 		s.log.Warn("the new store begins without the settings of interest streams", "err", err)
 	}
+
 	unlock, err := s.lock(ctx)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) { // the server has never run
 		return nil, nil
 	}
 	if err == nil {
 		defer unlock()
-		changed, err = s.checkAll(ctx, thorough)
+		changed, err = s.checkAll(ctx, rereadTime)
 	}
+
+	// Leave any failure in a file for Watch to report.
 	if err == nil {
 		return changed, ignoreMissing(os.Remove(s.failurePath()))
 	}
 	if s.mkdir(s.stateDir) == nil {
-		_ = writeFile(s.failurePath(), []byte(firstLine(err)), 0o600, false) // the caller logs it too
+		_ = writeFile(s.failurePath(), []byte(firstLine(err)), 0o600, false /* sync */) // the caller logs it too
 	}
 	return changed, err
 }
 
-func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed []DamageNotice, err error) {
-	thoroughUntil := time.Now().Add(thorough)
+// checkAll does the work of Check once the store is locked. It resyncs suspect replicas if ordered to, and then checks
+// unibus's own streams followed by application streams. An error in one replica doesn't stop the others from being
+// checked.
+func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed []DamageNotice, err error) {
+	rereadUntil := time.Now().Add(rereadTime)
 	if err := s.recordEmptyStart(); err != nil {
 		return nil, err
 	}
+
 	orders := s.readOrders()
 	if !s.mayCheckStopped(ctx, orders) {
-		return nil, nil // Watch reports it, for as long as that server runs
+		return nil, nil // the server's version is unknown, which Watch reports for as long as it runs
 	}
+
 	if err := s.findReplicas(); err != nil {
 		return nil, err
 	}
@@ -53,37 +66,40 @@ func (s *Store) checkAll(ctx context.Context, thorough time.Duration) (changed [
 	if err != nil {
 		return nil, err
 	}
+
 	errs := []error{s.replaceSuspectReplicas(orders.Resync, notices), s.saveSkips(orders.Resync)}
 	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)
 		}
-		before := notices[r.Stream]
-		c := &replicaCheck{
-			Store: s, replica: r, notice: before, order: orders.orderFor(r.Stream, before),
-			shouldReread: func(*block) bool { return time.Now().Before(thoroughUntil) },
+
+		oldNotice := notices[r.Stream]
+		check := &replicaCheck{
+			Store: s, replica: r, notice: oldNotice, order: orders.orderFor(r.Stream, oldNotice),
+			shouldReread: func(*block) bool { return time.Now().Before(rereadUntil) },
 		}
-		if err := c.run(); err != nil {
+		if err := check.run(); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", r.Stream, err))
 		}
-		if c.notice.hasNotableChangeFrom(before) {
-			changed = append(changed, c.notice)
+		if check.notice.hasNotableChangeFrom(oldNotice) {
+			changed = append(changed, check.notice)
 		}
 	}
-	inAccounts, err := s.checkAccounts(ctx, orders, notices, time.Now().Add(thorough))
+
+	inAccounts, err := s.checkAccounts(ctx, orders, notices, time.Now().Add(rereadTime))
 	return append(changed, inAccounts...), errors.Join(append(errs, err)...)
 }
 
-// replicaCheck is the work of Check on one replica.
+// replicaCheck is the state of Check for one replica.
 type replicaCheck struct {
 	*Store
 	replica      *replica
-	notice       DamageNotice // the zero value if there is none
-	order        Order
-	shouldReread func(*block) bool
+	notice       DamageNotice      // the zero value if there is none
+	order        Order             // the nodes' instruction for this replica; the zero value if there is none
+	shouldReread func(*block) bool // selects unchanged blocks to read again
 }
 
-// storeNotice saves the notice if it has changed.
+// storeNotice makes n the replica's damage notice, and saves it if it has changed.
 func (c *replicaCheck) storeNotice(n DamageNotice) error {
 	n = c.noticeForGroup(n, c.replica)
 	if n == c.notice {
@@ -93,200 +109,240 @@ func (c *replicaCheck) storeNotice(n DamageNotice) error {
 	return c.saveNotice(n)
 }
 
+// run checks and repairs one of unibus's own replicas, including its consumers.
 func (c *replicaCheck) run() error {
-	if err := c.storeNotice(c.notice); err != nil { // see noticeForGroup
+	if err := c.storeNotice(c.notice); err != nil { // updates the notice if the stream was deleted or recreated
 		return err
 	}
-	// The consumers come first, because their states are moved together with the messages.
+	// Check the consumers first, because their state files are moved aside together with the messages.
 	consumersErr := c.checkReplicaConsumers()
 	return errors.Join(c.checkStream(), consumersErr)
 }
 
-// checkReplicaConsumers checks and repairs the consumers of the replica, and adds their damage to its notice.
+// checkReplicaConsumers checks and repairs the stream's consumers, and adds any damage to the replica's notice.
 func (c *replicaCheck) checkReplicaConsumers() error {
-	found, err := c.checkConsumers(c.replica)
-	if len(found) == 0 {
+	findings, err := c.checkConsumers(c.replica)
+	if len(findings) == 0 {
 		return err
 	}
-	n := addFindings(c.notice, c.replica.id(), found, c.now())
-	n.Created = c.replica.App.Created
-	return errors.Join(err, c.storeNotice(n))
+	notice := addFindings(c.notice, c.replica.id(), findings, c.now())
+	notice.Created = c.replica.App.Created
+	return errors.Join(err, c.storeNotice(notice))
 }
 
-// executeOrder carries out what needs no inspection: an order, or what an earlier check has begun. isDone is false if there is no
-// such thing.
+// executeOrder carries out the nodes' order for this replica if that needs no inspection of its files, or finishes an
+// order that an earlier check began. isDone is false if the caller should go on to inspect the replica.
 func (c *replicaCheck) executeOrder() (isDone bool, err error) {
 	if err := c.storeNotice(c.notice.withConsumersChecked(c.order)); err != nil {
 		return true, err
 	}
+
+	// An interrupted order takes precedence over a new one.
 	if c.notice.PendingAction != "" {
 		c.order = Order{Action: c.notice.PendingAction}
 	}
-	n := c.notice
-	canBeChosen := n.AwaitsReplacement() || n.UsesDamagedFiles() || n.PendingAction != ""
+
+	notice := c.notice
+	canBeSource := notice.AwaitsReplacement() || notice.UsesDamagedFiles() || notice.PendingAction != ""
 	switch action := c.order.Action; {
-	case action == ActionRestore && canBeChosen:
+	case action == ActionRestore && canBeSource:
 		return true, c.restoreAsSource()
-	case n.Held && action == ActionReplace:
+	case notice.Held && action == ActionReplace:
 		return true, c.releaseEmpty()
-	case n.Held && action == ActionRestoreLog:
+	case notice.Held && action == ActionRestoreLog:
 		return true, c.restoreLog()
-	case n.Held:
-		return true, c.setAside(true) // it may have been interrupted
+	// A held replica stays stopped until there is an order. Repeat the move of its files, which may have been
+	// interrupted.
+	case notice.Held:
+		return true, c.setAside(true /* withLog */)
 	}
-	return n.State == StateRestored && !n.Chosen, nil
+
+	// Files that an operator has restored stay in use without being checked.
+	return notice.State == StateRestored && !notice.Chosen, nil
 }
 
+// checkStream checks the messages and Raft files of one of unibus's own replicas while the server is stopped. It
+// carries out any order from the nodes. Otherwise it records and repairs damage, or prepares an intact replica for the
+// server's start.
 func (c *replicaCheck) checkStream() error {
 	if isDone, err := c.executeOrder(); isDone {
 		return err
 	}
-	in, err := c.inspect(c.replica, true, func(b *block) bool { return c.notice.State == StateInUse || c.shouldReread(b) })
+
+	// If damage is already known (StateInUse), read every block again, and go on to the repair even if the inspection
+	// fails.
+	result, err := c.inspect(c.replica, true /* server stopped */, func(b *block) bool {
+		return c.notice.State == StateInUse || c.shouldReread(b)
+	})
 	switch {
 	case err != nil && c.notice.State != StateInUse:
 		return err
-	case c.notice.isAcceptedDamage(in):
+	case c.notice.isAcceptedDamage(result): // the nodes chose this replica despite the damage
 		return nil
-	case len(in.findings) == 0 && c.notice.State != StateInUse:
-		return c.acceptIntact(in)
-	case len(in.findings) > 0:
-		if err := c.storeNotice(c.notice.withFindings(in)); err != nil {
+	case len(result.findings) == 0 && c.notice.State != StateInUse:
+		return c.acceptIntact(result)
+	case len(result.findings) > 0:
+		if err := c.storeNotice(c.notice.withFindings(result)); err != nil {
 			return err
 		}
 	}
-	return c.repair(in, err == nil)
+	return c.repair(result, err == nil /* isInspected */)
 }
 
-// acceptIntact ends the check of a replica without damage.
-func (c *replicaCheck) acceptIntact(in *inspection) error {
-	changed, err := in.repairAfterCrash()
+// acceptIntact finishes the check of a replica in which no damage was found. It repairs what a crash may have left, and
+// saves the inspected state as the replica's ledger (its last verified state).
+func (c *replicaCheck) acceptIntact(result *inspection) error {
+	// If the crash repair changes any blocks, inspect them again so that the ledger matches.
+	changed, err := result.repairAfterCrash()
 	if changed && err == nil {
-		in, err = c.inspect(c.replica, true, func(*block) bool { return false })
+		result, err = c.inspect(c.replica, true /* server stopped */, func(*block) bool { return false })
 	}
 	if err != nil {
 		return err
 	}
-	if c.order.Action == ActionRestore && !in.isComplete {
-		return c.useIncompleteAsSource(in)
+
+	// The nodes may have chosen this replica as the source for a recovery even though its last messages are missing.
+	if c.order.Action == ActionRestore && !result.isComplete {
+		return c.useIncompleteAsSource(result)
 	}
-	n, err := c.upgradeOldNotice(c.notice, in)
+
+	notice, err := c.upgradeOldNotice(c.notice, result)
 	if err != nil {
 		return err
 	}
-	if len(in.findings) > 0 { // the next check finds the damage again
+	if len(result.findings) > 0 { // the second inspection found damage, which the next check will find again
 		return nil
 	}
-	return errors.Join(c.storeNotice(n.withoutObsoleteQuarantine(in)), c.commitInspection(in))
+	return errors.Join(c.storeNotice(notice.withoutObsoleteQuarantine(result)), c.commitInspection(result))
 }
 
-// repair replaces the damaged files of a replica. isInspected is false if the inspection has failed.
-func (c *replicaCheck) repair(in *inspection, isInspected bool) error {
+// repair deals with a corrupt replica while the server is stopped. It fixes small metadata files in place, and moves
+// corrupt messages or a corrupt Raft log aside. Unless the nodes have ordered a replacement, it does so reversibly,
+// apart from a metadata snapshot that would keep the server from starting. isInspected is false if the inspection
+// failed.
+func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 	r := c.replica
-	n := c.notice
-	for _, d := range in.findings {
-		if err := r.repairMetadataFile(d); err != nil {
+	notice := c.notice
+	for _, finding := range result.findings {
+		if err := r.repairMetadataFile(finding); err != nil {
 			return err
 		}
 	}
-	// A log that was damaged but is intact now is kept: the server has replaced that part with a snapshot.
-	// But messages that look intact may still have gaps, which the server has recorded as deletions.
-	isLogDamaged := in.hasDamage(PartLog) || (!isInspected && n.Part == PartLog)
-	areMessagesDamaged := n.Forced || (n.State == StateInUse && n.Part == PartMessages)
+	// A log that was damaged but is intact now is kept, because the server has replaced that part with a snapshot. But
+	// messages that look intact may still have gaps, which the server has recorded as deletions.
+	isLogDamaged := result.hasDamage(PartLog) || (!isInspected && notice.Part == PartLog)
+	areMessagesDamaged := notice.Forced || (notice.State == StateInUse && notice.Part == PartMessages)
 	switch {
 	case !isLogDamaged && !areMessagesDamaged:
-		return c.keepFiles(in)
-	case c.order.Action == ActionReplace && c.order.FoundAt.Equal(n.FoundAt): // a new finding invalidates the order
+		return c.keepFiles(result)
+	case c.order.Action == ActionReplace && c.order.FoundAt.Equal(notice.FoundAt): // a new finding invalidates the order
 		return c.discard()
-	case r.streamDir == "" && errors.Is(in.loadSnapshot(), errBadChecksum):
-		return c.discard() // the server would not start, so no order could ever come
+	// Only the meta group, which lists all streams, has no stream directory.
+	case r.streamDir == "" && errors.Is(result.loadSnapshot(), errBadChecksum):
+		return c.discard() // the server wouldn't start, so no order could ever come
 	case r.streamDir == "":
 		return nil // wait for an order: three empty replicas of the meta group would agree to delete all streams
 	}
-	if !n.AwaitsReplacement() || isLogDamaged {
-		if err := c.recordQuarantinePlan(in, isLogDamaged); err != nil {
+
+	if !notice.AwaitsReplacement() || isLogDamaged {
+		if err := c.recordQuarantinePlan(result, isLogDamaged); err != nil {
 			return err
 		}
 	}
 	return c.setAside(isLogDamaged)
 }
 
-// keepFiles ends the repair of a replica whose messages and log stay.
-func (c *replicaCheck) keepFiles(in *inspection) error {
-	c.replica.ledger = in.nextLedger
+// keepFiles finishes the repair of a replica whose messages and Raft log are intact. It saves the ledger (the last
+// verified state), marks the damage as dealt with, and repairs what a crash may have left.
+func (c *replicaCheck) keepFiles(result *inspection) error {
+	c.replica.ledger = result.nextLedger
 	if err := c.saveLedger(c.replica); err != nil {
 		return err
 	}
-	n := c.notice
-	if n.State == StateInUse {
-		n.State = StateQuarantined
+
+	notice := c.notice
+	if notice.State == StateInUse {
+		notice.State = StateQuarantined
 	}
-	if err := c.storeNotice(n); err != nil {
+	if err := c.storeNotice(notice); err != nil {
 		return err
 	}
-	_, err := in.repairAfterCrash()
+
+	_, err := result.repairAfterCrash()
 	return err
 }
 
-// recordQuarantinePlan notes where the files will be set aside and how complete they are, before any file is moved.
-func (c *replicaCheck) recordQuarantinePlan(in *inspection, withLog bool) (err error) {
-	n := c.notice
-	if !n.AwaitsReplacement() {
-		n.Copy.Snapshot = in.snapshot.index
-		if in.isAppStream() {
-			n.RewoundConsumers = describeSingleReplicaConsumers(in.streamDir)
+// recordQuarantinePlan saves in the damage notice where the replica's files will be moved and how up to date they are.
+// It must be called before any file is moved. withLog means that the Raft log is moved too, which stops (holds) the
+// replica.
+func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (err error) {
+	notice := c.notice
+	if !notice.AwaitsReplacement() { // otherwise keep using the directory from an earlier check
+		notice.Copy.Snapshot = result.snapshot.index
+		if result.isAppStream() {
+			notice.RewoundConsumers = describeSingleReplicaConsumers(result.streamDir)
 		}
-		if n.Copy.Dir, err = c.prepareQuarantineDir(n.Stream, c.replica.movedPaths(withLog)); err != nil {
+		if notice.Copy.Dir, err = c.prepareQuarantineDir(notice.Stream, c.replica.movedPaths(withLog)); err != nil {
 			return err
 		}
 	}
-	n.Held = withLog
+
+	notice.Held = withLog
 	if withLog {
-		n.Copy.Position, _ = in.position() // a log that cannot be read has none
+		notice.Copy.Position, _ = result.position() // an unreadable log has the zero position
 	}
-	return c.storeNotice(n)
+	return c.storeNotice(notice)
 }
 
-// setAside moves damaged files out of the store without an order from the other nodes. Those nodes may have the same
-// verdict about their own files, so the move must be reversible. A replica without messages still votes by its log,
-// and cannot be elected. A replica without a log would vote for anybody, so it is held instead.
+// setAside moves a replica's corrupt messages, and its Raft log if withLog is set, out of the store without an order
+// from the other nodes. The move must be reversible, because those nodes may have reached the same verdict about their
+// own files.
 func (c *replicaCheck) setAside(withLog bool) error {
+	// A hold file shows that an earlier check has already moved everything.
 	if !withLog || !exists(c.replica.holdFile()) {
 		if err := c.quarantine(c.replica, withLog, c.notice.Copy.Dir); err != nil {
 			return err
 		}
 	}
+
+	// A replica without messages still votes according to its log, and can't be elected. One without a log would vote
+	// for anybody, so it is held, meaning that the server doesn't run it.
 	if withLog {
 		if err := c.replica.hold(); err != nil {
 			return err
 		}
 	}
-	n := c.notice
-	n.State = StateQuarantined
-	n.Forced = false
-	return c.storeNotice(n)
+
+	notice := c.notice
+	notice.State = StateQuarantined
+	notice.Forced = false
+	return c.storeNotice(notice)
 }
 
-// discard sets a replica aside together with its log, because the log's snapshot may list the lost messages as deleted.
-// The server then runs an empty replica, whose vote counts only if all three vote.
+// discard moves a replica's messages aside together with its Raft log, because the log's snapshot may list the lost
+// messages as deleted. The server then runs an empty replica, whose vote counts only if all three replicas vote.
 func (c *replicaCheck) discard() error {
-	dir, err := c.prepareQuarantineDir(c.notice.Stream, c.replica.movedPaths(true))
+	dir, err := c.prepareQuarantineDir(c.notice.Stream, c.replica.movedPaths(true /* withLog */))
 	if err != nil {
 		return err
 	}
-	if err := c.quarantine(c.replica, true, dir); err != nil {
+	if err := c.quarantine(c.replica, true /* withLog */, dir); err != nil {
 		return err
 	}
 	return c.releaseEmpty()
 }
 
+// releaseEmpty lets the server run a replica whose files were moved aside, so that it copies the stream from the
+// leader. The quarantined files stay on disk, but are no longer a candidate for recovery.
 func (c *replicaCheck) releaseEmpty() error {
-	n := c.notice
-	n.State = StateQuarantined
-	n.Forced = false
-	n.Copy = QuarantinedCopy{}
-	n.Held = false
+	notice := c.notice
+	notice.State = StateQuarantined
+	notice.Forced = false
+	notice.Copy = QuarantinedCopy{}
+	notice.Held = false
+
 	if err := c.replica.releaseHold(); err != nil {
 		return err
 	}
-	return c.storeNotice(n)
+	return c.storeNotice(notice)
 }

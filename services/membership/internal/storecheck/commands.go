@@ -13,22 +13,25 @@ import (
 	"unibus.internal/internal/storefault"
 )
 
-// This file has what an operator can do to one replica.
+// This file implements the operator's commands for a single replica.
 
 // orderTimeout is how long MarkForQuarantine waits for the other nodes' order.
 const orderTimeout = 12 * time.Second
 
-// MarkForQuarantine makes the next Check quarantine a replica, regardless of its findings. While the server runs, it
-// waits for the order with which that check also replaces the Raft log. The nodes give it only if they can do without
-// this replica.
+// MarkForQuarantine makes the next Check move the named stream's replica aside even if it finds no damage, so that the
+// server copies the stream again. If name is SuspectStreams, it requests a resync of all suspect replicas instead.
+//
+// While the server is running, it waits up to orderTimeout for the nodes to order that the Raft log be replaced too.
+// They do so only if they can do without this replica. A timeout isn't an error.
 func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 	if meansSuspectStreams(name) {
 		return s.requestResync(ctx)
 	}
+
 	var marked DamageNotice
-	err := s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
+	err := s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
 		if r == nil {
-			return nil // the server makes a missing replica when it starts
+			return nil // the server creates a missing replica when it starts
 		}
 		if r.isAppStream() && !s.reportsAccountDamage(s.readOrders()) {
 			return fmt.Errorf("a replica of %s cannot be replaced before level %d of the storage format", name, stream.Level10)
@@ -36,26 +39,32 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		if !r.isRepairable() {
 			return fmt.Errorf("%s has fewer than %d replicas, so this one cannot be replaced", name, stream.Replicas)
 		}
+
 		now := s.now().UTC()
-		if n.State == "" {
-			n = DamageNotice{Stream: name, Part: PartMessages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created}
+		if notice.State == "" {
+			notice = DamageNotice{
+				Stream: name, Part: PartMessages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created,
+			}
 		}
-		if !n.Held {
-			n.State = StateInUse
-			n.Forced = true
-			n.FoundAt = now
-			n.Chosen = false
-			n.Preserved = false
+		if !notice.Held { // a held replica's files are already set aside
+			notice.State = StateInUse
+			notice.Forced = true
+			notice.FoundAt = now
+			notice.Chosen = false
+			notice.Preserved = false
 		}
-		marked = n
-		return s.saveNotice(n)
+		marked = notice
+		return s.saveNotice(notice)
 	})
 	if err != nil || marked.State == "" {
 		return err
 	}
-	if _, checked, _ := ReadReport(s.reportPath); s.now().Sub(checked) > 2*maxInterval { // the check is not running, so no order will come
+
+	// If the background check isn't running, no order will come.
+	if _, checkedAt, _ := ReadReport(s.reportPath); s.now().Sub(checkedAt) > 2*maxInterval {
 		return nil
 	}
+
 	const pollInterval = 100 * time.Millisecond
 	for waited := time.Duration(0); waited < orderTimeout; waited += pollInterval {
 		if s.readOrders().orderFor(name, marked).Action == ActionReplace {
@@ -68,7 +77,8 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 	return nil
 }
 
-// Override lets the nodes that respond recover a stream without waiting for a silent node.
+// Override lets the responding nodes recover the named stream without waiting for an unresponsive node. It fails unless
+// this node's replica has been set aside and is waiting for a replacement.
 func (s *Store) Override(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, _ *replica) error {
 		if !n.AwaitsReplacement() {
@@ -79,16 +89,19 @@ func (s *Store) Override(ctx context.Context, name string) error {
 	})
 }
 
-// Clear removes the notice of a replica and its quarantined files. It fails while the server uses
-// damaged files, and does nothing if there is no notice.
+// Clear deletes the named stream's damage notice and quarantined files, and lets a held replica run again. It fails
+// while the server is using damaged files, and does nothing if there is no notice. If name is SuspectStreams, it clears
+// the warnings about skipped messages instead.
 func (s *Store) Clear(ctx context.Context, name string) error {
 	if meansSuspectStreams(name) {
 		return s.clearSkips(ctx)
 	}
-	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
-		if n.State == StateInUse && r != nil {
+
+	return s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
+		if notice.State == StateInUse && r != nil {
 			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name) // frozen text
 		}
+
 		if r != nil {
 			if err := r.releaseHold(); err != nil {
 				return err
@@ -98,51 +111,58 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 	})
 }
 
-// RestoreQuarantined moves quarantined files back into the store: the files that still wait for a replacement, or else the
-// files that were set aside first. The server must be stopped. The files stay in use until MarkForQuarantine or Clear.
+// RestoreQuarantined moves a stream's quarantined files back into the store. It restores the files that are waiting for
+// a replacement, or else the first ones that were set aside. The server must be stopped. The files stay in use until
+// MarkForQuarantine or Clear is called.
 func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
-	return s.updateNotice(ctx, name, func(n DamageNotice, r *replica) error {
+	return s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
 		dir := firstDir
-		if n.AwaitsReplacement() {
-			dir = n.Copy.Dir
+		if notice.AwaitsReplacement() {
+			dir = notice.Copy.Dir
 		}
 		files, err := listDir(s.quarantineDir(name, dir))
 		if r == nil || len(files) == 0 {
 			return errors.Join(fmt.Errorf("this node has no quarantined files for %s", name), err)
 		}
-		n.State = StateRestored
-		n.Forced = false
-		n.Chosen = false
-		n.Copy = QuarantinedCopy{}
-		n.Held = false
-		if err := s.saveNotice(n); err != nil {
+
+		notice.State = StateRestored
+		notice.Forced = false
+		notice.Chosen = false
+		notice.Copy = QuarantinedCopy{}
+		notice.Held = false
+		if err := s.saveNotice(notice); err != nil {
 			return err
 		}
+
 		withLog := slices.ContainsFunc(files, func(file string) bool { return strings.HasPrefix(file, "raft-") })
 		if err := r.releaseHold(); err != nil {
 			return err
 		}
-		// The log and the messages belong together, so nothing of the present replica may stay beside a part of the old one.
-		present := r.movedPaths(withLog)
-		if err := errors.Join(s.moveAside(name, present, partialDir), s.moveBack(name, present, dir)); err != nil {
+		// The log and the messages belong together, so move all of the current replica aside instead of mixing it with
+		// the old one.
+		currentPaths := r.movedPaths(withLog)
+		if err := errors.Join(s.moveAside(name, currentPaths, partialDir), s.moveBack(name, currentPaths, dir)); err != nil {
 			return err
 		}
+
 		r.forgetFiles(withLog)
 		return errors.Join(s.saveLedger(r), os.Remove(s.quarantineDir(name, dir)))
 	})
 }
 
-// updateNotice locks the store and calls do with a stream's damage notice and replica. The notice is the zero value if
-// there is none, and the replica is nil if the store has none.
-func (s *Store) updateNotice(ctx context.Context, name string, do func(DamageNotice, *replica) error) error {
+// updateNotice locks the store and calls update with the named stream's damage notice and replica. The notice is the
+// zero value if there is none, and the replica is nil if the store has none. update must save any changes itself.
+func (s *Store) updateNotice(ctx context.Context, name string, update func(DamageNotice, *replica) error) error {
 	if !IsValidStreamName(name) && !IsAccountStream(name) {
 		return fmt.Errorf("%q is not the name of a stream", name)
 	}
+
 	unlock, err := s.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
+
 	if err := s.findReplicas(); err != nil {
 		return err
 	}
@@ -150,16 +170,17 @@ func (s *Store) updateNotice(ctx context.Context, name string, do func(DamageNot
 	if err != nil {
 		return err
 	}
+
 	r := s.replicaOf(name)
 	if r == nil || !r.isAppStream() {
-		return do(s.noticeForGroup(notices[name], r), r)
+		return update(s.noticeForGroup(notices[name], r), r)
 	}
-	// A program may have made or scaled the stream since its ledger was saved.
-	in := &inspection{replica: r, now: s.now()}
-	if _, err := in.readAccountConfig(); err != nil {
+	// An application may have recreated or scaled the stream since its ledger was saved.
+	result := &inspection{replica: r, now: s.now()}
+	if _, err := result.readAccountConfig(); err != nil {
 		return err
 	}
-	r.App.Replicas = in.nextLedger.App.Replicas
-	n, _ := s.noticeForStream(notices[name], r)
-	return do(n, r)
+	r.App.Replicas = result.nextLedger.App.Replicas
+	notice, _ := s.noticeForStream(notices[name], r)
+	return update(notice, r)
 }

@@ -10,17 +10,19 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// This file reads compressed blocks: compressedMagic, the original size, an S2 stream, and the checksum of the last record. The
-// server writes and syncs such a block as a whole, so no crash explains a fault in one.
+// This file reads compressed blocks, which consist of compressedMagic, the original size, an S2 stream, and the
+// checksum of the last record. The server writes and syncs such a block as a whole, so a crash can't explain a fault in
+// one.
 
-// compressedMagic begins a compressed block. Compression belongs to each block, whatever the stream's settings say now.
+// compressedMagic begins a compressed block. Each block is compressed or not, regardless of the stream's current
+// settings.
 const compressedMagic = "cmp\x01"
 
-// maxDecompressedLen is larger than any block. It bounds the work for a file that a program has uploaded in a snapshot.
+// maxDecompressedLen is larger than any real block. It limits the work for a file that an application has uploaded in a
+// snapshot.
 const maxDecompressedLen = 128 << 20
 
-// isCompressed reports whether a block file is compressed. A first record of 24 MB can have a length that reads as the magic, so a
-// file with such a length also needs the beginning of an S2 stream.
+// isCompressed reports whether a block file is compressed.
 func isCompressed(f *os.File) bool {
 	const s2Magic = "\xff\x06\x00\x00S2sTwO"
 	head := make([]byte, len(compressedMagic)+binary.MaxVarintLen64+len(s2Magic))
@@ -28,18 +30,25 @@ func isCompressed(f *os.File) bool {
 	if !bytes.HasPrefix(head[:n], []byte(compressedMagic)) {
 		return false
 	}
+
+	// The length field of an uncompressed 24 MB record can look like the magic. If the file is large enough for that,
+	// also require the header of an S2 stream.
 	info, err := f.Stat()
 	canBeRecord := err == nil && info.Size() >= int64(recordLen(head))
 	return !canBeRecord || bytes.Contains(head, []byte(s2Magic))
 }
 
-// decompress returns the records of a compressed block file of this size. A fault of the compression is errBadRecord.
+// decompress returns a reader for the records in a compressed block file of the given size. Corrupt compressed data
+// makes the reader return errBadRecord.
 func decompress(f io.ReaderAt, size int64) io.Reader {
+	// Find where the S2 stream starts, after the magic and a varint with the original size.
 	head := make([]byte, len(compressedMagic)+binary.MaxVarintLen64)
-	n, _ := f.ReadAt(head, 0) // a file that is too short for its header has no valid stream either
+	n, _ := f.ReadAt(head, 0) // a file too short for its header has no valid stream either
 	_, sizeLen := binary.Uvarint(head[min(n, len(compressedMagic)):n])
 	start := int64(len(compressedMagic) + max(sizeLen, 0))
 	end := max(size-checksumLen, start)
+
+	// The last record's checksum is stored uncompressed after the stream.
 	records := s2ErrorMapper{s2.NewReader(io.NewSectionReader(f, start, end-start))}
 	return io.MultiReader(io.LimitReader(records, maxDecompressedLen), io.NewSectionReader(f, end, checksumLen))
 }
@@ -57,7 +66,7 @@ func (s s2ErrorMapper) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// readBlockRecords returns the records of a block file as far as they can be read, decompressed if need be.
+// readBlockRecords returns as much of a block file as can be read, decompressed if necessary.
 func readBlockRecords(path string, b block) []byte {
 	data, _ := os.ReadFile(path) // what cannot be read is lost
 	if b.Compressed {

@@ -8,9 +8,10 @@ import (
 	"time"
 )
 
-// This file reads the formats in which nats-server keeps a consumer: store.go, consumer.go and jetstream_cluster.go.
+// This file parses the formats in which nats-server stores a consumer. See its store.go, consumer.go and
+// jetstream_cluster.go.
 
-// stateFile has the state of a consumer. It has no checksum, and the server reads it only when it starts.
+// stateFile holds the state of a consumer. It has no checksum, and the server reads it only when it starts.
 const stateFile = "o.dat"
 
 const (
@@ -20,46 +21,55 @@ const (
 
 var errBadState = errors.New("it cannot be read")
 
-// seqPair is a message by its two sequence numbers.
+// seqPair identifies a delivered message by its consumer and stream sequence numbers.
 type seqPair struct{ consumer, stream uint64 }
 
-// consumerState is a consumer's position, as its state file and its Raft snapshot have it.
+// consumerState is a consumer's position, as stored in its state file and its Raft snapshot.
 type consumerState struct {
 	ackFloor, delivered seqPair
-	pending             map[uint64]uint64 // consumer sequence of each unacknowledged message
-	redelivered         map[uint64]uint64 // how often each message was delivered again
+	pending             map[uint64]uint64 // by stream sequence: the consumer sequence of each unacknowledged message
+	redelivered         map[uint64]uint64 // by stream sequence: the number of redeliveries
 }
 
+// parseConsumerState decodes a consumer's state file or Raft snapshot. It returns errBadState if the data is malformed.
 func parseConsumerState(data []byte) (consumerState, error) {
 	d := decoder{data: data}
 	if d.u8() != stateMagic || d.u8() != stateVersion {
 		return consumerState{}, errBadState
 	}
-	s := consumerState{pending: map[uint64]uint64{}, redelivered: map[uint64]uint64{}}
-	s.ackFloor = seqPair{consumer: d.uvarint(), stream: d.uvarint()}
-	s.delivered = seqPair{consumer: d.uvarint(), stream: d.uvarint()}
+
+	state := consumerState{pending: map[uint64]uint64{}, redelivered: map[uint64]uint64{}}
+	state.ackFloor = seqPair{consumer: d.uvarint(), stream: d.uvarint()}
+	state.delivered = seqPair{consumer: d.uvarint(), stream: d.uvarint()}
+
+	// The sequence numbers of pending and redelivered messages are stored relative to the ack floor.
 	count := d.uvarint()
 	if count > 0 {
 		d.varint() // base of the times
 	}
 	for ; count > 0 && !d.failed; count-- {
-		seq := s.ackFloor.stream + d.uvarint()
-		s.pending[seq] = s.ackFloor.consumer + d.uvarint()
+		seq := state.ackFloor.stream + d.uvarint()
+		state.pending[seq] = state.ackFloor.consumer + d.uvarint()
 		d.varint() // time
 	}
+
 	for count = d.uvarint(); count > 0 && !d.failed; count-- {
-		seq := s.ackFloor.stream + d.uvarint()
-		s.redelivered[seq] = d.uvarint()
+		seq := state.ackFloor.stream + d.uvarint()
+		state.redelivered[seq] = d.uvarint()
 	}
+
 	if d.failed || len(d.data) > 0 {
 		return consumerState{}, errBadState
 	}
-	return s, nil
+	return state, nil
 }
 
-// encodeStartState returns the state of a consumer that will deliver the messages after a sequence number.
+// encodeStartState returns the encoded state of a new consumer that starts after the given stream sequence number.
 func encodeStartState(after uint64) []byte {
 	data := []byte{stateMagic, stateVersion}
+
+	// The fields are the ack floor and the delivered position (consumer and stream sequence each), then the numbers of
+	// pending and redelivered messages.
 	for _, n := range []uint64{0, after, 0, after, 0, 0} {
 		data = binary.AppendUvarint(data, n)
 	}
@@ -81,7 +91,7 @@ func (s consumerState) oldestPending() (oldest uint64) {
 	return oldest
 }
 
-// consumerConfig is the meta.inf of a consumer.
+// consumerConfig is the settings file (meta.inf) of a consumer.
 type consumerConfig struct {
 	Created       time.Time
 	Durable       string `json:"durable_name"`
@@ -96,18 +106,20 @@ func readConsumerConfig(dir string) (c consumerConfig, err error) {
 
 // consumerHistory summarizes the entries in the Raft log of a consumer.
 type consumerHistory struct {
-	startSeq        uint64 // the first message that the consumer was to look at; 0 if no entry says so
+	startSeq        uint64 // the stream sequence at which the consumer started; 0 if no entry says
 	firstDelivery   uint64 // consumer sequence of the first delivery; 0 if there is none
-	highestSeq      uint64 // the highest message that was delivered or passed over
+	highestSeq      uint64 // the highest stream sequence that was delivered or passed over
 	hasUnknownEntry bool   // an entry could not be understood
 }
 
+// add parses one Raft log record and adds its operations to the history.
 func (h *consumerHistory) add(r *record) {
 	if !eachOperation(r, h.addOperation) {
 		h.hasUnknownEntry = true
 	}
 }
 
+// addOperation adds one operation from a consumer's Raft log to the history. The op codes are those of nats-server.
 func (h *consumerHistory) addOperation(op byte, data []byte) {
 	const (
 		deliveredOp     = 7
@@ -117,25 +129,27 @@ func (h *consumerHistory) addOperation(op byte, data []byte) {
 		removeRequestOp = 13
 		resetOp         = 18
 	)
+
 	d := decoder{data: data}
-	next := uint64(0)
+	position := uint64(0) // the stream sequence that the operation starts from, if it has one
 	switch op {
 	case deliveredOp:
 		delivery := seqPair{consumer: d.uvarint(), stream: d.uvarint()}
 		if h.firstDelivery == 0 {
 			h.firstDelivery = delivery.consumer
 		}
-		next = delivery.stream
+		position = delivery.stream
 		h.highestSeq = max(h.highestSeq, delivery.stream)
 	case skipOp, resetOp:
-		next = max(d.u64(), 1)
-		h.highestSeq = max(h.highestSeq, next-1)
-	case ackOp, addRequestOp, removeRequestOp:
+		position = max(d.u64(), 1)
+		h.highestSeq = max(h.highestSeq, position-1)
+	case ackOp, addRequestOp, removeRequestOp: // these don't move the consumer
 	default:
 		h.hasUnknownEntry = true
 	}
+
 	if h.startSeq == 0 {
-		h.startSeq = next
+		h.startSeq = position
 	}
 	h.hasUnknownEntry = h.hasUnknownEntry || d.failed
 }

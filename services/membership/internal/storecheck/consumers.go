@@ -8,67 +8,76 @@ import (
 	"path/filepath"
 )
 
-// This file checks the consumers of a stream before the server starts. A running server keeps their state in memory,
-// and verifies what it reads from their logs.
+// This file checks a stream's consumers before the server starts. A running server keeps their state in memory, and
+// verifies what it reads from their logs.
 //
-// Consumers need no ledger. A replica that has lost the end of its log can only make a consumer repeat messages. What
-// makes it skip some is a state that is ahead of the truth.
+// Consumers need no ledger. A replica that has lost the end of its log can only make a consumer repeat messages.
+// Skipping is caused by a state that is ahead of the true position.
 
-// consumerCheck is the check of one consumer's replica.
+// consumerCheck is the check of one consumer's local replica.
 type consumerCheck struct {
 	*inspection
 	isAppConsumer    bool
 	name             string
 	stateDir         string // the consumer's directory, inside that of its stream
-	asideDir         string // for its damaged files
-	highestLoggedSeq uint64 // the newest message in its Raft log; 0 if the log does not say
+	asideDir         string // where its damaged files are moved
+	highestLoggedSeq uint64 // the highest stream sequence in its Raft log; 0 if unknown
 }
 
-// checkConsumers checks and repairs the consumers of a stream, and returns the damage that it has found.
-func (s *Store) checkConsumers(r *replica) (found []damage, err error) {
+// checkConsumers checks and repairs the Raft files and state of r's replicated consumers, and returns the damage that
+// it found. It also records how far each consumer has read in r.loggedSeqByConsumer. The server must be stopped.
+func (s *Store) checkConsumers(r *replica) (findings []damage, err error) {
 	var errs []error
 	r.loggedSeqByConsumer = map[string]uint64{}
 	for name, groups := range s.consumerGroups(r) {
 		stateDir := filepath.Join(r.streamDir, "obs", name)
-		config, _ := readConsumerConfig(stateDir) // the server does without this file
+		config, _ := readConsumerConfig(stateDir) // the server can do without this file
 		if len(groups) > 1 || config.Replicas == 1 {
 			continue // a group is left over from another consumer of this name
 		}
-		if r.isAppStream() && (config.Replicas == 2 || !exists(stateDir)) { // it has only two replicas, or is in memory
+		if r.isAppStream() && (config.Replicas == 2 || !exists(stateDir)) { // it has only two replicas, or is stored in memory
 			continue
 		}
-		group := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
-		c := &consumerCheck{
-			inspection:    &inspection{replica: group, now: s.now(), serverStopped: true, shouldReread: rereadAll, allowsLogReset: r.isAppStream()},
-			isAppConsumer: r.isAppStream(), name: name, stateDir: stateDir, asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
+
+		// Reuse the Raft checks for streams, by treating the consumer's group as a replica without messages.
+		raftGroup := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
+		check := &consumerCheck{
+			inspection: &inspection{
+				replica: raftGroup, now: s.now(), serverStopped: true, shouldReread: rereadAll, allowsLogReset: r.isAppStream(),
+			},
+			isAppConsumer: r.isAppStream(), name: name, stateDir: stateDir,
+			asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
 		}
-		if err := errors.Join(c.check(), s.repairConsumer(c)); err != nil {
+		if err := errors.Join(check.check(), s.repairConsumer(check)); err != nil {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
 		}
-		if c.highestLoggedSeq > 0 && !c.hasDamage(PartLog) {
-			r.loggedSeqByConsumer[name] = c.highestLoggedSeq
+
+		if check.highestLoggedSeq > 0 && !check.hasDamage(PartLog) {
+			r.loggedSeqByConsumer[name] = check.highestLoggedSeq
 		}
-		for _, d := range c.findings {
-			if c.isAppConsumer && d.part == PartIndex { // see parseBlockIndex
+		for _, finding := range check.findings {
+			if check.isAppConsumer && finding.part == PartIndex { // a bad index isn't damage, because the server rebuilds it
 				continue
 			}
-			found = append(found, damage{part: PartConsumer, description: fmt.Sprintf("consumer %s: %s", name, d.description)})
+			findings = append(findings, damage{part: PartConsumer, description: fmt.Sprintf("consumer %s: %s", name, finding.description)})
 		}
 	}
-	return found, errors.Join(errs...)
+	return findings, errors.Join(errs...)
 }
 
-// consumerGroups returns the Raft groups of a stream's consumers, by name of the consumer.
+// consumerGroups returns the names of the Raft groups of r's consumers, by consumer name.
 func (s *Store) consumerGroups(r *replica) map[string][]string {
-	out := map[string][]string{}
-	for group, g := range s.groups {
-		if m := g.Metadata; m.Type == "consumer" && m.Stream == r.Stream && m.Account == r.Account {
-			out[m.Consumer] = append(out[m.Consumer], group)
+	groups := map[string][]string{}
+	for group, meta := range s.groups {
+		if m := meta.Metadata; m.Type == "consumer" && m.Stream == r.Stream && m.Account == r.Account {
+			groups[m.Consumer] = append(groups[m.Consumer], group)
 		}
 	}
-	return out
+	return groups
 }
 
+// check inspects the consumer's Raft files for damage, works out from its log how far it has read, and resets its state
+// file to match.
 func (c *consumerCheck) check() error {
 	if exists(filepath.Join(c.raftDir, "meta.key")) {
 		return errEncrypted
@@ -76,99 +85,112 @@ func (c *consumerCheck) check() error {
 	if err := c.checkRaft(); err != nil {
 		return err
 	}
+
 	var history consumerHistory
-	end, err := c.visitLog(history.add)
-	c.Term = end.Term
+	logEnd, err := c.visitLog(history.add)
+	c.Term = logEnd.Term
 	if err != nil {
 		return err
 	}
+
 	if snapshot, _ := parseConsumerState(c.snapshot.state); !history.hasUnknownEntry {
 		c.highestLoggedSeq = max(snapshot.delivered.stream, history.highestSeq)
 	}
 	return c.resetState(history)
 }
 
-// resetState returns the state file to where the Raft log begins. The server then applies the log to it, and so depends
-// only on files with checksums. resetState does this even without a finding, because most corrupt states look valid.
+// resetState rewinds the consumer's state file to where its Raft log begins. The server then replays the log, so the
+// resulting position depends only on files with checksums. For rooms this happens even if nothing looks wrong, because
+// most corrupt states look valid. An application's consumer is reset only if its state is unreadable or ahead of its
+// log.
 func (c *consumerCheck) resetState(history consumerHistory) error {
 	path := filepath.Join(c.stateDir, stateFile)
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // the server begins where the log does
 	}
-	state, parseErr := parseConsumerState(data) // what the disk cannot read is no state either
+
+	state, parseErr := parseConsumerState(data) // a read error leaves no usable state either
 	isReadable := err == nil && parseErr == nil
 	if !isReadable {
 		c.addDamage(PartConsumer, path, "its state cannot be read")
 	}
+
 	baseData := c.baseState(history, state)
 	base, err := parseConsumerState(baseData)
 	switch {
 	case err != nil && isReadable: // the log gives no better state
 		return nil
-	case err != nil:
+	case err != nil: // neither is usable
 		return os.Remove(path)
 	case isReadable && state.equal(base):
 		return nil
 	}
-	reached := max(base.delivered.stream, history.highestSeq)
+
+	loggedSeq := max(base.delivered.stream, history.highestSeq)
 	switch {
-	case !isReadable:
-	case c.isAppConsumer && !state.isAheadOf(reached):
+	case !isReadable: // already reported above
+	case c.isAppConsumer && !state.isAheadOf(loggedSeq):
 		return nil
-	case c.isAppConsumer: // a purge or a feature that rooms lack may have moved the state, so this is not certain to be damage
-	case state.isImpossible(reached):
+	case c.isAppConsumer: // a purge, or a feature that rooms don't use, may have moved the state, so don't report damage
+	case state.isImpossible(loggedSeq):
 		c.addDamage(PartConsumer, path, "its state has reached message %d, and its Raft log only %d",
-			max(state.delivered.stream, state.ackFloor.stream), reached)
+			max(state.delivered.stream, state.ackFloor.stream), loggedSeq)
 	}
-	return writeFile(path, baseData, 0o600, true)
+	return writeFile(path, baseData, 0o600, true /* sync */)
 }
 
-// baseState returns the encoded state from which the Raft log leads to the present one, or nil if there is none.
-func (c *consumerCheck) baseState(history consumerHistory, present consumerState) []byte {
+// baseState returns the encoded consumer state at the point where the Raft log begins, or nil if that can't be
+// determined. current is the content of the state file.
+func (c *consumerCheck) baseState(history consumerHistory, current consumerState) []byte {
 	// A consumer that was restored, or whose logs were all set aside, has delivered more than its log says.
-	hasNeverDelivered := history.firstDelivery == 0 && present.delivered.consumer == 0
-	isWhole := history.firstDelivery == 1 || hasNeverDelivered
+	hasNeverDelivered := history.firstDelivery == 0 && current.delivered.consumer == 0
+	logHasAllDeliveries := history.firstDelivery == 1 || hasNeverDelivered
+
 	switch {
 	case c.hasDamage(PartLog), history.hasUnknownEntry:
 		return nil
 	case c.snapshot.path != "":
 		return c.snapshot.state
-	case history.startSeq > 0 && isWhole:
+	case history.startSeq > 0 && logHasAllDeliveries:
 		return encodeStartState(history.startSeq - 1)
 	}
 	return nil
 }
 
-// isImpossible reports whether no server can have written this state. reached is the newest message in the consumer's log.
-// A leader may write its state before its log, but then each later message is pending, or the ack floor has advanced too.
-func (s consumerState) isImpossible(reached uint64) bool {
-	isFloorAhead := s.ackFloor.stream > max(s.delivered.stream, reached)
-	hasLeapt := s.delivered.stream > max(s.ackFloor.stream, reached) && len(s.pending) == 0
-	return isFloorAhead || hasLeapt
+// isImpossible reports whether no server can have written this state, given the highest stream sequence in the
+// consumer's Raft log. A leader may write its state before its log, but then each later message is pending, or the ack
+// floor has advanced too.
+func (s consumerState) isImpossible(loggedSeq uint64) bool {
+	isFloorAhead := s.ackFloor.stream > max(s.delivered.stream, loggedSeq)
+	hasJumpedAhead := s.delivered.stream > max(s.ackFloor.stream, loggedSeq) && len(s.pending) == 0
+	return isFloorAhead || hasJumpedAhead
 }
 
-// isAheadOf reports whether a consumer with this state would skip messages after reached, the newest message in its log.
-func (s consumerState) isAheadOf(reached uint64) bool {
+// isAheadOf reports whether a consumer with this state would skip messages after loggedSeq, the highest stream sequence
+// in its Raft log. Pending messages don't count as skipped.
+func (s consumerState) isAheadOf(loggedSeq uint64) bool {
 	for seq := range s.pending {
-		reached = max(reached, seq)
+		loggedSeq = max(loggedSeq, seq)
 	}
-	return max(s.delivered.stream, s.ackFloor.stream) > reached
+	return max(s.delivered.stream, s.ackFloor.stream) > loggedSeq
 }
 
-// repairConsumer replaces the damaged Raft files of a consumer. Its state stays when its log is set aside: if all three
-// nodes do that, the consumer goes on from there.
-func (s *Store) repairConsumer(c *consumerCheck) error {
-	for _, d := range c.findings {
-		if err := c.repairMetadataFile(d); err != nil {
+// repairConsumer fixes a consumer's damaged metadata files, and moves its Raft log aside if that is corrupt. The state
+// file stays, so that the consumer can continue from there even if all three nodes discard their logs.
+func (s *Store) repairConsumer(check *consumerCheck) error {
+	for _, finding := range check.findings {
+		if err := check.repairMetadataFile(finding); err != nil {
 			return err
 		}
 	}
-	if !c.hasDamage(PartLog) {
-		return dropMisleadingIndex(c.raftDir, c.nextLedger.Log)
+
+	if !check.hasDamage(PartLog) {
+		return dropMisleadingIndex(check.raftDir, check.nextLedger.Log)
 	}
-	if err := errors.Join(os.RemoveAll(c.asideDir), s.mkdir(c.asideDir)); err != nil {
+
+	if err := errors.Join(os.RemoveAll(check.asideDir), s.mkdir(check.asideDir)); err != nil {
 		return err
 	}
-	return moveAll(c.logPaths(), c.asideDir)
+	return moveAll(check.logPaths(), check.asideDir)
 }

@@ -8,28 +8,35 @@ import (
 	"slices"
 )
 
-// This file keeps a starting nats-server 2.15.3 from destroying a block of a compressed stream, which it would do on every node at once.
+// This file keeps a starting nats-server 2.15.3 from destroying a block of a compressed stream, which it would do on
+// every node at once.
 //
-// The server compresses a block when it begins the next. After a start it no longer knows which blocks are compressed, and cuts or
-// extends such a file as if it were not. And to replay its Raft log after a crash, it cuts the block with the snapshot's last
-// message, and goes on writing there. If that block is the last one, it also starts to compress it.
+// The server compresses a block when it begins the next one. After a restart it no longer knows which blocks are
+// compressed, and truncates or extends such a file as if it weren't. To replay its Raft log after a crash, it truncates
+// the block with the snapshot's last message and continues writing there. If that block is the last one, it also starts
+// to compress it.
 
-// protectCompressed makes sure that no block which the starting server writes to is compressed, or is about to be. It changes no
-// message, and reports whether it has changed a file.
+// protectCompressed works around a nats-server bug that destroys a compressed block if the starting server truncates or
+// appends to it. It makes sure that no such block is compressed, or about to be. It changes no messages, and reports
+// whether it changed a file.
 func (in *inspection) protectCompressed() (changed bool, err error) {
 	tail, err := in.readTail()
 	if err != nil || len(tail) == 0 {
 		return false, err
 	}
+
+	// The server appends to the newest block. To replay its Raft log, it also truncates the block that has the
+	// snapshot's last message.
 	newest, oldest := tail[0], tail[len(tail)-1]
-	written := []block{newest}
-	end := in.snapshot.lastSeq
-	willReplay := in.raftDir != "" && max(highestSeq(tail), in.account.index.lastSeq) > end
-	isCut := willReplay && oldest.First != 0 && oldest.First <= end && end <= oldest.HighestSeq
-	if isCut && oldest.Index != newest.Index {
-		written = append(written, oldest)
+	willBeWritten := []block{newest}
+	snapshotLastSeq := in.snapshot.lastSeq
+	willReplay := in.raftDir != "" && max(highestSeq(tail), in.account.index.lastSeq) > snapshotLastSeq
+	willTruncate := willReplay && oldest.First != 0 && oldest.First <= snapshotLastSeq && snapshotLastSeq <= oldest.HighestSeq
+	if willTruncate && oldest.Index != newest.Index {
+		willBeWritten = append(willBeWritten, oldest)
 	}
-	for _, b := range written {
+
+	for _, b := range willBeWritten {
 		if !b.Compressed || b.Fault != "" {
 			continue
 		}
@@ -38,19 +45,23 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 		}
 		changed = true
 	}
-	compresses := in.account.config.Compression != "" && in.account.config.Compression != "none"
-	if !compresses || !isCut || oldest.Index != newest.Index {
+
+	// If the block to be truncated is also the newest one, the server would compress it at the same time.
+	usesCompression := in.account.config.Compression != "" && in.account.config.Compression != "none"
+	if !usesCompression || !willTruncate || oldest.Index != newest.Index {
 		return changed, nil
 	}
-	// Append a block, which the server compresses instead of the one that it cuts, and then deletes. The block needs a record,
-	// because the server would skip an empty block, and a tombstone would remove a message. So it gets the record of an erased
-	// message, which only repeats the last sequence number.
-	return true, in.appendBlock(func(key string) []byte { return encodeEmptyRecord(key, newest.HighestSeq|erasedBit, newest.LastAt) })
+	// Append a block, which the server compresses instead of the one that it truncates, and then deletes. The block
+	// needs a record, because the server would skip an empty block, and a tombstone would remove a message. So it gets
+	// the record of an erased message, which only repeats the last sequence number.
+	return true, in.appendBlock(func(key string) []byte {
+		return encodeEmptyRecord(key, newest.HighestSeq|erasedBit, newest.LastAt)
+	})
 }
 
-// readTail returns the blocks that have records, newest first, as far back as the one with the snapshot's last
-// message. Without a snapshot, it returns only the newest such block. Blocks without records do not count, because
-// the server deletes them when it starts.
+// readTail returns the stream's last blocks, newest first, back to the one with the Raft snapshot's last message.
+// Without a snapshot, it returns only the newest block. Blocks without records are left out, because the server deletes
+// them when it starts.
 func (in *inspection) readTail() (tail []block, err error) {
 	reader := blockReader{
 		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now, shouldReread: rereadAll, decompresses: true,
@@ -60,6 +71,7 @@ func (in *inspection) readTail() (tail []block, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, index := range slices.Backward(indexes) {
 		b, isRead := in.account.blocks[index]
 		if !isRead {
@@ -71,6 +83,7 @@ func (in *inspection) readTail() (tail []block, err error) {
 		if b.Valid == 0 {
 			continue
 		}
+
 		tail = append(tail, b)
 		if in.snapshot.lastSeq == 0 || (b.First != 0 && b.First <= in.snapshot.lastSeq) {
 			break
@@ -79,7 +92,8 @@ func (in *inspection) readTail() (tail []block, err error) {
 	return tail, nil
 }
 
-// decompressBlock replaces a compressed block by its records. The server reads both forms, whatever the stream's settings.
+// decompressBlock replaces a compressed block file with its uncompressed records. The server reads both forms,
+// regardless of the stream's settings.
 func (in *inspection) decompressBlock(b block) error {
 	path := filepath.Join(in.streamDir, "msgs", b.name())
 	data, err := os.ReadFile(path)
@@ -90,7 +104,8 @@ func (in *inspection) decompressBlock(b block) error {
 	if err != nil {
 		return err
 	}
-	if err := writeFile(path, records, 0o600, true); err != nil {
+
+	if err := writeFile(path, records, 0o600, true /* sync */); err != nil {
 		return err
 	}
 	return syncDir(filepath.Dir(path))

@@ -5,13 +5,14 @@ import (
 	"path/filepath"
 )
 
-// This file keeps a message with its own TTL from staying for ever on a replica that has lost power.
+// This file keeps a message with its own TTL from staying forever on a replica that has lost power.
 //
-// The server lists the messages that are still to expire in thw.db. That file can reach the disk while the tombstone of an expired
-// message does not, and no Raft log repeats an expiry. The message is then back, and the list lacks it.
+// The server lists the messages that are due to expire in thw.db. That file can reach the disk while the tombstone of
+// an expired message doesn't, and expiries aren't in the Raft log. The message is then back, but missing from the list.
 
-// dropStaleExpiries makes the server list the expiries anew if the blocks may have changed since it wrote them. That costs nothing
-// extra: the server writes the list together with its index, and reads all blocks anyway if the index is out of date.
+// dropStaleExpiries deletes the server's list of message expiry times (thw.db) if the blocks may have changed since it
+// was written, so that the server rebuilds it. That costs nothing extra: the server writes the list together with its
+// index, and reads all blocks anyway if the index is out of date.
 func (in *inspection) dropStaleExpiries() error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	expiries := filepath.Join(dir, "thw.db")
@@ -21,12 +22,14 @@ func (in *inspection) dropStaleExpiries() error {
 	return ignoreMissing(os.Remove(expiries))
 }
 
-// matchesNewestBlock reports whether the blocks in dir end as they did when the index was written.
+// matchesNewestBlock reports whether the newest block in dir still has the number and final checksum that the index
+// recorded, meaning that nothing was appended since. It returns false on any error.
 func (index blockIndex) matchesNewestBlock(dir string) bool {
 	numbers, err := listBlocks(dir)
 	if err != nil || len(numbers) == 0 || numbers[len(numbers)-1] != index.newestBlock {
 		return false
 	}
+
 	newest := block{Index: index.newestBlock}
 	f, err := os.Open(filepath.Join(dir, newest.name()))
 	if err != nil {
@@ -37,6 +40,7 @@ func (index blockIndex) matchesNewestBlock(dir string) bool {
 	if err != nil {
 		return false
 	}
+
 	if info.Size() == 0 {
 		return index.lastChecksum == 0
 	}

@@ -5,12 +5,15 @@ import (
 	"path/filepath"
 )
 
-// isHalfDeleted reports whether a replica lacks its Raft files because its stream is deleted. The server removes these files first, and
-// the messages next. If it crashes in between, it removes the messages after its start, when it replays the log of the meta group.
+// isHalfDeleted reports whether a replica's Raft files are missing because the server crashed while deleting the
+// stream. The server removes those files first and the messages second, and finishes the job at its next start by
+// replaying the meta group's log.
 func (s *Store) isHalfDeleted(r *replica) (isDeleted bool) {
 	if r.streamDir == "" || exists(r.raftDir) {
 		return false
 	}
+
+	// Search the meta group's log for the operation that removes this stream's Raft group.
 	const removeStreamOp = 2
 	visitOperation := func(op byte, data []byte) {
 		var assignment struct {
@@ -22,7 +25,7 @@ func (s *Store) isHalfDeleted(r *replica) (isDeleted bool) {
 			isDeleted = true
 		}
 	}
-	_, _, _ = blockReader{ // a log that cannot be read explains nothing
+	_, _, _ = blockReader{ // an unreadable log explains nothing, so ignore errors
 		dir: filepath.Join(s.raftRoot(), MetaGroup, "msgs"), name: MetaGroup, shouldReread: rereadAll,
 		visit: func(_ *block, entry *record) { eachOperation(entry, visitOperation) },
 	}.update(nil)

@@ -7,7 +7,8 @@ import (
 	"unibus.internal/services/membership/internal/storedisk"
 )
 
-// DiskRecords returns the records of the store's disk that belong to a report.
+// DiskRecords returns the directory with the records about the store's disk, for the store whose report is at
+// reportPath.
 func DiskRecords(reportPath string) storedisk.Records {
 	if reportPath == DefaultReportPath {
 		return storedisk.DefaultDir
@@ -15,10 +16,12 @@ func DiskRecords(reportPath string) storedisk.Records {
 	return storedisk.Records(filepath.Join(filepath.Dir(reportPath), "disk"))
 }
 
-// diskProblem is not nil while the files at the store's path may be another store. They are then neither judged nor changed.
+// diskProblem returns non-nil while the store's disk is missing or was swapped. The files at the store's path may then
+// belong to another store, so they must be neither checked nor changed.
 func (s *Store) diskProblem() *storedisk.Refusal { return DiskRecords(s.reportPath).FindLocalBlocker() }
 
-// checkIfDiskUsable is checkAll, unless the store's disk is refused. The watcher then forgets what it knows of the former files.
+// checkIfDiskUsable runs checkAll, unless the store's disk is missing or was swapped. In that case it resets the
+// watcher to forget the former files, and returns an empty report.
 func (w *watcher) checkIfDiskUsable(ctx context.Context) Report {
 	if w.diskProblem() == nil {
 		return w.checkAll(ctx)
@@ -27,11 +30,12 @@ func (w *watcher) checkIfDiskUsable(ctx context.Context) Report {
 	return Report{}
 }
 
-// withDiskProblem replaces a report that may be about another store.
+// withDiskProblem returns r, unless the store's disk is missing or was swapped. r may then be about another store, so
+// it is replaced by a report of the disk problem.
 func (s *Store) withDiskProblem(r Report) Report {
-	refusal := s.diskProblem()
-	if refusal == nil {
+	problem := s.diskProblem()
+	if problem == nil {
 		return r
 	}
-	return Report{Exchange: refusal.Exchange, Problem: "its disk is not mounted, or was exchanged"}
+	return Report{Exchange: problem.Exchange, Problem: "its disk is not mounted, or was exchanged"}
 }

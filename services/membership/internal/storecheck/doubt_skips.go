@@ -6,21 +6,24 @@ import (
 	"time"
 )
 
-// This file remembers which consumers a short replica has led, so that the warning outlasts a restart of the node.
+// This file records the consumers that were led by a replica with missing messages, so that the warning survives a
+// restart of the node.
 
-// MaxSkips is how many consumers a store remembers. The log of the membership service has all.
+// MaxSkips is how many consumers a store remembers. The membership service's log lists all of them.
 const MaxSkips = 50
 
-// Skip says that a consumer has passed messages while a replica that lacked some of them led it.
+// Skip records that a consumer may have skipped messages between First and Last, because it was led by a replica that
+// was missing some of them.
 type Skip struct {
-	Stream   string    `json:"stream"` // its ID
+	Stream   string    `json:"stream"` // the stream's ID
 	Consumer string    `json:"consumer"`
 	First    uint64    `json:"first"`
 	Last     uint64    `json:"last"`
 	FoundAt  time.Time `json:"found"`
 }
 
-// AddSkip returns skips with a new one, or with a wider range for its consumer. It does not modify skips.
+// AddSkip returns a copy of skips that includes skip. If the consumer is already listed, its range is widened. A new
+// consumer is dropped if there are already MaxSkips.
 func AddSkip(skips []Skip, skip Skip) []Skip {
 	skips = slices.Clone(skips)
 	i := slices.IndexFunc(skips, func(s Skip) bool { return s.Stream == skip.Stream && s.Consumer == skip.Consumer })
@@ -35,34 +38,38 @@ func AddSkip(skips []Skip, skip Skip) []Skip {
 	return skips
 }
 
-// SkipsWith returns the remembered skips together with those of others that no operator has cleared.
-func (d *ResyncState) SkipsWith(others []Skip) []Skip {
-	skips := d.Skips
-	for _, skip := range others {
-		if skip.FoundAt.After(d.SkipsClearedAt) {
+// SkipsWith returns the saved skips merged with those in newSkips that were found since an operator last cleared them.
+func (rs *ResyncState) SkipsWith(newSkips []Skip) []Skip {
+	skips := rs.Skips
+	for _, skip := range newSkips {
+		if skip.FoundAt.After(rs.SkipsClearedAt) {
 			skips = AddSkip(skips, skip)
 		}
 	}
 	return skips
 }
 
+// saveSkips adds the order's list of consumers that may have skipped messages to the store's ResyncState. order may be
+// nil.
 func (s *Store) saveSkips(order *ResyncOrder) error {
 	if order == nil {
 		return nil
 	}
-	d := s.readResyncState().OrDefault()
-	skips := d.SkipsWith(order.Skips)
-	if slices.Equal(skips, d.Skips) {
+
+	state := s.readResyncState().OrDefault()
+	skips := state.SkipsWith(order.Skips)
+	if slices.Equal(skips, state.Skips) {
 		return nil
 	}
-	d.Skips = skips
-	return s.saveResyncState(&d)
+
+	state.Skips = skips
+	return s.saveResyncState(&state)
 }
 
-// clearSkips is Clear for SuspectStreams.
+// clearSkips clears the warnings about consumers that may have skipped messages.
 func (s *Store) clearSkips(ctx context.Context) error {
-	return s.updateResyncState(ctx, func(d *ResyncState) {
-		d.Skips = nil
-		d.SkipsClearedAt = s.now().UTC()
+	return s.updateResyncState(ctx, func(state *ResyncState) {
+		state.Skips = nil
+		state.SkipsClearedAt = s.now().UTC()
 	})
 }

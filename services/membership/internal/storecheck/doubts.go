@@ -33,19 +33,19 @@ type ResyncState struct {
 }
 
 // IsEmptyStart reports whether replicas may still lack messages because the store has begun empty. d may be nil.
-func (d *ResyncState) IsEmptyStart() bool { return d != nil && !d.EmptyStartFinished }
+func (rs *ResyncState) IsEmptyStart() bool { return rs != nil && !rs.EmptyStartFinished }
 
 // IsResyncing reports whether the store waits for an order that ends a repair. d may be nil.
-func (d *ResyncState) IsResyncing() bool {
-	return d.IsEmptyStart() || (d != nil && !d.SetAsideAt.IsZero())
+func (rs *ResyncState) IsResyncing() bool {
+	return rs.IsEmptyStart() || (rs != nil && !rs.SetAsideAt.IsZero())
 }
 
 // OrDefault returns a copy of d, or for nil the Doubts of a store that has none.
-func (d *ResyncState) OrDefault() ResyncState {
-	if d == nil {
+func (rs *ResyncState) OrDefault() ResyncState {
+	if rs == nil {
 		return ResyncState{EmptyStartFinished: true}
 	}
-	return *d
+	return *rs
 }
 
 func resyncStatePath(root string) string {
