@@ -22,8 +22,8 @@ func (s *serverClient) keepSubscribers(ctx context.Context, lists sys.Connection
 	}
 
 	var nodes []string
-	for _, l := range lists.Whole {
-		nodes = append(nodes, l.Node)
+	for _, listing := range lists.Whole {
+		nodes = append(nodes, listing.Node)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
