@@ -8,7 +8,7 @@ import (
 )
 
 // Admin administers users, rooms, invites and connections. [Live] implements it directly on the KV records.
-// client.Client implements it through the API, within the rights of its identity.
+// client.Client implements it through the API, within the permissions of its identity.
 //
 // Callers name a user by handle, hex key or nkey. Errors are *bus.Error. NotFound and Conflict are definite.
 // Unavailable means that the current state cannot be determined. Only the API returns Forbidden.

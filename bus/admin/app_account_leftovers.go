@@ -8,92 +8,106 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// AppAccountLeftovers returns what each application account has in the control-plane state, whether or not a server has the
-// account. The result is sorted by account.
+// AppAccountLeftovers returns, for each application account, the grants, tokens, invites and other records that refer
+// to it, whether or not a server has the account. They would be left over if the account were removed. The result is
+// sorted by account.
 func (l *Live) AppAccountLeftovers() []bus.AppAccountLeftovers {
 	state := l.View.State()
-	found := leftoverSet{}
+	leftovers := leftoverSet{}
 	sso, _ := access.SSO(state)
+
+	// Add the groups first, because addUser depends on them.
 	for _, group := range sso.Groups {
-		for _, given := range group.Accounts {
-			found.of(given.Account).Groups = append(found.of(given.Account).Groups, group.Group)
+		for _, granted := range group.Accounts {
+			leftovers.entry(granted.Account).Groups = append(leftovers.entry(granted.Account).Groups, group.Group)
 		}
 	}
+
 	for invite := range access.ReusableInvites(state) {
-		found.addInvite(state, invite)
+		leftovers.addInvite(state, invite)
 	}
 	for _, u := range state.UsersWithLogins() {
-		found.addUser(state, u)
+		leftovers.addUser(state, u)
 	}
 	for _, w := range state.WorkloadLogins() {
 		if w.Ended == "" {
-			found.of(w.Account).Workloads = append(found.of(w.Account).Workloads, w.Name+" of "+string(w.Handle))
+			leftovers.entry(w.Account).Workloads = append(leftovers.entry(w.Account).Workloads, w.Name+" of "+string(w.Handle))
 		}
 	}
-	return found.sorted()
+
+	return leftovers.sorted()
 }
 
-// undeclaredLeftovers returns the leftovers of the accounts that no server in list has.
-func (l *Live) undeclaredLeftovers(list bus.AppAccountList, only bus.AppAccount) []bus.AppAccountLeftovers {
-	return slices.DeleteFunc(l.AppAccountLeftovers(), func(left bus.AppAccountLeftovers) bool {
-		isDeclared := slices.ContainsFunc(list.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == left.Account && a.Declared })
-		return isDeclared || (only != "" && left.Account != only)
+// undeclaredLeftovers returns the records that refer to application accounts which list doesn't show as declared on the
+// servers. If onlyAccount is not empty, it returns just that account's records.
+func (l *Live) undeclaredLeftovers(list bus.AppAccountList, onlyAccount bus.AppAccount) []bus.AppAccountLeftovers {
+	return slices.DeleteFunc(l.AppAccountLeftovers(), func(leftovers bus.AppAccountLeftovers) bool {
+		isDeclared := slices.ContainsFunc(list.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == leftovers.Account && a.Declared })
+		return isDeclared || (onlyAccount != "" && leftovers.Account != onlyAccount)
 	})
 }
 
+// leftoverSet collects the records that refer to each application account.
 type leftoverSet map[bus.AppAccount]*bus.AppAccountLeftovers
 
-func (s leftoverSet) of(account bus.AppAccount) *bus.AppAccountLeftovers {
+// entry returns the leftovers of account, and adds an empty entry if there is none.
+func (s leftoverSet) entry(account bus.AppAccount) *bus.AppAccountLeftovers {
 	if s[account] == nil {
 		s[account] = &bus.AppAccountLeftovers{Account: account}
 	}
 	return s[account]
 }
 
-// addInvite counts an invite as open until it is withdrawn or has expired. An invite that has no uses left, or whose creator
-// has lost their rights, still counts as open, because it may work again later.
+// addInvite adds a reusable invite to the entry of each account that it grants. The invite counts as open until it is
+// withdrawn or has expired, even if it has no uses left or its creator has lost their permissions, because it may work
+// again later.
 func (s leftoverSet) addInvite(state access.State, invite access.ReusableInvite) {
-	for _, given := range invite.Accounts {
-		left := s.of(given.Account)
+	for _, granted := range invite.Accounts {
+		leftovers := s.entry(granted.Account)
 		if invite.Status == bus.InviteOpen && state.Now.Before(invite.ExpiresAt) {
-			left.Invites = append(left.Invites, invite.ID)
+			leftovers.Invites = append(leftovers.Invites, invite.ID)
 		} else {
-			left.EndedInvites = append(left.EndedInvites, invite.ID)
+			leftovers.EndedInvites = append(leftovers.EndedInvites, invite.ID)
 		}
 	}
 }
 
-// addUser adds the grants, login tokens and default account of u to s. The groups must have been added before. A
-// grant that comes from a group is left out, because it ends when the group loses the account.
+// addUser adds u's grants, valid login tokens and default account to the entries of their application accounts. The
+// single sign-on groups must have been added before.
 func (s leftoverSet) addUser(state access.State, u bus.User) {
-	for _, g := range access.GrantInfos(u, state.Now, true) {
-		switch left := s.of(g.Account); {
+	for _, g := range access.GrantInfos(u, state.Now, true /* include ended grants */) {
+		switch leftovers := s.entry(g.Account); {
 		case g.Ended:
-			left.EndedGrants = append(left.EndedGrants, u.Handle)
-		case g.GrantedBy != bus.SSOActor || len(left.Groups) == 0:
-			left.Grants = append(left.Grants, u.Handle)
+			leftovers.EndedGrants = append(leftovers.EndedGrants, u.Handle)
+		case g.GrantedBy != bus.SSOActor || len(leftovers.Groups) == 0: // a group's grant is omitted, because it ends when the group loses the account
+			leftovers.Grants = append(leftovers.Grants, u.Handle)
 		}
 	}
+
 	for _, t := range u.LoginTokens() {
 		if t.Account != "" && u.TokenEnd(t, state.Now) == "" {
-			s.of(t.Account).Tokens = append(s.of(t.Account).Tokens, t.ID)
+			s.entry(t.Account).Tokens = append(s.entry(t.Account).Tokens, t.ID)
 		}
 	}
-	if u.DefaultAccount != "" && u.Status != bus.Revoked { // a revoked user's default account gives no access, and no command can change it
-		s.of(u.DefaultAccount).Defaults = append(s.of(u.DefaultAccount).Defaults, u.Handle)
+
+	// A revoked user's default account gives no access, and no command can change it.
+	if u.DefaultAccount != "" && u.Status != bus.Revoked {
+		s.entry(u.DefaultAccount).Defaults = append(s.entry(u.DefaultAccount).Defaults, u.Handle)
 	}
 }
 
+// sorted returns the entries ordered by account, with each of their lists sorted too.
 func (s leftoverSet) sorted() (all []bus.AppAccountLeftovers) {
-	for _, left := range s {
-		for _, handles := range [][]bus.Handle{left.Grants, left.Defaults, left.EndedGrants} {
+	for _, leftovers := range s {
+		for _, handles := range [][]bus.Handle{leftovers.Grants, leftovers.Defaults, leftovers.EndedGrants} {
 			slices.Sort(handles)
 		}
-		for _, names := range [][]string{left.Tokens, left.Invites, left.Groups, left.EndedInvites, left.Workloads} {
+		for _, names := range [][]string{leftovers.Tokens, leftovers.Invites, leftovers.Groups, leftovers.EndedInvites, leftovers.Workloads} {
 			slices.Sort(names)
 		}
-		all = append(all, *left)
+		all = append(all, *leftovers)
 	}
+
 	slices.SortFunc(all, func(a, b bus.AppAccountLeftovers) int { return cmp.Compare(a.Account, b.Account) })
 	return all
 }

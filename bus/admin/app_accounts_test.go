@@ -9,7 +9,7 @@ import (
 
 // A thousand grants in a second ask the servers four times. Each grant of an account that they lack asks again, and is refused.
 func TestGrantsShareTheCheckOfTheirAccount(t *testing.T) {
-	var declared declaredAccounts
+	var declared declaredAccountCache
 	now := time.Unix(1_000_000, 0)
 	requests := map[bus.AppAccount]int{}
 	for range 1000 {

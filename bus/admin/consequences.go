@@ -12,96 +12,111 @@ import (
 	"unibus.internal/bus/change"
 )
 
-// This file asks bus.ConsequencesOf about the changes that Live makes, for their results and for the audit log.
+// This file uses bus.ConsequencesOf to describe the changes that Live makes, for their results and for the audit log.
 
-// UserAccess returns what a user has now, and the credentials of others that they have made or seen.
+// UserAccess returns a user's current access, and the credentials of others that they have created or seen.
 func (l *Live) UserAccess(ctx context.Context, user string) (bus.UserAccess, error) {
 	state := l.View.State()
 	u, _, err := state.Find(user)
 	if err != nil {
 		return bus.UserAccess{}, err
 	}
-	a := access.UserAccess(state, u)
-	a.Seen = access.SeenBy(state, u.Key)
-	a.Seen.Invites, err = l.Store.InvitesSeenBy(ctx, state, u.Key)
-	return a, err
+
+	userAccess := access.UserAccess(state, u)
+	userAccess.Seen = access.SeenBy(state, u.Key)
+	userAccess.Seen.Invites, err = l.Store.InvitesSeenBy(ctx, state, u.Key)
+	return userAccess, err
 }
 
-// explainedActions lists the actions whose result has bus.Change.Consequences.
-var explainedActions = []string{UserSet, UserSuspend, UserRevoke, UserRotate, AccountGrant, AccountRevoke, TokenRevoke}
+// actionsWithConsequences lists the actions whose result has bus.Change.Consequences.
+var actionsWithConsequences = []string{UserSet, UserSuspend, UserRevoke, UserRotate, AccountGrant, AccountRevoke, TokenRevoke}
 
-// recordChange makes and audits a change like Record. For one of explainedActions it adds the consequences to the result and to the
-// outcome. account is empty unless the change concerns one application account.
+// recordChange calls do to make a change, and writes audit entries before and after it. For one of
+// actionsWithConsequences, it also works out what the user has gained and lost, and adds that to the result and to the
+// second audit entry. account is empty unless the change concerns one application account.
 func (l *Live) recordChange(
 	ctx context.Context, action string, entry bus.AuditEntry, account bus.AppAccount, do func() (change.Result, error),
 ) (bus.Change, error) {
 	return l.record(ctx, action, &entry, func() (bus.Change, error) {
-		was := l.View.State()
+		stateBefore := l.View.State()
 		res, err := do()
-		c, err := l.toChange(res, err)
-		if err != nil || !slices.Contains(explainedActions, action) {
-			return c, err
+		result, err := l.toChange(res, err)
+		if err != nil || !slices.Contains(actionsWithConsequences, action) {
+			return result, err
 		}
-		is := l.View.State()
-		is.Now = was.Now // the wait for a dead node is no part of the change
-		oldUser, newUser, ok := changedRecords(was, is, entry, res)
+
+		// Compare the user's access before and after, at the same instant. Time spent waiting for a dead node isn't
+		// part of the change.
+		stateAfter := l.View.State()
+		stateAfter.Now = stateBefore.Now
+		oldUser, newUser, ok := changedRecords(stateBefore, stateAfter, entry, res)
 		if !ok {
-			return c, nil
+			return result, nil
 		}
-		before, after := access.UserAccess(was, oldUser), access.UserAccess(is, newUser)
-		if l.listsSeen(action, oldUser, newUser, c.Already) {
-			before.Seen = l.seenBy(ctx, was, oldUser.Key, account)
+
+		before, after := access.UserAccess(stateBefore, oldUser), access.UserAccess(stateAfter, newUser)
+		if l.shouldListSeenCredentials(action, oldUser, newUser, result.Already) {
+			before.Seen = l.credentialsSeenBy(ctx, stateBefore, oldUser.Key, account)
 		}
-		if c.Already { // the old key of a repeated rotation is revoked, so the new one would seem to gain everything
+
+		// In a repeated rotation the old key is already revoked, so the new one would seem to gain everything.
+		if result.Already {
 			before.User.Status = after.User.Status
 		}
-		c.Consequences = new(bus.ConsequencesOf(before, after, was.Now))
+
+		result.Consequences = new(bus.ConsequencesOf(before, after, stateBefore.Now))
 		if action == AccountGrant {
-			entry.Detail = describeGrant(after, account, *c.Consequences, was.Now)
+			entry.Detail = describeGrant(after, account, *result.Consequences, stateBefore.Now)
 		}
-		entry.Detail = withEndedLogins(entry.Detail, c.Consequences.Ended)
-		return c, nil
+		entry.Detail = withEndedLogins(entry.Detail, result.Consequences.Ended)
+		return result, nil
 	})
 }
 
-// changedRecords returns the user's record before and after a change. It prefers the records in res, because the states was and
-// is may also differ by another admin's change.
-func changedRecords(was, is access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
+// changedRecords returns the record of the audit entry's user before and after a change. ok is false if they can't be
+// determined.
+func changedRecords(stateBefore, stateAfter access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
+	// Prefer the records in res, because the two states may also differ by another admin's change.
 	if res.NewUser.Handle != "" {
 		return res.OldUser, res.NewUser, true
 	}
+
+	// res has no records after a key rotation, so compare the old key's record with the new key's.
 	k, _ := bus.ParseUserKey(entry.User) // no user has the zero key
-	replaced, _, _ := is.User(k)
-	if replaced.RotatedTo == nil {
+	current, _, _ := stateAfter.User(k)
+	if current.RotatedTo == nil {
 		return oldUser, newUser, false
 	}
-	oldUser, _, _ = was.User(k)
-	newUser, _, ok = is.User(*replaced.RotatedTo)
+	oldUser, _, _ = stateBefore.User(k)
+	newUser, _, ok = stateAfter.User(*current.RotatedTo)
 	return oldUser, newUser, ok
 }
 
-// listsSeen reports whether the result of a change names what the user has made or seen. That list describes other users, so a
-// member who changes their own record does not get it.
-func (l *Live) listsSeen(action string, oldUser, newUser bus.User, already bool) bool {
+// shouldListSeenCredentials reports whether the result of a change should list the credentials of others that the
+// changed user has created or seen. That list describes other users, so a member who changes their own record does not
+// get it. isRepeated says that the change had been made before.
+func (l *Live) shouldListSeenCredentials(action string, oldUser, newUser bus.User, isRepeated bool) bool {
 	switch action {
 	case UserSet:
-		oldEnd, newEnd := access.FixedExpiry(oldUser), access.FixedExpiry(newUser)
-		return already || oldUser.Role != newUser.Role || describeExpiry(oldEnd) != describeExpiry(newEnd)
+		oldExpiry, newExpiry := access.FixedExpiry(oldUser), access.FixedExpiry(newUser)
+		return isRepeated || oldUser.Role != newUser.Role || describeExpiry(oldExpiry) != describeExpiry(newExpiry)
 	case UserRotate:
 		return oldUser.Key != l.caller.Key || oldUser.Role.MayInspect()
 	}
 	return action != AccountGrant && action != TokenRevoke
 }
 
-// seenBy returns what user k has made or seen in state. If account is not empty, it returns only the credentials for that account.
-func (l *Live) seenBy(ctx context.Context, state access.State, k bus.UserKey, account bus.AppAccount) bus.Credentials {
+// credentialsSeenBy returns the credentials whose secrets user k may know, because they created or saw them. If account
+// is not empty, it returns only the credentials that give access to that application account.
+func (l *Live) credentialsSeenBy(ctx context.Context, state access.State, k bus.UserKey, account bus.AppAccount) bus.Credentials {
 	seen := access.SeenBy(state, k)
-	// The change is already made, so an error here must not fail it. After an error only single-use invites are missing.
-	// These end with their creator's rights, and so are never left behind.
+	// The change is already made, so an error here must not fail it. After an error only single-use invites are
+	// missing. These stop working when their creator loses permission, and so are never left behind.
 	seen.Invites, _ = l.Store.InvitesSeenBy(ctx, state, k)
 	if account == "" {
 		return seen
 	}
+
 	return bus.Credentials{
 		Keys: slices.DeleteFunc(seen.Keys, func(info bus.UserInfo) bool {
 			machine, _, _ := state.User(info.SignPub)
@@ -116,33 +131,38 @@ func (l *Live) seenBy(ctx context.Context, state access.State, k bus.UserKey, ac
 	}
 }
 
-// describeGrant returns what the user's grant for an account has become, as in "account shop, full, until TIME; wider".
-func describeGrant(after bus.UserAccess, account bus.AppAccount, c bus.Consequences, now time.Time) string {
+// describeGrant returns the audit detail for a changed grant, as in "account shop, full, until TIME; wider". after is
+// the user's access after the change, and consequences says how it differs from before.
+func describeGrant(after bus.UserAccess, account bus.AppAccount, consequences bus.Consequences, now time.Time) string {
 	words := []string{"account " + string(account), "no access"} // frozen text
-	for _, g := range after.Grants {
-		if g.Account != account {
+	for _, grant := range after.Grants {
+		if grant.Account != account {
 			continue
 		}
-		words[1] = g.String()
-		// The list of terms would name each pattern a second time, so the patterns are taken out of g first.
-		g.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
-		for _, d := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{g}}, now).Grants {
-			words = append(words, d.Added...)
+		words[1] = grant.String()
+		// Comparing the grant with no access yields its other terms, such as the expiry. That list would repeat each
+		// pattern, so the patterns are removed first.
+		grant.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
+		for _, diff := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{grant}}, now).Grants {
+			words = append(words, diff.Added...)
 		}
 	}
+
+	// Say how the grant compares with the previous one. A first grant doesn't count as wider.
 	text := strings.Join(words, ", ")
-	for _, d := range c.Grants {
-		if d.Before != nil && d.Widens {
+	for _, diff := range consequences.Grants {
+		if diff.Before != nil && diff.Widens {
 			text += "; wider"
 		}
-		if d.Narrows {
+		if diff.Narrows {
 			text += "; narrower"
 		}
 	}
 	return text
 }
 
-// withEndedLogins returns the detail of an audit entry with the login tokens and workload logins that the change has ended.
+// withEndedLogins returns the detail of an audit entry with the login tokens and workload logins that the change has
+// invalidated appended.
 func withEndedLogins(detail string, ended bus.Credentials) string {
 	detail = withEndedTokens(detail, ended.Tokens)
 	for _, w := range ended.Workloads {
@@ -151,8 +171,8 @@ func withEndedLogins(detail string, ended bus.Credentials) string {
 	return detail
 }
 
-// withEndedTokens returns the detail of an audit entry with the IDs of the tokens that the change has ended, unless the
-// detail names them already.
+// withEndedTokens returns the detail of an audit entry with the IDs of the tokens that the change has invalidated
+// appended. It skips the IDs that the detail contains already.
 func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 	var ids []string
 	for _, t := range tokens {
@@ -166,16 +186,19 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 	return strings.TrimPrefix(detail+"; ended tokens "+strings.Join(ids, " "), "; ")
 }
 
-// describeExpiredGrants returns the audit detail for the expiry of u's grants for these accounts: what u still has there at now, and
-// which logins the expiry has ended.
+// describeExpiredGrants returns the audit detail for the expiry of u's grants for these application accounts. It says
+// what access u still has there at now, and which login tokens and workload logins the expiry has invalidated.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
 	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text
 	var ended bus.Credentials
+
 	for _, account := range accounts {
 		if g, ok := u.GrantFor(account, now); ok {
 			text += fmt.Sprintf("; now in %s: %s", account, g.AccountRights)
 			continue
 		}
+
+		// No access is left, so the user's logins for this account have stopped working.
 		for _, t := range u.LoginTokens() {
 			if wasValid := t.Ended == "" && (t.ExpiresAt == nil || t.ExpiresAt.After(now)); wasValid && t.Account == account {
 				ended.Tokens = append(ended.Tokens, bus.LoginTokenInfo{ID: t.ID})

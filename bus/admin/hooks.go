@@ -9,7 +9,8 @@ import (
 	"unibus.internal/bus/hook"
 )
 
-// Hooks lists hooks, except revoked ones.
+// Hooks lists the webhooks that q selects, except revoked ones. It returns a bus.NotFound error if q specifies an
+// unknown room.
 func (l *Live) Hooks(_ context.Context, q bus.HookQuery) ([]bus.HookInfo, error) {
 	if q.Room != "" {
 		if _, err := l.roomInfo(q.Room); err != nil {
@@ -33,11 +34,11 @@ func (l *Live) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bu
 
 // RenewHook gives a hook a new secret.
 func (l *Live) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, ttl *time.Duration) (bus.HookCreated, error) {
-	u, err := l.View.State().Hook(id, name)
+	hookUser, err := l.View.State().Hook(id, name)
 	if err != nil {
 		return bus.HookCreated{}, err
 	}
-	return l.recordSecretChange(ctx, HookRenew, id, u.Key, hookAuditDetail(name, u.Hook.Reads),
+	return l.recordSecretChange(ctx, HookRenew, id, hookUser.Key, hookAuditDetail(name, hookUser.Hook.Reads),
 		func() (bus.HookCreated, error) { return l.Store.RenewHook(ctx, id, name, ttl) })
 }
 
@@ -49,7 +50,8 @@ func hookAuditDetail(name bus.HookName, reads bool) string {
 	return "hook " + string(name)
 }
 
-// recordSecretChange makes and audits a change that returns a secret. The secret is never stored or logged.
+// recordSecretChange calls do to create or renew the webhook with the given key in room id, and audits that change. The
+// secret that do returns is never stored or logged.
 func (l *Live) recordSecretChange(
 	ctx context.Context, action string, id bus.RoomID, key bus.UserKey, detail string, do func() (bus.HookCreated, error),
 ) (created bus.HookCreated, err error) {
@@ -61,15 +63,16 @@ func (l *Live) recordSecretChange(
 	return created, err
 }
 
-// RevokeHook revokes a hook permanently.
+// RevokeHook revokes a webhook permanently.
 func (l *Live) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName) (bus.Change, error) {
-	u, err := l.View.State().Hook(id, name)
+	hookUser, err := l.View.State().Hook(id, name)
 	if err != nil {
 		return bus.Change{}, err
 	}
+
 	return l.Change(ctx, HookRevoke, bus.AuditEntry{
-		User: u.Key.NKey(), Room: id,
-		Detail: hookAuditDetail(name, u.Hook.Reads),
+		User: hookUser.Key.NKey(), Room: id,
+		Detail: hookAuditDetail(name, hookUser.Hook.Reads),
 	}, func() (change.Result, error) {
 		return l.Store.RevokeHook(ctx, id, name)
 	})

@@ -34,7 +34,7 @@ type Live struct {
 	caller Caller
 	close  func()
 
-	declared *declaredAccounts // shared by all copies
+	declared *declaredAccountCache // shared by all copies
 }
 
 // Config holds the dependencies of a Live. They must already be running.
@@ -58,9 +58,8 @@ type Config struct {
 	Changed func(c bus.Change, took time.Duration)
 }
 
-// Caller is the user for whom changes are made. The service has authenticated and
-// authorized them. If Check is not nil, it authorizes them again right before every
-// write.
+// Caller is the user for whom changes are made. The service has authenticated and authorized them. If Check is not nil,
+// it authorizes them again right before every write.
 type Caller struct {
 	change.Caller
 	From    string // remote address
@@ -75,7 +74,7 @@ func New(cfg Config) *Live {
 	if cfg.Changed == nil {
 		cfg.Changed = func(bus.Change, time.Duration) {}
 	}
-	l := &Live{Config: cfg, close: func() {}, declared: &declaredAccounts{}}
+	l := &Live{Config: cfg, close: func() {}, declared: &declaredAccountCache{}}
 	return l.As(Caller{Caller: cfg.Store.Caller()})
 }
 
@@ -111,65 +110,74 @@ type OpenOptions struct {
 // but no unibus service. It starts its own View, and returns once the View contains everything that was committed before the
 // call. The Live works until Close, even after ctx is done: an interrupted command still has to confirm its change and record
 // the outcome.
-func Open(ctx context.Context, link OpenOptions) (l *Live, err error) {
+func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 	defer func() {
 		if err != nil {
-			link.Conn.Close()
+			opts.Conn.Close()
 		}
 	}()
+
 	view, err := lease.New(lease.Config{
-		Conn: link.Conn, Service: "unibusctl", Node: Direct,
-		Keep: access.Keep{EncryptionKeys: true, Raw: link.Raw}, Brief: true,
+		Conn: opts.Conn, Service: "unibusctl", Node: Direct,
+		Keep: access.Keep{EncryptionKeys: true, Raw: opts.Raw}, Brief: true,
 	})
 	if err != nil {
 		return nil, err
 	}
-	store, err := change.New(change.Config{View: view, Actor: Direct, OnWait: link.Waiting})
+	store, err := change.New(change.Config{View: view, Actor: Direct, OnWait: opts.Waiting})
 	if err != nil {
 		return nil, err
 	}
-	auditWriter := audit.NewWriter(audit.Config{Conn: link.Conn, Instance: view.Instance(), Now: link.Now})
-	l = New(Config{
-		Conn: link.Conn, View: view, Store: store, Audit: auditWriter, Now: link.Now, Patience: link.Patience,
-		Contents: link.Contents, Unrecorded: link.Unrecorded,
+	auditWriter := audit.NewWriter(audit.Config{Conn: opts.Conn, Instance: view.Instance(), Now: opts.Now})
+	live = New(Config{
+		Conn: opts.Conn, View: view, Store: store, Audit: auditWriter, Now: opts.Now, Patience: opts.Patience,
+		Contents: opts.Contents, Unrecorded: opts.Unrecorded,
 	})
+
+	// Run the View and the audit writer until Close.
 	runCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
 	running.Go(func() { view.Run(runCtx) })
 	running.Go(func() { auditWriter.Run(runCtx) })
-	l.close = func() { stop(); running.Wait(); link.Conn.Close() }
-	barrierCtx, cancel := context.WithDeadline(ctx, link.By)
+	live.close = func() { stop(); running.Wait(); opts.Conn.Close() }
+
+	// Wait for a barrier, a marker that is written to the stream and read back, which shows that the View is complete.
+	barrierCtx, cancel := context.WithDeadline(ctx, opts.By)
 	defer cancel()
-	// The limits are raised while the barrier runs, which repeats its write until a
-	// full stream accepts it.
-	var raising sync.WaitGroup
+	// Raise the limits of full streams while the barrier runs. It repeats its write until a full stream accepts it.
+	var raiseDone sync.WaitGroup
 	var raiseErr error
-	if link.Raised != nil {
-		raising.Go(func() { raiseErr = stream.RaiseLimits(barrierCtx, link.Conn, link.Raised) })
+	if opts.Raised != nil {
+		raiseDone.Go(func() { raiseErr = stream.RaiseLimits(barrierCtx, opts.Conn, opts.Raised) })
 	}
+
+	// If the caller follows the progress, keep waiting past the deadline while records are arriving.
 	loadCtx := barrierCtx
-	if link.Loading != nil {
+	if opts.Loading != nil {
 		var cancel context.CancelFunc
-		loadCtx, cancel = view.WithLoadDeadline(ctx, link.By, func() { link.Loading(view.LoadProgress()) })
+		loadCtx, cancel = view.WithLoadDeadline(ctx, opts.By, func() { opts.Loading(view.LoadProgress()) })
 		defer cancel()
 	}
+
 	err = view.Barrier(loadCtx)
-	raising.Wait()
+	raiseDone.Wait()
+
+	// A rejected attempt to raise the limits explains the failure better than the barrier's error does.
 	if err != nil && bus.CodeOf(raiseErr) == bus.Conflict {
 		err = raiseErr
 	}
 	if err != nil {
-		l.Close()
+		live.Close()
 		return nil, err
 	}
-	return l, nil
+	return live, nil
 }
 
 // Close flushes pending entries to the audit log, and disconnects. It does nothing if the Live comes from New.
 func (l *Live) Close() { l.close() }
 
 // accessRemovingActions lists the actions that only remove access. They proceed even if the audit log accepts no
-// entries. Otherwise an attacker who stops the audit log could prevent every revoke.
+// entries. Otherwise an attacker who stops the audit log could prevent every revocation.
 var accessRemovingActions = []string{
 	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberExpire,
 	InviteWithdraw, HookRevoke, AccountRevoke, AccountExpire, TokenRevoke, WorkloadRevoke, IssuerRemove,
@@ -188,60 +196,68 @@ func (l *Live) Record(
 	return l.record(ctx, action, &entry, do)
 }
 
-// record implements Record. do may replace entry.Detail, so that the outcome entry can describe the result instead of the request.
+// record calls do to make a change, and writes an audit entry before and after the call: see Record. do may replace
+// entry.Detail, so that the outcome entry can describe the result instead of the request.
 func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry, do func() (bus.Change, error)) (bus.Change, error) {
-	e := *entry
-	e.At = l.timestamp()
-	e.Kind = bus.AuditAttempt
-	e.Action = action
-	e.Actor = l.caller.Name
-	e.From = l.caller.From
-	e.Request = l.caller.Request
-	if e.Request == "" {
+	// Log the attempt. The request ID links it to the outcome.
+	logged := *entry
+	logged.At = l.timestamp()
+	logged.Kind = bus.AuditAttempt
+	logged.Action = action
+	logged.Actor = l.caller.Name
+	logged.From = l.caller.From
+	logged.Request = l.caller.Request
+	if logged.Request == "" {
 		var id [8]byte
 		_, _ = rand.Read(id[:]) // never fails
-		e.Request = hex.EncodeToString(id[:])
+		logged.Request = hex.EncodeToString(id[:])
 	}
-	if err := l.recordAttempt(ctx, e); err != nil {
+	if err := l.recordAttempt(ctx, logged); err != nil {
 		return bus.Change{}, err
 	}
-	change, err := do()
+
+	result, err := do()
 	if err != nil {
-		// A caller who is no longer a user learns only that, and not why the change
-		// failed.
+		// A caller who is no longer a user learns only that, and not why the change failed.
 		if callerErr := l.caller.Allowed(l.View); bus.CodeOf(callerErr) == bus.Unauthenticated {
 			err = callerErr
 		}
 	}
-	if change.Ended != nil {
-		e.User = change.Ended.NKey()
+
+	// Log the outcome. If the change revoked another key than the one specified, log that key.
+	if result.Ended != nil {
+		logged.User = result.Ended.NKey()
 	}
-	e.At = l.timestamp()
-	e.Kind = bus.AuditOutcome
-	e.Detail = entry.Detail
-	e.Code = bus.CodeOf(err)
-	e.Revision = change.Revision
-	e.Result = auditResult(change, err)
-	l.Config.Audit.RecordAsync(e)
-	return change, err
+	logged.At = l.timestamp()
+	logged.Kind = bus.AuditOutcome
+	logged.Detail = entry.Detail
+	logged.Code = bus.CodeOf(err)
+	logged.Revision = result.Revision
+	logged.Result = auditResult(result, err)
+	l.Config.Audit.RecordAsync(logged)
+	return result, err
 }
 
-func (l *Live) recordAttempt(ctx context.Context, e bus.AuditEntry) error {
+// recordAttempt writes the audit entry that precedes a change, and waits until it is stored. If that fails, it calls
+// l.Unrecorded, and returns an error that stops the change, unless the change only removes access.
+func (l *Live) recordAttempt(ctx context.Context, entry bus.AuditEntry) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(l.Patience, auditWriteTimeout))
 	defer cancel()
-	err := l.Config.Audit.Record(ctx, e)
+	err := l.Config.Audit.Record(ctx, entry)
 	if err == nil {
 		return nil
 	}
-	proceeds := slices.Contains(accessRemovingActions, e.Action)
-	l.Unrecorded(e, proceeds, err)
+
+	proceeds := slices.Contains(accessRemovingActions, entry.Action)
+	l.Unrecorded(entry, proceeds, err)
 	if proceeds {
 		return nil
 	}
-	refusal := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", err).
+
+	rejection := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", err).
 		WithHint("unibusctl cluster status; if all nodes are healthy: unibusctl doctor")
-	refusal.Err = errors.Join(ErrUnrecorded, err)
-	return refusal
+	rejection.Err = errors.Join(ErrUnrecorded, err)
+	return rejection
 }
 
 // auditResult returns the result of a change for its audit entry.
@@ -259,33 +275,35 @@ func auditResult(c bus.Change, err error) string {
 	return "ok"
 }
 
-// Change calls do, which makes one change through the Store, and audits it like Record. If the change is committed but not
-// confirmed, the error is nil and Verified is false.
+// Change calls do, which makes one change through the Store, and audits it like Record. If the change is committed but
+// not confirmed, the error is nil and Verified is false.
 //
-// If the change concerns a user other than the caller, or removes access, the result's Hooks lists the webhooks through which
-// that user can still post. The result's Remains lists the invites, invitations and rooms that the loss of access or ownership
-// affects, and its Tokens the login tokens that a leaving or former admin has created.
+// If the change concerns a user other than the caller, or removes access, the result's Hooks lists the webhooks through
+// which that user can still post. The result's Remains lists the invites, invitations and rooms that the loss of access
+// or ownership affects, and its Tokens the login tokens that a leaving or former admin has created.
 func (l *Live) Change(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
 ) (bus.Change, error) {
-	k, parseErr := bus.ParseUserKey(entry.User)
-	was, _, known := l.View.State().User(k)
-	c, err := l.recordChange(ctx, action, entry, "", do)
-	if err != nil || parseErr != nil {
-		return c, err
+	userKey, parseErr := bus.ParseUserKey(entry.User)
+	oldUser, _, known := l.View.State().User(userKey)
+	result, err := l.recordChange(ctx, action, entry, "" /* no account */, do)
+	if err != nil || parseErr != nil { // without a user in the entry, there is nothing to add
+		return result, err
 	}
-	if k != l.caller.Key || slices.Contains(accessRemovingActions, action) {
-		c.Hooks = l.View.State().HooksWithKnownSecret(k, entry.Room)
+
+	if userKey != l.caller.Key || slices.Contains(accessRemovingActions, action) {
+		result.Hooks = l.View.State().HooksWithKnownSecret(userKey, entry.Room)
 	}
 	if known {
-		c.Remains = l.Store.AccessLossImpact(ctx, was, entry.Room)
+		result.Remains = l.Store.AccessLossImpact(ctx, oldUser, entry.Room)
 	}
-	if c.Consequences != nil {
-		c.Tokens = c.Consequences.Left.Tokens
+	if result.Consequences != nil {
+		result.Tokens = result.Consequences.Left.Tokens
 	}
-	return c, nil
+	return result, nil
 }
 
+// toChange converts the result of a Store method to its API form, and reports a committed change to l.Changed.
 func (l *Live) toChange(res change.Result, err error) (bus.Change, error) {
 	c, err := change.ToChange(res, err)
 	if err == nil {
@@ -298,6 +316,7 @@ func (l *Live) timestamp() time.Time { return l.Now().UTC().Truncate(time.Millis
 
 // Audit returns one page of the audit log.
 func (l *Live) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error) {
+	// The callback resolves a user in the query to all the keys that they have had.
 	return audit.Read(ctx, l.Conn, q, func(user string) (nkeys []string, err error) {
 		if user == Direct {
 			return []string{Direct}, nil

@@ -147,7 +147,7 @@ func markEndedLogins(oldUser, newUser bus.User, now time.Time) bus.User {
 			tokens[i].Ended = cmp.Or(oldUser.TokenEnd(t, now), newUser.TokenEnd(t, now))
 		}
 	}
-	return withEndedWorkloads(oldUser, newUser.WithLoginTokens(tokens), now)
+	return markEndedWorkloads(oldUser, newUser.WithLoginTokens(tokens), now)
 }
 
 func countValidTokens(u bus.User, now time.Time) (n int) {

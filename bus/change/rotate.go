@@ -134,7 +134,7 @@ func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey
 // successorRecord returns the initial user record for newKey, which replaces oldUser's key in a rotation. It copies all
 // of oldUser, so that fields added in the future carry over unless they are cleared here.
 func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now time.Time) bus.User {
-	next := withEndedWorkloads(oldUser, oldUser, now) // the new key must not revive workload logins that ended under the old key
+	next := markEndedWorkloads(oldUser, oldUser, now) // the new key must not revive workload logins that ended under the old key
 	next.Key = newKey
 	next.CreatedAt = now
 	next.CreatedBy = createdBy

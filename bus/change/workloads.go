@@ -13,30 +13,34 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// SetWorkloadLogin gives machine k a workload login. If the login exists with another rule, the rule is changed only if replace
-// is true, and the connections that the old rule has admitted are closed.
-func (s *Store) SetWorkloadLogin(ctx context.Context, k bus.UserKey, name string, r bus.WorkloadRule, replace bool) (Result, error) {
+// SetWorkloadLogin gives a machine user a workload login, which lets pods or jobs connect as that user with their
+// platform's token. If the login exists with another rule, the rule is changed only if replace is true, and the
+// connections that the old rule has admitted are closed.
+func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name string, rule bus.WorkloadRule, replace bool) (Result, error) {
 	_, err := bus.ParseWorkloadName(name)
-	if err = cmp.Or(err, r.Validate()); err != nil {
+	if err = cmp.Or(err, rule.Validate()); err != nil {
 		return Result{}, err
 	}
-	r.Claims = r.StoredClaims()
-	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
-		old, exists := workloadNamed(u, name)
-		isLive := exists && u.WorkloadEnd(old, state.Now) == ""
-		subject := fmt.Sprintf("workload login %s of %s", name, u.Handle)
+	rule.Claims = rule.StoredClaims()
+
+	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
+		old, exists := workloadNamed(user, name)
+		isActive := exists && user.WorkloadEnd(old, state.Now) == ""
+		description := fmt.Sprintf("workload login %s of %s", name, user.Handle)
+
 		switch {
-		case isLive && old.Equal(r):
-			return loginChange{u, "created " + subject, replace}, nil
-		case isLive && !replace:
-			return loginChange{}, bus.E(bus.Conflict, "%s exists already, with a different rule", subject).
+		case isActive && old.Equal(rule):
+			return loginChange{user, "created " + description, replace /* disconnect */}, nil
+		case isActive && !replace:
+			return loginChange{}, bus.E(bus.Conflict, "%s exists already, with a different rule", description).
 				WithHint("add --replace to change the rule; this closes the login's existing connections")
 		}
-		next, err := withWorkloadLogin(state, s.caller.Name, u, name, r)
-		if isLive {
-			return loginChange{next, "changed " + subject, true}, err
+
+		updated, err := withWorkloadLogin(state, s.caller.Name, user, name, rule)
+		if isActive {
+			return loginChange{updated, "changed " + description, true /* disconnect */}, err
 		}
-		return loginChange{next, "created " + subject, false}, err
+		return loginChange{updated, "created " + description, false /* disconnect */}, err
 	})
 }
 
@@ -48,73 +52,90 @@ func workloadNamed(u bus.User, name string) (bus.WorkloadLogin, bool) {
 	return u.WorkloadLogins()[i], true
 }
 
-// withWorkloadLogin returns u with a new workload login, which replaces any login with that name. by is the admin who gives it.
-func withWorkloadLogin(state access.State, by string, u bus.User, name string, r bus.WorkloadRule) (bus.User, error) {
-	if err := checkNewWorkloadLogin(state, by, u, r); err != nil {
-		return u, err
+// withWorkloadLogin returns user with a new workload login, which replaces any login with that name. A workload login
+// accepts the platform tokens that match rule. creator is the admin who adds it.
+func withWorkloadLogin(state access.State, creator string, user bus.User, name string, rule bus.WorkloadRule) (bus.User, error) {
+	if err := checkNewWorkloadLogin(state, creator, user, rule); err != nil {
+		return user, err
 	}
-	issuer, _ := state.Issuer(r.Issuer)
+
+	issuer, _ := state.Issuer(rule.Issuer)
 	now := *timestampOf(state)
-	w := bus.WorkloadLogin{
-		ID: secrets.NewID(), Name: name, WorkloadRule: r, Audience: issuer.Audience(u.Handle, name), CreatedAt: now, CreatedBy: by,
-		// Older tokens are refused even if the record shows no earlier revoke: it may come from a backup, or may have
-		// dropped the revoked login to make room for a newer one.
+	login := bus.WorkloadLogin{
+		ID: secrets.NewID(), Name: name, WorkloadRule: rule, Audience: issuer.Audience(user.Handle, name), CreatedAt: now, CreatedBy: creator,
+		// Older tokens are rejected even if the record shows no earlier revocation: it may come from a backup, or may
+		// have dropped the revoked login to make room for a newer one.
 		NotBefore: now.Add(-bus.IssuerClockTolerance),
 	}
-	switch old, exists := workloadNamed(withEndedWorkloads(u, u, now), name); {
-	case exists && old.Ended == "": // programs that also match the new rule may keep using their token
-		w.Audience, w.NotBefore = old.Audience, old.NotBefore
+
+	// A login that replaces one with the same name keeps its token audience.
+	switch old, exists := workloadNamed(markEndedWorkloads(user, user, now), name); {
+	case exists && old.Ended == "": // applications that also match the new rule may keep using their token
+		login.Audience, login.NotBefore = old.Audience, old.NotBefore
 	case exists:
-		w.Audience = old.Audience // the pods request this audience, even if their machine has been renamed
-		w.NotBefore = latestIssueTime(old, w.NotBefore)
+		login.Audience = old.Audience                           // the pods request this audience, even if their user has been renamed
+		login.NotBefore = latestIssueTime(old, login.NotBefore) // tokens issued for the ended login stay invalid
 	}
-	if holder, other, isTaken := state.WorkloadByAudience(w.Audience); isTaken && holder.Key != u.Key && holder.WorkloadEnd(other, now) == "" {
-		return u, bus.E(bus.Conflict, "%s already uses the token audience %s: choose another name", holder.Handle, w.Audience)
+
+	if holder, other, isTaken := state.WorkloadByAudience(login.Audience); isTaken && holder.Key != user.Key &&
+		holder.WorkloadEnd(other, now) == "" {
+		return user, bus.E(bus.Conflict, "%s already uses the token audience %s: choose another name", holder.Handle, login.Audience)
 	}
-	logins := slices.DeleteFunc(slices.Clone(u.WorkloadLogins()), func(old bus.WorkloadLogin) bool { return old.Name == name })
+
+	// At the limit, make room by dropping a login that ended so long ago that a new login would reject its tokens
+	// anyway.
+	logins := slices.DeleteFunc(slices.Clone(user.WorkloadLogins()), func(old bus.WorkloadLogin) bool { return old.Name == name })
 	if len(logins) >= bus.MaxWorkloadLogins {
-		fresh := now.Add(-bus.IssuerClockTolerance)
-		i := slices.IndexFunc(logins, func(old bus.WorkloadLogin) bool { return old.Ended != "" && latestIssueTime(old, fresh).Equal(fresh) })
+		defaultNotBefore := now.Add(-bus.IssuerClockTolerance)
+		i := slices.IndexFunc(logins, func(old bus.WorkloadLogin) bool {
+			return old.Ended != "" && latestIssueTime(old, defaultNotBefore).Equal(defaultNotBefore)
+		})
 		if i < 0 {
-			return u, bus.E(bus.Conflict, "%s has %d workload logins, the most a user may have", u.Handle, len(logins)).
-				WithHint("unibusctl workload list --user %s", u.Handle)
+			return user, bus.E(bus.Conflict, "%s has %d workload logins, the most a user may have", user.Handle, len(logins)).
+				WithHint("unibusctl workload list --user %s", user.Handle)
 		}
 		logins = slices.Delete(logins, i, i+1)
 	}
-	logins = append(logins, w)
+
+	logins = append(logins, login)
 	slices.SortFunc(logins, func(a, b bus.WorkloadLogin) int { return cmp.Compare(a.Name, b.Name) })
-	return u.WithWorkloadLogins(logins), nil
+	return user.WithWorkloadLogins(logins), nil
 }
 
-// latestIssueTime returns the latest time of issue that a token from before the end of w can have, if its issuer's
-// clock is ahead. It returns atLeast if that is later, or if w has not ended.
-func latestIssueTime(w bus.WorkloadLogin, atLeast time.Time) time.Time {
-	if w.EndedAt == nil || w.EndedAt.Add(bus.IssuerClockTolerance).Before(atLeast) {
+// latestIssueTime returns the latest issue time that a token from before the end of a workload login can have, allowing
+// for an issuer whose clock is ahead. It returns atLeast if that is later, or if the login has not ended.
+func latestIssueTime(login bus.WorkloadLogin, atLeast time.Time) time.Time {
+	if login.EndedAt == nil || login.EndedAt.Add(bus.IssuerClockTolerance).Before(atLeast) {
 		return atLeast
 	}
-	return w.EndedAt.Add(bus.IssuerClockTolerance)
+	return login.EndedAt.Add(bus.IssuerClockTolerance)
 }
 
-func checkNewWorkloadLogin(state access.State, by string, u bus.User, r bus.WorkloadRule) error {
-	if err := cmp.Or(requireLevel(state, stream.Level10, "workload logins need"), checkUserMutable(u)); err != nil {
+// checkNewWorkloadLogin returns an error if the admin creator can't give user a workload login with this rule. The user
+// must be a machine user with a grant for the rule's account, and the rule's token issuer must be registered.
+func checkNewWorkloadLogin(state access.State, creator string, user bus.User, rule bus.WorkloadRule) error {
+	if err := cmp.Or(requireLevel(state, stream.Level10, "workload logins need"), checkUserMutable(user)); err != nil {
 		return err
 	}
-	issuer, isRegistered := state.Issuer(r.Issuer)
-	_, hasGrant := u.GrantFor(r.Account, state.Now)
+
+	issuer, isRegistered := state.Issuer(rule.Issuer)
+	_, hasGrant := user.GrantFor(rule.Account, state.Now)
 	switch {
-	case !u.Kind().IsMachine():
-		return bus.E(bus.Conflict, "%s is a person, but workload logins are only for machine users", u.Handle).
-			WithHint("if this user is an application, make it a machine user: unibusctl user set %s --machine", u.Handle)
+	case !user.Kind().IsMachine():
+		return bus.E(bus.Conflict, "%s is a person, but workload logins are only for machine users", user.Handle).
+			WithHint("if this user is an application, make it a machine user: unibusctl user set %s --machine", user.Handle)
 	case !isRegistered:
-		return issuerNotFoundError(r.Issuer)
+		return issuerNotFoundError(rule.Issuer)
 	case !hasGrant:
-		return bus.E(bus.Conflict, "%s has no grant for account %s", u.Handle, r.Account).
-			WithHint("unibusctl account grant %s %s", r.Account, u.Handle)
+		return bus.E(bus.Conflict, "%s has no grant for account %s", user.Handle, rule.Account).
+			WithHint("unibusctl account grant %s %s", rule.Account, user.Handle)
 	}
-	return cmp.Or(r.CheckFor(issuer.URL), access.MayDelegate(state, by, access.Delegation{To: u}))
+
+	// The login doesn't expire, so the creator must be able to grant access for as long as the user has it.
+	return cmp.Or(rule.CheckFor(issuer.URL), access.MayDelegate(state, creator, access.Delegation{To: user}))
 }
 
-// RevokeWorkloadLogin ends a workload login of machine k, and closes the connections that it has admitted.
+// RevokeWorkloadLogin revokes a workload login of the machine user k, and closes the connections that it has admitted.
 func (s *Store) RevokeWorkloadLogin(ctx context.Context, k bus.UserKey, name string) (Result, error) {
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
 		logins := slices.Clone(u.WorkloadLogins())
@@ -122,31 +143,33 @@ func (s *Store) RevokeWorkloadLogin(ctx context.Context, k bus.UserKey, name str
 		if i < 0 {
 			return loginChange{}, bus.E(bus.NotFound, "%s has no workload login %.32s", u.Handle, name).WithHint("unibusctl workload list")
 		}
+
 		if logins[i].Ended != bus.TokenRevoked {
 			logins[i].Ended = bus.TokenRevoked
 			logins[i].EndedAt = timestampOf(state)
 		}
-		return loginChange{u.WithWorkloadLogins(logins), fmt.Sprintf("revoked workload login %s of %s", name, u.Handle), true}, nil
+		return loginChange{u.WithWorkloadLogins(logins), fmt.Sprintf("revoked workload login %s of %s", name, u.Handle), true /* disconnect */}, nil
 	})
 }
 
-// withEndedWorkloads is like markEndedLogins, for workload logins.
-func withEndedWorkloads(was, u bus.User, now time.Time) bus.User {
-	logins := slices.Clone(u.WorkloadLogins())
-	for i, w := range logins {
-		_, existed := was.WorkloadLogin(w.ID)
-		if end := cmp.Or(was.WorkloadEnd(w, now), u.WorkloadEnd(w, now)); existed && w.Ended == "" && end != "" {
-			logins[i].Ended = end
+// markEndedWorkloads returns newUser with each workload login marked as ended if it doesn't work under oldUser or
+// newUser, so that no later change makes it work again. The old record counts too, because an expiry writes nothing.
+func markEndedWorkloads(oldUser, newUser bus.User, now time.Time) bus.User {
+	logins := slices.Clone(newUser.WorkloadLogins())
+	for i, login := range logins {
+		_, existed := oldUser.WorkloadLogin(login.ID)
+		if endReason := cmp.Or(oldUser.WorkloadEnd(login, now), newUser.WorkloadEnd(login, now)); existed && login.Ended == "" && endReason != "" {
+			logins[i].Ended = endReason
 			logins[i].EndedAt = truncateTime(&now)
 		}
 	}
-	return u.WithWorkloadLogins(logins)
+	return newUser.WithWorkloadLogins(logins)
 }
 
-// hasLostWorkloadLogin reports whether a workload login has ended between the records was and u.
-func hasLostWorkloadLogin(was, u bus.User, now time.Time) bool {
-	return slices.ContainsFunc(was.WorkloadLogins(), func(old bus.WorkloadLogin) bool {
-		w, exists := u.WorkloadLogin(old.ID)
-		return was.WorkloadEnd(old, now) == "" && (!exists || u.WorkloadEnd(w, now) != "")
+// hasLostWorkloadLogin reports whether a workload login that works under the record oldUser doesn't work under newUser.
+func hasLostWorkloadLogin(oldUser, newUser bus.User, now time.Time) bool {
+	return slices.ContainsFunc(oldUser.WorkloadLogins(), func(old bus.WorkloadLogin) bool {
+		w, exists := newUser.WorkloadLogin(old.ID)
+		return oldUser.WorkloadEnd(old, now) == "" && (!exists || newUser.WorkloadEnd(w, now) != "")
 	})
 }

@@ -15,38 +15,42 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// writeAndConfirm writes one record to the users bucket, and waits until no service uses the previous one any more. Between
-// the write and the wait it calls each function in releases, which should undo the caller's View.Hold calls for other users.
+// writeAndConfirm writes one record to the users bucket, and waits until no service uses the previous one any more. It
+// returns an *Unproven error if the record is stored, but it has to stop waiting. Between the write and the wait it
+// calls each function in releases, which should undo the caller's View.Hold calls for other users.
 func (a *Attempt) writeAndConfirm(
 	ctx context.Context, key string, record any, cond writeCondition, releases ...func(),
 ) (Result, error) {
 	res := Result{started: a.now(), subject: access.ChangeOf(key, 0)}
-	proof := a.proofs.Of(key)
+	proof := a.proofs.Of(key) // starts collecting the services' acknowledgements
 	defer proof.End()
+
 	rev, err := a.write(ctx, stream.Users, key, record, cond)
 	if err != nil {
 		return Result{}, err
 	}
 	res.Revision = rev
-	committed := a.now()
-	if a.unlock != nil { // the next change must see this one, or it would lose the compare-and-set
-		seen, cancel := withWriteTimeout(ctx)
-		_ = a.view.WaitSeen(seen, rev) // the proof waits again, and longer
+	committedAt := a.now()
+
+	// Keep the write lock until the View shows this write, or the next change would lose its compare-and-set.
+	if a.unlock != nil {
+		seenCtx, cancel := withWriteTimeout(ctx)
+		_ = a.view.WaitSeen(seenCtx, rev) // proof.Wait waits for this again, and longer
 		cancel()
 		a.unlockWrites()
 	}
-	// The decision has had its effect. A longer hold would delay our own
-	// acknowledgement of the change. The next decision for this caller gets a new
-	// hold.
+	// The decision has taken effect, so release the holds, which would delay this process's own acknowledgement of the
+	// change. The next decision for this caller gets a new hold.
 	a.releaseCaller()
 	defer a.holdCaller()
 	for _, release := range releases {
 		release()
 	}
-	res.Proven, err = proof.Wait(ctx, rev, committed, a.onWait)
+
+	res.Proven, err = proof.Wait(ctx, rev, committedAt, a.onWait)
 	res.Elapsed = a.now().Sub(res.started)
-	if u := new(lease.Unproven); errors.As(err, &u) {
-		return res, &Unproven{res, u.Waiting}
+	if unconfirmed := new(lease.Unproven); errors.As(err, &unconfirmed) {
+		return res, &Unproven{res, unconfirmed.Waiting}
 	}
 	return res, err
 }
@@ -65,11 +69,12 @@ func (a *Attempt) Put(ctx context.Context, bucket, key string, value []byte) err
 	if err := a.caller.Allowed(a.view); err != nil {
 		return err
 	}
-	m := nats.NewMsg(stream.Subject(bucket, key))
-	m.Data = value
+
+	msg := nats.NewMsg(stream.Subject(bucket, key))
+	msg.Data = value
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	_, err := a.js.PublishMsg(ctx, m, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0))
+	_, err := a.js.PublishMsg(ctx, msg, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0))
 	return err
 }
 
@@ -78,22 +83,25 @@ func (s *Store) Add(ctx context.Context, bucket string, r stream.Record) error {
 	return addRecord(ctx, s, bucket, r, writeCondition{})
 }
 
+// addRecord writes the copied record r unchanged, if cond holds. A record without a value is written as a delete
+// marker. It checks no quota.
 func addRecord(ctx context.Context, s *Store, bucket string, r stream.Record, cond writeCondition) error {
 	a := s.newAttempt()
 	defer a.End()
-	m := nats.NewMsg(stream.Subject(bucket, r.Key))
-	m.Data = r.Value
+
+	msg := nats.NewMsg(stream.Subject(bucket, r.Key))
+	msg.Data = r.Value
 	if r.Value == nil {
-		m.Header.Set("KV-Operation", "DEL")
+		msg.Header.Set("KV-Operation", "DEL")
 	}
-	_, err := a.publish(ctx, bucket, r.Key, m, cond)
+	_, err := a.publish(ctx, bucket, r.Key, msg, cond)
 	return err
 }
 
 // ChargeQuota counts the given number of additional records, with size bytes in total, against the caller's share of bucket.
 // It returns a bus.Forbidden error if that share is exhausted.
 func (a *Attempt) ChargeQuota(bucket string, records, size int) error {
-	return a.chargeQuota(a.caller.Key, bucket, false, records, size)
+	return a.chargeQuota(a.caller.Key, bucket, false /* exempt */, records, size)
 }
 
 // write stores record under key if cond holds, and returns the new revision. It returns a bus.Conflict error if the record has
@@ -104,6 +112,7 @@ func (a *Attempt) write(ctx context.Context, bucket, key string, record any, con
 	if err != nil {
 		return 0, bus.E(bus.Internal, "encode %s: %w", key, err)
 	}
+
 	if err := a.checkSharedBucket(ctx, bucket, record); err != nil {
 		return 0, err
 	}
@@ -111,14 +120,16 @@ func (a *Attempt) write(ctx context.Context, bucket, key string, record any, con
 		len(value)); err != nil {
 		return 0, err
 	}
-	m := nats.NewMsg(stream.Subject(bucket, key))
-	m.Data = value
-	return a.publish(ctx, bucket, key, m, cond)
+
+	msg := nats.NewMsg(stream.Subject(bucket, key))
+	msg.Data = value
+	return a.publish(ctx, bucket, key, msg, cond)
 }
 
-// publish rechecks the caller's permission, and publishes the encoded record m with the compare-and-set condition cond. Unlike
-// write, it checks no quota.
-func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, cond writeCondition) (uint64, error) {
+// publish rechecks the caller's permission, publishes the encoded record msg with the compare-and-set condition cond,
+// and returns its revision. It returns a bus.Conflict error if the condition fails, and bus.Unavailable if the publish
+// fails in any other way. It checks no quota.
+func (a *Attempt) publish(ctx context.Context, bucket, key string, msg *nats.Msg, cond writeCondition) (uint64, error) {
 	opts := []jetstream.PublishOpt{jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0)}
 	if cond.filter == "" {
 		opts = append(opts, jetstream.WithExpectLastSequencePerSubject(cond.revision))
@@ -128,21 +139,25 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, m *nats.Msg, 
 	if cond.dedupID != "" {
 		opts = append(opts, jetstream.WithMsgID(cond.dedupID))
 	}
-	m.Header.Set(lease.WriterHeader, a.view.Instance())
+	msg.Header.Set(lease.WriterHeader, a.view.Instance())
+
 	if err := a.caller.Allowed(a.view); err != nil {
 		return 0, err
 	}
-	wctx, cancel := withWriteTimeout(ctx)
+
+	writeCtx, cancel := withWriteTimeout(ctx)
 	defer cancel()
-	ack, err := a.js.PublishMsg(wctx, m, opts...)
+	ack, err := a.js.PublishMsg(writeCtx, msg, opts...)
 	if err == nil && !ack.Duplicate {
 		return ack.Sequence, nil
 	}
-	if err == nil || stream.IsConflict(err) || stream.IsDuplicateInFlight(err) { // writes are never resent, so a duplicate is another writer's
+
+	// Writes are never resent, so a duplicate message ID means that another writer came first.
+	if err == nil || stream.IsConflict(err) || stream.IsDuplicateInFlight(err) {
 		return 0, bus.E(bus.Conflict, "%s was changed by somebody else at the same moment", key)
 	}
-	var api *jetstream.APIError
-	if errors.As(err, &api) {
+	var apiErr *jetstream.APIError
+	if errors.As(err, &apiErr) {
 		return 0, bus.E(bus.Unavailable, "the cluster refused the write of %s: %w", key, err)
 	}
 	return 0, bus.E(bus.Unavailable, "%s: the write of %s was not confirmed and may or may not be stored: %w",
