@@ -88,10 +88,10 @@ func (s State) isInviteInvalidated(i bus.InviteInfo) bool {
 // Options limits how much access a plan may remove.
 type Options struct {
 	Prune           bool // suspend users and remove members that the file does not name
-	MaxLosingAccess int  // people who may lose all access; 0: at most a tenth, and not the caller
+	MaxLosingAccess int  // how many people may lose all access; 0: at most a tenth, and not the caller
 	PruneQueues     bool // Prune may delete queues that have unfinished jobs
 	PruneInvites    bool // the plan may withdraw reusable invites that have hosts
-	Strict          bool // refuse a file that omits a room, an account or single sign-on, and count more losses: see findLosses
+	Strict          bool // reject a file that omits a room, an account or single sign-on, and count more losses: see findLosses
 	// LostSecrets lists the Step.Secret values of earlier steps whose responses were lost. Those steps may have created an
 	// invite or webhook whose secret nobody knows, so the plan creates a new secret.
 	LostSecrets []string
@@ -152,12 +152,12 @@ type Plan struct {
 	ManualFixes int
 	// Refusal, if set, says why the Steps may be shown but not applied. The Notes have the details.
 	Refusal error
-	// Obstacle, if set, says why the Steps may be shown and checked but not applied, for example because the
-	// caller lacks a right.
+	// Obstacle, if set, says why the Steps may be shown and checked but not applied, for example because the caller
+	// lacks a permission.
 	Obstacle *bus.Error
 	// Warnings are about what the plan does, or leaves, although the file's author may not have meant it.
 	Warnings []string
-	// ResignsCaller is set if the caller is no admin after the Steps, and may be unable to read the state.
+	// ResignsCaller is set if the caller is no longer an admin after the Steps, and so may be unable to read the state.
 	ResignsCaller bool
 	// Incomplete, if set, says what could not be compared. The Steps may be applied.
 	Incomplete error
@@ -174,11 +174,11 @@ type planner struct {
 	State
 	file           File
 	opts           Options
-	users          map[bus.Handle]bus.UserInfo // users by handle; for a reused handle, its current owner
+	users          map[bus.Handle]bus.UserInfo // users by username; for a reused username, its current owner
 	existingUsers  map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
-	handlesByKey   map[bus.UserKey]bus.Handle  // handles of all users, including revoked ones
-	choseOwnHandle map[bus.Handle]bool         // users who have chosen their handle themselves, with any of their keys
-	wasInvited     map[bus.Handle]bool         // users who have joined with an invite for their handle
+	handlesByKey   map[bus.UserKey]bus.Handle  // usernames of all users, including revoked ones
+	choseOwnHandle map[bus.Handle]bool         // users who chose their username themselves, with any of their keys
+	wasInvited     map[bus.Handle]bool         // users who joined with an invite made for their username
 	keptInvites    []bus.InviteInfo            // the open personal invites that the plan doesn't withdraw
 	invitedRooms   hostInvites
 	rooms          map[bus.RoomID]bus.RoomDetail
@@ -186,7 +186,8 @@ type planner struct {
 	noAccess       map[bus.Handle]bool // users without access
 	isAdmin        map[bus.Handle]bool // admins
 	hasExpiry      map[bus.Handle]bool // users whose access expires
-	// invited maps the handle of each open invite to whether the invite is kept (true) or withdrawn by the plan (false).
+	// hasKeptInvite has an entry for the username of each open personal invite. It is true if the plan keeps the
+	// invite, and false if the plan withdraws it.
 	invited         map[bus.Handle]bool
 	steps           []phasedStep
 	losingAccess    []string
@@ -197,7 +198,7 @@ type planner struct {
 	newStreams      int // number of streams that the plan creates
 	manualFixes     int
 	refusal         error
-	entry           []any // see enter
+	entry           []any // the path of the file entry that is being planned
 	checkedAccounts map[bus.AppAccount]bool
 	grantGroups     map[bus.Handle]int // see grantConflictKey
 
@@ -222,6 +223,7 @@ type planner struct {
 	warnings        []string
 }
 
+// phasedStep is a Step together with what the planner needs to order, simulate and check it.
 type phasedStep struct {
 	phase
 	Step
@@ -229,7 +231,7 @@ type phasedStep struct {
 	users []bus.Handle    // whom the step changes
 	edit  func(*holdings) // what it does to each of them
 
-	gives          *rules.Delegation // what it gives, apart from a change of its user's own record
+	gives          *rules.Delegation // what it grants, apart from a change of its user's own record
 	givesToAnybody bool
 	isForbidden    bool
 }
@@ -245,7 +247,7 @@ const (
 	phaseMembers
 	phaseHooks
 	phaseInvites
-	phaseRevokeSelf // the caller needs their rights for all other steps
+	phaseRevokeSelf // the caller needs their permissions for all other steps
 	phaseResign     // the caller needs the admin role for the steps of phaseRevokeSelf
 )
 
@@ -276,27 +278,31 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 	if len(p.problems) > 0 {
 		return Plan{}, bus.E(bus.Invalid, "%w%s", errFileProblem, strings.Join(p.problems, "; "))
 	}
+
 	p.foreseeReplacedInvites()
-	unnamed := p.missingFromFile()
-	p.checkMissingFromFile(unnamed)
-	out := Plan{
+	missing := p.missingFromFile()
+	p.checkMissingFromFile(missing)
+
+	plan := Plan{
 		Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
-		LeftAlone: p.stepsPruneWouldAdd(), Unnamed: unnamed, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
+		LeftAlone: p.stepsPruneWouldAdd(), Unnamed: missing, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
 	}
+
 	if note, failure := s.DescribeUnreadQueues(); note != "" {
-		out.Notes = append(out.Notes, note)
-		out.Incomplete = failure
+		plan.Notes = append(plan.Notes, note)
+		plan.Incomplete = failure
 	}
-	for _, s := range p.steps {
-		s.Stage = int(s.phase)
-		s.Concurrency = s.concurrency()
-		out.ResignsCaller = out.ResignsCaller || s.phase == phaseResign
-		out.Steps = append(out.Steps, s.Step)
+
+	for _, step := range p.steps {
+		step.Stage = int(step.phase)
+		step.Concurrency = step.concurrency()
+		plan.ResignsCaller = plan.ResignsCaller || step.phase == phaseResign
+		plan.Steps = append(plan.Steps, step.Step)
 	}
-	return out, nil
+	return plan, nil
 }
 
-// newPlanner returns a planner that has planned nothing yet.
+// newPlanner returns a planner that has indexed the users and rooms in s, and has planned nothing yet.
 func newPlanner(f File, s State, o Options) *planner {
 	p := &planner{
 		reworded:          map[string]string{},
@@ -326,6 +332,8 @@ func newPlanner(f File, s State, o Options) *planner {
 		keyCreatedAt:      map[bus.UserKey]time.Time{},
 		newDefaults:       map[bus.Handle]bool{},
 	}
+
+	// A revoked user's name can be reused, so prefer the user who isn't revoked.
 	for _, u := range s.Users {
 		p.handlesByKey[u.SignPub] = u.Handle
 		p.keyCreatedAt[u.SignPub] = u.CreatedAt
@@ -336,11 +344,13 @@ func newPlanner(f File, s State, o Options) *planner {
 			}
 		}
 	}
-	for h, u := range p.users {
-		p.noAccess[h] = !s.hasAccess(u)
-		p.isAdmin[h] = u.Role == bus.Admin
-		p.hasExpiry[h] = u.ExpiresAt != nil
+
+	for username, u := range p.users {
+		p.noAccess[username] = !s.hasAccess(u)
+		p.isAdmin[username] = u.Role == bus.Admin
+		p.hasExpiry[username] = u.ExpiresAt != nil
 	}
+
 	for _, r := range s.Rooms {
 		p.rooms[r.Room] = r
 		p.roles[r.Room] = map[bus.Handle]bus.RoomRole{}
@@ -354,32 +364,38 @@ func newPlanner(f File, s State, o Options) *planner {
 	return p
 }
 
-// runPlanner returns a planner that has planned the whole file.
+// runPlanner plans all the steps that bring the cluster from state s to the file f, and checks the result. It returns
+// the planner, which holds the steps and any problems.
 func runPlanner(f File, s State, o Options) *planner {
 	f = f.withGeneratedKeys(s)
 	p := newPlanner(f, s, o)
-	people := p.countPeople()
-	for _, i := range s.Invites {
+	userCount := p.countPeople()
+
+	// Record how each user got their username, and keep or withdraw the open personal invites.
+	for _, invite := range s.Invites {
 		switch {
-		case i.UsedBy == nil:
-		case i.Handle == "":
-			p.choseOwnHandle[p.handlesByKey[*i.UsedBy]] = true
+		case invite.UsedBy == nil: // not used yet
+		case invite.Handle == "":
+			p.choseOwnHandle[p.handlesByKey[*invite.UsedBy]] = true
 		default:
-			p.wasInvited[p.handlesByKey[*i.UsedBy]] = true
+			p.wasInvited[p.handlesByKey[*invite.UsedBy]] = true
 		}
-		if i.Handle != "" && i.Status == bus.InviteOpen && i.ExpiresAt.After(s.Now) {
-			p.planOpenInvite(i)
+		if invite.Handle != "" && invite.Status == bus.InviteOpen && invite.ExpiresAt.After(s.Now) {
+			p.planOpenInvite(invite)
 		}
 	}
+
+	// Plan each section of the file. Later sections depend on the users, rooms and grants of earlier ones.
 	adminsBefore := p.countAdmins()
 	p.planInstallations()
-	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
-		p.enter("users", h)
-		p.planUser(h, f.Users[h])
+	for _, username := range slices.Sorted(maps.Keys(f.Users)) {
+		p.enter("users", username)
+		p.planUser(username, f.Users[username])
 	}
 	if o.Prune {
 		p.pruneUsers()
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(f.Rooms)) {
 		p.enter("rooms", id)
 		p.planRoom(id, f.Rooms[id])
@@ -388,12 +404,15 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.planSSO()
 	p.planAccounts()
 	p.checkDefaultAccounts()
-	for _, h := range slices.Sorted(maps.Keys(f.Users)) {
-		p.enter("users", h)
-		p.planInvite(h, f.Users[h])
+
+	for _, username := range slices.Sorted(maps.Keys(f.Users)) {
+		p.enter("users", username)
+		p.planInvite(username, f.Users[username])
 	}
 	p.planReusableInvites()
 	p.planWorkloads()
+
+	// Order the steps, and check the plan as a whole. These problems don't belong to any one entry.
 	p.enter()
 	p.checkLimits()
 	p.orderSteps(adminsBefore)
@@ -402,40 +421,45 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.findLosses()
 	p.runFileTests()
 	p.warnOfRiskyPermissions()
-	p.checkLockout(people, adminsBefore)
+	p.checkLockout(userCount, adminsBefore)
 	p.checkForbiddenSteps()
+
 	if p.firstDateOnlyExpiry != "" {
 		p.addNote("a date ends access as that day begins, in UTC: for access through %s, write the next day", p.firstDateOnlyExpiry)
 	}
 	return p
 }
 
-// countPeople returns the number of users who have access, without services and the hosts that the file does not name.
+// countPeople returns the number of users who have access. It doesn't count services, or hosts that the file doesn't
+// list.
 func (p *planner) countPeople() (n int) {
-	for h, u := range p.users {
-		_, named := p.file.Users[h]
-		isUnnamedHost := u.Kind().IsHost() && !named
-		if !p.noAccess[h] && !isServiceHandle(h) && !isUnnamedHost {
+	for username, u := range p.users {
+		_, isInFile := p.file.Users[username]
+		isUnnamedHost := u.Kind().IsHost() && !isInFile
+		if !p.noAccess[username] && !isServiceHandle(username) && !isUnnamedHost {
 			n++
 		}
 	}
 	return n
 }
 
-// pruneUsers suspends the active users whom the file does not name.
+// pruneUsers plans to suspend the active users whom the file doesn't list, except those that are managed elsewhere.
 func (p *planner) pruneUsers() {
-	for _, h := range slices.Sorted(maps.Keys(p.users)) {
-		u := p.users[h]
-		if _, named := p.file.Users[h]; !named && u.Status == bus.Active && !isServiceHandle(h) && u.Kind().MayBePruned() {
-			p.planSuspend(h)
+	for _, username := range slices.Sorted(maps.Keys(p.users)) {
+		u := p.users[username]
+		if _, isInFile := p.file.Users[username]; !isInFile && u.Status == bus.Active && !isServiceHandle(username) && u.Kind().MayBePruned() {
+			p.planSuspend(username)
 		}
 	}
 }
 
-// isServiceHandle reports whether a handle is reserved for a service account. Files do not name such users, because
+// isServiceHandle reports whether a username is reserved for a service account. Files do not list such users, because
 // unibus manages them in other ways.
-func isServiceHandle(h bus.Handle) bool { return bus.CheckReservedHandle(h, false) != nil }
+func isServiceHandle(username bus.Handle) bool {
+	return bus.CheckReservedHandle(username, false /* byOps */) != nil
+}
 
+// addProblem records a mistake that makes planning fail, with the position of the current entry in the file.
 func (p *planner) addProblem(format string, args ...any) {
 	var where string
 	if len(p.problems) < maxExplainedProblems {
@@ -444,28 +468,29 @@ func (p *planner) addProblem(format string, args ...any) {
 	p.problems = append(p.problems, where+fmt.Sprintf(format, args...))
 }
 
-// refuse keeps the plan from being applied. Unlike a problem, it lets the steps be shown.
+// rejectPlan keeps the plan from being applied. Unlike addProblem, it lets the steps be shown.
 func (p *planner) refuse(why, hint string) {
 	if p.refusal == nil {
 		p.refusal = bus.E(bus.Invalid, "%w%s", errFileProblem, why).WithHint("%s", bus.ShellLiteral(hint))
 	}
 }
 
-// block keeps --yes from applying the plan. Unlike refuse, it changes no exit code of a run that only shows or checks the plan.
+// blockApply keeps --yes from applying the plan. Unlike rejectPlan, it doesn't change the exit code of a run that only
+// shows or checks the plan.
 func (p *planner) block(why *bus.Error) {
 	if p.obstacle == nil {
 		p.obstacle = why
 	}
 }
 
-// checkLevel records a problem, and returns false, if the cluster is known to be below the level need. what
-// names the feature that needs it.
-func (p *planner) checkLevel(need stream.Level, what string) bool {
-	if p.Level == 0 || p.Level >= need {
+// requireStorageLevel records a problem, and returns false, if the cluster's storage format level is known to be below
+// required. feature says what needs that level.
+func (p *planner) checkLevel(required stream.Level, feature string) bool {
+	if p.Level == 0 || p.Level >= required {
 		return true
 	}
 	p.addProblem("%s needs level %d, and the cluster has level %d (its storage format version). To finish the upgrade, run: unibusctl "+
-		"cluster rollout finish", what, need, p.Level)
+		"cluster rollout finish", feature, required, p.Level)
 	return false
 }
 
@@ -475,32 +500,35 @@ func (p *planner) addNote(format string, args ...any) {
 	p.reworded[note.Released] = note.Reworded
 }
 
-// addDifference notes a difference between the state and the file that must be fixed by hand.
+// addManualFix notes a difference between the cluster and the file that apply can't fix, and that must be fixed
+// manually.
 func (p *planner) addDifference(format string, args ...any) {
 	p.manualFixes++
 	p.addNote(format, args...)
 }
 
-// addStep adds a step that calls do to a phase of the plan. what becomes the step's Description, about its ConflictKey, and
-// confirm its ConfirmCommand.
-func (p *planner) addStep(stepPhase phase, about any, what, confirm string, do func(ctx context.Context, a admin.Admin) (bus.Change, error)) {
-	step := Step{Description: what, ConflictKey: fmt.Sprint(about), Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
+// addStep adds a step that calls do to a phase of the plan. Steps with the same conflictKey don't run concurrently. If
+// the phase takes access away, confirmCommand is what an admin can run should some nodes fail to confirm the change.
+func (p *planner) addStep(stepPhase phase, conflictKey any, description, confirmCommand string, do func(ctx context.Context, a admin.Admin) (bus.Change, error)) {
+	step := Step{Description: description, ConflictKey: fmt.Sprint(conflictKey), Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 		c, err := do(ctx, a)
 		return StepResult{Change: c}, err
 	}}
+
 	if stepPhase.takesAccess() {
 		step.Revokes = true
-		step.ConfirmCommand = confirm
+		step.ConfirmCommand = confirmCommand
 	}
 	if stepPhase >= phaseRevokeSelf {
-		step.ConflictKey = "" // one after the other
+		step.ConflictKey = "" // the steps that remove the caller's own access run one at a time
 	}
+
 	p.steps = append(p.steps, phasedStep{phase: stepPhase, Step: step})
 }
 
 func (p *planner) lastStep() *phasedStep { return &p.steps[len(p.steps)-1] }
 
-// setHeadline gives the last step the words that a terminal shows in place of its released description.
+// setHeadline sets the text that a terminal shows for the last step, in place of the description that pipes get.
 func (p *planner) setHeadline(format string, args ...any) {
 	p.lastStep().Headline = fmt.Sprintf(format, args...)
 }
@@ -522,43 +550,45 @@ func (p *planner) addDetails(lines ...string) {
 	last.Details = append(last.Details, lines...)
 }
 
-// revokePhaseFor returns the phase of a step that removes a right from a user.
-func (p *planner) revokePhaseFor(h bus.Handle) phase {
-	_, exists := p.existingUsers[h]
+// revokePhaseFor returns the phase for a step that takes a permission away from a user.
+func (p *planner) revokePhaseFor(username bus.Handle) phase {
+	_, exists := p.existingUsers[username]
 	switch {
 	case !exists:
 		return phaseRooms // after the step that adds the user
-	case h == p.Caller:
+	case username == p.Caller:
 		return phaseRevokeSelf
 	}
 	return phaseRevoke
 }
 
-// resignPhaseFor is like revokePhaseFor, for a step after which the user is no active admin.
-func (p *planner) resignPhaseFor(h bus.Handle) phase {
-	if ph := p.revokePhaseFor(h); ph != phaseRevokeSelf {
+// resignPhaseFor is like revokePhaseFor, for a step after which the user is no longer an active admin.
+func (p *planner) resignPhaseFor(username bus.Handle) phase {
+	if ph := p.revokePhaseFor(username); ph != phaseRevokeSelf {
 		return ph
 	}
 	return phaseResign
 }
 
 func (p *planner) countAdmins() (n int) {
-	for h, is := range p.isAdmin {
-		if is && !p.noAccess[h] {
+	for username, isAdmin := range p.isAdmin {
+		if isAdmin && !p.noAccess[username] {
 			n++
 		}
 	}
 	return n
 }
 
-// checkLockout records a problem if the plan would leave no admin. It also records one if the caller, or more than a tenth of
-// the users, would lose all access, unless Options.MaxLosingAccess allows that many.
-func (p *planner) checkLockout(people, adminsBefore int) {
+// checkLockout records a problem if the plan would leave no admin, or only admins whose access expires. It also records
+// one if the caller, or more than a tenth of the users, would lose all access, unless Options.MaxLosingAccess allows
+// that many.
+func (p *planner) checkLockout(userCount, adminsBefore int) {
 	if p.countAdmins() == 0 && adminsBefore > 0 {
 		p.addProblem("no admin would be left after applying this file")
 		return
 	}
-	p.checkLossOfAccess(people)
+
+	p.checkLossOfAccess(userCount)
 	if slices.ContainsFunc(p.Users, p.isPermanentAdmin) && len(p.permanentAdmins()) == 0 {
 		p.addProblem("the access of every admin would expire: at least one admin must have no expiry")
 	}
@@ -566,24 +596,28 @@ func (p *planner) checkLockout(people, adminsBefore int) {
 
 // permanentAdmins returns the users who are admins without an expiry after the plan.
 func (p *planner) permanentAdmins() (admins []bus.Handle) {
-	for h := range p.users {
-		if p.isAdmin[h] && !p.noAccess[h] && !p.hasExpiry[h] {
-			admins = append(admins, h)
+	for username := range p.users {
+		if p.isAdmin[username] && !p.noAccess[username] && !p.hasExpiry[username] {
+			admins = append(admins, username)
 		}
 	}
 	return admins
 }
 
-// orderSteps sorts the steps by their phase.
+// orderSteps sorts the steps by their phase. adminsBefore is the number of admins before the plan.
 func (p *planner) orderSteps(adminsBefore int) {
-	wasPermanentAdmin := func(h bus.Handle) bool { return p.isPermanentAdmin(p.existingUsers[h]) }
+	wasPermanentAdmin := func(username bus.Handle) bool { return p.isPermanentAdmin(p.existingUsers[username]) }
+
+	// If none of the current permanent admins stays, run the user steps first, so that the new admins exist before the
+	// old ones go.
 	if existingAdminStays := slices.ContainsFunc(p.permanentAdmins(), wasPermanentAdmin); !existingAdminStays && adminsBefore > 0 {
-		for i, s := range p.steps { // make new admins before the old ones go
+		for i, s := range p.steps {
 			if s.phase == phaseUsers {
 				p.steps[i].phase = phaseNewAdmins
 			}
 		}
 	}
+
 	slices.SortStableFunc(p.steps, func(a, b phasedStep) int { return cmp.Compare(a.phase, b.phase) })
 }
 

@@ -7,8 +7,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// checkLimits records a problem for each cluster limit that the plan would exceed, so that apply does not fail halfway.
+// checkLimits records a problem if the plan would exceed the limit on rooms per user, or the free storage, so that
+// apply does not fail halfway.
 func (p *planner) checkLimits() {
+	// Count each user's rooms, starting with those whose members weren't read.
 	roomCounts := maps.Clone(p.OtherRoomCounts)
 	if roomCounts == nil {
 		roomCounts = map[bus.Handle]int{}
@@ -17,20 +19,22 @@ func (p *planner) checkLimits() {
 		if p.rooms[id].Status != bus.RoomActive {
 			continue
 		}
-		for h := range members {
-			roomCounts[h]++
+		for username := range members {
+			roomCounts[username]++
 		}
 		for _, m := range p.rooms[id].Members {
-			if _, named := p.file.Rooms[id].Members[m.Handle]; m.Status == bus.Invited && !named {
-				roomCounts[m.Handle]-- // they are not in the room
+			if _, isInFile := p.file.Rooms[id].Members[m.Handle]; m.Status == bus.Invited && !isInFile {
+				roomCounts[m.Handle]-- // only invited, so not in the room
 			}
 		}
 	}
-	for _, h := range slices.Sorted(maps.Keys(roomCounts)) {
-		if roomCounts[h] > bus.MaxRoomsPerUser {
-			p.addProblem("%s would be in %d rooms, but the limit is %d", h, roomCounts[h], bus.MaxRoomsPerUser)
+
+	for _, username := range slices.Sorted(maps.Keys(roomCounts)) {
+		if roomCounts[username] > bus.MaxRoomsPerUser {
+			p.addProblem("%s would be in %d rooms, but the limit is %d", username, roomCounts[username], bus.MaxRoomsPerUser)
 		}
 	}
+
 	if p.FreeBytes > 0 && p.reservedBytes > p.FreeBytes {
 		p.addProblem("the new durable rooms would reserve %d MiB on each node, but only %d are left: archive others with --messages purge, "+
 			"or raise STORAGE_GB in nodes.env", p.reservedBytes>>20, p.FreeBytes>>20)

@@ -14,33 +14,35 @@ import (
 
 // This file plans the entry of one user for one application account.
 
-// terms returns the grant that the entry gives the user h at now, without its account and its user. hasEnded is set if the entry has
-// expired, and so gives no grant.
-func (g Grant) terms(h bus.Handle, now time.Time) (want bus.GrantInfo, hasEnded bool, err error) {
-	var rightsErr, endErr, limitErr error
-	want.AccountRights, rightsErr = g.rightsFor(h)
-	want.ExpiresAt, endErr = parseExpiry(g.Expires)
+// resolve returns the grant that this file entry gives a user at the time now, without the account and user filled in.
+// If the entry has expired, its "then" grant takes over. hasExpired is true if nothing is left.
+func (g Grant) terms(username bus.Handle, now time.Time) (want bus.GrantInfo, hasExpired bool, err error) {
+	var permissionsErr, expiryErr, limitErr error
+	want.AccountRights, permissionsErr = g.rightsFor(username)
+	want.ExpiresAt, expiryErr = parseExpiry(g.Expires)
 	want.MaxConnections, limitErr = g.connectionLimit()
-	hasEnded = endsBy(want.ExpiresAt, now)
-	if err := cmp.Or(rightsErr, endErr, limitErr); err != nil || g.Then == nil {
-		return want, hasEnded, err
+	hasExpired = endsBy(want.ExpiresAt, now)
+	if err := cmp.Or(permissionsErr, expiryErr, limitErr); err != nil || g.Then == nil {
+		return want, hasExpired, err
 	}
-	next, nextHasEnded, err := g.Then.grant().terms(h, now)
+
+	next, nextHasExpired, err := g.Then.grant().terms(username, now)
 	switch {
 	case err != nil:
 		return want, false, fmt.Errorf("then: %w", err)
 	case !endsBefore(want.ExpiresAt, next.ExpiresAt):
 		return want, false, errors.New("`then` requires `expires`, which sets when the user switches to the second grant. The second " +
 			"grant must expire later than the first")
-	case hasEnded:
-		return next, nextHasEnded, nil
+	case hasExpired:
+		return next, nextHasExpired, nil
 	}
+
 	want.Afterwards = &bus.NextGrant{AccountRights: next.AccountRights, MaxConnections: next.MaxConnections, ExpiresAt: next.ExpiresAt}
 	return want, false, nil
 }
 
-// ownAfterwards returns the grants that follow g at its expiry, or nil. Those that come from a group do not count, because they are
-// not part of the user's entry.
+// ownNextGrant returns the chain of grants that take over when g expires, or nil. It stops at the first that comes from
+// a single sign-on group, because that one is not part of the user's entry in the file.
 func ownAfterwards(g bus.GrantInfo) *bus.NextGrant {
 	if g.Afterwards == nil || g.Afterwards.ByGroup {
 		return nil
@@ -50,32 +52,42 @@ func ownAfterwards(g bus.GrantInfo) *bus.NextGrant {
 	return &next
 }
 
-// keepInboxes gives want the private inboxes that have has. An entry cannot state their prefix, which stays after a rename.
-func keepInboxes(want *bus.GrantInfo, have bus.GrantInfo) {
-	if have.GrantedBy == bus.SSOActor {
-		return
+// keepInboxPrefixes copies the private inbox prefixes of a user's current grant into want, the grant from the file, and
+// into the grant that follows want. The file cannot state a prefix, and the existing one stays even if the user is
+// renamed.
+func keepInboxes(want *bus.GrantInfo, current bus.GrantInfo) {
+	if current.GrantedBy == bus.SSOActor {
+		return // not the user's own grant
 	}
-	later := ""
-	if next := ownAfterwards(have); next != nil {
-		later = next.Inbox
+
+	nextInbox := ""
+	if next := ownAfterwards(current); next != nil {
+		nextInbox = next.Inbox
 	}
+
 	if want.Inbox != "" {
-		want.Inbox = cmp.Or(have.Inbox, later, want.Inbox)
+		want.Inbox = cmp.Or(current.Inbox, nextInbox, want.Inbox)
 	}
 	if next := want.Afterwards; next != nil && next.Inbox != "" {
-		next.Inbox = cmp.Or(later, have.Inbox, next.Inbox)
+		next.Inbox = cmp.Or(nextInbox, current.Inbox, next.Inbox)
 	}
 }
 
-// isSameGrant reports whether the user's present grant, have, already matches the entry's grant, want, so that no step is needed.
-func isSameGrant(have, want bus.GrantInfo) bool {
-	hasSameRights := have.Equal(want.AccountRights)
-	if have.Limited { // the cluster may describe the same rights as the group's grant does
-		hasSameRights = have.Includes(want.AccountRights) && want.Includes(have.AccountRights)
+// isSameGrant reports whether a user's current grant already matches want, the grant from the file, so that no step is
+// needed.
+func isSameGrant(current, want bus.GrantInfo) bool {
+	hasSamePermissions := current.Equal(want.AccountRights)
+
+	// For a group's grant with limits for this user, the cluster may word the same permissions as the group's grant
+	// does.
+	if current.Limited {
+		hasSamePermissions = current.Includes(want.AccountRights) && want.Includes(current.AccountRights)
 	}
-	isStated := have.GrantedBy != bus.SSOActor || have.Limited
-	return isStated && hasSameRights && have.MaxConnections == want.MaxConnections && isSameTime(have.ExpiresAt, want.ExpiresAt) &&
-		isSameNextGrant(ownAfterwards(have), want.Afterwards)
+
+	// A grant that comes purely from a group doesn't match an entry for the user.
+	isSetForUser := current.GrantedBy != bus.SSOActor || current.Limited
+	return isSetForUser && hasSamePermissions && current.MaxConnections == want.MaxConnections && isSameTime(current.ExpiresAt, want.ExpiresAt) &&
+		isSameNextGrant(ownAfterwards(current), want.Afterwards)
 }
 
 func isSameNextGrant(a, b *bus.NextGrant) bool {
@@ -86,20 +98,23 @@ func isSameNextGrant(a, b *bus.NextGrant) bool {
 		isSameNextGrant(a.Afterwards, b.Afterwards)
 }
 
-// planGrant plans one entry. have is zero if the user lacks the account.
-func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
-	h := key.user
-	want, hasEnded, err := entry.terms(h, p.Now)
+// planGrant plans the step that makes a user's grant for an account match its entry in the file. current is the user's
+// existing grant, or zero.
+func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
+	username := key.user
+	want, hasExpired, err := entry.terms(username, p.Now)
 	if err != nil {
-		p.addProblem("account %s, user %s: %v", key.account, h, err)
+		p.addProblem("account %s, user %s: %v", key.account, username, err)
 		return
 	}
 	if !p.canHaveGrant(key) {
 		return
 	}
-	hasOwn := have.Account != "" && have.GrantedBy != bus.SSOActor
-	if hasEnded {
-		if hasOwn {
+
+	// An expired entry gives no grant. Leave a grant from a single sign-on group alone.
+	hasOwnGrant := current.Account != "" && current.GrantedBy != bus.SSOActor
+	if hasExpired {
+		if hasOwnGrant {
 			p.planRevokeGrant(key)
 		}
 		return
@@ -107,69 +122,77 @@ func (p *planner) planGrant(key grantKey, entry Grant, have bus.GrantInfo) {
 	if want.ExpiresAt != nil {
 		p.recordDateOnlyExpiry(entry.Expires)
 	}
-	becomesDefault := p.file.Users[h].DefaultAccount == key.account && p.users[h].DefaultAccount != key.account
-	keepInboxes(&want, have)
-	if isSameGrant(have, want) && !becomesDefault {
+
+	becomesDefault := p.file.Users[username].DefaultAccount == key.account && p.users[username].DefaultAccount != key.account
+	keepInboxes(&want, current)
+	if isSameGrant(current, want) && !becomesDefault {
 		return
 	}
+
+	// Work out whether the change widens or narrows the user's access.
 	want.Account = key.account
-	if p.onlyLimitsGroup(h, have, want) {
+	if p.onlyLimitsGroup(username, current, want) {
 		want.GrantedBy = bus.SSOActor
 		want.Limited = true
 	}
 	edit := func(u *holdings) {
-		u.setGrant(withGroupAfterwards(want, have))
+		u.setGrant(withGroupAfterwards(want, current))
 		if becomesDefault {
 			u.User.DefaultAccount = key.account
 		}
 		u.setDefaultAccount(u.User.DefaultAccount)
 	}
-	diff := p.grantDiff(h, key.account, edit)
-	if diff.Widens && !p.checkHandleOwner(h) {
+	diff := p.grantDiff(username, key.account, edit)
+
+	if diff.Widens && !p.checkHandleOwner(username) {
 		return
 	}
-	if !hasOwn {
+	if !hasOwnGrant {
 		p.checkAccountUsable(key.account)
 	}
 	p.checkGrantTerms(key, want)
+
 	stepPhase := phaseMembers
-	// A step that sets the default account must wait until the user has left their rooms.
-	if isStated := hasOwn || want.Limited; isStated && diff.Narrows && !becomesDefault {
-		stepPhase = p.revokePhaseFor(h)
+	// A step that narrows access runs early, with the revocations. But a step that sets the default account must wait
+	// until the user has left their rooms.
+	if isSetForUser := hasOwnGrant || want.Limited; isSetForUser && diff.Narrows && !becomesDefault {
+		stepPhase = p.revokePhaseFor(username)
 	}
 	if becomesDefault {
-		p.newDefaults[h] = true
+		p.newDefaults[username] = true
 	}
-	p.addGrantStep(stepPhase, key, have, want, becomesDefault)
-	p.predictFor(h, "account "+string(key.account), edit)
+
+	p.addGrantStep(stepPhase, key, current, want, becomesDefault)
+	p.predictFor(username, "account "+string(key.account), edit)
 	p.markWidening(diff.Widens)
-	p.markGrantGift(have, want, diff.Widens)
+	p.markGrantGift(current, want, diff.Widens)
 }
 
-// withGroupAfterwards adds to want the grant that the user's groups give once want has expired. It learns that
-// grant from the user's present grant, have.
-func withGroupAfterwards(want, have bus.GrantInfo) bus.GrantInfo {
-	group := have.Afterwards
-	for group != nil && !group.ByGroup {
-		group = group.Afterwards
+// withGroupFallback returns want, followed by the grant that the user's single sign-on groups give once want and its
+// successor have expired. It finds the group's grant in current, the user's existing grant.
+func withGroupAfterwards(want, current bus.GrantInfo) bus.GrantInfo {
+	groupGrant := current.Afterwards
+	for groupGrant != nil && !groupGrant.ByGroup {
+		groupGrant = groupGrant.Afterwards
 	}
-	if group == nil && have.GrantedBy == bus.SSOActor {
-		group = &bus.NextGrant{AccountRights: have.AccountRights, MaxConnections: have.MaxConnections, ByGroup: true}
+	if groupGrant == nil && current.GrantedBy == bus.SSOActor {
+		groupGrant = &bus.NextGrant{AccountRights: current.AccountRights, MaxConnections: current.MaxConnections, ByGroup: true}
 	}
+
 	switch {
-	case want.ExpiresAt == nil:
+	case want.ExpiresAt == nil: // never expires
 	case want.Afterwards == nil:
-		want.Afterwards = group
+		want.Afterwards = groupGrant
 	case want.Afterwards.ExpiresAt != nil:
-		want.Afterwards = new(*want.Afterwards)
-		want.Afterwards.Afterwards = group
+		want.Afterwards = new(*want.Afterwards) // copy before modifying
+		want.Afterwards.Afterwards = groupGrant
 	}
 	return want
 }
 
-// grantDiff returns what edit does to the grant of user h for an account.
-func (p *planner) grantDiff(h bus.Handle, account bus.AppAccount, edit func(*holdings)) bus.GrantDiff {
-	for _, d := range p.consequencesOf(h, edit).Grants {
+// grantDiff returns what edit does to a user's grant for an account.
+func (p *planner) grantDiff(username bus.Handle, account bus.AppAccount, edit func(*holdings)) bus.GrantDiff {
+	for _, d := range p.consequencesOf(username, edit).Grants {
 		if d.Account == account {
 			return d
 		}
@@ -177,24 +200,28 @@ func (p *planner) grantDiff(h bus.Handle, account bus.AppAccount, edit func(*hol
 	return bus.GrantDiff{}
 }
 
-// onlyLimitsGroup reports whether want, the entry of user h, only narrows the grant that the user's groups give
-// both before and after the plan. The user's access to the account then still ends when they leave the group. Any
-// other entry gives the user a grant of their own.
-func (p *planner) onlyLimitsGroup(h bus.Handle, have, want bus.GrantInfo) bool {
-	before, _ := groupRights(p.SSO, p.users[h], want.Account)
-	after, isGiven := groupRights(p.plannedSSO, p.users[h], want.Account)
-	isWithin := isGiven && before.Includes(want.AccountRights) && after.Includes(want.AccountRights)
-	takesSomething := !want.Includes(after) || want.MaxConnections != 0
-	hasNoTerm := want.ExpiresAt == nil && have.ExpiresAt == nil // with an expiry, the user would get a grant of their own
-	return p.Level >= stream.Level10 && have.GrantedBy == bus.SSOActor && isWithin && takesSomething && hasNoTerm
+// onlyLimitsGroupGrant reports whether want, a user's grant in the file, only narrows the grant that the user's single
+// sign-on groups give both before and after the plan. The user's access to the account then still ends when they leave
+// the group. Any other entry gives the user a grant of their own.
+func (p *planner) onlyLimitsGroup(username bus.Handle, current, want bus.GrantInfo) bool {
+	before, _ := groupRights(p.SSO, p.users[username], want.Account)
+	after, isGiven := groupRights(p.plannedSSO, p.users[username], want.Account)
+
+	isWithinGroupGrant := isGiven && before.Includes(want.AccountRights) && after.Includes(want.AccountRights)
+	isNarrower := !want.Includes(after) || want.MaxConnections != 0
+	hasNoExpiry := want.ExpiresAt == nil && current.ExpiresAt == nil // with an expiry, the user would get a grant of their own
+	return p.Level >= stream.Level10 && current.GrantedBy == bus.SSOActor &&
+		isWithinGroupGrant && isNarrower && hasNoExpiry
 }
 
-// checkGrantTerms records a problem if the cluster would not store want as it is.
+// checkGrantStorable records a problem if the cluster would not store the grant want as it is. Some features need a
+// newer storage format level, and a "then" grant must allow less than the grant that it follows.
 func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
 	p.checkRightsLevel(want.AccountRights, string(key.user))
 	if want.MaxConnections != 0 {
 		p.checkLevel(stream.Level10, "max_connections of "+string(key.user))
 	}
+
 	next := want.Afterwards
 	if next == nil {
 		return
@@ -207,33 +234,38 @@ func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
 	}
 }
 
-// checkRightsLevel records a problem unless the cluster can store the rights of a holder, such as "group ops".
-func (p *planner) checkRightsLevel(rights bus.AccountRights, holder string) {
+// requireLevelForPermissions records a problem if the cluster's storage format level is too old for the permissions.
+// holder, such as "group ops", is for the message.
+func (p *planner) checkRightsLevel(permissions bus.AccountRights, holder string) {
 	switch {
-	case rights.HasReadStreamPreset():
+	case permissions.HasReadStreamPreset():
 		p.checkLevel(stream.Level12, "read-only access or the read-stream preset in the grant of "+holder)
-	case rights.IsExtended():
+	case permissions.IsExtended():
 		p.checkLevel(stream.Level10, "a preset, responses, a private inbox, a queue group or {handle} in the grant of "+holder)
 	}
 }
 
-func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.GrantInfo, becomesDefault bool) {
-	what := fmt.Sprintf("grant account %s to %s: %s", key.account, key.user, want.AccountRights)
-	if want.MaxConnections != 0 || have.MaxConnections != 0 {
-		what += ", " + want.MaxConnections.String()
+// addGrantStep adds the step that changes a user's grant for an account from current (zero if there is none) to want.
+// If becomesDefault is set, the step also makes the account the user's default.
+func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.GrantInfo, becomesDefault bool) {
+	description := fmt.Sprintf("grant account %s to %s: %s", key.account, key.user, want.AccountRights)
+	if want.MaxConnections != 0 || current.MaxConnections != 0 {
+		description += ", " + want.MaxConnections.String()
 	}
 	if want.ExpiresAt != nil {
-		what += ", until " + want.ExpiresAt.Format(time.RFC3339)
+		description += ", until " + want.ExpiresAt.Format(time.RFC3339)
 	}
+
 	change := bus.GrantChange{Rights: &want.AccountRights, Expires: !want.Limited, ExpiresAt: want.ExpiresAt, Default: becomesDefault}
-	// Send the limit even if it is 0, or the limit of an ended grant would apply again. Below level 10 no grant has a limit, and an
-	// older service refuses the field.
-	if want.MaxConnections != 0 || have.MaxConnections != 0 || p.Level >= stream.Level10 {
+	// Send the limit even if it is 0, or the limit of an ended grant would apply again. Below level 10 no grant has a
+	// limit, and an older service rejects the field.
+	if want.MaxConnections != 0 || current.MaxConnections != 0 || p.Level >= stream.Level10 {
 		change.MaxConnections = &want.MaxConnections
 	}
+
 	changes := []bus.GrantChange{change}
 	if next := want.Afterwards; next != nil { // set the later grant first, and then the present one as a temporary exception
-		what += ", then " + next.String()
+		description += ", then " + next.String()
 		change.Temporary = true
 		change.MaxConnections = &want.MaxConnections
 		changes = []bus.GrantChange{
@@ -241,48 +273,52 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, have, want bus.Gra
 		}
 	}
 	if becomesDefault {
-		what += ", as their default"
+		description += ", as their default"
 	}
-	who := p.users[key.user].SignPub.NKey()
-	p.addStep(stepPhase, key.user, what, bus.Command("unibusctl account grant %s %s", key.account, key.user),
+
+	nkey := p.users[key.user].SignPub.NKey()
+	p.addStep(stepPhase, key.user, description, bus.Command("unibusctl account grant %s %s", key.account, key.user),
 		func(ctx context.Context, _ admin.Admin) (done bus.Change, err error) {
 			for _, c := range changes {
-				if done, err = p.opts.Grants.GrantAccount(ctx, key.account, who, c); err != nil {
+				if done, err = p.opts.Grants.GrantAccount(ctx, key.account, nkey, c); err != nil {
 					break
 				}
 			}
 			return done, err
 		})
+
 	if stepPhase == phaseMembers {
 		p.lastStep().ConflictKey = p.grantConflictKey(key.user)
 	}
-	if have.Account != "" {
+	if current.Account != "" {
 		p.lastStep().Changes = true
 		p.setHeadline("change the grant of %s for account %s", key.user, key.account)
 	}
 }
 
-// grantConflictKey returns one of maxConcurrentUserSteps values for Step.ConflictKey, the same for all grants of user h.
-// Grants share their phase with memberships, of which more may run at once.
-func (p *planner) grantConflictKey(h bus.Handle) string {
+// grantConflictKey returns the Step.ConflictKey for a user's grants. It spreads the users over maxConcurrentUserSteps
+// keys, which limits how many grants run at once. Grants share their phase with memberships, which have a higher limit.
+func (p *planner) grantConflictKey(username bus.Handle) string {
 	if p.grantGroups == nil {
 		p.grantGroups = map[bus.Handle]int{}
 	}
-	group, isKnown := p.grantGroups[h]
+
+	bucket, isKnown := p.grantGroups[username]
 	if !isKnown {
-		group = len(p.grantGroups) % maxConcurrentUserSteps
-		p.grantGroups[h] = group
+		bucket = len(p.grantGroups) % maxConcurrentUserSteps
+		p.grantGroups[username] = bucket
 	}
-	return fmt.Sprint("grants ", group)
+	return fmt.Sprint("grants ", bucket)
 }
 
-// markGrantGift records how long the additional access lasts that the last step gives by turning have into want.
-func (p *planner) markGrantGift(have, want bus.GrantInfo, widens bool) {
+// recordGrantDelegation records until when the last step grants additional access by changing a user's grant from
+// current to want. That lets the planner check that the caller doesn't grant access that outlasts their own.
+func (p *planner) markGrantGift(current, want bus.GrantInfo, widens bool) {
 	next := want.Afterwards
 	switch {
-	case next == nil && !widens:
-	case next == nil, isSameNextGrant(ownAfterwards(have), next) && have.Includes(next.AccountRights):
-		p.markGift("", want.ExpiresAt)
+	case next == nil && !widens: // nothing is added
+	case next == nil, isSameNextGrant(ownAfterwards(current), next) && current.Includes(next.AccountRights):
+		p.markGift("", want.ExpiresAt) // a grant that follows want adds nothing new
 	default:
 		p.markGift("", next.ExpiresAt)
 	}

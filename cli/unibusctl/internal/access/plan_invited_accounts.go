@@ -10,75 +10,81 @@ import (
 
 // This file plans the accounts of users who haven't joined yet, and get their grants from a personal invite.
 
-// invitableRights returns the permissions of an entry, if a personal invite can grant exactly what it says. An invite can't store
-// a grant's expiry or connection limit.
+// invitablePermissions returns the permissions in a user's entry for an account. ok is true only if a personal invite
+// can grant exactly what the entry says. An invite can't store a grant's expiry or connection limit.
 func (p *planner) invitableRights(key grantKey) (_ bus.AccountRights, ok bool) {
 	entry, isListed := p.file.Accounts[key.account].Users[key.user]
-	rights, err := entry.rights() // planGrant reports the error
-	hasOnlyRights := (entry.Expires == "" || entry.Expires == "never") && entry.Then == nil && entry.MaxConnections == nil
-	return rights, isListed && err == nil && hasOnlyRights && p.Level >= stream.Level12
+	permissions, err := entry.rights() // planGrant reports the error
+	hasOnlyPermissions := (entry.Expires == "" || entry.Expires == "never") && entry.Then == nil && entry.MaxConnections == nil
+	return permissions, isListed && err == nil && hasOnlyPermissions && p.Level >= stream.Level12
 }
 
 // addInvitedAccounts gives a new personal invite the accounts that the file lists for its user.
-func (p *planner) addInvitedAccounts(i *bus.NewInvite) {
+func (p *planner) addInvitedAccounts(invite *bus.NewInvite) {
 	for _, name := range slices.Sorted(maps.Keys(p.file.Accounts)) {
-		rights, ok := p.invitableRights(grantKey{name, i.Handle})
+		permissions, ok := p.invitableRights(grantKey{name, invite.Handle})
 		if !ok {
 			continue
 		}
 		p.checkAccountUsable(name)
-		i.Accounts = append(i.Accounts, bus.AccountAccess{Account: name, AccountRights: rights})
-		if p.file.Users[i.Handle].DefaultAccount == name {
-			i.DefaultAccount = name
+		invite.Accounts = append(invite.Accounts, bus.AccountAccess{Account: name, AccountRights: permissions})
+		if p.file.Users[invite.Handle].DefaultAccount == name {
+			invite.DefaultAccount = name
 		}
 	}
 }
 
-// isGrantedByInvite reports whether a user who hasn't joined yet will get all that an entry says from their invite.
+// isGrantedByInvite reports whether a user who hasn't joined yet will get everything in their entry for an account from
+// their invite: either the one that the plan creates, or an open one that it keeps.
 func (p *planner) isGrantedByInvite(key grantKey) bool {
 	if p.needsInvite(key.user) {
 		_, ok := p.invitableRights(key)
 		return ok
 	}
+
 	wantsDefault := p.file.Users[key.user].DefaultAccount == key.account
-	matches := func(given bus.AccountAccess) bool {
-		return given.Account == key.account && p.matchesEntry(given, key.user)
+	matches := func(granted bus.AccountAccess) bool {
+		return granted.Account == key.account && p.matchesEntry(granted, key.user)
 	}
 	return slices.ContainsFunc(p.keptInvites, func(i bus.InviteInfo) bool {
 		return i.Handle == key.user && slices.ContainsFunc(i.Accounts, matches) && (!wantsDefault || i.DefaultAccount == key.account)
 	})
 }
 
-// keptInviteRights returns the permissions that h gets for an account from an open invite that the plan keeps.
-func (p *planner) keptInviteRights(name bus.AppAccount, h bus.Handle) (_ bus.AccountRights, ok bool) {
+// keptInvitePermissions returns the permissions that a user gets for an account from an open invite that the plan
+// keeps.
+func (p *planner) keptInviteRights(name bus.AppAccount, username bus.Handle) (_ bus.AccountRights, ok bool) {
 	for _, i := range p.keptInvites {
-		for _, given := range i.Accounts {
-			if i.Handle == h && given.Account == name {
-				return given.For(h), true
+		for _, granted := range i.Accounts {
+			if i.Handle == username && granted.Account == name {
+				return granted.For(username), true
 			}
 		}
 	}
 	return bus.AccountRights{}, false
 }
 
-func (p *planner) matchesEntry(given bus.AccountAccess, h bus.Handle) bool {
-	rights, ok := p.invitableRights(grantKey{given.Account, h})
-	return ok && rights.For(h).Equal(given.For(h))
+// matchesEntry reports whether the account access that an invite grants is exactly what the file lists for the user.
+func (p *planner) matchesEntry(given bus.AccountAccess, username bus.Handle) bool {
+	rights, ok := p.invitableRights(grantKey{given.Account, username})
+	return ok && rights.For(username).Equal(given.For(username))
 }
 
-// invitedAccountsContradictFile is the part of inviteContradictsFile that compares accounts.
-func (p *planner) invitedAccountsContradictFile(i bus.InviteInfo) bool {
+// invitedAccountsContradictFile reports whether an open personal invite gives a default account or a grant that differs
+// from the file, or a grant that --prune would revoke. Such an invite must be withdrawn.
+func (p *planner) invitedAccountsContradictFile(invite bus.InviteInfo) bool {
 	if p.file.Version < fullVersion {
-		return false
+		return false // this file version doesn't manage accounts
 	}
-	if i.DefaultAccount != "" && i.DefaultAccount != p.file.Users[i.Handle].DefaultAccount {
+	if invite.DefaultAccount != "" && invite.DefaultAccount != p.file.Users[invite.Handle].DefaultAccount {
 		return true
 	}
-	return slices.ContainsFunc(i.Accounts, func(given bus.AccountAccess) bool {
-		account, isNamed := p.file.Accounts[given.Account]
-		if _, isListed := account.Users[i.Handle]; !isListed {
-			return isNamed && p.opts.Prune
+
+	return slices.ContainsFunc(invite.Accounts, func(granted bus.AccountAccess) bool {
+		account, isInFile := p.file.Accounts[granted.Account]
+		if _, isListed := account.Users[invite.Handle]; !isListed {
+			return isInFile && p.opts.Prune
 		}
-		return !p.matchesEntry(given, i.Handle)
+		return !p.matchesEntry(granted, invite.Handle)
 	})
 }
