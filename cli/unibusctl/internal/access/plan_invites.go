@@ -25,32 +25,35 @@ func accessAfterJoin(u User) (time.Duration, error) {
 	return bus.ParseSeconds(u.ExpiresAfter)
 }
 
-// planOpenInvite plans to withdraw an open invite if it contradicts the file. Otherwise the planner treats the invitee as a
-// user with the roles that the invite grants.
-func (p *planner) planOpenInvite(i bus.InviteInfo) {
-	h := i.Handle
-	_, named := p.file.Users[h]
-	isDead := p.isInviteInvalidated(i)
-	if isDead && !named { // exports omit such an invite, and it can never work again
+// planOpenInvite plans to withdraw an open personal invite if it contradicts the file. Otherwise, the rest of the plan
+// treats the invitee as having the room roles that the invite grants.
+func (p *planner) planOpenInvite(invite bus.InviteInfo) {
+	username := invite.Handle
+	_, isInFile := p.file.Users[username]
+	isInvalidated := p.isInviteInvalidated(invite)
+	if isInvalidated && !isInFile { // exports omit such an invite, and it can never work again
 		return
 	}
-	stays := !p.inviteContradictsFile(i)
-	p.invited[h] = p.invited[h] || stays
-	if !stays {
-		p.planWithdrawal(i.ID, inviteLabel(h))
-		p.lastStep().isCleanup = isDead
-		p.lastStep().Irreversible = !isDead
+
+	isKept := !p.inviteContradictsFile(invite)
+	p.invited[username] = p.invited[username] || isKept
+	if !isKept {
+		p.planWithdrawal(invite.ID, inviteLabel(username))
+		p.lastStep().isCleanup = isInvalidated
+		p.lastStep().Irreversible = !isInvalidated
 		return
 	}
-	p.keptInvites = append(p.keptInvites, i)
-	for _, r := range i.Rooms {
-		if p.roles[r.Room] != nil && p.users[h].Handle == "" {
-			p.roles[r.Room][h] = r.Role
-			p.topics[membershipKey(r.Room, h)] = r.Topics
+
+	p.keptInvites = append(p.keptInvites, invite)
+	for _, r := range invite.Rooms {
+		if p.roles[r.Room] != nil && p.users[username].Handle == "" {
+			p.roles[r.Room][username] = r.Role
+			p.topics[membershipKey(r.Room, username)] = r.Topics
 		}
 	}
 }
 
+// planWithdrawal adds the step that withdraws the invite with the given ID. label describes the invite.
 func (p *planner) planWithdrawal(id, label string) {
 	p.addStep(phaseRevoke, id, "withdraw "+label, bus.Command("unibusctl invite withdraw %s", id),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
@@ -59,139 +62,156 @@ func (p *planner) planWithdrawal(id, label string) {
 		})
 }
 
-func inviteLabel(h bus.Handle) string { return "the invite of " + string(h) }
+func inviteLabel(username bus.Handle) string { return "the invite of " + string(username) }
 
-// inviteContradictsFile reports whether an open invite must be withdrawn. That is the case if its grants differ from the
-// file's, Options.Prune would remove one of them, its token was lost, or it is invalidated. An invite that merely lacks a room
-// or account listed in the file is kept, because a later run adds it.
-func (p *planner) inviteContradictsFile(i bus.InviteInfo) bool {
-	want, named := p.file.Users[i.Handle]
+// inviteContradictsFile reports whether an open personal invite must be withdrawn. That is the case if it grants
+// something other than what the file says, --prune would remove part of it, its token was lost, or it is invalidated.
+// An invite that merely lacks a room or account from the file is kept, because a later run adds that.
+func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
+	want, isInFile := p.file.Users[invite.Handle]
 	switch {
 	case want.Status == bus.Revoked:
 		return true
-	case p.users[i.Handle].Handle != "": // the handle is taken, so nobody can use the invite
+	case p.users[invite.Handle].Handle != "": // the username is taken, so nobody can use the invite
 		return false
-	case !named:
-		return p.opts.Prune && !isServiceHandle(i.Handle)
-	case want.Key != "": // the invite would block the handle for that key
+	case !isInFile:
+		return p.opts.Prune && !isServiceHandle(invite.Handle)
+	case want.Key != "": // the invite would block the username for that key
 		return true
-	case want.Status == bus.Suspended || i.Role != p.file.roleOf(want, i.Role) || p.isInviteInvalidated(i) ||
-		slices.Contains(p.opts.LostSecrets, inviteLabel(i.Handle)):
-		return true
-	}
-	if lasts, _ := accessAfterJoin(want); lasts != 0 && lasts != time.Duration(i.Access)*time.Second { // planUser reports the error
+	case want.Status == bus.Suspended || invite.Role != p.file.roleOf(want, invite.Role) || p.isInviteInvalidated(invite) ||
+		slices.Contains(p.opts.LostSecrets, inviteLabel(invite.Handle)):
 		return true
 	}
-	end, err := parseExpiry(want.Expires)
-	hasSameExpiry := err == nil && i.Access == 0 && sameExpiry(i.Until, end)
-	if (want.Expires != "" && !hasSameExpiry) || p.invitedAccountsContradictFile(i) {
+
+	// Compare how long the access lasts, and the accounts.
+	if accessDuration, _ := accessAfterJoin(want); accessDuration != 0 && accessDuration != time.Duration(invite.Access)*time.Second { // planUser reports the error
 		return true
 	}
-	return slices.ContainsFunc(i.Rooms, func(r bus.InvitedRoom) bool {
-		room, known := p.file.Rooms[r.Room]
-		role, member := room.Members[i.Handle]
-		if !member {
-			return known && p.opts.Prune
+	expiry, err := parseExpiry(want.Expires)
+	hasSameExpiry := err == nil && invite.Access == 0 && sameExpiry(invite.Until, expiry)
+	if (want.Expires != "" && !hasSameExpiry) || p.invitedAccountsContradictFile(invite) {
+		return true
+	}
+
+	// Compare the rooms.
+	return slices.ContainsFunc(invite.Rooms, func(r bus.InvitedRoom) bool {
+		room, isRoomInFile := p.file.Rooms[r.Room]
+		entry, isListed := room.Members[invite.Handle]
+		if !isListed {
+			return isRoomInFile && p.opts.Prune
 		}
-		m, _ := parseMembership(role) // planRoom reports the error
+		m, _ := parseMembership(entry) // planRoom reports the error
 		return m.permanentRole() != r.Role || (m.namesTopics() && !m.topics.Equal(r.Topics))
 	})
 }
 
-// needsInvite reports whether the file lists h as an active user without a key, who neither exists nor has a suitable invite.
-func (p *planner) needsInvite(h bus.Handle) bool {
-	want, named := p.file.Users[h]
-	isActive := want.Status != bus.Suspended && want.Status != bus.Revoked && !p.noAccess[h]
-	return named && isActive && want.Key == "" && !p.invited[h] && p.users[h].Handle == ""
+// needsInvite reports whether the file lists an active user without a key, who neither exists nor has a suitable
+// invite.
+func (p *planner) needsInvite(username bus.Handle) bool {
+	want, isInFile := p.file.Users[username]
+	isActive := want.Status != bus.Suspended && want.Status != bus.Revoked && !p.noAccess[username]
+	return isInFile && isActive && want.Key == "" && !p.invited[username] && p.users[username].Handle == ""
 }
 
-// planInvite plans an invite for a user who needs one. The invite has only rooms that exist already, and grants that an invite can
-// store. A later run adds the rest.
-func (p *planner) planInvite(h bus.Handle, want User) {
-	end, err := parseExpiry(want.Expires)
-	if !p.needsInvite(h) || err != nil {
-		return
+// planInvite plans a personal invite for a user in the file, if they need one. The invite includes only permanent roles
+// in the rooms that the planner knows of, and account grants that an invite can store. A later run adds the rest, once
+// the user has joined.
+func (p *planner) planInvite(username bus.Handle, want User) {
+	expiry, err := parseExpiry(want.Expires)
+	if !p.needsInvite(username) || err != nil {
+		return // planUser reports the error
 	}
-	if end != nil {
+	if expiry != nil {
 		p.recordDateOnlyExpiry(want.Expires)
 	}
-	i := bus.NewInvite{Role: cmp.Or(want.Role, bus.Member), Handle: h, TTL: inviteTTL, Until: end}
-	i.Access, _ = accessAfterJoin(want) // planUser reports the error
+
+	invite := bus.NewInvite{Role: cmp.Or(want.Role, bus.Member), Handle: username, TTL: inviteTTL, Until: expiry}
+	invite.Access, _ = accessAfterJoin(want) // planUser reports the error
 	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
-		m, err := parseMembership(p.file.Rooms[id].Members[h])
-		if _, exists := p.rooms[id]; err == nil && exists && m.permanentRole() != "" && len(i.Rooms) < bus.MaxInvitedRooms {
-			i.Rooms = append(i.Rooms, bus.InvitedRoom{Room: id, Role: m.permanentRole(), Topics: m.topics})
+		m, err := parseMembership(p.file.Rooms[id].Members[username])
+		if _, exists := p.rooms[id]; err == nil && exists && m.permanentRole() != "" && len(invite.Rooms) < bus.MaxInvitedRooms {
+			invite.Rooms = append(invite.Rooms, bus.InvitedRoom{Room: id, Role: m.permanentRole(), Topics: m.topics})
 		}
 	}
-	p.addInvitedAccounts(&i)
-	what := term.Reworded("invite %s as %s", "invite %s, %s", h, i.Role)
-	if i.Until != nil {
-		what = term.Textf("%s until %s", what, i.Until.Format(time.RFC3339))
+	p.addInvitedAccounts(&invite)
+
+	description := term.Reworded("invite %s as %s", "invite %s, %s", username, invite.Role)
+	if invite.Until != nil {
+		description = term.Textf("%s until %s", description, invite.Until.Format(time.RFC3339))
 	}
-	if i.Access != 0 {
-		what = term.Textf("%s for %s", what, want.ExpiresAfter)
+	if invite.Access != 0 {
+		description = term.Textf("%s for %s", description, want.ExpiresAfter)
 	}
-	if err := i.Validate(); err != nil {
-		p.addProblem("%s: %v", h, err)
+	if err := invite.Validate(); err != nil {
+		p.addProblem("%s: %v", username, err)
 	}
+
 	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: Step{
-		Description: what.Released, Headline: what.Reworded,
-		ConflictKey: string(h), Secret: inviteLabel(h), Widens: true, Details: describeInvite(i),
+		Description: description.Released, Headline: description.Reworded,
+		ConflictKey: string(username), Secret: inviteLabel(username), Widens: true, Details: describeInvite(invite),
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
-			made, err := a.CreateInvite(ctx, i)
-			return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err
+			created, err := a.CreateInvite(ctx, invite)
+			return StepResult{Change: bus.Change{Revision: created.Revision, Verified: true}, Invite: &created}, err
 		},
 	}})
-	p.markInviteGift(i, want.Expires)
+	p.markInviteGift(invite, want.Expires)
 }
 
-// markInviteGift records how long the access can last that the invite of the last step gives. expires is as in its entry.
-func (p *planner) markInviteGift(i bus.NewInvite, expires string) {
-	until := i.Until
+// recordInviteDelegation records until when the invite that the last step creates can give access, so that the planner
+// can check that this doesn't outlast the caller's own. expires is the setting in the user's entry.
+func (p *planner) markInviteGift(invite bus.NewInvite, expires string) {
+	until := invite.Until
 	switch {
-	case i.Access != 0:
-		until = new(p.Now.Add(i.TTL + i.Access))
-	case expires == "" && i.Role != bus.Admin:
-		until = p.callerExpiry()
+	case invite.Access != 0:
+		until = new(p.Now.Add(invite.TTL + invite.Access)) // the user may join at the last moment
+	case expires == "" && invite.Role != bus.Admin:
+		until = p.callerExpiry() // the cluster gives such an invite the caller's expiry
 		p.remarkCallerExpiry()
 	}
-	p.markOpenGift(rules.Delegation{Until: until, Control: i.Role == bus.Admin})
+
+	p.markOpenGift(rules.Delegation{Until: until, Control: invite.Role == bus.Admin})
 }
 
-// foreseeReplacedInvites announces the invites that end with their admin's rights and that the file still needs. It blocks the plan if
-// the caller may not create them. The plan has no step for them, because compareAgain replaces them.
+// predictReplacedInvites handles the invites that the file still needs, but that become invalid because a step ends
+// their creator's admin access. The plan has no step for them, because compareAgain replaces them afterwards. So it
+// only adds a remark to the step that causes this, and blocks the plan if the caller may not create a replacement.
 func (p *planner) foreseeReplacedInvites() {
-	endedBy := map[string]*phasedStep{}
+	// Find the invites that the steps invalidate.
+	stepByEndedInvite := map[string]*phasedStep{}
 	for n, step := range p.steps {
-		if step.phase == phaseResign { // such a run does not compare again
+		if step.phase == phaseResign { // the caller resigns, so the run doesn't compare again
 			return
 		}
 		for _, effect := range step.Effects {
 			for _, invite := range effect.Ended.Invites {
-				endedBy[invite.ID] = &p.steps[n]
+				stepByEndedInvite[invite.ID] = &p.steps[n]
 			}
 		}
 	}
-	if len(endedBy) == 0 {
+	if len(stepByEndedInvite) == 0 {
 		return
 	}
-	later := p.State
-	later.Invites = slices.Clone(p.Invites)
-	later.Users = slices.Clone(p.Users)
-	for n, u := range later.Users {
+
+	// Build a state in which those invites are invalid.
+	laterState := p.State
+	laterState.Invites = slices.Clone(p.Invites)
+	laterState.Users = slices.Clone(p.Users)
+	for n, u := range laterState.Users {
 		if u.SignPub == p.existingUsers[p.Caller].SignPub { // the file may have given the caller an expiry by then
-			later.Users[n] = p.currentHoldings(p.Caller).User
+			laterState.Users[n] = p.currentHoldings(p.Caller).User
 		}
 	}
-	causes := map[string]*phasedStep{} // by the Step.Secret of the replacement
-	for n, invite := range later.Invites {
-		if cause := endedBy[invite.ID]; cause != nil && p.invited[invite.Handle] {
-			later.Invites[n].Dead = "its admin's rights end"
-			causes[inviteLabel(invite.Handle)] = cause
+	causeBySecret := map[string]*phasedStep{} // by the Step.Secret of the replacement
+	for n, invite := range laterState.Invites {
+		if cause := stepByEndedInvite[invite.ID]; cause != nil && p.invited[invite.Handle] {
+			laterState.Invites[n].Dead = "its admin's rights end"
+			causeBySecret[inviteLabel(invite.Handle)] = cause
 		}
 	}
-	for _, replacement := range runPlanner(p.file, later, p.opts).steps {
-		cause := causes[replacement.Secret]
+
+	// Plan from that state, to see which replacements would be created.
+	for _, replacement := range runPlanner(p.file, laterState, p.opts).steps {
+		cause := causeBySecret[replacement.Secret]
 		if cause == nil {
 			continue
 		}

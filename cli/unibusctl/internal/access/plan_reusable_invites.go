@@ -13,46 +13,57 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// planReusableInvites plans the section invites. What an invite gives cannot change, so a changed entry replaces it.
+// planReusableInvites plans the file's invites section, which lists the reusable invites with which hosts enroll. What
+// an invite grants cannot change, so a changed entry replaces its invite.
 func (p *planner) planReusableInvites() {
 	if p.file.Version < fullVersion {
 		return
 	}
-	unclaimed := p.reusableInvites()
-	hosts := p.countHosts()
+
+	unmatched := p.reusableInvites()
+	hostCounts := p.countHosts()
 	wanted := p.parseInvites()
-	found := map[int]bus.InviteInfo{}
-	for _, fits := range []func(bus.InviteInfo, bus.NewInvite) bool{
+
+	// Entries have no names, so match each to an existing invite that grants the same. Prefer an open invite with the
+	// same number of uses, then any open one, and last a withdrawn one that has hosts.
+	matched := map[int]bus.InviteInfo{}
+	for _, isPreferred := range []func(bus.InviteInfo, bus.NewInvite) bool{
 		func(i bus.InviteInfo, want bus.NewInvite) bool {
 			return i.Status == bus.InviteOpen && i.Reusable.MaxUses == want.Reusable.MaxUses
 		},
 		func(i bus.InviteInfo, _ bus.NewInvite) bool { return i.Status == bus.InviteOpen },
-		func(i bus.InviteInfo, _ bus.NewInvite) bool { return hosts[i.ID] > 0 }, // only this invite can rebuild its hosts
+		func(i bus.InviteInfo, _ bus.NewInvite) bool { return hostCounts[i.ID] > 0 }, // only this invite can rebuild its hosts
 	} {
-		for _, n := range slices.Sorted(maps.Keys(wanted)) {
-			at := slices.IndexFunc(unclaimed, func(i bus.InviteInfo) bool { return givesSame(i, wanted[n]) && fits(i, wanted[n]) })
-			if _, isFound := found[n]; at >= 0 && !isFound {
-				found[n] = unclaimed[at]
-				unclaimed = slices.Delete(unclaimed, at, at+1)
+		for _, entryIndex := range slices.Sorted(maps.Keys(wanted)) {
+			candidate := slices.IndexFunc(unmatched, func(i bus.InviteInfo) bool {
+				return givesSame(i, wanted[entryIndex]) && isPreferred(i, wanted[entryIndex])
+			})
+			if _, isMatched := matched[entryIndex]; candidate >= 0 && !isMatched {
+				matched[entryIndex] = unmatched[candidate]
+				unmatched = slices.Delete(unmatched, candidate, candidate+1)
 			}
 		}
 	}
-	isReplaced := map[string]bool{} // by pattern
-	for _, n := range slices.Sorted(maps.Keys(wanted)) {
-		p.enter("invites", n)
-		if found[n].Status != bus.InviteOpen {
-			isReplaced[wanted[n].Reusable.Handles] = true
+
+	// Plan each entry.
+	isReplaced := map[string]bool{} // by username pattern
+	for _, entryIndex := range slices.Sorted(maps.Keys(wanted)) {
+		p.enter("invites", entryIndex)
+		if matched[entryIndex].Status != bus.InviteOpen {
+			isReplaced[wanted[entryIndex].Reusable.Handles] = true
 		}
-		p.planReusableInvite(n, wanted[n], found[n])
+		p.planReusableInvite(entryIndex, wanted[entryIndex], matched[entryIndex])
 	}
-	for _, i := range unclaimed {
-		if i.Status == bus.InviteOpen && (p.opts.Prune || isReplaced[i.Reusable.Handles]) {
-			p.planWithdrawReusable(i, hosts[i.ID], isReplaced[i.Reusable.Handles])
+
+	// Withdraw the remaining invites if they are being replaced, or with --prune.
+	for _, invite := range unmatched {
+		if invite.Status == bus.InviteOpen && (p.opts.Prune || isReplaced[invite.Reusable.Handles]) {
+			p.planWithdrawReusable(invite, hostCounts[invite.ID], isReplaced[invite.Reusable.Handles])
 		}
 	}
 }
 
-// countHosts returns how many users who are not revoked each reusable invite has enrolled.
+// countHosts returns how many users each reusable invite has enrolled, by invite ID. It doesn't count revoked users.
 func (s State) countHosts() map[string]int {
 	hosts := map[string]int{}
 	for _, u := range s.Users {
@@ -63,7 +74,8 @@ func (s State) countHosts() map[string]int {
 	return hosts
 }
 
-// parseInvites returns the file's valid entries by their position.
+// parseInvites parses the file's invites section, and returns the valid entries by their index. It records a problem
+// for each invalid one.
 func (p *planner) parseInvites() map[int]bus.NewInvite {
 	wanted := map[int]bus.NewInvite{}
 	for n, entry := range p.file.Invites {
@@ -77,36 +89,41 @@ func (p *planner) parseInvites() map[int]bus.NewInvite {
 	return wanted
 }
 
-// planReusableInvite plans entry n. have is the invite that gives the same, or zero.
-func (p *planner) planReusableInvite(n int, want bus.NewInvite, have bus.InviteInfo) {
+// planReusableInvite plans the entry at entryIndex in the file's invites section. existing is the invite that grants
+// the same as want, or zero. The step creates the invite, or renews existing if that is withdrawn or its token was
+// lost.
+func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existing bus.InviteInfo) {
 	label := "the reusable invite for " + want.Reusable.Handles
-	secret := fmt.Sprintf("%s (entry %d)", label, n+1)
-	if have.Status == bus.InviteOpen && !slices.Contains(p.opts.LostSecrets, secret) {
-		p.noteStateOfInvite(label, want, have)
+	secretName := fmt.Sprintf("%s (entry %d)", label, entryIndex+1)
+	if existing.Status == bus.InviteOpen && !slices.Contains(p.opts.LostSecrets, secretName) {
+		p.noteIfInviteNeedsRenewal(label, want, existing)
 		return
 	}
+
 	if want.Until != nil && !want.Until.After(p.Now) {
 		p.addNote("%s is not created: the access of its hosts ended at %s", label, want.Until.Format(time.RFC3339))
 		return
 	}
-	if !p.checkLevel(stream.Level8, label) || !p.checkInviteTargets(n, label, want) {
+	if !p.checkLevel(stream.Level8, label) || !p.checkInviteTargets(entryIndex, label, want) {
 		return
 	}
-	for _, given := range want.Accounts {
-		p.checkRightsLevel(given.AccountRights, label)
+	for _, granted := range want.Accounts {
+		p.checkRightsLevel(granted.AccountRights, label)
 	}
-	step := Step{Description: "create " + label, ConflictKey: want.Reusable.Handles, Secret: secret}
-	makeToken := func(ctx context.Context, a admin.Admin) (bus.InviteCreated, error) { return a.CreateInvite(ctx, want) }
-	if have.ID != "" {
-		step.Description = fmt.Sprintf("renew %s (%s)", label, have.ID)
-		makeToken = func(ctx context.Context, _ admin.Admin) (bus.InviteCreated, error) {
-			return p.opts.Invites.RenewInvite(ctx, have.ID, bus.InviteRenewal{TTL: want.TTL, MaxUses: want.Reusable.MaxUses})
+
+	step := Step{Description: "create " + label, ConflictKey: want.Reusable.Handles, Secret: secretName}
+	createOrRenew := func(ctx context.Context, a admin.Admin) (bus.InviteCreated, error) { return a.CreateInvite(ctx, want) }
+	if existing.ID != "" {
+		step.Description = fmt.Sprintf("renew %s (%s)", label, existing.ID)
+		createOrRenew = func(ctx context.Context, _ admin.Admin) (bus.InviteCreated, error) {
+			return p.opts.Invites.RenewInvite(ctx, existing.ID, bus.InviteRenewal{TTL: want.TTL, MaxUses: want.Reusable.MaxUses})
 		}
 	}
 	step.Do = func(ctx context.Context, a admin.Admin) (StepResult, error) {
-		made, err := makeToken(ctx, a)
-		return StepResult{Change: bus.Change{Revision: made.Revision, Verified: true}, Invite: &made}, err
+		created, err := createOrRenew(ctx, a)
+		return StepResult{Change: bus.Change{Revision: created.Revision, Verified: true}, Invite: &created}, err
 	}
+
 	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: step})
 	p.markWidening(true)
 	p.addDetails(describeInvite(want)...)
@@ -117,89 +134,98 @@ func (p *planner) planReusableInvite(n int, want bus.NewInvite, have bus.InviteI
 	}
 }
 
-// noteStateOfInvite adds a note if the invite has a problem that only a new token can solve. apply does not renew the token
-// itself, because hosts may be joining with the old one.
-func (p *planner) noteStateOfInvite(label string, want bus.NewInvite, have bus.InviteInfo) {
-	renew := bus.Command("unibusctl invite renew %s", have.ID)
+// noteIfInviteNeedsRenewal adds a note if an existing reusable invite has a problem that only a new token can solve.
+// apply does not renew the token itself, because hosts may be joining with the old one.
+func (p *planner) noteIfInviteNeedsRenewal(label string, want bus.NewInvite, existing bus.InviteInfo) {
+	renewCommand := bus.Command("unibusctl invite renew %s", existing.ID)
 	switch {
-	case have.Reusable.MaxUses != want.Reusable.MaxUses:
-		p.addDifference("%s has %d uses, which change only with its token: %s --uses %d", label, have.Reusable.MaxUses, renew,
+	case existing.Reusable.MaxUses != want.Reusable.MaxUses:
+		p.addDifference("%s has %d uses, which change only with its token: %s --uses %d", label, existing.Reusable.MaxUses, renewCommand,
 			want.Reusable.MaxUses)
-	case have.Dead != "":
-		p.addNote("%s admits no host, because %s; for a new token: %s", label, have.Dead, renew)
-	case !have.ExpiresAt.After(p.Now):
-		p.addNote("the token of %s has expired; for a new one: %s", label, renew)
+	case existing.Dead != "":
+		p.addNote("%s admits no host, because %s; for a new token: %s", label, existing.Dead, renewCommand)
+	case !existing.ExpiresAt.After(p.Now):
+		p.addNote("the token of %s has expired; for a new one: %s", label, renewCommand)
 	}
 }
 
-// checkInviteTargets reports whether the rooms and accounts of entry n are ready for it.
-func (p *planner) checkInviteTargets(n int, label string, want bus.NewInvite) (isReady bool) {
+// checkInviteTargets checks the rooms and accounts that a reusable invite would grant, and records a problem for each
+// unusable one. It returns false only if the invite must wait for a room that can't be created until its owner has
+// joined. entryIndex is the invite's index in the file.
+func (p *planner) checkInviteTargets(entryIndex int, label string, want bus.NewInvite) (isReady bool) {
 	isReady = true
-	for _, given := range want.Rooms {
-		p.enter("invites", n, "rooms", given.Room)
-		room, exists := p.rooms[given.Room]
-		switch _, isPlanned := p.file.Rooms[given.Room]; {
+	for _, granted := range want.Rooms {
+		p.enter("invites", entryIndex, "rooms", granted.Room)
+		room, exists := p.rooms[granted.Room]
+		switch _, isPlanned := p.file.Rooms[granted.Room]; {
 		case !exists && isPlanned:
 			isReady = false
 			p.awaitsInvitee = true
-			p.addNote("%s waits until room %s exists", label, given.Room)
+			p.addNote("%s waits until room %s exists", label, granted.Room)
 		case !exists:
-			p.addProblem("%s names room %.64s, which does not exist%s", label, given.Room, p.suggestRoom(given.Room))
+			p.addProblem("%s names room %.64s, which does not exist%s", label, granted.Room, p.suggestRoom(granted.Room))
 		case room.Status != bus.RoomActive:
-			p.addProblem("%s names room %s, which is archived: remove that line", label, given.Room)
+			p.addProblem("%s names room %s, which is archived: remove that line", label, granted.Room)
 		case room.Encrypted:
-			p.addProblem("%s names room %s, which is encrypted: only its owners can admit each member", label, given.Room)
+			p.addProblem("%s names room %s, which is encrypted: only its owners can admit each member", label, granted.Room)
 		}
 	}
-	for _, given := range want.Accounts {
-		p.enter("invites", n, "accounts", given.Account)
-		p.checkAccountUsable(given.Account)
+
+	for _, granted := range want.Accounts {
+		p.enter("invites", entryIndex, "accounts", granted.Account)
+		p.checkAccountUsable(granted.Account)
 	}
 	return isReady
 }
 
-func (p *planner) planWithdrawReusable(i bus.InviteInfo, hosts int, isReplaced bool) {
-	label := fmt.Sprintf("the reusable invite for %s (%s)", i.Reusable.Handles, i.ID)
-	p.planWithdrawal(i.ID, label)
+// planWithdrawReusable adds the step that withdraws a reusable invite, which has enrolled hostCount hosts. If there are
+// any, it rejects the plan unless --prune-invites was given.
+func (p *planner) planWithdrawReusable(invite bus.InviteInfo, hostCount int, isReplaced bool) {
+	label := fmt.Sprintf("the reusable invite for %s (%s)", invite.Reusable.Handles, invite.ID)
+	p.planWithdrawal(invite.ID, label)
 	p.markIrreversible()
 	if isReplaced {
 		p.addDetails("what an invite gives cannot change, so another one replaces it")
 	}
-	if hosts == 0 {
+	if hostCount == 0 {
 		return
 	}
-	p.addDetails(fmt.Sprintf("hosts that keep what it gave them, and cannot be rebuilt any more: %d", hosts))
+
+	p.addDetails(fmt.Sprintf("hosts that keep what it gave them, and cannot be rebuilt any more: %d", hostCount))
 	if !p.opts.PruneInvites {
 		p.refuse(label+" has hosts", "copy the invite's entry from `unibusctl access export` into the file, or add --prune-invites to withdraw it")
 		return
 	}
-	p.addNote("the hosts of %s keep their access; to revoke them: %s", label, bus.Command("unibusctl invite withdraw %s --revoke-users", i.ID))
+	p.addNote("the hosts of %s keep their access; to revoke them: %s", label,
+		bus.Command("unibusctl invite withdraw %s --revoke-users", invite.ID))
 }
 
-// describeInvite returns a line for each thing that an invite gives.
-func describeInvite(i bus.NewInvite) (lines []string) {
-	if i.Reusable != nil {
-		line := fmt.Sprintf("up to %d hosts", i.Reusable.MaxUses)
-		if i.Until != nil {
-			line += ", until " + i.Until.Format(time.RFC3339)
+// describeInvite returns a line for each room and account that an invite grants. For a reusable invite, a first line
+// lists its limits.
+func describeInvite(invite bus.NewInvite) (lines []string) {
+	if invite.Reusable != nil {
+		line := fmt.Sprintf("up to %d hosts", invite.Reusable.MaxUses)
+		if invite.Until != nil {
+			line += ", until " + invite.Until.Format(time.RFC3339)
 		}
-		if i.Access != 0 {
-			line += ", each for " + formatSeconds(int64(i.Access/time.Second))
+		if invite.Access != 0 {
+			line += ", each for " + formatSeconds(int64(invite.Access/time.Second))
 		}
-		if after := i.Reusable.ReclaimAfter; after != 0 {
+		if after := invite.Reusable.ReclaimAfter; after != 0 {
 			line += ", reclaim_after " + formatSeconds(after)
 		}
-		if after := i.Reusable.ExpireAbsent; after != 0 {
+		if after := invite.Reusable.ExpireAbsent; after != 0 {
 			line += ", expire_absent " + formatSeconds(after)
 		}
 		lines = append(lines, line)
 	}
-	for _, r := range i.Rooms {
+
+	for _, r := range invite.Rooms {
 		lines = append(lines, fmt.Sprintf("room %s: %s", r.Room, membership{role: r.Role, topics: r.Topics}))
 	}
-	for _, a := range i.Accounts {
+	for _, a := range invite.Accounts {
 		line := fmt.Sprintf("account %s: %s", a.Account, a.AccountRights)
-		if a.Account == i.DefaultAccount {
+		if a.Account == invite.DefaultAccount {
 			line += ", as the default"
 		}
 		lines = append(lines, line)

@@ -13,177 +13,200 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// planRoom plans the changes of a room and its members.
-func (p *planner) planRoom(id bus.RoomID, want Room) {
-	if _, err := bus.ParseRoomID(string(id)); err != nil {
+// planRoom plans the steps that make one room match its entry in the file: the room itself, and its settings, members,
+// hooks and queues.
+func (p *planner) planRoom(roomID bus.RoomID, want Room) {
+	if _, err := bus.ParseRoomID(string(roomID)); err != nil {
 		p.addProblem("%v", err)
 		return
 	}
-	members, owner, owned := p.parseMembers(id, want)
-	p.enter("rooms", id)
-	have, known := p.rooms[id]
-	becomesDurable := want.Durable && !have.Durable
-	isImpossible := have.Encrypted != want.Encrypted || (have.Encrypted && becomesDurable)
+
+	members, owner, hasOwner := p.parseMembers(roomID, want)
+	p.enter("rooms", roomID)
+
+	// Reject the changes that a room doesn't allow, and create the room if it is new.
+	current, exists := p.rooms[roomID]
+	becomesDurable := want.Durable && !current.Durable
+	isImpossible := current.Encrypted != want.Encrypted || (current.Encrypted && becomesDurable)
 	switch {
-	case known && have.Status == bus.RoomArchived:
-		p.addProblem("room %s is archived, and its name cannot be reused: remove its entry", id)
+	case exists && current.Status == bus.RoomArchived:
+		p.addProblem("room %s is archived, and its name cannot be reused: remove its entry", roomID)
 		return
-	case known && have.Durable && !want.Durable:
-		p.addProblem("room %s is durable, which cannot be undone: write durable: true", id)
+	case exists && current.Durable && !want.Durable:
+		p.addProblem("room %s is durable, which cannot be undone: write durable: true", roomID)
 		return
-	case known && isImpossible:
+	case exists && isImpossible:
 		p.addProblem("room %s has durable: %t and encrypted: %t, and cannot be converted to the type in the file: correct the entry, "+
-			"or create a new room", id, have.Durable, have.Encrypted)
+			"or create a new room", roomID, current.Durable, current.Encrypted)
 		return
 	case !want.Durable && want.Retention != nil:
-		p.addProblem("room %s has a retention but is not durable: write durable: true", id)
+		p.addProblem("room %s has a retention but is not durable: write durable: true", roomID)
 		return
-	case !known && !owned:
-		p.addProblem("room %s names no owner in the file: add `NAME: owner` to its members", id)
+	case !exists && !hasOwner:
+		p.addProblem("room %s names no owner in the file: add `NAME: owner` to its members", roomID)
 		return
-	case !known && owner == "":
+	case !exists && owner == "":
 		p.awaitsInvitee = true
-		p.addNote("room %s waits until one of its owners is a user", id)
+		p.addNote("room %s waits until one of its owners is a user", roomID)
 		return
-	case !known && !p.checkHandleOwner(owner):
+	case !exists && !p.checkHandleOwner(owner):
 		return
-	case !known:
-		have = p.planNewRoom(id, owner, want)
+	case !exists:
+		current = p.planNewRoom(roomID, owner, want)
 	}
-	if want.Durable && !have.Durable {
-		have = p.planMakeDurable(have, want)
+
+	if want.Durable && !current.Durable {
+		current = p.planMakeDurable(current, want)
 	}
-	p.planRoomSettings(have.RoomInfo, want)
-	for _, h := range slices.Sorted(maps.Keys(members)) {
-		p.enter("rooms", id, "members", h)
-		if u := p.users[h]; u.Handle != "" && u.Status != bus.Revoked && p.file.Users[h].Status != bus.Revoked {
-			p.planMember(have, h, members[h])
-		} else if u.Handle == "" {
-			p.roles[id][h] = members[h].role // the role that they have when they join
-			p.planTopics(have.RoomInfo, h, membership{}, members[h])
+	p.planRoomSettings(current.RoomInfo, want)
+
+	for _, username := range slices.Sorted(maps.Keys(members)) {
+		p.enter("rooms", roomID, "members", username)
+		if u := p.users[username]; u.Handle != "" && u.Status != bus.Revoked && p.file.Users[username].Status != bus.Revoked {
+			p.planMember(current, username, members[username])
+		} else if u.Handle == "" { // the user hasn't joined yet
+			p.roles[roomID][username] = members[username].role // the role that they have when they join
+			p.planTopics(current.RoomInfo, username, membership{}, members[username])
 		}
 	}
-	p.planHooks(id, want)
-	p.planQueues(have.RoomInfo, want)
+
+	p.planHooks(roomID, want)
+	p.planQueues(current.RoomInfo, want)
 	if p.opts.Prune {
-		p.pruneMembers(id, have.Members, want)
+		p.pruneMembers(roomID, current.Members, want)
 	}
 }
 
-// pruneMembers removes the members whom neither the room's entry, single sign-on nor their invite puts into the room.
-func (p *planner) pruneMembers(id bus.RoomID, members []bus.MemberInfo, want Room) {
+// pruneMembers plans to remove the members of a room that its entry in the file doesn't list. It keeps services, single
+// sign-on users, and hosts whose reusable invite gives the membership.
+func (p *planner) pruneMembers(roomID bus.RoomID, members []bus.MemberInfo, want Room) {
 	for _, m := range members {
 		u := p.users[m.Handle]
-		_, named := want.Members[m.Handle]
-		isManagedElsewhere := isServiceHandle(m.Handle) || u.Kind().UsesSSO() || p.invitedRooms.gives(u, id, m)
-		if named || m.UserStatus == bus.Revoked || isManagedElsewhere {
+		_, isInFile := want.Members[m.Handle]
+		isManagedElsewhere := isServiceHandle(m.Handle) || u.Kind().UsesSSO() || p.invitedRooms.gives(u, roomID, m)
+		if isInFile || m.UserStatus == bus.Revoked || isManagedElsewhere {
 			continue
 		}
-		delete(p.roles[id], m.Handle)
-		p.addStep(phaseRevoke, membershipKey(id, m.Handle), fmt.Sprintf("remove %s from room %s", m.Handle, id),
-			bus.Command("unibusctl room remove %s %s", id, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-				return a.RemoveMember(ctx, id, m.SignPub.NKey())
+
+		delete(p.roles[roomID], m.Handle)
+		p.addStep(phaseRevoke, membershipKey(roomID, m.Handle), fmt.Sprintf("remove %s from room %s", m.Handle, roomID),
+			bus.Command("unibusctl room remove %s %s", roomID, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+				return a.RemoveMember(ctx, roomID, m.SignPub.NKey())
 			})
-		p.predictFor(m.Handle, "room "+string(id), func(u *holdings) { u.setSeat(id, seat{}) })
+		p.predictFor(m.Handle, "room "+string(roomID), func(u *holdings) { u.setSeat(roomID, seat{}) })
 	}
 }
 
-// parseMembers returns the unexpired memberships that the file lists for a room. owned reports whether the file names an
-// owner. owner is the first named owner who is already a user.
-func (p *planner) parseMembers(id bus.RoomID, want Room) (members map[bus.Handle]membership, owner bus.Handle, owned bool) {
+// parseMembers parses the member list in a room's entry, and returns the memberships that should be in effect now.
+// hasOwner reports whether one of them is a permanent owner. owner is the first such owner who is already a user, or
+// "".
+func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Handle]membership, owner bus.Handle, hasOwner bool) {
 	members = map[bus.Handle]membership{}
-	for _, h := range slices.Sorted(maps.Keys(want.Members)) {
-		p.enter("rooms", id, "members", h)
-		m, err := parseMembership(want.Members[h])
+	for _, username := range slices.Sorted(maps.Keys(want.Members)) {
+		p.enter("rooms", roomID, "members", username)
+		m, err := parseMembership(want.Members[username])
 		if err != nil {
-			p.addProblem("%s in %s: %v", h, id, err)
+			p.addProblem("%s in %s: %v", username, roomID, err)
 			continue
 		}
-		if m.until != nil && !m.until.After(p.Now) { // the temporary membership has expired
+
+		// If the temporary role has expired, the permanent one remains, if there is one.
+		if m.until != nil && !m.until.After(p.Now) {
 			m = membership{role: m.afterwards, invited: m.invited, topics: m.topics, allTopics: m.allTopics}
 			if m.role == "" {
-				have, _ := p.findMember(p.rooms[id], h)
-				p.noteLastingRole(id, have)
+				current, _ := p.findMember(p.rooms[roomID], username)
+				p.noteLastingRole(roomID, current)
 				continue
 			}
 		}
-		if _, named := p.file.Users[h]; !named && p.users[h].Handle == "" {
-			p.addProblem("%s in %s: there is no such user in the cluster or in the file%s", h, id, p.suggestUser(h))
+
+		if _, isInFile := p.file.Users[username]; !isInFile && p.users[username].Handle == "" {
+			p.addProblem("%s in %s: there is no such user in the cluster or in the file%s", username, roomID, p.suggestUser(username))
 			continue
 		}
+
+		// Entries of the forms "invited as ROLE" and "ROLE through ROOM" grant nothing themselves.
 		if m.invited || m.through != "" {
-			if !p.isInvitationAccepted(id, h, m) {
+			if !p.isInvitationAccepted(roomID, username, m) {
 				continue
 			}
 			m.invited = false
 		}
-		members[h] = m
-		if u := p.users[h]; m.permanentRole() == bus.Owner && u.Status != bus.Revoked && p.file.Users[h].Status != bus.Revoked {
-			owned = true
+
+		members[username] = m
+		if u := p.users[username]; m.permanentRole() == bus.Owner && u.Status != bus.Revoked && p.file.Users[username].Status != bus.Revoked {
+			hasOwner = true
 			if owner == "" && u.Handle != "" {
-				owner = h
+				owner = username
 			}
 		}
 	}
-	return members, owner, owned
+	return members, owner, hasOwner
 }
 
-// isInvitationAccepted reports whether user h has accepted the room invitation that an "invited as" entry describes. If so,
-// the entry is treated as an ordinary membership. If not, it records how the cluster differs from the file.
-func (p *planner) isInvitationAccepted(id bus.RoomID, h bus.Handle, want membership) bool {
-	var have bus.MemberInfo
-	for _, m := range p.rooms[id].Members {
-		if m.Handle == h && m.UserStatus != bus.Revoked {
-			have = m
+// isInvitationAccepted handles a member entry that grants nothing itself: "invited as ROLE" or "ROLE through ROOM". It
+// returns true if the user has accepted the invitation, so that the entry counts as an ordinary membership. Otherwise,
+// it notes how the cluster differs from the file, if it does.
+func (p *planner) isInvitationAccepted(roomID bus.RoomID, username bus.Handle, want membership) bool {
+	var current bus.MemberInfo
+	for _, m := range p.rooms[roomID].Members {
+		if m.Handle == username && m.UserStatus != bus.Revoked {
+			current = m
 		}
 	}
+
 	switch {
-	case want.invited && have.Status == bus.Present && have.Through == "":
+	case want.invited && current.Status == bus.Present && current.Through == "":
 		return true
-	case have.Status == "":
-		p.addNote("%s is not in room %s, and %q adds nobody: write only the role to add them", h, id, want)
-	case exportMembership(have) != want.String():
-		p.addDifference("%s is %s in room %s, and the file says %s: %s", h, exportMembership(have), id, want,
-			bus.Command("unibusctl room remove %s %s", id, h))
+	case current.Status == "":
+		p.addNote("%s is not in room %s, and %q adds nobody: write only the role to add them", username, roomID, want)
+	case exportMembership(current) != want.String():
+		p.addDifference("%s is %s in room %s, and the file says %s: %s", username, exportMembership(current), roomID, want,
+			bus.Command("unibusctl room remove %s %s", roomID, username))
 	}
 	return false
 }
 
-// planNewRoom adds the step that creates a room.
-func (p *planner) planNewRoom(id bus.RoomID, owner bus.Handle, want Room) bus.RoomDetail {
-	r := bus.NewRoom{Room: id, Owner: p.users[owner].SignPub.NKey(), RoomOptions: bus.RoomOptions{
+// planNewRoom adds the step that creates a room with the given owner. It records the room in the planner, and returns
+// it as it will be after that step.
+func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bus.RoomDetail {
+	request := bus.NewRoom{Room: roomID, Owner: p.users[owner].SignPub.NKey(), RoomOptions: bus.RoomOptions{
 		Durable:   want.Durable,
 		Encrypted: want.Encrypted,
 	}}
 	if want.Description != nil {
-		r.Description = string(*want.Description)
+		request.Description = string(*want.Description)
 	}
-	r.Retention = p.desiredRetention(bus.RoomInfo{Room: id}, want)
-	r.RestrictQueues = want.RestrictQueues != nil && *want.RestrictQueues
-	if err := r.Validate(); err != nil {
-		p.addProblem("room %s: %v", id, err)
+	request.Retention = p.desiredRetention(bus.RoomInfo{Room: roomID}, want)
+	request.RestrictQueues = want.RestrictQueues != nil && *want.RestrictQueues
+	if err := request.Validate(); err != nil {
+		p.addProblem("room %s: %v", roomID, err)
 	}
-	p.reservedBytes += bus.Room{Durable: r.Durable, Retention: r.Retention}.ReservedBytes()
-	about := string(id)
+	p.reservedBytes += bus.Room{Durable: request.Durable, Retention: request.Retention}.ReservedBytes()
+
+	conflictKey := string(roomID)
 	if want.Durable {
-		about = p.nextStreamKey()
+		conflictKey = p.nextStreamKey()
 	}
-	p.addStep(phaseRooms, about, fmt.Sprintf("make room %s, owned by %s", id, owner), "",
-		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, r) })
-	p.setHeadline("create room %s, owned by %s", id, owner)
-	p.predictFor(owner, "room "+string(id), func(u *holdings) { u.setSeat(id, seat{membership: membership{role: bus.Owner}}) })
-	have := bus.RoomDetail{RoomInfo: bus.RoomInfo{
-		Room: id, Status: bus.RoomActive, Durable: want.Durable,
-		Encrypted: want.Encrypted, Description: r.Description,
+	p.addStep(phaseRooms, conflictKey, fmt.Sprintf("make room %s, owned by %s", roomID, owner), "",
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, request) })
+	p.setHeadline("create room %s, owned by %s", roomID, owner)
+	p.predictFor(owner, "room "+string(roomID), func(u *holdings) { u.setSeat(roomID, seat{membership: membership{role: bus.Owner}}) })
+
+	// Let later steps see the new room.
+	room := bus.RoomDetail{RoomInfo: bus.RoomInfo{
+		Room: roomID, Status: bus.RoomActive, Durable: want.Durable,
+		Encrypted: want.Encrypted, Description: request.Description,
 	}}
-	have.RestrictQueues = r.RestrictQueues
-	have.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
-	p.rooms[id] = have
-	p.roles[id] = map[bus.Handle]bus.RoomRole{owner: bus.Owner}
+	room.RestrictQueues = request.RestrictQueues
+	room.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
+	p.rooms[roomID] = room
+	p.roles[roomID] = map[bus.Handle]bus.RoomRole{owner: bus.Owner}
+
 	if want.Encrypted {
-		p.addNote("%s makes the first key of room %s: %s", owner, id, bus.Command("unibusctl room rekey %s", id))
+		p.addNote("%s makes the first key of room %s: %s", owner, roomID, bus.Command("unibusctl room rekey %s", roomID))
 	}
-	return have
+	return room
 }
 
 // nextStreamKey returns a Step.ConflictKey for a new stream, so that only a few streams are created at a time.
@@ -192,164 +215,192 @@ func (p *planner) nextStreamKey() string {
 	return fmt.Sprint("stream ", p.newStreams%admin.MaxConcurrentStreamChanges)
 }
 
-// planMakeDurable plans to make a plain room durable.
-func (p *planner) planMakeDurable(have bus.RoomDetail, want Room) bus.RoomDetail {
-	id := have.Room
-	keep := p.desiredRetention(have.RoomInfo, want)
+// planMakeDurable adds the step that makes an existing room durable, so that it stores its messages. It returns the
+// room as it will be after that step.
+func (p *planner) planMakeDurable(room bus.RoomDetail, want Room) bus.RoomDetail {
+	roomID := room.Room
+	retention := p.desiredRetention(room.RoomInfo, want)
 	patch := bus.RoomPatch{Durable: true}
 	if want.Retention != nil {
-		patch.Retention = &keep
+		patch.Retention = &retention
 	}
-	p.reservedBytes += keep.WithDefaults().MaxBytes
-	p.addStep(phaseRooms, p.nextStreamKey(), fmt.Sprintf("make room %s durable, for good", id), "",
+	p.reservedBytes += retention.WithDefaults().MaxBytes
+
+	p.addStep(phaseRooms, p.nextStreamKey(), fmt.Sprintf("make room %s durable, for good", roomID), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-			return a.PatchRoom(ctx, id, patch)
+			return a.PatchRoom(ctx, roomID, patch)
 		})
-	p.setHeadline("make room %s durable", id)
+	p.setHeadline("make room %s durable", roomID)
 	p.markIrreversible()
-	have.Durable = true
-	p.rooms[id] = have
-	return have
+
+	room.Durable = true
+	p.rooms[roomID] = room
+	return room
 }
 
-// membershipKey returns the Step.ConflictKey for changes to user h's membership in a room.
-func membershipKey(id bus.RoomID, h bus.Handle) string { return fmt.Sprintf("%s/%s", id, h) }
+// membershipKey returns the Step.ConflictKey for changes to a user's membership in a room.
+func membershipKey(roomID bus.RoomID, username bus.Handle) string {
+	return fmt.Sprintf("%s/%s", roomID, username)
+}
 
-// planMember plans the role of a user in a room. It does not end a temporary membership that is missing from the file.
-func (p *planner) planMember(r bus.RoomDetail, h bus.Handle, want membership) {
-	var have membership
-	who := p.users[h].SignPub.NKey()
-	m, isMember := p.findMember(r, h)
+// planMember plans the steps that give a user the membership want in a room: first its permanent role, and then its
+// temporary one. It only notes the differences that no step may fix, such as a temporary role that is missing from the
+// file.
+func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want membership) {
+	// Find the current membership. A former member's topic limits apply again when they return.
+	var current membership
+	nkey := p.users[username].SignPub.NKey()
+	member, isMember := p.findMember(room, username)
 	if isMember {
-		have = membershipOf(m)
-		if m.Status == bus.Invited && have.String() == want.String() {
-			p.addNote("%s is invited to room %s, and has not accepted yet", h, r.Room)
+		current = membershipOf(member)
+		if member.Status == bus.Invited && current.String() == want.String() {
+			p.addNote("%s is invited to room %s, and has not accepted yet", username, room.Room)
 		}
 	} else {
-		have.topics = p.formerTopics(r.Room, h)
-		p.topics[membershipKey(r.Room, h)] = have.topics
+		current.topics = p.formerTopics(room.Room, username)
+		p.topics[membershipKey(room.Room, username)] = current.topics
 	}
-	before := have
-	if m.Status == bus.Invited {
-		before = membership{}
+
+	effectiveBefore := current
+	if member.Status == bus.Invited {
+		effectiveBefore = membership{} // an invitation gives no access yet
 	}
-	topicsDiffer := p.planTopics(r.RoomInfo, h, have, want)
-	admit := func(role bus.RoomRole, until *time.Time) {
+	topicsDiffer := p.planTopics(room.RoomInfo, username, current, want)
+
+	// planRole adds the step that gives the user a role until the given time, or permanently if until is nil.
+	planRole := func(role bus.RoomRole, until *time.Time) {
 		stepPhase := phaseMembers
-		mayLiftLimits := topicsDiffer || !isMember // the list of members may show a former key under another handle
+		mayLiftLimits := topicsDiffer || !isMember // the member list may show a former key under another username
 		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && mayLiftLimits}
-		widens := topicsDiffer && !have.topics.Includes(want.topics)
-		lostRanks := have.permanentRole().Rank() - role.Rank()
+
+		// A step that only narrows a permanent role runs early, with the revocations.
+		widens := topicsDiffer && !current.topics.Includes(want.topics)
+		lostRanks := current.permanentRole().Rank() - role.Rank()
 		narrows := lostRanks > 0 || (lostRanks == 0 && topicsDiffer)
 		if until == nil && narrows && !widens {
 			stepPhase = phaseRevoke
-		} else if !p.checkHandleOwner(h) {
+		} else if !p.checkHandleOwner(username) {
 			return
 		}
-		what := membership{role: role, until: until}
-		topics := ""
+
+		newRole := membership{role: role, until: until}
+		topicsText := ""
 		if topicsDiffer {
-			topics = " (" + formatTopics(want.topics) + ")"
+			topicsText = " (" + formatTopics(want.topics) + ")"
 		}
-		confirm := bus.Command("unibusctl room add %s %s --role %s", r.Room, h, role)
+		confirmCommand := bus.Command("unibusctl room add %s %s --role %s", room.Room, username, role)
 		if want.until != nil { // repeating the permanent role would undo the temporary one that follows
-			confirm = bus.Command("unibusctl room add %s %s --role %s --expires %s", r.Room, h, want.role, want.until.Format(time.RFC3339))
+			confirmCommand = bus.Command("unibusctl room add %s %s --role %s --expires %s", room.Room, username, want.role, want.until.Format(time.RFC3339))
 		}
-		if m.ByGroup && until == nil && role == have.permanentRole() {
-			confirm = limitCommand(r.Room, h, want.topics) // room add would make the group's membership permanent
-		} else if m.ByGroup && until == nil {
-			p.addNote("%s has room %s through a single sign-on group; the role in the file is permanent, and outlasts the group", h, r.Room)
+		if member.ByGroup && until == nil && role == current.permanentRole() {
+			confirmCommand = setTopicsCommand(room.Room, username, want.topics) // room add would make the group's membership permanent
+		} else if member.ByGroup && until == nil {
+			p.addNote("%s has room %s through a single sign-on group; the role in the file is permanent, and outlasts the group", username, room.Room)
 		}
-		p.addStep(stepPhase, membershipKey(r.Room, h), fmt.Sprintf("make %s %s of room %s%s", h, what, r.Room, topics), confirm,
+
+		p.addStep(stepPhase, membershipKey(room.Room, username), fmt.Sprintf("make %s %s of room %s%s", username, newRole, room.Room, topicsText), confirmCommand,
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-				return a.AdmitMember(ctx, r.Room, who, grant)
+				return a.AdmitMember(ctx, room.Room, nkey, grant)
 			})
-		p.markWidening(widens || !before.covers(role, until))
-		p.predictMember(r.Room, h, grant, have.topics)
-		p.markMemberGift(r.Room, m, grant, widens)
-		if r.Encrypted && role.Rank() > have.role.Rank() {
-			p.addNote("an owner of room %s%s gives %s its key: %s", r.Room, formatOwners(r), h,
-				bus.Command("unibusctl room rekey %s --admit %s", r.Room, h))
+		p.markWidening(widens || !effectiveBefore.covers(role, until))
+		p.predictMember(room.Room, username, grant, current.topics)
+		p.markMemberGift(room.Room, member, grant, widens)
+		if room.Encrypted && role.Rank() > current.role.Rank() {
+			p.addNote("an owner of room %s%s gives %s its key: %s", room.Room, formatOwners(room), username,
+				bus.Command("unibusctl room rekey %s --admit %s", room.Room, username))
 		}
 	}
-	lasting := want.permanentRole()
-	if lasting != "" && (lasting != have.permanentRole() || topicsDiffer) {
-		admit(lasting, nil)
-		have = membership{role: lasting}
+
+	// Plan the permanent role.
+	permanentRole := want.permanentRole()
+	if permanentRole != "" && (permanentRole != current.permanentRole() || topicsDiffer) {
+		planRole(permanentRole, nil)
+		current = membership{role: permanentRole}
 		topicsDiffer = false
-		p.roles[r.Room][h] = lasting
+		p.roles[room.Room][username] = permanentRole
 	}
-	if lasting == "" && have.permanentRole().Rank() < want.role.Rank() {
-		p.noteLastingRole(r.Room, m)
+
+	// Note the roles that the user keeps although the file doesn't list them.
+	if permanentRole == "" && current.permanentRole().Rank() < want.role.Rank() {
+		p.noteLastingRole(room.Room, member)
 	}
-	isOutranked := have.permanentRole().Rank() >= want.role.Rank()
-	if keepsTemporaryRole := have.until != nil && (want.until == nil || isOutranked); keepsTemporaryRole && m.Through == "" {
-		p.addNote("%s is %s of room %s until %s, which the file does not say", h, have.role, r.Room, have.until.Format(time.RFC3339))
+	isOutranked := current.permanentRole().Rank() >= want.role.Rank()
+	if keepsTemporaryRole := current.until != nil && (want.until == nil || isOutranked); keepsTemporaryRole && member.Through == "" {
+		p.addNote("%s is %s of room %s until %s, which the file does not say", username, current.role, room.Room, current.until.Format(time.RFC3339))
 	}
+
+	// Plan the temporary role.
 	switch {
-	case want.until == nil:
+	case want.until == nil: // there is none
 	case isOutranked:
 		p.addDifference("%s: %s", term.Reworded(
 			"%s is a permanent %s of room %s, which an expiry in the file does not change",
-			"%s is %s of room %s for good, which an end in the file does not change", h, have.permanentRole(), r.Room),
-			bus.Command("unibusctl room remove %s %s", r.Room, h))
+			"%s is %s of room %s for good, which an end in the file does not change", username, current.permanentRole(), room.Room),
+			bus.Command("unibusctl room remove %s %s", room.Room, username))
 		if topicsDiffer { // no step changes them, so the file's tests must see the present ones
-			p.topics[membershipKey(r.Room, h)] = have.topics
-			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", h, r.Room, have.topics)
+			p.topics[membershipKey(room.Room, username)] = current.topics
+			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", username, room.Room, current.topics)
 		}
-	case topicsDiffer && m.Status == bus.Present && (have.permanentRole() != "" || m.ByGroup):
+	case topicsDiffer && member.Status == bus.Present && (current.permanentRole() != "" || member.ByGroup):
 		p.addProblem("user %s has a permanent role in room %s, so a temporary one cannot have other topics: omit the topics, or first run %s",
-			h, r.Room, bus.Command("unibusctl room remove %s %s", r.Room, h))
-	case have.role != want.role || have.until == nil || !have.until.Equal(*want.until) || topicsDiffer:
-		admit(want.role, want.until)
-		p.roles[r.Room][h] = want.role
+			username, room.Room, bus.Command("unibusctl room remove %s %s", room.Room, username))
+	case current.role != want.role || current.until == nil || !current.until.Equal(*want.until) || topicsDiffer:
+		planRole(want.role, want.until)
+		p.roles[room.Room][username] = want.role
 	}
 }
 
-// noteLastingRole reports the role that m keeps after their entry in the file expires, unless their group or invite gives it.
-func (p *planner) noteLastingRole(id bus.RoomID, m bus.MemberInfo) {
+// noteRemainingRole notes that member m keeps a permanent role after their entry in the file expires, which must be
+// fixed manually. It says nothing if a group or invite gives that role, or if the file revokes the user.
+func (p *planner) noteLastingRole(roomID bus.RoomID, m bus.MemberInfo) {
 	m.Role = membershipOf(m).permanentRole()
-	isManagedElsewhere := m.ByGroup || p.invitedRooms.gives(p.users[m.Handle], id, m)
+	isManagedElsewhere := m.ByGroup || p.invitedRooms.gives(p.users[m.Handle], roomID, m)
 	isLeaving := p.file.Users[m.Handle].Status == bus.Revoked
 	if m.Role != "" && !isManagedElsewhere && !isLeaving {
 		p.addDifference("%s stays %s of room %s after the expiry in the file: name that role there, or apply again after %s",
-			m.Handle, m.Role, id, bus.Command("unibusctl room remove %s %s", id, m.Handle))
+			m.Handle, m.Role, roomID, bus.Command("unibusctl room remove %s %s", roomID, m.Handle))
 	}
 }
 
-// predictMember records what the last step, which applies grant, does to user h. former has the topic permissions of an ended
-// membership of h, which apply again unless grant names others.
-func (p *planner) predictMember(id bus.RoomID, h bus.Handle, grant bus.MemberGrant, former *bus.TopicPermissions) {
-	p.predictFor(h, "room "+string(id), func(u *holdings) {
-		old, isMember := u.seats[id]
-		next := seat{membership{role: grant.Role, until: grant.ExpiresAt, topics: former}, old.isByGroup}
+// recordMemberEffect records how the last step, which applies grant, changes a user's membership in a room.
+// formerTopics are the topic permissions of the user's ended membership, which apply again unless grant sets others.
+func (p *planner) predictMember(roomID bus.RoomID, username bus.Handle, grant bus.MemberGrant, formerTopics *bus.TopicPermissions) {
+	p.predictFor(username, "room "+string(roomID), func(snapshot *holdings) {
+		old, isMember := snapshot.seats[roomID]
+		next := seat{membership{role: grant.Role, until: grant.ExpiresAt, topics: formerTopics}, old.isByGroup}
 		if isMember {
 			next.topics = old.topics
 		}
-		namesTopics := grant.Topics != nil || grant.AllTopics
-		if namesTopics {
+
+		setsTopics := grant.Topics != nil || grant.AllTopics
+		if setsTopics {
 			next.topics = grant.Topics
 		}
+
+		// A temporary role leaves the permanent one in place. A permanent role detaches the membership from a single
+		// sign-on group, unless it only changes the topics.
 		if grant.ExpiresAt != nil {
 			next.afterwards = old.permanentRole()
-		} else if !namesTopics || grant.Role != old.permanentRole() {
+		} else if !setsTopics || grant.Role != old.permanentRole() {
 			next.isByGroup = false
 		}
-		u.setSeat(id, next)
+		snapshot.setSeat(roomID, next)
 	})
 }
 
-// markMemberGift records how long the additional access lasts that the last step gives by applying grant. m
-// is the present membership, or zero.
-func (p *planner) markMemberGift(id bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, liftsLimits bool) {
-	lasting := membershipOf(m).permanentRole()
+// recordMemberDelegation records until when the last step, which applies grant, gives additional access to a room. That
+// lets the planner check that this doesn't outlast the caller's own. m is the current membership, or zero. widensTopics
+// says that the step allows more topics.
+func (p *planner) markMemberGift(roomID bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, widensTopics bool) {
+	permanentRole := membershipOf(m).permanentRole()
 	isPresent := m.Status == bus.Present
-	leavesGroup := m.ByGroup && grant.ExpiresAt == nil && grant.Role != lasting
+	leavesGroup := m.ByGroup && grant.ExpiresAt == nil && grant.Role != permanentRole
+
 	switch {
-	case leavesGroup, liftsLimits && isPresent && lasting != "":
-		p.markGift(id, nil)
+	case leavesGroup, widensTopics && isPresent && permanentRole != "":
+		p.markGift(roomID, nil) // the gain is permanent
 	case p.lastStep().Widens, m.Through != "" && grant.ExpiresAt != nil:
-		p.markGift(id, grant.ExpiresAt)
+		p.markGift(roomID, grant.ExpiresAt)
 	}
 }
 
@@ -359,8 +410,10 @@ func (m membership) covers(role bus.RoomRole, until *time.Time) bool {
 	return hasForLongEnough || m.permanentRole().Rank() >= role.Rank()
 }
 
-// findMember returns the first member of r with the handle h. It skips revoked keys, whose invitations remain.
-func (p *planner) findMember(r bus.RoomDetail, h bus.Handle) (bus.MemberInfo, bool) {
+// findMember returns the first member of r with the given username, and whether there is one. It skips revoked keys,
+// whose invitations remain in the list.
+func (p *planner) findMember(r bus.RoomDetail, username bus.Handle) (bus.MemberInfo, bool) {
+	// Index the room's members on first use. Going backward makes the first match win.
 	index := p.memberIndex[r.Room]
 	if index == nil {
 		index = make(map[bus.Handle]int, len(r.Members))
@@ -371,13 +424,14 @@ func (p *planner) findMember(r bus.RoomDetail, h bus.Handle) (bus.MemberInfo, bo
 		}
 		p.memberIndex[r.Room] = index
 	}
-	if i, ok := index[h]; ok {
+
+	if i, ok := index[username]; ok {
 		return r.Members[i], true
 	}
 	return bus.MemberInfo{}, false
 }
 
-// formatOwners returns the names of a room's owners, in brackets, for a note.
+// formatOwners returns the names of a room's owners as " (alice, bob)" for use in a note, or "" if there are none.
 func formatOwners(r bus.RoomDetail) string {
 	var names []string
 	for _, m := range r.Members {
@@ -391,11 +445,13 @@ func formatOwners(r bus.RoomDetail) string {
 	return " (" + strings.Join(names, ", ") + ")"
 }
 
-// limitCommand returns the command that gives a member these topics and changes nothing else, or "" if there is none.
-func limitCommand(id bus.RoomID, h bus.Handle, topics *bus.TopicPermissions) string {
+// setTopicsCommand returns the command that limits a member to these topics and changes nothing else. It returns "" if
+// topics has no patterns, because no such command exists.
+func setTopicsCommand(roomID bus.RoomID, username bus.Handle, topics *bus.TopicPermissions) string {
 	if topics == nil {
 		return ""
 	}
+
 	var flags []string
 	for _, pattern := range topics.Subscribe {
 		flags = append(flags, "--subscribe", pattern)
@@ -406,5 +462,6 @@ func limitCommand(id bus.RoomID, h bus.Handle, topics *bus.TopicPermissions) str
 	if len(flags) == 0 {
 		return ""
 	}
-	return bus.Command("unibusctl room add %s %s %s", id, h, flags)
+
+	return bus.Command("unibusctl room add %s %s %s", roomID, username, flags)
 }

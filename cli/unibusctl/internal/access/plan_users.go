@@ -14,381 +14,433 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// planEndAccess adds a step that removes all of a user's access by calling do. verb names the action, such as "suspend".
+// planEndAccess adds a step that removes all of a user's access by calling do. verb names the action, such as
+// "suspend", and status is the user's status afterwards.
 func (p *planner) planEndAccess(
-	h bus.Handle, verb string, status bus.Status, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error),
+	username bus.Handle, verb string, status bus.Status, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error),
 ) {
-	p.noAccess[h] = true
-	p.addStep(p.resignPhaseFor(h), h, verb+" "+string(h), bus.Command("unibusctl user %s %s", verb, h),
-		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(h)) })
-	p.predictFor(h, subjectLogin, func(u *holdings) { u.User.Status = status })
+	p.noAccess[username] = true
+	p.addStep(p.resignPhaseFor(username), username, verb+" "+string(username), bus.Command("unibusctl user %s %s", verb, username),
+		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(username)) })
+	p.predictFor(username, subjectLogin, func(u *holdings) { u.User.Status = status })
 }
 
-func (p *planner) planSuspend(h bus.Handle) {
-	p.planEndAccess(h, "suspend", bus.Suspended, admin.Admin.SuspendUser)
+func (p *planner) planSuspend(username bus.Handle) {
+	p.planEndAccess(username, "suspend", bus.Suspended, admin.Admin.SuspendUser)
 }
 
-// checkHandleOwner reports whether the file may grant rights to the user who currently has handle h. If the file gives no key for h, the user must
-// have got the handle from an invite made for it. Otherwise anyone could join first under the name of an expected user, with an open invite or by
-// signing in. A host needs its key even if only a room names it, because anybody with the token of its reusable invite could get that handle.
-func (p *planner) checkHandleOwner(h bus.Handle) bool {
-	want, named := p.file.Users[h]
-	have, exists := p.existingUsers[h]
-	choseAtSignIn := have.Kind().UsesSSO() && !p.wasInvited[h]
-	choseHandle := p.choseOwnHandle[h] || choseAtSignIn
-	needsKey := have.Invite != "" || (named && choseHandle)
+// verifyUserIdentity reports whether the file may grant permissions to the user who currently has this username. If
+// not, it records a problem, once for each user.
+//
+// Anyone could join first under the name of an expected user, with an open invite or by signing in. So the file must
+// list the key of a user who chose their own name.
+func (p *planner) checkHandleOwner(username bus.Handle) bool {
+	want, isInFile := p.file.Users[username]
+	existing, exists := p.existingUsers[username]
+	choseAtSignIn := existing.Kind().UsesSSO() && !p.wasInvited[username]
+	choseUsername := p.choseOwnHandle[username] || choseAtSignIn
+
+	// A host needs its key even if only a room lists it, because anybody with the token of its reusable invite could
+	// get that username.
+	needsKey := existing.Invite != "" || (isInFile && choseUsername)
 	if !exists || !needsKey || want.Key != "" {
 		return true
 	}
-	if !p.ownershipReported[h] {
-		p.ownershipReported[h] = true
+
+	if !p.ownershipReported[username] {
+		p.ownershipReported[username] = true
 		remedy := "add their key to the entry"
-		if !named {
-			remedy = fmt.Sprintf("write %s: {key: KEY, machine: true} under users", h)
+		if !isInFile {
+			remedy = fmt.Sprintf("write %s: {key: KEY, machine: true} under users", username)
 		}
-		how := "chose this username themselves when joining"
+		reason := "chose this username themselves when joining"
 		if choseAtSignIn {
-			how = "uses single sign-on, where anybody can choose an unused username"
+			reason = "uses single sign-on, where anybody can choose an unused username"
 		}
 		p.addProblem("%s %s, and the file has no key to verify the user: %s (%s)",
-			h, how, remedy, bus.Command("unibusctl user show %s", h))
+			username, reason, remedy, bus.Command("unibusctl user show %s", username))
 	}
 	return false
 }
 
-// planUser plans the changes of one user, except the invite.
-func (p *planner) planUser(h bus.Handle, want User) {
-	if _, err := bus.ParseHandle(string(h)); err != nil {
+// planUser plans the steps that make a user match their entry in the file: creating or revoking the user, and changing
+// their role, quota, expiry and status. Invites are planned separately.
+func (p *planner) planUser(username bus.Handle, want User) {
+	// Validate the entry.
+	if _, err := bus.ParseHandle(string(username)); err != nil {
 		p.addProblem("%v", err)
 		return
 	}
-	want.Role = p.wantedRole(h, want, ownRole(p.users[h]))
+	want.Role = p.wantedRole(username, want, ownRole(p.users[username]))
 	if _, err := bus.ParseRole(string(want.Role)); err != nil {
-		p.addProblem("%s: %v", h, err)
+		p.addProblem("%s: %v", username, err)
 	}
 	if want.Role == bus.Auditor {
-		p.checkLevel(stream.Level9, "the auditor "+string(h))
+		p.checkLevel(stream.Level9, "the auditor "+string(username))
 	}
 	switch want.Status {
 	case "", bus.Active, bus.Suspended, bus.Revoked:
 	default:
-		p.addProblem("%s: status must be active, suspended or revoked, not %.40q", h, want.Status)
+		p.addProblem("%s: status must be active, suspended or revoked, not %.40q", username, want.Status)
 	}
-	end, err := parseExpiry(want.Expires)
+
+	expiry, err := parseExpiry(want.Expires)
 	if err != nil {
-		p.addProblem("%s: %v", h, err)
+		p.addProblem("%s: %v", username, err)
 		return
 	}
-	have, known := p.users[h]
+
+	current, exists := p.users[username]
 	if _, err := accessAfterJoin(want); err != nil {
-		p.addProblem("%s: %v", h, err)
-	} else if want.ExpiresAfter != "" && want.Key != "" && !known {
-		p.addProblem("%s: expires_after is for an invite only; for a user with a key, write expires: TIME", h)
+		p.addProblem("%s: %v", username, err)
+	} else if want.ExpiresAfter != "" && want.Key != "" && !exists {
+		p.addProblem("%s: expires_after is for an invite only; for a user with a key, write expires: TIME", username)
 	}
 	if err := (bus.UserPatch{Budget: want.Budget}).Validate(p.Now); err != nil {
-		p.addProblem("%s: %v", h, err)
+		p.addProblem("%s: %v", username, err)
 	}
-	if !known {
-		p.noteUnknownUser(h, want)
+	if !exists {
+		p.noteUnknownUser(username, want)
 	}
+
+	// Nothing else matters for a user who is to be revoked.
 	if want.Status == bus.Revoked {
-		if known && have.Status != bus.Revoked {
-			p.planEndAccess(h, "revoke", bus.Revoked, func(a admin.Admin, ctx context.Context, user string) (bus.Change, error) {
-				return a.RevokeUser(ctx, user, false)
+		if exists && current.Status != bus.Revoked {
+			p.planEndAccess(username, "revoke", bus.Revoked, func(a admin.Admin, ctx context.Context, user string) (bus.Change, error) {
+				return a.RevokeUser(ctx, user, false /* onlyThisKey */)
 			})
 		}
 		return
 	}
+
+	// Check that the entry and the cluster mean the same person, or create the user.
 	var key bus.UserKey
 	if want.Key != "" {
 		if key, err = bus.ParseUserKey(want.Key); err != nil {
-			p.addProblem("%s: %v", h, err)
+			p.addProblem("%s: %v", username, err)
 			return
 		}
 	}
 	switch {
-	case known && have.Status == bus.Revoked:
-		p.addProblem("%s is revoked permanently; to record that, write %s: {status: revoked}", h, h)
+	case exists && current.Status == bus.Revoked:
+		p.addProblem("%s is revoked permanently; to record that, write %s: {status: revoked}", username, username)
 		return
-	case known && want.GenerateKey && !IsGeneratedKey(have.SignPub):
+	case exists && want.GenerateKey && !IsGeneratedKey(current.SignPub):
 		p.addProblem("%s already exists with their own key, and generate_key is only for new machine users: choose another username, or to "+
-			"keep the existing user, write key: %s", h, have.SignPub.NKey())
+			"keep the existing user, write key: %s", username, current.SignPub.NKey())
 		return
-	case known && want.Key != "" && key != have.SignPub && p.handlesByKey[key] == h:
-		p.addProblem("the key of %s has been replaced; if %s shows that this was intended, write key: %s", h,
-			bus.Command("unibusctl audit list --user %s", h), have.SignPub.NKey())
+	case exists && want.Key != "" && key != current.SignPub && p.handlesByKey[key] == username:
+		p.addProblem("the key of %s has been replaced; if %s shows that this was intended, write key: %s", username,
+			bus.Command("unibusctl audit list --user %s", username), current.SignPub.NKey())
 		return
-	case known && want.Key != "" && key != have.SignPub:
+	case exists && want.Key != "" && key != current.SignPub:
 		p.addProblem("%s has another key in the cluster than in the file; "+
-			"to change it, run: %s", h, bus.Command("unibusctl user rotate %s --sign-pub %s", h, key.NKey()))
+			"to change it, run: %s", username, bus.Command("unibusctl user rotate %s --sign-pub %s", username, key.NKey()))
 		return
-	case !known:
-		if !p.planNewUser(h, key, want, end) {
+	case !exists:
+		if !p.planNewUser(username, key, want, expiry) {
 			return
 		}
-		have = p.users[h]
+		current = p.users[username]
 	}
-	who := have.SignPub.NKey() // the services find a key faster than a handle, and it stays with its user
-	if want.Role != ownRole(have) {
+
+	// Refer to the user by key. The services find a key faster than a username, and it stays with its user.
+	nkey := current.SignPub.NKey()
+
+	// Plan the role.
+	if want.Role != ownRole(current) {
 		stepPhase := phaseUsers
 		switch {
-		case ownRole(have).Includes(want.Role):
-			stepPhase = p.resignPhaseFor(h)
+		case ownRole(current).Includes(want.Role): // a demotion
+			stepPhase = p.resignPhaseFor(username)
 		case want.Key == "":
-			p.addProblem("%s exists already, and a name makes nobody an %s without a matching public key: add their key to the entry (%s)", h, want.Role,
-				bus.Command("unibusctl user show %s", h))
+			p.addProblem("%s exists already, and a name makes nobody an %s without a matching public key: add their key to the entry (%s)",
+				username, want.Role,
+				bus.Command("unibusctl user show %s", username))
 			return
 		}
-		p.isAdmin[h] = want.Role == bus.Admin
-		what := describeRoleChange(h, want.Role)
-		p.addStep(stepPhase, h, what.Released, bus.Command("unibusctl user set %s --role %s", h, want.Role),
+
+		p.isAdmin[username] = want.Role == bus.Admin
+		description := describeRoleChange(username, want.Role)
+		p.addStep(stepPhase, username, description.Released, bus.Command("unibusctl user set %s --role %s", username, want.Role),
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-				return a.PatchUser(ctx, who, bus.UserPatch{Role: &want.Role})
+				return a.PatchUser(ctx, nkey, bus.UserPatch{Role: &want.Role})
 			})
-		p.lastStep().Headline = what.Reworded
-		p.markWidening(!ownRole(have).Includes(want.Role))
-		p.predictFor(h, subjectRole, func(u *holdings) {
+		p.lastStep().Headline = description.Reworded
+		p.markWidening(!ownRole(current).Includes(want.Role))
+		p.predictFor(username, subjectRole, func(u *holdings) {
 			u.User.Role = want.Role
 			u.User.RoleGroup = ""
 			followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))
 		})
 	}
-	p.planQuota(have, want)
-	p.planMachine(have, want)
-	p.planDisabledKey(have, want)
-	if want.Expires != "" && !p.planExpiry(h, have, want, end) {
+
+	p.planQuota(current, want)
+	p.planMachine(current, want)
+	p.planDisabledKey(current, want)
+	if want.Expires != "" && !p.planExpiry(username, current, want, expiry) {
 		return
 	}
+
+	// Plan the status.
 	switch {
-	case want.Status == bus.Suspended && have.Status == bus.Active:
-		p.planSuspend(h)
-	case want.Status == bus.Active && have.Status == bus.Suspended:
-		if !p.checkHandleOwner(h) {
+	case want.Status == bus.Suspended && current.Status == bus.Active:
+		p.planSuspend(username)
+	case want.Status == bus.Active && current.Status == bus.Suspended:
+		if !p.checkHandleOwner(username) {
 			return
 		}
-		p.noAccess[h] = false
-		p.addStep(phaseUsers, h, "resume "+string(h), "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-			return a.ResumeUser(ctx, who)
+		p.noAccess[username] = false
+		p.addStep(phaseUsers, username, "resume "+string(username), "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+			return a.ResumeUser(ctx, nkey)
 		})
 		p.markWidening(true)
-		p.predictFor(h, subjectLogin, func(u *holdings) { u.User.Status = bus.Active })
-	case want.Status == "" && have.Status == bus.Suspended:
-		p.addNote("%s is suspended, and stays so unless the file says status: active", h)
+		p.predictFor(username, subjectLogin, func(u *holdings) { u.User.Status = bus.Active })
+	case want.Status == "" && current.Status == bus.Suspended:
+		p.addNote("%s is suspended, and stays so unless the file says status: active", username)
 	}
 }
 
-// noteUnknownUser notes an entry that would end the access of h if h were a user. With a misspelt handle, the user who is meant keeps their
-// access. It is only a note, because the file may be meant for a new cluster too.
-func (p *planner) noteUnknownUser(h bus.Handle, want User) {
-	_, isInvited := p.invited[h]
+// noteUnknownUser adds a note if the entry would revoke or suspend a user who doesn't exist. If the username is
+// misspelt, the intended user keeps their access. It is only a note, because the file may be meant for a new cluster
+// too.
+func (p *planner) noteUnknownUser(username bus.Handle, want User) {
+	_, isInvited := p.invited[username]
 	endsAccess := want.Status == bus.Revoked || (want.Status == bus.Suspended && want.Key == "")
 	if isInvited || !endsAccess {
 		return
 	}
-	var unnamed []string
+
+	// Suggest a similar name among the users that the file doesn't list.
+	var candidates []string
 	for other := range p.existingUsers {
-		if _, named := p.file.Users[other]; !named {
-			unnamed = append(unnamed, string(other))
+		if _, isInFile := p.file.Users[other]; !isInFile {
+			candidates = append(candidates, string(other))
 		}
 	}
-	slices.Sort(unnamed)
-	p.addNote("nobody is %s by the entry of %s: there is no such user%s", want.Status, h, term.DidYouMean(string(h), unnamed))
+	slices.Sort(candidates)
+	p.addNote("nobody is %s by the entry of %s: there is no such user%s", want.Status, username, term.DidYouMean(string(username), candidates))
 }
 
-// planQuota plans a user's quota multiplier.
-func (p *planner) planQuota(have bus.UserInfo, want User) {
-	h := have.Handle
+// planQuota adds a step that sets a user's quota multiplier (budget), if it differs from the file.
+func (p *planner) planQuota(current bus.UserInfo, want User) {
+	username := current.Handle
 	budget, stated := settingOrDefault(p.file, want.Budget, 1)
-	if !stated || budget == max(have.Budget, 1) {
+	if !stated || budget == max(current.Budget, 1) { // a stored 0 counts as 1
 		return
 	}
+
+	// A reduction runs early, with the revocations.
 	stepPhase := phaseUsers
-	if budget < have.Budget {
-		stepPhase = p.revokePhaseFor(h)
-	} else if !p.checkHandleOwner(h) {
+	if budget < current.Budget {
+		stepPhase = p.revokePhaseFor(username)
+	} else if !p.checkHandleOwner(username) {
 		return
 	}
-	confirm := bus.Command("unibusctl user set %s --budget %s", h, fmt.Sprint(budget))
-	p.addStep(stepPhase, h, fmt.Sprintf("set the budget of %s to %d", h, budget), confirm,
+
+	confirmCommand := bus.Command("unibusctl user set %s --budget %s", username, fmt.Sprint(budget))
+	p.addStep(stepPhase, username, fmt.Sprintf("set the budget of %s to %d", username, budget), confirmCommand,
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Budget: &budget})
+			return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Budget: &budget})
 		})
-	p.setHeadline("set the quota multiplier of %s to %d", h, budget)
+	p.setHeadline("set the quota multiplier of %s to %d", username, budget)
 }
 
-// planMachine plans whether a user is marked as a machine. A person cannot keep the login tokens that an admin has created.
-func (p *planner) planMachine(have bus.UserInfo, want User) {
+// planMachine adds a step that marks a user as a machine or as a person, if that differs from the file.
+func (p *planner) planMachine(current bus.UserInfo, want User) {
 	isMachine, stated := settingOrDefault(p.file, want.Machine, false)
-	if !stated || isMachine == have.Machine {
+	if !stated || isMachine == current.Machine {
 		return
 	}
-	what := fmt.Sprintf("mark %s as a person", have.Handle)
+
+	description := fmt.Sprintf("mark %s as a person", current.Handle)
 	if isMachine {
-		what = fmt.Sprintf("mark %s as a machine", have.Handle)
+		description = fmt.Sprintf("mark %s as a machine", current.Handle)
 	}
+
+	// A person can't keep the login tokens that an admin has created. If any end, the step counts as a revocation.
 	edit := func(u *holdings) { u.User.Machine = isMachine }
 	stepPhase := phaseUsers
-	if countCredentials(p.consequencesOf(have.Handle, edit).Ended) > 0 {
-		stepPhase = p.revokePhaseFor(have.Handle)
+	if countCredentials(p.consequencesOf(current.Handle, edit).Ended) > 0 {
+		stepPhase = p.revokePhaseFor(current.Handle)
 	}
-	p.addStep(stepPhase, have.Handle, what, bus.Command("unibusctl user set %s --machine=false", have.Handle),
+
+	p.addStep(stepPhase, current.Handle, description, bus.Command("unibusctl user set %s --machine=false", current.Handle),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-			return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
+			return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
 		})
-	p.predictFor(have.Handle, subjectLogin, edit)
+	p.predictFor(current.Handle, subjectLogin, edit)
 }
 
-// planDisabledKey plans to disable a machine's key. No file can enable a key again.
-func (p *planner) planDisabledKey(have bus.UserInfo, want User) {
-	h := have.Handle
-	disables := want.KeyDisabled != nil && *want.KeyDisabled
+// planDisabledKey adds a step that disables a machine user's key, if the file asks for that. It records a problem if
+// the key can't be disabled, or if the file tries to enable it again, which is impossible.
+func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
+	username := current.Handle
+	wantsDisabled := want.KeyDisabled != nil && *want.KeyDisabled
 	isMachine, isStated := settingOrDefault(p.file, want.Machine, false)
 	if !isStated {
-		isMachine = have.Machine
+		isMachine = current.Machine
 	}
+
 	switch {
-	case (disables || have.KeyDisabled) && want.Role == bus.Admin:
-		p.addProblem("%s can't be an admin and have a disabled key, because an admin needs a key to use the API", h)
-	case have.KeyDisabled && want.KeyDisabled != nil && !disables:
-		p.addProblem("the key of %s is disabled permanently; remove key_disabled: false, or give the user a new key: %s", h,
-			bus.Command("unibusctl credential create %s --replace", h))
-	case have.KeyDisabled || !disables:
-	case !isMachine || have.Kind().UsesSSO():
-		p.addProblem("%s: key_disabled is only for a user with machine: true who doesn't use single sign-on", h)
-	case h == p.Caller:
-		p.addProblem("%s: you can't disable the key with which you are applying this file; ask another admin to apply it", h)
-	case p.checkLevel(stream.Level12, "key_disabled of "+string(h)):
+	case (wantsDisabled || current.KeyDisabled) && want.Role == bus.Admin:
+		p.addProblem("%s can't be an admin and have a disabled key, because an admin needs a key to use the API", username)
+	case current.KeyDisabled && want.KeyDisabled != nil && !wantsDisabled:
+		p.addProblem("the key of %s is disabled permanently; remove key_disabled: false, or give the user a new key: %s", username,
+			bus.Command("unibusctl credential create %s --replace", username))
+	case current.KeyDisabled || !wantsDisabled: // nothing to change
+	case !isMachine || current.Kind().UsesSSO():
+		p.addProblem("%s: key_disabled is only for a user with machine: true who doesn't use single sign-on", username)
+	case username == p.Caller:
+		p.addProblem("%s: you can't disable the key with which you are applying this file; ask another admin to apply it", username)
+	case p.checkLevel(stream.Level12, "key_disabled of "+string(username)):
 		stepPhase := phaseUsers // a new machine's key must be disabled before the machine gets any access
-		if _, exists := p.existingUsers[h]; exists {
-			stepPhase = p.revokePhaseFor(h)
+		if _, exists := p.existingUsers[username]; exists {
+			stepPhase = p.revokePhaseFor(username)
 		}
-		p.addStep(stepPhase, h, "disable the key of "+string(h), bus.Command("unibusctl user set %s --no-key", h),
+		p.addStep(stepPhase, username, "disable the key of "+string(username), bus.Command("unibusctl user set %s --no-key", username),
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				// The step that marks the user as a machine may be in a later phase.
-				return a.PatchUser(ctx, have.SignPub.NKey(), bus.UserPatch{Machine: new(true), DisableKey: true})
+				return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Machine: new(true), DisableKey: true})
 			})
-		p.predictFor(h, subjectLogin, func(u *holdings) { u.User.KeyDisabled = true })
+		p.predictFor(username, subjectLogin, func(u *holdings) { u.User.KeyDisabled = true })
 	}
 }
 
-// planNewUser adds the step that creates a user. It returns false if the user cannot be added, or will be added by an invite
-// instead.
-func (p *planner) planNewUser(h bus.Handle, key bus.UserKey, want User, end *time.Time) bool {
-	former := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == h })
-	other, taken := p.handlesByKey[key]
-	switch err := bus.CheckReservedHandle(h, p.Caller == ""); {
-	case end != nil && !end.After(p.Now):
-		p.noAccess[h] = true // the access expired before the user joined
+// planNewUser adds the step that creates a user with the given key and expiry, and records the user in the planner. It
+// returns false if the user cannot be added, or will be added by an invite instead.
+func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, expiry *time.Time) bool {
+	formerNameIndex := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == username })
+	keyOwner, isKeyTaken := p.handlesByKey[key]
+
+	switch err := bus.CheckReservedHandle(username, p.Caller == ""); {
+	case expiry != nil && !expiry.After(p.Now):
+		p.noAccess[username] = true // the access expired before the user joined
 		p.addNote("%s", term.Reworded(
 			"%s is not added: their access expired at %s",
-			"%s is not let in: their access ended at %s", h, end.Format(time.RFC3339)))
+			"%s is not let in: their access ended at %s", username, expiry.Format(time.RFC3339)))
 	case err != nil:
 		p.addProblem("%v", err)
-	case former >= 0:
+	case formerNameIndex >= 0:
 		p.addProblem("%s is a former name of %s, and is reserved for that user; to refer to them, use "+
-			"their current username", h, p.FormerNames[former].Now)
+			"their current username", username, p.FormerNames[formerNameIndex].Now)
 	case want.Key == "": // handled by planInvite
-	case taken:
-		p.addProblem("the key given for %s already belongs to %s (%s)%s", h, other, cmp.Or(p.users[other].Status, bus.Revoked),
-			p.suggestRename(other, h, key))
+	case isKeyTaken:
+		p.addProblem("the key given for %s already belongs to %s (%s)%s", username, keyOwner, cmp.Or(p.users[keyOwner].Status, bus.Revoked),
+			p.suggestRename(keyOwner, username, key))
 	default:
-		what := term.Reworded("add user %s as %s", "add %s, %s", h, want.Role)
+		description := term.Reworded("add user %s as %s", "add %s, %s", username, want.Role)
 		if want.GenerateKey {
-			what = term.Textf("%s, with a key that nobody holds", what)
+			description = term.Textf("%s, with a key that nobody holds", description)
 		}
-		p.addStep(phaseUsers, h, what.Released, "",
-			func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.AddUser(ctx, key, h, want.Role) })
-		p.lastStep().Headline = what.Reworded
+		p.addStep(phaseUsers, username, description.Released, "",
+			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+				return a.AddUser(ctx, key, username, want.Role)
+			})
+		p.lastStep().Headline = description.Reworded
 		p.markWidening(true)
-		added := bus.UserInfo{SignPub: key, Handle: h, Role: want.Role, Status: bus.Active}
+
+		// The cluster gives a new user the caller's own expiry, unless the user is an admin.
+		added := bus.UserInfo{SignPub: key, Handle: username, Role: want.Role, Status: bus.Active}
 		if want.Role != bus.Admin {
 			added.ExpiresAt = p.callerExpiry()
 		}
 		if added.ExpiresAt != nil && want.Expires == "" {
 			p.remarkCallerExpiry()
 		}
-		p.predictFor(h, subjectLogin, func(u *holdings) { u.User = added })
-		p.users[h] = added
-		p.handlesByKey[key] = h
-		p.isAdmin[h] = want.Role == bus.Admin
-		p.noAccess[h] = false
+		p.predictFor(username, subjectLogin, func(u *holdings) { u.User = added })
+
+		p.users[username] = added
+		p.handlesByKey[key] = username
+		p.isAdmin[username] = want.Role == bus.Admin
+		p.noAccess[username] = false
 		return true
 	}
 	return false
 }
 
-// suggestRename returns a hint for the end of the error about a new handle whose key belongs to the user old. There is a hint only if the file
-// seems to have renamed that user.
-func (p *planner) suggestRename(old, name bus.Handle, key bus.UserKey) string {
-	_, isNamed := p.file.Users[old]
-	if u, exists := p.existingUsers[old]; isNamed || !exists || u.SignPub != key {
+// suggestRename returns a hint for the error that the key of a new user, newName, already belongs to oldName. It
+// returns "" unless the file seems to have renamed that user.
+func (p *planner) suggestRename(oldName, newName bus.Handle, key bus.UserKey) string {
+	_, isInFile := p.file.Users[oldName]
+	if u, exists := p.existingUsers[oldName]; isInFile || !exists || u.SignPub != key {
 		return ""
 	}
-	return "; apply can't rename users. To rename this one, first run: " + bus.Command("unibusctl user set %s --handle %s", old, name)
+	return "; apply can't rename users. To rename this one, first run: " + bus.Command("unibusctl user set %s --handle %s", oldName, newName)
 }
 
-// planExpiry plans a user's expiry; nil means never. It returns false if the user's status needs no further planning.
-func (p *planner) planExpiry(h bus.Handle, have bus.UserInfo, want User, end *time.Time) bool {
-	if end != nil && !end.After(p.Now) {
+// planExpiry adds a step that sets a user's expiry (nil means never), if it differs from the file. It returns false if
+// the caller should not go on to plan the user's status, because the user is being suspended or a problem was recorded.
+func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want User, expiry *time.Time) bool {
+	// Handle an expiry that has already passed.
+	if expiry != nil && !expiry.After(p.Now) {
 		switch {
-		case endsBy(have.FixedExpiry(), p.Now), have.Status != bus.Active && want.Status != bus.Active:
+		case endsBy(current.FixedExpiry(), p.Now), current.Status != bus.Active && want.Status != bus.Active:
 			return true // access has already ended
 		case want.Status == bus.Active:
-			p.addProblem("%s: status: active contradicts expires, which ended their access at %s", h, end.Format(time.RFC3339))
-		default: // a record cannot have an expiry in the past
-			p.planSuspend(h)
-			p.addNote("the access of %s ended at %s, by the file", h, end.Format(time.RFC3339))
+			p.addProblem("%s: status: active contradicts expires, which ended their access at %s", username, expiry.Format(time.RFC3339))
+		default: // a record cannot have an expiry in the past, so suspend the user instead
+			p.planSuspend(username)
+			p.addNote("the access of %s ended at %s, by the file", username, expiry.Format(time.RFC3339))
 		}
 		return false
 	}
-	isEarlier := endsBefore(end, have.FixedExpiry())
-	isLater := endsBefore(have.FixedExpiry(), end)
+
+	isEarlier := endsBefore(expiry, current.FixedExpiry())
+	isLater := endsBefore(current.FixedExpiry(), expiry)
 	if !isEarlier && !isLater {
 		return true
 	}
+
 	stepPhase := phaseUsers
-	confirm := ""
-	what := "never"
-	who := have.SignPub.NKey()
-	if end != nil {
-		what = end.Format(time.RFC3339)
+	confirmCommand := ""
+	expiryText := "never"
+	nkey := current.SignPub.NKey()
+	if expiry != nil {
+		expiryText = expiry.Format(time.RFC3339)
 		p.recordDateOnlyExpiry(want.Expires)
 	}
-	if _, exists := p.existingUsers[h]; exists && isEarlier {
-		stepPhase = p.revokePhaseFor(h)
-		confirm = bus.Command("unibusctl user set %s --expires %s", h, what)
-	} else if !p.checkHandleOwner(h) {
+
+	// An earlier expiry takes access away, so it runs with the revocations.
+	if _, exists := p.existingUsers[username]; exists && isEarlier {
+		stepPhase = p.revokePhaseFor(username)
+		confirmCommand = bus.Command("unibusctl user set %s --expires %s", username, expiryText)
+	} else if !p.checkHandleOwner(username) {
 		return false
 	}
-	next := p.withExpiry(have, end)
-	p.noAccess[h] = !p.hasAccess(next) // an expired user has access again
-	p.hasExpiry[h] = next.ExpiresAt != nil
-	p.addStep(stepPhase, h, fmt.Sprintf("end the access of %s: %s", h, what), confirm, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-		return a.PatchUser(ctx, who, bus.UserPatch{Expires: true, ExpiresAt: end})
-	})
-	if end == nil {
-		p.setHeadline("remove the expiry of %s", h)
+
+	updated := p.withExpiry(current, expiry)
+	p.noAccess[username] = !p.hasAccess(updated) // a later expiry can restore an expired user's access
+	p.hasExpiry[username] = updated.ExpiresAt != nil
+	p.addStep(stepPhase, username, fmt.Sprintf("end the access of %s: %s", username, expiryText),
+		confirmCommand, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+			return a.PatchUser(ctx, nkey, bus.UserPatch{Expires: true, ExpiresAt: expiry})
+		})
+	if expiry == nil {
+		p.setHeadline("remove the expiry of %s", username)
 	} else {
-		p.setHeadline("set the expiry of %s to %s", h, what)
+		p.setHeadline("set the expiry of %s to %s", username, expiryText)
 	}
 	p.markWidening(isLater)
-	p.predictFor(h, subjectLogin, func(u *holdings) { u.User = p.withExpiry(u.User, end) })
+	p.predictFor(username, subjectLogin, func(u *holdings) { u.User = p.withExpiry(u.User, expiry) })
 	return true
 }
 
-// withExpiry returns u with the expiry that an admin sets. A sign-in may run out before it.
-func (p *planner) withExpiry(u bus.UserInfo, end *time.Time) bus.UserInfo {
+// withExpiry returns u as it will be after an admin sets its expiry (nil means never). For a single sign-on user,
+// access may still end earlier, when their sign-in runs out.
+func (p *planner) withExpiry(u bus.UserInfo, expiry *time.Time) bus.UserInfo {
 	if u.Account == nil {
-		u.ExpiresAt = end
+		u.ExpiresAt = expiry
 		return u
 	}
-	account := *u.Account
-	account.Until = end
-	u.Account = &account
-	if account.BelongsTo(p.SSO) {
-		u.ExpiresAt = new(account.Expiry(p.SSO))
-	} else if endsBefore(end, u.ExpiresAt) {
-		u.ExpiresAt = end
+
+	identity := *u.Account
+	identity.Until = expiry
+	u.Account = &identity
+	if identity.BelongsTo(p.SSO) {
+		u.ExpiresAt = new(identity.Expiry(p.SSO))
+	} else if endsBefore(expiry, u.ExpiresAt) {
+		u.ExpiresAt = expiry // from another provider, so the access can only get shorter
 	}
 	return u
 }
