@@ -240,7 +240,7 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	}
 	if err == nil {
 		state.readSeenKeys(ctx, a.cluster, a.file, a.Options)
-		err = state.readUnnamedRooms(ctx, a.cluster, a.file, a.Options)
+		err = state.readRoomsOutsideFile(ctx, a.cluster, a.file, a.Options)
 	}
 	if err == nil {
 		err = a.checkIssuer(ctx, state.SSO)

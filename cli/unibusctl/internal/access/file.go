@@ -431,7 +431,7 @@ func exportUsers(f *File, s State) {
 // are users in f.
 func exportRooms(f *File, s State) {
 	for _, r := range s.Rooms {
-		if r.Status != bus.RoomActive || s.isDoctorsRoom(r) {
+		if r.Status != bus.RoomActive || s.isSelfTestRoom(r) {
 			continue
 		}
 

@@ -38,7 +38,7 @@ func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
 // --prune doesn't touch them. With --strict, it also lists single sign-on if the file omits it.
 func (p *planner) missingFromFile() (descriptions []string) {
 	for _, r := range p.Rooms {
-		if _, isInFile := p.file.Rooms[r.Room]; !isInFile && r.Status == bus.RoomActive && !p.isDoctorsRoom(r) {
+		if _, isInFile := p.file.Rooms[r.Room]; !isInFile && r.Status == bus.RoomActive && !p.isSelfTestRoom(r) {
 			descriptions = append(descriptions, "room "+string(r.Room))
 		}
 	}

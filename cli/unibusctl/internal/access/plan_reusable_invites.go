@@ -36,7 +36,7 @@ func (p *planner) planReusableInvites() {
 	} {
 		for _, entryIndex := range slices.Sorted(maps.Keys(wanted)) {
 			candidate := slices.IndexFunc(unmatched, func(i bus.InviteInfo) bool {
-				return givesSame(i, wanted[entryIndex]) && isPreferred(i, wanted[entryIndex])
+				return grantsSameAccess(i, wanted[entryIndex]) && isPreferred(i, wanted[entryIndex])
 			})
 			if _, isMatched := matched[entryIndex]; candidate >= 0 && !isMatched {
 				matched[entryIndex] = unmatched[candidate]

@@ -14,59 +14,68 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
-// planWorkloads plans the issuers and workload logins. It must follow the users and their grants, on which a login depends.
+// planWorkloads plans the workload logins, with which machine users log in using a platform's tokens, and the issuers
+// of those tokens. It must run after the users and grants are planned, because a login depends on them.
 func (p *planner) planWorkloads() {
 	if p.file.Version < fullVersion {
 		return
 	}
-	urls := map[bus.IssuerName]string{} // after the plan
+
+	issuerURLs := map[bus.IssuerName]string{} // after the plan
 	for _, i := range p.Issuers {
-		urls[i.Name] = i.URL
+		issuerURLs[i.Name] = i.URL
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.file.Issuers)) {
 		p.enter("issuers", name)
 		p.planIssuer(name, p.file.Issuers[name].settings())
-		urls[name] = p.file.Issuers[name].URL
+		issuerURLs[name] = p.file.Issuers[name].URL
 	}
-	if len(urls) > max(bus.MaxIssuers, len(p.Issuers)) { // those that the plan removes go last
+	if len(issuerURLs) > max(bus.MaxIssuers, len(p.Issuers)) { // count those that the plan removes, because it removes them last
 		p.enter("issuers")
-		p.addProblem("the cluster would have %d issuers, with the %d that it has now, but the limit is %d", len(urls), len(p.Issuers), bus.MaxIssuers)
+		p.addProblem("the cluster would have %d issuers, with the %d that it has now, but the limit is %d",
+			len(issuerURLs), len(p.Issuers), bus.MaxIssuers)
 	}
-	for _, h := range slices.Sorted(maps.Keys(p.file.Users)) {
-		logins := p.file.Users[h].WorkloadLogins
-		p.checkWorkloadCount(h)
+
+	for _, username := range slices.Sorted(maps.Keys(p.file.Users)) {
+		logins := p.file.Users[username].WorkloadLogins
+		p.checkWorkloadCount(username)
 		for _, name := range slices.Sorted(maps.Keys(logins)) {
-			p.enter("users", h, "workload_logins", name)
-			p.planWorkloadLogin(h, name, logins[name], urls)
+			p.enter("users", username, "workload_logins", name)
+			p.planWorkloadLogin(username, name, logins[name], issuerURLs)
 		}
 	}
+
 	if p.opts.Prune {
 		p.pruneWorkloadLogins()
 		p.pruneIssuers()
 	}
 }
 
-// checkWorkloadCount records a problem if the workload logins of h would not fit into its record. One that has ended keeps its
-// place until no token from before its end can seem new, so those that the plan revokes count too.
-func (p *planner) checkWorkloadCount(h bus.Handle) {
-	listed := p.file.Users[h].WorkloadLogins
-	others := 0
-	for _, w := range p.holdingsOf(h).Workloads {
+// checkWorkloadCount records a problem if a user would have more workload logins than fit into their record.
+func (p *planner) checkWorkloadCount(username bus.Handle) {
+	listed := p.file.Users[username].WorkloadLogins
+
+	// A login that has ended keeps its slot until no token from before its end can seem new. So the logins that ended
+	// recently count too, as do those that the plan revokes.
+	unlisted := 0
+	for _, w := range p.holdingsOf(username).Workloads {
 		hasJustEnded := w.EndedAt != nil && p.Now.Sub(*w.EndedAt) < 2*bus.IssuerClockTolerance
 		if _, isListed := listed[w.Name]; !isListed && (w.Ended == "" || hasJustEnded) {
-			others++
+			unlisted++
 		}
 	}
-	p.enter("users", h, "workload_logins")
+
+	p.enter("users", username, "workload_logins")
 	switch {
 	case len(listed) > bus.MaxWorkloadLogins:
-		p.addProblem("%s has %d workload logins, and may have at most %d", h, len(listed), bus.MaxWorkloadLogins)
-	case len(listed)+others > bus.MaxWorkloadLogins:
+		p.addProblem("%s has %d workload logins, and may have at most %d", username, len(listed), bus.MaxWorkloadLogins)
+	case len(listed)+unlisted > bus.MaxWorkloadLogins:
 		p.addProblem("%s would have %d workload logins, and may have at most %d: revoke those that aren't in the file, and wait %s",
-			h, len(listed)+others, bus.MaxWorkloadLogins, 2*bus.IssuerClockTolerance)
+			username, len(listed)+unlisted, bus.MaxWorkloadLogins, 2*bus.IssuerClockTolerance)
 	}
 }
 
+// planIssuer adds a step that creates or updates an issuer of workload tokens, if it differs from the file.
 func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 	if _, err := bus.ParseIssuerName(string(name)); err != nil {
 		p.addProblem("%v", err)
@@ -76,76 +85,86 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 		p.addProblem("issuer %s: %v", name, err)
 		return
 	}
-	var have bus.IssuerInfo
+
+	var current bus.IssuerInfo
 	if i := slices.IndexFunc(p.Issuers, func(i bus.IssuerInfo) bool { return i.Name == name }); i >= 0 {
-		have = p.Issuers[i]
+		current = p.Issuers[i]
 	}
-	exists := have.Name != ""
+	exists := current.Name != ""
 	switch {
-	case exists && have.HasSettings(want):
-		if have.FetchError != "" {
-			p.warnings = append(p.warnings, fmt.Sprintf("the nodes cannot fetch the keys of issuer %s: %s", name, have.FetchError))
+	case exists && current.HasSettings(want):
+		if current.FetchError != "" {
+			p.warnings = append(p.warnings, fmt.Sprintf("the nodes cannot fetch the keys of issuer %s: %s", name, current.FetchError))
 		}
 		return
 	case !p.checkLevel(stream.Level10, "issuer "+string(name)):
 		return
-	case have.URL != want.URL && have.Logins > 0:
-		p.addProblem("issuer %s has workload logins, so its URL must stay %s: add the new URL as an issuer with another name", name, have.URL)
+	case current.URL != want.URL && current.Logins > 0:
+		p.addProblem("issuer %s has workload logins, so its URL must stay %s: add the new URL as an issuer with another name", name, current.URL)
 		return
 	}
-	what := "add issuer " + string(name)
+
+	description := "add issuer " + string(name)
 	if exists {
-		what = "change issuer " + string(name)
+		description = "change issuer " + string(name)
 	}
-	p.addStep(phaseUsers, "issuer "+name, what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+	p.addStep(phaseUsers, "issuer "+name, description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		return p.opts.Workloads.SetIssuer(ctx, name, want, exists)
 	})
-	p.markOpenGift(rules.Delegation{})
-	p.markWidening(have.Logins > 0) // a new key of the issuer lets its holder log in
+	p.markOpenGift(rules.Delegation{}) // an issuer has no expiry
+	p.markWidening(current.Logins > 0) // a new key of the issuer lets its holder log in
+
 	if !exists {
-		p.addDetails(issuerTerms(want)...)
+		p.addDetails(describeIssuerSettings(want)...)
 		return
 	}
-	p.describeChangedTerms(issuerTerms(have.Settings()), issuerTerms(want))
-	if remark := consequence.DescribeWithdrawnKeys(have, want); remark != "" {
+	p.addDiffDetails(describeIssuerSettings(current.Settings()), describeIssuerSettings(want))
+	if remark := consequence.DescribeWithdrawnKeys(current, want); remark != "" {
 		p.addRemarks(remark)
 	}
 }
 
-func issuerTerms(s bus.IssuerSettings) []string {
-	terms := []string{"url " + s.URL}
+// describeIssuerSettings returns a line for an issuer's URL, and lines that say where its keys come from.
+func describeIssuerSettings(s bus.IssuerSettings) []string {
+	lines := []string{"url " + s.URL}
 	keys, _ := bus.ParseIssuerKeys([]byte(s.Keys)) // there are none if they are fetched
 	for _, id := range bus.IssuerKeyIDs(keys) {
-		terms = append(terms, "pasted key "+id)
+		lines = append(lines, "pasted key "+id)
 	}
+
 	switch {
 	case s.CA != "":
-		terms = append(terms, "the nodes fetch its keys, with its own CA")
+		lines = append(lines, "the nodes fetch its keys, with its own CA")
 	case s.Keys == "":
-		terms = append(terms, "the nodes fetch its keys")
+		lines = append(lines, "the nodes fetch its keys")
 	}
-	return terms
+	return lines
 }
 
-// describeChangedTerms adds the terms that come and go to the last step.
-func (p *planner) describeChangedTerms(before, after []string) {
+// addDiffDetails marks the last step as a change, and adds the lines that differ between before and after to its
+// details.
+func (p *planner) addDiffDetails(before, after []string) {
 	p.lastStep().Changes = true
 	added, removed := diffTerms(before, after)
-	for _, term := range removed {
-		p.addDetails("- " + term)
+	for _, line := range removed {
+		p.addDetails("- " + line)
 	}
-	for _, term := range added {
-		p.addDetails("+ " + term)
+	for _, line := range added {
+		p.addDetails("+ " + line)
 	}
+
+	// The only changes that the lines don't show are in an issuer's CA or keys.
 	if len(added)+len(removed) == 0 {
 		p.addDetails("another CA, or another key under the same ID")
 	}
 }
 
-func (p *planner) planWorkloadLogin(h bus.Handle, name string, entry WorkloadLogin, urls map[bus.IssuerName]string) {
-	subject := fmt.Sprintf("workload login %.32s of %.32s", name, h)
+// planWorkloadLogin adds a step that creates or changes one workload login of a user, if it differs from the file.
+// issuerURLs has the URL of each issuer as it will be after the plan.
+func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry WorkloadLogin, issuerURLs map[bus.IssuerName]string) {
+	label := fmt.Sprintf("workload login %.32s of %.32s", name, username)
 	want, err := entry.rule()
-	url, isRegistered := urls[want.Issuer]
+	url, isRegistered := issuerURLs[want.Issuer]
 	if err == nil {
 		_, err = bus.ParseWorkloadName(name)
 	}
@@ -154,46 +173,50 @@ func (p *planner) planWorkloadLogin(h bus.Handle, name string, entry WorkloadLog
 	}
 	switch {
 	case err != nil:
-		p.addProblem("%s: %v", subject, err)
+		p.addProblem("%s: %v", label, err)
 		return
 	case !isRegistered:
-		p.addProblem("%s uses issuer %s, which is not defined in the file or in the cluster%s", subject, want.Issuer, suggestName(want.Issuer, urls))
+		p.addProblem("%s uses issuer %s, which is not defined in the file or in the cluster%s", label, want.Issuer, suggestName(want.Issuer, issuerURLs))
 		return
-	case !p.canHaveWorkloadLogin(h, subject, want.Account):
+	case !p.canHaveWorkloadLogin(username, label, want.Account):
 		return
 	}
-	have := p.findWorkload(h, name)
-	isLive := have.ID != "" && have.Ended == ""
-	if (isLive && have.Equal(want)) || !p.checkLevel(stream.Level10, subject) || !p.checkHandleOwner(h) {
+
+	current := p.findWorkload(username, name)
+	isActive := current.ID != "" && current.Ended == ""
+	if (isActive && current.Equal(want)) || !p.checkLevel(stream.Level10, label) || !p.checkHandleOwner(username) {
 		return
 	}
 	for _, warning := range want.WarningsFor(url) {
-		p.warnings = append(p.warnings, subject+": "+warning)
+		p.warnings = append(p.warnings, label+": "+warning)
 	}
-	what := "create " + subject
-	if isLive {
-		what = "change " + subject
+
+	description := "create " + label
+	if isActive {
+		description = "change " + label
 	}
-	who := p.users[h].SignPub.NKey()
-	p.addStep(phaseHooks, h, what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-		return p.opts.Workloads.SetWorkloadLogin(ctx, who, name, want, isLive)
+	nkey := p.users[username].SignPub.NKey()
+	p.addStep(phaseHooks, username, description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive)
 	})
-	p.predictFor(h, subject, func(u *holdings) { u.removeWorkload(name) }) // no later step can end the new login
-	p.markGift("", nil)
-	if isLive {
-		p.markWidening(admitsMore(want, have.WorkloadRule))
-		p.describeChangedTerms(have.Terms(), want.Terms())
+	p.predictFor(username, label, func(u *holdings) { u.removeWorkload(name) }) // no later step can end the new login
+	p.markGift("", nil /* no expiry */)
+
+	if isActive {
+		p.markWidening(admitsMore(want, current.WorkloadRule))
+		p.addDiffDetails(current.Terms(), want.Terms())
 		p.addRemarks("its connections are closed, and reconnect if the new rule admits them")
 		return
 	}
+
 	p.markWidening(true)
 	p.addDetails(want.Terms()...)
-	if have.Ended != "" {
-		p.addRemarks(fmt.Sprintf("it has ended before (%s), and tokens from then stay refused", have.Ended))
+	if current.Ended != "" {
+		p.addRemarks(fmt.Sprintf("it has ended before (%s), and tokens from then stay refused", current.Ended))
 	}
 }
 
-// admitsMore reports whether rule admits a token, or for a time, that other does not.
+// admitsMore reports whether rule may accept a token that other rejects, or allows longer sessions.
 func admitsMore(rule, other bus.WorkloadRule) bool {
 	dropsClaim := slices.ContainsFunc(other.RequiredClaims(), func(c bus.Claim) bool { return !slices.Contains(rule.Claims, c) })
 	lastsLonger := other.MaxSessionSeconds != 0 && (rule.MaxSessionSeconds == 0 || rule.MaxSessionSeconds > other.MaxSessionSeconds)
@@ -206,8 +229,8 @@ func (h *holdings) removeWorkload(name string) {
 }
 
 // findWorkload returns the zero value if the user has no workload login of that name.
-func (p *planner) findWorkload(h bus.Handle, name string) bus.WorkloadInfo {
-	for _, w := range p.holdingsOf(h).Workloads {
+func (p *planner) findWorkload(username bus.Handle, name string) bus.WorkloadInfo {
+	for _, w := range p.holdingsOf(username).Workloads {
 		if w.Name == name {
 			return w
 		}
@@ -215,105 +238,119 @@ func (p *planner) findWorkload(h bus.Handle, name string) bus.WorkloadInfo {
 	return bus.WorkloadInfo{}
 }
 
-// plannedHoldings returns what user h has after the steps that are planned so far.
-func (p *planner) plannedHoldings(h bus.Handle) holdings {
-	have := p.holdingsOf(h)
+// plannedSnapshot returns the access that a user has after the steps that are planned so far.
+func (p *planner) plannedHoldings(username bus.Handle) holdings {
+	snapshot := p.holdingsOf(username)
+
+	// The steps aren't sorted yet, so apply them phase by phase.
 	for ph := phaseNewAdmins; ph <= phaseResign; ph++ {
 		for i := range p.steps {
-			if s := &p.steps[i]; s.phase == ph && slices.Contains(s.users, h) {
-				have = have.edited(s.edit)
+			if s := &p.steps[i]; s.phase == ph && slices.Contains(s.users, username) {
+				snapshot = snapshot.edited(s.edit)
 			}
 		}
 	}
-	return have
+	return snapshot
 }
 
-// canHaveWorkloadLogin reports whether h is a machine with the account after the earlier steps.
-func (p *planner) canHaveWorkloadLogin(h bus.Handle, subject string, account bus.AppAccount) bool {
-	_, exists := p.users[h]
-	_, isGranted := p.file.Accounts[account].Users[h]
-	planned := p.plannedHoldings(h)
+// canHaveWorkloadLogin reports whether the user will be a machine user with a grant for account, once the earlier steps
+// have run. If not, it records a problem or a note about the login, which label describes.
+func (p *planner) canHaveWorkloadLogin(username bus.Handle, label string, account bus.AppAccount) bool {
+	_, exists := p.users[username]
+	_, isGrantInFile := p.file.Accounts[account].Users[username]
+	planned := p.plannedHoldings(username)
 	hasGrant := slices.ContainsFunc(planned.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
+
 	switch {
-	case p.file.Users[h].Status == bus.Revoked, !exists && p.noAccess[h]:
+	case p.file.Users[username].Status == bus.Revoked, !exists && p.noAccess[username]: // the user is being revoked, or expired before joining
 	case !exists:
-		p.addProblem("%s needs a user with a key: add `key` or `generate_key` to the user's entry", subject)
+		p.addProblem("%s needs a user with a key: add `key` or `generate_key` to the user's entry", label)
 	case !planned.User.Machine:
-		p.addProblem("%s needs machine: true, because only machine users can have workload logins", subject)
+		p.addProblem("%s needs machine: true, because only machine users can have workload logins", label)
 	case hasGrant:
 		return true
-	case isGranted: // only a note, so that a file stays valid when an expiry in it passes
-		p.addNote("%s does not work: the grant for account %s has ended", subject, account)
+	case isGrantInFile: // only a note, so that a file stays valid when an expiry in it passes
+		p.addNote("%s does not work: the grant for account %s has ended", label, account)
 	default:
-		p.addProblem("%s needs a grant: list %s among the users of account %s", subject, h, account)
+		p.addProblem("%s needs a grant: list %s among the users of account %s", label, username, account)
 	}
 	return false
 }
 
-// pruneWorkloadLogins revokes the workload logins that their machine's entry lacks. A machine that the file does not name keeps
-// its logins, because it is either suspended or managed elsewhere.
+// pruneWorkloadLogins plans to revoke the workload logins that are missing from their user's entry in the file. A user
+// that the file doesn't list keeps their logins, because that user is either suspended or managed elsewhere.
 func (p *planner) pruneWorkloadLogins() {
-	for _, w := range p.Workloads {
-		entry, isNamed := p.file.Users[w.Handle]
-		if _, isListed := entry.WorkloadLogins[w.Name]; w.Ended != "" || !isNamed || isListed || entry.Status == bus.Revoked {
+	for _, login := range p.Workloads {
+		entry, isInFile := p.file.Users[login.Handle]
+		if _, isListed := entry.WorkloadLogins[login.Name]; login.Ended != "" || !isInFile || isListed || entry.Status == bus.Revoked {
 			continue
 		}
-		subject := fmt.Sprintf("workload login %s of %s", w.Name, w.Handle)
-		p.addStep(p.revokePhaseFor(w.Handle), w.Handle, "revoke "+subject, bus.Command("unibusctl workload revoke %s %s", w.Handle, w.Name),
+
+		label := fmt.Sprintf("workload login %s of %s", login.Name, login.Handle)
+		p.addStep(p.revokePhaseFor(login.Handle), login.Handle, "revoke "+label, bus.Command("unibusctl workload revoke %s %s", login.Handle, login.Name),
 			func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-				return p.opts.Workloads.RevokeWorkloadLogin(ctx, w.NKey, w.Name)
+				return p.opts.Workloads.RevokeWorkloadLogin(ctx, login.NKey, login.Name)
 			})
-		p.predictFor(w.Handle, subject, func(u *holdings) { u.removeWorkload(w.Name) })
-		p.addDetails(w.Terms()...)
+		p.predictFor(login.Handle, label, func(u *holdings) { u.removeWorkload(login.Name) })
+		p.addDetails(login.Terms()...)
 	}
 }
 
-// pruneIssuers removes the issuers that the file does not name, after the steps that take their logins away.
+// pruneIssuers plans to remove the issuers that the file doesn't list, unless workload logins still need them.
 func (p *planner) pruneIssuers() {
-	for _, i := range p.Issuers {
-		if _, isNamed := p.file.Issuers[i.Name]; isNamed {
+	for _, issuer := range p.Issuers {
+		if _, isInFile := p.file.Issuers[issuer.Name]; isInFile {
 			continue
 		}
-		if users := p.plannedUsersOf(i.Name); len(users) > 0 {
-			p.addNote("issuer %s is not in the file, and stays for the workload logins of %s", i.Name, strings.Join(users, ", "))
+		if users := p.remainingUsersOfIssuer(issuer.Name); len(users) > 0 {
+			p.addNote("issuer %s is not in the file, and stays for the workload logins of %s", issuer.Name, strings.Join(users, ", "))
 			continue
 		}
-		p.addStep(phaseInvites, "issuer "+i.Name, "remove issuer "+string(i.Name), "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-			return p.opts.Workloads.RemoveIssuer(ctx, i.Name)
-		})
+
+		// Use a late phase, so that the steps that revoke the issuer's logins have run.
+		p.addStep(phaseInvites, "issuer "+issuer.Name, "remove issuer "+string(issuer.Name), "",
+			func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+				return p.opts.Workloads.RemoveIssuer(ctx, issuer.Name)
+			})
 		p.lastStep().Revokes = true
-		p.lastStep().ConfirmCommand = bus.Command("unibusctl issuer remove %s", i.Name)
+		p.lastStep().ConfirmCommand = bus.Command("unibusctl issuer remove %s", issuer.Name)
 	}
 }
 
-// plannedUsersOf returns the machines that have a workload login of an issuer when pruneIssuers' steps run.
-func (p *planner) plannedUsersOf(issuer bus.IssuerName) (handles []string) {
-	for h, u := range p.file.Users {
+// remainingUsersOfIssuer returns the sorted names of the users that will still have a workload login for issuer when
+// --prune would remove it.
+func (p *planner) remainingUsersOfIssuer(issuer bus.IssuerName) (usernames []string) {
+	for username, u := range p.file.Users {
 		for _, w := range u.WorkloadLogins {
 			if w.Issuer == issuer && u.Status != bus.Revoked {
-				handles = append(handles, string(h))
+				usernames = append(usernames, string(username))
 			}
 		}
 	}
+
+	// The file decides about the existing logins of the users that it lists. The exception is the caller, whose logins
+	// are revoked only at the end of the plan.
 	for _, w := range p.Workloads {
-		_, isNamed := p.file.Users[w.Handle]
-		if endsInTime := isNamed && w.Handle != p.Caller; w.Issuer == issuer && w.Ended == "" && !endsInTime {
-			handles = append(handles, string(w.Handle))
+		_, isInFile := p.file.Users[w.Handle]
+		if isHandledByFile := isInFile && w.Handle != p.Caller; w.Issuer == issuer && w.Ended == "" && !isHandledByFile {
+			usernames = append(usernames, string(w.Handle))
 		}
 	}
-	slices.Sort(handles)
-	return slices.Compact(handles)
+
+	slices.Sort(usernames)
+	return slices.Compact(usernames)
 }
 
-// indexWorkloads adds the workload logins and issuers to the holdings of their machine, and of the admin who has created them.
-func (p *planner) indexWorkloads(ofKey func(nkey string) *holdings) {
+// indexWorkloads adds each workload login to its user's snapshot. It also records each login and issuer as seen by the
+// admin who set it up. byNKey looks up a user's snapshot.
+func (p *planner) indexWorkloads(byNKey func(nkey string) *holdings) {
 	for _, w := range p.Workloads {
-		holder, creator := ofKey(w.NKey), ofKey(w.CreatedBy)
+		holder, creator := byNKey(w.NKey), byNKey(w.CreatedBy)
 		holder.Workloads = append(holder.Workloads, w)
 		creator.Seen.Workloads = append(creator.Seen.Workloads, w)
 	}
 	for _, i := range p.Issuers {
-		creator := ofKey(i.ChangedBy)
+		creator := byNKey(i.ChangedBy)
 		creator.Seen.Issuers = append(creator.Seen.Issuers, i.Name)
 	}
 }

@@ -28,6 +28,8 @@ type Queue struct {
 
 const unlimited = "unlimited"
 
+// settings validates a queue's entry in the file, and returns its settings with the defaults filled in. name is the
+// queue's name.
 func (q Queue) settings(name string) (bus.QueueSettings, error) {
 	s := bus.DefaultQueueSettings(name)
 	if q.Topics != nil {
@@ -36,8 +38,9 @@ func (q Queue) settings(name string) (bus.QueueSettings, error) {
 	if q.MaxPending != nil {
 		s.MaxAckPending = *q.MaxPending
 	}
+
 	switch q.MaxDeliver {
-	case "":
+	case "": // keep the default
 	case unlimited, "-1":
 		s.MaxDeliver = -1
 	default:
@@ -47,6 +50,7 @@ func (q Queue) settings(name string) (bus.QueueSettings, error) {
 		}
 		s.MaxDeliver = int(n)
 	}
+
 	if q.AckWait != "" {
 		d, err := bus.ParseDuration(q.AckWait)
 		if err != nil {
@@ -54,6 +58,7 @@ func (q Queue) settings(name string) (bus.QueueSettings, error) {
 		}
 		s.AckWaitMillis = d.Milliseconds()
 	}
+
 	if q.From != "" && q.From != "start" && q.From != "now" {
 		return s, fmt.Errorf("`from` must be start or now, not %.40q", q.From)
 	}
@@ -67,25 +72,26 @@ func formatMaxDeliver(n int) string {
 	return strconv.Itoa(n)
 }
 
+// exportQueue returns the access file entry for a queue, without the settings that have their default value.
 func exportQueue(q bus.ConfiguredQueue) Queue {
-	usual := bus.DefaultQueueSettings(q.Name)
-	out := Queue{
-		MaxDeliver: omitDefault(formatMaxDeliver(q.MaxDeliver), formatMaxDeliver(usual.MaxDeliver)),
-		AckWait:    omitDefault(bus.BriefDuration(q.AckWait()), bus.BriefDuration(usual.AckWait())),
+	defaults := bus.DefaultQueueSettings(q.Name)
+	entry := Queue{
+		MaxDeliver: omitDefault(formatMaxDeliver(q.MaxDeliver), formatMaxDeliver(defaults.MaxDeliver)),
+		AckWait:    omitDefault(bus.BriefDuration(q.AckWait()), bus.BriefDuration(defaults.AckWait())),
 	}
-	if topics := slices.Sorted(slices.Values(q.Topics)); !slices.Equal(topics, usual.Topics) {
-		out.Topics = topics
+	if topics := slices.Sorted(slices.Values(q.Topics)); !slices.Equal(topics, defaults.Topics) {
+		entry.Topics = topics
 	}
-	if q.MaxAckPending != usual.MaxAckPending {
-		out.MaxPending = &q.MaxAckPending
+	if q.MaxAckPending != defaults.MaxAckPending {
+		entry.MaxPending = &q.MaxAckPending
 	}
-	return out
+	return entry
 }
 
-// exportQueues returns the entries of a room's queues, or nil. It omits custom queues, which belong to the programs
+// exportQueues returns the entries of a room's queues, or nil. It omits custom queues, which belong to the applications
 // that have configured them.
-func (s State) exportQueues(id bus.RoomID) (entries map[string]Queue) {
-	for _, q := range s.Queues[id] {
+func (s State) exportQueues(roomID bus.RoomID) (entries map[string]Queue) {
+	for _, q := range s.Queues[roomID] {
 		if q.Custom {
 			continue
 		}
@@ -117,24 +123,28 @@ func mayHaveQueues(r bus.RoomInfo) bool {
 	return r.Status == bus.RoomActive && r.Durable && !r.Encrypted && !isState
 }
 
-// ReadQueues reads the queues of the rooms whose members are in s. from is nil with --direct. A room that fails goes into
-// s.UnreadQueues, because a broken stream must not keep a file from taking access away.
-func (s *State) ReadQueues(ctx context.Context, from Queues) error {
+// ReadQueues reads the work queues of the rooms whose members are in s. source is nil with --direct. A room that fails
+// goes into s.UnreadQueues instead of causing an error, because a broken stream must not keep a file from taking access
+// away.
+func (s *State) ReadQueues(ctx context.Context, source Queues) error {
 	s.Queues = map[bus.RoomID][]bus.ConfiguredQueue{}
 	s.UnreadQueues = map[bus.RoomID]error{}
-	rooms := slices.DeleteFunc(slices.Clone(s.Rooms), func(r bus.RoomDetail) bool { return r.Members == nil || !mayHaveQueues(r.RoomInfo) })
+	rooms := slices.DeleteFunc(slices.Clone(s.Rooms),
+		func(r bus.RoomDetail) bool { return r.Members == nil || !mayHaveQueues(r.RoomInfo) })
+
 	type response struct {
 		queues []bus.ConfiguredQueue
 		err    error
 	}
 	return admin.RunConcurrently(len(rooms), admin.MaxConcurrentChanges, func(i int) string { return string(rooms[i].Room) },
 		func(i int) (response, error) {
-			if from == nil {
+			if source == nil {
 				return response{err: errQueuesNeedAPI}, nil
 			}
+
 			ctx, cancel := context.WithTimeout(ctx, queueReadTimeout)
 			defer cancel()
-			queues, err := from.QueueSettings(ctx, rooms[i].Room)
+			queues, err := source.QueueSettings(ctx, rooms[i].Room)
 			if bus.CodeOf(err) == bus.NotFound {
 				err = errQueuesNeedUpgrade
 			}
@@ -149,16 +159,20 @@ func (s *State) ReadQueues(ctx context.Context, from Queues) error {
 		})
 }
 
-// DescribeUnreadQueues returns a note that names the rooms whose queues could not be read, or "". failure is set
-// only if the cause is a fault of the cluster.
+// DescribeUnreadQueues returns a note that lists the rooms whose queues could not be read, or "" if there are none.
+// failure is set only if the cluster itself failed to respond properly.
 func (s State) DescribeUnreadQueues() (note string, failure error) {
 	var names []string
 	var cause error
 	for _, id := range slices.Sorted(maps.Keys(s.UnreadQueues)) {
 		names = append(names, string(id))
+
+		// Keep the first real failure as the cause.
 		if failure == nil {
 			cause = s.UnreadQueues[id]
 		}
+
+		// Invalid and NotFound are expected: they mean --direct, or a node of an earlier release.
 		if code := bus.CodeOf(cause); code != bus.Invalid && code != bus.NotFound {
 			failure = cause
 		}
@@ -166,6 +180,7 @@ func (s State) DescribeUnreadQueues() (note string, failure error) {
 	if cause == nil {
 		return "", nil
 	}
+
 	note = fmt.Sprintf("the queues of these rooms are unknown: %s (%v)", formatNameList(names), cause)
 	if failure != nil {
 		failure = bus.E(bus.Unavailable, "%s", note).WithHint("unibusctl cluster status")
@@ -173,122 +188,138 @@ func (s State) DescribeUnreadQueues() (note string, failure error) {
 	return note, failure
 }
 
-// planQueues plans the queues of a room that exists, or that an earlier step creates.
+// planQueues plans the work queues of a room that exists, or that an earlier step creates. With --prune, it deletes the
+// queues that the file doesn't list, except custom ones that an application configured.
 func (p *planner) planQueues(room bus.RoomInfo, want Room) {
 	if p.file.Version < fullVersion {
 		return
 	}
-	id := room.Room
-	p.enter("rooms", id, "queues")
-	becomesState := want.Retention != nil && want.Retention.State != nil && *want.Retention.State
-	if len(want.Queues) > 0 && (becomesState || !mayHaveQueues(room)) {
-		p.addProblem("room %s cannot have queues: it must be durable, and neither encrypted nor a state room", id)
+
+	roomID := room.Room
+	p.enter("rooms", roomID, "queues")
+	becomesStateRoom := want.Retention != nil && want.Retention.State != nil && *want.Retention.State
+	if len(want.Queues) > 0 && (becomesStateRoom || !mayHaveQueues(room)) {
+		p.addProblem("room %s cannot have queues: it must be durable, and neither encrypted nor a state room", roomID)
 		return
 	}
-	have := map[string]bus.ConfiguredQueue{}
-	for _, q := range p.Queues[id] {
-		have[q.Name] = q
+
+	currentQueues := map[string]bus.ConfiguredQueue{}
+	for _, q := range p.Queues[roomID] {
+		currentQueues[q.Name] = q
 	}
 	for _, name := range slices.Sorted(maps.Keys(want.Queues)) {
-		p.enter("rooms", id, "queues", name)
-		p.planQueue(id, name, want.Queues[name], have[name])
+		p.enter("rooms", roomID, "queues", name)
+		p.planQueue(roomID, name, want.Queues[name], currentQueues[name])
 	}
-	for _, q := range p.Queues[id] {
-		if _, named := want.Queues[q.Name]; p.opts.Prune && !named && !q.Custom {
-			p.planDeleteQueue(id, q)
-			delete(have, q.Name)
+
+	for _, q := range p.Queues[roomID] {
+		if _, isInFile := want.Queues[q.Name]; p.opts.Prune && !isInFile && !q.Custom {
+			p.planDeleteQueue(roomID, q)
+			delete(currentQueues, q.Name)
 		}
 	}
-	p.checkQueueQuota(id, have, want)
+
+	p.checkQueueQuota(roomID, currentQueues, want)
 }
 
-// checkQueueQuota blocks a plan whose new queues do not fit beside those that the room keeps.
-func (p *planner) checkQueueQuota(id bus.RoomID, kept map[string]bus.ConfiguredQueue, want Room) {
+// checkQueueQuota blocks the plan if a room's new queues don't fit beside the existing ones in kept.
+func (p *planner) checkQueueQuota(roomID bus.RoomID, kept map[string]bus.ConfiguredQueue, want Room) {
 	total := len(kept)
 	for name := range want.Queues {
 		if _, exists := kept[name]; !exists {
 			total++
 		}
 	}
-	isKnown := p.MaxQueues > 0 && p.UnreadQueues[id] == nil
-	if isKnown && total > max(len(kept), p.MaxQueues) {
-		p.block(bus.E(bus.Invalid, "room %s would have %d queues, but the limit is %d", id, total, p.MaxQueues).
+
+	isKnown := p.MaxQueues > 0 && p.UnreadQueues[roomID] == nil
+	if isKnown && total > max(len(kept), p.MaxQueues) { // a room that is already over the limit may stay so
+		p.block(bus.E(bus.Invalid, "room %s would have %d queues, but the limit is %d", roomID, total, p.MaxQueues).
 			WithHint("move some queues to another room, or ask an operator to raise UNIBUS_CONSUMER_LIMITS"))
 	}
 }
 
-// planQueue plans one entry. have is zero if the room lacks the queue.
-func (p *planner) planQueue(id bus.RoomID, name string, entry Queue, have bus.ConfiguredQueue) {
+// planQueue adds a step that creates or changes one work queue of a room, if it differs from its entry in the file.
+// current is zero if the queue doesn't exist.
+func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current bus.ConfiguredQueue) {
 	want, err := entry.settings(name)
-	label := fmt.Sprintf("queue %s of room %s", name, id)
+	label := fmt.Sprintf("queue %s of room %s", name, roomID)
 	switch {
 	case err != nil:
 		p.addProblem("%s: %v", label, err)
 		return
-	case p.opts.Queues == nil && p.Caller == "":
+	case p.opts.Queues == nil && p.Caller == "": // --direct
 		p.addDifference("%s is neither compared nor changed: %v", label, errQueuesNeedAPI)
 		return
-	case p.UnreadQueues[id] != nil:
-		p.addDifference("%s is neither compared nor changed: %v", label, p.UnreadQueues[id])
+	case p.UnreadQueues[roomID] != nil:
+		p.addDifference("%s is neither compared nor changed: %v", label, p.UnreadQueues[roomID])
 		return
-	case have.Name != "" && have.Equal(want), !p.checkLevel(stream.Level8, label):
+	case current.Name != "" && current.Equal(want), !p.checkLevel(stream.Level8, label): // nothing to change, or the problem is already recorded
 		return
-	case have.Custom:
+	case current.Custom:
 		p.addDifference("%s differs from the file, and has settings of another NATS client, such as a backoff: change it there", label)
 		return
 	}
+
 	fromNow := entry.From == "now"
-	what := "create " + label
-	if have.Name != "" {
-		what = "change " + label
+	description := "create " + label
+	if current.Name != "" {
+		description = "change " + label
 	}
-	p.addStep(phaseHooks, p.nextStreamKey(), what, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-		already, err := p.opts.Queues.SetQueue(ctx, id, name, want, fromNow)
+	p.addStep(phaseHooks, p.nextStreamKey(), description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+		already, err := p.opts.Queues.SetQueue(ctx, roomID, name, want, fromNow)
 		return bus.Change{Already: already, Verified: true}, err
 	})
-	p.lastStep().Changes = have.Name != ""
-	p.addDetails(describeQueueChange(have, want))
-	losesTopic := slices.ContainsFunc(have.Topics, func(topic string) bool { return !slices.Contains(want.Topics, topic) })
-	if losesTopic && have.Unfinished > 0 {
-		p.addDetails(fmt.Sprintf("unfinished jobs: %d; no worker gets those that the new topics do not match", have.Unfinished))
+	p.lastStep().Changes = current.Name != ""
+	p.addDetails(describeQueueChange(current, want))
+
+	// Warn of jobs that would be dropped, or run unexpectedly.
+	losesTopic := slices.ContainsFunc(current.Topics, func(topic string) bool { return !slices.Contains(want.Topics, topic) })
+	if losesTopic && current.Unfinished > 0 {
+		p.addDetails(fmt.Sprintf("unfinished jobs: %d; no worker gets those that the new topics do not match", current.Unfinished))
 	}
-	if _, storesMessages := p.Queues[id]; storesMessages && have.Name == "" && !fromNow {
+	if _, storesMessages := p.Queues[roomID]; storesMessages && current.Name == "" && !fromNow {
 		p.addDetails("it also takes the jobs that the room has stored, unless it has from: now")
-		p.checkRenamedQueue(id, name, entry, want)
+		p.checkRenamedQueue(roomID, name, entry, want)
 	}
 }
 
-// checkRenamedQueue blocks a plan in which a new queue would run the finished jobs of a queue that the file has dropped, unless the
-// new entry says where to begin. A queue's position is stored under its name, so a queue cannot be renamed.
-func (p *planner) checkRenamedQueue(id bus.RoomID, name string, entry Queue, want bus.QueueSettings) {
+// checkRenamedQueue checks whether a new queue takes over the topics of a queue that the file has dropped. A queue's
+// position is stored under its name, so the new queue would run the old one's finished jobs again. That blocks the
+// plan, unless the new entry says where to begin.
+func (p *planner) checkRenamedQueue(roomID bus.RoomID, name string, entry Queue, want bus.QueueSettings) {
 	sharesTopic := func(topic string) bool {
 		return slices.ContainsFunc(want.Topics, func(other string) bool { return wildcard.Overlaps(topic, other) })
 	}
-	for _, old := range p.Queues[id] {
-		_, stays := p.file.Rooms[id].Queues[old.Name]
-		if stays || old.Custom || old.Deliveries == 0 || !slices.ContainsFunc(old.Topics, sharesTopic) {
+
+	for _, old := range p.Queues[roomID] {
+		_, isInFile := p.file.Rooms[roomID].Queues[old.Name]
+		if isInFile || old.Custom || old.Deliveries == 0 || !slices.ContainsFunc(old.Topics, sharesTopic) {
 			continue
 		}
+
 		p.addRemarks(fmt.Sprintf("jobs that queue %s has finished run again, if the room still stores them: up to %d", old.Name, old.Deliveries))
 		p.markIrreversible()
 		if entry.From == "" {
 			p.block(bus.E(bus.Invalid, "queue %s of room %s would run the finished jobs of queue %s again"+
-				", because a new queue starts from the room's oldest message", name, id, old.Name).
+				", because a new queue starts from the room's oldest message", name, roomID, old.Name).
 				WithHint("keep the name %s; or write from: now to skip all stored jobs, or from: start to run them", old.Name))
 		}
 	}
 }
 
-func describeQueueChange(have bus.ConfiguredQueue, want bus.QueueSettings) string {
+// describeQueueChange lists the settings of a new queue, or those that change for an existing one. current is zero for
+// a new queue.
+func describeQueueChange(current bus.ConfiguredQueue, want bus.QueueSettings) string {
 	values := func(s bus.QueueSettings) []string {
 		topics := strings.Join(slices.Sorted(slices.Values(s.Topics)), " ")
 		return []string{topics, formatMaxDeliver(s.MaxDeliver), bus.BriefDuration(s.AckWait()), strconv.Itoa(s.MaxAckPending)}
 	}
-	before := values(have.QueueSettings)
+	before := values(current.QueueSettings)
 	after := values(want)
+
 	var parts []string
 	for i, field := range []string{"topics", "max_deliver", "ack_wait", "max_pending"} {
-		if have.Name == "" {
+		if current.Name == "" {
 			parts = append(parts, field+" "+after[i])
 		} else if before[i] != after[i] {
 			parts = append(parts, fmt.Sprintf("%s %s instead of %s", field, after[i], before[i]))
@@ -299,16 +330,17 @@ func describeQueueChange(have bus.ConfiguredQueue, want bus.QueueSettings) strin
 
 // planDeleteQueue plans to delete a queue. A queue with unfinished jobs needs Options.PruneQueues. The node checks that again, in
 // case a job has arrived since the plan.
-func (p *planner) planDeleteQueue(id bus.RoomID, q bus.ConfiguredQueue) {
-	label := fmt.Sprintf("queue %s of room %s", q.Name, id)
+func (p *planner) planDeleteQueue(roomID bus.RoomID, q bus.ConfiguredQueue) {
+	label := fmt.Sprintf("queue %s of room %s", q.Name, roomID)
 	p.addStep(phaseRevoke, p.nextStreamKey(), "delete "+label, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
-		already, err := p.opts.Queues.RemoveQueue(ctx, id, q.Name, p.opts.PruneQueues)
+		already, err := p.opts.Queues.RemoveQueue(ctx, roomID, q.Name, p.opts.PruneQueues)
 		return bus.Change{Already: already, Verified: true}, err
 	})
 	p.markIrreversible()
 	if q.Unfinished == 0 {
 		return
 	}
+
 	p.addDetails(fmt.Sprintf("unfinished jobs: %d", q.Unfinished))
 	if !p.opts.PruneQueues {
 		p.refuse(label+" has unfinished jobs", "let its workers finish, or add --prune-queues")

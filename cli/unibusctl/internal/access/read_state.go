@@ -24,11 +24,13 @@ func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool,
 		}
 		s.Caller = me.Handle
 	}
+
 	if s.Users, err = cluster.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return s, err
 	}
 	s.Users = slices.DeleteFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().IsHook() }) // hooks are managed with their room
 	s.Users = withoutPendingKeys(s.Users)
+
 	if s.Invites, err = cluster.Invites(ctx); err != nil {
 		return s, err
 	}
@@ -36,23 +38,26 @@ func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool,
 		return s, err
 	}
 	s.FormerNames, _ = cluster.FormerNames(ctx) // best effort: the cluster itself rejects former names later
-	all, err := cluster.AllRooms(ctx, bus.RoomQuery{All: true})
+
+	// List all rooms, and read the members of the wanted ones. The test rooms of "unibusctl doctor" are always read,
+	// because their members identify them.
+	allRooms, err := cluster.AllRooms(ctx, bus.RoomQuery{All: true})
 	if err != nil {
 		return s, err
 	}
-	named := map[bus.RoomID]bool{}
+	isRequested := map[bus.RoomID]bool{}
 	for _, id := range rooms {
-		named[id] = true
+		isRequested[id] = true
 	}
-	err = admin.RunConcurrently(len(all), admin.MaxConcurrentChanges,
-		func(i int) string { return string(all[i].Room) }, func(i int) (bus.RoomDetail, error) {
-			detail := bus.RoomDetail{RoomInfo: all[i]}
-			isWanted := rooms == nil || named[detail.Room] || selftest.IsRoomName(detail.Room)
+	err = admin.RunConcurrently(len(allRooms), admin.MaxConcurrentChanges,
+		func(i int) string { return string(allRooms[i].Room) }, func(i int) (bus.RoomDetail, error) {
+			detail := bus.RoomDetail{RoomInfo: allRooms[i]}
+			isWanted := rooms == nil || isRequested[detail.Room] || selftest.IsRoomName(detail.Room)
 			if detail.Status != bus.RoomActive || !isWanted {
 				return detail, nil
 			}
-			members, err := cluster.Members(ctx, detail.Room, true)
-			detail.Members = append([]bus.MemberInfo{}, members...)
+			members, err := cluster.Members(ctx, detail.Room, true /* includeFormer */)
+			detail.Members = append([]bus.MemberInfo{}, members...) // not nil, because nil means unread
 			return detail, err
 		}, func(_ int, r bus.RoomDetail) error {
 			s.addRoom(r)
@@ -61,11 +66,13 @@ func ReadState(ctx context.Context, cluster Cluster, now time.Time, direct bool,
 	return s, err
 }
 
-// addRoom adds r, whose Members are nil or include hooks and former members.
+// addRoom adds r to s.Rooms with only its present and invited members. It moves former members to s.FormerMembers, and
+// drops hooks.
 func (s *State) addRoom(r bus.RoomDetail) {
 	if s.FormerMembers == nil {
 		s.FormerMembers = map[bus.RoomID][]bus.MemberInfo{}
 	}
+
 	all := r.Members
 	r.Members = all[:0:0] // stays nil if the members were not read
 	for _, m := range all {
@@ -80,9 +87,10 @@ func (s *State) addRoom(r bus.RoomDetail) {
 	s.Rooms = append(s.Rooms, r)
 }
 
-// isDoctorsRoom reports whether r is the room that unibusctl doctor keeps for its test user. No file could create it, because it cannot
-// name that owner. With anybody else in it, it counts as an ordinary room, so that it is no place to hide in.
-func (s State) isDoctorsRoom(r bus.RoomDetail) bool {
+// isSelfTestRoom reports whether r is the room that "unibusctl doctor" keeps for its test user. No file could create
+// that room, because a file cannot list its owner. With anybody else in it, it counts as an ordinary room, so that
+// nobody can hide there.
+func (s State) isSelfTestRoom(r bus.RoomDetail) bool {
 	if !selftest.IsRoomName(r.Room) || len(r.Members) != 1 || !selftest.IsUser(string(r.Members[0].Handle)) {
 		return false
 	}
@@ -91,7 +99,7 @@ func (s State) isDoctorsRoom(r bus.RoomDetail) bool {
 }
 
 // withoutPendingKeys returns users without the new keys that interrupted key rotations have left behind. Such a key is
-// suspended and has the same handle as the old key, which remains the user's current one.
+// suspended and has the same username as the old key, which remains the user's current one.
 func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 	current := map[bus.Handle]bus.UserInfo{}
 	for _, u := range users {
@@ -102,6 +110,7 @@ func withoutPendingKeys(users []bus.UserInfo) []bus.UserInfo {
 			current[u.Handle] = u
 		}
 	}
+
 	return slices.DeleteFunc(users, func(u bus.UserInfo) bool { return u.Status != bus.Revoked && u.SignPub != current[u.Handle].SignPub })
 }
 
@@ -113,8 +122,8 @@ func isMoreCurrent(a, b bus.UserInfo) bool {
 	return a.Status == bus.Active || a.CreatedAt.Before(b.CreatedAt)
 }
 
-// readLimits adds to s the per-user room counts, the level and the free storage, which the planner checks against the cluster's limits.
-// It queries only what the file could exceed.
+// readLimits reads what the planner needs to check the cluster's limits: each user's rooms, topic patterns and ended
+// grants, the storage format level, and the free storage. It queries only what the file f could exceed.
 func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	if err := s.readOtherRoomCounts(ctx, cluster, f); err != nil {
 		return err
@@ -125,6 +134,8 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	if err := s.readEndedGrants(ctx, cluster, f); err != nil {
 		return err
 	}
+
+	// Not every implementation of Cluster can report the cluster's status.
 	reporter, ok := cluster.(interface {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
@@ -132,11 +143,12 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	if needsCluster := needsStorage || f.Version >= fullVersion || f.mentionsDisabledKeys(); !needsCluster || !ok {
 		return nil
 	}
-	current, err := reporter.Cluster(ctx)
-	s.FreeBytes = freeRoomBytes(current)
-	s.MaxQueues = current.MaxQueuesPerRoom
-	s.Level = stream.Level(current.Level)
-	if !needsStorage { // the level only serves early checks, so a failed read must not block a revoke
+
+	status, err := reporter.Cluster(ctx)
+	s.FreeBytes = freeRoomBytes(status)
+	s.MaxQueues = status.MaxQueuesPerRoom
+	s.Level = stream.Level(status.Level)
+	if !needsStorage { // the level only serves early checks, so a failed read must not block a revocation
 		return nil
 	}
 	return err
@@ -167,34 +179,38 @@ func (s State) mayReserveStorage(f File) bool {
 	return false
 }
 
-// readOtherRoomCounts sets s.OtherRoomCounts for the users whom f could put into too many rooms.
+// readOtherRoomCounts counts how many rooms each user has among those whose members weren't read, and stores that in
+// s.OtherRoomCounts. To save requests, it asks only about the users whom f could put into too many rooms.
 func (s *State) readOtherRoomCounts(ctx context.Context, cluster Cluster, f File) error {
-	hasMembers := map[bus.RoomID]bool{} // false: a room whose members are not in s
-	otherRooms := 0
+	areMembersRead := map[bus.RoomID]bool{}
+	unreadRooms := 0
 	for _, r := range s.Rooms {
-		hasMembers[r.Room] = r.Members != nil
+		areMembersRead[r.Room] = r.Members != nil
 		if r.Status == bus.RoomActive && r.Members == nil {
-			otherRooms++
+			unreadRooms++
 		}
 	}
+
 	roomsInFile := map[bus.Handle]int{}
 	for _, r := range f.Rooms {
-		for h := range r.Members {
-			roomsInFile[h]++
+		for username := range r.Members {
+			roomsInFile[username]++
 		}
 	}
+
 	s.OtherRoomCounts = map[bus.Handle]int{}
 	for _, u := range s.Users {
-		named := roomsInFile[u.Handle]
-		if named == 0 || named+otherRooms <= bus.MaxRoomsPerUser || u.Status == bus.Revoked {
+		listedRooms := roomsInFile[u.Handle]
+		if listedRooms == 0 || listedRooms+unreadRooms <= bus.MaxRoomsPerUser || u.Status == bus.Revoked {
 			continue
 		}
+
 		detail, err := cluster.User(ctx, u.NKey)
 		if err != nil {
 			return err
 		}
 		for _, r := range detail.Rooms {
-			if !hasMembers[r.Room] {
+			if !areMembersRead[r.Room] {
 				s.OtherRoomCounts[u.Handle]++
 			}
 		}
@@ -202,31 +218,35 @@ func (s *State) readOtherRoomCounts(ctx context.Context, cluster Cluster, f File
 	return nil
 }
 
-// freeRoomBytes returns how many bytes new durable rooms may reserve on each node, or 0 if unknown. Besides each node's
-// storage, all rooms and files share a quota. Admins may use the part of it that is closed to members.
-func freeRoomBytes(current bus.Cluster) (least int64) {
-	limit := func(most, used int64) {
-		if left := max(most-used, 1); most > 0 && (least == 0 || left < least) {
-			least = left
+// freeRoomBytes returns how many bytes new durable rooms may reserve on each node, or 0 if that is unknown.
+func freeRoomBytes(cluster bus.Cluster) (free int64) {
+	// applyLimit lowers free to what is left of one limit. It leaves at least 1, because 0 means unknown.
+	applyLimit := func(capacity, used int64) {
+		if left := max(capacity-used, 1); capacity > 0 && (free == 0 || left < free) {
+			free = left
 		}
 	}
-	for _, n := range current.Nodes {
-		limit(int64(n.Space.Limit), int64(n.Space.Reserved))
+
+	for _, n := range cluster.Nodes {
+		applyLimit(int64(n.Space.Limit), int64(n.Space.Reserved))
 	}
-	for _, l := range current.Limits {
+
+	// All rooms and files also share a quota. The reported limit is the members' part of it, but admins may use the
+	// rest too.
+	for _, l := range cluster.Limits {
 		if l.Name == bus.LimitRooms {
-			limit(int64(float64(l.Limit)/bus.MemberStorageFraction), l.Used)
+			applyLimit(int64(float64(l.Limit)/bus.MemberStorageFraction), l.Used)
 		}
 	}
-	return least
+	return free
 }
 
 // isUnread reports whether r has members that were not loaded.
 func isUnread(r bus.RoomDetail) bool { return r.Status == bus.RoomActive && r.Members == nil }
 
-// readUnnamedRooms sets s.RelatedMembers and s.OtherRooms. A small file for a large cluster must not read every room, so it asks only
-// for what the plan of f depends on.
-func (s *State) readUnnamedRooms(ctx context.Context, cluster Cluster, f File, o Options) error {
+// readRoomsOutsideFile sets s.RelatedMembers and s.OtherRooms, which describe the rooms whose members haven't been
+// read. A small file for a large cluster must not read every room, so it asks only for what the plan of f depends on.
+func (s *State) readRoomsOutsideFile(ctx context.Context, cluster Cluster, f File, o Options) error {
 	unread := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {
 		if isUnread(r) {
@@ -236,10 +256,14 @@ func (s *State) readUnnamedRooms(ctx context.Context, cluster Cluster, f File, o
 	if len(unread) == 0 {
 		return nil
 	}
+
+	// Read the members of the rooms that f can change indirectly.
 	related := s.relatedRooms(f)
 	s.RelatedMembers = map[bus.RoomID][]bus.MemberInfo{}
 	err := admin.RunConcurrently(len(related), admin.MaxConcurrentChanges, func(i int) string { return string(related[i]) },
-		func(i int) ([]bus.MemberInfo, error) { return cluster.Members(ctx, related[i], true) },
+		func(i int) ([]bus.MemberInfo, error) {
+			return cluster.Members(ctx, related[i], true /* includeFormer */)
+		},
 		func(i int, members []bus.MemberInfo) error {
 			s.RelatedMembers[related[i]] = members
 			return nil
@@ -247,6 +271,8 @@ func (s *State) readUnnamedRooms(ctx context.Context, cluster Cluster, f File, o
 	if err != nil {
 		return err
 	}
+
+	// Make a trial plan, and read the rooms of the users for whom the outcome depends on the unread rooms.
 	users := runPlanner(f, *s, o).usersDependingOnUnreadRooms()
 	s.OtherRooms = map[bus.Handle][]bus.RoomID{}
 	return admin.RunConcurrently(len(users), admin.MaxConcurrentChanges, func(i int) string { return string(users[i].Handle) },
@@ -261,19 +287,22 @@ func (s *State) readUnnamedRooms(ctx context.Context, cluster Cluster, f File, o
 		})
 }
 
-// readSeenKeys sets s.SeenKeys. It ignores errors: these keys only add lines to the output, and a node that cannot report them must not
-// keep a plan from taking access away.
+// readSeenKeys sets s.SeenKeys: for each admin who may lose that role under f, the users whose keys the admin has
+// created or seen.
 func (s *State) readSeenKeys(ctx context.Context, cluster Cluster, f File, o Options) {
 	s.SeenKeys = map[bus.Handle][]bus.UserInfo{}
 	for _, u := range s.Users {
-		entry, isNamed := f.Users[u.Handle]
-		isUntouched := !isNamed && !o.Prune
+		entry, isInFile := f.Users[u.Handle]
+		isUntouched := !isInFile && !o.Prune
 		staysAdmin := entry.Role == bus.Admin && entry.Expires == "" && (entry.Status == "" || entry.Status == bus.Active)
 		if u.Role != bus.Admin || u.Status == bus.Revoked || isUntouched || staysAdmin {
 			continue
 		}
-		if has, err := cluster.UserAccess(ctx, u.SignPub.NKey()); err == nil {
-			s.SeenKeys[u.Handle] = has.Seen.Keys
+
+		// Ignore errors. These keys only add lines to the output, and a node that cannot report them must not keep a
+		// plan from taking access away.
+		if userAccess, err := cluster.UserAccess(ctx, u.SignPub.NKey()); err == nil {
+			s.SeenKeys[u.Handle] = userAccess.Seen.Keys
 		}
 	}
 }

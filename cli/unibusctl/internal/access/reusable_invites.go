@@ -32,36 +32,39 @@ type Invite struct {
 	TokenLasts string `yaml:"token_lasts,omitempty" json:"token_lasts,omitempty"`
 }
 
-// request returns the invite that the entry describes.
-func (invite Invite) request() (i bus.NewInvite, err error) {
+// request validates the entry, and returns the request that creates the reusable invite.
+func (invite Invite) request() (req bus.NewInvite, err error) {
 	if invite.Handles == "" || invite.Uses == 0 {
-		return i, errors.New("the entry needs `handles` (a username pattern such as web-*) and `uses` (the number of hosts)")
+		return req, errors.New("the entry needs `handles` (a username pattern such as web-*) and `uses` (the number of hosts)")
 	}
-	i = bus.NewInvite{Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: invite.Uses, Handles: invite.Handles}, DefaultAccount: invite.DefaultAccount}
-	if i.Reusable.ReclaimAfter, err = parseAbsence(invite.ReclaimAfter); err != nil {
-		return i, fmt.Errorf("reclaim_after: %w", err)
+
+	req = bus.NewInvite{Role: bus.Member, Reusable: &bus.InviteReuse{MaxUses: invite.Uses, Handles: invite.Handles}, DefaultAccount: invite.DefaultAccount}
+	if req.Reusable.ReclaimAfter, err = parseAbsence(invite.ReclaimAfter); err != nil {
+		return req, fmt.Errorf("reclaim_after: %w", err)
 	}
-	if i.Reusable.ExpireAbsent, err = parseAbsence(invite.ExpireAbsent); err != nil {
-		return i, fmt.Errorf("expire_absent: %w", err)
+	if req.Reusable.ExpireAbsent, err = parseAbsence(invite.ExpireAbsent); err != nil {
+		return req, fmt.Errorf("expire_absent: %w", err)
 	}
-	if i.Until, err = parseExpiry(invite.Expires); err != nil {
-		return i, fmt.Errorf("invalid `expires`, which sets when the hosts lose access (use `token_lasts` for how long they have to join): %w", err)
+
+	if req.Until, err = parseExpiry(invite.Expires); err != nil {
+		return req, fmt.Errorf("invalid `expires`, which sets when the hosts lose access (use `token_lasts` for how long they have to join): %w", err)
 	}
-	if i.Access, err = accessAfterJoin(User{Expires: invite.Expires, ExpiresAfter: invite.ExpiresAfter}); err != nil {
-		return i, err
+	if req.Access, err = accessAfterJoin(User{Expires: invite.Expires, ExpiresAfter: invite.ExpiresAfter}); err != nil {
+		return req, err
 	}
 	if invite.TokenLasts != "" {
-		if i.TTL, err = bus.ParseSeconds(invite.TokenLasts); err != nil {
-			return i, fmt.Errorf("token_lasts: %w", err)
+		if req.TTL, err = bus.ParseSeconds(invite.TokenLasts); err != nil {
+			return req, fmt.Errorf("token_lasts: %w", err)
 		}
 	}
-	if i.Rooms, err = invite.rooms(); err != nil {
-		return i, err
+
+	if req.Rooms, err = invite.rooms(); err != nil {
+		return req, err
 	}
-	if i.Accounts, err = invite.accounts(); err != nil {
-		return i, err
+	if req.Accounts, err = invite.accounts(); err != nil {
+		return req, err
 	}
-	return i, i.Validate()
+	return req, req.Validate()
 }
 
 func parseAbsence(s string) (seconds int64, err error) {
@@ -71,6 +74,7 @@ func parseAbsence(s string) (seconds int64, err error) {
 	return parseSeconds(s)
 }
 
+// rooms parses the rooms that the invite grants, sorted by ID. Each entry may have only a permanent role and topics.
 func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 	for _, id := range slices.Sorted(maps.Keys(invite.Rooms)) {
 		m, err := parseMembership(invite.Rooms[id])
@@ -86,9 +90,10 @@ func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 	return rooms, nil
 }
 
+// accounts parses the account grants that the invite gives, sorted by account.
 func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
-		rights, err := invite.Accounts[name].rights()
+		permissions, err := invite.Accounts[name].rights()
 		if err == nil && (invite.Accounts[name].Expires != "" || invite.Accounts[name].Then != nil) {
 			err = errors.New("an invite's grant cannot have its own expiry")
 		}
@@ -98,47 +103,55 @@ func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 		if err != nil {
 			return nil, fmt.Errorf("account %.64s: %w", name, err)
 		}
-		accounts = append(accounts, bus.AccountAccess{Account: name, AccountRights: rights})
+		accounts = append(accounts, bus.AccountAccess{Account: name, AccountRights: permissions})
 	}
 	return accounts, nil
 }
 
-// reusableInvites returns the reusable invites that could still admit a host, at least after a renewal, oldest first. It removes
-// archived rooms from each invite, because no file may name such a room.
-func (s State) reusableInvites() (all []bus.InviteInfo) {
-	isArchived := func(given bus.InvitedRoom) bool {
-		return slices.ContainsFunc(s.Rooms, func(r bus.RoomDetail) bool { return r.Room == given.Room && r.Status != bus.RoomActive })
+// reusableInvites returns the reusable invites that could still admit a host, at least after a renewal, oldest first.
+// Their rooms and accounts are sorted. It removes archived rooms from each invite, because no file may list such a
+// room.
+func (s State) reusableInvites() (invites []bus.InviteInfo) {
+	isArchived := func(granted bus.InvitedRoom) bool {
+		return slices.ContainsFunc(s.Rooms, func(r bus.RoomDetail) bool { return r.Room == granted.Room && r.Status != bus.RoomActive })
 	}
-	for _, i := range s.Invites {
-		if hasEnded := i.Until != nil && !i.Until.After(s.Now); i.Reusable == nil || hasEnded {
+
+	for _, invite := range s.Invites {
+		if hasEnded := invite.Until != nil && !invite.Until.After(s.Now); invite.Reusable == nil || hasEnded {
 			continue
 		}
-		hadRooms := len(i.Rooms) > 0
-		i.Rooms = slices.DeleteFunc(slices.Clone(i.Rooms), isArchived)
-		if hadRooms && len(i.Rooms)+len(i.Accounts) == 0 {
-			continue
+
+		hadRooms := len(invite.Rooms) > 0
+		invite.Rooms = slices.DeleteFunc(slices.Clone(invite.Rooms), isArchived)
+		if hadRooms && len(invite.Rooms)+len(invite.Accounts) == 0 {
+			continue // nothing is left to grant
 		}
-		slices.SortFunc(i.Rooms, func(a, b bus.InvitedRoom) int { return cmp.Compare(a.Room, b.Room) })
-		i.Accounts = sortedAccounts(i.Accounts)
-		all = append(all, i)
+
+		slices.SortFunc(invite.Rooms, func(a, b bus.InvitedRoom) int { return cmp.Compare(a.Room, b.Room) })
+		invite.Accounts = sortedAccounts(invite.Accounts)
+		invites = append(invites, invite)
 	}
-	slices.SortStableFunc(all, func(a, b bus.InviteInfo) int { return a.CreatedAt.Compare(b.CreatedAt) })
-	return all
+
+	slices.SortStableFunc(invites, func(a, b bus.InviteInfo) int { return a.CreatedAt.Compare(b.CreatedAt) })
+	return invites
 }
 
-// givesSame reports whether have, one of reusableInvites, gives its hosts what want would. The number of uses may differ.
-func givesSame(have bus.InviteInfo, want bus.NewInvite) bool {
+// grantsSameAccess reports whether an existing reusable invite gives its hosts what want would. The number of uses may
+// differ. Both must have their rooms and accounts sorted.
+func grantsSameAccess(existing bus.InviteInfo, want bus.NewInvite) bool {
 	reuse := *want.Reusable
-	reuse.MaxUses = have.Reusable.MaxUses
+	reuse.MaxUses = existing.Reusable.MaxUses
 	isSameRoom := func(a, b bus.InvitedRoom) bool {
 		return a.Room == b.Room && a.Role == b.Role && a.Topics.Includes(b.Topics) && b.Topics.Includes(a.Topics)
 	}
 	isSameAccount := func(a, b bus.AccountAccess) bool {
 		return a.Account == b.Account && a.Includes(b.AccountRights) && b.Includes(a.AccountRights)
 	}
-	hasSameEnd := have.Access == int64(want.Access/time.Second) && !endsBefore(have.Until, want.Until) && !endsBefore(want.Until, have.Until)
-	return *have.Reusable == reuse && hasSameEnd && have.DefaultAccount == want.DefaultAccount &&
-		slices.EqualFunc(have.Rooms, want.Rooms, isSameRoom) && slices.EqualFunc(have.Accounts, want.Accounts, isSameAccount)
+
+	hasSameExpiry := existing.Access == int64(want.Access/time.Second) &&
+		!endsBefore(existing.Until, want.Until) && !endsBefore(want.Until, existing.Until)
+	return *existing.Reusable == reuse && hasSameExpiry && existing.DefaultAccount == want.DefaultAccount &&
+		slices.EqualFunc(existing.Rooms, want.Rooms, isSameRoom) && slices.EqualFunc(existing.Accounts, want.Accounts, isSameAccount)
 }
 
 // exportInvites returns the entries of the reusable invites that are not withdrawn. Their order depends on nothing but their
@@ -149,7 +162,8 @@ func (s State) exportInvites() (entries []Invite) {
 			entries = append(entries, exportInvite(i))
 		}
 	}
-	text := func(e Invite) string {
+
+	asYAML := func(e Invite) string {
 		b, _ := File{Invites: []Invite{e}}.Bytes() // the export as a whole reports an error
 		return string(b)
 	}
@@ -157,29 +171,32 @@ func (s State) exportInvites() (entries []Invite) {
 		if a.Handles != b.Handles {
 			return strings.Compare(a.Handles, b.Handles)
 		}
-		return strings.Compare(text(a), text(b))
+		return strings.Compare(asYAML(a), asYAML(b))
 	})
 	return entries
 }
 
-func exportInvite(i bus.InviteInfo) Invite {
-	optional := func(seconds int64) string {
+// exportInvite returns the access file entry for a reusable invite.
+func exportInvite(invite bus.InviteInfo) Invite {
+	optionalDuration := func(seconds int64) string {
 		if seconds == 0 {
 			return ""
 		}
 		return formatSeconds(seconds)
 	}
-	e := Invite{
-		Handles: i.Reusable.Handles, Uses: i.Reusable.MaxUses, DefaultAccount: i.DefaultAccount,
-		ReclaimAfter: optional(i.Reusable.ReclaimAfter), ExpireAbsent: optional(i.Reusable.ExpireAbsent),
-		Expires: formatOptionalTime(i.Until), ExpiresAfter: optional(i.Access),
+
+	entry := Invite{
+		Handles: invite.Reusable.Handles, Uses: invite.Reusable.MaxUses, DefaultAccount: invite.DefaultAccount,
+		ReclaimAfter: optionalDuration(invite.Reusable.ReclaimAfter), ExpireAbsent: optionalDuration(invite.Reusable.ExpireAbsent),
+		Expires: formatOptionalTime(invite.Until), ExpiresAfter: optionalDuration(invite.Access),
 		Rooms: map[bus.RoomID]Member{}, Accounts: map[bus.AppAccount]Grant{},
 	}
-	for _, r := range i.Rooms {
-		e.Rooms[r.Room] = Member(membership{role: r.Role, topics: r.Topics}.String())
+
+	for _, r := range invite.Rooms {
+		entry.Rooms[r.Room] = Member(membership{role: r.Role, topics: r.Topics}.String())
 	}
-	for _, a := range i.Accounts {
-		e.Accounts[a.Account] = exportGrant(a.AccountRights, "")
+	for _, a := range invite.Accounts {
+		entry.Accounts[a.Account] = exportGrant(a.AccountRights, "")
 	}
-	return e
+	return entry
 }

@@ -26,16 +26,16 @@ func (f File) roleOf(entry User, have bus.Role) bus.Role {
 	return cmp.Or(entry.Role, bus.Member)
 }
 
-// wantedRole is like File.roleOf, and notes an auditor whom the file does not name as one.
-func (p *planner) wantedRole(h bus.Handle, entry User, have bus.Role) bus.Role {
+// wantedRole is like File.roleOf, and also adds a note if a user stays an auditor although the file doesn't say so.
+func (p *planner) wantedRole(username bus.Handle, entry User, have bus.Role) bus.Role {
 	role := p.file.roleOf(entry, have)
 	if role == bus.Auditor && entry.Role == "" {
-		p.addNote("%s is an auditor, and stays so unless the file says role: member, or version: %d", h, fullVersion)
+		p.addNote("%s is an auditor, and stays so unless the file says role: member, or version: %d", username, fullVersion)
 	}
 	return role
 }
 
-// ownRole returns the role in the user's record, without what a group gives them.
+// ownRole returns the role in the user's own record, ignoring a role that a single sign-on group gives them.
 func ownRole(u bus.UserInfo) bus.Role {
 	if u.RoleGroup != "" {
 		return bus.Member
@@ -43,13 +43,14 @@ func ownRole(u bus.UserInfo) bus.Role {
 	return u.Role
 }
 
-func describeRoleChange(h bus.Handle, role bus.Role) term.Text {
+// describeRoleChange returns the description of the step that gives a user a role.
+func describeRoleChange(username bus.Handle, role bus.Role) term.Text {
 	switch role {
 	case bus.Auditor:
-		return term.Textf("make %s an auditor", h)
+		return term.Textf("make %s an auditor", username)
 	case bus.Admin:
-		return term.Reworded("make %s an admin", "make %s a admin", h)
+		return term.Reworded("make %s an admin", "make %s a admin", username) // pipes keep the second wording, because scripts may match it
 	default:
-		return term.Textf("make %s a %s", h, role)
+		return term.Textf("make %s a %s", username, role)
 	}
 }

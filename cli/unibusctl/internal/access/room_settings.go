@@ -41,6 +41,8 @@ type retentionLimit struct {
 	format   func(int64) string
 }
 
+// retentionLimits pairs each numeric retention setting in file with its field in record, so that callers can convert in
+// either direction.
 func retentionLimits(file *Retention, record *bus.Retention) []retentionLimit {
 	formatCount := func(n int64) string { return strconv.FormatInt(n, 10) }
 	return []retentionLimit{
@@ -52,15 +54,17 @@ func retentionLimits(file *Retention, record *bus.Retention) []retentionLimit {
 	}
 }
 
+// exportRetention returns the access file form of a room's retention, with the defaults written out.
 func exportRetention(record bus.Retention) *Retention {
 	file := new(Retention)
 	record = record.WithDefaults()
-	for _, l := range retentionLimits(file, &record) {
-		*l.text = l.zeroWord
-		if *l.value != 0 {
-			*l.text = l.format(*l.value)
+	for _, limit := range retentionLimits(file, &record) {
+		*limit.text = limit.zeroWord
+		if *limit.value != 0 {
+			*limit.text = limit.format(*limit.value)
 		}
 	}
+
 	if record.State {
 		file.State = new(true)
 	}
@@ -75,17 +79,19 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 	if r == nil {
 		return record, nil
 	}
-	for _, l := range retentionLimits(r, &record) {
+
+	for _, limit := range retentionLimits(r, &record) {
 		switch {
-		case *l.text == "":
-		case l.zeroWord != "" && (*l.text == l.zeroWord || *l.text == "0"): // 0 is accepted as in room set
-			*l.value = 0
+		case *limit.text == "": // not set in the file
+		case limit.zeroWord != "" && (*limit.text == limit.zeroWord || *limit.text == "0"): // 0 is accepted too, as in the command "room set"
+			*limit.value = 0
 		default:
-			if *l.value, err = l.parse(*l.text); err != nil {
-				return record, fmt.Errorf("%s: %w", l.name, err)
+			if *limit.value, err = limit.parse(*limit.text); err != nil {
+				return record, fmt.Errorf("%s: %w", limit.name, err)
 			}
 		}
 	}
+
 	if r.State != nil {
 		record.State = *r.State
 	}
@@ -95,24 +101,26 @@ func (r *Retention) applyTo(record bus.Retention) (_ bus.Retention, err error) {
 	return record, record.Validate()
 }
 
-// RetentionChanges describes the differences between two retention settings. deletes reports whether to lowers a limit, which
-// may delete messages.
+// RetentionChanges describes each difference between two retention settings, such as "max_age 1d instead of 7d".
+// deletes reports whether the change lowers a max_ limit, which may delete messages.
 func RetentionChanges(from, to bus.Retention) (changes []string, deletes bool) {
 	from = from.WithDefaults()
 	to = to.WithDefaults()
+
 	if from.State != to.State {
 		changes = append(changes, fmt.Sprintf("state %t instead of %t", to.State, from.State))
 	}
 	if from.Jobs != to.Jobs {
 		changes = append(changes, fmt.Sprintf("jobs %t instead of %t", to.Jobs, from.Jobs))
 	}
+
 	before := retentionLimits(exportRetention(from), &from)
 	after := retentionLimits(exportRetention(to), &to)
-	for i, l := range after {
-		if was := before[i]; *was.value != *l.value {
-			changes = append(changes, fmt.Sprintf("%s %s instead of %s", l.name, *l.text, *was.text))
-			lower := *l.value != 0 && (*was.value == 0 || *l.value < *was.value)
-			deletes = deletes || (lower && strings.HasPrefix(l.name, "max_"))
+	for i, newLimit := range after {
+		if oldLimit := before[i]; *oldLimit.value != *newLimit.value {
+			changes = append(changes, fmt.Sprintf("%s %s instead of %s", newLimit.name, *newLimit.text, *oldLimit.text))
+			isLower := *newLimit.value != 0 && (*oldLimit.value == 0 || *newLimit.value < *oldLimit.value) // 0 means unlimited
+			deletes = deletes || (isLower && strings.HasPrefix(newLimit.name, "max_"))
 		}
 	}
 	return changes, deletes
@@ -141,6 +149,7 @@ func parseSize(s string) (int64, error) {
 	return n, nil
 }
 
+// formatSize formats n in the largest unit that divides it exactly.
 func formatSize(n int64) string {
 	unit := ""
 	for i := 0; i < len(sizeUnits) && n%1024 == 0; i++ {
@@ -150,22 +159,22 @@ func formatSize(n int64) string {
 	return fmt.Sprint(n, unit)
 }
 
-// exportRoom returns the entry of a room, without its members and hooks.
+// exportRoom returns the access file entry for a room, without its members and hooks.
 func (s State) exportRoom(r bus.RoomInfo) Room {
-	out := Room{Durable: r.Durable, Encrypted: r.Encrypted, Members: map[bus.Handle]Member{}, Queues: s.exportQueues(r.Room)}
+	entry := Room{Durable: r.Durable, Encrypted: r.Encrypted, Members: map[bus.Handle]Member{}, Queues: s.exportQueues(r.Room)}
 	if r.Description != "" {
-		out.Description = new(Text(r.Description))
+		entry.Description = new(Text(r.Description))
 	}
 	if r.Retention != nil {
-		out.Retention = exportRetention(*r.Retention)
+		entry.Retention = exportRetention(*r.Retention)
 	}
 	if r.RestrictQueues {
-		out.RestrictQueues = new(true)
+		entry.RestrictQueues = new(true)
 	}
 	if to := s.grantTo(r); to != "" {
-		out.GrantTo = &to
+		entry.GrantTo = &to
 	}
-	return out
+	return entry
 }
 
 // grantTo returns the room whose members' requests for access to r are approved automatically. It returns "" if that room is
@@ -178,140 +187,151 @@ func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
 	return r.GrantTo
 }
 
-// desiredRetention returns the room's current retention with the limits from the access file applied.
-func (p *planner) desiredRetention(have bus.RoomInfo, want Room) bus.Retention {
-	p.enter("rooms", have.Room, "retention")
-	defer p.enter("rooms", have.Room)
+// desiredRetention returns a room's current retention with the limits from its entry in the file applied. If that
+// change isn't allowed, it records a problem and returns the current retention.
+func (p *planner) desiredRetention(room bus.RoomInfo, want Room) bus.Retention {
+	p.enter("rooms", room.Room, "retention")
+	defer p.enter("rooms", room.Room)
+
 	var current bus.Retention
-	if have.Retention != nil {
-		current = *have.Retention
+	if room.Retention != nil {
+		current = *room.Retention
 	}
 	next, err := want.Retention.applyTo(current)
 	if err != nil {
-		p.addProblem("room %s: retention: %v", have.Room, err)
+		p.addProblem("room %s: retention: %v", room.Room, err)
 		return current
 	}
-	_, exists := p.rooms[have.Room]
+
+	_, exists := p.rooms[room.Room]
 	shrinks := exists && next.WithDefaults().MaxBytes < current.WithDefaults().MaxBytes
 	switch {
 	case exists && next.State != current.State:
-		p.addProblem("room %s has state: %t in its retention, which cannot be changed", have.Room, current.State)
+		p.addProblem("room %s has state: %t in its retention, which cannot be changed", room.Room, current.State)
 	case shrinks && next.State:
-		p.addProblem("room %s is a state room (it keeps the latest value per topic), so its retention limits cannot shrink", have.Room)
+		p.addProblem("room %s is a state room (it keeps the latest value per topic), so its retention limits cannot shrink", room.Room)
 	case current.Jobs && !next.Jobs:
-		p.addProblem("room %s has jobs: true in its retention, which cannot be undone", have.Room)
+		p.addProblem("room %s has jobs: true in its retention, which cannot be undone", room.Room)
 	case shrinks && next.Jobs:
-		p.addProblem("room %s is a job room (it stores jobs for queues), so its retention limits cannot shrink", have.Room)
-	case next.Jobs && have.Encrypted:
-		p.addProblem("room %s is encrypted, and cannot be a job room", have.Room)
-	case next.Jobs && !current.Jobs && !p.checkLevel(stream.Level9, "job room "+string(have.Room)):
+		p.addProblem("room %s is a job room (it stores jobs for queues), so its retention limits cannot shrink", room.Room)
+	case next.Jobs && room.Encrypted:
+		p.addProblem("room %s is encrypted, and cannot be a job room", room.Room)
+	case next.Jobs && !current.Jobs && !p.checkLevel(stream.Level9, "job room "+string(room.Room)): // the problem is already recorded
 	default:
 		return next
 	}
 	return current
 }
 
-// planRoomSettings plans the changes to a room's settings. The room must exist or be created by an earlier step.
-func (p *planner) planRoomSettings(have bus.RoomInfo, want Room) {
-	id := have.Room
-	if want.Description != nil && string(*want.Description) != have.Description {
+// planRoomSettings plans the changes to a room's description, queue group restriction and retention. The room must
+// exist or be created by an earlier step.
+func (p *planner) planRoomSettings(room bus.RoomInfo, want Room) {
+	roomID := room.Room
+	if want.Description != nil && string(*want.Description) != room.Description {
 		description, err := bus.ParseDescription(string(*want.Description))
 		if err != nil {
-			p.addProblem("room %s: %v", id, err)
+			p.addProblem("room %s: %v", roomID, err)
 		}
-		p.patchRoom(phaseRooms, id, fmt.Sprintf("describe room %s", id), "", bus.RoomPatch{Description: &description})
-		p.setHeadline("set the description of room %s", id)
+		p.addRoomPatchStep(phaseRooms, roomID, fmt.Sprintf("describe room %s", roomID), "", bus.RoomPatch{Description: &description})
+		p.setHeadline("set the description of room %s", roomID)
 	}
-	p.planRestrictQueues(have, want.RestrictQueues)
-	if have.Retention == nil {
-		return
+
+	p.planRestrictQueues(room, want.RestrictQueues)
+	if room.Retention == nil {
+		return // not durable, or an earlier step sets its retention
 	}
-	next := p.desiredRetention(have, want)
-	changes, deletes := RetentionChanges(*have.Retention, next)
+	next := p.desiredRetention(room, want)
+	changes, deletes := RetentionChanges(*room.Retention, next)
 	if len(changes) == 0 {
 		return
 	}
-	what := fmt.Sprintf("change the retention of room %s: %s", id, strings.Join(changes, ", "))
+
+	description := fmt.Sprintf("change the retention of room %s: %s", roomID, strings.Join(changes, ", "))
 	if deletes {
-		what += "; this deletes the messages beyond the new limit"
+		description += "; this deletes the messages beyond the new limit"
 	}
-	p.reservedBytes += max(0, next.WithDefaults().MaxBytes-have.Retention.WithDefaults().MaxBytes)
-	p.addStep(phaseRooms, p.nextStreamKey(), what, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-		return a.PatchRoom(ctx, id, bus.RoomPatch{Retention: &next})
+
+	p.reservedBytes += max(0, next.WithDefaults().MaxBytes-room.Retention.WithDefaults().MaxBytes)
+	p.addStep(phaseRooms, p.nextStreamKey(), description, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchRoom(ctx, roomID, bus.RoomPatch{Retention: &next})
 	})
 	p.lastStep().Changes = true
-	if deletes || next.Jobs != have.Retention.Jobs {
+	if deletes || next.Jobs != room.Retention.Jobs {
 		p.markIrreversible()
 	}
 }
 
-// planRestrictQueues plans the change to a room's restrict_queues setting. A nil want leaves the setting unchanged.
-func (p *planner) planRestrictQueues(have bus.RoomInfo, want *bool) {
-	id := have.Room
+// planRestrictQueues plans the change to a room's restrict_queues setting, which keeps its readers from joining
+// arbitrary queue groups. A nil want leaves the setting unchanged.
+func (p *planner) planRestrictQueues(room bus.RoomInfo, want *bool) {
+	roomID := room.Room
 	patch := bus.RoomPatch{RestrictQueues: want}
 	switch {
-	case want == nil && have.RestrictQueues:
-		p.addNote("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", id)
-	case want == nil, *want == have.RestrictQueues:
+	case want == nil && room.RestrictQueues:
+		p.addNote("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", roomID)
+	case want == nil, *want == room.RestrictQueues: // nothing to change
 	case *want:
-		p.patchRoom(phaseRevoke, id, fmt.Sprintf("restrict the queue groups of room %s; its readers reconnect", id),
-			bus.Command("unibusctl room set %s --restrict-queues", id), patch)
+		p.addRoomPatchStep(phaseRevoke, roomID, fmt.Sprintf("restrict the queue groups of room %s; its readers reconnect", roomID),
+			bus.Command("unibusctl room set %s --restrict-queues", roomID), patch)
 	default:
-		p.patchRoom(phaseMembers, id, fmt.Sprintf("let the readers of room %s join any queue group", id), "", patch)
+		p.addRoomPatchStep(phaseMembers, roomID, fmt.Sprintf("let the readers of room %s join any queue group", roomID), "", patch)
 		p.markWidening(true)
 	}
 }
 
-func (p *planner) patchRoom(stepPhase phase, id bus.RoomID, what, confirm string, patch bus.RoomPatch) {
-	p.addStep(stepPhase, id, what, confirm, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-		return a.PatchRoom(ctx, id, patch)
+func (p *planner) addRoomPatchStep(stepPhase phase, roomID bus.RoomID, description, confirmCommand string, patch bus.RoomPatch) {
+	p.addStep(stepPhase, roomID, description, confirmCommand, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchRoom(ctx, roomID, patch)
 	})
 }
 
-// planGrantTo plans the changes to each room's grant_to setting. It runs after all rooms are planned, because the setting
-// names another room.
+// planGrantTo plans the changes to each room's grant_to setting, which automatically approves the access requests of
+// another room's members. It runs after all rooms are planned, because the setting refers to another room.
 func (p *planner) planGrantTo() {
-	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
-		room, exists := p.rooms[id]
+	for _, roomID := range slices.Sorted(maps.Keys(p.file.Rooms)) {
+		room, exists := p.rooms[roomID]
 		if !exists {
 			continue // the room is not created until it has an owner
 		}
-		p.enter("rooms", id, "grant_to")
-		have := p.grantTo(room.RoomInfo)
-		want, stated := settingOrDefault(p.file, p.file.Rooms[id].GrantTo, "")
-		if !stated && have != "" {
+
+		p.enter("rooms", roomID, "grant_to")
+		current := p.grantTo(room.RoomInfo)
+		want, stated := settingOrDefault(p.file, p.file.Rooms[roomID].GrantTo, "")
+		if !stated && current != "" {
 			p.addNote("room %s lets the members of room %s in, which the file does not say: write grant_to: %s, or grant_to: \"\"",
-				id, have, have)
+				roomID, current, current)
 		}
-		if !stated || want == have {
+		if !stated || want == current {
 			continue
 		}
-		if have != "" {
-			p.patchRoom(phaseRevoke, id, fmt.Sprintf("stop letting the members of room %s into room %s", have, id),
-				bus.Command("unibusctl room set %s --grant-to ''", id), bus.RoomPatch{GrantTo: new(bus.RoomID(""))})
-			p.setHeadline("stop approving requests for room %s from members of %s", id, have)
+
+		// Clear the old setting early, with the revocations, and set the new one later.
+		if current != "" {
+			p.addRoomPatchStep(phaseRevoke, roomID, fmt.Sprintf("stop letting the members of room %s into room %s", current, roomID),
+				bus.Command("unibusctl room set %s --grant-to ''", roomID), bus.RoomPatch{GrantTo: new(bus.RoomID(""))})
+			p.setHeadline("stop approving requests for room %s from members of %s", roomID, current)
 		}
 		if want != "" && p.mayGrantTo(room, want) {
-			p.patchRoom(phaseMembers, id, fmt.Sprintf("let the members of room %s into room %s when they ask", want, id),
+			p.addRoomPatchStep(phaseMembers, roomID, fmt.Sprintf("let the members of room %s into room %s when they ask", want, roomID),
 				"", bus.RoomPatch{GrantTo: &want})
-			p.setHeadline("approve requests for room %s from members of %s", id, want)
+			p.setHeadline("approve requests for room %s from members of %s", roomID, want)
 			p.markWidening(true)
-			p.markOpenGift(rules.Delegation{Room: id, Control: true})
+			p.markOpenGift(rules.Delegation{Room: roomID, Control: true})
 		}
 	}
 }
 
-// mayGrantTo reports whether room's grant_to setting may name the room to. If not, it records a problem, so that apply does
-// not fail halfway.
+// mayGrantTo reports whether room may automatically admit the members of the room to (its grant_to setting). If not, it
+// records a problem so that apply does not fail halfway, or a note if that room can't be created yet.
 func (p *planner) mayGrantTo(room bus.RoomDetail, to bus.RoomID) bool {
 	other, exists := p.rooms[to]
-	_, planned := p.file.Rooms[to]
+	_, isInFile := p.file.Rooms[to]
 	switch {
 	case room.Encrypted:
 		p.addProblem("room %s is encrypted, and cannot have grant_to: only its owners can admit people", room.Room)
 	case to == room.Room:
 		p.addProblem("room %s: grant_to names the room itself", room.Room)
-	case !exists && planned:
+	case !exists && isInFile:
 		p.awaitsInvitee = true
 		p.addNote("%s", term.Reworded(
 			"grant_to of room %s waits until room %s exists",
