@@ -33,52 +33,64 @@ func (a *applier) storeSecret(s storedSecret) error {
 	return a.printLine("  its secret is in %s", a.SecretsName)
 }
 
-func (a *applier) reportHook(h *bus.HookCreated) error {
-	made := appliedHook{Room: h.Hook.Room, Name: h.Hook.Name, Secret: h.Secret}
-	if h.Hook.Signed {
-		made.SignedPath = "/hooks/" + string(h.Hook.Handle)
-		made.SigningSecret = bus.HookSigningKey(h.Secret)
+// reportHook hands over the secret of a new webhook. It writes the secret to a.Secrets if that is set, and otherwise
+// prints it and adds it to the result.
+func (a *applier) reportHook(created *bus.HookCreated) error {
+	withSecret := appliedHook{Room: created.Hook.Room, Name: created.Hook.Name, Secret: created.Secret}
+	if created.Hook.Signed {
+		withSecret.SignedPath = "/hooks/" + string(created.Hook.Handle)
+		withSecret.SigningSecret = bus.HookSigningKey(created.Secret)
 	}
+
 	if a.Secrets != nil {
-		a.result.Hooks = append(a.result.Hooks, appliedHook{Room: made.Room, Name: made.Name})
-		return a.storeSecret(storedSecret{Hook: &made})
+		a.result.Hooks = append(a.result.Hooks, appliedHook{Room: withSecret.Room, Name: withSecret.Name})
+		return a.storeSecret(storedSecret{Hook: &withSecret})
 	}
-	a.result.Hooks = append(a.result.Hooks, made)
-	err := a.printLine("  its secret, which is not shown again: %s", h.Secret)
-	if h.Hook.Signed {
-		err = errors.Join(err, a.printLine("  senders that sign post to %s, with the secret %s", made.SignedPath, made.SigningSecret))
+
+	a.result.Hooks = append(a.result.Hooks, withSecret)
+	err := a.printLine("  its secret, which is not shown again: %s", created.Secret)
+	if created.Hook.Signed {
+		err = errors.Join(err, a.printLine("  senders that sign post to %s, with the secret %s", withSecret.SignedPath, withSecret.SigningSecret))
 	}
 	return err
 }
 
-func (a *applier) reportInvite(i *bus.InviteCreated) error {
-	if i.Reusable != nil {
-		return a.reportReusableInvite(i)
+// reportInvite hands over the join command of a new invite, which contains its secret token. It writes the command to
+// a.Secrets if that is set, and otherwise prints it and adds it to the result.
+func (a *applier) reportInvite(invite *bus.InviteCreated) error {
+	if invite.Reusable != nil {
+		return a.reportReusableInvite(invite)
 	}
-	made := appliedJoin{i.Handle, a.joinCommand(i.Token)}
+
+	join := appliedJoin{invite.Handle, a.joinCommand(invite.Token)}
 	if a.Secrets != nil {
-		a.result.Joins = append(a.result.Joins, appliedJoin{Handle: i.Handle})
-		return a.storeSecret(storedSecret{Join: &made})
+		a.result.Joins = append(a.result.Joins, appliedJoin{Handle: invite.Handle})
+		return a.storeSecret(storedSecret{Join: &join})
 	}
-	a.result.Joins = append(a.result.Joins, made)
-	return a.printLine("  %s runs: %s", i.Handle, made.Join)
+
+	a.result.Joins = append(a.result.Joins, join)
+	return a.printLine("  %s runs: %s", invite.Handle, join.Join)
 }
 
-// reportReusableInvite reports a reusable invite, and discards its token unless the caller has asked for it. The token admits a
-// whole fleet, the output of apply often ends up in the log of a CI job, and some CI systems even run their jobs in a terminal. An
-// admin can get a new token at any time.
-func (a *applier) reportReusableInvite(i *bus.InviteCreated) error {
-	public := appliedInvite{ID: i.ID, Handles: i.Reusable.Handles}
-	made := public
-	made.Token = i.Token
-	made.Join = a.joinCommand(i.Token) + " --retry " + bus.BriefDuration(a.HostRetry)
+// reportReusableInvite reports a new reusable invite. It discards the token unless the caller asked to show it or to
+// write it to a.Secrets.
+//
+// The token admits a whole fleet, the output of apply often ends up in the log of a CI job, and some CI systems even
+// run their jobs in a terminal. An admin can get a new token at any time.
+func (a *applier) reportReusableInvite(invite *bus.InviteCreated) error {
+	withoutToken := appliedInvite{ID: invite.ID, Handles: invite.Reusable.Handles}
+	withToken := withoutToken
+	withToken.Token = invite.Token
+	withToken.Join = a.joinCommand(invite.Token) + " --retry " + bus.BriefDuration(a.HostRetry)
+
 	if a.ShowTokens {
-		a.result.Invites = append(a.result.Invites, made)
-		return a.printLine("  each host runs: %s", made.Join)
+		a.result.Invites = append(a.result.Invites, withToken)
+		return a.printLine("  each host runs: %s", withToken.Join)
 	}
-	a.result.Invites = append(a.result.Invites, public)
+
+	a.result.Invites = append(a.result.Invites, withoutToken)
 	if a.Secrets != nil {
-		return a.storeSecret(storedSecret{Invite: &made})
+		return a.storeSecret(storedSecret{Invite: &withToken})
 	}
-	return a.printLine("  to get a token, run: %s", bus.Command("unibusctl invite renew %s --expires 30d", i.ID))
+	return a.printLine("  to get a token, run: %s", bus.Command("unibusctl invite renew %s --expires 30d", invite.ID))
 }

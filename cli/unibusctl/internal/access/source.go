@@ -40,44 +40,51 @@ var errFileProblem = errors.New(nothingChanged)
 // linePattern matches the line number with which each mistake in an error of Parse begins.
 var linePattern = regexp.MustCompile(`(^|; )(?:yaml: )?line (\d+):`)
 
-// ParseNamed is like Parse. Its errors, and those of MakePlan about the result, begin with NAME:LINE, as editors expect.
+// ParseNamed is like Parse, for the file at the path name. It also reads the key files that the access file refers to.
+// Its errors, and those of MakePlan about the result, point to NAME:LINE, as editors expect.
 func ParseNamed(name string, r io.Reader) (File, error) {
 	root := new(yaml.Node)
 	f, err := parse(r, root)
-	failure, failed := errors.AsType[*bus.Error](err)
-	if !failed {
+	parseErr, isParseErr := errors.AsType[*bus.Error](err)
+	if !isParseErr {
 		f.source = &source{name: name, root: root}
 		return f, cmp.Or(err, f.readKeyFiles(filepath.Dir(name)))
 	}
-	text := strings.TrimPrefix(failure.Error(), nothingChanged)
+
+	// Rewrite each "line N:" as "NAME:N:". A $ in the name must be escaped in the replacement.
+	text := strings.TrimPrefix(parseErr.Error(), nothingChanged)
 	text = linePattern.ReplaceAllString(text, "${1}"+strings.ReplaceAll(name, "$", "$$")+":${2}:")
 	if !strings.HasPrefix(text, name+":") {
 		text = name + ": " + text
 	}
-	named := bus.E(failure.Code, "%s%s", nothingChanged, text)
-	named.Hint = failure.Hint
-	return f, named
+
+	withName := bus.E(parseErr.Code, "%s%s", nothingChanged, text)
+	withName.Hint = parseErr.Hint
+	return f, withName
 }
 
-// locate returns "NAME:LINE: " for the entry at a path of names and positions, or for the last of its parents that the file has.
-// It returns "" for an empty path, and if s is nil.
+// locate returns the position "NAME:LINE: " of the file entry at path, a list of keys and indexes. If the file has no
+// such entry, it uses the closest parent. It returns "" for an empty path, and if s is nil.
 func (s *source) locate(path []any) string {
 	if s == nil || len(path) == 0 {
 		return ""
 	}
-	n := s.root.Content[0]
-	line := n.Line
-	for _, step := range path {
-		name, value := findChild(n, fmt.Sprint(step))
+
+	node := s.root.Content[0]
+	line := node.Line
+	for _, key := range path {
+		name, value := findChild(node, fmt.Sprint(key))
 		if name == nil {
 			break
 		}
 		line = name.Line
-		n = value
+		node = value
 	}
 	return s.atLine(line)
 }
 
+// atLine returns the position "NAME:LINE: " for a line of the merged document, in terms of the file that the line came
+// from. It returns "" if s is nil.
 func (s *source) atLine(line int) string {
 	if s == nil {
 		return ""
@@ -90,7 +97,8 @@ func (s *source) atLine(line int) string {
 	return fmt.Sprintf("%s:%d: ", s.name, line)
 }
 
-// findChild returns the key and the value of a mapping's entry. For an item of a list, it returns the item as both.
+// findChild returns the key and value nodes of the entry with the given key in a mapping. In a list, key is an index,
+// and it returns the item as both. It returns nils if there is no such entry.
 func findChild(n *yaml.Node, key string) (name, value *yaml.Node) {
 	if n.Kind == yaml.MappingNode {
 		for pair := range slices.Chunk(n.Content, 2) {
@@ -104,5 +112,5 @@ func findChild(n *yaml.Node, key string) (name, value *yaml.Node) {
 	return nil, nil
 }
 
-// enter sets the entry of the file to which the next problems belong.
+// setErrorLocation sets the path of the file entry that the next problems are reported for.
 func (p *planner) enter(path ...any) { p.entry = path }

@@ -45,33 +45,37 @@ type SSO struct {
 // noIssuer is the issuer value that disables single sign-on.
 const noIssuer = "none"
 
-// settings converts the section to the settings that the cluster stores.
-func (s SSO) settings() (out bus.SSOSettings, err error) {
+// settings validates the sso section, and converts it to the settings that the cluster stores. The groups' account
+// grants are not included, because they come from the accounts section.
+func (s SSO) settings() (settings bus.SSOSettings, err error) {
 	if s.Issuer == noIssuer {
 		return bus.SSOSettings{Groups: []bus.SSOGroup{}}, nil
 	}
 	if s.Issuer == "" {
-		return out, bus.E(bus.Invalid, "sso.issuer is missing: set it to the identity provider's URL, or to none to turn off single sign-on")
+		return settings, bus.E(bus.Invalid, "sso.issuer is missing: set it to the identity provider's URL, or to none to turn off single sign-on")
 	}
-	signIn := bus.DefaultSignInTTL
+
+	signInInterval := bus.DefaultSignInTTL
 	if s.SignIn != "" {
-		signIn, err = bus.ParseSeconds(s.SignIn)
+		signInInterval, err = bus.ParseSeconds(s.SignIn)
 	}
-	lasts := signIn
+	accessDuration := signInInterval
 	if s.Lasts != "" && err == nil {
-		lasts, err = bus.ParseSeconds(s.Lasts)
+		accessDuration, err = bus.ParseSeconds(s.Lasts)
 	}
 	if err != nil {
-		return out, err
+		return settings, err
 	}
-	out = bus.SSOSettings{
-		Issuer: s.Issuer, Client: s.Client, Lasts: int64(lasts / time.Second), SignIn: int64(signIn / time.Second), Groups: []bus.SSOGroup{},
+
+	settings = bus.SSOSettings{
+		Issuer: s.Issuer, Client: s.Client, Lasts: int64(accessDuration / time.Second), SignIn: int64(signInInterval / time.Second), Groups: []bus.SSOGroup{},
 		Claim: s.Claim, Scopes: s.Scopes, Params: s.Params, Redirect: s.Redirect, ClientSecret: s.ClientSecret, CA: string(s.CA),
 		NoReplace: s.Replace != nil && !*s.Replace,
 	}
 	if s.Userinfo != nil && *s.Userinfo {
-		out.Userinfo = new(true)
+		settings.Userinfo = new(true)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(s.Groups)) {
 		g := bus.SSOGroup{Group: name, Rooms: []bus.InvitedRoom{}}
 		for _, id := range slices.Sorted(maps.Keys(s.Groups[name])) {
@@ -80,53 +84,59 @@ func (s SSO) settings() (out bus.SSOSettings, err error) {
 		if slices.Contains(s.Auditors, name) {
 			g.Role = bus.Auditor
 		}
-		out.Groups = append(out.Groups, g)
+		settings.Groups = append(settings.Groups, g)
 	}
 	for _, name := range s.Auditors {
 		if _, listed := s.Groups[name]; !listed {
-			return out, bus.E(bus.Invalid, "group %.100q is listed in sso.auditors but missing from sso.groups", name)
+			return settings, bus.E(bus.Invalid, "group %.100q is listed in sso.auditors but missing from sso.groups", name)
 		}
 	}
+
 	if s.Previous != nil {
 		for _, p := range *s.Previous {
 			if p.Same == nil {
-				return out, bus.E(bus.Invalid, "the sso.previous entry %.100q needs same_provider: true or false", p.Issuer)
+				return settings, bus.E(bus.Invalid, "the sso.previous entry %.100q needs same_provider: true or false", p.Issuer)
 			}
-			out.Previous = append(out.Previous, bus.SSOProvider{Issuer: p.Issuer, Client: p.Client, Same: *p.Same})
+			settings.Previous = append(settings.Previous, bus.SSOProvider{Issuer: p.Issuer, Client: p.Client, Same: *p.Same})
 		}
 	}
-	return out, out.Validate()
+	return settings, settings.Validate()
 }
 
-// SSOSettings returns the single sign-on settings that a cluster with the settings have would get from the file. They are zero if
-// the file has no such section.
-func (f File) SSOSettings(have bus.SSOSettings) (bus.SSOSettings, error) {
+// SSOSettings returns the single sign-on settings that a cluster with the current settings would have after f is
+// applied. They are zero if f has no sso section.
+func (f File) SSOSettings(current bus.SSOSettings) (bus.SSOSettings, error) {
 	if f.SSO == nil {
 		return bus.SSOSettings{}, nil
 	}
+
 	want, err := f.SSO.settings()
 	if err != nil {
 		return want, err
 	}
-	if want.Scopes != have.Scopes && want.Scopes != "" && !slices.Contains(strings.Fields(want.Scopes), "openid") {
+	if want.Scopes != current.Scopes && want.Scopes != "" && !slices.Contains(strings.Fields(want.Scopes), "openid") {
 		return want, bus.E(bus.Invalid, "sso.scopes is invalid: separate the scopes with spaces, and one of them must be openid")
 	}
-	sameProvider := have.Issuer == want.Issuer && have.Client == want.Client
+
+	// Keep the settings that an older file version can't state, as long as the provider stays the same.
+	sameProvider := current.Issuer == want.Issuer && current.Client == want.Client
 	if _, stated := settingOrDefault(f, f.SSO.Previous, nil); !stated && sameProvider {
-		want.Previous = have.Previous
+		want.Previous = current.Previous
 	}
 	if _, stated := settingOrDefault(f, f.SSO.Userinfo, false); !stated && sameProvider {
-		want.Userinfo = have.Userinfo
+		want.Userinfo = current.Userinfo
 	}
+
+	// Fill in each group's account grants.
 	for i, g := range want.Groups {
-		var stored []bus.AccountAccess
-		if n := slices.IndexFunc(have.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group }); n >= 0 && sameProvider {
-			stored = have.Groups[n].Accounts
+		var currentAccounts []bus.AccountAccess
+		if n := slices.IndexFunc(current.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group }); n >= 0 && sameProvider {
+			currentAccounts = current.Groups[n].Accounts
 			if f.Version < fullVersion {
-				want.Groups[i].Role = have.Groups[n].Role
+				want.Groups[i].Role = current.Groups[n].Role // this file version can't state a group's role
 			}
 		}
-		if want.Groups[i].Accounts, err = f.groupAccounts(g.Group, stored); err != nil {
+		if want.Groups[i].Accounts, err = f.groupAccounts(g.Group, currentAccounts); err != nil {
 			return want, err
 		}
 	}
@@ -138,35 +148,38 @@ func exportSSO(s State) *SSO {
 	if s.SSO.Issuer == "" {
 		return nil
 	}
+
 	settings := s.normalizedSSO()
-	out := &SSO{
+	section := &SSO{
 		Issuer: settings.Issuer, Client: settings.Client, SignIn: formatSeconds(settings.SignIn), Groups: map[string]map[bus.RoomID]bus.RoomRole{},
 		Claim: settings.Claim, Scopes: settings.Scopes, Params: settings.Params, Redirect: settings.Redirect, ClientSecret: settings.ClientSecret, CA: Text(settings.CA),
 		Userinfo: settings.Userinfo,
 	}
 	if settings.NeedsRefresh() {
-		out.Lasts = formatSeconds(settings.Lasts)
+		section.Lasts = formatSeconds(settings.Lasts)
 	}
+
 	var previous []PreviousProvider
 	for _, p := range settings.Previous {
 		previous = append(previous, PreviousProvider{p.Issuer, p.Client, &p.Same})
 	}
 	if previous != nil {
-		out.Previous = &previous
+		section.Previous = &previous
 	}
 	if settings.NoReplace {
-		out.Replace = new(false)
+		section.Replace = new(false)
 	}
+
 	for _, g := range settings.Groups {
 		if g.Role == bus.Auditor {
-			out.Auditors = append(out.Auditors, g.Group)
+			section.Auditors = append(section.Auditors, g.Group)
 		}
-		out.Groups[g.Group] = map[bus.RoomID]bus.RoomRole{}
+		section.Groups[g.Group] = map[bus.RoomID]bus.RoomRole{}
 		for _, r := range g.Rooms {
-			out.Groups[g.Group][r.Room] = r.Role
+			section.Groups[g.Group][r.Room] = r.Role
 		}
 	}
-	return out
+	return section
 }
 
 func formatSeconds(s int64) string {
@@ -188,34 +201,39 @@ func (s *State) ReadSSO(ctx context.Context, from admin.Accounts) error {
 	return err
 }
 
-// planSSO plans the change of the single sign-on settings. The rooms that they name must exist by then, because the
-// cluster rejects unknown rooms and a rejected step would be retried repeatedly.
+// planSSO adds a step that changes the single sign-on settings, if they differ from the file's sso section.
 func (p *planner) planSSO() {
 	if p.file.SSO == nil {
 		return
 	}
+
 	p.enter("sso")
 	want, err := p.file.SSOSettings(p.SSO)
 	if err != nil {
 		p.addProblem("sso: %v", err)
 		return
 	}
+
+	// Check that the cluster's storage format level supports the settings.
 	if len(p.file.SSO.Auditors) > 0 {
 		p.checkLevel(stream.Level9, "a group of auditors")
 	}
 	for _, g := range want.Groups {
-		for _, given := range g.Accounts {
-			p.checkRightsLevel(given.AccountRights, "group "+g.Group)
+		for _, granted := range g.Accounts {
+			p.checkRightsLevel(granted.AccountRights, "group "+g.Group)
 		}
 	}
+
+	// The groups' rooms must exist when the step runs, because the cluster rejects unknown rooms, and a rejected step
+	// would be retried repeatedly.
 	needsNewRoom := false
 	for _, g := range want.Groups {
 		for _, r := range g.Rooms {
 			p.enter("sso", "groups", g.Group, r.Room)
 			room, exists := p.rooms[r.Room]
-			_, planned := p.file.Rooms[r.Room]
+			_, isInFile := p.file.Rooms[r.Room]
 			switch {
-			case !exists && planned:
+			case !exists && isInFile:
 				p.awaitsInvitee = true
 				p.addNote("%s", term.Reworded(
 					"single sign-on is unchanged until room %s exists",
@@ -231,69 +249,79 @@ func (p *planner) planSSO() {
 			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room })
 		}
 	}
-	have := p.normalizedSSO()
-	moved := have.Issuer != want.Issuer || have.Client != want.Client
-	if isSameSSO(have, want) {
+
+	current := p.normalizedSSO()
+	isNewProvider := current.Issuer != want.Issuer || current.Client != want.Client
+	if isSameSSO(current, want) {
 		return
 	}
+
+	// The API leaves a nil or empty field unchanged. So want, the request, gets explicit values for what it clears,
+	// while planned stays as the settings will be stored.
 	planned := want
 	planned.Groups = slices.Clone(want.Groups)
-	if want.Userinfo == nil && have.Userinfo != nil {
+	if want.Userinfo == nil && current.Userinfo != nil {
 		want.Userinfo = new(false) // nil would keep the setting
 	}
 	hasAccounts := func(g bus.SSOGroup) bool { return g.Accounts != nil }
 	hasRole := func(g bus.SSOGroup) bool { return g.Role != "" }
 	for i, g := range want.Groups {
-		if g.Role == "" && slices.ContainsFunc(have.Groups, hasRole) {
+		if g.Role == "" && slices.ContainsFunc(current.Groups, hasRole) {
 			want.Groups[i].Role = bus.Member // "" would keep the role
 		}
-		if g.Accounts == nil && slices.ContainsFunc(have.Groups, hasAccounts) {
+		if g.Accounts == nil && slices.ContainsFunc(current.Groups, hasAccounts) {
 			want.Groups[i].Accounts = []bus.AccountAccess{} // nil would keep the list
 		}
 	}
-	p.checkProviderChange(have, want)
-	if want.Previous == nil && have.Previous != nil {
+	p.checkProviderChange(current, want)
+	if want.Previous == nil && current.Previous != nil {
 		want.Previous = []bus.SSOProvider{} // nil would keep the list
 	}
-	what := term.Reworded(
+
+	description := term.Reworded(
 		"enable single sign-on with %s",
 		"let people in by their accounts at %s", want.Issuer)
 	switch want.Issuer {
 	case "":
-		what = term.Reworded(
+		description = term.Reworded(
 			"disable single sign-on",
 			"let nobody in by a company account any more")
-	case have.Issuer:
-		what = term.Reworded(
+	case current.Issuer:
+		description = term.Reworded(
 			"update the single sign-on settings",
 			"change what company accounts open, and for how long")
-		if moved {
-			what = term.Reworded(
+		if isNewProvider {
+			description = term.Reworded(
 				"enable single sign-on with %s, as client %s",
 				"let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
 		}
 	}
-	stepPhase := phaseRevoke // people may lose rooms
-	if have.Issuer == "" || needsNewRoom {
+
+	// Users may lose rooms, so run with the revocations if possible.
+	stepPhase := phaseRevoke
+	if current.Issuer == "" || needsNewRoom {
 		stepPhase = phaseMembers
 	}
-	p.addStep(stepPhase, "sso", what.Released, "",
+
+	p.addStep(stepPhase, "sso", description.Released, "",
 		func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
-	p.lastStep().Headline = what.Reworded
-	gains := describeSSOGains(have, want)
+	p.lastStep().Headline = description.Reworded
+	gains := describeSSOGains(current, want)
 	p.markWidening(len(gains) > 0)
 	p.addDetails(gains...)
-	p.addRemarks(p.describeGroupChanges(have, planned)...)
-	p.lastStep().Changes = have.Issuer != "" && want.Issuer != ""
+	p.addRemarks(p.describeGroupChanges(current, planned)...)
+	p.lastStep().Changes = current.Issuer != "" && want.Issuer != ""
+
 	p.predict(func(u *holdings) { p.followSSO(u, planned) }, p.ssoUsers()...)
 	p.plannedSSO = planned
-	p.warnOfGroupLosses(have, planned)
+	p.warnOfGroupLosses(current, planned)
 	if want.Issuer != "" { // access through the provider has no end date
 		p.markOpenGift(rules.Delegation{})
 	}
 }
 
-// isSameSSO reports whether two sorted settings are equal, whatever the order of their patterns.
+// isSameSSO reports whether two single sign-on settings are equal, whatever the order of their subject patterns. Both
+// must be sorted as by normalizedSSO.
 func isSameSSO(a, b bus.SSOSettings) bool {
 	isSameAccount := func(a, b bus.AccountAccess) bool { return a.Account == b.Account && a.Equal(b.AccountRights) }
 	isSameGroup := func(a, b bus.SSOGroup) bool {
@@ -307,15 +335,16 @@ func isSameSSO(a, b bus.SSOSettings) bool {
 // normalizedSSO returns the single sign-on settings sorted as in an access file. It omits archived rooms, because no access
 // file may name them.
 func (s State) normalizedSSO() bus.SSOSettings {
-	out := s.SSO
-	out.Groups = []bus.SSOGroup{}
+	normalized := s.SSO
+	normalized.Groups = []bus.SSOGroup{}
 	for _, g := range s.SSO.Groups {
 		rooms := slices.DeleteFunc(append([]bus.InvitedRoom{}, g.Rooms...), func(r bus.InvitedRoom) bool {
 			return slices.ContainsFunc(s.Rooms, func(room bus.RoomDetail) bool { return room.Room == r.Room && room.Status != bus.RoomActive })
 		})
 		slices.SortFunc(rooms, func(a, b bus.InvitedRoom) int { return cmp.Compare(a.Room, b.Room) })
-		out.Groups = append(out.Groups, bus.SSOGroup{Group: g.Group, Rooms: rooms, Accounts: sortedAccounts(g.Accounts), Role: g.Role})
+		normalized.Groups = append(normalized.Groups, bus.SSOGroup{Group: g.Group, Rooms: rooms, Accounts: sortedAccounts(g.Accounts), Role: g.Role})
 	}
-	slices.SortFunc(out.Groups, func(a, b bus.SSOGroup) int { return strings.Compare(a.Group, b.Group) })
-	return out
+
+	slices.SortFunc(normalized.Groups, func(a, b bus.SSOGroup) int { return strings.Compare(a.Group, b.Group) })
+	return normalized
 }

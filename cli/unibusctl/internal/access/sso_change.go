@@ -17,33 +17,37 @@ type PreviousProvider struct {
 	Same   *bool  `yaml:"same_provider" json:"same_provider"` // required, because neither value is a safe default
 }
 
-// checkProviderChange adds notes about the users affected by a change of the OIDC issuer or client. It rejects the plan if the
-// known state shows that the cluster would reject the change. The cluster's own check, MayChangeProvider in package
-// bus/access, also knows who was removed from a room.
-func (p *planner) checkProviderChange(have, want bus.SSOSettings) {
-	if have.Issuer == want.Issuer && have.Client == want.Client && slices.Equal(have.Previous, want.Previous) {
+// checkProviderChange adds notes about the users affected by a change of the OIDC issuer or client. It rejects the plan
+// if the known state shows that the cluster would reject the change. The cluster's own check, MayChangeProvider in
+// package bus/access, also knows who was removed from a room.
+func (p *planner) checkProviderChange(current, want bus.SSOSettings) {
+	if current.Issuer == want.Issuer && current.Client == want.Client && slices.Equal(current.Previous, want.Previous) {
 		return
 	}
+
+	// Group the users of other providers by their issuer and client.
 	byProvider := map[[2]string][]bus.UserInfo{}
-	for _, h := range slices.Sorted(maps.Keys(p.users)) {
-		u := p.users[h]
-		renamed := slices.ContainsFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == h }) // a replaced key
-		if u.Account == nil || renamed {
+	for _, username := range slices.Sorted(maps.Keys(p.users)) {
+		u := p.users[username]
+		isFormerName := slices.ContainsFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == username }) // a replaced key
+		if u.Account == nil || isFormerName {
 			continue
 		}
-		if a := u.Account; a.Issuer != want.Issuer || a.Client != want.Client {
-			key := [2]string{a.Issuer, a.Client}
+		if identity := u.Account; identity.Issuer != want.Issuer || identity.Client != want.Client {
+			key := [2]string{identity.Issuer, identity.Client}
 			byProvider[key] = append(byProvider[key], u)
 		}
 	}
+
 	for _, key := range slices.SortedFunc(maps.Keys(byProvider), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
-		p.noteAffectedUsers(byProvider[key], have, want)
+		p.noteAffectedUsers(byProvider[key], current, want)
 	}
 }
 
-// noteAffectedUsers adds a note to the plan that explains how a change of OIDC provider affects users. All of them must have
-// signed in with the same earlier issuer and client.
-func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSettings) {
+// noteAffectedUsers adds notes that explain how a change of OIDC provider affects users, who must all have signed in
+// with the same earlier issuer and client. It rejects the plan if restricted users could sign in again under a new
+// name, and the file doesn't say whether the provider is the same.
+func (p *planner) noteAffectedUsers(users []bus.UserInfo, current, want bus.SSOSettings) {
 	var active, restricted []string
 	for _, u := range users {
 		status := cmp.Or(p.file.Users[u.Handle].Status, u.Status)
@@ -58,33 +62,37 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, have, want bus.SSOSett
 			active = append(active, string(u.Handle))
 		}
 	}
-	account := *users[0].Account
-	at := fmt.Sprintf("issuer %s, client %s", account.Issuer, account.Client)
-	_, listed := want.PreviousOf(account)
+
+	identity := *users[0].Account
+	provider := fmt.Sprintf("issuer %s, client %s", identity.Issuer, identity.Client)
+	_, isListedAsPrevious := want.PreviousOf(identity)
 	switch {
-	case want.Issuer == "":
-		if len(active) > 0 && account.BelongsTo(have) {
+	case want.Issuer == "": // single sign-on is being turned off
+		if len(active) > 0 && identity.BelongsTo(current) {
 			p.addNote("these people keep their access until it ends, and cannot renew it: %s", formatNameList(active))
 		}
 		return
-	case account.BelongsTo(want):
-		p.addNote("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", at,
+	case identity.BelongsTo(want): // the file marks the old provider as the same one
+		p.addNote("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", provider,
 			formatNameList(append(restricted, active...)))
 		return
 	}
+
+	// The old identities stop counting.
 	if len(active) > 0 {
 		p.addNote("the accounts of %s no longer count. The access of these people runs out unless they run %s on their machine: %s",
-			at, "unibusctl join", formatNameList(active))
+			provider, "unibusctl join", formatNameList(active))
 	}
 	if len(restricted) > 0 {
-		p.addNote("WARNING: these people of %s could sign in under a new name, unless the provider refuses them: %s", at,
+		p.addNote("WARNING: these people of %s could sign in under a new name, unless the provider refuses them: %s", provider,
 			formatNameList(restricted))
 	}
-	if listed {
+
+	if isListedAsPrevious {
 		return
 	}
 	p.addNote("if it is the same provider, and people keep their subjects, add this to the section sso; for another one, write false:")
-	p.addNote("  previous: [{issuer: %q, client: %q, same_provider: true}]", account.Issuer, account.Client)
+	p.addNote("  previous: [{issuer: %q, client: %q, same_provider: true}]", identity.Issuer, identity.Client)
 	if len(restricted) > 0 {
 		p.refusal = bus.E(bus.Invalid,
 			"nothing was changed: the file changes the identity provider's issuer or client, but does not say whether the provider is "+

@@ -13,26 +13,30 @@ import (
 // exampleHost matches the domains that RFC 2606 reserves for documentation.
 var exampleHost = regexp.MustCompile(`(?i)(^|\.)example(\.(com|net|org))?$`)
 
-// checkIssuer asks a new identity provider for its configuration, once in a run. It returns an error if the response shows that
-// nobody could sign in. Without a response it only warns, because the nodes may reach what this machine cannot.
-func (a *applier) checkIssuer(ctx context.Context, have bus.SSOSettings) error {
+// checkIssuer fetches the configuration of a new identity provider in the file, at most once in a run. It returns an
+// error if the response shows that nobody could sign in. Without a response it only warns, because the nodes may reach
+// what this host cannot.
+func (a *applier) checkIssuer(ctx context.Context, current bus.SSOSettings) error {
 	if a.SkipIssuerCheck || a.file.SSO == nil {
 		return nil
 	}
-	a.SkipIssuerCheck = true
-	want, err := a.file.SSOSettings(have)
-	isUnchanged := want.Issuer == have.Issuer && want.CA == have.CA
+	a.SkipIssuerCheck = true // don't check again for a later plan
+
+	want, err := a.file.SSOSettings(current)
+	isUnchanged := want.Issuer == current.Issuer && want.CA == current.CA
 	if err != nil || want.Issuer == "" || isUnchanged {
 		return err
 	}
+
 	if u, err := url.Parse(want.Issuer); err == nil && exampleHost.MatchString(u.Hostname()) {
 		a.Infof("WARNING: sso: issuer %s is an example address, so nobody can sign in. Set sso.issuer to your identity provider's URL", want.Issuer)
 		return nil
 	}
+
 	_, err = client.FindProvider(ctx, want.ClientConfig())
 	failure := new(bus.Error)
 	switch {
-	case !errors.As(err, &failure):
+	case !errors.As(err, &failure): // including nil
 		return err
 	case failure.Code == bus.Invalid, bus.CodeOf(failure.Err) == bus.NotFound:
 		return bus.E(bus.Invalid, "nothing was changed: sso: %v", failure).

@@ -9,22 +9,22 @@ import (
 
 // This file has the topic permissions of the memberships in an access file.
 
-// parseTopics parses what follows the roles of a membership: "subscribe PATTERN..., publish PATTERN...", either of the two,
-// "no topics", or "all topics".
+// parseTopics sets m's topic permissions from the text that follows the roles of a membership: "subscribe PATTERN...,
+// publish PATTERN...", either of the two, "no topics", or "all topics".
 func (m *membership) parseTopics(s string) (err error) {
 	topics := new(bus.TopicPermissions)
 	switch strings.Join(strings.Fields(s), " ") {
 	case "all topics":
 		m.allTopics = true
 		return nil
-	case "no topics":
+	case "no topics": // topics stays empty
 	default:
 		for clause := range strings.SplitSeq(s, ",") {
-			switch w := strings.Fields(clause); {
-			case len(w) > 1 && w[0] == "subscribe" && topics.Subscribe == nil:
-				topics.Subscribe, err = parsePatterns(w[1:])
-			case len(w) > 1 && w[0] == "publish" && topics.Publish == nil:
-				topics.Publish, err = parsePatterns(w[1:])
+			switch words := strings.Fields(clause); {
+			case len(words) > 1 && words[0] == "subscribe" && topics.Subscribe == nil:
+				topics.Subscribe, err = parsePatterns(words[1:])
+			case len(words) > 1 && words[0] == "publish" && topics.Publish == nil:
+				topics.Publish, err = parsePatterns(words[1:])
 			default:
 				err = bus.E(bus.Invalid, "invalid topic restriction %.80q: expected `ROLE, subscribe PATTERN..., publish PATTERN...` or `ROLE, all topics`",
 					strings.TrimSpace(clause))
@@ -34,6 +34,8 @@ func (m *membership) parseTopics(s string) (err error) {
 			}
 		}
 	}
+
+	// The permissions must suit both the role and the one that follows it, if any.
 	m.topics = topics
 	if err := topics.Validate(m.role); err != nil || m.afterwards == "" {
 		return err
@@ -58,8 +60,8 @@ func parsePatterns(words []string) ([]string, error) {
 	return patterns, nil
 }
 
-// likelyMistake describes the mistake by which word has probably become a pattern, or returns "". count is
-// the number of patterns in its clause.
+// likelyMistake returns an explanation if word probably isn't meant as a topic pattern, such as a keyword in the wrong
+// position. Otherwise it returns "". count is the number of patterns in word's clause.
 func likelyMistake(word string, count int) string {
 	switch strings.ToLower(word) {
 	case "subscribe", "publish":
@@ -92,6 +94,7 @@ func formatTopics(topics *bus.TopicPermissions) string {
 	return quoted.String()
 }
 
+// quotePatterns puts quotes around the patterns that parsePatterns would otherwise reject as likely mistakes.
 func quotePatterns(patterns []string) []string {
 	words := slices.Clone(patterns)
 	for i, pattern := range patterns {
@@ -104,27 +107,29 @@ func quotePatterns(patterns []string) []string {
 
 func (m membership) namesTopics() bool { return m.topics != nil || m.allTopics }
 
-// planTopics records the topics that user h has in room r once the file is applied, and reports whether they must change.
-func (p *planner) planTopics(r bus.RoomInfo, h bus.Handle, have, want membership) (differ bool) {
+// planTopics records the topic permissions that a user has in room r once the file is applied, and reports whether they
+// differ from the current ones. If the file sets none, existing limits stay, because lifting them grants access.
+func (p *planner) planTopics(r bus.RoomInfo, username bus.Handle, current, want membership) (differ bool) {
 	switch {
 	case want.topics != nil && r.Encrypted:
-		p.addProblem("%s in %s: an encrypted room cannot have topic permissions", h, r.Room)
+		p.addProblem("%s in %s: an encrypted room cannot have topic permissions", username, r.Room)
 	case want.namesTopics():
-		p.topics[membershipKey(r.Room, h)] = want.topics
-		return !want.topics.Equal(have.topics)
-	case have.topics != nil && want.role == bus.Owner:
-		p.addProblem("%s in %s is limited to some topics, and an owner cannot be limited: write owner, all topics", h, r.Room)
-	case have.topics != nil:
-		p.addDifference("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", h, r.Room,
-			formatTopics(have.topics), want)
+		p.topics[membershipKey(r.Room, username)] = want.topics
+		return !want.topics.Equal(current.topics)
+	case current.topics != nil && want.role == bus.Owner:
+		p.addProblem("%s in %s is limited to some topics, and an owner cannot be limited: write owner, all topics", username, r.Room)
+	case current.topics != nil:
+		p.addDifference("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", username, r.Room,
+			formatTopics(current.topics), want)
 	}
 	return false
 }
 
-// allowsTopic reports whether the planned topic permissions allow what t tests. A test without a topic asks for any.
+// allowsTopic reports whether the user's planned topic permissions allow what the file's test t asks about. If t has no
+// topic, any one allowed topic is enough.
 func (p *planner) allowsTopic(t Test) bool {
 	switch topics := p.topics[membershipKey(t.Room, t.User)].Expand(t.User); {
-	case topics == nil:
+	case topics == nil: // not limited to any topics
 		return true
 	case t.Publish:
 		return (t.Topic == "" && len(topics.Publish) > 0) || topics.MayPublish(t.Topic)

@@ -11,21 +11,25 @@ import (
 
 // This file finds the users whose grants or topic patterns would not fit, so that apply does not fail halfway.
 
-// unplannedUse is what counts against the limits of users, although no plan is concerned with it.
+// unplannedUse is what counts against the limits of users, although the plan doesn't touch it.
 type unplannedUse struct {
 	endedGrants map[bus.Handle][]bus.GrantInfo // they stay in the record
 	patterns    map[bus.Handle]int             // in the rooms whose members are not read
 }
 
+// readEndedGrants reads the expired and revoked grants of each user into s, because they stay in the user's record and
+// count against its limits. It does nothing unless f has accounts.
 func (s *State) readEndedGrants(ctx context.Context, cluster Cluster, f File) error {
 	source, hasGrants := cluster.(Grants)
 	if !hasGrants || len(f.Accounts) == 0 {
 		return nil
 	}
+
 	all, err := source.Grants(ctx, bus.GrantQuery{All: true})
 	if bus.CodeOf(err) == bus.NotFound { // an older release
 		return nil
 	}
+
 	s.unplanned.endedGrants = map[bus.Handle][]bus.GrantInfo{}
 	for _, g := range all {
 		if g.Ended && g.Status != bus.Revoked {
@@ -35,18 +39,21 @@ func (s *State) readEndedGrants(ctx context.Context, cluster Cluster, f File) er
 	return err
 }
 
-// readOtherPatterns reads only the users to whom f gives more patterns, and whom the unread rooms could take beyond the limit.
+// readOtherPatterns counts the topic patterns that users have in the rooms whose members weren't read, so that the
+// planner can check the limit per user. To save requests, it asks only about the users whom f could take beyond that
+// limit.
 func (s *State) readOtherPatterns(ctx context.Context, cluster Cluster, f File) error {
+	// Count each user's patterns in the rooms that were read, and how many f adds.
 	isUnread := map[bus.RoomID]bool{}
-	present, gained := map[bus.Handle]int{}, map[bus.Handle]int{}
+	currentCount, netGain := map[bus.Handle]int{}, map[bus.Handle]int{}
 	for _, r := range s.Rooms {
 		if r.Status == bus.RoomActive && r.Members == nil {
 			isUnread[r.Room] = true
 		}
 		for _, m := range r.Members {
-			present[m.Handle] += countPatterns(m.Topics)
-			if _, isNamed := f.Rooms[r.Room].Members[m.Handle]; isNamed {
-				gained[m.Handle] -= countPatterns(m.Topics)
+			currentCount[m.Handle] += countPatterns(m.Topics)
+			if _, isInFile := f.Rooms[r.Room].Members[m.Handle]; isInFile {
+				netGain[m.Handle] -= countPatterns(m.Topics)
 			}
 		}
 	}
@@ -54,19 +61,22 @@ func (s *State) readOtherPatterns(ctx context.Context, cluster Cluster, f File) 
 		return nil
 	}
 	for _, r := range f.Rooms {
-		for h, entry := range r.Members {
+		for username, entry := range r.Members {
 			m, _ := parseMembership(entry) // the planner reports a wrong entry
-			gained[h] += countPatterns(m.topics)
+			netGain[username] += countPatterns(m.topics)
 		}
 	}
-	inDoubt := slices.DeleteFunc(slices.Clone(s.Users), func(u bus.UserInfo) bool {
-		most := present[u.Handle] + gained[u.Handle] + len(isUnread)*2*bus.MaxTopicPatterns
-		return u.Status == bus.Revoked || gained[u.Handle] <= 0 || most <= bus.MaxTopicPatternsPerUser
+
+	// In the worst case, a user has the maximum of both subscribe and publish patterns in every unread room.
+	atRisk := slices.DeleteFunc(slices.Clone(s.Users), func(u bus.UserInfo) bool {
+		worstCase := currentCount[u.Handle] + netGain[u.Handle] + len(isUnread)*2*bus.MaxTopicPatterns
+		return u.Status == bus.Revoked || netGain[u.Handle] <= 0 || worstCase <= bus.MaxTopicPatternsPerUser
 	})
+
 	s.unplanned.patterns = map[bus.Handle]int{}
-	return admin.RunConcurrently(len(inDoubt), admin.MaxConcurrentChanges,
-		func(i int) string { return inDoubt[i].NKey },
-		func(i int) (bus.UserDetail, error) { return cluster.User(ctx, inDoubt[i].NKey) },
+	return admin.RunConcurrently(len(atRisk), admin.MaxConcurrentChanges,
+		func(i int) string { return atRisk[i].NKey },
+		func(i int) (bus.UserDetail, error) { return cluster.User(ctx, atRisk[i].NKey) },
 		func(_ int, u bus.UserDetail) error {
 			for _, r := range u.Rooms {
 				if isUnread[r.Room] {
@@ -84,46 +94,51 @@ func countPatterns(t *bus.TopicPermissions) int {
 	return len(t.Subscribe) + len(t.Publish)
 }
 
-// checkUserLimits must follow forecast. It never objects to a plan that only takes rooms or accounts away.
+// checkUserLimits records a problem for each user whose topic patterns or grants would exceed their limit. It never
+// objects to a plan that only takes rooms or accounts away. It must run after computeStepEffects.
 func (p *planner) checkUserLimits() {
-	for _, h := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		before, after := p.holdingsOf(h), p.changedHoldings[h]
-		had, has := p.countReadPatterns(before), p.countReadPatterns(after)
-		if total := has + p.unplanned.patterns[h]; has > had && total > bus.MaxTopicPatternsPerUser {
-			p.addProblem("%s would have %d topic patterns in all rooms, but the limit is %d", h, total, bus.MaxTopicPatternsPerUser)
+	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
+		before, after := p.holdingsOf(username), p.changedHoldings[username]
+		patternsBefore, patternsAfter := p.countPatternsInLoadedRooms(before), p.countPatternsInLoadedRooms(after)
+		if total := patternsAfter + p.unplanned.patterns[username]; patternsAfter > patternsBefore && total > bus.MaxTopicPatternsPerUser {
+			p.addProblem("%s would have %d topic patterns in all rooms, but the limit is %d", username, total, bus.MaxTopicPatternsPerUser)
 		}
-		if err := checkGrantsFit(slices.Concat(p.unplanned.endedGrants[h], before.Grants), after.Grants); err != nil {
-			p.addProblem("%s cannot have these grants: %v (including expired and revoked grants)", h, err)
+		if err := checkGrantsFit(slices.Concat(p.unplanned.endedGrants[username], before.Grants), after.Grants); err != nil {
+			p.addProblem("%s cannot have these grants: %v (including expired and revoked grants)", username, err)
 		}
 	}
 }
 
-func (p *planner) countReadPatterns(h holdings) (n int) {
-	for id, s := range h.seats {
-		if _, isNamed := p.file.Rooms[id]; isNamed || p.rooms[id].Members != nil {
+func (p *planner) countPatternsInLoadedRooms(snapshot holdings) (n int) {
+	for id, s := range snapshot.seats {
+		if _, isInFile := p.file.Rooms[id]; isInFile || p.rooms[id].Members != nil {
 			n += countPatterns(s.topics)
 		}
 	}
 	return n
 }
 
-// checkGrantsFit returns an error if a record with the stored grants cannot take the planned ones. Groups have a limit of their own.
+// checkGrantsFit returns an error if a user's record would be invalid, for example too large, once the planned grants
+// are added to the stored ones. It ignores grants from single sign-on groups, which have a limit of their own, and
+// returns nil if no grant changes.
 func checkGrantsFit(stored, planned []bus.GrantInfo) error {
-	own := map[bus.AppAccount]bus.AccountAccess{}
+	userGrants := map[bus.AppAccount]bus.AccountAccess{}
 	for _, g := range stored {
 		if g.GrantedBy != bus.SSOActor {
-			own[g.Account] = g.AccountAccess
+			userGrants[g.Account] = g.AccountAccess
 		}
 	}
+
 	isChanged := false
 	for _, g := range planned {
-		if g.GrantedBy != bus.SSOActor && !own[g.Account].Equal(g.AccountRights) {
-			own[g.Account] = g.AccountAccess
+		if g.GrantedBy != bus.SSOActor && !userGrants[g.Account].Equal(g.AccountRights) {
+			userGrants[g.Account] = g.AccountAccess
 			isChanged = true
 		}
 	}
 	if !isChanged {
 		return nil
 	}
-	return bus.ValidateAccountAccess(slices.Collect(maps.Values(own)))
+
+	return bus.ValidateAccountAccess(slices.Collect(maps.Values(userGrants)))
 }

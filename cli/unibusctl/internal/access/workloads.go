@@ -33,6 +33,7 @@ type WorkloadLogin struct {
 	MaxSession string            `yaml:"max_session,omitempty" json:"max_session,omitempty"` // a duration; empty: as for any connection
 }
 
+// rule validates the entry, and converts it to the rule that the cluster stores.
 func (w WorkloadLogin) rule() (r bus.WorkloadRule, err error) {
 	r = bus.WorkloadRule{Issuer: w.Issuer, Account: w.Account}
 	for _, name := range slices.Sorted(maps.Keys(w.Claims)) {
@@ -50,20 +51,23 @@ func (f File) namesWorkloads() bool {
 	return f.Issuers != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasLogins)
 }
 
-// readKeyFiles replaces each name of a file of keys with its text. A relative name begins in dir.
+// readKeyFiles replaces each issuer's keys setting that is a file name with the text of that file. A relative name is
+// resolved against dir.
 func (f File) readKeyFiles(dir string) error {
 	for _, name := range slices.Sorted(maps.Keys(f.Issuers)) {
 		entry := f.Issuers[name]
 		path := strings.TrimSpace(string(entry.Keys))
 		if entry.Keys == "" || strings.HasPrefix(path, "{") {
-			continue
+			continue // no keys, or inline JSON
 		}
 		if !filepath.IsAbs(path) {
 			path = filepath.Join(dir, path)
 		}
+
 		text, err := readKeyFile(path)
 		if err != nil {
-			return bus.E(bus.Invalid, "%s%sthe keys of issuer %.32s: %w", nothingChanged, f.source.locate([]any{"issuers", name, "keys"}), name, err)
+			return bus.E(bus.Invalid, "%s%sthe keys of issuer %.32s: %w", nothingChanged,
+				f.source.locate([]any{"issuers", name, "keys"}), name, err)
 		}
 		entry.Keys = Text(text)
 		f.Issuers[name] = entry
@@ -82,17 +86,19 @@ func readKeyFile(path string) (string, error) {
 	return bus.FormatIssuerKeys(keys), err
 }
 
-// exportWorkloads adds the issuers, and the workload logins of f's users, to f.
+// exportWorkloads adds the issuers to f, and the active workload logins of the users in f.
 func exportWorkloads(f *File, s State) {
 	for _, i := range s.Issuers {
 		settings := i.Settings()
 		f.Issuers = union(f.Issuers, map[bus.IssuerName]Issuer{i.Name: {URL: settings.URL, CA: Text(settings.CA), Keys: Text(settings.Keys)}})
 	}
+
 	for _, w := range s.Workloads {
-		u, isNamed := f.Users[w.Handle]
-		if !isNamed || w.Ended != "" {
+		u, isInFile := f.Users[w.Handle]
+		if !isInFile || w.Ended != "" {
 			continue
 		}
+
 		entry := WorkloadLogin{Issuer: w.Issuer, Account: w.Account, Claims: map[string]string{}}
 		for _, c := range w.RequiredClaims() {
 			entry.Claims[c.Name] = c.Value
@@ -103,6 +109,7 @@ func exportWorkloads(f *File, s State) {
 		u.WorkloadLogins = union(u.WorkloadLogins, map[string]WorkloadLogin{w.Name: entry})
 		f.Users[w.Handle] = u
 	}
+
 	if f.namesWorkloads() {
 		f.Version = fullVersion
 	}
