@@ -18,8 +18,8 @@ type decryptor struct {
 
 	createdAt time.Time // the stored messages passed to decryptAndCheck existed at this time
 
-	// unmatchedDeletions is the number of messages that the servers report as deleted and that have not yet been
-	// matched to a gap in a sender's message counter.
+	// deleted is the number of messages that the servers report as deleted and that have not yet been matched to a gap
+	// in a sender's message counter.
 	deleted uint64
 }
 
