@@ -350,7 +350,7 @@ func TestRestoreIsNoticedInABurst(t *testing.T) {
 	for _, text := range []string{"new 2", "new 3", "new 4"} {
 		d.store(reader.Key(), []byte(text))
 	}
-	for h.watermark.newest.Load() < d.messages[3].Time.UnixNano() {
+	for h.watermark.newestStoredAt.Load() < d.messages[3].Time.UnixNano() {
 		runtime.Gosched()
 	}
 	close(burstArrived)

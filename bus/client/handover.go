@@ -10,17 +10,19 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// handoverLoop moves the Conn to a new NATS connection whenever handoverSignal fires, for example after the user has
-// gained permissions. It retries a move that fails.
+// handoverLoop moves the Conn to a new NATS connection (a handover) whenever handoverSignal fires, for example after
+// the user has gained permissions. It retries a move that fails, and runs until ctx is canceled.
 func (c *Conn) handoverLoop(ctx context.Context) {
 	for waitForSignal(ctx, c.handoverSignal) {
+		// Wait briefly, so that several signals cause only one move and a room's clients don't all reconnect at once.
 		if !sleep(ctx, reconnectHintDelay+rand.N(reconnectHintJitter)) {
 			return
 		}
-		select { // the new connection covers all hints so far
+		select { // the new connection covers all signals so far
 		case <-c.handoverSignal:
 		default:
 		}
+
 		if err := c.handOver(ctx); err != nil && ctx.Err() == nil {
 			c.log.Warn("cannot open a new connection; keeping the old one", "err", err)
 			sleep(ctx, minReconnectDelay)
@@ -33,24 +35,27 @@ func (c *Conn) handoverLoop(ctx context.Context) {
 // messages from the new connection are buffered until the old one is drained. Messages that arrive on both are
 // delivered once.
 func (c *Conn) handOver(ctx context.Context) error {
-	opening, cancel := context.WithTimeout(ctx, handoverTimeout)
+	// Connect, preferring the same server unless it has stopped responding.
+	connectCtx, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
-	old := c.liveConn()
-	next, err := c.connect(opening, old.nc.ConnectedUrl(), old.unresponsive.Load())
+	oldConn := c.liveConn()
+	newConn, err := c.connect(connectCtx, oldConn.nc.ConnectedUrl(), oldConn.unresponsive.Load())
 	if err != nil {
 		return err
 	}
+
+	// Subscribe on the new connection too. If that fails, keep the old one.
 	c.mu.Lock()
-	err = c.prepareSubscriptions(next)
+	err = c.prepareSubscriptions(newConn)
 	c.mu.Unlock()
 	if err == nil {
-		// From far away, the login alone uses up the time of opening.
-		flushing, cancel := context.WithTimeout(ctx, c.transport.routes.stepTimeout(handoverTimeout))
+		// Use a fresh timeout, because on a distant network the login alone can use up connectCtx.
+		flushCtx, cancel := context.WithTimeout(ctx, c.transport.routes.stepTimeout(handoverTimeout))
 		defer cancel()
-		err = next.nc.FlushWithContext(flushing) // now its server has all subscriptions
+		err = newConn.nc.FlushWithContext(flushCtx) // now the new server has all subscriptions
 	}
 	if err != nil {
-		next.nc.Close() // first, so that its messages are not delivered beside those of the old one
+		newConn.nc.Close() // close it first, so that its messages are not delivered alongside those of the old connection
 		c.mu.Lock()
 		for s := range c.subs {
 			s.cancelHandover()
@@ -58,58 +63,70 @@ func (c *Conn) handOver(ctx context.Context) error {
 		c.mu.Unlock()
 		return err
 	}
-	// The old connection sends all published messages before the new one sends the
-	// first.
+	// Switch publishing to the new connection. To keep the order, the old one must send all its messages first.
 	flushTimeout := handoverTimeout
-	if old.unresponsive.Load() {
+	if oldConn.unresponsive.Load() {
 		flushTimeout = silentFlushTimeout
 	}
 	c.publishMu.Lock()
-	_ = old.nc.FlushTimeout(flushTimeout) // if the connection is lost, there is nothing left to keep in order
+	_ = oldConn.nc.FlushTimeout(flushTimeout) // if the connection is lost, there is nothing left to keep in order
 	c.mu.Lock()
-	c.setLive(next)
-	if err := c.prepareSubscriptions(next); err != nil { // subscriptions that were added meanwhile
+	c.setLive(newConn)
+	if err := c.prepareSubscriptions(newConn); err != nil { // subscriptions that were added meanwhile
 		c.log.Warn("cannot move a subscription to the new connection", "err", err)
 	}
 	c.mu.Unlock()
 	c.publishMu.Unlock()
-	c.updateStatusFrom(next)
-	_ = next.nc.FlushTimeout(handoverTimeout)
-	if old.nc.IsConnected() && !old.unresponsive.Load() {
+	c.updateStatusFrom(newConn)
+
+	// Let both connections receive for a moment, because the old server may already have chosen the old subscription
+	// for a message.
+	_ = newConn.nc.FlushTimeout(handoverTimeout)
+	if oldConn.nc.IsConnected() && !oldConn.unresponsive.Load() {
 		sleep(ctx, handoverOverlap)
 	}
+
+	// Drain the old subscriptions, and make the new ones current.
 	c.mu.Lock()
 	var moved []*Subscription
-	var emptied []<-chan struct{}
+	var oldSubsDrained []<-chan struct{}
 	for s := range c.subs {
-		if s.next == nil { // it was made on the new connection
+		if s.next == nil { // it was created on the new connection
 			continue
 		}
 		moved = append(moved, s)
-		emptied = append(emptied, s.oldConnDrained())
+		oldSubsDrained = append(oldSubsDrained, s.oldConnDrained())
 		s.sub.drain()
 		s.sub = s.next
 		s.next = nil
 	}
 	c.mu.Unlock()
-	var settling sync.WaitGroup
-	gone := make(chan struct{})
+
+	// Release each subscription's buffered messages as soon as its old subscriptions are drained. Do that in the
+	// background, because the old connection may still have to wait for acks.
+	var completions sync.WaitGroup
+	drainTimedOut := make(chan struct{})
 	for i, s := range moved {
-		settling.Go(func() { // at once, while the old connection still waits for acks
+		completions.Go(func() {
 			select {
-			case <-emptied[i]:
-			case <-gone: // the subscription had ended before emptied was called
+			case <-oldSubsDrained[i]:
+			case <-drainTimedOut: // the subscription may have ended before we started to watch it
 			}
 			s.completeHandover()
 		})
 	}
-	if old.nc.IsConnected() {
-		old.acks.waitIdle(ctx) // for up to attemptTimeout, because drain would lose them
+
+	// Close the old connection, but first wait for outstanding acks, which draining would lose.
+	if oldConn.nc.IsConnected() {
+		oldConn.acks.waitIdle(ctx) // takes at most attemptTimeout
 	}
-	c.drain(ctx.Done(), old)
-	late := time.AfterFunc(handoverTimeout, func() { close(gone) }) // a drained connection may still pass on its last message
-	defer late.Stop()
-	settling.Wait()
+	c.drain(ctx.Done(), oldConn)
+
+	// A drained connection may still pass on its last message, so allow some more time.
+	drainTimer := time.AfterFunc(handoverTimeout, func() { close(drainTimedOut) })
+	defer drainTimer.Stop()
+	completions.Wait()
+
 	notify(c.refreshRoomsSignal)
 	return nil
 }
@@ -125,19 +142,20 @@ func (c *Conn) prepareSubscriptions(server *serverConn) (err error) {
 	return err
 }
 
-// drain closes a connection after its server has delivered its remaining messages. Once the channel hurry is closed, it waits at
-// most another handoverTimeout.
-func (c *Conn) drain(hurry <-chan struct{}, server *serverConn) {
+// drain closes a NATS connection after its server has delivered its remaining messages. Once canceled is closed, it
+// waits at most another handoverTimeout before it closes the connection anyway.
+func (c *Conn) drain(canceled <-chan struct{}, server *serverConn) {
 	closed := server.nc.StatusChanged(nats.CLOSED)
 	if err := server.nc.Drain(); err != nil { // it is not connected, so nothing is in flight
 		server.nc.Close()
 		return
 	}
+
 	select {
 	case <-closed:
 		return
 	case <-time.After(drainTimeout + time.Second): // nats.go has closed it by then
-	case <-hurry:
+	case <-canceled:
 		select {
 		case <-closed:
 			return

@@ -30,14 +30,15 @@ func (r *Room) History(ctx context.Context, q MessageQuery) ([]Message, error) {
 // decryptPage converts a page of stored messages to Messages, and decrypts them if the room is encrypted. It omits
 // those that can never be decrypted, and returns an error if a later attempt might succeed.
 func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, error) {
-	out := make([]Message, 0, len(page.Messages))
+	messages := make([]Message, 0, len(page.Messages))
 	var decryptor *decryptor
 	if r.encrypted {
-		decryptor = r.keys.newDecryptor(false)
-		decryptor.deleted = uint64(len(page.Hidden))
+		decryptor = r.keys.newDecryptor(false /* isNonDurable */)
+		decryptor.deleted = uint64(len(page.Hidden)) // the servers' list of deleted messages explains some gaps
 	}
-	for _, s := range page.Messages {
-		m := messageFromStored(r.id, s)
+
+	for _, stored := range page.Messages {
+		m := messageFromStored(r.id, stored)
 		if r.encrypted {
 			var err error
 			m.Data, err = decryptor.decryptAndCheck(ctx, m.Sender, m.Topic, m.Data)
@@ -48,9 +49,9 @@ func (r *Room) decryptPage(ctx context.Context, page messagePage) ([]Message, er
 				continue
 			}
 		}
-		out = append(out, m)
+		messages = append(messages, m)
 	}
-	return out, nil
+	return messages, nil
 }
 
 // Cursor converts a StartPosition into the arguments of FromCursor. An application that stores its position should call
@@ -60,19 +61,24 @@ func (r *Room) Cursor(ctx context.Context, from StartPosition) (next uint64, at 
 	if from.kind == fromSequence {
 		return from.seq, from.at, nil
 	}
+
 	api := r.conn.cfg.API
-	// first, so that messages that arrive meanwhile are not skipped
-	page, last, err := api.Messages(ctx, r.id, MessageQuery{Newest: true, Limit: 1})
+	// Find the end of the room first, so that messages that arrive meanwhile are not skipped.
+	page, lastSeq, err := api.Messages(ctx, r.id, MessageQuery{Newest: true, Limit: 1})
 	if len(page) > 0 {
 		at = page[0].Time
 	}
 	if err != nil || from.kind == fromNow {
-		return last + 1, at, err
+		return lastSeq + 1, at, err
 	}
+
+	// Find the first message since the start time. If there is none, start after the end.
 	page, _, err = api.Messages(ctx, r.id, MessageQuery{Since: from.at, Limit: 1})
-	if err != nil || len(page) == 0 || page[0].Seq > last {
-		return last + 1, at, err
+	if err != nil || len(page) == 0 || page[0].Seq > lastSeq {
+		return lastSeq + 1, at, err
 	}
+
+	// The cursor's time must be just before that of the next message, so subtract one nanosecond.
 	return page[0].Seq, page[0].Time.Add(-1), nil
 }
 
@@ -87,6 +93,8 @@ func (c *Client) RewindCursor(ctx context.Context, id bus.RoomID, next uint64, a
 	if at.IsZero() {
 		return next, nil
 	}
+
+	// A message that was stored after the cursor's time but is numbered below next must be from after a restore.
 	newer, _, err := c.Messages(ctx, id, MessageQuery{Since: at.Add(time.Nanosecond), Limit: 1})
 	if err != nil || len(newer) == 0 {
 		return next, err
@@ -95,21 +103,24 @@ func (c *Client) RewindCursor(ctx context.Context, id bus.RoomID, next uint64, a
 }
 
 // checkSeqReached checks that a durable room's sequence numbers have reached seq. If not, as after the restore of an
-// older backup, it returns a bus.Conflict error. A subscription that started after seq would then mistake new messages
-// for ones it had already seen. newestAt is the storage time of the room's newest message, or zero if that is gone.
+// older backup, it returns a bus.Conflict error, because a subscription that started after seq would mistake new
+// messages for ones it had already seen. newestAt is the storage time of the room's newest message, or zero if that is
+// gone.
 func (r *Room) checkSeqReached(ctx context.Context, seq uint64) (newestAt time.Time, err error) {
-	for n := 0; ; n++ {
-		next, at, err := r.Cursor(ctx, FromNow())
-		if err != nil || seq < next {
-			return at, err
+	// Check several times, because a server whose leadership has just changed may not know the newest messages yet.
+	for attempt := 0; ; attempt++ {
+		nextSeq, storedAt, err := r.Cursor(ctx, FromNow())
+		if err != nil || seq < nextSeq {
+			return storedAt, err
 		}
-		if n == maxLastSeqChecks {
+
+		if attempt == maxLastSeqChecks {
 			return time.Time{}, bus.E(bus.Conflict,
 				"room %s ends with message %d, but your cursor is after message %d: either that number is wrong, "+
-					"or an older state of the room was restored", r.id, next-1, seq).
+					"or an older state of the room was restored", r.id, nextSeq-1, seq).
 				WithHint("start from a time instead: unibusctl room sub %s --from 1h", r.id)
 		}
-		if !sleep(ctx, backoffAfter(n)) {
+		if !sleep(ctx, backoffAfter(attempt)) {
 			return time.Time{}, bus.E(bus.Unavailable, "can't determine the last message in room %s: %w", r.id, ctx.Err())
 		}
 	}

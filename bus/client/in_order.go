@@ -30,17 +30,18 @@ func InOrder(messages iter.Seq2[Message, error]) iter.Seq2[Message, error] {
 		r := newOrderedReader()
 		for m, err := range messages {
 			if err != nil {
-				if r.yieldReady(yield, true) {
+				if r.yieldReady(yield, true /* flush */) {
 					yield(Message{}, err)
 				}
 				return
 			}
+
 			r.add(m)
-			if !r.yieldReady(yield, false) {
+			if !r.yieldReady(yield, false /* flush */) {
 				return
 			}
 		}
-		r.yieldReady(yield, true)
+		r.yieldReady(yield, true /* flush */)
 	}
 }
 
@@ -49,79 +50,88 @@ func Ordered(messages []Message) []Message {
 	r := newOrderedReader()
 	out := make([]Message, 0, len(messages))
 	keep := func(m Message, _ error) bool { out = append(out, m); return true }
+
 	for _, m := range messages {
 		r.add(m)
-		r.yieldReady(keep, false)
+		r.yieldReady(keep, false /* flush */)
 	}
-	r.yieldReady(keep, true)
+	r.yieldReady(keep, true /* flush */)
 	return out
 }
 
 // orderedReader is the reordering buffer behind InOrder. It swaps messages only with others from the same session of
 // the same sender, which disturbs the order of all other messages as little as possible.
 type orderedReader struct {
-	order    *reorderer
-	stats    SubscriptionStats
-	slots    []sessionKey             // the session of each buffered message, in storage order
-	ready    map[sessionKey][]Message // in the order of their sender
-	buffered seqIndex[bool]           // sequence numbers of the buffered messages
-	bytes    int                      // total size of the buffered messages
+	reorderer *reorderer
+	stats     SubscriptionStats
+	slots     []sessionKey             // the session of each buffered message, in storage order; each slot is filled with that session's next message
+	ready     map[sessionKey][]Message // the messages that can be yielded, in their sender's order
+	buffered  seqIndex[bool]           // sequence numbers of the buffered messages
+	bytes     int                      // total size of the buffered messages
 }
 
+// sessionKey identifies one run of a sender's message numbering.
 type sessionKey struct {
 	sender bus.UserKey
 	id     string // empty: the sender does not number its messages
 }
 
 func sessionKeyOf(m Message) sessionKey {
-	order, numbered := parseOrderHeader(m.Header.Get(bus.OrderHeader))
-	if !numbered {
+	order, isNumbered := parseOrderHeader(m.Header.Get(bus.OrderHeader))
+	if !isNumbered {
 		order.session = ""
 	}
 	return sessionKey{m.Sender, order.session}
 }
 
+// newOrderedReader returns an empty orderedReader, whose reorderer appends messages to ready as they come into order.
 func newOrderedReader() *orderedReader {
 	r := &orderedReader{ready: map[sessionKey][]Message{}, buffered: seqIndex[bool]{values: map[uint64]bool{}}}
-	r.order = newReorderer(func(m Message) {
+	r.reorderer = newReorderer(func(m Message) {
 		id := sessionKeyOf(m)
 		r.ready[id] = append(r.ready[id], m)
 	}, &r.stats)
-	r.order.maxSessions = maxStoredSessions
-	r.order.maxHeld = maxReadAhead
+	r.reorderer.maxSessions = maxStoredSessions
+	r.reorderer.maxHeld = maxReadAhead
 	return r
 }
 
+// add buffers the next message in storage order, unless it is a duplicate.
 func (r *orderedReader) add(m Message) {
-	known := r.stats.Duplicates
-	r.order.add(m, time.Time{})
-	if r.stats.Duplicates > known {
+	duplicatesBefore := r.stats.Duplicates
+	r.reorderer.add(m, time.Time{}) // no time is needed, because waits are limited by size
+	if r.stats.Duplicates > duplicatesBefore {
 		return
 	}
+
 	r.slots = append(r.slots, sessionKeyOf(m))
 	r.bytes += len(m.Data)
 	r.buffered.add(m.Seq, true)
 }
 
 // yieldReady yields buffered messages, and stops at the first that must wait for an earlier message from its sender. If
-// all is true, it yields every buffered message without waiting. It returns false if yield returns false.
-func (r *orderedReader) yieldReady(yield func(Message, error) bool, all bool) bool {
+// flush is true or the buffer is full, it gives up on the earlier message instead of waiting. It returns false if yield
+// returns false.
+func (r *orderedReader) yieldReady(yield func(Message, error) bool, flush bool) bool {
 	for len(r.slots) > 0 {
-		id := r.slots[0]
-		if len(r.ready[id]) == 0 {
-			if !all && len(r.slots) < maxReadAhead && r.bytes < maxReadAheadBytes {
+		session := r.slots[0]
+		if len(r.ready[session]) == 0 {
+			if !flush && len(r.slots) < maxReadAhead && r.bytes < maxReadAheadBytes {
 				return true
 			}
-			r.order.skipMissing(id)
+			r.reorderer.skipMissing(session)
 		}
-		m := r.ready[id][0]
-		r.ready[id] = r.ready[id][1:]
-		if len(r.ready[id]) == 0 {
-			delete(r.ready, id)
+
+		m := r.ready[session][0]
+		r.ready[session] = r.ready[session][1:]
+		if len(r.ready[session]) == 0 {
+			delete(r.ready, session)
 		}
 		r.slots = r.slots[1:]
 		r.bytes -= len(m.Data)
 		r.buffered.remove(m.Seq)
+
+		// A reader that resumes after m must not skip any message that is still buffered.
 		m.Next = r.buffered.lowest(m.Seq + 1)
 		if !yield(m, nil) {
 			return false

@@ -139,7 +139,7 @@ func TestInOrderForgetsSessions(t *testing.T) {
 			}
 			return true
 		}, false)
-		if remembered := len(r.order.senders[sender].sessions) + len(r.ready) + len(r.slots); remembered > maxStoredSessions {
+		if remembered := len(r.reorderer.senders[sender].sessions) + len(r.ready) + len(r.slots); remembered > maxStoredSessions {
 			t.Fatalf("%d sessions are remembered", remembered)
 		}
 	}

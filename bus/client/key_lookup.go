@@ -10,9 +10,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// This file decides when a stored message counts as undecryptable. A reader's cursor moves past
-// such a message permanently, so neither a rate limit nor a failed request may decide it: only
-// keys that were fetched after the message existed.
+// This file decides when a stored message counts as undecryptable. A reader's cursor moves past such a message
+// permanently, so the decision must not rest on a rate limit or a failed request. It may only rest on keys that were
+// fetched after the message existed.
 
 // keyLookupError is a failure to fetch or verify the keys of a room. It says nothing about the
 // message that needed them.
@@ -25,82 +25,90 @@ func mayDecryptLater(err error) bool {
 	return bus.CodeOf(err) == bus.Unavailable || errors.As(err, new(keyLookupError))
 }
 
-// decryptStored decrypts a message of a durable room, and fetches its key if needed. existed is a local time at which
+// decryptStored decrypts a message of a durable room, and fetches its key if needed. storedBy is a local time at which
 // the message was already stored. The message is rejected as invalid only on the basis of keys fetched after that time.
 // An error is permanent unless mayDecryptLater reports true for it.
 func (d *decryptor) decryptStored(
-	ctx context.Context, sender bus.UserKey, topic string, raw []byte, existed time.Time,
+	ctx context.Context, sender bus.UserKey, topic string, raw []byte, storedBy time.Time,
 ) (seal.Message, error) {
-	key := func(epoch uint64) (seal.Epoch, error) { return d.roomKeys.fetchEpoch(ctx, sender, epoch) }
-	m, err := d.decrypt(sender, topic, raw, key)
-	if err == nil || mayDecryptLater(err) || bus.CodeOf(err) == bus.NotFound { // NotFound: from before the user joined
+	lookupEpoch := func(epoch uint64) (seal.Epoch, error) { return d.roomKeys.fetchEpoch(ctx, sender, epoch) }
+	m, err := d.decrypt(sender, topic, raw, lookupEpoch)
+	if err == nil || mayDecryptLater(err) || bus.CodeOf(err) == bus.NotFound { // NotFound: the message is from before the user joined
 		return m, err
 	}
-	epoch, malformed := seal.MessageEpoch(raw)
-	if malformed != nil || epoch == 0 {
+
+	// A message that names no valid epoch (key generation) can't be decrypted with any key.
+	epoch, parseErr := seal.MessageEpoch(raw)
+	if parseErr != nil || epoch == 0 {
 		return m, err
 	}
-	// The sender's rate limit may have prevented the request, or a restore has replaced the cached epoch.
-	if err := d.roomKeys.refetchKeys(ctx, epoch, existed); err != nil {
+	// Fetch the key again before giving up. The sender's rate limit may have prevented the request, or a restore may
+	// have replaced the cached key.
+	if err := d.roomKeys.refetchKeys(ctx, epoch, storedBy); err != nil {
 		return seal.Message{}, keyLookupError{err}
 	}
-	return d.decrypt(sender, topic, raw, key)
+	return d.decrypt(sender, topic, raw, lookupEpoch)
 }
 
-// refetchKeys ensures that the key of an epoch (key generation) has been requested from the servers since the time
-// existed. It makes at most one request per keyRequestInterval, and one request serves all queued messages. A flood of
+// refetchKeys ensures that the key of an epoch (key generation) has been requested from the servers after the time
+// since. It makes at most one request per keyRequestInterval, and one request serves all queued messages. A flood of
 // invalid messages therefore delays other messages by only about that interval, and costs the servers little.
-func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, existed time.Time) error {
+func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, since time.Time) error {
 	for {
 		if err := r.lock(ctx); err != nil {
 			return err
 		}
-		wait, err := r.tryRefetchKeys(ctx, epoch, existed)
+		wait, err := r.tryRefetchKeys(ctx, epoch, since)
 		r.unlock()
 		if wait <= 0 {
 			return err
 		}
+
 		if !sleep(ctx, wait) {
 			return bus.E(bus.Unavailable, "the key of epoch %d of room %s is not known yet: %w", epoch, r.id, ctx.Err())
 		}
 	}
 }
 
-// tryRefetchKeys requests the room's keys from the servers, unless a request made after existed has already covered
-// epoch. If the previous request was too recent, it instead returns how long to wait. The caller holds the lock.
-func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, existed time.Time) (wait time.Duration, err error) {
-	after := max(r.newest().Epoch, 1) - 1
-	if _, has := r.secrets[epoch]; !has {
-		after = min(after, epoch-1)
+// tryRefetchKeys requests the room's keys from the servers, unless a request made after the time since has already
+// covered epoch (a key generation). If the previous request was too recent, it instead returns how long to wait. The
+// caller holds the lock.
+func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, since time.Time) (wait time.Duration, err error) {
+	// Fetch from the newest known epoch on, or from the wanted epoch if its key is missing.
+	afterEpoch := max(r.newest().Epoch, 1) - 1
+	if _, hasKey := r.secrets[epoch]; !hasKey {
+		afterEpoch = min(afterEpoch, epoch-1)
 	}
-	if r.recheckedAt.After(existed) && r.recheckedAfter <= after {
+
+	if r.recheckedAt.After(since) && r.recheckedAfter <= afterEpoch {
 		return 0, nil
 	}
 	if wait = keyRequestInterval - time.Since(r.recheckedAt); wait > 0 {
 		return wait, nil
 	}
+
 	began := time.Now()
-	if err := r.refreshAfter(ctx, after); err != nil {
+	if err := r.refreshAfter(ctx, afterEpoch); err != nil {
 		return 0, err
 	}
 	r.recheckedAt = began
-	r.recheckedAfter = after
+	r.recheckedAfter = afterEpoch
 	return 0, nil
 }
 
 // arrivalWatermark provides a local time by which a received message is known to have been stored, without keeping an
 // arrival time for each message. observe is safe for concurrent use; only one goroutine may call knownSince.
 type arrivalWatermark struct {
-	newest atomic.Int64 // when the newest received message was stored, in Unix nanoseconds
+	newestStoredAt atomic.Int64 // when the newest received message was stored, in Unix nanoseconds
 
-	marked   int64 // the value of newest at markedAt
-	markedAt time.Time
+	newestAtMark int64 // the value of newestStoredAt at markedAt
+	markedAt     time.Time
 }
 
-// observe records that a message with this Message.Time was received.
+// observe records that a message was received that a server stored at the given time. It keeps the latest such time.
 func (w *arrivalWatermark) observe(stored time.Time) {
-	for at := stored.UnixNano(); ; {
-		if was := w.newest.Load(); at <= was || w.newest.CompareAndSwap(was, at) {
+	for nanos := stored.UnixNano(); ; {
+		if current := w.newestStoredAt.Load(); nanos <= current || w.newestStoredAt.CompareAndSwap(current, nanos) {
 			return
 		}
 	}
@@ -109,54 +117,63 @@ func (w *arrivalWatermark) observe(stored time.Time) {
 // knownSince returns a time on the local clock by which a received message had certainly been stored. stored is the
 // message's Time, which comes from a server's clock.
 func (w *arrivalWatermark) knownSince(stored time.Time) time.Time {
-	if w.markedAt.IsZero() || stored.UnixNano() > w.marked {
-		w.marked = w.newest.Load()
+	// The mark covers every message that had been received when it was taken. Take a new one for any later message.
+	if w.markedAt.IsZero() || stored.UnixNano() > w.newestAtMark {
+		w.newestAtMark = w.newestStoredAt.Load()
 		w.markedAt = time.Now()
 	}
 	return w.markedAt
 }
 
-// lookupEpoch returns the key and member list of the epoch (key generation) that a message or file from sender names.
-// It fetches them if necessary. It returns a bus.Unavailable error if this user's copy of the key may still arrive. It
-// returns a bus.NotFound error if the user was not a member in that epoch. That is normal for a new member and does not
-// indicate an attack.
+// lookupEpoch returns the key and member list of the epoch (key generation) that a message or file from sender names,
+// and fetches them if necessary. The caller holds the room's lock.
+//
+// It returns a bus.Unavailable error if this user's copy of the key may still arrive. It returns a bus.NotFound error
+// if the user was not a member in that epoch, which is normal for a new member and does not indicate an attack.
 func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch uint64) (seal.Epoch, error) {
 	if err := r.extendChainTo(ctx, epoch); err != nil {
 		return seal.Epoch{}, keyLookupError{err}
 	}
-	key, ok := r.secrets[epoch]
-	// An existing epoch without a key for this user is not the fault of the sender.
+	key, hasKey := r.secrets[epoch]
+	// If the key is missing, ask the servers, subject to the sender's rate limit. If the epoch exists, the missing key
+	// isn't the sender's fault, so use a shared limit instead.
 	if epoch <= r.newest().Epoch {
 		sender = bus.UserKey{}
 	}
-	if !ok && epoch >= 1 && r.allowKeyRequest(sender) {
+	if !hasKey && epoch >= 1 && r.allowKeyRequest(sender) {
 		err := r.refreshAfter(ctx, min(r.newest().Epoch, epoch-1))
 		if err == nil {
-			err = r.extendChainTo(ctx, epoch) // a new program begins with the newest epochs
+			err = r.extendChainTo(ctx, epoch) // a new process has loaded only the newest epochs
 		}
 		if err != nil {
-			r.rateLimits[sender].tokens++ // the sender did not cause this failure, so it does not count
+			r.rateLimits[sender].tokens++ // refund the token, because the sender did not cause this failure
 			return seal.Epoch{}, keyLookupError{err}
 		}
-		if key, ok = r.secrets[epoch]; ok {
-			r.rateLimits[sender].tokens++ // the epoch exists, and only unsuccessful requests count
+		if key, hasKey = r.secrets[epoch]; hasKey {
+			r.rateLimits[sender].tokens++ // refund the token, because only unsuccessful requests count
 		} else {
-			r.rateLimits[sender].updatedAt = r.keys.cfg.Now() // otherwise each slow request would refill the bucket for the next
+			// Don't count the request's duration, or each slow request would refill the bucket for the next.
+			r.rateLimits[sender].updatedAt = r.keys.cfg.Now()
 		}
 	}
-	if ok {
+	if hasKey {
 		return seal.Epoch{Roster: r.chain.at(epoch), Key: key}, nil
 	}
-	if at := r.chain.at(epoch); at != nil {
+
+	// There is no key for this user. Work out why.
+	if roster := r.chain.at(epoch); roster != nil {
 		me := r.keys.cfg.Identity.Key()
-		if _, isMember := at.Member(me); !isMember {
+		if _, isMember := roster.Member(me); !isMember {
 			return seal.Epoch{}, bus.E(bus.NotFound,
 				"you have no key for epoch %d of room %s, because you weren't on the room's signed member list when that key was created",
 				epoch, r.id).
 				WithHint("to share earlier keys with you, a room owner runs: unibusctl room grant %s %s", r.id, me.NKey())
 		}
 	}
-	if roster := r.newest(); roster.Epoch == epoch && epoch > 0 && r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
+
+	// The members' copies of a brand-new key may still be uploading.
+	if roster := r.newest(); roster.Epoch == epoch && epoch > 0 &&
+		r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
 		return seal.Epoch{}, r.errMissingKey(roster)
 	}
 	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is encrypted for epoch %d, for which you have no key", r.id, epoch)
@@ -168,18 +185,23 @@ type tokenBucket struct {
 	updatedAt time.Time
 }
 
+// allowKeyRequest reports whether sender's rate limit allows another request for the room's keys, and takes a token if
+// so. The caller holds the room's lock.
 func (r *roomKeys) allowKeyRequest(sender bus.UserKey) bool {
 	now := r.keys.cfg.Now()
 	bucket := r.rateLimits[sender]
 	if bucket == nil {
-		if len(r.rateLimits) > seal.MaxMembers { // some entries belong to removed members
+		if len(r.rateLimits) > seal.MaxMembers { // some entries must belong to removed members, so start afresh
 			clear(r.rateLimits)
 		}
 		bucket = &tokenBucket{keyRequestBurst, now}
 		r.rateLimits[sender] = bucket
 	}
+
+	// Refill the bucket by one token per keyRequestInterval.
 	bucket.tokens = min(keyRequestBurst, bucket.tokens+float64(now.Sub(bucket.updatedAt))/float64(keyRequestInterval))
 	bucket.updatedAt = now
+
 	if bucket.tokens < 1 {
 		return false
 	}

@@ -35,7 +35,7 @@ const (
 	// between the sender's and the receiver's clocks. An older message is treated as a replay.
 	clockTolerance         = 5 * time.Minute
 	maxRekeyAttempts       = 8
-	maxEnvelopesPerRequest = 32 // envelopes in one request
+	maxEnvelopesPerRequest = 32 // encrypted room keys in one request
 )
 
 // KeysConfig configures Keys. API, Identity and Trust are required.
@@ -88,6 +88,7 @@ func NewKeys(cfg KeysConfig) (*Keys, error) {
 	return &Keys{cfg: cfg}, nil
 }
 
+// raiseAlert logs a security warning and passes it to KeysConfig.OnAlert. room and user may be zero.
 func (k *Keys) raiseAlert(room bus.RoomID, user bus.UserKey, err error) {
 	k.cfg.Log.Warn("encrypted room", "room", room, "user", user, "err", err)
 	if k.cfg.OnAlert != nil {
@@ -103,14 +104,16 @@ func (k *Keys) updateTrust(f func(*Trust)) error {
 // nowInSeconds returns the current time with the precision of the trust store.
 func (k *Keys) nowInSeconds() time.Time { return k.cfg.Now().UTC().Truncate(time.Second) }
 
-// maxCachedKeyNumber bounds the memory for cached private keys. The number of a key comes from an
-// envelope, which an attacker can write.
+// maxCachedKeyNumber bounds the memory for cached private keys. A key's number is read from an encrypted room key (an
+// envelope), which an attacker can write.
 const maxCachedKeyNumber = 1024
 
+// privateKey returns this user's private encryption key with number n, which is derived from the user's identity.
 func (k *Keys) privateKey(n uint64) (*seal.PrivateKey, error) {
 	if p, known := k.privateKeys.Load(n); known {
 		return p.(*seal.PrivateKey), nil
 	}
+
 	p, err := seal.NewPrivateKey(k.cfg.Identity, n)
 	if err == nil && n <= maxCachedKeyNumber {
 		k.privateKeys.Store(n, p)
@@ -125,23 +128,27 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 	if err != nil {
 		return bus.EncryptionKey{}, err
 	}
+
+	// If the servers have a key, check that it really is ours.
 	if published := me.EncryptionKey; published != nil {
-		p, err := k.privateKey(published.N)
+		private, err := k.privateKey(published.N)
 		if err != nil {
 			return bus.EncryptionKey{}, err
 		}
-		if _, hash := p.Public(); hash != seal.HashOf(published.Public) {
+		if _, hash := private.Public(); hash != seal.HashOf(published.Public) {
 			err := bus.E(bus.Forbidden, "the servers list encryption key %d for you, but it doesn't belong to your identity", published.N)
-			k.raiseAlert("", k.cfg.Identity.Key(), err)
+			k.raiseAlert("" /* no room */, k.cfg.Identity.Key(), err)
 			return bus.EncryptionKey{}, err
 		}
 		return *published, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: published}})
 	}
-	n := uint64(1)
-	if err := k.updateTrust(func(t *Trust) { n = max(n, t.Users[k.cfg.Identity.Key()].N) }); err != nil {
+
+	// The servers have no key. Publish the newest one that the trust store knows of, or else the first.
+	keyNumber := uint64(1)
+	if err := k.updateTrust(func(t *Trust) { keyNumber = max(keyNumber, t.Users[k.cfg.Identity.Key()].N) }); err != nil {
 		return bus.EncryptionKey{}, err
 	}
-	return k.publishKey(ctx, n)
+	return k.publishKey(ctx, keyNumber)
 }
 
 // RotateEncryptionKey publishes a new encryption key for the user. Room owners start to use it the next time they
@@ -154,19 +161,21 @@ func (k *Keys) RotateEncryptionKey(ctx context.Context) (bus.EncryptionKey, erro
 	return k.publishKey(ctx, published.N+1)
 }
 
+// publishKey signs and uploads this user's public encryption key with number n, and records it in the trust store.
 func (k *Keys) publishKey(ctx context.Context, n uint64) (bus.EncryptionKey, error) {
-	p, err := k.privateKey(n)
+	private, err := k.privateKey(n)
 	if err != nil {
 		return bus.EncryptionKey{}, err
 	}
-	bound, err := p.Bind(k.cfg.Identity, k.cfg.Now())
+	signedKey, err := private.Bind(k.cfg.Identity, k.cfg.Now())
 	if err != nil {
 		return bus.EncryptionKey{}, err
 	}
-	if _, err := k.cfg.API.SetEncryptionKey(ctx, bound); err != nil {
+
+	if _, err := k.cfg.API.SetEncryptionKey(ctx, signedKey); err != nil {
 		return bus.EncryptionKey{}, err
 	}
-	return bound, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: &bound}})
+	return signedKey, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: &signedKey}})
 }
 
 // pinKeys checks the members' encryption keys against those in the trust store, and saves them there. It returns an

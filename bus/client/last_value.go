@@ -38,10 +38,12 @@ func (r *Room) Last(ctx context.Context, topic string) (m Message, found bool, e
 	if err != nil {
 		return Message{}, false, err
 	}
-	r.honorsConditions.Store(true)
+
+	r.honorsConditions.Store(true) // a cluster that can answer this request also supports conditional publishing
 	if stored == nil {
 		return Message{}, false, nil
 	}
+
 	messages, err := r.decryptPage(ctx, messagePage{Messages: []bus.StoredMessage{*stored}})
 	if err != nil {
 		return Message{}, false, err
@@ -66,10 +68,11 @@ func (r *Room) CompareAndPublish(ctx context.Context, topic string, data []byte,
 // addCondition adds headers to m so that it is stored only if the topic's newest message has the sequence number last.
 // It returns an error if the room or the cluster does not support conditions.
 func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last uint64) error {
-	if r.encrypted { // readers would report the refused message as suppressed
+	if r.encrypted { // readers would report a rejected message as withheld by the servers
 		return bus.E(bus.Invalid, "room %s is encrypted, and does not support conditional messages", r.id)
 	}
-	// Recorders before level 8 would ignore the condition. Last succeeds only from that level on, in durable rooms.
+	// Before storage format version 8, nodes would ignore the condition. Last succeeds only from that version on, and
+	// only in durable rooms, so call it once as a test.
 	if !r.honorsConditions.Load() {
 		if _, _, err := r.Last(ctx, topic); err != nil {
 			return err
@@ -78,6 +81,7 @@ func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last
 	if !r.durable {
 		return bus.E(bus.Conflict, "room %s has become durable since it was opened: connect again", r.id)
 	}
+
 	m.Header.Set(jetstream.ExpectedLastSubjSeqHeader, strconv.FormatUint(last, 10))
 	m.Header.Set(jetstream.ExpectedLastSubjSeqSubjHeader, bus.StoreTopic(r.id, topic))
 	return bus.CheckHeaders(m.Header)
@@ -86,12 +90,13 @@ func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, last
 // topicChangedError returns an error that wraps ErrTopicChanged if ack reports that the condition of a conditional
 // publish failed. Otherwise it returns nil.
 func (r *Room) topicChangedError(ack bus.Recorded, topic string) error {
-	last, failed := strings.CutPrefix(ack.Detail, "wrong last sequence: ")
-	if !failed || ack.Code != bus.Conflict {
+	actualSeq, hasPrefix := strings.CutPrefix(ack.Detail, "wrong last sequence: ")
+	if !hasPrefix || ack.Code != bus.Conflict {
 		return nil
 	}
-	e := bus.E(bus.Conflict, "not stored: the newest message of topic %s in room %s is number %s", topic, r.id, last)
-	if last == "0" {
+
+	e := bus.E(bus.Conflict, "not stored: the newest message of topic %s in room %s is number %s", topic, r.id, actualSeq)
+	if actualSeq == "0" {
 		e = bus.E(bus.Conflict, "not stored: topic %s in room %s has no message", topic, r.id)
 	}
 	e.Err = ErrTopicChanged
@@ -103,25 +108,26 @@ func (r *Room) topicChangedError(ack bus.Recorded, topic string) error {
 // overwrite a newer one.
 func (r *Room) lockTopic(ctx context.Context, future *PublishFuture) error {
 	for {
-		other, busy := r.topicsInFlight.LoadOrStore(future.topic, future)
-		if !busy {
+		inFlight, isBusy := r.topicsInFlight.LoadOrStore(future.topic, future)
+		if !isBusy {
 			return nil
 		}
 		select {
-		case <-other.(*PublishFuture).done:
+		case <-inFlight.(*PublishFuture).done:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// skipSuperseded advances the next expected sequence number to to, without reporting a gap. It is used in state rooms,
-// where missing messages have been replaced by newer ones and are not lost.
-func (s *sequencer) skipSuperseded(to uint64) {
+// skipSilentlyTo advances the next expected sequence number to nextSeq, without reporting a gap. It is for messages
+// that aren't lost: those that newer ones have replaced in a state room, and those on topics that the user may not
+// read.
+func (s *sequencer) skipSilentlyTo(nextSeq uint64) {
 	for seq := range s.pending {
-		if seq < to {
+		if seq < nextSeq {
 			s.dropPending(seq)
 		}
 	}
-	s.nextSeq = to
+	s.nextSeq = nextSeq
 }

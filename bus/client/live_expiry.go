@@ -11,30 +11,32 @@ import (
 )
 
 const (
-	// requesterClockAge and responderClockAge are how old a reading of the cluster's clock may be before it is repeated.
+	// requesterClockAge and responderClockAge are how old a reading of the cluster's clock may be before the sender or
+	// the receiver of a live request takes a new one.
 	requesterClockAge = time.Minute
 	responderClockAge = 10 * time.Second
 	// clockReadTimeout limits the wait for such a reading.
 	clockReadTimeout = 2 * time.Second
-	// awakeInterval is how often a responder notes that its process runs.
+	// awakeInterval is how often a responder records that its process is running, in order to detect pauses.
 	awakeInterval = 5 * time.Second
 )
 
-// requestExpiry says until when a live request may be run.
+// requestExpiry says until when a live request may be processed.
 type requestExpiry struct {
-	at        time.Time // on the cluster's clock; zero if the requester has not said it
+	at        time.Time // on the cluster's clock; zero if the requester didn't set an expiry
 	notBefore time.Time // the earliest time at which the request can have been sent, as far as this process can tell
 }
 
-// formatExpiry returns the bus.ExpiresHeader for a request whose sender waits until deadline. The request is valid for at
-// least the time by which two corrected clocks can still differ.
+// formatExpiry returns the value of bus.ExpiresHeader, on the cluster's clock, for a live request whose sender waits
+// until deadline. The request is valid for at least clockResolution, by which two hosts' estimates of that clock can
+// differ.
 func (c *Conn) formatExpiry(deadline time.Time) string {
-	nodes := c.cfg.API.cluster
-	now, isFresh := nodes.clock.clusterTime(nodes.now(), requesterClockAge)
+	apiCluster := c.cfg.API.cluster
+	clusterNow, isFresh := apiCluster.clock.clusterTime(apiCluster.now(), requesterClockAge)
 	if !isFresh {
 		notify(c.refreshRoomsSignal) // the refresh makes an API request, which reads the clock for later requests
 	}
-	return now.Add(max(time.Until(deadline), clockResolution)).UTC().Format(time.RFC3339Nano)
+	return clusterNow.Add(max(time.Until(deadline), clockResolution)).UTC().Format(time.RFC3339Nano)
 }
 
 // takeExpiry removes bus.ExpiresHeader from a live request that has just arrived, and returns its expiry.
@@ -44,6 +46,8 @@ func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
 	if len(m.Header) == 0 {
 		m.Header = nil
 	}
+
+	// Without an expiry, the request's age decides. It may have waited in the socket while this process was paused.
 	if err != nil {
 		return requestExpiry{notBefore: c.pauses.earliestArrival(time.Now())}
 	}
@@ -60,6 +64,7 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 	if m.replySubject == "" {
 		return bus.E(bus.Invalid, "the message is not a live request of room %s", r.id)
 	}
+
 	isPastDeadline := !m.expiry.at.IsZero() && r.conn.cfg.API.hasPassed(ctx, m.expiry.at)
 	if isPastDeadline || elapsedSince(m.expiry.notBefore) > maxRequestTimeout {
 		return bus.E(bus.Unavailable, "the request %s in room %s has expired, and is not run", m.Topic, r.id)
@@ -67,24 +72,25 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 	return nil
 }
 
-// hasPassed reports whether the cluster's clock is beyond t. It fails closed: if the local clock or an old reading says so, only
-// a fresh reading can overrule it.
+// hasPassed reports whether the cluster's clock is past t. If either the local clock or an outdated reading of the
+// cluster's clock says so, it takes a new reading. If that fails, it errs on the safe side and returns true.
 func (c *Client) hasPassed(ctx context.Context, t time.Time) bool {
-	nodes := c.cluster
-	local := nodes.now()
-	now, isFresh := nodes.clock.clusterTime(local, responderClockAge)
-	if !isFresh && (local.After(t) || now.After(t)) {
+	apiCluster := c.cluster
+	localNow := apiCluster.now()
+	clusterNow, isFresh := apiCluster.clock.clusterTime(localNow, responderClockAge)
+
+	if !isFresh && (localNow.After(t) || clusterNow.After(t)) {
 		ctx, cancel := context.WithTimeout(ctx, clockReadTimeout)
 		defer cancel()
 		_, _ = c.Me(ctx) // called only to read the cluster's clock from the response
-		now, isFresh = nodes.clock.clusterTime(nodes.now(), responderClockAge)
-		return !isFresh || now.After(t)
+		clusterNow, isFresh = apiCluster.clock.clusterTime(apiCluster.now(), responderClockAge)
+		return !isFresh || clusterNow.After(t)
 	}
-	return now.After(t)
+	return clusterNow.After(t)
 }
 
-// pauseDetector notices that this process has not run for a while, as in a suspended virtual machine. What it reads right
-// afterwards may have waited in its socket for all that time. It is safe for concurrent use.
+// pauseDetector notices that this process has not run for a while, as in a suspended virtual machine. Data that the
+// process reads right afterwards may have waited in its socket for all that time. It is safe for concurrent use.
 type pauseDetector struct {
 	once sync.Once
 
@@ -94,7 +100,8 @@ type pauseDetector struct {
 	wokeAt   time.Time // when it ended
 }
 
-// start makes p watch until ctx ends.
+// start begins to watch for pauses, by recording every awakeInterval that the process is running, until ctx is
+// canceled. Only the first call has an effect.
 func (p *pauseDetector) start(ctx context.Context) {
 	p.once.Do(func() {
 		p.earliestArrival(time.Now())
@@ -106,16 +113,20 @@ func (p *pauseDetector) start(ctx context.Context) {
 	})
 }
 
-// earliestArrival notes that the process runs, and returns the earliest time at which a message that it reads now can have arrived.
+// earliestArrival records that the process is running, and returns the earliest time at which a message that it reads
+// now can have arrived. That is now, unless the process has just woken from a pause.
 func (p *pauseDetector) earliestArrival(now time.Time) time.Time {
-	now = now.Round(0)
+	now = now.Round(0) // use the wall clock, which keeps running during a suspension
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
+	// A long gap since the last call means that the process was paused.
 	if !p.awakeAt.IsZero() && now.Sub(p.awakeAt) > 2*awakeInterval {
 		p.pausedAt = p.awakeAt
 		p.wokeAt = now
 	}
 	p.awakeAt = now
+
 	if now.Sub(p.wokeAt).Abs() < awakeInterval {
 		return p.pausedAt
 	}

@@ -24,7 +24,7 @@ var ErrNoResponders = errors.New("no responders")
 
 // ResponseError is a failure that a responder has reported, with Room.ReplyError or as a NATS micro service.
 type ResponseError struct {
-	Code        int // like an HTTP status; 0 if the responder has sent no number
+	Code        int // like an HTTP status; 0 if the responder sent no number
 	Description string
 }
 
@@ -34,12 +34,13 @@ func (e *ResponseError) Error() string { return e.Description + " (" + strconv.I
 // *ResponseError. Its code is bus.Invalid for response codes 400 to 499, and bus.Internal otherwise.
 func (m Message) Err() error {
 	description := m.Header.Get(bus.ServiceErrorHeader)
-	number := m.Header.Get(bus.ServiceErrorCodeHeader)
-	if description == "" && number == "" {
+	codeText := m.Header.Get(bus.ServiceErrorCodeHeader)
+	if description == "" && codeText == "" {
 		return nil
 	}
+
 	failure := &ResponseError{Description: description}
-	failure.Code, _ = strconv.Atoi(number)
+	failure.Code, _ = strconv.Atoi(codeText)
 	code := bus.Internal
 	if failure.Code >= http.StatusBadRequest && failure.Code < http.StatusInternalServerError {
 		code = bus.Invalid
@@ -86,14 +87,19 @@ func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts 
 	return func(yield func(Message, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, maxRequestTimeout)
 		defer cancel()
+
 		request, err := r.newLiveRequest(topic, data, opts)
 		if err != nil {
 			yield(Message{}, err)
 			return
 		}
 		defer request.responses.close()
+
 		deadline, _ := ctx.Deadline()
 		request.message.Header.Set(bus.ExpiresHeader, r.conn.formatExpiry(deadline))
+
+		// Yield responses until the caller stops, an error occurs or the limit is reached. After the first response, a
+		// timeout is the normal end.
 		response, err := request.sendUntilDelivered(ctx)
 		for count := 1; yield(response, err) && err == nil && count != opts.Max; count++ {
 			if response, err = request.nextResponse(ctx, opts.Idle); errors.Is(err, context.DeadlineExceeded) {
@@ -111,6 +117,8 @@ type liveRequest struct {
 	responses *responseQueue
 }
 
+// newLiveRequest validates and builds a live request (see RequestMany), without sending it. The caller must close its
+// response queue.
 func (r *Room) newLiveRequest(topic string, data []byte, opts RequestOptions) (*liveRequest, error) {
 	if r.encrypted {
 		return nil, errEncryptedRequests(r.id)
@@ -121,15 +129,17 @@ func (r *Room) newLiveRequest(topic string, data []byte, opts RequestOptions) (*
 	if opts.Max < 0 || opts.Idle < 0 {
 		return nil, bus.E(bus.Invalid, "RequestOptions.Max and RequestOptions.Idle must not be negative")
 	}
+
 	responses, err := r.conn.responses.open(r.conn)
 	if err != nil {
 		return nil, err
 	}
+
 	m := &nats.Msg{
 		Subject: bus.RequestSubject(r.id, r.conn.key, topic), Reply: responses.subject, Header: nats.Header{}, Data: data,
 	}
 	maps.Copy(m.Header, opts.Header)
-	m.Header.Set(bus.ErrorsHeader, "true")
+	m.Header.Set(bus.ErrorsHeader, "true") // ask for an error response, instead of a timeout, if the request can't be delivered
 	return &liveRequest{room: r, topic: topic, message: m, responses: responses}, nil
 }
 
@@ -151,45 +161,53 @@ func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 	c := r.room.conn
 	started := time.Now()
 	retry := newRetryBackoff()
+
 	for {
-		response, again, err := r.attempt(ctx)
+		response, canRetry, err := r.attempt(ctx)
+
+		// A denial may be temporary, if the user has only just been allowed to write.
 		if errors.Is(err, errDenied) {
 			if err := c.explainDenial(ctx, r.room.id, started); err != nil {
 				return Message{}, err
 			}
-			again = true
+			canRetry = true
 			err = bus.E(bus.Unavailable, "not sent: %w", err)
 		}
-		if !again || !sleep(ctx, retry.next()) {
+
+		if !canRetry || !sleep(ctx, retry.next()) {
 			return response, err
 		}
 	}
 }
 
-// attempt sends the request once. again reports that it was not delivered, and that a later attempt may succeed.
-func (r *liveRequest) attempt(ctx context.Context) (response Message, again bool, err error) {
+// attempt sends the request once and waits for the first response. canRetry reports that the request was not delivered,
+// and that a later attempt may succeed.
+func (r *liveRequest) attempt(ctx context.Context) (response Message, canRetry bool, err error) {
 	c := r.room.conn
 	denied, err := c.publishLive(ctx, r.message)
 	if err != nil {
 		return Message{}, false, err
 	}
+
 	m, err := r.responses.next(ctx, c, denied)
 	switch {
 	case errors.Is(err, ctx.Err()) && err != nil:
 		return Message{}, false, bus.E(bus.Unavailable, "nobody in room %s has responded to %s in time: %w", r.room.id, r.topic, err)
 	case err != nil:
 		return Message{}, false, err
-	case m.Header.Get("Status") != "": // only the server can set it
+	case m.Header.Get("Status") != "": // the NATS server's "no responders" status, which clients can't forge
 		return Message{}, true, bus.E(bus.Unavailable, "not sent: no node passes on requests now").WithHint("unibusctl cluster status")
 	}
+
+	// The node that forwards requests sets this header if it couldn't deliver the request.
 	switch code := bus.Code(m.Header.Get(bus.RefusedHeader)); code {
 	case "":
 		return r.toMessage(m), false, nil
 	case bus.NotFound:
 		return Message{}, false, bus.E(bus.Unavailable, "topic %s of room %s has %w", r.topic, r.room.id, ErrNoResponders)
 	default:
-		refusal := bus.E(code, "%s", m.Header.Get(bus.ServiceErrorHeader))
-		return Message{}, code == bus.Unavailable, refusal.WithRoomReason(bus.ErrorReason(m.Header.Get(bus.ReasonHeader)), r.room.id)
+		rejection := bus.E(code, "%s", m.Header.Get(bus.ServiceErrorHeader))
+		return Message{}, code == bus.Unavailable, rejection.WithRoomReason(bus.ErrorReason(m.Header.Get(bus.ReasonHeader)), r.room.id)
 	}
 }
 
@@ -201,6 +219,7 @@ func (r *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Mes
 		ctx, cancel = context.WithTimeout(ctx, idle)
 		defer cancel()
 	}
+
 	for {
 		m, err := r.responses.next(ctx, r.room.conn, nil)
 		switch {
@@ -208,16 +227,18 @@ func (r *liveRequest) nextResponse(ctx context.Context, idle time.Duration) (Mes
 			return Message{}, bus.E(bus.Unavailable, "more responses may follow: %w", err)
 		case err != nil:
 			return Message{}, err
-		case m.Header.Get(bus.RefusedHeader) == "":
+		case m.Header.Get(bus.RefusedHeader) == "": // skip a node's delivery errors, which aren't responses
 			return r.toMessage(m), nil
 		}
 	}
 }
 
+// toMessage converts a NATS response to a Message. Its Sender is zero unless the responder identified itself.
 func (r *liveRequest) toMessage(m *nats.Msg) Message {
 	response := Message{Room: r.room.id, Topic: r.topic, Data: m.Data, Header: m.Header}
 	if name := m.Header.Get(bus.ResponderHeader); name != "" {
-		// The gateway has validated the key. Doing so again would be most of the cost of a response.
+		// The node that forwarded the response has validated the key. Doing so again would be most of the cost of a
+		// response.
 		if key, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(name)); err == nil && len(key) == len(response.Sender) {
 			response.Sender = bus.UserKey(key)
 		}
@@ -225,8 +246,9 @@ func (r *liveRequest) toMessage(m *nats.Msg) Message {
 	return response
 }
 
-// publishLive publishes a live request or response, after waiting for a connection if necessary. denied is closed if
-// the server refuses this connection's requests.
+// publishLive publishes a live request or response, after waiting for a connection if necessary. The returned channel
+// is closed if the server denies this connection permission to send requests. The error is errDenied if the connection
+// is read-only.
 func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan struct{}, err error) {
 	var server *serverConn
 	err = c.retryWhileDisconnected(ctx, func() error {
@@ -238,6 +260,7 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 		denied = server.denials.requestsDenied()
 		return server.nc.PublishMsg(m)
 	})
+
 	switch {
 	case server != nil && server.isReadOnlyError(err):
 		return nil, errDenied
@@ -247,15 +270,16 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 	return denied, err
 }
 
-// explainDenial finds out why the server denied a live request, or a subscription to such requests, in room. It returns
-// an error if the cluster does not support them or the user may not write in the room, and nil if a retry may succeed.
+// explainDenial finds out why the server denied a live request in room, or a subscription to such requests. started is
+// when the caller first tried. It returns an error if the cluster does not support live requests or the user may not
+// write in the room, and nil if a retry may succeed.
 func (c *Conn) explainDenial(ctx context.Context, room bus.RoomID, started time.Time) error {
-	refused, err := c.isSubscriptionRefused(ctx, serviceProbeSubject)
+	isUnsupported, err := c.isSubscriptionRefused(ctx, serviceProbeSubject)
 	switch {
 	case err != nil:
 		return err
-	case refused:
+	case isUnsupported:
 		return errNoLiveRequests()
 	}
-	return c.checkWriteDenied(room, started, true)
+	return c.checkWriteDenied(room, started, true /* denied */)
 }

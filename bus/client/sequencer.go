@@ -394,7 +394,7 @@ func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 				continue
 			}
 			if page.State {
-				s.skipSuperseded(stored.Seq)
+				s.skipSilentlyTo(stored.Seq)
 			}
 			if stored.Seq > s.nextSeq {
 				if *suspectedGap != s.nextSeq {

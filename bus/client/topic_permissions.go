@@ -180,7 +180,7 @@ func (s *sequencer) skipOtherTopics(page *messagePage, next uint64) {
 			s.nextSeq = g.Last + 1
 		}
 	}
-	s.skipSuperseded(max(next, s.nextSeq))
+	s.skipSilentlyTo(max(next, s.nextSeq))
 }
 
 // deliverFiltered delivers a page that has only the topics of a limited member.
