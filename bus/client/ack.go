@@ -51,7 +51,7 @@ func (c *Conn) sendForAck(m *nats.Msg) *pendingAck {
 //
 // A message is sent either over NATS or over a publish stream (a direct connection to a node). While the ack of a
 // message sent over NATS is overdue, resends is asked to send extra copies, unless it is nil.
-func (a *pendingAck) await(ctx context.Context, c *Conn, resends *repeater) (ack bus.Recorded, err error) {
+func (a *pendingAck) await(ctx context.Context, c *Conn, resends *resender) (ack bus.Recorded, err error) {
 	defer a.release()
 
 	switch {

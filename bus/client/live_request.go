@@ -274,7 +274,7 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 // when the caller first tried. It returns an error if the cluster does not support live requests or the user may not
 // write in the room, and nil if a retry may succeed.
 func (c *Conn) explainDenial(ctx context.Context, room bus.RoomID, started time.Time) error {
-	isUnsupported, err := c.isSubscriptionRefused(ctx, serviceProbeSubject)
+	isUnsupported, err := c.isSubscriptionDenied(ctx, serviceProbeSubject)
 	switch {
 	case err != nil:
 		return err

@@ -17,7 +17,7 @@ import (
 
 const (
 	// serviceProbeSubject is used to detect whether the cluster supports queues and live requests. A connection may
-	// subscribe to it only if it has the permissions that storage format level 8 introduced.
+	// subscribe to it only if it has the permissions that storage format version 8 introduced.
 	serviceProbeSubject = "$SRV._probe"
 	// maxQueueNameLength is the maximum length of a queue group name. It leaves room for a name that begins with an
 	// nkey.
@@ -54,10 +54,12 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 	if len(opts.Queue) > maxQueueNameLength || strings.ContainsFunc(opts.Queue, func(c rune) bool { return c <= ' ' || c > '~' }) {
 		return nil, bus.E(bus.Invalid, "the name of a queue group must have at most %d ASCII characters, and no spaces", maxQueueNameLength)
 	}
+
 	topic := cmp.Or(opts.Topic, ">")
-	if err := r.awaitResponderRights(ctx, topic); err != nil {
+	if err := r.awaitResponderPermission(ctx, topic); err != nil {
 		return nil, err
 	}
+
 	r.conn.pauses.start(r.conn.openCtx)
 	handleUnlessExpired := func(m Message) {
 		if err := r.CheckRequest(r.conn.openCtx, m); err != nil {
@@ -66,6 +68,7 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 		}
 		handler(m)
 	}
+
 	sub, err := r.conn.subscribe(&Subscription{
 		conn: r.conn, subject: bus.RequestTopicSubscribe(r.id, topic), topic: topic, queue: opts.Queue, room: r.id,
 		isResponder: true, hadAccess: true, handler: handleUnlessExpired,
@@ -73,6 +76,8 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 	if err != nil {
 		return nil, err
 	}
+
+	// Make sure that the server has the subscription before returning.
 	if err := r.conn.Flush(ctx); err != nil {
 		sub.Unsubscribe()
 		return nil, err
@@ -80,22 +85,26 @@ func (r *Room) SubscribeRequests(ctx context.Context, opts ResponderOptions, han
 	return sub, nil
 }
 
-// awaitResponderRights waits until the connection has permission to subscribe to the room's requests. A user who has
+// awaitResponderPermission waits until the connection has permission to subscribe to the room's requests. A user who has
 // just become a writer gets that permission only after the Conn has reconnected.
-func (r *Room) awaitResponderRights(ctx context.Context, topic string) error {
+func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error {
 	started := time.Now()
 	retry := newRetryBackoff()
 	for {
 		if err := r.conn.checkSubscribeTopic(ctx, r.id, topic); err != nil {
 			return err
 		}
-		probe := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe" // it is no sender, so no request arrives here
+
+		// Test the permission on a subject within the room's requests. "_probe" is in the sender's position, so no real
+		// request arrives there. A member who is restricted to some topics must name one of them.
+		probeSubject := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
 		if filters := r.conn.topicsOf(r.id).Readable(topic); len(filters) > 0 {
-			probe += "." + filters[0]
+			probeSubject += "." + filters[0]
 		}
-		if refused, err := r.conn.isSubscriptionRefused(ctx, probe); err != nil || !refused {
+		if isDenied, err := r.conn.isSubscriptionDenied(ctx, probeSubject); err != nil || !isDenied {
 			return err
 		}
+
 		if err := r.conn.explainDenial(ctx, r.id, started); err != nil {
 			return err
 		}
@@ -105,52 +114,60 @@ func (r *Room) awaitResponderRights(ctx context.Context, topic string) error {
 	}
 }
 
-// isSubscriptionRefused reports whether the server refuses a subscription to the subject.
-func (c *Conn) isSubscriptionRefused(ctx context.Context, subject string) (refused bool, err error) {
+// isSubscriptionDenied reports whether the server denies permission to subscribe to subject. It finds out by
+// subscribing briefly, and waits for a connection if necessary.
+func (c *Conn) isSubscriptionDenied(ctx context.Context, subject string) (denied bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, receiptTimeout)
 	defer cancel()
+
 	err = c.retryWhileDisconnected(ctx, func() error {
 		nc := c.liveConn().nc
 		probe, err := nc.SubscribeSync(subject)
 		if err != nil {
-			return nats.ErrDisconnected // the connection is closed or drains, and another one follows
+			return nats.ErrDisconnected // the connection is closed or draining, so retry on the next one
 		}
 		defer func() { _ = probe.Unsubscribe() }()
+
+		// After the flush, any permission error has arrived, so NextMsg doesn't need to wait. A timeout means that the
+		// subscription was accepted.
 		if err := nc.FlushWithContext(ctx); err != nil {
 			return err
 		}
 		_, err = probe.NextMsg(time.Nanosecond)
-		refused = errors.Is(err, nats.ErrPermissionViolation)
-		if !refused && !errors.Is(err, nats.ErrTimeout) {
+		denied = errors.Is(err, nats.ErrPermissionViolation)
+		if !denied && !errors.Is(err, nats.ErrTimeout) {
 			return nats.ErrDisconnected
 		}
 		return nil
 	})
-	return refused, err
+	return denied, err
 }
 
 // ReplyError answers a request with an error, in the format that NATS micro services use. code is similar to an HTTP
 // status, and data may be nil. It returns a bus.Invalid error unless the message is a live request (see RequestMany) in
 // this room.
 func (r *Room) ReplyError(ctx context.Context, to Message, code int, description string, data []byte) error {
+	// The description goes into a header, which can't contain control characters.
 	description = strings.Map(func(c rune) rune {
 		if unicode.IsControl(c) {
 			return ' '
 		}
 		return c
 	}, bus.Truncate(description, maxErrorDescription))
+
 	return r.respond(ctx, to, data, nats.Header{
 		bus.ServiceErrorHeader:     {cmp.Or(strings.TrimSpace(description), "failed")},
 		bus.ServiceErrorCodeHeader: {strconv.Itoa(code)},
 	})
 }
 
-// respond publishes a response to the live request to, on a subject that identifies this user as the responder.
-func (r *Room) respond(ctx context.Context, to Message, data []byte, header nats.Header) error {
-	subject, ok := bus.ResponseSubject(r.id, r.conn.key, to.replySubject)
+// respond publishes a response to a live request, on a subject that identifies this user as the responder.
+func (r *Room) respond(ctx context.Context, request Message, data []byte, header nats.Header) error {
+	subject, ok := bus.ResponseSubject(r.id, r.conn.key, request.replySubject)
 	if !ok {
 		return bus.E(bus.Invalid, "the message is not a live request of room %s", r.id)
 	}
+
 	header.Set(messageIDHeader, nuid.Next())
 	_, err := r.conn.publishLive(ctx, &nats.Msg{Subject: subject, Header: header, Data: data})
 	if errors.Is(err, errDenied) {

@@ -38,14 +38,16 @@ type responseQueue struct {
 
 	pending    []*nats.Msg
 	size       int                // bytes in pending
-	seen       map[[2]string]bool // responders and message ids: during a handover a response can arrive twice
+	seen       map[[2]string]bool // responders and message ids, because a response can arrive twice while the Conn switches connections
 	overflowed bool
 }
 
-// open returns the queue for a new request. The caller must close it.
+// open returns a response queue, with its own reply subject, for a new request. The caller must close it.
 func (in *responseInbox) open(c *Conn) (*responseQueue, error) {
 	in.subscribeMu.Lock()
 	defer in.subscribeMu.Unlock()
+
+	// Subscribe to the inbox on first use.
 	if in.prefix == "" {
 		prefix := bus.InboxPrefix(c.key) + "." + nuid.Next() + "."
 		deliver := func(m *nats.Msg) { in.deliver(strings.TrimPrefix(m.Subject, prefix), m) }
@@ -54,6 +56,7 @@ func (in *responseInbox) open(c *Conn) (*responseQueue, error) {
 		}
 		in.prefix = prefix
 	}
+
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.queues == nil {
@@ -66,6 +69,8 @@ func (in *responseInbox) open(c *Conn) (*responseQueue, error) {
 	return q, nil
 }
 
+// deliver queues the response m for the request with the given id. It drops duplicates, and responses to requests that
+// have finished. Once a queue has overflowed, all its later responses are dropped.
 func (in *responseInbox) deliver(id string, m *nats.Msg) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -73,8 +78,9 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 	if q == nil || q.overflowed {
 		return
 	}
+
 	if messageID := m.Header.Get(messageIDHeader); messageID != "" && len(messageID) <= maxDedupIDLength {
-		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)}
+		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)} // cloned, so that they don't keep all headers in memory
 		if q.seen[key] {
 			return
 		}
@@ -83,6 +89,7 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 		}
 		q.seen[key] = true
 	}
+
 	q.overflowed = q.size+m.Size() > maxPendingBytes
 	if !q.overflowed {
 		q.pending = append(q.pending, m)
@@ -98,15 +105,17 @@ func (q *responseQueue) close() {
 }
 
 // next removes and returns the oldest queued response, and waits for one if necessary. A response that arrived in time
-// is returned even if ctx has ended since. If the channel denied is closed during the wait, next returns errDenied.
+// is returned even if ctx has been canceled since. If the channel denied is closed during the wait, next returns
+// errDenied.
 func (q *responseQueue) next(ctx context.Context, c *Conn, denied <-chan struct{}) (*nats.Msg, error) {
 	for {
 		if ctx.Err() != nil {
-			q.close() // or a responder that keeps sending would keep the request alive
+			q.close() // accept no more, or a responder that keeps sending would keep the request alive
 		}
 		if m, err := q.take(); m != nil || err != nil {
 			return m, err
 		}
+
 		select {
 		case <-q.arrived:
 		case <-denied:
@@ -122,7 +131,8 @@ func (q *responseQueue) next(ctx context.Context, c *Conn, denied <-chan struct{
 	}
 }
 
-// take removes the oldest response. Both results are nil if there is none.
+// take removes and returns the oldest response. If there is none, it returns an error if responses were dropped, and
+// otherwise nil and no error.
 func (q *responseQueue) take() (*nats.Msg, error) {
 	q.inbox.mu.Lock()
 	defer q.inbox.mu.Unlock()

@@ -15,9 +15,10 @@ func (c *Conn) upgradeRoomsMadeDurable() {
 		if !r.durable && r.durableSender.Load() == nil && slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool {
 			return g.Room == r.id && g.Durable
 		}) {
-			sender := c.newRoom(r.id, true, r.encrypted)
-			sender.keys = r.keys
-			r.durableSender.Store(sender)
+			// A Room's settings don't change, so forward its publishes to a second Room that is durable.
+			durableRoom := c.newRoom(r.id, true /* durable */, r.encrypted)
+			durableRoom.keys = r.keys
+			r.durableSender.Store(durableRoom)
 		}
 		return true
 	})

@@ -13,6 +13,7 @@ type messageBlock struct {
 	next          *messageBlock
 }
 
+// push appends m to the queue, and adds a block if the last one is full.
 func (q *messageQueue) push(m pendingMessage) {
 	switch {
 	case q.tail == nil:
@@ -22,6 +23,7 @@ func (q *messageQueue) push(m pendingMessage) {
 		q.tail.next = new(messageBlock)
 		q.tail = q.tail.next
 	}
+
 	q.tail.messages[q.tail.written] = m
 	q.tail.written++
 	q.len++
@@ -34,8 +36,9 @@ func (q *messageQueue) pop() pendingMessage {
 	b.messages[b.read] = pendingMessage{} // otherwise the block would keep it in memory
 	b.read++
 	q.len--
+
 	switch {
-	case q.len == 0:
+	case q.len == 0: // reuse the block
 		b.read = 0
 		b.written = 0
 	case b.read == len(b.messages):

@@ -52,8 +52,8 @@ type Tokens struct {
 const (
 	// providerTimeout limits discovery, and each step of connecting to the provider.
 	providerTimeout = 5 * time.Second
-	// tokenTimeout limits a request to the token endpoint. It is long because the request may use up a refresh token, whose
-	// successor is only in the response.
+	// tokenTimeout limits a request to the token endpoint. It is long because the request may use up a refresh token,
+	// whose replacement is only in the response.
 	tokenTimeout            = 30 * time.Second
 	maxProviderResponseSize = 1 << 20
 )
@@ -61,52 +61,61 @@ const (
 // FindProvider fetches a provider's endpoints by OIDC discovery. It returns a bus.Invalid error if the provider has a
 // different issuer or an endpoint without TLS. Every other error is bus.Unavailable; it wraps a bus.NotFound error if a
 // server responded, but has no OIDC configuration at this address.
-func FindProvider(ctx context.Context, o bus.SSOOffer) (Provider, error) {
-	p := Provider{Issuer: o.Issuer, ClientID: o.ClientID, ClientSecret: o.ClientSecret, CA: o.CA}
+func FindProvider(ctx context.Context, offer bus.SSOOffer) (Provider, error) {
+	provider := Provider{Issuer: offer.Issuer, ClientID: offer.ClientID, ClientSecret: offer.ClientSecret, CA: offer.CA}
+
 	ctx, cancel := context.WithTimeout(ctx, providerTimeout)
 	defer cancel()
-	transport := p.newTransport(http.ProxyFromEnvironment)
-	found, err := oidc.NewProvider(oidc.ClientContext(ctx, &http.Client{Transport: transport}), o.Issuer)
-	var doc struct {
+	transport := provider.newTransport(http.ProxyFromEnvironment)
+	discovered, err := oidc.NewProvider(oidc.ClientContext(ctx, &http.Client{Transport: transport}), offer.Issuer)
+
+	var metadata struct {
 		Keys        string   `json:"jwks_uri"`
 		Scopes      []string `json:"scopes_supported"`
 		AuthMethods []string `json:"token_endpoint_auth_methods_supported"`
 	}
 	if err == nil {
-		err = found.Claims(&doc)
+		err = discovered.Claims(&metadata)
 	}
-	if err == nil && (found.Endpoint().AuthURL == "" || found.Endpoint().TokenURL == "") {
+	if err == nil && (discovered.Endpoint().AuthURL == "" || discovered.Endpoint().TokenURL == "") {
 		err = errors.New("an endpoint is missing")
 	}
 	if err != nil {
-		return p, explainDiscoveryError(o.Issuer, transport.status, cmp.Or(ctx.Err(), err))
+		return provider, explainDiscoveryError(offer.Issuer, transport.status, cmp.Or(ctx.Err(), err))
 	}
-	p.PageURL = found.Endpoint().AuthURL
-	p.TokenURL = found.Endpoint().TokenURL
-	for _, endpoint := range []string{p.PageURL, p.TokenURL, cmp.Or(doc.Keys, p.TokenURL)} {
-		if !o.AllowsEndpoint(endpoint) {
-			return p, bus.E(bus.Invalid, "the identity provider %s names the endpoint %.200q, which is not https", o.Issuer, endpoint).
+
+	provider.PageURL = discovered.Endpoint().AuthURL
+	provider.TokenURL = discovered.Endpoint().TokenURL
+	for _, endpoint := range []string{provider.PageURL, provider.TokenURL, cmp.Or(metadata.Keys, provider.TokenURL)} {
+		if !offer.AllowsEndpoint(endpoint) {
+			return provider, bus.E(bus.Invalid, "the identity provider %s names the endpoint %.200q, which is not https", offer.Issuer, endpoint).
 				WithHint("an admin sets the provider's public URL, or makes its reverse proxy send X-Forwarded-Proto")
 		}
 	}
-	p.BasicAuth = p.ClientSecret != "" && slices.Contains(doc.AuthMethods, "client_secret_basic") &&
-		!slices.Contains(doc.AuthMethods, "client_secret_post")
-	p.Scopes = o.Scopes
-	if p.Scopes == "" {
-		p.Scopes = "openid profile"
-		for _, more := range []string{"groups", "offline_access"} { // some providers reject unknown scopes
-			if slices.Contains(doc.Scopes, more) && (more != "offline_access" || o.Renews) {
-				p.Scopes += " " + more
+
+	// Use HTTP basic authentication first only if the provider doesn't also accept the secret in the form.
+	provider.BasicAuth = provider.ClientSecret != "" && slices.Contains(metadata.AuthMethods, "client_secret_basic") &&
+		!slices.Contains(metadata.AuthMethods, "client_secret_post")
+
+	// Unless an admin has chosen the scopes, ask for the useful ones that the provider supports.
+	provider.Scopes = offer.Scopes
+	if provider.Scopes == "" {
+		provider.Scopes = "openid profile"
+		for _, scope := range []string{"groups", "offline_access"} { // some providers reject unknown scopes
+			if slices.Contains(metadata.Scopes, scope) && (scope != "offline_access" || offer.Renews) {
+				provider.Scopes += " " + scope
 			}
 		}
 	}
-	return p, nil
+	return provider, nil
 }
 
-// explainDiscoveryError returns the error of FindProvider. status is that of the last response, or 0 if there was none.
+// explainDiscoveryError converts a failure of OIDC discovery into an error with a hint for the likely cause. status is
+// the HTTP status of the last response, or 0 if there was none.
 func explainDiscoveryError(issuer string, status int, err error) error {
 	hint := "is this machine in the right network, or does it need HTTPS_PROXY? Repeat the command"
 	mismatch := new(oidc.IssuerMismatchError)
+
 	switch {
 	case errors.As(err, &mismatch) && mismatch.Discovered != "":
 		e := bus.E(bus.Invalid, "the identity provider at %s calls itself %.200q, and the issuer must match exactly",
@@ -117,13 +126,14 @@ func explainDiscoveryError(issuer string, status int, err error) error {
 		return e.WithHint("an admin sets issuer: %s", fmt.Sprintf("%.200s", mismatch.Discovered))
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		hint = "if a private CA has signed its certificate, an admin puts that CA into ca in the section sso"
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.As(err, new(*url.Error)):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.As(err, new(*url.Error)): // a network problem, for which the default hint fits
 	case status == http.StatusOK, status == http.StatusNotFound:
 		err = bus.E(bus.NotFound, "it has no configuration for OpenID Connect, status %d", status)
 		hint = "check issuer: it is the address before /.well-known/openid-configuration"
-	case status != 0: // the text of err has the whole response
+	case status != 0: // replace err, because its text contains the whole response
 		err = fmt.Errorf("it responds with status %d", status)
 	}
+
 	return bus.E(bus.Unavailable, "the identity provider %s cannot be used: %w", issuer, unwrapURLError(err)).
 		WithHint("%s", bus.ShellLiteral(hint))
 }
@@ -135,19 +145,25 @@ func (p Provider) Exchange(ctx context.Context, form url.Values) (t Tokens, err 
 	return p.exchange(ctx, form, http.ProxyFromEnvironment)
 }
 
+// exchange implements Exchange, using the given HTTP proxy function. It adapts to two quirks of providers by repeating
+// the request.
 func (p Provider) exchange(ctx context.Context, form url.Values, proxy func(*http.Request) (*url.URL, error)) (Tokens, error) {
 	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
 	defer cancel()
 	// A secret must never go to the target of a redirect.
 	ctx = oidc.ClientContext(ctx, &http.Client{Transport: p.newTransport(proxy), CheckRedirect: refuseRedirect})
+
 	basicAuth := p.BasicAuth
 	token, err := p.requestToken(ctx, form, basicAuth)
-	// Discovery lists the methods of all clients, but many providers accept only one for each client. The detection of
-	// package oauth2 would repeat the request after any error, and so could present a refresh token twice.
+	// If the provider rejects the client, try the other way to send the client secret. Discovery lists the methods of
+	// all clients, but many providers accept only one for each client. Package oauth2's own detection would repeat the
+	// request after any error, and so could present a refresh token twice.
 	if oauthErrorCode(err) == "invalid_client" {
 		basicAuth = !basicAuth
 		token, err = p.requestToken(ctx, form, basicAuth)
 	}
+
+	// Entra ID may require the scopes in a refresh.
 	if form.Has("refresh_token") && !form.Has("scope") && needsScopes(err) {
 		form = maps.Clone(form)
 		form.Set("scope", p.Scopes)
@@ -156,15 +172,18 @@ func (p Provider) exchange(ctx context.Context, form url.Values, proxy func(*htt
 	if err != nil {
 		return Tokens{}, p.explainTokenError(err)
 	}
-	t := Tokens{Refresh: token.RefreshToken, Access: token.AccessToken, BasicAuth: basicAuth}
-	t.ID, _ = token.Extra("id_token").(string)
-	if t.ID == "" {
-		return t, bus.E(bus.Invalid, "the identity provider returned no ID token").
+
+	tokens := Tokens{Refresh: token.RefreshToken, Access: token.AccessToken, BasicAuth: basicAuth}
+	tokens.ID, _ = token.Extra("id_token").(string)
+	if tokens.ID == "" {
+		return tokens, bus.E(bus.Invalid, "the identity provider returned no ID token").
 			WithHint("an admin finds the cause with: unibusctl sso test")
 	}
-	return t, nil
+	return tokens, nil
 }
 
+// requestToken posts form to the token endpoint once. basicAuth sends the client's credentials in the Authorization
+// header instead of the form.
 func (p Provider) requestToken(ctx context.Context, form url.Values, basicAuth bool) (*oauth2.Token, error) {
 	// Despite its name, this type sends any grant: grant_type in EndpointParams replaces its own.
 	config := clientcredentials.Config{
@@ -187,25 +206,29 @@ func oauthErrorCode(err error) string {
 	return e.ErrorCode
 }
 
-// needsScopes reports whether Entra ID has refused a refresh that names no scopes, as it does if the sign-in had a scope of the
-// client's own API. A refresh at any other provider names no scopes, as RFC 6749 allows, because they may refuse a scope that
-// they have not granted.
+// needsScopes reports whether Entra ID has rejected a refresh because it names no scopes, as it does if the sign-in had
+// a scope of the client's own API. Refreshes normally name no scopes, as RFC 6749 allows, because other providers may
+// reject a scope that they have not granted.
 func needsScopes(err error) bool {
 	e, ok := errors.AsType[*oauth2.RetrieveError](err)
 	return ok && strings.HasPrefix(e.ErrorDescription, "AADSTS90009:")
 }
 
+// explainTokenError converts a failed token request into a *bus.Error with a hint. The code is bus.Unauthenticated if
+// the provider itself rejected the request, and bus.Unavailable otherwise.
 func (p Provider) explainTokenError(err error) error {
 	response := new(oauth2.RetrieveError)
 	if !errors.As(err, &response) {
 		return bus.E(bus.Unavailable, "the identity provider %s does not answer: %w", p.Issuer, unwrapURLError(err)).
 			WithHint("repeat the command")
 	}
+
 	code := oauthErrorCode(err)
 	if code == "" {
 		return bus.E(bus.Unavailable, "the identity provider %s answers with status %d", p.Issuer, response.Response.StatusCode).
 			WithHint("repeat the command")
 	}
+
 	e := bus.E(bus.Unauthenticated, "the identity provider refuses: %.200q", cmp.Or(response.ErrorDescription, code))
 	e.Err = err
 	if code == "invalid_client" {
@@ -220,6 +243,8 @@ type providerTransport struct {
 	status int
 }
 
+// newTransport returns an HTTP transport for requests to the provider. If the provider has its own CA, only that CA is
+// trusted.
 func (p Provider) newTransport(proxy func(*http.Request) (*url.URL, error)) *providerTransport {
 	transport := &http.Transport{
 		Proxy: proxy, DisableKeepAlives: true,
@@ -233,6 +258,7 @@ func (p Provider) newTransport(proxy func(*http.Request) (*url.URL, error)) *pro
 	return &providerTransport{RoundTripper: transport}
 }
 
+// RoundTrip asks for JSON, records the response's status, and cuts its body off at maxProviderResponseSize.
 func (t *providerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set("Accept", "application/json")
@@ -240,6 +266,7 @@ func (t *providerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	t.status = resp.StatusCode
 	resp.Body = struct {
 		io.Reader

@@ -11,13 +11,13 @@ import (
 	"unibus.internal/bus/line"
 )
 
-// This file gets messages to a durable room around a frozen node. Such a node keeps its connections
-// open and never responds. Servers go on sending a third of all messages to its recorder, and a
-// client that is connected to it receives nothing at all.
+// This file gets messages to a durable room past a frozen node. Such a node keeps its connections open and never
+// responds. The servers go on sending a third of all messages to that node to be stored, and a client that is connected
+// to it receives nothing at all.
 //
-// While a confirmation is overdue, the client opens a publish stream to the room's leader, pings
-// its own server and leaves it if that is silent, and repeats the message. The room stores it once,
-// because all copies have the same id.
+// While an ack is overdue, the client opens a publish stream (a direct connection) to the room's leader, pings its own
+// server and leaves it if it is silent, and resends the message. The room stores the message once, because all copies
+// have the same id.
 
 const (
 	// overdueInterval is the time between recovery attempts, such as pinging the server or resending, for a message
@@ -33,13 +33,15 @@ const (
 	silentFlushTimeout = 50 * time.Millisecond
 )
 
-// subjectCopies is how many copies of an unacknowledged message to publish over NATS at each retry step. If one of the
-// three nodes is frozen, each copy goes to it with a chance of one in three, so fewer than one message in 10,000 loses
-// the original and all copies. subjectCopiesOncePlain is for rooms that were made durable after their creation. Its
-// copies start later, because subscribers from before that change receive every copy.
+// natsCopiesPerStep is how many copies of an unacknowledged message to publish over NATS at each retry step. If one of
+// the three nodes is frozen, each copy goes to it with a chance of one in three, so fewer than one message in 10,000
+// loses the original and all copies.
+//
+// natsCopiesPerStepIfMadeDurable is for rooms that were made durable after their creation. Its copies start later,
+// because subscribers from before that change receive every copy.
 var (
-	subjectCopies          = [...]int{0, 2, 2, 3, 3}
-	subjectCopiesOncePlain = [...]int{0, 0, 1, 3, 4}
+	natsCopiesPerStep              = [...]int{0, 2, 2, 3, 3}
+	natsCopiesPerStepIfMadeDurable = [...]int{0, 0, 1, 3, 4}
 )
 
 // elapsed returns the time since Dial. It serves as a timestamp that, unlike a time.Time, fits into an atomic integer.
@@ -50,14 +52,15 @@ type latestTime struct{ at atomic.Int64 }
 
 func (l *latestTime) load() time.Duration { return time.Duration(l.at.Load()) }
 
+// advance sets l to the given time, unless l is already later.
 func (l *latestTime) advance(to time.Duration) {
-	for was := l.at.Load(); was < int64(to) && !l.at.CompareAndSwap(was, int64(to)); {
-		was = l.at.Load()
+	for current := l.at.Load(); current < int64(to) && !l.at.CompareAndSwap(current, int64(to)); {
+		current = l.at.Load()
 	}
 }
 
-// repeater sends extra copies of a message while the acknowledgement of a publish attempt is overdue.
-type repeater struct {
+// resender sends extra copies of a message while the acknowledgement of a publish attempt is overdue.
+type resender struct {
 	room    *Room
 	message *nats.Msg
 	number  uint64 // the message's number in the session
@@ -69,42 +72,54 @@ type repeater struct {
 	cancel     context.CancelFunc // nil before the first copy
 }
 
-// step makes one attempt to recover an unacknowledged message. It pings the server if the message may not have reached
-// it, and sends copies if the message seems lost. It is called every overdueInterval until the publish attempt ends.
-func (r *repeater) step(ctx context.Context) {
+// step makes one attempt to recover a message whose acknowledgement is overdue. It pings the server if the message may
+// not have reached it, and sends copies if the message seems lost. The room stores only one of the copies. step is
+// called every overdueInterval until the publish attempt ends.
+func (r *resender) step(ctx context.Context) {
 	room := r.room
 	c := r.room.conn
 	step := r.steps
 	r.steps++
-	large := len(r.message.Data) > line.MaxPayload // it may simply be slow to send
+	isLarge := len(r.message.Data) > line.MaxPayload // it may simply be slow to send
+
+	// Start opening a publish stream (a direct connection) to the node that leads the room, if there isn't one.
 	leader, _ := room.leader.Load().(string)
 	stream := c.streams.streamToNow(leader)
-	if !c.publishMu.TryRLock() { // a handover is in progress
+	if !c.publishMu.TryRLock() { // the Conn is switching to a new NATS connection
 		return
 	}
 	defer c.publishMu.RUnlock()
+
+	// A pong that was requested after the message was sent shows that the server has it. Without one, and unless the
+	// Conn has moved to another server anyway, check that the server still responds.
 	server := c.liveConn()
-	received := server != r.attempt.server || server.lastPong.load() > r.attempt.sentAt
-	if !received {
-		c.ping(server, !large)
+	serverMayHaveIt := server != r.attempt.server || server.lastPong.load() > r.attempt.sentAt
+	if !serverMayHaveIt {
+		c.ping(server, !isLarge /* failover */)
 	}
-	if step == 0 || step >= len(subjectCopies) || !r.seemsLost() {
+
+	// Send no copies in the first step, or after the last planned one.
+	if step == 0 || step >= len(natsCopiesPerStep) || !r.seemsLost() {
 		return
 	}
+
+	// One copy is enough on the publish stream, which leads to a known node.
 	if stream != nil {
 		if copyAck := stream.send(room.id, r.message); copyAck != nil {
 			r.awaitCopyAck(ctx, copyAck)
 			return
 		}
 	}
-	copies := subjectCopiesOncePlain[step]
+
+	// Over NATS, any copy may go to a frozen node, so send several.
+	copies := natsCopiesPerStepIfMadeDurable[step]
 	if room.alwaysDurable {
-		copies = subjectCopies[step]
+		copies = natsCopiesPerStep[step]
 	}
-	if large {
+	if isLarge {
 		copies = min(copies, 1)
 	}
-	for ; received && copies > 0; copies-- {
+	for ; serverMayHaveIt && copies > 0; copies-- {
 		r.awaitCopyAck(ctx, c.sendForAck(r.message))
 	}
 }
@@ -112,32 +127,35 @@ func (r *repeater) step(ctx context.Context) {
 // seemsLost reports whether the unacknowledged message is worth resending: either a message sent after it has been
 // acknowledged, or it is the oldest one in flight. If all messages are late, the room is merely slow. Only the oldest
 // is then resent, because more copies would slow the room further.
-func (r *repeater) seemsLost() bool {
+func (r *resender) seemsLost() bool {
 	room := r.room
 	if room.lastAckedSend.load() > max(r.attempt.sentAt, r.lastCopyAt) {
 		return true
 	}
+
 	room.mu.Lock()
 	defer room.mu.Unlock()
 	return room.lowestUnacked() == r.number
 }
 
-// awaitCopyAck waits in the background for the acknowledgement of a resent copy, and delivers it as the result of
-// the original attempt. It ignores errors, because a room refuses a copy while it is storing another copy of the same
+// awaitCopyAck waits in the background for the acknowledgement of a resent copy, and delivers it as the result of the
+// original attempt. It ignores errors, because a room rejects a copy while it is storing another copy of the same
 // message.
-func (r *repeater) awaitCopyAck(ctx context.Context, copyAck *pendingAck) {
+func (r *resender) awaitCopyAck(ctx context.Context, copyAck *pendingAck) {
 	if r.cancel == nil {
 		r.waitCtx, r.cancel = context.WithCancel(ctx)
 	}
+
 	c := r.room.conn
 	result := r.attempt.result
-	waiting := r.waitCtx
-	sent := c.elapsed()
-	r.lastCopyAt = sent
-	confirmed := &r.room.lastAckedSend
+	waitCtx := r.waitCtx
+	sentAt := c.elapsed()
+	r.lastCopyAt = sentAt
+	lastAckedSend := &r.room.lastAckedSend
+
 	go func() {
-		if ack, err := copyAck.await(waiting, c, nil); err == nil && ack.Seq > 0 {
-			confirmed.advance(sent)
+		if ack, err := copyAck.await(waitCtx, c, nil /* no resends */); err == nil && ack.Seq > 0 {
+			lastAckedSend.advance(sentAt)
 			select {
 			case result <- ackResult{ack: ack}:
 			default: // another ack was faster
@@ -147,31 +165,34 @@ func (r *repeater) awaitCopyAck(ctx context.Context, copyAck *pendingAck) {
 }
 
 // stop stops waiting for the acknowledgements of resent copies. It reports whether any copies were sent.
-func (r *repeater) stop() bool {
+func (r *resender) stop() bool {
 	if r.cancel != nil {
 		r.cancel()
 	}
 	return r.cancel != nil
 }
 
-// ping checks in the background whether server responds. If it does not and failover is true, the Conn moves
-// to another server.
+// ping checks in the background whether server responds, unless a ping is already in progress. If the server doesn't
+// respond and failover is true, the Conn moves to another server, at most once per minFailoverInterval.
 func (c *Conn) ping(server *serverConn, failover bool) {
 	if !server.pinging.CompareAndSwap(false, true) {
 		return
 	}
-	go func() { // not one that Close waits for: nats.go can block for longer than the timeout
+
+	// Close must not wait for this goroutine, because nats.go can block for longer than the timeout.
+	go func() {
 		defer server.pinging.Store(false)
-		sent := c.elapsed()
+		sentAt := c.elapsed()
 		err := server.nc.FlushTimeout(pingTimeout)
-		last := c.lastFailover.load()
-		hasMovedRecently := last != 0 && sent-last <= minFailoverInterval
+
+		lastFailover := c.lastFailover.load()
+		hasMovedRecently := lastFailover != 0 && sentAt-lastFailover <= minFailoverInterval
 		switch {
 		case err == nil:
-			server.lastPong.advance(sent)
+			server.lastPong.advance(sentAt)
 			server.unresponsive.Store(false)
 		case failover && errors.Is(err, nats.ErrTimeout) && c.transport.hasOtherServers() && !hasMovedRecently:
-			c.lastFailover.advance(sent)
+			c.lastFailover.advance(sentAt)
 			server.unresponsive.Store(true)
 			c.log.Warn("the server does not respond; connecting to another one")
 			c.requestHandover(server)

@@ -62,6 +62,7 @@ func ProfileDir(getenv func(string) string, name string) (string, error) {
 	if strings.ContainsRune(name, '/') {
 		return filepath.Abs(name)
 	}
+
 	dir := ProfilesDir(getenv)
 	switch {
 	case !profileNamePattern.MatchString(name):
@@ -83,6 +84,7 @@ func OpenProfile(getenv func(string) string, name string) (Profile, error) {
 	if name == "" {
 		return Profile{}, nil
 	}
+
 	dir, err := ProfileDir(getenv, name)
 	if err != nil {
 		return Profile{}, err
@@ -97,10 +99,12 @@ func SelectedProfile(getenv func(string) string) string {
 	if dir == "" {
 		return ""
 	}
+
 	data, err := bus.ReadText(filepath.Join(dir, selectedProfileFile))
 	if err != nil {
 		return ""
 	}
+
 	name := strings.TrimSpace(string(data))
 	if _, err := os.Stat(filepath.Join(dir, name, profileFile)); errors.Is(err, fs.ErrNotExist) {
 		return ""
@@ -108,6 +112,8 @@ func SelectedProfile(getenv func(string) string) string {
 	return name
 }
 
+// readProfile reads the profile in dir, and makes the file paths in it absolute. It returns a bus.NotFound error if
+// there is no profile, and a bus.Invalid error if it cannot be read.
 func readProfile(dir string) (Profile, error) {
 	p := Profile{Name: filepath.Base(dir), Dir: dir}
 	data, err := bus.ReadText(filepath.Join(dir, profileFile))
@@ -124,8 +130,9 @@ func readProfile(dir string) (Profile, error) {
 		return Profile{}, bus.E(bus.Invalid, "profile %s cannot be read: %w", p.Name, err).
 			WithHint("unibusctl profile use NAME, or --profile NAME")
 	}
+
 	for _, file := range p.files() {
-		isSystemCA := file == &p.CA && p.CA == bus.SystemCA
+		isSystemCA := file == &p.CA && p.CA == bus.SystemCA // a keyword, and not a path
 		if *file != "" && !filepath.IsAbs(*file) && !isSystemCA {
 			*file = filepath.Join(dir, *file)
 		}
@@ -133,26 +140,29 @@ func readProfile(dir string) (Profile, error) {
 	return p, nil
 }
 
-// checkMisspelledKeys rejects a profile in which one of the four required JSON keys is misspelled:
-// without that key, a program could connect to another cluster. Other unknown keys are allowed,
-// because later releases may add them.
+// checkMisspelledKeys rejects a profile in which one of the four required JSON keys is misspelled. Without that key, an
+// application could connect to another cluster. Other unknown keys are allowed, because later releases may add them.
 func checkMisspelledKeys(data []byte) error {
 	var keys map[string]json.RawMessage
 	if err := json.Unmarshal(data, &keys); err != nil {
 		return err
 	}
-	plain := func(key string) string {
+
+	normalize := func(key string) string {
 		return strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(key))
 	}
-	given := map[string]bool{}
+	present := map[string]bool{}
 	for key := range keys {
-		given[strings.ToLower(key)] = true // package json ignores the case
+		present[strings.ToLower(key)] = true // package json ignores the case
 	}
-	for _, right := range []string{"api_urls", "nats_urls", "identity", "ca"} {
+
+	// A key counts as misspelled if it is unknown and resembles a required key that is missing.
+	for _, required := range []string{"api_urls", "nats_urls", "identity", "ca"} {
 		for key := range keys {
-			isSimilar := strings.Contains(plain(key), plain(right)) || strings.Contains(plain(right), plain(key))
-			if !given[right] && !profileKeys[strings.ToLower(key)] && isSimilar {
-				return fmt.Errorf("it has %q in place of %q", key, right)
+			isSimilar := strings.Contains(normalize(key), normalize(required)) ||
+				strings.Contains(normalize(required), normalize(key))
+			if !present[required] && !profileKeys[strings.ToLower(key)] && isSimilar {
+				return fmt.Errorf("it has %q in place of %q", key, required)
 			}
 		}
 	}
@@ -165,6 +175,7 @@ var profileKeys = map[string]bool{
 	"ops_seed": true, "invite": true, "nodes": true, "fixed_addresses": true,
 }
 
+// files returns pointers to the fields of p that contain file paths.
 func (p *Profile) files() []*string { return []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} }
 
 // SignIn returns the path of the file that stores the profile's single sign-on refresh token. The file need not exist.
@@ -182,10 +193,12 @@ func Profiles(getenv func(string) string) ([]Profile, error) {
 	if dir == "" {
 		return nil, nil
 	}
+
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, bus.E(bus.Invalid, "the profiles cannot be read: %w", err)
 	}
+
 	var all []Profile
 	for _, e := range entries {
 		if p, err := readProfile(filepath.Join(dir, e.Name())); err == nil {
@@ -198,16 +211,17 @@ func Profiles(getenv func(string) string) ([]Profile, error) {
 // Save writes the profile into p.Dir, and creates that directory if needed. Paths of
 // files inside it become relative, so that the directory can be moved.
 func (p Profile) Save() error {
-	kept := p
-	for _, file := range kept.files() {
+	stored := p
+	for _, file := range stored.files() {
 		if rel, err := filepath.Rel(p.Dir, *file); err == nil && filepath.IsLocal(rel) {
 			*file = rel
 			if rel == bus.SystemCA {
-				*file = "./" + rel
+				*file = "./" + rel // otherwise the file's name would be read as the keyword for the system's CAs
 			}
 		}
 	}
-	data, err := json.MarshalIndent(kept, "", "  ")
+
+	data, err := json.MarshalIndent(stored, "", "  ")
 	if err == nil {
 		err = os.MkdirAll(p.Dir, 0o700)
 	}
@@ -229,11 +243,12 @@ func SelectProfile(getenv func(string) string, name string) error {
 			WithHint("export UNIBUS_PROFILE=%s", dir)
 	}
 	if err == nil {
-		_, err = readProfile(dir)
+		_, err = readProfile(dir) // check that the profile exists and is valid
 	}
 	if err != nil {
 		return err
 	}
+
 	if err := replaceFile(filepath.Join(filepath.Dir(dir), selectedProfileFile), []byte(name)); err != nil {
 		return bus.E(bus.Invalid, "profile %s cannot be selected: %w", name, err)
 	}

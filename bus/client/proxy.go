@@ -26,7 +26,7 @@ const (
 // DialTLS opens a TLS connection to host:port as a Client does. It connects directly. If that fails or takes long, it
 // also tries the proxy that HTTPS_PROXY specifies, unless NO_PROXY excludes the host. It gives up after 4 s.
 func DialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
-	return newRoutes(nil, "").dialTLS(ctx, address, config)
+	return newRoutes(nil /* default proxy */, "" /* not saved */).dialTLS(ctx, address, config)
 }
 
 // proxyFor returns the proxy for host:port, or nil.
@@ -34,24 +34,28 @@ func (r *routes) proxyFor(address string) (*url.URL, error) {
 	return r.proxy(&http.Request{URL: &url.URL{Scheme: "https", Host: address}})
 }
 
-// dialTLS opens a TLS connection to address, directly or through the proxy, and remembers which way worked. A way is
-// considered working only after the TLS handshake succeeds, because some firewalls accept every TCP connection.
+// dialTLS opens a TLS connection to address. If a proxy is configured, it races a direct connection against one through
+// the proxy, and gives a head start to the route that worked last time. A route counts as working only after the TLS
+// handshake succeeds, because some firewalls accept every TCP connection.
 func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config) (*tls.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.stepTimeout(dialTimeout+tlsTimeout))
 	defer cancel()
-	direct := func(ctx context.Context) (*tls.Conn, error) {
+
+	dialDirect := func(ctx context.Context) (*tls.Conn, error) {
 		conn, err := (&net.Dialer{Timeout: r.stepTimeout(dialTimeout)}).DialContext(ctx, "tcp", address)
 		if err != nil {
 			return nil, err
 		}
 		return startTLS(ctx, conn, address, config)
 	}
-	proxy, badSetting := r.proxyFor(address)
-	if proxy == nil && badSetting == nil {
-		return direct(ctx)
+
+	proxy, proxyErr := r.proxyFor(address)
+	if proxy == nil && proxyErr == nil {
+		return dialDirect(ctx)
 	}
-	proxied := func(ctx context.Context) (*tls.Conn, error) {
-		if badSetting != nil { // its text may contain a password
+
+	dialProxied := func(ctx context.Context) (*tls.Conn, error) {
+		if proxyErr != nil { // don't include proxyErr, whose text may contain a password
 			return nil, errors.New("HTTPS_PROXY is not a valid address")
 		}
 		conn, err := dialTunnel(ctx, proxy, address)
@@ -60,15 +64,17 @@ func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config
 		}
 		return startTLS(ctx, conn, address, config)
 	}
-	ways := []func(context.Context) (*tls.Conn, error){direct, proxied}
+
+	dials := []func(context.Context) (*tls.Conn, error){dialDirect, dialProxied}
 	proxyIndex := 1
 	if r.useProxy.Load() {
-		ways[0], ways[1] = proxied, direct
+		dials[0], dials[1] = dialProxied, dialDirect
 		proxyIndex = 0
 	}
-	conn, winner, errs := dialFirst(ctx, headStart, ways)
+
+	conn, winner, errs := dialFirst(ctx, headStart, dials)
 	if errs != nil {
-		return nil, fmt.Errorf("%w; %w", errs[1-proxyIndex], errs[proxyIndex])
+		return nil, fmt.Errorf("%w; %w", errs[1-proxyIndex], errs[proxyIndex]) // the direct error comes first
 	}
 	r.remember(&r.useProxy, winner == proxyIndex)
 	return conn, nil
@@ -76,32 +82,36 @@ func (r *routes) dialTLS(ctx context.Context, address string, config *tls.Config
 
 // startTLS performs a client TLS handshake on conn. It closes conn if the handshake fails.
 func startTLS(ctx context.Context, conn net.Conn, address string, config *tls.Config) (*tls.Conn, error) {
-	config, _ = loadTLSConfig(config, "") // a copy
+	config, _ = loadTLSConfig(config, "") // makes a copy, which can be modified
 	host, _, _ := net.SplitHostPort(address)
 	config.ServerName = cmp.Or(config.ServerName, host)
-	secured := tls.Client(conn, config)
-	if err := secured.HandshakeContext(ctx); err != nil {
+
+	tlsConn := tls.Client(conn, config)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		_ = conn.Close()
 		return nil, err
 	}
-	return secured, nil
+	return tlsConn, nil
 }
 
-// dialTunnel asks an HTTP proxy for a connection to host:port.
+// dialTunnel asks an HTTP or HTTPS proxy for a connection to address, which is a host:port.
 func dialTunnel(ctx context.Context, proxy *url.URL, address string) (conn net.Conn, err error) {
 	defaultPort := map[string]string{"http": "80", "https": "443"}[proxy.Scheme]
 	if defaultPort == "" {
 		return nil, fmt.Errorf("only http:// and https:// proxies are supported, not %.20s://", proxy.Scheme)
 	}
+
 	proxyAddress := net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), defaultPort))
 	if conn, err = (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", proxyAddress); err != nil {
 		return nil, err
 	}
 	if proxy.Scheme == "https" {
-		if conn, err = startTLS(ctx, conn, proxyAddress, nil); err != nil {
+		if conn, err = startTLS(ctx, conn, proxyAddress, nil /* default TLS settings */); err != nil {
 			return nil, err
 		}
 	}
+
+	// Abort the exchange with the proxy if ctx is canceled.
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	if err := requestTunnel(conn, proxy.User, address); err != nil {
 		_ = conn.Close()
@@ -110,6 +120,8 @@ func dialTunnel(ctx context.Context, proxy *url.URL, address string) (conn net.C
 	return conn, nil
 }
 
+// requestTunnel sends a CONNECT request for address to the proxy on conn, and checks the response. user holds the
+// proxy's credentials, and may be nil.
 func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: http.Header{}}
 	if user != nil {
@@ -119,7 +131,7 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 	if err := req.Write(conn); err != nil {
 		return err
 	}
-	// The buffer can hold nothing of the tunnel, because a TLS server does not speak first.
+	// The buffered reader can't swallow any data of the tunnel, because a TLS server doesn't speak first.
 	resp, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxProxyResponseSize)), req) //nolint:bodyclose // it is the tunnel
 	switch {
 	case err != nil:
@@ -134,7 +146,7 @@ func requestTunnel(conn net.Conn, user *url.Userinfo, address string) error {
 
 // dialFirst races the dials and returns the first connection that succeeds, with its index. It starts them in order,
 // each after delay or as soon as an earlier one fails. It closes any other connections. If all dials fail, it returns
-// their errors, in order.
+// their errors, in order. Otherwise errs is nil.
 func dialFirst[C io.Closer](
 	ctx context.Context, delay time.Duration, dials []func(context.Context) (C, error),
 ) (conn C, index int, errs []error) {
@@ -143,30 +155,33 @@ func dialFirst[C io.Closer](
 		conn  C
 		err   error
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan result)
-	decided := make(chan struct{})
-	defer close(decided)
+	raceOver := make(chan struct{})
+	defer close(raceOver)
+
 	errs = make([]error, len(dials))
 	for started, failed := 0, 0; failed < len(dials); {
-		var next <-chan time.Time
+		var startNext <-chan time.Time
 		if started < len(dials) {
 			go func(i int) {
 				conn, err := dials[i](ctx)
 				select {
 				case results <- result{i, conn, err}:
-				case <-decided:
+				case <-raceOver: // another dial has won
 					if err == nil {
 						_ = conn.Close()
 					}
 				}
 			}(started)
 			started++
-			next = time.After(delay)
+			startNext = time.After(delay)
 		}
+
 		select {
-		case <-next:
+		case <-startNext:
 		case r := <-results:
 			if r.err == nil {
 				return r.conn, r.index, nil

@@ -57,7 +57,7 @@ type publishRetry struct {
 
 // awaitAck waits for the acknowledgement of attempt, and sends copies while it is overdue.
 func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (bus.Recorded, error) {
-	repeats := repeater{room: p.room, message: p.message, number: p.future.number, attempt: attempt}
+	repeats := resender{room: p.room, message: p.message, number: p.future.number, attempt: attempt}
 	ack, err := attempt.await(ctx, p.room.conn, &repeats)
 	hasCopies := repeats.stop()
 	isUnanswered := err != nil && !errors.Is(err, errDenied)

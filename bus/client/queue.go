@@ -142,7 +142,7 @@ func (r *Room) checkHasQueues(ctx context.Context) error {
 		return bus.E(bus.Invalid, "room %s stores no messages, so it has no queues", r.id).
 			WithRoomReason(bus.ReasonNotDurable, r.id).WithHint("unibusctl room set %s --durable", r.id)
 	}
-	refused, err := r.conn.isSubscriptionRefused(ctx, serviceProbeSubject)
+	refused, err := r.conn.isSubscriptionDenied(ctx, serviceProbeSubject)
 	if err == nil && refused {
 		return bus.E(bus.Conflict, "this cluster has no queues yet: they begin at level 8, when an admin has upgraded all nodes").
 			WithHint(hintFinishUpgrade)
