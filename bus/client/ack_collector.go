@@ -38,12 +38,12 @@ func (r *Room) collectAcks() {
 		for i, attempt := range attempts {
 			attempts[i] = firstAttempt{} // frees the payload
 			if ack, stored := attempt.ack.awaitStored(attempt.ctx, r.conn); stored {
-				r.noteStored(attempt.future, attempt.ack, ack)
+				r.recordStored(attempt.future, attempt.ack, ack)
 				r.finishSent(attempt.future, ack.Seq, nil)
 			} else {
 				// The message was rejected or is overdue. Retry it in the background, so that it doesn't hold up the
 				// others.
-				r.conn.startOrRun(func() { r.confirm(attempt) })
+				r.conn.startOrRun(func() { r.awaitAndComplete(attempt) })
 			}
 		}
 	}

@@ -59,7 +59,7 @@ type PublishFuture struct {
 	conditional bool   // see OutgoingMessage.IfLast
 	hasCallerID bool   // the caller has chosen the ID
 	duplicate   bool   // the room had already stored the message
-	number      uint64 // its number in the session, in a durable room
+	number      uint64 // the message's number in the sender's order (see orderHeader); only in a durable room
 	exclusive   bool   // no other message may be in flight; see acquireWindow
 	done        chan struct{}
 	seq         uint64
@@ -70,15 +70,17 @@ type PublishFuture struct {
 // Wait blocks until the publish has finished, and returns the same results as Room.Publish. If ctx is done first, Wait
 // returns a bus.Unavailable error, and the message may still be sent.
 func (f *PublishFuture) Wait(ctx context.Context) (seq uint64, err error) {
-	select { // much cheaper than a select that can block
+	// Check without blocking first, which is much cheaper if the result is already known.
+	select {
 	case <-f.done:
 		return f.seq, f.err
 	default:
 	}
+
 	select {
 	case <-f.done:
 	case <-ctx.Done():
-		select {
+		select { // prefer the result if both are ready
 		case <-f.done:
 		default:
 			return 0, f.errUnconfirmed(ctx.Err())
@@ -102,6 +104,8 @@ func (f *PublishFuture) WasAlreadyStored() bool {
 	}
 }
 
+// complete records the result and wakes the callers of Wait. In a state room, it also lets the next message with the
+// same topic be sent.
 func (f *PublishFuture) complete(seq uint64, err error) {
 	f.seq = seq
 	f.err = err
@@ -111,27 +115,28 @@ func (f *PublishFuture) complete(seq uint64, err error) {
 	close(f.done)
 }
 
-// errUnconfirmed returns the error for a message that was neither acknowledged nor rejected before ctx
-// or the connection ended. end is the error of ctx.
-func (f *PublishFuture) errUnconfirmed(end error) error {
+// errUnconfirmed returns the error for a message that was neither acknowledged nor rejected before the context was
+// canceled or the connection closed. ctxErr is the context's error, and may be nil.
+func (f *PublishFuture) errUnconfirmed(ctxErr error) error {
 	if !f.room.durable {
-		return errNotReceived(f.room.id, f.withLastError(end))
+		return errNotReceived(f.room.id, f.withLastError(ctxErr))
 	}
-	why := errAckTimeout
+
+	cause := errAckTimeout
 	if last := f.lastErr.Load(); last != nil {
-		why = *last
+		cause = *last
 	}
-	e := bus.E(bus.Unavailable, "the message may or may not be stored: %w", why).WithHint("unibusctl room history %s", f.room.id)
-	e.Err = errors.Join(end, why)
+	e := bus.E(bus.Unavailable, "the message may or may not be stored: %w", cause).WithHint("unibusctl room history %s", f.room.id)
+	e.Err = errors.Join(ctxErr, cause)
 	return e
 }
 
-// withLastError returns the context error end, combined with the error of the last failed attempt if there was one.
-func (f *PublishFuture) withLastError(end error) error {
+// withLastError returns ctxErr, combined with the error of the last failed attempt if there was one.
+func (f *PublishFuture) withLastError(ctxErr error) error {
 	if last := f.lastErr.Load(); last != nil {
-		return fmt.Errorf("%w: %w", *last, end)
+		return fmt.Errorf("%w: %w", *last, ctxErr)
 	}
-	return end
+	return ctxErr
 }
 
 // PublishAsync starts to send a message, and keeps trying until ctx is done. Call Wait to know the result. If the
@@ -148,9 +153,11 @@ func (f *PublishFuture) withLastError(end error) error {
 // In an encrypted room, messages that are sent in quick succession share a signature,
 // which makes them much faster.
 func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFuture {
-	if durable := r.durableSender.Load(); durable != nil {
+	if durable := r.durableSender.Load(); durable != nil { // the room was made durable after it was opened
 		return durable.PublishAsync(ctx, o)
 	}
+
+	// Validate the message.
 	future := &PublishFuture{
 		room: r, topic: o.Topic, conditional: o.IfLast != nil, hasCallerID: o.ID != "",
 		done: make(chan struct{}),
@@ -166,6 +173,8 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 		future.complete(0, err)
 		return future
 	}
+
+	// Wait until the message may be in flight.
 	if r.isState {
 		err = r.lockTopic(ctx, future)
 	}
@@ -176,31 +185,39 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 		future.complete(0, bus.E(bus.Unavailable, "not sent: %w", err))
 		return future
 	}
+
 	if !r.encrypted {
 		r.startSend(ctx, m, future)
 		return future
 	}
-	if !r.durable { // wait for a connection here, because the messages behind this one have other contexts
+
+	// Wait for a connection here, using this message's context, and not later in the shared queue. The messages behind
+	// this one have other contexts.
+	if !r.durable {
 		if err := r.conn.retryWhileDisconnected(ctx, func() error { return r.conn.checkConnected(ctx) }); err != nil {
 			r.finishUnsent(future, err)
 			return future
 		}
 	}
+
+	// Queue the message for encryption, and start the goroutine that encrypts and sends, unless it is running.
 	r.mu.Lock()
-	r.unsealed = append(r.unsealed, unsealedMessage{ctx, seal.Plaintext{Topic: topic, Payload: bytes.Clone(m.Data)}, m, future})
-	busy := r.sealing
+	r.unsealed = append(r.unsealed, unencryptedMessage{ctx, seal.Plaintext{Topic: topic, Payload: bytes.Clone(m.Data)}, m, future})
+	wasEncrypting := r.sealing
 	r.sealing = true
 	r.mu.Unlock()
-	if !busy {
-		r.conn.startOrRun(r.sealPending)
+	if !wasEncrypting {
+		r.conn.startOrRun(r.encryptQueued)
 	}
 	return future
 }
 
-// acquireWindow waits for a slot in the send window, which limits the messages in flight. A message that is conditional
-// or may be a duplicate takes all slots, so that it is sent alone. The room may decline to store such a message, which
-// leaves a gap in this sender's numbering. A later message already in flight would mark that number as missing, and
-// subscribers would delay the later message for reorderTimeout.
+// acquireWindow waits for a slot in the send window, which limits the messages in flight. It returns an error if ctx is
+// canceled first.
+//
+// A message that is conditional or may be a duplicate takes all slots, so that it is sent alone. The room may decline
+// to store such a message, which leaves a gap in this sender's numbering. A later message already in flight would mark
+// that number as missing, and subscribers would delay the later message for reorderTimeout.
 func (r *Room) acquireWindow(ctx context.Context, future *PublishFuture) error {
 	mayBeDuplicate := future.hasCallerID && r.durable && !r.expectsFreshIDs.Load()
 	future.exclusive = future.conditional || mayBeDuplicate
@@ -212,9 +229,10 @@ func (r *Room) acquireWindow(ctx context.Context, future *PublishFuture) error {
 			return ctx.Err()
 		}
 	}
-	for n := range future.windowSlots() {
+
+	for acquired := range future.windowSlots() {
 		if ctx.Err() == nil {
-			select { // much cheaper than a select that can block
+			select { // try without blocking first, which is much cheaper
 			case r.window <- struct{}{}:
 				continue
 			default:
@@ -223,7 +241,7 @@ func (r *Room) acquireWindow(ctx context.Context, future *PublishFuture) error {
 		select {
 		case r.window <- struct{}{}:
 		case <-ctx.Done():
-			r.releaseWindow(n)
+			r.releaseWindow(acquired)
 			return ctx.Err()
 		}
 	}
@@ -245,59 +263,64 @@ func (r *Room) releaseWindow(slots int) {
 	}
 }
 
-// unsealedMessage is a message passed to PublishAsync that is waiting to be encrypted.
-type unsealedMessage struct {
-	ctx     context.Context
-	plain   seal.Plaintext
-	message *nats.Msg
-	future  *PublishFuture
+// unencryptedMessage is a message passed to PublishAsync that is waiting to be encrypted.
+type unencryptedMessage struct {
+	ctx       context.Context
+	plaintext seal.Plaintext
+	message   *nats.Msg
+	future    *PublishFuture
 }
 
 // maxSharedSignatureSize is the size above which a message gets its own signature. Smaller messages
 // benefit from a shared one, but a message near the servers' size limit must not grow.
 const maxSharedSignatureSize = 8 << 10
 
-// maxSealBackoffRounds limits the delay between attempts to get a room's key to 1.6 s, because publishers are waiting.
-const maxSealBackoffRounds = 4
+// maxEncryptBackoffRounds limits the delay between attempts to get a room's key to 1.6 s, because publishers are waiting.
+const maxEncryptBackoffRounds = 4
 
-// countToSeal returns how many messages from the front of waiting to encrypt next, under one shared signature. A
+// encryptionBatchSize returns how many messages from the front of waiting to encrypt next, under one shared signature. A
 // message larger than maxSharedSignatureSize is encrypted alone.
-func countToSeal(waiting []unsealedMessage) int {
+func encryptionBatchSize(waiting []unencryptedMessage) int {
 	n := min(len(waiting), seal.MaxBatchSize)
-	isLarge := func(u unsealedMessage) bool { return len(u.plain.Payload) > maxSharedSignatureSize }
-	if large := slices.IndexFunc(waiting[:n], isLarge); large >= 0 {
-		return max(large, 1)
+	isLarge := func(u unencryptedMessage) bool { return len(u.plaintext.Payload) > maxSharedSignatureSize }
+	if firstLarge := slices.IndexFunc(waiting[:n], isLarge); firstLarge >= 0 {
+		return max(firstLarge, 1)
 	}
 	return n
 }
 
-// sealPending encrypts and sends all queued messages, in order. Only one call may run at a time. After Conn.Close, it
-// waits at most handoverTimeout for the room's keys.
-func (r *Room) sealPending() {
-	closing, end := context.WithCancel(context.WithoutCancel(r.conn.openCtx))
-	defer end()
-	defer context.AfterFunc(r.conn.openCtx, func() { time.AfterFunc(handoverTimeout, end) })()
+// encryptQueued encrypts and sends all queued messages, in order, and returns when the queue is empty. Only one call
+// may run at a time.
+func (r *Room) encryptQueued() {
+	// closeCtx is canceled handoverTimeout after Conn.Close, which limits how long Close waits for the room's keys.
+	closeCtx, cancel := context.WithCancel(context.WithoutCancel(r.conn.openCtx))
+	defer cancel()
+	defer context.AfterFunc(r.conn.openCtx, func() { time.AfterFunc(handoverTimeout, cancel) })()
+
 	for {
+		// Take the next batch from the queue.
 		r.mu.Lock()
-		n := countToSeal(r.unsealed)
-		next := slices.Clone(r.unsealed[:n])
-		clear(r.unsealed[:n])
-		r.unsealed = r.unsealed[n:]
+		batchSize := encryptionBatchSize(r.unsealed)
+		batch := slices.Clone(r.unsealed[:batchSize])
+		clear(r.unsealed[:batchSize]) // don't keep the messages in memory
+		r.unsealed = r.unsealed[batchSize:]
 		if len(r.unsealed) == 0 {
 			r.unsealed = nil
 		}
-		r.sealing = n > 0
+		r.sealing = batchSize > 0
 		r.mu.Unlock()
-		if n == 0 {
+		if batchSize == 0 {
 			return
 		}
-		for tries := 0; len(next) > 0; tries++ {
-			next = r.sealAndSend(closing, next)
-			if len(next) > 0 {
+
+		// Retry while the room's key is unavailable.
+		for tries := 0; len(batch) > 0; tries++ {
+			batch = r.encryptAndSend(closeCtx, batch)
+			if len(batch) > 0 {
 				select {
-				case <-next[0].ctx.Done():
-				case <-closing.Done():
-				case <-time.After(backoffAfter(min(tries, maxSealBackoffRounds))):
+				case <-batch[0].ctx.Done():
+				case <-closeCtx.Done():
+				case <-time.After(backoffAfter(min(tries, maxEncryptBackoffRounds))):
 				}
 			}
 		}
@@ -311,11 +334,11 @@ func (r *Room) finishUnsent(future *PublishFuture, err error) {
 	future.complete(0, err)
 }
 
-// sealAndSend encrypts and sends messages, and fails those whose context has ended. It returns the messages that the
-// caller must retry. If the room's key is not available yet, that is all of them. If the first message's context ends
-// during encryption, it is all but the first.
-func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) (rest []unsealedMessage) {
-	messages = slices.DeleteFunc(messages, func(u unsealedMessage) bool {
+// encryptAndSend encrypts a batch of messages and starts to send them. It returns the messages that the caller must
+// retry. closeCtx is canceled shortly after the Conn is closed.
+func (r *Room) encryptAndSend(closeCtx context.Context, messages []unencryptedMessage) (toRetry []unencryptedMessage) {
+	// Fail the messages whose context has been canceled.
+	messages = slices.DeleteFunc(messages, func(u unencryptedMessage) bool {
 		err := u.ctx.Err()
 		if err != nil {
 			r.finishUnsent(u.future, bus.E(bus.Unavailable, "not sent: %w", u.future.withLastError(err)))
@@ -325,117 +348,133 @@ func (r *Room) sealAndSend(closing context.Context, messages []unsealedMessage) 
 	if len(messages) == 0 {
 		return nil
 	}
-	plain := make([]seal.Plaintext, len(messages))
+
+	// Encrypt the batch, using the first message's context.
+	plaintexts := make([]seal.Plaintext, len(messages))
 	for i, u := range messages {
-		plain[i] = u.plain
+		plaintexts[i] = u.plaintext
 	}
-	first := messages[0].ctx
-	ctx, cancel := context.WithCancel(first)
+	firstCtx := messages[0].ctx
+	ctx, cancel := context.WithCancel(firstCtx)
 	defer cancel()
-	defer context.AfterFunc(closing, cancel)()
-	raw, err := r.keys.encrypt(ctx, plain...)
+	defer context.AfterFunc(closeCtx, cancel)()
+	ciphertexts, err := r.keys.encrypt(ctx, plaintexts...)
+
 	switch {
-	case err != nil && first.Err() != nil:
-		rest = messages[1:]
+	case err != nil && firstCtx.Err() != nil: // only the first message has run out of time, so fail it and retry the others
+		toRetry = messages[1:]
 		messages = messages[:1]
-	case bus.CodeOf(err) == bus.Unavailable && closing.Err() == nil:
-		why := err // the address of err would cost an allocation for each call
+	case bus.CodeOf(err) == bus.Unavailable && closeCtx.Err() == nil: // the room's key isn't available yet, so retry all
+		keyErr := err // taking the address of err itself would cost an allocation in each call
 		for _, u := range messages {
-			u.future.lastErr.Store(&why)
+			u.future.lastErr.Store(&keyErr)
 		}
 		return messages
 	}
+
 	for i, u := range messages {
 		if err != nil {
 			r.finishUnsent(u.future, err)
 			continue
 		}
-		if end := u.ctx.Err(); end != nil && !r.durable { // the messages before it may have waited for a connection
-			r.finishUnsent(u.future, bus.E(bus.Unavailable, "not sent: %w", end))
+		if ctxErr := u.ctx.Err(); ctxErr != nil && !r.durable { // the messages before this one may have waited for a connection
+			r.finishUnsent(u.future, bus.E(bus.Unavailable, "not sent: %w", ctxErr))
 			continue
 		}
 		u.future.lastErr.Store(nil)
-		u.message.Data = raw[i]
+		u.message.Data = ciphertexts[i]
 		r.startSend(u.ctx, u.message, u.future)
 	}
-	return rest
+	return toRetry
 }
 
-// startSend makes the first attempt to send m. future must already hold its slot in the send window. Retries run in the
-// background.
+// startSend makes the first attempt to send m, and completes future in the background, retrying if necessary. future
+// must already hold its slot in the send window.
 func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture) {
 	if !r.durable {
 		r.sendPlain(ctx, m, future)
 		return
 	}
-	handover := ctx
-	if r.encrypted { // readers would miss the message, because its number is used up
-		handover = context.WithoutCancel(ctx)
+
+	// Wait while the Conn switches NATS connections. Don't give up on an encrypted message: it has used up a number in
+	// the sender's encrypted sequence, so readers would report it as missing.
+	lockCtx := ctx
+	if r.encrypted {
+		lockCtx = context.WithoutCancel(ctx)
 	}
-	if err := r.conn.lockForPublish(handover); err != nil {
+	if err := r.conn.lockForPublish(lockCtx); err != nil {
 		r.finishUnsent(future, bus.E(bus.Unavailable, "not sent: %w", err))
 		return
 	}
-	// The lock covers the number and the first attempt, so that messages are sent in
-	// the order of their numbers.
+	// Number the message, so that subscribers can restore the sender's order. The lock covers the first attempt too, so
+	// that messages are sent in the order of their numbers.
 	r.mu.Lock()
 	r.sent++
-	n := r.sent
-	future.number = n
-	r.unacked[n] = struct{}{}
-	m.Header.Set(bus.OrderHeader, orderHeader{r.session, n, r.lowestUnacked()}.encode())
-	first := r.sendFirstAttempt(m)
+	number := r.sent
+	future.number = number
+	r.unacked[number] = struct{}{}
+	m.Header.Set(bus.OrderHeader, orderHeader{r.session, number, r.lowestUnacked()}.encode())
+	ack := r.sendFirstAttempt(m)
 	r.conn.publishMu.RUnlock()
-	if errors.Is(first.err, nats.ErrMaxPayload) { // it was not sent, so the next message gets its number
-		delete(r.unacked, n)
+
+	if errors.Is(ack.err, nats.ErrMaxPayload) { // the message is too large and was not sent, so the next one gets its number
+		delete(r.unacked, number)
 		r.sent--
 		r.mu.Unlock()
-		_, err := r.retryUntilStored(ctx, m, first, future) // returns at once
+		_, err := r.retryUntilStored(ctx, m, ack, future) // returns the error at once
 		r.finishUnsent(future, err)
 		return
 	}
-	sent := firstAttempt{ctx, m, first, future}
-	if first.stream != nil {
-		r.streamed = append(r.streamed, sent)
-		busy := r.collecting
+
+	// Wait for the ack. Messages on a publish stream (a direct connection to a node) share one goroutine for that. A
+	// message sent over NATS gets its own.
+	attempt := firstAttempt{ctx, m, ack, future}
+	if ack.stream != nil {
+		r.streamed = append(r.streamed, attempt)
+		wasCollecting := r.collecting
 		r.collecting = true
 		r.mu.Unlock()
-		if !busy {
+		if !wasCollecting {
 			r.conn.startOrRun(r.collectAcks)
 		}
 		return
 	}
 	r.mu.Unlock()
-	if !r.conn.startWorker(func() { r.confirm(sent) }) {
-		first.release()
+	if !r.conn.startWorker(func() { r.awaitAndComplete(attempt) }) {
+		ack.release()
 		r.finishSent(future, 0, bus.E(bus.Unavailable, "the connection is closed"))
 	}
 }
 
-// confirm waits until a message is stored or given up, and completes it.
-func (r *Room) confirm(sent firstAttempt) {
-	seq, err := r.retryUntilStored(sent.ctx, sent.message, sent.ack, sent.future)
-	r.finishSent(sent.future, seq, err)
+// awaitAndComplete waits until a message is stored or abandoned, resending it as needed, and then completes its future.
+func (r *Room) awaitAndComplete(attempt firstAttempt) {
+	seq, err := r.retryUntilStored(attempt.ctx, attempt.message, attempt.ack, attempt.future)
+	r.finishSent(attempt.future, seq, err)
 }
 
-// finishSent completes a message that has a number in the sender's order, and moves the send window.
+// finishSent completes future, a message that has a number in the sender's order, with the given result. It frees the
+// send window's slots up to the oldest message that is still in flight.
 func (r *Room) finishSent(future *PublishFuture, seq uint64, err error) {
 	r.mu.Lock()
 	delete(r.unacked, future.number)
-	base := r.lowestUnacked()
-	decided := int(base - r.releasedBase)
-	r.releasedBase = base
-	expectsRepeats := future.duplicate || err != nil // after an error, the caller may repeat the message
-	if future.hasCallerID && (future.exclusive || expectsRepeats) {
-		r.expectsFreshIDs.Store(!expectsRepeats)
+	oldestInFlight := r.lowestUnacked()
+	newlyFinished := int(oldestInFlight - r.releasedBase)
+	r.releasedBase = oldestInFlight
+
+	// Predict whether the caller's next message ID will be a duplicate, in which case that message must be sent alone.
+	expectsDuplicate := future.duplicate || err != nil // after an error, the caller may send the message again
+	if future.hasCallerID && (future.exclusive || expectsDuplicate) {
+		r.expectsFreshIDs.Store(!expectsDuplicate)
 	}
 	r.mu.Unlock()
-	r.releaseWindow(decided * future.windowSlots()) // if future is alone, decided is 1
+
+	r.releaseWindow(newlyFinished * future.windowSlots()) // if future was sent alone, newlyFinished is 1
 	future.complete(seq, err)
 }
 
-// noteStored records what the ack of a stored message says about the message and the room.
-func (r *Room) noteStored(future *PublishFuture, attempt *pendingAck, ack bus.Recorded) {
+// recordStored records what the ack of a stored message says: whether the message was a duplicate, and which node leads
+// the room.
+func (r *Room) recordStored(future *PublishFuture, attempt *pendingAck, ack bus.Recorded) {
 	future.duplicate = ack.Duplicate
 	r.lastAckedSend.advance(attempt.sentAt)
 	if ack.Leader != "" && ack.Leader != r.leader.Load() {
@@ -471,11 +510,13 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 	if topic, err = bus.ParseTopic(o.Topic); err != nil {
 		return "", nil, err
 	}
+
 	if o.ID == "" {
 		o.ID = nuid.Next()
 	} else if _, err := bus.ParseMessageID(o.ID); err != nil {
 		return "", nil, err
 	}
+
 	m = nats.NewMsg(r.subjectPrefix + topic)
 	for name, values := range o.Header {
 		if !bus.IsKeptHeader(name) || len(values) != 1 {
@@ -485,8 +526,10 @@ func (r *Room) buildMessage(o OutgoingMessage) (topic string, m *nats.Msg, err e
 		m.Header[name] = values
 	}
 	m.Header.Set(bus.MessageIDHeader, o.ID)
+
 	if r.durable && len(o.Header) > 0 {
-		m.Header.Set(bus.OrderHeader, orderHeader{r.session, 1, 1}.encode()) // startSend sets the real numbers
+		// Check the headers' limits with a placeholder for the order header. startSend sets the real numbers.
+		m.Header.Set(bus.OrderHeader, orderHeader{r.session, 1, 1}.encode())
 		if err := bus.CheckHeaders(m.Header); err != nil {
 			return "", nil, err
 		}

@@ -23,7 +23,8 @@ func (c *serverConn) isReadOnlyError(err error) bool {
 	return errors.Is(err, nats.ErrMaxPayload) && c.nc.MaxPayload() == bus.MaxReaderPayload
 }
 
-// maxDeniedSubjects is the most denials that a connection remembers. A program can invent topics without end.
+// maxDeniedSubjects is the most denials that a connection remembers, because an application can use any number of
+// topics.
 const maxDeniedSubjects = 4096
 
 // errDenialsForgotten means that the server's denial of a message, if there was one, is no longer known.
@@ -33,23 +34,24 @@ var errDenialsForgotten = errors.New("the server has refused too many topics at 
 // before it answers the next ping, and nats.go passes it on in another goroutine. A connection's permissions never change,
 // so one denial applies to all messages with that subject. It says nothing about other topics of the same room.
 type publishDenials struct {
-	overflows atomic.Uint64 // how often subjects was full
+	overflows atomic.Uint64 // how many times subjects was full and was replaced
 
 	mu       sync.Mutex
 	subjects map[string]bool // replaced and never cleared, because a confirmation may still need it
-	requests chan struct{}   // closed when a live request was refused; one permission covers those of all rooms
-	last     error           // the newest refusal that nats.go has reported
+	requests chan struct{}   // closed when a live request was denied; one permission covers those of all rooms
+	last     error           // the newest permission violation that nats.go has reported
 	changed  chan struct{}   // closed when last changes
 }
 
-// isDenied reports whether the server has refused a message with this subject. changed is closed when that may have changed.
+// isDenied reports whether the server has denied a message with this subject. changed is closed when that may have
+// changed.
 func (d *publishDenials) isDenied(subject string) (denied bool, changed <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.subjects[subject], d.changed
 }
 
-// requestsDenied returns a channel that is closed when the server has refused a live request.
+// requestsDenied returns a channel that is closed when the server has denied a live request.
 func (d *publishDenials) requestsDenied() <-chan struct{} {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -62,18 +64,19 @@ func (d *publishDenials) recordError(err error) {
 	if !errors.Is(err, nats.ErrPermissionViolation) {
 		return
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	subject := parseDeniedSubject(err.Error())
 	switch kind, _, _ := strings.Cut(subject, "."); kind {
-	case "ask", "asking": // before and after the server's mapping
-		select {
+	case "ask", "asking": // the subjects of live requests, before and after the server's subject mapping
+		select { // close the channel unless it is already closed
 		case <-d.requests:
 		default:
 			close(d.requests)
 		}
 	case "room":
-		if len(d.subjects) >= maxDeniedSubjects && !d.subjects[subject] {
+		if len(d.subjects) >= maxDeniedSubjects && !d.subjects[subject] { // start a new map, and let waiting publishers know that denials were forgotten
 			d.subjects = nil
 			d.overflows.Add(1)
 		}
@@ -82,6 +85,7 @@ func (d *publishDenials) recordError(err error) {
 		}
 		d.subjects[subject] = true
 	}
+
 	d.setLast(err)
 }
 
@@ -103,23 +107,28 @@ func (d *publishDenials) reset() {
 	d.setLast(nil)
 }
 
-// waitForReports returns the denied subjects, or nil if there are none. The caller must hold mu to read the map. nats.go delivers
-// permission errors asynchronously, so it first waits for all errors that arrived before the last answered ping. overflows is the
-// value of d.overflows before the messages in question were sent. After an error, the subjects may be incomplete.
-func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflows uint64) (map[string]bool, error) {
+// waitForReports returns the subjects on which nc may not publish, or nil if there are none. The caller must hold mu to
+// read the map. nats.go passes permission errors on asynchronously, so waitForReports first waits until the errors that
+// nc has received have been recorded.
+//
+// overflowsBefore is the value of d.overflows from before the caller's messages were sent. If denials have been
+// forgotten since, or on any other error, the subjects may be incomplete.
+func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflowsBefore uint64) (map[string]bool, error) {
 	for {
-		newest := nc.LastError()
+		latestReceived := nc.LastError()
 		d.mu.Lock()
 		subjects := d.subjects
-		last := d.last
+		latestRecorded := d.last
 		changed := d.changed
 		d.mu.Unlock()
-		if !errors.Is(newest, nats.ErrPermissionViolation) || errors.Is(last, newest) {
-			if d.overflows.Load() != overflows {
+
+		if !errors.Is(latestReceived, nats.ErrPermissionViolation) || errors.Is(latestRecorded, latestReceived) {
+			if d.overflows.Load() != overflowsBefore {
 				return subjects, errDenialsForgotten
 			}
 			return subjects, nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -128,18 +137,21 @@ func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, over
 	}
 }
 
-// confirmation has the results of the messages that share a receipt.
+// confirmation holds the results of a group of messages to a room that is not durable, which were confirmed by the same
+// flush.
 type confirmation struct {
 	denials *publishDenials
 	denied  map[string]bool // nil if nothing was denied
-	err     error           // the result of all other subjects
+	err     error           // the result for all subjects that weren't denied
 }
 
-// resultOf returns errDenied if the server has refused the message with this subject, and nil if it has accepted it.
+// resultOf returns the result of the message with this subject: errDenied if the server denied it, nil if the server
+// accepted it, or an error if that is unknown.
 func (c confirmation) resultOf(subject string) error {
 	if c.denied == nil {
 		return c.err
 	}
+
 	c.denials.mu.Lock()
 	defer c.denials.mu.Unlock()
 	if c.denied[subject] {

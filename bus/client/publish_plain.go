@@ -13,26 +13,28 @@ import (
 	"unibus.internal/bus"
 )
 
-// checkWriteDenied returns a bus.Forbidden error if the user may not write in room id. It returns nil if the user may
-// write, or if that is not known yet. It is called after a failed publish that began at started. refused is true if a
-// server denied the message, and false if nobody responded.
-func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, refused bool) error {
+// checkWriteDenied decides whether to give up after a failed publish in room id. It returns a bus.Forbidden error if
+// the user may not write there. It returns nil if the user may write, or if that is not known yet. started is when the
+// publish began. denied is true if a server denied the message, and false if nobody responded.
+func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, denied bool) error {
+	// Request the user's rooms from the API, for the benefit of the next call.
 	notify(c.refreshRoomsSignal)
 	c.mu.Lock()
-	known := c.roomsFetchedAt.After(started) // the API was asked since
+	areRoomsFresh := c.roomsFetchedAt.After(started) // fetched since the publish began
 	mayPublish := slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role.MayPublish() })
 	c.mu.Unlock()
+
 	switch {
-	case refused && c.Status() != Connected: // the servers refuse each message of a suspended user
+	case denied && c.Status() != Connected: // the servers deny every message of a suspended user
 		return nil
-	case known && mayPublish:
-		if refused {
-			notify(c.handoverSignal) // the hint to reconnect was lost
+	case areRoomsFresh && mayPublish:
+		if denied {
+			notify(c.handoverSignal) // the connection has outdated permissions, so the hint to reconnect was lost
 		}
 		return nil
-	case !known && !refused:
+	case !areRoomsFresh && !denied:
 		return nil
-	case !known && time.Since(started) < permissionGracePeriod:
+	case !areRoomsFresh && time.Since(started) < permissionGracePeriod: // allow time for a new permission to take effect
 		return nil
 	}
 	return bus.E(bus.Forbidden, "you may not write into room %s", id).
@@ -42,8 +44,8 @@ func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, refused bool) 
 // publishLockInterval is how often lockForPublish tries the lock, because waiting for a mutex cannot be canceled.
 const publishLockInterval = 5 * time.Millisecond
 
-// lockForPublish read-locks publishMu, or returns the error of ctx if ctx ends first. The wait can take many seconds
-// while the Conn is moving away from an unresponsive server.
+// lockForPublish read-locks publishMu, or returns the error of ctx if ctx is canceled first. The wait can take many
+// seconds while the Conn is moving away from an unresponsive server.
 func (c *Conn) lockForPublish(ctx context.Context) error {
 	for !c.publishMu.TryRLock() {
 		if !sleep(ctx, publishLockInterval) {
@@ -53,19 +55,19 @@ func (c *Conn) lockForPublish(ctx context.Context) error {
 	return nil
 }
 
-// receipt stands for the confirmation that a server has received a message to a room that is not durable. The zero value
+// receipt lets a publisher wait until a server has received a message to a room that is not durable. The zero value
 // stands for a message that was denied without being sent.
 type receipt struct {
 	server     *serverConn
-	reconnects uint64 // of that connection, before the message was sent
-	overflows  uint64 // of its denials, likewise
+	reconnects uint64 // the connection's reconnect count before the message was sent
+	overflows  uint64 // the overflow count of its denials at that time
 	flush      *pendingFlush
 }
 
-// publishPlain publishes a message to a room that is not durable, and first waits for a connection if necessary. On
-// success the caller must call wait or release on the receipt. Until then, the Conn cannot switch to a new NATS
-// connection.
-func (c *Conn) publishPlain(ctx context.Context, m *nats.Msg) (receipt, error) {
+// publishNonDurable publishes a message to a room that is not durable, and first waits for a connection if necessary.
+// On success the caller must call wait or release on the receipt. Until then, publishMu stays read-locked, so the Conn
+// cannot switch to a new NATS connection.
+func (c *Conn) publishNonDurable(ctx context.Context, m *nats.Msg) (receipt, error) {
 	var r receipt
 	err := c.retryWhileDisconnected(ctx, func() error {
 		if err := c.lockForPublish(ctx); err != nil {
@@ -80,12 +82,14 @@ func (c *Conn) publishPlain(ctx context.Context, m *nats.Msg) (receipt, error) {
 		}
 		return err
 	})
+
 	if r.server.isReadOnlyError(err) {
-		return receipt{}, nil
+		return receipt{}, nil // the zero receipt reports the message as denied
 	}
 	if err != nil {
 		return receipt{}, err
 	}
+
 	r.flush = r.server.flusher.nextFlush(ctx, r.server.nc)
 	return r, nil
 }
@@ -97,15 +101,18 @@ func (r receipt) release(c *Conn) {
 	}
 }
 
-// wait blocks until the server has received or refused the messages to room id, and then releases the receipt.
+// wait blocks until the server has received or denied the receipt's messages to room id, and then releases the receipt.
 func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) confirmation {
 	if r.server == nil {
 		return confirmation{err: errDenied}
 	}
 	defer r.release(c)
+
+	// If the connection was re-established in between, the flush says nothing about the messages.
 	if err := r.flush.wait(ctx); err != nil || r.server.nc.Stats().Reconnects != r.reconnects {
 		return confirmation{err: errNotReceived(id, cmp.Or(err, nats.ErrDisconnected))}
 	}
+
 	denied, err := r.server.denials.waitForReports(ctx, r.server.nc, r.overflows)
 	if err != nil {
 		err = errNotReceived(id, err)
@@ -119,15 +126,17 @@ func errNotReceived(id bus.RoomID, why error) error {
 		id, why).WithHint("send it again if a duplicate is acceptable")
 }
 
-// retryDenied resends m, a message to a room that is not durable, until a server has received it or the denial is certain.
-// It is only for a message that the server has denied, because such a room must deliver each message at most once.
+// retryDenied resends m, a message to a room that is not durable, until a server has received it or the denial is
+// certain. A denial can be temporary if the user has only just been allowed to write. Only a denied message may be
+// resent, because such a room must deliver each message at most once.
 func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) error {
 	retry := newRetryBackoff()
 	started := time.Now()
 	for {
-		if err := cmp.Or(c.checkWriteDenied(id, started, true), c.checkDeniedTopic(id, m)); err != nil {
+		if err := cmp.Or(c.checkWriteDenied(id, started, true /* denied */), c.checkDeniedTopic(id, m)); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return bus.E(bus.Unavailable, "not sent: %w", errors.Join(ctx.Err(), errDenied))
@@ -135,6 +144,7 @@ func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) erro
 			return bus.E(bus.Unavailable, "not sent: the connection is closed")
 		case <-time.After(jitter(retry.next())):
 		}
+
 		if err := c.publishAndWait(ctx, id, m); !errors.Is(err, errDenied) {
 			return err
 		}
@@ -143,7 +153,7 @@ func (c *Conn) retryDenied(ctx context.Context, id bus.RoomID, m *nats.Msg) erro
 
 // publishAndWait makes one attempt to send m to a room that is not durable.
 func (c *Conn) publishAndWait(ctx context.Context, id bus.RoomID, m *nats.Msg) error {
-	sent, err := c.publishPlain(ctx, m)
+	sent, err := c.publishNonDurable(ctx, m)
 	if err != nil {
 		return err
 	}
@@ -165,12 +175,14 @@ func (c *Conn) Publish(ctx context.Context, room bus.RoomID, topic string, data 
 	if err != nil {
 		return err
 	}
+
 	if slices.ContainsFunc(c.Rooms(), func(g bus.RoomGrant) bool { return g.Room == room && g.Encrypted }) {
 		return bus.E(bus.Invalid, "room %s is encrypted: use Conn.Room to publish to it", room)
 	}
 	if err := cmp.Or(c.checkPlaintextAllowed(room), c.checkPublishTopic(ctx, room, topic)); err != nil {
 		return err
 	}
+
 	m := nats.NewMsg(bus.RoomSubject(room, c.key, topic))
 	m.Data = data
 	m.Header.Set(messageIDHeader, nuid.Next())
@@ -186,7 +198,7 @@ func (c *Conn) checkPlaintextAllowed(room bus.RoomID) error {
 	if _, checked := c.plaintextRooms.Load(room); checked {
 		return nil
 	}
-	_, err := c.cfg.Keys.checkEncrypted(room, false)
+	_, err := c.cfg.Keys.checkEncrypted(room, false /* serversSayEncrypted */)
 	if err == nil {
 		c.plaintextRooms.Store(room, nil)
 	}

@@ -11,25 +11,29 @@ import (
 	"unibus.internal/bus"
 )
 
-// retryUntilStored waits for the acknowledgement of attempt, and resends m until it is stored or refused, or ctx ends.
-// It returns the sequence number of the stored message.
+// retryUntilStored waits for the acknowledgement of attempt, and resends m until it is stored or rejected for good, or
+// ctx is canceled. It returns the sequence number of the stored message.
 func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendingAck, future *PublishFuture) (uint64, error) {
 	now := time.Now()
 	retry := publishRetry{room: r, message: m, future: future, backoff: newRetryBackoff(), firstSentAt: now, graceStartedAt: now}
+
 	for {
 		ack, err := retry.awaitAck(ctx, attempt)
 		if err == nil && ack.Seq > 0 {
-			r.noteStored(future, attempt, ack)
+			r.recordStored(future, attempt, ack)
 			return ack.Seq, nil
 		}
+
+		// The message was rejected, or no ack arrived. Give up unless the failure may be temporary.
 		if err == nil {
-			err = retry.handleRefusal(ctx, ack)
+			err = retry.handleRejection(ctx, ack)
 		} else {
 			err = retry.handleMissingAck(ctx, err)
 		}
 		if err != nil {
 			return 0, err
 		}
+
 		retry.pause(ctx, attempt)
 		if err := retry.checkMayResend(ctx); err != nil {
 			return 0, err
@@ -40,8 +44,8 @@ func (r *Room) retryUntilStored(ctx context.Context, m *nats.Msg, attempt *pendi
 	}
 }
 
-// publishRetry is the state of the attempts to store one message in a durable room. An error from any of its methods
-// but awaitAck is the final result of the publish.
+// publishRetry is the state of the attempts to store one message in a durable room. An error from any of its methods,
+// except awaitAck, is the final result of the publish.
 type publishRetry struct {
 	room    *Room
 	message *nats.Msg
@@ -55,11 +59,13 @@ type publishRetry struct {
 	failure        error     // why the last attempt failed
 }
 
-// awaitAck waits for the acknowledgement of attempt, and sends copies while it is overdue.
+// awaitAck waits for the acknowledgement of attempt, and sends extra copies of the message while it is overdue. It also
+// records whether the message may have been stored without our knowing.
 func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (bus.Recorded, error) {
-	repeats := resender{room: p.room, message: p.message, number: p.future.number, attempt: attempt}
-	ack, err := attempt.await(ctx, p.room.conn, &repeats)
-	hasCopies := repeats.stop()
+	resends := resender{room: p.room, message: p.message, number: p.future.number, attempt: attempt}
+	ack, err := attempt.await(ctx, p.room.conn, &resends)
+	hasCopies := resends.stop()
+
 	isUnanswered := err != nil && !errors.Is(err, errDenied)
 	if hasCopies || isUnanswered {
 		p.maybeStored = true
@@ -67,65 +73,77 @@ func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (bus.R
 	return ack, err
 }
 
-// handleRefusal handles an ack that says why the message was not stored. It returns nil if another attempt may succeed.
-func (p *publishRetry) handleRefusal(ctx context.Context, ack bus.Recorded) error {
+// handleRejection handles an ack that says why the message was not stored. It returns the publish's final error, or nil
+// if another attempt may succeed.
+func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) error {
+	// Forbidden is final only after a grace period, in which the nodes may still learn of a new permission.
 	isForbidden := ack.Code == bus.Forbidden && time.Since(p.graceStartedAt) > permissionGracePeriod
 	if isForbidden || ack.Code == bus.Invalid {
-		return p.refusalError(ack)
+		return p.rejectionError(ack)
 	}
+
 	if ack.Code != bus.Conflict {
-		p.noteFailure(ctx, bus.E(bus.Unavailable, "%s", ack.Detail))
+		p.recordFailure(ctx, bus.E(bus.Unavailable, "%s", ack.Detail))
 		return nil
 	}
-	if changed := p.room.topicChangedError(ack, p.future.topic); p.future.conditional && changed != nil {
-		// The room looks for the ID before it checks the condition, so no earlier attempt is stored, unless the
-		// room has forgotten the ID.
+
+	// A conflict means that the message's condition has failed, or else that the room is full.
+	if conditionErr := p.room.topicChangedError(ack, p.future.topic); p.future.conditional && conditionErr != nil {
+		// The room checks for a duplicate ID before it checks the condition, so no earlier attempt was stored. That is
+		// no longer certain once the room may have forgotten the ID.
 		if p.maybeStored && time.Since(p.firstSentAt) > bus.DuplicateWindow/2 {
 			return p.future.errUnconfirmed(ctx.Err())
 		}
-		return changed
+		return conditionErr
 	}
-	full := p.refusalError(ack)
-	full.Err = ErrRoomFull
+
+	// Each node tracks the sender's share of the room separately, so another node may accept the message. Retry
+	// quickly, a limited number of times. After that, keep trying only if the message may already be stored.
+	roomFullErr := p.rejectionError(ack)
+	roomFullErr.Err = ErrRoomFull
 	p.roomFullCount++
 	if p.roomFullCount < maxRoomFullRetries {
-		p.backoff.delay = minRetryDelay / 2 // the next attempt may reach a node that accepts it
+		p.backoff.delay = minRetryDelay / 2
 	} else if !p.maybeStored {
-		return full
+		return roomFullErr
 	}
-	p.noteFailure(ctx, full)
+	p.recordFailure(ctx, roomFullErr)
 	return nil
 }
 
-func (p *publishRetry) refusalError(ack bus.Recorded) *bus.Error {
+func (p *publishRetry) rejectionError(ack bus.Recorded) *bus.Error {
 	return bus.E(ack.Code, "room %s refuses the message: %s", p.room.id, ack.Detail)
 }
 
-// handleMissingAck handles an attempt that has ended with err instead of an ack. It returns nil unless the user may not
-// publish the message.
+// handleMissingAck handles an attempt that has ended with err instead of an ack. It returns a bus.Forbidden error if
+// the user may not publish the message, and otherwise nil, so that the message is retried.
 func (p *publishRetry) handleMissingAck(ctx context.Context, err error) error {
-	p.noteFailure(ctx, err)
+	p.recordFailure(ctx, err)
 	isDenied := errors.Is(err, errDenied)
 	if !isDenied && !errors.Is(err, errAckTimeout) {
 		return nil
 	}
+
+	// A denial or a timeout may mean that the user lacks permission for the room or for the topic.
 	c := p.room.conn
-	return cmp.Or(c.checkWriteDenied(p.room.id, p.graceStartedAt, isDenied), c.checkDeniedTopic(p.room.id, p.message))
+	return cmp.Or(c.checkWriteDenied(p.room.id, p.graceStartedAt, isDenied),
+		c.checkDeniedTopic(p.room.id, p.message))
 }
 
-// noteFailure records why an attempt has failed, also for a caller whose Wait ends before the publish does.
-func (p *publishRetry) noteFailure(ctx context.Context, why error) {
-	p.failure = why
-	if !errors.Is(why, ctx.Err()) { // the end of ctx does not explain why the attempts have failed
-		p.future.lastErr.Store(&why)
+// recordFailure records why an attempt has failed. The future gets the cause too, for a caller whose Wait times out
+// before the publish ends.
+func (p *publishRetry) recordFailure(ctx context.Context, cause error) {
+	p.failure = cause
+	if !errors.Is(cause, ctx.Err()) { // the cancellation of ctx doesn't explain why the attempts have failed
+		p.future.lastErr.Store(&cause)
 	}
 }
 
-// pause waits after a failed attempt, and for as long as the user is suspended.
+// pause waits before the next attempt: for the backoff delay, and then for as long as the user is suspended.
 func (p *publishRetry) pause(ctx context.Context, failed *pendingAck) {
 	c := p.room.conn
-	// Retry at once after an ack timeout, which has waited long enough, and after an attempt over
-	// a publish stream, because NATS may still work.
+	// Skip the delay after an ack timeout, which has waited long enough. Also skip it after an attempt over a publish
+	// stream (a direct connection to a node), because NATS may still work.
 	if !errors.Is(p.failure, errAckTimeout) && failed.stream == nil {
 		select {
 		case <-ctx.Done():
@@ -133,40 +151,48 @@ func (p *publishRetry) pause(ctx context.Context, failed *pendingAck) {
 		case <-time.After(jitter(p.backoff.next())):
 		}
 	}
+
 	if c.Status() == Suspended {
-		if err := c.retryWhileDisconnected(ctx, func() error { return nil }); err != nil {
+		if err := c.retryWhileDisconnected(ctx, func() error { return nil }); err != nil { // waits until the user is resumed
 			p.future.lastErr.Store(&err)
 		}
 		p.graceStartedAt = time.Now() // the nodes may not know yet that the user is resumed
 	}
 }
 
-// checkMayResend returns an error if it is time to give up.
+// checkMayResend returns the publish's final error if it is time to give up: the user is revoked, ctx is canceled, the
+// Conn is closed, or the room has stayed full for too many attempts. Otherwise it returns nil.
 func (p *publishRetry) checkMayResend(ctx context.Context) error {
 	c := p.room.conn
 	if c.Status() == Revoked {
 		return errRevoked(c.key)
 	}
+
 	_, hasDeadline := ctx.Deadline() // without a deadline, retry until the outcome is known
 	isExhausted := hasDeadline && p.roomFullCount >= maxRoomFullRetries
 	if ctx.Err() == nil && c.openCtx.Err() == nil && !isExhausted {
 		return nil
 	}
+
+	// Report a full room only if the message is certainly not stored.
 	if errors.Is(p.failure, ErrRoomFull) && !p.maybeStored {
 		return p.failure
 	}
 	return p.future.errUnconfirmed(ctx.Err())
 }
 
-// resend makes the next attempt, always over NATS.
+// resend makes the next attempt to send the message, always over NATS.
 func (p *publishRetry) resend(ctx context.Context) (*pendingAck, error) {
 	r := p.room
 	if err := r.conn.lockForPublish(ctx); err != nil {
 		return nil, p.future.errUnconfirmed(err)
 	}
 	defer r.conn.publishMu.RUnlock()
-	r.mu.Lock() // earlier messages may have been given up meanwhile
+
+	// Update the order header, because earlier messages may have been stored or abandoned meanwhile.
+	r.mu.Lock()
 	p.message.Header.Set(bus.OrderHeader, orderHeader{r.session, p.future.number, r.lowestUnacked()}.encode())
 	r.mu.Unlock()
+
 	return r.conn.sendForAck(p.message), nil
 }

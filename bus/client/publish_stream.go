@@ -28,7 +28,7 @@ const (
 	streamBurstGap      = time.Second
 	// streamSilenceTimeout is how long a publish stream may be silent while an ack is outstanding. After that, messages
 	// go over NATS until the node responds again. The stream is closed only after streamReadTimeout, because new
-	// streams would add load to a busy machine.
+	// streams would add load to a busy host.
 	streamSilenceTimeout = 500 * time.Millisecond
 	streamReadTimeout    = 5 * time.Second
 	// streamDialStagger is how long a dial for a publish stream may take before the next address is tried in parallel.
@@ -47,7 +47,7 @@ const (
 	noStreamBackoff = 5 * time.Minute
 	// maxStreamNameBytes is how much of DialConfig.Name a publish stream reports to the node.
 	maxStreamNameBytes = 64
-	// maxUpgradeResponseBytes limits the response of a node that refuses a publish stream.
+	// maxUpgradeResponseBytes limits the response of a node that rejects a publish stream.
 	maxUpgradeResponseBytes = 1 << 20
 )
 
@@ -68,9 +68,9 @@ type streamPool struct {
 
 	mu         sync.Mutex
 	open       map[string]*publishStream // by the name of the node
-	urlIndex   map[string]int            // the address of a node, as an index in the URLs of the API
+	urlIndex   map[string]int            // by node name, the index of the API URL that last led to that node
 	backoffs   map[string]streamBackoff
-	opening    bool
+	opening    bool      // a stream is being opened
 	lastSend   time.Time // when the last message was sent; burstCount counts messages in quick succession
 	burstCount int
 }
@@ -85,13 +85,15 @@ func newStreamPool(c *Conn) *streamPool {
 	return &streamPool{conn: c, open: map[string]*publishStream{}, urlIndex: map[string]int{}, backoffs: map[string]streamBackoff{}}
 }
 
-// streamTo returns the publish stream to node, or nil if none is open and responsive. Call it once per message: when it
-// detects a burst of messages, it opens a stream in the background for later ones.
+// streamTo returns the publish stream (a direct connection that bypasses NATS) to node, or nil if none is open and
+// responsive. Call it once per message: when it detects a burst of messages, it opens a stream in the background for
+// later ones.
 func (s *streamPool) streamTo(node string) *publishStream {
 	api := s.conn.cfg.API
 	if node == "" || api == nil || api.Key() != s.conn.key { // a stream publishes as the user who signed its request
 		return nil
 	}
+
 	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,12 +102,14 @@ func (s *streamPool) streamTo(node string) *publishStream {
 	}
 	s.lastSend = now
 	s.burstCount++
+
 	if stream := s.open[node]; stream != nil {
 		if stream.isSilent(now) {
 			return nil
 		}
 		return stream
 	}
+
 	if s.burstCount > streamOpenThreshold && !s.opening && now.After(s.backoffs[node].until) {
 		s.opening = s.conn.startWorker(func() { s.runStream(node) })
 	}
@@ -122,21 +126,26 @@ func (s *streamPool) streamToNow(node string) *publishStream {
 	return s.streamTo(node)
 }
 
-// runStream opens a publish stream to a node, and dispatches its acks until it ends.
+// runStream opens a publish stream (a direct connection that bypasses NATS) to a node, and dispatches its acks until it
+// ends. It then sets the delay before the next attempt to open one.
 func (s *streamPool) runStream(node string) {
-	stream, in, err := s.dialAny(node)
-	began := time.Now()
+	stream, reader, err := s.dialAny(node)
+	openedAt := time.Now()
 	s.mu.Lock()
 	s.opening = false
 	if err == nil {
 		s.open[node] = stream
 	}
 	s.mu.Unlock()
+
 	if err == nil {
 		stop := context.AfterFunc(s.conn.openCtx, stream.closeAfterFlush)
-		err = stream.readAcks(in)
+		err = stream.readAcks(reader)
 		stop()
 	}
+
+	// The delay keeps doubling while streams fail quickly. It starts over after a stream that lasted, and is long if
+	// the node doesn't support streams.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.open, node)
@@ -145,7 +154,7 @@ func (s *streamPool) runStream(node string) {
 	switch {
 	case errors.Is(err, errStreamUnsupported):
 		delays = backoff{delay: noStreamBackoff, limit: maxStreamBackoff}
-	case !hasFailedBefore || time.Since(began) > streamStableAfter:
+	case !hasFailedBefore || time.Since(openedAt) > streamStableAfter:
 		delays = backoff{delay: minStreamBackoff, limit: maxStreamBackoff}
 	}
 	until := time.Now().Add(jitter(delays.next()))
@@ -153,136 +162,156 @@ func (s *streamPool) runStream(node string) {
 	s.conn.log.Debug("no publish stream to the node", "node", node, "err", err)
 }
 
-// dialAny tries the API addresses for a publish stream to a node, starting with the one that worked
-// last. It does not wait for a slow address, which may belong to a frozen node.
+// dialAny opens a publish stream to node, and returns it with the reader for its acks. Any API address may lead to that
+// node, so it tries them all, starting with the one that worked last. It starts the next dial without waiting for a
+// slow one, whose address may belong to a frozen node.
 func (s *streamPool) dialAny(node string) (stream *publishStream, in *bufio.Reader, err error) {
 	type result struct {
-		address int
-		stream  *publishStream
-		in      *bufio.Reader
-		err     error
+		urlIndex int
+		stream   *publishStream
+		in       *bufio.Reader
+		err      error
 	}
+
 	s.mu.Lock()
-	first := s.urlIndex[node]
+	firstIndex := s.urlIndex[node]
 	s.mu.Unlock()
+
 	ctx, cancel := context.WithCancel(s.conn.activeCtx)
 	defer cancel()
-	count := len(s.conn.cfg.API.cluster.urls())
-	results := make(chan result, count)
-	var started, ended int
-	canStart := func() bool { return started < count && ctx.Err() == nil }
-	for ended < started || canStart() {
-		var next <-chan time.Time
+	urlCount := len(s.conn.cfg.API.cluster.urls())
+	results := make(chan result, urlCount)
+
+	// Wait for every dial that was started, so that no surplus connection is left open.
+	var started, finished int
+	canStart := func() bool { return started < urlCount && ctx.Err() == nil }
+	for finished < started || canStart() {
+		var startNext <-chan time.Time
 		if canStart() {
 			go func(i int) {
 				stream, in, err := s.dial(ctx, i, node)
 				results <- result{i, stream, in, err}
-			}((first + started) % count)
+			}((firstIndex + started) % urlCount)
 			started++
-			next = time.After(streamDialStagger)
+			startNext = time.After(streamDialStagger)
 		}
+
 		select {
-		case <-next:
+		case <-startNext:
 			continue
 		case r := <-results:
-			ended++
+			finished++
 			switch {
 			case r.err == nil && stream == nil:
 				stream = r.stream
 				in = r.in
 				cancel() // cancels the other dials
 				s.mu.Lock()
-				s.urlIndex[node] = r.address
+				s.urlIndex[node] = r.urlIndex
 				s.mu.Unlock()
-			case r.err == nil:
+			case r.err == nil: // another dial has already won
 				line.ForceClose(r.stream.conn)
 			case err == nil || errors.Is(err, errStreamUnsupported): // prefer an error that may be temporary
 				err = r.err
 			}
 		}
 	}
+
 	if stream != nil {
 		return stream, in, nil
 	}
 	return nil, nil, cmp.Or(err, ctx.Err())
 }
 
-// dial opens a publish stream to node through the API address with index i.
+// dial opens a publish stream to node through the API address with index i, and returns it with the reader for its
+// acks. It returns errStreamUnsupported if that address can't provide the stream.
 func (s *streamPool) dial(ctx context.Context, i int, node string) (*publishStream, *bufio.Reader, error) {
-	nodes := s.conn.cfg.API.cluster
+	apiCluster := s.conn.cfg.API.cluster
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+tlsTimeout)
 	defer cancel()
+
+	// The loop repeats at most once, after a correction of the clock.
 	for tries := 0; ; tries++ {
-		config, err := nodes.tlsConfig()
+		config, err := apiCluster.tlsConfig()
 		if err != nil {
 			return nil, nil, err
 		}
 		config.NextProtos = []string{"http/1.1"} // HTTP/2 has no Upgrade
-		conn, err := nodes.routes.dialTLS(ctx, hostPort(nodes.urls()[i]), config)
+		conn, err := apiCluster.routes.dialTLS(ctx, hostPort(apiCluster.urls()[i]), config)
 		if err != nil {
 			return nil, nil, err
 		}
-		in, refusal, err := s.upgrade(ctx, conn, i, node)
-		if err == nil && refusal == nil {
+
+		reader, rejection, err := s.upgrade(ctx, conn, i, node)
+		if err == nil && rejection == nil {
 			return &publishStream{
 				conn: conn, out: line.NewOutbox(conn, maxStreamBufferBytes),
 				waiting: map[uint64]chan ackResult{},
-			}, in, nil
+			}, reader, nil
 		}
+
 		line.ForceClose(conn)
 		if err != nil {
 			return nil, nil, err
 		}
-		switch refusal.status {
+		switch rejection.status {
 		case http.StatusNotFound, http.StatusConflict, http.StatusForbidden:
 			return nil, nil, errStreamUnsupported
 		case http.StatusUnauthorized: // our clock may be wrong
-			if tries == 0 && nodes.correctClock(i, refusal) {
+			if tries == 0 && apiCluster.correctClock(i, rejection) {
 				continue
 			}
 		}
-		return nil, nil, fmt.Errorf("status %d", refusal.status)
+		return nil, nil, fmt.Errorf("status %d", rejection.status)
 	}
 }
 
-// upgrade sends the signed HTTP Upgrade request that turns conn into a publish stream. On success it returns the reader
-// for the stream. If the node refuses, it returns the node's response instead.
+// upgrade sends the signed HTTP Upgrade request that turns conn, a connection to the API address with index i, into a
+// publish stream to node. On success it returns the reader for the stream. If the node rejects the request, it returns
+// the node's response instead.
 func (s *streamPool) upgrade(ctx context.Context, conn *tls.Conn, i int, node string) (*bufio.Reader, *response, error) {
-	nodes := s.conn.cfg.API.cluster
+	apiCluster := s.conn.cfg.API.cluster
+
+	// Include a value that is unique to this TLS session, so that the signature can't be used on another connection.
 	state := conn.ConnectionState()
 	binding, err := line.ChannelBinding(&state)
 	if err != nil {
 		return nil, nil, err
 	}
-	name := s.conn.cfg.Name
+
+	clientName := s.conn.cfg.Name
 	query := url.Values{"binding": {binding}, "node": {node}}
-	if name != "" {
-		query.Set("name", strings.ToValidUTF8(name[:min(len(name), maxStreamNameBytes)], ""))
+	if clientName != "" {
+		query.Set("name", strings.ToValidUTF8(clientName[:min(len(clientName), maxStreamNameBytes)], ""))
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, nodes.urls()[i]+"/v1/line?"+query.Encode(), http.NoBody)
+
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, apiCluster.urls()[i]+"/v1/line?"+query.Encode(), http.NoBody)
 	if err == nil {
-		err = nodes.sign(req, i, sig.DigestOf(nil), "")
+		err = apiCluster.sign(req, i, sig.DigestOf(nil), "" /* any process */)
 	}
 	if err != nil {
 		return nil, nil, err
 	}
 	req.Header.Set("Connection", "Upgrade")
 	req.Header.Set("Upgrade", line.Protocol)
+
 	defer context.AfterFunc(ctx, func() { line.ForceClose(conn) })()
 	if err := req.Write(conn); err != nil {
 		return nil, nil, err
 	}
-	in := bufio.NewReader(conn)
-	resp, err := http.ReadResponse(in, req)
+
+	reader := bufio.NewReader(conn)
+	resp, err := http.ReadResponse(reader, req)
 	if err != nil {
 		return nil, nil, err
 	}
 	if resp.StatusCode == http.StatusSwitchingProtocols {
-		return in, nil, nil
+		return reader, nil, nil
 	}
+
 	defer func() { _ = resp.Body.Close() }()
-	refusal, err := readResponse(resp, maxUpgradeResponseBytes)
-	return nil, refusal, err
+	rejection, err := readResponse(resp, maxUpgradeResponseBytes)
+	return nil, rejection, err
 }
 
 // publishStream is a direct connection to the service that stores messages on one node (the recorder). It carries
@@ -295,7 +324,7 @@ type publishStream struct {
 	lastID       uint64
 	waiting      map[uint64]chan ackResult // messages without an ack; a nil channel means that the sender gave up
 	lastActivity time.Time                 // when the node last sent data, or last had no ack outstanding
-	lost         bool
+	isClosed     bool
 }
 
 // isSilent reports whether an ack has been outstanding for too long without any data from the node.
@@ -305,37 +334,42 @@ func (s *publishStream) isSilent(now time.Time) bool {
 	return len(s.waiting) > 0 && now.Sub(s.lastActivity) > streamSilenceTimeout
 }
 
-// send queues m on the publish stream and returns its pending ack. It returns nil if m is too large, or if the stream
-// is closed or its buffer is full.
+// send queues m, a message to room id, on the publish stream and returns its pending ack. It returns nil if m is too
+// large, or if the stream is closed or its buffer is full.
 func (s *publishStream) send(id bus.RoomID, m *nats.Msg) *pendingAck {
 	if len(m.Data) > line.MaxPayload {
 		return nil
 	}
+
+	// Register for the ack before sending.
 	result := make(chan ackResult, 1)
 	s.mu.Lock()
-	if s.lost {
+	if s.isClosed {
 		s.mu.Unlock()
 		return nil
 	}
 	s.lastID++
-	n := s.lastID
-	s.waiting[n] = result
+	messageID := s.lastID
+	s.waiting[messageID] = result
 	if len(s.waiting) == 1 {
-		s.resetReadDeadline()
+		s.resetReadDeadline() // the stream was idle, so start the shorter timeout
 	}
 	s.mu.Unlock()
+
 	_, topic, _ := cutSenderAndTopic(m.Subject)
-	if !s.out.Put(line.Message{ID: n, Room: id, Topic: topic, Header: m.Header, Data: m.Data}) {
+	if !s.out.Put(line.Message{ID: messageID, Room: id, Topic: topic, Header: m.Header, Data: m.Data}) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.waiting, n)
+		delete(s.waiting, messageID)
 		return nil
 	}
+
+	// Releasing keeps the entry but drops its channel, because the ack is still outstanding on the stream.
 	return &pendingAck{result: result, stream: s, queuedAt: time.Now(), release: func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.waiting[n] != nil {
-			s.waiting[n] = nil
+		if s.waiting[messageID] != nil {
+			s.waiting[messageID] = nil
 		}
 	}}
 }
@@ -351,19 +385,21 @@ func (s *publishStream) resetReadDeadline() {
 	_ = s.conn.SetReadDeadline(s.lastActivity.Add(timeout)) // fails only if it is closed
 }
 
-// readAcks dispatches acks until the stream ends, and then fails all waiting messages.
-func (s *publishStream) readAcks(in *bufio.Reader) error {
+// readAcks reads acks from the stream and passes each one to the sender of its message. When the stream ends, it fails
+// all waiting messages, closes the connection and returns the error.
+func (s *publishStream) readAcks(reader *bufio.Reader) error {
 	var buf []byte
 	for {
-		frame, err := line.Read(in, buf)
+		frame, err := line.Read(reader, buf)
 		buf = frame[:0]
 		var ack line.Ack
 		if err == nil {
 			ack, err = line.ReadAck(frame)
 		}
+
 		s.mu.Lock()
 		if err != nil {
-			s.lost = true
+			s.isClosed = true
 			for _, result := range s.waiting {
 				if result != nil {
 					result <- ackResult{err: errStreamLost}
@@ -374,19 +410,22 @@ func (s *publishStream) readAcks(in *bufio.Reader) error {
 			line.ForceClose(s.conn)
 			return err
 		}
+
 		result := s.waiting[ack.ID]
 		delete(s.waiting, ack.ID)
-		if !line.HasBufferedFrame(in) {
+		if !line.HasBufferedFrame(reader) { // once per batch of acks is enough
 			s.resetReadDeadline()
 		}
 		s.mu.Unlock()
+
 		if result != nil {
 			result <- ackResult{ack: ack.Recorded} // never blocks: the channel is buffered and gets one value
 		}
 	}
 }
 
-// closeAfterFlush ends the publish stream when the node has read all messages.
+// closeAfterFlush closes the publish stream once all queued messages have been written. If acks are outstanding, it
+// closes only the sending side, so that they can still arrive.
 func (s *publishStream) closeAfterFlush() {
 	s.out.Finish(func() {
 		s.mu.Lock()
@@ -395,7 +434,7 @@ func (s *publishStream) closeAfterFlush() {
 			line.ForceClose(s.conn)
 			return
 		}
-		if t, ok := s.conn.(*tls.Conn); ok { // then the node ends the publish stream
+		if t, ok := s.conn.(*tls.Conn); ok { // the node then closes the stream
 			_ = t.CloseWrite()
 		}
 	})

@@ -565,17 +565,17 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 	r := &Room{id: "ops", encrypted: true, keys: keys, window: make(chan struct{}, 3)}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	var messages []unsealedMessage
+	var messages []unencryptedMessage
 	for range 3 {
 		r.window <- struct{}{}
-		messages = append(messages, unsealedMessage{ctx: t.Context(), future: &PublishFuture{room: r, done: make(chan struct{})}})
+		messages = append(messages, unencryptedMessage{ctx: t.Context(), future: &PublishFuture{room: r, done: make(chan struct{})}})
 	}
 	first, second, third := messages[0].future, messages[1].future, messages[2].future
 	messages[0].ctx = ended
 	soon, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	messages[1].ctx = soon
-	if rest := r.sealAndSend(t.Context(), messages); len(rest) != 1 || rest[0].future != third || len(r.window) != 1 {
+	if rest := r.encryptAndSend(t.Context(), messages); len(rest) != 1 || rest[0].future != third || len(r.window) != 1 {
 		t.Errorf("%d messages are left, and %d places taken", len(rest), len(r.window))
 	}
 	for _, s := range []*PublishFuture{first, second} {
@@ -583,16 +583,16 @@ func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
 			t.Errorf("a message whose context has ended: %v", err)
 		}
 	}
-	if r.sealAndSend(ended, []unsealedMessage{{ctx: t.Context(), future: third}}); len(r.window) != 0 {
+	if r.encryptAndSend(ended, []unencryptedMessage{{ctx: t.Context(), future: third}}); len(r.window) != 0 {
 		t.Error("a closed connection waits for the keys")
 	}
 
-	small := unsealedMessage{}
-	large := unsealedMessage{plain: seal.Plaintext{Payload: make([]byte, maxSharedSignatureSize+1)}}
-	for want, waiting := range map[int][]unsealedMessage{
-		0: nil, 1: {large, small}, 2: {small, small, large, small}, seal.MaxBatchSize: slices.Repeat([]unsealedMessage{small}, 40),
+	small := unencryptedMessage{}
+	large := unencryptedMessage{plaintext: seal.Plaintext{Payload: make([]byte, maxSharedSignatureSize+1)}}
+	for want, waiting := range map[int][]unencryptedMessage{
+		0: nil, 1: {large, small}, 2: {small, small, large, small}, seal.MaxBatchSize: slices.Repeat([]unencryptedMessage{small}, 40),
 	} {
-		if got := countToSeal(waiting); got != want {
+		if got := encryptionBatchSize(waiting); got != want {
 			t.Errorf("%d of %d messages are encrypted together, want %d", got, len(waiting), want)
 		}
 	}

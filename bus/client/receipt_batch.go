@@ -22,7 +22,7 @@ type sentMessage struct {
 
 // sendPlain sends m to a room that is not durable, and completes future in the background.
 func (r *Room) sendPlain(ctx context.Context, m *nats.Msg, future *PublishFuture) {
-	sent, err := r.conn.publishPlain(ctx, m)
+	sent, err := r.conn.publishNonDurable(ctx, m)
 	if err != nil {
 		r.finishUnsent(future, err)
 		return

@@ -78,8 +78,8 @@ type Room struct {
 
 	receipts *receiptBatch // the batch that the next message may join; can be nil
 
-	unsealed []unsealedMessage // messages that wait for their encryption
-	sealing  bool              // sealPending is running
+	unsealed []unencryptedMessage // messages that wait for their encryption
+	sealing  bool                 // encryptQueued is running
 }
 
 // Room returns the Room with the given id. Calls with the same id return the same Room. It requires DialConfig.API, to
