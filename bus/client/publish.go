@@ -392,7 +392,7 @@ func (r *Room) encryptAndSend(closeCtx context.Context, messages []unencryptedMe
 // must already hold its slot in the send window.
 func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture) {
 	if !r.durable {
-		r.sendPlain(ctx, m, future)
+		r.sendNonDurable(ctx, m, future)
 		return
 	}
 

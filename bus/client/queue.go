@@ -96,18 +96,20 @@ func (s queueSettings) isLastDelivery(count int) bool {
 	return s.maxDeliver > 0 && count >= s.maxDeliver
 }
 
-func (q *Queue) lastSettings() queueSettings { return *cmp.Or(q.settings.Load(), &queueSettings{}) }
+// cachedSettings returns the queue's settings as last seen, or zero values if they are unknown.
+func (q *Queue) cachedSettings() queueSettings { return *cmp.Or(q.settings.Load(), &queueSettings{}) }
 
-func (q *Queue) learnSettings(c jetstream.ConsumerConfig) {
+// cacheSettings remembers the settings of the queue's consumer that a worker has to follow.
+func (q *Queue) cacheSettings(config jetstream.ConsumerConfig) {
 	q.settings.Store(&queueSettings{
-		ackWait: slices.Min(append(slices.Clip(c.BackOff), c.AckWait)), maxDeliver: c.MaxDeliver,
-		maxBatch: c.MaxRequestBatch, maxExpiry: c.MaxRequestExpires,
+		ackWait: slices.Min(append(slices.Clip(config.BackOff), config.AckWait)), maxDeliver: config.MaxDeliver,
+		maxBatch: config.MaxRequestBatch, maxExpiry: config.MaxRequestExpires,
 	})
 }
 
-// isAwaited reports whether a queue may be waiting for the result of a job. It cannot be certain, because the servers
-// do not say which of the jobs after the oldest unfinished one are done.
-func isAwaited(info *jetstream.ConsumerInfo, seq uint64) bool {
+// mayAwaitResult reports whether a queue may be waiting for the result of the job with sequence number seq. It cannot
+// be certain, because the servers do not say which of the jobs after the oldest unfinished one are done.
+func mayAwaitResult(info *jetstream.ConsumerInfo, seq uint64) bool {
 	return info.NumAckPending > 0 && seq > info.AckFloor.Stream && seq <= info.Delivered.Stream
 }
 
@@ -125,10 +127,12 @@ func (r *Room) newQueue(ctx context.Context, name string) (*Queue, error) {
 	if _, err := bus.ParseQueueName(name); err != nil {
 		return nil, err
 	}
-	return &Queue{room: r, name: name}, r.checkHasQueues(ctx)
+	return &Queue{room: r, name: name}, r.checkSupportsQueues(ctx)
 }
 
-func (r *Room) checkHasQueues(ctx context.Context) error {
+// checkSupportsQueues returns an error if this kind of room can't have work queues, or if the cluster is too old for
+// them.
+func (r *Room) checkSupportsQueues(ctx context.Context) error {
 	switch {
 	case r.encrypted:
 		return bus.E(bus.Invalid,
@@ -142,8 +146,10 @@ func (r *Room) checkHasQueues(ctx context.Context) error {
 		return bus.E(bus.Invalid, "room %s stores no messages, so it has no queues", r.id).
 			WithRoomReason(bus.ReasonNotDurable, r.id).WithHint("unibusctl room set %s --durable", r.id)
 	}
-	refused, err := r.conn.isSubscriptionDenied(ctx, serviceProbeSubject)
-	if err == nil && refused {
+
+	// The servers allow a subscription to this subject only once the cluster supports queues.
+	isDenied, err := r.conn.isSubscriptionDenied(ctx, serviceProbeSubject)
+	if err == nil && isDenied {
 		return bus.E(bus.Conflict, "this cluster has no queues yet: they begin at level 8, when an admin has upgraded all nodes").
 			WithHint(hintFinishUpgrade)
 	}
@@ -160,6 +166,7 @@ func (r *Room) CreateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error)
 	if err != nil {
 		return nil, err
 	}
+
 	if len(cfg.Topics) == 0 {
 		cfg.Topics = []string{cfg.Name, cfg.Name + ".>"}
 	}
@@ -170,6 +177,7 @@ func (r *Room) CreateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error)
 	if cfg.DeliverNew {
 		consumer.DeliverPolicy = jetstream.DeliverNewPolicy
 	}
+
 	return q.configure(ctx, "create", consumer, cfg)
 }
 
@@ -188,14 +196,18 @@ func (r *Room) UpdateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error)
 	return q.configure(ctx, "update", info.Config, cfg)
 }
 
-// configure applies cfg to a consumer's configuration, and sends the result to the servers.
+// configure validates cfg, applies its non-zero fields to the consumer configuration, and sends the result to
+// JetStream. action is "create" or "update". It returns q on success.
 func (q *Queue) configure(ctx context.Context, action string, consumer jetstream.ConsumerConfig, cfg QueueConfig) (*Queue, error) {
 	if cfg.MaxDeliver < -1 || cfg.AckWait < 0 || cfg.MaxAckPending < 0 || cfg.MaxAckPending > maxJobsInProgress {
 		return nil, bus.E(bus.Invalid, "a queue must have a delivery limit of at least 2, an ack wait of at least 1s, and at most 10,000 jobs in progress")
 	}
+
 	consumer.MaxDeliver = cmp.Or(cfg.MaxDeliver, consumer.MaxDeliver)
 	consumer.AckWait = cmp.Or(cfg.AckWait, consumer.AckWait)
 	consumer.MaxAckPending = cmp.Or(cfg.MaxAckPending, consumer.MaxAckPending)
+
+	// New topics replace all existing filters.
 	if len(cfg.Topics) > 0 {
 		consumer.FilterSubject = ""
 		consumer.FilterSubjects = nil
@@ -206,11 +218,12 @@ func (q *Queue) configure(ctx context.Context, action string, consumer jetstream
 		}
 		consumer.FilterSubjects = append(consumer.FilterSubjects, q.filterPrefix()+cmp.Or(topic, ">"))
 	}
+
 	request := map[string]any{"stream_name": bus.RoomStream(q.room.id), "config": consumer, "action": action}
 	if _, err := q.room.conn.callJetStream(ctx, "CONSUMER.CREATE."+q.subject(), request, new(struct{})); err != nil {
-		return nil, q.explain(err)
+		return nil, q.toBusError(err)
 	}
-	q.learnSettings(consumer)
+	q.cacheSettings(consumer)
 	return q, nil
 }
 
@@ -238,29 +251,33 @@ func (r *Room) DeleteQueue(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	isRepeated, err := r.conn.callJetStream(ctx, "CONSUMER.DELETE."+q.subject(), nil, new(struct{}))
-	err = q.explain(err)
-	if isRepeated && bus.CodeOf(err) == bus.NotFound {
+
+	wasRetried, err := r.conn.callJetStream(ctx, "CONSUMER.DELETE."+q.subject(), nil, new(struct{}))
+	err = q.toBusError(err)
+	if wasRetried && bus.CodeOf(err) == bus.NotFound { // an earlier attempt may have deleted it
 		return nil
 	}
 	return err
 }
 
-// Queues returns the work queues of the room, sorted by name. Every member may call it, but one who is limited to some topics gets a
-// bus.Forbidden error.
+// Queues returns the work queues of the room, sorted by name. Every member may call it, but one who is restricted to
+// some topics gets a bus.Forbidden error.
 func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
-	if err := r.checkHasQueues(ctx); err != nil {
+	if err := r.checkSupportsQueues(ctx); err != nil {
 		return nil, err
 	}
-	// The nodes hide the queues from a member who is limited to some topics. Without this error, the room would seem to have none.
+	// The nodes hide the queues from a member who is restricted to some topics. Without this error, the room would seem
+	// to have none.
 	if !r.conn.isTopicAllowed(ctx, r.id, func(p *bus.TopicPermissions) bool { return p == nil }) {
 		return nil, bus.E(bus.Forbidden, "the queues of room %s are only for members who have all its topics", r.id).
 			WithHint("unibusctl room members %s", r.id)
 	}
+
 	names, err := r.consumerNames(ctx)
 	if err != nil {
-		return nil, (&Queue{room: r}).explain(err)
+		return nil, (&Queue{room: r}).toBusError(err)
 	}
+
 	slices.Sort(names)
 	all := []QueueInfo{}
 	for _, consumer := range names {
@@ -271,14 +288,15 @@ func (r *Room) Queues(ctx context.Context) ([]QueueInfo, error) {
 		switch info, err := (&Queue{room: r, name: name}).Info(ctx); {
 		case err == nil:
 			all = append(all, info)
-		case bus.CodeOf(err) != bus.NotFound: // otherwise it was deleted meanwhile
+		case bus.CodeOf(err) != bus.NotFound: // NotFound means that the queue was deleted meanwhile
 			return nil, err
 		}
 	}
 	return all, nil
 }
 
-// consumerNames returns the names of the room's queues and of the user's own consumers.
+// consumerNames returns the names of the room's JetStream consumers that the user can see: those of the queues, and the
+// user's own.
 func (r *Room) consumerNames(ctx context.Context) (names []string, err error) {
 	for more := true; more; {
 		var page struct {
@@ -295,28 +313,31 @@ func (r *Room) consumerNames(ctx context.Context) (names []string, err error) {
 	return names, nil
 }
 
-// consumerInfo returns the JetStream info of the queue's consumer. During a leader election the servers report no
-// position, so it waits until the consumer has a leader.
+// consumerInfo returns the JetStream info of the queue's consumer, and updates the cached settings. During a leader
+// election the servers report no position, so it waits until the consumer has a leader.
 func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
+
 	for {
 		info := new(jetstream.ConsumerInfo)
 		_, err := q.room.conn.callJetStream(ctx, "CONSUMER.INFO."+q.subject(), nil, info)
-		err = q.explain(err)
+		err = q.toBusError(err)
+
 		switch {
 		case bus.CodeOf(err) == bus.NotFound:
-			// A server that is starting reports a consumer as missing until it has loaded it. So check the list of names, which
-			// comes from the cluster's leader.
+			// A server that is starting reports a consumer as missing until it has loaded it. So check the list of
+			// names, which comes from the cluster's leader, and retry if the consumer is listed.
 			if names, namesErr := q.room.consumerNames(ctx); !slices.Contains(names, bus.SharedConsumerPrefix+q.name) {
-				return nil, cmp.Or(q.explain(namesErr), err)
+				return nil, cmp.Or(q.toBusError(namesErr), err)
 			}
 		case err != nil:
 			return nil, err
 		case info.Cluster == nil || info.Cluster.Leader != "":
-			q.learnSettings(info.Config)
+			q.cacheSettings(info.Config)
 			return info, nil
 		}
+
 		if !sleep(ctx, maxRetryDelay/4) {
 			return nil, bus.E(bus.Unavailable, "queue %s has no leader now", q.name).WithHint("unibusctl cluster status")
 		}
@@ -325,54 +346,63 @@ func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, erro
 
 // Info returns the configuration and the backlog of the queue. Every member may call it.
 func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
-	c, err := q.consumerInfo(ctx)
+	consumer, err := q.consumerInfo(ctx)
 	if err != nil {
 		return QueueInfo{}, err
 	}
+
 	info := QueueInfo{
-		Room: q.room.id, Name: q.name, MaxDeliver: c.Config.MaxDeliver, AckWaitSeconds: c.Config.AckWait.Seconds(),
-		MaxAckPending: c.Config.MaxAckPending, CreatedAt: c.Created.UTC(),
-		Waiting: c.NumPending, InProgress: c.NumAckPending, Running: c.NumAckPending, IdleWorkers: c.NumWaiting,
+		Room: q.room.id, Name: q.name, MaxDeliver: consumer.Config.MaxDeliver, AckWaitSeconds: consumer.Config.AckWait.Seconds(),
+		MaxAckPending: consumer.Config.MaxAckPending, CreatedAt: consumer.Created.UTC(),
+		Waiting: consumer.NumPending, InProgress: consumer.NumAckPending, Running: consumer.NumAckPending, IdleWorkers: consumer.NumWaiting,
 	}
-	info.LostJobs, _ = strconv.ParseUint(c.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
-	if at, err := time.Parse(time.RFC3339, c.Config.Metadata[bus.QueueLostAtKey]); err == nil {
+	info.LostJobs, _ = strconv.ParseUint(consumer.Config.Metadata[bus.QueueLostJobsKey], 10, 64) // absent if there are none
+	if at, err := time.Parse(time.RFC3339, consumer.Config.Metadata[bus.QueueLostAtKey]); err == nil {
 		info.LostAt = &at
 	}
-	filters := c.Config.FilterSubjects
-	if c.Config.FilterSubject != "" {
-		filters = []string{c.Config.FilterSubject}
+
+	filters := consumer.Config.FilterSubjects
+	if consumer.Config.FilterSubject != "" {
+		filters = []string{consumer.Config.FilterSubject}
 	}
 	for _, filter := range filters {
 		info.Topics = append(info.Topics, strings.TrimPrefix(filter, q.filterPrefix()))
 	}
+
 	if info.Waiting > 0 {
-		if info.OldestAt, err = q.firstJobTime(ctx, filters, c.Delivered.Stream+1); err != nil {
+		if info.OldestAt, err = q.firstJobTime(ctx, filters, consumer.Delivered.Stream+1); err != nil {
 			return QueueInfo{}, err
 		}
 	}
-	// Each dead letter has a subject of its own. The offset leaves out their list.
-	var subjects struct {
+	// Count the dead letters (failed jobs), each of which has its own subject. The huge offset leaves out the list of
+	// subjects.
+	var deadLetters struct {
 		Total int `json:"total"`
 	}
 	request := map[string]any{
 		"subjects_filter": bus.StoreSubject(q.room.id, bus.SystemKey(), bus.DeadLetterTopics(q.name)), "offset": math.MaxInt32,
 	}
-	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &subjects)
-	info.DeadLetters = subjects.Total
-	onlyRetriesWait := info.Waiting > 0 && info.OldestAt == nil // a client cannot see the filter for retries, and so finds no oldest job
-	needsNodes := info.InProgress > 0 || info.DeadLetters > 0 || c.Paused || onlyRetriesWait
-	if err == nil && needsNodes {
-		return q.withStatus(ctx, info)
+	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &deadLetters)
+	info.DeadLetters = deadLetters.Total
+
+	// JetStream's counts tell the whole story only in simple cases. Otherwise, ask the API. A client can't see the
+	// consumer's filter for retried jobs, so it finds no oldest job if only those are waiting.
+	onlyRetriesAreWaiting := info.Waiting > 0 && info.OldestAt == nil
+	needsAPIStatus := info.InProgress > 0 || info.DeadLetters > 0 || consumer.Paused || onlyRetriesAreWaiting
+	if err == nil && needsAPIStatus {
+		return q.addAPIStatus(ctx, info)
 	}
-	return info, q.explain(err)
+	return info, q.toBusError(err)
 }
 
-// withStatus completes info with the figures that only the membership services know.
-func (q *Queue) withStatus(ctx context.Context, info QueueInfo) (QueueInfo, error) {
+// addAPIStatus updates info with the queue's status from the API, which knows more than JetStream reports. If the node
+// is too old to provide it, info is returned unchanged.
+func (q *Queue) addAPIStatus(ctx context.Context, info QueueInfo) (QueueInfo, error) {
 	status, err := q.room.conn.cfg.API.QueueStatus(ctx, q.room.id, q.name)
 	if bus.CodeOf(err) == bus.NotFound { // a node of an earlier release has no such route
 		return info, nil
 	}
+
 	info.Waiting = status.Waiting
 	info.Returned = status.Returned
 	info.OldestAt = status.OldestAt
@@ -384,34 +414,37 @@ func (q *Queue) withStatus(ctx context.Context, info QueueInfo) (QueueInfo, erro
 	return info, err
 }
 
-// firstJobTime returns when the first job from seq on was stored, or nil if there is none.
-func (q *Queue) firstJobTime(ctx context.Context, filters []string, seq uint64) (first *time.Time, err error) {
+// firstJobTime returns the storage time of the oldest job that matches any of the subject filters and has sequence
+// number seq or higher. It returns nil if there is none.
+func (q *Queue) firstJobTime(ctx context.Context, filters []string, seq uint64) (oldest *time.Time, err error) {
 	for _, filter := range filters {
-		var found struct {
+		var response struct {
 			Message struct {
 				Time time.Time `json:"time"`
 			} `json:"message"`
 		}
 		request := map[string]any{"seq": seq, "next_by_subj": filter}
-		switch _, err := q.room.conn.callJetStream(ctx, "STREAM.MSG.GET."+bus.RoomStream(q.room.id), request, &found); {
-		case errors.Is(err, jetstream.ErrMsgNotFound):
+		switch _, err := q.room.conn.callJetStream(ctx, "STREAM.MSG.GET."+bus.RoomStream(q.room.id), request, &response); {
+		case errors.Is(err, jetstream.ErrMsgNotFound): // no job matches this filter
 		case err != nil:
-			return nil, q.explain(err)
-		case first == nil || found.Message.Time.Before(*first):
-			first = new(found.Message.Time.UTC())
+			return nil, q.toBusError(err)
+		case oldest == nil || response.Message.Time.Before(*oldest):
+			oldest = new(response.Message.Time.UTC())
 		}
 	}
-	return first, nil
+	return oldest, nil
 }
 
-// explain turns an error of JetStream about the queue into a *bus.Error.
-func (q *Queue) explain(err error) error {
-	var refusal *jetstream.APIError
-	if ours := new(bus.Error); errors.As(err, &ours) || !errors.As(err, &refusal) {
+// toBusError converts a JetStream API error about the queue into a *bus.Error with a hint. It returns any other error,
+// including nil, unchanged.
+func (q *Queue) toBusError(err error) error {
+	var apiErr *jetstream.APIError
+	if busErr := new(bus.Error); errors.As(err, &busErr) || !errors.As(err, &apiErr) {
 		return err
 	}
+
 	room := q.room.id
-	switch code := refusal.ErrorCode; {
+	switch code := apiErr.ErrorCode; {
 	case code == jetstream.JSErrCodeConsumerNotFound, code == jetstream.JSErrCodeConsumerDoesNotExist:
 		return bus.E(bus.NotFound, "room %s has no queue %s", room, q.name).WithHint("unibusctl queue list %s", room)
 	case code == jetstream.JSErrCodeStreamNotFound:
@@ -420,8 +453,8 @@ func (q *Queue) explain(err error) error {
 	case code == jetstream.JSErrCodeConsumerExists:
 		return bus.E(bus.Conflict, "room %s has a queue %s with other settings", room, q.name).
 			WithHint("unibusctl queue set %s %s --help", room, q.name)
-	case refusal.Code == http.StatusForbidden:
-		return bus.E(bus.Forbidden, "%s", refusal.Description).WithHint("unibusctl room members %s", room)
+	case apiErr.Code == http.StatusForbidden:
+		return bus.E(bus.Forbidden, "%s", apiErr.Description).WithHint("unibusctl room members %s", room)
 	}
-	return bus.E(bus.Invalid, "%s", refusal.Description)
+	return bus.E(bus.Invalid, "%s", apiErr.Description)
 }

@@ -9,10 +9,10 @@ import (
 	"unibus.internal/bus"
 )
 
-// The servers accept a result from any delivery of a job, however old. A late Nak would start the job beside the worker that has
-// it now, and a late Term would make a dead letter of a job that has succeeded. So a worker keeps track of whether a job is still
-// its own: that is certain as long as the servers have confirmed a report of progress within every ack wait. An Ack is never late,
-// because the work is done.
+// The servers accept a result from any delivery of a job, however old. A late Nak would start the job again while
+// another worker is running it, and a late Term would make a dead letter of a job that has succeeded. So a worker keeps
+// track of whether it still owns a job. That is certain as long as the servers have confirmed a progress report within
+// every ack wait. An Ack is never late, because the work is done.
 
 const (
 	// minAckWait is the shortest ack wait that a queue can have.
@@ -24,6 +24,7 @@ const (
 
 var errLateResult = errors.New("it may have gone to another worker, so this result is not reported")
 
+// resultKind says how a handler has finished a job.
 type resultKind int
 
 const (
@@ -36,54 +37,58 @@ const (
 // result is what a worker reports about a job.
 type result struct {
 	kind  resultKind
-	body  string
-	delay time.Duration // of a Nak
+	body  string        // the payload of the JetStream ack
+	delay time.Duration // the redelivery delay of a Nak
 }
 
-// standing says whether a job still belongs to a worker.
-type standing int
+// ownership says whether a job still belongs to a worker.
+type ownership int
 
 const (
-	standingUnknown  standing = iota
-	standingOwn               // nobody else can have got the job
-	standingLate              // another worker may have it, or may have finished it
-	standingFinished          // the queue waits for no result
+	ownershipUnknown     ownership = iota
+	ownershipHeld                  // no other worker can have received the job
+	ownershipInDoubt               // another worker may have it, or may have finished it
+	ownershipJobFinished           // the queue no longer waits for a result
 )
 
-// claim is a job of a worker, from its delivery until its result is reported or given up.
+// claim tracks a worker's hold on one job, from its delivery until its result is reported or abandoned.
 type claim struct {
 	worker       *worker
 	job          *Job
-	handled      chan struct{} // closed when the handler has returned
-	redelivered  chan struct{}
-	stopProgress func() // returns when no further report of progress is sent
+	handlerDone  chan struct{} // closed when the handler has returned
+	redelivered  chan struct{} // signaled when the job is delivered to this worker again
+	stopProgress func()        // stops the progress reports, and returns when none is in flight
 
-	mu          sync.Mutex
-	delivery    delivery      // the newest delivery of the job
-	confirmedAt time.Time     // the earliest time at which the current ack wait can have begun
-	silence     time.Duration // the longest time for which the ack wait may have run in this delivery
-	result      result
-	sentAt      time.Time // when the result was first sent in this delivery
-	isClosed    bool      // nothing is left to report
-	isReported  bool      // the servers have the result
+	mu           sync.Mutex
+	delivery     delivery      // the newest delivery of the job
+	confirmedAt  time.Time     // the earliest time at which the current ack wait can have begun
+	maxReportGap time.Duration // the longest time that the servers may have gone without a progress report in this delivery
+	result       result
+	resultSentAt time.Time // when the result was first sent in this delivery
+	isClosed     bool      // nothing is left to report
+	isReported   bool      // the servers have the result
 }
 
+// newClaim records that worker w has received job, and starts to report the job as in progress in the background, so
+// that it isn't redelivered.
 func newClaim(w *worker, job *Job) *claim {
 	c := &claim{
-		worker: w, job: job, handled: make(chan struct{}), redelivered: make(chan struct{}, 1),
+		worker: w, job: job, handlerDone: make(chan struct{}), redelivered: make(chan struct{}, 1),
 		delivery: job.delivery, confirmedAt: job.delivery.notBefore,
 	}
 	job.claim = c
-	ctx, cancel := context.WithCancel(w.reporting)
-	var reports sync.WaitGroup
-	reports.Go(func() {
-		for sleep(ctx, progressInterval(w.queue.lastSettings().ackWait)) {
-			reports.Go(func() { c.reportProgress(ctx) }) // a report that gets no response must not delay the next
+
+	ctx, cancel := context.WithCancel(w.reportCtx)
+	var progressReports sync.WaitGroup
+	progressReports.Go(func() {
+		for sleep(ctx, progressInterval(w.queue.cachedSettings().ackWait)) {
+			progressReports.Go(func() { c.reportProgress(ctx) }) // a report that gets no response must not delay the next
 		}
 	})
+
 	c.stopProgress = func() {
 		cancel()
-		reports.Wait()
+		progressReports.Wait()
 	}
 	return c
 }
@@ -95,26 +100,32 @@ func progressInterval(ackWait time.Duration) time.Duration {
 	return min(max(ackWait, minAckWait)/4, time.Second)
 }
 
-// elapsedSince is time.Since that includes a suspension of the machine, during which the monotonic clock stands still.
+// elapsedSince is like time.Since, but includes any time for which the host was suspended, during which the monotonic
+// clock stands still.
 func elapsedSince(t time.Time) time.Duration {
 	return max(time.Since(t), time.Since(t.Round(0)))
 }
 
+// reportProgress tells the servers that the job is still in progress, which restarts its ack wait. If they confirm it,
+// the claim records when the report was sent, and how long the gap before it may have been.
 func (c *claim) reportProgress(ctx context.Context) {
 	sentAt := time.Now()
 	if c.worker.queue.sendAck(ctx, c.newestDelivery().ackSubject, "+WPI") != nil {
 		return // the next report may get through
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.silence = c.longestSilence()
+	c.maxReportGap = c.longestReportGap()
 	if sentAt.After(c.confirmedAt) {
 		c.confirmedAt = sentAt
 	}
 }
 
-// longestSilence returns the longest time for which the servers may have had no report of progress. The caller holds mu.
-func (c *claim) longestSilence() time.Duration { return max(c.silence, elapsedSince(c.confirmedAt)) }
+// longestReportGap returns the longest time for which the servers may have had no progress report. The caller holds mu.
+func (c *claim) longestReportGap() time.Duration {
+	return max(c.maxReportGap, elapsedSince(c.confirmedAt))
+}
 
 func (c *claim) newestDelivery() delivery {
 	c.mu.Lock()
@@ -122,42 +133,51 @@ func (c *claim) newestDelivery() delivery {
 	return c.delivery
 }
 
+// mayBeRedelivered reports whether the progress reports have had a gap long enough that the job's ack wait may have
+// expired.
 func (c *claim) mayBeRedelivered() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.longestSilence() >= minAckWait
+	return c.longestReportGap() >= minAckWait
 }
 
-// absorb handles a redelivery of the job that this worker has already. It returns true if the handler need not run again.
-func (c *claim) absorb(d delivery) bool {
+// absorbRedelivery handles a redelivery of a job that this worker already has. It returns true if the handler need not
+// run again. If the claim is still open, it carries on with the new delivery d.
+func (c *claim) absorbRedelivery(d delivery) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	switch {
 	case c.result.kind == resultNak: // this delivery is the retry that the Nak has asked for
 		c.isClosed = true
 		return false
 	case c.isClosed:
-		return c.isReported && d.count > c.delivery.count // a count that has not risen means that the queue was created anew
+		// The redelivery may have crossed the result on its way. If the delivery count hasn't risen, the queue was
+		// recreated, and the job must run again.
+		return c.isReported && d.count > c.delivery.count
 	}
+
 	c.delivery = d
 	c.confirmedAt = d.notBefore
-	c.silence = 0
-	c.sentAt = time.Time{}
+	c.maxReportGap = 0
+	c.resultSentAt = time.Time{}
 	notify(c.redelivered)
 	return true
 }
 
-// setResult records the result that is to be reported. It returns false if the claim is closed, in which case nothing is reported.
+// setResult records the result that is to be reported. It can replace an earlier result, except for an Ack. It returns
+// false if the claim is closed, in which case nothing is reported.
 func (c *claim) setResult(r result) bool {
 	if r.kind == resultNak {
-		c.stopProgress() // a later report of progress would replace the delay of the Nak
+		c.stopProgress() // a later progress report would replace the delay of the Nak
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	isReplaceable := c.result.kind != resultAck && c.result != r
 	if !c.isClosed && isReplaceable {
 		c.result = r
-		c.sentAt = time.Time{}
+		c.resultSentAt = time.Time{}
 	}
 	return !c.isClosed
 }
@@ -168,15 +188,17 @@ func (c *claim) hasNak() bool {
 	return c.result.kind == resultNak
 }
 
-// endHandling is called when the handler has returned.
+// endHandling stops the progress reports after the handler has returned. If the handler set no result, it closes the
+// claim, because there is nothing to report.
 func (c *claim) endHandling() {
 	c.stopProgress()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.isClosed = c.isClosed || c.result.kind == resultNone
-	close(c.handled)
+	close(c.handlerDone)
 }
 
+// close marks the claim as finished. isReported says whether the servers have the job's result.
 func (c *claim) close(isReported bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -184,161 +206,187 @@ func (c *claim) close(isReported bool) {
 	c.isReported = c.isReported || isReported
 }
 
-// isCertainlyOwn reports whether the servers had no reason to deliver the job again.
-func (c *claim) isCertainlyOwn(ackWait time.Duration) bool {
+// isCertainlyOwned reports whether the servers have had no reason to deliver the job again, assuming the given ack
+// wait.
+func (c *claim) isCertainlyOwned(ackWait time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	wasNakSent := c.result.kind == resultNak && !c.sentAt.IsZero()
-	if wasNakSent && elapsedSince(c.sentAt) >= c.result.delay { // the Nak may have arrived, and only its confirmation been lost
+
+	// A Nak that was sent may have arrived even though it wasn't confirmed. The job is then redelivered after the Nak's
+	// delay.
+	wasNakSent := c.result.kind == resultNak && !c.resultSentAt.IsZero()
+	if wasNakSent && elapsedSince(c.resultSentAt) >= c.result.delay {
 		return false
 	}
-	return c.longestSilence() < ackWait
+	return c.longestReportGap() < ackWait
 }
 
-// checkStanding finds out whether the job still belongs to this worker. It asks the servers only if the job may have
-// been redelivered. If they cannot be asked, it returns standingUnknown and the error.
-func (c *claim) checkStanding(ctx context.Context) (standing, error) {
-	if c.isCertainlyOwn(minAckWait) {
-		return standingOwn, nil
+// checkOwnership finds out whether the job still belongs to this worker. It asks the servers only if the job may have
+// been redelivered. If they cannot be asked and the answer depends on them, it returns ownershipUnknown and the error.
+func (c *claim) checkOwnership(ctx context.Context) (ownership, error) {
+	if c.isCertainlyOwned(minAckWait) {
+		return ownershipHeld, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
 	defer cancel()
 	q := c.worker.queue
-	info, err := q.consumerInfo(ctx) // an owner may have changed the settings
-	d := c.newestDelivery()
-	settings := q.lastSettings()
-	if err == nil && !isAwaited(info, c.job.storedSeq) {
-		return standingFinished, nil
+	info, err := q.consumerInfo(ctx) // also refreshes the settings, which an owner may have changed
+	latest := c.newestDelivery()
+	settings := q.cachedSettings()
+
+	if err == nil && !mayAwaitResult(info, c.job.storedSeq) {
+		return ownershipJobFinished, nil
 	}
+
 	switch {
-	case c.isCertainlyOwn(settings.ackWait), settings.isLastDelivery(d.count):
-		return standingOwn, nil
+	case c.isCertainlyOwned(settings.ackWait), settings.isLastDelivery(latest.count): // the job can't have been redelivered
+		return ownershipHeld, nil
 	case err != nil:
-		return standingUnknown, err
-	case info.Delivered.Consumer <= d.number: // nothing was delivered since
-		return standingOwn, nil
+		return ownershipUnknown, err
+	case info.Delivered.Consumer <= latest.number: // the queue has delivered nothing since
+		return ownershipHeld, nil
 	}
-	return standingLate, nil
+	return ownershipInDoubt, nil
 }
 
-// report tries for up to jetStreamTimeout to report the result. After a bus.Unavailable error, and after a late Term, the claim
-// stays open.
+// report sends the job's result to the servers, retrying for up to jetStreamTimeout. After a bus.Unavailable error, or
+// a Term that came too late, the claim stays open so that the result can be reported later.
 func (c *claim) report(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
-	var cause error
+
+	var lastFailure error
 	retry := newRetryBackoff()
 	for {
-		again, err := c.attemptReport(ctx)
-		if !again {
+		canRetry, err := c.attemptReport(ctx)
+		if !canRetry {
 			return err
 		}
-		if cause == nil || ctx.Err() == nil { // an earlier error says more than the end of ctx
-			cause = err
+
+		if lastFailure == nil || ctx.Err() == nil { // an earlier error is more informative than the timeout
+			lastFailure = err
 		}
 		if !sleep(ctx, retry.next()) {
-			return bus.E(bus.Unavailable, "the cluster didn't respond in time: %w", cause).WithHint("unibusctl cluster status")
+			return bus.E(bus.Unavailable, "the cluster didn't respond in time: %w", lastFailure).WithHint("unibusctl cluster status")
 		}
 	}
 }
 
-// attemptReport sends the result once, unless it is late. again reports that a later attempt may succeed.
-func (c *claim) attemptReport(ctx context.Context) (again bool, err error) {
+// attemptReport makes one attempt to send the job's result to the servers. It doesn't send a Nak or Term if another
+// worker may have the job by now. canRetry reports that the attempt failed but a later one may succeed.
+func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	c.mu.Lock()
-	r := c.result
-	wasSent := !c.sentAt.IsZero()
+	jobResult := c.result
+	wasSent := !c.resultSentAt.IsZero()
 	isClosed := c.isClosed
 	c.mu.Unlock()
 	if isClosed {
 		return false, nil
 	}
+
 	q := c.worker.queue
 	switch status := q.room.conn.Status(); status {
 	case Connected:
 	case Closed, Revoked:
-		c.close(false)
+		c.close(false /* isReported */)
 		return false, q.errConnectionEnded(status)
 	default:
 		return true, errors.New("the connection is " + string(status))
 	}
-	if r.kind == resultNak && c.worker.running.Err() != nil {
+
+	// If the worker is stopping, wait for its pull request to end. Otherwise it could get the job back and use up
+	// another delivery.
+	if jobResult.kind == resultNak && c.worker.runCtx.Err() != nil {
 		select {
-		case <-c.worker.fetchEnded: // wait for the pull to end, or it could get the job back and use up another delivery
+		case <-c.worker.fetchEnded:
 		case <-ctx.Done():
 		}
 	}
-	if r.kind != resultAck || wasSent {
-		standing, err := c.checkStanding(ctx)
+
+	// Check that the job is still ours. The first attempt of an Ack needs no check, because the work is done.
+	if jobResult.kind != resultAck || wasSent {
+		owned, err := c.checkOwnership(ctx)
 		switch {
-		case standing == standingFinished && wasSent:
-			c.close(true)
+		case owned == ownershipJobFinished && wasSent: // an earlier attempt got through
+			c.close(true /* isReported */)
 			return false, nil
-		case r.kind == resultAck, standing == standingOwn:
-		case standing == standingUnknown:
-			return c.diagnose(ctx, err)
+		case jobResult.kind == resultAck, owned == ownershipHeld: // go on and send the result
+		case owned == ownershipUnknown:
+			return c.classifyFailure(ctx, err)
 		default:
-			return false, c.refuseLate(r, standing)
+			return false, c.rejectLateResult(jobResult, owned)
 		}
 	}
+
 	if ctx.Err() != nil {
 		return true, ctx.Err()
 	}
+
+	// Send the result.
 	c.mu.Lock()
-	if c.sentAt.IsZero() {
-		c.sentAt = time.Now()
+	if c.resultSentAt.IsZero() {
+		c.resultSentAt = time.Now()
 	}
 	c.mu.Unlock()
-	if err := q.sendAck(ctx, c.newestDelivery().ackSubject, r.body); err != nil {
-		return c.diagnose(ctx, err)
+	if err := q.sendAck(ctx, c.newestDelivery().ackSubject, jobResult.body); err != nil {
+		return c.classifyFailure(ctx, err)
 	}
-	c.close(true)
+	c.close(true /* isReported */)
 	return false, nil
 }
 
-// diagnose returns the results of attemptReport after a failure.
-func (c *claim) diagnose(ctx context.Context, failure error) (again bool, err error) {
+// classifyFailure decides whether to retry after an attempt to report the job's result has failed. If the cause is
+// permanent, such as a deleted queue, it closes the claim and returns that cause. Otherwise it returns true and
+// failure.
+func (c *claim) classifyFailure(ctx context.Context, failure error) (canRetry bool, err error) {
 	if ctx.Err() != nil {
 		return true, failure
 	}
-	if err := c.worker.queue.diagnose(ctx); err != nil {
-		c.close(false)
+	if err := c.worker.queue.checkPermanentFailure(ctx); err != nil {
+		c.close(false /* isReported */)
 		return false, err
 	}
 	return true, failure
 }
 
-// refuseLate returns the error for a result that comes too late. A Term is kept, and reported if the job is
-// redelivered to this worker.
-func (c *claim) refuseLate(r result, s standing) error {
-	if r.kind == resultNak || s == standingFinished {
-		c.close(false)
+// rejectLateResult returns the error for a Nak or Term that comes too late, because another worker may have the job. A
+// Term is kept while the job is unfinished, and reported if the job is redelivered to this worker.
+func (c *claim) rejectLateResult(r result, owned ownership) error {
+	if r.kind == resultNak || owned == ownershipJobFinished {
+		c.close(false /* isReported */)
 	}
 	return bus.E(bus.Conflict, "the worker has lost contact for too long during job %d: %w", c.job.Seq, errLateResult)
 }
 
-// reportKept reports a result that the handler has left unreported. It returns an error if it gives up.
-func (c *claim) reportKept(ctx context.Context) error {
-	defer c.close(false)
+// reportPendingResult runs after the handler has returned, and keeps trying to report the job's result if that hasn't
+// succeeded yet. It returns an error if it has to give up.
+func (c *claim) reportPendingResult(ctx context.Context) error {
+	defer c.close(false /* isReported */)
 	for failures := 0; ; failures++ {
-		again, err := c.attemptReport(ctx)
+		canRetry, err := c.attemptReport(ctx)
 		wait := backoffAfter(failures)
-		var stopped <-chan struct{}
+		var workerStopped <-chan struct{}
+
+		// Another worker may have the job. If the claim is still open, keep the result in case the job comes back to
+		// this worker, and check occasionally whether it has been finished.
 		if errors.Is(err, errLateResult) {
 			c.mu.Lock()
-			again = !c.isClosed
+			canRetry = !c.isClosed
 			c.mu.Unlock()
 			wait = lateCheckInterval
-			stopped = c.worker.fetchEnded // once the worker stops pulling, the job cannot come back to it
-			err = nil                     // the job is another worker's, or is redelivered
+			workerStopped = c.worker.fetchEnded // once the worker stops pulling, the job cannot come back to it
+			err = nil                           // not a failure: the job belongs to another worker, or will be redelivered
 		}
-		if !again {
+		if !canRetry {
 			return err
 		}
+
 		select {
 		case <-time.After(wait):
 		case <-c.redelivered:
 		case <-c.worker.queue.room.conn.state().changed:
-		case <-stopped:
+		case <-workerStopped:
 			return nil
 		case <-ctx.Done():
 			return err

@@ -37,7 +37,7 @@ type Job struct {
 	// new Time, and Deliveries restarts at 1.
 	IsRetry bool
 
-	storedSeq  uint64 // of the message that the queue has delivered
+	storedSeq  uint64 // the sequence number of the delivered message, which for a retry differs from Seq
 	queue      *Queue
 	delivery   delivery
 	ctx        context.Context
@@ -49,17 +49,19 @@ type Job struct {
 type delivery struct {
 	ackSubject string
 	count      int       // how often the job has been delivered, including this time
-	number     uint64    // among all deliveries of the queue
+	number     uint64    // the delivery's position among all deliveries of the queue
 	notBefore  time.Time // the earliest time at which the server can have sent it
 }
 
-// newJob converts a JetStream delivery to a Job. It returns nil if m is not a message of the queue's room.
+// newJob converts a JetStream delivery to a Job. notBefore is the earliest time at which the server can have sent it.
+// It returns nil if m is not a message of the queue's room.
 func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 	meta, err := m.Metadata()
 	room, sender, topic, subjectErr := q.room.conn.responses.senders.ParseRoomSubject(m.Subject)
 	if err != nil || subjectErr != nil || room != q.room.id {
 		return nil
 	}
+
 	count := int(meta.NumDelivered)
 	job := &Job{
 		Message: Message{
@@ -72,18 +74,21 @@ func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 	return job
 }
 
-// unwrapRetry returns the original job if m is the retry of one of queue's dead letters, and otherwise m. Anybody can set the
-// headers of a retry, so they count only in a message from the nodes.
+// unwrapRetry checks whether m is a retry of one of queue's failed jobs. If so, it returns m with the original job's
+// sender, topic and sequence number, which it takes from the headers. Otherwise it returns m unchanged.
 func unwrapRetry(m Message, queue string) (job Message, isRetry bool) {
+	// Anybody can set these headers, so they count only in a message from the nodes themselves.
 	if m.Sender != bus.SystemKey() || !TopicMatches(bus.RetryTopics(queue), m.Topic) {
 		return m, false
 	}
+
 	sender, senderErr := bus.ParseUserKey(m.Header.Get(bus.DeadLetterSenderHeader))
 	topic, topicErr := bus.ParseTopic(m.Header.Get(bus.DeadLetterTopicHeader))
 	seq, seqErr := strconv.ParseUint(m.Header.Get(bus.DeadLetterSeqHeader), 10, 64)
 	if errors.Join(senderErr, topicErr, seqErr) != nil {
 		return m, false
 	}
+
 	m.Sender = sender
 	m.Topic = topic
 	m.Seq = seq
@@ -111,17 +116,20 @@ func (j *Job) IsLastDelivery(ctx context.Context) (isLast bool, err error) {
 	if j.claim != nil {
 		d = j.claim.newestDelivery()
 	}
+
 	if d.count == 1 { // the limit is at least 2
 		return false, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
 	defer cancel()
 	_, err = j.queue.consumerInfo(ctx)
-	return j.queue.lastSettings().isLastDelivery(d.count), err
+	return j.queue.cachedSettings().isLastDelivery(d.count), err
 }
 
+// mayBeLastDelivery is like IsLastDelivery, but falls back to the last known limit if the servers can't be asked.
 func (j *Job) mayBeLastDelivery(ctx context.Context) bool {
-	isLast, _ := j.IsLastDelivery(ctx) // the last known limit is the best guess
+	isLast, _ := j.IsLastDelivery(ctx)
 	return isLast
 }
 
@@ -158,25 +166,32 @@ func (j *Job) InProgress() error {
 	return nil
 }
 
+// finish reports the job's result to the servers and waits for their confirmation.
 func (j *Job) finish(ctx context.Context, r result) error {
 	j.isFinished.Store(true)
+
+	// In Queue.Consume, the job's claim reports the result, after checking that this worker still has the job.
 	if j.claim != nil && j.claim.setResult(r) {
 		return j.claim.report(ctx)
 	}
-	if j.claim != nil && r.kind == resultNak && j.claim.hasNak() { // a repetition would disturb the next delivery
+	if j.claim != nil && r.kind == resultNak && j.claim.hasNak() { // repeating a Nak would disturb the next delivery
 		return nil
 	}
-	accept := func(*nats.Msg) error { return nil }
-	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body), accept, j.queue.diagnose)
+
+	// There is no open claim, so send the result directly. Any reply confirms it.
+	acceptAnyReply := func(*nats.Msg) error { return nil }
+	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body), acceptAnyReply, j.queue.checkPermanentFailure)
 	return err
 }
 
-// sendAck makes one attempt to send an ack of any kind, and waits for its confirmation.
+// sendAck makes one attempt to send a JetStream ack of any kind (including a progress report), and waits for its
+// confirmation.
 func (q *Queue) sendAck(ctx context.Context, subject, body string) error {
 	c := q.room.conn
 	if status := c.Status(); status != Connected { // a buffered ack could arrive when another worker has the job
 		return errors.New("the connection is " + string(status))
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, jetStreamAttemptTimeout)
 	defer cancel()
 	_, err := c.liveConn().nc.RequestWithContext(ctx, subject, []byte(body))

@@ -19,7 +19,7 @@ const (
 	// later, the request is considered lost. There is no other way to notice a request that was lost in a failover.
 	pullExpiry = 4 * time.Second
 	pullGrace  = time.Second
-	// minPullInterval paces the requests to a queue that lets them expire at once.
+	// minPullInterval limits the rate of pull requests if the queue lets them expire immediately.
 	minPullInterval = 100 * time.Millisecond
 	// maxPullDelay limits the backoff after failed requests, because that delay adds to the time that a worker loses in a failover.
 	maxPullDelay = 3 * time.Second
@@ -35,14 +35,14 @@ var (
 	errPullInterrupted = errors.New("the connection has changed")
 )
 
-// pullRefusal is the description of a status with which the server refuses a request because of the queue's limits.
-type pullRefusal string
+// pullLimitError is the server's description of why it rejected a pull request that exceeds the queue's limits.
+type pullLimitError string
 
-func (r pullRefusal) Error() string {
-	if strings.Contains(string(r), "MaxWaiting") {
+func (e pullLimitError) Error() string {
+	if strings.Contains(string(e), "MaxWaiting") {
 		return "as many workers are idle as its max_waiting allows"
 	}
-	return "the server says: " + string(r)
+	return "the server says: " + string(e)
 }
 
 // fetcher requests the jobs of one worker, and backs off while that fails.
@@ -51,18 +51,20 @@ type fetcher struct {
 	checkReady func(context.Context) error // may be nil
 	onStall    func(error)                 // may be nil
 
-	failures     int // in a row
+	failures     int // consecutive failures
 	failingSince time.Time
-	stall        error // as last reported
+	stall        error // why no jobs arrive, as last passed to onStall
 }
 
-// fetch makes one pull request for up to batch jobs, and calls deliver for each. It returns an error only for a
-// permanent failure.
+// fetch makes one pull request for up to batch jobs, and calls deliver for each. After a temporary failure, it waits
+// before returning nil, so the caller can simply call it again. It returns an error only for a permanent failure.
 func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) error {
 	q := f.queue
 	if err := q.checkMayWork(ctx); err != nil {
 		return err
 	}
+
+	// If the Conn is disconnected, just wait for its status to change.
 	state := q.room.conn.state()
 	switch state.status {
 	case Connected:
@@ -75,6 +77,8 @@ func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) erro
 		}
 		return nil
 	}
+
+	// Take no jobs while the application says that it isn't ready.
 	began := time.Now()
 	if f.checkReady != nil {
 		if err := f.checkReady(ctx); err != nil {
@@ -85,51 +89,59 @@ func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) erro
 			return q.checkExists(ctx)
 		}
 	}
+
 	err := q.pull(ctx, state.changed, batch, func(job *Job) {
-		f.recover()
+		f.recordSuccess()
 		deliver(job)
 	})
+
 	switch {
 	case ctx.Err() != nil:
 		return nil
 	case err == nil:
-		f.recover()
+		f.recordSuccess()
 		return nil
 	case errors.Is(err, errPullInterrupted):
 		sleep(ctx, minRetryDelay)
-		return q.diagnose(ctx)
+		return q.checkPermanentFailure(ctx)
 	}
+
+	// The request has failed. Report that if it keeps happening, back off, and check whether the cause is permanent.
 	if f.failures > 0 && time.Since(f.failingSince) >= stallAfter {
 		f.setStall(bus.E(bus.Unavailable, "queue %s isn't delivering jobs: %w", q.name, err))
 	}
 	f.backOff(ctx, began, state.changed)
-	if errors.As(err, new(pullRefusal)) {
+	if errors.As(err, new(pullLimitError)) {
 		return q.checkExists(ctx) // this also reads the queue's new limits
 	}
-	return q.diagnose(ctx)
+	return q.checkPermanentFailure(ctx)
 }
 
-// backOff counts a failed attempt that began at began, and waits for the time of the next one.
-func (f *fetcher) backOff(ctx context.Context, began time.Time, reconnected <-chan struct{}) {
+// backOff counts a failed attempt and waits until the next one is due, or until the connection's status changes. The
+// time since began, the start of the failed attempt, counts towards the delay.
+func (f *fetcher) backOff(ctx context.Context, began time.Time, statusChanged <-chan struct{}) {
 	if f.failures == 0 {
 		f.failingSince = began
 	}
 	wait := min(backoffAfter(f.failures), maxPullDelay) - time.Since(began)
 	f.failures++
+
 	select {
 	case <-time.After(max(wait, minRetryDelay)):
-	case <-reconnected:
+	case <-statusChanged:
 	case <-ctx.Done():
 	}
 }
 
-func (f *fetcher) recover() {
+// recordSuccess resets the backoff, and reports the end of a stall.
+func (f *fetcher) recordSuccess() {
 	f.failures = 0
 	if f.stall != nil {
 		f.setStall(nil)
 	}
 }
 
+// setStall records why no jobs arrive, or nil if they do again. It calls onStall if the reason has changed.
 func (f *fetcher) setStall(why error) {
 	isNew := fmt.Sprint(why) != fmt.Sprint(f.stall)
 	f.stall = why
@@ -138,66 +150,78 @@ func (f *fetcher) setStall(why error) {
 	}
 }
 
-// pull sends one JetStream pull request for up to batch jobs, and calls deliver for each. It returns nil if the
-// request ended normally, by filling the batch or expiring. Each request has its own subscription, so that the server
-// drops an abandoned request instead of wasting a delivery on it.
-func (q *Queue) pull(ctx context.Context, disconnected <-chan struct{}, batch int, deliver func(*Job)) error {
-	settings := q.lastSettings()
+// pull sends one JetStream pull request for up to batch jobs, and calls deliver for each. It returns nil if the request
+// ended normally, by filling the batch or expiring. It gives up if statusChanged is closed.
+func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, batch int, deliver func(*Job)) error {
+	settings := q.cachedSettings()
 	batch = min(batch, cmp.Or(settings.maxBatch, batch))
 	expiry := min(pullExpiry, cmp.Or(settings.maxExpiry, pullExpiry))
+
+	// Each request has its own subscription, so that the server drops an abandoned request instead of wasting a
+	// delivery on it.
 	nc := q.room.conn.liveConn().nc
-	arrived := make(chan *nats.Msg, batch+1)
+	arrived := make(chan *nats.Msg, batch+1) // room for the jobs and a status message
 	sub, err := nc.ChanSubscribe(nc.NewInbox(), arrived)
 	if err != nil {
 		return errPullInterrupted
 	}
+
+	// receive handles one reply, which is either a job or the status that ends the request. batch counts the jobs still
+	// wanted.
 	began := time.Now()
-	result := errPullUnanswered
-	receive := func(m *nats.Msg) (more bool) {
+	outcome := errPullUnanswered
+	receive := func(m *nats.Msg) (wantsMore bool) {
 		notBefore := time.Now()
-		if elapsedSince(began) > expiry+pullGrace { // this process was paused
+		if elapsedSince(began) > expiry+pullGrace { // this process was paused, so the job may have been sent much earlier
 			notBefore = began
 		}
+
 		job := q.newJob(m, notBefore)
 		if job == nil {
-			result = parsePullStatus(m.Header)
+			outcome = parsePullStatus(m.Header)
 			return false
 		}
 		deliver(job)
 		batch--
 		return batch > 0
 	}
+
 	request := fmt.Appendf(nil, `{"batch":%d,"expires":%d}`, batch, expiry)
-	isOpen := nc.PublishRequest(bus.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(), sub.Subject, request) == nil
-	lost := time.After(expiry + pullGrace)
+	isOpen := nc.PublishRequest(bus.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(),
+		sub.Subject, request) == nil
+	lostTimer := time.After(expiry + pullGrace)
 	for isOpen {
 		select {
 		case m := <-arrived:
 			isOpen = receive(m)
-		case <-disconnected:
-			result = errPullInterrupted
+		case <-statusChanged:
+			outcome = errPullInterrupted
 			isOpen = false
-		case <-lost:
+		case <-lostTimer:
 			isOpen = false
 		case <-ctx.Done():
 			drainPull(ctx, nc, sub)
 			isOpen = false
 		}
 	}
-	_ = sub.Unsubscribe() // the connection may be closed
+
+	// Handle any jobs that have already arrived.
+	_ = sub.Unsubscribe() // fails only if the connection is closed or the subscription is drained
 	for batch > 0 && len(arrived) > 0 {
 		receive(<-arrived)
 	}
+
 	if batch == 0 {
 		return nil
 	}
-	if result == nil {
+	if outcome == nil { // the request expired; don't send the next one too soon
 		sleep(ctx, minPullInterval-time.Since(began))
 	}
-	return result
+	return outcome
 }
 
-// drainPull withdraws a request, and waits for the jobs that the server has sent before. Each of them has used up a delivery.
+// drainPull withdraws a pull request, and waits for the jobs that the server has already sent, because each of them has
+// used up a delivery.
 func drainPull(ctx context.Context, nc *nats.Conn, sub *nats.Subscription) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pullDrainTimeout)
 	defer cancel()
@@ -206,13 +230,14 @@ func drainPull(ctx context.Context, nc *nats.Conn, sub *nats.Subscription) {
 	}
 }
 
-// parsePullStatus returns the error for a status that ends a pull request, or nil if the request has expired.
+// parsePullStatus returns the error for a status message that ends a pull request, or nil if the request has simply
+// expired.
 func parsePullStatus(h nats.Header) error {
 	switch status, description := h.Get("Status"), h.Get("Description"); {
-	case status == "408":
+	case status == "408": // Request Timeout
 		return nil
 	case strings.HasPrefix(description, "Exceeded"):
-		return pullRefusal(description)
+		return pullLimitError(description)
 	case description == "":
 		return errPullUnanswered
 	default:
@@ -228,9 +253,9 @@ func (q *Queue) errConnectionEnded(status Status) error {
 	return bus.E(bus.Unavailable, "the connection is closed")
 }
 
-// diagnose checks whether a pull or an ack went unanswered for a permanent reason: the queue is gone, or the user may
+// checkPermanentFailure checks whether a pull or an ack went unanswered for a permanent reason: the queue is gone, or the user may
 // not write in the room. It returns that error, or nil. The JetStream protocol itself does not report these causes.
-func (q *Queue) diagnose(ctx context.Context) error {
+func (q *Queue) checkPermanentFailure(ctx context.Context) error {
 	if err := q.checkMayWork(ctx); err != nil {
 		return err
 	}
@@ -238,7 +263,8 @@ func (q *Queue) diagnose(ctx context.Context) error {
 	return q.checkExists(ctx)
 }
 
-// checkExists returns an error if the queue is certainly gone for this user.
+// checkExists returns an error if the servers say that the queue doesn't exist. That is bus.Forbidden if the real cause
+// is that the user lost access, and bus.NotFound otherwise. It returns nil if the servers don't answer quickly.
 func (q *Queue) checkExists(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -255,6 +281,7 @@ func (q *Queue) checkMayWork(ctx context.Context) error {
 	c.mu.Lock()
 	isWriter := slices.ContainsFunc(c.rooms, q.allowsWork)
 	c.mu.Unlock()
+
 	if isWriter || c.Status() != Connected {
 		return nil
 	}
@@ -273,6 +300,8 @@ func (q *Queue) checkRole(ctx context.Context) error {
 	return nil
 }
 
+// allowsWork reports whether the membership g lets the user take the queue's jobs, which requires write access to all
+// topics of its room.
 func (q *Queue) allowsWork(g bus.RoomGrant) bool {
 	return g.Room == q.room.id && g.Role.MayPublish() && g.Topics == nil
 }

@@ -21,7 +21,7 @@ const (
 type ConsumeOptions struct {
 	// Concurrency is the number of jobs that are handled at once, up to 1,000. 0 means 1.
 	Concurrency int
-	// Grace is the time that running jobs have to finish after the context of Consume has ended: see Job.Context.
+	// Grace is the time that running jobs have to finish after the context of Consume is done: see Job.Context.
 	Grace time.Duration
 	// MaxJobs makes Consume return when it has handled that many deliveries, whatever their results. 0 means no limit.
 	MaxJobs int
@@ -59,6 +59,7 @@ func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
 		}
 		err = f.fetch(ctx, 1, func(j *Job) { job = j })
 	}
+
 	if job == nil {
 		return nil, err
 	}
@@ -87,27 +88,35 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 	case opts.MaxJobs < 0:
 		return bus.E(bus.Invalid, "a worker's job limit must not be negative")
 	}
-	reporting, stopReporting := context.WithCancel(context.WithoutCancel(ctx))
+
+	// A worker stops in three stages. When ctx is canceled, it takes no more jobs. When graceCtx is canceled, running
+	// jobs are told to stop. When reportCtx is canceled, it gives up on unreported results.
+	reportCtx, stopReporting := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopReporting()
-	grace, endGrace := context.WithCancel(reporting)
+	graceCtx, endGrace := context.WithCancel(reportCtx)
 	defer endGrace()
 	defer context.AfterFunc(ctx, func() {
-		sleep(grace, opts.Grace)
+		sleep(graceCtx, opts.Grace)
 		endGrace()
 	})()
+
 	w := &worker{
-		queue: q, callbacks: cmp.Or(opts.Callbacks, &ConsumeCallbacks{}), handler: handler, running: ctx, grace: grace, reporting: reporting,
-		busy: make(chan struct{}, max(opts.Concurrency, 1)), fetchEnded: make(chan struct{}), claims: map[jobID]*claim{},
+		queue: q, callbacks: cmp.Or(opts.Callbacks, &ConsumeCallbacks{}), handler: handler, runCtx: ctx, graceCtx: graceCtx, reportCtx: reportCtx,
+		handlerSlots: make(chan struct{}, max(opts.Concurrency, 1)), fetchEnded: make(chan struct{}), claims: map[jobID]*claim{},
 	}
 	err := w.fetchJobs(ctx, cmp.Or(opts.MaxJobs, math.MaxInt), opts.UntilEmpty)
 	close(w.fetchEnded)
+
+	// Wait for the running handlers. After a permanent error, skip the rest of the grace period.
 	w.handlers.Wait()
 	if err != nil {
 		endGrace()
 	}
+
+	// Keep reporting results until both finalReportTimeout and the grace period are over, or none is left.
 	go func() {
-		sleep(reporting, finalReportTimeout)
-		<-grace.Done()
+		sleep(reportCtx, finalReportTimeout)
+		<-graceCtx.Done()
 		stopReporting()
 	}()
 	w.reporters.Wait()
@@ -119,20 +128,21 @@ type worker struct {
 	queue     *Queue
 	callbacks *ConsumeCallbacks
 	handler   func(*Job)
-	// A worker stops in this order: it takes no more jobs, its grace period ends, and it gives up its kept results.
-	running, grace, reporting context.Context
+	// A worker stops in this order: it takes no more jobs, its grace period ends, and it gives up on unreported
+	// results.
+	runCtx, graceCtx, reportCtx context.Context
 
-	busy       chan struct{} // has an element for each handler that runs
-	accepted   int           // deliveries for which a handler was started; only the goroutine of fetchJobs uses it
-	fetchEnded chan struct{} // closed when no request for jobs is open any more
-	handlers   sync.WaitGroup
-	reporters  sync.WaitGroup // each job, until its result is reported or given up
+	handlerSlots chan struct{} // semaphore with an element for each running handler
+	accepted     int           // deliveries for which a handler was started; only the goroutine of fetchJobs uses it
+	fetchEnded   chan struct{} // closed when no request for jobs is open any more
+	handlers     sync.WaitGroup
+	reporters    sync.WaitGroup // counts each job until its result is reported or abandoned
 
 	mu     sync.Mutex
 	claims map[jobID]*claim
 }
 
-// jobID identifies a job. The sequence number alone would not, because a room whose stream was lost uses its numbers again.
+// jobID identifies a job. The sequence number alone would not, because a room whose stream was lost reuses its numbers.
 type jobID struct {
 	seq      uint64
 	storedAt int64
@@ -140,23 +150,28 @@ type jobID struct {
 
 func idOf(job *Job) jobID { return jobID{job.storedSeq, job.Time.UnixNano()} }
 
+// fetchJobs requests jobs and starts a handler for each, until ctx is canceled, maxJobs have been accepted or, with
+// untilEmpty, the queue is empty. It returns an error for a permanent failure.
 func (w *worker) fetchJobs(ctx context.Context, maxJobs int, untilEmpty bool) error {
 	f := &fetcher{queue: w.queue, checkReady: w.callbacks.CheckReady, onStall: w.callbacks.OnStall}
 	for isIdle := true; ctx.Err() == nil && w.accepted < maxJobs; {
 		if untilEmpty && isIdle && w.queue.isEmpty(ctx) {
 			return nil
 		}
+
+		// Wait until a handler is free, and then ask for as many jobs as there are free handlers.
 		select {
-		case w.busy <- struct{}{}: // waits for a free handler
-			<-w.busy
+		case w.handlerSlots <- struct{}{}:
+			<-w.handlerSlots
 		case <-ctx.Done():
 			return nil
 		}
-		before := w.accepted
-		if err := f.fetch(ctx, min(cap(w.busy)-len(w.busy), maxJobs-w.accepted), w.accept); err != nil {
+
+		acceptedBefore := w.accepted
+		if err := f.fetch(ctx, min(cap(w.handlerSlots)-len(w.handlerSlots), maxJobs-w.accepted), w.accept); err != nil {
 			return err
 		}
-		isIdle = w.accepted == before
+		isIdle = w.accepted == acceptedBefore // the request brought no new job
 	}
 	return nil
 }
@@ -168,58 +183,69 @@ func (q *Queue) isEmpty(ctx context.Context) bool {
 	return err == nil && info.NumPending == 0 && info.NumAckPending == 0
 }
 
-// accept starts a handler for job, unless this worker has the job already.
+// accept starts a goroutine that runs the handler for job and then reports its result. It does nothing more if the job
+// is a redelivery that needs no new run.
 func (w *worker) accept(job *Job) {
 	w.mu.Lock()
 	previous := w.claims[idOf(job)]
-	if previous != nil && previous.absorb(job.delivery) {
+	if previous != nil && previous.absorbRedelivery(job.delivery) {
 		w.mu.Unlock()
 		return
 	}
-	c := newClaim(w, job)
-	w.claims[idOf(job)] = c
+	newest := newClaim(w, job)
+	w.claims[idOf(job)] = newest
 	w.mu.Unlock()
 
 	w.accepted++
-	w.busy <- struct{}{}
+	w.handlerSlots <- struct{}{}
 	w.handlers.Add(1)
 	w.reporters.Go(func() {
-		defer w.forget(c)
-		w.handle(c, previous)
-		if err := c.reportKept(w.reporting); err != nil && w.callbacks.OnUnreported != nil {
+		defer w.forget(newest)
+		w.handle(newest, previous)
+		if err := newest.reportPendingResult(w.reportCtx); err != nil && w.callbacks.OnUnreported != nil {
 			w.callbacks.OnUnreported(job, err)
 		}
 	})
 }
 
-// handle runs the handler for the job of c. previous is the claim of an earlier delivery that was handed back, or nil.
+// handle runs the application's handler for the job of claim c, unless the job has meanwhile gone to another worker or
+// this worker is stopping. previous is the claim of an earlier delivery of the same job, or nil.
 func (w *worker) handle(c, previous *claim) {
 	defer w.handlers.Done()
-	defer func() { <-w.busy }()
+	defer func() { <-w.handlerSlots }()
 	defer c.endHandling()
+
 	if previous != nil {
-		<-previous.handled // the handler of the earlier delivery may still run after its Nak
+		<-previous.handlerDone // the handler of the earlier delivery may still run after its Nak
 	}
+
+	// If this process was paused while the job arrived, another worker may have it by now.
 	job := c.job
-	if s, _ := c.checkStanding(w.reporting); s == standingLate || s == standingFinished { // this process was paused while the job arrived
+	if owned, _ := c.checkOwnership(w.reportCtx); owned == ownershipInDoubt || owned == ownershipJobFinished {
 		return
 	}
-	if w.running.Err() != nil && !job.mayBeLastDelivery(w.reporting) {
+
+	// A stopping worker hands the job back, unless this is its last delivery, which a Nak would turn into a dead
+	// letter.
+	if w.runCtx.Err() != nil && !job.mayBeLastDelivery(w.reportCtx) {
 		c.setResult(result{kind: resultNak, body: "-NAK"})
 		return
 	}
-	ctx, cancel := context.WithCancel(context.WithoutCancel(w.running))
+
+	// Cancel the job's context at the end of the grace period, again except for a last delivery.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(w.runCtx))
 	defer cancel()
-	defer context.AfterFunc(w.grace, func() {
+	defer context.AfterFunc(w.graceCtx, func() {
 		if !job.mayBeLastDelivery(ctx) {
 			cancel()
 		}
 	})()
+
 	job.ctx = ctx
 	w.handler(job)
 }
 
-// forget removes a claim whose result is reported or given up.
+// forget removes a claim whose result is reported or abandoned.
 func (w *worker) forget(c *claim) {
 	remove := func() {
 		w.mu.Lock()
@@ -228,7 +254,9 @@ func (w *worker) forget(c *claim) {
 			delete(w.claims, idOf(c.job))
 		}
 	}
-	if c.mayBeRedelivered() { // a redelivery may have been sent before the result arrived
+
+	// A redelivery may have been sent before the result arrived. Keep the claim for a while to recognize it.
+	if c.mayBeRedelivered() {
 		time.AfterFunc(pullExpiry+pullGrace, remove)
 		return
 	}

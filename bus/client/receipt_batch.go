@@ -8,10 +8,10 @@ import (
 )
 
 // receiptBatch holds messages to a room that is not durable, which one goroutine confirms together. They share a
-// connection, a ping and a context, but the server accepts or refuses each topic by itself. Room.mu guards it.
+// connection, a flush and a context, but the server accepts or denies each topic separately. Room.mu guards it.
 type receiptBatch struct {
 	receipt  receipt
-	done     <-chan struct{} // of the context
+	ctxDone  <-chan struct{} // identifies the messages' context
 	messages []sentMessage
 }
 
@@ -20,34 +20,41 @@ type sentMessage struct {
 	future  *PublishFuture
 }
 
-// sendPlain sends m to a room that is not durable, and completes future in the background.
-func (r *Room) sendPlain(ctx context.Context, m *nats.Msg, future *PublishFuture) {
-	sent, err := r.conn.publishNonDurable(ctx, m)
+// sendNonDurable sends m to a room that is not durable, and completes future in the background.
+func (r *Room) sendNonDurable(ctx context.Context, m *nats.Msg, future *PublishFuture) {
+	receipt, err := r.conn.publishNonDurable(ctx, m)
 	if err != nil {
 		r.finishUnsent(future, err)
 		return
 	}
+
+	// Join the current batch if it waits for the same flush with the same context. Otherwise start a new one.
 	r.mu.Lock()
-	if b := r.receipts; b != nil && b.receipt == sent && b.done == ctx.Done() {
+	if b := r.receipts; b != nil && b.receipt == receipt && b.ctxDone == ctx.Done() {
 		b.messages = append(b.messages, sentMessage{m, future})
 		r.mu.Unlock()
-		sent.release(r.conn) // the batch keeps the Conn from switching
+		receipt.release(r.conn) // the batch's own receipt keeps the Conn from switching connections
 		return
 	}
-	b := &receiptBatch{sent, ctx.Done(), []sentMessage{{m, future}}}
+
+	b := &receiptBatch{receipt, ctx.Done(), []sentMessage{{m, future}}}
 	r.receipts = b
 	r.mu.Unlock()
 	r.conn.startOrRun(func() { r.confirmBatch(ctx, b) })
 }
 
-// confirmBatch waits for the receipt of b and completes its messages.
+// confirmBatch waits until the server has received the messages in b, and completes their futures. Messages that the
+// server denied are retried in the background.
 func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
 	confirmed := b.receipt.wait(ctx, r.conn, r.id)
+
+	// Stop further messages from joining the batch.
 	r.mu.Lock()
 	if r.receipts == b {
 		r.receipts = nil
 	}
 	r.mu.Unlock()
+
 	var denied []sentMessage
 	finished := b.messages[:0]
 	for _, m := range b.messages {
@@ -57,10 +64,12 @@ func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
 			finished = append(finished, m)
 		}
 	}
-	r.releaseWindow(len(finished)) // only messages to durable rooms take several slots
+
+	r.releaseWindow(len(finished)) // one slot each: only messages to durable rooms take several
 	for _, m := range finished {
 		m.future.complete(0, confirmed.err)
 	}
+
 	for _, m := range denied {
 		r.conn.startOrRun(func() { r.finishUnsent(m.future, r.conn.retryDenied(ctx, r.id, m.message)) })
 	}
