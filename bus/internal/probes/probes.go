@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Only the ops seed can create such a handle.
+// handlePattern matches the usernames of test users. Only the ops seed can create such a username.
 var handlePattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 
 // IsProbe reports whether u is a test user whose expiry each run of unibusctl doctor extends.

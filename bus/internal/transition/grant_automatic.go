@@ -6,54 +6,63 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has the transitions of grants that no admin asks for: an expiry, and the enrolment of a host.
+// This file has the grant transitions that no admin requests: an expiry, and the enrollment of a host.
 
-// ExpireGrants returns u with the end of each expired grant recorded, and the accounts of those grants. It changes no access.
+// ExpireGrants updates u's record for each application account grant that has expired, and returns the accounts of
+// those grants. It doesn't change what the user can access.
 func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccount) {
 	for _, g := range u.AccountGrants() {
 		if g.EndedAt != nil || g.IsValidAt(now) {
-			continue
+			continue // already recorded as ended, or still valid
 		}
+
+		// Move on to the grant that takes over after the expiry, if any. If that isn't valid either, mark it as ended.
 		if g = g.At(now); g.EndedAt == nil && !g.IsValidAt(now) {
 			g.EndedAt = g.ExpiresAt
 		}
-		u = withOwnGrant(u, g)
+		u = withDirectGrant(u, g)
 		expired = append(expired, g.Account)
 	}
 	return u, expired
 }
 
-// GrantToHost returns host, a new user, with the accounts of the invite that it joins with. former is the user whose handle it reclaims,
-// or zero. A rebuilt host gets no more than former had, so that a reclaim does not undo what an admin has narrowed or revoked.
-func (c Change) GrantToHost(host bus.User, accounts []bus.AccountAccess, former bus.User) bus.User {
-	for _, given := range accounts {
-		given.AccountRights = given.For(host.Handle)
-		g := bus.AccountGrant{AccountAccess: given, GrantedAt: c.At, GrantedBy: c.By}
-		if old, had := former.OwnGrant(given.Account, c.At); had {
-			var isDecided bool
-			if g, isDecided = c.inherit(old, given.AccountRights); !isDecided {
-				g.EndedAt = &c.At
+// GrantToHost returns host, a new user, with grants for the application accounts of the invite that it joins with.
+// previousHost is the user whose username it reclaims, or zero.
+func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, previousHost bus.User) bus.User {
+	for _, offered := range inviteAccounts {
+		offered.AccountRights = offered.For(host.Handle)
+		g := bus.AccountGrant{AccountAccess: offered, GrantedAt: c.At, GrantedBy: c.By}
+
+		// A rebuilt host gets no more than it had before, so that reclaiming a username doesn't undo what an admin has
+		// narrowed or revoked.
+		if previous, hasPrevious := previousHost.OwnGrant(offered.Account, c.At); hasPrevious {
+			var isComparable bool
+			if g, isComparable = c.inheritGrant(previous, offered.AccountRights); !isComparable {
+				g.EndedAt = &c.At // no access until an admin decides
 				g.Afterwards = nil
 			}
 		}
-		host = withOwnGrant(host, g)
+
+		host = withDirectGrant(host, g)
 	}
 	return host
 }
 
-// inherit returns the grant old, and the grants that follow it, limited to the rights given. isDecided is false if neither old nor
-// given includes the other's rights, so that an admin has to decide. A following grant that is undecided in this way is left out.
-func (c Change) inherit(old bus.AccountGrant, given bus.AccountRights) (_ bus.AccountGrant, isDecided bool) {
+// inheritGrant returns the grant old, and the grants scheduled to follow it, narrowed to the permissions that an invite
+// offers. isComparable is false if neither set of permissions includes the other, so that an admin has to decide.
+func (c Change) inheritGrant(old bus.AccountGrant, offered bus.AccountRights) (_ bus.AccountGrant, isComparable bool) {
+	// Narrow the following grants first, and leave out any that isn't comparable.
 	if old.Afterwards != nil {
-		later, isKept := c.inherit(*old.Afterwards, given)
-		if old.Afterwards = later.Afterwards; isKept {
-			old.Afterwards = &later
+		next, keepNext := c.inheritGrant(*old.Afterwards, offered)
+		if old.Afterwards = next.Afterwards; keepNext {
+			old.Afterwards = &next
 		}
 	}
+
 	switch {
-	case !old.IsValidAt(c.At) || old.LimitsGroup || given.Includes(old.AccountRights):
-	case old.Includes(given):
-		old.AccountRights = given
+	case !old.IsValidAt(c.At) || old.LimitsGroup || offered.Includes(old.AccountRights): // nothing to narrow
+	case old.Includes(offered):
+		old.AccountRights = offered
 		old.GrantedAt = c.At
 		old.GrantedBy = c.By
 	default:

@@ -8,10 +8,11 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// This file compares rights with several others at once. Unlike bus.AccountRights.Includes it goes by what the patterns say: what a
-// wildcard leaks is a warning, and refuses no command.
+// This file compares one set of permissions with several others at once. Unlike bus.AccountRights.Includes, it takes
+// the patterns at face value. What a wildcard may leak only causes a warning, and never makes a command fail.
 
-// findExcess returns words for the first thing that r allows and none of others does, or "".
+// findExcess describes the first thing that r allows and none of others does, such as "publish to orders.>". It returns
+// "" if there is no such thing.
 func findExcess(r bus.AccountRights, others ...bus.AccountRights) string {
 	if slices.ContainsFunc(others, func(other bus.AccountRights) bool { return other.Includes(r) }) {
 		return ""
@@ -19,55 +20,63 @@ func findExcess(r bus.AccountRights, others ...bus.AccountRights) string {
 	if r.Mode == bus.AccountFull {
 		return "use every subject"
 	}
-	nothing := bus.SubjectPatterns{Deny: []string{">"}}
-	responding := bus.AccountRights{Mode: bus.AccountPatterns, Publish: nothing, Subscribe: nothing, Responses: r.Responses}
-	mayRespond := r.Responses.IsZero()
-	var mayPublish, maySubscribe []bus.SubjectPatterns
+
+	// Collect what others allow, separately for publishing, subscribing and responding to requests.
+	denyAll := bus.SubjectPatterns{Deny: []string{">"}}
+	responsesOnly := bus.AccountRights{Mode: bus.AccountPatterns, Publish: denyAll, Subscribe: denyAll, Responses: r.Responses}
+	responsesCovered := r.Responses.IsZero()
+	var othersPublish, othersSubscribe []bus.SubjectPatterns
 	for _, other := range others {
 		publish, subscribe := other.Permissions()
-		mayPublish = append(mayPublish, publish)
-		maySubscribe = append(maySubscribe, subscribe)
-		mayRespond = mayRespond || other.Includes(responding)
+		othersPublish = append(othersPublish, publish)
+		othersSubscribe = append(othersSubscribe, subscribe)
+		responsesCovered = responsesCovered || other.Includes(responsesOnly)
 	}
+
 	publish, subscribe := r.Permissions()
-	if pattern := findExcessPattern(publish, mayPublish); pattern != "" {
+	if pattern := findExcessPattern(publish, othersPublish); pattern != "" {
 		return "publish to " + pattern
 	}
-	if pattern := findExcessPattern(subscribe, maySubscribe); pattern != "" {
+	if pattern := findExcessPattern(subscribe, othersSubscribe); pattern != "" {
 		return "subscribe to " + pattern
 	}
-	if !mayRespond {
+	if !responsesCovered {
 		return "send " + r.Responses.String()
 	}
 	return ""
 }
 
-// isWithin reports whether r allows nothing that other does not, even if it does not repeat denies that it has no need of.
+// isWithin reports whether r allows nothing beyond what other allows. r needn't repeat those of other's deny rules that
+// don't affect it.
 func isWithin(r, other bus.AccountRights) bool {
 	hasQueue := func(pattern string) bool { return strings.Contains(pattern, " ") }
-	if slices.ContainsFunc(other.Subscribe.Allow, hasQueue) { // such a pattern also narrows the others
+	if slices.ContainsFunc(other.Subscribe.Allow, hasQueue) { // a pattern with a queue group also narrows the other patterns
 		return other.Includes(r)
 	}
 	return findExcess(r, other) == ""
 }
 
-// findExcessPattern returns the first allowed pattern of p that, after the denies of p, none of others allows wholly, or "".
+// findExcessPattern returns the first allow pattern of p that no single element of others allows in full, or "" if
+// there is none. Subjects that p itself denies don't count.
 func findExcessPattern(p bus.SubjectPatterns, others []bus.SubjectPatterns) string {
 	for _, pattern := range allowList(p) {
-		isLifted := func(deny string) bool {
-			both, overlaps := overlapOf(pattern, deny)
-			return overlaps && !anyCovers(p.Deny, both) && !anyCovers(p.Deny, deny)
+		// A deny rule of the other side matters only if it overlaps pattern, and p doesn't deny that overlap too.
+		deniesPartOfPattern := func(deny string) bool {
+			overlap, overlaps := overlapOf(pattern, deny)
+			return overlaps && !anyCovers(p.Deny, overlap) && !anyCovers(p.Deny, deny)
 		}
-		allows := func(other bus.SubjectPatterns) bool {
-			return anyCovers(allowList(other), pattern) && !slices.ContainsFunc(other.Deny, isLifted)
+		allowsPattern := func(other bus.SubjectPatterns) bool {
+			return anyCovers(allowList(other), pattern) && !slices.ContainsFunc(other.Deny, deniesPartOfPattern)
 		}
-		if !anyCovers(p.Deny, pattern) && !slices.ContainsFunc(others, allows) {
+
+		if !anyCovers(p.Deny, pattern) && !slices.ContainsFunc(others, allowsPattern) {
 			return pattern
 		}
 	}
 	return ""
 }
 
+// allowList returns p's allow patterns. An empty list allows everything, so it is returned as ">".
 func allowList(p bus.SubjectPatterns) []string {
 	if len(p.Allow) == 0 {
 		return []string{">"}
@@ -75,14 +84,16 @@ func allowList(p bus.SubjectPatterns) []string {
 	return p.Allow
 }
 
-// overlapOf returns the subjects that two patterns share, whatever their queue groups.
+// overlapOf returns a pattern for the subjects that a and b have in common, ignoring their queue groups. It returns
+// false if there are none.
 func overlapOf(a, b string) (string, bool) {
 	a, _, _ = strings.Cut(a, " ")
 	b, _, _ = strings.Cut(b, " ")
 	return wildcard.Intersect(a, b)
 }
 
-// anyCovers reports whether one of patterns covers other. A pattern without a queue group stands for every group.
+// anyCovers reports whether one of patterns matches everything that other matches. Each has the form "subject" or
+// "subject queue", and a pattern without a queue group stands for every group.
 func anyCovers(patterns []string, other string) bool {
 	otherSubject, otherQueue, _ := strings.Cut(other, " ")
 	return slices.ContainsFunc(patterns, func(pattern string) bool {

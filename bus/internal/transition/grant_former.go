@@ -6,57 +6,72 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has a user's former rights, from which a grant starts after a revoke or an expiry. They are the rights that would have
-// lasted, and never those of an exception. A record keeps them as the last grant of its sequence. If that one has LimitsGroup, it
-// gives nothing by itself: there are no former rights, and a command has to name some.
+// This file handles a user's baseline grant: the former permissions from which a new grant starts after a revocation or
+// an expiry. The baseline is what would have lasted, and never an exception (a temporary grant that overrides the usual
+// one). A record stores it as the last grant in its sequence. If that grant has LimitsGroup set, it gives nothing by
+// itself, so there is no baseline and a command has to specify the permissions.
 
-// lastingGrant returns what becomes of u's former rights if their access to the account ends now, or nil if they never had any.
-func (c Change) lastingGrant(u bus.User, s grantState) *bus.AccountGrant {
+// baselineGrant returns the permissions that a later grant would start from if u lost access to the account now. Those
+// are u's long-term permissions, ignoring temporary exceptions. It returns nil if u never had any.
+func (c Change) baselineGrant(u bus.User, s grantState) *bus.AccountGrant {
 	periods := u.GrantPeriods(s.account, c.At)
-	if s.group == nil || s.revokedBy != "" || len(periods) == 0 {
-		if s.last == nil {
+
+	// If single sign-on groups play no part, use the last of the user's direct grants.
+	if s.fromGroups == nil || s.revokedBy != "" || len(periods) == 0 {
+		if s.lastDirect == nil {
 			return nil
 		}
-		all := Sequence(*s.last)
-		return &all[len(all)-1]
+		sequence := Sequence(*s.lastDirect)
+		return &sequence[len(sequence)-1]
 	}
+
+	// Otherwise use the last period of access. But if that period merely lifts a limit on the groups' grant, use the
+	// one before it, so that a revocation doesn't lift the limit early.
 	last := len(periods) - 1
 	if last > 0 && periods[last].IsByGroup() && covers(periods[last].AccountGrant, periods[last-1].AccountGrant) {
-		last-- // a revoke lifts no limit early
+		last--
 	}
 	periods[last].LimitsGroup = false
 	return &periods[last].AccountGrant
 }
 
-// lacksFormerRights reports whether the user has no access, and their record has only limits, which say what they may not do.
-func (s grantState) lacksFormerRights() bool {
-	return s.current == nil && s.last != nil && s.last.LimitsGroup
+// lacksBaseline reports whether the user has no access, and their record has only limits, which say what they may not
+// do.
+func (s grantState) lacksBaseline() bool {
+	return s.effective == nil && s.lastDirect != nil && s.lastDirect.LimitsGroup
 }
 
-// keepFormerRights returns the sequence g. If its last grant is an exception, it adds one that gives no access, so that the exception
-// does not become the former rights.
-func (c Change) keepFormerRights(s grantState, g bus.AccountGrant) bus.AccountGrant {
+// preserveBaseline returns the sequence of grants that starts with g. If the sequence ends with a temporary exception,
+// it appends a grant that gives no access by itself, so that the exception doesn't become the baseline from which later
+// grants start.
+func (c Change) preserveBaseline(s grantState, g bus.AccountGrant) bus.AccountGrant {
 	isTemporary := g.ExpiresAt != nil && g.EndedAt == nil && !g.LimitsGroup
 	switch {
-	case g.Afterwards != nil:
-		g.Afterwards = new(c.keepFormerRights(s, *g.Afterwards))
-	case !isTemporary, s.lasting == nil, covers(*s.lasting, g) && !s.lasting.LimitsGroup:
-	case s.group != nil && s.revokedBy == "":
-		g.Afterwards = c.noLimits(s.account)
+	case g.Afterwards != nil: // only the last grant matters
+		g.Afterwards = new(c.preserveBaseline(s, *g.Afterwards))
+	// The grant isn't temporary, there is no baseline to preserve, or the grant stays within the baseline.
+	case !isTemporary, s.baseline == nil, covers(*s.baseline, g) && !s.baseline.LimitsGroup:
+	case s.fromGroups != nil && s.revokedBy == "":
+		g.Afterwards = c.noLimits(s.account) // return to what the single sign-on groups give
 	default:
-		former := *s.lasting
-		former.EndedAt = cmp.Or(former.EndedAt, &c.At)
-		if s.revokedBy == "" && !covers(g, former) { // of two different temporary grants, nobody knows which one a renewal means
-			former.LimitsGroup = true
+		// Append the baseline as a grant that has already ended.
+		baseline := *s.baseline
+		baseline.EndedAt = cmp.Or(baseline.EndedAt, &c.At)
+
+		// With two different temporary grants, nobody knows which one a renewal means. Marking the baseline as only a
+		// limit forces the next command to specify the permissions.
+		if s.revokedBy == "" && !covers(g, baseline) {
+			baseline.LimitsGroup = true
 		}
-		g.Afterwards = &former
+		g.Afterwards = &baseline
 	}
 	return g
 }
 
-// noLimits returns the grant that leaves an account to the user's groups: see bus.AccountGrant.FollowsGroups.
+// noLimits returns a limit that limits nothing, which leaves an account to the user's single sign-on groups: see
+// bus.AccountGrant.FollowsGroups.
 func (c Change) noLimits(account bus.AppAccount) *bus.AccountGrant {
-	g := c.withNamed(fullGrant(account), bus.GrantChange{})
+	g := c.applyRequest(fullGrant(account), bus.GrantChange{})
 	g.LimitsGroup = true
 	return &g
 }
@@ -66,5 +81,6 @@ func IsOnlyHistory(g bus.AccountGrant) bool {
 	return g.FollowsGroups() || hasLapsed(&g)
 }
 
-// hasLapsed reports whether g has ended without a revoke, so that the user's groups decide. g may be nil.
+// hasLapsed reports whether g has ended without being revoked, so that the user's single sign-on groups decide. g may
+// be nil.
 func hasLapsed(g *bus.AccountGrant) bool { return g != nil && g.EndedAt != nil && g.RevokedBy == "" }

@@ -8,96 +8,111 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has the transitions between a user's own grants and those of their single sign-on groups.
+// This file has the transitions between a user's direct grants and those from their single sign-on groups.
 
-// SetGroupGrants returns u with given as what their groups grant. Their own grants, limits and revokes stay.
-func (c Change) SetGroupGrants(u bus.User, given []bus.AccountAccess) bus.User {
+// SetGroupGrants returns u with the grants from their single sign-on groups replaced by fromGroups. Their direct
+// grants, limits and revocations are kept.
+func (c Change) SetGroupGrants(u bus.User, fromGroups []bus.AccountAccess) bus.User {
 	grants := slices.Clone(withoutGroups(u).AccountGrants())
-	for _, access := range given {
-		access.AccountRights = access.For(u.Handle)
-		g, had := u.GroupGrant(access.Account)
-		if !had || !g.Equal(access.AccountRights) {
+	for _, access := range fromGroups {
+		access.AccountRights = access.For(u.Handle) // fill in the username
+
+		// Keep an unchanged grant as it is, with its original time.
+		g, existed := u.GroupGrant(access.Account)
+		if !existed || !g.Equal(access.AccountRights) {
 			g = bus.AccountGrant{AccountAccess: access, GrantedAt: c.At, GrantedBy: bus.SSOActor}
-			grants = spellOutLimits(grants, access)
+			grants = addOverlapsToLimits(grants, access)
 		}
 		grants = append(grants, g)
 	}
 	return withSortedGrants(u, grants)
 }
 
-// maxSpelledOutBytes is the size of a user's grants beyond which spellOutLimits adds nothing. A sign-in cannot be refused, and must
-// not fill the record.
-const maxSpelledOutBytes = 6 << 10
+// maxExpandedGrantBytes is the size of a user's grants beyond which addOverlapsToLimits adds nothing. A sign-in can't
+// be rejected, and must not fill the record.
+const maxExpandedGrantBytes = 6 << 10
 
-// spellOutLimits returns grants in which the limits for the account of given name their overlaps with it, so that the user has all
-// that both allow. The limits allow no more than before.
-func spellOutLimits(grants []bus.AccountGrant, given bus.AccountAccess) []bus.AccountGrant {
-	spelled := slices.Clone(grants)
-	for i := range spelled {
-		for g := &spelled[i]; g != nil && g.Account == given.Account; g = g.Afterwards {
+// addOverlapsToLimits rewrites the grants that limit what single sign-on groups give in one account, so that they
+// explicitly list where their patterns overlap with fromGroups. The limits allow no more than before, but intersecting
+// the two then gives the user everything that both allow. It returns grants unchanged if the result would be too large.
+func addOverlapsToLimits(grants []bus.AccountGrant, fromGroups bus.AccountAccess) []bus.AccountGrant {
+	expanded := slices.Clone(grants)
+	for i := range expanded {
+		for g := &expanded[i]; g != nil && g.Account == fromGroups.Account; g = g.Afterwards {
 			if g.LimitsGroup {
-				g.AccountRights = g.WithOverlaps(given.AccountRights)
+				g.AccountRights = g.WithOverlaps(fromGroups.AccountRights)
 			}
-			if g.Afterwards != nil { // the view shares it
+			if g.Afterwards != nil { // copy before modifying, because the cached record shares it
 				g.Afterwards = new(*g.Afterwards)
 			}
 		}
 	}
-	if encoded, err := json.Marshal(spelled); err != nil || len(encoded) > maxSpelledOutBytes {
+
+	if encoded, err := json.Marshal(expanded); err != nil || len(encoded) > maxExpandedGrantBytes {
 		return grants
 	}
-	return spelled
+	return expanded
 }
 
-// ReturnToGroups drops a user's own grant, limits or revoke for an account, so that only their groups decide.
+// ReturnToGroups drops a user's direct grant, limits or revocation for an account, so that only their single sign-on
+// groups decide.
 func (c Change) ReturnToGroups(u bus.User, account bus.AppAccount) bus.User {
-	if _, hasOwn := u.OwnGrant(account, c.At); !hasOwn {
+	if _, hasDirect := u.OwnGrant(account, c.At); !hasDirect {
 		return u
 	}
-	grants := slices.Clone(withoutOwnGrant(u, account).AccountGrants())
+
+	grants := slices.Clone(withoutDirectGrant(u, account).AccountGrants())
 	for i, g := range grants {
-		if g.Account == account { // renew the time: a restore takes an unchanged time as proof that no revoke came in between
+		// Renew the time of the groups' grant, because a restore takes an unchanged time as proof that no revocation
+		// came in between.
+		if g.Account == account {
 			grants[i].GrantedAt = c.At
 		}
 	}
 	return u.WithAccountGrants(grants)
 }
 
-// HoldsGroupsBack reports whether u has a revoke or limits that keep them from getting all that their groups may
-// give in an account, at now or later.
+// HoldsGroupsBack reports whether u has a revocation or limits that keep them from getting everything that their single
+// sign-on groups may give in an account, at now or later.
 func HoldsGroupsBack(u bus.User, account bus.AppAccount, now time.Time) bool {
 	return slices.ContainsFunc(u.GroupLimits(now), func(l bus.GroupLimit) bool { return l.Account == account })
 }
 
-// AdoptGroupGrants makes what a user has through groups their own, now and after each expiry. It is for a user who is unlinked
-// from single sign-on.
+// AdoptGroupGrants converts the access that u has through single sign-on groups into direct grants, both now and after
+// each expiry. It is for a user who is being unlinked from single sign-on. A revoked account stays revoked.
 func (c Change) AdoptGroupGrants(u bus.User) bus.User {
 	if !slices.ContainsFunc(u.AccountGrants(), bus.AccountGrant.IsByGroup) {
 		return u
 	}
+
 	adopted := withoutGroups(u)
 	for _, g := range u.AccountGrants() {
 		if s := c.grantsOf(u, g.Account); g.IsByGroup() && s.revokedBy == "" {
 			g.GrantedBy = c.By
-			adopted = withOwnGrant(adopted, c.adopt(s.own, g))
+			adopted = withDirectGrant(adopted, c.detachFromGroups(s.direct, g))
 		}
 	}
 	return adopted
 }
 
-// adopt returns the user's own grant, changed so that it no longer depends on their groups: wherever it left the
-// rights to the groups, it now has those of group. own may be nil.
-func (c Change) adopt(own *bus.AccountGrant, group bus.AccountGrant) bus.AccountGrant {
-	if own == nil || hasLapsed(own) {
+// detachFromGroups returns a user's direct grant, changed so that it no longer depends on their single sign-on groups.
+// Wherever it left the permissions to the groups, it gets those of group, the groups' current grant. direct may be nil.
+func (c Change) detachFromGroups(direct *bus.AccountGrant, group bus.AccountGrant) bus.AccountGrant {
+	if direct == nil || hasLapsed(direct) {
 		return group
 	}
-	g := *own
+
+	g := *direct
+
+	// A limit on the groups' grant becomes an ordinary grant for what both allow.
 	if g.LimitsGroup {
 		g.AccountRights = group.Intersect(g.AccountRights)
 		g.LimitsGroup = false
 	}
+
+	// Do the same for whatever applies after the expiry.
 	if g.ExpiresAt != nil && c.Level >= LaterGrantsLevel {
-		g.Afterwards = new(c.adopt(g.Afterwards, group))
+		g.Afterwards = new(c.detachFromGroups(g.Afterwards, group))
 	}
 	return g
 }

@@ -8,19 +8,21 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file has the guard: no command adds a right or a time that it has not named. The guard compares two records, and does not
-// know how the second was made. So a transition that gives too much is refused, also one that is written later.
+// This file has the guard, which makes sure that no command adds a permission or a period of access that it didn't
+// request. The guard compares two records without knowing how the second was made. It therefore rejects any transition
+// that gives too much, including transitions that are added later.
 
-// A mandate is what a request has named, with the documented defaults. The zero value names nothing.
-type mandate struct {
+// A requestScope is what an admin's grant request is entitled to give: what it specifies, plus the documented defaults.
+// The zero value allows nothing.
+type requestScope struct {
 	allowance
 	until *time.Time // nil: permanently
 
-	exceptionEnd   *time.Time // if set, afterException takes the place of the allowance from then on
+	exceptionEnd   *time.Time // if set, afterException replaces the allowance from this time on
 	afterException allowance
 
-	outlastsGroups bool // the user may keep these rights without their groups
-	movesExpiry    bool // what was to follow the present grant may begin earlier
+	outlastsGroups bool // the user may keep these permissions after leaving their single sign-on groups
+	movesExpiry    bool // the request sets the expiry, so whatever was to follow the current grant may begin earlier
 }
 
 // An allowance is what a request may give at one time.
@@ -29,168 +31,188 @@ type allowance struct {
 	connections bus.ConnectionLimit
 }
 
-func (m mandate) isAfterException(t time.Time) bool { return !outlasts(m.exceptionEnd, &t) }
+func (rs requestScope) isAfterException(t time.Time) bool { return !outlasts(rs.exceptionEnd, &t) }
 
-func (m mandate) at(t time.Time) allowance {
-	if m.isAfterException(t) {
-		return m.afterException
+func (rs requestScope) at(t time.Time) allowance {
+	if rs.isAfterException(t) {
+		return rs.afterException
 	}
-	return m.allowance
+	return rs.allowance
 }
 
-// An unnamedGain is something that a change would give, and that its request has not named.
-type unnamedGain struct {
+// An unrequestedGain is something that a change would give although the request didn't ask for it.
+type unrequestedGain struct {
 	what   string // such as "publish to orders.>"
 	period bus.GrantPeriod
 }
 
-// findUnnamedGain returns the first thing that next gives in an account beyond both old and m, or nil.
-func findUnnamedGain(old, next bus.User, account bus.AppAccount, now time.Time, m mandate) *unnamedGain {
-	for _, p := range comparePeriods(old, next, account, now, m.until, m.exceptionEnd) {
-		var rights []bus.AccountRights
-		var limits []bus.ConnectionLimit
-		isInTerm := outlasts(m.until, &p.after.From)
-		allowed := m.at(p.after.From)
-		if isInTerm && len(allowed.rights) > 0 && (m.outlastsGroups || !p.isWithoutGroups) {
-			rights = slices.Clone(allowed.rights)
-			limits = append(limits, allowed.connections)
+// findUnrequestedGain compares a user's old and next records for an application account, at all times from now on. It
+// returns the first thing that next allows although neither old nor the request's scope does, or nil if there is none.
+func findUnrequestedGain(old, next bus.User, account bus.AppAccount, now time.Time, scope requestScope) *unrequestedGain {
+	for _, period := range comparePeriods(old, next, account, now, scope.until, scope.exceptionEnd) {
+		// Collect what the request permits in this period.
+		var permitted []bus.AccountRights
+		var connectionLimits []bus.ConnectionLimit
+		isInTerm := outlasts(scope.until, &period.after.From)
+		allowed := scope.at(period.after.From)
+		if isInTerm && len(allowed.rights) > 0 && (scope.outlastsGroups || !period.isWithoutGroups) {
+			permitted = slices.Clone(allowed.rights)
+			connectionLimits = append(connectionLimits, allowed.connections)
 		}
-		for _, had := range p.before {
-			if !had.From.After(p.after.From) || (m.movesExpiry && !isInTerm) {
-				rights = append(rights, had.AccountRights)
-				limits = append(limits, had.MaxConnections)
+
+		// Add what the old record gives at the same time. If the request moved the expiry, then after the new expiry
+		// also add what the old record would have given later.
+		for _, oldPeriod := range period.before {
+			if !oldPeriod.From.After(period.after.From) || (scope.movesExpiry && !isInTerm) {
+				permitted = append(permitted, oldPeriod.AccountRights)
+				connectionLimits = append(connectionLimits, oldPeriod.MaxConnections)
 			}
 		}
-		what := findExcess(p.after.AccountRights, rights...)
+
+		// Describe whatever the new record gives beyond that.
+		excess := findExcess(period.after.AccountRights, permitted...)
 		switch {
-		case len(rights) == 0 && p.isWithoutGroups:
-			what = "keep the account without their groups"
-		case len(rights) == 0:
-			what = cmp.Or(what, "connect")
-		case !slices.ContainsFunc(limits, func(l bus.ConnectionLimit) bool { return l.Includes(p.after.MaxConnections) }):
-			what = cmp.Or(what, "open more connections")
+		case len(permitted) == 0 && period.isWithoutGroups:
+			excess = "keep the account without their groups"
+		case len(permitted) == 0:
+			excess = cmp.Or(excess, "connect")
+		case !slices.ContainsFunc(connectionLimits, func(l bus.ConnectionLimit) bool { return l.Includes(period.after.MaxConnections) }):
+			excess = cmp.Or(excess, "open more connections")
 		}
-		if what != "" {
-			return &unnamedGain{what, p.after}
+		if excess != "" {
+			return &unrequestedGain{excess, period.after}
 		}
 	}
 	return nil
 }
 
-// mandateOf returns what asked names for a user with the grants s. What it leaves out defaults to the present grant, or else to the
-// lasting former rights, or else, for a first grant, to everything. Two rules bound these defaults:
+// scopeOf returns what request is entitled to give to a user with the grants s. Anything that it leaves out defaults to
+// the current grant, or else to the user's former permissions, or else, for a first grant, to everything.
 //
-//   - The rights of an exception last longer only if the request names them, or names nothing but the expiry.
-//   - A limit or a deny revives no grant that has ended.
-//
-// It does not ask the transitions where they start, because it would then allow whatever they inherit.
-func (c Change) mandateOf(s grantState, asked bus.GrantChange) mandate {
-	m := mandate{movesExpiry: asked.Expires}
-	named := s.namedRights(asked)
+// It deliberately doesn't ask the transitions which grant they start from, because it would then allow whatever they
+// inherit.
+func (c Change) scopeOf(s grantState, request bus.GrantChange) requestScope {
+	scope := requestScope{movesExpiry: request.Expires}
+	requested := s.requestedRights(request)
+
 	switch {
-	case s.current != nil:
-		m.allowance = allow(asked, named, *s.current)
-		m.until = s.current.ExpiresAt
-	case s.last != nil:
-		m.allowance = allowAgain(asked, named, *s.last)
+	case s.effective != nil:
+		scope.allowance = allowanceFor(request, requested, *s.effective)
+		scope.until = s.effective.ExpiresAt
+	case s.lastDirect != nil:
+		scope.allowance = allowanceForEnded(request, requested, *s.lastDirect)
 	default:
-		m.allowance = allow(asked, named, fullGrant(s.account))
+		scope.allowance = allowanceFor(request, requested, fullGrant(s.account))
 	}
-	if asked.Expires {
-		m.until = asked.ExpiresAt
+
+	if request.Expires {
+		scope.until = request.ExpiresAt
 	}
-	if s.isException() && namesTerms(asked) {
-		m.exceptionEnd = s.own.ExpiresAt
-		m.afterException = allow(asked, named, *s.lasting)
-		if s.lasting.EndedAt != nil || s.lasting.LimitsGroup {
-			m.afterException = allowAgain(asked, named, *s.lasting)
+
+	// The permissions of an exception (a temporary grant that overrides the usual one) are extended only if the request
+	// specifies them, or sets nothing but the expiry. Otherwise the baseline applies once the exception expires.
+	if s.isException() && setsRightsOrLimit(request) {
+		scope.exceptionEnd = s.direct.ExpiresAt
+		scope.afterException = allowanceFor(request, requested, *s.baseline)
+		if s.baseline.EndedAt != nil || s.baseline.LimitsGroup {
+			scope.afterException = allowanceForEnded(request, requested, *s.baseline)
 		}
 	}
-	exceedsGroups := s.isByGroup() && len(named) > 0 && !isWithin(named[0], s.group.AccountRights)
-	namesOwnTerm := asked.Expires && !asked.Temporary
-	m.outlastsGroups = !s.isByGroup() || exceedsGroups || namesOwnTerm || c.Level < LaterGrantsLevel
-	return m
+
+	// Access through a single sign-on group keeps depending on the group, unless the request gives more than the group
+	// does or sets an expiry of its own. Older storage format levels can't store a limit on a group.
+	exceedsGroups := s.isByGroup() && len(requested) > 0 && !isWithin(requested[0], s.fromGroups.AccountRights)
+	setsOwnTerm := request.Expires && !request.Temporary
+	scope.outlastsGroups = !s.isByGroup() || exceedsGroups || setsOwnTerm || c.Level < LaterGrantsLevel
+	return scope
 }
 
-// allow returns the named rights, and the terms of base that asked leaves as they are.
-func allow(asked bus.GrantChange, named []bus.AccountRights, base bus.AccountGrant) allowance {
-	a := allowance{rights: named, connections: base.MaxConnections}
-	if asked.MaxConnections != nil {
-		a.connections = *asked.MaxConnections
+// allowanceFor returns what request may give: the requested permissions, plus the permissions and connection limit of
+// base where the request leaves those as they are.
+func allowanceFor(request bus.GrantChange, requested []bus.AccountRights, base bus.AccountGrant) allowance {
+	a := allowance{rights: requested, connections: base.MaxConnections}
+	if request.MaxConnections != nil {
+		a.connections = *request.MaxConnections
 	}
-	if keepsRights(asked) {
-		a.rights = append(slices.Clip(named), base.AccountRights)
+	if keepsRights(request) {
+		a.rights = append(slices.Clip(requested), base.AccountRights)
 	}
 	return a
 }
 
-// allowAgain is like allow, for a former grant, which gives no access any more.
-func allowAgain(asked bus.GrantChange, named []bus.AccountRights, former bus.AccountGrant) allowance {
-	if isOnlyLimit(asked) {
-		return allowance{}
+// allowanceForEnded is like allowanceFor, but for a former grant that no longer gives access.
+func allowanceForEnded(request bus.GrantChange, requested []bus.AccountRights, former bus.AccountGrant) allowance {
+	if isOnlyLimit(request) {
+		return allowance{} // a limit or a deny rule doesn't revive a grant that has ended
 	}
-	a := allow(asked, named, former)
-	if former.LimitsGroup { // it says only what the user may not do
-		a.rights = named
+
+	a := allowanceFor(request, requested, former)
+	if former.LimitsGroup { // it only says what the user may not do, so there are no permissions to inherit
+		a.rights = requested
 	}
 	return a
 }
 
-func namesTerms(asked bus.GrantChange) bool {
-	return asked.Rights != nil || asked.MaxConnections != nil
+func setsRightsOrLimit(request bus.GrantChange) bool {
+	return request.Rights != nil || request.MaxConnections != nil
 }
 
-func keepsRights(asked bus.GrantChange) bool { return asked.Rights == nil || isAmendment(asked) }
+func keepsRights(request bus.GrantChange) bool { return request.Rights == nil || isAmendment(request) }
 
-// isOnlyLimit reports whether asked changes the terms of a grant without naming a subject to allow. It has only denies, a private
-// inbox, or a number of connections or responses.
-func isOnlyLimit(asked bus.GrantChange) bool {
-	if !isAmendment(asked) {
-		return asked.Rights == nil && asked.MaxConnections != nil
+// isOnlyLimit reports whether request changes a grant without specifying any subject to allow. It has only deny rules,
+// a private inbox, or a number of connections or responses.
+func isOnlyLimit(request bus.GrantChange) bool {
+	if !isAmendment(request) {
+		return request.Rights == nil && request.MaxConnections != nil
 	}
-	r := asked.Rights
+	r := request.Rights
 	return len(r.Presets)+len(r.Publish.Allow)+len(r.Subscribe.Allow) == 0
 }
 
-// namedRights returns the rights that asked allows in its own words, if any.
-func (s grantState) namedRights(asked bus.GrantChange) []bus.AccountRights {
-	if asked.Rights == nil {
+// requestedRights returns the permissions that request explicitly allows, as a list of at most one element. For an
+// amendment to the existing permissions, that is only what the amendment adds, subject to the existing deny rules.
+func (s grantState) requestedRights(request bus.GrantChange) []bus.AccountRights {
+	if request.Rights == nil {
 		return nil
 	}
-	if !isAmendment(asked) {
-		return []bus.AccountRights{*asked.Rights}
+	if !isAmendment(request) {
+		return []bus.AccountRights{*request.Rights}
 	}
-	amended := cmp.Or(s.current, s.last, new(fullGrant(s.account)))
-	named := withDeniesOf(amended.AccountRights, *asked.Rights)
-	if s.own != nil && s.own.LimitsGroup { // the grant of the group may hide some of their denies
-		named = withDeniesOf(s.own.AccountRights, named)
+
+	base := cmp.Or(s.effective, s.lastDirect, new(fullGrant(s.account)))
+	requested := withDeniesOf(base.AccountRights, *request.Rights)
+	if s.direct != nil && s.direct.LimitsGroup { // the grant from the user's groups may hide some deny rules of their limits
+		requested = withDeniesOf(s.direct.AccountRights, requested)
 	}
-	return []bus.AccountRights{onlyAllowed(named, amended.Inbox)}
+	return []bus.AccountRights{onlyAllowed(requested, base.Inbox)}
 }
 
-// withDeniesOf adds to an amendment the denies of have that overrule it. Those are all, except for a deny of everything, and for that
-// of the inboxes where opensInbox says so.
-func withDeniesOf(have, named bus.AccountRights) bus.AccountRights {
-	publish, subscribe := have.Permissions()
-	if opensInbox(have, named) {
+// withDeniesOf adds to amendment the deny rules of existing that still override it. That is all of them, except a rule
+// that denies everything, and the rule for inboxes if the amendment opens them.
+func withDeniesOf(existing, amendment bus.AccountRights) bus.AccountRights {
+	publish, subscribe := existing.Permissions()
+	if opensInbox(existing, amendment) {
 		subscribe.Deny = without(subscribe.Deny, anyInbox)
 	}
-	named.Publish.Deny = slices.Concat(named.Publish.Deny, without(publish.Deny, ">"))
-	named.Subscribe.Deny = slices.Concat(named.Subscribe.Deny, without(subscribe.Deny, ">"))
-	return named
+	amendment.Publish.Deny = slices.Concat(amendment.Publish.Deny, without(publish.Deny, ">"))
+	amendment.Subscribe.Deny = slices.Concat(amendment.Subscribe.Deny, without(subscribe.Deny, ">"))
+	return amendment
 }
 
-// onlyAllowed closes each direction for which an amendment allows nothing by name. Its presets use the user's private inbox, if any.
-func onlyAllowed(named bus.AccountRights, inbox string) bus.AccountRights {
-	if len(named.Presets) > 0 {
-		named.Inbox = cmp.Or(named.Inbox, inbox)
-		return named
+// onlyAllowed turns amendment into permissions that allow only what it explicitly lists. An empty allow list would
+// allow everything, so such a direction is denied completely. Presets already restrict the subjects, and use inbox, the
+// user's private inbox, if there is one.
+func onlyAllowed(amendment bus.AccountRights, inbox string) bus.AccountRights {
+	if len(amendment.Presets) > 0 {
+		amendment.Inbox = cmp.Or(amendment.Inbox, inbox)
+		return amendment
 	}
-	if len(named.Publish.Allow) == 0 {
-		named.Publish.Deny = []string{">"}
+
+	if len(amendment.Publish.Allow) == 0 {
+		amendment.Publish.Deny = []string{">"}
 	}
-	if len(named.Subscribe.Allow) == 0 && named.Inbox == "" {
-		named.Subscribe.Deny = []string{">"}
+	if len(amendment.Subscribe.Allow) == 0 && amendment.Inbox == "" {
+		amendment.Subscribe.Deny = []string{">"}
 	}
-	return named
+	return amendment
 }

@@ -52,7 +52,7 @@ func TestGuardFindsWhatIsNotNamed(t *testing.T) {
 	} {
 		g, _ := mustGrant(t, c, fault.user, asked).OwnGrant("shop", c.At)
 		fault.edit(&g)
-		gain := findUnnamedGain(fault.user, withOwnGrant(fault.user, g), "shop", c.At, c.mandateOf(c.grantsOf(fault.user, "shop"), asked))
+		gain := findUnrequestedGain(fault.user, withDirectGrant(fault.user, g), "shop", c.At, c.scopeOf(c.grantsOf(fault.user, "shop"), asked))
 		if gain == nil || gain.what != fault.want {
 			t.Errorf("%s: %+v", name, gain)
 		}

@@ -10,82 +10,95 @@ import (
 
 // This file reads and writes the grants in a user's record.
 
-// grantState is what a user's record says about one account at one time. What the user lacks is nil.
+// grantState is what a user's record says about one application account at one time. A direct grant is one that doesn't
+// come from single sign-on groups. With LimitsGroup set, it only limits what the groups give. Any grant that the user
+// doesn't have is nil.
 type grantState struct {
-	account bus.AppAccount
-	own     *bus.AccountGrant // their own grant or limits, if valid
-	last    *bus.AccountGrant // their own grant or limits, even if ended
-	group   *bus.AccountGrant // what their groups give
-	current *bus.AccountGrant // what the user has as a result of own and group
-	lasting *bus.AccountGrant // see lastingGrant
+	account    bus.AppAccount
+	direct     *bus.AccountGrant // the direct grant or limits, if valid
+	lastDirect *bus.AccountGrant // the direct grant or limits, even if ended
+	fromGroups *bus.AccountGrant // what the user's single sign-on groups give
+	effective  *bus.AccountGrant // what the user has as a result of direct and fromGroups
+	baseline   *bus.AccountGrant // what a later grant would start from: see baselineGrant
 
-	revokedBy string // who has revoked the account, even if a temporary grant sets that revoke aside
+	revokedBy string // who has revoked the account, even if a temporary grant overrides that revocation
 	usesSSO   bool
 }
 
+// grantsOf collects u's grants for an application account at the time of the change: the direct grant, the grant from
+// single sign-on groups, and the effective result of the two.
 func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
 	s := grantState{account: account, usesSSO: u.Kind().UsesSSO()}
-	if own, ok := u.OwnGrant(account, c.At); ok {
-		s.last = &own
-		s.revokedBy = own.RevokedBy
-		if own.IsValidAt(c.At) && !own.IsRevokedAt(c.At) {
-			s.own = &own
+	if direct, ok := u.OwnGrant(account, c.At); ok {
+		s.lastDirect = &direct
+		s.revokedBy = direct.RevokedBy
+		if direct.IsValidAt(c.At) && !direct.IsRevokedAt(c.At) {
+			s.direct = &direct
 		}
 	}
+
 	if group, ok := u.GroupGrant(account); ok {
-		s.group = &group
+		s.fromGroups = &group
 	}
-	if current, ok := u.GrantFor(account, c.At); ok {
-		if current.LimitsGroup && slices.Contains(s.own.Subscribe.Deny, anyInbox) { // or it would pass for the deny of subscribe-only
-			current.AccountRights = asPatterns(current.AccountRights)
+
+	if effective, ok := u.GrantFor(account, c.At); ok {
+		// If the user's limits explicitly deny inboxes, use explicit patterns. Otherwise that rule would be mistaken
+		// for the one implied by subscribe-only mode, which a preset can lift.
+		if effective.LimitsGroup && slices.Contains(s.direct.Subscribe.Deny, anyInbox) {
+			effective.AccountRights = asPatterns(effective.AccountRights)
 		}
-		s.current = &current
+		s.effective = &effective
 	}
-	s.lasting = c.lastingGrant(u, s)
+
+	s.baseline = c.baselineGrant(u, s)
 	return s
 }
 
-func (s grantState) isByGroup() bool { return s.current != nil && s.current.IsByGroup() }
+func (s grantState) isByGroup() bool { return s.effective != nil && s.effective.IsByGroup() }
 
-// isException reports whether the user's present grant sets another one aside for a time, which may be one that has ended.
+// isException reports whether the user's current grant is a temporary one that overrides another. The other grant may
+// have ended.
 func (s grantState) isException() bool {
-	return s.current != nil && s.own != nil && s.own.Afterwards != nil
+	return s.effective != nil && s.direct != nil && s.direct.Afterwards != nil
 }
 
-// groupExceeds reports whether the user's groups would give more than g, if g were gone.
+// groupExceeds reports whether the user's single sign-on groups would give more than g, if g were gone.
 func (s grantState) groupExceeds(g bus.AccountGrant) bool {
-	return s.group != nil && s.revokedBy == "" && !covers(g, *s.group)
+	return s.fromGroups != nil && s.revokedBy == "" && !covers(g, *s.fromGroups)
 }
 
-// start returns the grant from which a command starts. Its terms stay unless the command names others.
-func (s grantState) start() bus.AccountGrant {
-	if s.current != nil {
-		return *s.current
+// startingGrant returns the grant that a command modifies: the current one, or else the permissions and connection
+// limit of the last one, or else full access.
+func (s grantState) startingGrant() bus.AccountGrant {
+	if s.effective != nil {
+		return *s.effective
 	}
 	g := fullGrant(s.account)
-	if s.last != nil {
-		g.AccountRights = s.last.AccountRights
-		g.MaxConnections = s.last.MaxConnections
+	if s.lastDirect != nil {
+		g.AccountRights = s.lastDirect.AccountRights
+		g.MaxConnections = s.lastDirect.MaxConnections
 	}
 	return g
 }
 
-// hasInbox reports whether the user's own grant, or one that follows it, has this private inbox.
+// hasInbox reports whether the user's direct grant, or one that follows it, has this private inbox.
 func (s grantState) hasInbox(inbox string) bool {
-	return s.own != nil && slices.ContainsFunc(Sequence(*s.own), func(g bus.AccountGrant) bool { return g.Inbox == inbox })
+	return s.direct != nil && slices.ContainsFunc(Sequence(*s.direct), func(g bus.AccountGrant) bool { return g.Inbox == inbox })
 }
 
-// store returns u with next as their own grant, or u itself if that changes nothing but the author and the time.
+// store returns u with next as their direct grant, or u itself if that would change nothing but the author and the
+// time.
 func (s grantState) store(u bus.User, next bus.AccountGrant) bus.User {
-	if s.own != nil && slices.EqualFunc(Sequence(*s.own), Sequence(next), hasSameTerms) {
+	if s.direct != nil && slices.EqualFunc(Sequence(*s.direct), Sequence(next), hasSameTerms) {
 		return u
 	}
-	return withOwnGrant(u, next)
+	return withDirectGrant(u, next)
 }
 
 func hasSameTerms(a, b bus.AccountGrant) bool {
 	hasSameEnd := !outlasts(a.ExpiresAt, b.ExpiresAt) && !outlasts(b.ExpiresAt, a.ExpiresAt)
-	return a.Equal(b.AccountRights) && a.MaxConnections == b.MaxConnections && a.LimitsGroup == b.LimitsGroup && hasSameEnd
+	return a.Equal(b.AccountRights) && a.MaxConnections == b.MaxConnections &&
+		a.LimitsGroup == b.LimitsGroup && hasSameEnd
 }
 
 // Sequence returns g and the grants that follow it, in the order in which they apply.
@@ -109,14 +122,14 @@ func covers(g, other bus.AccountGrant) bool {
 // outlasts reports whether the expiry a is later than b. nil means never.
 func outlasts(a, b *time.Time) bool { return b != nil && (a == nil || a.After(*b)) }
 
-// withOwnGrant returns u with g in place of their own grant for that account.
-func withOwnGrant(u bus.User, g bus.AccountGrant) bus.User {
-	return withSortedGrants(u, append(withoutOwnGrant(u, g.Account).AccountGrants(), g))
+// withDirectGrant returns u with g in place of their direct grant for that account.
+func withDirectGrant(u bus.User, g bus.AccountGrant) bus.User {
+	return withSortedGrants(u, append(withoutDirectGrant(u, g.Account).AccountGrants(), g))
 }
 
-func withoutOwnGrant(u bus.User, account bus.AppAccount) bus.User {
-	isOwn := func(g bus.AccountGrant) bool { return g.Account == account && !g.IsByGroup() }
-	return u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), isOwn))
+func withoutDirectGrant(u bus.User, account bus.AppAccount) bus.User {
+	isDirect := func(g bus.AccountGrant) bool { return g.Account == account && !g.IsByGroup() }
+	return u.WithAccountGrants(slices.DeleteFunc(slices.Clone(u.AccountGrants()), isDirect))
 }
 
 func withoutGroups(u bus.User) bus.User {

@@ -8,25 +8,27 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file puts the guard's refusal of a grant into words.
+// This file builds the error message for a grant that the guard rejects.
 
-// refuseGrant returns the error for a gain of the user h, who has the grants s.
-func refuseGrant(h bus.Handle, s grantState, m mandate, gain unnamedGain) error {
+// unrequestedGainError returns the error for a command that would give a user more than it asked for. s holds the
+// user's current grants. The hint shows the command that would grant the same access explicitly.
+func unrequestedGainError(username bus.Handle, s grantState, scope requestScope, gain unrequestedGain) error {
 	reason := ""
 	switch {
-	case s.lacksFormerRights():
+	case s.lacksBaseline():
 		reason = ": they have no access now, and no lasting rights to return to"
-	case len(m.rights) == 0:
+	case len(scope.rights) == 0:
 		reason = ": their grant has ended, and a limit does not bring it back"
-	case m.isAfterException(gain.period.From) && m.movesExpiry:
-		reason = ": their exception ends at " + m.exceptionEnd.UTC().Format(time.RFC3339) + ", and the new expiry would prolong it"
+	case scope.isAfterException(gain.period.From) && scope.movesExpiry:
+		reason = ": their exception ends at " + scope.exceptionEnd.UTC().Format(time.RFC3339) + ", and the new expiry would prolong it"
 	}
+
 	g := gain.period.AccountGrant
-	return bus.E(bus.Conflict, "that would let %s %s in account %s, which the command does not name%s", h, gain.what, g.Account, reason).
-		WithHint("if you intend to allow that, grant it explicitly: unibusctl account grant %s %s %s", g.Account, h, s.flagsFor(g))
+	return bus.E(bus.Conflict, "that would let %s %s in account %s, which the command does not name%s", username, gain.what, g.Account, reason).
+		WithHint("if you intend to allow that, grant it explicitly: unibusctl account grant %s %s %s", g.Account, username, s.flagsFor(g))
 }
 
-// flagsFor returns the flags of account grant that give g to a user with the grants s.
+// flagsFor returns the flags for "unibusctl account grant" that give exactly g to a user with the grants s.
 func (s grantState) flagsFor(g bus.AccountGrant) []string {
 	var flags []string
 	add := func(flag string, values ...string) {
@@ -34,10 +36,11 @@ func (s grantState) flagsFor(g bus.AccountGrant) []string {
 			flags = append(flags, "--"+flag, value)
 		}
 	}
+
 	if g.Mode == bus.AccountSubscribeOnly {
 		flags = append(flags, "--subscribe-only")
 	} else {
-		flags = append(flags, "--full") // beside patterns it says that they are the whole grant
+		flags = append(flags, "--full") // next to patterns, this says that they are the whole grant
 	}
 	for _, p := range g.Presets {
 		add("preset", string(p))
@@ -52,15 +55,19 @@ func (s grantState) flagsFor(g bus.AccountGrant) []string {
 	if g.Inbox != "" {
 		flags = append(flags, "--private-inbox")
 	}
-	isLimited := func(had bus.AccountGrant) bool { return had.MaxConnections != 0 }
+
+	// A flag that is left out keeps its previous value, so an old connection limit or expiry must be cleared
+	// explicitly.
+	isLimited := func(grant bus.AccountGrant) bool { return grant.MaxConnections != 0 }
 	switch {
 	case isLimited(g):
 		add("max-connections", strconv.Itoa(int(g.MaxConnections)))
-	case s.last != nil && slices.ContainsFunc(Sequence(*s.last), isLimited):
+	case s.lastDirect != nil && slices.ContainsFunc(Sequence(*s.lastDirect), isLimited):
 		add("max-connections", "unlimited")
 	}
+
 	leavesGroup := s.isByGroup() && !g.IsByGroup()
-	wasTemporary := s.current != nil && s.current.ExpiresAt != nil
+	wasTemporary := s.effective != nil && s.effective.ExpiresAt != nil
 	switch {
 	case g.ExpiresAt != nil:
 		add("expires", g.ExpiresAt.UTC().Format(time.RFC3339))

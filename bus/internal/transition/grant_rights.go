@@ -8,49 +8,54 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file applies the rights that a command names to those that a user has.
+// This file applies the permissions that a command specifies to those that a user already has.
 
 const anyInbox = "_INBOX.>"
 
-// isAmendment reports whether asked names patterns that change the present rights, instead of replacing them.
-func isAmendment(asked bus.GrantChange) bool {
-	return asked.Amend && asked.Rights != nil && asked.Rights.Mode == bus.AccountPatterns
+// isAmendment reports whether request has patterns that modify the current permissions, instead of replacing them.
+func isAmendment(request bus.GrantChange) bool {
+	return request.Amend && request.Rights != nil && request.Rights.Mode == bus.AccountPatterns
 }
 
-// opensInbox reports whether an amendment lifts a deny of the inboxes, with which no reply would arrive. A private inbox does, and
-// opens only itself. A preset lifts only the deny that subscribe-only implies, and none that a grant lists.
-func opensInbox(have, named bus.AccountRights) bool {
-	return named.Inbox != "" || (named.UsesDefaultInbox() && have.Mode == bus.AccountSubscribeOnly)
+// opensInbox reports whether amendment lifts the rule that denies inboxes, under which no reply would arrive. A private
+// inbox does, and opens only itself. A preset lifts only the rule that subscribe-only mode implies, and not one that a
+// grant lists explicitly.
+func opensInbox(existing, amendment bus.AccountRights) bool {
+	return amendment.Inbox != "" || (amendment.UsesDefaultInbox() && existing.Mode == bus.AccountSubscribeOnly)
 }
 
-// amendRights returns the present rights have, amended by the rights that a command has named. A limit that the
-// command does not name stays.
-func amendRights(have, named bus.AccountRights) bus.AccountRights {
-	isInboxOpened := opensInbox(have, named)
-	have = asPatterns(have)
+// amendRights returns rights, modified by the permissions that a command specifies in amendment. Any restriction that
+// the amendment doesn't mention stays in place.
+func amendRights(rights, amendment bus.AccountRights) bus.AccountRights {
+	isInboxOpened := opensInbox(rights, amendment)
+	rights = asPatterns(rights)
 	if isInboxOpened {
-		have.Subscribe.Deny = without(have.Subscribe.Deny, anyInbox)
+		rights.Subscribe.Deny = without(rights.Subscribe.Deny, anyInbox)
 	}
-	namesPresets := len(named.Presets) > 0
-	if namesPresets {
-		have.Presets = named.Presets
-		have.Publish = withoutBan(have.Publish)
+
+	// Presets replace the existing ones. A rule that denies everything would override them or a private inbox, so
+	// remove it.
+	hasPresets := len(amendment.Presets) > 0
+	if hasPresets {
+		rights.Presets = amendment.Presets
+		rights.Publish = withoutDenyAll(rights.Publish)
 	}
-	if namesPresets || named.Inbox != "" {
-		have.Subscribe = withoutBan(have.Subscribe)
+	if hasPresets || amendment.Inbox != "" {
+		rights.Subscribe = withoutDenyAll(rights.Subscribe)
 	}
-	if named.Inbox != "" { // a private inbox replaces the inboxes that the user could read before
+	if amendment.Inbox != "" { // a private inbox replaces the inboxes that the user could read before
 		isInbox := func(pattern string) bool { return strings.HasPrefix(pattern, "_INBOX.") }
-		have.Subscribe.Allow = slices.DeleteFunc(slices.Clone(have.Subscribe.Allow), isInbox)
+		rights.Subscribe.Allow = slices.DeleteFunc(slices.Clone(rights.Subscribe.Allow), isInbox)
 	}
-	have.Inbox = cmp.Or(named.Inbox, have.Inbox)
-	have.Responses = cmp.Or(named.Responses, have.Responses)
-	have.Publish = amendPatterns(have.Publish, named.Publish)
-	have.Subscribe = amendPatterns(have.Subscribe, named.Subscribe)
-	return have
+
+	rights.Inbox = cmp.Or(amendment.Inbox, rights.Inbox)
+	rights.Responses = cmp.Or(amendment.Responses, rights.Responses)
+	rights.Publish = amendPatterns(rights.Publish, amendment.Publish)
+	rights.Subscribe = amendPatterns(rights.Subscribe, amendment.Subscribe)
+	return rights
 }
 
-// asPatterns returns r with the patterns that its mode stands for.
+// asPatterns returns r with its mode, such as subscribe-only, expanded into explicit patterns.
 func asPatterns(r bus.AccountRights) bus.AccountRights {
 	if r.Mode == bus.AccountPatterns {
 		return r
@@ -59,37 +64,41 @@ func asPatterns(r bus.AccountRights) bus.AccountRights {
 	return bus.AccountRights{Mode: bus.AccountPatterns, Publish: publish, Subscribe: subscribe}
 }
 
-// withoutBan removes a deny of everything from p, because it would override the subjects of a preset. It also removes the
-// allowed patterns that this deny has overridden, so that they do not take effect.
-func withoutBan(p bus.SubjectPatterns) bus.SubjectPatterns {
+// withoutDenyAll removes a rule that denies everything from p, because it would override the subjects of a preset. It
+// also removes the allow patterns that this rule was overriding, so that they don't take effect.
+func withoutDenyAll(p bus.SubjectPatterns) bus.SubjectPatterns {
 	if !slices.Contains(p.Deny, ">") {
 		return p
 	}
 	return bus.SubjectPatterns{Deny: without(p.Deny, ">")}
 }
 
-func amendPatterns(have, named bus.SubjectPatterns) bus.SubjectPatterns {
-	out := bus.SubjectPatterns{Allow: have.Allow, Deny: slices.Clone(have.Deny)}
-	if len(named.Allow) > 0 {
-		out.Allow = named.Allow
-		out.Deny = without(out.Deny, ">") // a deny of everything would override the new allow list
+// amendPatterns applies amendment to the existing patterns of one direction. An allow list replaces the existing one,
+// and deny rules are added to the existing ones.
+func amendPatterns(existing, amendment bus.SubjectPatterns) bus.SubjectPatterns {
+	amended := bus.SubjectPatterns{Allow: existing.Allow, Deny: slices.Clone(existing.Deny)}
+	if len(amendment.Allow) > 0 {
+		amended.Allow = amendment.Allow
+		amended.Deny = without(amended.Deny, ">") // a deny of everything would override the new allow list
 	}
-	for _, pattern := range named.Deny {
-		if !slices.Contains(out.Deny, pattern) {
-			out.Deny = append(out.Deny, pattern)
+
+	for _, pattern := range amendment.Deny {
+		if !slices.Contains(amended.Deny, pattern) {
+			amended.Deny = append(amended.Deny, pattern)
 		}
 	}
-	return out
+	return amended
 }
 
 func without(patterns []string, unwanted string) []string {
 	return slices.DeleteFunc(slices.Clone(patterns), func(pattern string) bool { return pattern == unwanted })
 }
 
-// takesUnnamed reports whether limits would take rights from a user that no command has named. limits has only what
-// commands have named, and wanted is the user's present rights with the same command applied. The two can differ because
-// presets, responses and an inbox count as part of an allow list, so limits that name one of them exclude the others.
-// Such limits have to state the whole rights.
-func takesUnnamed(limits, wanted bus.AccountRights) bool {
+// removesUnmentioned reports whether limits would take away permissions that no command has mentioned. limits contains
+// only what commands have specified, and wanted is the user's current permissions with the same command applied.
+//
+// The two can differ because presets, responses and an inbox count as part of an allow list, so limits that specify one
+// of them exclude the others. Such limits have to state the complete permissions.
+func removesUnmentioned(limits, wanted bus.AccountRights) bool {
 	return wanted.IsExtended() && !limits.Includes(wanted)
 }

@@ -12,8 +12,8 @@ type GrantWidening struct {
 	Until  *time.Time // the end of the last period in which it gives more; nil if that period never ends
 }
 
-// CompareGrants returns what next gives in an account beyond old, from now on. Access that would outlast the user's groups counts
-// as more.
+// CompareGrants reports whether next gives more in an account than old does, at any time from now on. Access that would
+// outlast the user's single sign-on groups counts as more.
 func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (gain GrantWidening) {
 	for _, p := range comparePeriods(old, next, account, now) {
 		if p.givesMore() && (!gain.Widens || outlasts(p.until, gain.Until)) {
@@ -23,13 +23,14 @@ func CompareGrants(old, next bus.User, account bus.AppAccount, now time.Time) (g
 	return gain
 }
 
-// A comparedPeriod is a time in which the newer of two records gives access, and neither changes.
+// A comparedPeriod is a span of time in which the newer of two records gives access, and neither record's access
+// changes.
 type comparedPeriod struct {
-	after  bus.GrantPeriod   // of the newer record; From is the start of this time
-	before []bus.GrantPeriod // of the older record, from then on
-	until  *time.Time
+	after  bus.GrantPeriod   // the newer record's access; From is the start of the span
+	before []bus.GrantPeriod // the older record's periods, from the start of the span on
+	until  *time.Time        // the end of the span; nil means never
 
-	isWithoutGroups bool // it is what the user has if they leave their groups
+	isWithoutGroups bool // describes what the user has if they leave their single sign-on groups
 }
 
 func (p comparedPeriod) givesMore() bool {
@@ -40,23 +41,30 @@ func (p comparedPeriod) givesMore() bool {
 	return !covers(before, after)
 }
 
-// comparePeriods lays the periods of two records side by side, first with the user's groups and then without. It also divides them
-// at splits, of which any may be nil.
+// comparePeriods cuts the time from now on into spans in which neither the old nor the next record changes its access
+// to account, and returns the spans in which next gives access. It does so twice: with the user's single sign-on
+// groups, and as if the user had left them. The spans are also cut at splits, any of which may be nil.
 func comparePeriods(old, next bus.User, account bus.AppAccount, now time.Time, splits ...*time.Time) (compared []comparedPeriod) {
 	for _, isWithoutGroups := range []bool{false, true} {
 		if isWithoutGroups {
 			old, next = withoutGroups(old), withoutGroups(next)
 		}
+
 		before := old.GrantPeriods(account, now)
 		for _, after := range next.GrantPeriods(account, now) {
+			// Cut this period into spans. A nil time means never.
 			for from := new(after.From); from != nil && outlasts(after.ExpiresAt, from); {
+				// Drop the old periods that have expired by the start of the span.
 				for len(before) > 0 && !outlasts(before[0].ExpiresAt, from) {
 					before = before[1:]
 				}
+
+				// The span lasts until the next boundary in either record, or the next split.
 				until := firstAfter(*from, after.ExpiresAt, firstAfter(*from, splits...))
 				if len(before) > 0 {
 					until = firstAfter(*from, until, &before[0].From, before[0].ExpiresAt)
 				}
+
 				after.From = *from
 				compared = append(compared, comparedPeriod{after, before, until, isWithoutGroups})
 				from = until

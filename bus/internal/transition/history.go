@@ -8,7 +8,8 @@ type Records interface {
 	Membership(bus.RoomID, bus.UserKey) (bus.Membership, uint64, bool)
 }
 
-// Last returns the membership in room id of user k or else of their newest former key that has one, in any status.
+// Last returns user k's membership in room id, in any status. If k has none, it returns that of the user's most recent
+// former key that has one.
 func Last(records Records, id bus.RoomID, k bus.UserKey) (bus.Membership, bool) {
 	for seen := map[bus.UserKey]bool{}; !seen[k]; {
 		seen[k] = true // damaged records may form a cycle
@@ -16,14 +17,15 @@ func Last(records Records, id bus.RoomID, k bus.UserKey) (bus.Membership, bool) 
 			return m, true
 		}
 		if u, _, _ := records.User(k); u.Rotates != nil {
-			k = *u.Rotates
+			k = *u.Rotates // continue with the key that k replaced
 		}
 	}
 	return bus.Membership{}, false
 }
 
-// Current returns the record from which a transition for user k in room id starts. If k has no membership there, the result
-// has an empty Status, and carries the removal and the limits of k's former keys, so that nobody sheds them with a new key.
+// Current returns the membership from which a transition for user k in room id starts. If k has no membership there,
+// the result has an empty Status, but carries over any manual removal and topic limits from k's former keys, so that
+// nobody escapes them with a new key.
 func Current(records Records, id bus.RoomID, k bus.UserKey) bus.Membership {
 	last, _ := Last(records, id, k)
 	if last.User == k {

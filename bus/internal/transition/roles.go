@@ -7,9 +7,10 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file has the transitions that change the role or the term of a present member.
+// This file has the transitions that change a current member's role, or when and how the membership expires.
 
-// SetRole changes the current role and keeps the term. A membership that ends with a group or another room still ends with it.
+// SetRole changes the current role and keeps the expiry. A membership that depends on a single sign-on group or on
+// another room still does.
 func (c Change) SetRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	isPromoted := m.Role != bus.Owner && role == bus.Owner
 	if isPromoted && c.Level >= stream.Level8 {
@@ -19,8 +20,8 @@ func (c Change) SetRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	return c.fitTopics(m, role)
 }
 
-// SetPermanentRole replaces both the permanent role and any temporary role. If the old permanent role came from a group,
-// the new one still ends with that group: see Adopt.
+// SetPermanentRole replaces both the permanent role and any temporary role. If the old permanent role came from a
+// group, the new one still depends on that group: see Adopt.
 func (c Change) SetPermanentRole(m bus.Membership, role bus.RoomRole) bus.Membership {
 	m.ExpiresAt = nil
 	m.Afterwards = ""
@@ -36,7 +37,7 @@ func (c Change) SetTemporaryRole(m bus.Membership, role bus.RoomRole, until time
 	m.Afterwards = m.PermanentRole()
 	m.ExpiresAt = &until
 	m.Through = ""
-	return c.markAssigned(c.SetRole(m, role), true)
+	return c.markAssigned(c.SetRole(m, role), true /* isShift */)
 }
 
 // Adopt makes the author of the change responsible for a membership. No group takes its role away afterwards.

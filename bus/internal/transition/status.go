@@ -9,7 +9,7 @@ import (
 
 // This file has the transitions with which a membership begins and ends.
 
-// Change says who makes a transition, and when. Its methods are the transitions.
+// Change says who makes a transition, when, and at which storage format level. Its methods are the transitions.
 type Change struct {
 	By    string // a user's nkey, or the name of an operator or service
 	At    time.Time
@@ -21,8 +21,8 @@ func New(by string, now time.Time, level stream.Level) Change {
 	return Change{By: by, At: now.UTC().Truncate(time.Millisecond), Level: level}
 }
 
-// Add begins a membership, which is permanent if until is nil. former is the record that it replaces, from which it keeps
-// what must outlast a membership, such as the topics.
+// Add starts a room membership, which is permanent if until is nil. former is the record that it replaces. Whatever
+// must outlast a membership, such as its topic limits, is carried over from there.
 func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) bus.Membership {
 	former = c.fitTopics(former, role)
 	m := bus.Membership{
@@ -33,16 +33,19 @@ func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) 
 		Adds:    former.Adds,
 		Topics:  former.Topics, TopicsChangedAt: former.TopicsChangedAt,
 	}
-	if m.Topics != nil && former.Status != "" { // the removal may be unconfirmed, so consumers for more topics may still exist
+
+	// The earlier removal may not have been confirmed, so consumers for more topics may still exist.
+	if m.Topics != nil && former.Status != "" {
 		m.TopicsChangedAt = &c.At
 	}
 	if until != nil {
 		m.RemovedBy = c.lastingRemoval(former)
 	}
-	return c.markAssigned(m, true)
+	return c.markAssigned(m, true /* isShift */)
 }
 
-// Invite is like Add, but the membership begins only with Accept. at is the time from which the inviter must keep their right.
+// Invite is like Add, but the membership begins only with Accept. at is the time from which the inviter must keep their
+// permission to invite.
 func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Time, at time.Time) bus.Membership {
 	m := c.Add(former, role, until)
 	m.Status = bus.Invited
@@ -52,8 +55,8 @@ func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Tim
 	return m
 }
 
-// lastingRemoval returns the RemovedBy that a temporary membership or an invitation takes over from former. Without it, a
-// group would add the removed user again once that record has ended.
+// lastingRemoval returns the RemovedBy that a temporary membership or an invitation inherits from former. Without it, a
+// single sign-on group would add the removed user again once that record has expired.
 func (c Change) lastingRemoval(former bus.Membership) string {
 	if c.Level < stream.Level8 {
 		return ""
@@ -78,11 +81,11 @@ func (Change) Decline(m bus.Membership) bus.Membership {
 	return m
 }
 
-// Remove ends a membership by hand, so that no group and no reusable invite adds the user again. It also applies to a
-// membership that has ended in another way.
+// Remove ends a membership manually, so that no single sign-on group or reusable invite adds the user again. It also
+// applies to a membership that has already ended in another way.
 func (c Change) Remove(m bus.Membership) bus.Membership {
 	if m.Status != bus.Removed {
-		m = c.end(m)
+		m = c.markRemoved(m)
 	}
 	if c.Level >= stream.Level7 {
 		m.RemovedBy = c.By
@@ -90,16 +93,16 @@ func (c Change) Remove(m bus.Membership) bus.Membership {
 	return m
 }
 
-// Retire ends the membership of a key that is replaced. The record shows the permanent role, if there was one, because a
-// rebuilt host gets no more than that.
+// Retire ends the membership of a key that is being replaced. The record shows the permanent role, if there was one,
+// because a rebuilt host gets no more than that.
 func (c Change) Retire(m bus.Membership) bus.Membership {
 	if m.Afterwards != "" {
 		m.Role = m.Afterwards
 	}
-	return c.end(m)
+	return c.markRemoved(m)
 }
 
-func (c Change) end(m bus.Membership) bus.Membership {
+func (c Change) markRemoved(m bus.Membership) bus.Membership {
 	m.Status = bus.Removed
 	m.RemovedAt = &c.At
 	m.ExpiresAt = nil

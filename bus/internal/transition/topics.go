@@ -2,8 +2,8 @@ package transition
 
 import "unibus.internal/bus"
 
-// SetTopics limits a membership to topics, or lifts its limits if that is nil. On a record that has ended, it sets the limits
-// with which Add or Invite begins.
+// SetTopics limits a membership to topics, or lifts its limits if topics is nil. On a record that has ended, it sets
+// the limits with which Add or Invite starts.
 func (c Change) SetTopics(m bus.Membership, topics *bus.TopicPermissions) bus.Membership {
 	if m.Topics.Equal(topics) {
 		return m

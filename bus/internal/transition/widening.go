@@ -9,13 +9,13 @@ import (
 // Widening says in which ways one membership gives more than another. The zero value means in none.
 type Widening struct {
 	PermanentRole bool // the permanent role is higher, or there was none
-	TemporaryRole bool // the temporary role is higher, lasts longer, or no longer ends with another room
-	LeavesGroup   bool // the permanent role no longer ends with a single sign-on group
+	TemporaryRole bool // the temporary role is higher, lasts longer, or no longer depends on another room
+	LeavesGroup   bool // the permanent role no longer depends on a single sign-on group
 	Topics        bool // some topic is no longer excluded
 }
 
-// Compare returns what next gives beyond old. If old is an invitation, it gives nothing. If next is an invitation,
-// it counts as accepted.
+// Compare reports in which ways the membership next gives more than old. If old is an invitation or has ended, it
+// counts as giving nothing. If next is an invitation, it counts as accepted.
 func Compare(old, next bus.Membership) Widening {
 	if old.Status != bus.Present {
 		old = bus.Membership{Topics: old.Topics}
@@ -28,17 +28,19 @@ func Compare(old, next bus.Membership) Widening {
 	}
 }
 
-// coversTemporaryRole reports whether old has the temporary role of next for at least as long, whatever happens.
+// coversTemporaryRole reports whether old is certain to give the temporary role of next for at least as long.
 func coversTemporaryRole(old, next bus.Membership) bool {
 	if old.PermanentRole().Rank() >= next.Role.Rank() {
 		return true
 	}
 	endsNoEarlier := old.ExpiresAt != nil && !old.ExpiresAt.Before(*next.ExpiresAt)
+
+	// Through is another room whose membership the role depends on.
 	dependsOnNoMore := old.Through == "" || old.Through == next.Through
 	return old.Role.Rank() >= next.Role.Rank() && endsNoEarlier && dependsOnNoMore
 }
 
-// Until returns how long the access lasts that next has gained, or nil if it does not expire.
+// Until returns when the access that next has gained expires, or nil if it doesn't.
 func (w Widening) Until(next bus.Membership) *time.Time {
 	topicsStay := w.Topics && next.PermanentRole() != ""
 	if w.PermanentRole || w.LeavesGroup || topicsStay {
