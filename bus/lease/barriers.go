@@ -51,9 +51,9 @@ type leaseClaim struct {
 	Age      time.Duration // of a copied claim: time since its last token was written
 }
 
-// MarshalText encodes the claim as one line: instance, boot ID, lease duration, and then either the token or "+" and the age.
-// The format is compact because every server syncs a record with the claims of all services to disk each second. An idle
-// cluster writes hardly anything else.
+// MarshalText encodes the claim as one line: instance, boot ID, lease duration, and then either the token or "+" and
+// the age. The format is compact because every second, each server syncs a record with the claims of all services to
+// disk. An idle cluster writes hardly anything else.
 func (c leaseClaim) MarshalText() ([]byte, error) {
 	line := c.Instance + " " + c.Boot + " " + c.Lease.String()
 	switch {
@@ -65,19 +65,22 @@ func (c leaseClaim) MarshalText() ([]byte, error) {
 	return []byte(line), nil
 }
 
-// UnmarshalText reads the output of MarshalText.
+// UnmarshalText parses the output of MarshalText: "<instance> <boot> <lease>", optionally followed by a token or
+// "+<age>".
 func (c *leaseClaim) UnmarshalText(line []byte) (err error) {
-	f := strings.Fields(string(line))
-	if len(f) < 3 || len(f) > 4 {
+	fields := strings.Fields(string(line))
+	if len(fields) < 3 || len(fields) > 4 {
 		return fmt.Errorf("invalid lease claim %.100q: want 3 or 4 fields", line)
 	}
-	*c = leaseClaim{Instance: f[0], Boot: f[1]}
-	if c.Lease, err = time.ParseDuration(f[2]); err != nil || len(f) == 3 {
+
+	*c = leaseClaim{Instance: fields[0], Boot: fields[1]}
+	if c.Lease, err = time.ParseDuration(fields[2]); err != nil || len(fields) == 3 {
 		return err
 	}
-	age, carried := strings.CutPrefix(f[3], "+")
-	if !carried {
-		c.Token = f[3]
+
+	age, isAge := strings.CutPrefix(fields[3], "+")
+	if !isAge {
+		c.Token = fields[3]
 		return nil
 	}
 	c.Age, err = time.ParseDuration(age)
@@ -93,11 +96,11 @@ func (c leaseClaim) nodeName() string {
 // barrierTracker tracks this process's barriers (writes that it waits to read back, to confirm that its View is current) and
 // the lease renewal requests of other services. View.mu guards it.
 type barrierTracker struct {
-	self      leaseClaim              // this boot and its current lease length; 0: it may not hold a lease
-	isService bool                    // true for a service, false for a CLI command
-	inflight  map[string]barrierStart // by token: barriers that the feed has not delivered yet
-	minSeq    uint64                  // the next barrier must get a higher sequence number than this: see rollback.go
-	provenAt  time.Time               // start of the newest own barrier that the feed has delivered
+	self        leaseClaim              // this boot and its current lease length; 0: it may not hold a lease
+	isService   bool                    // true for a service, false for a CLI command
+	inflight    map[string]barrierStart // by token: barriers that the feed has not delivered yet
+	minSeq      uint64                  // the next barrier must get a higher sequence number than this: see rollback.go
+	confirmedAt time.Time               // start time of this process's newest barrier that the feed has delivered
 
 	demandPending   bool          // a caller waits for an on-demand barrier that has not started
 	demandToken     string        // token of the last on-demand barrier
@@ -112,9 +115,9 @@ type barrierTracker struct {
 	writtenToken     string                // token of the last request for which this boot has written a record
 	requests         map[string]timedClaim // pending renewal requests by boot, including ours, until the feed delivers the token
 	writtenClaims    map[string]timedClaim // boot -> the last claim that this boot has written for it
-	stored           []storedBarrier
-	unansweredSince  time.Time // time of the last barrier that the stream has not answered yet
-	lastPeerContact  time.Time // time of the last message from a service of another node
+	storedBarriers   []storedBarrier       // acknowledged by JetStream, but not read back yet; oldest first
+	unansweredSince  time.Time             // time of the last barrier that the stream has not answered yet
+	lastPeerContact  time.Time             // time of the last message from a service of another node
 }
 
 // barrierStart records when a barrier started.
@@ -135,9 +138,9 @@ type storedBarrier struct {
 	ackedAt time.Time // time of the acknowledgement
 }
 
-func newBarrierTracker(own leaseClaim) barrierTracker {
+func newBarrierTracker(self leaseClaim) barrierTracker {
 	return barrierTracker{
-		self: own, isService: own.Lease != 0, inflight: map[string]barrierStart{}, wakeCh: make(chan struct{}, 1),
+		self: self, isService: self.Lease != 0, inflight: map[string]barrierStart{}, wakeCh: make(chan struct{}, 1),
 		requests: map[string]timedClaim{}, writtenClaims: map[string]timedClaim{},
 	}
 }
@@ -152,8 +155,8 @@ func (b *barrierTracker) wakeLoop() {
 
 // reset forgets all completed and in-flight barriers, so that none of them can grant a lease.
 func (b *barrierTracker) reset() {
-	b.provenAt = time.Time{}
-	b.stored = nil
+	b.confirmedAt = time.Time{}
+	b.storedBarriers = nil
 	b.waitingSince = time.Time{}
 	clear(b.inflight)
 }
@@ -175,87 +178,101 @@ type renewStep struct {
 	wait           time.Duration // do nothing, and check again after this time
 }
 
-// nextStep returns the next action of the lease renewal loop.
+// nextStep returns the next action of the lease renewal loop. A lease is renewed by a barrier: a token that is written
+// to the stream and read back.
 //
-// Only one on-demand barrier is in flight at a time. It confirms nothing for callers that arrive after it started. Those
-// callers share the next barrier, which starts when the first has been read back. Otherwise many unknown clients on a busy
-// machine could queue up barriers and slow everyone down. A barrier that is not read back in time is treated as lost.
+// Only one on-demand barrier is in flight at a time. It confirms nothing for callers that arrive after it started, so
+// those callers share the next one. Otherwise many unknown clients on a busy host could queue up barriers and slow
+// everyone down.
 //
-// All services renew their leases with one shared record. Each sends its request to the service that wrote the last shared
-// record, and that service writes the next. A service whose token does not arrive sends its request to all services. Then the
-// first service by name writes the record; if that does not help, the second does.
+// All services renew their leases with one shared record. Each sends its request to the service that wrote the last
+// shared record, and that service writes the next. A service whose token doesn't arrive sends its request to all
+// services. Then the first service by name writes the record, and if that doesn't help, the second does.
 func (b *barrierTracker) nextStep(now time.Time) renewStep {
-	rest := renewInterval
-	wakeWithin := func(d time.Duration) { rest = min(rest, max(d, time.Millisecond)) }
+	sleep := renewInterval
+	wakeWithin := func(d time.Duration) { sleep = min(sleep, max(d, time.Millisecond)) }
+
+	// Start an on-demand barrier if a caller is waiting for one.
 	if b.demandPending {
-		age := now.Sub(b.demandStartedAt)
-		_, unproven := b.inflight[b.demandToken]
+		sinceDemand := now.Sub(b.demandStartedAt)
+		_, inFlight := b.inflight[b.demandToken]
 		switch {
-		case unproven && age < barrierTimeout:
-			wakeWithin(barrierTimeout - age)
-		case age < minBarrierInterval:
-			wakeWithin(minBarrierInterval - age)
+		case inFlight && sinceDemand < barrierTimeout: // after the timeout, the previous barrier counts as lost
+			wakeWithin(barrierTimeout - sinceDemand)
+		case sinceDemand < minBarrierInterval:
+			wakeWithin(minBarrierInterval - sinceDemand)
 		case b.backoffLeft(now) > 0:
 			wakeWithin(b.backoffLeft(now))
 		default:
 			return renewStep{startOnDemand: true}
 		}
 	}
+
 	if b.self.Lease == 0 {
-		return renewStep{wait: rest}
+		return renewStep{wait: sleep} // no lease to renew
 	}
+
+	// Request a renewal when it is due, or earlier if other services are waiting.
 	interval := min(renewInterval, b.self.Lease/4)
-	others := b.countRequestsBefore(now, "")
-	age := now.Sub(b.provenAt)
-	again := min(renewRetryInterval, interval) - now.Sub(b.renewRequestedAt)
-	// A clock that is up to a quarter behind the others' does not cause a second renewal.
-	switch beat := interval/4 + bus.UntilNextTick(b.provenAt.Add(interval/4), interval); {
-	case age < beat && (others == 0 || now.Sub(b.renewRequestedAt) < interval/2):
-		wakeWithin(beat - age)
-		if others > 0 { // other services are waiting for this one to write
+	peerRequests := b.countRequestsBefore(now, "")
+	leaseAge := now.Sub(b.confirmedAt)
+	untilRetry := min(renewRetryInterval, interval) - now.Sub(b.renewRequestedAt)
+	// Renew at a tick that all services share. A clock that is up to a quarter of an interval behind the others doesn't
+	// cause a second renewal.
+	switch renewAfter := interval/4 + bus.UntilNextTick(b.confirmedAt.Add(interval/4), interval); {
+	case leaseAge < renewAfter && (peerRequests == 0 || now.Sub(b.renewRequestedAt) < interval/2):
+		wakeWithin(renewAfter - leaseAge)
+		if peerRequests > 0 { // other services are waiting for this one to write
 			wakeWithin(interval/2 - now.Sub(b.renewRequestedAt))
 		}
-	case again > 0:
-		wakeWithin(again)
+	case untilRetry > 0:
+		wakeWithin(untilRetry)
 	default:
 		return renewStep{requestRenewal: true}
 	}
-	if _, unproven := b.inflight[b.renewToken]; unproven && !b.waitingSince.IsZero() && b.writtenToken != b.renewToken {
+
+	// If this service's request is still open and it may serve the request itself, write the shared record when its
+	// turn comes.
+	if _, inFlight := b.inflight[b.renewToken]; inFlight && !b.waitingSince.IsZero() && b.writtenToken != b.renewToken {
 		wait := max(b.writeTime(now, interval).Sub(now), b.backoffLeft(now))
 		if wait <= 0 {
 			return renewStep{writeShared: true}
 		}
 		wakeWithin(wait)
 	}
-	return renewStep{wait: rest}
+	return renewStep{wait: sleep}
 }
 
-// writeTime returns when this service should write the shared record that renews all requested leases, unless another service
-// has written one by then.
+// writeTime returns when this service should write the shared record that renews all requested leases, unless another
+// service has written one by then. Services take turns in name order, so that normally only one writes. interval is the
+// renewal interval.
 func (b *barrierTracker) writeTime(now time.Time, interval time.Duration) time.Time {
 	turn := b.waitingSince.Add(firstWriterDelay)
 	switch {
-	case b.lastWriter == "":
+	case b.lastWriter == "": // no service is known to have written the last record
 		turn = turn.Add(time.Duration(b.countRequestsBefore(now, b.self.Instance)) * nextWriterDelay)
-	case b.lastWriter != b.self.Instance: // it may write at the same moment
+	case b.lastWriter != b.self.Instance: // the last writer may be writing right now, so let it go first
 		turn = turn.Add(firstWriterDelay + time.Duration(b.countRequestsBefore(now, b.self.Instance))*nextWriterDelay)
-	case b.expectsRequest(now, 2*interval): // the other service's clock may be behind
+	case b.expectsRequest(now, 2*interval): // this is the writer, but a request is missing; its sender's clock may be behind
 		turn = b.waitingSince.Add(interval / 4)
 	}
-	if first := b.renewRequestedAt.Add(firstWriterDelay); turn.Before(first) {
-		turn = first
+
+	// Always leave some time to collect requests after this service's own.
+	if earliest := b.renewRequestedAt.Add(firstWriterDelay); turn.Before(earliest) {
+		turn = earliest
 	}
 	return turn
 }
 
-// backoffLeft returns how long to keep waiting for the stream's response to the last barrier before sending the next. Zero
-// or less means send now.
+// backoffLeft returns how much longer to wait for the stream's response to the last barrier write before sending the
+// next. Zero or less means send now.
 func (b *barrierTracker) backoffLeft(now time.Time) time.Duration {
 	if b.unansweredSince.IsZero() {
 		return 0
 	}
+
 	backoff := unansweredBackoff
-	if b.isService && now.Sub(b.lastPeerContact) > renewRequestTTL {
+	if b.isService && now.Sub(b.lastPeerContact) > renewRequestTTL { // nothing has been heard from other nodes
 		backoff = partitionedBackoff
 	}
 	return backoff - now.Sub(b.unansweredSince)
@@ -276,7 +293,7 @@ func (b *barrierTracker) countRequestsBefore(now time.Time, instance string) (n 
 // wrote a renewal for the process within window, and the process has not requested another since.
 func (b *barrierTracker) expectsRequest(now time.Time, window time.Duration) bool {
 	for boot, claim := range b.writtenClaims {
-		if _, asks := b.requests[boot]; !asks && boot != b.self.Boot && now.Sub(claim.at) < window {
+		if _, hasRequested := b.requests[boot]; !hasRequested && boot != b.self.Boot && now.Sub(claim.at) < window {
 			return true
 		}
 	}
@@ -291,26 +308,33 @@ func (b *barrierTracker) startOnDemand(token string, now time.Time) leaseClaim {
 	return b.trackToken(token, now)
 }
 
-// startRenewal starts a lease renewal. It returns the request and its recipient: one instance, or allInstances.
-func (b *barrierTracker) startRenewal(token string, now time.Time) (c leaseClaim, to string) {
+// startRenewal starts a lease renewal with a new barrier token. It returns the claim to send as the request, and its
+// recipient.
+func (b *barrierTracker) startRenewal(token string, now time.Time) (claim leaseClaim, recipient string) {
+	// Normally, ask the service that wrote the last shared record. Ask all services if that one is unknown, or if
+	// renewals aren't getting through.
 	_, unanswered := b.inflight[b.renewToken]
-	to = b.lastWriter
-	if to == "" || unanswered || now.Sub(b.provenAt) > renewRequestTTL {
-		to = allInstances
+	recipient = b.lastWriter
+	if recipient == "" || unanswered || now.Sub(b.confirmedAt) > renewRequestTTL {
+		recipient = allInstances
 	}
+
+	// If this service may have to write the record itself, start the clock for its turn.
 	b.renewToken = token
 	b.renewRequestedAt = now
-	if b.waitingSince.IsZero() && (to == allInstances || to == b.self.Instance) {
+	if b.waitingSince.IsZero() && (recipient == allInstances || recipient == b.self.Instance) {
 		b.waitingSince = now
 	}
-	c = b.trackToken(token, now)
-	b.requests[c.Boot] = timedClaim{c, now}
-	return c, to
+
+	claim = b.trackToken(token, now)
+	b.requests[claim.Boot] = timedClaim{claim, now}
+	return claim, recipient
 }
 
 // trackToken records the start of the barrier with the given token, and returns this process's claim with that token. The
 // resulting lease is measured from now.
 func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
+	// Forget barriers that were lost long ago.
 	maps.DeleteFunc(b.inflight, func(_ string, s barrierStart) bool { return now.Sub(s.at) > 3*MaxLease })
 	b.inflight[token] = barrierStart{now, b.minSeq}
 	c := b.self
@@ -318,9 +342,8 @@ func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
 	return c
 }
 
-// sharedClaims returns the lease claims to write into the next shared barrier record: one for each unexpired renewal request.
-// It also copies the claims of the previous record whose leases may still be valid. The new record overwrites that one, so a
-// View that loads later would otherwise not know to wait for those leases.
+// sharedClaims returns the lease claims to write into the next shared barrier record, and remembers them as written.
+// There is one for each unexpired renewal request.
 func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 	b.writtenToken = b.renewToken
 	for boot, claim := range b.requests {
@@ -330,6 +353,9 @@ func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 		claims = append(claims, claim.leaseClaim)
 		b.writtenClaims[boot] = timedClaim{claim.leaseClaim, now}
 	}
+
+	// Also repeat the claims of the previous record whose leases may still be valid. The new record overwrites that
+	// one, so a View that loads later would otherwise not know to wait for those leases.
 	for boot, claim := range b.writtenClaims {
 		age := now.Sub(claim.at)
 		switch {
@@ -337,7 +363,7 @@ func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
 		case age > claim.Lease+2*stream.ClockTolerance:
 			delete(b.writtenClaims, boot)
 		default:
-			claim.Token = ""
+			claim.Token = "" // a repeated claim doesn't renew the lease
 			claim.Age = age
 			claims = append(claims, claim.leaseClaim)
 		}
@@ -371,8 +397,8 @@ func (b *barrierTracker) removeBoot(c leaseClaim) {
 
 // markStored records JetStream's publish acknowledgement of a barrier.
 func (b *barrierTracker) markStored(token string, now time.Time) {
-	if start, ok := b.inflight[token]; ok && b.provenAt.Before(start.at) {
-		b.stored = append(b.stored, storedBarrier{start.at, now})
+	if start, ok := b.inflight[token]; ok && b.confirmedAt.Before(start.at) {
+		b.storedBarriers = append(b.storedBarriers, storedBarrier{start.at, now})
 	}
 }
 
@@ -383,23 +409,27 @@ func (b *barrierTracker) isSeqReused(token string, seq uint64) bool {
 	return ok && seq <= s.minSeq
 }
 
-// markDelivered records that the barrier with the given token was read back from the stream, where it has the timestamp at. It
-// reports whether the token belongs to an in-flight barrier, which confirms that the View is current. It returns an error if
-// the stream's clock and the local clock differ too much.
-func (b *barrierTracker) markDelivered(token string, at, now time.Time) (proves bool, err error) {
-	s, ok := b.inflight[token]
+// markDelivered records that the barrier with the given token was read back from the stream, where it has the timestamp
+// storedAt. It reports whether the token belongs to an in-flight barrier, which confirms that the View is current. It
+// returns an error if the stream's clock and the local clock differ too much.
+func (b *barrierTracker) markDelivered(token string, storedAt, now time.Time) (isConfirmed bool, err error) {
+	barrier, ok := b.inflight[token]
 	if !ok {
 		return false, nil
 	}
-	start := s.at
-	if at.Before(start.Add(-stream.ClockTolerance)) || at.After(now.Add(stream.ClockTolerance)) {
+
+	// The barrier must have been stored between its start and now.
+	start := barrier.at
+	if storedAt.Before(start.Add(-stream.ClockTolerance)) || storedAt.After(now.Add(stream.ClockTolerance)) {
 		return false, fmt.Errorf("%w: clock: stream %s says %s, this machine %s", errUntrusted,
-			usersStream, at.Format(time.RFC3339Nano), now.UTC().Format(time.RFC3339Nano))
+			usersStream, storedAt.Format(time.RFC3339Nano), now.UTC().Format(time.RFC3339Nano))
 	}
-	if b.provenAt.Before(start) {
-		b.provenAt = start
+
+	// Renew the lease from the barrier's start, and stop waiting for this barrier and older ones.
+	if b.confirmedAt.Before(start) {
+		b.confirmedAt = start
 	}
-	b.stored = slices.DeleteFunc(b.stored, func(s storedBarrier) bool { return !b.provenAt.Before(s.start) })
+	b.storedBarriers = slices.DeleteFunc(b.storedBarriers, func(s storedBarrier) bool { return !b.confirmedAt.Before(s.start) })
 	delete(b.inflight, token)
 	if !start.Before(b.waitingSince) && token != b.demandToken { // an on-demand barrier renews no other service's lease
 		b.waitingSince = time.Time{}

@@ -7,37 +7,44 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// Decide calls decide with the current state to make an access decision about user. It returns a bus.Unavailable error unless
-// the View had a lease throughout the call, even if the process was paused. The result is therefore valid when Decide returns.
-// (For a View configured without a lease, the caller must have just called Barrier.)
+// Decide calls decide with the current state to make an access decision about user. It returns a bus.Unavailable error
+// unless the View had a lease throughout the call, even if the process was paused. The result is therefore valid when
+// Decide returns. (For a View configured without a lease, the caller must have just called Barrier.)
 //
-// Until release is called, the View acknowledges no change to the user's access. So once such a change returns, no decision
-// based on the old state can still take effect. Call release when the effect of the decision has ended. release is never nil,
-// and may be called repeatedly.
+// Until release is called, the View acknowledges no change to the user's access. So once the call that made such a
+// change returns, no decision based on the old state can still take effect. Call release when the effect of the
+// decision has ended. release is never nil, and may be called repeatedly.
 func (v *View) Decide(user bus.UserKey, decide func(state access.State) error) (release func(), err error) {
 	release = v.Hold(user)
 	decided := false
 	defer func() {
-		if !decided { // also after a panic, which a server survives
+		if !decided { // also release after a panic, which a server survives
 			release()
 		}
 	}()
+
 	err = v.Recheck(decide)
 	decided = err == nil
 	return release, err
 }
 
-// Recheck is like Decide, but does not delay the acknowledgement of changes. Use it if [View.Hold] is already in effect for
-// the user, or if the decision has no side effect. Callers that check one user often may use v.Access instead of the state's
-// Access method, because it is cached until the next change.
+// Recheck calls decide with the current state, and returns a bus.Unavailable error unless the View had a lease
+// throughout the call. Unlike Decide, it doesn't delay the acknowledgement of changes. Use it if [View.Hold] is already
+// in effect for the user, or if the decision has no side effect.
+//
+// Callers that check one user often may use v.Access instead of the state's Access method, because it is cached until
+// the next change.
 func (v *View) Recheck(decide func(state access.State) error) error {
-	at := v.cfg.Now()
+	now := v.cfg.Now()
 	v.mu.RLock()
-	until, _ := v.leaseAt(at)
-	state := v.data.At(at, v.levels.confirmedLevel)
+	leaseExpiry, _ := v.leaseAt(now)
+	state := v.data.At(now, v.levels.confirmedLevel)
 	v.mu.RUnlock()
+
 	err := decide(state)
-	if v.cfg.Lease != 0 && !v.IsLeaseValid(until) {
+
+	// Check the lease afterwards, in case the process was paused during the decision.
+	if v.cfg.Lease != 0 && !v.IsLeaseValid(leaseExpiry) {
 		return bus.E(bus.Unavailable, "this node cannot decide now: %s", v.Fault()). // frozen text
 												WithReason(bus.ReasonNoQuorum).WithHint("unibusctl cluster status")
 	}

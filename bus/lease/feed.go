@@ -41,43 +41,49 @@ func (v *View) Run(ctx context.Context) {
 	done.Wait()
 }
 
-// followStream consumes the users stream to keep the View up to date, until ctx is done. After each failure it reloads the
-// whole stream into a new table.
+// followStream consumes the users stream to keep the View up to date, until ctx is canceled. After each failure it
+// reloads the whole stream into a new table, possibly from another replica.
 func (v *View) followStream(ctx context.Context) {
-	pause := minReloadBackoff
-	var lost time.Time // time at which the last working feed ended
-	var p replicaPicker
+	backoff := minReloadBackoff
+	var lastWorkedAt time.Time // when the last working consumer stopped
+	var picker replicaPicker
 	defer func() {
-		if r := p.takeLocalReader(); r != nil {
+		if r := picker.takeLocalReader(); r != nil {
 			r.Close()
 		}
 	}()
-	for next := urgentRequestTimeout; ctx.Err() == nil; {
-		hurry := v.cfg.Now().Sub(lost) < v.cfg.Lease
+
+	for nextTimeout := urgentRequestTimeout; ctx.Err() == nil; {
+		// While the lease is running out, use short timeouts so that there is time to retry.
+		isUrgent := v.cfg.Now().Sub(lastWorkedAt) < v.cfg.Lease
 		reqTimeout := urgentRequestTimeout
-		if !hurry { // at a start there may be no leader yet, so the timeout grows only after a failure
-			reqTimeout = next
-			next = min(2*next, stream.APITimeout)
+		if !isUrgent { // at startup there may be no leader yet, so the timeout grows only after a failure
+			reqTimeout = nextTimeout
+			nextTimeout = min(2*nextTimeout, stream.APITimeout)
 		}
-		node, err := v.runFeed(ctx, reqTimeout, hurry, &p)
+
+		node, err := v.runFeed(ctx, reqTimeout, isUrgent, &picker)
 		if ctx.Err() != nil {
 			return
 		}
+
+		// The consumer has failed. Note which replica it read, and mark the View as not loaded.
 		v.mu.Lock()
-		lacking := len(p.incomplete)
+		incompleteBefore := len(picker.incomplete)
 		wasRemote := v.live && node != v.feed.server
-		atOnce := wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
+		retryNow := wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
 		if node != "" {
-			p.recordFeedEnd(node, v.feed.server, v.live, v.live && v.feed.deliveredBarrier, err)
+			picker.recordFeedEnd(node, v.feed.server, v.live, v.live && v.feed.deliveredBarrier, err)
 		}
-		if v.live { // the feed worked until now
-			pause = minReloadBackoff
-			lost = v.cfg.Now()
-			next = urgentRequestTimeout
+		if v.live { // the consumer worked until now, so reset the backoff and the timeout
+			backoff = minReloadBackoff
+			lastWorkedAt = v.cfg.Now()
+			nextTimeout = urgentRequestTimeout
 		}
 		v.live = false
 		v.progress.loaded = 0
 		v.progress.total = 0
+
 		if errors.Is(err, errUntrusted) {
 			v.dropLease(err.Error())
 			v.progress.gaveUp = true
@@ -88,27 +94,32 @@ func (v *View) followStream(ctx context.Context) {
 		}
 		v.wake()
 		v.mu.Unlock()
+
 		if errors.Is(err, errRemoteConsumer) {
 			v.log.Info("feed moves to the own node", "stream", usersStream, "from", node)
 		} else {
 			v.log.Warn("feed lost; reloading", "stream", usersStream, "err", err)
 		}
-		if atOnce {
+
+		if retryNow {
 			continue
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(pause/2 + mrand.N(pause)): // a random pause, so that not all Views reload at once
+		case <-time.After(backoff/2 + mrand.N(backoff)): // a random pause, so that not all Views reload at once
 		}
-		if (node != "" || !hurry) && len(p.incomplete) == lacking { // retrying a request is cheap for the cluster, retrying a load is not
-			pause = min(2*pause, maxReloadBackoff)
+
+		// Back off further, unless the attempt was only an urgent request or has just ruled out a replica. Retrying a
+		// request is cheap for the cluster, but retrying a load is not.
+		if (node != "" || !isUrgent) && len(picker.incomplete) == incompleteBefore {
+			backoff = min(2*backoff, maxReloadBackoff)
 		}
 	}
 }
 
-// errUntrusted marks a consumer failure after which the records already read may be wrong too, so the lease ends at once. A
-// lost message is not such a failure. The records before it arrived without a gap, so their barriers remain valid, and the
-// View applies no record after the gap.
+// errUntrusted marks a consumer failure after which the records already read may be wrong too, so the lease is dropped
+// immediately. A lost message is not such a failure. The records before it arrived without a gap, so their barriers
+// remain valid, and the View applies no record after the gap.
 var errUntrusted = errors.New("untrusted")
 
 // activeFeed is the state of the consumer that currently feeds the View. View.mu guards it.
@@ -117,8 +128,8 @@ type activeFeed struct {
 	stop               context.CancelCauseFunc
 	server             string    // the node to which this process was connected when the feed began
 	lastRecordAt       time.Time // time of the last record
-	incompleteReplicas int       // see placement.countIncomplete
-	onlySuspected      bool      // the incomplete replicas are only suspected, not proven
+	incompleteReplicas int       // see replicaPicker.countIncomplete
+	onlySuspected      bool      // the incomplete replicas are only suspected, not confirmed
 	deliveredBarrier   bool      // the feed has delivered one of this View's barriers
 }
 
@@ -142,34 +153,38 @@ var (
 	errLossAccepted     = errors.New("an operator has accepted a loss, so only what the servers have counts")
 )
 
-// runFeed consumes the stream until an error occurs. reqTimeout applies to its requests, and hurry is true while a lease
-// is running out. It returns the node whose replica it read, or "" if it got no consumer.
-func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool, p *replicaPicker) (node string, err error) {
-	reader := p.takeLocalReader()
+// runFeed opens a consumer on the users stream and feeds the View from it until an error occurs. reqTimeout applies to
+// its requests, and isUrgent is true while a lease is running out. It returns the node whose replica it read, or "" if
+// it got no consumer.
+func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent bool, picker *replicaPicker) (node string, err error) {
+	reader := picker.takeLocalReader() // opened by the previous call, or nil
 	defer func() {
 		if reader != nil {
 			reader.Close()
 		}
 	}()
-	actx, cancel := context.WithTimeout(ctx, reqTimeout)
+
+	reqCtx, cancel := context.WithTimeout(ctx, reqTimeout)
 	defer cancel()
 	if v.streamHandle == nil { // caching the stream saves a request while the lease is running out
-		if v.streamHandle, err = stream.Find(actx, v.js, usersStream); errors.Is(err, jetstream.ErrStreamNotFound) {
+		if v.streamHandle, err = stream.Find(reqCtx, v.js, usersStream); errors.Is(err, jetstream.ErrStreamNotFound) {
 			v.setFault(faultAbsent)
 		}
 		if err != nil {
 			return "", fmt.Errorf("stream %s: %w", usersStream, err)
 		}
 	}
-	s := v.streamHandle
-	// The barriers are counted before the load: see viewData.lacksRecords.
-	info, err := countKeys(actx, s)
-	if errors.Is(err, jetstream.ErrStreamNotFound) { // Find proves it at the next attempt
+	usersHandle := v.streamHandle
+	// Count the keys and barriers before the load, so that missing records can be detected: see viewData.lacksRecords.
+	info, err := countKeys(reqCtx, usersHandle)
+	if errors.Is(err, jetstream.ErrStreamNotFound) { // the next attempt calls Find, which confirms whether the stream is really gone
 		v.streamHandle = nil
 	}
 	if err != nil {
 		return "", fmt.Errorf("stream %s: %w", usersStream, err)
 	}
+
+	// Check that this is still the same stream, and that it is configured as expected.
 	level, err := stream.LevelOf(info.Config)
 	if err == nil {
 		err = stream.Check(info.Config)
@@ -181,49 +196,56 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool
 	if err := v.checkIdentity(info.Created); err != nil {
 		return "", err
 	}
-	own := v.cfg.Conn.ConnectedServerName()
-	preferredNode := p.chooseNode(info.Cluster, own, v.cfg.Brief)
-	holes := p.countIncomplete(info.Cluster)
+
+	// Choose a replica and open a consumer on it.
+	localNode := v.cfg.Conn.ConnectedServerName()
+	preferredNode := picker.chooseNode(info.Cluster, localNode, v.cfg.Brief)
+	incompleteReplicas := picker.countIncomplete(info.Cluster)
 	if reader == nil {
 		timeout := reqTimeout + time.Duration(info.State.NumSubjects)*openTimePerKey
-		if !hurry && preferredNode != "" { // the right node is worth more time than a leader that does not answer
+		if !isUrgent && preferredNode != "" { // getting the preferred node is worth a longer wait than an unresponsive leader is
 			timeout += stream.APITimeout
 		}
 		v.mu.Lock()
-		if v.progress.deadline.IsZero() { // only once: a leader without a quorum answers too
+		if v.progress.deadline.IsZero() { // extend the load deadline only once, because a leader without a quorum answers too
 			v.progress.extend(timeout - reqTimeout + stream.APITimeout)
 		}
 		v.mu.Unlock()
-		octx, cancel := context.WithTimeout(ctx, timeout)
+
+		openCtx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		if reader, err = stream.Open(octx, v.cfg.Conn, usersStream, preferredNode, feedConsumer()); err != nil {
+		if reader, err = stream.Open(openCtx, v.cfg.Conn, usersStream, preferredNode, feedConsumer()); err != nil {
 			return "", fmt.Errorf("stream %s: %w", usersStream, err)
 		}
 	}
-	var moving sync.WaitGroup
-	defer moving.Wait()
+
+	// If the consumer is on another node, keep trying to open a local one in the background, and switch to it on
+	// success.
+	var localOpener sync.WaitGroup
+	defer localOpener.Wait()
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	if v.cfg.Lease != 0 && reader.Node != own && hasReplica(info.Cluster, own) {
+	if v.cfg.Lease != 0 && reader.Node != localNode && hasReplica(info.Cluster, localNode) {
 		wait := localFeedDelay
 		switch {
-		case preferredNode == own:
-		case p.outdated:
+		case preferredNode == localNode: // the consumer landed on another node by chance
+		case picker.outdated: // a replica is known to have lost a record
 			wait = localFeedRepairDelay
 		default:
 			wait = localFeedRetryDelay
 		}
-		moving.Go(func() {
-			p.localReader = v.openLocal(ctx, own, wait)
-			if p.localReader != nil {
+		localOpener.Go(func() {
+			picker.localReader = v.openLocal(ctx, localNode, wait)
+			if picker.localReader != nil {
 				stop(errRemoteConsumer)
 			}
 		})
 	}
+
 	return reader.Node, v.consume(ctx, activeFeed{
-		reader: reader, stop: stop, server: own, incompleteReplicas: holes,
-		onlySuspected: !p.outdated,
-	}, s, info, reqTimeout)
+		reader: reader, stop: stop, server: localNode, incompleteReplicas: incompleteReplicas,
+		onlySuspected: !picker.outdated,
+	}, usersHandle, info, reqTimeout)
 }
 
 // checkIdentity checks that the stream has not been recreated, by comparing created with the creation time that the View
@@ -231,10 +253,11 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, hurry bool
 func (v *View) checkIdentity(created time.Time) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	known := v.data.created
-	if known.IsZero() || known.Equal(created) {
+	knownCreated := v.data.created
+	if knownCreated.IsZero() || knownCreated.Equal(created) {
 		return nil
 	}
+
 	v.dropLease("the stream was made again")
 	v.lossDetector.rollback = nil
 	v.dater = barrierDater{}
@@ -243,94 +266,112 @@ func (v *View) checkIdentity(created time.Time) error {
 	return fmt.Errorf("%w: stream %s was made again at %s", errUntrusted, usersStream, created.Format(time.RFC3339Nano))
 }
 
-func (v *View) consume(ctx context.Context, f activeFeed, s jetstream.Stream, before *jetstream.StreamInfo, timeout time.Duration) error {
-	d := viewData{Table: access.NewTable(v.cfg.Keep), created: before.Created}
-	idleTimeout := f.reader.Silence
-	f.reader.Silence = loadIdleTimeout
-	if f.reader.Node == f.server || v.cfg.Brief { // the server may stop at a damaged record that another node still has
-		f.reader.Silence = urgentRequestTimeout
+// consume reads the users stream from feed's consumer until an error occurs or ctx is canceled. It first loads all
+// existing records into a new table, checks that none is missing, and installs the table in the View. It then applies
+// each new record as it arrives. timeout is the shortest time to wait for a record during the load.
+func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstream.Stream, infoBeforeLoad *jetstream.StreamInfo, timeout time.Duration) error {
+	data := viewData{Table: access.NewTable(v.cfg.Keep), created: infoBeforeLoad.Created}
+
+	// While loading, give up sooner on a consumer that sends nothing. Silence is the reader's idle timeout.
+	idleTimeout := feed.reader.Silence
+	feed.reader.Silence = loadIdleTimeout
+	if feed.reader.Node == feed.server || v.cfg.Brief { // the server may stop at a corrupt record that another node still has
+		feed.reader.Silence = urgentRequestTimeout
 	}
-	f.reader.Silence = max(f.reader.Silence, timeout) // it grows with each failure, or a busy cluster would never be loaded
+	feed.reader.Silence = max(feed.reader.Silence, timeout) // timeout grows with each failure; otherwise the load might never finish on a busy cluster
+
 	loaded := uint64(0)
-	v.updateProgress(0, f.reader.Pending)
+	v.updateProgress(0, feed.reader.Pending)
 	loading := true
-	catchesUp := false
-	behind := time.Time{}
-	lacks := func() error {
-		if d.isOutdated() {
-			return fmt.Errorf("%s: %w", f.reader.Node, errReplicaOutdated)
+	isCatchingUp := false
+	behindSince := time.Time{}
+
+	missingRecordsError := func() error {
+		if data.isOutdated() {
+			return fmt.Errorf("%s: %w", feed.reader.Node, errReplicaOutdated)
 		}
-		return fmt.Errorf("%s: %w", f.reader.Node, errRecordsLost)
+		return fmt.Errorf("%s: %w", feed.reader.Node, errRecordsLost)
 	}
-	ready := func() error {
-		d.findRegressions(&v.data) // only this goroutine changes them
+
+	// tryFinishLoad is called whenever the consumer has no more pending records. If the data are complete, it installs
+	// them and clears loading. If the replica is only behind, the load continues for a short while.
+	tryFinishLoad := func() error {
+		data.findRegressions(&v.data) // only this goroutine changes v.data, so no lock is needed
 		v.mu.RLock()
-		d.applyCheckpoint(v.lossDetector.Checkpoint)
+		data.applyCheckpoint(v.lossDetector.Checkpoint)
 		v.mu.RUnlock()
 		// If no replica is complete, a missing record denies its own key, and installData decides the rest.
-		lost := d.confirmLoss(before.State, func() (jetstream.StreamState, error) {
-			actx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+		hasLostRecords := data.confirmLoss(infoBeforeLoad.State, func() (jetstream.StreamState, error) {
+			reqCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 			defer cancel()
-			info, err := countKeys(actx, s)
+			info, err := countKeys(reqCtx, usersHandle)
 			if err != nil {
 				return jetstream.StreamState{}, err
 			}
 			return info.State, nil
 		})
-		// A replica that has just rejoined is still catching up. Treating it as damaged would keep this process on
+		// A replica that has just rejoined is still catching up. Treating it as corrupt would keep this process on
 		// another node for minutes, and make it depend on two nodes.
-		catchesUp = lost && f.incompleteReplicas == 0 && d.lastSeq < before.State.LastSeq
-		if lost && !catchesUp {
-			anotherMayBeComplete := f.incompleteReplicas < stream.Replicas || (f.onlySuspected && d.isOutdated())
-			if anotherMayBeComplete || !d.denyMissingKeys(ctx, v.cfg.Conn) {
-				return lacks()
+		isCatchingUp = hasLostRecords && feed.incompleteReplicas == 0 && data.lastSeq < infoBeforeLoad.State.LastSeq
+		if hasLostRecords && !isCatchingUp {
+			anotherMayBeComplete := feed.incompleteReplicas < stream.Replicas || (feed.onlySuspected && data.isOutdated())
+			if anotherMayBeComplete || !data.denyMissingKeys(ctx, v.cfg.Conn) {
+				return missingRecordsError()
 			}
 		}
-		forgotten := f.incompleteReplicas < stream.Replicas && d.lacksRecordAt(v.PersistedState().Record) // else no replica has the record
-		loading = catchesUp || forgotten || !v.installData(d, f)
+
+		// Also require the newest record that this process has seen before, unless no replica has it.
+		lacksRememberedRecord := feed.incompleteReplicas < stream.Replicas && data.lacksRecordAt(v.PersistedState().Record)
+		loading = isCatchingUp || lacksRememberedRecord || !v.installData(data, feed)
 		if !loading {
-			f.reader.Silence = idleTimeout // watchFeed notices a fault earlier
+			feed.reader.Silence = idleTimeout // watchFeed notices a stalled consumer before this timeout
 			return nil
 		}
-		if behind.IsZero() {
-			behind = v.cfg.Now()
-			f.reader.Silence = loadIdleTimeout
+
+		// The replica is behind. Give it loadIdleTimeout to catch up.
+		if behindSince.IsZero() {
+			behindSince = v.cfg.Now()
+			feed.reader.Silence = loadIdleTimeout
 		}
 		switch {
-		case v.cfg.Now().Sub(behind) <= loadIdleTimeout:
+		case v.cfg.Now().Sub(behindSince) <= loadIdleTimeout:
 			return nil
-		case forgotten:
-			return lacks()
+		case lacksRememberedRecord:
+			return missingRecordsError()
 		}
 		return errReplicaBehind
 	}
-	if f.reader.Pending == 0 {
-		_ = ready() // errReplicaBehind needs more time
+
+	if feed.reader.Pending == 0 {
+		_ = tryFinishLoad() // a replica that is behind gets more time in the loop below
 	}
+
 	prefix := stream.Subject(stream.Users, "")
-	for m, err := range f.reader.Messages(ctx) {
+	for m, err := range feed.reader.Messages(ctx) {
 		switch {
 		case errors.Is(err, stream.ErrForeign):
 			return fmt.Errorf("%w: stream %s: %w", errUntrusted, usersStream, err)
-		case catchesUp && errors.Is(err, nats.ErrTimeout): // no more records arrive, so the replica was not just catching up
-			return lacks()
+		case isCatchingUp && errors.Is(err, nats.ErrTimeout): // no more records arrive, so the replica was not just catching up
+			return missingRecordsError()
 		case err != nil:
 			return fmt.Errorf("stream %s: %w", usersStream, err)
 		}
+
 		r := m.Record(prefix)
 		if loading {
-			if err := v.loadRecord(&d, r); err != nil {
+			if err := v.loadRecord(&data, r); err != nil {
 				return err
 			}
 			loaded++
 			v.updateProgress(loaded, m.Pending)
 			if m.Pending == 0 {
-				if err := ready(); err != nil {
+				if err := tryFinishLoad(); err != nil {
 					return err
 				}
 			}
 			continue
 		}
+
 		if err := v.applyRecord(r, m.Header.Get(WriterHeader)); err != nil {
 			return err
 		}

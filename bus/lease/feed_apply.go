@@ -15,113 +15,136 @@ func (d *viewData) advance(r stream.Record) {
 	d.lastTime = r.At
 }
 
-func (v *View) loadRecord(d *viewData, r stream.Record) error {
-	d.advance(r)
-	if len(v.dater.undated) > 0 && !isFromFuture(r, v.cfg.Now()) { // only this goroutine changes the dater
+// loadRecord adds r to data, which is being loaded from the stream and isn't in use yet. Barrier records don't go into
+// the table, but update the list of lease holders. It returns an error if a recent barrier is in a storage format that
+// this build can't read.
+func (v *View) loadRecord(data *viewData, r stream.Record) error {
+	data.advance(r)
+
+	// Earlier barriers with a future timestamp can't be newer than r, so date them now.
+	if len(v.dater.undated) > 0 && !isFromFuture(r, v.cfg.Now()) { // only this goroutine changes the dater, so it can read it without the lock
 		v.mu.Lock()
-		v.dateLoadedBarriers(v.dater.date(r, v.cfg.Now()))
+		v.dateLoadedBarriers(v.dater.localTime(r, v.cfg.Now()))
 		v.mu.Unlock()
 	}
+
 	if !strings.HasPrefix(r.Key, stream.BarrierPrefix) {
-		d.Put(r)
+		data.Put(r)
 		return nil
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if r.Key == rollbackKey {
-		v.applyRollbackRecord(d, r)
+		v.applyRollbackRecord(data, r)
 		return nil
 	}
-	b, err := v.recordHolders(r, true)
-	d.applyBarrierSum(b)
+
+	barrier, err := v.recordHolders(r, true /* loading */)
+	data.applyBarrierSum(barrier)
 	if v.cfg.Now().Sub(r.At) > MaxLease+stream.ClockTolerance {
-		return nil // a service without a lease may be of a later level
+		return nil // the writer's lease has expired, so it doesn't matter if it uses a later storage format
 	}
 	return err
 }
 
-// installData replaces the View's data with the newly loaded data d. It acknowledges every record that has changed, because
-// its writer may be waiting.
+// installData replaces the View's data with newly loaded data, which feed keeps up to date from now on. It acknowledges
+// every record that has changed, because its writer may be waiting.
 //
-// If d is older than the View's data and the lease is still valid, installData keeps the current data and returns false: the
-// lease was granted for the newer data. Without a lease it accepts d, which may be correct because records expire.
-func (v *View) installData(d viewData, f activeFeed) bool {
+// If data is older than the View's current data and the lease is still valid, installData keeps the current data and
+// returns false, because the lease was granted for the newer data. Without a lease it accepts data, which may be
+// correct because records expire.
+func (v *View) installData(data viewData, feed activeFeed) bool {
 	v.mu.Lock()
-	if d.lastSeq < v.data.lastSeq {
+	if data.lastSeq < v.data.lastSeq {
 		if _, held := v.leaseLocked(); held {
 			v.mu.Unlock()
 			return false
 		}
-		v.barriers.provenAt = time.Time{}
-		clear(v.barriers.inflight) // these tokens are older than these data
+		v.barriers.confirmedAt = time.Time{}
+		clear(v.barriers.inflight) // these barriers were started for the previous data
 	}
-	if d.isOutdated() { // before anybody can decide on the older record
-		v.stopForLostRecords(&d)
+	if data.isOutdated() { // stop before anybody can decide from the older record
+		v.stopForLostRecords(&data)
 	}
-	f.lastRecordAt = v.cfg.Now()
-	v.loadedAt = f.lastRecordAt
-	v.dateLoadedBarriers(f.lastRecordAt)
+
+	feed.lastRecordAt = v.cfg.Now()
+	v.loadedAt = feed.lastRecordAt
+	v.dateLoadedBarriers(feed.lastRecordAt)
 	v.progress.loaded = 0
 	v.progress.total = 0
-	v.feed = f
-	v.barriers.stored = nil
+	v.feed = feed
+	v.barriers.storedBarriers = nil
+
 	var changes []access.Change
-	if !v.data.created.IsZero() { // nobody waits for a boot without an earlier barrier
-		changes = d.Since(v.data.Table)
+	if !v.data.created.IsZero() { // on the first load nobody waits for this process, because it has written no barrier yet
+		changes = data.Since(v.data.Table)
 	}
-	v.data = d
+
+	v.data = data
 	v.live = true
 	v.lossDetector.trackNewestRecord(&v.data)
-	v.lossDetector.observePosition(StreamPosition{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""})
+	v.lossDetector.observePosition(StreamPosition{data.created, data.lastSeq, data.lastTime, v.cfg.Node, ""})
 	clear(v.accessCache)
 	if v.fault == faultLoading || v.fault == faultAbsent {
 		v.fault = "no barrier yet"
 	}
-	acks := v.holds.pendingFor(changes, d.created, "")
+
+	acks := v.holds.pendingFor(changes, data.created, "")
 	v.wake()
 	v.barriers.wakeLoop()
 	v.mu.Unlock()
-	for _, b := range v.State().UnreadableRecords() {
-		logUnreadableRecord(v.log, b.Key, b.Revision, b.Err)
+
+	for _, record := range v.State().UnreadableRecords() {
+		logUnreadableRecord(v.log, record.Key, record.Revision, record.Err)
 	}
 	v.dispatchChanges(acks)
 	return true
 }
 
-// applyRecord applies a newly delivered record to the View. writer is the service instance that wrote the record, or "" if
-// unknown.
+// applyRecord applies a newly delivered record to the View. The record is a data loss report, a barrier, or a change to
+// a user, room or membership. writer is the service instance that wrote it, or "" if unknown.
 func (v *View) applyRecord(r stream.Record, writer string) error {
 	v.mu.Lock()
 	v.data.advance(r)
 	v.lossDetector.observePosition(StreamPosition{v.data.created, r.Revision, r.At, v.cfg.Node, ""})
 	v.feed.lastRecordAt = v.cfg.Now()
+
 	if r.Key == rollbackKey {
 		v.applyRollbackRecord(&v.data, r)
+
+		// Once an operator accepts a loss, the table may contain records that the servers no longer have.
 		v.data.staleAfterAcceptedLoss = v.data.rollback.Accepted && v.data.rollback.revision == r.Revision
 		v.wake()
 		v.mu.Unlock()
 		return nil
 	}
+
 	if strings.HasPrefix(r.Key, stream.BarrierPrefix) {
-		moved, err := v.handleBarrier(r)
-		if moved {
+		isConfirmed, err := v.handleBarrier(r)
+		if isConfirmed {
 			v.wake()
 		}
 		v.mu.Unlock()
 		return err
 	}
+
+	// An access record has changed. Apply it, and acknowledge it to its writer once it has been enforced.
 	v.progress.extend(recordTimeout)
-	v.data.Table = v.data.Clone() // others may read the present one
+	v.data.Table = v.data.Clone() // others may still be reading the current table
 	v.data.Put(r)
 	v.lossDetector.trackNewestRecord(&v.data)
-	c := access.ChangeOf(r.Key, r.Revision)
+
+	change := access.ChangeOf(r.Key, r.Revision)
 	state := v.data.At(v.cfg.Now(), v.levels.confirmedLevel)
-	for _, u := range state.Affected(c) {
+	for _, u := range state.Affected(change) {
 		delete(v.accessCache, u)
 	}
-	acks := v.holds.pendingFor([]access.Change{c}, v.data.created, writer)
+
+	acks := v.holds.pendingFor([]access.Change{change}, v.data.created, writer)
 	v.wake()
 	v.mu.Unlock()
+
 	if err := state.Unreadable(r.Key); err != nil {
 		logUnreadableRecord(v.log, r.Key, r.Revision, err)
 	}

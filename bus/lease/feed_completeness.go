@@ -15,32 +15,34 @@ func countKeys(ctx context.Context, s jetstream.Stream) (*jetstream.StreamInfo, 
 	return s.Info(ctx, jetstream.WithSubjectFilter(stream.Subject(stream.Users, stream.BarrierPrefix+">")))
 }
 
-// confirmLoss reports whether the replica from which d was loaded has lost records. If only the key count in before suggests a
-// loss, it calls again for a fresh stream state and repeats the check. The leader counts the keys a moment before it lists the
-// barriers, so a barrier that expires in between looks like a lost record.
-func (d *viewData) confirmLoss(before jetstream.StreamState, again func() (jetstream.StreamState, error)) bool {
+// confirmLoss reports whether the replica from which d was loaded has lost records. before is the stream's state before
+// the load.
+func (d *viewData) confirmLoss(before jetstream.StreamState, fetchState func() (jetstream.StreamState, error)) bool {
 	if !d.lacksRecords(before) || d.isOutdated() {
 		return d.lacksRecords(before)
 	}
-	state, err := again()
+
+	// Only the key count suggests a loss, so check again with a fresh state. The leader counts the keys a moment before
+	// it lists the barriers, so a barrier that expires in between looks like a lost record.
+	state, err := fetchState()
 	return err != nil || d.lacksRecords(state)
 }
 
-// lacksRecords reports whether the newly loaded data d are missing records, which means that the replica has lost them. before
-// is the stream's state before the load, and must list the barrier subjects.
+// lacksRecords reports whether the newly loaded data d are missing records, which means that the replica has lost them.
+// before is the stream's state before the load, and must list the barrier subjects.
 //
-// It compares the number of loaded keys with the server's count. The server counts keys in memory, but does not deliver a
-// record that is damaged on its disk. A record's key never disappears. Barriers are excluded: a server that was killed brings
-// back old ones that had made room for newer ones, and never expires them again.
+// It compares the number of loaded keys with the server's count. The server counts keys in memory, but doesn't deliver
+// a record that is corrupt on its disk. A record's key never disappears. Barriers are excluded, because a server that
+// was killed brings back old barriers that newer ones had replaced, and never expires them again.
 //
-// If only the newest record of a key is lost, an older one reappears, such as the one from before a revoke. The count does not
-// show that; isOutdated does.
+// If only the newest record of a key is lost, an older one reappears, such as the one from before a revocation. The
+// count doesn't show that, but isOutdated does.
 func (d *viewData) lacksRecords(before jetstream.StreamState) bool {
 	return uint64(d.Len()+len(before.Subjects)) < before.NumSubjects || d.isOutdated()
 }
 
-// denyMissingKeys marks as unreadable the keys that the stream leader lists but no replica delivers. It reports whether the leader
-// returned that list.
+// denyMissingKeys marks as unreadable the keys that the stream leader lists but no replica delivers, which denies
+// access for those keys. It returns false if the leader didn't return the list.
 func (d *viewData) denyMissingKeys(ctx context.Context, nc *nats.Conn) bool {
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
@@ -48,6 +50,7 @@ func (d *viewData) denyMissingKeys(ctx context.Context, nc *nats.Conn) bool {
 	if err != nil {
 		return false
 	}
+
 	for _, subject := range subjects {
 		key := strings.TrimPrefix(subject, stream.Subject(stream.Users, ""))
 		if !d.Has(key) && !strings.HasPrefix(key, stream.BarrierPrefix) {

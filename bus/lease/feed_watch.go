@@ -2,45 +2,49 @@ package lease
 
 import "time"
 
-// watchFeed stops the View's consumer if it has stalled, or if the process is now connected to another server. A server that
-// can no longer read its disk sends heartbeats but no records. The caller holds mu.
+// watchFeed stops the View's consumer, so that it is recreated, if it has stalled or if the process is now connected to
+// another server. Heartbeats don't reveal a stall, because a server that can no longer read its disk still sends them.
+// The caller holds mu.
 func (v *View) watchFeed(now time.Time, server string) {
-	f := &v.feed
-	if !v.live || f.stop == nil {
+	feed := &v.feed
+	if !v.live || feed.stop == nil {
 		return
 	}
-	var why error
+
+	var cause error
 	switch {
 	case v.isFeedStalled(now):
-		why = errFeedStalled
-	case server != "" && f.server != server:
-		why = errServerChanged
+		cause = errFeedStalled
+	case server != "" && feed.server != server:
+		cause = errServerChanged
 	default:
 		return
 	}
-	f.stop(why)
-	f.stop = nil
+	feed.stop(cause)
+	feed.stop = nil
 }
 
-// isFeedStalled reports whether the View's consumer is overdue in delivering a barrier record that JetStream has stored. It
-// checks the oldest such record, because a new one is written every second. A consumer that still delivers other records is
-// considered slow rather than stalled, as long as the lease allows. So is one that this process reads too slowly. The caller
-// holds mu.
+// isFeedStalled reports whether the View's consumer is overdue in delivering a barrier record that JetStream has
+// stored. The caller holds mu.
 func (v *View) isFeedStalled(now time.Time) bool {
-	stored := v.barriers.stored
-	f := &v.feed
+	stored := v.barriers.storedBarriers
+	feed := &v.feed
 	timeout := feedStallTimeout
 	if v.cfg.Lease != 0 {
 		timeout = min(feedStallTimeout, v.cfg.Lease/2)
 	}
-	if len(stored) == 0 || f.reader.Buffered() > 0 {
-		return false
+
+	if len(stored) == 0 || feed.reader.Buffered() > 0 {
+		return false // nothing is outstanding, or this process is merely reading too slowly
 	}
-	if f.isRemoteIdle(now) {
+	if feed.isRemoteIdle(now) {
 		timeout = min(timeout, remoteFeedStallTimeout)
 	}
-	late := now.Sub(stored[0].ackedAt)
-	return late > timeout && (now.Sub(f.lastRecordAt) > timeout || late > MaxLease/2)
+
+	// Check the oldest barrier, because a new one is written every second. A consumer that still delivers other records
+	// counts as slow rather than stalled, for as long as the lease allows.
+	overdue := now.Sub(stored[0].ackedAt)
+	return overdue > timeout && (now.Sub(feed.lastRecordAt) > timeout || overdue > MaxLease/2)
 }
 
 // isRemoteIdle reports whether the consumer is on another node and has delivered nothing for more than three renewal

@@ -156,7 +156,7 @@ func (v *View) openLocal(ctx context.Context, own string, wait time.Duration) *s
 	for stream.Pause(ctx, wait) == nil {
 		v.mu.RLock()
 		_, held := v.leaseLocked()
-		calm := v.live && held && v.cfg.Now().Sub(v.barriers.provenAt) < 2*renewInterval
+		calm := v.live && held && v.cfg.Now().Sub(v.barriers.confirmedAt) < 2*renewInterval
 		v.mu.RUnlock()
 		if !calm {
 			wait = localFeedDelay

@@ -69,7 +69,7 @@ func (v *View) Barrier(ctx context.Context) error {
 		}
 		v.mu.Unlock()
 		try, cancel := context.WithTimeout(ctx, barrierTimeout) // the barrier that we wait for may be lost
-		err := v.waitUntil(try, func() bool { return !v.barriers.provenAt.Before(asked) })
+		err := v.waitUntil(try, func() bool { return !v.barriers.confirmedAt.Before(asked) })
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -95,7 +95,7 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	}
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if v.barriers.provenAt.Before(asked) {
+	if v.barriers.confirmedAt.Before(asked) {
 		return Snapshot{}, bus.E(bus.Unavailable, "the records were loaded again meanwhile").WithHint("repeat the command")
 	}
 	return Snapshot{v.data.At(v.cfg.Now(), v.levels.confirmedLevel), v.data.created, v.data.lastSeq}, nil
@@ -139,7 +139,7 @@ func (v *View) keepLease(ctx context.Context) {
 		if v.live {
 			next = v.barriers.nextStep(now)
 		}
-		if len(v.barriers.stored) > 0 && v.feed.isRemoteIdle(now) {
+		if len(v.barriers.storedBarriers) > 0 && v.feed.isRemoteIdle(now) {
 			next.wait = min(next.wait, remoteFeedStallTimeout/4)
 		}
 		unreported := v.unreportedRollback()
@@ -320,7 +320,7 @@ func (v *View) handleBarrier(r stream.Record) (moved bool, err error) {
 			return false, err
 		}
 		if proves {
-			v.dater = barrierDater{provenSeq: r.Revision, provenAt: v.barriers.provenAt}
+			v.dater = barrierDater{confirmedSeq: r.Revision, confirmedAt: v.barriers.confirmedAt}
 			v.feed.deliveredBarrier = true
 			moved = true
 			v.fault = "no barrier within the lease"

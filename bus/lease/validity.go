@@ -23,7 +23,7 @@ func (v *View) leaseLocked() (time.Time, bool) { return v.leaseAt(v.cfg.Now()) }
 
 // leaseAt returns when the lease expires, and whether it is valid at time now. The caller holds mu.
 func (v *View) leaseAt(now time.Time) (time.Time, bool) {
-	start := v.barriers.provenAt
+	start := v.barriers.confirmedAt
 	if start.IsZero() || v.barriers.self.Lease == 0 || v.lossDetector.rollback != nil {
 		return time.Time{}, false
 	}

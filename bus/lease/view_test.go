@@ -101,7 +101,7 @@ func TestBarrierRejectsClockSkew(t *testing.T) {
 		if err := deliverBarrier(t, v, 1, c.t.Add(off), v.barriers.self.Boot, "mine"); !errors.Is(err, errUntrusted) {
 			t.Errorf("clock off by %s: %v, want the feed to be given up", off, err)
 		}
-		if !v.barriers.provenAt.IsZero() {
+		if !v.barriers.confirmedAt.IsZero() {
 			t.Errorf("clock off by %s proves", off)
 		}
 	}
@@ -127,7 +127,7 @@ func TestBarriersOnDemandOneAtATime(t *testing.T) {
 			t.Fatal("a barrier that nobody wrote")
 		}
 		asked := c.t
-		return func() bool { return !v.barriers.provenAt.Before(asked) }
+		return func() bool { return !v.barriers.confirmedAt.Before(asked) }
 	}
 	due := func(when string, want bool, wantRest time.Duration) {
 		t.Helper()

@@ -11,33 +11,34 @@ func Covers(pattern, other string) bool { return match(pattern, other, asEverySu
 // Overlaps reports whether some subject matches both patterns.
 func Overlaps(a, b string) bool { return match(a, b, asAnySubject) }
 
-// reading says what the wildcards in the second argument of match stand for.
-type reading int
+// wildcardMode says what the wildcards in the second argument of match stand for.
+type wildcardMode int
 
 const (
-	asText reading = iota
+	asText wildcardMode = iota
 	asEverySubject
 	asAnySubject
 )
 
-// match compares pattern with other, whose wildcards it interprets as read says. It allocates nothing, because some
-// callers ask for each message.
-func match(pattern, other string, read reading) bool {
+// match compares pattern with other, token by token. mode says whether the wildcards in other are plain text, must be
+// covered completely, or need only overlap. match doesn't allocate, because some callers use it for every message.
+func match(pattern, other string, mode wildcardMode) bool {
 	for {
-		want, patternRest, patternGoesOn := strings.Cut(pattern, ".")
-		token, otherRest, otherGoesOn := strings.Cut(other, ".")
-		fits := want == "*" || want == token || (token == "*" && read == asAnySubject)
+		patternToken, patternRest, patternHasMore := strings.Cut(pattern, ".")
+		otherToken, otherRest, otherHasMore := strings.Cut(other, ".")
+		tokensMatch := patternToken == "*" || patternToken == otherToken || (otherToken == "*" && mode == asAnySubject)
+
 		switch {
-		case token == "" && read == asEverySubject: // no permission may cover an invalid subject
+		case otherToken == "" && mode == asEverySubject: // no permission may cover an invalid subject
 			return false
-		case want == ">":
+		case patternToken == ">":
 			return true
-		case token == ">" && read != asText:
-			return read == asAnySubject
-		case !fits:
+		case otherToken == ">" && mode != asText:
+			return mode == asAnySubject
+		case !tokensMatch:
 			return false
-		case !patternGoesOn || !otherGoesOn:
-			return patternGoesOn == otherGoesOn
+		case !patternHasMore || !otherHasMore:
+			return patternHasMore == otherHasMore
 		}
 		pattern, other = patternRest, otherRest
 	}
@@ -48,17 +49,19 @@ func Intersect(a, b string) (both string, ok bool) {
 	if !Overlaps(a, b) {
 		return "", false
 	}
-	x := strings.Split(a, ".")
-	y := strings.Split(b, ".")
-	for i := range min(len(x), len(y)) {
+
+	// Narrow a's tokens wherever b is more specific.
+	tokens := strings.Split(a, ".")
+	bTokens := strings.Split(b, ".")
+	for i := range min(len(tokens), len(bTokens)) {
 		switch {
-		case x[i] == ">":
-			return strings.Join(append(x[:i], y[i:]...), "."), true
-		case y[i] == ">":
-			return strings.Join(x, "."), true
-		case x[i] == "*":
-			x[i] = y[i]
+		case tokens[i] == ">":
+			return strings.Join(append(tokens[:i], bTokens[i:]...), "."), true
+		case bTokens[i] == ">":
+			return strings.Join(tokens, "."), true
+		case tokens[i] == "*":
+			tokens[i] = bTokens[i]
 		}
 	}
-	return strings.Join(x, "."), true
+	return strings.Join(tokens, "."), true
 }

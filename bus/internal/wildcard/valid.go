@@ -8,17 +8,17 @@ const (
 	MaxTopicTokenLength = 64
 )
 
-// IsValid reports whether each token of pattern is *, a final >, or a text that isLiteral accepts. isLiteral is never asked
-// about an empty token or a wildcard.
+// IsValid reports whether each token of pattern is *, a final >, or a text that isLiteral accepts. isLiteral is never
+// called for an empty token or a wildcard.
 func IsValid(pattern string, isLiteral func(token string) bool) bool {
 	for {
-		token, rest, goesOn := strings.Cut(pattern, ".")
+		token, rest, hasMore := strings.Cut(pattern, ".")
 		switch {
 		case token == ">":
-			return !goesOn
+			return !hasMore
 		case token == "", token != "*" && !isLiteral(token):
 			return false
-		case !goesOn:
+		case !hasMore:
 			return true
 		}
 		pattern = rest
