@@ -20,7 +20,7 @@ type Holder struct {
 	Node        string
 	Lease       time.Duration
 	leaseLeft   time.Duration // upper bound of the remaining lease when a change began to wait for this holder
-	leaseExpiry time.Time     // when that remaining lease ends, by the waiting process's clock
+	leaseExpiry time.Time     // when that remaining lease expires, by the waiting process's clock
 }
 
 // holderSet maps boot IDs, which identify runs of service processes, to their lease state. It has an entry for every run with
@@ -46,68 +46,75 @@ func (h *holderState) leaseLeftAt(at time.Time) time.Duration {
 }
 
 // filter returns the lease holders for which wanted returns true, sorted by instance name.
-func (hs holderSet) filter(wanted func(*holderState) bool) (out []Holder) {
+func (hs holderSet) filter(keep func(*holderState) bool) (holders []Holder) {
 	for _, h := range hs {
-		if wanted(h) {
+		if keep(h) {
 			service, node, _ := strings.Cut(h.Instance, "-")
-			out = append(out, Holder{Instance: h.Instance, Boot: h.Boot, Service: service, Node: node, Lease: h.Lease})
+			holders = append(holders, Holder{Instance: h.Instance, Boot: h.Boot, Service: service, Node: node, Lease: h.Lease})
 		}
 	}
-	slices.SortFunc(out, func(a, b Holder) int { return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Boot, b.Boot)) })
-	return out
+	slices.SortFunc(holders, func(a, b Holder) int { return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Boot, b.Boot)) })
+	return holders
 }
 
 // activeAt returns the lease holders that may still be using the state from before a change. seq and at are the change's
 // sequence number and the time at which the View had applied it.
 func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
-	out := hs.filter(func(h *holderState) bool {
-		// A boot whose first barrier came after the change has loaded the change. The time
-		// distinguishes it from an older one, whose stream was recreated.
+	holders := hs.filter(func(h *holderState) bool {
+		// A process whose first barrier came after the change has loaded the change. The time is checked too, because a
+		// process from before the stream was recreated may have a higher sequence.
 		return (h.firstSeq <= seq || h.firstAt.Before(at)) && h.leaseLeftAt(at) > 0
 	})
-	for i := range out {
-		out[i].leaseLeft = hs[out[i].Boot].leaseLeftAt(at)
+
+	for i := range holders {
+		holders[i].leaseLeft = hs[holders[i].Boot].leaseLeftAt(at)
 	}
-	return out
+	return holders
 }
 
-// addBarrier calls addClaim for each claim that the barrier's writer may make. r.At is by this process's clock.
+// addBarrier records the lease claims in the barrier b, which was decoded from r. A process's own record may claim only
+// its own lease, whereas a shared record may claim any. r.At is by this process's clock.
 func (hs holderSet) addBarrier(b barrierRecord, r stream.Record, loading bool) {
 	for _, c := range b.Claims {
-		if own := r.Key == c.ownKey(); own || strings.HasPrefix(r.Key, sharedPrefix) {
-			hs.addClaim(c, r, own && b.Released, loading) // only a boot itself can release its lease, and only once
+		if isOwnRecord := r.Key == c.ownKey(); isOwnRecord || strings.HasPrefix(r.Key, sharedPrefix) {
+			hs.addClaim(c, r, isOwnRecord && b.Released, loading) // only a process itself can release its lease, and only once
 		}
 	}
 }
 
-// addClaim updates the lease state of the process that c identifies, from the barrier record r. loading is true while the
-// stream is being loaded. A loaded record may have overwritten older ones, so the process may have started before r.
+// addClaim updates the lease state of the process that c identifies, from the barrier record r. released says that the
+// process has given up its lease, and loading is true while the stream is being loaded.
 func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bool) {
 	h := hs[c.Boot]
 	if h == nil {
 		h = &holderState{}
 		hs[c.Boot] = h
+
+		// Take the opportunity to forget processes whose records have expired.
 		maps.DeleteFunc(hs, func(_ string, h *holderState) bool {
 			return !h.lastBarrierAt.IsZero() && r.At.Sub(h.lastBarrierAt) > barrierTTL
-		}) // their records have expired
+		})
 	}
+
 	h.leaseClaim = c
 	if released && h.releasedAt.IsZero() {
 		h.releasedAt = r.At
 	}
-	at := r.At.Add(-c.Age)
-	first := r.Revision
+
+	// Track the process's first and last barrier. A claim that was repeated from an earlier record has an age.
+	barrierAt := r.At.Add(-c.Age)
+	seq := r.Revision
 	if loading {
-		first = 1
+		seq = 1 // a loaded record may have overwritten older ones, so the process may have started at any time
 	}
-	if h.firstSeq == 0 || first < h.firstSeq {
-		h.firstSeq = first
+	if h.firstSeq == 0 || seq < h.firstSeq {
+		h.firstSeq = seq
 	}
-	if h.firstAt.IsZero() || at.Before(h.firstAt) {
-		h.firstAt = at
+	if h.firstAt.IsZero() || barrierAt.Before(h.firstAt) {
+		h.firstAt = barrierAt
 	}
-	if at.After(h.lastBarrierAt) {
-		h.lastBarrierAt = at
+	if barrierAt.After(h.lastBarrierAt) {
+		h.lastBarrierAt = barrierAt
 	}
 }
 
@@ -119,34 +126,39 @@ func (v *View) Holders() []Holder {
 	return v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 })
 }
 
-// recordHolders decodes the barrier record r, updates the lease state of the processes that it lists, and returns it. It
-// returns an error if the record comes from a running service with a newer storage format. The caller holds mu.
-func (v *View) recordHolders(r stream.Record, loading bool) (b barrierRecord, err error) {
-	err = json.Unmarshal(r.Value, &b)
-	if b.V == 0 { // a probe
+// recordHolders decodes the barrier record r, updates the lease state of the processes that it lists, and returns it.
+// It returns an error if the record comes from a running service with a newer storage format. loading is true while the
+// stream is being loaded. The caller holds mu.
+func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierRecord, err error) {
+	err = json.Unmarshal(r.Value, &barrier)
+	if barrier.V == 0 { // not a barrier, but a test write
 		return barrierRecord{}, nil
 	}
-	known := stream.FirstLevel <= b.V && b.V <= stream.NewestLevel
-	if !known && b.Released { // that service has stopped
+
+	isSupported := stream.FirstLevel <= barrier.V && barrier.V <= stream.NewestLevel
+	if !isSupported && barrier.Released { // that service has stopped
 		return barrierRecord{}, nil
 	}
-	if !known || err != nil {
+	if !isSupported || err != nil {
 		return barrierRecord{}, fmt.Errorf("%w: %s writes at level %d, and this build knows %d to %d: install the release that the other nodes run",
 			errUntrusted,
-			strings.TrimPrefix(r.Key, stream.BarrierPrefix), b.V, stream.FirstLevel, stream.NewestLevel)
+			strings.TrimPrefix(r.Key, stream.BarrierPrefix), barrier.V, stream.FirstLevel, stream.NewestLevel)
 	}
+
 	if !loading { // a loaded barrier may be left over from an aborted upgrade
-		was := v.levels.confirmedLevel
-		if v.levels.observe(b.V); v.levels.confirmedLevel != was {
-			clear(v.accessCache) // a level can add rights
+		oldLevel := v.levels.confirmedLevel
+		if v.levels.observe(barrier.V); v.levels.confirmedLevel != oldLevel {
+			clear(v.accessCache) // a new level can add permissions
 			v.wake()
 		}
 	}
-	v.addClaims(b, r, loading)
-	writer, shared := strings.CutPrefix(r.Key, sharedPrefix)
+	v.addClaims(barrier, r, loading)
+
+	// Remember who wrote the last shared record, because renewal requests go there. Its key ends in "<boot ID>-<n>".
+	writer, isShared := strings.CutPrefix(r.Key, sharedPrefix)
 	writer, _, _ = strings.Cut(writer, "-")
-	if h := v.holders[writer]; shared && h != nil {
+	if h := v.holders[writer]; isShared && h != nil {
 		v.barriers.lastWriter = h.Instance
 	}
-	return b, nil
+	return barrier, nil
 }

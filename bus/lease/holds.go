@@ -10,10 +10,10 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// An acknowledgement has the subject unibus.ack.<to>.<boot>: the instance that has
-// written the record, and the boot that acknowledges it. If the writer is unknown, as
-// after a reload, <to> is allInstances. The others do not wait for it, and each message
-// costs processor time in every process that receives it.
+// An acknowledgement has the subject unibus.ack.<to>.<boot>, where <to> is the instance that wrote the record, and
+// <boot> is the process run that acknowledges it. If the writer is unknown, as after a reload, <to> is allInstances.
+// Otherwise only the writer gets it, because nobody else waits for it, and each message costs CPU time in every process
+// that receives it.
 const (
 	ackPrefix = "unibus.ack."
 	// WriterHeader is the header of a record that names the instance of its writer.
@@ -38,8 +38,8 @@ type ackMessage struct {
 // ones only those that remain. The total is therefore the sum, over all servers, of the largest count reported.
 type EnforcementResult struct {
 	Closed map[string]int `json:"closed_on,omitempty"` // connections that were closed for the change, by node
-	// Unproven is true if a server did not confirm that it closed a connection or ended a delivery, or if the View could not
-	// tell which ones to end.
+	// Unproven is true if a server did not confirm that it closed a connection or stopped a delivery, or if the View
+	// could not tell which ones to close or stop.
 	Unproven bool `json:"unproven,omitempty"`
 }
 
@@ -76,10 +76,12 @@ type pendingAck struct {
 // further effect. release may be called repeatedly.
 func (v *View) Hold(user bus.UserKey) (release func()) { return v.newHold(user).release }
 
+// newHold registers an access decision about user as in progress.
 func (v *View) newHold(user bus.UserKey) *hold {
 	h := &hold{view: v, user: user}
 	v.holds.mu.Lock()
 	defer v.holds.mu.Unlock()
+
 	if v.holds.byUser[user] == nil {
 		v.holds.byUser[user] = map[*hold]struct{}{}
 	}
@@ -87,67 +89,77 @@ func (v *View) newHold(user bus.UserKey) *hold {
 	return h
 }
 
+// release marks the access decision as finished, and sends the acknowledgements that were waiting only for it. Repeated
+// calls have no effect.
 func (h *hold) release() {
 	h.once.Do(func() {
-		s := &h.view.holds
-		s.mu.Lock()
-		delete(s.byUser[h.user], h)
-		if len(s.byUser[h.user]) == 0 {
-			delete(s.byUser, h.user)
+		holds := &h.view.holds
+		holds.mu.Lock()
+		delete(holds.byUser[h.user], h)
+		if len(holds.byUser[h.user]) == 0 {
+			delete(holds.byUser, h.user)
 		}
-		var free []*pendingAck
-		for _, p := range h.pendingAcks {
-			if p.remaining--; p.remaining == 0 {
-				free = append(free, p)
+
+		var ready []*pendingAck
+		for _, ack := range h.pendingAcks {
+			if ack.remaining--; ack.remaining == 0 {
+				ready = append(ready, ack)
 			}
 		}
-		s.mu.Unlock()
-		h.view.acknowledge(free)
+		holds.mu.Unlock()
+
+		h.view.acknowledge(ready)
 	})
 }
 
-// pendingFor creates a pending acknowledgement for each change. Each one waits for markEnforced, and for the decisions in
-// progress that the change affects. The caller holds View.mu and has just applied the changes, so later decisions read the new
-// state.
+// pendingFor creates a pending acknowledgement for each change. Each one waits for markEnforced, and for the access
+// decisions in progress (holds) that the change affects. created identifies the stream, and writer is the recipient, or
+// "" for all.
+//
+// The caller holds View.mu and has just applied the changes, so later decisions read the new state.
 func (s *holdSet) pendingFor(changes []access.Change, created time.Time, writer string) []*pendingAck {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := make([]*pendingAck, 0, len(changes))
-	for _, c := range changes {
-		p := &pendingAck{change: c, writer: writer, created: created, remaining: 1}
-		wait := func(hs map[*hold]struct{}) {
-			for h := range hs {
-				h.pendingAcks = append(h.pendingAcks, p)
-				p.remaining++
+
+	acks := make([]*pendingAck, 0, len(changes))
+	for _, change := range changes {
+		// remaining starts at 1, which markEnforced subtracts.
+		ack := &pendingAck{change: change, writer: writer, created: created, remaining: 1}
+		waitFor := func(holds map[*hold]struct{}) {
+			for h := range holds {
+				h.pendingAcks = append(h.pendingAcks, ack)
+				ack.remaining++
 			}
 		}
-		if c.User != (bus.UserKey{}) {
-			wait(s.byUser[c.User])
-		} else { // a room, or an unreadable key: it may concern every open decision
-			for _, hs := range s.byUser {
-				wait(hs)
+
+		if change.User != (bus.UserKey{}) {
+			waitFor(s.byUser[change.User])
+		} else { // a room, or an unreadable key, may concern every decision in progress
+			for _, holds := range s.byUser {
+				waitFor(holds)
 			}
 		}
-		out = append(out, p)
+		acks = append(acks, ack)
 	}
-	return out
+	return acks
 }
 
-// markEnforced records that the changes of acks have been enforced. It returns the acknowledgements that are now ready to
-// send.
-func (s *holdSet) markEnforced(acks ...*pendingAck) (free []*pendingAck) {
+// markEnforced records that the changes of acks have been enforced. It returns the acknowledgements that are ready to
+// send, because no access decision in progress is holding them back.
+func (s *holdSet) markEnforced(acks ...*pendingAck) (ready []*pendingAck) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, p := range acks {
-		if p.enforced {
+
+	for _, ack := range acks {
+		if ack.enforced {
 			continue
 		}
-		p.enforced = true
-		if p.remaining--; p.remaining == 0 {
-			free = append(free, p)
+		ack.enforced = true
+		if ack.remaining--; ack.remaining == 0 {
+			ready = append(ready, ack)
 		}
 	}
-	return free
+	return ready
 }
 
 // markEnforcedWith is like markEnforced, but also stores the result e in p. Later results for the same p are ignored.
@@ -160,44 +172,47 @@ func (s *holdSet) markEnforcedWith(p *pendingAck, e EnforcementResult) []*pendin
 	return s.markEnforced(p)
 }
 
-// dispatchChanges calls Config.OnChange, if set, for each change in stream order. Each change is acknowledged once OnChange
-// has reported it enforced and the affected decisions in progress have ended.
+// dispatchChanges calls Config.OnChange, if set, for each change in stream order. Each change is acknowledged once
+// OnChange has reported it enforced and the affected decisions in progress have finished.
 func (v *View) dispatchChanges(acks []*pendingAck) {
 	if v.cfg.OnChange == nil {
 		v.acknowledge(v.holds.markEnforced(acks...))
 		return
 	}
-	for _, p := range acks {
-		v.cfg.OnChange(p.change, func(e EnforcementResult) { v.acknowledge(v.holds.markEnforcedWith(p, e)) })
+	for _, ack := range acks {
+		v.cfg.OnChange(ack.change, func(result EnforcementResult) { v.acknowledge(v.holds.markEnforcedWith(ack, result)) })
 	}
 }
 
-// acknowledge publishes acks to the writers of the changes. Losing one is safe: the writer then waits until this View's lease
-// expires.
+// acknowledge tells the writers of access changes that this View has applied them. Losing an acknowledgement is safe,
+// because the writer then waits until this View's lease expires.
 func (v *View) acknowledge(acks []*pendingAck) {
 	if len(acks) == 0 {
 		return
 	}
+
 	v.mu.RLock()
 	boot := v.barriers.self.Boot
 	v.mu.RUnlock()
-	for _, p := range acks {
-		if p.releasedBoot != "" {
-			announceRelease(v, p.releasedBoot)
+
+	for _, ack := range acks {
+		if ack.releasedBoot != "" { // not a change, but the release of a lease
+			announceRelease(v, ack.releasedBoot)
 			continue
 		}
-		if v.cfg.Lease == 0 || p.change.Revision == 0 { // nobody waits for this process, or the key no longer exists
+		if v.cfg.Lease == 0 || ack.change.Revision == 0 { // nobody waits for this process, or the key no longer exists
 			continue
 		}
+
 		value, err := json.Marshal(ackMessage{
 			V: 1, Instance: v.Instance(), Boot: boot,
-			Created: p.created, Key: p.change.Key, Revision: p.change.Revision, EnforcementResult: p.outcome,
+			Created: ack.created, Key: ack.change.Key, Revision: ack.change.Revision, EnforcementResult: ack.outcome,
 		})
 		if err == nil {
-			err = v.cfg.Conn.Publish(ackPrefix+cmp.Or(p.writer, allInstances)+"."+boot, value)
+			err = v.cfg.Conn.Publish(ackPrefix+cmp.Or(ack.writer, allInstances)+"."+boot, value)
 		}
 		if err != nil {
-			v.log.Warn("acknowledgement not sent; the writer waits for our lease", "key", p.change.Key, "err", err)
+			v.log.Warn("acknowledgement not sent; the writer waits for our lease", "key", ack.change.Key, "err", err)
 		}
 	}
 }

@@ -12,12 +12,11 @@ import (
 
 // levelState is what a View knows about the cluster's storage format level. View.mu guards it.
 //
-// Only the metadata of the users stream define the cluster's level. Barriers carry the level of their writer. One with
+// Only the metadata of the users stream defines the cluster's level. Barriers carry the level of their writer. One with
 // a higher level only makes the View read the metadata again, because it may be left over from an aborted upgrade.
 //
-// Records of a new level are written only after the feed has delivered a barrier of that
-// level. Older builds give up their lease at such a barrier, so none of them decides on a
-// record that it cannot read.
+// Records of a new level are written only after the feed has delivered a barrier of that level. Older builds give up
+// their lease at such a barrier, so none of them decides on a record that it cannot read.
 type levelState struct {
 	inMetadata     stream.Level // level in the stream metadata; barriers are written at this level
 	confirmedLevel stream.Level // level of a barrier that the feed has delivered; records are written at this level
@@ -43,12 +42,13 @@ func (l *levelState) observe(written stream.Level) {
 // If the request fails, the next barrier triggers a retry.
 func (v *View) refreshStreamLevel(ctx context.Context) {
 	v.mu.Lock()
-	doubt := v.levels.needsRefresh
+	needsRefresh := v.levels.needsRefresh
 	v.levels.needsRefresh = false
 	v.mu.Unlock()
-	if !doubt {
+	if !needsRefresh {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, urgentRequestTimeout)
 	defer cancel()
 	s, err := v.js.Stream(ctx, usersStream)
@@ -88,31 +88,30 @@ type Upgrade struct {
 	Away  []string // nodes on which a service does not run, or has no lease
 }
 
-// Upgrade reports how ready the cluster is for the newest storage format level. nodes is the result of [View.Nodes].
+// Upgrade reports how ready the cluster is for the newest storage format level: which services are too old for it, and
+// on which nodes a service has no lease. nodes is the result of [View.Nodes].
 func (v *View) Upgrade(nodes []string) Upgrade {
-	u := Upgrade{Level: v.Level()}
-	seen := map[string]bool{}
+	upgrade := Upgrade{Level: v.Level()}
+	hasLease := map[string]bool{}
 	for _, h := range v.Holders() {
-		seen[h.Instance] = true
+		hasLease[h.Instance] = true
 		if h.MaxLevel() < stream.NewestLevel {
-			u.Older = append(u.Older, h.Instance)
+			upgrade.Older = append(upgrade.Older, h.Instance)
 		}
 	}
-	for _, n := range nodes {
-		if !seen["authcallout-"+n] || !seen["membership-"+n] {
-			u.Away = append(u.Away, n)
+
+	for _, node := range nodes {
+		if !hasLease["authcallout-"+node] || !hasLease["membership-"+node] {
+			upgrade.Away = append(upgrade.Away, node)
 		}
 	}
-	slices.Sort(u.Away)
-	return u
+	slices.Sort(upgrade.Away)
+	return upgrade
 }
 
-// RaiseLevel upgrades the cluster to the newest storage format level, and calls raised for each stream whose settings it
-// changes. It is idempotent, and needs the operator (ops) credentials.
-//
-// First it marks the users stream, so that no older build can open the cluster. Then it writes a barrier record of the new
-// level, which ends the lease of every older service. The membership service upgrades the streams of account BUS when it sees
-// the new level.
+// RaiseLevel upgrades the cluster to the newest storage format level, and calls raised for each control-plane stream
+// whose settings it changes. It is idempotent, and needs the operator (ops) credentials. The membership service
+// upgrades the rooms' streams itself when it sees the new level.
 func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error {
 	for _, name := range stream.Names() {
 		changed, err := stream.RaiseLevel(ctx, v.js, name, stream.NewestLevel)
@@ -125,6 +124,9 @@ func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error
 		if name != usersStream {
 			continue
 		}
+
+		// Now that the users stream is marked, no older build can open the cluster. Before going on, write a barrier
+		// record at the new level, which makes every older service drop its lease.
 		v.setStreamLevel(stream.NewestLevel)
 		if err := v.Barrier(ctx); err != nil {
 			return err
@@ -136,7 +138,7 @@ func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error
 	return nil
 }
 
-// WaitLevel blocks until the cluster has at least this storage level, or ctx ends.
+// WaitLevel blocks until the cluster has at least this storage format level, or ctx is canceled.
 func (v *View) WaitLevel(ctx context.Context, level stream.Level) error {
 	return v.waitUntil(ctx, func() bool { return v.levels.confirmedLevel >= level })
 }

@@ -8,9 +8,9 @@ import (
 )
 
 // This file detects that a replica has lost the newest record of a key, so that an older one resurfaces, such as the
-// one from before a revoke. A View has three kinds of proof: the revision sum in a barrier, a Checkpoint, and its own
-// previous table. It then reads another replica. If none has the record, it stops deciding as after a rollback
-// (rollback.go).
+// one from before a revocation. A View has three kinds of evidence: the revision sum in a barrier, a Checkpoint, and
+// its own previous table. It then reads another replica. If none has the record, it stops making decisions, as after a
+// rollback (rollback.go).
 
 // Checkpoint is used to detect lost records. It stores the sum of all record revisions at one stream position. A replica with
 // a smaller sum at that position or a later one is incomplete.
@@ -49,24 +49,27 @@ func (d *viewData) applyCheckpoint(c Checkpoint) {
 // applyBarrierSum raises the revision sum that d is expected to have to the sum in the barrier record b. It ignores a record
 // whose writer had missed a recreation or rollback of the stream.
 func (d *viewData) applyBarrierSum(b barrierRecord) {
-	late := b.V >= stream.Level8 && b.Accepted < d.rollback.revision // the writer had not yet read the rollback record
-	if b.Created.Equal(d.created) && !late {                         // the writer may not know yet that the stream was recreated
+	missedRollback := b.V >= stream.Level8 && b.Accepted < d.rollback.revision // the writer had not yet read the rollback record
+	if b.Created.Equal(d.created) && !missedRollback {                         // the writer may not know yet that the stream was recreated
 		d.barrierSum = max(d.barrierSum, b.Sum)
 	}
 }
 
-// findRegressions sets d.regressedKeys to the keys for which old has a newer record than d. Later writes can hide such a loss
-// in the sum of revisions, but not in this comparison.
+// findRegressions sets d.regressedKeys to the keys for which old, the previous data, has a newer record than the newly
+// loaded d. Later writes can hide such a loss in the sum of revisions, but not in this comparison.
 func (d *viewData) findRegressions(old *viewData) {
 	d.regressedKeys = nil
+
+	// The comparison means nothing after a reported loss, or unless d has been read at least as far as old.
 	if !old.isComparable() || !d.hasReached(Checkpoint{
 		Place:    StreamPosition{Created: old.created, Seq: old.lastSeq},
 		Accepted: old.rollback.revision,
 	}) {
 		return
 	}
+
 	for _, c := range old.Since(d.Table) {
-		if c.Revision != 0 {
+		if c.Revision != 0 { // revision 0 means that the key exists only in d
 			d.regressedKeys = append(d.regressedKeys, c.Key)
 		}
 	}
@@ -89,25 +92,29 @@ func (l *lossDetector) updateCheckpoint(d *viewData) {
 
 // mergeCheckpoint adopts c, the Checkpoint of another service, if l has none or c supersedes it.
 func (l *lossDetector) mergeCheckpoint(c Checkpoint) {
-	own := l.Checkpoint
-	isSameStream := own.Place.Created.Equal(c.Place.Created)
-	if own.Place.Created.IsZero() || (isSameStream && c.replaces(own)) {
+	local := l.Checkpoint
+	isSameStream := local.Place.Created.Equal(c.Place.Created)
+	if local.Place.Created.IsZero() || (isSameStream && c.replaces(local)) {
 		l.Checkpoint = c
 	}
 }
 
-// stopForLostRecords ends the lease until an operator accepts the data loss. It is called when no replica has the records that
-// are missing from d. The caller holds mu.
+// stopForLostRecords drops the lease until an operator accepts the data loss. It is called when no replica has the
+// records that are missing from d. The caller holds mu.
 func (v *View) stopForLostRecords(d *viewData) {
 	if v.lossDetector.rollback != nil {
-		return
+		return // already stopped
 	}
+
 	if len(d.regressedKeys) > 0 {
 		v.log.Error("no replica has the newest record of these keys", "count", len(d.regressedKeys), "keys",
 			d.regressedKeys[:min(len(d.regressedKeys), 50)])
 	}
-	if c := v.lossDetector.Checkpoint; c.Accepted >= d.rollback.revision && d.lacksRecordAt(c.Place) { // the end of the stream is gone
-		v.stopForRollback(rollbackRecord{Seen: c.Place})
+
+	// If the checkpoint's record is missing, the end of the stream is gone, as after a rollback. Otherwise records in
+	// the middle are lost.
+	if checkpoint := v.lossDetector.Checkpoint; checkpoint.Accepted >= d.rollback.revision && d.lacksRecordAt(checkpoint.Place) {
+		v.stopForRollback(rollbackRecord{Seen: checkpoint.Place})
 		return
 	}
 	v.stopForRollback(rollbackRecord{Seen: StreamPosition{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""}, Damage: true})

@@ -19,14 +19,17 @@ func (v *View) Nodes(ctx context.Context) ([]string, error) {
 		return nil, err
 	}
 	members, err := sys.RequestMembers(ctx, v.cfg.Conn, len(peers))
+
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	switch {
-	case errors.Is(err, sys.ErrNoMembers): // until the upgrade has reached the servers
+	case errors.Is(err, sys.ErrNoMembers): // the servers haven't been upgraded to list their members yet
 		return v.holders.withServiceNodes(peers), nil
 	case err != nil:
 		return nil, bus.E(bus.Unavailable, "the servers do not list the nodes: %w", err)
 	}
+
+	// Also include any node whose services still hold a lease.
 	now := v.cfg.Now()
 	return requiredNodes(peers, members, v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 }))
 }
@@ -34,18 +37,19 @@ func (v *View) Nodes(ctx context.Context) ([]string, error) {
 // OnNode reports whether h is the auth or membership service, in which case h.Node names a node of the cluster.
 func (h Holder) OnNode() bool { return h.Service == "authcallout" || h.Service == "membership" }
 
-// requiredNodes returns the nodes that must confirm a change: the members of the cluster, and any
-// removed node whose services still hold a lease. peers are the nodes with a replica of the users
-// stream.
-func requiredNodes(peers []string, members sys.Members, deciding []Holder) ([]string, error) {
+// requiredNodes returns the nodes that must confirm a change: the members of the cluster, and any removed node whose
+// services still hold a lease. peers are the nodes with a replica of the users stream. It returns an error if the name
+// of some member is unknown.
+func requiredNodes(peers []string, members sys.Members, leaseHolders []Holder) ([]string, error) {
 	nodes := slices.Concat(peers, members.Names)
-	for _, h := range deciding {
+	for _, h := range leaseHolders {
 		if h.OnNode() {
 			nodes = append(nodes, h.Node)
 		}
 	}
 	slices.Sort(nodes)
 	nodes = slices.Compact(nodes)
+
 	if len(nodes) < members.Size {
 		return nil, bus.E(bus.Unavailable,
 			"the cluster has %d nodes, and only %d are known by name until it has a leader again", members.Size, len(nodes)).

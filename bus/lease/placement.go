@@ -14,9 +14,9 @@ import (
 
 // This file decides from which node's replica a View reads.
 //
-// A feed on the View's own node goes on the moment that the stream has a leader again. One on
-// another node may have died with the old leader, and the rest of the lease is then too short
-// to notice that and to reload. So a service leaves its own node only for a fault.
+// A consumer on the View's own node resumes as soon as the stream has a leader again. A consumer on another node may
+// have died with the old leader, and the rest of the lease is then too short to notice that and reload. So a service
+// reads from another node only after a fault.
 
 const (
 	// localFeedDelay is how long a View waits before moving its consumer to the local node, if the consumer was placed on
@@ -39,8 +39,8 @@ const (
 type replicaPicker struct {
 	replicaIndex   int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
 	incomplete     []string       // nodes whose replica lacks a record
-	outdated       bool           // incomplete lists only proven losses: see errReplicaOutdated
-	failedAttempts int            // failed attempts since a majority was found lacking
+	outdated       bool           // incomplete lists only confirmed losses: see errReplicaOutdated
+	failedAttempts int            // failed attempts since a majority of the replicas was found to be incomplete
 	localReader    *stream.Reader // a consumer on our own node for the next attempt; may be nil
 }
 
@@ -58,6 +58,7 @@ func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string
 	if c == nil {
 		return nil
 	}
+
 	names = append(names, c.Leader)
 	for _, r := range c.Replicas {
 		if !r.Offline {
@@ -67,45 +68,51 @@ func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string
 	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.incomplete, n) })
 }
 
-// chooseNode returns the node whose replica the View should read next, or "" if any node will do.
-func (p *replicaPicker) chooseNode(c *jetstream.ClusterInfo, own string, brief bool) string {
-	untried := p.candidateNodes(c)
-	others := otherNodes(c, own)
+// chooseNode returns the node whose replica the View should read next, or "" if any node will do. It prefers localNode,
+// unless a replica has failed or the process is short-lived.
+func (p *replicaPicker) chooseNode(cluster *jetstream.ClusterInfo, localNode string, isShortLived bool) string {
+	candidates := p.candidateNodes(cluster)
+	peers := otherNodes(cluster, localNode)
 	switch {
-	case len(p.incomplete) > 0 && len(untried) > 0 && p.countIncomplete(c) < stream.Replicas:
-		return untried[p.replicaIndex%len(untried)]
-	case p.replicaIndex > 0 && len(others) > 0:
-		return others[(p.replicaIndex-1)%len(others)]
-	case brief || !hasReplica(c, own):
+	case len(p.incomplete) > 0 && len(candidates) > 0 && p.countIncomplete(cluster) < stream.Replicas: // some replica is missing records, so try one that may be complete
+		return candidates[p.replicaIndex%len(candidates)]
+	case p.replicaIndex > 0 && len(peers) > 0: // the last attempt failed, so try the next peer
+		return peers[(p.replicaIndex-1)%len(peers)]
+	case isShortLived || !hasReplica(cluster, localNode):
 		return ""
 	}
-	return own
+	return localNode
 }
 
-// recordFeedEnd updates p after a consumer of node's replica has ended with err. own is the local node. live says whether the
-// consumer had loaded all records, and proven whether it had also delivered one of this View's barriers.
-func (p *replicaPicker) recordFeedEnd(node, own string, live, proven bool, err error) {
-	if proven {
+// recordFeedEnd updates p after a consumer of node's replica has stopped with err. hadLoaded says whether the consumer
+// had loaded all records, and deliveredBarrier whether it had also delivered one of this View's barriers.
+func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliveredBarrier bool, err error) {
+	if deliveredBarrier { // the replica worked, so forget earlier failures
 		p.incomplete = nil
 		p.failedAttempts = 0
 		p.outdated = false
 	}
-	if errors.Is(err, errReplicaOutdated) && !p.outdated { // mere suspicions must not add up to a loss
+
+	// At the first confirmed loss, discard the mere suspicions, which must not add up to a loss on all replicas.
+	if errors.Is(err, errReplicaOutdated) && !p.outdated {
 		p.incomplete = nil
 		p.failedAttempts = 0
 		p.outdated = true
 	}
-	lacks := errors.Is(err, errReplicaOutdated) || (errors.Is(err, errRecordsLost) && !p.outdated)
+	isIncomplete := errors.Is(err, errReplicaOutdated) || (errors.Is(err, errRecordsLost) && !p.outdated)
+
+	// Choose the replica to try next. Index 0 is the local one.
 	switch {
-	case !live:
+	case !hadLoaded:
 		p.replicaIndex = (p.replicaIndex + 1) % stream.Replicas
-	case errors.Is(err, errFeedStalled) && node == own:
+	case errors.Is(err, errFeedStalled) && node == localNode:
 		p.replicaIndex = 1
 	default:
 		p.replicaIndex = 0
 	}
+
 	switch {
-	case lacks && !slices.Contains(p.incomplete, node):
+	case isIncomplete && !slices.Contains(p.incomplete, node):
 		p.incomplete = append(p.incomplete, node)
 	case len(p.incomplete) > stream.Replicas/2:
 		p.failedAttempts++
@@ -120,16 +127,17 @@ func (p *replicaPicker) takeLocalReader() (r *stream.Reader) {
 	return r
 }
 
-// otherNodes returns the nodes, except own, that have a current replica of the stream. The leader comes first.
-func otherNodes(c *jetstream.ClusterInfo, own string) (names []string) {
-	if c == nil {
+// otherNodes returns the nodes, except localNode, that have a current replica of the stream. The leader comes first.
+func otherNodes(cluster *jetstream.ClusterInfo, localNode string) (names []string) {
+	if cluster == nil {
 		return nil
 	}
-	if c.Leader != own {
-		names = append(names, c.Leader)
+
+	if cluster.Leader != localNode {
+		names = append(names, cluster.Leader)
 	}
-	for _, r := range c.Replicas {
-		if r.Current && !r.Offline && r.Name != own {
+	for _, r := range cluster.Replicas {
+		if r.Current && !r.Offline && r.Name != localNode {
 			names = append(names, r.Name)
 		}
 	}
@@ -150,26 +158,28 @@ func feedConsumer() nats.ConsumerConfig {
 	return start
 }
 
-// openLocal opens a consumer on the local node own, retrying until it succeeds. It returns nil if ctx is done first. It starts
-// after wait, and tries only while the current consumer works and the lease was renewed recently.
-func (v *View) openLocal(ctx context.Context, own string, wait time.Duration) *stream.Reader {
+// openLocal opens a consumer on the local node, retrying with backoff until it succeeds. It starts after wait, and
+// returns nil if ctx is canceled first.
+func (v *View) openLocal(ctx context.Context, localNode string, wait time.Duration) *stream.Reader {
 	for stream.Pause(ctx, wait) == nil {
+		// Try only while the current consumer works and the lease was renewed recently.
 		v.mu.RLock()
 		_, held := v.leaseLocked()
-		calm := v.live && held && v.cfg.Now().Sub(v.barriers.confirmedAt) < 2*renewInterval
+		isHealthy := v.live && held && v.cfg.Now().Sub(v.barriers.confirmedAt) < 2*renewInterval
 		v.mu.RUnlock()
-		if !calm {
+		if !isHealthy {
 			wait = localFeedDelay
 			continue
 		}
-		try, cancel := context.WithTimeout(ctx, localFeedTimeout)
-		r, err := stream.Open(try, v.cfg.Conn, usersStream, own, feedConsumer())
+
+		attemptCtx, cancel := context.WithTimeout(ctx, localFeedTimeout)
+		r, err := stream.Open(attemptCtx, v.cfg.Conn, usersStream, localNode, feedConsumer())
 		cancel()
-		if err == nil && r.Node == own {
+		if err == nil && r.Node == localNode {
 			return r
 		}
 		if err == nil {
-			r.Close()
+			r.Close() // the server placed the consumer on another node
 		}
 		wait = min(2*wait, localFeedRetryDelay)
 	}

@@ -21,7 +21,7 @@ const (
 	maxLoads = 3 * stream.Replicas
 )
 
-// loadProgress says how far the load of a View has come. View.mu guards it.
+// loadProgress tracks a View's progress in loading the stream. View.mu guards it.
 type loadProgress struct {
 	loads         int
 	loaded, total uint64    // records of the load that is in flight; total is 0 if there is none
@@ -29,6 +29,8 @@ type loadProgress struct {
 	deadline      time.Time // keep waiting until this time, by the real clock
 }
 
+// extend moves the load deadline to at least the given duration from now, unless the View has given up or has used up
+// its attempts.
 func (p *loadProgress) extend(by time.Duration) {
 	if until := time.Now().Add(by); !p.gaveUp && p.loads <= maxLoads && until.After(p.deadline) {
 		p.deadline = until
@@ -42,7 +44,8 @@ func (v *View) LoadProgress() (loaded, total uint64) {
 	return v.progress.loaded, v.progress.total
 }
 
-// updateProgress records the progress of a load.
+// updateProgress records how many records have been loaded and how many are pending, and extends the load deadline. A
+// loaded count of 0 marks the start of a new attempt.
 func (v *View) updateProgress(loaded, pending uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -54,24 +57,28 @@ func (v *View) updateProgress(loaded, pending uint64) {
 	v.progress.extend(recordTimeout)
 }
 
-// WithLoadDeadline is like context.WithDeadline, but extends the deadline while the View is receiving records. Use it to wait
-// for the View's first Barrier: a large or busy cluster gets the time that it needs, and one without a quorum gets no
-// extension. moved, if not nil, is called at each extension, but never after cancel has returned.
-func (v *View) WithLoadDeadline(ctx context.Context, by time.Time, moved func()) (_ context.Context, cancel context.CancelFunc) {
-	ctx, end := context.WithCancelCause(ctx)
+// WithLoadDeadline is like context.WithDeadline, but extends the deadline while the View is receiving records. Use it
+// to wait for the View's first Barrier: a large or busy cluster gets the time that it needs, and one without a quorum
+// gets no extension. onExtend, if not nil, is called at each extension, but never after cancel has returned.
+func (v *View) WithLoadDeadline(ctx context.Context, deadline time.Time, onExtend func()) (_ context.Context, cancel context.CancelFunc) {
+	ctx, cancelCause := context.WithCancelCause(ctx)
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
-		for stream.Pause(ctx, time.Until(by)) == nil {
+
+		// Each time the deadline passes, check whether the load has extended it.
+		for stream.Pause(ctx, time.Until(deadline)) == nil {
 			v.mu.RLock()
-			by = v.progress.deadline
+			deadline = v.progress.deadline
 			v.mu.RUnlock()
-			if time.Until(by) <= 0 {
-				end(context.DeadlineExceeded)
-			} else if moved != nil {
-				moved()
+			if time.Until(deadline) <= 0 {
+				cancelCause(context.DeadlineExceeded)
+			} else if onExtend != nil {
+				onExtend()
 			}
 		}
 	}()
-	return ctx, func() { end(nil); <-done }
+
+	return ctx, func() { cancelCause(nil); <-done }
 }

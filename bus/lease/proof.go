@@ -21,9 +21,9 @@ const ProofMargin = time.Second
 
 // Proofs collects the acknowledgements that services send when they have applied a change written by this process.
 type Proofs struct {
-	view *View
-	mu   sync.Mutex
-	open map[*proof]struct{}
+	view    *View
+	mu      sync.Mutex
+	pending map[*changeProof]struct{}
 }
 
 // Proof tracks the confirmation of one change. A change is confirmed when no service uses the previous state any more.
@@ -36,10 +36,11 @@ type Proof interface {
 	End()
 }
 
-type proof struct {
+// changeProof implements Proof for a change to one key.
+type changeProof struct {
 	owner   *Proofs
 	key     string
-	created time.Time
+	created time.Time            // creation time of the stream
 	acks    map[string]holderAck // newest acknowledgement of each boot
 	ackCh   chan struct{}
 }
@@ -71,25 +72,28 @@ func (u *Unproven) Error() string {
 
 // Proofs subscribes to the acknowledgements of changes that this process writes, and returns their collector.
 func (v *View) Proofs() (*Proofs, error) {
-	p := &Proofs{view: v, open: map[*proof]struct{}{}}
-	for _, to := range []string{v.Instance(), allInstances} {
-		if _, err := v.cfg.Conn.Subscribe(ackPrefix+to+".*", p.handleAck); err != nil {
+	p := &Proofs{view: v, pending: map[*changeProof]struct{}{}}
+	for _, recipient := range []string{v.Instance(), allInstances} {
+		if _, err := v.cfg.Conn.Subscribe(ackPrefix+recipient+".*", p.handleAck); err != nil {
 			return nil, bus.E(bus.Unavailable, "cannot subscribe to acknowledgements: %w", err)
 		}
 	}
 	return p, nil
 }
 
+// handleAck records a service's acknowledgement in every pending Proof for the same key and stream, and wakes their
+// waiters.
 func (p *Proofs) handleAck(m *nats.Msg) {
-	var a ackMessage
-	if json.Unmarshal(m.Data, &a) != nil || !strings.HasSuffix(m.Subject, "."+a.Boot) {
-		return
+	var ack ackMessage
+	if json.Unmarshal(m.Data, &ack) != nil || !strings.HasSuffix(m.Subject, "."+ack.Boot) {
+		return // malformed, or the subject doesn't match the sender's boot ID
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for pending := range p.open {
-		if pending.key == a.Key && pending.created.Equal(a.Created) && a.Revision > pending.acks[a.Boot].revision {
-			pending.acks[a.Boot] = holderAck{a.Revision, a.EnforcementResult}
+	for pending := range p.pending {
+		if pending.key == ack.Key && pending.created.Equal(ack.Created) && ack.Revision > pending.acks[ack.Boot].revision {
+			pending.acks[ack.Boot] = holderAck{ack.Revision, ack.EnforcementResult}
 			select {
 			case pending.ackCh <- struct{}{}:
 			default:
@@ -104,72 +108,84 @@ func (p *Proofs) Of(key string) Proof {
 	p.view.mu.RLock()
 	created := p.view.data.created
 	p.view.mu.RUnlock()
-	pending := &proof{owner: p, key: key, created: created, acks: map[string]holderAck{}, ackCh: make(chan struct{}, 1)}
+
+	pending := &changeProof{owner: p, key: key, created: created, acks: map[string]holderAck{}, ackCh: make(chan struct{}, 1)}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.open[pending] = struct{}{}
+	p.pending[pending] = struct{}{}
 	return pending
 }
 
-func (p *proof) End() {
+func (p *changeProof) End() {
 	p.owner.mu.Lock()
 	defer p.owner.mu.Unlock()
-	delete(p.owner.open, p)
+	delete(p.owner.pending, p)
 }
 
-func (p *proof) Wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
+func (p *changeProof) Wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
 	res, err := p.wait(ctx, rev, committed, onWait)
-	p.countClosed(rev, &res)
+	p.summarizeAcks(rev, &res)
 	return res, err
 }
 
-func (p *proof) wait(ctx context.Context, rev uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
+// wait blocks until every service that may hold a lease on the old state has acknowledged the change at revision, has
+// released its lease, or has had its lease expire. See Proof.Wait for the arguments.
+func (p *changeProof) wait(ctx context.Context, revision uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
 	v := p.owner.view
-	if err := v.WaitSeen(ctx, rev); err != nil {
+
+	// Once the View has applied the change, it has seen every earlier barrier, and so knows the lease holders.
+	if err := v.WaitSeen(ctx, revision); err != nil {
 		return Proven{}, &Unproven{Waiting: []Holder{{Instance: v.Instance()}}}
 	}
-	holders, unknownUntil := v.holdersBefore(rev)
-	for n, seen := 0, v.cfg.Now(); n < len(holders); n++ {
-		h := &holders[n]
+
+	// Work out the latest time at which each lease can expire. In a new stream, unknown services may hold leases until
+	// unknownUntil.
+	holders, unknownUntil := v.holdersBefore(revision)
+	for i, startedAt := 0, v.cfg.Now(); i < len(holders); i++ {
+		h := &holders[i]
 		h.leaseExpiry = committed.Add(h.Lease)
-		if earlier := seen.Add(h.leaseLeft); earlier.Before(h.leaseExpiry) {
-			h.leaseExpiry = earlier
+		if expiry := startedAt.Add(h.leaseLeft); expiry.Before(h.leaseExpiry) {
+			h.leaseExpiry = expiry
 		}
 	}
-	res := Proven{Holders: len(holders)}
+
+	result := Proven{Holders: len(holders)}
 	reported := map[string]bool{}
 	for {
-		silent, deadline := p.pendingHolders(rev, holders, committed)
+		pending, deadline := p.pendingHolders(revision, holders, committed)
 		now := v.cfg.Now()
-		if len(silent) == 0 && !now.Before(unknownUntil) {
-			res.Acked = holders
-			return res, nil
+		if len(pending) == 0 && !now.Before(unknownUntil) {
+			result.Acked = holders
+			return result, nil
 		}
 		if unknownUntil.After(deadline) {
 			deadline = unknownUntil
 		}
 		if !now.Before(deadline) {
-			res.Expired = silent
-			res.Acked = slices.DeleteFunc(holders, func(h Holder) bool { return slices.Contains(silent, h) })
-			return res, nil
+			result.Expired = pending
+			result.Acked = slices.DeleteFunc(holders, func(h Holder) bool { return slices.Contains(pending, h) })
+			return result, nil
 		}
+
 		tick := time.After(min(deadline.Sub(now), 250*time.Millisecond))
 		select {
 		case <-ctx.Done():
-			if len(silent) == 0 {
-				silent = []Holder{unknownHolders}
+			if len(pending) == 0 {
+				pending = []Holder{unknownHolders}
 			}
-			return res, &Unproven{Waiting: silent}
+			return result, &Unproven{Waiting: pending}
 		case <-p.ackCh:
 			continue
 		case <-tick:
 		}
-		silent, _ = p.pendingHolders(rev, holders, committed)
-		if left := unknownUntil.Sub(v.cfg.Now()); len(silent) == 0 && left > 0 && !reported[unknownHolders.Boot] {
+
+		// Report each slow holder once.
+		pending, _ = p.pendingHolders(revision, holders, committed)
+		if left := unknownUntil.Sub(v.cfg.Now()); len(pending) == 0 && left > 0 && !reported[unknownHolders.Boot] {
 			reported[unknownHolders.Boot] = true
 			onWait(unknownHolders, left)
 		}
-		for _, h := range silent {
+		for _, h := range pending {
 			if !reported[h.Boot] {
 				reported[h.Boot] = true
 				onWait(h, h.leaseExpiry.Add(ProofMargin).Sub(v.cfg.Now()))
@@ -197,44 +213,50 @@ func (v *View) releasedHolders() []Holder {
 	return v.holders.filter(func(h *holderState) bool { return !h.releasedAt.IsZero() })
 }
 
-// pendingHolders returns the holders that have neither acknowledged the change nor released
-// their lease, and the time at which the last of their leases is over.
-func (p *proof) pendingHolders(rev uint64, holders []Holder, committed time.Time) (out []Holder, deadline time.Time) {
-	gone := p.owner.view.releasedHolders()
+// pendingHolders returns the holders that have neither acknowledged the change at revision rev nor released their
+// lease, and the time by which all their leases have safely expired. If there are none, deadline is committed.
+func (p *changeProof) pendingHolders(rev uint64, holders []Holder, committed time.Time) (pending []Holder, deadline time.Time) {
+	released := p.owner.view.releasedHolders()
 	p.owner.mu.Lock()
 	defer p.owner.mu.Unlock()
+
 	deadline = committed
 	for _, h := range holders {
-		if p.acks[h.Boot].revision >= rev || slices.ContainsFunc(gone, func(other Holder) bool { return other.Boot == h.Boot }) {
+		if p.acks[h.Boot].revision >= rev || slices.ContainsFunc(released, func(other Holder) bool { return other.Boot == h.Boot }) {
 			continue
 		}
-		out = append(out, h)
-		if d := h.leaseExpiry.Add(ProofMargin); d.After(deadline) {
-			deadline = d
+		pending = append(pending, h)
+		if expiry := h.leaseExpiry.Add(ProofMargin); expiry.After(deadline) {
+			deadline = expiry
 		}
 	}
-	return out, deadline
+	return pending, deadline
 }
 
-// countClosed fills in proven.Closed, proven.Failed and proven.Released from the acknowledgements of the change at revision rev.
-func (p *proof) countClosed(rev uint64, proven *Proven) {
+// summarizeAcks fills in result.Closed, result.Failed and result.Released from the acknowledgements of the change at
+// revision rev.
+func (p *changeProof) summarizeAcks(rev uint64, result *Proven) {
 	p.owner.mu.Lock()
 	defer p.owner.mu.Unlock()
-	closed := map[string]int{}
-	for _, h := range proven.Acked {
-		a := p.acks[h.Boot]
-		if a.revision < rev {
-			proven.Released = append(proven.Released, h)
+
+	closedByNode := map[string]int{}
+	for _, h := range result.Acked {
+		ack := p.acks[h.Boot]
+		if ack.revision < rev { // the holder released its lease instead of acknowledging
+			result.Released = append(result.Released, h)
 			continue
 		}
-		if a.Unproven {
-			proven.Failed = append(proven.Failed, h)
+		if ack.Unproven {
+			result.Failed = append(result.Failed, h)
 		}
-		for node, n := range a.Closed {
-			closed[node] = max(closed[node], n)
+
+		// All services try to close the same connections, so take the largest count for each node.
+		for node, n := range ack.Closed {
+			closedByNode[node] = max(closedByNode[node], n)
 		}
 	}
-	for _, n := range closed {
-		proven.Closed += n
+
+	for _, n := range closedByNode {
+		result.Closed += n
 	}
 }

@@ -18,8 +18,8 @@ import (
 // This file writes barriers, and handles JetStream's responses and the renewal requests of other services.
 
 const (
-	// Requests have the subject unibus.ask.<instance>.<boot>: the service that is asked,
-	// or allInstances, and the boot that asks.
+	// A renewal request has the subject unibus.ask.<instance>.<boot>, where <instance> is the recipient or
+	// allInstances, and <boot> is the sender's boot ID.
 	requestPrefix = "unibus.ask."
 	allInstances  = "all"
 	// sharedPrefix is the key prefix of barrier records that renew the leases of several services at once. A record that a
@@ -32,26 +32,27 @@ const (
 // barrierRecord is the record that a View writes and reads back to confirm that it is current. A process writes its own under
 // the key _barrier.<instance>.<boot>, and those for several services under _barrier.shared.<boot>-<n>.
 type barrierRecord struct {
-	V        stream.Level `json:"v"`                  // storage level of the writer
+	V        stream.Level `json:"v"`                  // the writer's storage format level
 	Released bool         `json:"released,omitempty"` // only in a boot's own record: nobody needs to wait for this boot
 	Claims   []leaseClaim `json:"claims"`
 
 	Created  time.Time `json:"created,omitzero"`   // creation time of the stream
-	Sum      uint64    `json:"sum,omitempty"`      // access.Table.RevisionSum of the writer, or a larger one that it has proof of
+	Sum      uint64    `json:"sum,omitempty"`      // the writer's access.Table.RevisionSum, or a larger sum that it has evidence of
 	Accepted uint64    `json:"accepted,omitempty"` // from level 8 on: see Checkpoint.Accepted
 }
 
 // ownKey returns the key of the barrier records that the claim's process writes only for itself.
 func (c leaseClaim) ownKey() string { return stream.BarrierPrefix + c.Instance + "." + c.Boot }
 
-// newBarrierRecord returns a barrier record with the given lease claims and the View's revision sum. The caller holds mu.
+// newBarrierRecord returns a barrier record with the given lease claims. It includes the View's revision sum, with
+// which other Views detect lost records, unless a loss has already been reported. The caller holds mu.
 func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
-	d := &v.data
-	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: d.created}
-	if d.isComparable() {
-		b.Sum = max(d.RevisionSum(), d.barrierSum) // the proof of a loss must outlast the barrier that brought it
+	data := &v.data
+	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: data.created}
+	if data.isComparable() {
+		b.Sum = max(data.RevisionSum(), data.barrierSum) // evidence of a loss must outlast the barrier that revealed it
 		if b.V >= stream.Level8 {
-			b.Accepted = d.rollback.revision
+			b.Accepted = data.rollback.revision
 		}
 	}
 	return b
@@ -60,16 +61,19 @@ func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 // Barrier blocks until the View has applied all records that were committed before the call. It does so by writing a record
 // and waiting to read it back; concurrent callers share these writes. Without a quorum it returns a bus.Unavailable error.
 func (v *View) Barrier(ctx context.Context) error {
-	asked := v.cfg.Now()
+	calledAt := v.cfg.Now()
 	for {
+		// Ask the renewal loop to write a barrier.
 		v.mu.Lock()
 		if !v.barriers.demandPending {
 			v.barriers.demandPending = true
 			v.barriers.wakeLoop()
 		}
 		v.mu.Unlock()
-		try, cancel := context.WithTimeout(ctx, barrierTimeout) // the barrier that we wait for may be lost
-		err := v.waitUntil(try, func() bool { return !v.barriers.confirmedAt.Before(asked) })
+
+		// Wait for a barrier that started after this call. It may get lost, so ask again after a timeout.
+		attemptCtx, cancel := context.WithTimeout(ctx, barrierTimeout)
+		err := v.waitUntil(attemptCtx, func() bool { return !v.barriers.confirmedAt.Before(calledAt) })
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -89,20 +93,22 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	if !v.cfg.Keep.Raw {
 		return Snapshot{}, bus.E(bus.Internal, "a snapshot needs a View with Keep.Raw")
 	}
-	asked := v.cfg.Now()
+
+	calledAt := v.cfg.Now()
 	if err := v.Barrier(ctx); err != nil {
 		return Snapshot{}, err
 	}
+
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if v.barriers.confirmedAt.Before(asked) {
+	if v.barriers.confirmedAt.Before(calledAt) {
 		return Snapshot{}, bus.E(bus.Unavailable, "the records were loaded again meanwhile").WithHint("repeat the command")
 	}
 	return Snapshot{v.data.At(v.cfg.Now(), v.levels.confirmedLevel), v.data.created, v.data.lastSeq}, nil
 }
 
-// keepLease runs the lease renewal loop, and calls Config.OnLease when the lease is gained or lost. When ctx is done, it
-// releases the lease, so that writers do not wait for this process.
+// keepLease runs the lease renewal loop, and calls Config.OnLease when the lease is gained or lost. When ctx is
+// canceled, it releases the lease, so that writers don't wait for this process.
 func (v *View) keepLease(ctx context.Context) {
 	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
 	if v.cfg.Lease != 0 {
@@ -118,9 +124,10 @@ func (v *View) keepLease(ctx context.Context) {
 		}
 		defer func() { _ = sub.Unsubscribe() }()
 	}
+
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	held := false
+	hadLease := false
 	var lastPublished time.Time // time of the last publishPosition
 	for {
 		select {
@@ -131,82 +138,91 @@ func (v *View) keepLease(ctx context.Context) {
 		case <-v.barriers.wakeCh:
 		case <-timer.C:
 		}
+
+		// Decide on the next step, and how long to sleep.
 		server := v.cfg.Conn.ConnectedServerName() // called without mu, because it waits for a running dial
 		v.mu.Lock()
 		now := v.cfg.Now()
 		v.watchFeed(now, server)
-		next := renewStep{wait: renewInterval} // installData wakes us
+		step := renewStep{wait: renewInterval} // nothing to do until the data are loaded; installData then wakes this loop
 		if v.live {
-			next = v.barriers.nextStep(now)
+			step = v.barriers.nextStep(now)
 		}
-		if len(v.barriers.storedBarriers) > 0 && v.feed.isRemoteIdle(now) {
-			next.wait = min(next.wait, remoteFeedStallTimeout/4)
+		if len(v.barriers.storedBarriers) > 0 && v.feed.isRemoteIdle(now) { // check more often whether the remote consumer has stalled
+			step.wait = min(step.wait, remoteFeedStallTimeout/4)
 		}
-		unreported := v.unreportedRollback()
-		until, holds := v.leaseLocked()
-		if holds {
-			next.wait = min(next.wait, until.Sub(now)+time.Millisecond)
-		} else if held {
+		unreportedLoss := v.unreportedRollback()
+		leaseExpiry, hasLease := v.leaseLocked()
+		if hasLease {
+			step.wait = min(step.wait, leaseExpiry.Sub(now)+time.Millisecond) // wake up when the lease expires
+		} else if hadLease {
 			v.wake()
 		}
 		v.mu.Unlock()
-		if holds != held {
-			held = holds
-			v.log.Info("lease", "held", held, "why", v.Fault())
+
+		if hasLease != hadLease {
+			hadLease = hasLease
+			v.log.Info("lease", "held", hadLease, "why", v.Fault())
 			if v.cfg.OnLease != nil {
-				v.cfg.OnLease(held)
+				v.cfg.OnLease(hadLease)
 			}
 		}
-		if !holds && now.Sub(lastPublished) >= renewRetryInterval {
+
+		// Without a lease, announce the newest known stream position, so that other services can detect a rollback.
+		if !hasLease && now.Sub(lastPublished) >= renewRetryInterval {
 			lastPublished = now
 			publishPosition(v)
 		}
-		err := v.runStep(next)
-		if unreported != nil {
-			err = errors.Join(err, writeRollbackRecord(v.cfg.Conn, *unreported))
+
+		err := v.runStep(step)
+		if unreportedLoss != nil {
+			err = errors.Join(err, writeRollbackRecord(v.cfg.Conn, *unreportedLoss))
 		}
 		if err != nil {
 			v.setFault(bus.E(bus.Unavailable, "not connected to NATS: %w", err).Msg)
-			next.wait = max(next.wait, minBarrierInterval)
+			step.wait = max(step.wait, minBarrierInterval)
 		}
-		timer.Reset(next.wait) // zero after a step: continue at once
+		timer.Reset(step.wait) // zero after an action, so the loop continues immediately
 	}
 }
 
-// runStep performs one step of the renewal loop. The caller must not hold mu.
-func (v *View) runStep(s renewStep) error {
-	if s.wait > 0 {
+// runStep performs one step of the lease renewal loop: it writes an on-demand barrier, requests a renewal, or writes
+// the shared record that renews all requested leases. The caller must not hold mu.
+func (v *View) runStep(step renewStep) error {
+	if step.wait > 0 {
 		return nil
 	}
+
 	token := randomHex(8)
 	v.mu.Lock()
-	b := &v.barriers
+	tracker := &v.barriers
 	now := v.cfg.Now()
-	b.minSeq = v.lossDetector.minBarrierSeq(v.data.created)
+	tracker.minSeq = v.lossDetector.minBarrierSeq(v.data.created)
+
 	switch {
-	case s.startOnDemand:
-		c := b.startOnDemand(token, now)
-		b.unansweredSince = now
-		r := v.newBarrierRecord(c)
+	case step.startOnDemand:
+		claim := tracker.startOnDemand(token, now)
+		tracker.unansweredSince = now
+		record := v.newBarrierRecord(claim)
 		v.mu.Unlock()
-		return writeBarrier(v.cfg.Conn, c.ownKey(), v.barriers.inbox+"."+token, r)
-	case s.requestRenewal:
-		c, to := b.startRenewal(token, now)
+		return writeBarrier(v.cfg.Conn, claim.ownKey(), v.barriers.inbox+"."+token, record)
+	case step.requestRenewal:
+		claim, recipient := tracker.startRenewal(token, now)
 		v.mu.Unlock()
-		if to == v.Instance() {
-			return nil
+		if recipient == v.Instance() {
+			return nil // this service writes the shared record itself
 		}
-		return publishClaim(v.cfg.Conn, c, to)
-	default:
-		r := v.newBarrierRecord(b.sharedClaims(now)...)
-		own := b.renewToken
-		boot := b.self.Boot
-		b.unansweredSince = now
+		return publishClaim(v.cfg.Conn, claim, recipient)
+	default: // step.writeShared
+		record := v.newBarrierRecord(tracker.sharedClaims(now)...)
+		renewToken := tracker.renewToken
+		boot := tracker.self.Boot
+		tracker.unansweredSince = now
 		v.mu.Unlock()
 		// Each connection uses its own key. A late record of the previous connection
 		// would otherwise replace a newer one.
 		key := fmt.Sprintf("%s%s-%d", sharedPrefix, boot, v.cfg.Conn.Stats().Reconnects)
-		return writeBarrier(v.cfg.Conn, key, v.barriers.inbox+"."+own, r)
+		return writeBarrier(v.cfg.Conn, key, v.barriers.inbox+"."+renewToken, record)
 	}
 }
 
@@ -219,11 +235,14 @@ func publishClaim(nc *nats.Conn, c leaseClaim, to string) error {
 	return nc.Publish(requestPrefix+to+"."+c.Boot, value)
 }
 
+// writeBarrier publishes r under key in the users stream, to expire after barrierTTL. It doesn't wait for JetStream's
+// acknowledgement, which arrives on the subject reply.
 func writeBarrier(nc *nats.Conn, key, reply string, r barrierRecord) error {
 	value, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
+
 	m := nats.NewMsg(stream.Subject(stream.Users, key))
 	m.Data = value
 	m.Reply = reply
@@ -238,11 +257,12 @@ func (v *View) handleRenewRequest(m *nats.Msg) {
 	if json.Unmarshal(m.Data, &c) != nil || !strings.HasSuffix(m.Subject, "."+c.Boot) {
 		return
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	switch {
-	case c.Boot == v.barriers.self.Boot:
-	case c.Lease == 0:
+	case c.Boot == v.barriers.self.Boot: // our own request
+	case c.Lease == 0: // the sender has released its lease
 		v.barriers.removeBoot(c)
 		if h := v.holders[c.Boot]; h != nil && h.releasedAt.IsZero() {
 			h.releasedAt = v.cfg.Now()
@@ -261,70 +281,80 @@ func (v *View) handleBarrierAck(m *nats.Msg) {
 			Description string `json:"description"`
 		} `json:"error"`
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.barriers.unansweredSince = time.Time{}
+	v.barriers.unansweredSince = time.Time{} // the stream has answered, so stop backing off
 	v.barriers.wakeLoop()
+
 	switch {
 	case m.Header.Get("Status") == "503":
 		v.fault = "no answer from the stream: no leader"
-	case json.Unmarshal(m.Data, &ack) != nil:
+	case json.Unmarshal(m.Data, &ack) != nil: // ignore a malformed acknowledgement
 	case ack.Error != nil:
 		v.fault = "barrier refused: " + ack.Error.Description
 	case v.live:
+		// The last token of the reply subject is the barrier's token.
 		v.barriers.markStored(m.Subject[strings.LastIndex(m.Subject, ".")+1:], v.cfg.Now())
 	}
 }
 
-// handleBarrier processes a barrier record that the View's consumer has delivered. If the record has this process's token, the
-// View has applied all records from before the token was created, provided that the stream's clock and the local clock agree.
-// moved reports whether that is the case; barriers of other processes wake no waiters. The caller holds mu.
-func (v *View) handleBarrier(r stream.Record) (moved bool, err error) {
-	b, err := v.recordHolders(r, false)
+// handleBarrier processes a barrier record that the View's consumer has delivered. If the record has this process's
+// token, the View has applied all records from before the token was created, provided that the stream's clock and the
+// local clock agree. isConfirmed reports whether that is the case, so that the caller wakes waiters only then. The
+// caller holds mu.
+func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
+	barrier, err := v.recordHolders(r, false /* loading */)
 	if err != nil {
 		return false, err
 	}
-	v.data.applyBarrierSum(b)
+
+	// Check that this View has every record that the barrier's writer had.
+	v.data.applyBarrierSum(barrier)
 	v.data.applyCheckpoint(v.lossDetector.Checkpoint)
 	switch {
-	case !v.data.isOutdated():
-	case v.feed.incompleteReplicas < stream.Replicas || v.feed.onlySuspected:
+	case !v.data.isOutdated(): // nothing is missing
+	case v.feed.incompleteReplicas < stream.Replicas || v.feed.onlySuspected: // another replica may be complete, so reload
 		v.dropLease(errRecordsLost.Error())
 		return false, errReplicaOutdated
 	default: // no replica is complete
 		v.stopForLostRecords(&v.data)
 	}
+
 	now := v.cfg.Now()
-	for _, c := range b.Claims {
-		if c.Token == "" {
+	for _, claim := range barrier.Claims {
+		if claim.Token == "" {
+			continue // repeated from an earlier record
+		}
+		v.barriers.markPeerContact(claim, now)
+		if v.barriers.requests[claim.Boot].Token == claim.Token {
+			delete(v.barriers.requests, claim.Boot)
+		}
+		if claim.Boot != v.barriers.self.Boot {
 			continue
 		}
-		v.barriers.markPeerContact(c, now)
-		if v.barriers.requests[c.Boot].Token == c.Token {
-			delete(v.barriers.requests, c.Boot)
-		}
-		if c.Boot != v.barriers.self.Boot {
-			continue
-		}
+
+		// This is our own barrier. Before it renews the lease, check that the stream hasn't been rolled back.
 		if v.cfg.Lease != 0 && v.levels.confirmedLevel >= rollbackMinLevel {
 			switch {
-			case v.barriers.isSeqReused(c.Token, r.Revision):
+			case v.barriers.isSeqReused(claim.Token, r.Revision):
 				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest})
 			case v.lossDetector.recordMissing:
 				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Record})
 			}
 		}
-		proves, err := v.barriers.markDelivered(c.Token, r.At, now)
+
+		wasInFlight, err := v.barriers.markDelivered(claim.Token, r.At, now)
 		if err != nil {
 			v.dater.isSkewed = true
 			return false, err
 		}
-		if proves {
+		if wasInFlight {
 			v.dater = barrierDater{confirmedSeq: r.Revision, confirmedAt: v.barriers.confirmedAt}
 			v.feed.deliveredBarrier = true
-			moved = true
-			v.fault = "no barrier within the lease"
+			isConfirmed = true
+			v.fault = "no barrier within the lease" // the reason to report if this lease runs out
 		}
 	}
-	return moved, nil
+	return isConfirmed, nil
 }

@@ -360,12 +360,12 @@ func TestAnAcknowledgementWaitsForTheEnforcement(t *testing.T) {
 func TestClosedConnectionsAreCountedOnce(t *testing.T) {
 	v, _ := newTestView(t)
 	r := Proven{}
-	w := &proof{owner: &Proofs{view: v}, acks: map[string]holderAck{}}
+	w := &changeProof{owner: &Proofs{view: v}, acks: map[string]holderAck{}}
 	for boot, closed := range map[string]map[string]int{"a": {"n1": 2, "n2": 1}, "b": {"n1": 1, "n3": 4}, "c": nil} {
 		r.Acked = append(r.Acked, Holder{Boot: boot, Service: "authcallout"})
 		w.acks[boot] = holderAck{7, EnforcementResult{Closed: closed}}
 	}
-	if w.countClosed(7, &r); r.Closed != 7 {
+	if w.summarizeAcks(7, &r); r.Closed != 7 {
 		t.Errorf("%d closed, want 7", r.Closed)
 	}
 }
