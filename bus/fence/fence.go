@@ -46,23 +46,29 @@ func Request(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) e
 	return nil
 }
 
+// send publishes a fence request for room to node's gateway, and waits for the response until ctx is canceled. It
+// returns the gateway's error, if any.
 func send(ctx context.Context, nc *nats.Conn, node string, room bus.RoomID) error {
+	// The response subject is derived from an ID at the end of the request's subject.
 	id := nuid.Next()
 	sub, err := nc.SubscribeSync(responsePrefix + id)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
+
 	body, _ := json.Marshal(request{room}) // a string always encodes
 	if err := nc.Publish(requestPrefix+node+"."+id, body); err != nil {
 		return err
 	}
+
 	m, err := sub.NextMsgWithContext(ctx)
 	if err != nil {
 		return errors.New("no response")
 	}
+
 	var result response
-	if err := json.Unmarshal(m.Data, &result); err != nil || result.OK {
+	if err := json.Unmarshal(m.Data, &result); err != nil || result.OK { // err is nil here if the request succeeded
 		return err
 	}
 	return errors.New(result.Error)
@@ -76,13 +82,17 @@ func Serve(nc *nats.Conn, node string, handle func(room bus.RoomID) error) (*nat
 		if json.Unmarshal(m.Data, &r) != nil {
 			return
 		}
+
 		go func() {
 			result := response{OK: true}
 			if err := handle(r.Room); err != nil {
 				result = response{Error: err.Error()}
 			}
 			body, _ := json.Marshal(result)
-			_ = nc.Publish(responsePrefix+m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], body) // the requester times out
+
+			// The last token of the request's subject identifies the response. If publishing fails, the requester times
+			// out.
+			_ = nc.Publish(responsePrefix+m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], body)
 		}()
 	})
 }

@@ -13,9 +13,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file detects a rollback: two servers have restarted with old data, as from machine snapshots, and continue from
-// there as a majority. No record shows that. But a View that has seen a newer record finds that its next barrier gets a
-// sequence number that was already used. docs/design/leases.md explains why that never happens otherwise.
+// This file detects a rollback: two servers have restarted with old data, for example from VM snapshots, and continue
+// from there as a majority. No record shows that. But a View that has seen a newer record finds that its next barrier
+// gets a sequence number that was already used. docs/design/leases.md explains why that never happens otherwise.
 
 const (
 	// rollbackKey is the key of the newest rollback record. The record does not expire, because a node may return after
@@ -54,7 +54,7 @@ type PersistedState struct {
 type rollbackRecord struct {
 	Seen     StreamPosition `json:"seen"`
 	Accepted bool           `json:"accepted,omitempty"`
-	Damage   bool           `json:"damage,omitempty"` // stored from level 8 on: the stream goes on, but lacks records before Seen
+	Damage   bool           `json:"damage,omitempty"` // from level 8 on: the stream reaches Seen, but lacks earlier records
 
 	revision uint64
 }
@@ -111,31 +111,34 @@ func (l *lossDetector) minBarrierSeq(created time.Time) uint64 {
 	return l.Newest.Seq
 }
 
-// acceptRollback records that an operator has accepted a rollback. It reports whether this lets a stopped service decide again.
-func (l *lossDetector) acceptRollback(record rollbackRecord, r stream.Record) (again bool) {
-	l.acceptedAt = r.At
-	if !l.Newest.At.After(r.At) {
-		l.Newest = StreamPosition{record.Seen.Created, r.Revision, r.At, l.node, ""}
+// acceptRollback records that an operator has accepted a data loss, and forgets the stream positions that were seen
+// before then. acceptance was decoded from stored. It reports whether this lets a stopped service make decisions again.
+func (l *lossDetector) acceptRollback(acceptance rollbackRecord, stored stream.Record) (canResume bool) {
+	l.acceptedAt = stored.At
+	if !l.Newest.At.After(stored.At) {
+		l.Newest = StreamPosition{acceptance.Seen.Created, stored.Revision, stored.At, l.node, ""}
 	}
-	if !l.Record.At.After(r.At) {
+	if !l.Record.At.After(stored.At) {
 		l.Record = StreamPosition{}
 		l.recordMissing = false
 	}
-	again = l.rollback != nil && !l.rollback.Seen.At.After(r.At)
-	if again {
+
+	// The acceptance doesn't cover a position that was seen after it.
+	canResume = l.rollback != nil && !l.rollback.Seen.At.After(stored.At)
+	if canResume {
 		l.rollback = nil
 	}
-	return again
+	return canResume
 }
 
-// unreportedRollback returns a detected rollback that is not yet recorded in the stream, or nil. known is the stream's current
-// rollback record.
-func (l *lossDetector) unreportedRollback(known rollbackRecord) *rollbackRecord {
-	if l.rollback == nil || (known.revision != 0 && !known.Accepted) {
+// unreportedRollback returns a detected rollback that isn't yet recorded in the stream, or nil. inStream is the
+// stream's current rollback record, whose revision the result carries for a compare-and-set.
+func (l *lossDetector) unreportedRollback(inStream rollbackRecord) *rollbackRecord {
+	if l.rollback == nil || (inStream.revision != 0 && !inStream.Accepted) {
 		return nil
 	}
 	record := *l.rollback
-	record.revision = known.revision
+	record.revision = inStream.revision
 	return &record
 }
 
@@ -145,13 +148,14 @@ func (v *View) unreportedRollback() *rollbackRecord {
 	if !v.live || v.levels.confirmedLevel < rollbackMinLevel {
 		return nil
 	}
+
 	record := v.lossDetector.unreportedRollback(v.data.rollback)
 	switch {
-	case record == nil:
+	case record == nil: // nothing to report
 	case v.cfg.Lease == 0 && !record.Damage: // a rollback record names the node that saw more, and a CLI command is not a node
 		return nil
 	case v.levels.confirmedLevel < stream.Level8:
-		record.Damage = false
+		record.Damage = false // older storage formats don't have this field
 	}
 	return record
 }
@@ -174,9 +178,9 @@ type positionMessage struct {
 	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
 }
 
-// publishPosition sends the newest stream position that v knows to all services, so that they can detect a rollback before
-// their first lease. A service without a lease calls it repeatedly, because it may be the only one that remembers the
-// position. Errors are therefore ignored.
+// publishPosition sends the newest stream position that v knows to all services, so that they can detect a rollback
+// before their first lease. A service without a lease calls it repeatedly, because it may be the only one that
+// remembers the position. A failed attempt is therefore ignored.
 func publishPosition(v *View) {
 	v.mu.RLock()
 	m := positionMessage{v.lossDetector.Newest, v.lossDetector.Checkpoint}
@@ -187,26 +191,29 @@ func publishPosition(v *View) {
 	}
 }
 
-// handlePosition records the stream position that another View has published.
+// handlePosition records the stream position and checkpoint that another View has published, so that this View can
+// detect a rollback. It ignores a position in a different incarnation of the stream.
 func handlePosition(v *View, m *nats.Msg) {
-	var p positionMessage
-	if json.Unmarshal(m.Data, &p) != nil {
+	var position positionMessage
+	if json.Unmarshal(m.Data, &position) != nil {
 		return
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.lossDetector.Newest.Created.IsZero() || v.lossDetector.Newest.Created.Equal(p.Created) {
-		v.lossDetector.observePosition(p.StreamPosition)
+	if v.lossDetector.Newest.Created.IsZero() || v.lossDetector.Newest.Created.Equal(position.Created) {
+		v.lossDetector.observePosition(position.StreamPosition)
 	}
-	v.lossDetector.mergeCheckpoint(p.Checkpoint)
+	v.lossDetector.mergeCheckpoint(position.Checkpoint)
 }
 
-// stopForRollback records a data loss and ends the lease until an operator accepts the loss. A CLI command has no lease
-// and keeps working, because it must be able to repair the state. The caller holds mu.
+// stopForRollback records a data loss and drops the lease until an operator accepts the loss. A CLI command has no
+// lease and keeps working, because it must be able to repair the state. The caller holds mu.
 func (v *View) stopForRollback(record rollbackRecord) {
 	if v.lossDetector.rollback != nil {
 		return
 	}
+
 	v.lossDetector.rollback = &record
 	if v.cfg.Lease != 0 {
 		v.dropLease(record.String())
@@ -214,18 +221,20 @@ func (v *View) stopForRollback(record rollbackRecord) {
 	}
 }
 
-// applyRollbackRecord applies r, a record that reports a data loss or an operator's acceptance of one. A report ends the
-// lease; an acceptance lets the View get a new one. The caller holds mu.
+// applyRollbackRecord applies r, a record that reports a data loss or an operator's acceptance of one. A report drops
+// the lease, and an acceptance lets the View get a new one. The caller holds mu.
 func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	record := rollbackRecord{revision: r.Revision}
 	if err := json.Unmarshal(r.Value, &record); err != nil {
 		v.log.Error("record cannot be decoded", "bucket", stream.Users, "key", r.Key, "revision", r.Revision, "err", err)
 		return
 	}
+
 	d.rollback = record
 	// Forget the barriers from before this record: they may come from services that still remembered the lost records.
 	d.barrierSum = 0
 	d.regressedKeys = nil
+
 	switch {
 	case !record.Accepted:
 		v.stopForRollback(record)
@@ -245,6 +254,7 @@ func writeRollbackRecord(nc *nats.Conn, record rollbackRecord) error {
 	if err != nil {
 		return err
 	}
+
 	m := nats.NewMsg(stream.Subject(stream.Users, rollbackKey))
 	m.Data = value
 	m.Header.Set("Nats-Expected-Last-Subject-Sequence", strconv.FormatUint(record.revision, 10))
@@ -262,14 +272,15 @@ func (v *View) DetectedRollback() (what, node string) {
 	return v.lossDetector.rollback.String(), v.lossDetector.rollback.Seen.By
 }
 
-// AcceptRollback accepts the servers' current data after a rollback, so that the services decide again. It needs the ops
-// credentials.
+// AcceptRollback accepts the servers' current data after a rollback, so that the services make decisions again. It
+// needs the operator (ops) credentials.
 func (v *View) AcceptRollback(ctx context.Context) error {
 	// If this View detected the loss itself, wait for its rollback record, which would otherwise override the
 	// acceptance.
 	if err := v.waitUntil(ctx, func() bool { return v.unreportedRollback() == nil }); err != nil {
 		return err
 	}
+
 	v.mu.RLock()
 	lost := v.lossDetector.rollback
 	revision := v.data.rollback.revision
@@ -278,6 +289,7 @@ func (v *View) AcceptRollback(ctx context.Context) error {
 		return bus.E(bus.Conflict,
 			"there is no loss to accept: no service has seen newer records than those the servers store").WithHint("unibusctl cluster status")
 	}
+
 	if err := writeRollbackRecord(v.cfg.Conn, rollbackRecord{Seen: lost.Seen, Accepted: true, revision: revision}); err != nil {
 		return bus.E(bus.Unavailable, "cannot write: %w", err)
 	}

@@ -37,12 +37,12 @@ type Config struct {
 	Log     *slog.Logger  // nil: discard
 	Now     func() time.Time
 	OnLease func(bool) // called when the lease is gained or lost; may be nil
-	// OnChange, if not nil, is called for each change after the View has applied it
-	// and before the View acknowledges it. The acknowledgement waits until done is
-	// called, from any goroutine, and carries its argument to the writer. Changes come
-	// in order.
-	// After a reload OnChange is called for every key that differs, but not for the
-	// first load. It must not block, because the feed waits for it.
+	// OnChange, if not nil, is called for each change after the View has applied it and before the View acknowledges
+	// it. The acknowledgement waits until done is called, from any goroutine, and carries its argument to the writer.
+	// Changes come in order.
+	//
+	// After a reload, OnChange is called for every key that differs. It isn't called for the first load. It must not
+	// block, because the feed waits for it.
 	OnChange func(c access.Change, done func(EnforcementResult))
 
 	Keep access.Keep
@@ -64,7 +64,7 @@ type View struct {
 	mu            sync.RWMutex
 	levels        levelState
 	outOfService  string    // see SetOutOfService
-	releasedUntil time.Time // leases that end at this time or earlier have been given up
+	releasedUntil time.Time // leases that expire at this time or earlier have been given up
 	data          viewData
 	accessCache   map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
 	cachedAt      time.Time                      // the latest wall-clock time at which an entry was computed
@@ -94,7 +94,7 @@ type viewData struct {
 	lastTime               time.Time
 	barrierSum             uint64         // largest sum in a barrier or Checkpoint of this stream: see isOutdated
 	regressedKeys          []string       // keys of which the previous table had a newer record
-	staleAfterAcceptedLoss bool           // an operator has accepted a loss since the load, so they may hold more than the servers
+	staleAfterAcceptedLoss bool           // an operator has accepted a loss since the load, so the table may hold more than the servers
 	rollback               rollbackRecord // the newest record under rollbackKey
 }
 
@@ -103,7 +103,7 @@ const (
 	faultAbsent  = "the stream of the users does not exist: unibusctl --direct cluster repair users --dry-run"
 )
 
-// New prepares a View, which stays empty until Run.
+// New validates cfg and returns a View, which stays empty until Run is called.
 func New(cfg Config) (*View, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -111,6 +111,7 @@ func New(cfg Config) (*View, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
+
 	if cfg.Lease != 0 && (cfg.Lease < MinLease || cfg.Lease > MaxLease) {
 		return nil, bus.E(bus.Invalid, "the lease must be 1s to 10s, not %s", cfg.Lease)
 	}
@@ -119,6 +120,7 @@ func New(cfg Config) (*View, error) {
 			return nil, bus.E(bus.Invalid, "invalid instance name %q: use a-z A-Z 0-9 _ -", token)
 		}
 	}
+
 	js := stream.JetStream(cfg.Conn)
 	v := newView(cfg)
 	v.js = js
@@ -160,30 +162,34 @@ func (v *View) State() access.State {
 	return v.data.At(v.cfg.Now(), v.levels.confirmedLevel)
 }
 
-// Access is a cached State().Access. Two calls return the same pointer as long as the records have not changed and no
-// temporary membership has expired.
+// Access is a cached version of State().Access. Two calls return the same pointer as long as the records haven't
+// changed and no temporary membership has expired.
 func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 	now := v.cfg.Now()
 	v.mu.RLock()
-	a := v.accessCache[k]
-	isSetBack := v.cachedAt.Sub(now) > stream.ClockTolerance // entries may then lack roles that only seemed to have expired
+	cached := v.accessCache[k]
+
+	// If the clock has been set back, cached entries may lack roles that only seemed to have expired.
+	clockWentBack := v.cachedAt.Sub(now) > stream.ClockTolerance
 	v.mu.RUnlock()
-	if a != nil && a.IsCurrent(now) && !isSetBack {
-		return a, nil
+	if cached != nil && cached.IsCurrent(now) && !clockWentBack {
+		return cached, nil
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if isSetBack {
+	if clockWentBack {
 		clear(v.accessCache)
 	}
-	if isSetBack || now.After(v.cachedAt) {
+	if clockWentBack || now.After(v.cachedAt) {
 		v.cachedAt = now.Round(0)
 	}
-	a, err := v.data.At(now, v.levels.confirmedLevel).Access(k)
-	if a != nil {
-		v.accessCache[k] = a
+
+	cached, err := v.data.At(now, v.levels.confirmedLevel).Access(k)
+	if cached != nil {
+		v.accessCache[k] = cached
 	}
-	return a, err
+	return cached, err
 }
 
 // IsLoaded reports whether the View has loaded all records and its consumer is working. The records then show a state that
@@ -194,7 +200,7 @@ func (v *View) IsLoaded() bool {
 	return v.live
 }
 
-// WaitLease blocks until the View holds a lease or ctx ends.
+// WaitLease blocks until the View holds a lease or ctx is canceled.
 func (v *View) WaitLease(ctx context.Context) error {
 	return v.waitUntil(ctx, func() bool { _, ok := v.leaseLocked(); return ok })
 }
@@ -204,29 +210,34 @@ func (v *View) WaitSeen(ctx context.Context, seq uint64) error {
 	return v.waitUntil(ctx, func() bool { return v.data.lastSeq >= seq })
 }
 
-// waitUntil blocks until cond returns true. It calls cond with mu held.
+// waitUntil blocks until cond returns true. It calls cond with mu held, and again whenever the View changes. If ctx is
+// canceled first, it returns a bus.Unavailable error that explains what the View is waiting for.
 func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		v.mu.Lock()
 		ok := cond()
-		woken := v.changedCh
+		changed := v.changedCh
 		v.mu.Unlock()
 		if ok {
 			return nil
 		}
+
 		select {
-		case <-woken:
+		case <-changed:
 		case <-ctx.Done():
 			v.mu.RLock()
 			fault := cmp.Or(v.fault, "no answer in time")
 			load := v.progress
 			v.mu.RUnlock()
-			if load.loaded < load.total { // only a quorum creates a consumer
+
+			if load.loaded < load.total { // not a lack of quorum, because only a quorum can create the consumer
 				return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).
 					WithHint("repeat the command, with a longer --timeout or none")
 			}
-			if what, next, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent { // no lack of a quorum, and waiting does not help
-				return bus.E(bus.Unavailable, "%s", what).WithHint("%s", bus.ShellLiteral(next))
+
+			// A missing stream isn't a lack of quorum either, and waiting doesn't help.
+			if problem, fixCommand, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent {
+				return bus.E(bus.Unavailable, "%s", problem).WithHint("%s", bus.ShellLiteral(fixCommand))
 			}
 			return bus.E(bus.Unavailable, "%s: %s", quorum.TimedOut, fault).
 				WithHint("unibusctl cluster status")

@@ -13,8 +13,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// AppAccountsKey is the key of a server's metadata that lists its application accounts. A server tells an account's limits only
-// to the clients of that account, so its configuration repeats them here. A configuration from before level 9 lacks the key.
+// AppAccountsKey is the key of a server's metadata that lists its application accounts. A server reports an account's
+// limits only to the clients of that account, so its configuration repeats them here. A configuration from before
+// storage format level 9 lacks the key.
 const AppAccountsKey = "unibus_accounts"
 
 // AppAccounts are the application accounts of one server's configuration.
@@ -29,6 +30,7 @@ func listedLimits(l *bus.AppAccountLimits) []any {
 // minListedLimits is how many limits each entry of the metadata has. Later ones are left out while they are not set.
 const minListedLimits = 5
 
+// formatLimits encodes an account's limits for the server's metadata, as colon-separated numbers with sizes in MiB.
 func formatLimits(l bus.AppAccountLimits) string {
 	var numbers []string
 	for _, field := range listedLimits(&l) {
@@ -39,12 +41,16 @@ func formatLimits(l bus.AppAccountLimits) string {
 			numbers = append(numbers, strconv.Itoa(*field))
 		}
 	}
+
+	// Leave out optional limits at the end that aren't set.
 	for len(numbers) > minListedLimits && numbers[len(numbers)-1] == "0" {
 		numbers = numbers[:len(numbers)-1]
 	}
 	return strings.Join(numbers, ":")
 }
 
+// parseLimits decodes the output of formatLimits. It ignores extra numbers from later releases. ok is false if a number
+// is malformed or there are too few.
 func parseLimits(text string) (l bus.AppAccountLimits, ok bool) {
 	numbers := strings.Split(text, ":")
 	fields := listedLimits(&l)
@@ -53,7 +59,7 @@ func parseLimits(text string) (l bus.AppAccountLimits, ok bool) {
 			return l, false
 		}
 		if size, isSize := fields[i].(*int64); isSize {
-			*size <<= 20
+			*size <<= 20 // MiB to bytes
 		}
 	}
 	return l, len(numbers) >= minListedLimits
@@ -69,29 +75,31 @@ func (all AppAccounts) String() string {
 	return strings.Join(words, " ")
 }
 
-// AppAccountsIn returns the accounts that a server's metadata lists, and skips unreadable entries. It returns nil only if the
-// configuration is from before level 9.
+// AppAccountsIn returns the accounts that a server's metadata lists, and skips unreadable entries. It returns nil only
+// if the configuration is from before storage format level 9.
 func AppAccountsIn(metadata map[string]string) AppAccounts {
 	list, ok := metadata[AppAccountsKey]
 	if !ok {
 		return nil
 	}
-	all := AppAccounts{}
-	for word := range strings.FieldsSeq(list) {
-		text, numbers, _ := strings.Cut(word, ":")
-		name, err := bus.ParseAppAccount(text)
+
+	accounts := AppAccounts{}
+	for entry := range strings.FieldsSeq(list) {
+		nameText, limitsText, _ := strings.Cut(entry, ":")
+		name, err := bus.ParseAppAccount(nameText)
 		if err != nil {
 			continue
 		}
-		if l, ok := parseLimits(numbers); ok {
-			all[name] = l
+		if limits, ok := parseLimits(limitsText); ok {
+			accounts[name] = limits
 		}
 	}
-	return all
+	return accounts
 }
 
-// RequestAppAccounts asks the servers of the named nodes for their application accounts. nc must be in account CTRL. The result
-// lacks a node that has not answered within 2 s, and has nil for a node whose configuration is from before level 9.
+// RequestAppAccounts asks the servers of the named nodes for their application accounts. nc must be in the
+// control-plane account, CTRL. The result omits a node that hasn't answered within 2 s, and has nil for a node whose
+// configuration is from before storage format level 9.
 func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map[string]AppAccounts, error) {
 	servers, err := requestMetadata(ctx, nc, membersSubject, nodes)
 	return accountsOf(servers), err
@@ -105,14 +113,15 @@ func accountsOf(servers map[string]map[string]string) map[string]AppAccounts {
 	return out
 }
 
-// requestMetadata returns the metadata of the server of each named node that responds.
+// requestMetadata sends a request on subject to all servers, and returns the metadata of each of the named nodes that
+// responds, by node name.
 func requestMetadata(ctx context.Context, nc *nats.Conn, subject string, nodes []string) (map[string]map[string]string, error) {
-	out := map[string]map[string]string{}
+	metadataByNode := map[string]map[string]string{}
 	err := requestAll(ctx, nc, map[string]string{subject: ""}, func(resp serverResponse[struct{}]) (enough bool) {
 		if slices.Contains(nodes, resp.Server.Name) {
-			out[resp.Server.Name] = resp.Server.Metadata
+			metadataByNode[resp.Server.Name] = resp.Server.Metadata
 		}
-		return len(out) == len(nodes)
+		return len(metadataByNode) == len(nodes)
 	})
-	return out, err
+	return metadataByNode, err
 }

@@ -25,7 +25,8 @@ func LeafAccountsIn(metadata map[string]string) (accounts []bus.AppAccount) {
 	return accounts
 }
 
-// addLeafSettings marks the accounts in which any server allows leaf nodes. servers has the metadata of each, by node.
+// addLeafSettings sets Leaves in each account for which any server allows leaf nodes. servers holds each server's
+// metadata, by node name.
 func addLeafSettings(accounts []bus.AppAccountInfo, servers map[string]map[string]string, maxPayload int64) {
 	for _, node := range slices.Sorted(maps.Keys(servers)) {
 		allowed := LeafAccountsIn(servers[node])

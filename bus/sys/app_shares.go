@@ -17,7 +17,7 @@ const AppSharesKey = "unibus_shares"
 
 const shareSeparator = "; "
 
-// FormatAppShares returns the value of [AppSharesKey]: the rows of the shares.
+// FormatAppShares returns the value of [AppSharesKey], which lists each share in its text form.
 func FormatAppShares(shares []bus.AppShare) string {
 	var rows []string
 	for _, s := range shares {
@@ -36,8 +36,8 @@ func AppSharesIn(metadata map[string]string) (shares []bus.AppShare) {
 	return shares
 }
 
-// RequestAppShares returns the shares that the server of any named node has, sorted, and the number of servers that have
-// responded within 2 s. nc must be in account CTRL.
+// RequestAppShares returns the sorted list of shares (exports between application accounts) that any of the named nodes
+// has, and the number of servers that responded within 2 s. nc must be in the control-plane account, CTRL.
 func RequestAppShares(ctx context.Context, nc *nats.Conn, nodes []string) (shares []bus.AppShare, responded int, err error) {
 	servers, err := requestMetadata(ctx, nc, membersSubject, nodes)
 	for _, info := range sharesOf(servers) {
@@ -46,27 +46,30 @@ func RequestAppShares(ctx context.Context, nc *nats.Conn, nodes []string) (share
 	return shares, len(servers), err
 }
 
-// sharesOf returns the shares of any of the servers, sorted. servers has the metadata of each, by node.
-func sharesOf(servers map[string]map[string]string) (all []bus.AppShareInfo) {
-	holders := map[bus.AppShare][]string{}
+// sharesOf returns the sorted list of shares (exports between application accounts) that any of the servers has, each
+// with the nodes that lack it and any warnings. servers holds each server's metadata, by node name.
+func sharesOf(servers map[string]map[string]string) (infos []bus.AppShareInfo) {
+	nodesByShare := map[bus.AppShare][]string{}
 	for node, metadata := range servers {
 		for _, s := range AppSharesIn(metadata) {
-			holders[s] = append(holders[s], node)
+			nodesByShare[s] = append(nodesByShare[s], node)
 		}
 	}
-	shares := slices.SortedFunc(maps.Keys(holders), bus.AppShare.Compare)
+
+	shares := slices.SortedFunc(maps.Keys(nodesByShare), bus.AppShare.Compare)
 	indirect := bus.IndirectShares(shares)
 	for _, s := range shares {
-		lacking := slices.DeleteFunc(slices.Sorted(maps.Keys(servers)), func(node string) bool { return slices.Contains(holders[s], node) })
-		info := bus.AppShareInfo{AppShare: s, MissingOn: lacking}
+		missingOn := slices.DeleteFunc(slices.Sorted(maps.Keys(servers)),
+			func(node string) bool { return slices.Contains(nodesByShare[s], node) })
+		info := bus.AppShareInfo{AppShare: s, MissingOn: missingOn}
 		for _, pair := range indirect {
 			if pair.Includes(s) {
 				info.Warnings = append(info.Warnings, pair.String())
 			}
 		}
-		all = append(all, info)
+		infos = append(infos, info)
 	}
-	return all
+	return infos
 }
 
 // addShares gives each account the shares from and to it.

@@ -18,8 +18,8 @@ import (
 // AppSurvey asks the servers about their application accounts.
 type AppSurvey struct {
 	Conn     *nats.Conn
-	IsSystem bool     // Conn is in the system account, and not in CTRL
-	Nodes    []string // whose servers are asked
+	IsSystem bool     // Conn is in the system account, rather than the control-plane account
+	Nodes    []string // the nodes whose servers are asked
 	// Includes selects the accounts; nil: all.
 	Includes func(bus.AppAccount) bool
 	// SkipsConsumers leaves the numbers of consumers at 0, which spares the servers listing them.
@@ -29,6 +29,7 @@ type AppSurvey struct {
 // appSubjects are the subjects of the requests to all servers.
 type appSubjects struct{ statsz, jsz, connz string }
 
+// subjects returns the monitoring subjects for s.Conn. The control-plane account imports them under other names.
 func (s AppSurvey) subjects() appSubjects {
 	if s.IsSystem {
 		const ping = "$SYS.REQ.SERVER.PING."
@@ -37,56 +38,64 @@ func (s AppSurvey) subjects() appSubjects {
 	return appSubjects{membersSubject, "sys.jsz", listSubject}
 }
 
-// Run returns the accounts that any server has, without their users. It waits up to 4 s for a server that does not answer, and
-// lists it as missing.
+// Run returns the application accounts that any server has, with their limits, usage and streams, but without their
+// users. It waits up to 4 s for a server that doesn't answer, and then lists it as missing.
 func (s AppSurvey) Run(ctx context.Context) (bus.AppAccountList, error) {
 	servers, err := requestMetadata(ctx, s.Conn, s.subjects().statsz, s.Nodes)
 	if err != nil {
 		return bus.AppAccountList{}, err
 	}
-	accounts := s.declaredBy(accountsOf(servers))
+
+	accounts := s.mergeAccounts(accountsOf(servers))
 	addShares(accounts, sharesOf(servers))
 	addLeafSettings(accounts, servers, s.Conn.MaxPayload())
-	running := slices.Sorted(maps.Keys(servers))
-	answered := make([][]string, len(accounts))
+
+	// Query the usage of all accounts in parallel.
+	responsive := slices.Sorted(maps.Keys(servers))
+	respondersByAccount := make([][]string, len(accounts))
 	errs := make([]error, len(accounts))
-	var asking sync.WaitGroup
+	var requests sync.WaitGroup
 	for i := range accounts {
-		asking.Go(func() { answered[i], errs[i] = s.measure(ctx, &accounts[i], running) })
+		requests.Go(func() { respondersByAccount[i], errs[i] = s.fetchUsage(ctx, &accounts[i], responsive) })
 	}
-	asking.Wait()
+	requests.Wait()
+
+	// A node is missing if it failed to answer any of the requests.
 	list := bus.AppAccountList{Accounts: accounts, Missing: []string{}}
 	for _, node := range slices.Sorted(slices.Values(s.Nodes)) {
 		lacksNode := func(nodes []string) bool { return !slices.Contains(nodes, node) }
-		if lacksNode(running) || slices.ContainsFunc(answered, lacksNode) {
+		if lacksNode(responsive) || slices.ContainsFunc(respondersByAccount, lacksNode) {
 			list.Missing = append(list.Missing, node)
 		}
 	}
 	return list, errors.Join(errs...)
 }
 
-// declaredBy returns the selected accounts of any of the servers. While a change is rolled out, the limits are those of the first
-// server by name that has the account.
-func (s AppSurvey) declaredBy(servers map[string]AppAccounts) []bus.AppAccountInfo {
+// mergeAccounts returns the selected accounts that any of the servers has, sorted by name, each with the nodes that
+// lack it.
+func (s AppSurvey) mergeAccounts(servers map[string]AppAccounts) []bus.AppAccountInfo {
+	// The servers can disagree while a change is rolled out. Copy in reverse order, so that the first node by name
+	// wins.
 	nodes := slices.Sorted(maps.Keys(servers))
-	all := AppAccounts{}
+	limits := AppAccounts{}
 	for _, node := range slices.Backward(nodes) {
-		maps.Copy(all, servers[node])
+		maps.Copy(limits, servers[node])
 	}
+
 	accounts := []bus.AppAccountInfo{}
-	for _, name := range slices.Sorted(maps.Keys(all)) {
+	for _, name := range slices.Sorted(maps.Keys(limits)) {
 		if s.Includes != nil && !s.Includes(name) {
 			continue
 		}
-		a := bus.AppAccountInfo{
-			Name: name, Declared: true, MissingOn: []string{}, Limits: all[name], Streams: []bus.AppStream{},
+		account := bus.AppAccountInfo{
+			Name: name, Declared: true, MissingOn: []string{}, Limits: limits[name], Streams: []bus.AppStream{},
 		}
 		for _, node := range nodes {
 			if _, has := servers[node][name]; !has {
-				a.MissingOn = append(a.MissingOn, node)
+				account.MissingOn = append(account.MissingOn, node)
 			}
 		}
-		accounts = append(accounts, a)
+		accounts = append(accounts, account)
 	}
 	return accounts
 }
@@ -129,101 +138,115 @@ func (r appReplica) stream(account bus.AppAccount) bus.AppStream {
 	}
 }
 
-// measure fills in the streams and the usage of an account, and returns the nodes that have answered in full.
-func (s AppSurvey) measure(ctx context.Context, a *bus.AppAccountInfo, nodes []string) (answered []string, err error) {
-	type data struct {
+// fetchUsage asks the servers of nodes about an application account, and fills in its streams and usage in info. It
+// returns the nodes that answered both the JetStream (JSZ) and the connection (CONNZ) request.
+func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nodes []string) (answered []string, err error) {
+	// Both kinds of response are decoded into this type. Only CONNZ has num_connections.
+	type response struct {
 		appJsz
 		IsConnz *int `json:"num_connections"`
 		Total   int  `json:"total"`
 	}
-	account := a.Name.NATSAccount()
-	stores := map[string]appJsz{}
+
+	account := info.Name.NATSAccount()
+	jszByNode := map[string]appJsz{}
 	connections := map[string]int{}
 	versions := map[string]string{}
+
 	err = requestAll(ctx, s.Conn, map[string]string{
 		s.subjects().jsz:   fmt.Sprintf(`{"account":%q,"streams":true,"consumer":%t,"raft":true}`, account, !s.SkipsConsumers),
 		s.subjects().connz: fmt.Sprintf(`{"auth":true,"acc":%q,"limit":1}`, account),
-	}, func(r serverResponse[data]) (enough bool) {
+	}, func(r serverResponse[response]) (enough bool) {
 		switch {
-		case r.Data == nil || !slices.Contains(nodes, r.Server.Name):
+		case r.Data == nil || !slices.Contains(nodes, r.Server.Name): // an error, or a server that wasn't asked about
 		case r.Data.IsConnz != nil:
 			connections[r.Server.Name] = r.Data.Total
 			versions[r.Server.Name] = r.Server.Version
 		default:
-			stores[r.Server.Name] = r.Data.appJsz
+			jszByNode[r.Server.Name] = r.Data.appJsz
 		}
-		return len(stores) == len(nodes) && len(connections) == len(nodes)
+		return len(jszByNode) == len(nodes) && len(connections) == len(nodes)
 	})
+
 	for node, count := range connections {
-		a.Usage.Connections += count
-		if _, ok := stores[node]; ok {
+		info.Usage.Connections += count
+		if _, ok := jszByNode[node]; ok {
 			answered = append(answered, node)
 		}
 	}
-	a.StrictWildcards = hasStrictWildcards(nodes, versions)
-	mergeStores(a, stores)
+	info.StrictWildcards = hasStrictWildcards(nodes, versions)
+	mergeJsz(info, jszByNode)
 	return answered, err
 }
 
-// mergeStores combines what the servers, by name, hold of an account.
-func mergeStores(a *bus.AppAccountInfo, stores map[string]appJsz) {
+// mergeJsz fills in the streams and storage usage of an application account in info, by combining the servers' JSZ
+// responses.
+func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
 	streams := map[string]bus.AppStream{}
-	consumers := map[[2]string]bool{} // a consumer may have fewer replicas than its stream, so no server knows them all
-	for _, node := range slices.Sorted(maps.Keys(stores)) {
-		for _, held := range stores[node].Accounts {
-			if held.Name != a.Name.NATSAccount() {
+	seenConsumers := map[[2]string]bool{} // a consumer may have fewer replicas than its stream, so no server knows them all
+	for _, node := range slices.Sorted(maps.Keys(jszByNode)) {
+		for _, account := range jszByNode[node].Accounts {
+			if account.Name != info.Name.NATSAccount() {
 				continue
 			}
-			a.Usage.Disk = max(a.Usage.Disk, held.Disk)
-			a.Usage.Memory = max(a.Usage.Memory, held.Memory)
-			for _, r := range held.Streams {
-				earlier, isKnown := streams[r.Name]
-				s := earlier
-				// While a server starts or stops, it describes its replica as the only one, and itself as the leader.
-				isInGroup := r.Cluster.Group != ""
-				if !isKnown || (isInGroup && (r.Cluster.Leader == node || earlier.SingleReplica)) {
-					s = r.stream(a.Name)
-					s.Consumers = earlier.Consumers
+
+			info.Usage.Disk = max(info.Usage.Disk, account.Disk)
+			info.Usage.Memory = max(info.Usage.Memory, account.Memory)
+			for _, replica := range account.Streams {
+				earlier, isKnown := streams[replica.Name]
+				merged := earlier
+				// Prefer the leader's description of the stream. However, a server that is starting or stopping
+				// describes its replica as the only one and itself as the leader, so prefer any replica that is in a
+				// Raft group to that.
+				isInGroup := replica.Cluster.Group != ""
+				if !isKnown || (isInGroup && (replica.Cluster.Leader == node || earlier.SingleReplica)) {
+					merged = replica.stream(info.Name)
+					merged.Consumers = earlier.Consumers
 				}
-				s.Nodes = append(earlier.Nodes, node)
-				for _, c := range r.Consumers {
-					if key := [2]string{r.Name, c.Name}; !consumers[key] {
-						consumers[key] = true
-						s.Consumers++
+
+				merged.Nodes = append(earlier.Nodes, node)
+				for _, c := range replica.Consumers {
+					if key := [2]string{replica.Name, c.Name}; !seenConsumers[key] {
+						seenConsumers[key] = true
+						merged.Consumers++
 					}
 				}
-				streams[r.Name] = s
+				streams[replica.Name] = merged
 			}
 		}
 	}
+
 	for _, s := range streams {
-		a.Streams = append(a.Streams, s)
-		a.Usage.Consumers = max(a.Usage.Consumers, s.Consumers)
+		info.Streams = append(info.Streams, s)
+		info.Usage.Consumers = max(info.Usage.Consumers, s.Consumers)
 	}
-	slices.SortFunc(a.Streams, func(x, y bus.AppStream) int { return cmp.Compare(x.Name, y.Name) })
-	a.Usage.Streams = len(a.Streams)
+	slices.SortFunc(info.Streams, func(x, y bus.AppStream) int { return cmp.Compare(x.Name, y.Name) })
+	info.Usage.Streams = len(info.Streams)
 }
 
-// AppStreams returns the server's own replicas of the streams of application accounts, sorted by their full names, without nodes
-// and consumers. If an account cannot be read, it returns the others with the error.
+// AppStreams returns the local server's replicas of the streams in application accounts, sorted by full name. Their
+// nodes and consumers aren't filled in. If an account can't be read, it returns the others along with the error.
 func (m *Monitor) AppStreams(ctx context.Context) (streams []bus.AppStream, err error) {
-	all, err := m.Jsz(ctx)
+	summary, err := m.Jsz(ctx)
 	if err != nil {
 		return nil, err
 	}
-	for _, a := range all.Accounts {
+
+	for _, a := range summary.Accounts {
 		account, isApp := bus.AppAccountOf(a.Name)
 		if !isApp {
 			continue
 		}
-		var j appJsz
-		err = errors.Join(err, m.get(ctx, "/jsz?streams=true&raft=true&acc="+a.Name, &j))
-		for _, held := range j.Accounts {
-			for _, r := range held.Streams {
+
+		var accountJsz appJsz
+		err = errors.Join(err, m.get(ctx, "/jsz?streams=true&raft=true&acc="+a.Name, &accountJsz))
+		for _, details := range accountJsz.Accounts {
+			for _, r := range details.Streams {
 				streams = append(streams, r.stream(account))
 			}
 		}
 	}
+
 	slices.SortFunc(streams, func(x, y bus.AppStream) int { return cmp.Compare(x.FullName(), y.FullName()) })
 	return streams, err
 }

@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// ConnectOptions describes how one of our programs connects to NATS: the server, the static
-// nkey and the trusted CA.
+// ConnectOptions describes how a unibus service or command connects to NATS: the server, the static nkey and the
+// trusted CA.
 type ConnectOptions struct {
 	URL      string // one server or a comma list, tls://host:port
 	SeedFile string // file with one nkey seed line
@@ -23,15 +23,15 @@ type ConnectOptions struct {
 	Inbox    string // inbox prefix; static users may subscribe to no other
 	Timeout  time.Duration
 	Pings    time.Duration // interval of pings; 0: 2 s, by which a service notices a hanging server within 6 s
-	Once     bool          // give up on the first failure, as a CLI command does; a service reconnects forever
+	Once     bool          // fail if the first attempt fails, as a CLI command does; a service keeps retrying
 	Options  []nats.Option
 	// Lost is called if a service's connection is closed permanently. The service must then restart.
 	Lost func(error)
 }
 
-// Connect opens a NATS connection. Unless l.Once is set, the connection reconnects forever. Authentication errors do not close
-// it, although a NATS client normally gives up after two from one server. Some other server errors do close it: see
-// ConnectOptions.Lost. It buffers nothing while disconnected, so no write can arrive after its caller got an error.
+// Connect opens a NATS connection. Unless o.Once is set, it also keeps retrying the first attempt. The connection
+// reconnects forever. Authentication errors don't close it, although a NATS client normally gives up after two from one
+// server. Some other server errors do close it: see ConnectOptions.Lost.
 func Connect(o ConnectOptions) (*nats.Conn, error) {
 	auth, err := nkeyOption(o.SeedFile)
 	if err != nil {
@@ -40,6 +40,7 @@ func Connect(o ConnectOptions) (*nats.Conn, error) {
 	if _, err := bus.LoadRootCAs(o.CAFile); err != nil {
 		return nil, err
 	}
+
 	opts := []nats.Option{
 		auth,
 		nats.Name(o.Name),
@@ -48,6 +49,7 @@ func Connect(o ConnectOptions) (*nats.Conn, error) {
 		nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(o.CAFile) }),
 		nats.CustomInboxPrefix(o.Inbox),
 		nats.IgnoreAuthErrorAbort(),
+		// Buffer nothing while disconnected, so that no write can arrive after its caller got an error.
 		nats.ReconnectBufSize(-1),
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(250 * time.Millisecond),
@@ -59,11 +61,12 @@ func Connect(o ConnectOptions) (*nats.Conn, error) {
 		nats.NoCallbacksAfterClientClose(),
 		nats.IgnoreDiscoveredServers(),
 	}
-	if o.Lost != nil { // for example after a message that is larger than a lowered max_payload
+	if o.Lost != nil { // the server can close the connection permanently, for example after a message that exceeds a lowered max_payload
 		opts = append(opts, nats.ClosedHandler(func(nc *nats.Conn) {
 			o.Lost(bus.E(bus.Unavailable, "the connection %q has ended: %w", o.Name, nc.LastError()))
 		}))
 	}
+
 	nc, err := nats.Connect(o.URL, append(opts, o.Options...)...)
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "cannot reach %s: %w", o.URL, err)
@@ -78,12 +81,12 @@ const errCodeNoLeader = 10008
 // others. It returns false if the server does not respond in time.
 func IsLeaderless(nc *nats.Conn, timeout time.Duration) bool {
 	m, err := nc.Request("$JS.API.INFO", nil, timeout)
-	var answer struct {
+	var response struct {
 		Error struct {
 			Code int `json:"err_code"`
 		} `json:"error"`
 	}
-	return err == nil && json.Unmarshal(m.Data, &answer) == nil && answer.Error.Code == errCodeNoLeader
+	return err == nil && json.Unmarshal(m.Data, &response) == nil && response.Error.Code == errCodeNoLeader
 }
 
 // nkeyOption returns a NATS option that authenticates with the nkey seed in file. The seed is read for each signature, and
@@ -94,11 +97,14 @@ func nkeyOption(file string) (nats.Option, error) {
 		return nil, err
 	}
 	defer kp.Wipe()
+
 	pub, err := kp.PublicKey()
 	if err != nil || !strings.HasPrefix(pub, "U") {
 		return nil, bus.E(bus.Invalid, "%s does not hold a user seed (SU...)", file)
 	}
+
 	return nats.Nkey(pub, func(nonce []byte) ([]byte, error) {
+		// Sign only what looks like a server's nonce.
 		if !bus.IsServerNonce(nonce) {
 			return nil, bus.E(bus.Internal, "the server's nonce has no known form")
 		}

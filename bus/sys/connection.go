@@ -14,7 +14,7 @@ import (
 type Connection struct {
 	CID        uint64
 	Start      time.Time // by the server's clock
-	User       []byte    // the nkey that the client has proven
+	User       []byte    // the nkey with which the client authenticated
 	Host, Name []byte
 	Account    []byte // UserAccount, SuspendedAccount or an application account
 	Tags       []byte // raw JSON: what the auth service has written into the credential
@@ -28,8 +28,9 @@ type Event struct {
 	Connection
 }
 
-// ParseEvent parses a server's CONNECT or DISCONNECT event, and reports whether it is valid. It allocates only for the fields
-// that are used, because each auth service receives two events for every connection in the cluster.
+// ParseEvent parses a server's CONNECT or DISCONNECT event, and reports whether it is valid. It scans the JSON by hand
+// and allocates only for the fields that are used, because each auth service receives two events for every connection
+// in the cluster.
 func ParseEvent(data []byte) (e Event, ok bool) {
 	ok = ForEachMember(data, func(key, value []byte) {
 		switch string(key) {
@@ -49,6 +50,8 @@ func ParseEvent(data []byte) (e Event, ok bool) {
 	return e, ok && len(e.Server) > 0 && e.CID != 0
 }
 
+// setField sets one field of c from a JSON member, whose value is raw JSON. Events and connection lists use different
+// keys for some fields. Unknown keys and malformed values are ignored.
 func (c *Connection) setField(key, value []byte) {
 	switch string(key) {
 	case "id", "cid":
