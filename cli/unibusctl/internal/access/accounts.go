@@ -95,11 +95,13 @@ func (g Grant) MarshalYAML() (any, error) {
 
 // permissions is like permissionsFor, but leaves the {handle} placeholder in the patterns. It is for the entry of a
 // group or an invite.
-func (g Grant) rights() (bus.AccountRights, error) { return g.rightsFor(bus.HandlePlaceholder) }
+func (g Grant) permissions() (bus.AccountRights, error) {
+	return g.permissionsFor(bus.HandlePlaceholder)
+}
 
 // permissionsFor validates the grant entry, and returns the permissions that it gives to a user. A missing or empty
 // field never means full access.
-func (g Grant) rightsFor(username bus.Handle) (r bus.AccountRights, err error) {
+func (g Grant) permissionsFor(username bus.Handle) (r bus.AccountRights, err error) {
 	// Determine the mode.
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
@@ -228,7 +230,7 @@ func exportAccounts(f *File, s State) {
 		}
 	}
 
-	if f.namesAccounts() {
+	if f.mentionsAccounts() {
 		f.Version = fullVersion
 	}
 }
@@ -273,8 +275,8 @@ func (s State) UnstatedGrants(f File) (warnings []string) {
 	return warnings
 }
 
-// namesAccounts reports whether f has anything that needs fullVersion.
-func (f File) namesAccounts() bool {
+// mentionsAccounts reports whether f has anything that needs fullVersion.
+func (f File) mentionsAccounts() bool {
 	hasDefault := func(u User) bool { return u.DefaultAccount != "" }
 	return f.Accounts != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasDefault)
 }
@@ -344,7 +346,7 @@ func (f File) groupAccounts(group string, current []bus.AccountAccess) ([]bus.Ac
 			continue
 		}
 
-		permissions, err := entry.rights()
+		permissions, err := entry.permissions()
 		if err == nil && (entry.Expires != "" || entry.Then != nil) {
 			err = errors.New("a grant for a single sign-on group cannot have an expiry")
 		}

@@ -241,7 +241,7 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 			"only versions 1 to %d", f.Version, fullVersion)
 	case f.Version < fullVersion && f.namesAuditors():
 		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d at the top of the file", fullVersion)
-	case f.Version < fullVersion && (f.namesAccounts() || f.Tests.nameAccounts()):
+	case f.Version < fullVersion && (f.mentionsAccounts() || f.Tests.nameAccounts()):
 		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fullVersion)
 	case f.Version < fullVersion && f.namesQueuesOrInvites():
 		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fullVersion)

@@ -15,7 +15,7 @@ func (p *planner) warnOfRiskyPermissions() {
 	currentPermissions := p.permissionsByHolder()
 	checkGrant := func(g Grant, holder grantHolder) {
 		label := fmt.Sprintf("account %s, %s %s", holder.account, holder.kind, holder.name)
-		permissions, err := g.rights()
+		permissions, err := g.permissions()
 		if err != nil { // the step that plans this entry reports the error
 			return
 		}

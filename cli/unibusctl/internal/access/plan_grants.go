@@ -18,7 +18,7 @@ import (
 // If the entry has expired, its "then" grant takes over. hasExpired is true if nothing is left.
 func (g Grant) terms(username bus.Handle, now time.Time) (want bus.GrantInfo, hasExpired bool, err error) {
 	var permissionsErr, expiryErr, limitErr error
-	want.AccountRights, permissionsErr = g.rightsFor(username)
+	want.AccountRights, permissionsErr = g.permissionsFor(username)
 	want.ExpiresAt, expiryErr = parseExpiry(g.Expires)
 	want.MaxConnections, limitErr = g.connectionLimit()
 	hasExpired = endsBy(want.ExpiresAt, now)

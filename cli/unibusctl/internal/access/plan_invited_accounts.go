@@ -14,7 +14,7 @@ import (
 // can grant exactly what the entry says. An invite can't store a grant's expiry or connection limit.
 func (p *planner) invitableRights(key grantKey) (_ bus.AccountRights, ok bool) {
 	entry, isListed := p.file.Accounts[key.account].Users[key.user]
-	permissions, err := entry.rights() // planGrant reports the error
+	permissions, err := entry.permissions() // planGrant reports the error
 	hasOnlyPermissions := (entry.Expires == "" || entry.Expires == "never") && entry.Then == nil && entry.MaxConnections == nil
 	return permissions, isListed && err == nil && hasOnlyPermissions && p.Level >= stream.Level12
 }

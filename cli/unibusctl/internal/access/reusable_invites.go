@@ -93,7 +93,7 @@ func (invite Invite) rooms() (rooms []bus.InvitedRoom, err error) {
 // accounts parses the account grants that the invite gives, sorted by account.
 func (invite Invite) accounts() (accounts []bus.AccountAccess, err error) {
 	for _, name := range slices.Sorted(maps.Keys(invite.Accounts)) {
-		permissions, err := invite.Accounts[name].rights()
+		permissions, err := invite.Accounts[name].permissions()
 		if err == nil && (invite.Accounts[name].Expires != "" || invite.Accounts[name].Then != nil) {
 			err = errors.New("an invite's grant cannot have its own expiry")
 		}
