@@ -231,7 +231,7 @@ func exportAccounts(f *File, s State) {
 	}
 
 	if f.mentionsAccounts() {
-		f.Version = fullVersion
+		f.Version = fileVersion3
 	}
 }
 
@@ -275,7 +275,7 @@ func (s State) UnstatedGrants(f File) (warnings []string) {
 	return warnings
 }
 
-// mentionsAccounts reports whether f has anything that needs fullVersion.
+// mentionsAccounts reports whether f has anything that needs fileVersion3.
 func (f File) mentionsAccounts() bool {
 	hasDefault := func(u User) bool { return u.DefaultAccount != "" }
 	return f.Accounts != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasDefault)
@@ -309,7 +309,7 @@ func (s *State) readTokens(ctx context.Context, from Grants) (err error) {
 // readDeclaredAccounts sets s.DeclaredAccounts to the application accounts that the servers are configured with. It
 // does nothing unless f grants or tests access to an account.
 func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
-	if len(f.Accounts) == 0 && !f.Tests.nameAccounts() &&
+	if len(f.Accounts) == 0 && !f.Tests.mentionAccounts() &&
 		!slices.ContainsFunc(f.Invites, func(i Invite) bool { return len(i.Accounts) > 0 }) {
 		return
 	}

@@ -229,7 +229,7 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err == nil && a.needsSSO(state) {
 		err = state.ReadSSO(ctx, a.Accounts)
 	}
-	if err == nil && a.file.Version >= fullVersion {
+	if err == nil && a.file.Version >= fileVersion3 {
 		state.readDeclaredAccounts(ctx, a.Grants, a.file)
 	}
 	if err == nil { // a file of any version can end grants and tokens
@@ -248,7 +248,7 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	if err == nil && a.ReadStreams != nil {
 		state.readTestedStreams(ctx, a.ReadStreams, a.file.Tests)
 	}
-	if err == nil && a.file.Version >= fullVersion { // last, because a broken stream may use up the time
+	if err == nil && a.file.Version >= fileVersion3 { // last, because a broken stream may use up the time
 		err = state.ReadQueues(ctx, a.Queues)
 	}
 	if err != nil {

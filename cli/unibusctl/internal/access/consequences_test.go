@@ -577,7 +577,7 @@ func TestPipeKeepsItsLines(t *testing.T) {
 	)
 	for isVerbose, want := range map[bool]string{false: stderr, true: stderr + "+ grant account ci to m: full  [widens access]\n"} {
 		var out, errw bytes.Buffer
-		a := applier{Console: &term.Console{Out: term.NewScreen(&out), Err: term.NewScreen(&errw), Verbose: isVerbose}, file: File{Version: fullVersion}}
+		a := applier{Console: &term.Console{Out: term.NewScreen(&out), Err: term.NewScreen(&errw), Verbose: isVerbose}, file: File{Version: fileVersion3}}
 		for _, step := range p.Steps {
 			if err := a.recordStep(step); err != nil {
 				t.Fatal(err)

@@ -62,9 +62,9 @@ func (a *applier) printLines(lines []string) error {
 	return a.PrintText(strings.Join(lines, "\n") + "\n")
 }
 
-// isOutputFrozen reports whether stdout must look exactly as in the releases before fullVersion. That is the case if stdout is a
+// isOutputFrozen reports whether stdout must look exactly as in the releases before fileVersion3. That is the case if stdout is a
 // pipe, and the file has a version that those releases can read.
-func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fullVersion }
+func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fileVersion3 }
 
 // printStepExtras prints a step's widening mark and details on stderr, for when stdout must omit them: see
 // isOutputFrozen.

@@ -31,10 +31,10 @@ type File struct {
 	Users largeMap[bus.Handle, User] `yaml:"users,omitempty" json:"users,omitempty"`
 	Rooms map[bus.RoomID]Room        `yaml:"rooms,omitempty" json:"rooms,omitempty"`
 
-	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from fullVersion on
-	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // from fullVersion on
+	Accounts map[bus.AppAccount]Account `yaml:"accounts,omitempty" json:"accounts,omitempty"` // from fileVersion3 on
+	Invites  []Invite                   `yaml:"invites,omitempty" json:"invites,omitempty"`   // from fileVersion3 on
 
-	Issuers map[bus.IssuerName]Issuer `yaml:"issuers,omitempty" json:"issuers,omitempty"` // from fullVersion on
+	Issuers map[bus.IssuerName]Issuer `yaml:"issuers,omitempty" json:"issuers,omitempty"` // from fileVersion3 on
 
 	// Installations are those from which migrate plan has made the file, by their IDs.
 	Installations map[string]Installation `yaml:"installations,omitempty" json:"installations,omitempty"`
@@ -45,11 +45,11 @@ type File struct {
 }
 
 const (
-	// fileVersion is the version that Export writes, unless the cluster needs fullVersion.
-	fileVersion = 2
-	// fullVersion is the first version of the file that describes application accounts, auditors, queues and reusable invites.
+	// fileVersion2 is the version that Export writes, unless the cluster needs fileVersion3.
+	fileVersion2 = 2
+	// fileVersion3 is the first version of the file that describes application accounts, auditors, queues and reusable invites.
 	// Applying a file of an older version leaves all of these unchanged.
-	fullVersion = 3
+	fileVersion3 = 3
 )
 
 // settingOrDefault resolves an optional setting that version 1 of the file format did not export. stated is false if
@@ -78,13 +78,13 @@ type User struct {
 	KeyDisabled *bool `yaml:"key_disabled,omitempty" json:"key_disabled,omitempty"`
 
 	// DefaultAccount is the account that the user connects to when logging in with only their nkey. If it is empty, they
-	// connect to the rooms. In a file older than fullVersion, empty means no change.
+	// connect to the rooms. In a file older than fileVersion3, empty means no change.
 	DefaultAccount bus.AppAccount `yaml:"default_account,omitempty" json:"default_account,omitempty"`
 
 	// ExpiresAfter is how long an invited user's access lasts after the user has joined.
 	ExpiresAfter string `yaml:"expires_after,omitempty" json:"expires_after,omitempty"`
 
-	WorkloadLogins map[string]WorkloadLogin `yaml:"workload_logins,omitempty" json:"workload_logins,omitempty"` // from fullVersion on
+	WorkloadLogins map[string]WorkloadLogin `yaml:"workload_logins,omitempty" json:"workload_logins,omitempty"` // from fileVersion3 on
 }
 
 // Room is one room's entry in an access file. Durable and Encrypted cannot change after the room is created.
@@ -98,7 +98,7 @@ type Room struct {
 	GrantTo *bus.RoomID                  `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
 	Members largeMap[bus.Handle, Member] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
 	Hooks   map[bus.HookName]Hook        `yaml:"hooks,omitempty" json:"hooks,omitempty"`
-	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from fullVersion on
+	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from fileVersion3 on
 
 	// RestrictQueues sets whether the room restricts its queue groups. In every file version, nil leaves the setting
 	// unchanged, because turning it off grants access.
@@ -236,17 +236,17 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 
 	// Check that the file's version supports everything in it.
 	switch {
-	case f.Version < 0 || f.Version > fullVersion:
+	case f.Version < 0 || f.Version > fileVersion3:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, but this release supports "+
-			"only versions 1 to %d", f.Version, fullVersion)
-	case f.Version < fullVersion && f.namesAuditors():
-		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d at the top of the file", fullVersion)
-	case f.Version < fullVersion && (f.mentionsAccounts() || f.Tests.nameAccounts()):
-		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fullVersion)
-	case f.Version < fullVersion && f.namesQueuesOrInvites():
-		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fullVersion)
-	case f.Version < fullVersion && f.namesWorkloads():
-		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d at the top of the file", fullVersion)
+			"only versions 1 to %d", f.Version, fileVersion3)
+	case f.Version < fileVersion3 && f.namesAuditors():
+		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d at the top of the file", fileVersion3)
+	case f.Version < fileVersion3 && (f.mentionsAccounts() || f.Tests.mentionAccounts()):
+		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fileVersion3)
+	case f.Version < fileVersion3 && f.mentionsQueuesOrInvites():
+		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fileVersion3)
+	case f.Version < fileVersion3 && f.namesWorkloads():
+		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d at the top of the file", fileVersion3)
 	// An empty file would match every cluster.
 	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file is empty: it defines no users, rooms, tests or sso settings").
@@ -255,7 +255,7 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 	return f, nil
 }
 
-func (f File) namesQueuesOrInvites() bool {
+func (f File) mentionsQueuesOrInvites() bool {
 	hasQueues := func(r Room) bool { return r.Queues != nil }
 	return f.Invites != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Rooms)), hasQueues)
 }
@@ -386,7 +386,7 @@ func (t Text) MarshalYAML() (any, error) {
 
 // Export returns the access file that describes a state. Applying it to the same state changes nothing.
 func Export(s State) File {
-	f := File{Version: fileVersion, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
+	f := File{Version: fileVersion2, SSO: exportSSO(s), Users: map[bus.Handle]User{}, Rooms: map[bus.RoomID]Room{}}
 	f.Invites = s.exportInvites()
 	exportUsers(&f, s)
 	exportRooms(&f, s)
@@ -395,8 +395,8 @@ func Export(s State) File {
 	exportAccounts(&f, s)
 	exportWorkloads(&f, s)
 
-	if f.namesQueuesOrInvites() || f.namesAuditors() {
-		f.Version = fullVersion
+	if f.mentionsQueuesOrInvites() || f.namesAuditors() {
+		f.Version = fileVersion3
 	}
 	return f
 }

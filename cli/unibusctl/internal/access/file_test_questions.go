@@ -68,7 +68,7 @@ func (p *planner) runQuestionTest(t Test) {
 	}
 
 	var answer grantcheck.Answer // "no", unless the user will have access to the account
-	permissions, hasGrant := p.plannedRights(t.Account, t.User)
+	permissions, hasGrant := p.plannedPermissions(t.Account, t.User)
 	if hasGrant && !p.isLockedOut(t.User) {
 		answer = inquiry.Answer(t.User, permissions)
 	}

@@ -55,7 +55,7 @@ func (t Tests) Rooms() (ids []bus.RoomID) {
 	return ids
 }
 
-func (t Tests) nameAccounts() bool {
+func (t Tests) mentionAccounts() bool {
 	return slices.ContainsFunc(t, func(one Test) bool { return one.Account != "" })
 }
 
@@ -205,7 +205,7 @@ func (p *planner) runAccountTest(t Test) {
 		return
 	}
 
-	permissions, hasGrant := p.plannedRights(t.Account, t.User)
+	permissions, hasGrant := p.plannedPermissions(t.Account, t.User)
 	if !hasGrant || p.isLockedOut(t.User) {
 		if t.Allowed {
 			p.addTestProblem(t, fmt.Sprintf("fails: %s would have no access to account %s", t.User, t.Account))
@@ -252,7 +252,7 @@ func (p *planner) isLockedOut(username bus.Handle) bool {
 
 // plannedPermissions returns the permissions that a user has in an account once the file is applied. hasGrant is false
 // if the user will have no grant for the account.
-func (p *planner) plannedRights(account bus.AppAccount, username bus.Handle) (_ bus.AccountRights, hasGrant bool) {
+func (p *planner) plannedPermissions(account bus.AppAccount, username bus.Handle) (_ bus.AccountRights, hasGrant bool) {
 	if _, isUser := p.users[username]; !isUser { // an invited user gets the grant after joining
 		if rights, isInvited := p.keptInviteRights(account, username); isInvited {
 			return rights, true
@@ -262,7 +262,7 @@ func (p *planner) plannedRights(account bus.AppAccount, username bus.Handle) (_ 
 		return want.AccountRights, isListed && !hasExpired
 	}
 
-	for _, g := range p.currentHoldings(username).Grants {
+	for _, g := range p.currentSnapshot(username).Grants {
 		if g.Account == account {
 			return g.AccountRights, true
 		}

@@ -40,20 +40,20 @@ type RoomDiff struct {
 }
 
 // userSnapshot is the access that one user has at one point of a plan.
-type holdings struct {
+type userSnapshot struct {
 	bus.UserAccess // its Rooms are derived from memberships
-	seats          map[bus.RoomID]seat
+	memberships    map[bus.RoomID]activeMembership
 	newSSO         *bus.SSOSettings // nil until a step has changed the settings of single sign-on
 }
 
 // activeMembership is a membership that is in effect, as opposed to an invitation or an entry in a file.
-type seat struct {
+type activeMembership struct {
 	membership
 	isByGroup bool // a single sign-on group gives the membership
 }
 
-func seatOf(m bus.MemberInfo) seat {
-	s := seat{membershipOf(m), m.ByGroup}
+func activeMembershipOf(m bus.MemberInfo) activeMembership {
+	s := activeMembership{membershipOf(m), m.ByGroup}
 	s.through = m.Through
 	return s
 }
@@ -61,28 +61,28 @@ func seatOf(m bus.MemberInfo) seat {
 // permanentRole returns the role that stays once a temporary role has expired. Unlike membership.permanentRole, it also
 // does so if through is set: an entry in a file has either through or afterwards, but an active membership can have
 // both.
-func (s seat) permanentRole() bus.RoomRole {
-	if s.until != nil {
-		return s.afterwards
+func (m activeMembership) permanentRole() bus.RoomRole {
+	if m.until != nil {
+		return m.afterwards
 	}
-	return s.role
+	return m.role
 }
 
 // edited returns a copy of the snapshot with edit applied, and without the roles that end as a result.
-func (h holdings) edited(edit func(*holdings)) holdings {
-	next := h
-	next.Grants = slices.Clone(h.Grants)
-	next.seats = map[bus.RoomID]seat{}
-	maps.Copy(next.seats, h.seats)
+func (u userSnapshot) edited(edit func(*userSnapshot)) userSnapshot {
+	next := u
+	next.Grants = slices.Clone(u.Grants)
+	next.memberships = map[bus.RoomID]activeMembership{}
+	maps.Copy(next.memberships, u.memberships)
 	edit(&next)
 
 	// A role that was granted automatically to members of another room (grant_to) ends if the user leaves that room, or
 	// becomes limited to some topics there. The user falls back to their permanent role, if any.
-	for roomID, m := range next.seats {
-		_, wasInSource := h.seats[m.through]
-		source, isInSource := next.seats[m.through]
+	for roomID, m := range next.memberships {
+		_, wasInSource := u.memberships[m.through]
+		source, isInSource := next.memberships[m.through]
 		if wasInSource && (!isInSource || source.topics != nil) {
-			next.setSeat(roomID, seat{membership{role: m.afterwards, topics: m.topics}, m.isByGroup})
+			next.setMembership(roomID, activeMembership{membership{role: m.afterwards, topics: m.topics}, m.isByGroup})
 		}
 	}
 
@@ -92,76 +92,76 @@ func (h holdings) edited(edit func(*holdings)) holdings {
 
 // setMembership replaces the user's membership in a room, or ends it if s has no role. It drops publish patterns that
 // the role doesn't allow.
-func (h *holdings) setSeat(roomID bus.RoomID, s seat) {
+func (u *userSnapshot) setMembership(roomID bus.RoomID, s activeMembership) {
 	if s.role == "" {
-		delete(h.seats, roomID)
+		delete(u.memberships, roomID)
 		return
 	}
 	if s.topics != nil && !s.role.MayPublish() {
 		s.topics = &bus.TopicPermissions{Subscribe: s.topics.Subscribe}
 	}
-	h.seats[roomID] = s
+	u.memberships[roomID] = s
 }
 
-func (h holdings) roomGrants() (rooms []bus.RoomGrant) {
-	for id, s := range h.seats {
+func (u userSnapshot) roomGrants() (rooms []bus.RoomGrant) {
+	for id, s := range u.memberships {
 		rooms = append(rooms, bus.RoomGrant{Room: id, Role: s.role, Topics: s.topics})
 	}
 	return rooms
 }
 
-func (h *holdings) removeGrant(account bus.AppAccount) {
-	h.Grants = slices.DeleteFunc(h.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
+func (u *userSnapshot) removeGrant(account bus.AppAccount) {
+	u.Grants = slices.DeleteFunc(u.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
 }
 
-func (h *holdings) setGrant(g bus.GrantInfo) {
-	h.removeGrant(g.Account)
-	h.Grants = append(h.Grants, g)
+func (u *userSnapshot) setGrant(g bus.GrantInfo) {
+	u.removeGrant(g.Account)
+	u.Grants = append(u.Grants, g)
 }
 
-func (h *holdings) setDefaultAccount(account bus.AppAccount) {
-	h.User.DefaultAccount = account
-	for i, g := range h.Grants {
-		h.Grants[i].Default = g.Account == account
+func (u *userSnapshot) setDefaultAccount(account bus.AppAccount) {
+	u.User.DefaultAccount = account
+	for i, g := range u.Grants {
+		u.Grants[i].Default = g.Account == account
 	}
 }
 
 // initialSnapshot returns the access that a user has before the plan. It is zero for a user who does not exist yet.
-func (p *planner) holdingsOf(username bus.Handle) holdings {
+func (p *planner) initialSnapshot(username bus.Handle) userSnapshot {
 	if p.initialHoldings == nil {
-		p.initialHoldings = p.indexHoldings()
+		p.initialHoldings = p.buildInitialSnapshots()
 	}
 	if have := p.initialHoldings[username]; have != nil {
 		return *have
 	}
-	return holdings{}
+	return userSnapshot{}
 }
 
 // buildInitialSnapshots returns the access that each existing user has before the plan: their rooms, grants and tokens,
 // and the credentials of others that they created or have seen.
-func (p *planner) indexHoldings() map[bus.Handle]*holdings {
-	snapshots := map[bus.Handle]*holdings{}
+func (p *planner) buildInitialSnapshots() map[bus.Handle]*userSnapshot {
+	snapshots := map[bus.Handle]*userSnapshot{}
 	for username, u := range p.existingUsers {
-		snapshots[username] = &holdings{UserAccess: bus.UserAccess{User: u}, seats: map[bus.RoomID]seat{}}
+		snapshots[username] = &userSnapshot{UserAccess: bus.UserAccess{User: u}, memberships: map[bus.RoomID]activeMembership{}}
 	}
 
 	// These lookups return a throwaway snapshot for a revoked user or an operator, so that callers needn't check.
-	byUsername := func(username bus.Handle) *holdings {
+	byUsername := func(username bus.Handle) *userSnapshot {
 		if snapshots[username] == nil {
-			return &holdings{seats: map[bus.RoomID]seat{}}
+			return &userSnapshot{memberships: map[bus.RoomID]activeMembership{}}
 		}
 		return snapshots[username]
 	}
-	byNKey := func(nkey string) *holdings {
+	byNKey := func(nkey string) *userSnapshot {
 		k, err := bus.ParseUserKey(nkey)
 		if err != nil {
 			return byUsername("")
 		}
 		return byUsername(p.handlesByKey[k])
 	}
-	addUnreadRoom := func(snapshot *holdings, id bus.RoomID) { // no step changes this room, so any role will do
-		if _, isKnown := snapshot.seats[id]; !isKnown {
-			snapshot.seats[id] = seat{membership: membership{role: bus.Reader}}
+	addUnreadRoom := func(snapshot *userSnapshot, id bus.RoomID) { // no step changes this room, so any role will do
+		if _, isKnown := snapshot.memberships[id]; !isKnown {
+			snapshot.memberships[id] = activeMembership{membership: membership{role: bus.Reader}}
 		}
 	}
 
@@ -169,7 +169,7 @@ func (p *planner) indexHoldings() map[bus.Handle]*holdings {
 	for _, r := range p.Rooms {
 		for _, m := range slices.Concat(r.Members, p.RelatedMembers[r.Room]) {
 			if m.Status == bus.Present && !m.Kind().IsHook() && m.UserStatus != bus.Revoked {
-				byUsername(m.Handle).seats[r.Room] = seatOf(m)
+				byUsername(m.Handle).memberships[r.Room] = activeMembershipOf(m)
 			}
 		}
 	}
@@ -214,44 +214,44 @@ func (p *planner) indexHoldings() map[bus.Handle]*holdings {
 }
 
 // consequencesOf returns what edit alone would do to a user, ignoring the rest of the plan.
-func (p *planner) consequencesOf(username bus.Handle, edit func(*holdings)) bus.Consequences {
-	have := p.holdingsOf(username)
+func (p *planner) consequencesOf(username bus.Handle, edit func(*userSnapshot)) bus.Consequences {
+	have := p.initialSnapshot(username)
 	return bus.ConsequencesOf(have.UserAccess, have.edited(edit).UserAccess, p.Now)
 }
 
 // recordEffect records how the last step changes each of these users, so that computeStepEffects can simulate it.
-func (p *planner) predict(edit func(*holdings), users ...bus.Handle) {
+func (p *planner) recordEffect(edit func(*userSnapshot), users ...bus.Handle) {
 	p.lastStep().edit = edit
 	p.lastStep().users = users
 }
 
 // recordEffectOn is like recordEffect, for a step whose description names the user. subject is what the step changes,
 // such as "room ops".
-func (p *planner) predictFor(username bus.Handle, subject string, edit func(*holdings)) {
-	p.predict(edit, username)
+func (p *planner) recordEffectOn(username bus.Handle, subject string, edit func(*userSnapshot)) {
+	p.recordEffect(edit, username)
 	p.lastStep().subject = subject
 }
 
 // currentSnapshot returns the access that a user has after the steps that computeStepEffects has simulated so far.
-func (p *planner) currentHoldings(username bus.Handle) holdings {
+func (p *planner) currentSnapshot(username bus.Handle) userSnapshot {
 	if have, isChanged := p.changedHoldings[username]; isChanged {
 		return have
 	}
-	return p.holdingsOf(username)
+	return p.initialSnapshot(username)
 }
 
 // computeStepEffects simulates the steps, which must be in their final order. It records what each step does to each
 // user, and checks that the caller may perform the step.
-func (p *planner) forecast() {
+func (p *planner) computeStepEffects() {
 	for i := range p.steps {
 		step := &p.steps[i]
 		checker := p.newPermit()
 		if len(step.users) == 0 {
-			checker.check(step, holdings{}, holdings{})
+			checker.check(step, userSnapshot{}, userSnapshot{})
 		}
 
 		for _, username := range step.users {
-			before := p.currentHoldings(username)
+			before := p.currentSnapshot(username)
 			after := before.edited(step.edit)
 			checker.check(step, before, after)
 			effect := effectOf(before, after, p.Now)
@@ -268,7 +268,7 @@ func (p *planner) forecast() {
 	for _, step := range p.steps {
 		for i, e := range step.Effects {
 			if e.LosesAccess && e.keepsLogin {
-				final := bus.ConsequencesOf(p.holdingsOf(e.User).UserAccess, p.changedHoldings[e.User].UserAccess, p.Now)
+				final := bus.ConsequencesOf(p.initialSnapshot(e.User).UserAccess, p.changedHoldings[e.User].UserAccess, p.Now)
 				step.Effects[i].LosesAccess = final.LosesAccess && p.hasAccess(p.changedHoldings[e.User].User)
 			}
 		}
@@ -277,29 +277,29 @@ func (p *planner) forecast() {
 
 // effectOf returns the difference between two snapshots of a user: the general consequences, and the changes of role
 // and memberships.
-func effectOf(before, after holdings, now time.Time) Effect {
+func effectOf(before, after userSnapshot, now time.Time) Effect {
 	effect := Effect{User: after.User.Handle, Consequences: bus.ConsequencesOf(before.UserAccess, after.UserAccess, now)}
 	if before.User.Role != "" && before.User.Role != after.User.Role {
 		effect.Role = &RoleDiff{before.User.Role, after.User.Role}
 	}
 
 	var changedRooms []bus.RoomID
-	for id, s := range before.seats {
-		if s != after.seats[id] {
+	for id, s := range before.memberships {
+		if s != after.memberships[id] {
 			changedRooms = append(changedRooms, id)
 		}
 	}
-	for id := range after.seats {
-		if _, had := before.seats[id]; !had {
+	for id := range after.memberships {
+		if _, had := before.memberships[id]; !had {
 			changedRooms = append(changedRooms, id)
 		}
 	}
 	slices.Sort(changedRooms)
 
 	for _, id := range changedRooms {
-		oldMembership, newMembership := before.seats[id], after.seats[id]
+		oldMembership, newMembership := before.memberships[id], after.memberships[id]
 		diff := RoomDiff{Room: id, Before: oldMembership.String(), After: newMembership.String()}
-		diff.Added, diff.Removed = diffTerms(oldMembership.terms(), newMembership.terms())
+		diff.Added, diff.Removed = diffLists(oldMembership.terms(), newMembership.terms())
 		if len(diff.Added)+len(diff.Removed) > 0 {
 			effect.Rooms = append(effect.Rooms, diff)
 		}
@@ -309,31 +309,31 @@ func effectOf(before, after holdings, now time.Time) Effect {
 
 // attributes lists the parts of the membership in words, such as its role and each topic pattern, so that two
 // memberships can be compared. It returns nil for a non-member.
-func (s seat) terms() (terms []string) {
-	if s.role == "" {
+func (m activeMembership) terms() (attributes []string) {
+	if m.role == "" {
 		return nil
 	}
 
-	withoutTopics := s.membership
+	withoutTopics := m.membership
 	withoutTopics.topics = nil
-	terms = append(terms, withoutTopics.String())
-	if s.isByGroup {
-		terms = append(terms, "through a group")
+	attributes = append(attributes, withoutTopics.String())
+	if m.isByGroup {
+		attributes = append(attributes, "through a group")
 	}
 
-	if s.topics == nil {
-		return append(terms, "all topics")
+	if m.topics == nil {
+		return append(attributes, "all topics")
 	}
-	for _, pattern := range s.topics.Subscribe {
-		terms = append(terms, "subscribe "+pattern)
+	for _, pattern := range m.topics.Subscribe {
+		attributes = append(attributes, "subscribe "+pattern)
 	}
-	for _, pattern := range s.topics.Publish {
-		terms = append(terms, "publish "+pattern)
+	for _, pattern := range m.topics.Publish {
+		attributes = append(attributes, "publish "+pattern)
 	}
-	return terms
+	return attributes
 }
 
-func diffTerms(before, after []string) (added, removed []string) {
+func diffLists(before, after []string) (added, removed []string) {
 	without := func(all, others []string) []string {
 		return slices.DeleteFunc(slices.Clone(all), func(term string) bool { return slices.Contains(others, term) })
 	}
@@ -342,7 +342,7 @@ func diffTerms(before, after []string) (added, removed []string) {
 
 // knownCredentialsToShow picks the credentials to show with a step from e.Left, those that the user knows and that stay
 // valid. e.Left describes a state rather than a change, so in full it would be repeated with each of the user's steps.
-func knownCredentialsToShow(before, after holdings, e Effect) bus.Credentials {
+func knownCredentialsToShow(before, after userSnapshot, e Effect) bus.Credentials {
 	losesAdminRole := before.User.Role == bus.Admin && after.User.Role != bus.Admin
 	expiresSooner := endsBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
 	switch {
@@ -364,7 +364,7 @@ func knownCredentialsToShow(before, after holdings, e Effect) bus.Credentials {
 
 // withoutEnded returns snapshot without the credentials that have ended, so that no later step brings them back or ends
 // them again.
-func withoutEnded(snapshot holdings, ended bus.Credentials) holdings {
+func withoutEnded(snapshot userSnapshot, ended bus.Credentials) userSnapshot {
 	snapshot.Tokens = slices.DeleteFunc(slices.Clone(snapshot.Tokens), func(t bus.LoginTokenInfo) bool {
 		return slices.ContainsFunc(ended.Tokens, func(gone bus.LoginTokenInfo) bool { return gone.ID == t.ID })
 	})

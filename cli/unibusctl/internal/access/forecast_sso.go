@@ -23,7 +23,7 @@ func (p *planner) ssoUsers() (handles []bus.Handle) {
 
 // simulateSSOChange updates the snapshot of a single sign-on user with the role, expiry, rooms and accounts that their
 // groups give under the new settings, want.
-func (p *planner) followSSO(snapshot *holdings, want bus.SSOSettings) {
+func (p *planner) followSSO(snapshot *userSnapshot, want bus.SSOSettings) {
 	if snapshot.User.Status == bus.Revoked { // by an earlier step
 		return
 	}
@@ -75,18 +75,18 @@ func followGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
 
 // applyGroupRooms updates a user's snapshot with roles, the room roles that their single sign-on groups give. It does
 // not change memberships that were given manually.
-func (p *planner) followGroupRooms(snapshot *holdings, roles map[bus.RoomID]bus.RoomRole) {
+func (p *planner) followGroupRooms(snapshot *userSnapshot, roles map[bus.RoomID]bus.RoomRole) {
 	// Add an empty role for each room that the groups no longer give, so that the next loop ends that membership.
-	for roomID, existing := range snapshot.seats {
+	for roomID, existing := range snapshot.memberships {
 		if existing.isByGroup && roles[roomID] == "" {
 			roles[roomID] = ""
 		}
 	}
 
 	for roomID, role := range roles {
-		current, isMember := snapshot.seats[roomID]
+		current, isMember := snapshot.memberships[roomID]
 		if !isMember {
-			current = seat{membership{topics: p.formerTopics(roomID, snapshot.User.Handle)}, true /* isByGroup */}
+			current = activeMembership{membership{topics: p.formerTopics(roomID, snapshot.User.Handle)}, true /* isByGroup */}
 		}
 		if current.topics != nil && role == bus.Owner { // an owner cannot be limited
 			role = bus.Writer
@@ -97,9 +97,9 @@ func (p *planner) followGroupRooms(snapshot *holdings, roles map[bus.RoomID]bus.
 		case current.until != nil && current.role.Rank() > role.Rank():
 			// A higher temporary role stays until it expires.
 			current.afterwards = role
-			snapshot.setSeat(roomID, current)
+			snapshot.setMembership(roomID, current)
 		default:
-			snapshot.setSeat(roomID, seat{membership{role: role, topics: current.topics}, true /* isByGroup */})
+			snapshot.setMembership(roomID, activeMembership{membership{role: role, topics: current.topics}, true /* isByGroup */})
 		}
 	}
 }
@@ -120,7 +120,7 @@ func (p *planner) mayJoinByGroup(u bus.UserInfo, roomID bus.RoomID) bool {
 
 // applyGroupAccounts updates a user's snapshot with the account grants that their single sign-on groups give under the
 // new settings, want. It does not change grants that were given or revoked manually.
-func (p *planner) followGroupAccounts(snapshot *holdings, want bus.SSOSettings) {
+func (p *planner) followGroupAccounts(snapshot *userSnapshot, want bus.SSOSettings) {
 	oldGrants := map[bus.AppAccount]bus.GrantInfo{}
 	for _, g := range snapshot.Grants {
 		oldGrants[g.Account] = g
@@ -190,14 +190,14 @@ func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []stri
 }
 
 // snapshotOfGroup returns the access that g gives, as if the group were a user.
-func groupHoldings(g bus.SSOGroup) holdings {
-	return holdings{}.edited(func(h *holdings) {
+func groupHoldings(g bus.SSOGroup) userSnapshot {
+	return userSnapshot{}.edited(func(h *userSnapshot) {
 		h.User = bus.UserInfo{Status: bus.Active, Role: bus.Member}
 		if g.Role == bus.Auditor {
 			h.User.Role = g.Role
 		}
 		for _, r := range g.Rooms {
-			h.setSeat(r.Room, seat{membership: membership{role: r.Role}})
+			h.setMembership(r.Room, activeMembership{membership: membership{role: r.Role}})
 		}
 		for _, granted := range g.Accounts {
 			h.setGrant(bus.GrantInfo{AccountAccess: granted})

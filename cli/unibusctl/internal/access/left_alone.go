@@ -55,7 +55,7 @@ func (p *planner) missingFromFile() (descriptions []string) {
 // that have a grant for it.
 func (p *planner) accountsMissingFromFile() map[bus.AppAccount][]string {
 	holders := map[bus.AppAccount][]string{}
-	if p.file.Version < fullVersion && !p.opts.Strict {
+	if p.file.Version < fileVersion3 && !p.opts.Strict {
 		return holders // this file version can't mention any account
 	}
 

@@ -17,7 +17,7 @@ import (
 func (p *planner) findLosses() {
 	tomorrow := p.Now.Add(imminentExpiry)
 	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		before, after := p.holdingsOf(username), p.changedHoldings[username]
+		before, after := p.initialSnapshot(username), p.changedHoldings[username]
 		changeNow := bus.ConsequencesOf(before.accessAt(p.Now), after.accessAt(p.Now), p.Now)
 		changeTomorrow := bus.ConsequencesOf(before.accessAt(tomorrow), after.accessAt(tomorrow), tomorrow)
 		losesLogin := after.User.Status != bus.Active || endsBy(after.User.FixedExpiry(), tomorrow)
@@ -37,19 +37,19 @@ func (p *planner) findLosses() {
 
 // accessAt returns the access that the user has at time t, with each grant that has expired by then replaced by its
 // successor.
-func (h holdings) accessAt(t time.Time) bus.UserAccess {
+func (u userSnapshot) accessAt(t time.Time) bus.UserAccess {
 	// Count only an expiry that an admin has set, because a user who merely has to sign in again has lost nothing.
-	h.User.ExpiresAt = h.User.FixedExpiry()
+	u.User.ExpiresAt = u.User.FixedExpiry()
 
-	h.Grants = slices.Clone(h.Grants)
-	for i, g := range h.Grants {
-		for next := g.Afterwards; next != nil && endsBy(h.Grants[i].ExpiresAt, t); next = next.Afterwards {
-			h.Grants[i].Afterwards = next.Afterwards
-			h.Grants[i].AccountRights = next.AccountRights
-			h.Grants[i].ExpiresAt = next.ExpiresAt
+	u.Grants = slices.Clone(u.Grants)
+	for i, g := range u.Grants {
+		for next := g.Afterwards; next != nil && endsBy(u.Grants[i].ExpiresAt, t); next = next.Afterwards {
+			u.Grants[i].Afterwards = next.Afterwards
+			u.Grants[i].AccountRights = next.AccountRights
+			u.Grants[i].ExpiresAt = next.ExpiresAt
 		}
 	}
-	return h.UserAccess
+	return u.UserAccess
 }
 
 // checkLossOfAccess records a problem if the caller, or more than a tenth of all userCount users, would lose all
@@ -87,7 +87,7 @@ func (p *planner) usersDependingOnUnreadRooms() (users []bus.UserInfo) {
 		after := p.changedHoldings[username]
 		u, exists := p.existingUsers[username]
 		mayHaveRooms := exists && u.DefaultAccount == ""
-		seemsToLoseAllRooms := len(after.seats) == 0 && p.hasAccess(after.User) && p.isNarrowed[username]
+		seemsToLoseAllRooms := len(after.memberships) == 0 && p.hasAccess(after.User) && p.isNarrowed[username]
 		if mayHaveRooms && (seemsToLoseAllRooms || p.newDefaults[username]) {
 			users = append(users, u)
 		}

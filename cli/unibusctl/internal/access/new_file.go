@@ -18,7 +18,7 @@ type Machine struct {
 // FileOfMachines returns an access file that adds the machine users, and grants each its account. accounts must include
 // all of those accounts.
 func FileOfMachines(accounts []bus.AppAccount, machines []Machine) File {
-	f := File{Version: fullVersion, Users: map[bus.Handle]User{}, Accounts: map[bus.AppAccount]Account{}}
+	f := File{Version: fileVersion3, Users: map[bus.Handle]User{}, Accounts: map[bus.AppAccount]Account{}}
 	for _, name := range accounts {
 		f.Accounts[name] = Account{Users: map[bus.Handle]Grant{}}
 	}

@@ -24,12 +24,12 @@ func (p *planner) newPermit() permit {
 	if _, isUser := p.existingUsers[p.Caller]; !isUser {
 		return permit{planner: p}
 	}
-	return permit{p, p.currentHoldings(p.Caller).User}
+	return permit{p, p.currentSnapshot(p.Caller).User}
 }
 
 // check records whether the cluster would forbid the caller to perform step. before and after are the access of the
 // affected user around the step. Both are zero if the step changes no user.
-func (p permit) check(step *phasedStep, before, after holdings) {
+func (p permit) check(step *phasedStep, before, after userSnapshot) {
 	var reason string
 	switch {
 	case p.caller.Handle == "": // an operator may do everything
@@ -50,7 +50,7 @@ func (p permit) check(step *phasedStep, before, after holdings) {
 
 // explainExcessDelegation returns the reason why step grants more access than the caller has, or "" if it doesn't.
 // before and after are the access of the affected user around the step.
-func (p permit) explainExcessDelegation(step *phasedStep, before, after holdings) string {
+func (p permit) explainExcessDelegation(step *phasedStep, before, after userSnapshot) string {
 	// Collect what the step grants, both explicitly and by changing the user's own record.
 	var delegations []rules.Delegation
 	if step.gives != nil {

@@ -41,7 +41,7 @@ type State struct {
 	Issuers     []bus.IssuerInfo
 	Workloads   []bus.WorkloadInfo
 
-	// Queues and UnreadQueues are read only if the file has fullVersion: see ReadQueues.
+	// Queues and UnreadQueues are read only if the file has fileVersion3: see ReadQueues.
 	Queues       map[bus.RoomID][]bus.ConfiguredQueue
 	UnreadQueues map[bus.RoomID]error
 
@@ -213,12 +213,12 @@ type planner struct {
 	keyCreatedAt map[bus.UserKey]time.Time
 	newDefaults  map[bus.Handle]bool // users whom the plan gives a default account
 
-	plannedSSO      bus.SSOSettings          // as they are after the plan
-	initialHoldings map[bus.Handle]*holdings // see holdingsOf
-	changedHoldings map[bus.Handle]holdings  // see currentHoldings
-	isNarrowed      map[bus.Handle]bool      // users from whom a step takes some access
-	leftWithNothing []string                 // see findLosses
-	forbiddenSteps  []string                 // with the reason for each
+	plannedSSO      bus.SSOSettings              // as they are after the plan
+	initialHoldings map[bus.Handle]*userSnapshot // see initialSnapshot
+	changedHoldings map[bus.Handle]userSnapshot  // see currentSnapshot
+	isNarrowed      map[bus.Handle]bool          // users from whom a step takes some access
+	leftWithNothing []string                     // see findLosses
+	forbiddenSteps  []string                     // with the reason for each
 	obstacle        *bus.Error
 	warnings        []string
 }
@@ -228,8 +228,8 @@ type phasedStep struct {
 	phase
 	Step
 
-	users []bus.Handle    // whom the step changes
-	edit  func(*holdings) // what it does to each of them
+	users []bus.Handle        // whom the step changes
+	edit  func(*userSnapshot) // what it does to each of them
 
 	gives          *rules.Delegation // what it grants, apart from a change of its user's own record
 	givesToAnybody bool
@@ -315,7 +315,7 @@ func newPlanner(f File, s State, o Options) *planner {
 		handlesByKey:      map[bus.UserKey]bus.Handle{},
 		choseOwnHandle:    map[bus.Handle]bool{},
 		wasInvited:        map[bus.Handle]bool{},
-		changedHoldings:   map[bus.Handle]holdings{},
+		changedHoldings:   map[bus.Handle]userSnapshot{},
 		isNarrowed:        map[bus.Handle]bool{},
 		invitedRooms:      s.hostInvites(),
 		rooms:             map[bus.RoomID]bus.RoomDetail{},
@@ -416,7 +416,7 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.enter()
 	p.checkLimits()
 	p.orderSteps(adminsBefore)
-	p.forecast()
+	p.computeStepEffects()
 	p.checkUserLimits()
 	p.findLosses()
 	p.runFileTests()

@@ -22,7 +22,7 @@ type grantKey struct {
 // planAccounts plans the users' account grants and default accounts. It must run after the rooms are planned, because a
 // user who is in a room cannot have a default account.
 func (p *planner) planAccounts() {
-	if p.file.Version < fullVersion {
+	if p.file.Version < fileVersion3 {
 		return
 	}
 
@@ -137,7 +137,7 @@ func (p *planner) planRevokeGrant(key grantKey) {
 		func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 			return p.opts.Grants.RevokeAccount(ctx, key.account, nkey)
 		})
-	p.predictFor(key.user, "account "+string(key.account), func(u *holdings) { u.removeGrant(key.account) })
+	p.recordEffectOn(key.user, "account "+string(key.account), func(u *userSnapshot) { u.removeGrant(key.account) })
 }
 
 // pruneGrants plans to revoke the grants that exist for the file's accounts, but that neither the file, a group nor an
@@ -192,7 +192,7 @@ func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 				return a.PatchUser(ctx, u.SignPub.NKey(), bus.UserPatch{NoDefaultAccount: true})
 			})
 		p.lastStep().Changes = true // a terminal shows ~, and a pipe keeps its +
-		p.predictFor(username, subjectDefault, func(u *holdings) { u.setDefaultAccount("") })
+		p.recordEffectOn(username, subjectDefault, func(u *userSnapshot) { u.setDefaultAccount("") })
 	case want != u.DefaultAccount && !isGranted: // not an error: a default account outlasts its grant, so exports can have this
 		p.addDifference("%s does not get their default_account %.40s until they are among the users of that account%s", username, want,
 			suggestName(want, p.file.Accounts))
@@ -216,7 +216,7 @@ func (p *planner) checkDefaultAccounts() {
 	for _, roomID := range slices.Sorted(maps.Keys(p.roles)) {
 		for _, username := range slices.Sorted(maps.Keys(p.roles[roomID])) {
 			account := p.users[username].DefaultAccount
-			if entry, isInFile := p.file.Users[username]; isInFile && p.file.Version >= fullVersion {
+			if entry, isInFile := p.file.Users[username]; isInFile && p.file.Version >= fileVersion3 {
 				account = entry.DefaultAccount
 			}
 

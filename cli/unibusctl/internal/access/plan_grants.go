@@ -135,7 +135,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 		want.GrantedBy = bus.SSOActor
 		want.Limited = true
 	}
-	edit := func(u *holdings) {
+	edit := func(u *userSnapshot) {
 		u.setGrant(withGroupAfterwards(want, current))
 		if becomesDefault {
 			u.User.DefaultAccount = key.account
@@ -163,7 +163,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	}
 
 	p.addGrantStep(stepPhase, key, current, want, becomesDefault)
-	p.predictFor(username, "account "+string(key.account), edit)
+	p.recordEffectOn(username, "account "+string(key.account), edit)
 	p.markWidening(diff.Widens)
 	p.markGrantGift(current, want, diff.Widens)
 }
@@ -191,7 +191,7 @@ func withGroupAfterwards(want, current bus.GrantInfo) bus.GrantInfo {
 }
 
 // grantDiff returns what edit does to a user's grant for an account.
-func (p *planner) grantDiff(username bus.Handle, account bus.AppAccount, edit func(*holdings)) bus.GrantDiff {
+func (p *planner) grantDiff(username bus.Handle, account bus.AppAccount, edit func(*userSnapshot)) bus.GrantDiff {
 	for _, d := range p.consequencesOf(username, edit).Grants {
 		if d.Account == account {
 			return d

@@ -73,7 +73,7 @@ func (p *planner) matchesEntry(given bus.AccountAccess, username bus.Handle) boo
 // invitedAccountsContradictFile reports whether an open personal invite gives a default account or a grant that differs
 // from the file, or a grant that --prune would revoke. Such an invite must be withdrawn.
 func (p *planner) invitedAccountsContradictFile(invite bus.InviteInfo) bool {
-	if p.file.Version < fullVersion {
+	if p.file.Version < fileVersion3 {
 		return false // this file version doesn't manage accounts
 	}
 	if invite.DefaultAccount != "" && invite.DefaultAccount != p.file.Users[invite.Handle].DefaultAccount {

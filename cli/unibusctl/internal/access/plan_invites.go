@@ -198,7 +198,7 @@ func (p *planner) foreseeReplacedInvites() {
 	laterState.Users = slices.Clone(p.Users)
 	for n, u := range laterState.Users {
 		if u.SignPub == p.existingUsers[p.Caller].SignPub { // the file may have given the caller an expiry by then
-			laterState.Users[n] = p.currentHoldings(p.Caller).User
+			laterState.Users[n] = p.currentSnapshot(p.Caller).User
 		}
 	}
 	causeBySecret := map[string]*phasedStep{} // by the Step.Secret of the replacement

@@ -16,7 +16,7 @@ import (
 // planReusableInvites plans the file's invites section, which lists the reusable invites with which hosts enroll. What
 // an invite grants cannot change, so a changed entry replaces its invite.
 func (p *planner) planReusableInvites() {
-	if p.file.Version < fullVersion {
+	if p.file.Version < fileVersion3 {
 		return
 	}
 

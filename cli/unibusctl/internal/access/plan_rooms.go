@@ -93,7 +93,7 @@ func (p *planner) pruneMembers(roomID bus.RoomID, members []bus.MemberInfo, want
 			bus.Command("unibusctl room remove %s %s", roomID, m.Handle), func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.RemoveMember(ctx, roomID, m.SignPub.NKey())
 			})
-		p.predictFor(m.Handle, "room "+string(roomID), func(u *holdings) { u.setSeat(roomID, seat{}) })
+		p.recordEffectOn(m.Handle, "room "+string(roomID), func(u *userSnapshot) { u.setMembership(roomID, activeMembership{}) })
 	}
 }
 
@@ -191,7 +191,9 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 	p.addStep(phaseRooms, conflictKey, fmt.Sprintf("make room %s, owned by %s", roomID, owner), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, request) })
 	p.setHeadline("create room %s, owned by %s", roomID, owner)
-	p.predictFor(owner, "room "+string(roomID), func(u *holdings) { u.setSeat(roomID, seat{membership: membership{role: bus.Owner}}) })
+	p.recordEffectOn(owner, "room "+string(roomID), func(u *userSnapshot) {
+		u.setMembership(roomID, activeMembership{membership: membership{role: bus.Owner}})
+	})
 
 	// Let later steps see the new room.
 	room := bus.RoomDetail{RoomInfo: bus.RoomInfo{
@@ -365,9 +367,9 @@ func (p *planner) noteLastingRole(roomID bus.RoomID, m bus.MemberInfo) {
 // recordMemberEffect records how the last step, which applies grant, changes a user's membership in a room.
 // formerTopics are the topic permissions of the user's ended membership, which apply again unless grant sets others.
 func (p *planner) predictMember(roomID bus.RoomID, username bus.Handle, grant bus.MemberGrant, formerTopics *bus.TopicPermissions) {
-	p.predictFor(username, "room "+string(roomID), func(snapshot *holdings) {
-		old, isMember := snapshot.seats[roomID]
-		next := seat{membership{role: grant.Role, until: grant.ExpiresAt, topics: formerTopics}, old.isByGroup}
+	p.recordEffectOn(username, "room "+string(roomID), func(snapshot *userSnapshot) {
+		old, isMember := snapshot.memberships[roomID]
+		next := activeMembership{membership{role: grant.Role, until: grant.ExpiresAt, topics: formerTopics}, old.isByGroup}
 		if isMember {
 			next.topics = old.topics
 		}
@@ -384,7 +386,7 @@ func (p *planner) predictMember(roomID bus.RoomID, username bus.Handle, grant bu
 		} else if !setsTopics || grant.Role != old.permanentRole() {
 			next.isByGroup = false
 		}
-		snapshot.setSeat(roomID, next)
+		snapshot.setMembership(roomID, next)
 	})
 }
 

@@ -22,7 +22,7 @@ func (p *planner) planEndAccess(
 	p.noAccess[username] = true
 	p.addStep(p.resignPhaseFor(username), username, verb+" "+string(username), bus.Command("unibusctl user %s %s", verb, username),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(username)) })
-	p.predictFor(username, subjectLogin, func(u *holdings) { u.User.Status = status })
+	p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User.Status = status })
 }
 
 func (p *planner) planSuspend(username bus.Handle) {
@@ -168,7 +168,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 			})
 		p.lastStep().Headline = description.Reworded
 		p.markWidening(!ownRole(current).Includes(want.Role))
-		p.predictFor(username, subjectRole, func(u *holdings) {
+		p.recordEffectOn(username, subjectRole, func(u *userSnapshot) {
 			u.User.Role = want.Role
 			u.User.RoleGroup = ""
 			followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))
@@ -195,7 +195,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 			return a.ResumeUser(ctx, nkey)
 		})
 		p.markWidening(true)
-		p.predictFor(username, subjectLogin, func(u *holdings) { u.User.Status = bus.Active })
+		p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User.Status = bus.Active })
 	case want.Status == "" && current.Status == bus.Suspended:
 		p.addNote("%s is suspended, and stays so unless the file says status: active", username)
 	}
@@ -259,7 +259,7 @@ func (p *planner) planMachine(current bus.UserInfo, want User) {
 	}
 
 	// A person can't keep the login tokens that an admin has created. If any end, the step counts as a revocation.
-	edit := func(u *holdings) { u.User.Machine = isMachine }
+	edit := func(u *userSnapshot) { u.User.Machine = isMachine }
 	stepPhase := phaseUsers
 	if countCredentials(p.consequencesOf(current.Handle, edit).Ended) > 0 {
 		stepPhase = p.revokePhaseFor(current.Handle)
@@ -269,7 +269,7 @@ func (p *planner) planMachine(current bus.UserInfo, want User) {
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
 		})
-	p.predictFor(current.Handle, subjectLogin, edit)
+	p.recordEffectOn(current.Handle, subjectLogin, edit)
 }
 
 // planDisabledKey adds a step that disables a machine user's key, if the file asks for that. It records a problem if
@@ -303,7 +303,7 @@ func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 				// The step that marks the user as a machine may be in a later phase.
 				return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Machine: new(true), DisableKey: true})
 			})
-		p.predictFor(username, subjectLogin, func(u *holdings) { u.User.KeyDisabled = true })
+		p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User.KeyDisabled = true })
 	}
 }
 
@@ -348,7 +348,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 		if added.ExpiresAt != nil && want.Expires == "" {
 			p.remarkCallerExpiry()
 		}
-		p.predictFor(username, subjectLogin, func(u *holdings) { u.User = added })
+		p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User = added })
 
 		p.users[username] = added
 		p.handlesByKey[key] = username
@@ -422,7 +422,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 		p.setHeadline("set the expiry of %s to %s", username, expiryText)
 	}
 	p.markWidening(isLater)
-	p.predictFor(username, subjectLogin, func(u *holdings) { u.User = p.withExpiry(u.User, expiry) })
+	p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User = p.withExpiry(u.User, expiry) })
 	return true
 }
 

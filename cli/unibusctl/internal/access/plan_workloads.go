@@ -17,7 +17,7 @@ import (
 // planWorkloads plans the workload logins, with which machine users log in using a platform's tokens, and the issuers
 // of those tokens. It must run after the users and grants are planned, because a login depends on them.
 func (p *planner) planWorkloads() {
-	if p.file.Version < fullVersion {
+	if p.file.Version < fileVersion3 {
 		return
 	}
 
@@ -58,7 +58,7 @@ func (p *planner) checkWorkloadCount(username bus.Handle) {
 	// A login that has ended keeps its slot until no token from before its end can seem new. So the logins that ended
 	// recently count too, as do those that the plan revokes.
 	unlisted := 0
-	for _, w := range p.holdingsOf(username).Workloads {
+	for _, w := range p.initialSnapshot(username).Workloads {
 		hasJustEnded := w.EndedAt != nil && p.Now.Sub(*w.EndedAt) < 2*bus.IssuerClockTolerance
 		if _, isListed := listed[w.Name]; !isListed && (w.Ended == "" || hasJustEnded) {
 			unlisted++
@@ -145,7 +145,7 @@ func describeIssuerSettings(s bus.IssuerSettings) []string {
 // details.
 func (p *planner) addDiffDetails(before, after []string) {
 	p.lastStep().Changes = true
-	added, removed := diffTerms(before, after)
+	added, removed := diffLists(before, after)
 	for _, line := range removed {
 		p.addDetails("- " + line)
 	}
@@ -199,7 +199,7 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 	p.addStep(phaseHooks, username, description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive)
 	})
-	p.predictFor(username, label, func(u *holdings) { u.removeWorkload(name) }) // no later step can end the new login
+	p.recordEffectOn(username, label, func(u *userSnapshot) { u.removeWorkload(name) }) // no later step can end the new login
 	p.markGift("", nil /* no expiry */)
 
 	if isActive {
@@ -224,13 +224,13 @@ func admitsMore(rule, other bus.WorkloadRule) bool {
 }
 
 // removeWorkload removes a workload login from h without reporting it as ended, so that no later step is said to end it.
-func (h *holdings) removeWorkload(name string) {
-	h.Workloads = slices.DeleteFunc(slices.Clone(h.Workloads), func(w bus.WorkloadInfo) bool { return w.Name == name })
+func (u *userSnapshot) removeWorkload(name string) {
+	u.Workloads = slices.DeleteFunc(slices.Clone(u.Workloads), func(w bus.WorkloadInfo) bool { return w.Name == name })
 }
 
 // findWorkload returns the zero value if the user has no workload login of that name.
 func (p *planner) findWorkload(username bus.Handle, name string) bus.WorkloadInfo {
-	for _, w := range p.holdingsOf(username).Workloads {
+	for _, w := range p.initialSnapshot(username).Workloads {
 		if w.Name == name {
 			return w
 		}
@@ -239,8 +239,8 @@ func (p *planner) findWorkload(username bus.Handle, name string) bus.WorkloadInf
 }
 
 // plannedSnapshot returns the access that a user has after the steps that are planned so far.
-func (p *planner) plannedHoldings(username bus.Handle) holdings {
-	snapshot := p.holdingsOf(username)
+func (p *planner) plannedHoldings(username bus.Handle) userSnapshot {
+	snapshot := p.initialSnapshot(username)
 
 	// The steps aren't sorted yet, so apply them phase by phase.
 	for ph := phaseNewAdmins; ph <= phaseResign; ph++ {
@@ -291,7 +291,7 @@ func (p *planner) pruneWorkloadLogins() {
 			func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 				return p.opts.Workloads.RevokeWorkloadLogin(ctx, login.NKey, login.Name)
 			})
-		p.predictFor(login.Handle, label, func(u *holdings) { u.removeWorkload(login.Name) })
+		p.recordEffectOn(login.Handle, label, func(u *userSnapshot) { u.removeWorkload(login.Name) })
 		p.addDetails(login.Terms()...)
 	}
 }
@@ -343,7 +343,7 @@ func (p *planner) remainingUsersOfIssuer(issuer bus.IssuerName) (usernames []str
 
 // indexWorkloads adds each workload login to its user's snapshot. It also records each login and issuer as seen by the
 // admin who set it up. byNKey looks up a user's snapshot.
-func (p *planner) indexWorkloads(byNKey func(nkey string) *holdings) {
+func (p *planner) indexWorkloads(byNKey func(nkey string) *userSnapshot) {
 	for _, w := range p.Workloads {
 		holder, creator := byNKey(w.NKey), byNKey(w.CreatedBy)
 		holder.Workloads = append(holder.Workloads, w)

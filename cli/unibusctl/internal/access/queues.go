@@ -191,7 +191,7 @@ func (s State) DescribeUnreadQueues() (note string, failure error) {
 // planQueues plans the work queues of a room that exists, or that an earlier step creates. With --prune, it deletes the
 // queues that the file doesn't list, except custom ones that an application configured.
 func (p *planner) planQueues(room bus.RoomInfo, want Room) {
-	if p.file.Version < fullVersion {
+	if p.file.Version < fileVersion3 {
 		return
 	}
 

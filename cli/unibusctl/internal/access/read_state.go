@@ -140,7 +140,7 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
 	needsStorage := s.mayReserveStorage(f)
-	if needsCluster := needsStorage || f.Version >= fullVersion || f.mentionsDisabledKeys(); !needsCluster || !ok {
+	if needsCluster := needsStorage || f.Version >= fileVersion3 || f.mentionsDisabledKeys(); !needsCluster || !ok {
 		return nil
 	}
 

@@ -17,10 +17,10 @@ func (f File) namesAuditors() bool {
 	return f.SSO != nil && len(f.SSO.Auditors) > 0
 }
 
-// roleOf returns the role that entry gives a user whose present role is have. In a file older than fullVersion, an entry
+// roleOf returns the role that entry gives a user whose present role is have. In a file older than fileVersion3, an entry
 // without a role leaves an auditor unchanged, because older releases export auditors without a role.
 func (f File) roleOf(entry User, have bus.Role) bus.Role {
-	if entry.Role == "" && have == bus.Auditor && f.Version < fullVersion {
+	if entry.Role == "" && have == bus.Auditor && f.Version < fileVersion3 {
 		return have
 	}
 	return cmp.Or(entry.Role, bus.Member)
@@ -30,7 +30,7 @@ func (f File) roleOf(entry User, have bus.Role) bus.Role {
 func (p *planner) wantedRole(username bus.Handle, entry User, have bus.Role) bus.Role {
 	role := p.file.roleOf(entry, have)
 	if role == bus.Auditor && entry.Role == "" {
-		p.addNote("%s is an auditor, and stays so unless the file says role: member, or version: %d", username, fullVersion)
+		p.addNote("%s is an auditor, and stays so unless the file says role: member, or version: %d", username, fileVersion3)
 	}
 	return role
 }

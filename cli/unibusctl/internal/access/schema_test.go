@@ -241,7 +241,7 @@ func generateSchema(t *testing.T) *jsonschema.Schema {
 	sso := addEntry[SSO](g, fields{"client": {Types: []string{"string", "integer"}}})
 	allowEmpty(sso.Properties["groups"].AdditionalProperties)
 
-	file := addEntry[File](g, fields{"version": enumOf(1, 2, fullVersion)})
+	file := addEntry[File](g, fields{"version": enumOf(1, 2, fileVersion3)})
 	sentence := &jsonschema.Schema{Type: "string", Pattern: `^can(not)? +((publish|subscribe) +\S+( +\S+|( +queue +\S+)? +in +\S+)?|(read|write|delete)( +stream)? +\S+ +in +\S+)$`}
 	byUser := &jsonschema.Schema{
 		Type: "object", AdditionalProperties: anyOf(sentence, &jsonschema.Schema{Type: "array", Items: sentence.CloneSchemas()}),

@@ -26,7 +26,7 @@ type SSO struct {
 	Lasts  string                                 `yaml:"lasts,omitempty" json:"lasts,omitempty"`     // how long access lasts after a token refresh; empty means SignIn
 	Groups map[string]map[bus.RoomID]bus.RoomRole `yaml:"groups,omitempty" json:"groups,omitempty"`
 
-	// Auditors lists the groups in Groups that give the role auditor. A file older than fullVersion cannot have this list, and
+	// Auditors lists the groups in Groups that give the role auditor. A file older than fileVersion3 cannot have this list, and
 	// leaves the cluster's auditor groups unchanged.
 	Auditors []string `yaml:"auditors,omitempty" json:"auditors,omitempty"`
 
@@ -132,7 +132,7 @@ func (f File) SSOSettings(current bus.SSOSettings) (bus.SSOSettings, error) {
 		var currentAccounts []bus.AccountAccess
 		if n := slices.IndexFunc(current.Groups, func(old bus.SSOGroup) bool { return old.Group == g.Group }); n >= 0 && sameProvider {
 			currentAccounts = current.Groups[n].Accounts
-			if f.Version < fullVersion {
+			if f.Version < fileVersion3 {
 				want.Groups[i].Role = current.Groups[n].Role // this file version can't state a group's role
 			}
 		}
@@ -312,7 +312,7 @@ func (p *planner) planSSO() {
 	p.addRemarks(p.describeGroupChanges(current, planned)...)
 	p.lastStep().Changes = current.Issuer != "" && want.Issuer != ""
 
-	p.predict(func(u *holdings) { p.followSSO(u, planned) }, p.ssoUsers()...)
+	p.recordEffect(func(u *userSnapshot) { p.followSSO(u, planned) }, p.ssoUsers()...)
 	p.plannedSSO = planned
 	p.warnOfGroupLosses(current, planned)
 	if want.Issuer != "" { // access through the provider has no end date

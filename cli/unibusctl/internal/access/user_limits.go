@@ -98,7 +98,7 @@ func countPatterns(t *bus.TopicPermissions) int {
 // objects to a plan that only takes rooms or accounts away. It must run after computeStepEffects.
 func (p *planner) checkUserLimits() {
 	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		before, after := p.holdingsOf(username), p.changedHoldings[username]
+		before, after := p.initialSnapshot(username), p.changedHoldings[username]
 		patternsBefore, patternsAfter := p.countPatternsInLoadedRooms(before), p.countPatternsInLoadedRooms(after)
 		if total := patternsAfter + p.unplanned.patterns[username]; patternsAfter > patternsBefore && total > bus.MaxTopicPatternsPerUser {
 			p.addProblem("%s would have %d topic patterns in all rooms, but the limit is %d", username, total, bus.MaxTopicPatternsPerUser)
@@ -109,8 +109,8 @@ func (p *planner) checkUserLimits() {
 	}
 }
 
-func (p *planner) countPatternsInLoadedRooms(snapshot holdings) (n int) {
-	for id, s := range snapshot.seats {
+func (p *planner) countPatternsInLoadedRooms(snapshot userSnapshot) (n int) {
+	for id, s := range snapshot.memberships {
 		if _, isInFile := p.file.Rooms[id]; isInFile || p.rooms[id].Members != nil {
 			n += countPatterns(s.topics)
 		}

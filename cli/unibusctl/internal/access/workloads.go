@@ -45,7 +45,7 @@ func (w WorkloadLogin) rule() (r bus.WorkloadRule, err error) {
 	return r, cmp.Or(err, r.Validate())
 }
 
-// namesWorkloads reports whether f has issuers or workload logins, which need fullVersion.
+// namesWorkloads reports whether f has issuers or workload logins, which need fileVersion3.
 func (f File) namesWorkloads() bool {
 	hasLogins := func(u User) bool { return u.WorkloadLogins != nil }
 	return f.Issuers != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasLogins)
@@ -111,7 +111,7 @@ func exportWorkloads(f *File, s State) {
 	}
 
 	if f.namesWorkloads() {
-		f.Version = fullVersion
+		f.Version = fileVersion3
 	}
 }
 
