@@ -245,7 +245,7 @@ func (p *planner) currentSnapshot(username bus.Handle) userSnapshot {
 func (p *planner) computeStepEffects() {
 	for i := range p.steps {
 		step := &p.steps[i]
-		checker := p.newPermit()
+		checker := p.newPermissionChecker()
 		if len(step.users) == 0 {
 			checker.check(step, userSnapshot{}, userSnapshot{})
 		}

@@ -23,14 +23,14 @@ func (p *planner) ssoUsers() (handles []bus.Handle) {
 
 // simulateSSOChange updates the snapshot of a single sign-on user with the role, expiry, rooms and accounts that their
 // groups give under the new settings, want.
-func (p *planner) followSSO(snapshot *userSnapshot, want bus.SSOSettings) {
+func (p *planner) simulateSSOChange(snapshot *userSnapshot, want bus.SSOSettings) {
 	if snapshot.User.Status == bus.Revoked { // by an earlier step
 		return
 	}
 
 	identity := snapshot.User.Account
 	snapshot.newSSO = &want
-	followGroupRole(&snapshot.User, want)
+	applyGroupRole(&snapshot.User, want)
 	if !identity.BelongsTo(want) { // from another provider: the user keeps their rooms and grants until their access expires
 		return
 	}
@@ -51,13 +51,13 @@ func (p *planner) followSSO(snapshot *userSnapshot, want bus.SSOSettings) {
 		}
 	}
 
-	p.followGroupRooms(snapshot, roomRoles)
-	p.followGroupAccounts(snapshot, want)
+	p.applyGroupRooms(snapshot, roomRoles)
+	p.applyGroupAccounts(snapshot, want)
 }
 
 // applyGroupRole recomputes u's role under the given single sign-on settings. A user whose own role is member becomes
 // an auditor if one of their groups gives that role. Everybody else gets their own role.
-func followGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
+func applyGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
 	u.Role = ownRole(*u)
 	u.RoleGroup = ""
 	if u.Role != bus.Member || !u.Kind().UsesSSO() || !u.Account.BelongsTo(settings) {
@@ -75,7 +75,7 @@ func followGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
 
 // applyGroupRooms updates a user's snapshot with roles, the room roles that their single sign-on groups give. It does
 // not change memberships that were given manually.
-func (p *planner) followGroupRooms(snapshot *userSnapshot, roles map[bus.RoomID]bus.RoomRole) {
+func (p *planner) applyGroupRooms(snapshot *userSnapshot, roles map[bus.RoomID]bus.RoomRole) {
 	// Add an empty role for each room that the groups no longer give, so that the next loop ends that membership.
 	for roomID, existing := range snapshot.memberships {
 		if existing.isByGroup && roles[roomID] == "" {
@@ -120,7 +120,7 @@ func (p *planner) mayJoinByGroup(u bus.UserInfo, roomID bus.RoomID) bool {
 
 // applyGroupAccounts updates a user's snapshot with the account grants that their single sign-on groups give under the
 // new settings, want. It does not change grants that were given or revoked manually.
-func (p *planner) followGroupAccounts(snapshot *userSnapshot, want bus.SSOSettings) {
+func (p *planner) applyGroupAccounts(snapshot *userSnapshot, want bus.SSOSettings) {
 	oldGrants := map[bus.AppAccount]bus.GrantInfo{}
 	for _, g := range snapshot.Grants {
 		oldGrants[g.Account] = g
@@ -131,7 +131,7 @@ func (p *planner) followGroupAccounts(snapshot *userSnapshot, want bus.SSOSettin
 	for _, granted := range want.AccountsOf(snapshot.User.Account.Groups) {
 		granted.AccountRights = granted.For(snapshot.User.Handle)
 		grant, hasGrant := oldGrants[granted.Account]
-		oldGroupPermissions, wasGivenByGroup := groupRights(p.SSO, snapshot.User, granted.Account)
+		oldGroupPermissions, wasGivenByGroup := groupPermissions(p.SSO, snapshot.User, granted.Account)
 
 		switch {
 		case hasGrant && grant.GrantedBy != bus.SSOActor, !hasGrant && wasGivenByGroup: // given manually, or revoked manually
@@ -151,7 +151,7 @@ func (p *planner) followGroupAccounts(snapshot *userSnapshot, want bus.SSOSettin
 
 // groupPermissions returns the permissions in account that u's single sign-on groups give under settings. isGiven is
 // false if they give none.
-func groupRights(settings bus.SSOSettings, u bus.UserInfo, account bus.AppAccount) (_ bus.AccountRights, isGiven bool) {
+func groupPermissions(settings bus.SSOSettings, u bus.UserInfo, account bus.AppAccount) (_ bus.AccountRights, isGiven bool) {
 	if u.Account == nil || !u.Account.BelongsTo(settings) {
 		return bus.AccountRights{}, false
 	}
@@ -177,7 +177,7 @@ func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []stri
 		}
 
 		// Compare the group's access as if it were a user's, and drop what is new: describeSSOGains reports that.
-		effect := effectOf(groupHoldings(oldGroup), groupHoldings(want.Groups[index]), p.Now)
+		effect := effectOf(snapshotOfGroup(oldGroup), snapshotOfGroup(want.Groups[index]), p.Now)
 		effect.Rooms = slices.DeleteFunc(effect.Rooms, func(d RoomDiff) bool { return d.Before == "" })
 		effect.Grants = slices.DeleteFunc(effect.Grants, func(d bus.GrantDiff) bool { return d.Before == nil })
 		effect.LosesAccess = false
@@ -190,7 +190,7 @@ func (p *planner) describeGroupChanges(have, want bus.SSOSettings) (lines []stri
 }
 
 // snapshotOfGroup returns the access that g gives, as if the group were a user.
-func groupHoldings(g bus.SSOGroup) userSnapshot {
+func snapshotOfGroup(g bus.SSOGroup) userSnapshot {
 	return userSnapshot{}.edited(func(h *userSnapshot) {
 		h.User = bus.UserInfo{Status: bus.Active, Role: bus.Member}
 		if g.Role == bus.Auditor {

@@ -17,11 +17,11 @@ func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 
 	var losses []string
 	usersByLoss := map[string][]string{}
-	add := func(loss string, handles ...string) {
+	add := func(loss string, usernames ...string) {
 		if _, isListed := usersByLoss[loss]; !isListed {
 			losses = append(losses, loss)
 		}
-		usersByLoss[loss] = append(usersByLoss[loss], handles...)
+		usersByLoss[loss] = append(usersByLoss[loss], usernames...)
 	}
 
 	// Start with the losses of people who have actually signed in.
@@ -45,8 +45,8 @@ func (p *planner) warnOfGroupLosses(have, want bus.SSOSettings) {
 	}
 
 	for _, loss := range losses[:min(len(losses), maxWarnings)] {
-		if handles := usersByLoss[loss]; len(handles) > 0 {
-			loss += "; today that is " + formatNameList(handles)
+		if usernames := usersByLoss[loss]; len(usernames) > 0 {
+			loss += "; today that is " + formatNameList(usernames)
 		}
 		p.warnings = append(p.warnings, loss)
 	}

@@ -15,26 +15,26 @@ import (
 const askPermanentAdmin = "ask another admin, whose access doesn't expire, to apply the file"
 
 // permissionChecker checks one step against the permissions that the caller has when that step runs.
-type permit struct {
+type permissionChecker struct {
 	*planner
 	caller bus.UserInfo // zero for an operator, who may do everything
 }
 
-func (p *planner) newPermit() permit {
+func (p *planner) newPermissionChecker() permissionChecker {
 	if _, isUser := p.existingUsers[p.Caller]; !isUser {
-		return permit{planner: p}
+		return permissionChecker{planner: p}
 	}
-	return permit{p, p.currentSnapshot(p.Caller).User}
+	return permissionChecker{p, p.currentSnapshot(p.Caller).User}
 }
 
 // check records whether the cluster would forbid the caller to perform step. before and after are the access of the
 // affected user around the step. Both are zero if the step changes no user.
-func (p permit) check(step *phasedStep, before, after userSnapshot) {
+func (p permissionChecker) check(step *phasedStep, before, after userSnapshot) {
 	var reason string
 	switch {
 	case p.caller.Handle == "": // an operator may do everything
 	case ownRole(p.existingUsers[p.Caller]) != bus.Admin:
-		p.forbid("only an admin may apply a file", "without --yes, apply shows the changes")
+		p.blockAsForbidden("only an admin may apply a file", "without --yes, apply shows the changes")
 	case p.caller.Role != bus.Admin || !p.hasAccess(p.caller):
 		reason = "an earlier step ends your own rights as an admin"
 	case p.caller.ExpiresAt != nil:
@@ -50,7 +50,7 @@ func (p permit) check(step *phasedStep, before, after userSnapshot) {
 
 // explainExcessDelegation returns the reason why step grants more access than the caller has, or "" if it doesn't.
 // before and after are the access of the affected user around the step.
-func (p permit) explainExcessDelegation(step *phasedStep, before, after userSnapshot) string {
+func (p permissionChecker) explainExcessDelegation(step *phasedStep, before, after userSnapshot) string {
 	// Collect what the step grants, both explicitly and by changing the user's own record.
 	var delegations []rules.Delegation
 	if step.gives != nil {
@@ -91,13 +91,13 @@ func recordOf(u bus.UserInfo) bus.User {
 
 // recordDelegation records that the last step grants its user access to a room ("" for none) until the given time, or
 // permanently if until is nil. The caller's permission to grant that is checked later.
-func (p *planner) markGift(room bus.RoomID, until *time.Time) {
+func (p *planner) recordDelegation(room bus.RoomID, until *time.Time) {
 	p.lastStep().gives = &rules.Delegation{Room: room, Until: until}
 }
 
 // recordOpenDelegation is like recordDelegation, for a step whose recipients are not known yet. No recipient's own
 // expiry can then be counted on to end the access.
-func (p *planner) markOpenGift(delegation rules.Delegation) {
+func (p *planner) recordOpenDelegation(delegation rules.Delegation) {
 	p.lastStep().gives = &delegation
 	p.lastStep().givesToAnybody = true
 }
@@ -113,7 +113,7 @@ func (p *planner) remarkCallerExpiry() {
 	}
 }
 
-func (p *planner) forbid(why, hint string) {
+func (p *planner) blockAsForbidden(why, hint string) {
 	p.block(bus.E(bus.Forbidden, "%s", why).WithHint("%s", bus.ShellLiteral(hint)))
 }
 
@@ -121,5 +121,5 @@ func (p *planner) checkForbiddenSteps() {
 	if len(p.forbiddenSteps) == 0 {
 		return
 	}
-	p.forbid("you may not make all of these changes: "+joinMistakes(p.forbiddenSteps), askPermanentAdmin)
+	p.blockAsForbidden("you may not make all of these changes: "+joinMistakes(p.forbiddenSteps), askPermanentAdmin)
 }

@@ -204,8 +204,8 @@ func (p *planner) grantDiff(username bus.Handle, account bus.AppAccount, edit fu
 // sign-on groups give both before and after the plan. The user's access to the account then still ends when they leave
 // the group. Any other entry gives the user a grant of their own.
 func (p *planner) onlyLimitsGroup(username bus.Handle, current, want bus.GrantInfo) bool {
-	before, _ := groupRights(p.SSO, p.users[username], want.Account)
-	after, isGiven := groupRights(p.plannedSSO, p.users[username], want.Account)
+	before, _ := groupPermissions(p.SSO, p.users[username], want.Account)
+	after, isGiven := groupPermissions(p.plannedSSO, p.users[username], want.Account)
 
 	isWithinGroupGrant := isGiven && before.Includes(want.AccountRights) && after.Includes(want.AccountRights)
 	isNarrower := !want.Includes(after) || want.MaxConnections != 0
@@ -318,8 +318,8 @@ func (p *planner) markGrantGift(current, want bus.GrantInfo, widens bool) {
 	switch {
 	case next == nil && !widens: // nothing is added
 	case next == nil, isSameNextGrant(ownAfterwards(current), next) && current.Includes(next.AccountRights):
-		p.markGift("", want.ExpiresAt) // a grant that follows want adds nothing new
+		p.recordDelegation("", want.ExpiresAt) // a grant that follows want adds nothing new
 	default:
-		p.markGift("", next.ExpiresAt)
+		p.recordDelegation("", next.ExpiresAt)
 	}
 }

@@ -71,7 +71,7 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 		if entry.Expires == "" {
 			p.remarkCallerExpiry()
 		} else { // the cluster would silently shorten an expiry that outlasts the caller
-			p.markOpenGift(rules.Delegation{Room: roomID, Until: expiry})
+			p.recordOpenDelegation(rules.Delegation{Room: roomID, Until: expiry})
 		}
 	}
 

@@ -169,7 +169,7 @@ func (p *planner) markInviteGift(invite bus.NewInvite, expires string) {
 		p.remarkCallerExpiry()
 	}
 
-	p.markOpenGift(rules.Delegation{Until: until, Control: invite.Role == bus.Admin})
+	p.recordOpenDelegation(rules.Delegation{Until: until, Control: invite.Role == bus.Admin})
 }
 
 // predictReplacedInvites handles the invites that the file still needs, but that become invalid because a step ends
@@ -217,7 +217,7 @@ func (p *planner) foreseeReplacedInvites() {
 		}
 		cause.Remarks = append(cause.Remarks, fmt.Sprintf("a new invite then replaces %s, whom the file names", replacement.Secret))
 		if replacement.isForbidden {
-			p.forbid(fmt.Sprintf("the step %q ends %s, and you may not replace it: it would give access beyond your own expiry",
+			p.blockAsForbidden(fmt.Sprintf("the step %q ends %s, and you may not replace it: it would give access beyond your own expiry",
 				cause.Description, replacement.Secret), askPermanentAdmin)
 		}
 	}

@@ -130,7 +130,7 @@ func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existin
 	if want.Until == nil {
 		p.remarkCallerExpiry()
 	} else {
-		p.markOpenGift(rules.Delegation{Until: want.Until})
+		p.recordOpenDelegation(rules.Delegation{Until: want.Until})
 	}
 }
 

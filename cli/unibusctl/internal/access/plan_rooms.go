@@ -400,9 +400,9 @@ func (p *planner) markMemberGift(roomID bus.RoomID, m bus.MemberInfo, grant bus.
 
 	switch {
 	case leavesGroup, widensTopics && isPresent && permanentRole != "":
-		p.markGift(roomID, nil) // the gain is permanent
+		p.recordDelegation(roomID, nil) // the gain is permanent
 	case p.lastStep().Widens, m.Through != "" && grant.ExpiresAt != nil:
-		p.markGift(roomID, grant.ExpiresAt)
+		p.recordDelegation(roomID, grant.ExpiresAt)
 	}
 }
 

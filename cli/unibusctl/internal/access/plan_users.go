@@ -171,7 +171,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		p.recordEffectOn(username, subjectRole, func(u *userSnapshot) {
 			u.User.Role = want.Role
 			u.User.RoleGroup = ""
-			followGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))
+			applyGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))
 		})
 	}
 

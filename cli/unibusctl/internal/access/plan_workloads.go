@@ -111,8 +111,8 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 	p.addStep(phaseUsers, "issuer "+name, description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		return p.opts.Workloads.SetIssuer(ctx, name, want, exists)
 	})
-	p.markOpenGift(rules.Delegation{}) // an issuer has no expiry
-	p.markWidening(current.Logins > 0) // a new key of the issuer lets its holder log in
+	p.recordOpenDelegation(rules.Delegation{}) // an issuer has no expiry
+	p.markWidening(current.Logins > 0)         // a new key of the issuer lets its holder log in
 
 	if !exists {
 		p.addDetails(describeIssuerSettings(want)...)
@@ -200,7 +200,7 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive)
 	})
 	p.recordEffectOn(username, label, func(u *userSnapshot) { u.removeWorkload(name) }) // no later step can end the new login
-	p.markGift("", nil /* no expiry */)
+	p.recordDelegation("", nil /* no expiry */)
 
 	if isActive {
 		p.markWidening(admitsMore(want, current.WorkloadRule))

@@ -316,7 +316,7 @@ func (p *planner) planGrantTo() {
 				"", bus.RoomPatch{GrantTo: &want})
 			p.setHeadline("approve requests for room %s from members of %s", roomID, want)
 			p.markWidening(true)
-			p.markOpenGift(rules.Delegation{Room: roomID, Control: true})
+			p.recordOpenDelegation(rules.Delegation{Room: roomID, Control: true})
 		}
 	}
 }

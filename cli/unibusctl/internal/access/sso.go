@@ -312,11 +312,11 @@ func (p *planner) planSSO() {
 	p.addRemarks(p.describeGroupChanges(current, planned)...)
 	p.lastStep().Changes = current.Issuer != "" && want.Issuer != ""
 
-	p.recordEffect(func(u *userSnapshot) { p.followSSO(u, planned) }, p.ssoUsers()...)
+	p.recordEffect(func(u *userSnapshot) { p.simulateSSOChange(u, planned) }, p.ssoUsers()...)
 	p.plannedSSO = planned
 	p.warnOfGroupLosses(current, planned)
 	if want.Issuer != "" { // access through the provider has no end date
-		p.markOpenGift(rules.Delegation{})
+		p.recordOpenDelegation(rules.Delegation{})
 	}
 }
 
