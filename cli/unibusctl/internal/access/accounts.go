@@ -207,7 +207,7 @@ func exportUserGrant(g bus.GrantInfo) Grant {
 	entry := exportGrant(g.AccountRights, formatOptionalTime(g.ExpiresAt))
 	entry.MaxConnections = optionalLimit(g.MaxConnections)
 
-	if next := ownAfterwards(g); next != nil {
+	if next := ownNextGrant(g); next != nil {
 		then := exportGrant(next.AccountRights, formatOptionalTime(next.ExpiresAt))
 		entry.Then = &LaterGrant{
 			then.Access, then.Publish, then.Subscribe, then.Presets, then.Responses, then.PrivateInbox, then.Expires, optionalLimit(next.MaxConnections),
@@ -255,7 +255,7 @@ func (s State) UnstatedGrants(f File) (warnings []string) {
 
 		// An entry can describe the current grant and the one that follows it, but not a third.
 		exportedPermissions := []bus.AccountRights{g.AccountRights}
-		next := ownAfterwards(g)
+		next := ownNextGrant(g)
 		if next != nil {
 			exportedPermissions = append(exportedPermissions, next.AccountRights)
 		}

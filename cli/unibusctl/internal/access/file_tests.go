@@ -233,7 +233,7 @@ func (p *planner) addTestProblem(t Test, what string) {
 
 func (p *planner) knowsUser(username bus.Handle) bool {
 	_, isInFile := p.file.Users[username]
-	_, isInvited := p.invited[username]
+	_, isInvited := p.hasKeptInvite[username]
 	return isInFile || isInvited || p.users[username].Handle != ""
 }
 
@@ -254,7 +254,7 @@ func (p *planner) isLockedOut(username bus.Handle) bool {
 // if the user will have no grant for the account.
 func (p *planner) plannedPermissions(account bus.AppAccount, username bus.Handle) (_ bus.AccountRights, hasGrant bool) {
 	if _, isUser := p.users[username]; !isUser { // an invited user gets the grant after joining
-		if rights, isInvited := p.keptInviteRights(account, username); isInvited {
+		if rights, isInvited := p.keptInvitePermissions(account, username); isInvited {
 			return rights, true
 		}
 		entry, isListed := p.file.Accounts[account].Users[username]

@@ -128,10 +128,10 @@ func (u *userSnapshot) setDefaultAccount(account bus.AppAccount) {
 
 // initialSnapshot returns the access that a user has before the plan. It is zero for a user who does not exist yet.
 func (p *planner) initialSnapshot(username bus.Handle) userSnapshot {
-	if p.initialHoldings == nil {
-		p.initialHoldings = p.buildInitialSnapshots()
+	if p.initialSnapshots == nil {
+		p.initialSnapshots = p.buildInitialSnapshots()
 	}
-	if have := p.initialHoldings[username]; have != nil {
+	if have := p.initialSnapshots[username]; have != nil {
 		return *have
 	}
 	return userSnapshot{}
@@ -234,7 +234,7 @@ func (p *planner) recordEffectOn(username bus.Handle, subject string, edit func(
 
 // currentSnapshot returns the access that a user has after the steps that computeStepEffects has simulated so far.
 func (p *planner) currentSnapshot(username bus.Handle) userSnapshot {
-	if have, isChanged := p.changedHoldings[username]; isChanged {
+	if have, isChanged := p.changedSnapshots[username]; isChanged {
 		return have
 	}
 	return p.initialSnapshot(username)
@@ -257,7 +257,7 @@ func (p *planner) computeStepEffects() {
 			effect := effectOf(before, after, p.Now)
 			effect.keepsLogin = p.hasAccess(after.User)
 			effect.Left = knownCredentialsToShow(before, after, effect)
-			p.changedHoldings[username] = withoutEnded(after, effect.Ended)
+			p.changedSnapshots[username] = withoutEnded(after, effect.Ended)
 			p.isNarrowed[username] = p.isNarrowed[username] || effect.Narrows
 			step.addEffect(effect)
 		}
@@ -268,8 +268,8 @@ func (p *planner) computeStepEffects() {
 	for _, step := range p.steps {
 		for i, e := range step.Effects {
 			if e.LosesAccess && e.keepsLogin {
-				final := bus.ConsequencesOf(p.initialSnapshot(e.User).UserAccess, p.changedHoldings[e.User].UserAccess, p.Now)
-				step.Effects[i].LosesAccess = final.LosesAccess && p.hasAccess(p.changedHoldings[e.User].User)
+				final := bus.ConsequencesOf(p.initialSnapshot(e.User).UserAccess, p.changedSnapshots[e.User].UserAccess, p.Now)
+				step.Effects[i].LosesAccess = final.LosesAccess && p.hasAccess(p.changedSnapshots[e.User].User)
 			}
 		}
 	}
@@ -344,7 +344,7 @@ func diffLists(before, after []string) (added, removed []string) {
 // valid. e.Left describes a state rather than a change, so in full it would be repeated with each of the user's steps.
 func knownCredentialsToShow(before, after userSnapshot, e Effect) bus.Credentials {
 	losesAdminRole := before.User.Role == bus.Admin && after.User.Role != bus.Admin
-	expiresSooner := endsBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
+	expiresSooner := expiresBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
 	switch {
 	case !e.Narrows:
 		return bus.Credentials{}

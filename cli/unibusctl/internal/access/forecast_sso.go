@@ -34,7 +34,7 @@ func (p *planner) simulateSSOChange(snapshot *userSnapshot, want bus.SSOSettings
 	if !identity.BelongsTo(want) { // from another provider: the user keeps their rooms and grants until their access expires
 		return
 	}
-	if !endsBy(snapshot.User.ExpiresAt, p.Now) {
+	if !isExpiredAt(snapshot.User.ExpiresAt, p.Now) {
 		snapshot.User.ExpiresAt = new(identity.Expiry(want))
 	}
 

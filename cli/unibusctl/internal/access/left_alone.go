@@ -79,7 +79,7 @@ func (p *planner) accountsMissingFromFile() map[bus.AppAccount][]string {
 // who deletes an account's entry expects those to end.
 func (p *planner) checkMissingFromFile(missing []string) {
 	if p.opts.Strict && len(missing) > 0 {
-		p.refuse("the cluster has entries that are missing from the file: "+formatNameList(missing),
+		p.rejectPlan("the cluster has entries that are missing from the file: "+formatNameList(missing),
 			"copy their entries from the output of `unibusctl access export`. To revoke all grants for an account, give it an empty "+
 				"entry and use --prune")
 		return

@@ -16,11 +16,11 @@ import (
 // which counts towards the limit on such losses, or to p.leftWithNothing, which doesn't.
 func (p *planner) findLosses() {
 	tomorrow := p.Now.Add(imminentExpiry)
-	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		before, after := p.initialSnapshot(username), p.changedHoldings[username]
+	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
+		before, after := p.initialSnapshot(username), p.changedSnapshots[username]
 		changeNow := bus.ConsequencesOf(before.accessAt(p.Now), after.accessAt(p.Now), p.Now)
 		changeTomorrow := bus.ConsequencesOf(before.accessAt(tomorrow), after.accessAt(tomorrow), tomorrow)
-		losesLogin := after.User.Status != bus.Active || endsBy(after.User.FixedExpiry(), tomorrow)
+		losesLogin := after.User.Status != bus.Active || isExpiredAt(after.User.FixedExpiry(), tomorrow)
 		losesGrant := slices.ContainsFunc(slices.Concat(changeNow.Grants, changeTomorrow.Grants), func(d bus.GrantDiff) bool { return d.After == nil })
 
 		switch {
@@ -43,7 +43,7 @@ func (u userSnapshot) accessAt(t time.Time) bus.UserAccess {
 
 	u.Grants = slices.Clone(u.Grants)
 	for i, g := range u.Grants {
-		for next := g.Afterwards; next != nil && endsBy(u.Grants[i].ExpiresAt, t); next = next.Afterwards {
+		for next := g.Afterwards; next != nil && isExpiredAt(u.Grants[i].ExpiresAt, t); next = next.Afterwards {
 			u.Grants[i].Afterwards = next.Afterwards
 			u.Grants[i].AccountRights = next.AccountRights
 			u.Grants[i].ExpiresAt = next.ExpiresAt
@@ -83,8 +83,8 @@ func (p *planner) checkLossOfAccess(userCount int) {
 // are the users who seem to be left without a room, and those who get a default account, which a member of a room can't
 // have.
 func (p *planner) usersDependingOnUnreadRooms() (users []bus.UserInfo) {
-	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		after := p.changedHoldings[username]
+	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
+		after := p.changedSnapshots[username]
 		u, exists := p.existingUsers[username]
 		mayHaveRooms := exists && u.DefaultAccount == ""
 		seemsToLoseAllRooms := len(after.memberships) == 0 && p.hasAccess(after.User) && p.isNarrowed[username]

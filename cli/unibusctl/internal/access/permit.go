@@ -53,9 +53,9 @@ func (p permissionChecker) check(step *phasedStep, before, after userSnapshot) {
 func (p permissionChecker) explainExcessDelegation(step *phasedStep, before, after userSnapshot) string {
 	// Collect what the step grants, both explicitly and by changing the user's own record.
 	var delegations []rules.Delegation
-	if step.gives != nil {
-		delegation := *step.gives
-		if len(step.users) == 1 && !step.givesToAnybody {
+	if step.delegation != nil {
+		delegation := *step.delegation
+		if len(step.users) == 1 && !step.hasUnknownRecipient {
 			delegation.To = recordOf(after.User)
 		}
 		delegations = append(delegations, delegation)
@@ -92,14 +92,14 @@ func recordOf(u bus.UserInfo) bus.User {
 // recordDelegation records that the last step grants its user access to a room ("" for none) until the given time, or
 // permanently if until is nil. The caller's permission to grant that is checked later.
 func (p *planner) recordDelegation(room bus.RoomID, until *time.Time) {
-	p.lastStep().gives = &rules.Delegation{Room: room, Until: until}
+	p.lastStep().delegation = &rules.Delegation{Room: room, Until: until}
 }
 
 // recordOpenDelegation is like recordDelegation, for a step whose recipients are not known yet. No recipient's own
 // expiry can then be counted on to end the access.
 func (p *planner) recordOpenDelegation(delegation rules.Delegation) {
-	p.lastStep().gives = &delegation
-	p.lastStep().givesToAnybody = true
+	p.lastStep().delegation = &delegation
+	p.lastStep().hasUnknownRecipient = true
 }
 
 // callerExpiry returns the fixed end of the caller's access, or nil. The cluster sets this expiry on the memberships, invites and
@@ -114,7 +114,7 @@ func (p *planner) remarkCallerExpiry() {
 }
 
 func (p *planner) blockAsForbidden(why, hint string) {
-	p.block(bus.E(bus.Forbidden, "%s", why).WithHint("%s", bus.ShellLiteral(hint)))
+	p.blockApply(bus.E(bus.Forbidden, "%s", why).WithHint("%s", bus.ShellLiteral(hint)))
 }
 
 func (p *planner) checkForbiddenSteps() {

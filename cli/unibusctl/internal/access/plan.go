@@ -172,23 +172,23 @@ type Plan struct {
 // planner builds a Plan. Its maps hold the state that the cluster will have after the steps planned so far.
 type planner struct {
 	State
-	file           File
-	opts           Options
-	users          map[bus.Handle]bus.UserInfo // users by username; for a reused username, its current owner
-	existingUsers  map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
-	handlesByKey   map[bus.UserKey]bus.Handle  // usernames of all users, including revoked ones
-	choseOwnHandle map[bus.Handle]bool         // users who chose their username themselves, with any of their keys
-	wasInvited     map[bus.Handle]bool         // users who joined with an invite made for their username
-	keptInvites    []bus.InviteInfo            // the open personal invites that the plan doesn't withdraw
-	invitedRooms   hostInvites
-	rooms          map[bus.RoomID]bus.RoomDetail
-	roles          map[bus.RoomID]map[bus.Handle]bus.RoomRole
-	noAccess       map[bus.Handle]bool // users without access
-	isAdmin        map[bus.Handle]bool // admins
-	hasExpiry      map[bus.Handle]bool // users whose access expires
+	file             File
+	opts             Options
+	users            map[bus.Handle]bus.UserInfo // users by username; for a reused username, its current owner
+	existingUsers    map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
+	handlesByKey     map[bus.UserKey]bus.Handle  // usernames of all users, including revoked ones
+	choseOwnUsername map[bus.Handle]bool         // users who chose their username themselves, with any of their keys
+	wasInvited       map[bus.Handle]bool         // users who joined with an invite made for their username
+	keptInvites      []bus.InviteInfo            // the open personal invites that the plan doesn't withdraw
+	invitedRooms     hostInvites
+	rooms            map[bus.RoomID]bus.RoomDetail
+	roles            map[bus.RoomID]map[bus.Handle]bus.RoomRole
+	noAccess         map[bus.Handle]bool // users without access
+	isAdmin          map[bus.Handle]bool // admins
+	hasExpiry        map[bus.Handle]bool // users whose access expires
 	// hasKeptInvite has an entry for the username of each open personal invite. It is true if the plan keeps the
 	// invite, and false if the plan withdraws it.
-	invited         map[bus.Handle]bool
+	hasKeptInvite   map[bus.Handle]bool
 	steps           []phasedStep
 	losingAccess    []string
 	notes           []string
@@ -198,9 +198,9 @@ type planner struct {
 	newStreams      int // number of streams that the plan creates
 	manualFixes     int
 	refusal         error
-	entry           []any // the path of the file entry that is being planned
+	errorLocation   []any // the path of the file entry that is being planned
 	checkedAccounts map[bus.AppAccount]bool
-	grantGroups     map[bus.Handle]int // see grantConflictKey
+	grantBuckets    map[bus.Handle]int // see grantConflictKey
 
 	reservedBytes       int64               // bytes that the new streams reserve on each node
 	ownershipReported   map[bus.Handle]bool // handles that checkHandleOwner has reported
@@ -213,14 +213,14 @@ type planner struct {
 	keyCreatedAt map[bus.UserKey]time.Time
 	newDefaults  map[bus.Handle]bool // users whom the plan gives a default account
 
-	plannedSSO      bus.SSOSettings              // as they are after the plan
-	initialHoldings map[bus.Handle]*userSnapshot // see initialSnapshot
-	changedHoldings map[bus.Handle]userSnapshot  // see currentSnapshot
-	isNarrowed      map[bus.Handle]bool          // users from whom a step takes some access
-	leftWithNothing []string                     // see findLosses
-	forbiddenSteps  []string                     // with the reason for each
-	obstacle        *bus.Error
-	warnings        []string
+	plannedSSO       bus.SSOSettings              // as they are after the plan
+	initialSnapshots map[bus.Handle]*userSnapshot // see initialSnapshot
+	changedSnapshots map[bus.Handle]userSnapshot  // see currentSnapshot
+	isNarrowed       map[bus.Handle]bool          // users from whom a step takes some access
+	leftWithNothing  []string                     // see findLosses
+	forbiddenSteps   []string                     // with the reason for each
+	obstacle         *bus.Error
+	warnings         []string
 }
 
 // phasedStep is a Step together with what the planner needs to order, simulate and check it.
@@ -231,9 +231,9 @@ type phasedStep struct {
 	users []bus.Handle        // whom the step changes
 	edit  func(*userSnapshot) // what it does to each of them
 
-	gives          *rules.Delegation // what it grants, apart from a change of its user's own record
-	givesToAnybody bool
-	isForbidden    bool
+	delegation          *rules.Delegation // what it grants, apart from a change of its user's own record
+	hasUnknownRecipient bool
+	isForbidden         bool
 }
 
 // phase is a step's position in the order of the plan.
@@ -313,9 +313,9 @@ func newPlanner(f File, s State, o Options) *planner {
 		users:             map[bus.Handle]bus.UserInfo{},
 		existingUsers:     map[bus.Handle]bus.UserInfo{},
 		handlesByKey:      map[bus.UserKey]bus.Handle{},
-		choseOwnHandle:    map[bus.Handle]bool{},
+		choseOwnUsername:  map[bus.Handle]bool{},
 		wasInvited:        map[bus.Handle]bool{},
-		changedHoldings:   map[bus.Handle]userSnapshot{},
+		changedSnapshots:  map[bus.Handle]userSnapshot{},
 		isNarrowed:        map[bus.Handle]bool{},
 		invitedRooms:      s.hostInvites(),
 		rooms:             map[bus.RoomID]bus.RoomDetail{},
@@ -323,7 +323,7 @@ func newPlanner(f File, s State, o Options) *planner {
 		noAccess:          map[bus.Handle]bool{},
 		isAdmin:           map[bus.Handle]bool{},
 		hasExpiry:         map[bus.Handle]bool{},
-		invited:           map[bus.Handle]bool{},
+		hasKeptInvite:     map[bus.Handle]bool{},
 		checkedAccounts:   map[bus.AppAccount]bool{},
 		ownershipReported: map[bus.Handle]bool{},
 		memberIndex:       map[bus.RoomID]map[bus.Handle]int{},
@@ -376,7 +376,7 @@ func runPlanner(f File, s State, o Options) *planner {
 		switch {
 		case invite.UsedBy == nil: // not used yet
 		case invite.Handle == "":
-			p.choseOwnHandle[p.handlesByKey[*invite.UsedBy]] = true
+			p.choseOwnUsername[p.handlesByKey[*invite.UsedBy]] = true
 		default:
 			p.wasInvited[p.handlesByKey[*invite.UsedBy]] = true
 		}
@@ -463,13 +463,13 @@ func isServiceHandle(username bus.Handle) bool {
 func (p *planner) addProblem(format string, args ...any) {
 	var where string
 	if len(p.problems) < maxExplainedProblems {
-		where = p.file.source.locate(p.entry)
+		where = p.file.source.locate(p.errorLocation)
 	}
 	p.problems = append(p.problems, where+fmt.Sprintf(format, args...))
 }
 
 // rejectPlan keeps the plan from being applied. Unlike addProblem, it lets the steps be shown.
-func (p *planner) refuse(why, hint string) {
+func (p *planner) rejectPlan(why, hint string) {
 	if p.refusal == nil {
 		p.refusal = bus.E(bus.Invalid, "%w%s", errFileProblem, why).WithHint("%s", bus.ShellLiteral(hint))
 	}
@@ -477,7 +477,7 @@ func (p *planner) refuse(why, hint string) {
 
 // blockApply keeps --yes from applying the plan. Unlike rejectPlan, it doesn't change the exit code of a run that only
 // shows or checks the plan.
-func (p *planner) block(why *bus.Error) {
+func (p *planner) blockApply(why *bus.Error) {
 	if p.obstacle == nil {
 		p.obstacle = why
 	}
@@ -485,7 +485,7 @@ func (p *planner) block(why *bus.Error) {
 
 // requireStorageLevel records a problem, and returns false, if the cluster's storage format level is known to be below
 // required. feature says what needs that level.
-func (p *planner) checkLevel(required stream.Level, feature string) bool {
+func (p *planner) requireStorageLevel(required stream.Level, feature string) bool {
 	if p.Level == 0 || p.Level >= required {
 		return true
 	}
@@ -502,7 +502,7 @@ func (p *planner) addNote(format string, args ...any) {
 
 // addManualFix notes a difference between the cluster and the file that apply can't fix, and that must be fixed
 // manually.
-func (p *planner) addDifference(format string, args ...any) {
+func (p *planner) addManualFix(format string, args ...any) {
 	p.manualFixes++
 	p.addNote(format, args...)
 }

@@ -89,7 +89,7 @@ func (p *planner) checkAccountUsable(name bus.AppAccount) {
 	p.checkedAccounts[name] = true
 
 	switch account, isDeclared := p.DeclaredAccounts[name]; {
-	case !p.checkLevel(stream.Level9, "account "+string(name)), p.DeclaredAccounts == nil: // already reported, or the accounts are unknown
+	case !p.requireStorageLevel(stream.Level9, "account "+string(name)), p.DeclaredAccounts == nil: // already reported, or the accounts are unknown
 	case !isDeclared:
 		p.addProblem("the cluster has no account %s%s", name,
 			cmp.Or(suggestName(name, p.DeclaredAccounts), ": an operator must create it first (unibusctl help declare-accounts)"))
@@ -99,12 +99,12 @@ func (p *planner) checkAccountUsable(name bus.AppAccount) {
 }
 
 // expiresBefore reports whether the expiry a is earlier than b. nil means never.
-func endsBefore(a, b *time.Time) bool { return a != nil && (b == nil || a.Before(*b)) }
+func expiresBefore(a, b *time.Time) bool { return a != nil && (b == nil || a.Before(*b)) }
 
 // isExpiredAt reports whether an expiry is at t or before it. nil means never.
-func endsBy(expiry *time.Time, t time.Time) bool { return expiry != nil && !expiry.After(t) }
+func isExpiredAt(expiry *time.Time, t time.Time) bool { return expiry != nil && !expiry.After(t) }
 
-func isSameTime(a, b *time.Time) bool { return !endsBefore(a, b) && !endsBefore(b, a) }
+func isSameTime(a, b *time.Time) bool { return !expiresBefore(a, b) && !expiresBefore(b, a) }
 
 // canHaveGrant reports whether a step can give the user in key their grant, which requires that the user exists or is
 // added by an earlier step. If not, it records a problem or a note where that is needed.
@@ -120,7 +120,7 @@ func (p *planner) canHaveGrant(key grantKey) bool {
 	case exists:
 		return true
 	case p.isGrantedByInvite(key): // the user gets the grant by joining
-	case isInFile || p.invited[key.user]:
+	case isInFile || p.hasKeptInvite[key.user]:
 		p.awaitsInvitee = true
 		p.addNote("%s gets account %s when you apply the file after they have joined", key.user, key.account)
 	default:
@@ -194,7 +194,7 @@ func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 		p.lastStep().Changes = true // a terminal shows ~, and a pipe keeps its +
 		p.recordEffectOn(username, subjectDefault, func(u *userSnapshot) { u.setDefaultAccount("") })
 	case want != u.DefaultAccount && !isGranted: // not an error: a default account outlasts its grant, so exports can have this
-		p.addDifference("%s does not get their default_account %.40s until they are among the users of that account%s", username, want,
+		p.addManualFix("%s does not get their default_account %.40s until they are among the users of that account%s", username, want,
 			suggestName(want, p.file.Accounts))
 	case want != u.DefaultAccount && !p.newDefaults[username]:
 		p.addNote("%s does not get the default account %s: their grant has ended", username, want)

@@ -21,7 +21,7 @@ func (g Grant) terms(username bus.Handle, now time.Time) (want bus.GrantInfo, ha
 	want.AccountRights, permissionsErr = g.permissionsFor(username)
 	want.ExpiresAt, expiryErr = parseExpiry(g.Expires)
 	want.MaxConnections, limitErr = g.connectionLimit()
-	hasExpired = endsBy(want.ExpiresAt, now)
+	hasExpired = isExpiredAt(want.ExpiresAt, now)
 	if err := cmp.Or(permissionsErr, expiryErr, limitErr); err != nil || g.Then == nil {
 		return want, hasExpired, err
 	}
@@ -30,7 +30,7 @@ func (g Grant) terms(username bus.Handle, now time.Time) (want bus.GrantInfo, ha
 	switch {
 	case err != nil:
 		return want, false, fmt.Errorf("then: %w", err)
-	case !endsBefore(want.ExpiresAt, next.ExpiresAt):
+	case !expiresBefore(want.ExpiresAt, next.ExpiresAt):
 		return want, false, errors.New("`then` requires `expires`, which sets when the user switches to the second grant. The second " +
 			"grant must expire later than the first")
 	case hasExpired:
@@ -43,25 +43,25 @@ func (g Grant) terms(username bus.Handle, now time.Time) (want bus.GrantInfo, ha
 
 // ownNextGrant returns the chain of grants that take over when g expires, or nil. It stops at the first that comes from
 // a single sign-on group, because that one is not part of the user's entry in the file.
-func ownAfterwards(g bus.GrantInfo) *bus.NextGrant {
+func ownNextGrant(g bus.GrantInfo) *bus.NextGrant {
 	if g.Afterwards == nil || g.Afterwards.ByGroup {
 		return nil
 	}
 	next := *g.Afterwards
-	next.Afterwards = ownAfterwards(bus.GrantInfo{Afterwards: next.Afterwards})
+	next.Afterwards = ownNextGrant(bus.GrantInfo{Afterwards: next.Afterwards})
 	return &next
 }
 
 // keepInboxPrefixes copies the private inbox prefixes of a user's current grant into want, the grant from the file, and
 // into the grant that follows want. The file cannot state a prefix, and the existing one stays even if the user is
 // renamed.
-func keepInboxes(want *bus.GrantInfo, current bus.GrantInfo) {
+func keepInboxPrefixes(want *bus.GrantInfo, current bus.GrantInfo) {
 	if current.GrantedBy == bus.SSOActor {
 		return // not the user's own grant
 	}
 
 	nextInbox := ""
-	if next := ownAfterwards(current); next != nil {
+	if next := ownNextGrant(current); next != nil {
 		nextInbox = next.Inbox
 	}
 
@@ -87,7 +87,7 @@ func isSameGrant(current, want bus.GrantInfo) bool {
 	// A grant that comes purely from a group doesn't match an entry for the user.
 	isSetForUser := current.GrantedBy != bus.SSOActor || current.Limited
 	return isSetForUser && hasSamePermissions && current.MaxConnections == want.MaxConnections && isSameTime(current.ExpiresAt, want.ExpiresAt) &&
-		isSameNextGrant(ownAfterwards(current), want.Afterwards)
+		isSameNextGrant(ownNextGrant(current), want.Afterwards)
 }
 
 func isSameNextGrant(a, b *bus.NextGrant) bool {
@@ -124,19 +124,19 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	}
 
 	becomesDefault := p.file.Users[username].DefaultAccount == key.account && p.users[username].DefaultAccount != key.account
-	keepInboxes(&want, current)
+	keepInboxPrefixes(&want, current)
 	if isSameGrant(current, want) && !becomesDefault {
 		return
 	}
 
 	// Work out whether the change widens or narrows the user's access.
 	want.Account = key.account
-	if p.onlyLimitsGroup(username, current, want) {
+	if p.onlyLimitsGroupGrant(username, current, want) {
 		want.GrantedBy = bus.SSOActor
 		want.Limited = true
 	}
 	edit := func(u *userSnapshot) {
-		u.setGrant(withGroupAfterwards(want, current))
+		u.setGrant(withGroupFallback(want, current))
 		if becomesDefault {
 			u.User.DefaultAccount = key.account
 		}
@@ -150,7 +150,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	if !hasOwnGrant {
 		p.checkAccountUsable(key.account)
 	}
-	p.checkGrantTerms(key, want)
+	p.checkGrantStorable(key, want)
 
 	stepPhase := phaseMembers
 	// A step that narrows access runs early, with the revocations. But a step that sets the default account must wait
@@ -165,12 +165,12 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	p.addGrantStep(stepPhase, key, current, want, becomesDefault)
 	p.recordEffectOn(username, "account "+string(key.account), edit)
 	p.markWidening(diff.Widens)
-	p.markGrantGift(current, want, diff.Widens)
+	p.recordGrantDelegation(current, want, diff.Widens)
 }
 
 // withGroupFallback returns want, followed by the grant that the user's single sign-on groups give once want and its
 // successor have expired. It finds the group's grant in current, the user's existing grant.
-func withGroupAfterwards(want, current bus.GrantInfo) bus.GrantInfo {
+func withGroupFallback(want, current bus.GrantInfo) bus.GrantInfo {
 	groupGrant := current.Afterwards
 	for groupGrant != nil && !groupGrant.ByGroup {
 		groupGrant = groupGrant.Afterwards
@@ -203,7 +203,7 @@ func (p *planner) grantDiff(username bus.Handle, account bus.AppAccount, edit fu
 // onlyLimitsGroupGrant reports whether want, a user's grant in the file, only narrows the grant that the user's single
 // sign-on groups give both before and after the plan. The user's access to the account then still ends when they leave
 // the group. Any other entry gives the user a grant of their own.
-func (p *planner) onlyLimitsGroup(username bus.Handle, current, want bus.GrantInfo) bool {
+func (p *planner) onlyLimitsGroupGrant(username bus.Handle, current, want bus.GrantInfo) bool {
 	before, _ := groupPermissions(p.SSO, p.users[username], want.Account)
 	after, isGiven := groupPermissions(p.plannedSSO, p.users[username], want.Account)
 
@@ -216,18 +216,18 @@ func (p *planner) onlyLimitsGroup(username bus.Handle, current, want bus.GrantIn
 
 // checkGrantStorable records a problem if the cluster would not store the grant want as it is. Some features need a
 // newer storage format level, and a "then" grant must allow less than the grant that it follows.
-func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
-	p.checkRightsLevel(want.AccountRights, string(key.user))
+func (p *planner) checkGrantStorable(key grantKey, want bus.GrantInfo) {
+	p.requireLevelForPermissions(want.AccountRights, string(key.user))
 	if want.MaxConnections != 0 {
-		p.checkLevel(stream.Level10, "max_connections of "+string(key.user))
+		p.requireStorageLevel(stream.Level10, "max_connections of "+string(key.user))
 	}
 
 	next := want.Afterwards
 	if next == nil {
 		return
 	}
-	if p.checkLevel(stream.Level10, "then in the grant of "+string(key.user)) {
-		p.checkRightsLevel(next.AccountRights, string(key.user))
+	if p.requireStorageLevel(stream.Level10, "then in the grant of "+string(key.user)) {
+		p.requireLevelForPermissions(next.AccountRights, string(key.user))
 	}
 	if next.Includes(want.AccountRights) && next.MaxConnections.Includes(want.MaxConnections) {
 		p.addProblem("account %s, user %s: the `then` grant must drop at least one permission of the grant that it follows", key.account, key.user)
@@ -236,12 +236,12 @@ func (p *planner) checkGrantTerms(key grantKey, want bus.GrantInfo) {
 
 // requireLevelForPermissions records a problem if the cluster's storage format level is too old for the permissions.
 // holder, such as "group ops", is for the message.
-func (p *planner) checkRightsLevel(permissions bus.AccountRights, holder string) {
+func (p *planner) requireLevelForPermissions(permissions bus.AccountRights, holder string) {
 	switch {
 	case permissions.HasReadStreamPreset():
-		p.checkLevel(stream.Level12, "read-only access or the read-stream preset in the grant of "+holder)
+		p.requireStorageLevel(stream.Level12, "read-only access or the read-stream preset in the grant of "+holder)
 	case permissions.IsExtended():
-		p.checkLevel(stream.Level10, "a preset, responses, a private inbox, a queue group or {handle} in the grant of "+holder)
+		p.requireStorageLevel(stream.Level10, "a preset, responses, a private inbox, a queue group or {handle} in the grant of "+holder)
 	}
 }
 
@@ -299,25 +299,25 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 // grantConflictKey returns the Step.ConflictKey for a user's grants. It spreads the users over maxConcurrentUserSteps
 // keys, which limits how many grants run at once. Grants share their phase with memberships, which have a higher limit.
 func (p *planner) grantConflictKey(username bus.Handle) string {
-	if p.grantGroups == nil {
-		p.grantGroups = map[bus.Handle]int{}
+	if p.grantBuckets == nil {
+		p.grantBuckets = map[bus.Handle]int{}
 	}
 
-	bucket, isKnown := p.grantGroups[username]
+	bucket, isKnown := p.grantBuckets[username]
 	if !isKnown {
-		bucket = len(p.grantGroups) % maxConcurrentUserSteps
-		p.grantGroups[username] = bucket
+		bucket = len(p.grantBuckets) % maxConcurrentUserSteps
+		p.grantBuckets[username] = bucket
 	}
 	return fmt.Sprint("grants ", bucket)
 }
 
 // recordGrantDelegation records until when the last step grants additional access by changing a user's grant from
 // current to want. That lets the planner check that the caller doesn't grant access that outlasts their own.
-func (p *planner) markGrantGift(current, want bus.GrantInfo, widens bool) {
+func (p *planner) recordGrantDelegation(current, want bus.GrantInfo, widens bool) {
 	next := want.Afterwards
 	switch {
 	case next == nil && !widens: // nothing is added
-	case next == nil, isSameNextGrant(ownAfterwards(current), next) && current.Includes(next.AccountRights):
+	case next == nil, isSameNextGrant(ownNextGrant(current), next) && current.Includes(next.AccountRights):
 		p.recordDelegation("", want.ExpiresAt) // a grant that follows want adds nothing new
 	default:
 		p.recordDelegation("", next.ExpiresAt)

@@ -53,7 +53,7 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 		case expiry != nil && !expiry.After(p.Now):
 			continue // already expired
 		case entry.Reads:
-			p.addDifference("%s: %s", term.Reworded(
+			p.addManualFix("%s: %s", term.Reworded(
 				"hook %s is a read token, which an owner of room %s must create",
 				"hook %s reads room %s, so an owner of the room makes it", name, roomID),
 				bus.Command("unibusctl hook create %s --name %s --read", roomID, name))
@@ -118,15 +118,15 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 	_, isSignedStated := settingOrDefault(p.file, entry.Signed, false)
 	differsInSigned := isSignedStated && current.Signed != want.Signed
 	if current.Topic != want.Topic || current.Template != want.Template || current.Reads != want.Reads || differsInSigned {
-		p.addDifference("hook %s of room %s differs in topic, template, signed or reads, which are fixed when a hook is made: %s",
+		p.addManualFix("hook %s of room %s differs in topic, template, signed or reads, which are fixed when a hook is made: %s",
 			name, roomID, revokeCommand)
 	}
 	if current.ExpectSeconds != int64(want.Expect/time.Second) {
-		p.addDifference("hook %s of room %s differs in expect, which is fixed when a hook is made: %s", name, roomID, revokeCommand)
+		p.addManualFix("hook %s of room %s differs in expect, which is fixed when a hook is made: %s", name, roomID, revokeCommand)
 	}
 
 	if entry.Expires != "" && !sameExpiry(current.ExpiresAt, expiry) {
-		p.addDifference("%s: %s", term.Reworded(
+		p.addManualFix("%s: %s", term.Reworded(
 			"the expiry of hook %s of room %s changes only with a new secret",
 			"the end of hook %s of room %s changes with its secret", name, roomID),
 			bus.Command("unibusctl hook renew %s %s --expires %s", roomID, name, entry.Expires))

@@ -12,7 +12,7 @@ import (
 
 // invitablePermissions returns the permissions in a user's entry for an account. ok is true only if a personal invite
 // can grant exactly what the entry says. An invite can't store a grant's expiry or connection limit.
-func (p *planner) invitableRights(key grantKey) (_ bus.AccountRights, ok bool) {
+func (p *planner) invitablePermissions(key grantKey) (_ bus.AccountRights, ok bool) {
 	entry, isListed := p.file.Accounts[key.account].Users[key.user]
 	permissions, err := entry.permissions() // planGrant reports the error
 	hasOnlyPermissions := (entry.Expires == "" || entry.Expires == "never") && entry.Then == nil && entry.MaxConnections == nil
@@ -22,7 +22,7 @@ func (p *planner) invitableRights(key grantKey) (_ bus.AccountRights, ok bool) {
 // addInvitedAccounts gives a new personal invite the accounts that the file lists for its user.
 func (p *planner) addInvitedAccounts(invite *bus.NewInvite) {
 	for _, name := range slices.Sorted(maps.Keys(p.file.Accounts)) {
-		permissions, ok := p.invitableRights(grantKey{name, invite.Handle})
+		permissions, ok := p.invitablePermissions(grantKey{name, invite.Handle})
 		if !ok {
 			continue
 		}
@@ -38,7 +38,7 @@ func (p *planner) addInvitedAccounts(invite *bus.NewInvite) {
 // their invite: either the one that the plan creates, or an open one that it keeps.
 func (p *planner) isGrantedByInvite(key grantKey) bool {
 	if p.needsInvite(key.user) {
-		_, ok := p.invitableRights(key)
+		_, ok := p.invitablePermissions(key)
 		return ok
 	}
 
@@ -53,7 +53,7 @@ func (p *planner) isGrantedByInvite(key grantKey) bool {
 
 // keptInvitePermissions returns the permissions that a user gets for an account from an open invite that the plan
 // keeps.
-func (p *planner) keptInviteRights(name bus.AppAccount, username bus.Handle) (_ bus.AccountRights, ok bool) {
+func (p *planner) keptInvitePermissions(name bus.AppAccount, username bus.Handle) (_ bus.AccountRights, ok bool) {
 	for _, i := range p.keptInvites {
 		for _, granted := range i.Accounts {
 			if i.Handle == username && granted.Account == name {
@@ -66,7 +66,7 @@ func (p *planner) keptInviteRights(name bus.AppAccount, username bus.Handle) (_ 
 
 // matchesEntry reports whether the account access that an invite grants is exactly what the file lists for the user.
 func (p *planner) matchesEntry(given bus.AccountAccess, username bus.Handle) bool {
-	rights, ok := p.invitableRights(grantKey{given.Account, username})
+	rights, ok := p.invitablePermissions(grantKey{given.Account, username})
 	return ok && rights.For(username).Equal(given.For(username))
 }
 

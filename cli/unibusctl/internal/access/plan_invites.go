@@ -36,7 +36,7 @@ func (p *planner) planOpenInvite(invite bus.InviteInfo) {
 	}
 
 	isKept := !p.inviteContradictsFile(invite)
-	p.invited[username] = p.invited[username] || isKept
+	p.hasKeptInvite[username] = p.hasKeptInvite[username] || isKept
 	if !isKept {
 		p.planWithdrawal(invite.ID, inviteLabel(username))
 		p.lastStep().isCleanup = isInvalidated
@@ -110,7 +110,7 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 func (p *planner) needsInvite(username bus.Handle) bool {
 	want, isInFile := p.file.Users[username]
 	isActive := want.Status != bus.Suspended && want.Status != bus.Revoked && !p.noAccess[username]
-	return isInFile && isActive && want.Key == "" && !p.invited[username] && p.users[username].Handle == ""
+	return isInFile && isActive && want.Key == "" && !p.hasKeptInvite[username] && p.users[username].Handle == ""
 }
 
 // planInvite plans a personal invite for a user in the file, if they need one. The invite includes only permanent roles
@@ -203,7 +203,7 @@ func (p *planner) foreseeReplacedInvites() {
 	}
 	causeBySecret := map[string]*phasedStep{} // by the Step.Secret of the replacement
 	for n, invite := range laterState.Invites {
-		if cause := stepByEndedInvite[invite.ID]; cause != nil && p.invited[invite.Handle] {
+		if cause := stepByEndedInvite[invite.ID]; cause != nil && p.hasKeptInvite[invite.Handle] {
 			laterState.Invites[n].Dead = "its admin's rights end"
 			causeBySecret[inviteLabel(invite.Handle)] = cause
 		}

@@ -104,11 +104,11 @@ func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existin
 		p.addNote("%s is not created: the access of its hosts ended at %s", label, want.Until.Format(time.RFC3339))
 		return
 	}
-	if !p.checkLevel(stream.Level8, label) || !p.checkInviteTargets(entryIndex, label, want) {
+	if !p.requireStorageLevel(stream.Level8, label) || !p.checkInviteTargets(entryIndex, label, want) {
 		return
 	}
 	for _, granted := range want.Accounts {
-		p.checkRightsLevel(granted.AccountRights, label)
+		p.requireLevelForPermissions(granted.AccountRights, label)
 	}
 
 	step := Step{Description: "create " + label, ConflictKey: want.Reusable.Handles, Secret: secretName}
@@ -140,7 +140,7 @@ func (p *planner) noteIfInviteNeedsRenewal(label string, want bus.NewInvite, exi
 	renewCommand := bus.Command("unibusctl invite renew %s", existing.ID)
 	switch {
 	case existing.Reusable.MaxUses != want.Reusable.MaxUses:
-		p.addDifference("%s has %d uses, which change only with its token: %s --uses %d", label, existing.Reusable.MaxUses, renewCommand,
+		p.addManualFix("%s has %d uses, which change only with its token: %s --uses %d", label, existing.Reusable.MaxUses, renewCommand,
 			want.Reusable.MaxUses)
 	case existing.Dead != "":
 		p.addNote("%s admits no host, because %s; for a new token: %s", label, existing.Dead, renewCommand)
@@ -193,7 +193,7 @@ func (p *planner) planWithdrawReusable(invite bus.InviteInfo, hostCount int, isR
 
 	p.addDetails(fmt.Sprintf("hosts that keep what it gave them, and cannot be rebuilt any more: %d", hostCount))
 	if !p.opts.PruneInvites {
-		p.refuse(label+" has hosts", "copy the invite's entry from `unibusctl access export` into the file, or add --prune-invites to withdraw it")
+		p.rejectPlan(label+" has hosts", "copy the invite's entry from `unibusctl access export` into the file, or add --prune-invites to withdraw it")
 		return
 	}
 	p.addNote("the hosts of %s keep their access; to revoke them: %s", label,

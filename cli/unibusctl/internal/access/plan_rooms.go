@@ -161,7 +161,7 @@ func (p *planner) isInvitationAccepted(roomID bus.RoomID, username bus.Handle, w
 	case current.Status == "":
 		p.addNote("%s is not in room %s, and %q adds nobody: write only the role to add them", username, roomID, want)
 	case exportMembership(current) != want.String():
-		p.addDifference("%s is %s in room %s, and the file says %s: %s", username, exportMembership(current), roomID, want,
+		p.addManualFix("%s is %s in room %s, and the file says %s: %s", username, exportMembership(current), roomID, want,
 			bus.Command("unibusctl room remove %s %s", roomID, username))
 	}
 	return false
@@ -335,13 +335,13 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 	switch {
 	case want.until == nil: // there is none
 	case isOutranked:
-		p.addDifference("%s: %s", term.Reworded(
+		p.addManualFix("%s: %s", term.Reworded(
 			"%s is a permanent %s of room %s, which an expiry in the file does not change",
 			"%s is %s of room %s for good, which an end in the file does not change", username, current.permanentRole(), room.Room),
 			bus.Command("unibusctl room remove %s %s", room.Room, username))
 		if topicsDiffer { // no step changes them, so the file's tests must see the present ones
 			p.topics[membershipKey(room.Room, username)] = current.topics
-			p.addDifference("%s keeps their topics in room %s (%s), because a temporary role cannot change them", username, room.Room, current.topics)
+			p.addManualFix("%s keeps their topics in room %s (%s), because a temporary role cannot change them", username, room.Room, current.topics)
 		}
 	case topicsDiffer && member.Status == bus.Present && (current.permanentRole() != "" || member.ByGroup):
 		p.addProblem("user %s has a permanent role in room %s, so a temporary one cannot have other topics: omit the topics, or first run %s",
@@ -359,7 +359,7 @@ func (p *planner) noteLastingRole(roomID bus.RoomID, m bus.MemberInfo) {
 	isManagedElsewhere := m.ByGroup || p.invitedRooms.gives(p.users[m.Handle], roomID, m)
 	isLeaving := p.file.Users[m.Handle].Status == bus.Revoked
 	if m.Role != "" && !isManagedElsewhere && !isLeaving {
-		p.addDifference("%s stays %s of room %s after the expiry in the file: name that role there, or apply again after %s",
+		p.addManualFix("%s stays %s of room %s after the expiry in the file: name that role there, or apply again after %s",
 			m.Handle, m.Role, roomID, bus.Command("unibusctl room remove %s %s", roomID, m.Handle))
 	}
 }
@@ -408,7 +408,7 @@ func (p *planner) markMemberGift(roomID bus.RoomID, m bus.MemberInfo, grant bus.
 
 // covers reports whether m has at least this role, and keeps it at least up to until. A nil until means permanently.
 func (m membership) covers(role bus.RoomRole, until *time.Time) bool {
-	hasForLongEnough := m.role.Rank() >= role.Rank() && !endsBefore(m.until, until)
+	hasForLongEnough := m.role.Rank() >= role.Rank() && !expiresBefore(m.until, until)
 	return hasForLongEnough || m.permanentRole().Rank() >= role.Rank()
 }
 

@@ -38,7 +38,7 @@ func (p *planner) checkHandleOwner(username bus.Handle) bool {
 	want, isInFile := p.file.Users[username]
 	existing, exists := p.existingUsers[username]
 	choseAtSignIn := existing.Kind().UsesSSO() && !p.wasInvited[username]
-	choseUsername := p.choseOwnHandle[username] || choseAtSignIn
+	choseUsername := p.choseOwnUsername[username] || choseAtSignIn
 
 	// A host needs its key even if only a room lists it, because anybody with the token of its reusable invite could
 	// get that username.
@@ -76,7 +76,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		p.addProblem("%s: %v", username, err)
 	}
 	if want.Role == bus.Auditor {
-		p.checkLevel(stream.Level9, "the auditor "+string(username))
+		p.requireStorageLevel(stream.Level9, "the auditor "+string(username))
 	}
 	switch want.Status {
 	case "", bus.Active, bus.Suspended, bus.Revoked:
@@ -205,7 +205,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 // misspelt, the intended user keeps their access. It is only a note, because the file may be meant for a new cluster
 // too.
 func (p *planner) noteUnknownUser(username bus.Handle, want User) {
-	_, isInvited := p.invited[username]
+	_, isInvited := p.hasKeptInvite[username]
 	endsAccess := want.Status == bus.Revoked || (want.Status == bus.Suspended && want.Key == "")
 	if isInvited || !endsAccess {
 		return
@@ -293,7 +293,7 @@ func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 		p.addProblem("%s: key_disabled is only for a user with machine: true who doesn't use single sign-on", username)
 	case username == p.Caller:
 		p.addProblem("%s: you can't disable the key with which you are applying this file; ask another admin to apply it", username)
-	case p.checkLevel(stream.Level12, "key_disabled of "+string(username)):
+	case p.requireStorageLevel(stream.Level12, "key_disabled of "+string(username)):
 		stepPhase := phaseUsers // a new machine's key must be disabled before the machine gets any access
 		if _, exists := p.existingUsers[username]; exists {
 			stepPhase = p.revokePhaseFor(username)
@@ -375,7 +375,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 	// Handle an expiry that has already passed.
 	if expiry != nil && !expiry.After(p.Now) {
 		switch {
-		case endsBy(current.FixedExpiry(), p.Now), current.Status != bus.Active && want.Status != bus.Active:
+		case isExpiredAt(current.FixedExpiry(), p.Now), current.Status != bus.Active && want.Status != bus.Active:
 			return true // access has already ended
 		case want.Status == bus.Active:
 			p.addProblem("%s: status: active contradicts expires, which ended their access at %s", username, expiry.Format(time.RFC3339))
@@ -386,8 +386,8 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 		return false
 	}
 
-	isEarlier := endsBefore(expiry, current.FixedExpiry())
-	isLater := endsBefore(current.FixedExpiry(), expiry)
+	isEarlier := expiresBefore(expiry, current.FixedExpiry())
+	isLater := expiresBefore(current.FixedExpiry(), expiry)
 	if !isEarlier && !isLater {
 		return true
 	}
@@ -439,7 +439,7 @@ func (p *planner) withExpiry(u bus.UserInfo, expiry *time.Time) bus.UserInfo {
 	u.Account = &identity
 	if identity.BelongsTo(p.SSO) {
 		u.ExpiresAt = new(identity.Expiry(p.SSO))
-	} else if endsBefore(expiry, u.ExpiresAt) {
+	} else if expiresBefore(expiry, u.ExpiresAt) {
 		u.ExpiresAt = expiry // from another provider, so the access can only get shorter
 	}
 	return u

@@ -97,7 +97,7 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 			p.warnings = append(p.warnings, fmt.Sprintf("the nodes cannot fetch the keys of issuer %s: %s", name, current.FetchError))
 		}
 		return
-	case !p.checkLevel(stream.Level10, "issuer "+string(name)):
+	case !p.requireStorageLevel(stream.Level10, "issuer "+string(name)):
 		return
 	case current.URL != want.URL && current.Logins > 0:
 		p.addProblem("issuer %s has workload logins, so its URL must stay %s: add the new URL as an issuer with another name", name, current.URL)
@@ -184,7 +184,7 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 
 	current := p.findWorkload(username, name)
 	isActive := current.ID != "" && current.Ended == ""
-	if (isActive && current.Equal(want)) || !p.checkLevel(stream.Level10, label) || !p.checkHandleOwner(username) {
+	if (isActive && current.Equal(want)) || !p.requireStorageLevel(stream.Level10, label) || !p.checkHandleOwner(username) {
 		return
 	}
 	for _, warning := range want.WarningsFor(url) {

@@ -233,7 +233,7 @@ func (p *planner) checkQueueQuota(roomID bus.RoomID, kept map[string]bus.Configu
 
 	isKnown := p.MaxQueues > 0 && p.UnreadQueues[roomID] == nil
 	if isKnown && total > max(len(kept), p.MaxQueues) { // a room that is already over the limit may stay so
-		p.block(bus.E(bus.Invalid, "room %s would have %d queues, but the limit is %d", roomID, total, p.MaxQueues).
+		p.blockApply(bus.E(bus.Invalid, "room %s would have %d queues, but the limit is %d", roomID, total, p.MaxQueues).
 			WithHint("move some queues to another room, or ask an operator to raise UNIBUS_CONSUMER_LIMITS"))
 	}
 }
@@ -248,15 +248,15 @@ func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current
 		p.addProblem("%s: %v", label, err)
 		return
 	case p.opts.Queues == nil && p.Caller == "": // --direct
-		p.addDifference("%s is neither compared nor changed: %v", label, errQueuesNeedAPI)
+		p.addManualFix("%s is neither compared nor changed: %v", label, errQueuesNeedAPI)
 		return
 	case p.UnreadQueues[roomID] != nil:
-		p.addDifference("%s is neither compared nor changed: %v", label, p.UnreadQueues[roomID])
+		p.addManualFix("%s is neither compared nor changed: %v", label, p.UnreadQueues[roomID])
 		return
-	case current.Name != "" && current.Equal(want), !p.checkLevel(stream.Level8, label): // nothing to change, or the problem is already recorded
+	case current.Name != "" && current.Equal(want), !p.requireStorageLevel(stream.Level8, label): // nothing to change, or the problem is already recorded
 		return
 	case current.Custom:
-		p.addDifference("%s differs from the file, and has settings of another NATS client, such as a backoff: change it there", label)
+		p.addManualFix("%s differs from the file, and has settings of another NATS client, such as a backoff: change it there", label)
 		return
 	}
 
@@ -300,7 +300,7 @@ func (p *planner) checkRenamedQueue(roomID bus.RoomID, name string, entry Queue,
 		p.addRemarks(fmt.Sprintf("jobs that queue %s has finished run again, if the room still stores them: up to %d", old.Name, old.Deliveries))
 		p.markIrreversible()
 		if entry.From == "" {
-			p.block(bus.E(bus.Invalid, "queue %s of room %s would run the finished jobs of queue %s again"+
+			p.blockApply(bus.E(bus.Invalid, "queue %s of room %s would run the finished jobs of queue %s again"+
 				", because a new queue starts from the room's oldest message", name, roomID, old.Name).
 				WithHint("keep the name %s; or write from: now to skip all stored jobs, or from: start to run them", old.Name))
 		}
@@ -343,6 +343,6 @@ func (p *planner) planDeleteQueue(roomID bus.RoomID, q bus.ConfiguredQueue) {
 
 	p.addDetails(fmt.Sprintf("unfinished jobs: %d", q.Unfinished))
 	if !p.opts.PruneQueues {
-		p.refuse(label+" has unfinished jobs", "let its workers finish, or add --prune-queues")
+		p.rejectPlan(label+" has unfinished jobs", "let its workers finish, or add --prune-queues")
 	}
 }

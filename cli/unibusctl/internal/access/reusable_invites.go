@@ -149,7 +149,7 @@ func grantsSameAccess(existing bus.InviteInfo, want bus.NewInvite) bool {
 	}
 
 	hasSameExpiry := existing.Access == int64(want.Access/time.Second) &&
-		!endsBefore(existing.Until, want.Until) && !endsBefore(want.Until, existing.Until)
+		!expiresBefore(existing.Until, want.Until) && !expiresBefore(want.Until, existing.Until)
 	return *existing.Reusable == reuse && hasSameExpiry && existing.DefaultAccount == want.DefaultAccount &&
 		slices.EqualFunc(existing.Rooms, want.Rooms, isSameRoom) && slices.EqualFunc(existing.Accounts, want.Accounts, isSameAccount)
 }

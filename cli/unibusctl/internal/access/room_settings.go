@@ -216,7 +216,7 @@ func (p *planner) desiredRetention(room bus.RoomInfo, want Room) bus.Retention {
 		p.addProblem("room %s is a job room (it stores jobs for queues), so its retention limits cannot shrink", room.Room)
 	case next.Jobs && room.Encrypted:
 		p.addProblem("room %s is encrypted, and cannot be a job room", room.Room)
-	case next.Jobs && !current.Jobs && !p.checkLevel(stream.Level9, "job room "+string(room.Room)): // the problem is already recorded
+	case next.Jobs && !current.Jobs && !p.requireStorageLevel(stream.Level9, "job room "+string(room.Room)): // the problem is already recorded
 	default:
 		return next
 	}

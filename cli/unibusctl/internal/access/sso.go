@@ -216,11 +216,11 @@ func (p *planner) planSSO() {
 
 	// Check that the cluster's storage format level supports the settings.
 	if len(p.file.SSO.Auditors) > 0 {
-		p.checkLevel(stream.Level9, "a group of auditors")
+		p.requireStorageLevel(stream.Level9, "a group of auditors")
 	}
 	for _, g := range want.Groups {
 		for _, granted := range g.Accounts {
-			p.checkRightsLevel(granted.AccountRights, "group "+g.Group)
+			p.requireLevelForPermissions(granted.AccountRights, "group "+g.Group)
 		}
 	}
 

@@ -119,7 +119,7 @@ func (p *planner) planTopics(r bus.RoomInfo, username bus.Handle, current, want 
 	case current.topics != nil && want.role == bus.Owner:
 		p.addProblem("%s in %s is limited to some topics, and an owner cannot be limited: write owner, all topics", username, r.Room)
 	case current.topics != nil:
-		p.addDifference("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", username, r.Room,
+		p.addManualFix("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", username, r.Room,
 			formatTopics(current.topics), want)
 	}
 	return false

@@ -97,8 +97,8 @@ func countPatterns(t *bus.TopicPermissions) int {
 // checkUserLimits records a problem for each user whose topic patterns or grants would exceed their limit. It never
 // objects to a plan that only takes rooms or accounts away. It must run after computeStepEffects.
 func (p *planner) checkUserLimits() {
-	for _, username := range slices.Sorted(maps.Keys(p.changedHoldings)) {
-		before, after := p.initialSnapshot(username), p.changedHoldings[username]
+	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
+		before, after := p.initialSnapshot(username), p.changedSnapshots[username]
 		patternsBefore, patternsAfter := p.countPatternsInLoadedRooms(before), p.countPatternsInLoadedRooms(after)
 		if total := patternsAfter + p.unplanned.patterns[username]; patternsAfter > patternsBefore && total > bus.MaxTopicPatternsPerUser {
 			p.addProblem("%s would have %d topic patterns in all rooms, but the limit is %d", username, total, bus.MaxTopicPatternsPerUser)
