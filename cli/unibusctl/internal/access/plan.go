@@ -203,7 +203,7 @@ type planner struct {
 	grantBuckets    map[bus.Handle]int // see grantConflictKey
 
 	reservedBytes       int64               // bytes that the new streams reserve on each node
-	ownershipReported   map[bus.Handle]bool // handles that checkHandleOwner has reported
+	ownershipReported   map[bus.Handle]bool // handles that verifyUserIdentity has reported
 	firstDateOnlyExpiry string              // the first expiry that is a date without a time
 
 	memberIndex map[bus.RoomID]map[bus.Handle]int // see findMember
@@ -279,7 +279,7 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 		return Plan{}, bus.E(bus.Invalid, "%w%s", errFileProblem, strings.Join(p.problems, "; "))
 	}
 
-	p.foreseeReplacedInvites()
+	p.predictReplacedInvites()
 	missing := p.missingFromFile()
 	p.checkMissingFromFile(missing)
 

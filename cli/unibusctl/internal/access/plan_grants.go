@@ -144,7 +144,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	}
 	diff := p.grantDiff(username, key.account, edit)
 
-	if diff.Widens && !p.checkHandleOwner(username) {
+	if diff.Widens && !p.verifyUserIdentity(username) {
 		return
 	}
 	if !hasOwnGrant {

@@ -154,12 +154,12 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 			return StepResult{Change: bus.Change{Revision: created.Revision, Verified: true}, Invite: &created}, err
 		},
 	}})
-	p.markInviteGift(invite, want.Expires)
+	p.recordInviteDelegation(invite, want.Expires)
 }
 
 // recordInviteDelegation records until when the invite that the last step creates can give access, so that the planner
 // can check that this doesn't outlast the caller's own. expires is the setting in the user's entry.
-func (p *planner) markInviteGift(invite bus.NewInvite, expires string) {
+func (p *planner) recordInviteDelegation(invite bus.NewInvite, expires string) {
 	until := invite.Until
 	switch {
 	case invite.Access != 0:
@@ -175,7 +175,7 @@ func (p *planner) markInviteGift(invite bus.NewInvite, expires string) {
 // predictReplacedInvites handles the invites that the file still needs, but that become invalid because a step ends
 // their creator's admin access. The plan has no step for them, because compareAgain replaces them afterwards. So it
 // only adds a remark to the step that causes this, and blocks the plan if the caller may not create a replacement.
-func (p *planner) foreseeReplacedInvites() {
+func (p *planner) predictReplacedInvites() {
 	// Find the invites that the steps invalidate.
 	stepByEndedInvite := map[string]*phasedStep{}
 	for n, step := range p.steps {

@@ -49,7 +49,7 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 		p.awaitsInvitee = true
 		p.addNote("room %s waits until one of its owners is a user", roomID)
 		return
-	case !exists && !p.checkHandleOwner(owner):
+	case !exists && !p.verifyUserIdentity(owner):
 		return
 	case !exists:
 		current = p.planNewRoom(roomID, owner, want)
@@ -115,7 +115,7 @@ func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Ha
 			m = membership{role: m.afterwards, invited: m.invited, topics: m.topics, allTopics: m.allTopics}
 			if m.role == "" {
 				current, _ := p.findMember(p.rooms[roomID], username)
-				p.noteLastingRole(roomID, current)
+				p.noteRemainingRole(roomID, current)
 				continue
 			}
 		}
@@ -281,7 +281,7 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 		narrows := lostRanks > 0 || (lostRanks == 0 && topicsDiffer)
 		if until == nil && narrows && !widens {
 			stepPhase = phaseRevoke
-		} else if !p.checkHandleOwner(username) {
+		} else if !p.verifyUserIdentity(username) {
 			return
 		}
 
@@ -305,8 +305,8 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 				return a.AdmitMember(ctx, room.Room, nkey, grant)
 			})
 		p.markWidening(widens || !effectiveBefore.covers(role, until))
-		p.predictMember(room.Room, username, grant, current.topics)
-		p.markMemberGift(room.Room, member, grant, widens)
+		p.recordMemberEffect(room.Room, username, grant, current.topics)
+		p.recordMemberDelegation(room.Room, member, grant, widens)
 		if room.Encrypted && role.Rank() > current.role.Rank() {
 			p.addNote("an owner of room %s%s gives %s its key: %s", room.Room, formatOwners(room), username,
 				bus.Command("unibusctl room rekey %s --admit %s", room.Room, username))
@@ -324,7 +324,7 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 
 	// Note the roles that the user keeps although the file doesn't list them.
 	if permanentRole == "" && current.permanentRole().Rank() < want.role.Rank() {
-		p.noteLastingRole(room.Room, member)
+		p.noteRemainingRole(room.Room, member)
 	}
 	isOutranked := current.permanentRole().Rank() >= want.role.Rank()
 	if keepsTemporaryRole := current.until != nil && (want.until == nil || isOutranked); keepsTemporaryRole && member.Through == "" {
@@ -354,7 +354,7 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 
 // noteRemainingRole notes that member m keeps a permanent role after their entry in the file expires, which must be
 // fixed manually. It says nothing if a group or invite gives that role, or if the file revokes the user.
-func (p *planner) noteLastingRole(roomID bus.RoomID, m bus.MemberInfo) {
+func (p *planner) noteRemainingRole(roomID bus.RoomID, m bus.MemberInfo) {
 	m.Role = membershipOf(m).permanentRole()
 	isManagedElsewhere := m.ByGroup || p.invitedRooms.gives(p.users[m.Handle], roomID, m)
 	isLeaving := p.file.Users[m.Handle].Status == bus.Revoked
@@ -366,7 +366,7 @@ func (p *planner) noteLastingRole(roomID bus.RoomID, m bus.MemberInfo) {
 
 // recordMemberEffect records how the last step, which applies grant, changes a user's membership in a room.
 // formerTopics are the topic permissions of the user's ended membership, which apply again unless grant sets others.
-func (p *planner) predictMember(roomID bus.RoomID, username bus.Handle, grant bus.MemberGrant, formerTopics *bus.TopicPermissions) {
+func (p *planner) recordMemberEffect(roomID bus.RoomID, username bus.Handle, grant bus.MemberGrant, formerTopics *bus.TopicPermissions) {
 	p.recordEffectOn(username, "room "+string(roomID), func(snapshot *userSnapshot) {
 		old, isMember := snapshot.memberships[roomID]
 		next := activeMembership{membership{role: grant.Role, until: grant.ExpiresAt, topics: formerTopics}, old.isByGroup}
@@ -393,7 +393,7 @@ func (p *planner) predictMember(roomID bus.RoomID, username bus.Handle, grant bu
 // recordMemberDelegation records until when the last step, which applies grant, gives additional access to a room. That
 // lets the planner check that this doesn't outlast the caller's own. m is the current membership, or zero. widensTopics
 // says that the step allows more topics.
-func (p *planner) markMemberGift(roomID bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, widensTopics bool) {
+func (p *planner) recordMemberDelegation(roomID bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, widensTopics bool) {
 	permanentRole := membershipOf(m).permanentRole()
 	isPresent := m.Status == bus.Present
 	leavesGroup := m.ByGroup && grant.ExpiresAt == nil && grant.Role != permanentRole

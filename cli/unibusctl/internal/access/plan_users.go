@@ -34,7 +34,7 @@ func (p *planner) planSuspend(username bus.Handle) {
 //
 // Anyone could join first under the name of an expected user, with an open invite or by signing in. So the file must
 // list the key of a user who chose their own name.
-func (p *planner) checkHandleOwner(username bus.Handle) bool {
+func (p *planner) verifyUserIdentity(username bus.Handle) bool {
 	want, isInFile := p.file.Users[username]
 	existing, exists := p.existingUsers[username]
 	choseAtSignIn := existing.Kind().UsesSSO() && !p.wasInvited[username]
@@ -187,7 +187,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 	case want.Status == bus.Suspended && current.Status == bus.Active:
 		p.planSuspend(username)
 	case want.Status == bus.Active && current.Status == bus.Suspended:
-		if !p.checkHandleOwner(username) {
+		if !p.verifyUserIdentity(username) {
 			return
 		}
 		p.noAccess[username] = false
@@ -234,7 +234,7 @@ func (p *planner) planQuota(current bus.UserInfo, want User) {
 	stepPhase := phaseUsers
 	if budget < current.Budget {
 		stepPhase = p.revokePhaseFor(username)
-	} else if !p.checkHandleOwner(username) {
+	} else if !p.verifyUserIdentity(username) {
 		return
 	}
 
@@ -405,7 +405,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 	if _, exists := p.existingUsers[username]; exists && isEarlier {
 		stepPhase = p.revokePhaseFor(username)
 		confirmCommand = bus.Command("unibusctl user set %s --expires %s", username, expiryText)
-	} else if !p.checkHandleOwner(username) {
+	} else if !p.verifyUserIdentity(username) {
 		return false
 	}
 

@@ -184,7 +184,7 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 
 	current := p.findWorkload(username, name)
 	isActive := current.ID != "" && current.Ended == ""
-	if (isActive && current.Equal(want)) || !p.requireStorageLevel(stream.Level10, label) || !p.checkHandleOwner(username) {
+	if (isActive && current.Equal(want)) || !p.requireStorageLevel(stream.Level10, label) || !p.verifyUserIdentity(username) {
 		return
 	}
 	for _, warning := range want.WarningsFor(url) {
