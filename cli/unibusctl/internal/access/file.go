@@ -239,7 +239,7 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 	case f.Version < 0 || f.Version > fileVersion3:
 		return f, bus.E(bus.Invalid, "nothing was changed: the file has version %d, but this release supports "+
 			"only versions 1 to %d", f.Version, fileVersion3)
-	case f.Version < fileVersion3 && f.namesAuditors():
+	case f.Version < fileVersion3 && f.mentionsAuditors():
 		return f, bus.E(bus.Invalid, "nothing was changed: auditors need version: %d at the top of the file", fileVersion3)
 	case f.Version < fileVersion3 && (f.mentionsAccounts() || f.Tests.mentionAccounts()):
 		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fileVersion3)
@@ -395,7 +395,7 @@ func Export(s State) File {
 	exportAccounts(&f, s)
 	exportWorkloads(&f, s)
 
-	if f.mentionsQueuesOrInvites() || f.namesAuditors() {
+	if f.mentionsQueuesOrInvites() || f.mentionsAuditors() {
 		f.Version = fileVersion3
 	}
 	return f

@@ -239,7 +239,7 @@ func (p *planner) findWorkload(username bus.Handle, name string) bus.WorkloadInf
 }
 
 // plannedSnapshot returns the access that a user has after the steps that are planned so far.
-func (p *planner) plannedHoldings(username bus.Handle) userSnapshot {
+func (p *planner) plannedSnapshot(username bus.Handle) userSnapshot {
 	snapshot := p.initialSnapshot(username)
 
 	// The steps aren't sorted yet, so apply them phase by phase.
@@ -258,7 +258,7 @@ func (p *planner) plannedHoldings(username bus.Handle) userSnapshot {
 func (p *planner) canHaveWorkloadLogin(username bus.Handle, label string, account bus.AppAccount) bool {
 	_, exists := p.users[username]
 	_, isGrantInFile := p.file.Accounts[account].Users[username]
-	planned := p.plannedHoldings(username)
+	planned := p.plannedSnapshot(username)
 	hasGrant := slices.ContainsFunc(planned.Grants, func(g bus.GrantInfo) bool { return g.Account == account })
 
 	switch {

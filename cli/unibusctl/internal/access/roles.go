@@ -7,8 +7,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// namesAuditors reports whether f gives the role auditor to anybody.
-func (f File) namesAuditors() bool {
+// mentionsAuditors reports whether f gives the role auditor to anybody.
+func (f File) mentionsAuditors() bool {
 	for _, u := range f.Users {
 		if u.Role == bus.Auditor {
 			return true
