@@ -171,7 +171,7 @@ func (m membership) String() string {
 	if m.afterwards != "" {
 		s += " then " + string(m.afterwards)
 	}
-	if m.namesTopics() {
+	if m.specifiesTopics() {
 		s += ", " + formatTopics(m.topics)
 	}
 	return s
@@ -245,7 +245,7 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: accounts and default_account need version: %d at the top of the file", fileVersion3)
 	case f.Version < fileVersion3 && f.mentionsQueuesOrInvites():
 		return f, bus.E(bus.Invalid, "nothing was changed: queues and invites need version: %d at the top of the file", fileVersion3)
-	case f.Version < fileVersion3 && f.namesWorkloads():
+	case f.Version < fileVersion3 && f.mentionsWorkloads():
 		return f, bus.E(bus.Invalid, "nothing was changed: issuers and workload_logins need version: %d at the top of the file", fileVersion3)
 	// An empty file would match every cluster.
 	case f.SSO == nil && len(f.Issuers)+len(f.Users)+len(f.Rooms)+len(f.Accounts)+len(f.Invites)+len(f.Tests) == 0:

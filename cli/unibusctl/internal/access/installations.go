@@ -64,7 +64,7 @@ func (f File) IsNamesake(u bus.UserInfo) bool {
 func (p *planner) planInstallations() {
 	installationByAccount := map[bus.AppAccount]string{}
 	for _, id := range slices.Sorted(maps.Keys(p.file.Installations)) {
-		p.enter("installations", id)
+		p.setErrorLocation("installations", id)
 		migratedUsers := p.findMigratedUsers(id)
 		for _, account := range p.file.Installations[id].Accounts {
 			if other, isTaken := installationByAccount[account]; isTaken && other != id {
@@ -177,7 +177,7 @@ func (p *planner) checkUsernameClashes() {
 	}
 
 	slices.Sort(clashing)
-	p.enter("users", bus.Handle(clashing[0]))
+	p.setErrorLocation("users", bus.Handle(clashing[0]))
 	p.addProblem("the cluster has %s from another installation or plan. If these are different users, run `unibusctl migrate plan` again "+
 		"with --rename OLD=NEW. If they are the same, reuse the earlier plan's directory, or delete the file's "+
 		"`installations` section", formatNameList(clashing))

@@ -389,7 +389,7 @@ func runPlanner(f File, s State, o Options) *planner {
 	adminsBefore := p.countAdmins()
 	p.planInstallations()
 	for _, username := range slices.Sorted(maps.Keys(f.Users)) {
-		p.enter("users", username)
+		p.setErrorLocation("users", username)
 		p.planUser(username, f.Users[username])
 	}
 	if o.Prune {
@@ -397,7 +397,7 @@ func runPlanner(f File, s State, o Options) *planner {
 	}
 
 	for _, id := range slices.Sorted(maps.Keys(f.Rooms)) {
-		p.enter("rooms", id)
+		p.setErrorLocation("rooms", id)
 		p.planRoom(id, f.Rooms[id])
 	}
 	p.planGrantTo()
@@ -406,14 +406,14 @@ func runPlanner(f File, s State, o Options) *planner {
 	p.checkDefaultAccounts()
 
 	for _, username := range slices.Sorted(maps.Keys(f.Users)) {
-		p.enter("users", username)
+		p.setErrorLocation("users", username)
 		p.planInvite(username, f.Users[username])
 	}
 	p.planReusableInvites()
 	p.planWorkloads()
 
 	// Order the steps, and check the plan as a whole. These problems don't belong to any one entry.
-	p.enter()
+	p.setErrorLocation()
 	p.checkLimits()
 	p.orderSteps(adminsBefore)
 	p.computeStepEffects()

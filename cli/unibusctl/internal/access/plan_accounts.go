@@ -32,7 +32,7 @@ func (p *planner) planAccounts() {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(p.file.Accounts)) {
-		p.enter("accounts", name)
+		p.setErrorLocation("accounts", name)
 		if _, err := bus.ParseAppAccount(string(name)); err != nil {
 			p.addProblem("%v", err)
 			continue
@@ -41,7 +41,7 @@ func (p *planner) planAccounts() {
 		account := p.file.Accounts[name]
 		p.checkAccountGroups(name, account)
 		for _, username := range slices.Sorted(maps.Keys(account.Users)) {
-			p.enter("accounts", name, "users", username)
+			p.setErrorLocation("accounts", name, "users", username)
 			key := grantKey{name, username}
 			p.planGrant(key, account.Users[username], currentGrants[key])
 		}
@@ -52,7 +52,7 @@ func (p *planner) planAccounts() {
 	}
 
 	for _, username := range slices.Sorted(maps.Keys(p.file.Users)) {
-		p.enter("users", username, "default_account")
+		p.setErrorLocation("users", username, "default_account")
 		p.planDefaultAccount(username, p.file.Users[username].DefaultAccount)
 	}
 }
@@ -61,7 +61,7 @@ func (p *planner) planAccounts() {
 // sso section, and the account must be usable if the grant is new.
 func (p *planner) checkAccountGroups(name bus.AppAccount, account Account) {
 	for _, group := range slices.Sorted(maps.Keys(account.Groups)) {
-		p.enter("accounts", name, "groups", group)
+		p.setErrorLocation("accounts", name, "groups", group)
 		if p.file.SSO != nil {
 			if _, listed := p.file.SSO.Groups[group]; listed {
 				if !p.groupHasAccount(group, name) {
@@ -206,7 +206,7 @@ func (p *planner) checkDefaultAccounts() {
 	// Check the new default accounts against the rooms whose members weren't read.
 	for _, username := range slices.Sorted(maps.Keys(p.newDefaults)) {
 		if rooms := p.OtherRooms[username]; len(rooms) > 0 {
-			p.enter("users", username, "default_account")
+			p.setErrorLocation("users", username, "default_account")
 			p.addProblem("%s is in room %s and would have the default account %s, but a user cannot have both", username, rooms[0],
 				p.file.Users[username].DefaultAccount)
 		}
@@ -223,7 +223,7 @@ func (p *planner) checkDefaultAccounts() {
 			_, isListed := p.file.Rooms[roomID].Members[username]
 			isCausedByFile := isListed || p.newDefaults[username]
 			if account != "" && isCausedByFile && p.rooms[roomID].Status == bus.RoomActive {
-				p.enter("rooms", roomID, "members", username)
+				p.setErrorLocation("rooms", roomID, "members", username)
 				p.addProblem("%s would be in room %s and have the default account %s, but a user cannot have both", username, roomID, account)
 			}
 		}

@@ -19,7 +19,7 @@ import (
 // the others. Differences in existing webhooks are only noted: even a new expiry replaces the secret, which every
 // sender must then be given.
 func (p *planner) planHooks(roomID bus.RoomID, want Room) {
-	p.enter("rooms", roomID, "hooks")
+	p.setErrorLocation("rooms", roomID, "hooks")
 	if len(want.Hooks) > 0 && (!want.Durable || want.Encrypted) {
 		p.addProblem("room %s cannot have hooks: it must be durable and not encrypted", roomID)
 		return
@@ -34,7 +34,7 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(want.Hooks)) {
-		p.enter("rooms", roomID, "hooks", name)
+		p.setErrorLocation("rooms", roomID, "hooks", name)
 		entry := want.Hooks[name]
 		newHook, expiry, err := p.parseHook(name, entry)
 		if err != nil {

@@ -101,7 +101,7 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 			return isRoomInFile && p.opts.Prune
 		}
 		m, _ := parseMembership(entry) // planRoom reports the error
-		return m.permanentRole() != r.Role || (m.namesTopics() && !m.topics.Equal(r.Topics))
+		return m.permanentRole() != r.Role || (m.specifiesTopics() && !m.topics.Equal(r.Topics))
 	})
 }
 

@@ -48,7 +48,7 @@ func (p *planner) planReusableInvites() {
 	// Plan each entry.
 	isReplaced := map[string]bool{} // by username pattern
 	for _, entryIndex := range slices.Sorted(maps.Keys(wanted)) {
-		p.enter("invites", entryIndex)
+		p.setErrorLocation("invites", entryIndex)
 		if matched[entryIndex].Status != bus.InviteOpen {
 			isReplaced[wanted[entryIndex].Reusable.Handles] = true
 		}
@@ -79,7 +79,7 @@ func (s State) countHosts() map[string]int {
 func (p *planner) parseInvites() map[int]bus.NewInvite {
 	wanted := map[int]bus.NewInvite{}
 	for n, entry := range p.file.Invites {
-		p.enter("invites", n)
+		p.setErrorLocation("invites", n)
 		if want, err := entry.request(); err != nil {
 			p.addProblem("invite %.40q: %v", entry.Handles, err)
 		} else {
@@ -155,7 +155,7 @@ func (p *planner) noteIfInviteNeedsRenewal(label string, want bus.NewInvite, exi
 func (p *planner) checkInviteTargets(entryIndex int, label string, want bus.NewInvite) (isReady bool) {
 	isReady = true
 	for _, granted := range want.Rooms {
-		p.enter("invites", entryIndex, "rooms", granted.Room)
+		p.setErrorLocation("invites", entryIndex, "rooms", granted.Room)
 		room, exists := p.rooms[granted.Room]
 		switch _, isPlanned := p.file.Rooms[granted.Room]; {
 		case !exists && isPlanned:
@@ -172,7 +172,7 @@ func (p *planner) checkInviteTargets(entryIndex int, label string, want bus.NewI
 	}
 
 	for _, granted := range want.Accounts {
-		p.enter("invites", entryIndex, "accounts", granted.Account)
+		p.setErrorLocation("invites", entryIndex, "accounts", granted.Account)
 		p.checkAccountUsable(granted.Account)
 	}
 	return isReady

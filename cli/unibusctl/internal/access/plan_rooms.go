@@ -22,7 +22,7 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	}
 
 	members, owner, hasOwner := p.parseMembers(roomID, want)
-	p.enter("rooms", roomID)
+	p.setErrorLocation("rooms", roomID)
 
 	// Reject the changes that a room doesn't allow, and create the room if it is new.
 	current, exists := p.rooms[roomID]
@@ -61,7 +61,7 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	p.planRoomSettings(current.RoomInfo, want)
 
 	for _, username := range slices.Sorted(maps.Keys(members)) {
-		p.enter("rooms", roomID, "members", username)
+		p.setErrorLocation("rooms", roomID, "members", username)
 		if u := p.users[username]; u.Handle != "" && u.Status != bus.Revoked && p.file.Users[username].Status != bus.Revoked {
 			p.planMember(current, username, members[username])
 		} else if u.Handle == "" { // the user hasn't joined yet
@@ -103,7 +103,7 @@ func (p *planner) pruneMembers(roomID bus.RoomID, members []bus.MemberInfo, want
 func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Handle]membership, owner bus.Handle, hasOwner bool) {
 	members = map[bus.Handle]membership{}
 	for _, username := range slices.Sorted(maps.Keys(want.Members)) {
-		p.enter("rooms", roomID, "members", username)
+		p.setErrorLocation("rooms", roomID, "members", username)
 		m, err := parseMembership(want.Members[username])
 		if err != nil {
 			p.addProblem("%s in %s: %v", username, roomID, err)

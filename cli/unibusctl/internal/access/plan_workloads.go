@@ -26,12 +26,12 @@ func (p *planner) planWorkloads() {
 		issuerURLs[i.Name] = i.URL
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.file.Issuers)) {
-		p.enter("issuers", name)
+		p.setErrorLocation("issuers", name)
 		p.planIssuer(name, p.file.Issuers[name].settings())
 		issuerURLs[name] = p.file.Issuers[name].URL
 	}
 	if len(issuerURLs) > max(bus.MaxIssuers, len(p.Issuers)) { // count those that the plan removes, because it removes them last
-		p.enter("issuers")
+		p.setErrorLocation("issuers")
 		p.addProblem("the cluster would have %d issuers, with the %d that it has now, but the limit is %d",
 			len(issuerURLs), len(p.Issuers), bus.MaxIssuers)
 	}
@@ -40,7 +40,7 @@ func (p *planner) planWorkloads() {
 		logins := p.file.Users[username].WorkloadLogins
 		p.checkWorkloadCount(username)
 		for _, name := range slices.Sorted(maps.Keys(logins)) {
-			p.enter("users", username, "workload_logins", name)
+			p.setErrorLocation("users", username, "workload_logins", name)
 			p.planWorkloadLogin(username, name, logins[name], issuerURLs)
 		}
 	}
@@ -65,7 +65,7 @@ func (p *planner) checkWorkloadCount(username bus.Handle) {
 		}
 	}
 
-	p.enter("users", username, "workload_logins")
+	p.setErrorLocation("users", username, "workload_logins")
 	switch {
 	case len(listed) > bus.MaxWorkloadLogins:
 		p.addProblem("%s has %d workload logins, and may have at most %d", username, len(listed), bus.MaxWorkloadLogins)

@@ -196,7 +196,7 @@ func (p *planner) planQueues(room bus.RoomInfo, want Room) {
 	}
 
 	roomID := room.Room
-	p.enter("rooms", roomID, "queues")
+	p.setErrorLocation("rooms", roomID, "queues")
 	becomesStateRoom := want.Retention != nil && want.Retention.State != nil && *want.Retention.State
 	if len(want.Queues) > 0 && (becomesStateRoom || !mayHaveQueues(room)) {
 		p.addProblem("room %s cannot have queues: it must be durable, and neither encrypted nor a state room", roomID)
@@ -208,7 +208,7 @@ func (p *planner) planQueues(room bus.RoomInfo, want Room) {
 		currentQueues[q.Name] = q
 	}
 	for _, name := range slices.Sorted(maps.Keys(want.Queues)) {
-		p.enter("rooms", roomID, "queues", name)
+		p.setErrorLocation("rooms", roomID, "queues", name)
 		p.planQueue(roomID, name, want.Queues[name], currentQueues[name])
 	}
 

@@ -190,8 +190,8 @@ func (s State) grantTo(r bus.RoomInfo) bus.RoomID {
 // desiredRetention returns a room's current retention with the limits from its entry in the file applied. If that
 // change isn't allowed, it records a problem and returns the current retention.
 func (p *planner) desiredRetention(room bus.RoomInfo, want Room) bus.Retention {
-	p.enter("rooms", room.Room, "retention")
-	defer p.enter("rooms", room.Room)
+	p.setErrorLocation("rooms", room.Room, "retention")
+	defer p.setErrorLocation("rooms", room.Room)
 
 	var current bus.Retention
 	if room.Retention != nil {
@@ -294,7 +294,7 @@ func (p *planner) planGrantTo() {
 			continue // the room is not created until it has an owner
 		}
 
-		p.enter("rooms", roomID, "grant_to")
+		p.setErrorLocation("rooms", roomID, "grant_to")
 		current := p.grantTo(room.RoomInfo)
 		want, stated := settingOrDefault(p.file, p.file.Rooms[roomID].GrantTo, "")
 		if !stated && current != "" {

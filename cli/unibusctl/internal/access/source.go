@@ -113,4 +113,4 @@ func findChild(n *yaml.Node, key string) (name, value *yaml.Node) {
 }
 
 // setErrorLocation sets the path of the file entry that the next problems are reported for.
-func (p *planner) enter(path ...any) { p.errorLocation = path }
+func (p *planner) setErrorLocation(path ...any) { p.errorLocation = path }

@@ -207,7 +207,7 @@ func (p *planner) planSSO() {
 		return
 	}
 
-	p.enter("sso")
+	p.setErrorLocation("sso")
 	want, err := p.file.SSOSettings(p.SSO)
 	if err != nil {
 		p.addProblem("sso: %v", err)
@@ -229,7 +229,7 @@ func (p *planner) planSSO() {
 	needsNewRoom := false
 	for _, g := range want.Groups {
 		for _, r := range g.Rooms {
-			p.enter("sso", "groups", g.Group, r.Room)
+			p.setErrorLocation("sso", "groups", g.Group, r.Room)
 			room, exists := p.rooms[r.Room]
 			_, isInFile := p.file.Rooms[r.Room]
 			switch {

@@ -105,7 +105,7 @@ func quotePatterns(patterns []string) []string {
 	return words
 }
 
-func (m membership) namesTopics() bool { return m.topics != nil || m.allTopics }
+func (m membership) specifiesTopics() bool { return m.topics != nil || m.allTopics }
 
 // planTopics records the topic permissions that a user has in room r once the file is applied, and reports whether they
 // differ from the current ones. If the file sets none, existing limits stay, because lifting them grants access.
@@ -113,7 +113,7 @@ func (p *planner) planTopics(r bus.RoomInfo, username bus.Handle, current, want 
 	switch {
 	case want.topics != nil && r.Encrypted:
 		p.addProblem("%s in %s: an encrypted room cannot have topic permissions", username, r.Room)
-	case want.namesTopics():
+	case want.specifiesTopics():
 		p.topics[membershipKey(r.Room, username)] = want.topics
 		return !want.topics.Equal(current.topics)
 	case current.topics != nil && want.role == bus.Owner:

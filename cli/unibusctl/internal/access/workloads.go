@@ -45,8 +45,8 @@ func (w WorkloadLogin) rule() (r bus.WorkloadRule, err error) {
 	return r, cmp.Or(err, r.Validate())
 }
 
-// namesWorkloads reports whether f has issuers or workload logins, which need fileVersion3.
-func (f File) namesWorkloads() bool {
+// mentionsWorkloads reports whether f has issuers or workload logins, which need fileVersion3.
+func (f File) mentionsWorkloads() bool {
 	hasLogins := func(u User) bool { return u.WorkloadLogins != nil }
 	return f.Issuers != nil || slices.ContainsFunc(slices.Collect(maps.Values(f.Users)), hasLogins)
 }
@@ -110,7 +110,7 @@ func exportWorkloads(f *File, s State) {
 		f.Users[w.Handle] = u
 	}
 
-	if f.namesWorkloads() {
+	if f.mentionsWorkloads() {
 		f.Version = fileVersion3
 	}
 }
