@@ -20,37 +20,39 @@ const (
 	TokenRevoke   = "token.revoke"
 )
 
-// GrantAccount lets a user connect to an application account, or changes their grant. It refuses an account that the
+// GrantAccount lets a user connect to an application account, or changes their grant. It rejects an account that the
 // servers do not have.
-func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.Change, error) {
+func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, request bus.GrantChange) (bus.Change, error) {
+	// Describe the request for the audit log.
 	words := []string{fmt.Sprintf("account %.32s", account)} // frozen text
-	if c.Amend {
+	if request.Amend {
 		words = append(words, "amend")
 	}
-	if c.Rights != nil {
-		words = append(words, fmt.Sprintf("%.400s", c.Rights))
+	if request.Rights != nil {
+		words = append(words, fmt.Sprintf("%.400s", request.Rights))
 	}
-	if c.MaxConnections != nil {
-		words = append(words, c.MaxConnections.String())
+	if request.MaxConnections != nil {
+		words = append(words, request.MaxConnections.String())
 	}
-	if c.Expires {
-		words = append(words, describeExpiry(c.ExpiresAt))
+	if request.Expires {
+		words = append(words, describeExpiry(request.ExpiresAt))
 	}
-	if c.Default {
+	if request.Default {
 		words = append(words, "default")
 	}
-	if c.Temporary {
+	if request.Temporary {
 		words = append(words, "temporary")
 	}
-	if c.FollowGroups {
+	if request.FollowGroups {
 		words = append(words, "follow groups")
 	}
+
 	return l.changeGrant(ctx, AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
 		// FollowGroups must also work for an account that was removed.
-		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !c.FollowGroups {
+		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !request.FollowGroups {
 			return change.Result{}, err
 		}
-		return l.Store.GrantAccount(ctx, account, k, c)
+		return l.Store.GrantAccount(ctx, account, k, request)
 	})
 }
 
@@ -61,27 +63,29 @@ func describeExpiry(t *time.Time) string {
 	return "until " + t.UTC().Format(time.RFC3339)
 }
 
-// RevokeAccount ends a user's access to an application account. The result lists the login tokens of machines in that account
-// whose secret the user has seen.
+// RevokeAccount removes a user's access to an application account. The result's Tokens lists the login tokens of
+// machine users in that account whose secret the user has seen.
 func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	var key bus.UserKey
 	detail := fmt.Sprintf("account %.32s", account) // frozen text
-	c, err := l.changeGrant(ctx, AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeGrant(ctx, AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
 		key = k
 		return l.Store.RevokeAccount(ctx, account, k)
 	})
 	if err != nil {
-		return c, err
+		return result, err
 	}
+
 	for _, t := range access.SeenBy(l.View.State(), key).Tokens {
 		if t.Account == account {
-			c.Tokens = append(c.Tokens, t)
+			result.Tokens = append(result.Tokens, t)
 		}
 	}
-	return c, nil
+	return result, nil
 }
 
-// ExpireGrants records the expiry of a user's grants for these accounts: see change.Store.ExpiredGrants.
+// ExpireGrants records the expiry of user k's grants. accounts lists the accounts of those grants for the audit log:
+// see change.Store.ExpiredGrants.
 func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.AppAccount) (bus.Change, error) {
 	state := l.View.State()
 	u, _, _ := state.User(k)
@@ -91,14 +95,16 @@ func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.A
 	})
 }
 
-// changeLogins is like changeUser, for a change that touches no room.
+// changeLogins resolves user, a username or key, calls do with the user's key, and audits the change. Unlike
+// changeUser, it is for a change that affects no room.
 func (l *Live) changeLogins(
 	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
 	return l.changeGrant(ctx, action, user, "", detail, do)
 }
 
-// changeGrant is like changeLogins, for a change of the grant for one account.
+// changeGrant resolves user, a username or key, calls do with the user's key, and audits the change. account is the
+// application account whose grant changes, or empty if the change isn't about one account.
 func (l *Live) changeGrant(
 	ctx context.Context, action, user string, account bus.AppAccount, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
@@ -106,14 +112,17 @@ func (l *Live) changeGrant(
 	if err != nil {
 		return bus.Change{}, err
 	}
+
 	entry := bus.AuditEntry{User: u.Key.NKey(), Detail: detail}
 	return l.recordChange(ctx, action, entry, account, func() (change.Result, error) { return do(u.Key) })
 }
 
-// Grants returns the grants for application accounts that q selects, sorted by the user's key and the account.
+// Grants returns the grants for application accounts that q selects, sorted by the user's key and the account. Revoked
+// users and ended grants are included only if q.All is set.
 func (l *Live) Grants(_ context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error) {
 	state := l.View.State()
 	users, err := usersWithLogins(state, q.User)
+
 	grants := []bus.GrantInfo{}
 	for _, u := range users {
 		if u.Status == bus.Revoked && !q.All {
@@ -128,7 +137,7 @@ func (l *Live) Grants(_ context.Context, q bus.GrantQuery) ([]bus.GrantInfo, err
 	return grants, err
 }
 
-// usersWithLogins returns the named user, or without a name all who may have grants or login tokens.
+// usersWithLogins returns the given user or, if user is empty, all users who may have grants or login tokens.
 func usersWithLogins(state access.State, user string) ([]bus.User, error) {
 	if user == "" {
 		return state.UsersWithLogins(), nil
@@ -141,52 +150,61 @@ func usersWithLogins(state access.State, user string) ([]bus.User, error) {
 }
 
 // CreateLoginToken creates a login token for a user. Its secret is returned only once.
-func (l *Live) CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (created bus.LoginTokenCreated, err error) {
+func (l *Live) CreateLoginToken(ctx context.Context, user string, request bus.NewLoginToken) (created bus.LoginTokenCreated, err error) {
+	// Describe the token for the audit log.
 	detail := "for the rooms"
-	if n.Account != "" {
-		detail = fmt.Sprintf("for account %.32s", n.Account)
+	if request.Account != "" {
+		detail = fmt.Sprintf("for account %.32s", request.Account)
 	}
-	if n.Leaf {
+	if request.Leaf {
 		detail += ", for a leaf node"
 	}
-	if n.Permanent {
+	if request.Permanent {
 		detail += ", no expiry"
 	}
-	if err := n.Validate(); err != nil {
+
+	if err := request.Validate(); err != nil {
 		return created, err
 	}
+
 	secret, token := bus.GenerateLoginToken()
 	_, err = l.changeLogins(ctx, TokenCreate, user, "token "+token.ID+" "+detail, func(k bus.UserKey) (res change.Result, err error) {
-		created.LoginTokenInfo, res, err = l.Store.AddLoginToken(ctx, k, token, n)
+		created.LoginTokenInfo, res, err = l.Store.AddLoginToken(ctx, k, token, request)
 		return res, err
 	})
 	if err != nil {
 		return bus.LoginTokenCreated{}, err
 	}
-	created.Token = secret // also if the change is not confirmed: the token works on every node a moment later
+
+	// Return the secret even if the change is not confirmed: the token works on every node a moment later.
+	created.Token = secret
 	return created, nil
 }
 
-// RevokeLoginToken ends a login token permanently, and closes its connections.
+// RevokeLoginToken revokes a login token permanently, and closes its connections.
 func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, error) {
-	u, ok := l.View.State().TokenHolder(id)
+	owner, ok := l.View.State().TokenHolder(id)
 	if !ok {
 		return bus.Change{}, change.TokenNotFoundError(id)
 	}
+
 	detail := "token " + id
-	if t, _ := u.LoginToken(id); t.Account != "" {
+	if t, _ := owner.LoginToken(id); t.Account != "" {
 		detail += ", for account " + string(t.Account)
 	}
-	return l.changeLogins(ctx, TokenRevoke, u.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+
+	return l.changeLogins(ctx, TokenRevoke, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RevokeLoginToken(ctx, k, id)
 	})
 }
 
-// LoginTokens returns the login tokens of a user, or of all users if user is empty, also those that have ended. They are sorted
-// by the user's key, and then by age. Only the membership services know when a token was last used.
+// LoginTokens returns the login tokens of a user, or of all users if user is empty, including those that no longer
+// work. They are sorted by the user's key, and then by age. It doesn't report when a token was last used, which only
+// the membership services know.
 func (l *Live) LoginTokens(_ context.Context, user string) ([]bus.LoginTokenInfo, error) {
 	state := l.View.State()
 	users, err := usersWithLogins(state, user)
+
 	tokens := []bus.LoginTokenInfo{}
 	for _, u := range users {
 		for _, t := range u.LoginTokens() {

@@ -21,67 +21,76 @@ const (
 // After an error from do or report it starts no more calls. It returns the first error once report has been called for
 // every call that was started.
 func RunConcurrently[T any](n, limit int, groupKey func(int) string, do func(int) (T, error), report func(int, T) error) error {
-	var chains [][]int
-	chain := map[string]int{}
+	// Group the indexes by key.
+	var groups [][]int
+	groupByKey := map[string]int{}
 	for i := range n {
-		c, known := chain[groupKey(i)]
+		group, known := groupByKey[groupKey(i)]
 		if !known {
-			c = len(chains)
-			chain[groupKey(i)] = c
-			chains = append(chains, nil)
+			group = len(groups)
+			groupByKey[groupKey(i)] = group
+			groups = append(groups, nil)
 		}
-		chains[c] = append(chains[c], i)
+		groups[group] = append(groups[group], i)
 	}
+
 	var firstErr error
 	var once sync.Once
 	var stopped atomic.Bool
-	stop := func(err error) {
+	stopOnError := func(err error) {
 		if err != nil {
 			once.Do(func() { firstErr = err })
 			stopped.Store(true)
 		}
 	}
+
+	// Each worker takes the next unclaimed group, and runs its calls in order.
 	type result struct {
-		i    int
-		done T
+		index int
+		value T
 	}
 	results := make(chan result)
-	var next atomic.Int64
-	var running sync.WaitGroup
-	for range min(limit, len(chains)) {
-		running.Go(func() {
-			for c := int(next.Add(1)) - 1; c < len(chains); c = int(next.Add(1)) - 1 {
-				for _, i := range chains[c] {
+	var nextGroup atomic.Int64
+	var workers sync.WaitGroup
+	for range min(limit, len(groups)) {
+		workers.Go(func() {
+			for group := int(nextGroup.Add(1)) - 1; group < len(groups); group = int(nextGroup.Add(1)) - 1 {
+				for _, i := range groups[group] {
 					if stopped.Load() {
 						return
 					}
-					done, err := do(i)
-					stop(err)
-					results <- result{i, done}
+					value, err := do(i)
+					stopOnError(err)
+					results <- result{i, value}
 				}
 			}
 		})
 	}
+
 	go func() {
-		running.Wait()
+		workers.Wait()
 		close(results)
 	}()
+
+	// Report the results in index order.
 	buffered := map[int]T{} // results that arrived before one with a lower index
-	at := 0
+	nextToReport := 0
 	for r := range results {
-		for buffered[r.i] = r.done; ; at++ {
-			done, exists := buffered[at]
+		for buffered[r.index] = r.value; ; nextToReport++ {
+			value, exists := buffered[nextToReport]
 			if !exists {
 				break
 			}
-			delete(buffered, at)
-			stop(report(at, done))
+			delete(buffered, nextToReport)
+			stopOnError(report(nextToReport, value))
 		}
 	}
-	for ; len(buffered) > 0; at++ { // skip the indexes that were never started
-		if done, exists := buffered[at]; exists {
-			delete(buffered, at)
-			stop(report(at, done))
+
+	// After an error, some indexes were never started. Skip them, and report the results that remain.
+	for ; len(buffered) > 0; nextToReport++ {
+		if value, exists := buffered[nextToReport]; exists {
+			delete(buffered, nextToReport)
+			stopOnError(report(nextToReport, value))
 		}
 	}
 	return firstErr

@@ -15,8 +15,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// RoomStorage creates and deletes the messages and files of rooms. They are in account
-// BUS, and the records of the rooms are in account CTRL.
+// RoomStorage creates and deletes the messages and files of rooms. They are in the NATS account BUS, and the records of
+// the rooms are in the account CTRL.
 type RoomStorage interface {
 	// Ensure creates the stream of a durable room, or sets its limits to retention. A new stream skips the sequence numbers in
 	// hidden, those of deleted messages. Ensure returns ErrLater if only a membership service can do the work; that service
@@ -35,6 +35,8 @@ type RoomStorage interface {
 // ErrLater is returned by RoomStorage.Ensure if it leaves the work to a membership service, which does it later.
 var ErrLater = errors.New("left to a membership service")
 
+// ensureStream creates the stream of a durable room, or sets its limits to retention. hidden lists the room's deleted
+// messages. If the work is left to a membership service, done is false and there is no error.
 func (l *Live) ensureStream(
 	ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences,
 ) (done bool, err error) {
@@ -45,14 +47,15 @@ func (l *Live) ensureStream(
 	return err == nil, err
 }
 
-// Rooms returns one page of rooms, sorted by id. next is the cursor for the next page,
-// and is empty at the end.
+// Rooms returns one page of rooms, sorted by ID: all rooms if q.All is set, and otherwise those that the caller is in.
+// next is the cursor for the next page, and is empty at the end.
 func (l *Live) Rooms(_ context.Context, q bus.RoomQuery) (rooms []bus.RoomInfo, next string, err error) {
 	if q.After != "" {
 		if _, err := bus.ParseRoomID(q.After); err != nil {
 			return nil, "", errInvalidCursor
 		}
 	}
+
 	var ids []bus.RoomID
 	if q.All {
 		for _, r := range l.View.State().Rooms() {
@@ -65,6 +68,7 @@ func (l *Live) Rooms(_ context.Context, q bus.RoomQuery) (rooms []bus.RoomInfo, 
 			}
 		}
 	}
+
 	slices.Sort(ids)
 	page, next := paginate(ids, q.Limit, q.After, func(id bus.RoomID) string { return string(id) })
 	rooms = make([]bus.RoomInfo, 0, len(page))
@@ -108,135 +112,154 @@ func (l *Live) Members(_ context.Context, id bus.RoomID, includeFormer bool) ([]
 	return access.MemberInfos(l.View.State(), id, includeFormer), nil
 }
 
-// createStream creates the stream of a new durable room. Call it before writing the room's record; in the reverse order, an
-// interruption could leave a room that stores nothing.
+// createStream creates the stream of a new durable room, and sets opts.Begun if it did. Call it before writing the
+// room's record; in the reverse order, an interruption could leave a room that stores nothing.
 //
 // precheck must return an error if the Store would reject the room's owner. A stream without a room reserves its space
 // permanently, so a user could otherwise use up the storage with rejected rooms.
-func (l *Live) createStream(ctx context.Context, id bus.RoomID, o *bus.RoomOptions, precheck func() error) (err error) {
-	if _, _, exists := l.View.State().Room(id); exists || !o.Durable || l.Contents == nil { // the Store refuses a room that exists
+func (l *Live) createStream(ctx context.Context, id bus.RoomID, opts *bus.RoomOptions, precheck func() error) (err error) {
+	// If the room exists, the Store rejects it. Without Contents, the membership services create the stream.
+	if _, _, exists := l.View.State().Room(id); exists || !opts.Durable || l.Contents == nil {
 		return nil
 	}
 	if err := precheck(); err != nil {
 		return err
 	}
-	o.Begun, err = l.ensureStream(ctx, id, o.Retention, "")
+
+	opts.Begun, err = l.ensureStream(ctx, id, opts.Retention, "" /* no deleted messages */)
 	return err
 }
 
-// CreateRoom creates a room.
-func (l *Live) CreateRoom(ctx context.Context, r bus.NewRoom) (bus.Change, error) {
+// CreateRoom creates a room, and first its stream if it is durable. The owner defaults to the caller.
+func (l *Live) CreateRoom(ctx context.Context, room bus.NewRoom) (bus.Change, error) {
 	owner := l.caller.Key
-	if r.Owner != "" {
-		u, _, err := l.View.State().Find(r.Owner)
+	if room.Owner != "" {
+		u, _, err := l.View.State().Find(room.Owner)
 		if err != nil {
 			return bus.Change{}, err
 		}
 		owner = u.Key
 	}
-	return l.Change(ctx, RoomCreate, bus.AuditEntry{User: owner.NKey(), Room: r.Room}, func() (change.Result, error) {
-		if err := r.Validate(); err != nil {
+
+	return l.Change(ctx, RoomCreate, bus.AuditEntry{User: owner.NKey(), Room: room.Room}, func() (change.Result, error) {
+		if err := room.Validate(); err != nil {
 			return change.Result{}, err
 		}
-		if !l.mayStore(r.Retention) { // the Store refuses it, and no stream may be left behind
-			return l.Store.CreateRoom(ctx, r.Room, owner, r.RoomOptions)
+
+		// The Store is going to reject this kind of room, so don't leave a stream behind.
+		if !l.supportsRetention(room.Retention) {
+			return l.Store.CreateRoom(ctx, room.Room, owner, room.RoomOptions)
 		}
-		if err := l.createStream(ctx, r.Room, &r.RoomOptions, func() error { return l.Store.MayOwnRoom(owner) }); err != nil {
+
+		if err := l.createStream(ctx, room.Room, &room.RoomOptions, func() error { return l.Store.MayOwnRoom(owner) }); err != nil {
 			return change.Result{}, err
 		}
-		return l.Store.CreateRoom(ctx, r.Room, owner, r.RoomOptions)
+		return l.Store.CreateRoom(ctx, room.Room, owner, room.RoomOptions)
 	})
 }
 
-// mayStore reports whether the cluster's level has the kind of stream that a retention needs.
-func (l *Live) mayStore(keep bus.Retention) bool {
+// supportsRetention reports whether the cluster's storage format level supports the kind of stream that retention
+// needs.
+func (l *Live) supportsRetention(retention bus.Retention) bool {
 	switch {
-	case keep.Jobs:
+	case retention.Jobs:
 		return l.View.Level() >= stream.Level9
-	case keep.State:
+	case retention.State:
 		return l.View.Level() >= stream.Level8
 	}
 	return true
 }
 
 // ImportRoom creates a room imported from another system, without members.
-func (l *Live) ImportRoom(ctx context.Context, i change.ImportedRoom) (bus.Change, error) {
-	return l.Change(ctx, RoomImport, bus.AuditEntry{User: i.Creator.NKey(), Room: i.ID}, func() (change.Result, error) {
-		if !i.Archived {
-			known := func() error { _, _, err := l.View.State().Find(i.Creator.Hex()); return err }
-			if err := l.createStream(ctx, i.ID, &i.RoomOptions, known); err != nil {
+func (l *Live) ImportRoom(ctx context.Context, room change.ImportedRoom) (bus.Change, error) {
+	return l.Change(ctx, RoomImport, bus.AuditEntry{User: room.Creator.NKey(), Room: room.ID}, func() (change.Result, error) {
+		if !room.Archived {
+			checkCreatorExists := func() error { _, _, err := l.View.State().Find(room.Creator.Hex()); return err }
+			if err := l.createStream(ctx, room.ID, &room.RoomOptions, checkCreatorExists); err != nil {
 				return change.Result{}, err
 			}
 		}
-		return l.Store.ImportRoom(ctx, i)
+		return l.Store.ImportRoom(ctx, room)
 	})
 }
 
-// PatchRoom changes the settings of a room, such as its description or retention. It enlarges the room's stream before it
-// updates the record, because the servers may lack the space, or a node may be away. If the record promised more than the stream
-// can have, a service that starts later would not store the room's messages.
-func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, p bus.RoomPatch) (bus.Change, error) {
+// PatchRoom changes the settings of a room, such as its description or retention. If the patch affects the room's
+// stream, it raises the stream's limits before it updates the record, and lowers them only afterwards.
+func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch) (bus.Change, error) {
 	return l.Record(ctx, RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
 		room, _, _ := l.View.State().Room(id)
-		next, err := p.Apply(room)
-		becomesDurable := next.Durable && !room.Durable
-		err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, p))
-		changesStream := p.Retention != nil || becomesDurable
-		if err != nil || !l.mayStore(next.Retention) || !changesStream || room.Status != bus.RoomActive || l.Contents == nil {
-			return l.toChange(l.Store.PatchRoom(ctx, id, p))
+		patched, err := patch.Apply(room)
+		becomesDurable := patched.Durable && !room.Durable
+		err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, patch))
+		changesStream := patch.Retention != nil || becomesDurable
+
+		// If the stream isn't affected, or the Store is going to reject the patch, leave everything to the Store.
+		if err != nil || !l.supportsRetention(patched.Retention) || !changesStream || room.Status != bus.RoomActive || l.Contents == nil {
+			return l.toChange(l.Store.PatchRoom(ctx, id, patch))
 		}
-		higher := withHigherLimits(room.Retention, next.Retention)
-		if next.ReservedBytes() > room.ReservedBytes() || (room.Durable && higher != room.Retention) {
-			room.Retention = higher
+
+		// Enlarge the stream first, because the servers may lack the space, or a node may be down. If the record
+		// promised more than the stream can have, a service that starts later would not store the room's messages.
+		raised := withHigherLimits(room.Retention, patched.Retention)
+		if patched.ReservedBytes() > room.ReservedBytes() || (room.Durable && raised != room.Retention) {
+			room.Retention = raised
 			if becomesDurable {
-				room.Retention = next.Retention
-				room.Retention.Jobs = false // the stream of a job room cannot be changed back, and the write of the record may still fail
+				room.Retention = patched.Retention
+
+				// The stream of a job room cannot be changed back, and the write of the record may still fail.
+				room.Retention.Jobs = false
 			}
 			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {
 				return bus.Change{}, err
 			}
 		}
-		c, err := l.toChange(l.Store.PatchRoom(ctx, id, p))
+
+		result, err := l.toChange(l.Store.PatchRoom(ctx, id, patch))
 		if bus.CodeOf(err) == bus.Unavailable {
 			// The write may have succeeded although the view doesn't show it yet. Lowering the limits could then delete messages.
-			return c, err
+			return result, err
 		}
-		if err != nil { // restore the stream's limits from the record
-			next, _, _ = l.View.State().Room(id)
-			if !next.Durable { // the stream stays for the next attempt
-				return c, err
+
+		// Give the stream its final limits. If the patch failed, those are the ones in the stored record.
+		if err != nil {
+			patched, _, _ = l.View.State().Room(id)
+			if !patched.Durable { // the stream stays for the next attempt
+				return result, err
 			}
 		}
-		if _, streamErr := l.ensureStream(ctx, id, next.Retention, next.Hidden); err == nil {
+		if _, streamErr := l.ensureStream(ctx, id, patched.Retention, patched.Hidden); err == nil {
 			err = streamErr
 		}
-		return c, err
+		return result, err
 	})
 }
 
-// withHigherLimits returns was with those limits of next that keep more messages.
-func withHigherLimits(was, next bus.Retention) bus.Retention {
+// withHigherLimits returns the retention current with each limit raised to that of next, where next keeps more
+// messages.
+func withHigherLimits(current, next bus.Retention) bus.Retention {
 	higher := func(a, b int64) int64 {
 		if a == 0 || b == 0 { // no limit
 			return 0
 		}
 		return max(a, b)
 	}
-	was.MaxAgeSeconds = higher(was.MaxAgeSeconds, next.MaxAgeSeconds)
-	was.MaxMessages = higher(was.MaxMessages, next.MaxMessages)
-	if next.WithDefaults().MaxBytes > was.WithDefaults().MaxBytes {
-		was.MaxBytes = next.MaxBytes
+
+	current.MaxAgeSeconds = higher(current.MaxAgeSeconds, next.MaxAgeSeconds)
+	current.MaxMessages = higher(current.MaxMessages, next.MaxMessages)
+	if next.WithDefaults().MaxBytes > current.WithDefaults().MaxBytes {
+		current.MaxBytes = next.MaxBytes
 	}
-	return was
+	return current
 }
 
-// ArchiveRoom closes a room permanently. After an error with purge, the room may be archived although some of its
-// messages or files remain. The membership services delete them later.
+// ArchiveRoom closes a room permanently. If purge is true, it also deletes the room's messages and files. After an
+// error the room may be archived although some of those remain. The membership services delete them later.
 func (l *Live) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.Change, error) {
 	detail := "messages keep"
 	if purge {
 		detail = "messages purge"
 	}
+
 	return l.Record(ctx, RoomArchive, bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
 		c, err := l.toChange(l.Store.ArchiveRoom(ctx, id, purge))
 		if err == nil && purge && l.Contents != nil {
@@ -249,8 +272,8 @@ func (l *Live) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.
 // PurgeDue marks an archived room as purged once its retention period has passed. The membership services delete the
 // messages and files.
 func (l *Live) PurgeDue(ctx context.Context, r bus.Room) (bus.Change, error) {
-	kept := time.Duration(r.Retention.ArchivedSeconds) * time.Second
-	entry := bus.AuditEntry{Room: r.ID, Detail: fmt.Sprintf("messages purge, as the room says: %s after it was archived", kept)}
+	retention := time.Duration(r.Retention.ArchivedSeconds) * time.Second
+	entry := bus.AuditEntry{Room: r.ID, Detail: fmt.Sprintf("messages purge, as the room says: %s after it was archived", retention)}
 	return l.Record(ctx, RoomPurge, entry, func() (bus.Change, error) { return l.toChange(change.PurgeDue(ctx, l.Store, r.ID)) })
 }
 
@@ -263,21 +286,25 @@ const maxEraseDelay = 5 * time.Minute
 func (l *Live) HideMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
 	return l.Record(ctx, RoomHide, bus.AuditEntry{Room: id, Detail: fmt.Sprintf("message %d", seq)},
 		func() (bus.Change, error) {
-			c, err := l.toChange(l.Store.HideMessage(ctx, id, seq, 0))
-			if bus.CodeOf(err) == bus.Conflict && l.Contents != nil { // the record may be full of messages that have expired
-				c, err = l.toChange(l.Store.HideMessage(ctx, id, seq, l.Contents.Oldest(ctx, id)))
+			result, err := l.toChange(l.Store.HideMessage(ctx, id, seq, 0 /* keep all deletion marks */))
+
+			// The room's list of deletions may be full. Try again without the messages that have expired.
+			if bus.CodeOf(err) == bus.Conflict && l.Contents != nil {
+				result, err = l.toChange(l.Store.HideMessage(ctx, id, seq, l.Contents.Oldest(ctx, id)))
 			}
 			if err != nil || l.Contents == nil {
-				return c, err
+				return result, err
 			}
+
+			// Erase the bytes. Promise a time by which they are gone only if no offline node may still have them.
 			offline, err := l.Contents.Erase(ctx, id, seq)
 			if err != nil {
-				return c, err
+				return result, err
 			}
-			if c.UnerasedOn, err = l.Store.MarkUnerased(ctx, id, seq, offline); err == nil && len(c.UnerasedOn) == 0 {
-				c.GoneBy = new(l.timestamp().Add(maxEraseDelay))
+			if result.UnerasedOn, err = l.Store.MarkUnerased(ctx, id, seq, offline); err == nil && len(result.UnerasedOn) == 0 {
+				result.GoneBy = new(l.timestamp().Add(maxEraseDelay))
 			}
-			return c, err
+			return result, err
 		})
 }
 
@@ -287,16 +314,17 @@ func (l *Live) SetMember(ctx context.Context, id bus.RoomID, user string, role b
 }
 
 // AdmitMember adds a user to a room or changes their role there, with or without an expiry.
-func (l *Live) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, error) {
-	detail := "role " + string(g.Role)
-	if g.ExpiresAt != nil {
-		detail += " until " + g.ExpiresAt.UTC().Format(time.RFC3339)
+func (l *Live) AdmitMember(ctx context.Context, id bus.RoomID, user string, grant bus.MemberGrant) (bus.Change, error) {
+	detail := "role " + string(grant.Role)
+	if grant.ExpiresAt != nil {
+		detail += " until " + grant.ExpiresAt.UTC().Format(time.RFC3339)
 	}
-	if g.Topics != nil || g.AllTopics {
-		detail += ", " + g.Topics.String()
+	if grant.Topics != nil || grant.AllTopics {
+		detail += ", " + grant.Topics.String()
 	}
+
 	return l.changeMember(ctx, MemberSet, id, user, detail, func(k bus.UserKey) (change.Result, error) {
-		return l.Store.AdmitMember(ctx, id, k, g)
+		return l.Store.AdmitMember(ctx, id, k, grant)
 	})
 }
 
@@ -320,6 +348,8 @@ func (l *Live) ExpireMembership(ctx context.Context, e access.ExpiredMembership)
 	return l.Change(ctx, MemberExpire, entry, func() (change.Result, error) { return l.Store.ExpireMembership(ctx, e) })
 }
 
+// changeMember resolves user, a username or key, calls do with the user's key, and audits the change to their
+// membership in room id. It returns an error without calling do if the room or the user doesn't exist.
 func (l *Live) changeMember(
 	ctx context.Context, action string, id bus.RoomID, user, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
@@ -331,6 +361,7 @@ func (l *Live) changeMember(
 	if err != nil {
 		return bus.Change{}, err
 	}
+
 	return l.Change(ctx, action, bus.AuditEntry{User: u.Key.NKey(), Room: id, Detail: detail},
 		func() (change.Result, error) { return do(u.Key) })
 }

@@ -14,7 +14,7 @@ import (
 type Accounts interface {
 	// SSO returns the single sign-on settings. Issuer is empty if SSO is off.
 	SSO(ctx context.Context) (bus.SSO, error)
-	// SetSSO changes the settings, and returns once they are applied to every user with an SSO account.
+	// SetSSO changes the settings, and returns once they are applied to every user with an SSO identity.
 	SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error)
 }
 
@@ -23,12 +23,13 @@ type LiveAccounts struct{ Live *Live }
 
 var _ Accounts = LiveAccounts{}
 
-// SSO returns the single sign-on settings.
+// SSO returns the single sign-on settings. Their list of groups is never nil.
 func (a LiveAccounts) SSO(context.Context) (bus.SSO, error) {
 	state := a.Live.View.State()
 	if err := state.Unreadable(access.SSOKey); err != nil {
 		return bus.SSO{}, err
 	}
+
 	sso, _ := access.SSO(state)
 	if sso.Groups == nil {
 		sso.Groups = []bus.SSOGroup{}
@@ -36,71 +37,82 @@ func (a LiveAccounts) SSO(context.Context) (bus.SSO, error) {
 	return sso, nil
 }
 
-// SetSSO changes the single sign-on settings.
-func (a LiveAccounts) SetSSO(ctx context.Context, to bus.SSOSettings) (bus.Change, error) {
-	detail := fmt.Sprintf("issuer %s client %s groups %d", to.Issuer, to.Client, len(to.Groups))
-	for _, p := range to.Previous {
+// SetSSO changes the single sign-on settings, and describes the new ones in the audit log.
+func (a LiveAccounts) SetSSO(ctx context.Context, settings bus.SSOSettings) (bus.Change, error) {
+	detail := fmt.Sprintf("issuer %s client %s groups %d", settings.Issuer, settings.Client, len(settings.Groups))
+	for _, p := range settings.Previous {
 		detail += fmt.Sprintf(", previous %s client %s same_provider %t", p.Issuer, p.Client, p.Same)
 	}
-	for _, g := range to.Groups {
-		for _, given := range g.Accounts {
-			detail += fmt.Sprintf(", group %s account %s (%s)", g.Group, given.Account, given.AccountRights)
+	for _, g := range settings.Groups {
+		for _, granted := range g.Accounts {
+			detail += fmt.Sprintf(", group %s account %s (%s)", g.Group, granted.Account, granted.AccountRights)
 		}
 	}
-	detail += describeLossesOfPairs(to)
-	if to.Issuer == "" {
+	detail += describeGroupConflicts(settings)
+	if settings.Issuer == "" {
 		detail = "nobody signs in any more"
 	}
+
 	return a.Live.Change(ctx, SSOSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) {
-		return change.SetSSO(ctx, a.Live.Store, to)
+		return change.SetSSO(ctx, a.Live.Store, settings)
 	})
 }
 
-// SignIn registers the user whom an OIDC token identifies, or refreshes their access.
+// SignIn registers the user whom an OIDC token identifies, or refreshes their access, and audits that. See
+// change.SignIn for the parameters.
 func (a LiveAccounts) SignIn(
-	ctx context.Context, t access.Token, k bus.UserKey, handle bus.Handle, replace bool,
+	ctx context.Context, token access.Token, key bus.UserKey, handle bus.Handle, replace bool,
 ) (bus.Change, error) {
 	action := UserSignIn
-	detail := "account " + t.Subject
-	if t.SignedIn.IsZero() {
+	detail := "account " + token.Subject
+	if token.SignedIn.IsZero() { // a refreshed token, rather than an interactive sign-in
 		action = UserRenew
 	}
 	if replace {
 		detail += ", in place of the key on another machine"
 	}
-	entry := bus.AuditEntry{User: k.NKey(), Detail: detail}
+
+	entry := bus.AuditEntry{User: key.NKey(), Detail: detail}
 	return a.Live.record(ctx, action, &entry, func() (bus.Change, error) {
-		known := groupLossesOf(a.Live.View.State(), k)
-		done, err := a.Live.toChange(change.SignIn(ctx, a.Live.Store, t, k, handle, replace))
-		for _, loss := range groupLossesOf(a.Live.View.State(), k) {
-			if !slices.Contains(known, loss) {
+		// Note in the audit log any group grant that another of the user's groups newly overrules.
+		oldLosses := overruledGroupGrants(a.Live.View.State(), key)
+		result, err := a.Live.toChange(change.SignIn(ctx, a.Live.Store, token, key, handle, replace))
+		for _, loss := range overruledGroupGrants(a.Live.View.State(), key) {
+			if !slices.Contains(oldLosses, loss) {
 				entry.Detail += "; " + loss
 			}
 		}
-		return done, err
+		return result, err
 	})
 }
 
-// groupLossesOf returns a clause for each grant of a group that user k does not get because of another group.
-func groupLossesOf(state access.State, k bus.UserKey) (clauses []string) {
+// overruledGroupGrants describes each application account grant of user k's single sign-on groups that the user doesn't
+// fully get, because another of their groups overrules it.
+func overruledGroupGrants(state access.State, k bus.UserKey) (clauses []string) {
 	u, _, _ := state.User(k)
 	sso, _ := access.SSO(state)
 	if u.Account == nil {
 		return nil
 	}
+
 	for _, loss := range sso.LossesOf(u.Account.Groups) {
 		clauses = append(clauses, loss.String())
 	}
 	return clauses
 }
 
-// describeLossesOfPairs returns the end of an audit detail that says what a member of two groups loses, or "".
-func describeLossesOfPairs(s bus.SSOSettings) (text string) {
+// describeGroupConflicts returns a suffix for an audit detail, which lists the grants that a member of two single
+// sign-on groups would lose because one group overrules the other. It is cut off at about 4 KiB, and is "" if there are
+// none.
+func describeGroupConflicts(settings bus.SSOSettings) (text string) {
 	const maxLength = 4 << 10
-	if s.Validate() != nil { // the change refuses them, and nothing bounds their pairs
+
+	// The change rejects invalid settings anyway, and nothing limits their number of group pairs.
+	if settings.Validate() != nil {
 		return ""
 	}
-	for loss := range s.LossesOfPairs() {
+
+	for loss := range settings.LossesOfPairs() {
 		if len(text) > maxLength {
 			return text + "; and more"
 		}

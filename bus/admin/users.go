@@ -18,18 +18,19 @@ import (
 // defaultPageSize is the number of entries in a page if the query has no limit.
 const defaultPageSize = 100
 
-// paginate returns the page of a sorted list that follows the cursor after. The list must
-// be sorted by names that never change. An entry that exists throughout is then on
+// paginate returns the page of a sorted list that follows the cursor after, and the cursor for the next page, which is
+// empty at the end. The list must be sorted by names that never change. An entry that exists throughout is then on
 // exactly one page, even if others are added or removed between two pages.
 func paginate[T any](sorted []T, limit int, after string, name func(T) string) (page []T, next string) {
-	from := 0
+	start := 0
 	if after != "" {
-		from, _ = slices.BinarySearchFunc(sorted, after, func(t T, s string) int { return strings.Compare(name(t), s) })
-		if from < len(sorted) && name(sorted[from]) == after {
-			from++
+		start, _ = slices.BinarySearchFunc(sorted, after, func(t T, s string) int { return strings.Compare(name(t), s) })
+		if start < len(sorted) && name(sorted[start]) == after {
+			start++
 		}
 	}
-	sorted = sorted[from:]
+
+	sorted = sorted[start:]
 	limit = cmp.Or(limit, defaultPageSize)
 	if len(sorted) <= limit {
 		return sorted, ""
@@ -47,6 +48,7 @@ func (l *Live) Users(_ context.Context, q bus.UserQuery) (users []bus.UserInfo, 
 			return nil, "", errInvalidCursor
 		}
 	}
+
 	users = []bus.UserInfo{}
 	limit := cmp.Or(q.Limit, defaultPageSize)
 	state := l.View.State()
@@ -106,7 +108,7 @@ func (l *Live) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, 
 	})
 }
 
-// changeUser resolves user, a handle or key, calls do with the user's key, and records the change in the audit log.
+// changeUser resolves user, a username or key, calls do with the user's key, and records the change in the audit log.
 func (l *Live) changeUser(
 	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
 ) (bus.Change, error) {
@@ -118,35 +120,37 @@ func (l *Live) changeUser(
 		func() (change.Result, error) { return do(u.Key) })
 }
 
-// PatchUser changes a user's handle, role, expiry or quota.
-func (l *Live) PatchUser(ctx context.Context, user string, p bus.UserPatch) (bus.Change, error) {
+// PatchUser changes a user's settings, such as their username, role, expiry or quota.
+func (l *Live) PatchUser(ctx context.Context, user string, patch bus.UserPatch) (bus.Change, error) {
+	// Describe the patch for the audit log.
 	var words []string
-	if p.Handle != nil {
-		words = append(words, "handle", string(*p.Handle))
+	if patch.Handle != nil {
+		words = append(words, "handle", string(*patch.Handle))
 	}
-	if p.Role != nil {
-		words = append(words, "role", string(*p.Role)) // frozen text
+	if patch.Role != nil {
+		words = append(words, "role", string(*patch.Role)) // frozen text
 	}
 	switch {
-	case p.Expires && p.ExpiresAt == nil:
+	case patch.Expires && patch.ExpiresAt == nil:
 		words = append(words, "expiry never") // frozen text
-	case p.Expires:
-		words = append(words, "expiry", p.ExpiresAt.UTC().Format(time.RFC3339)) // frozen text
+	case patch.Expires:
+		words = append(words, "expiry", patch.ExpiresAt.UTC().Format(time.RFC3339)) // frozen text
 	}
-	if p.Machine != nil {
-		words = append(words, "machine", strconv.FormatBool(*p.Machine))
+	if patch.Machine != nil {
+		words = append(words, "machine", strconv.FormatBool(*patch.Machine))
 	}
-	if p.NoAccount {
+	if patch.NoAccount {
 		words = append(words, "no account")
 	}
-	if p.NoDefaultAccount {
+	if patch.NoDefaultAccount {
 		words = append(words, "no default account")
 	}
-	if p.DisableKey {
+	if patch.DisableKey {
 		words = append(words, "key disabled")
 	}
+
 	return l.changeUser(ctx, UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
-		return l.Store.PatchUser(ctx, k, p)
+		return l.Store.PatchUser(ctx, k, patch)
 	})
 }
 
@@ -163,6 +167,7 @@ func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (b
 		detail = "only this key"
 		revoke = func(k bus.UserKey) (change.Result, error) { return l.Store.RevokeUser(ctx, k) }
 	}
+
 	return l.changeUser(ctx, UserRevoke, user, detail, revoke)
 }
 
@@ -179,8 +184,8 @@ func (l *Live) ResumeUser(ctx context.Context, user string) (bus.Change, error) 
 		func(k bus.UserKey) (change.Result, error) { return l.Store.ResumeUser(ctx, k) })
 }
 
-// RotateUser gives a user's handle, role and rooms to a new key, and revokes the old
-// one. After an interruption, a repeated call continues.
+// RotateUser gives a user's username, role and rooms to a new key, and revokes the old one. After an interruption, a
+// repeated call continues.
 func (l *Live) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error) {
 	return l.changeUser(ctx, UserRotate, user, "to "+to.NKey(), func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RotateUser(ctx, k, to)
@@ -190,43 +195,46 @@ func (l *Live) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus
 // Connections lists the open connections of users.
 func (l *Live) Connections(ctx context.Context, q bus.ConnectionQuery) (bus.ConnectionList, error) {
 	list, err := l.Store.Connections(ctx, q)
-	// An empty list for a misspelt account would look like a proof that it has no connections.
-	if isProvenEmpty := err == nil && len(list.Connections)+len(list.Missing) == 0; isProvenEmpty && q.Account != "" {
+	// An empty list for a misspelt account would look like proof that it has no connections.
+	if isConfirmedEmpty := err == nil && len(list.Connections)+len(list.Missing) == 0; isConfirmedEmpty && q.Account != "" {
 		return list, l.checkAccountExists(ctx, q.Account)
 	}
 	return list, err
 }
 
-// Kick closes connections of a user. The user may connect again at once.
+// Kick closes a user's connections. A non-empty server restricts it to that server, and a non-zero cid to one
+// connection. The user may reconnect immediately.
 func (l *Live) Kick(ctx context.Context, user, server string, cid uint64) (bus.Change, error) {
-	which := server
+	detail := server
 	if cid != 0 {
-		which += "/" + strconv.FormatUint(cid, 10)
+		detail += "/" + strconv.FormatUint(cid, 10)
 	}
-	return l.changeUser(ctx, ConnectionKick, user, which, func(k bus.UserKey) (change.Result, error) {
+	return l.changeUser(ctx, ConnectionKick, user, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.Kick(ctx, k, server, cid)
 	})
 }
 
 // CreateInvite creates an invite. Its token is returned only once.
-func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.InviteCreated, err error) {
-	detail := "role " + string(i.Role)
-	if i.Handle != "" {
-		detail += " handle " + string(i.Handle)
+func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created bus.InviteCreated, err error) {
+	// Describe the invite for the audit log.
+	detail := "role " + string(invite.Role)
+	if invite.Handle != "" {
+		detail += " handle " + string(invite.Handle)
 	}
-	if i.Reusable != nil {
-		detail += " " + describeReuse(i)
+	if invite.Reusable != nil {
+		detail += " " + describeReuse(invite)
 	}
-	for _, a := range i.Accounts {
+	for _, a := range invite.Accounts {
 		detail += fmt.Sprintf(" account %.32s:%.16s", a.Account, a.Mode)
 		if a.Mode == bus.AccountPatterns {
 			detail += " (" + a.String() + ")"
 		}
 	}
+
 	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
-		err := l.checkInvitedAccounts(ctx, i)
+		err := l.checkInvitedAccounts(ctx, invite)
 		if err == nil {
-			created, err = l.Store.CreateInvite(ctx, i)
+			created, err = l.Store.CreateInvite(ctx, invite)
 		}
 		return bus.Change{Revision: created.Revision, Verified: true}, err
 	})
@@ -236,7 +244,7 @@ func (l *Live) CreateInvite(ctx context.Context, i bus.NewInvite) (created bus.I
 // Invites lists the invites whose records still exist, newest first.
 func (l *Live) Invites(ctx context.Context) ([]bus.InviteInfo, error) { return l.Store.Invites(ctx) }
 
-// WithdrawInvite invalidates an open invite.
+// WithdrawInvite invalidates an open invite. already reports that it was withdrawn before.
 func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
 	c, err := l.Record(ctx, InviteWithdraw, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
 		var already bool
@@ -247,7 +255,7 @@ func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteIn
 	return info, c.Already, err
 }
 
-// FormerNames returns the previous handles of renamed users, which stay reserved for them.
+// FormerNames returns the previous usernames of renamed users, which stay reserved for them.
 func (l *Live) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 	return l.Store.FormerNames(ctx)
 }
