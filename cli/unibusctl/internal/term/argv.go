@@ -8,14 +8,14 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// commandLine is a parsed command line. Only parseLine makes one.
+// commandLine is a parsed command line. Only Syntax.parse creates a complete one.
 type commandLine struct {
 	path          []*cli.Command // the selected command and its parents, root first
 	flags         [][]string     // flags[i] belongs to path[i], as "--name" or "--name=value"
 	seenFlags     map[cli.Flag]bool
 	args          []string
 	help, version bool
-	showsAll      bool // the whole help of the program, also at a terminal
+	showsAll      bool // print unibusctl's full help, even at a terminal
 	syntax        Syntax
 }
 
@@ -28,13 +28,15 @@ func parseLine(root *cli.Command, argv []string) (*commandLine, error) {
 	return Syntax{}.parse(root, argv)
 }
 
-// parse is like parseLine, but also resolves aliases and synonyms of commands.
+// parse parses argv against the command tree under root, resolving the aliases and synonyms in s. It follows the same
+// rules as parseLine. On error, the returned line still names the command that was reached.
 func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 	l := &commandLine{path: []*cli.Command{root}, flags: [][]string{nil}, seenFlags: map[cli.Flag]bool{}, syntax: s}
 	if len(argv) > 0 && argv[0] == "help" {
 		l.help = true
 		argv = argv[1:]
 	}
+
 	for len(argv) > 0 {
 		word := argv[0]
 		argv = argv[1:]
@@ -42,6 +44,7 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 			argv = expanded
 			continue
 		}
+
 		var err error
 		switch {
 		case word == "--":
@@ -49,15 +52,17 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 			argv = nil
 		case word == "--help" || word == "-h":
 			l.help = true
-		case word == "--all" && l.help && len(l.path) == 1:
+		case word == "--all" && l.help && len(l.path) == 1: // help --all
 			l.showsAll = true
 		case word == "--version":
 			l.version = true
-		case l.splitShortFlags(word) != nil:
+		case l.splitShortFlags(word) != nil: // -jy
 			argv = append(l.splitShortFlags(word), argv...)
 		case isFlag(word):
 			argv, err = l.addFlag(word, argv)
 		case l.restoreFlagHyphens(word) != "" && !strings.Contains(l.selectedCommand().ArgsUsage, "TEXT"):
+			// The flag's "--" was pasted as a typographic dash. In a command that takes free text, such a word may
+			// really be text.
 			argv, err = l.addFlag(l.restoreFlagHyphens(word), argv)
 		case len(l.selectedCommand().Subcommands) > 0:
 			err = l.enterSubcommand(word)
@@ -68,6 +73,7 @@ func (s Syntax) parse(root *cli.Command, argv []string) (*commandLine, error) {
 			return l, err
 		}
 	}
+
 	if l.help || l.version {
 		return l, nil
 	}
@@ -91,18 +97,19 @@ func (l *commandLine) name() string {
 }
 
 // splitShortFlags splits combined boolean flags, such as -jy, into -j and -y. It returns nil for any other word.
-func (l *commandLine) splitShortFlags(word string) (each []string) {
+func (l *commandLine) splitShortFlags(word string) (flags []string) {
 	if len(word) < 3 || word[0] != '-' || word[1] == '-' {
 		return nil
 	}
+
 	for _, letter := range word[1:] {
 		_, flag := l.findFlag("-" + string(letter))
 		if flag == nil || takesValue(flag) {
 			return nil
 		}
-		each = append(each, "-"+string(letter))
+		flags = append(flags, "-"+string(letter))
 	}
-	return each
+	return flags
 }
 
 // unicodeDashes are the characters that word processors substitute for "--".
@@ -119,16 +126,16 @@ func (l *commandLine) restoreFlagHyphens(word string) string {
 	return "--" + name
 }
 
-// pasteErrorHint returns a hint if a word contains typographic dashes, quotes or spaces from copy and paste, and ""
-// otherwise.
+// pasteErrorHint checks words for typographic dashes, quotes or spaces, which come from copying and pasting. It returns
+// an explanation that starts with ": ", to be appended to an error message, or "" if it finds none.
 func (l *commandLine) pasteErrorHint(words ...string) string {
 	for _, w := range words {
 		switch {
 		case l.restoreFlagHyphens(w) != "":
 			return ": " + Quote(w) + " begins with a typographic dash instead of two hyphens: " + l.restoreFlagHyphens(w)
-		case strings.ContainsAny(w, "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"):
+		case strings.ContainsAny(w, "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab\u00bb"): // curly quotes and guillemets
 			return ": a shell takes only \" and ' for quotes, not those in " + Quote(w)
-		case strings.ContainsAny(w, "\u00a0\u202f\u2007\u200b\ufeff"):
+		case strings.ContainsAny(w, "\u00a0\u202f\u2007\u200b\ufeff"): // no-break and zero-width spaces
 			return ": there is a space in " + Quote(w) + " that does not end a word: type it again"
 		}
 	}
@@ -148,6 +155,8 @@ var suggestedVerbs = map[string][]string{
 	"invite": {"add"}, "kick": {"remove"}, "users": {"members"},
 }
 
+// enterSubcommand selects the subcommand named word, or returns a usage error if there is none. The word "help"
+// requests help instead.
 func (l *commandLine) enterSubcommand(word string) error {
 	next := l.selectedCommand().Command(word)
 	switch {
@@ -162,48 +171,52 @@ func (l *commandLine) enterSubcommand(word string) error {
 	return nil
 }
 
-// addFlag adds a flag, with the value that follows it, to the innermost command that
-// has this flag. It returns the rest of argv.
+// addFlag records the flag in word for the innermost command that defines it. If the flag needs a value and isn't
+// written as --name=VALUE, it takes the value from rest. It returns the remaining arguments.
 func (l *commandLine) addFlag(word string, rest []string) ([]string, error) {
-	flagText, value, joined := strings.Cut(word, "=")
-	level, flag := l.findFlag(flagText)
+	flagText, value, hasValue := strings.Cut(word, "=")
+	depth, flag := l.findFlag(flagText)
 	if flag == nil {
 		return nil, l.unknownFlag(flagText)
 	}
-	name := "--" + flag.Names()[0]
+
+	arg := "--" + flag.Names()[0]
 	if l.seenFlags[flag] && !isRepeatable(flag) {
-		return nil, Usagef("%s is given twice", name)
+		return nil, Usagef("%s is given twice", arg)
 	}
 	l.seenFlags[flag] = true
-	if !joined && takesValue(flag) {
+
+	if !hasValue && takesValue(flag) {
 		if len(rest) == 0 || isFlag(rest[0]) {
-			return nil, Usagef("%s needs a value (one that starts with a dash is written %s=VALUE)", name, name)
+			return nil, Usagef("%s needs a value (one that starts with a dash is written %s=VALUE)", arg, arg)
 		}
 		value = rest[0]
 		rest = rest[1:]
-		joined = true
+		hasValue = true
 	}
-	if joined {
-		name += "=" + trimLeadingZeros(flag, value)
+
+	if hasValue {
+		arg += "=" + trimLeadingZeros(flag, value)
 	}
-	l.flags[level] = append(l.flags[level], name)
+	l.flags[depth] = append(l.flags[depth], arg)
 	return rest, nil
 }
 
-// findFlag returns the flag with that name, and the index of its command in path. The name
-// is --name, or -x for a name of one letter.
-func (l *commandLine) findFlag(flagText string) (level int, flag cli.Flag) {
+// findFlag looks up a flag written as --name, or as -x for a one-letter name. It returns the flag of the innermost
+// command that defines it, and that command's index in l.path. flag is nil if there is no such flag.
+func (l *commandLine) findFlag(flagText string) (depth int, flag cli.Flag) {
 	name := strings.TrimPrefix(flagText, "-")
 	if len(name) > 1 {
 		if name[0] != '-' || len(name) == 2 {
-			return 0, nil
+			return 0, nil // neither -name nor --x is valid
 		}
 		name = name[1:]
 	}
-	for level := len(l.path) - 1; level >= 0; level-- {
-		for _, f := range l.path[level].Flags {
+
+	for depth := len(l.path) - 1; depth >= 0; depth-- {
+		for _, f := range l.path[depth].Flags {
 			if slices.Contains(f.Names(), name) {
-				return level, f
+				return depth, f
 			}
 		}
 	}
@@ -212,49 +225,57 @@ func (l *commandLine) findFlag(flagText string) (level int, flag cli.Flag) {
 
 // validate checks the fully parsed line for a missing subcommand, missing required flags and extra arguments.
 func (l *commandLine) validate() error {
-	leaf := l.selectedCommand()
-	if len(leaf.Subcommands) > 0 {
-		return Usagef("%s needs a command: %s", l.name(), strings.Join(commandNames(leaf), ", "))
+	command := l.selectedCommand()
+	if len(command.Subcommands) > 0 {
+		return Usagef("%s needs a command: %s", l.name(), strings.Join(commandNames(command), ", "))
 	}
-	for _, f := range leaf.Flags {
+
+	for _, f := range command.Flags {
 		if isRequired(f) && !l.seenFlags[f] {
 			return MissingError("--" + f.Names()[0])
 		}
 	}
-	if leaf.ArgsUsage == "" && len(l.args) > 0 {
-		why := ": " + l.name() + " takes flags only"
+
+	// The command takes no arguments. Don't say "flags only" if some of its flags can be given as arguments.
+	if command.ArgsUsage == "" && len(l.args) > 0 {
+		hint := ": " + l.name() + " takes flags only"
 		if l.syntax.PositionalFlags[l.syntaxKey()] != nil {
-			why = ""
+			hint = ""
 		}
-		return &UsageError{Problem: "unexpected argument " + Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), why), Kind: ExtraArgument}
+		return &UsageError{Problem: "unexpected argument " + Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), hint), Kind: ExtraArgument}
 	}
-	if most := len(strings.Fields(leaf.ArgsUsage)); len(l.args) > most && !strings.Contains(leaf.ArgsUsage, "...") {
+
+	// ArgsUsage has one word per argument, and "..." allows any number.
+	if maxArgs := len(strings.Fields(command.ArgsUsage)); len(l.args) > maxArgs && !strings.Contains(command.ArgsUsage, "...") {
 		kind := ExtraArgument
-		why := l.pasteErrorHint(l.args...)
-		if why == "" && strings.Contains(leaf.ArgsUsage, "TEXT") {
-			why = ": put TEXT in quotes"
+		hint := l.pasteErrorHint(l.args...)
+		if hint == "" && strings.Contains(command.ArgsUsage, "TEXT") {
+			hint = ": put TEXT in quotes"
 			kind = UnquotedText
 		}
-		return &UsageError{Problem: "unexpected argument " + Quote(l.args[most]) + why, Kind: kind}
+		return &UsageError{Problem: "unexpected argument " + Quote(l.args[maxArgs]) + hint, Kind: kind}
 	}
 	return nil
 }
 
-// trimLeadingZeros strips leading zeros from the value of an integer flag. Package flag would parse 0100 as octal 64.
+// trimLeadingZeros strips leading zeros from the value of an integer flag, because package flag would parse 0100 as
+// octal 64. It returns the values of other flags unchanged.
 func trimLeadingZeros(f cli.Flag, value string) string {
 	switch f.(type) {
 	case *cli.IntFlag, *cli.Int64Flag, *cli.UintFlag, *cli.Uint64Flag:
 	default:
 		return value
 	}
+
 	digits := strings.TrimLeft(value, "+-")
 	if strings.Trim(digits, "0123456789_") != "" { // an explicit base, as in 0x64 or 0o144, is kept
 		return value
 	}
 	sign := value[:len(value)-len(digits)]
-	return sign + cmp.Or(strings.TrimLeft(digits, "0_"), digits)
+	return sign + cmp.Or(strings.TrimLeft(digits, "0_"), digits) // keep a value that is all zeros
 }
 
+// takesValue reports whether f must be followed by a value.
 func takesValue(f cli.Flag) bool {
 	if g, ok := f.(*cli.GenericFlag); ok { // a boolean flag with an optional value: --name=VALUE
 		if s, ok := g.Value.(interface{ IsBoolFlag() bool }); ok && s.IsBoolFlag() {
@@ -270,6 +291,7 @@ func isRepeatable(f cli.Flag) bool {
 	return ok && d.IsSliceFlag()
 }
 
+// commandNames returns the names of c's subcommands, except the hidden ones.
 func commandNames(c *cli.Command) []string {
 	var names []string
 	for _, s := range c.Subcommands {
@@ -280,7 +302,7 @@ func commandNames(c *cli.Command) []string {
 	return names
 }
 
-// flagNames returns the long names of all flags that this command accepts.
+// flagNames returns the long names, with their "--", of all flags that the selected command accepts.
 func (l *commandLine) flagNames() []string {
 	names := []string{"help", "version"}
 	for _, c := range l.path {
@@ -288,13 +310,14 @@ func (l *commandLine) flagNames() []string {
 			names = append(names, f.Names()[0])
 		}
 	}
+
 	for i := range names {
 		names[i] = "--" + names[i]
 	}
 	return names
 }
 
-// DidYouMean suggests the most similar name, if word could be a typing error for it.
+// DidYouMean returns ", did you mean NAME?" for appending to an error, if word could be a typo for one of names.
 // Otherwise it returns "".
 func DidYouMean(word string, names []string) string {
 	if best := FindSimilar(word, names); best != "" {
@@ -303,28 +326,31 @@ func DidYouMean(word string, names []string) string {
 	return ""
 }
 
-// FindSimilar returns the name that DidYouMean suggests, or "".
+// FindSimilar returns the name that word is most likely a typo for, or "" if none is close enough. It allows about one
+// edit per three characters, and ignores a leading "--" in names.
 func FindSimilar(word string, names []string) string {
 	best := ""
-	least := 1 + len(word)/3
-	for _, n := range names {
-		if d := editDistance(word, strings.TrimPrefix(n, "--")); d <= least {
-			best = n
-			least = d - 1
+	maxDistance := 1 + len(word)/3
+	for _, name := range names {
+		if distance := editDistance(word, strings.TrimPrefix(name, "--")); distance <= maxDistance {
+			best = name
+			maxDistance = distance - 1 // a later name must be strictly closer
 		}
 	}
 	return best
 }
 
-// editDistance returns the Levenshtein distance. It counts a swap of neighbours as one
-// edit.
+// editDistance returns the Levenshtein distance between a and b, except that swapping two adjacent characters counts as
+// one edit.
 func editDistance(a, b string) int {
+	// Keep only the last three rows of the distance matrix.
 	prev2 := []int(nil)
 	prev := make([]int, len(b)+1)
 	row := make([]int, len(b)+1)
 	for j := range prev {
 		prev[j] = j
 	}
+
 	for i := range len(a) {
 		row[0] = i + 1
 		for j := range len(b) {
@@ -332,11 +358,12 @@ func editDistance(a, b string) int {
 			if a[i] == b[j] {
 				cost = 0
 			}
-			row[j+1] = min(prev[j]+cost, prev[j+1]+1, row[j]+1)
+			row[j+1] = min(prev[j]+cost, prev[j+1]+1, row[j]+1) // substitute, delete or insert
 			if i > 0 && j > 0 && a[i] == b[j-1] && a[i-1] == b[j] {
-				row[j+1] = min(row[j+1], prev2[j-1]+1)
+				row[j+1] = min(row[j+1], prev2[j-1]+1) // swap
 			}
 		}
+
 		prev2 = prev
 		prev = row
 		row = make([]int, len(b)+1)

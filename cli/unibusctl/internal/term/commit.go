@@ -7,10 +7,11 @@ import (
 	"os"
 )
 
-// CommitFile atomically moves a finished temporary file to path. Without force it never overwrites a file, even one that
-// was created concurrently.
+// CommitFile atomically moves a finished temporary file to path. Without force, it never overwrites a file, even one
+// that was created concurrently.
 func CommitFile(f *PendingFile, path string, force bool) error {
 	if !force {
+		// Unlike a rename, creating a hard link fails if path already exists.
 		err := f.Sync()
 		if err == nil {
 			err = os.Link(f.Name(), path)
@@ -21,8 +22,8 @@ func CommitFile(f *PendingFile, path string, force bool) error {
 		case errors.Is(err, fs.ErrExist):
 			return ExistsError(path)
 		}
-		// Memory cards and Windows shares do not support hard links. Reserve the name with an empty file instead, and
-		// rename over it.
+		// Memory cards and Windows shares don't support hard links. Reserve the name with an empty file instead, and
+		// rename over it below.
 		empty, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL, 0o600)
 		if errors.Is(err, fs.ErrExist) {
 			return ExistsError(path)
@@ -34,6 +35,7 @@ func CommitFile(f *PendingFile, path string, force bool) error {
 			return fmt.Errorf("write %s: %w", path, err)
 		}
 	}
+
 	if err := f.replace(path); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}

@@ -9,15 +9,15 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// completionFlag is the flag by which the shell scripts ask for candidates:
+// completionFlag is the flag with which the shell scripts ask for completions:
 //
 //	unibusctl WORD... PARTIAL --generate-bash-completion
 //
-// The answer has one "candidate<TAB>description" per line. If it is empty, the shell completes files itself.
+// The output has one "candidate<TAB>description" per line. If it is empty, the shell completes file names itself.
 const completionFlag = "--generate-bash-completion"
 
-// noFilesLine begins the answer if the shell must not complete file names. Only a script that sets noFilesVariable gets
-// it, because the installed scripts of earlier releases would offer it as a candidate.
+// noFilesLine starts the output if the shell must not complete file names. It is printed only for a script that sets
+// noFilesVariable, because the installed scripts of earlier releases would offer it as a candidate.
 const (
 	noFilesLine     = ":nofiles"
 	noFilesVariable = "_UNIBUSCTL_NOFILES"
@@ -30,6 +30,7 @@ func completionRequest(argv []string) ([]string, bool) {
 	if last < 0 || argv[last] != completionFlag {
 		return nil, false
 	}
+
 	words := argv[:last]
 	if len(words) == 0 {
 		words = []string{""}
@@ -37,35 +38,45 @@ func completionRequest(argv []string) ([]string, bool) {
 	return words, true
 }
 
-// printCompletions prints the candidates for the last word.
+// printCompletions prints the shell completions for the last of words, one "candidate<TAB>description" per line. before
+// is the hook that applies the global flags, for values that are looked up dynamically.
 func printCompletions(ctx context.Context, c *Console, root *cli.Command, words []string, before cli.BeforeFunc) error {
-	done := words[:len(words)-1]
+	typed := words[:len(words)-1]
 	partial := words[len(words)-1]
-	if slices.Contains(done, "--") { // shells ignore this error; it is for a user whose message text ends with the flag
+
+	// After "--", the completion flag may really be the end of a user's message text. This error is for that user:
+	// shells ignore it.
+	if slices.Contains(typed, "--") {
 		return Usagef("the command was not run, because its last argument, %s, is reserved for shell tab completion", completionFlag)
 	}
-	flag := flagAwaitingValue(c.Syntax, root, done)
-	if flag != nil {
-		done = done[:len(done)-1]
+
+	// valueFlag is set if the word being completed is a flag's value.
+	valueFlag := flagAwaitingValue(c.Syntax, root, typed)
+	if valueFlag != nil {
+		typed = typed[:len(typed)-1]
 	}
-	line, _ := c.Syntax.parse(root, done) // the line is unfinished, so errors are normal
-	if c.Getenv(noFilesVariable) != "" && !line.mayBeFile(flag, words) {
+	line, _ := c.Syntax.parse(root, typed) // the line is unfinished, so errors are normal
+
+	if c.Getenv(noFilesVariable) != "" && !line.mayBeFile(valueFlag, words) {
 		if err := c.Out.print(noFilesLine + "\n"); err != nil {
 			return err
 		}
 	}
-	var out []candidate
-	if flag == nil {
-		out = line.candidates(partial)
+
+	// Collect the matching commands or flags, and then the possible values.
+	var candidates []candidate
+	if valueFlag == nil {
+		candidates = line.candidates(partial)
 	}
-	if flag != nil || !strings.HasPrefix(partial, "-") {
-		for _, word := range completeValues(ctx, c, line, line.nextPlaceholder(flag), before) {
-			out = append(out, candidate{word, ""})
+	if valueFlag != nil || !strings.HasPrefix(partial, "-") {
+		for _, word := range completeValues(ctx, c, line, line.nextPlaceholder(valueFlag), before) {
+			candidates = append(candidates, candidate{word, ""})
 		}
 	}
-	for _, w := range out {
-		if strings.HasPrefix(w.word, partial) {
-			if err := c.Out.print(w.word + "\t" + w.description + "\n"); err != nil {
+
+	for _, match := range candidates {
+		if strings.HasPrefix(match.word, partial) {
+			if err := c.Out.print(match.word + "\t" + match.description + "\n"); err != nil {
 				return err
 			}
 		}
@@ -73,31 +84,37 @@ func printCompletions(ctx context.Context, c *Console, root *cli.Command, words 
 	return nil
 }
 
-// filePlaceholders stand for paths, or for commands, which begin with one.
+// filePlaceholders are the usage placeholders that stand for a path, or for a shell command, which starts with one.
 var filePlaceholders = []string{"FILE", "DIR", "BINARY", "PROGRAM", "COMMAND", "nodes.env"}
 
-// mayBeFile reports whether the last of words, which is the value of flag or else an argument, may name a file.
+// mayBeFile reports whether the word being completed, the last of words, could be a file name. That word is the value
+// of flag, or an argument if flag is nil.
 func (l *commandLine) mayBeFile(flag cli.Flag, words []string) bool {
-	// Bash splits a redirection, and the equals sign in --out=FILE, into words of their own.
+	// Bash passes a redirection, and the equals sign in --out=FILE, as separate words.
 	isOperator := func(word string) bool { return word != "" && strings.Trim(word, "<>=") == "" }
 	if strings.ContainsAny(words[len(words)-1], "/~=") || slices.ContainsFunc(words[max(len(words)-2, 0):], isOperator) {
 		return true
 	}
+
 	if s, ok := flag.(*cli.StringFlag); ok && (s.TakesFile || isDirectoryFlag(s)) {
 		return true
 	}
-	name := l.nextPlaceholder(flag)
-	isUnknown := flag != nil && name == ""
-	return isUnknown || slices.ContainsFunc(strings.Split(name, "|"), func(s string) bool { return slices.Contains(filePlaceholders, s) })
+
+	// Otherwise, go by the placeholder in the usage text. A flag without one could take anything.
+	placeholder := l.nextPlaceholder(flag)
+	isUnknown := flag != nil && placeholder == ""
+	return isUnknown || slices.ContainsFunc(strings.Split(placeholder, "|"),
+		func(s string) bool { return slices.Contains(filePlaceholders, s) })
 }
 
-// flagAwaitingValue returns the last flag on the line if its value is still missing, or nil.
-func flagAwaitingValue(s Syntax, root *cli.Command, done []string) cli.Flag {
-	if len(done) == 0 || !isFlag(done[len(done)-1]) {
+// flagAwaitingValue returns the flag in the last of the typed words if it still needs a value, and nil otherwise.
+func flagAwaitingValue(s Syntax, root *cli.Command, typed []string) cli.Flag {
+	if len(typed) == 0 || !isFlag(typed[len(typed)-1]) {
 		return nil
 	}
-	line, _ := s.parse(root, done[:len(done)-1])
-	if _, flag := line.findFlag(done[len(done)-1]); flag != nil && takesValue(flag) {
+
+	line, _ := s.parse(root, typed[:len(typed)-1])
+	if _, flag := line.findFlag(typed[len(typed)-1]); flag != nil && takesValue(flag) {
 		return flag
 	}
 	return nil
@@ -106,7 +123,8 @@ func flagAwaitingValue(s Syntax, root *cli.Command, done []string) cli.Flag {
 // placeholderPattern matches the backquoted name of a flag's value in its usage text, such as `USER` or `reader|writer`.
 var placeholderPattern = regexp.MustCompile("`([^`]*)`")
 
-// nextPlaceholder returns the placeholder, such as USER, of the next word: the value of flag, or else the next argument.
+// nextPlaceholder returns the usage placeholder, such as USER, for the next word on the line. That word is the value of
+// flag, or the next argument if flag is nil. It returns "" if there is no placeholder.
 func (l *commandLine) nextPlaceholder(flag cli.Flag) string {
 	if flag != nil {
 		if d, ok := flag.(cli.DocGenerationFlag); ok {
@@ -116,64 +134,74 @@ func (l *commandLine) nextPlaceholder(flag cli.Flag) string {
 		}
 		return ""
 	}
-	want := strings.Fields(l.selectedCommand().ArgsUsage)
-	n := len(l.args)
-	if len(want) > 0 && strings.HasSuffix(want[len(want)-1], "...") {
-		n = min(n, len(want)-1)
+
+	placeholders := strings.Fields(l.selectedCommand().ArgsUsage)
+	index := len(l.args)
+	if len(placeholders) > 0 && strings.HasSuffix(placeholders[len(placeholders)-1], "...") {
+		index = min(index, len(placeholders)-1) // the last placeholder repeats
 	}
-	if n >= len(want) {
+	if index >= len(placeholders) {
 		return ""
 	}
-	return strings.Trim(want[n], "[].")
+	return strings.Trim(placeholders[index], "[].")
 }
 
-// completeValues lists the completions for a placeholder. A choice ("reader|writer") yields its alternatives; for an
-// upper-case name, Console.CompleteArg supplies them.
-func completeValues(ctx context.Context, c *Console, line *commandLine, name string, before cli.BeforeFunc) (words []string) {
-	choices := strings.Split(name, "|")
+// completeValues returns the completions for a usage placeholder. A choice such as "reader|writer" yields its
+// alternatives. For an upper-case name such as USER, Console.CompleteArg supplies the values.
+func completeValues(ctx context.Context, c *Console, line *commandLine, placeholder string, before cli.BeforeFunc) (words []string) {
+	choices := strings.Split(placeholder, "|")
 	for _, choice := range choices {
-		noun, _, _ := strings.Cut(strings.TrimRight(choice, "]"), "[") // USER[:ROLE]
+		noun, _, _ := strings.Cut(strings.TrimRight(choice, "]"), "[") // USER[:ROLE] is completed as USER
 		noun, _, _ = strings.Cut(noun, ":")
+
 		switch {
 		case noun == "":
-		case noun != strings.ToUpper(noun):
+		case noun != strings.ToUpper(noun): // a literal word, which is offered only as part of a choice
 			if len(choices) > 1 {
 				words = append(words, noun)
 			}
 		case c.CompleteArg != nil:
-			settings := commandLine{path: line.path[:1], flags: line.flags[:1]}
-			settings.path[0].Action = func(*cli.Context) error {
+			// Run the lookup as the root command's action, so that the global flags and the before hook are applied
+			// first.
+			rootOnly := commandLine{path: line.path[:1], flags: line.flags[:1]}
+			rootOnly.path[0].Action = func(*cli.Context) error {
 				words = append(words, c.CompleteArg(ctx, line.name(), noun, line.args)...)
 				return nil
 			}
-			_ = runCommand(ctx, c, &settings, before) // if the global flags are wrong, there are no candidates
+			_ = runCommand(ctx, c, &rootOnly, before) // if the global flags are wrong, there are no candidates
 		}
 	}
 	return words
 }
 
+// candidate is one shell completion.
 type candidate struct{ word, description string }
 
+// candidates returns the possible completions that come from the command tree: all flags if partial starts with a dash,
+// and otherwise the subcommands. The caller filters them by prefix.
 func (l *commandLine) candidates(partial string) []candidate {
 	var out []candidate
 	if strings.HasPrefix(partial, "-") {
 		for _, c := range l.path {
 			for _, f := range c.Flags {
-				about := ""
+				description := ""
 				if d, ok := f.(cli.DocGenerationFlag); ok {
-					about = strings.ReplaceAll(d.GetUsage(), "`", "")
+					description = strings.ReplaceAll(d.GetUsage(), "`", "")
 				}
-				out = append(out, candidate{"--" + f.Names()[0], about})
+				out = append(out, candidate{"--" + f.Names()[0], description})
 			}
 		}
 		return append(out, candidate{"--help", "show help"})
 	}
+
 	for _, c := range l.selectedCommand().Subcommands {
 		if !c.Hidden {
 			out = append(out, candidate{c.Name, c.Usage})
 		}
 	}
-	for _, g := range l.syntax.Groups[l.syntaxKey()] { // the aliases that the help lists
+
+	// Also offer the aliases that the help lists.
+	for _, g := range l.syntax.Groups[l.syntaxKey()] {
 		for _, name := range g.Commands {
 			if target := l.syntax.listedAlias(l.syntaxKey(name)); target != "" {
 				out = append(out, candidate{name, lookupCommand(l.path[0], target).Usage})
@@ -183,7 +211,7 @@ func (l *commandLine) candidates(partial string) []candidate {
 	return out
 }
 
-// CompletionCommand returns the command that prints the completion scripts.
+// CompletionCommand returns the `completion` command, which prints a shell's tab completion script.
 func (c *Console) CompletionCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "completion",
@@ -198,6 +226,7 @@ func (c *Console) CompletionCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
+
 			script, ok := map[string]string{"bash": bashCompletion, "zsh": zshCompletion, "fish": fishCompletion}[arg[0]]
 			if !ok {
 				return Usagef("no completion script for shell %s: choose bash, zsh or fish", Quote(arg[0]))

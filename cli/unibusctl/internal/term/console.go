@@ -14,13 +14,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Program is the name of the command, in its messages and in the hints of its
-// errors.
+// Program is the name of the command, as it appears in messages and error hints.
 const Program = "unibusctl"
 
-// Console connects one run of the program to a terminal or a script. Data goes to Out,
-// messages for people go to Err. Its methods are safe for concurrent use. Its fields
-// do not change while a command runs.
+// Console connects one run of unibusctl to a terminal or a script. Data goes to Out, and messages for people go to Err.
+// Its methods are safe for concurrent use. Its fields don't change while a command runs.
 type Console struct {
 	In       io.Reader
 	Out, Err Screen
@@ -52,11 +50,13 @@ type Console struct {
 	Argv        []string        // the whole command line, without the program's name
 	Interrupted <-chan struct{} // closed by SIGINT, SIGTERM and SIGHUP
 
-	// Heading names the cluster and its hosts. It precedes the first plan or question.
+	// Heading names the cluster and its hosts. It is printed once, before the first plan or confirmation prompt.
 	Heading string
-	// InventoryPath is the path of the cluster's inventory file, next to which unfinished changes are noted. If it is empty, none are.
+	// InventoryPath is the path of the cluster's inventory file. Unfinished changes are recorded next to it, unless it
+	// is empty.
 	InventoryPath string
-	// AroundQuestion lets a command free its lock while ask waits for the answer. It may be nil.
+	// AroundQuestion wraps each confirmation prompt, so that a command can release its lock while ask waits for the
+	// answer. It may be nil.
 	AroundQuestion func(ask func() error) error
 
 	stdinSpool     *os.File // temporary copy of stdin; see InputPath
@@ -77,22 +77,25 @@ func (c *Console) WithTimeout(ctx context.Context, limit time.Duration) (context
 	return context.WithTimeout(ctx, cmp.Or(c.Timeout, limit))
 }
 
-// Run executes one command line against the command tree root. before runs after the flags are
-// parsed and before the command.
+// Run executes one command line against the command tree under root. It also handles requests for shell completions,
+// guides, help and the version. before runs after the flags are parsed, and before the command.
 func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, before cli.BeforeFunc) error {
 	c.Command = root.Name
 	c.Argv = slices.Clone(argv)
 	c.Out.interrupted = c.Interrupted
 	c.Err.interrupted = c.Interrupted
+
 	if words, ok := completionRequest(argv); ok {
 		return printCompletions(ctx, c, root, words, before)
 	}
 	if text, ok := guideFor(c, root, argv); ok {
 		return c.Out.print(text)
 	}
+
 	line, err := c.Syntax.parse(root, argv)
 	c.Command = line.name()
 	c.Args = line.args
+
 	switch {
 	case len(argv) == 0 && c.QuickStart != "":
 		_ = c.Err.print(c.QuickStart) // a usage error is returned in any case
@@ -113,19 +116,23 @@ func (c *Console) PrintVersion() error {
 	return c.PrintResult(map[string]string{"version": v}, "%s %s", Program, v)
 }
 
-// runCommand parses the flag values, calls the before hook, and runs the selected command.
+// runCommand parses the flag values, calls the before hook with the root command's flags, and runs the selected
+// command.
 func runCommand(ctx context.Context, c *Console, line *commandLine, before cli.BeforeFunc) error {
-	values, err := parseFlagValues(ctx, line)
-	for i := 0; err == nil && i < len(values); i++ {
-		err = resolveStdinFlags(c, line.path[i], values[i])
+	contexts, err := parseFlagValues(ctx, line)
+
+	// Replace "-" in input file flags with a temporary copy of stdin.
+	for i := 0; err == nil && i < len(contexts); i++ {
+		err = resolveStdinFlags(c, line.path[i], contexts[i])
 	}
 	if err == nil && before != nil {
-		err = before(values[0])
+		err = before(contexts[0])
 	}
 	if err != nil {
 		return err
 	}
-	return line.selectedCommand().Action(values[len(values)-1])
+
+	return line.selectedCommand().Action(contexts[len(contexts)-1])
 }
 
 // parseFlagValues parses the flag values. It returns a cli.Context for each command on the line, root first.
@@ -133,30 +140,38 @@ func runCommand(ctx context.Context, c *Console, line *commandLine, before cli.B
 // Only the flags and contexts of urfave/cli are used. Its App and Command.Run also treat arguments as commands,
 // including built-in ones, so "user revoke help" would print help and succeed instead of revoking the user "help".
 func parseFlagValues(ctx context.Context, line *commandLine) ([]*cli.Context, error) {
-	app := &cli.App{Name: line.path[0].Name, Writer: io.Discard, ErrWriter: io.Discard, ExitErrHandler: func(*cli.Context, error) {}}
+	app := &cli.App{
+		Name: line.path[0].Name, Writer: io.Discard, ErrWriter: io.Discard,
+		ExitErrHandler: func(*cli.Context, error) {},
+	}
 	contexts := make([]*cli.Context, len(line.path))
-	var above *cli.Context
+
+	var current *cli.Context
 	for i, command := range line.path {
-		set := flag.NewFlagSet(command.Name, flag.ContinueOnError)
-		set.SetOutput(io.Discard)
+		flagSet := flag.NewFlagSet(command.Name, flag.ContinueOnError)
+		flagSet.SetOutput(io.Discard)
 		for _, f := range command.Flags {
-			if err := f.Apply(set); err != nil { // an environment variable has an invalid value
+			if err := f.Apply(flagSet); err != nil { // an environment variable has an invalid value
 				return nil, Usagef("%v", err)
 			}
 		}
+
+		// Only the selected command gets the arguments. "--" keeps them from being parsed as flags.
 		words := append(slices.Clone(line.flags[i]), "--")
 		if i == len(line.path)-1 {
 			words = append(words, line.args...)
 		}
-		if err := set.Parse(words); err != nil {
+		if err := flagSet.Parse(words); err != nil {
 			return nil, Usagef("%s", formatFlagError(err))
 		}
-		above = cli.NewContext(app, set, above)
-		above.Command = command
+
+		// Chain each context to that of its parent command.
+		current = cli.NewContext(app, flagSet, current)
+		current.Command = command
 		if i == 0 {
-			above.Context = ctx
+			current.Context = ctx
 		}
-		contexts[i] = above
+		contexts[i] = current
 	}
 	return contexts, nil
 }

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// The exit codes; main.go explains them.
+// The exit codes, which main.go explains.
 const (
 	ExitDone        = 0
 	ExitFailed      = 1
@@ -27,11 +27,12 @@ var exitMeanings = map[int]string{
 	ExitInterrupted: "interrupted",
 }
 
-// ErrNotConfirmed is part of the error about a change that is stored, but that some node may not have applied yet. Scripts look for
-// its released words on stderr.
+// ErrNotConfirmed is wrapped by the error for a change that is stored, but that some node may not have applied yet.
+// Scripts look for its released wording on stderr.
 var ErrNotConfirmed = Reworded("saved, but not confirmed", "committed, not proven").Err()
 
-// UsageError is a command line that cannot be run as written.
+// UsageError reports a command line that can't be run as written. Next is an optional hint, such as the correct
+// command.
 type UsageError struct {
 	Problem, Next string
 
@@ -39,7 +40,7 @@ type UsageError struct {
 	Name string    // what is missing, such as USER or --sign-pub
 }
 
-// UsageKind is the code of a UsageError for which a caller may know better advice.
+// UsageKind identifies the usage errors for which a caller may be able to give better advice.
 type UsageKind int
 
 // The kinds of usage errors.
@@ -58,8 +59,7 @@ func MissingError(name string) error {
 
 func (e *UsageError) Error() string { return e.Problem }
 
-// Usagef returns an error for a wrong command line: exit code 2, with the
-// command's help as the hint.
+// Usagef returns an error for an invalid command line. It causes exit code 2, and its hint is the command's help.
 func Usagef(format string, args ...any) error {
 	return &UsageError{Problem: fmt.Sprintf(format, args...)}
 }
@@ -72,7 +72,7 @@ type CheckResult struct {
 	Reworded string `json:"-"` // if set, a terminal shows it in place of Line
 }
 
-// NewCheckResult returns the result for a line that may have two wordings.
+// NewCheckResult returns the result for a status line that may have both a released and a current wording.
 func NewCheckResult(s Severity, line Text) CheckResult {
 	return CheckResult{Code: int(s), Line: line.Released, Reworded: line.Reworded}
 }
@@ -90,7 +90,7 @@ func (o *OutcomeError) Error() string { return o.Err.Error() }
 
 func (o *OutcomeError) Unwrap() error { return o.Err }
 
-// ExitCode returns the exit code of an error, as listed in main.go. A timeout maps to ExitUnavailable, because the
+// ExitCode returns the process exit code for err, as listed in main.go. A timeout maps to ExitUnavailable, because the
 // outcome on the cluster is unknown.
 func ExitCode(err error) int {
 	var usage *UsageError
@@ -108,8 +108,8 @@ func ExitCode(err error) int {
 	return ExitFailed
 }
 
-// Args returns the arguments of a command. It returns a usage error unless there are
-// exactly as many as names.
+// Args returns a command's arguments. It returns a usage error unless there is exactly one argument for each of names,
+// which are placeholders such as USER.
 func Args(c *cli.Context, names ...string) ([]string, error) {
 	args := c.Args().Slice()
 	if len(args) < len(names) {

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus"
 )
 
-// WriteFile writes data to path atomically, so that neither a reader nor a crash sees a partial file. The exception is a file
-// that is itself a mount point. Without force it never replaces an existing file, even if two processes write at once, because
-// a lost key cannot be restored.
+// WriteFile writes data to path atomically, so that neither a reader nor a crash can see a partial file. The exception
+// is a file that is itself a mount point. Without force, it never replaces an existing file, even if two processes
+// write at once, because a lost key can't be restored.
 func WriteFile(path string, data []byte, mode fs.FileMode, force bool) error {
 	return writeFileAtomic(path, data, mode, force, func(*PendingFile) {})
 }
@@ -22,6 +22,7 @@ func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bo
 	if path != "-" {
 		return WriteFile(path, data, mode, force)
 	}
+
 	w, err := c.Stdout()
 	if err == nil {
 		_, err = w.Write(data)
@@ -32,25 +33,29 @@ func (c *Console) WriteFile(path string, data []byte, mode fs.FileMode, force bo
 // ReplaceSecret atomically creates or replaces a secret file that another program reads. An existing file keeps its owner and
 // mode, if this process is allowed to set that owner.
 func ReplaceSecret(path string, data []byte) error {
-	return writeFileAtomic(path, data, 0o600, true, func(f *PendingFile) {
+	return writeFileAtomic(path, data, 0o600, true /* force */, func(f *PendingFile) {
 		if old, err := os.Stat(path); err == nil {
 			keepOwner(f.File, old)
 		}
 	})
 }
 
-// writeFileAtomic implements WriteFile. It calls prepare on the temporary file before writing data to it.
+// writeFileAtomic writes data to a temporary file, and then moves that file to path. It calls prepare on the temporary
+// file before writing. An existing file is replaced only if force is set.
 func writeFileAtomic(path string, data []byte, mode fs.FileMode, force bool, prepare func(*PendingFile)) error {
+	// A file that is a mount point, as in a container, can't be replaced by a rename, so it is overwritten in place.
 	if force {
 		if isMount, err := bus.OverwriteMount(path, data); isMount {
 			return err
 		}
 	}
+
 	f, err := NewPendingFile(path, mode)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	defer f.Cleanup()
+
 	prepare(f)
 	if _, err := f.Write(data); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
@@ -58,18 +63,19 @@ func writeFileAtomic(path string, data []byte, mode fs.FileMode, force bool, pre
 	return CommitFile(f, path, force)
 }
 
-// Exists reports whether a path exists. It returns true if it cannot examine the path,
-// so that its caller does not overwrite a file.
+// Exists reports whether path exists. It also returns true if the path can't be examined, so that the caller doesn't
+// overwrite a file.
 func Exists(path string) bool {
 	_, err := os.Lstat(path)
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
+// ExistsError returns the error for an output file that would be overwritten without --force.
 func ExistsError(path string) error {
 	return bus.E(bus.Conflict, "%s exists already", path).WithHint("to overwrite the file, run the same command with --force")
 }
 
-// IsSameFile reports whether two paths exist, and lead to one file.
+// IsSameFile reports whether two paths exist and refer to the same file.
 func IsSameFile(a, b string) bool {
 	x, errX := os.Stat(a)
 	y, errY := os.Stat(b)

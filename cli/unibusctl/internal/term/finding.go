@@ -24,8 +24,7 @@ func (s Severity) String() string {
 // MarshalText returns the word for the severity, for JSON.
 func (s Severity) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// rank orders severities for reports: known faults first, then unknown states, then
-// warnings.
+// rank orders severities for reports. Critical ranks highest, then Unknown, then Warning.
 func (s Severity) rank() int { return [...]int{OK: 0, Warning: 1, Unknown: 2, Critical: 3}[s] }
 
 // Worse returns the higher-ranked of two severities.
@@ -36,7 +35,7 @@ func (s Severity) Worse(t Severity) Severity {
 	return s
 }
 
-// Finding is one thing that is wrong in one file, and how to repair it.
+// Finding is one problem in one file, together with its fix.
 type Finding struct {
 	File     string   `json:"file"`
 	Line     int      `json:"line,omitempty"` // counts from 1; 0 means the whole file
@@ -49,20 +48,19 @@ type Finding struct {
 // ProblemText returns the problem in both wordings.
 func (f Finding) ProblemText() Text { return Text{Released: f.Problem, Reworded: f.Reworded} }
 
-// String returns the released wording of Text.
+// String returns the finding as one line, in the released wording that scripts rely on.
 func (f Finding) String() string { return f.Text().Released }
 
-// Text returns the finding as one line for a person. The line names the severity,
-// unless that is critical.
+// Text formats the finding as "FILE:LINE: SEVERITY: PROBLEM; fix: FIX". The severity is left out if it is critical.
 func (f Finding) Text() Text {
-	where := f.File
+	prefix := f.File
 	if f.Line > 0 {
-		where = fmt.Sprintf("%s:%d", f.File, f.Line)
+		prefix = fmt.Sprintf("%s:%d", f.File, f.Line)
 	}
 	if f.Severity != Critical {
-		where += ": " + f.Severity.String()
+		prefix += ": " + f.Severity.String()
 	}
-	return Textf("%s: %s; fix: %s", where, f.ProblemText(), f.Fix)
+	return Textf("%s: %s; fix: %s", prefix, f.ProblemText(), f.Fix)
 }
 
 // Findings is the result of one check.
@@ -92,6 +90,7 @@ func (findings Findings) Summary() string {
 	for _, f := range findings {
 		count[f.Severity]++
 	}
+
 	var parts []string
 	for _, s := range []Severity{Critical, Unknown, Warning} {
 		if count[s] > 0 {

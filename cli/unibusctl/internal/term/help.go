@@ -20,13 +20,16 @@ func (c *Console) helpWidth() int {
 	return min(cmp.Or(width, pipeWidth), maxHelpWidth)
 }
 
-// printHelp writes the selected command's help to stdout. It is only for explicit requests; after a usage error, unibusctl
-// prints one line and a hint instead.
+// printHelp writes the selected command's help to stdout. At a terminal, the top-level help is just the quick start
+// text, unless --all is given.
+//
+// It is only for explicit requests. After a usage error, unibusctl prints one line and a hint instead.
 func printHelp(c *Console, l *commandLine) error {
 	isOverview := len(l.path) == 1 && !l.showsAll && c.IsPretty() && c.QuickStart != ""
 	if isOverview {
 		return c.Out.print(l.name() + " - " + l.path[0].Usage + "\n\n" + strings.TrimSuffix(c.QuickStart, "\n"))
 	}
+
 	h := &helpWriter{width: c.helpWidth()}
 	writeHelp(h, l)
 	return c.Out.print(h.String())
@@ -44,10 +47,13 @@ func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok boo
 	return c.Guide(argv[1], c.helpWidth())
 }
 
+// writeHelp writes the selected command's full help: its summary, usage line, subcommands, description, flags and
+// examples.
 func writeHelp(h *helpWriter, l *commandLine) {
-	c := l.selectedCommand()
-	about, examples := splitExamples(c.Description)
-	h.writeWrapped("", continuationIndent, l.name()+" - "+c.Usage)
+	command := l.selectedCommand()
+	about, examples := splitExamples(command.Description)
+
+	h.writeWrapped("", continuationIndent, l.name()+" - "+command.Usage)
 	h.WriteString("\nUsage:\n")
 	h.writeWrapped(continuationIndent, continuationIndent+continuationIndent, usageLine(l))
 	writeCommands(h, l)
@@ -55,13 +61,18 @@ func writeHelp(h *helpWriter, l *commandLine) {
 		h.WriteString("\n")
 		h.writeDescription(about)
 	}
-	if len(c.Flags) > 0 {
+
+	if len(command.Flags) > 0 {
 		var flags [][2]string
-		for _, f := range c.Flags {
-			flags = append(flags, flagHelpEntry(f, slices.Contains(l.syntax.PositionalFlags[l.syntaxKey()], f.Names()[0])))
+		for _, f := range command.Flags {
+			flags = append(flags, flagHelpEntry(f,
+				slices.Contains(l.syntax.PositionalFlags[l.syntaxKey()], f.Names()[0])))
 		}
+
+		// The root command's flags are the global ones.
 		h.writeList(map[bool]string{true: "Global flags", false: "Flags"}[len(l.path) == 1], flags, widestTerm(flags))
 	}
+
 	if examples != "" {
 		h.WriteString("\nExample:\n")
 		h.writeDescription(examples)
@@ -72,30 +83,35 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	}
 }
 
-// listedAlias returns the command that an alias in the help's list of commands stands for, or "" if key is not an alias.
+// listedAlias returns the command that an alias in the help's list of commands stands for, or "" if key isn't an alias.
 func (s Syntax) listedAlias(key string) string { return cmp.Or(s.BareAliases[key], s.Aliases[key]) }
 
 // writeCommands writes the help's list of subcommands, grouped as in Syntax.Groups. Ungrouped commands come last.
 func writeCommands(h *helpWriter, l *commandLine) {
 	groups := slices.Clone(l.syntax.Groups[l.syntaxKey()])
-	rest := slices.DeleteFunc(commandNames(l.selectedCommand()), func(name string) bool {
+	ungrouped := slices.DeleteFunc(commandNames(l.selectedCommand()), func(name string) bool {
 		return slices.ContainsFunc(groups, func(g Group) bool { return slices.Contains(g.Commands, name) })
 	})
-	if len(rest) > 0 {
-		groups = append(groups, Group{map[bool]string{true: "Commands", false: "Other commands"}[len(groups) == 0], rest})
+	if len(ungrouped) > 0 {
+		groups = append(groups, Group{map[bool]string{true: "Commands", false: "Other commands"}[len(groups) == 0], ungrouped})
 	}
-	lists := make([][][2]string, len(groups))
+
+	entries := make([][][2]string, len(groups))
 	for i, g := range groups {
 		for _, name := range g.Commands {
+			// A group may list an alias, which gets the summary of the command that it stands for.
 			command := lookupCommand(l.path[0], cmp.Or(l.syntax.listedAlias(l.syntaxKey(name)), l.syntaxKey(name)))
-			lists[i] = append(lists[i], [2]string{name, command.Usage})
+			entries[i] = append(entries[i], [2]string{name, command.Usage})
 		}
 	}
+
+	// Use the same column width for all groups.
 	for i, g := range groups {
-		h.writeList(g.Title, lists[i], widestTerm(slices.Concat(lists...)))
+		h.writeList(g.Title, entries[i], widestTerm(slices.Concat(entries...)))
 	}
 }
 
+// usageLine returns the synopsis of the selected command, such as "unibusctl room create [flags] ROOM".
 func usageLine(l *commandLine) string {
 	c := l.selectedCommand()
 	switch {
@@ -104,45 +120,54 @@ func usageLine(l *commandLine) string {
 	case len(c.Subcommands) > 0:
 		return l.name() + " COMMAND"
 	}
+
 	line := strings.TrimSpace(l.name() + " [flags] " + c.ArgsUsage)
+
+	// Append the flags whose values may also be given as arguments.
 	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
 		_, flag := l.findFlag("--" + name)
-		value := cmp.Or(l.nextPlaceholder(flag), "FILE")
+		placeholder := cmp.Or(l.nextPlaceholder(flag), "FILE")
 		if !isRequired(flag) {
-			value = "[" + value + "]"
+			placeholder = "[" + placeholder + "]"
 		}
-		line += " " + value
+		line += " " + placeholder
 	}
 	return line
 }
 
-// splitExamples splits a description into its text and the indented lines at its end.
+// splitExamples splits a command's description into its prose and the indented example lines at its end. It drops an
+// "Example:" label between them.
 func splitExamples(description string) (about, examples string) {
 	lines := strings.Split(description, "\n")
-	first := len(lines)
-	for first > 0 && strings.HasPrefix(lines[first-1], continuationIndent) {
-		first--
+	firstExample := len(lines)
+	for firstExample > 0 && strings.HasPrefix(lines[firstExample-1], continuationIndent) {
+		firstExample--
 	}
-	about = strings.TrimSuffix(strings.TrimSpace(strings.Join(lines[:first], "\n")), "Example:")
-	return strings.TrimSpace(about), strings.Join(lines[first:], "\n")
+
+	about = strings.TrimSuffix(strings.TrimSpace(strings.Join(lines[:firstExample], "\n")), "Example:")
+	return strings.TrimSpace(about), strings.Join(lines[firstExample:], "\n")
 }
 
-// flagHelpEntry returns a flag's two columns in the help. Unlike the manual page, it omits long aliases and a default of
-// 0.
-func flagHelpEntry(f cli.Flag, operand bool) [2]string {
+// flagHelpEntry returns a flag's two columns in the help: its names and its usage. Unlike the man page, it omits long
+// aliases and a default of 0. isPositional says that the flag's value may also be given as an argument.
+func flagHelpEntry(f cli.Flag, isPositional bool) [2]string {
 	flagText, usage := describeFlag(f)
 	for _, alias := range f.Names()[1:] {
 		if len(alias) > 1 {
 			flagText = strings.Replace(flagText, "--"+alias+", ", "", 1)
 		}
 	}
+
+	// If the value is a choice such as "reader|writer", the left column already shows it, so don't repeat it at the
+	// start of the usage.
 	if _, value, _ := strings.Cut(flagText[strings.Index(flagText, "--"):], " "); strings.Contains(value, "|") {
-		if rest, ok := strings.CutPrefix(usage, value); ok { // the left column shows the choices already
+		if rest, ok := strings.CutPrefix(usage, value); ok {
 			usage = strings.TrimLeft(rest, ":; ")
 		}
 	}
+
 	usage = strings.TrimSuffix(usage, " (default 0)")
-	if operand {
+	if isPositional {
 		usage += "; also as an argument"
 	}
 	return [2]string{flagText, usage}
@@ -159,18 +184,19 @@ type helpWriter struct {
 	width int
 }
 
-// writeWrapped word-wraps text. first is the prefix of the first line, and next that of the following lines.
-func (h *helpWriter) writeWrapped(first, next, text string) {
-	h.wrapWords(first, next, strings.Fields(text), "")
+// writeWrapped word-wraps text. firstPrefix starts the first line, and nextPrefix starts each following line.
+func (h *helpWriter) writeWrapped(firstPrefix, nextPrefix, text string) {
+	h.wrapWords(firstPrefix, nextPrefix, strings.Fields(text), "")
 }
 
-// wrapWords is like writeWrapped for text that is already split into words. It appends mark to each continued line.
-func (h *helpWriter) wrapWords(first, next string, words []string, mark string) {
-	line, space := first, ""
+// wrapWords writes words separated by spaces, wrapped to h.width. firstPrefix starts the first line, and nextPrefix
+// each following line. lineEnd, such as a shell's backslash, is appended to every line but the last.
+func (h *helpWriter) wrapWords(firstPrefix, nextPrefix string, words []string, lineEnd string) {
+	line, space := firstPrefix, "" // space is empty until the line has a word
 	for _, word := range words {
-		if space != "" && displayWidth(line+space+word+mark) >= h.width {
-			h.WriteString(line + mark + "\n")
-			line, space = next, ""
+		if space != "" && displayWidth(line+space+word+lineEnd) >= h.width {
+			h.WriteString(line + lineEnd + "\n")
+			line, space = nextPrefix, ""
 		}
 		line = line + space + word
 		space = " "
@@ -178,6 +204,8 @@ func (h *helpWriter) wrapWords(first, next string, words []string, mark string) 
 	h.WriteString(strings.TrimRight(line, " ") + "\n")
 }
 
+// widestTerm returns the width of the left column for a two-column list. It ignores terms that are longer than
+// maxTermWidth.
 func widestTerm(items [][2]string) (width int) {
 	for _, item := range items {
 		if len(item[0]) <= maxTermWidth {
@@ -187,18 +215,20 @@ func widestTerm(items [][2]string) (width int) {
 	return width
 }
 
-// writeList writes terms with their explanations in a second column.
+// writeList writes a titled two-column list of terms and their explanations. A term that is wider than termWidth gets a
+// line of its own.
 func (h *helpWriter) writeList(title string, items [][2]string, termWidth int) {
 	h.WriteString("\n" + title + ":\n")
-	column := strings.Repeat(" ", len(continuationIndent)+termWidth+2)
+	indent := strings.Repeat(" ", len(continuationIndent)+termWidth+2)
+
 	for _, item := range items {
-		first := continuationIndent + item[0]
+		prefix := continuationIndent + item[0]
 		if len(item[0]) > termWidth {
-			h.WriteString(first + "\n")
-			first = ""
+			h.WriteString(prefix + "\n")
+			prefix = ""
 		}
-		if first != "" || item[1] != "" {
-			h.writeWrapped(first+column[len(first):], column, item[1])
+		if prefix != "" || item[1] != "" {
+			h.writeWrapped(prefix+indent[len(prefix):], indent, item[1])
 		}
 	}
 }
@@ -208,8 +238,8 @@ var (
 	lineContinuationPattern = regexp.MustCompile(`\\\n\s*`)
 )
 
-// writeDescription rewraps the paragraphs of a command's description. An indented line is kept if it fits, and is
-// otherwise split with shell line continuations.
+// writeDescription writes a command's description, rewrapping its paragraphs. Indented lines are example commands: they
+// are kept as they are if they fit, and are otherwise split with shell line continuations.
 func (h *helpWriter) writeDescription(text string) {
 	var paragraph []string
 	flush := func() {
@@ -218,19 +248,24 @@ func (h *helpWriter) writeDescription(text string) {
 		}
 		paragraph = nil
 	}
+
+	// Join any lines that were already continued, so that they can be split for this width.
 	for line := range strings.SplitSeq(lineContinuationPattern.ReplaceAllString(text, ""), "\n") {
 		if line != "" && !strings.HasPrefix(line, continuationIndent) {
 			paragraph = append(paragraph, line)
 			continue
 		}
+
 		flush()
 		if strings.HasPrefix(line, "   ") {
-			line = line[1:]
+			line = line[1:] // reduce an indent of three spaces to two
 		}
 		if displayWidth(line) < h.width {
 			h.WriteString(line + "\n")
 			continue
 		}
+
+		// The example is too long. Move a trailing comment above it, and split the command.
 		command, comment, commented := strings.Cut(line, " # ")
 		if commented {
 			h.writeWrapped(continuationIndent+"# ", continuationIndent+"# ", comment)
@@ -244,13 +279,14 @@ func (h *helpWriter) writeDescription(text string) {
 // does. A name with bars lists all valid values.
 var valueNamePattern = regexp.MustCompile("`([^`]*)`")
 
-// describeFlag returns the names and the value of a flag as the help shows them, and its
-// usage.
+// describeFlag returns the two parts of a flag's documentation. flagText has its names and value, such as "-o, --out
+// FILE". usage is its description, followed by its environment variables, whether it is required, and its default.
 func describeFlag(f cli.Flag) (flagText, usage string) {
 	d, ok := f.(cli.DocGenerationFlag)
 	if !ok {
 		return "--" + f.Names()[0], ""
 	}
+
 	flagText = "--" + f.Names()[0]
 	usage = d.GetUsage()
 	for _, alias := range f.Names()[1:] {
@@ -263,6 +299,7 @@ func describeFlag(f cli.Flag) (flagText, usage string) {
 		}
 		flagText += " " + name
 	}
+
 	usage = strings.ReplaceAll(usage, "`", "")
 	for _, variable := range d.GetEnvVars() {
 		usage += " ($" + variable + ")"

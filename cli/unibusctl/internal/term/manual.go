@@ -11,8 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// ManualCommand returns the command that prints unibusctl(1) for the packages. The
-// manual and the help use the same command tree, so they always agree.
+// ManualCommand returns the hidden command that prints the unibusctl(1) man page for the packages. The man page and the
+// help use the same command tree, so they always agree.
 func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {
 	return &cli.Command{
 		Name:   "manual",
@@ -25,6 +25,7 @@ func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {
 			if _, err := Args(ctx); err != nil {
 				return err
 			}
+
 			var b strings.Builder
 			w := &roffWriter{w: &b}
 			w.writeManual(root(), c.Syntax)
@@ -52,9 +53,12 @@ func (r *roffWriter) writeLine(format string, args ...any) {
 	}
 }
 
+// writeText writes s as escaped roff text.
 func (r *roffWriter) writeText(s string) {
 	for line := range strings.SplitSeq(strings.TrimRight(s, "\n"), "\n") {
 		line = roffEscaper.Replace(line)
+
+		// At the start of a line, these characters would begin a roff request. The zero-width \& prevents that.
 		if strings.HasPrefix(line, ".") || strings.HasPrefix(line, "'") {
 			line = `\&` + line
 		}
@@ -74,28 +78,33 @@ func (r *roffWriter) writeVerbatim(s string) {
 	r.writeLine(".fi")
 }
 
+// writeManual writes the complete man page for the command tree under root.
 func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
 	r.writeLine(`.TH %s 1 "" "unibus" "unibus"`, strings.ToUpper(root.Name))
 	r.writeSection("NAME")
 	r.writeText(root.Name + " - " + root.Usage)
 	r.writeSection("SYNOPSIS")
 	r.writeText(root.Name + " COMMAND [flags] [arguments]")
+
 	r.writeSection("DESCRIPTION")
 	r.writeText("Commands normally call the cluster's API with your own key. With --direct, they access the control-plane data " +
 		"with the operator's key instead. You can give flags and arguments in any order. Use - as a file name for stdin " +
 		"or stdout, or ./- for a file with that name. Write times as 2027-01-31 or 2027-01-31T18:00Z, and durations as " +
 		"90m, 24h or 30d. Data goes to stdout (as JSON with --json), and messages go to stderr. Terminal output is a " +
 		"summary unless you add --verbose. Piped output keeps the same format across releases.")
+
 	r.writeSection("GLOBAL FLAGS")
 	r.writeFlags(root.Flags)
 	r.writeSection("COMMANDS")
 	r.writeCommands(root.Name, root.Subcommands)
 	r.writeAliases(root, syntax)
+
 	r.writeSection("EXIT STATUS")
 	for _, code := range slices.Sorted(maps.Keys(exitMeanings)) {
 		r.writeItem(strconv.Itoa(code), exitMeanings[code])
 	}
 	r.writeText("Commands named check, and doctor, use 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.")
+
 	r.writeSection("FILES")
 	r.writeItem("/etc/unibus", "the configuration of a node")
 	r.writeItem("/usr/share/doc/unibus/operate", "the operator's guides")
@@ -103,10 +112,11 @@ func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
 	r.writeText("unibus-membership(8), unibus-authcallout(8)")
 }
 
-func (r *roffWriter) writeItem(what, about string) {
+// writeItem writes a term in bold, followed by its indented explanation.
+func (r *roffWriter) writeItem(name, explanation string) {
 	r.writeLine(".TP")
-	r.writeLine(`.B "%s"`, strings.ReplaceAll(roffEscaper.Replace(what), `"`, `\(dq`))
-	r.writeText(about)
+	r.writeLine(`.B "%s"`, strings.ReplaceAll(roffEscaper.Replace(name), `"`, `\(dq`))
+	r.writeText(explanation)
 }
 
 func (r *roffWriter) writeFlags(flags []cli.Flag) {
@@ -123,6 +133,7 @@ func (r *roffWriter) writeAliases(root *cli.Command, syntax Syntax) {
 	for _, name := range slices.Sorted(maps.Keys(syntax.Aliases)) {
 		r.writeItem(name, syntax.Aliases[name])
 	}
+
 	r.writeSection("DEPRECATED COMMANDS")
 	for _, name := range slices.Sorted(maps.Keys(syntax.Deprecated)) {
 		c := lookupCommand(root, syntax.Deprecated[name])
@@ -132,10 +143,11 @@ func (r *roffWriter) writeAliases(root *cli.Command, syntax Syntax) {
 	}
 }
 
-// writeCommands writes a section for each command that can run, with its full name.
-func (r *roffWriter) writeCommands(above string, commands []*cli.Command) {
+// writeCommands writes a man page section for each runnable command in commands, descending into groups of subcommands.
+// parentName is the full name of their parent. Hidden commands are skipped.
+func (r *roffWriter) writeCommands(parentName string, commands []*cli.Command) {
 	for _, c := range commands {
-		name := above + " " + c.Name
+		name := parentName + " " + c.Name
 		switch {
 		case c.Hidden:
 		case len(c.Subcommands) > 0:

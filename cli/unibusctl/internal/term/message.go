@@ -16,6 +16,7 @@ const continuationIndent = "  "
 func (c *Console) PrintMessage(heading, body string) error {
 	width, _ := c.Out.size()
 	body = strings.Trim(expandTabs(Printable(body)), "\n")
+
 	var b strings.Builder
 	if strings.Contains(body, "\n") {
 		wrapLine(&b, OneLine(heading), 0, width)
@@ -37,73 +38,82 @@ func expandTabs(s string) string {
 	if !strings.Contains(s, "\t") {
 		return s
 	}
+
 	var b strings.Builder
-	at := 0
+	column := 0
 	for _, r := range s {
 		switch r {
 		case '\t':
 			const tabWidth = 8
-			n := tabWidth - at%tabWidth
-			b.WriteString(strings.Repeat(" ", n))
-			at += n
+			spaces := tabWidth - column%tabWidth
+			b.WriteString(strings.Repeat(" ", spaces))
+			column += spaces
 			continue
 		case '\n':
-			at = 0
+			column = 0
 		default:
-			at += runeWidth(r)
+			column += runeWidth(r)
 		}
 		b.WriteRune(r)
 	}
 	return b.String()
 }
 
-// wrapLine word-wraps one printable line that starts at column at, and indents the continuation lines. A width of 0
-// disables wrapping.
+// wrapLine word-wraps one printable line to b, and indents the continuation lines. column is where the line starts. A
+// width of 0 disables wrapping.
 //
-// A URL that is wider than the terminal is not split, so that it can still be opened and copied. It may overflow into
+// A URL that is wider than the terminal isn't split, so that it can still be opened and copied. It may overflow into
 // column 0, but it contains no spaces and nothing follows it on its last line.
-func wrapLine(b *strings.Builder, line string, at, width int) {
+func wrapLine(b *strings.Builder, line string, column, width int) {
 	line = strings.TrimRightFunc(line, unicode.IsSpace)
 	if width == 0 {
 		b.WriteString(line)
 		return
 	}
-	next := func() { b.WriteString("\n" + continuationIndent); at = len(continuationIndent) }
+
+	breakLine := func() { b.WriteString("\n" + continuationIndent); column = len(continuationIndent) }
 	for line != "" {
+		// Take the next word, and the space before it.
 		word := strings.TrimLeftFunc(line, unicode.IsSpace)
 		space := line[:len(line)-len(word)]
 		if end := strings.IndexFunc(word, unicode.IsSpace); end >= 0 {
 			word = word[:end]
 		}
 		line = line[len(space)+len(word):]
-		if size := displayWidth(space) + displayWidth(word); at+size < width { // keep the last column empty: some terminals wrap after it
+
+		// Keep the last column empty, because some terminals wrap after it.
+		if size := displayWidth(space) + displayWidth(word); column+size < width {
 			b.WriteString(space + word)
-			at += size
+			column += size
 			continue
 		}
-		if at > len(continuationIndent) {
-			next()
+
+		// The word doesn't fit. Start a new line, and split the word if it is still too long.
+		if column > len(continuationIndent) {
+			breakLine()
 		}
 		if isLink(word) {
 			b.WriteString(word)
-			at += displayWidth(word)
+			column += displayWidth(word)
 			continue
 		}
 		for _, r := range word {
-			if at+runeWidth(r) >= width && at > len(continuationIndent) {
-				next()
+			if column+runeWidth(r) >= width && column > len(continuationIndent) {
+				breakLine()
 			}
 			b.WriteRune(r)
-			at += runeWidth(r)
+			column += runeWidth(r)
 		}
 	}
 }
 
+// isLink reports whether s is an HTTP or HTTPS URL that has only ASCII characters.
 func isLink(s string) bool {
 	hasScheme := strings.HasPrefix(s, "https://") || strings.HasPrefix(s, "http://")
 	return hasScheme && !strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })
 }
 
+// displayWidth returns the number of terminal columns that s occupies.
 func displayWidth(s string) (n int) {
 	for _, r := range s {
 		n += runeWidth(r)
@@ -111,14 +121,15 @@ func displayWidth(s string) (n int) {
 	return n
 }
 
-// runeWidth returns the maximum number of columns that a rune occupies. Terminals disagree about the width of emoji.
+// runeWidth returns the maximum number of terminal columns that r can occupy. Terminals disagree about the width of
+// emoji.
 func runeWidth(r rune) int {
 	switch {
 	case ' ' <= r && r <= '~':
 		return 1
 	case r == '\ufe0f':
 		return 1 // the emoji variation selector widens the preceding character
-	case r >= 0x1f000 && !unicode.Is(unicode.M, r):
+	case r >= 0x1f000 && !unicode.Is(unicode.M, r): // emoji and other wide symbols, except combining marks
 		return 2
 	}
 	return text.RuneWidth(r)

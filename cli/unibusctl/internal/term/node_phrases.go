@@ -5,8 +5,11 @@ import (
 	"strings"
 )
 
-// nodePhrases has outdated words that nodes send, each followed by the current ones. Nodes may run any release, so no change of
-// the source would reach them. The list is closed: correct a message where it is made, with a [Text] if a pipe must keep it.
+// nodePhrases lists outdated phrases that nodes send, each followed by its current wording. Nodes may run any release,
+// so changing the source wouldn't fix what they send.
+//
+// Don't add to this list. Correct a message where it is created, with a [Text] if piped output must keep the old
+// wording.
 var nodePhrases = []string{
 	"not proven: still waiting", "not confirmed: still waiting", // bus/lease/proof.go, bus/change/store.go
 	"nobody signs in with a company account here", "single sign-on is not configured on this cluster", // sso.go of the API and the SDK
@@ -22,7 +25,8 @@ var pluralAfterOne = regexp.MustCompile(`(^|[\s(])1 (account|block|byte|certific
 
 var singularVerbs = map[string]string{" are": " is", " were": " was", " have": " has"}
 
-// rewordNodePhrases prepares a message that may quote a node for a terminal. It must not be applied to text written by users.
+// rewordNodePhrases prepares a message that may quote a node for display at a terminal. It replaces outdated phrases,
+// and corrects plurals such as "1 files are". It must not be applied to text written by users.
 func rewordNodePhrases(message string) string {
 	return pluralAfterOne.ReplaceAllStringFunc(nodePhraseReplacer.Replace(message), func(match string) string {
 		m := pluralAfterOne.FindStringSubmatch(match)
@@ -30,7 +34,8 @@ func rewordNodePhrases(message string) string {
 	})
 }
 
-// ForStdoutQuotingNodes is [Console.ForStdout] for a message that may contain what a node has sent.
+// ForStdoutQuotingNodes is like [Console.ForStdout], but for a message that may include text from a node. At a
+// terminal, it also updates the node's outdated phrases.
 func (c *Console) ForStdoutQuotingNodes(t Text) string {
 	return c.ForStdout(newText(rewordNodePhrases(t.Current()), t.Released))
 }
