@@ -38,13 +38,14 @@ func (c *Console) PrintResult(v any, format string, args ...any) error {
 	return c.Printf(format, args...)
 }
 
-// ReportCheck finishes a monitoring command by returning a *CheckResult with the given exit code and status line. With --json
-// it prints v, which replaces the status line.
+// ReportCheck finishes a monitoring command by returning a *CheckResult with the given exit code and status line. With
+// --json it prints v, which replaces the status line.
 func (c *Console) ReportCheck(v any, code int, line string) error {
 	return c.ReportCheckResult(v, CheckResult{Code: code, Line: line})
 }
 
-// ReportCheckResult is ReportCheck for a line that may have two wordings.
+// ReportCheckResult is like ReportCheck, but takes a result whose status line may have both a released and a current
+// wording.
 func (c *Console) ReportCheckResult(v any, result CheckResult) error {
 	if c.JSON {
 		if err := c.Print(v, nil); err != nil {
@@ -57,12 +58,13 @@ func (c *Console) ReportCheckResult(v any, result CheckResult) error {
 // PrintJSONLine prints v as one line of JSON, for streaming output.
 func (c *Console) PrintJSONLine(v any) error { return c.printJSON(v, "") }
 
+// printJSON prints v on stdout as JSON that is safe for a terminal. An empty indent puts it on one line.
 func (c *Console) printJSON(v any, indent string) error {
 	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", indent)
-	if err := e.Encode(v); err != nil {
+	encoder := json.NewEncoder(&b)
+	encoder.SetEscapeHTML(false)
+	encoder.SetIndent("", indent)
+	if err := encoder.Encode(v); err != nil {
 		return err
 	}
 	return c.Out.print(PrintableJSON(b.Bytes()))
@@ -108,7 +110,7 @@ func OneLine(s string) string {
 
 var lineJoiner = strings.NewReplacer("\n", " ", "\t", " ")
 
-// Quote puts a word that the user has typed into quotes, shortens a long one, and leaves out a secret.
+// Quote quotes user input for an error message. It redacts secrets and shortens long input.
 func Quote(s string) string {
 	const maxLen = 64
 	s = bus.RedactSecrets(s)
@@ -133,23 +135,27 @@ func (c *Console) Warn(err error) {
 	}
 }
 
-// RevealSecretf is Infof for a line that is meant to show a new secret.
+// RevealSecretf is like Infof, but doesn't redact secrets. Use it for a line that is meant to show a new secret.
 func (c *Console) RevealSecretf(format string, args ...any) {
 	if !c.Quiet {
 		c.writeStderr(fmt.Sprintf(format, args...))
 	}
 }
 
-// printStderr prints a line on stderr, without secrets: many messages repeat what the user has typed, and end up in logs.
+// printStderr prints a line on stderr with secrets redacted, because many messages repeat what the user typed and end
+// up in logs.
 func (c *Console) printStderr(format string, args ...any) {
 	c.writeStderr(bus.RedactSecrets(fmt.Sprintf(format, args...)))
 }
 
-// writeStderr ignores errors, because the command can continue without the line.
+// writeStderr prints text on stderr as one message, wrapped to the terminal. It doesn't redact secrets. It ignores
+// write errors, because the command can continue without the message.
 func (c *Console) writeStderr(text string) {
+	// Show "stdin" instead of the path of its temporary copy.
 	if c.stdinSpool != nil {
 		text = strings.ReplaceAll(text, c.stdinSpoolPath, "stdin")
 	}
+
 	width, tty := c.Err.size()
 	if tty {
 		text = rewordNodePhrases(text)
@@ -157,8 +163,8 @@ func (c *Console) writeStderr(text string) {
 	_ = c.Err.print(wrapMessage(OneLine(text), width) + "\n")
 }
 
-// Stdin returns the input of a command. At a terminal it tells the user that the
-// command waits for input. A read fails when the command is interrupted.
+// Stdin returns the command's input. At a terminal, it tells the user that the command is waiting for input. Reads fail
+// once the command is interrupted.
 func (c *Console) Stdin() io.Reader {
 	if isTerminal(c.In) {
 		c.Infof("reading from the terminal: end with Ctrl-D")
@@ -166,37 +172,39 @@ func (c *Console) Stdin() io.Reader {
 	return interruptibleReader{c}
 }
 
-// IsStdinTerminal reports whether a person types the input.
+// IsStdinTerminal reports whether the input comes from a terminal.
 func (c *Console) IsStdinTerminal() bool { return isTerminal(c.In) }
 
-// WatchEnterKey returns a channel that receives a value each time the user presses Enter, until ctx is done. It returns nil
-// if stdin is not a terminal.
+// WatchEnterKey returns a channel that receives a value each time the user presses Enter, until ctx is done. It returns
+// nil if stdin isn't a terminal, or if prompts are disabled.
 func (c *Console) WatchEnterKey(ctx context.Context) <-chan struct{} {
 	if c.NoInput || !isTerminal(c.In) {
 		return nil
 	}
-	ends := make(chan struct{})
-	ignoreSIGTTIN()
-	go func() { // a read of a terminal cannot be interrupted
-		defer close(ends)
+
+	presses := make(chan struct{})
+	ignoreSIGTTIN() // don't suspend the process if it reads while in the background
+	go func() {     // a read from a terminal can't be interrupted
+		defer close(presses)
 		for in := bufio.NewScanner(c.In); in.Scan(); {
 			select {
-			case ends <- struct{}{}:
+			case presses <- struct{}{}:
 			case <-ctx.Done():
 				return
 			}
 		}
 	}()
-	return ends
+	return presses
 }
 
-// PrintHeading prints c.Heading on stderr, once.
+// PrintHeading prints c.Heading, which names the cluster, on stderr. It does so only once, and not with --quiet.
 func (c *Console) PrintHeading() {
 	if !c.Quiet {
 		c.printHeading()
 	}
 }
 
+// printHeading is like PrintHeading, but ignores --quiet.
 func (c *Console) printHeading() {
 	if c.Heading != "" {
 		c.printStderr("%s", c.Heading)
@@ -204,8 +212,8 @@ func (c *Console) printHeading() {
 	}
 }
 
-// Confirm asks the user before a change that cannot be undone. Without a terminal it
-// returns an error, unless --yes is set.
+// Confirm asks the user before a change that can't be undone, and returns nil if they agree or --yes is set. If it
+// can't ask, for example without a terminal, it returns a usage error.
 func (c *Console) Confirm(prompt string) error {
 	if c.Yes {
 		return nil
@@ -213,14 +221,15 @@ func (c *Console) Confirm(prompt string) error {
 	if !c.CanConfirm() {
 		return Usagef("%s needs --yes when it cannot ask for confirmation", Quote(OneLine(prompt)))
 	}
-	c.printHeading() // a question is asked despite --quiet
+
+	c.printHeading() // a prompt is shown even with --quiet
 	if c.AroundQuestion != nil {
 		return c.AroundQuestion(func() error { return c.ask(prompt) })
 	}
 	return c.ask(prompt)
 }
 
-// ConfirmPlan is like Confirm, after the lines of a plan. --quiet hides them only if nobody is asked.
+// ConfirmPlan prints the lines of a plan, and then asks like Confirm. --quiet hides the plan only if --yes is also set.
 func (c *Console) ConfirmPlan(lines []string, prompt string) error {
 	if !c.Quiet || !c.Yes {
 		c.printHeading()
@@ -231,14 +240,16 @@ func (c *Console) ConfirmPlan(lines []string, prompt string) error {
 	return c.Confirm(prompt)
 }
 
+// ask prints a yes/no prompt and reads one line. It returns nil for "y" or "yes", and an error for anything else.
 func (c *Console) ask(prompt string) error {
 	if err := c.Err.print(OneLine(prompt) + " [y/N] "); err != nil {
 		return err
 	}
+
 	line, err := bufio.NewReader(io.LimitReader(interruptibleReader{c}, 1<<10)).ReadString('\n')
 	switch {
 	case errors.Is(err, errInterrupted):
-		c.printStderr("")
+		c.printStderr("") // end the prompt's line
 		return err
 	case strings.EqualFold(strings.TrimSpace(line), "y"), strings.EqualFold(strings.TrimSpace(line), "yes"):
 		return nil
@@ -246,23 +257,26 @@ func (c *Console) ask(prompt string) error {
 	return bus.E(bus.Forbidden, "not confirmed, nothing was changed")
 }
 
-// CanConfirm reports whether [Console.Confirm] has its answer already, or can ask for it.
+// CanConfirm reports whether [Console.Confirm] can get an answer, either from --yes or by asking.
 func (c *Console) CanConfirm() bool { return c.Yes || (!c.NoInput && isTerminal(c.In)) }
 
-// ReportError prints an error in at most two lines on stderr: the failure and the next
-// command. It returns the exit code.
+// ReportError prints err on stderr, followed by a suggested next step if it has one, and returns the exit code. A
+// *CheckResult is printed on stdout as a status line instead.
 func (c *Console) ReportError(err error) int {
 	code := ExitCode(err)
 	if err == nil {
 		return code
 	}
+
 	var check *CheckResult
 	if errors.As(err, &check) {
 		if !c.JSON && check.Line != "" {
-			_ = c.Printf("%s", bus.RedactSecrets(c.ForStdoutQuotingNodes(check.Text()))) // the exit code carries the result even if this write fails
+			// The exit code carries the result even if this write fails.
+			_ = c.Printf("%s", bus.RedactSecrets(c.ForStdoutQuotingNodes(check.Text())))
 		}
 		return code
 	}
+
 	c.printStderr("%s: %s", Program, c.forStderr(ErrorText(err)))
 	if next := c.errorHint(err); next != "" {
 		c.printStderr("Try: %s", next)
@@ -276,6 +290,7 @@ func (c *Console) errorHint(err error) string {
 	if errors.As(err, &usage) {
 		return cmp.Or(usage.Next, c.Command+" --help")
 	}
+
 	var e *bus.Error
 	if errors.As(err, &e) {
 		return e.Hint
@@ -283,15 +298,17 @@ func (c *Console) errorHint(err error) string {
 	return ""
 }
 
-// PrintPlan prints the change that a command would have made if --dry-run had not been given.
+// PrintPlan prints the change that a command would have made without --dry-run. what is a phrase that follows "would",
+// such as "delete the room".
 func (c *Console) PrintPlan(what string, details ...string) error {
 	c.PrintHeading()
 	if c.JSON {
 		if details == nil {
-			details = []string{}
+			details = []string{} // encode as [] rather than null
 		}
 		return c.Print(map[string]any{"dry_run": true, "what": what, "details": details}, nil)
 	}
+
 	text := OneLine("would "+what) + "\n"
 	for _, d := range details {
 		text += "  " + OneLine(d) + "\n"
@@ -301,11 +318,12 @@ func (c *Console) PrintPlan(what string, details ...string) error {
 	return err
 }
 
+// DryRunFlag returns the --dry-run flag, which stores its value in to.
 func DryRunFlag(to *bool) cli.Flag {
 	return &cli.BoolFlag{Name: "dry-run", Usage: "show what would change, without changing it", Destination: to}
 }
 
-// PrintRows prints a list as a table with a header, or with --json the document doc.
+// PrintRows prints list as a table, with one row per item. With --json it prints doc instead.
 func PrintRows[T any](c *Console, doc any, list []T, header table.Row, row func(T) table.Row) error {
 	return c.Print(doc, func(t table.Writer) {
 		t.AppendHeader(header)
@@ -315,20 +333,22 @@ func PrintRows[T any](c *Console, doc any, list []T, header table.Row, row func(
 	})
 }
 
-// FormatSize formats a number of bytes for people.
+// FormatSize formats a number of bytes for display, such as "512 B" or "1.5 MiB".
 func FormatSize(n int64) string {
 	units := []string{"B", "KiB", "MiB", "GiB", "TiB"}
-	f := float64(n)
-	i := 0
-	for ; f >= 1024 && i < len(units)-1; i++ {
-		f /= 1024
+	value := float64(n)
+	unit := 0
+	for ; value >= 1024 && unit < len(units)-1; unit++ {
+		value /= 1024
 	}
-	if i == 0 {
+
+	if unit == 0 {
 		return fmt.Sprintf("%d B", n)
 	}
-	return fmt.Sprintf("%.1f %s", f, units[i])
+	return fmt.Sprintf("%.1f %s", value, units[unit])
 }
 
+// FormatTime formats t as RFC 3339 in UTC, or returns "-" if t is nil.
 func FormatTime(t *time.Time) string {
 	if t == nil {
 		return "-"

@@ -7,10 +7,11 @@ import (
 	"golang.org/x/term"
 )
 
-// CanAsk reports whether a person can type an answer that --yes does not give.
+// CanAsk reports whether the user can be prompted for input that --yes can't supply, such as a passphrase.
 func (c *Console) CanAsk() bool { return !c.NoInput && isTerminal(c.In) }
 
-// ReadPassphrase reads a line from the terminal without showing it. Call it only if [Console.CanAsk].
+// ReadPassphrase prints prompt and reads a line from the terminal without echoing it. Call it only if [Console.CanAsk]
+// is true.
 func (c *Console) ReadPassphrase(prompt string) (string, error) {
 	fd := int(c.In.(*os.File).Fd())
 	state, err := term.GetState(fd)
@@ -18,12 +19,14 @@ func (c *Console) ReadPassphrase(prompt string) (string, error) {
 		return "", fmt.Errorf("cannot read the passphrase: %w", err)
 	}
 	defer term.Restore(fd, state) //nolint:errcheck // an interrupted read is abandoned, and would leave the echo off
+
 	if err := c.Err.print(prompt + ": "); err != nil {
 		return "", err
 	}
-	defer c.printStderr("")
+	defer c.printStderr("") // end the prompt's line, because Enter isn't echoed
+
 	var line []byte
-	_, err = runInterruptible(c.Interrupted, 0, func() (n int, err error) {
+	_, err = runInterruptible(c.Interrupted, 0 /* gracePeriod */, func() (n int, err error) {
 		line, err = term.ReadPassword(fd)
 		return len(line), err
 	})

@@ -11,42 +11,45 @@ import (
 // errorLinePattern captures the line number in an error from the YAML parser or text/template.
 var errorLinePattern = regexp.MustCompile(`(?:line |template: \w+:)(\d+):`)
 
-// ExplainSyntax adds the likely cause to a parser's error if the text contains characters that
-// editors, chats and web pages put into pasted text. Such characters look right on the screen, so
-// the parser's own message does not help.
+// ExplainSyntax adds the likely cause to a parser's error if text contains characters that editors, chats and web pages
+// put into pasted text. Such characters look right on the screen, so the parser's own message doesn't help.
 func ExplainSyntax(text string, err error) error {
-	near := 1 // the YAML parser omits the number of the first line
+	errorLine := 1 // the YAML parser omits the number of the first line
 	if m := errorLinePattern.FindStringSubmatch(err.Error()); m != nil {
-		near, _ = strconv.Atoi(m[1])
+		errorLine, _ = strconv.Atoi(m[1])
 	}
+
 	lines := strings.Split(text, "\n")
 	// A parser often notices a mistake one line late, or names the line on which the block begins.
-	for _, n := range []int{near, near - 1, near + 1} {
-		if n < 1 || n > len(lines) {
+	for _, lineNumber := range []int{errorLine, errorLine - 1, errorLine + 1} {
+		if lineNumber < 1 || lineNumber > len(lines) {
 			continue
 		}
-		if cause := describePasteError(lines[n-1]); cause != "" {
-			return fmt.Errorf("line %d has %s (%w)", n, cause, err)
+		if cause := describePasteError(lines[lineNumber-1]); cause != "" {
+			return fmt.Errorf("line %d has %s (%w)", lineNumber, cause, err)
 		}
 	}
+
+	// Failing that, look in the whole text for a code fence, or a line that starts with a suspicious character.
 	for i, line := range lines {
-		if rest := strings.TrimLeft(line, " "); isFence(line) || (rest != "" && describeLookalike([]rune(rest)[0]) != "") {
+		if rest := strings.TrimLeft(line, " "); isCodeFence(line) || (rest != "" && describeLookalike([]rune(rest)[0]) != "") {
 			return fmt.Errorf("%w; line %d has %s", err, i+1, describePasteError(line))
 		}
 	}
 	return err
 }
 
-func isFence(line string) bool {
+func isCodeFence(line string) bool {
 	return strings.HasPrefix(line, "```") || strings.HasPrefix(line, "~~~")
 }
 
 // describePasteError describes the first likely copy-and-paste artifact in line, such as a Markdown code fence or a lookalike
 // character, and how to fix it. It returns "" if there is none.
 func describePasteError(line string) string {
-	if isFence(line) {
+	if isCodeFence(line) {
 		return "a Markdown code fence: delete this line and the other one of the pair"
 	}
+
 	for i, r := range []rune(line) {
 		if name := describeLookalike(r); name != "" {
 			what, remedy, _ := strings.Cut(name, ":")
@@ -56,7 +59,8 @@ func describePasteError(line string) string {
 	return ""
 }
 
-// describeLookalike returns "NAME: REMEDY" for a character that looks like a syntax character but is not one, or "".
+// describeLookalike returns "NAME: REMEDY" for a character that is easily mistaken for an ordinary space or quote, or
+// that is invisible. It returns "" for any other character.
 func describeLookalike(r rune) string {
 	switch {
 	case r == '\t':

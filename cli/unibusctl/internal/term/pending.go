@@ -11,16 +11,18 @@ import (
 // PendingFile is a temporary file in the directory of its destination. CommitFile moves it into place.
 type PendingFile struct{ *os.File }
 
-// NewPendingFile creates a temporary file for path with exactly this mode. Always call Cleanup, also after
-// CommitFile.
+// NewPendingFile creates a temporary file that will replace path, with exactly the given mode. Always call Cleanup,
+// even after CommitFile.
 func NewPendingFile(path string, mode fs.FileMode) (*PendingFile, error) {
 	if isSpecialFile(path) {
 		return nil, errors.New("the destination is not a regular file, so it won't be overwritten")
 	}
+
 	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"*")
 	if err != nil {
 		return nil, err
 	}
+
 	p := &PendingFile{f}
 	if err := f.Chmod(mode); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		p.Cleanup()
@@ -36,6 +38,7 @@ func isSpecialFile(path string) bool {
 	if strings.HasPrefix(target, "/proc/") || strings.HasPrefix(target, "/dev/fd/") {
 		return true
 	}
+
 	info, err := os.Stat(path)
 	return err == nil && !info.Mode().IsRegular() && !info.IsDir() // nothing can be renamed over a directory
 }

@@ -28,14 +28,14 @@ func (c *Console) IsStderrBrief() bool {
 	return tty && !c.Verbose
 }
 
-// IsInteractive reports whether any of the three streams is a terminal.
+// IsInteractive reports whether stdin, stdout or stderr is a terminal.
 func (c *Console) IsInteractive() bool {
-	_, out := c.Out.size()
-	_, err := c.Err.size()
-	return out || err || isTerminal(c.In)
+	_, stdoutIsTerminal := c.Out.size()
+	_, stderrIsTerminal := c.Err.size()
+	return stdoutIsTerminal || stderrIsTerminal || isTerminal(c.In)
 }
 
-// FitsOnLine reports whether stdout shows a text on one line.
+// FitsOnLine reports whether line can be printed on stdout without wrapping.
 func (c *Console) FitsOnLine(line string) bool {
 	width, _ := c.Out.size()
 	return width == 0 || displayWidth(line) < width
@@ -50,20 +50,24 @@ func (c *Console) PrintWrapped(format string, args ...any) error {
 // commandStartPattern matches the start of a shell command within a message.
 var commandStartPattern = regexp.MustCompile(`(^|: |, )(unibusctl|nats|curl|for url in|systemctl|journalctl|df|chmod) `)
 
-// wrapMessage wraps one printable line to the given width; 0 disables wrapping. A command in the
-// line is not broken, so that it can be copied.
+// wrapMessage word-wraps one printable line to the given width, where 0 disables wrapping. If the line ends in a shell
+// command, that goes unbroken on a line of its own, so that it can be copied.
 func wrapMessage(line string, width int) string {
 	if width == 0 || displayWidth(line) < width {
 		return line
 	}
+
 	prose, command := line, ""
 	if m := commandStartPattern.FindStringSubmatchIndex(line); m != nil {
-		prose = strings.TrimSpace(line[:m[4]])
+		prose = strings.TrimSpace(line[:m[4]]) // m[4] is where the command's name starts
 		command = line[m[4]:]
 	}
+
+	// Keep a short label, such as "Try:", on the same line as its command.
 	if displayWidth(prose) <= len("Next:") {
 		return line
 	}
+
 	var b strings.Builder
 	wrapLine(&b, prose, 0, width)
 	if command != "" {
@@ -72,26 +76,28 @@ func wrapMessage(line string, width int) string {
 	return b.String()
 }
 
-// FormatDuration formats a duration in its two largest units: 30d, 1d12h, 5m, 45s.
+// FormatDuration formats a duration in its largest unit and, unless that part is zero, the next smaller one: 30d,
+// 1d12h, 5m, 45s.
 func FormatDuration(d time.Duration) string {
 	units := []struct {
 		name string
 		size time.Duration
 	}{{"d", 24 * time.Hour}, {"h", time.Hour}, {"m", time.Minute}, {"s", time.Second}}
-	for i, u := range units[:len(units)-1] {
-		if d < u.size {
+
+	for i, unit := range units[:len(units)-1] {
+		if d < unit.size {
 			continue
 		}
-		s := fmt.Sprintf("%d%s", d/u.size, u.name)
-		if rest := d % u.size / units[i+1].size; rest > 0 {
-			s += fmt.Sprintf("%d%s", rest, units[i+1].name)
+		text := fmt.Sprintf("%d%s", d/unit.size, unit.name)
+		if rest := d % unit.size / units[i+1].size; rest > 0 {
+			text += fmt.Sprintf("%d%s", rest, units[i+1].name)
 		}
-		return s
+		return text
 	}
 	return fmt.Sprintf("%ds", max(d, 0)/time.Second)
 }
 
-// Pluralize returns a number with its noun: 1 node, 3 nodes.
+// Pluralize returns a number with its noun, such as "1 node" or "3 nodes".
 func Pluralize[N int | uint64](n N, noun string) string {
 	if n != 1 {
 		noun += "s"
@@ -103,14 +109,18 @@ func Pluralize[N int | uint64](n N, noun string) string {
 func (c *Console) PrintFields(fields [][2]string) error {
 	width, isTerminal := c.Out.size()
 	if !isTerminal {
-		width = math.MaxInt32
+		width = math.MaxInt32 // don't wrap
 	}
-	column := strings.Repeat(" ", widestTerm(fields)+len(":  "))
+
+	indent := strings.Repeat(" ", widestTerm(fields)+len(":  "))
 	var b strings.Builder
-	for _, f := range fields {
+	for _, field := range fields {
+		// wrapLine indents by continuationIndent, so allow for that and then replace it with the value column's indent.
 		var value strings.Builder
-		wrapLine(&value, OneLine(f[1]), len(continuationIndent), max(width-len(column), minWrapWidth)+len(continuationIndent))
-		fmt.Fprintf(&b, "%-*s%s\n", len(column), f[0]+":", strings.ReplaceAll(value.String(), "\n"+continuationIndent, "\n"+column))
+		wrapLine(&value, OneLine(field[1]), len(continuationIndent),
+			max(width-len(indent), minWrapWidth)+len(continuationIndent))
+		fmt.Fprintf(&b, "%-*s%s\n", len(indent), field[0]+":",
+			strings.ReplaceAll(value.String(), "\n"+continuationIndent, "\n"+indent))
 	}
 	return c.Out.print(b.String())
 }

@@ -20,18 +20,20 @@ type Progress struct {
 	mu          sync.Mutex
 	startedAt   time.Time
 	lastDrawnAt time.Time
-	sum         int // of the calls of Add
+	sum         int // the total of all calls to Add
 }
 
 const redrawInterval = 100 * time.Millisecond
 
-// Progress returns a new progress line for the named transfer. Several transfers can run at the same time.
+// Progress returns a new progress line for the named transfer. It prints nothing with --quiet, or if stderr isn't a
+// terminal. Several transfers can run at the same time.
 func (c *Console) Progress(name string) *Progress {
 	p := &Progress{name: OneLine(name), now: c.Now}
 	width, tty := c.Err.size()
 	if c.Quiet || !tty {
 		return p
 	}
+
 	p.screen = &c.Err
 	p.width = cmp.Or(width, 80)
 	p.startedAt = c.Now()
@@ -39,11 +41,13 @@ func (c *Console) Progress(name string) *Progress {
 	return p
 }
 
-// Update draws the line, at most ten times a second. It is safe for concurrent use.
+// Update draws the progress line for done of total bytes. It redraws at most ten times a second, except on completion.
+// It is safe for concurrent use.
 func (p *Progress) Update(done, total int64) {
 	if p.screen == nil {
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.now()
@@ -54,11 +58,13 @@ func (p *Progress) Update(done, total int64) {
 	p.screen.redraw(p.formatLine(done, total, now.Sub(p.startedAt)))
 }
 
-// Add counts n more things of work whose total is not known, and draws the name and the sum. It is safe for concurrent use.
+// Add counts n more items of work whose total is unknown, and draws the name and the running count, at most ten times a
+// second. It is safe for concurrent use.
 func (p *Progress) Add(n int) {
 	if p.screen == nil {
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.sum += n
@@ -68,30 +74,36 @@ func (p *Progress) Add(n int) {
 	}
 }
 
-func (p *Progress) formatLine(done, total int64, took time.Duration) string {
-	share := 1.0
+// formatLine returns the progress line: the name, a bar, the percentage, the sizes and the transfer rate. It leaves out
+// the bar if the terminal is too narrow.
+func (p *Progress) formatLine(done, total int64, elapsed time.Duration) string {
+	fraction := 1.0
 	if total > 0 {
-		share = float64(done) / float64(total)
+		fraction = float64(done) / float64(total)
 	}
-	tail := fmt.Sprintf(" %3.0f%% %9s of %s", 100*share, FormatSize(done), FormatSize(total))
-	if s := took.Seconds(); s >= 1 {
-		tail += fmt.Sprintf(", %s/s", FormatSize(int64(float64(done)/s)))
+	stats := fmt.Sprintf(" %3.0f%% %9s of %s", 100*fraction, FormatSize(done), FormatSize(total))
+	if seconds := elapsed.Seconds(); seconds >= 1 {
+		stats += fmt.Sprintf(", %s/s", FormatSize(int64(float64(done)/seconds)))
 	}
+
 	const maxNameWidth = 24
 	name := p.name
 	if displayWidth(name) > maxNameWidth {
 		name = truncateToWidth(name, maxNameWidth-3) + "..."
 	}
-	bar := p.width - displayWidth(name) - len(tail) - 4
-	if bar < 8 {
-		return padOrTruncate(name+tail, p.width-1)
+
+	// The bar gets the remaining width, less a margin for the spaces and the last column.
+	barWidth := p.width - displayWidth(name) - len(stats) - 4
+	if barWidth < 8 {
+		return padOrTruncate(name+stats, p.width-1)
 	}
+
 	full, empty := "█", "░"
 	if p.plain {
 		full, empty = "#", "."
 	}
-	n := int(share * float64(bar))
-	return name + " " + strings.Repeat(full, n) + strings.Repeat(empty, bar-n) + tail + " "
+	filled := int(fraction * float64(barWidth))
+	return name + " " + strings.Repeat(full, filled) + strings.Repeat(empty, barWidth-filled) + stats + " "
 }
 
 func padOrTruncate(s string, width int) string {
@@ -110,15 +122,16 @@ func truncateToWidth(s string, width int) string {
 	return s
 }
 
-// Clear removes the line, so that other output can follow.
+// Clear erases the progress line, so that other output can follow.
 func (p *Progress) Clear() {
 	if p.screen == nil {
 		return
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.lastDrawnAt.IsZero() {
-		return
+		return // nothing was drawn
 	}
 	p.screen.redraw(strings.Repeat(" ", max(0, p.width-1)))
 	p.screen.redraw("")

@@ -27,7 +27,7 @@ type Screen struct {
 // NewScreen returns a Screen that prints to w.
 func NewScreen(w io.Writer) Screen { return Screen{w: w} }
 
-// print sanitizes text and writes it.
+// print sanitizes text and writes it. With --watch, the first print of each refresh also clears the terminal.
 func (s Screen) print(text string) error {
 	text = Printable(text)
 	if s.isStale != nil && isTerminal(s.w) && s.isStale.Swap(false) {
@@ -60,8 +60,7 @@ func (s Screen) WriteDocument(doc []byte) error {
 	return err
 }
 
-// size returns the width of a terminal's window, or 0 if it has none. tty reports
-// whether the stream is a terminal.
+// size reports whether the stream is a terminal, and the width of its window. The width is 0 if it is unknown.
 func (s Screen) size() (width int, tty bool) {
 	if s.width > 0 {
 		return s.width, true
@@ -69,6 +68,7 @@ func (s Screen) size() (width int, tty bool) {
 	if !isTerminal(s.w) {
 		return 0, false
 	}
+
 	width, _, _ = term.GetSize(int(s.w.(*os.File).Fd()))
 	return width, true
 }
@@ -84,14 +84,15 @@ func Printable(s string) string {
 	if !strings.ContainsFunc(s, needsSanitizing) {
 		return s
 	}
+
 	s = newlineNormalizer.Replace(strings.TrimSuffix(strings.TrimPrefix(s, "\ufeff"), "\r"))
 	var b strings.Builder
 	b.Grow(len(s))
-	for c, ok := range bus.Characters(s) {
-		if !ok {
-			c = string(unicode.ReplacementChar)
+	for char, isSafe := range bus.Characters(s) {
+		if !isSafe {
+			char = string(unicode.ReplacementChar)
 		}
-		b.WriteString(c)
+		b.WriteString(char)
 	}
 	return b.String()
 }
@@ -102,19 +103,19 @@ func needsSanitizing(r rune) bool { return (r < ' ' || r > '~') && r != '\n' && 
 // newlineNormalizer converts CRLF and the Unicode line and paragraph separators to LF.
 var newlineNormalizer = strings.NewReplacer("\r\n", "\n", "\u2028", "\n", "\u2029", "\n")
 
-// PrintableJSON escapes the characters in valid JSON that [Printable] would replace.
-// The result has the same value.
+// PrintableJSON makes valid JSON safe for a terminal, by escaping the characters that [Printable] would replace. The
+// result decodes to the same value.
 func PrintableJSON(doc []byte) string {
 	var b strings.Builder
 	b.Grow(len(doc))
-	for c, ok := range bus.Characters(string(doc)) {
+	for char, isSafe := range bus.Characters(string(doc)) {
 		switch {
-		case c == "\t" || c == "\r": // only between values: JSON has none in a string
+		case char == "\t" || char == "\r": // in valid JSON, these occur only between values
 			b.WriteByte(' ')
-		case ok:
-			b.WriteString(c)
+		case isSafe:
+			b.WriteString(char)
 		default:
-			for _, r := range utf16.Encode([]rune(c)) {
+			for _, r := range utf16.Encode([]rune(char)) {
 				fmt.Fprintf(&b, `\u%04x`, r)
 			}
 		}

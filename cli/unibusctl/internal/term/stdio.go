@@ -25,13 +25,14 @@ var errInterrupted = errors.New("interrupted")
 // interruptibleReader reads stdin, and fails with errInterrupted after an interrupt.
 type interruptibleReader struct{ *Console }
 
+// Read reads from stdin, but returns errInterrupted as soon as the command is interrupted.
 func (i interruptibleReader) Read(b []byte) (int, error) {
 	select {
 	case <-i.Interrupted: // check first: stdin may always have more data ready
 		return 0, errInterrupted
 	default:
 	}
-	return runInterruptible(i.Interrupted, 0, func() (int, error) { return i.In.Read(b) })
+	return runInterruptible(i.Interrupted, 0 /* gracePeriod */, func() (int, error) { return i.In.Read(b) })
 }
 
 // interruptibleWriter writes to a Screen's stream, and abandons a blocked write after an interrupt.
@@ -41,7 +42,8 @@ func (w interruptibleWriter) Write(b []byte) (int, error) {
 	return runInterruptible(w.interrupted, finalWriteTimeout, func() (int, error) { return w.w.Write(b) })
 }
 
-// runInterruptible returns the result of do, or errInterrupted if do is still running gracePeriod after an interrupt.
+// runInterruptible runs a blocking read or write in a goroutine, and returns its result. If do is still running
+// gracePeriod after interrupted is closed, it abandons do and returns errInterrupted.
 func runInterruptible(interrupted <-chan struct{}, gracePeriod time.Duration, do func() (int, error)) (int, error) {
 	type result struct {
 		n   int
@@ -52,11 +54,13 @@ func runInterruptible(interrupted <-chan struct{}, gracePeriod time.Duration, do
 		n, err := do()
 		done <- result{n, err}
 	}()
+
 	select {
 	case r := <-done:
 		return r.n, r.err
 	case <-interrupted:
 	}
+
 	select {
 	case r := <-done:
 		return r.n, r.err
@@ -65,13 +69,14 @@ func runInterruptible(interrupted <-chan struct{}, gracePeriod time.Duration, do
 	}
 }
 
-// Stdout reserves stdout for raw data, when an output file is named "-". All later output of the command goes to
-// stderr. It fails if stdout is a terminal.
+// Stdout reserves stdout for raw data, for an output file named "-". The command's later output goes to stderr instead.
+// It fails if stdout is a terminal.
 func (c *Console) Stdout() (io.Writer, error) {
 	w, err := c.Out.RawWriter()
 	if err != nil {
 		return nil, err
 	}
+
 	c.Out = c.Err
 	if c.Quiet {
 		c.Out = NewScreen(io.Discard)
@@ -85,10 +90,12 @@ func (c *Console) InputPath(path string) (string, error) {
 	if path != "-" {
 		return path, nil
 	}
+
 	f, err := c.SpoolStdin()
 	if err != nil {
 		return "", err
 	}
+
 	c.In = strings.NewReader("")
 	c.stdinSpool = f
 	// Child processes can open this path too.
@@ -96,12 +103,13 @@ func (c *Console) InputPath(path string) (string, error) {
 	return c.stdinSpoolPath, nil
 }
 
-// SpoolStdin copies stdin to an unlinked temporary file.
+// SpoolStdin copies stdin to an unlinked temporary file, and returns that file positioned at its start.
 func (c *Console) SpoolStdin() (*os.File, error) {
 	f, err := os.CreateTemp("", "unibus-*")
 	if err != nil {
 		return nil, fmt.Errorf("cannot save stdin to a temporary file: %w", err)
 	}
+
 	err = os.Remove(f.Name())
 	if err == nil {
 		_, err = io.Copy(f, c.Stdin())
@@ -129,25 +137,28 @@ func isDirectoryFlag(f *cli.StringFlag) bool {
 	return isOutputDirectory || slices.Contains([]string{"dir", "secrets", "pki"}, f.Name)
 }
 
-// resolveStdinFlags replaces "-" in input file flags with the path of a temporary copy of stdin.
+// resolveStdinFlags replaces "-" in a command's input file flags with the path of a temporary copy of stdin. It returns
+// a usage error if "-" is given for a flag that can't use stdin, or for more than one flag.
 func resolveStdinFlags(c *Console, command *cli.Command, values *cli.Context) error {
 	for _, f := range command.Flags {
-		s, ok := f.(*cli.StringFlag)
+		stringFlag, isString := f.(*cli.StringFlag)
 		switch {
-		case ok && isDirectoryFlag(s) && values.String(s.Name) == "-":
-			return Usagef("--%s needs the name of a directory, and cannot use stdin or stdout (-). If the directory is really named -, write ./-", s.Name)
-		case !ok || !s.TakesFile || slices.Contains(outputFileFlags, s.Name) || values.String(s.Name) != "-":
-			continue
-		case slices.Contains(persistentFileFlags, s.Name):
-			return Usagef("--%s needs the name of a file, not - (stdin), because the file must be read again later", s.Name)
+		case isString && isDirectoryFlag(stringFlag) && values.String(stringFlag.Name) == "-":
+			return Usagef("--%s needs the name of a directory, and cannot use stdin or stdout (-). If the directory is really named -, write ./-",
+				stringFlag.Name)
+		case !isString || !stringFlag.TakesFile || slices.Contains(outputFileFlags, stringFlag.Name) || values.String(stringFlag.Name) != "-":
+			continue // not an input file flag that is set to "-"
+		case slices.Contains(persistentFileFlags, stringFlag.Name):
+			return Usagef("--%s needs the name of a file, not - (stdin), because the file must be read again later", stringFlag.Name)
 		case c.stdinSpool != nil:
-			return Usagef("--%s cannot read from stdin, because another flag already does", s.Name)
+			return Usagef("--%s cannot read from stdin, because another flag already does", stringFlag.Name)
 		}
-		name, err := c.InputPath("-")
+
+		spoolPath, err := c.InputPath("-")
 		if err != nil {
-			return bus.E(bus.Invalid, "--%s: %w", s.Name, err)
+			return bus.E(bus.Invalid, "--%s: %w", stringFlag.Name, err)
 		}
-		if err := values.Set(s.Name, name); err != nil {
+		if err := values.Set(stringFlag.Name, spoolPath); err != nil {
 			return err
 		}
 	}

@@ -15,14 +15,15 @@ type Syntax struct {
 	GuideFirst map[string]bool
 	// Aliases maps an alias to the command line that it runs.
 	Aliases map[string]string
-	// BareAliases is like Aliases, and takes precedence if only flags follow the alias, which its command has, or has a hint for.
+	// BareAliases is like Aliases, but applies only if the alias is followed by nothing but flags that its command
+	// accepts or has a hint for. It then takes precedence.
 	BareAliases map[string]string
 	// Deprecated maps a command's former name to its current one. The former name still works, but only the manual page lists
 	// it.
 	Deprecated map[string]string
 	// PositionalFlags maps a command to those of its flags whose values may also be given as extra positional arguments.
 	PositionalFlags map[string][]string
-	// FileVerbs maps a command to the subcommand that runs if a path stands in its place.
+	// FileVerbs maps a command to the subcommand that runs if a path is given instead of a subcommand.
 	FileVerbs map[string]string
 	// Hints maps commands and flags that do not exist, but that users often try, to the error to show. A key is a command, a
 	// command and a flag, or a flag alone.
@@ -53,69 +54,87 @@ func (l *commandLine) syntaxKey(words ...string) string {
 	return strings.Join(append(strings.Fields(l.name())[1:], words...), " ")
 }
 
-// expandAlias resolves a word that is not a subcommand as an alias, plural or synonym. It returns the arguments to parse
-// instead of word and rest; ok is false if nothing matches.
+// expandAlias tries to resolve a word that isn't a subcommand as an alias, a plural or a synonym. It returns the
+// arguments to parse in place of word and rest, or ok == false if nothing matches. For an alias, it also resets l to
+// the root command.
 func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok bool) {
-	at := l.selectedCommand()
-	if len(at.Subcommands) == 0 || isFlag(word) || at.Command(word) != nil {
+	current := l.selectedCommand()
+	if len(current.Subcommands) == 0 || isFlag(word) || current.Command(word) != nil {
 		return nil, false
 	}
-	if _, refused := l.syntax.Hints[l.syntaxKey(word)]; refused && len(l.path) > 1 {
+
+	// Below the top level, a word that has a hint gets that hint as an error, and isn't reinterpreted.
+	if _, hasHint := l.syntax.Hints[l.syntaxKey(word)]; hasHint && len(l.path) > 1 {
 		return nil, false
 	}
+
+	// A path in place of a subcommand, as in "migrate ./nats.conf", selects the default verb.
 	if verb := l.syntax.FileVerbs[l.syntaxKey()]; verb != "" && strings.ContainsAny(word, "./") {
 		return append([]string{verb, word}, rest...), true
 	}
-	if len(rest) > 0 && l.syntax.Aliases[l.syntaxKey(word, rest[0])] != "" { // get nodes
+
+	// Aliases and deprecated names, which may have two words, as in "get nodes".
+	if len(rest) > 0 && l.syntax.Aliases[l.syntaxKey(word, rest[0])] != "" {
 		word = word + " " + rest[0]
 		rest = rest[1:]
 	}
-	if target := cmp.Or(l.bareAlias(word, rest), l.syntax.Aliases[l.syntaxKey(word)], l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
+	if target := cmp.Or(l.bareAlias(word, rest), l.syntax.Aliases[l.syntaxKey(word)],
+		l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
 		l.path = l.path[:1]
 		l.flags = l.flags[:1] // only the root and the last command have flags
 		return append(strings.Fields(target), rest...), true
 	}
+
+	// Within a command group, try synonyms, as in "room ls".
 	if len(l.path) > 1 {
-		verb := resolveVerb(at, word, rest)
+		verb := resolveVerb(current, word, rest)
 		return append([]string{verb}, rest...), verb != ""
 	}
-	if noun := findNoun(at, word); noun != nil { // users, rooms create ops
+
+	// At the top level, accept plurals. "users" alone means "user list", and "rooms create ops" means "room create
+	// ops".
+	if noun := findNoun(current, word); noun != nil {
 		if (len(rest) == 0 || isFlag(rest[0])) && noun.Command("list") != nil {
 			return append([]string{noun.Name, "list"}, rest...), true
 		}
 		return append([]string{noun.Name}, rest...), true
 	}
+
+	// Finally, the verb may come first, as in kubectl: "get users", "create room ops".
 	if len(rest) == 0 {
 		return nil, false
 	}
-	noun := findNoun(at, rest[0]) // the verb comes first, as in kubectl: get users, create room ops
+	noun := findNoun(current, rest[0])
 	if noun == nil {
 		return nil, false
 	}
 	verb := resolveVerb(noun, word, rest[1:])
 	if verb == "" && (noun.Command(word) != nil || suggestedVerbs[word] != nil) {
-		verb = word
+		verb = word // let the parser run it, or suggest a similar command
 	}
 	return append([]string{noun.Name, verb}, rest[1:]...), verb != ""
 }
 
-// bareAlias returns the command of Syntax.BareAliases for word, if rest is a valid line of flags for it, and otherwise "".
-// A flag that has a hint counts as valid, so that the user gets that hint.
+// bareAlias returns the command that Syntax.BareAliases maps word to, provided that rest consists only of valid flags
+// for that command. Otherwise it returns "". A flag that has a hint counts as valid, so that the user gets that hint.
 func (l *commandLine) bareAlias(word string, rest []string) string {
 	target := l.syntax.BareAliases[l.syntaxKey(word)]
 	if target == "" {
 		return ""
 	}
-	line := strings.Fields(target)
+
+	// Try parsing the target command with rest, leaving out the flags that have hints.
+	argv := strings.Fields(target)
 	for i := 0; i < len(rest); i++ {
-		flagText, _, joined := strings.Cut(rest[i], "=")
-		if _, isGuess := l.syntax.Hints[target+" "+flagText]; !isGuess {
-			line = append(line, rest[i])
-		} else if !joined {
-			i++ // its value
+		flagText, _, hasValue := strings.Cut(rest[i], "=")
+		if _, hasHint := l.syntax.Hints[target+" "+flagText]; !hasHint {
+			argv = append(argv, rest[i])
+		} else if !hasValue {
+			i++ // skip its value too
 		}
 	}
-	trial, err := parseLine(l.path[0], line)
+
+	trial, err := parseLine(l.path[0], argv)
 	if err != nil || len(trial.args) > 0 {
 		return ""
 	}
@@ -132,8 +151,9 @@ func findNoun(root *cli.Command, word string) *cli.Command {
 	return noun
 }
 
-// resolveVerb returns the subcommand of noun that corresponds to a verb from another tool, or "". As in kubectl, "get" shows
-// one object if a name follows, and otherwise lists all.
+// resolveVerb returns the subcommand of the command group noun that corresponds to verb, which may come from another
+// tool. It returns "" if there is none. As in kubectl, "get" shows one object if a name follows in rest, and otherwise
+// lists them all.
 func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 	candidates := synonyms[verb]
 	switch {
@@ -141,9 +161,10 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 		candidates = []string{"show", "list"}
 	case verb == "get":
 		candidates = []string{"list", "status"}
-	case noun.Command(verb) != nil && verb != "add": // "add room ops" creates a room, and adds no member
+	case noun.Command(verb) != nil && verb != "add": // "add room ops" should create a room, not run "room add", which adds a member
 		return verb
 	}
+
 	for _, name := range candidates {
 		if noun.Command(name) != nil {
 			return name
@@ -155,37 +176,43 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 // movePositionalFlags turns extra positional arguments into values of the flags that Syntax.PositionalFlags lists for the
 // command.
 func (l *commandLine) movePositionalFlags() {
-	own := len(strings.Fields(l.selectedCommand().ArgsUsage))
+	firstExtra := len(strings.Fields(l.selectedCommand().ArgsUsage))
 	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
-		level, flag := l.findFlag("--" + name)
-		if len(l.args) <= own || l.seenFlags[flag] || l.pasteErrorHint(l.args[own]) != "" {
-			continue
+		depth, flag := l.findFlag("--" + name)
+		if len(l.args) <= firstExtra || l.seenFlags[flag] || l.pasteErrorHint(l.args[firstExtra]) != "" {
+			continue // no extra argument, the flag was already given, or the argument looks like a paste error
 		}
-		l.flags[level] = append(l.flags[level], "--"+name+"="+l.args[own])
+
+		l.flags[depth] = append(l.flags[depth], "--"+name+"="+l.args[firstExtra])
 		l.seenFlags[flag] = true
-		l.args = slices.Delete(l.args, own, own+1)
+		l.args = slices.Delete(l.args, firstExtra, firstExtra+1)
 	}
 }
 
-// unknownCommand returns the usage error for a word that is not a subcommand, with a suggestion if there is one.
+// unknownCommand returns the usage error for a word that isn't a subcommand, with the best available suggestion.
 func (l *commandLine) unknownCommand(word string) error {
 	problem := "unknown command " + Quote(word)
 	names := commandNames(l.selectedCommand())
+
 	if hint, ok := l.syntax.Hints[l.syntaxKey(word)]; ok {
 		return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 	}
+
+	// Suggest the equivalent of a verb from another tool, or a command one level further down.
 	for _, name := range suggestedVerbs[word] {
 		if slices.Contains(names, name) {
 			return &UsageError{Problem: problem + ", did you mean " + name + "?", Next: l.name() + " " + name + " --help"}
 		}
 	}
-	if found := l.findNestedCommands(word); len(found) > 0 {
-		usage := &UsageError{Problem: problem + ", did you mean " + strings.Join(found, " or ") + "?"}
-		if len(found) == 1 {
-			usage.Next = l.name() + " " + found[0] + " --help"
+	if nested := l.findNestedCommands(word); len(nested) > 0 {
+		usage := &UsageError{Problem: problem + ", did you mean " + strings.Join(nested, " or ") + "?"}
+		if len(nested) == 1 {
+			usage.Next = l.name() + " " + nested[0] + " --help"
 		}
 		return usage
 	}
+
+	// Otherwise, assume a typo in the name of a subcommand or alias.
 	for alias := range l.syntax.Aliases {
 		if parent, name := splitCommand(alias); parent == l.syntaxKey() {
 			names = append(names, name)
@@ -198,25 +225,29 @@ func (l *commandLine) unknownCommand(word string) error {
 	return &UsageError{Problem: problem, Kind: UnknownCommand}
 }
 
-// findNestedCommands returns the commands one level further down that match verb. For example, it finds "room ack" for "ack".
-func (l *commandLine) findNestedCommands(verb string) (found []string) {
+// findNestedCommands returns up to three commands one level further down that match verb, such as "room ack" for "ack".
+// It prefers exact matches, then synonyms, and then similar verbs.
+func (l *commandLine) findNestedCommands(verb string) (matches []string) {
 	for _, verbs := range [][]string{{verb}, synonyms[verb], suggestedVerbs[verb]} {
 		for _, noun := range l.selectedCommand().Subcommands {
 			if i := slices.IndexFunc(verbs, func(v string) bool { return noun.Command(v) != nil }); i >= 0 {
-				found = append(found, noun.Name+" "+verbs[i])
+				matches = append(matches, noun.Name+" "+verbs[i])
 			}
 		}
-		if len(found) > 0 {
+		if len(matches) > 0 {
 			break
 		}
 	}
+
 	const maxSuggestions = 3
-	return found[:min(len(found), maxSuggestions)]
+	return matches[:min(len(matches), maxSuggestions)]
 }
 
 // unknownFlag returns the usage error for a flag that the command does not have, with a suggestion if there is one.
 func (l *commandLine) unknownFlag(flagText string) error {
 	problem := "unknown flag " + Quote(flagText)
+
+	// A hint for the flag on this command takes precedence over a general hint for the flag.
 	for _, key := range []string{l.syntaxKey(flagText), flagText} {
 		if hint, ok := l.syntax.Hints[key]; ok {
 			return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
@@ -240,7 +271,7 @@ func splitCommand(command string) (parent, name string) {
 	return command[:max(i, 0)], command[i+1:]
 }
 
-// lookupCommand returns the command with this name below root, or nil.
+// lookupCommand returns the command with the given space-separated path below root, such as "room approve", or nil.
 func lookupCommand(root *cli.Command, command string) *cli.Command {
 	for word := range strings.FieldsSeq(command) {
 		root = root.Command(word)

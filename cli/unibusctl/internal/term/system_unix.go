@@ -23,7 +23,7 @@ func DiskSpace(dir string) (free, size uint64, err error) {
 	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), err
 }
 
-// keepOwner gives a new file the owner and the mode of the old one, if this process may.
+// keepOwner gives a new file the owner and mode of the file that it replaces, if this process is allowed to.
 func keepOwner(f *os.File, old fs.FileInfo) {
 	if s, ok := old.Sys().(*syscall.Stat_t); ok && f.Chown(int(s.Uid), int(s.Gid)) == nil {
 		_ = f.Chmod(old.Mode().Perm()) // never fails for the owner

@@ -19,7 +19,7 @@ type Table struct {
 // MinorColumn is the header of a column that may be hidden in a narrow terminal. Pipes and --verbose always get every column.
 type MinorColumn string
 
-// NewTable returns an empty table for Render.
+// NewTable returns an empty table for [Console.RenderTable].
 func NewTable() *Table { return &Table{Writer: table.NewWriter()} }
 
 func (t *Table) AppendHeader(row table.Row, config ...table.RowConfig) {
@@ -27,6 +27,7 @@ func (t *Table) AppendHeader(row table.Row, config ...table.RowConfig) {
 	t.Writer.AppendHeader(row, config...)
 }
 
+// AppendRow adds a row, after replacing any line breaks and tabs in its cells with spaces.
 func (t *Table) AppendRow(row table.Row, config ...table.RowConfig) {
 	for i, cell := range row {
 		if s := fmt.Sprint(cell); strings.ContainsAny(s, "\n\t") {
@@ -49,21 +50,22 @@ func (c *Console) RenderTable(t *Table) string {
 	width, _ := c.Out.size()
 	if c.Color == "always" {
 		t.SetStyle(table.StyleRounded)
-		s := Printable(t.Render())
-		if width == 0 || longestLine(s) <= width {
-			return s
+		bordered := Printable(t.Render())
+		if width == 0 || longestLine(bordered) <= width {
+			return bordered
 		}
 	}
+
 	if width > 0 && !c.Verbose {
-		if s, ok := t.renderWithoutMinorColumns(width); ok {
-			return s
+		if narrow, ok := t.renderWithoutMinorColumns(width); ok {
+			return narrow
 		}
 	}
 	return t.renderPlain(width)
 }
 
-// renderWithoutMinorColumns hides minor columns, starting from the right, until the table fits. ok is false if the whole table
-// fits, or if hiding them isn't enough.
+// renderWithoutMinorColumns renders the table with minor columns hidden, starting from the right, until it fits in
+// width. It adds a note about --verbose. ok is false if no column needs hiding, or if hiding them all isn't enough.
 func (t *Table) renderWithoutMinorColumns(width int) (s string, ok bool) {
 	narrow := t
 	fits := func() bool { return longestLine(narrow.renderPlain(0)) < width }
@@ -72,6 +74,7 @@ func (t *Table) renderWithoutMinorColumns(width int) (s string, ok bool) {
 			narrow = narrow.withoutColumn(i)
 		}
 	}
+
 	if narrow == t || !fits() {
 		return "", false
 	}
@@ -91,22 +94,28 @@ func (t *Table) withoutColumn(i int) *Table {
 	return narrow
 }
 
-// renderPlain renders the table without borders for a terminal of this width; 0 means a pipe.
+// renderPlain renders the table without borders, for a terminal of the given width. A width of 0 means a pipe, which
+// never wraps.
 func (t *Table) renderPlain(width int) string {
 	t.SetStyle(plainStyle())
 	lines := strings.Split(Printable(t.Render()), "\n")
 	for i, line := range lines {
 		lines[i] = strings.TrimRight(line, " ")
 	}
+
+	// If the table is too wide, wrap its last column. If that isn't enough, print each row as labelled values.
 	if width > 0 && t.header != nil && len(t.rows) > 0 && longestLine(strings.Join(lines, "\n")) >= width {
 		if wrapped, ok := t.wrapLastColumn(lines, width); ok {
 			return strings.Join(wrapped, "\n")
 		}
 		lines = t.renderLabelled(width)
 	}
+
 	for i, line := range lines {
 		var b strings.Builder
-		wrapLine(&b, line, 0, width) // the terminal would wrap a long row to column 0, where it looks like a new row
+
+		// Indent what is still too long. The terminal would wrap it to column 0, where it would look like a new row.
+		wrapLine(&b, line, 0, width)
 		lines[i] = b.String()
 	}
 	return strings.Join(lines, "\n")
@@ -115,34 +124,38 @@ func (t *Table) renderPlain(width int) string {
 // minWrapWidth is the minimum width of a wrapped column. Below it, printing rows as labelled values is easier to read.
 const minWrapWidth = 20
 
-// wrapLastColumn wraps the text of the last column within that column. lines are the rows of the
-// unwrapped table. ok is false if the other columns leave too little space.
+// wrapLastColumn fits a table into width by wrapping the text of its last column within that column. lines are the
+// header and rows of the unwrapped table. ok is false if the other columns leave too little space.
 func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok bool) {
-	last := len(t.header) - 1
-	start := strings.LastIndex(lines[0], strings.ToUpper(fmt.Sprint(t.header[last])))
-	if start <= 0 || width-start <= minWrapWidth || len(lines) != len(t.rows)+1 {
+	// The last column starts where its upper-case header does.
+	lastColumn := len(t.header) - 1
+	lastColumnStart := strings.LastIndex(lines[0], strings.ToUpper(fmt.Sprint(t.header[lastColumn])))
+	if lastColumnStart <= 0 || width-lastColumnStart <= minWrapWidth || len(lines) != len(t.rows)+1 {
 		return nil, false
 	}
-	wrapped = lines[:1:1]
+
+	wrapped = lines[:1:1] // the header; the capacity limit keeps append from overwriting lines
 	for i, row := range t.rows {
 		line := lines[i+1]
 		cell := ""
-		if len(row) > last {
-			cell = OneLine(fmt.Sprint(row[last]))
+		if len(row) > lastColumn {
+			cell = OneLine(fmt.Sprint(row[lastColumn]))
 		}
-		left, found := strings.CutSuffix(line, cell)
+		otherCells, found := strings.CutSuffix(line, cell)
 		if !found {
 			return nil, false
 		}
+
+		// wrapLine indents by continuationIndent, so allow for that and then replace it with the column's indent.
 		var b strings.Builder
-		wrapLine(&b, cell, len(continuationIndent), width-start+len(continuationIndent))
-		wrapped = append(wrapped, left+strings.ReplaceAll(b.String(), "\n"+continuationIndent, "\n"+strings.Repeat(" ", start)))
+		wrapLine(&b, cell, len(continuationIndent), width-lastColumnStart+len(continuationIndent))
+		wrapped = append(wrapped, otherCells+strings.ReplaceAll(b.String(), "\n"+continuationIndent, "\n"+strings.Repeat(" ", lastColumnStart)))
 	}
 	return wrapped, longestLine(strings.Join(wrapped, "\n")) < width
 }
 
-// renderLabelled renders each row as "COLUMN value" pairs, because wrapped columns would end up under the wrong headers.
-// Continuation lines are indented.
+// renderLabelled renders each row as "COLUMN value" pairs, for a table that is too wide: wrapped columns would end up
+// under the wrong headers. It skips empty cells, and indents continuation lines.
 func (t *Table) renderLabelled(width int) (lines []string) {
 	for _, row := range t.rows {
 		line := ""
@@ -151,6 +164,7 @@ func (t *Table) renderLabelled(width int) (lines []string) {
 			if value == "" || value == "-" {
 				continue
 			}
+
 			value = strings.TrimSpace(strings.ToUpper(OneLine(fmt.Sprint(t.header[i]))) + " " + value)
 			switch {
 			case line == "":
@@ -167,6 +181,7 @@ func (t *Table) renderLabelled(width int) (lines []string) {
 	return lines
 }
 
+// plainStyle returns the table style without borders, in which two spaces separate the columns.
 func plainStyle() table.Style {
 	s := table.StyleDefault
 	s.Options = table.OptionsNoBordersAndSeparators
@@ -175,6 +190,7 @@ func plainStyle() table.Style {
 	return s
 }
 
+// longestLine returns the display width of the longest line in s.
 func longestLine(s string) int {
 	longest := 0
 	for l := range strings.SplitSeq(s, "\n") {

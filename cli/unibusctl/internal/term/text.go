@@ -8,15 +8,16 @@ import (
 	"strings"
 )
 
-// Text is a message that may have been reworded since its release. Scripts match the released words, so pipes and JSON keep
-// them. A new message has one wording, and needs no Text.
+// Text is a message that may have been reworded since it was first released. Scripts match the released wording, so
+// pipes and JSON keep it, while a terminal shows the current wording. A new message has only one wording, and needs no
+// Text.
 type Text struct {
 	Released string
-	Reworded string // for a terminal; empty if that gets Released too
+	Reworded string // the current wording, for a terminal; empty if it is the same as Released
 }
 
-// Reworded formats a message in its current and its released wording, with the same arguments. An argument that is a Text, or an
-// error made from one, appears in the matching wording.
+// Reworded formats a message twice with the same arguments: in its current wording for terminals, and in the released
+// wording that scripts rely on. An argument that is a Text, or an error made from one, appears in the matching wording.
 func Reworded(current, released string, args ...any) Text {
 	currentArgs := slices.Clone(args)
 	for i, arg := range args {
@@ -30,7 +31,7 @@ func Reworded(current, released string, args ...any) Text {
 	return newText(fmt.Sprintf(current, currentArgs...), fmt.Sprintf(released, args...))
 }
 
-// Textf formats a message of which at most the arguments have been reworded.
+// Textf formats a message whose format string has never been reworded, although its arguments may have been.
 func Textf(format string, args ...any) Text { return Reworded(format, format, args...) }
 
 func newText(current, released string) Text {
@@ -40,12 +41,13 @@ func newText(current, released string) Text {
 	return Text{Released: released, Reworded: current}
 }
 
-// ReleasedCount is [Pluralize] for a line that was released with the plural after every number.
+// ReleasedCount is like [Pluralize], for a message that was released with the plural after every number, as in "1
+// nodes".
 func ReleasedCount[N int | uint64](n N, noun string) Text {
 	return newText(Pluralize(n, noun), fmt.Sprintf("%d %ss", n, noun))
 }
 
-// JoinTexts is strings.Join for both wordings.
+// JoinTexts is like strings.Join, and joins the current and the released wordings separately.
 func JoinTexts(texts []Text, separator string) Text {
 	var current, released []string
 	for _, t := range texts {
@@ -58,7 +60,7 @@ func JoinTexts(texts []Text, separator string) Text {
 // Current returns the wording for people.
 func (t Text) Current() string { return cmp.Or(t.Reworded, t.Released) }
 
-// String returns the released wording, so that code which does not choose breaks no script.
+// String returns the released wording, so that code that doesn't choose a wording can't break a script.
 func (t Text) String() string { return t.Released }
 
 // IsEmpty reports whether there is no message.
@@ -81,7 +83,8 @@ func (e *textError) Error() string { return e.text.Released }
 
 func (e *textError) Unwrap() error { return e.cause }
 
-// ErrorText returns the message of an error. It has two wordings if the error is, or wraps, one that was made from a Text.
+// ErrorText returns err's message as a Text. It has both a current and a released wording if err is, or wraps, an error
+// that was made from a Text.
 func ErrorText(err error) Text {
 	message := err.Error()
 	inner, ok := errors.AsType[*textError](err)
@@ -99,6 +102,7 @@ func (c *Console) ForStdout(t Text) string {
 	return t.Released
 }
 
+// forStderr returns the current wording if stderr is a terminal, and otherwise the released one.
 func (c *Console) forStderr(t Text) string {
 	if _, isTerminal := c.Err.size(); isTerminal {
 		return t.Current()
@@ -106,7 +110,7 @@ func (c *Console) forStderr(t Text) string {
 	return t.Released
 }
 
-// Reportf is Printf for a line with a Text among its arguments.
+// Reportf is like Printf, for a line that has a Text among its arguments. It prints the wording that suits stdout.
 func (c *Console) Reportf(format string, args ...any) error {
 	return c.Printf("%s", c.ForStdout(Textf(format, args...)))
 }

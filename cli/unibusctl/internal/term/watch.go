@@ -9,18 +9,19 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// watchInterval is the time between two outputs of --watch.
+// watchInterval is the time between two refreshes with --watch.
 const watchInterval = 2 * time.Second
 
 // clearScreen moves the cursor home, and erases the window.
 const clearScreen = "\x1b[H\x1b[2J"
 
-// WatchFlag returns --watch, which makes Watch repeat.
+// WatchFlag returns the --watch flag, which makes [Console.Watch] repeat its output.
 func (c *Console) WatchFlag() cli.Flag {
 	return &cli.BoolFlag{
 		Name: "watch", Aliases: []string{"w"}, Usage: "refresh every 2 seconds until you press Ctrl-C",
 		Action: func(_ *cli.Context, isOn bool) error {
 			if isOn {
+				// Both streams share the flag, so whichever prints first clears the window.
 				c.Out.isStale = new(atomic.Bool)
 				c.Err.isStale = c.Out.isStale
 			}
@@ -29,12 +30,16 @@ func (c *Console) WatchFlag() cli.Flag {
 	}
 }
 
-// Watch calls show once, or with --watch until ctx ends. A terminal then has only the newest output, and a pipe gets one after the
-// other. An outage is reported and does not end it, because that is when people watch.
+// Watch calls show once or, with --watch, repeatedly until ctx is canceled. A terminal is cleared for each refresh,
+// while a pipe gets one output after another.
+//
+// An outage or a failed check is reported but doesn't stop the loop, because that is when people watch. Any other error
+// does.
 func (c *Console) Watch(ctx context.Context, show func() error) error {
-	if c.Out.isStale == nil {
+	if c.Out.isStale == nil { // no --watch
 		return show()
 	}
+
 	for {
 		c.Out.isStale.Store(c.IsPretty() && c.Getenv("TERM") != "dumb")
 		err := show()
@@ -45,6 +50,7 @@ func (c *Console) Watch(ctx context.Context, show func() error) error {
 			return err
 		}
 		c.ReportError(err)
+
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// JoinFirst joins at most limit of names with commas, and says how many more of total there are.
+// JoinFirst joins the first limit names with commas. If total is higher than the number shown, it appends " and N
+// more".
 func JoinFirst(names []string, limit, total int) string {
 	names = names[:min(len(names), limit)]
 	text := strings.Join(names, ", ")
