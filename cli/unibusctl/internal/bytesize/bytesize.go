@@ -7,35 +7,38 @@ import (
 	"strings"
 )
 
-// MaxInJSON is the highest size for a field of the API. Larger numbers can lose digits in the JSON parsers of other languages.
+// MaxInJSON is the largest size allowed in an API field. Larger numbers can lose digits in other languages' JSON
+// parsers.
 const MaxInJSON = 1<<52 - 1
 
-// The errors of Parse. Callers say in their own words what they expect.
+// The errors that Parse returns. Callers explain in their own words what they expect.
 var (
 	ErrSyntax   = errors.New("not a size")
 	ErrTooLarge = errors.New("size is too large")
 )
 
-// Parse returns the bytes, from 0 to highest, of a whole number with an optional unit. As in nats-server, KB, MB and GB mean the
-// same as KiB, MiB and GiB.
-func Parse(text string, highest int64) (int64, error) {
+// Parse converts a whole number with an optional unit, such as "64MiB", to bytes. The result must be between 0 and
+// maxBytes. As in nats-server, KB, MB and GB mean the same as KiB, MiB and GiB.
+func Parse(text string, maxBytes int64) (int64, error) {
 	digits, unit := cutUnit(text)
 	n, err := strconv.ParseInt(digits, 10, 64)
 	switch {
 	case n < 0, errors.Is(err, strconv.ErrSyntax):
 		return 0, ErrSyntax
-	case err != nil, n > highest/unit:
+	case err != nil, n > maxBytes/unit:
 		return 0, ErrTooLarge
 	}
 	return n * unit, nil
 }
 
+// cutUnit splits a size into its number and the bytes per unit, which is 1 if there is no unit.
 func cutUnit(text string) (digits string, unit int64) {
 	units := map[string]int64{
 		"KB": 1 << 10, "KiB": 1 << 10,
 		"MB": 1 << 20, "MiB": 1 << 20,
 		"GB": 1 << 30, "GiB": 1 << 30,
 	}
+
 	for name, bytes := range units {
 		if number, ok := strings.CutSuffix(text, name); ok {
 			return strings.TrimSpace(number), bytes

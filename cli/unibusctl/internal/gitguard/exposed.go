@@ -17,66 +17,74 @@ import (
 
 const (
 	gitTimeout = 5 * time.Second
-	// maxSecretBytes is the size beyond which a file is data, and is not searched for a key.
+	// maxSecretBytes is the size above which a file is assumed to be data, and isn't searched for keys.
 	maxSecretBytes = 256 << 10
 )
 
-// secretNamePattern matches the files of unibus whose content does not show that they are secret.
+// secretNamePattern matches unibus's secret files that can't be recognised by their content.
 var secretNamePattern = regexp.MustCompile(`\.(pass|age|secret)$|/offsite/|/offsite\.json$|/secrets\.conf$`)
 
 // Path is a file or a directory that a command reads or writes.
 type Path struct {
 	Name     string
-	IsSecret bool // whatever it holds; otherwise the name and the content of each file decide
+	IsSecret bool // secret whatever it contains; otherwise each file's name and content decide
 }
 
 // Exposure lists secret files by their absolute paths.
 type Exposure struct {
-	Tracked   []string // Git has them
-	Unignored []string // git add would take them
+	Tracked   []string // already in Git's index
+	Unignored []string // not ignored, so git add would add them
 }
 
-// FindExposed asks Git about the secrets among the paths. It runs no program for a path outside a repository, and finds nothing
-// where Git is not installed. After an error, the result may lack secrets.
-func FindExposed(ctx context.Context, paths []Path) (e Exposure, failure error) {
+// FindExposed returns the secret files in or below paths that Git tracks or doesn't ignore. It skips paths outside a
+// repository without running Git, and finds nothing if Git isn't installed. If it returns an error, the result may be
+// incomplete.
+func FindExposed(ctx context.Context, paths []Path) (exposure Exposure, firstErr error) {
 	ctx, cancel := context.WithTimeout(ctx, gitTimeout)
 	defer cancel()
-	isFound := map[string]bool{}
+
+	isSecret := map[string]bool{}
 	for _, p := range paths {
-		root, inside := findRepository(p.Name)
+		root, relPath := findRepository(p.Name)
 		if root == "" {
 			continue
 		}
-		// The configuration of a repository can name a program for fsmonitor.
-		listed, err := exec.CommandContext(ctx, "git", "-C", root, "-c", "core.fsmonitor=", "--literal-pathspecs",
-			"ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard", "--", inside).Output()
+		// List the tracked and the unignored files. Disable fsmonitor, with which a repository's configuration could
+		// run a program.
+		listing, err := exec.CommandContext(ctx, "git", "-C", root, "-c", "core.fsmonitor=", "--literal-pathspecs",
+			"ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard", "--", relPath).Output()
 		if err != nil && !errors.Is(err, exec.ErrNotFound) && mayHoldSecret(p) {
-			failure = cmp.Or(failure, fmt.Errorf("%s: %s", p.Name, describeFailure(ctx, err)))
+			firstErr = cmp.Or(firstErr, fmt.Errorf("%s: %s", p.Name, describeFailure(ctx, err)))
 		}
-		for entry := range strings.SplitSeq(string(listed), "\x00") {
-			state, name, _ := strings.Cut(entry, " ")
+
+		// Each entry is "STATUS NAME", where the status "?" means untracked.
+		for entry := range strings.SplitSeq(string(listing), "\x00") {
+			status, name, _ := strings.Cut(entry, " ")
 			file := filepath.Join(root, name)
-			if name == "" || isFound[file] {
-				continue
+			if name == "" || isSecret[file] {
+				continue // the empty entry at the end, or a secret that is already listed
 			}
-			isFound[file] = p.IsSecret || secretNamePattern.MatchString("/"+name) || hasSecret(file)
+
+			isSecret[file] = p.IsSecret || secretNamePattern.MatchString("/"+name) || containsSecret(file)
 			switch {
-			case !isFound[file]:
-			case state == "?":
-				e.Unignored = append(e.Unignored, file)
+			case !isSecret[file]:
+			case status == "?":
+				exposure.Unignored = append(exposure.Unignored, file)
 			default:
-				e.Tracked = append(e.Tracked, file)
+				exposure.Tracked = append(exposure.Tracked, file)
 			}
 		}
 	}
-	return e, failure
+	return exposure, firstErr
 }
 
+// mayHoldSecret reports whether p is or could contain a secret, in which case a failure to check it matters.
 func mayHoldSecret(p Path) bool {
 	info, err := os.Stat(p.Name)
-	return p.IsSecret || (err == nil && info.IsDir()) || secretNamePattern.MatchString("/"+p.Name) || hasSecret(p.Name)
+	return p.IsSecret || (err == nil && info.IsDir()) || secretNamePattern.MatchString("/"+p.Name) || containsSecret(p.Name)
 }
 
+// describeFailure explains why git failed: a timeout, the first line of its stderr, or else err itself.
 func describeFailure(ctx context.Context, err error) string {
 	if ctx.Err() != nil {
 		return "git has not answered within " + gitTimeout.String()
@@ -88,8 +96,9 @@ func describeFailure(ctx context.Context, err error) string {
 	return err.Error()
 }
 
-// findRepository returns the work tree that has an existing path, and the path within it. Both are empty if there is none.
-func findRepository(path string) (root, inside string) {
+// findRepository returns the root of the Git work tree that contains path, and path relative to that root. Both are
+// empty if path doesn't exist or isn't in a work tree.
+func findRepository(path string) (root, relPath string) {
 	absolute, err := filepath.Abs(path)
 	if err == nil {
 		absolute, err = filepath.EvalSymlinks(absolute)
@@ -97,16 +106,18 @@ func findRepository(path string) (root, inside string) {
 	if err != nil || path == "" {
 		return "", ""
 	}
+
 	for dir := absolute; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		if _, err := os.Stat(filepath.Join(dir, ".git")); err == nil {
-			inside, _ = filepath.Rel(dir, absolute) // both are absolute
-			return dir, inside
+			relPath, _ = filepath.Rel(dir, absolute) // can't fail: both are absolute
+			return dir, relPath
 		}
 	}
 	return "", ""
 }
 
-func hasSecret(file string) bool {
+// containsSecret reports whether file is a small regular file with a key, token or other secret in it.
+func containsSecret(file string) bool {
 	if info, err := os.Lstat(file); err != nil || !info.Mode().IsRegular() || info.Size() > maxSecretBytes {
 		return false
 	}

@@ -24,7 +24,8 @@ const (
 	denyHeader  = "# The keys of unibus stay out of Git."
 )
 
-// allowList is the .gitignore of a directory that unibus sets up, without the inventory.
+// allowList is the .gitignore for a directory that unibus sets up: it ignores everything except these files. Protect
+// adds the inventory.
 var allowList = []string{
 	ignoreAll,
 	"!/.gitignore",
@@ -40,68 +41,81 @@ var allowList = []string{
 	"!/nats.conf",
 }
 
-// leftovers are the patterns of the other files that unibus makes in a cluster directory.
+// leftovers are the patterns for the other files that unibus creates in a cluster directory.
 var leftovers = []string{"*.before-fetch*", ".unfinished-*"}
 
 var patternEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, ` `, `\ `)
 
-// Secrets has the paths of a command's secrets, wherever they are. Some may be empty.
+// Secrets lists the paths of a command's secrets, which needn't be in the cluster directory. Some paths may be empty.
 type Secrets struct {
-	Made  []string // by unibus
-	Given []string // by the operator
+	Made  []string // created by unibus
+	Given []string // supplied by the operator
 }
 
-// Protect creates the directory of an inventory if necessary, and completes its .gitignore. If the directory has nothing else, Git
-// is to take only what a team shares. Otherwise it is to ignore only what unibus makes.
+// Protect keeps a cluster's secrets out of Git. It creates the directory of the inventory file (nodes.env) if
+// necessary, and appends any missing patterns to its .gitignore.
+//
+// If the directory holds only unibus's files, the .gitignore ignores everything except the files that a team shares.
+// Otherwise it ignores only the secrets and temporary files that unibus creates.
 func Protect(inventory string, secrets Secrets) error {
 	dir := filepath.Dir(inventory)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("cannot create the cluster directory: %w", err)
 	}
+
 	file := filepath.Join(dir, ignoreFile)
 	text, err := bus.ReadFile(file, bus.MaxFileSize)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("cannot set up the .gitignore that keeps the keys out of Git: %w", err)
 	}
 	lines := strings.Split(string(bus.NormalizeText(text)), "\n")
-	shared := []string{inventory, inventory + ".seen"}
+
+	// Choose the patterns. The default is to ignore only what unibus creates.
+	sharedFiles := []string{inventory, inventory + ".seen"}
 	header := denyHeader
-	wanted := append(patternsOf(dir, "/", secrets.Made), leftovers...)
+	patterns := append(ignorePatterns(dir, "/", secrets.Made), leftovers...)
 	switch {
-	case bytes.Contains(bus.NormalizeText(text), []byte(allowHeader)) && slices.Contains(lines, ignoreAll):
+	case bytes.Contains(bus.NormalizeText(text), []byte(allowHeader)) && slices.Contains(lines, ignoreAll): // the file is already an allow list
 		header = "# Another inventory."
-		wanted = patternsOf(dir, "!/", shared)
-	case hasOnly(dir, slices.Concat(shared, secrets.Made, secrets.Given)):
+		patterns = ignorePatterns(dir, "!/", sharedFiles)
+	case containsOnly(dir, slices.Concat(sharedFiles, secrets.Made, secrets.Given)):
 		header = allowHeader
-		wanted = slices.Concat(allowList, patternsOf(dir, "!/", shared))
+		patterns = slices.Concat(allowList, ignorePatterns(dir, "!/", sharedFiles))
 	}
-	wanted = slices.DeleteFunc(wanted, func(pattern string) bool { return slices.Contains(lines, pattern) })
-	if len(wanted) == 0 {
+
+	patterns = slices.DeleteFunc(patterns, func(pattern string) bool { return slices.Contains(lines, pattern) })
+	if len(patterns) == 0 {
 		return nil
 	}
+
+	// Append the missing patterns under their header.
 	if len(text) > 0 {
 		text = append(text, '\n')
 	}
-	return term.WriteFile(file, fmt.Appendf(text, "%s\n%s\n", header, strings.Join(wanted, "\n")), 0o644, true)
+	return term.WriteFile(file, fmt.Appendf(text, "%s\n%s\n", header, strings.Join(patterns, "\n")),
+		0o644, true /* force */)
 }
 
-// hasOnly reports whether the allowList would hide nothing in dir but these paths.
-func hasOnly(dir string, paths []string) bool {
+// containsOnly reports whether dir contains nothing but the given paths and a few well-known files, so that allowList
+// wouldn't hide any of the operator's own files.
+func containsOnly(dir string, paths []string) bool {
 	known := append(namesInside(dir, paths), ".git", ".DS_Store", "README.md", "access.yaml", "nats.conf")
 	entries, err := os.ReadDir(dir)
 	return err == nil && !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !slices.Contains(known, e.Name()) })
 }
 
-func patternsOf(dir, prefix string, paths []string) (patterns []string) {
+// ignorePatterns returns a .gitignore pattern for each of paths that is inside dir. prefix is "/" to ignore them, or
+// "!/" to allow them.
+func ignorePatterns(dir, prefix string, paths []string) (patterns []string) {
 	for _, name := range namesInside(dir, paths) {
 		patterns = append(patterns, prefix+patternEscaper.Replace(name))
 	}
 	return patterns
 }
 
-// namesInside returns those of the paths that are inside dir, relative to it.
+// namesInside returns the paths that are inside dir, made relative to dir. It skips empty paths.
 func namesInside(dir string, paths []string) (names []string) {
-	dir, _ = filepath.Abs(dir) // after a failure, Rel fails too
+	dir, _ = filepath.Abs(dir) // if this fails, Rel fails too
 	for _, path := range paths {
 		absolute, _ := filepath.Abs(path)
 		if name, err := filepath.Rel(dir, absolute); path != "" && err == nil && filepath.IsLocal(name) && name != "." {

@@ -9,29 +9,35 @@ import (
 	"strings"
 )
 
-// Page is a guide.
+// Page is one page of the manual.
 type Page struct {
 	Name  string // the name on the command line, such as certificates-and-keys
 	Title string
 	text  string
 }
 
-// Pages returns the guides in a tree of Markdown files, by name.
-func Pages(in fs.FS) (pages []Page, err error) {
-	err = fs.WalkDir(in, ".", func(file string, d fs.DirEntry, err error) error {
+// Pages reads every file in a tree of Markdown pages, and returns the pages sorted by name. A page's first line is its
+// title.
+func Pages(tree fs.FS) (pages []Page, err error) {
+	err = fs.WalkDir(tree, ".", func(file string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
-		text, err := fs.ReadFile(in, file)
-		title, rest, _ := strings.Cut(string(text), "\n")
-		pages = append(pages, Page{strings.TrimSuffix(path.Base(file), ".md"), strings.TrimPrefix(title, "# "), rest})
+		text, err := fs.ReadFile(tree, file)
+		title, body, _ := strings.Cut(string(text), "\n")
+		pages = append(pages, Page{
+			strings.TrimSuffix(path.Base(file), ".md"),
+			strings.TrimPrefix(title, "# "), body,
+		})
 		return err
 	})
+
 	slices.SortFunc(pages, func(a, b Page) int { return strings.Compare(a.Name, b.Name) })
 	return pages, err
 }
 
-// Find returns the page with a name, or the only one whose name contains it.
+// Find returns the page with exactly this name, or else the only page whose name contains it. ok is false if there is
+// no match, or if name is ambiguous.
 func Find(pages []Page, name string) (found Page, ok bool) {
 	for _, p := range pages {
 		switch {

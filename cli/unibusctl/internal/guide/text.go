@@ -13,49 +13,51 @@ var (
 	cellSeparatorPattern     = regexp.MustCompile(`(^|[^\\])\|`)
 )
 
-// Text returns the page for a window of this width. Code stays as it is, because people copy
-// it.
+// Text renders the Markdown page as plain text, wrapped to width. Code blocks aren't wrapped, because people copy them.
 func (p Page) Text(width int) string {
 	w := &textWriter{width: width}
 	w.writeHeading(p.Title, "=")
+
 	lines := strings.Split(p.text, "\n")
 	for i := 0; i < len(lines); i++ {
 		line := lines[i]
 		trimmed := strings.TrimSpace(line)
 		switch {
-		case strings.HasPrefix(trimmed, "```"):
+		case strings.HasPrefix(trimmed, "```"): // a code block, which is indented and otherwise unchanged
 			w.flushParagraph()
-			at := len(line) - len(strings.TrimLeft(line, " "))
+			fenceIndent := len(line) - len(strings.TrimLeft(line, " "))
 			for i++; i < len(lines) && !strings.HasPrefix(strings.TrimSpace(lines[i]), "```"); i++ {
 				w.writeLine(strings.TrimRight("    "+lines[i], " "))
 			}
-			w.indent = at
+			w.indent = fenceIndent
 		case trimmed == "":
 			w.flushParagraph()
-			if !strings.HasSuffix(w.b.String(), "\n\n") { // a picture or comment leaves no second empty line
+			if !strings.HasSuffix(w.b.String(), "\n\n") { // don't leave a second empty line where a picture or comment was dropped
 				w.writeLine("")
 			}
-		case htmlTagPattern.MatchString(trimmed):
+		case htmlTagPattern.MatchString(trimmed): // pictures, anchors and comments are dropped
 		case strings.HasPrefix(line, "#"):
 			w.flushParagraph()
 			w.writeHeading(strings.TrimLeft(line, "# "), "-")
-		case strings.HasPrefix(trimmed, "|"):
+		case strings.HasPrefix(trimmed, "|"): // a table
 			w.flushParagraph()
-			head := splitCells(trimmed)
+			header := splitCells(trimmed)
+
+			// The first row is a header if a separator row follows, and otherwise it is data.
 			if i+1 < len(lines) && strings.HasPrefix(strings.TrimSpace(lines[i+1]), "|-") {
 				i++
 			} else {
-				w.writeTableRow(head, nil)
+				w.writeTableRow(header, nil)
 			}
 			for ; i+1 < len(lines) && strings.HasPrefix(strings.TrimSpace(lines[i+1]), "|"); i++ {
-				w.writeTableRow(splitCells(strings.TrimSpace(lines[i+1])), head)
+				w.writeTableRow(splitCells(strings.TrimSpace(lines[i+1])), header)
 			}
-		default:
-			if m := listItemPattern.FindString(line); m != "" {
+		default: // paragraph text, which may start a list item
+			if marker := listItemPattern.FindString(line); marker != "" {
 				w.flushParagraph()
-				w.firstLinePrefix = m
-				w.indent = len(m)
-				trimmed = line[len(m):]
+				w.firstLinePrefix = marker
+				w.indent = len(marker)
+				trimmed = line[len(marker):]
 			}
 			w.words = append(w.words, trimmed)
 		}
@@ -64,29 +66,30 @@ func (p Page) Text(width int) string {
 	return strings.TrimRight(w.b.String(), "\n") + "\n"
 }
 
-// stripMarkdown removes the marks of Markdown from a text. Commands keep their backquotes, which show
-// where they end.
+// stripMarkdown converts inline Markdown to plain text. It keeps the URLs of external links, and drops links to other
+// pages that stand alone in parentheses. Commands keep their backquotes, which show where they end.
 func stripMarkdown(s string) string {
 	s = parenthesizedLinkPattern.ReplaceAllString(s, "")
 	s = linkPattern.ReplaceAllStringFunc(s, func(whole string) string {
-		m := linkPattern.FindStringSubmatch(whole)
-		if strings.Contains(m[2], "://") {
-			return m[1] + " (" + m[2] + ")"
+		link := linkPattern.FindStringSubmatch(whole)
+		if strings.Contains(link[2], "://") { // link[1] is the text and link[2] the target
+			return link[1] + " (" + link[2] + ")"
 		}
-		return m[1]
+		return link[1]
 	})
 	return strings.NewReplacer("**", "", `\|`, "|", `\*`, "*").Replace(s)
 }
 
-func splitCells(row string) (out []string) {
+// splitCells returns the cells of a Markdown table row as plain text. An escaped "|" doesn't separate cells.
+func splitCells(row string) (cells []string) {
 	row = strings.TrimSuffix(strings.TrimPrefix(row, "|"), "|")
 	for {
-		end := cellSeparatorPattern.FindStringIndex(row)
-		if end == nil {
-			return append(out, stripMarkdown(strings.TrimSpace(row)))
+		separator := cellSeparatorPattern.FindStringIndex(row)
+		if separator == nil {
+			return append(cells, stripMarkdown(strings.TrimSpace(row)))
 		}
-		out = append(out, stripMarkdown(strings.TrimSpace(row[:end[1]-1])))
-		row = row[end[1]:]
+		cells = append(cells, stripMarkdown(strings.TrimSpace(row[:separator[1]-1])))
+		row = row[separator[1]:]
 	}
 }
 
@@ -101,57 +104,61 @@ type textWriter struct {
 
 func (w *textWriter) writeLine(line string) { w.b.WriteString(line + "\n") }
 
-func (w *textWriter) writeHeading(title, line string) {
+// writeHeading writes title, underlined with the given character.
+func (w *textWriter) writeHeading(title, underline string) {
 	title = stripMarkdown(title)
 	w.writeLine(title)
-	w.writeLine(strings.Repeat(line, len([]rune(title))))
+	w.writeLine(strings.Repeat(underline, len([]rune(title))))
 }
 
-// flushParagraph writes the paragraph.
+// flushParagraph wraps and writes the collected paragraph, if there is one, and starts a new one.
 func (w *textWriter) flushParagraph() {
 	if len(w.words) > 0 {
-		w.writeWrapped(w.firstLinePrefix, w.indent, stripMarkdown(strings.Join(w.words, " "))) // a link may go on in the next line
+		// Strip the Markdown after joining the lines, because a link may span two of them.
+		w.writeWrapped(w.firstLinePrefix, w.indent, stripMarkdown(strings.Join(w.words, " ")))
 	}
 	w.words = nil
 	w.firstLinePrefix = ""
 	w.indent = 0
 }
 
-// writeWrapped writes text after the prefix first, and indents continuation lines.
-func (w *textWriter) writeWrapped(first string, indent int, text string) {
-	line := first + strings.Repeat(" ", max(0, indent-len([]rune(first))))
-	begun := false
+// writeWrapped word-wraps text. The first line starts with prefix, padded to indent columns, and the following lines
+// are indented by indent.
+func (w *textWriter) writeWrapped(prefix string, indent int, text string) {
+	line := prefix + strings.Repeat(" ", max(0, indent-len([]rune(prefix))))
+	lineHasWord := false
 	for word := range strings.FieldsSeq(text) {
-		if begun && len([]rune(line))+1+len([]rune(word)) > w.width {
+		if lineHasWord && len([]rune(line))+1+len([]rune(word)) > w.width {
 			w.writeLine(line)
 			line = strings.Repeat(" ", indent)
-			begun = false
+			lineHasWord = false
 		}
-		if begun {
+		if lineHasWord {
 			line += " "
 		}
 		line = line + word
-		begun = true
+		lineHasWord = true
 	}
 	w.writeLine(strings.TrimRight(line, " "))
 }
 
-// writeTableRow writes a row of a table as one entry: the first cell, and the others below or beside it,
-// with the name of their column if there are several.
-func (w *textWriter) writeTableRow(row, head []string) {
-	const beside = 24
-	if len(row) == 2 && len([]rune(row[0])) < beside-2 && w.width > 3*beside {
-		w.writeWrapped("  "+row[0]+" ", beside, row[1])
+// writeTableRow writes a table row as a list entry. If the row has two cells and there is room, they go side by side.
+// Otherwise the remaining cells go below the first, labelled with their column names from header if there are several.
+func (w *textWriter) writeTableRow(row, header []string) {
+	const secondColumn = 24
+	if len(row) == 2 && len([]rune(row[0])) < secondColumn-2 && w.width > 3*secondColumn {
+		w.writeWrapped("  "+row[0]+" ", secondColumn, row[1])
 		return
 	}
+
 	w.writeWrapped("", 2, row[0])
 	for i, cell := range row[1:] {
-		name := ""
-		if len(row) > 2 && i+1 < len(head) && head[i+1] != "" {
-			name = head[i+1] + ": "
+		label := ""
+		if len(row) > 2 && i+1 < len(header) && header[i+1] != "" {
+			label = header[i+1] + ": "
 		}
 		if cell != "" {
-			w.writeWrapped("", 6, name+cell)
+			w.writeWrapped("", 6, label+cell)
 		}
 	}
 }

@@ -9,23 +9,24 @@ import (
 	"time"
 )
 
-// ErrStalled is the cause of a context whose work has stopped advancing.
+// ErrStalled is the cancellation cause of a context whose work has stopped making progress.
 var ErrStalled = errors.New("it has stopped advancing")
 
 type limitKey struct{}
 
+// limit cancels a context if its timer isn't restarted in time.
 type limit struct {
-	outer *limit // may be nil
+	outer *limit // the limit of the parent context; may be nil
 
-	mu       sync.Mutex
-	patience time.Duration
-	timer    *time.Timer
+	mu      sync.Mutex
+	timeout time.Duration
+	timer   *time.Timer
 }
 
-// WithLimit returns a context that ends once patience has passed without a call of [Advance].
-func WithLimit(parent context.Context, patience time.Duration) (context.Context, context.CancelFunc) {
+// WithLimit returns a context that is canceled with ErrStalled if timeout passes without a call to [Advance].
+func WithLimit(parent context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(parent)
-	l := &limit{outer: limitOf(parent), patience: patience, timer: time.AfterFunc(patience, func() { cancel(ErrStalled) })}
+	l := &limit{outer: limitOf(parent), timeout: timeout, timer: time.AfterFunc(timeout, func() { cancel(ErrStalled) })}
 	return context.WithValue(ctx, limitKey{}, l), func() {
 		l.timer.Stop()
 		cancel(nil)
@@ -37,24 +38,26 @@ func limitOf(ctx context.Context) *limit {
 	return l
 }
 
-// HasStalled reports whether a limit has ended ctx.
+// HasStalled reports whether ctx was canceled because its work stopped making progress.
 func HasStalled(ctx context.Context) bool { return errors.Is(context.Cause(ctx), ErrStalled) }
 
-// Advance lets all limits of ctx begin anew.
+// Advance records progress, which restarts the timers of all limits on ctx.
 func Advance(ctx context.Context) { restartLimits(ctx, 0) }
 
-// Allow lengthens the limits of ctx until done is called. It is for a step whose progress cannot be observed, so more should follow from
-// the step's size.
-func Allow(ctx context.Context, more time.Duration) (done func()) {
-	restartLimits(ctx, more)
-	return func() { restartLimits(ctx, -more) }
+// Allow extends the limits on ctx by extra, until done is called. It is for a step whose progress can't be observed, so
+// extra should depend on the step's size.
+func Allow(ctx context.Context, extra time.Duration) (done func()) {
+	restartLimits(ctx, extra)
+	return func() { restartLimits(ctx, -extra) }
 }
 
+// restartLimits adds change to the timeout of every limit on ctx, including those of its parents, and restarts their
+// timers.
 func restartLimits(ctx context.Context, change time.Duration) {
 	for l := limitOf(ctx); l != nil; l = l.outer {
 		l.mu.Lock()
-		l.patience += change
-		l.timer.Reset(l.patience)
+		l.timeout += change
+		l.timer.Reset(l.timeout)
 		l.mu.Unlock()
 	}
 }

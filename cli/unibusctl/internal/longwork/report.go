@@ -10,11 +10,11 @@ import (
 )
 
 const (
-	// Lines come less often as the work goes on, so that hours of it fill no log.
+	// Progress lines become less frequent as the work continues, so that hours of work don't fill a log.
 	minLineInterval = 10 * time.Second
 	maxLineInterval = time.Minute
-	// countBytes keeps a Counter from reading the clock for each small message.
-	countBytes = 32 << 10
+	// reportEveryBytes keeps a Counter from reading the clock for every small message.
+	reportEveryBytes = 32 << 10
 )
 
 type logKey struct{}
@@ -27,38 +27,42 @@ type lineLog struct {
 	dueAt time.Time
 }
 
-// WithLog returns a context whose work tells logf from time to time how far it is. Short work tells nothing.
+// WithLog returns a context in which [Report] periodically logs progress to logf. Work that finishes quickly logs
+// nothing.
 func WithLog(parent context.Context, logf func(format string, args ...any)) context.Context {
 	now := time.Now()
 	return context.WithValue(parent, logKey{}, &lineLog{logf: logf, beganAt: now, dueAt: now.Add(minLineInterval)})
 }
 
-// Report is [Advance], and logs the line of describe if one is due.
+// Report records progress like [Advance]. If ctx comes from [WithLog] and a progress line is due, it also logs the
+// result of describe.
 func Report(ctx context.Context, describe func() string) {
 	Advance(ctx)
 	l, hasLog := ctx.Value(logKey{}).(*lineLog)
 	if !hasLog {
 		return
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if now := time.Now(); !now.Before(l.dueAt) {
+		// The next line is due after a tenth of the elapsed time, within the limits.
 		l.dueAt = now.Add(min(max(now.Sub(l.beganAt)/10, minLineInterval), maxLineInterval))
 		l.logf("%s", describe())
 	}
 }
 
-// Counter reports the bytes of one transfer. It is not safe for concurrent use.
+// Counter counts the bytes of one transfer, and reports them as progress. It is not safe for concurrent use.
 type Counter struct {
-	What  string // the beginning of its lines, such as "stream ORDERS: sent"
+	What  string // the start of its progress lines, such as "stream ORDERS: sent"
 	Total int64  // 0 if it is unknown
 
 	done, reported int64
 }
 
-// Add counts more bytes.
+// Add counts more bytes, and calls [Report] once enough have accumulated.
 func (c *Counter) Add(ctx context.Context, bytes int64) {
-	if c.done += bytes; c.done-c.reported >= countBytes {
+	if c.done += bytes; c.done-c.reported >= reportEveryBytes {
 		c.reported = c.done
 		Report(ctx, c.describe)
 	}

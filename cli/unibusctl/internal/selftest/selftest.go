@@ -9,47 +9,53 @@ import (
 	"unibus.internal/bus/admin"
 )
 
-// Only the ops seed can create such a handle.
+// handlePattern matches the usernames of doctor's test users: the name of its room, followed by the user's purpose.
+// Only the operator's key can create such a username.
 var handlePattern = regexp.MustCompile(`^(doctor-[0-9a-f]{8})-(in|out|gone)$`)
 
 var roomPattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}$`)
 
-// IsRoomName reports whether doctor names its room so. Anybody can create a room with such a name.
+// IsRoomName reports whether id looks like the name of doctor's test room. Anyone can create a room with such a name.
 func IsRoomName(id bus.RoomID) bool { return roomPattern.MatchString(string(id)) }
 
-// The details of doctor's entries. Stored entries have them, so they never change.
+// The Detail texts of doctor's audit entries. They are in stored entries, so they must never change.
 const (
 	AddDetail    = "probe of the doctor"
 	ExpiryDetail = "expiry, by the doctor"
 )
 
-// IsUser reports whether handle is that of a user with which doctor tries what must be refused.
-// The revoked one does not count, because it must not even get in.
+// IsUser reports whether handle is the username of a test user with which doctor tries forbidden actions. The revoked
+// test user doesn't count, because it must not be able to log in at all.
 func IsUser(handle string) bool {
 	match := handlePattern.FindStringSubmatch(handle)
 	return match != nil && match[2] != "gone"
 }
 
-// IsRoutine reports whether e, an entry about the user with this handle, records one of doctor's own steps. Whatever else
-// is done to a test user, or by one, is no routine: otherwise they would be a place to hide in.
+// IsRoutine reports whether e, an audit entry about the user with this username, records one of the normal steps of
+// `unibusctl doctor`. Anything else that is done to or by a test user isn't routine, so that those users can't be used
+// to hide activity.
 func IsRoutine(e bus.AuditEntry, handle string) bool {
 	match := handlePattern.FindStringSubmatch(handle)
 	if match == nil {
 		return false
 	}
+
 	if e.Kind == bus.AuditConnect {
 		return true
 	}
+
+	// Doctor makes its changes directly with the operator's key, not through the API.
 	if e.Actor != admin.Direct {
 		return false
 	}
+
 	room, purpose := match[1], match[2]
 	switch e.Action {
 	case admin.UserAdd:
 		return e.Detail == AddDetail
 	case admin.UserSet:
 		return e.Detail == ExpiryDetail
-	case admin.UserRevoke:
+	case admin.UserRevoke: // doctor revokes only the user whose name ends in "-gone"
 		return purpose == "gone"
 	case admin.RoomCreate:
 		return string(e.Room) == room

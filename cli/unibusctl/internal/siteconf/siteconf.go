@@ -17,7 +17,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// The files of a site. The link has one of its own, so that an existing server can include it, and a new token replaces only that.
+// The files of a site. The leaf node link has its own file, so that an existing server can include it, and a new token
+// replaces only that file.
 const (
 	MainFile = "site.conf"
 	linkFile = "link.conf"
@@ -27,16 +28,17 @@ const (
 //go:embed site.conf link.conf
 var templates embed.FS
 
-// Site is what the files of one site are made from.
+// Site holds the data from which a site's files are generated.
 type Site struct {
 	Cluster bus.LeafSettings
 	Token   bus.LoginTokenCreated
-	CA      []byte // in PEM; empty for the CAs of the site's system
+	CA      []byte // in PEM; empty to use the site's system CAs
 	HasMQTT bool
 }
 
-// ReadCA returns Site.CA. The admin's own setting, UNIBUS_CA, may be for a load balancer, so it only counts if the cluster
-// hasn't sent its CA, as with --direct or an earlier release.
+// ReadCA returns the CA certificate that a site should trust, or nil for the system's CAs. It prefers the CA that the
+// cluster sent. The admin's own setting (UNIBUS_CA) may be for a load balancer, so it is used only if the cluster sent
+// none, as with --direct or an earlier release.
 func ReadCA(cluster bus.LeafSettings, setting string) ([]byte, error) {
 	if cluster.CA != "" {
 		return []byte(cluster.CA), nil
@@ -47,7 +49,7 @@ func ReadCA(cluster bus.LeafSettings, setting string) ([]byte, error) {
 	return bus.ReadCA(setting)
 }
 
-// IsOnLoopback reports whether the cluster has an address that no other machine can reach.
+// IsOnLoopback reports whether any of the cluster's addresses is a loopback address, which other hosts can't reach.
 func (s Site) IsOnLoopback() bool {
 	return slices.ContainsFunc(s.Cluster.Addresses, func(address string) bool {
 		host, _, _ := net.SplitHostPort(address)
@@ -55,31 +57,38 @@ func (s Site) IsOnLoopback() bool {
 	})
 }
 
-// Write creates dir with the site's files. After an error nothing is left of it.
+// Write creates dir, which must not exist yet, and writes the site's configuration files into it. If writing fails, it
+// removes dir again.
 func (s Site) Write(dir string) error {
 	files, err := s.render()
 	if err != nil {
 		return err
 	}
+
 	if err := os.MkdirAll(filepath.Dir(filepath.Clean(dir)), 0o700); err != nil {
 		return err
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
+
 	for name, data := range files {
-		if err := term.WriteFile(filepath.Join(dir, name), data, 0o600, false); err != nil {
+		if err := term.WriteFile(filepath.Join(dir, name), data, 0o600, false /* force */); err != nil {
 			return errors.Join(err, os.RemoveAll(dir))
 		}
 	}
 	return nil
 }
 
+// render returns the contents of the site's files, by name.
 func (s Site) render() (map[string][]byte, error) {
-	files := map[string][]byte{".gitignore": []byte("/" + linkFile + "\n/data/\n")} // operators often stand in their cluster directory
+	// Operators often run this in their cluster directory, which may be in Git. Ignore the file with the token, and the
+	// site's data.
+	files := map[string][]byte{".gitignore": []byte("/" + linkFile + "\n/data/\n")}
 	if len(s.CA) > 0 {
 		files[caFile] = s.CA
 	}
+
 	for _, name := range []string{MainFile, linkFile} {
 		var text bytes.Buffer
 		if err := template.Must(template.ParseFS(templates, name)).Execute(&text, s); err != nil {
