@@ -9,9 +9,9 @@ import (
 
 const appMetricsInterval = 10 * time.Second
 
-// measureAppAccounts keeps the metrics of the application accounts current.
-func measureAppAccounts(ctx context.Context, p components) {
-	collector := appmetrics.New(p.view, p.node.AppReservations, p.figures.MostConsumers)
-	p.registry.MustRegister(collector)
+// measureAppAccounts refreshes the metrics of the application accounts periodically, until ctx is canceled.
+func measureAppAccounts(ctx context.Context, svc components) {
+	collector := appmetrics.New(svc.view, svc.node.AppReservations, svc.figures.MostConsumers)
+	svc.registry.MustRegister(collector)
 	runEvery(ctx, appMetricsInterval, func() { collector.Refresh(ctx) })
 }

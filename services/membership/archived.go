@@ -23,44 +23,50 @@ const (
 	archiveRetryDelay = 30 * time.Second
 )
 
-// reclaimArchivedRooms frees the unused reserved space of archived rooms, including rooms archived by an
-// earlier release, and purges those whose purge time has come. Only the primary node does this.
-func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, p components) {
-	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
-	measured := map[bus.RoomID]time.Time{}
-	failed := map[bus.RoomID]time.Time{}
+// reclaimArchivedRooms periodically frees the unused reserved space of archived rooms, including rooms archived by an
+// earlier release, and purges those whose purge time has come. It runs until ctx is canceled. Only the primary node
+// does the work.
+func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components) {
+	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
+	measuredAt := map[bus.RoomID]time.Time{}
+	failedAt := map[bus.RoomID]time.Time{}
+
 	runEvery(ctx, archiveScanInterval, func() {
-		if p.view.Level() < stream.Level7 || !isPrimary(p.view) {
+		if svc.view.Level() < stream.Level7 || !isPrimary(svc.view) { // shrinking needs storage format level 7
 			return
 		}
-		for _, r := range p.view.State().DurableRooms() {
+
+		for _, room := range svc.view.State().DurableRooms() {
 			now := time.Now()
-			if r.Status != bus.RoomArchived || r.Purged || ctx.Err() != nil || now.Sub(failed[r.ID]) < archiveRetryDelay {
+			if room.Status != bus.RoomArchived || room.Purged || ctx.Err() != nil || now.Sub(failedAt[room.ID]) < archiveRetryDelay {
 				continue
 			}
+
 			var err error
 			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
-			isDraining := r.ArchivedAt != nil && now.Sub(*r.ArchivedAt) < archiveDrainDelay
-			isMeasured := r.Holds != 0 && now.Sub(measured[r.ID]) < archiveRemeasureInterval
-			switch at := r.PurgeAt(); {
-			case at != nil && !now.Before(*at):
-				if p.mayPurge() {
-					_, err = live.PurgeDue(opCtx, r)
+			isDraining := room.ArchivedAt != nil && now.Sub(*room.ArchivedAt) < archiveDrainDelay
+			wasRecentlyShrunk := room.Holds != 0 && now.Sub(measuredAt[room.ID]) < archiveRemeasureInterval // Holds is 0 until the room is first shrunk
+			switch purgeAt := room.PurgeAt(); {
+			case purgeAt != nil && !now.Before(*purgeAt):
+				if svc.mayPurge() {
+					_, err = live.PurgeDue(opCtx, room)
 				}
-			case isDraining, isMeasured, !p.node.ReplicasMatch(bus.RoomStream(r.ID)):
+			case isDraining, wasRecentlyShrunk, !svc.node.ReplicasMatch(bus.RoomStream(room.ID)): // wait until no messages are in flight, it is due again, and the replicas agree
+			// Shrink the room's stream to its content, and record the smaller reservation.
 			default:
-				var holds int64
-				if holds, err = p.recorder.Shrink(opCtx, r.ID); err == nil {
-					err = change.SetReservedBytes(opCtx, p.store, r.ID, holds)
+				var reservedBytes int64
+				if reservedBytes, err = svc.recorder.Shrink(opCtx, room.ID); err == nil {
+					err = change.SetReservedBytes(opCtx, svc.store, room.ID, reservedBytes)
 				}
 				if err == nil {
-					measured[r.ID] = now
+					measuredAt[room.ID] = now
 				}
 			}
 			cancel()
+
 			if err != nil && ctx.Err() == nil {
-				failed[r.ID] = now
-				log.Warn("cannot free the space of an archived room yet", "room", r.ID, "err", err)
+				failedAt[room.ID] = now
+				log.Warn("cannot free the space of an archived room yet", "room", room.ID, "err", err)
 			}
 		}
 	})

@@ -8,17 +8,20 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// backupCheckInterval is how often a node looks at the record of backups, and for changes that are not in a state backup yet.
+// backupCheckInterval is how often a node reads the record of backups, and looks for changes that no backup of the
+// control-plane state contains yet.
 const backupCheckInterval = 10 * time.Second
 
-// backupDeclarationPath finds the declaration above the directory tls. A setting for it would need a restart.
+// backupDeclarationPath returns the path of the backup schedule, which is in the parent of the CA file's directory. The
+// path is derived because adding a setting for it would need a restart.
 func backupDeclarationPath(caFile string) string {
 	return filepath.Join(filepath.Dir(caFile), "..", backups.DeclarationFile)
 }
 
-// watchBackups runs on every node, so that the alerts survive the loss of any.
-func watchBackups(ctx context.Context, p components) {
-	p.registry.MustRegister(p.backups)
-	_ = p.view.WaitLease(ctx) // otherwise the first run is skipped
-	runEvery(ctx, backupCheckInterval, func() { p.backups.Refresh(ctx) })
+// watchBackups keeps the status and metrics of backups up to date, until ctx is canceled. It runs on every node, so
+// that the alerts survive the loss of any one.
+func watchBackups(ctx context.Context, svc components) {
+	svc.registry.MustRegister(svc.backups)
+	_ = svc.view.WaitLease(ctx) // otherwise the first run is skipped
+	runEvery(ctx, backupCheckInterval, func() { svc.backups.Refresh(ctx) })
 }

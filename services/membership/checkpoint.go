@@ -27,65 +27,78 @@ const (
 
 // loadCheckpoint returns the position in the users stream that this node had reached before it last stopped. It returns
 // the zero value if dir is empty or the file cannot be read; the other nodes may still have their checkpoints.
-func loadCheckpoint(dir string, log *slog.Logger) (m lease.PersistedState) {
+func loadCheckpoint(dir string, log *slog.Logger) (state lease.PersistedState) {
 	if dir == "" {
-		return m
+		return state
 	}
+
 	data, err := os.ReadFile(filepath.Join(dir, checkpointFile))
 	if err == nil {
-		err = json.Unmarshal(data, &m)
+		err = json.Unmarshal(data, &state)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		log.Warn("cannot read the checkpoint, so this node may miss a rollback", "err", err)
 	}
-	return m
+	return state
 }
 
-// saveCheckpoints periodically saves this node's position in the users stream, as returned by memory, to a file in dir.
-// It runs until ctx ends, and does nothing if dir is empty.
-func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, memory func() lease.PersistedState) {
+// saveCheckpoints periodically saves this node's position in the users stream, as returned by currentState, to a file
+// in dir. After a restart, that position reveals whether the cluster has rolled back to old data. It runs until ctx is
+// canceled, and does nothing if dir is empty.
+func saveCheckpoints(ctx context.Context, dir string, log *slog.Logger, currentState func() lease.PersistedState) {
 	if dir == "" {
 		return
 	}
+
 	var saved lease.PersistedState
 	lastErr := ""
 	save := func() {
-		m := memory()
-		idle := ctx.Err() == nil && m.Record == saved.Record && m.Newest.At.Sub(saved.Newest.At).Abs() < idleCheckpointInterval
-		if m == saved || m.Newest.Seq == 0 || idle {
+		state := currentState()
+
+		// If no access record has changed, only lease renewals have advanced the stream. Save those less often, except
+		// at shutdown.
+		isIdle := ctx.Err() == nil && state.Record == saved.Record && state.Newest.At.Sub(saved.Newest.At).Abs() < idleCheckpointInterval
+		if state == saved || state.Newest.Seq == 0 || isIdle {
 			return
 		}
-		err := writeCheckpoint(filepath.Join(dir, checkpointFile), m)
+
+		err := writeCheckpoint(filepath.Join(dir, checkpointFile), state)
 		switch {
 		case err == nil:
-			saved = m
+			saved = state
 			lastErr = ""
-		case err.Error() != lastErr:
+		case err.Error() != lastErr: // log each error only once
 			lastErr = err.Error()
 			log.Warn("cannot save the checkpoint, so this node may miss a rollback after a restart", "err", err)
 		}
 	}
+
 	runEvery(ctx, checkpointInterval, save)
-	save()
+	save() // once more at shutdown
 }
 
-// writeCheckpoint replaces the file durably. A power cut is when a rollback is most likely, and must not leave the file empty.
-func writeCheckpoint(file string, m lease.PersistedState) error {
-	data, err := json.Marshal(m)
+// writeCheckpoint replaces file with state, atomically and durably. A rollback is most likely after a power failure,
+// which therefore must not leave the file empty.
+func writeCheckpoint(file string, state lease.PersistedState) error {
+	data, err := json.Marshal(state)
 	if err != nil {
 		return err
 	}
-	draft, err := os.OpenFile(file+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+
+	tmp, err := os.OpenFile(file+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = draft.Write(data)
-	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
+	_, err = tmp.Write(data)
+	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
 		return err
 	}
-	if err := os.Rename(draft.Name(), file); err != nil {
+
+	if err := os.Rename(tmp.Name(), file); err != nil {
 		return err
 	}
+
+	// Sync the directory, so that the rename is durable too.
 	dir, err := os.Open(filepath.Dir(file))
 	if err != nil {
 		return err

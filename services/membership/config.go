@@ -48,84 +48,92 @@ type config struct {
 	checkOnly                       bool
 }
 
+// parseConfig reads the settings from the command line and the environment, and validates them. A flag overrides its
+// environment variable. It returns flag.ErrHelp if the user asked for help.
 func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (config, error) {
 	var c config
 	fs := flag.NewFlagSet("unibus-membership", flag.ContinueOnError)
-	env := func(name, fallback string) string { return cmp.Or(getenv(name), fallback) }
-	text := func(into *string, name, variable, fallback, help string) {
-		fs.StringVar(into, name, env(variable, fallback), help+" ($"+variable+")")
+
+	envOr := func(name, fallback string) string { return cmp.Or(getenv(name), fallback) }
+	stringFlag := func(into *string, name, variable, fallback, help string) {
+		fs.StringVar(into, name, envOr(variable, fallback), help+" ($"+variable+")")
 	}
-	var parsers []func() error // in this order, when all flags are read
-	parsed := func(name, variable, fallback, help string, parse func(string) error) {
+
+	// parsedFlag declares a flag whose value is parsed later. The parsers run in order of declaration, once all flags
+	// have been read.
+	var parsers []func() error
+	parsedFlag := func(name, variable, fallback, help string, parse func(string) error) {
 		value := new(string)
-		text(value, name, variable, fallback, help)
+		stringFlag(value, name, variable, fallback, help)
 		parsers = append(parsers, func() error { return parse(*value) })
 	}
-	text(&c.node, "node", "UNIBUS_NODE", "", "name of this node")
-	text(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "URL of this node's nats-server")
-	text(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "CA certificate used to verify nats-server")
-	fs.StringVar(&c.credsDir, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
+
+	stringFlag(&c.node, "node", "UNIBUS_NODE", "", "name of this node")
+	stringFlag(&c.natsURL, "nats-url", "UNIBUS_NATS_URL", "tls://127.0.0.1:4250", "URL of this node's nats-server")
+	stringFlag(&c.caFile, "ca", "UNIBUS_CA", "/etc/unibus/tls/client-ca.crt", "CA certificate used to verify nats-server")
+	fs.StringVar(&c.credsDir, "creds-dir", envOr("UNIBUS_CREDS_DIR", envOr("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
 		"directory containing the service's private keys, unless systemd passes them as credentials ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
-	text(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "listen address of the HTTPS API")
-	text(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "TLS certificate file for the HTTPS API")
-	text(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "TLS private key file for the HTTPS API")
-	text(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "log format: text or json")
+	stringFlag(&c.listen, "listen", "UNIBUS_LISTEN", "0.0.0.0:8470", "listen address of the HTTPS API")
+	stringFlag(&c.certFile, "api-cert", "UNIBUS_API_CERT", "/etc/unibus/tls/api.crt", "TLS certificate file for the HTTPS API")
+	stringFlag(&c.keyFile, "api-key", "UNIBUS_API_KEY", "/etc/unibus/tls/api.key", "TLS private key file for the HTTPS API")
+	stringFlag(&c.logFormat, "log-format", "UNIBUS_LOG_FORMAT", "text", "log format: text or json")
 	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
-	parsed("lease", "UNIBUS_LEASE", "10s", "how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s",
+	parsedFlag("lease", "UNIBUS_LEASE", "10s", "how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s",
 		parseInRange(&c.lease, time.ParseDuration, lease.MinLease, lease.MaxLease, "lease %q is not a duration from 1s to 10s"))
-	parsed("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long the node reports 503 before it shuts down, so that load balancers can stop using it",
+	parsedFlag("drain-delay", "UNIBUS_DRAIN_DELAY", "15s", "how long the node reports 503 before it shuts down, so that load balancers can stop using it",
 		parseInRange(&c.drainDelay, time.ParseDuration, 0, math.MaxInt64, "drain delay %q is not a duration"))
-	parsed("authorities", "UNIBUS_AUTHORITIES", "",
+	parsedFlag("authorities", "UNIBUS_AUTHORITIES", "",
 		"comma-separated host:port addresses that clients use for the API, including load balancers. Set it with API_AUTHORITIES "+
 			"in nodes.env. If unset, only loopback addresses are accepted", func(s string) (err error) {
 			c.authorities, err = parseAuthorities(s, c.listen)
 			return err
 		})
-	parsed("trusted-proxies", "UNIBUS_TRUSTED_PROXIES", "",
+	parsedFlag("trusted-proxies", "UNIBUS_TRUSTED_PROXIES", "",
 		"comma-separated addresses or networks of proxies whose X-Forwarded-For header is trusted for rate limits and the audit log", parseInto(&c.proxies,
 			parseProxies))
-	parsed("rate-key", "UNIBUS_RATE_KEY", "50:200", "API rate limit per admin or auditor, as PER_SECOND:BURST. Other users get a tenth of the rate", parseInto(&c.keyRate, api.ParseRate))
-	parsed("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "API rate limit per IP address, as PER_SECOND:BURST",
+	parsedFlag("rate-key", "UNIBUS_RATE_KEY", "50:200", "API rate limit per admin or auditor, as PER_SECOND:BURST. Other users get a tenth of the rate", parseInto(&c.keyRate, api.ParseRate))
+	parsedFlag("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "API rate limit per IP address, as PER_SECOND:BURST",
 		parseInto(&c.addressRate, api.ParseRate))
-	parsed("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
+	parsedFlag("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
 		"rate limit for messages stored in one durable room through this node, as PER_SECOND:BURST. A single sender may use half", parseInto(&c.roomRate, api.ParseRate))
-	parsed("max-requests", "UNIBUS_MAX_REQUESTS", "256", "maximum number of signed API requests that this node handles at once",
+	parsedFlag("max-requests", "UNIBUS_MAX_REQUESTS", "256", "maximum number of signed API requests that this node handles at once",
 		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not a number from 1 to 65536"))
-	parsed("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
+	parsedFlag("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
 		"maximum number of API connections. 0 means three quarters of the open file limit, up to 16384",
 		parseInRange(&c.maxConnections, strconv.Atoi, 0, math.MaxInt, "max connections %q is not a number"))
-	parsed("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "maximum number of NATS connections over WebSocket on the API port. 0 disables WebSocket",
+	parsedFlag("max-websockets", "UNIBUS_MAX_WEBSOCKETS", "2048", "maximum number of NATS connections over WebSocket on the API port. 0 disables WebSocket",
 		parseInRange(&c.maxWebSockets, strconv.Atoi, 0, math.MaxInt, "max websockets %q is not a number"))
-	parsed("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
+	parsedFlag("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
 		"comma-separated origins, as https://HOST[:PORT], of web pages that may use WebSocket and /read. If unset, all web pages are rejected", parseInto(&c.browserOrigins, parseOrigins))
-	parsed("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
+	parsedFlag("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
 		"rate limit in KiB for the data that one sender stores in durable rooms through this node, as PER_SECOND:BURST", parseInto(&c.senderRate, api.ParseRate))
-	parsed("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
+	parsedFlag("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
 		"quota for each non-admin user, as ROOMS:CHANGES:RESERVE:STORED. These are the number of rooms (until purged), changes "+
 			"per day on each node, space reserved by the user's durable rooms, and total file size in the user's rooms. Use the same "+
 			"value on every node. To multiply all four for one user, run unibusctl user set USER --quota N", parseInto(&c.memberLimits,
 			bus.ParseMemberLimits))
-	parsed("consumer-limits", "UNIBUS_CONSUMER_LIMITS", "20:200:500:2000",
+	parsedFlag("consumer-limits", "UNIBUS_CONSUMER_LIMITS", "20:200:500:2000",
 		"four limits on JetStream consumers in rooms: per user in one room, per user in all rooms, per room, and for the whole "+
 			"cluster. Use the same value on every node",
 		parseInto(&c.consumerLimits, gateway.ParseConsumerLimits))
-	var stop string
-	text(&stop, "stop-server", "UNIBUS_STOP_SERVER", "",
+	var stopCommand string
+	stringFlag(&stopCommand, "stop-server", "UNIBUS_STOP_SERVER", "",
 		"command that stops and starts this node's nats-server. It is run with the argument stop when the disk or clock is faulty "+
 			"or corrupt files must be moved aside, and with start afterwards")
-	parsed("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222",
+	parsedFlag("monitor-url", "UNIBUS_MONITOR_URL", "http://127.0.0.1:8222",
 		"URL of the monitoring port of this node's nats-server, used for metrics", parseInto(&c.monitor, sys.NewMonitor))
-	parsed("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
+	parsedFlag("blob-limits", "UNIBUS_BLOB_LIMITS", "2GiB:1000",
 		"maximum total size and number of files per room, as SIZE:FILES. Use the same value on every node", parseInto(&c.blobLimits, bus.ParseBlobLimits))
-	parsed("file-storage", "UNIBUS_FILE_STORAGE", "4GiB",
+	parsedFlag("file-storage", "UNIBUS_FILE_STORAGE", "4GiB",
 		"maximum total size of files in all rooms, in MiB or GiB. Files and durable rooms share the space set by STORAGE_GB in "+
 			"nodes.env. Use the same value on every node", parseInto(&c.fileStorage, parseFileStorage))
-	text(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
+	stringFlag(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
 		"directory where the node records the latest access change, so that it can detect a rollback to old data. Defaults to "+
 			"systemd's state directory. Never use nats-server's data directory")
-	text(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
+	stringFlag(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
 		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")
-	text(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "loopback address for metrics and profiling")
+	stringFlag(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "loopback address for metrics and profiling")
+
 	if err := setting.ParseFlags(fs, args, stderr); err != nil {
 		return c, err
 	}
@@ -135,12 +143,14 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	case c.node == "":
 		return c, errors.New("the node has no name; set UNIBUS_NODE")
 	}
+
 	for _, parse := range parsers {
 		if err := parse(); err != nil {
 			return c, err
 		}
 	}
-	c.stopServer = strings.Fields(stop)
+
+	c.stopServer = strings.Fields(stopCommand)
 	return c, errors.Join(requireLoopback("admin", c.adminListen), requireLoopback("monitor", c.monitor.Address()))
 }
 
@@ -152,7 +162,8 @@ func parseInto[T any](field *T, parse func(string) (T, error)) func(string) erro
 	}
 }
 
-// parseInRange is parseInto for a value with bounds. errFormat is the error text, with %q for the setting.
+// parseInRange returns a function that parses a setting into field, and checks that it lies between minValue and
+// maxValue. errFormat is the error text, with %q for the setting.
 func parseInRange[T cmp.Ordered](
 	field *T, parse func(string) (T, error), minValue, maxValue T, errFormat string,
 ) func(string) error {
@@ -164,10 +175,11 @@ func parseInRange[T cmp.Ordered](
 	}
 }
 
+// parseProxies parses a comma-separated list of IP addresses and CIDR networks.
 func parseProxies(s string) (proxies []netip.Prefix, err error) {
 	for _, text := range splitList(s) {
 		p, err := netip.ParsePrefix(text)
-		if a, addrErr := netip.ParseAddr(text); addrErr == nil {
+		if a, addrErr := netip.ParseAddr(text); addrErr == nil { // a single address
 			p = netip.PrefixFrom(a, a.BitLen())
 			err = nil
 		}
@@ -179,6 +191,7 @@ func parseProxies(s string) (proxies []netip.Prefix, err error) {
 	return proxies, nil
 }
 
+// splitList splits a comma-separated list, trimming spaces and dropping empty items.
 func splitList(s string) []string {
 	var out []string
 	for part := range strings.SplitSeq(s, ",") {
@@ -201,6 +214,7 @@ func parseAuthorities(s, listen string) ([]string, error) {
 		}
 		names = []string{net.JoinHostPort("127.0.0.1", port), net.JoinHostPort("localhost", port), net.JoinHostPort("::1", port)}
 	}
+
 	for i, name := range names {
 		u, err := url.Parse("https://" + name)
 		if err != nil || u.Host != name || u.Hostname() == "" {
@@ -212,8 +226,8 @@ func parseAuthorities(s, listen string) ([]string, error) {
 }
 
 // requireLoopback returns an error unless addr is a loopback address. It is applied to the admin listener, whose
-// metrics and profiles other machines must not read, and to the nats-server monitor, which no other machine must be
-// able to impersonate.
+// metrics and profiles other hosts must not read, and to the nats-server monitor, which no other host must be able to
+// impersonate.
 func requireLoopback(what, addr string) error {
 	host, _, err := net.SplitHostPort(addr)
 	if ip := net.ParseIP(host); err != nil || ip == nil || !ip.IsLoopback() {
@@ -225,9 +239,9 @@ func requireLoopback(what, addr string) error {
 // minFileStorage is the lowest limit for all files together. It includes the space that deletions need.
 const minFileStorage = 64 << 20
 
-// parseFileStorage parses the limit of all files together.
+// parseFileStorage parses the limit on the total size of all files, such as "4GiB".
 func parseFileStorage(s string) (int64, error) {
-	limits, err := bus.ParseBlobLimits(s + ":1")
+	limits, err := bus.ParseBlobLimits(s + ":1") // reuses the SIZE:FILES parser, with a dummy file count
 	if err != nil || limits.Bytes < minFileStorage {
 		return 0, fmt.Errorf("file storage %q is not a size of at least 64MiB, such as 4GiB", s)
 	}

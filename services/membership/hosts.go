@@ -14,61 +14,67 @@ import (
 
 const (
 	hostCheckInterval = 5 * time.Second
-	// maxAbsenceCheckInterval is the longest time between two searches for the absent hosts of an invite. An invite with a short
-	// limit is searched ten times within it.
+	// maxAbsenceCheckInterval is the longest time between two searches for the absent hosts of an invite. If the
+	// invite's absence limit is short, the search runs ten times within that limit.
 	maxAbsenceCheckInterval = time.Minute
-	// stalledWithdrawalAge is the time after which a node continues to revoke the users of an invite. The request that began it
-	// has ended by then.
+	// stalledWithdrawalAge is how long after an invite's withdrawal began a node takes over revoking its users. The
+	// request that began the withdrawal has ended by then.
 	stalledWithdrawalAge = 20 * time.Second
 	hostTaskTimeout      = time.Minute
 )
 
-// maintainHosts finishes interrupted withdrawals of reusable invites and expires absent hosts, until ctx ends. Only the primary
-// node does the work, but it is harmless if two nodes do so at once.
-func maintainHosts(ctx context.Context, log *slog.Logger, p components) {
-	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
+// maintainHosts looks after the hosts that joined with reusable invites, until ctx is canceled. It finishes interrupted
+// withdrawals, which revoke all of an invite's hosts, and expires the hosts that have been offline for longer than
+// their invite allows. Only the primary node does the work, but it is harmless if two nodes do so at once.
+func maintainHosts(ctx context.Context, log *slog.Logger, svc components) {
+	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
 	nextSearch := map[string]time.Time{} // by invite
 	isAbsent := func(ctx context.Context, user bus.UserKey, limit time.Duration) (bool, error) {
-		absent, err := p.presence.IsAbsent(ctx, user, limit)
-		return absent && p.node.IsClockConfirmed(), err
+		absent, err := svc.presence.IsAbsent(ctx, user, limit)
+		return absent && svc.node.IsClockConfirmed(), err // expiry is permanent, so another node must agree on the time
 	}
+
 	runEvery(ctx, hostCheckInterval, func() {
-		if !isPrimary(p.view) {
+		if !isPrimary(svc.view) {
 			return
 		}
-		state := p.view.State()
-		for i := range access.ReusableInvites(state) {
+
+		state := svc.view.State()
+		for invite := range access.ReusableInvites(state) {
 			opCtx, cancel := context.WithTimeout(ctx, hostTaskTimeout)
 			var err error
-			switch limit := time.Duration(i.Reuse.ExpireAbsent) * time.Second; {
-			case i.RevokingSince != nil && state.Now.Sub(*i.RevokingSince) > stalledWithdrawalAge:
-				_, err = live.RevokeInviteUsers(opCtx, i.ID)
-			case limit != 0 && !state.Now.Before(nextSearch[i.ID]):
-				nextSearch[i.ID] = state.Now.Add(min(limit/10, maxAbsenceCheckInterval))
-				err = expireAbsentHosts(opCtx, p.store.ExpiringHosts(i.ID), isAbsent, live.ExpireAbsentHost)
+			switch maxAbsence := time.Duration(invite.Reuse.ExpireAbsent) * time.Second; {
+			case invite.RevokingSince != nil && state.Now.Sub(*invite.RevokingSince) > stalledWithdrawalAge:
+				_, err = live.RevokeInviteUsers(opCtx, invite.ID)
+			case maxAbsence != 0 && !state.Now.Before(nextSearch[invite.ID]):
+				nextSearch[invite.ID] = state.Now.Add(min(maxAbsence/10, maxAbsenceCheckInterval))
+				err = expireAbsentHosts(opCtx, svc.store.ExpiringHosts(invite.ID), isAbsent, live.ExpireAbsentHost)
 			}
 			cancel()
+
 			if err != nil && ctx.Err() == nil {
-				log.Warn("the hosts of an invite cannot be maintained now", "invite", i.ID, "err", err)
+				log.Warn("the hosts of an invite cannot be maintained now", "invite", invite.ID, "err", err)
 			}
 		}
 	})
 }
 
-// expireAbsentHosts expires each absent host right after its own check, so that it has next to no time to reconnect in between,
-// and an error or timeout loses no earlier work. Several hosts are handled at once, because each expiry waits for a confirmation.
+// expireAbsentHosts expires those of hosts that have been offline for longer than their limit. Each is expired right
+// after its own check, so that it has almost no time to reconnect in between, and an error or timeout loses no earlier
+// work. Several hosts are handled at once, because each expiry waits for the cluster's confirmation.
 func expireAbsentHosts(
 	ctx context.Context, hosts []change.ExpiringHost, isAbsent change.AbsenceCheck,
 	expire func(context.Context, access.UserRevision) (bus.Change, error),
 ) error {
-	return admin.RunConcurrently(len(hosts), admin.MaxConcurrentUserChanges, strconv.Itoa, func(n int) (bus.Change, error) {
-		if absent, err := isAbsent(ctx, hosts[n].Key, hosts[n].Limit); err != nil || !absent {
+	return admin.RunConcurrently(len(hosts), admin.MaxConcurrentUserChanges, strconv.Itoa, func(i int) (bus.Change, error) {
+		if absent, err := isAbsent(ctx, hosts[i].Key, hosts[i].Limit); err != nil || !absent {
 			return bus.Change{}, err
 		}
-		done, err := expire(ctx, hosts[n].UserRevision)
-		if bus.CodeOf(err) == bus.Conflict { // the host was changed meanwhile, which starts its absence anew
-			return done, nil
+
+		result, err := expire(ctx, hosts[i].UserRevision)
+		if bus.CodeOf(err) == bus.Conflict { // the host's record has changed meanwhile, which restarts its absence
+			return result, nil
 		}
-		return done, err
+		return result, err
 	}, func(int, bus.Change) error { return nil })
 }

@@ -13,6 +13,7 @@ import (
 	"unibus.internal/services/membership/internal/issuerkeys"
 )
 
+// newIssuerKeys returns the fetcher of the signing keys with which workload tokens are verified.
 func newIssuerKeys(nc *nats.Conn, view *lease.View, store *change.Store, auditWriter *audit.Writer, log *slog.Logger) *issuerkeys.Fetcher {
 	return issuerkeys.New(issuerkeys.Config{
 		Admin:     admin.New(admin.Config{Conn: nc, View: view, Store: store, Audit: auditWriter, Now: time.Now}),

@@ -20,28 +20,32 @@ const (
 	keyPruneTimeout = time.Minute
 )
 
-// pruneRoomKeys periodically removes the keys of encrypted rooms that nobody can use any more, until ctx ends.
+// pruneRoomKeys periodically removes the keys of encrypted rooms that nobody can use any more, until ctx is canceled.
 // Otherwise the keys would fill their bucket after some years, and then no member could be added or removed. Only the
 // primary node does the work.
-func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
-	purged := map[bus.RoomID]bool{} // rooms without any keys left
+func pruneRoomKeys(ctx context.Context, log *slog.Logger, svc components) {
+	isEmptied := map[bus.RoomID]bool{} // purged rooms that have no keys left
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
-		for _, room := range p.view.State().Rooms() {
-			hasNoKeysLeft := purged[room.ID] && room.MustPurge()
-			if !room.Encrypted || hasNoKeysLeft || !p.mayPurge() {
+		for _, room := range svc.view.State().Rooms() {
+			hasNoKeysLeft := isEmptied[room.ID] && room.MustPurge()
+			if !room.Encrypted || hasNoKeysLeft || !svc.mayPurge() {
 				continue
 			}
+
 			opCtx, cancel := context.WithTimeout(ctx, keyPruneTimeout)
-			n, err := roomkeys.PruneKeys(opCtx, p.store, room.Room,
-				func(ctx context.Context) (roomkeys.OldestContent, error) { return findOldestContent(ctx, p, room.Room) })
+			removed, err := roomkeys.PruneKeys(opCtx, svc.store, room.Room,
+				func(ctx context.Context) (roomkeys.OldestContent, error) {
+					return findOldestContent(ctx, svc, room.Room)
+				})
 			cancel()
+
 			switch {
 			case err != nil && ctx.Err() == nil:
 				log.Warn("cannot remove outdated keys", "room", room.ID, "err", err)
-			case n > 0:
-				log.Info("removed outdated keys", "room", room.ID, "records", n)
-			case err == nil:
-				purged[room.ID] = room.MustPurge()
+			case removed > 0:
+				log.Info("removed outdated keys", "room", room.ID, "records", removed)
+			case err == nil: // nothing to remove, so a purged room can be skipped from now on
+				isEmptied[room.ID] = room.MustPurge()
 			}
 		}
 	}
@@ -49,21 +53,22 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, p components) {
 
 // findOldestContent returns the time of a room's oldest stored message or file, and the encryption key generation
 // (epoch) of its oldest message.
-func findOldestContent(ctx context.Context, p components, room bus.Room) (out roomkeys.OldestContent, err error) {
+func findOldestContent(ctx context.Context, svc components, room bus.Room) (out roomkeys.OldestContent, err error) {
 	if room.Durable {
-		m, err := history.FirstMessage(ctx, p.roomsConn, room.ID)
+		first, err := history.FirstMessage(ctx, svc.roomsConn, room.ID)
 		if err != nil {
 			return out, err
 		}
-		if m != nil {
-			out.At = m.At
-			out.Epoch, _ = seal.MessageEpoch(m.Data) // a member can store anything
+		if first != nil {
+			out.At = first.At
+			out.Epoch, _ = seal.MessageEpoch(first.Data) // ignore the error, because a member can store an unencrypted payload
 		}
 	}
-	stored, err := p.blobs.StoredBlobs(ctx, room.ID)
-	for _, f := range stored {
-		if out.At.IsZero() || f.CreatedAt.Before(out.At) {
-			out.At = f.CreatedAt
+
+	blobs, err := svc.blobs.StoredBlobs(ctx, room.ID)
+	for _, blob := range blobs {
+		if out.At.IsZero() || blob.CreatedAt.Before(out.At) {
+			out.At = blob.CreatedAt
 		}
 	}
 	return out, err

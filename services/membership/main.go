@@ -72,26 +72,32 @@ const (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
-	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	context.AfterFunc(ctx, stop) // a second signal ends the process immediately
+
 	if len(os.Args) > 1 && os.Args[1] == "store" {
 		os.Exit(runStore(ctx, os.Args[2:], os.Stdout, os.Stderr))
 	}
+
 	bus.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
 }
 
+// run parses the configuration, connects to nats-server and wires up all components of the service. It then serves
+// until ctx is canceled, and returns the process's exit code.
 func run(ctx context.Context, args []string, getenv func(string) string, environ []string, stderr io.Writer) int {
-	c, err := parseConfig(args, getenv, stderr)
+	cfg, err := parseConfig(args, getenv, stderr)
 	if errors.Is(err, flag.ErrHelp) {
 		return 0
 	}
+
+	// Set up logging before reporting a configuration error. A failed parse still returns the log format.
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
-	switch strings.ToLower(c.logFormat) {
+	switch strings.ToLower(cfg.logFormat) {
 	case "json":
 		log = slog.New(slog.NewJSONHandler(stderr, setting.LogOptions()))
 	case "text", "":
-	default: // earlier releases have started with any value
-		log.Warn("the log format is neither text nor json, so it is text", "format", c.logFormat)
+	default: // only a warning, because earlier releases started with any value
+		log.Warn("the log format is neither text nor json, so it is text", "format", cfg.logFormat)
 	}
 	for _, m := range setting.CheckEnviron("unibus-membership", environ) {
 		log.Warn("a variable has no effect", "problem", m.Problem)
@@ -99,29 +105,34 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	certs, err := api.LoadCertificates(c.certFile, c.keyFile, c.caFile, log)
+	certs, err := api.LoadCertificates(cfg.certFile, cfg.keyFile, cfg.caFile, log)
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
+
+	// Connect to the control account, which holds the access records, and to the account of the rooms.
 	fatalErrs := make(chan error, 6) // room for an error from each of four connections and two listeners
-	connectOptions := func(seed, purpose string, pings time.Duration) sys.ConnectOptions {
+	connectOptions := func(seed, purpose string, pingInterval time.Duration) sys.ConnectOptions {
 		return sys.ConnectOptions{
-			URL: c.natsURL, SeedFile: filepath.Join(c.credsDir, seed), CAFile: c.caFile,
-			Name: "unibus-membership " + c.node + purpose, Inbox: "_INBOX_membership", Timeout: 5 * time.Second, Pings: pings,
+			URL: cfg.natsURL, SeedFile: filepath.Join(cfg.credsDir, seed), CAFile: cfg.caFile,
+			Name: "unibus-membership " + cfg.node + purpose, Inbox: "_INBOX_membership", Timeout: 5 * time.Second, Pings: pingInterval,
 			Lost: func(err error) { fatalErrs <- err },
 		}
 	}
-	control := connectOptions("membership-ctrl.nk", "", 0)
-	nc, err := sys.Connect(control)
+	ctrlOptions := connectOptions("membership-ctrl.nk", "", 0 /* default pings */)
+	ctrlConn, err := sys.Connect(ctrlOptions)
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	defer nc.Close()
-	rooms, err := sys.Connect(connectOptions("membership-bus.nk", "", 0))
+	defer ctrlConn.Close()
+	roomsConn, err := sys.Connect(connectOptions("membership-bus.nk", "", 0))
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	defer rooms.Close()
+	defer roomsConn.Close()
+
+	// The View is this service's in-memory copy of the access records. Its callbacks use components that are created
+	// further down, which is safe because it doesn't run until serve starts it.
 	roomsChanged := make(chan struct{}, 1)
 	notifyRecorder := func() {
 		select {
@@ -129,42 +140,46 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		default:
 		}
 	}
+
 	var view *lease.View
 	var rec *recorder.Recorder
-	var gate *gateway.Gateway
-	var tracker *presence.Tracker
+	var roomGateway *gateway.Gateway
+	var presenceTracker *presence.Tracker
 	view, err = lease.New(lease.Config{
-		Conn: nc, Service: "membership", Node: c.node, Lease: c.lease, Log: log,
-		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(c.stateDir, log),
+		Conn: ctrlConn, Service: "membership", Node: cfg.node, Lease: cfg.lease, Log: log,
+		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(cfg.stateDir, log),
 		OnLease: func(held bool) {
-			gate.HandleLease(held)
-			tracker.HandleLease(held)
+			roomGateway.HandleLease(held)
+			presenceTracker.HandleLease(held)
 			notifyRecorder()
 		},
 		OnChange: func(ch access.Change, done func(lease.EnforcementResult)) {
-			// Only durable rooms matter to the recorder. If every new room triggered
-			// it, many new rooms would delay the acknowledgements of the View.
+			// Only durable rooms matter to the recorder, which stores their messages. If every new room woke it, many
+			// new rooms would delay the View's acknowledgements of changes.
 			if ch.Room != "" && ch.User == (bus.UserKey{}) {
 				if r, _, ok := view.State().Room(ch.Room); !ok || r.Durable {
 					notifyRecorder()
 				}
 			}
 			rec.PublishStreams.Changed(ch)
-			gate.HandleChange(ch, done)
+			roomGateway.HandleChange(ch, done)
 		},
 	})
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	if c.checkOnly {
+
+	if cfg.checkOnly {
 		return 0
 	}
-	connEvents, err := connevents.New(connevents.Config{Conn: nc, View: view, Node: c.node, Now: time.Now})
+
+	// Track connections, and set up the writing of records and of the audit log.
+	connEvents, err := connevents.New(connevents.Config{Conn: ctrlConn, View: view, Node: cfg.node, Now: time.Now})
 	if err != nil {
 		return startupFailure(log, exitUnavailable, err)
 	}
-	tracker, err = presence.New(presence.Config{
-		Conn: nc, View: view, Node: c.node, StateDir: c.stateDir, Log: log, Now: time.Now, OnEvent: connEvents.HandleServerEvent,
+	presenceTracker, err = presence.New(presence.Config{
+		Conn: ctrlConn, View: view, Node: cfg.node, StateDir: cfg.stateDir, Log: log, Now: time.Now, OnEvent: connEvents.HandleServerEvent,
 	})
 	if err != nil {
 		return startupFailure(log, exitUnavailable, err)
@@ -174,7 +189,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		return startupFailure(log, exitConfig, err)
 	}
 	auditWriter := audit.NewWriter(audit.Config{
-		Conn: nc, Instance: view.Instance(), Log: log, Now: time.Now, Signer: audit.SeedSigner(control.SeedFile),
+		Conn: ctrlConn, Instance: view.Instance(), Log: log, Now: time.Now, Signer: audit.SeedSigner(ctrlOptions.SeedFile),
 		Admin: func(nkey string) bool {
 			k, err := bus.ParseUserKey(nkey)
 			u, _, _ := view.State().User(k)
@@ -182,35 +197,39 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		},
 	})
 	streamAudit := streamaudit.New(streamaudit.Config{
-		Login: connectOptions("membership-ctrl.nk", " stream audit", 0), Conn: nc, View: view, Audit: auditWriter, Node: c.node,
+		Login: connectOptions("membership-ctrl.nk", " stream audit", 0), Conn: ctrlConn, View: view, Audit: auditWriter, Node: cfg.node,
 		Log: log, Now: time.Now,
 	})
-	// Files use a separate connection, so that they delay no messages or decisions.
+	// Files use a separate connection, so that transfers delay no messages or access decisions.
 	filesConn, err := sys.Connect(connectOptions("membership-bus.nk", " files", 20*time.Second))
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
 	defer filesConn.Close()
 	blobs := files.Open(files.Config{
-		Conn: filesConn, View: view, Limits: c.blobLimits, TotalBytes: c.fileStorage, Log: log,
-		ExtraChunks: 32, // its server is on the same machine
+		Conn: filesConn, View: view, Limits: cfg.blobLimits, TotalBytes: cfg.fileStorage, Log: log,
+		ExtraChunks: 32, // its server is on the same host
 	})
-	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(c.caFile) }
+
+	// Monitor the node's health. The auth service relays its problems over NATS. The node and health refer to each
+	// other, hence the closures.
+	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.caFile) }
 	var authConditions condition.Relay
-	if _, err := nc.Subscribe(condition.RelaySubject(c.node), func(m *nats.Msg) { authConditions.Receive(m.Data, time.Now()) }); err != nil {
+	if _, err := ctrlConn.Subscribe(condition.RelaySubject(cfg.node), func(m *nats.Msg) { authConditions.Receive(m.Data, time.Now()) }); err != nil {
 		return startupFailure(log, exitUnavailable, err)
 	}
 	dialAccount := func(account bus.AppAccount) (*nats.Conn, error) {
-		options := control
+		options := ctrlOptions
 		options.Lost = nil // the service keeps running without this connection
 		return backuplogin.Connect(options, account)
 	}
+
 	var health *api.Health
 	var workQueues *queues.Service
-	self := node.New(node.Config{
-		Node: c.node, Conn: nc, Rooms: rooms, StoreReport: c.storeReport, Monitor: c.monitor,
-		ServerCommand: c.stopServer, APIAddress: c.authorities[0], Roots: roots, CertExpiry: certs.NotAfter,
-		NATSAddress:   c.publicServerAddress(),
+	localNode := node.New(node.Config{
+		Node: cfg.node, Conn: ctrlConn, Rooms: roomsConn, StoreReport: cfg.storeReport, Monitor: cfg.monitor,
+		ServerCommand: cfg.stopServer, APIAddress: cfg.authorities[0], Roots: roots, CertExpiry: certs.NotAfter,
+		NATSAddress:   cfg.publicServerAddress(),
 		IsOperational: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.Ready() },
 		Notices: func() []bus.NodeFault { return health.Notices() },
 		IsArchived: func(name string) bool {
@@ -218,26 +237,32 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 			return known && room.Status == bus.RoomArchived
 		},
 		Audit: auditWriter.RecordAsync, OnServiceChange: view.SetOutOfService, Log: log, Now: time.Now,
-		Level: view.Level, Clock: newClockGuard(c.storeReport),
+		Level: view.Level, Clock: newClockGuard(cfg.storeReport),
 		DialAccount:  dialAccount,
 		CheckSkips:   func(ctx context.Context, d *queues.Damage) bool { return workQueues.CheckSkips(ctx, d) },
-		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, c.node) },
+		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, cfg.node) },
 	})
 	health = api.NewHealth(api.HealthConfig{
-		Node: c.node, Version: version, View: view, Conn: nc, Monitor: c.monitor, Roots: roots, Certs: certs,
-		SeedFile:           control.SeedFile,
-		OutOfServiceReason: func() string { return cmp.Or(self.OutOfServiceReason(), gate.Fault()) }, DegradedReason: self.DegradedReason,
-		Doubts:          self.Doubts,
-		DamagedReplicas: self.DamagedReplicas, CauseCode: self.CauseCode, AuditDropped: auditWriter.Dropped,
-		Notices:            func() []bus.NodeFault { return append(rec.Conditions(), authConditions.Current(time.Now())...) },
-		Blocker:            func() bus.NodeFault { return cmp.Or(self.DiskFault(), self.ClockFault(), self.Blocker()) },
-		UnavailableStreams: self.UnavailableStreams,
+		Node: cfg.node, Version: version, View: view, Conn: ctrlConn, Monitor: cfg.monitor, Roots: roots, Certs: certs,
+		SeedFile:           ctrlOptions.SeedFile,
+		OutOfServiceReason: func() string { return cmp.Or(localNode.OutOfServiceReason(), roomGateway.Fault()) }, DegradedReason: localNode.DegradedReason,
+		Doubts:          localNode.Doubts,
+		DamagedReplicas: localNode.DamagedReplicas, CauseCode: localNode.CauseCode, AuditDropped: auditWriter.Dropped,
+		Notices: func() []bus.NodeFault { return append(rec.Conditions(), authConditions.Current(time.Now())...) },
+		Blocker: func() bus.NodeFault {
+			return cmp.Or(localNode.DiskFault(), localNode.ClockFault(), localNode.Blocker())
+		},
+		UnavailableStreams: localNode.UnavailableStreams,
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,
 	})
-	registry := newRegistry(health, c.monitor)
-	listExpiries := func() []expiry.Item { return expiry.All(view.State(), tracker, self.Cluster().Nodes) }
-	registry.MustRegister(self.Collector(), expiry.Collector{List: listExpiries, Now: time.Now})
+
+	registry := newRegistry(health, cfg.monitor)
+	listExpiries := func() []expiry.Item { return expiry.All(view.State(), presenceTracker, localNode.Cluster().Nodes) }
+	registry.MustRegister(localNode.Collector(), expiry.Collector{List: listExpiries, Now: time.Now})
 	registry.MustRegister(connEvents.Collector())
+
+	// Create the components that serve rooms: work queues, the gateway that authorizes JetStream calls, and the
+	// recorder.
 	workQueues = queues.New(queues.Config{
 		View: view, Log: log, Now: time.Now, Metrics: registry, IsPrimary: func() bool { return isPrimary(view) },
 		Publish: func(ctx context.Context, id bus.RoomID, m recorder.Message) bus.Recorded {
@@ -247,8 +272,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 			return rec.RemoveMessages(ctx, id, seqs)
 		},
 	})
-	gate = gateway.New(gateway.Config{
-		View: view, Node: c.node, Limits: c.consumerLimits, OnFenced: notifyRecorder, IsClockConfirmed: self.IsClockConfirmed,
+	roomGateway = gateway.New(gateway.Config{
+		View: view, Node: cfg.node, Limits: cfg.consumerLimits, OnFenced: notifyRecorder, IsClockConfirmed: localNode.IsClockConfirmed,
 		OnTerminate: workQueues.Terminate, OnAck: workQueues.HandleAck,
 		Audit: auditWriter.RecordAsync, Log: log, Now: time.Now, Metrics: registry,
 		Connect: func(once bool) (*nats.Conn, error) {
@@ -262,54 +287,62 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		},
 	})
 	rec = recorder.New(recorder.Config{
-		IsFenced: gate.IsFenced, RequestCleanup: workQueues.RequestCleanup,
-		Conn: rooms, View: view, Log: log, Now: time.Now, Metrics: registry,
-		Rate: rate.Limit(c.roomRate.PerSecond), Burst: c.roomRate.Burst, Changed: roomsChanged,
-		SenderRate: rate.Limit(c.senderRate.PerSecond * 1024), SenderBurst: c.senderRate.Burst * 1024,
+		IsFenced: roomGateway.IsFenced, RequestCleanup: workQueues.RequestCleanup,
+		Conn: roomsConn, View: view, Log: log, Now: time.Now, Metrics: registry,
+		Rate: rate.Limit(cfg.roomRate.PerSecond), Burst: cfg.roomRate.Burst, Changed: roomsChanged,
+		SenderRate: rate.Limit(cfg.senderRate.PerSecond * 1024), SenderBurst: cfg.senderRate.Burst * 1024,
 	})
-	figures := appwatch.New(appwatch.Config{
-		Node: c.node, Conn: nc, Monitor: c.monitor, Cluster: self.Cluster, Reservations: self.AppReservations, Log: log, Now: time.Now,
-		Sites:       func() []appwatch.KnownSite { return listSites(view.State(), tracker, connEvents) },
+
+	appStats := appwatch.New(appwatch.Config{
+		Node: cfg.node, Conn: ctrlConn, Monitor: cfg.monitor, Cluster: localNode.Cluster, Reservations: localNode.AppReservations, Log: log, Now: time.Now,
+		Sites:       func() []appwatch.KnownSite { return listSites(view.State(), presenceTracker, connEvents) },
 		MayAskSites: func() bool { return view.Level() >= stream.Level12 }, DialAccount: dialAccount,
 	})
-	registry.MustRegister(figures)
-	issuerKeys := newIssuerKeys(nc, view, store, auditWriter, log)
+	registry.MustRegister(appStats)
+	issuerKeys := newIssuerKeys(ctrlConn, view, store, auditWriter, log)
 	registry.MustRegister(issuerKeys)
-	scrapeAccess := filepath.Join(filepath.Dir(c.caFile), scrape.AccessFile)
-	backups := backupwatch.NewMonitor(view, backupDeclarationPath(c.caFile))
+
+	// Create the API server and its listeners.
+	scrapeAccess := filepath.Join(filepath.Dir(cfg.caFile), scrape.AccessFile)
+	backups := backupwatch.NewMonitor(view, backupDeclarationPath(cfg.caFile))
 	server := api.NewServer(api.Config{
 		Health: health, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
-		View: view, Store: store, Audit: auditWriter, Rooms: rec, Conn: nc, Blobs: blobs, Lease: c.lease, Cluster: backups.AddTo(self.Cluster),
-		IssuerKeys: issuerKeys, NodeAddresses: self.Addresses, Bridge: newBridge(c, roots, log, registry), BrowserOrigins: c.browserOrigins,
-		Authorities: c.authorities, Proxies: c.proxies, KeyRate: c.keyRate, AddressRate: c.addressRate,
-		MaxRequests: c.maxRequests, MaxConnections: c.maxConnections, MemberLimits: c.memberLimits,
-		ConnEvents: connEvents, StreamAudit: streamAudit, IsClockContradicted: self.IsClockContradicted,
-		Signer: audit.SeedSigner(control.SeedFile), Metrics: registry, Presence: tracker, Queues: workQueues, Gateway: gate,
-		AppReservations: self.AppReservations, AppFigures: figures, ClientCA: certs.ClientCA,
+		View: view, Store: store, Audit: auditWriter, Rooms: rec, Conn: ctrlConn, Blobs: blobs, Lease: cfg.lease, Cluster: backups.AddTo(localNode.Cluster),
+		IssuerKeys: issuerKeys, NodeAddresses: localNode.Addresses, Bridge: newBridge(cfg, roots, log, registry), BrowserOrigins: cfg.browserOrigins,
+		Authorities: cfg.authorities, Proxies: cfg.proxies, KeyRate: cfg.keyRate, AddressRate: cfg.addressRate,
+		MaxRequests: cfg.maxRequests, MaxConnections: cfg.maxConnections, MemberLimits: cfg.memberLimits,
+		ConnEvents: connEvents, StreamAudit: streamAudit, IsClockContradicted: localNode.IsClockContradicted,
+		Signer: audit.SeedSigner(ctrlOptions.SeedFile), Metrics: registry, Presence: presenceTracker, Queues: workQueues, Gateway: roomGateway,
+		AppReservations: localNode.AppReservations, AppFigures: appStats, ClientCA: certs.ClientCA,
 		Scrapes: exposition.New(scrapeAccess, promhttp.HandlerFor(registry, promhttp.HandlerOpts{}), log),
 	})
-	ln, err := net.Listen("tcp", c.listen)
+
+	apiListener, err := net.Listen("tcp", cfg.listen)
 	if err != nil {
 		return startupFailure(log, exitUnavailable, err)
 	}
-	admin, err := net.Listen("tcp", c.adminListen)
+	adminListener, err := net.Listen("tcp", cfg.adminListen)
 	if err != nil {
 		return startupFailure(log, exitUnavailable, err)
 	}
-	return serve(ctx, c, log, components{
-		ctrlConn: nc, roomsConn: rooms, recorder: rec, gateway: gate, view: view, store: store, blobs: blobs, audit: auditWriter,
-		queues: workQueues, presence: tracker, issuerKeys: issuerKeys, health: health, node: self, figures: figures, certs: certs, registry: registry,
+
+	return serve(ctx, cfg, log, components{
+		ctrlConn: ctrlConn, roomsConn: roomsConn, recorder: rec, gateway: roomGateway, view: view, store: store, blobs: blobs, audit: auditWriter,
+		queues: workQueues, presence: presenceTracker, issuerKeys: issuerKeys, health: health, node: localNode, figures: appStats, certs: certs, registry: registry,
 		connEvents: connEvents, streamAudit: streamAudit, backups: backups,
-		server: server, apiListener: ln, adminListener: admin, fatalErrs: fatalErrs,
+		server: server, apiListener: apiListener, adminListener: adminListener, fatalErrs: fatalErrs,
 	})
 }
 
+// startupFailure logs why the service can't start, and returns code as the exit code.
 func startupFailure(log *slog.Logger, code int, err error) int {
 	log.Error("cannot start", "err", err)
 	return code
 }
 
+// newRegistry returns a Prometheus registry with the metrics of the build, the node's health, nats-server and the Go
+// process.
 func newRegistry(health *api.Health, monitor *sys.Monitor) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
@@ -322,6 +355,7 @@ func newRegistry(health *api.Health, monitor *sys.Monitor) *prometheus.Registry 
 	return reg
 }
 
+// adminHandler serves metrics and profiles on the loopback admin listener.
 func adminHandler(reg *prometheus.Registry) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{}))

@@ -13,9 +13,9 @@ import (
 	"unibus.internal/services/membership/internal/bridge"
 )
 
-// handleWebSocket serves GET /nats, which carries the NATS protocol: see package bridge. The request is not
-// signed, because browsers and stock clients cannot do that. The connection counts as unauthenticated until
-// its NATS login has succeeded.
+// handleWebSocket serves GET /nats, which relays the NATS protocol between a WebSocket client and the local
+// nats-server. The request is not signed, because browsers and standard NATS clients can't do that. The connection
+// counts as unauthenticated until its NATS login has succeeded.
 func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
 		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
@@ -23,27 +23,31 @@ func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request)
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.requestID)
+
 	if err := m.checkUpgrade(x); err != nil {
 		x.writeError(x.markNoEffect(err))
 		return
 	}
+
 	conn, _ := r.Context().Value(connContextKey{}).(net.Conn)
 	ctx := context.WithoutCancel(r.Context())
 	upgraded, err := m.cfg.Bridge.Open(w, r, bridge.Peer{
 		Address: x.remoteAddr, Network: rateLimitPrefix(x.remoteAddr),
+		// Admit runs once nats-server has accepted the login. Only users may connect this way.
 		Admit: func(c access.Credential) (bus.UserKey, bool) {
 			key, isUser := m.findUser(ctx, c)
 			return key, isUser && m.conns.markAuthenticated(ctx, key)
 		},
 		OnClose: func() { m.conns.onConnState(conn, http.StateClosed) },
 	})
+
 	switch {
 	case err != nil:
 		x.writeError(x.markNoEffect(err))
 	case upgraded:
 		x.status = http.StatusSwitchingProtocols
 	default:
-		x.status = http.StatusBadRequest
+		x.status = http.StatusBadRequest // the handshake failed, and Open has already responded
 	}
 }
 
@@ -53,24 +57,26 @@ func (m *authMiddleware) checkUpgrade(x *exchange) error {
 	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
 		return x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
 	}
+
 	switch origins := x.r.Header.Values("Origin"); {
 	case m.cfg.Bridge == nil:
 		return bus.E(bus.NotFound, "WebSocket is turned off on this node").WithHint("an admin can set UNIBUS_MAX_WEBSOCKETS")
-	case len(origins) > 0 && !isAllowedOrigin(m.cfg.BrowserOrigins, origins):
+	case len(origins) > 0 && !isAllowedOrigin(m.cfg.BrowserOrigins, origins): // clients other than browsers send no Origin
 		x.reason = "origin"
 		return errOrigin
 	case !strings.EqualFold(x.r.Header.Get("Upgrade"), "websocket"):
 		return bus.E(bus.Invalid, "this request is not a WebSocket handshake").
 			WithHint("if you use a load balancer, it must use HTTP/1.1 and forward the Upgrade and Connection headers")
 	}
+
 	if ready, _ := m.cfg.Health.Ready(); !ready {
 		return bus.E(bus.Unavailable, "this node is not ready")
 	}
 	return nil
 }
 
-// findUser returns the user of a credential that the NATS server has accepted. ok is false for a service or an
-// operator. The auth service may know a new user or login token sooner than this View does.
+// findUser returns the key of the user who owns a credential that nats-server has accepted. ok is false for the
+// credential of a service or an operator.
 func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key bus.UserKey, ok bool) {
 	find := func() (bus.UserKey, bool) {
 		state := m.cfg.View.State()
@@ -79,16 +85,20 @@ func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key
 			return u.Key, known
 		}
 		if c.WorkloadToken != "" {
-			v := workload.Decide(state, c.WorkloadToken)
-			return v.Machine.Key, v.IsOwn
+			verdict := workload.Decide(state, c.WorkloadToken)
+			return verdict.Machine.Key, verdict.IsOwn
 		}
 		key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
 		_, _, known := state.User(key)
 		return key, known
 	}
+
 	if key, ok = find(); ok {
 		return key, true
 	}
+
+	// The auth service may know a new user or login token before this service does, so catch up with the stream and try
+	// again.
 	ctx, cancel := context.WithTimeout(ctx, authTimeout)
 	defer cancel()
 	if m.cfg.View.Barrier(ctx) != nil {
@@ -101,12 +111,13 @@ var errOrigin = bus.E(bus.Forbidden, "web pages from this origin are not allowed
 	WithHint("an admin can add it to UNIBUS_BROWSER_ORIGINS")
 
 // isAllowedOrigin reports whether origins, a request's Origin headers, consists of exactly one allowed origin. Browsers
-// send one such header; other programs send none.
+// send one such header; other clients send none.
 func isAllowedOrigin(allowed, origins []string) bool {
 	return len(origins) == 1 && slices.Contains(allowed, origins[0])
 }
 
-// allowCrossOrigin lets a page of an allowed origin read the response. It reports whether the origin is allowed.
+// allowCrossOrigin sets the CORS headers that let a web page read the response, if the page's origin is allowed. It
+// reports whether it is.
 func (m *authMiddleware) allowCrossOrigin(x *exchange) bool {
 	origins := x.r.Header.Values("Origin")
 	if !isAllowedOrigin(m.cfg.BrowserOrigins, origins) {
@@ -131,6 +142,7 @@ func handleReadPreflight(x *exchange, allowed bool) hookResponse {
 	return hookResponse{status: http.StatusNoContent}
 }
 
+// webSocketOpenAPI returns the OpenAPI description of the WebSocket route.
 func webSocketOpenAPI() jsonObject {
 	responses := jsonObject{"101": jsonObject{"description": "The connection now carries the NATS protocol."}}
 	for _, status := range []string{"400", "403", "404", "429", "503"} {

@@ -36,6 +36,7 @@ type issuersAnswer struct {
 	Issuers []bus.IssuerInfo `json:"issuers"`
 }
 
+// listIssuers returns the trusted issuers of workload tokens, with the status of fetching their signing keys.
 func (a *api) listIssuers(ctx context.Context, c *caller, _ *struct{}) (issuersAnswer, error) {
 	all, err := c.admin.Issuers(ctx)
 	a.issuerKeys.FillStatus(all)
@@ -66,6 +67,8 @@ type workloadsAnswer struct {
 	Next   string             `json:"next"`
 }
 
+// listWorkloadLogins returns one page of the workload logins that the caller may see. A workload login lets a pod or CI
+// job log in with a token from its platform.
 func (a *api) listWorkloadLogins(ctx context.Context, c *caller, in *loginsQuery) (workloadsAnswer, error) {
 	all, err := c.admin.WorkloadLogins(ctx, in.user(c))
 	if err != nil {
@@ -83,7 +86,8 @@ func (a *api) testWorkloadToken(_ context.Context, c *caller, in *testWorkloadRe
 	return workload.Explain(c.state, in.Token), nil
 }
 
-// workloadOperations returns the routes for issuers, workload logins and their machines.
+// workloadOperations returns the routes for workload logins, with which pods and CI jobs log in as a machine user, and
+// for the issuers of their tokens.
 func workloadOperations() []operation {
 	issuer := bus.Issuer{
 		V: bus.IssuerVersion, Name: "prod", URL: "https://kubernetes.example.org", Cluster: "5e884898da280471",
@@ -94,6 +98,7 @@ func workloadOperations() []operation {
 		ID: "9f86d081884c7d65", Name: "k8s", WorkloadRule: rule, Audience: issuer.Audience("billing", "k8s"),
 		NotBefore: exampleTime, CreatedAt: exampleTime, CreatedBy: admin.Direct,
 	}}
+
 	forbidden := []int{http.StatusForbidden}
 	return []operation{
 		readOperation(operationSpec{
