@@ -329,7 +329,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 
 	return serve(ctx, cfg, log, components{
 		ctrlConn: ctrlConn, roomsConn: roomsConn, recorder: rec, gateway: roomGateway, view: view, store: store, blobs: blobs, audit: auditWriter,
-		queues: workQueues, presence: presenceTracker, issuerKeys: issuerKeys, health: health, node: localNode, figures: appStats, certs: certs, registry: registry,
+		queues: workQueues, presence: presenceTracker, issuerKeys: issuerKeys, health: health, node: localNode, appStats: appStats, certs: certs, registry: registry,
 		connEvents: connEvents, streamAudit: streamAudit, backups: backups,
 		server: server, apiListener: apiListener, adminListener: adminListener, fatalErrs: fatalErrs,
 	})

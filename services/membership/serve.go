@@ -38,9 +38,8 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
-// certReloadInterval is the interval at which changed certificate files are noticed. It
-// is short, because an operator who renews certificates checks each node before the
-// next one.
+// certReloadInterval is how often the certificate files are checked for changes. It is short, because an operator who
+// renews certificates checks each node before moving on to the next.
 const certReloadInterval = 5 * time.Second
 
 // hookWarningInterval is the interval at which a node looks for hooks that expire soon.
@@ -55,7 +54,7 @@ const shutdownGrace = 15 * time.Second
 
 // components holds the objects that exist as long as the process.
 type components struct {
-	ctrlConn      *nats.Conn
+	ctrlConn      *nats.Conn // connection to account CTRL
 	roomsConn     *nats.Conn // connection to account BUS
 	recorder      *recorder.Recorder
 	gateway       *gateway.Gateway
@@ -71,7 +70,7 @@ type components struct {
 	audit         *audit.Writer
 	health        *api.Health
 	node          *node.Node
-	figures       *appwatch.Watcher
+	appStats      *appwatch.Watcher
 	certs         *api.Certificates
 	registry      *prometheus.Registry
 	server        *api.Server
@@ -80,11 +79,14 @@ type components struct {
 	fatalErrs     chan error // errors that end the process
 }
 
-// serve runs the node until ctx ends, and returns the exit code. It shuts down in this order. First the health checks
-// return 503, so that load balancers choose other nodes. Then it finishes the requests in flight, stores the messages
-// that the recorder has received, and flushes the audit log. It releases the lease last, when no more access decisions
-// are being made.
-func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
+// serve starts the HTTP servers and all background tasks, runs until ctx is canceled or a fatal error occurs, and
+// returns the exit code.
+//
+// It shuts down in this order. First the health checks return 503, so that load balancers choose other nodes. Then it
+// finishes the requests in flight, stores the messages that the recorder has received, and flushes the audit log. It
+// releases the lease last, when no more access decisions are being made.
+func serve(ctx context.Context, cfg config, log *slog.Logger, svc components) int {
+	// These contexts outlive ctx, so that each stage can be stopped in turn.
 	workCtx, stopWork := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopWork()
 	auditCtx, stopAudit := context.WithCancel(context.WithoutCancel(ctx))
@@ -96,92 +98,94 @@ func serve(ctx context.Context, c config, log *slog.Logger, p components) int {
 	signal.Notify(hup, syscall.SIGHUP)
 	defer signal.Stop(hup)
 
-	admin := &http.Server{Handler: adminHandler(p.registry), ReadHeaderTimeout: 5 * time.Second}
-	go func() { p.fatalErrs <- p.server.Serve(p.apiListener) }()
-	go func() { p.fatalErrs <- admin.Serve(p.adminListener) }()
+	adminServer := &http.Server{Handler: adminHandler(svc.registry), ReadHeaderTimeout: 5 * time.Second}
+	go func() { svc.fatalErrs <- svc.server.Serve(svc.apiListener) }()
+	go func() { svc.fatalErrs <- adminServer.Serve(svc.adminListener) }()
 	sdNotify(daemon.SdNotifyReady)
 
 	var background, auditWG, leaseWG sync.WaitGroup
-	background.Go(func() { p.certs.Watch(workCtx, certReloadInterval, hup) })
-	background.Go(func() { p.health.Run(workCtx) })
-	background.Go(func() { p.node.Run(workCtx) })
+	background.Go(func() { svc.certs.Watch(workCtx, certReloadInterval, hup) })
+	background.Go(func() { svc.health.Run(workCtx) })
+	background.Go(func() { svc.node.Run(workCtx) })
 	background.Go(func() {
 		partition.Watch(workCtx, partition.Config{
-			Node: c.node, Conn: p.ctrlConn, Monitor: c.monitor, Lease: p.view.Lease, PeersAreServing: p.node.PeersAreServing,
+			Node: cfg.node, Conn: svc.ctrlConn, Monitor: cfg.monitor, Lease: svc.view.Lease, PeersAreServing: svc.node.PeersAreServing,
 			Log: log, Now: time.Now,
 		})
 	})
 	background.Go(func() {
-		leafguard.WatchReloads(workCtx, leafguard.Config{Node: c.node, Conn: p.ctrlConn, Monitor: c.monitor, Log: log})
+		leafguard.WatchReloads(workCtx, leafguard.Config{Node: cfg.node, Conn: svc.ctrlConn, Monitor: cfg.monitor, Log: log})
 	})
-	background.Go(func() { runWatchdog(workCtx, p.health) })
+	background.Go(func() { runWatchdog(workCtx, svc.health) })
 	leaseWG.Go(func() {
-		bootstrap(leaseCtx, log, p)
-		p.view.Run(leaseCtx)
+		bootstrap(leaseCtx, log, svc)
+		svc.view.Run(leaseCtx)
 	})
-	background.Go(func() { saveCheckpoints(workCtx, c.stateDir, log, p.view.PersistedState) })
-	background.Go(func() { runReconciler(workCtx, log, p) })
-	background.Go(func() { expireMemberships(workCtx, log, p) })
-	background.Go(func() { expireGrants(workCtx, log, p) })
-	background.Go(func() { maintainHosts(workCtx, log, p) })
-	background.Go(func() { publishNotices(workCtx, p) })
+	background.Go(func() { saveCheckpoints(workCtx, cfg.stateDir, log, svc.view.PersistedState) })
+	background.Go(func() { runReconciler(workCtx, log, svc) })
+	background.Go(func() { expireMemberships(workCtx, log, svc) })
+	background.Go(func() { expireGrants(workCtx, log, svc) })
+	background.Go(func() { maintainHosts(workCtx, log, svc) })
+	background.Go(func() { publishNotices(workCtx, svc) })
 	background.Go(func() {
-		_ = p.view.WaitLease(workCtx) // otherwise the first run is skipped, and the next one comes late
-		runEvery(workCtx, forecastCheckInterval, func() { p.server.UpdateForecast(workCtx) })
+		_ = svc.view.WaitLease(workCtx) // otherwise the first run is skipped, and the next one comes late
+		runEvery(workCtx, forecastCheckInterval, func() { svc.server.UpdateForecast(workCtx) })
 	})
-	background.Go(func() { reclaimArchivedRooms(workCtx, log, p) })
-	background.Go(func() { p.presence.Run(workCtx) })
-	background.Go(func() { p.issuerKeys.Run(workCtx) })
-	background.Go(func() { p.connEvents.Run(workCtx) })
-	background.Go(func() { p.streamAudit.Run(workCtx) })
-	background.Go(func() { p.recorder.Run(workCtx) })
-	background.Go(func() { p.gateway.Run(workCtx) })
+	background.Go(func() { reclaimArchivedRooms(workCtx, log, svc) })
+	background.Go(func() { svc.presence.Run(workCtx) })
+	background.Go(func() { svc.issuerKeys.Run(workCtx) })
+	background.Go(func() { svc.connEvents.Run(workCtx) })
+	background.Go(func() { svc.streamAudit.Run(workCtx) })
+	background.Go(func() { svc.recorder.Run(workCtx) })
+	background.Go(func() { svc.gateway.Run(workCtx) })
 	background.Go(func() {
-		if nc, err := p.gateway.WaitConn(workCtx); err == nil {
-			p.queues.Run(workCtx, nc)
+		if nc, err := svc.gateway.WaitConn(workCtx); err == nil {
+			svc.queues.Run(workCtx, nc)
 		}
 	})
-	background.Go(func() { maintainBlobStore(workCtx, log, p) })
-	background.Go(func() { pruneRoomKeys(workCtx, log, p) })
-	background.Go(func() { watchBackups(workCtx, p) })
-	background.Go(func() { measureAppAccounts(workCtx, p) })
-	background.Go(func() { p.figures.Run(workCtx) })
-	background.Go(func() { auditShares(workCtx, log, p) })
-	auditWG.Go(func() { p.audit.Run(auditCtx) })
-	log.Info("serving", "node", c.node, "api", p.apiListener.Addr(), "admin", p.adminListener.Addr(), "version", version)
+	background.Go(func() { maintainBlobStore(workCtx, log, svc) })
+	background.Go(func() { pruneRoomKeys(workCtx, log, svc) })
+	background.Go(func() { watchBackups(workCtx, svc) })
+	background.Go(func() { measureAppAccounts(workCtx, svc) })
+	background.Go(func() { svc.appStats.Run(workCtx) })
+	background.Go(func() { auditShares(workCtx, log, svc) })
+	auditWG.Go(func() { svc.audit.Run(auditCtx) })
+	log.Info("serving", "node", cfg.node, "api", svc.apiListener.Addr(), "admin", svc.adminListener.Addr(), "version", version)
 
-	code := 0
+	exitCode := 0
 	select {
 	case <-ctx.Done():
-	case err := <-p.fatalErrs:
+	case err := <-svc.fatalErrs:
 		log.Error("cannot go on", "err", err)
-		code = exitUnavailable
+		exitCode = exitUnavailable
 	}
-	log.Info("draining", "delay", c.drainDelay)
-	sdNotify(stoppingNotification(c))
-	p.health.Drain()
-	p.server.Drain()
-	if code == 0 {
+
+	log.Info("draining", "delay", cfg.drainDelay)
+	sdNotify(stoppingNotification(cfg))
+	svc.health.Drain()
+	svc.server.Drain()
+	if exitCode == 0 {
 		select {
-		case <-time.After(c.drainDelay):
-		case err := <-p.fatalErrs:
+		case <-time.After(cfg.drainDelay):
+		case err := <-svc.fatalErrs:
 			log.Error("cannot go on", "err", err)
 		}
 	}
-	// a change may still wait for its confirmation
-	opCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.lease+api.ProofMargin)
+	// Allow enough time for a change that is still waiting for its confirmation.
+	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cfg.lease+api.ProofMargin)
 	defer cancel()
-	if err := errors.Join(p.server.Shutdown(opCtx), admin.Shutdown(opCtx)); err != nil {
+	if err := errors.Join(svc.server.Shutdown(shutdownCtx), adminServer.Shutdown(shutdownCtx)); err != nil {
 		log.Warn("requests were cut off", "err", err)
 	}
-	stopWork() // not earlier, because hooks need the recorder
+
+	stopWork() // not earlier, because webhook requests need the recorder
 	background.Wait()
 	stopAudit()
 	auditWG.Wait()
 	stopLease()
 	leaseWG.Wait()
 	log.Info("stopped")
-	return code
+	return exitCode
 }
 
 // stoppingNotification returns the sd_notify message that the service is stopping. It asks systemd
@@ -193,24 +197,25 @@ func stoppingNotification(c config) string {
 
 // bootstrap creates or verifies the cluster's KV buckets. It retries until it succeeds, because the other nodes may
 // start later. Meanwhile /healthz shows what it is waiting for.
-func bootstrap(ctx context.Context, log *slog.Logger, p components) {
-	p.health.SetStartupStep("waiting for the cluster")
+func bootstrap(ctx context.Context, log *slog.Logger, svc components) {
+	svc.health.SetStartupStep("waiting for the cluster")
 	for ctx.Err() == nil {
-		err := stream.Bootstrap(ctx, p.ctrlConn, bootstrapTimeout, func(obstacle string) {
+		err := stream.Bootstrap(ctx, svc.ctrlConn, bootstrapTimeout, func(obstacle string) {
 			log.Info("not ready", "why", obstacle)
-			p.health.SetStartupStep(obstacle)
+			svc.health.SetStartupStep(obstacle)
 		})
 		if err == nil {
 			log.Info("buckets verified")
-			p.health.SetStartupStep("")
+			svc.health.SetStartupStep("")
 			return
 		}
+
 		if ctx.Err() != nil {
 			return
 		}
 		log.Error("buckets are not ready; trying again", "err", err)
-		p.health.SetStartupStep(api.ErrorWithHint(err))
-		if bus.CodeOf(err) == bus.Conflict { // only an operator can correct a stream with a wrong definition
+		svc.health.SetStartupStep(api.ErrorWithHint(err))
+		if bus.CodeOf(err) == bus.Conflict { // only an operator can correct a stream with a wrong definition, so retry slowly
 			_ = stream.Pause(ctx, 5*time.Second)
 		}
 	}

@@ -11,51 +11,57 @@ import (
 )
 
 const (
-	// shareAuditInterval is the time between two looks at the servers' shares. A share that exists for less time may be missed.
+	// shareAuditInterval is how often the servers' shares are polled. A share that exists for less time may be missed.
 	shareAuditInterval = 5 * time.Second
-	// shareNodesInterval is the age at which the list of nodes is read again. That costs more than the look itself.
+	// shareNodesInterval is how often the list of nodes is read again, which costs more than the poll itself.
 	shareNodesInterval = time.Minute
 )
 
-// auditShares notes the cluster's shares in the audit log, on the primary node.
-func auditShares(ctx context.Context, log *slog.Logger, p components) {
-	w := &shareWatcher{auditor: shareaudit.Auditor{Store: shareaudit.Bucket{Conn: p.ctrlConn}, Audit: p.audit.Record}}
+// auditShares records changes to shares (the exports and imports between application accounts) in the audit log, until
+// ctx is canceled. Only the primary node does the work, from storage format level 10 on.
+func auditShares(ctx context.Context, log *slog.Logger, svc components) {
+	watcher := &shareWatcher{auditor: shareaudit.Auditor{Store: shareaudit.Bucket{Conn: svc.ctrlConn}, Audit: svc.audit.Record}}
 	lastErr := ""
+
 	runEvery(ctx, shareAuditInterval, func() {
-		if !isPrimary(p.view) || p.view.Level() < stream.Level10 {
-			w.auditor.Forget()
+		if !isPrimary(svc.view) || svc.view.Level() < stream.Level10 {
+			watcher.auditor.Forget() // another node may update the stored list meanwhile
 			return
 		}
-		switch err := w.check(ctx, p); {
+
+		switch err := watcher.check(ctx, svc); {
 		case err == nil:
 			lastErr = ""
-		case err.Error() != lastErr && ctx.Err() == nil:
+		case err.Error() != lastErr && ctx.Err() == nil: // log each error only once
 			lastErr = err.Error()
 			log.Warn("cannot audit the shares between accounts", "err", err)
 		}
 	})
 }
 
-// shareWatcher gives an auditor the shares of the running servers.
+// shareWatcher polls the running servers for their shares, and passes them to an auditor.
 type shareWatcher struct {
 	auditor     shareaudit.Auditor
 	nodes       []string
 	nodesReadAt time.Time
 }
 
-func (w *shareWatcher) check(ctx context.Context, p components) error {
+// check asks all servers which shares between accounts they have, and writes any changes to the audit log.
+func (w *shareWatcher) check(ctx context.Context, svc components) error {
 	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
 	defer cancel()
+
 	if time.Since(w.nodesReadAt) >= shareNodesInterval {
-		nodes, err := p.view.Nodes(ctx)
+		nodes, err := svc.view.Nodes(ctx)
 		if err != nil {
 			return err
 		}
 		w.nodes, w.nodesReadAt = nodes, time.Now()
 	}
-	running, responded, err := sys.RequestAppShares(ctx, p.ctrlConn, w.nodes)
+
+	shares, responded, err := sys.RequestAppShares(ctx, svc.ctrlConn, w.nodes)
 	if err != nil {
 		return err
 	}
-	return w.auditor.Check(ctx, running, responded == len(w.nodes), time.Now())
+	return w.auditor.Check(ctx, shares, responded == len(w.nodes) /* isComplete */, time.Now())
 }

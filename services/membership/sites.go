@@ -11,24 +11,27 @@ import (
 	"unibus.internal/services/membership/internal/presence"
 )
 
-// listSites returns the remote sites, with when each was last seen and whether its link keeps failing.
-func listSites(state access.State, tracker *presence.Tracker, events *connevents.Tracker) (known []appwatch.KnownSite) {
+// listSites returns the remote sites, which connect as leaf nodes, with when each was last seen and whether its link
+// keeps failing.
+func listSites(state access.State, tracker *presence.Tracker, events *connevents.Tracker) (result []appwatch.KnownSite) {
 	all := sites.Known(state)
 	if len(all) == 0 {
 		return nil
 	}
+
 	troubles := events.Troubles(state)
 	for _, site := range all {
-		k := appwatch.KnownSite{Site: site}
-		for _, id := range site.Tokens {
-			if seen := tracker.TokenLastSeen(id); seen.After(k.LastSeen) {
-				k.LastSeen = seen
+		status := appwatch.KnownSite{Site: site}
+		for _, tokenID := range site.Tokens {
+			if seen := tracker.TokenLastSeen(tokenID); seen.After(status.LastSeen) {
+				status.LastSeen = seen
 			}
 		}
-		k.IsFlapping = slices.ContainsFunc(troubles, func(t connevents.Trouble) bool {
+
+		status.IsFlapping = slices.ContainsFunc(troubles, func(t connevents.Trouble) bool {
 			return t.Kind == bus.Disconnect && t.IsLink && t.IsRepeated() && t.Handle == site.Name && t.Account == site.Account
 		})
-		known = append(known, k)
+		result = append(result, status)
 	}
-	return known
+	return result
 }

@@ -49,7 +49,8 @@ const (
 	storeTimeout = 4 * time.Minute
 )
 
-// runStore runs the commands that work on the files of nats-server. They need no key.
+// runStore runs a "unibus-membership store" subcommand, and returns its exit code. These commands work directly on the
+// files of nats-server, so they need no credentials. storeUsage describes them.
 func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
 	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
@@ -59,54 +60,67 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	server := fs.String("server", "/usr/lib/unibus/nats-server", "check: the nats-server binary that starts next")
 	pid := fs.Int("pid", 0, "guard: the process of nats-server")
 	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
+
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
 	command := ""
 	if len(args) > 0 && args[0] != "-h" && args[0] != "--help" {
 		command = args[0]
 		args = args[1:]
 	}
+
 	if err := setting.ParseFlags(fs, args, stderr); errors.Is(err, flag.ErrHelp) {
 		return 0
 	} else if err != nil {
 		return startupFailure(log, exitUsage, err)
 	}
+
+	// Some commands only decide whether the server may run, and don't open the store.
 	disk := diskCommands{
 		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
 		clock: newClockGuard(*report),
 	}
-	if run := disk.find(ctx, command); run != nil && fs.NArg() == 0 {
+	if run := disk.lookup(ctx, command); run != nil && fs.NArg() == 0 {
 		return run()
 	}
+
+	// Judge the age of messages by the other nodes' clocks if the local one is wrong, because expired messages could
+	// otherwise look lost.
 	now := disk.clock.CorrectedNow
-	if command == "check" && refuseRoot(*dir) == nil {
+	if command == "check" && checkNotRoot(*dir) == nil {
 		now = disk.clock.PeerClock(ctx)
 	}
+
 	store := storecheck.Open(*dir, *report, log, now)
 	store.ServerBinary = *server
-	change := map[string]func(context.Context, string) error{
+
+	// The remaining commands either check the whole store, or modify one stream.
+	modify := map[string]func(context.Context, string) error{
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
 		"put-back": store.RestoreQuarantined, "recover": store.Override,
 	}[command]
 	isValidCheck := (command == "check" || command == "watch") && fs.NArg() == 0
-	isValidChange := change != nil && fs.NArg() == 1
+	isValidChange := modify != nil && fs.NArg() == 1
 	if !isValidCheck && !isValidChange {
 		fs.Usage()
 		return exitUsage
 	}
-	if err := refuseRoot(*dir); err != nil {
+
+	if err := checkNotRoot(*dir); err != nil {
 		log.Error("refusing to run as root", "err", err)
 		return exitConfig
 	}
+
 	if command == "watch" {
 		runtime.GOMAXPROCS(1)
 		store.Watch(ctx, watchOwnBinary())
 		return 0
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	var err error
-	if change != nil {
-		err = change(ctx, fs.Arg(0))
+	if modify != nil {
+		err = modify(ctx, fs.Arg(0))
 	} else {
 		var notices []storecheck.DamageNotice
 		notices, err = store.Check(ctx, *thorough)
@@ -125,9 +139,9 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	return 0
 }
 
-// refuseRoot returns an error if this process runs as root and the JetStream store in dir belongs to another user. The
-// regular store check runs as that user, and could not use files created by root.
-func refuseRoot(dir string) error {
+// checkNotRoot returns an error if this process runs as root and the JetStream store in dir belongs to another user.
+// The regular store check runs as that user, and could not use files created by root.
+func checkNotRoot(dir string) error {
 	info, err := os.Stat(filepath.Join(dir, "jetstream"))
 	if err != nil {
 		return nil // before the first start there is no store; other errors show later
@@ -139,16 +153,16 @@ func refuseRoot(dir string) error {
 	return nil
 }
 
-// watchOwnBinary returns a function that reports whether an upgrade or a rollback has replaced this program. The
-// background check then ends, and systemd starts the new one.
+// watchOwnBinary returns a function that reports whether an upgrade or a rollback has replaced this executable. The
+// background store check then exits, and systemd starts the new version.
 func watchOwnBinary() func() bool {
 	path, err := os.Executable()
 	if err != nil {
 		return func() bool { return false }
 	}
-	was, _ := os.Stat(path)
+	original, _ := os.Stat(path)
 	return func() bool {
-		now, err := os.Stat(path)
-		return err == nil && was != nil && !os.SameFile(was, now)
+		current, err := os.Stat(path)
+		return err == nil && original != nil && !os.SameFile(original, current)
 	}
 }

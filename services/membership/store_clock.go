@@ -10,19 +10,22 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// newClockGuard returns the guard of the node that has this store report. On a local cluster, the report lies beside the
-// node's etc directory. Without a report the guard has no records.
-func newClockGuard(report string) clockguard.Guard {
-	if report == "" {
+// newClockGuard returns the guard that keeps nats-server from running with a wrong clock. It derives the guard's paths
+// from reportPath, the path of the store check's report. If reportPath is empty, the guard keeps no records.
+func newClockGuard(reportPath string) clockguard.Guard {
+	if reportPath == "" {
 		return clockguard.Guard{Now: time.Now}
 	}
-	etc := "/etc/unibus"
-	if report != storecheck.DefaultReportPath {
-		etc = filepath.Join(filepath.Dir(report), "etc")
+
+	configDir := "/etc/unibus"
+	if reportPath != storecheck.DefaultReportPath { // a local test cluster, whose report is next to the node's etc directory
+		configDir = filepath.Join(filepath.Dir(reportPath), "etc")
 	}
-	return clockguard.Guard{Dir: string(storecheck.DiskRecords(report)), EnvFile: filepath.Join(etc, "node.env"), Now: time.Now}
+	return clockguard.Guard{Dir: string(storecheck.DiskRecords(reportPath)), EnvFile: filepath.Join(configDir, "node.env"), Now: time.Now}
 }
 
+// admitClock decides whether nats-server may start, by comparing this node's clock with the other nodes. It returns the
+// exit code, which is 0 unless the clock is wrong.
 func (d diskCommands) admitClock(ctx context.Context) int {
 	skew, err := d.clock.Admit(ctx)
 	if err != nil {
@@ -31,18 +34,21 @@ func (d diskCommands) admitClock(ctx context.Context) int {
 	if skew == nil {
 		return 0
 	}
+
 	d.log.Error("nats-server does not start because the clock is wrong", "clock", skew.String(), "peers", skew.Peers,
 		"next", "correct the clock, or if it is right, create the file "+d.clock.OverridePath())
 	return exitUnavailable
 }
 
-// guardClock ignores the signals that end other commands, because it must last through the server's slow shutdown.
+// guardClock kills nats-server if the clock steps to a wrong time. It ignores the cancellation of ctx, because it must
+// keep running during the server's slow shutdown.
 func (d diskCommands) guardClock(ctx context.Context) {
 	if err := d.clock.Watch(context.WithoutCancel(ctx), d.serverPID, d.log); err != nil {
 		d.log.Error("the clock guard has failed", "err", err)
 	}
 }
 
+// showClock prints how wrong the clock was, if that is why nats-server was stopped or not started.
 func (d diskCommands) showClock() int {
 	if skew := d.clock.LastHold(); skew != nil {
 		fmt.Fprintln(d.stdout, "Its clock is", skew)

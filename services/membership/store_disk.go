@@ -14,10 +14,11 @@ import (
 	"unibus.internal/services/membership/internal/storedisk"
 )
 
-// acceptDiskHint is for the log, where the name of the node is not known.
+// acceptDiskHint is the command that the log suggests. It has a placeholder, because the node's name isn't known here.
 const acceptDiskHint = condition.AcceptDiskCommand + " NODE"
 
-// diskCommands are the verbs of "unibus-membership store" that decide whether the server may run. Each returns its exit code.
+// diskCommands implements the "unibus-membership store" subcommands that decide whether nats-server may run. Each
+// returns its exit code.
 type diskCommands struct {
 	records     storedisk.Records
 	clock       clockguard.Guard
@@ -29,32 +30,37 @@ type diskCommands struct {
 	log    *slog.Logger
 }
 
-// find returns nil for another verb.
-func (d diskCommands) find(ctx context.Context, verb string) func() int {
+// lookup returns the function that runs the subcommand verb, or nil if verb is not one of the disk commands.
+func (d diskCommands) lookup(ctx context.Context, verb string) func() int {
 	return map[string]func() int{
 		"admit":     func() int { return d.admit(ctx) },
 		"guard":     func() int { return d.guard(ctx) },
-		"show-disk": d.show, "accept-disk": d.accept, "show-clock": d.showClock,
+		"show-disk": d.showDisk, "accept-disk": d.acceptDisk, "show-clock": d.showClock,
 	}[verb]
 }
 
+// readMounts returns the mount table, from standard input if --mounts-stdin was given.
 func (d diskCommands) readMounts() (storedisk.Mounts, error) {
-	_, _ = os.Stat(d.storeDir) // this triggers an automount
+	_, _ = os.Stat(d.storeDir) // triggers any automount of the store
 	if d.mountsStdin {
 		return storedisk.ReadMounts(os.Stdin)
 	}
 	return storedisk.OwnMounts()
 }
 
+// admit decides whether nats-server may start, and returns the exit code. It rejects the start if the store's disk is
+// not mounted or was swapped, or if the clock is wrong.
 func (d diskCommands) admit(ctx context.Context) int {
 	mounts, err := d.readMounts()
-	if err != nil { // a recorded mount then counts as missing
+	if err != nil { // continue: a previously recorded mount then counts as missing
 		d.log.Error("the mounts cannot be read", "err", err)
 	}
+
 	refusal, err := d.records.Admit(d.storeDir, mounts)
 	if err != nil {
 		d.log.Error("the store's mount is not recorded, so a missing disk may go unnoticed", "err", err)
 	}
+
 	if refusal == nil {
 		return d.admitClock(ctx)
 	}
@@ -62,12 +68,15 @@ func (d diskCommands) admit(ctx context.Context) int {
 	return exitUnavailable
 }
 
+// guard runs alongside nats-server until that exits. It kills the server if its store is swapped for other files, or if
+// the clock steps to a wrong time. It returns the exit code.
 func (d diskCommands) guard(ctx context.Context) int {
 	go d.guardClock(ctx)
-	exchange, err := d.records.Guard(d.storeDir, d.serverPID, time.Now)
-	if exchange != nil {
-		what := strings.Join((&storedisk.Refusal{Exchange: exchange}).Details(), " | ")
-		d.log.Error("nats-server was killed", "why", what, "next", acceptDiskHint)
+
+	swap, err := d.records.Guard(d.storeDir, d.serverPID, time.Now)
+	if swap != nil {
+		details := strings.Join((&storedisk.Refusal{Exchange: swap}).Details(), " | ")
+		d.log.Error("nats-server was killed", "why", details, "next", acceptDiskHint)
 	}
 	if err != nil {
 		d.log.Error("the guard of the store has failed", "err", err)
@@ -76,7 +85,8 @@ func (d diskCommands) guard(ctx context.Context) int {
 	return 0
 }
 
-func (d diskCommands) show() int {
+// showDisk prints why admit rejects the store's disk, if it does, and returns the exit code.
+func (d diskCommands) showDisk() int {
 	mounts, err := d.readMounts()
 	if err != nil {
 		d.log.Error("the mounts cannot be read", "err", err)
@@ -89,7 +99,8 @@ func (d diskCommands) show() int {
 	return 0
 }
 
-func (d diskCommands) accept() int {
+// acceptDisk lets nats-server start on whatever files it finds, after admit has rejected the disk.
+func (d diskCommands) acceptDisk() int {
 	if err := d.records.Accept(); err != nil {
 		d.log.Error("the change of the disk is not accepted", "err", err)
 		return exitIO

@@ -32,16 +32,18 @@ func nodeRank(view *lease.View) (rank int) {
 	return rank
 }
 
-// isPrimary reports whether this node runs the tasks that only one node should run.
+// isPrimary reports whether this is the primary node, which runs the tasks that only one node should run. That is the
+// first by name among the nodes that are in contact with a quorum.
 func isPrimary(view *lease.View) bool {
 	_, held := view.Lease()
 	return held && nodeRank(view) == 0
 }
 
-// mayPurge reports whether this node may permanently remove what is old by its clock.
+// mayPurge reports whether this node may permanently remove data because of its age. It must be the primary node, and
+// another node must agree with its clock.
 func (c components) mayPurge() bool { return isPrimary(c.view) && c.node.IsClockConfirmed() }
 
-// runEvery calls do now, and then at each interval until ctx ends.
+// runEvery calls do now, and then at each interval until ctx is canceled.
 func runEvery(ctx context.Context, interval time.Duration, do func()) {
 	for {
 		do()
@@ -53,15 +55,15 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 	}
 }
 
-// runReconciler finishes interrupted rotations of user keys at random intervals, until ctx ends. Only the primary node
-// does the work, but it is harmless if two nodes do so at once.
-func runReconciler(ctx context.Context, log *slog.Logger, p components) {
+// runReconciler finishes interrupted rotations of user keys at random intervals, until ctx is canceled. Only the
+// primary node does the work, but it is harmless if two nodes do so at once.
+func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
 	for stream.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
-		if !p.mayPurge() {
+		if !svc.mayPurge() {
 			continue
 		}
 		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
-		if err := p.store.Reconcile(opCtx); err != nil {
+		if err := svc.store.Reconcile(opCtx); err != nil {
 			log.Warn("cannot finish interrupted changes", "err", err)
 		}
 		cancel()
@@ -72,18 +74,22 @@ func runReconciler(ctx context.Context, log *slog.Logger, p components) {
 // The delay lets the primary node normally do the work alone.
 const expiryStagger = 2 * time.Second
 
-// expireMemberships writes the expiry of each temporary membership to the control-plane state, and confirms that all
-// services have enforced it. This is bookkeeping: the user's access has already ended at the expiry time. The primary
-// node does it first, and the others step in only if it has not.
-func expireMemberships(ctx context.Context, log *slog.Logger, p components) {
-	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
+// expireMemberships writes the expiry of each temporary room membership to the access records, and confirms that all
+// services have enforced it. This is bookkeeping: the user's access has already ended at the expiry time. It runs until
+// ctx is canceled.
+func expireMemberships(ctx context.Context, log *slog.Logger, svc components) {
+	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
 	expirer := membershipExpirer{log, live.ExpireMembership, map[access.ExpiredMembership]time.Time{}}
+
 	runEvery(ctx, time.Second, func() {
-		expired := p.view.State().ExpiredMemberships()
-		if _, held := p.view.Lease(); !held || len(expired)+len(expirer.unconfirmed) == 0 || !p.node.IsClockConfirmed() {
+		expired := svc.view.State().ExpiredMemberships()
+		if _, hasLease := svc.view.Lease(); !hasLease || len(expired)+len(expirer.unconfirmed) == 0 || !svc.node.IsClockConfirmed() {
 			return
 		}
-		delay := time.Duration(nodeRank(p.view)) * expiryStagger
+
+		// Each node waits according to its rank, so that the others step in only if the primary node hasn't done the
+		// work.
+		delay := time.Duration(nodeRank(svc.view)) * expiryStagger
 		now := time.Now()
 		expirer.expireAndConfirm(ctx, slices.DeleteFunc(expired, func(e access.ExpiredMembership) bool { return now.Sub(e.At) < delay }), now)
 	})
@@ -97,111 +103,122 @@ type membershipExpirer struct {
 	unconfirmed map[access.ExpiredMembership]time.Time // time of the next attempt for each unconfirmed membership
 }
 
-// expireAndConfirm records the memberships that have just expired, and retries the unconfirmed ones that
-// are due. The backoff doubles, because a server may be down for days.
+// expireAndConfirm records the expiry of the memberships in expired, and retries the earlier ones that are due. An
+// expiry is retried until all services have confirmed it.
 func (m *membershipExpirer) expireAndConfirm(ctx context.Context, expired []access.ExpiredMembership, now time.Time) {
-	for e, next := range m.unconfirmed {
-		if !now.Before(next) && !slices.Contains(expired, e) {
+	for e, nextAttempt := range m.unconfirmed {
+		if !now.Before(nextAttempt) && !slices.Contains(expired, e) {
 			expired = append(expired, e)
 		}
 	}
+
 	for _, e := range expired {
 		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
-		change, err := m.expire(opCtx, e)
+		result, err := m.expire(opCtx, e)
 		cancel()
-		if err == nil && change.Verified {
+		if err == nil && result.Verified {
 			delete(m.unconfirmed, e)
 			continue
 		}
+
+		// Wait as long again as has passed since the expiry. This doubles the backoff, because a server may be down for
+		// days.
 		m.unconfirmed[e] = now.Add(now.Sub(e.At))
 		m.log.Warn("a temporary membership has expired, and that is not confirmed yet", "room", e.Room, "key", e.User, "unproven",
-			change.Unproven, "waiting", change.Waiting, "err", err)
+			result.Unproven, "waiting", result.Waiting, "err", err)
 	}
 }
 
 // grantExpiryInterval is the time between two searches for expired grants.
 const grantExpiryInterval = 5 * time.Second
 
-// expireGrants is like expireMemberships, for the grants of application accounts. Only the primary node does it.
-func expireGrants(ctx context.Context, log *slog.Logger, p components) {
-	live := admin.New(admin.Config{Conn: p.ctrlConn, View: p.view, Store: p.store, Audit: p.audit, Now: time.Now})
+// expireGrants writes the expiry of each temporary grant for an application account to the access records, and confirms
+// that all services have enforced it. It runs until ctx is canceled. Only the primary node does the work.
+func expireGrants(ctx context.Context, log *slog.Logger, svc components) {
+	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
 	runEvery(ctx, grantExpiryInterval, func() {
-		if _, held := p.view.Lease(); !held || !isPrimary(p.view) {
+		if _, hasLease := svc.view.Lease(); !hasLease || !isPrimary(svc.view) {
 			return
 		}
-		for user, accounts := range p.store.ExpiredGrants() {
-			if !p.node.IsClockConfirmed() {
+
+		for user, accounts := range svc.store.ExpiredGrants() {
+			if !svc.node.IsClockConfirmed() { // the expiry is permanent, so another node must agree on the time
 				return
 			}
+
 			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
-			change, err := live.ExpireGrants(opCtx, user, accounts)
+			result, err := live.ExpireGrants(opCtx, user, accounts)
 			cancel()
-			if err != nil || !change.Verified {
-				log.Warn("a grant has expired, and that is not confirmed", "key", user, "unproven", change.Unproven, "err", err)
+			if err != nil || !result.Verified {
+				log.Warn("a grant has expired, and that is not confirmed", "key", user, "unproven", result.Unproven, "err", err)
 			}
 		}
 	})
 }
 
-// publishNotices publishes alerts about silent hooks, hook expiry warnings and announcements on the primary node.
-// Every node updates the forwarder metrics.
-func publishNotices(ctx context.Context, p components) {
-	announcer := recorder.Announcer{Recorder: p.recorder}
-	silence := recorder.SilenceWatcher{Recorder: p.recorder}
+// publishNotices periodically publishes unibus's own messages to rooms, until ctx is canceled: alerts about silent
+// webhooks, warnings about expiring ones, and announcements. Only the primary node does that. Every node also updates
+// its forwarder metrics.
+func publishNotices(ctx context.Context, svc components) {
+	announcer := recorder.Announcer{Recorder: svc.recorder}
+	silence := recorder.SilenceWatcher{Recorder: svc.recorder}
 	runEvery(ctx, hookWarningInterval, func() {
-		p.server.UpdateForwarderMetrics(ctx)
-		if isPrimary(p.view) {
+		svc.server.UpdateForwarderMetrics(ctx)
+		if isPrimary(svc.view) {
 			silence.Check(ctx)
-			p.server.WarnExpiringHooks(ctx)
+			svc.server.WarnExpiringHooks(ctx)
 			announcer.Announce(ctx)
 		}
 	})
 }
 
-// maintainBlobStore creates the store for room files, and updates its settings when the cluster's storage level rises.
-// It also periodically removes the remains of interrupted uploads and deletions. The node serves even without the
-// store; file requests fail with bus.Unavailable until it exists.
-func maintainBlobStore(ctx context.Context, log *slog.Logger, p components) {
+// maintainBlobStore creates the store for room files, and updates its settings when the cluster's storage format level
+// rises. It also periodically removes what interrupted uploads and deletions have left behind. It runs until ctx is
+// canceled. The node serves even without the store; file requests fail with bus.Unavailable until it exists.
+func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
 	var (
-		storeLevel stream.Level // 0: the store is not there yet
-		due        time.Time    // time of the next cleanup
-		lastErr    string
+		storeLevel  stream.Level // the level for which the store was set up; 0 until it exists
+		nextCleanup time.Time
+		lastErr     string
 	)
+
 	runEvery(ctx, 2*time.Second, func() {
 		now := time.Now()
-		level := p.view.Level()
+		level := svc.view.Level()
 		var err error
 		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
+
 		switch {
 		case storeLevel < level:
-			if err = p.blobs.Bootstrap(opCtx); err == nil {
+			if err = svc.blobs.Bootstrap(opCtx); err == nil {
 				log.Info("the store of files is ready", "level", level)
 				storeLevel = level
-				due = now.Add(reconcileInterval + rand.N(reconcileInterval))
+				nextCleanup = now.Add(reconcileInterval + rand.N(reconcileInterval))
 			}
-		case !now.Before(due):
-			due = now.Add(reconcileInterval + rand.N(reconcileInterval))
-			if !p.mayPurge() {
+		case !now.Before(nextCleanup):
+			nextCleanup = now.Add(reconcileInterval + rand.N(reconcileInterval))
+			if !svc.mayPurge() {
 				break
 			}
 			var removed int
-			if removed, err = p.blobs.Reconcile(opCtx); removed > 0 {
+			if removed, err = svc.blobs.Reconcile(opCtx); removed > 0 {
 				log.Info("removed what interrupted uploads and deletions left", "files", removed)
 			}
 		}
 		cancel()
+
 		switch {
 		case err == nil:
 			lastErr = ""
-		case err.Error() != lastErr && ctx.Err() == nil:
+		case err.Error() != lastErr && ctx.Err() == nil: // log each error only once
 			lastErr = err.Error()
 			log.Warn("cannot maintain the store of files", "err", err)
 		}
 	})
 }
 
-// runWatchdog pings the systemd watchdog every two seconds until ctx ends, whether or not the node has a quorum. It
-// also sets the status text shown by `systemctl status`.
+// runWatchdog pings the systemd watchdog every two seconds until ctx is canceled, whether or not the node has a quorum.
+// It also sets the status text shown by `systemctl status`.
 func runWatchdog(ctx context.Context, health *api.Health) {
 	lastStatus := ""
 	runEvery(ctx, 2*time.Second, func() {

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/services/membership/internal/bridge"
 )
 
-// newBridge returns the bridge from WebSocket to the node's server, or nil if the operator has turned it off.
+// newBridge returns the bridge from WebSocket to the local nats-server, or nil if the operator has turned it off.
 func newBridge(c config, roots func() (*x509.CertPool, error), log *slog.Logger, metrics prometheus.Registerer) *bridge.Bridge {
 	if c.maxWebSockets == 0 {
 		return nil
@@ -23,7 +23,8 @@ func newBridge(c config, roots func() (*x509.CertPool, error), log *slog.Logger,
 	})
 }
 
-// serverAddress returns host:port of the node's own nats-server.
+// serverAddress returns the host:port of the local nats-server. It takes the first URL in natsURL, without any scheme
+// or credentials.
 func (c config) serverAddress() string {
 	address, _, _ := strings.Cut(c.natsURL, ",")
 	if _, rest, ok := strings.Cut(address, "://"); ok {
@@ -43,7 +44,8 @@ func (c config) publicServerAddress() string {
 	return net.JoinHostPort((&url.URL{Host: c.authorities[0]}).Hostname(), port)
 }
 
-// isOrigin reports whether text, which was parsed as u, is only a web scheme and one host.
+// isOrigin reports whether text, which was parsed as u, consists of only an http or https scheme and a host without
+// wildcards.
 func isOrigin(u *url.URL, text string) bool {
 	isWeb := u.Scheme == "https" || u.Scheme == "http"
 	return isWeb && u.Hostname() != "" && text == u.Scheme+"://"+u.Host && !strings.Contains(text, "*")
@@ -59,7 +61,7 @@ func parseOrigins(s string) ([]string, error) {
 		if err != nil || !isOrigin(u, origin) {
 			return nil, fmt.Errorf("browser origin %q is not https://HOST or https://HOST:PORT", text)
 		}
-		origins[i] = strings.TrimSuffix(origin, map[string]string{"https": ":443", "http": ":80"}[u.Scheme])
+		origins[i] = strings.TrimSuffix(origin, map[string]string{"https": ":443", "http": ":80"}[u.Scheme]) // browsers omit the default port
 	}
 	return origins, nil
 }

@@ -13,9 +13,10 @@ import (
 type claimSet = map[string]json.RawMessage
 
 // findClaim returns the value of a claim, or nil if it is absent or null. Dots in name lead into nested objects, as in
-// realm_access.roles. Keys may contain dots themselves, so the longest key wins. ok is false if the path leads through a
-// value that is not an object.
+// realm_access.roles. Keys may contain dots themselves, so the longest matching key wins. ok is false if the path leads
+// through a value that is not an object.
 func findClaim(claims claimSet, name string) (value json.RawMessage, ok bool) {
+	// Try the whole name as a key, and then each shorter prefix that ends before a dot.
 	for end := len(name); end > 0; end = strings.LastIndexByte(name[:end], '.') {
 		value = claims[name[:end]]
 		if value == nil || string(value) == "null" {
@@ -24,6 +25,7 @@ func findClaim(claims claimSet, name string) (value json.RawMessage, ok bool) {
 		if end == len(name) {
 			return value, true
 		}
+
 		var inner claimSet
 		if json.Unmarshal(value, &inner) != nil {
 			return nil, false
@@ -33,21 +35,24 @@ func findClaim(claims claimSet, name string) (value json.RawMessage, ok bool) {
 	return nil, true
 }
 
-// parseGroups returns the groups in a claim, which is a list, a single string, or a map with a key for each group. It
-// returns nil if the claim is absent or has another form.
+// parseGroups returns the groups in a claim, which is a list, a single string, or an object with a key for each group.
+// An empty claim name selects the default, bus.SSOClaim. It returns nil if the claim is absent or has another form.
 func parseGroups(claims claimSet, claim string) []string {
 	raw, _ := findClaim(claims, cmp.Or(claim, bus.SSOClaim))
 	if raw == nil {
 		return nil
 	}
+
 	list := []string{}
 	if json.Unmarshal(raw, &list) == nil {
 		return list
 	}
-	var one string
-	if json.Unmarshal(raw, &one) == nil {
-		return []string{one}
+
+	var single string
+	if json.Unmarshal(raw, &single) == nil {
+		return []string{single}
 	}
+
 	var byName map[string]any
 	if json.Unmarshal(raw, &byName) != nil {
 		return nil
@@ -61,7 +66,7 @@ func parseGroups(claims claimSet, claim string) []string {
 			if value {
 				groups = append(groups, name)
 			}
-		default: // the keys are no groups, as in {"roles": [...]}
+		default: // the keys aren't group names, as in {"roles": [...]}
 			return nil
 		}
 	}
@@ -77,19 +82,21 @@ func groupsUnreadable(claims claimSet, claim string) bool {
 	if parseGroups(claims, claim) != nil {
 		return false
 	}
-	var elsewhere claimSet
-	_ = json.Unmarshal(claims["_claim_names"], &elsewhere) // most tokens have none
-	for name := range elsewhere {
+
+	var distributed claimSet
+	_ = json.Unmarshal(claims["_claim_names"], &distributed) // most tokens have none
+	for name := range distributed {
 		if name == claim || strings.HasPrefix(claim, name+".") {
 			return true
 		}
 	}
-	raw, ok := findClaim(claims, claim)
+
+	raw, isPathValid := findClaim(claims, claim)
 	hasTooManyGroups := claim == bus.SSOClaim && claims["hasgroups"] != nil
-	return raw != nil || !ok || hasTooManyGroups
+	return raw != nil || !isPathValid || hasTooManyGroups
 }
 
-// preferredName returns the user's name from the claims, from which a handle is suggested.
+// preferredName returns the first of the user's names in claims from which a unibus username can be derived, or "".
 func preferredName(claims claimSet) string {
 	for _, claim := range []string{"preferred_username", "nickname", "email", "name"} {
 		var s string

@@ -23,30 +23,34 @@ type Inspection struct {
 	Unreachable      bool `json:"unreachable" doc:"the node has no usable response from the provider"`
 }
 
-// Inspect verifies an ID token as a sign-in would under settings that need not be stored, and reports what it has read.
-// nonce is empty for a refreshed token. Inspect shares no cache with real sign-ins, so it cannot affect them.
+// Inspect is a dry run of a sign-in. It verifies an ID token under settings that need not be stored, and reports what
+// it read. nonce is empty for a refreshed token. Inspect shares no cache with real sign-ins, so it cannot affect them.
 func Inspect(ctx context.Context, settings bus.SSOSettings, now func() time.Time, in bus.SignIn, nonce string) Inspection {
 	out := Inspection{Groups: []string{}}
-	// A token that is not even meant for these settings causes no request.
-	unsigned := &oidc.Config{
+	// First check the issuer and audience offline, so that a token that isn't even meant for these settings causes no
+	// request.
+	offlineConfig := &oidc.Config{
 		ClientID: settings.Client, SupportedSigningAlgs: allowedAlgorithms, InsecureSkipSignatureCheck: true, SkipExpiryCheck: true,
 	}
-	if _, err := oidc.NewVerifier(settings.Issuer, nil, unsigned).Verify(ctx, in.IDToken); err != nil {
+	if _, err := oidc.NewVerifier(settings.Issuer, nil, offlineConfig).Verify(ctx, in.IDToken); err != nil {
 		out.Rejected = err.Error()
 		return out
 	}
-	read, err := New(nil, now).readToken(ctx, settings, 0, in, nonce)
-	out.Claims = formatClaims(read.claims)
-	out.Userinfo = formatClaims(read.userinfo)
+
+	// The Verifier needs no signer here, because no challenge is involved.
+	contents, err := New(nil, now).readToken(ctx, settings, 0 /* revision */, in, nonce)
+	out.Claims = formatClaims(contents.claims)
+	out.Userinfo = formatClaims(contents.userinfo)
 	if err != nil {
 		out.Rejected = err.Error()
 		out.Unreachable = bus.CodeOf(err) == bus.Unavailable
 		return out
 	}
-	out.Handle = bus.HandleFrom(read.Name)
-	out.Groups = append(out.Groups, read.Groups...)
-	out.HasGroups = read.Groups != nil
-	out.GroupsUnreadable = read.GroupsUnreadable
+
+	out.Handle = bus.HandleFrom(contents.Name)
+	out.Groups = append(out.Groups, contents.Groups...)
+	out.HasGroups = contents.Groups != nil
+	out.GroupsUnreadable = contents.GroupsUnreadable
 	return out
 }
 

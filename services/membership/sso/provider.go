@@ -34,8 +34,9 @@ type cachedProvider struct {
 	provider
 }
 
-// loadProvider returns the provider. It refetches its configuration when the settings change, and after
-// providerCacheTTL. Only one fetch runs at a time, with a delay after a failure, because any client can send tokens.
+// loadProvider returns the identity provider's keys and userinfo client. It refetches the provider's configuration when
+// the revision of the settings changes, and after providerCacheTTL. Only one fetch runs at a time, with a delay after a
+// failure, because any client can send tokens.
 func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, revision uint64) (provider, error) {
 	select {
 	case v.fetchLock <- struct{}{}:
@@ -43,6 +44,7 @@ func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, r
 	case <-ctx.Done():
 		return provider{}, ctx.Err()
 	}
+
 	now := v.now()
 	if v.cached.revision == revision && now.Before(v.cached.expiresAt) {
 		return v.cached.provider, nil
@@ -50,39 +52,47 @@ func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, r
 	if v.failedRevision == revision && now.Sub(v.failedAt) < providerRetryDelay {
 		return provider{}, v.lastErr
 	}
-	found, err := discover(context.WithoutCancel(ctx), settings) // a client that disconnects must not fail the fetch for others
+
+	fetched, err := discover(context.WithoutCancel(ctx), settings) // a client that disconnects must not fail the fetch for others
 	if err != nil {
 		v.failedAt = now
 		v.failedRevision = revision
 		v.lastErr = err
 		return provider{}, err
 	}
-	v.cached = cachedProvider{revision, now.Add(providerCacheTTL), found}
-	return found, nil
+
+	v.cached = cachedProvider{revision, now.Add(providerCacheTTL), fetched}
+	return fetched, nil
 }
 
+// discover fetches the identity provider's OpenID configuration, and returns clients for its signing keys and its
+// userinfo endpoint.
 func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 	transport, err := newProviderTransport(settings)
 	if err != nil {
 		return provider{}, err
 	}
+
 	ctx = oidc.ClientContext(ctx, &http.Client{
 		Timeout:   providerTimeout,
 		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), providerBurst), dropUnusableKeys},
 	})
-	found, err := oidc.NewProvider(ctx, settings.Issuer)
+	oidcProvider, err := oidc.NewProvider(ctx, settings.Issuer)
 	if err != nil {
 		return provider{}, err
 	}
+
 	var doc struct {
 		Keys string `json:"jwks_uri"`
 	}
 	config := settings.ClientConfig()
-	if err := found.Claims(&doc); err != nil || !config.AllowsEndpoint(doc.Keys) {
+	if err := oidcProvider.Claims(&doc); err != nil || !config.AllowsEndpoint(doc.Keys) {
 		return provider{}, errors.New("the provider's OpenID configuration has no https URL for its signing keys")
 	}
+
+	// Userinfo requests are rate limited per user instead of by the transport, and their responses aren't filtered.
 	return provider{oidc.NewRemoteKeySet(ctx, doc.Keys), &userinfoClient{
-		provider: found, allowed: config.AllowsEndpoint(found.UserInfoEndpoint()), limiters: map[string]*rate.Limiter{},
+		provider: oidcProvider, isEndpointAllowed: config.AllowsEndpoint(oidcProvider.UserInfoEndpoint()), limiters: map[string]*rate.Limiter{},
 		http: &http.Client{
 			Timeout: providerTimeout, Transport: &limitedTransport{transport, rate.NewLimiter(rate.Inf, 0), bytes.Clone},
 			// An access token must never go to the target of a redirect.
@@ -91,12 +101,14 @@ func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 	}}, nil
 }
 
-// newProviderTransport returns a transport that trusts the provider's CA, and obeys HTTPS_PROXY.
+// newProviderTransport returns an HTTP transport for requests to the identity provider. It trusts only the provider's
+// CA if the settings have one, and obeys HTTPS_PROXY.
 func newProviderTransport(settings bus.SSOSettings) (*http.Transport, error) {
 	transport, ok := http.DefaultTransport.(*http.Transport)
 	if !ok {
 		return nil, errors.New("the default HTTP transport has an unexpected type")
 	}
+
 	transport = transport.Clone()
 	if settings.CA != "" {
 		roots := x509.NewCertPool()
@@ -115,13 +127,16 @@ var errProviderRateLimit = errors.New("this node has sent too many requests to t
 type limitedTransport struct {
 	http.RoundTripper
 	rate   *rate.Limiter
-	filter func(body []byte) []byte
+	filter func(body []byte) []byte // rewrites each response body
 }
 
+// RoundTrip sends r unless the rate limit is exceeded. It truncates the response body to maxResponseSize, and passes it
+// through l.filter.
 func (l *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !l.rate.Allow() {
 		return nil, errProviderRateLimit
 	}
+
 	resp, err := l.RoundTripper.RoundTrip(r)
 	if err != nil {
 		return nil, err
@@ -131,19 +146,22 @@ func (l *limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	resp.Body = io.NopCloser(bytes.NewReader(l.filter(body)))
-	resp.ContentLength = -1
+	resp.ContentLength = -1 // unknown, because the body may have changed
 	return resp, nil
 }
 
-// dropUnusableKeys removes the keys that cannot be parsed from a key set, as RFC 7517, section 5 asks. Package oidc rejects
-// the whole set for some of them, such as a key on an unknown curve. Other documents are returned unchanged.
+// dropUnusableKeys removes the keys that cannot be parsed from a JSON Web Key Set, as RFC 7517, section 5 recommends.
+// Package oidc would reject the whole set for some of them, such as a key on an unknown curve. Other documents are
+// returned unchanged.
 func dropUnusableKeys(body []byte) []byte {
 	var doc claimSet
 	var keys []json.RawMessage
 	if json.Unmarshal(body, &doc) != nil || json.Unmarshal(doc["keys"], &keys) != nil {
 		return body
 	}
+
 	keys = slices.DeleteFunc(keys, func(raw json.RawMessage) bool { return new(jose.JSONWebKey).UnmarshalJSON(raw) != nil })
 	doc["keys"], _ = json.Marshal(keys) // both values were parsed from JSON
 	body, _ = json.Marshal(doc)
@@ -160,6 +178,6 @@ type keySet struct {
 // VerifySignature implements oidc.KeySet.
 func (s *keySet) VerifySignature(ctx context.Context, jwt string) ([]byte, error) {
 	payload, err := s.keys.VerifySignature(ctx, jwt)
-	s.fetchErr = errors.Unwrap(err) // only a request that has failed is a cause
+	s.fetchErr = errors.Unwrap(err) // package oidc wraps an error only if fetching the keys failed
 	return payload, err
 }

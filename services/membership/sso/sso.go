@@ -71,46 +71,53 @@ func New(signer Signer, now func() time.Time) *Verifier {
 func (v *Verifier) Challenge() (string, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	at := v.now().Unix()
-	if v.challengeAt == at && v.challenge != "" {
+
+	now := v.now().Unix()
+	if v.challengeAt == now && v.challenge != "" {
 		return v.challenge, nil
 	}
-	c, err := v.signChallenge(strconv.FormatInt(at, 10))
+
+	challenge, err := v.signChallenge(strconv.FormatInt(now, 10))
 	if err == nil {
-		v.challengeAt = at
-		v.challenge = c
+		v.challengeAt = now
+		v.challenge = challenge
 	}
-	return c, err
+	return challenge, err
 }
 
-func (v *Verifier) signChallenge(at string) (string, error) {
-	s, err := v.signer.Sign([]byte(challengePrefix + at))
+// signChallenge returns the challenge for a Unix timestamp, in the form TIMESTAMP.SIGNATURE.
+func (v *Verifier) signChallenge(timestamp string) (string, error) {
+	signature, err := v.signer.Sign([]byte(challengePrefix + timestamp))
 	if err != nil {
 		return "", bus.E(bus.Internal, "the challenge cannot be signed: %w", err)
 	}
-	return at + "." + base64.RawURLEncoding.EncodeToString(s), nil
+	return timestamp + "." + base64.RawURLEncoding.EncodeToString(signature), nil
 }
 
-// verifyChallenge checks the signature and age of a challenge, and returns its timestamp.
+// verifyChallenge checks the signature and age of a sign-in challenge, which has the form TIMESTAMP.SIGNATURE, and
+// returns its timestamp.
 func (v *Verifier) verifyChallenge(challenge string) (time.Time, error) {
-	text, _, _ := strings.Cut(challenge, ".")
-	at, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || strconv.FormatInt(at, 10) != text {
+	timestamp, _, _ := strings.Cut(challenge, ".")
+	unixSeconds, err := strconv.ParseInt(timestamp, 10, 64)
+	if err != nil || strconv.FormatInt(unixSeconds, 10) != timestamp {
 		return time.Time{}, invalidToken("the challenge is malformed")
 	}
-	want, err := v.signChallenge(text) // the signature of a text is always the same
+
+	// Signatures are deterministic and all nodes share the key, so sign the timestamp again and compare.
+	want, err := v.signChallenge(timestamp)
 	if err != nil {
 		return time.Time{}, err
 	}
 	if subtle.ConstantTimeCompare([]byte(want), []byte(challenge)) != 1 {
 		return time.Time{}, invalidToken("no node of this cluster has signed the challenge")
 	}
-	made := time.Unix(at, 0).UTC()
+
+	issuedAt := time.Unix(unixSeconds, 0).UTC()
 	now := v.now()
-	if now.Sub(made) > challengeTTL || made.Sub(now) > maxClockSkew {
-		return time.Time{}, invalidToken("the challenge of %s is not valid any more", made.Format(time.RFC3339))
+	if now.Sub(issuedAt) > challengeTTL || issuedAt.Sub(now) > maxClockSkew {
+		return time.Time{}, invalidToken("the challenge of %s is not valid any more", issuedAt.Format(time.RFC3339))
 	}
-	return made, nil
+	return issuedAt, nil
 }
 
 // invalidToken returns the error for an invalid token. The text is for the log.
@@ -118,31 +125,34 @@ func invalidToken(format string, args ...any) error {
 	return bus.E(bus.Unauthenticated, format, args...)
 }
 
-// VerifyToken verifies the OIDC ID token that a client has sent together with its key k. revision is the revision of
-// settings, and invalidates the cached provider keys when it changes. It returns a bus.Unauthenticated error if the
+// VerifyToken verifies the OIDC ID token that a client has sent together with its public key. revision is the revision
+// of settings, and invalidates the cached provider keys when it changes. It returns a bus.Unauthenticated error if the
 // token is invalid, or a bus.Unavailable error if the provider's keys cannot be fetched.
 func (v *Verifier) VerifyToken(
-	ctx context.Context, settings bus.SSO, revision uint64, k bus.UserKey, in bus.SignIn,
+	ctx context.Context, settings bus.SSO, revision uint64, key bus.UserKey, in bus.SignIn,
 ) (access.Token, error) {
 	var none access.Token
 	if settings.Issuer == "" {
 		return none, invalidToken("single sign-on is not configured")
 	}
+
+	// A new sign-in has a challenge, which determines the token's nonce. A refreshed token has none. Check the
+	// challenge first, because that needs no request to the provider.
 	var signedIn time.Time
 	var nonce string
-	if in.Challenge != "" { // first, because it costs no request
+	if in.Challenge != "" {
 		var err error
 		if signedIn, err = v.verifyChallenge(in.Challenge); err != nil {
 			return none, err
 		}
-		nonce = bus.SSONonce(k, in.Challenge)
+		nonce = bus.SSONonce(key, in.Challenge)
 	}
-	read, err := v.readToken(ctx, settings.SSOSettings, revision, in, nonce)
+	contents, err := v.readToken(ctx, settings.SSOSettings, revision, in, nonce)
 	if err != nil {
 		return none, err
 	}
-	read.SignedIn = signedIn
-	return read.Token, nil
+	contents.SignedIn = signedIn
+	return contents.Token, nil
 }
 
 // tokenContents is the result of readToken, with the claims that it was derived from.
@@ -151,16 +161,17 @@ type tokenContents struct {
 	claims, userinfo claimSet
 }
 
-// readToken verifies an ID token, and finds the user's name and groups. nonce is empty for a refreshed token. After an error
-// the result has only the claims that were read until then.
+// readToken verifies an ID token, and extracts the user's name and groups. nonce is empty for a refreshed token. After
+// an error the result has only the claims that were read until then.
 func (v *Verifier) readToken(
 	ctx context.Context, settings bus.SSOSettings, revision uint64, in bus.SignIn, nonce string,
 ) (out tokenContents, err error) {
-	known, err := v.loadProvider(ctx, settings, revision)
+	idp, err := v.loadProvider(ctx, settings, revision)
 	if err != nil {
 		return out, providerUnavailable(settings.Issuer, err)
 	}
-	keys := &keySet{keys: known.keys}
+
+	keys := &keySet{keys: idp.keys}
 	token, err := oidc.NewVerifier(settings.Issuer, keys,
 		&oidc.Config{ClientID: settings.Client, SupportedSigningAlgs: allowedAlgorithms, Now: v.now}).Verify(ctx, in.IDToken)
 	switch {
@@ -169,12 +180,13 @@ func (v *Verifier) readToken(
 	case err != nil:
 		return out, invalidToken("%w", err)
 	}
+
 	if err := token.Claims(&out.claims); err != nil {
 		return out, invalidToken("its claims cannot be read: %w", err)
 	}
-	switch why := checkTokenType(in.IDToken, settings.Client, token.Audience, out.claims, nonce != ""); {
-	case why != "":
-		return out, invalidToken("%s", why)
+	switch problem := checkTokenType(in.IDToken, settings.Client, token.Audience, out.claims, nonce != ""); {
+	case problem != "":
+		return out, invalidToken("%s", problem)
 	case nonce != "" && token.Nonce != nonce:
 		return out, invalidToken("the token is for another key, or for another challenge")
 	case token.Subject == "" || token.IssuedAt.Unix() <= 0:
@@ -183,12 +195,12 @@ func (v *Verifier) readToken(
 		return out, invalidToken("the token is from the future: the clocks of the provider and this node differ by %s",
 			token.IssuedAt.Sub(v.now()).Round(time.Second))
 	}
-	// The signed groups of the ID token take precedence.
+	// The signed groups of the ID token take precedence. Ask the userinfo endpoint only for what the token lacks.
 	groups := parseGroups(out.claims, settings.Claim)
 	unreadable := groupsUnreadable(out.claims, settings.Claim)
 	needsName := nonce != "" && preferredName(out.claims) == ""
 	if settings.UsesUserinfo() && (groups == nil || needsName) {
-		if out.userinfo, err = known.userinfo.fetch(ctx, token, settings.Client, in.AccessToken); err != nil {
+		if out.userinfo, err = idp.userinfo.fetch(ctx, token, settings.Client, in.AccessToken); err != nil {
 			return out, err
 		}
 	}
@@ -196,6 +208,7 @@ func (v *Verifier) readToken(
 		groups = parseGroups(out.userinfo, settings.Claim)
 		unreadable = groups == nil && (unreadable || groupsUnreadable(out.userinfo, settings.Claim))
 	}
+
 	out.Token = access.Token{
 		Issuer: settings.Issuer, Client: settings.Client, Subject: token.Subject, At: token.IssuedAt.UTC(),
 		Name: cmp.Or(preferredName(out.claims), preferredName(out.userinfo)), Groups: groups, GroupsUnreadable: unreadable,
@@ -215,35 +228,38 @@ var allowedAlgorithms = []string{
 	oidc.PS384, oidc.PS512, oidc.EdDSA,
 }
 
-// checkTokenType checks that a token signed by the provider is an ID token for this client. It returns "" if so, and
-// otherwise the reason. The check is needed because providers sign other tokens with the same key: logout tokens, and
-// access tokens, which a user's programs pass to third parties. needsNonce says that the caller checks the nonce.
-func checkTokenType(raw, client string, audience []string, claims claimSet, needsNonce bool) string {
-	text := func(name string) (s string) { _ = json.Unmarshal(claims[name], &s); return s }
-	head, _, _ := strings.Cut(raw, ".")
+// checkTokenType checks that rawToken, which the provider has signed, is an ID token for clientID. It returns "" if so,
+// and otherwise the reason. The check is needed because providers sign other tokens with the same key: logout tokens,
+// and access tokens, which a user's applications pass to third parties. checksNonce says that the caller checks the
+// nonce.
+func checkTokenType(rawToken, clientID string, audience []string, claims claimSet, checksNonce bool) string {
+	stringClaim := func(name string) (s string) { _ = json.Unmarshal(claims[name], &s); return s }
+
+	encodedHeader, _, _ := strings.Cut(rawToken, ".")
 	var header struct {
 		Typ string `json:"typ"`
 	}
-	decoded, err := base64.RawURLEncoding.DecodeString(head)
+	decoded, err := base64.RawURLEncoding.DecodeString(encodedHeader)
 	if err == nil {
 		err = json.Unmarshal(decoded, &header)
 	}
+
 	hasScope := claims["scope"] != nil || claims["scp"] != nil
-	provesIDToken := needsNonce || claims["azp"] != nil || claims["at_hash"] != nil
+	provesIDToken := checksNonce || claims["azp"] != nil || claims["at_hash"] != nil
 	switch {
 	case err != nil:
 		return "its header cannot be read"
 	case header.Typ != "" && !strings.EqualFold(header.Typ, "JWT"):
 		return fmt.Sprintf("it is a token of type %.40q", header.Typ)
-	case text("typ") != "" && !slices.Contains([]string{"ID", "JWT"}, text("typ")): // Keycloak
-		return fmt.Sprintf("it is a token of type %.40q", text("typ"))
+	case stringClaim("typ") != "" && !slices.Contains([]string{"ID", "JWT"}, stringClaim("typ")): // Keycloak puts the type in a claim
+		return fmt.Sprintf("it is a token of type %.40q", stringClaim("typ"))
 	case claims["events"] != nil:
 		return "it is a logout token"
 	case hasScope && !provesIDToken:
 		// Some providers put the scope into ID tokens too. Such a token must show that it was issued to this client, and is not an
 		// access token that another client has requested for this audience.
 		return "it is an access token"
-	case claims["azp"] != nil && text("azp") != client, claims["azp"] == nil && len(audience) > 1:
+	case claims["azp"] != nil && stringClaim("azp") != clientID, claims["azp"] == nil && len(audience) > 1: // azp is the client to which it was issued
 		return "it was made for another client"
 	}
 	return ""

@@ -19,7 +19,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// A node asks the userinfo endpoint about one person once in userinfoInterval, after a burst of userinfoBurst.
+// A node queries the userinfo endpoint about one user once per userinfoInterval, after a burst of userinfoBurst.
 const (
 	userinfoInterval = time.Second
 	userinfoBurst    = 10
@@ -28,15 +28,16 @@ const (
 // userinfoClient reads claims from the provider's userinfo endpoint. The node does that itself, because the response is
 // not signed: a client could forge a copy.
 type userinfoClient struct {
-	provider *oidc.Provider
-	http     *http.Client
-	allowed  bool // the endpoint exists and has TLS
+	provider          *oidc.Provider
+	http              *http.Client
+	isEndpointAllowed bool // the endpoint exists and has TLS
 
 	mu       sync.Mutex
 	limiters map[string]*rate.Limiter // by the subject of a verified token; dropped with the cached provider
 }
 
-func (c *userinfoClient) allow(subject string) bool {
+// allowRequest reports whether the rate limit permits another request about the user with this OIDC subject.
+func (c *userinfoClient) allowRequest(subject string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.limiters[subject] == nil {
@@ -45,9 +46,10 @@ func (c *userinfoClient) allow(subject string) bool {
 	return c.limiters[subject].Allow()
 }
 
-// fetch returns the claims about the person of a verified ID token. Every failure is an error and never an empty
-// result, so that it costs nobody their rooms.
-func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, client, accessToken string) (claimSet, error) {
+// fetch returns the userinfo claims about the user of a verified ID token. It checks that accessToken belongs to the
+// same user and to clientID. Every failure is an error rather than an empty result, because an empty list of groups
+// would remove the user from their rooms.
+func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, clientID, accessToken string) (claimSet, error) {
 	switch {
 	case accessToken == "":
 		return nil, bus.E(bus.Invalid, "the groups are read from the provider's userinfo endpoint, and the request has no access token").
@@ -55,16 +57,18 @@ func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, client,
 	case token.AccessTokenHash != "" && token.VerifyAccessToken(accessToken) != nil:
 		// Some providers, such as Dex, respond with the groups from the time when the access token was issued.
 		return nil, invalidToken("the access token was not issued with this ID token")
-	case !c.allowed:
+	case !c.isEndpointAllowed:
 		return nil, userinfoUnavailable(errors.New("the provider's OpenID configuration has no https URL for this endpoint"))
-	case !c.allow(token.Subject):
+	case !c.allowRequest(token.Subject):
 		return nil, userinfoUnavailable(errProviderRateLimit)
 	}
+
 	info, err := c.provider.UserInfo(oidc.ClientContext(ctx, c.http), oauth2.StaticTokenSource(&oauth2.Token{AccessToken: accessToken}))
 	var claims claimSet
 	if err == nil {
 		err = info.Claims(&claims)
 	}
+
 	switch {
 	case err != nil:
 		return nil, userinfoUnavailable(errors.New(redactToken(err.Error(), accessToken)))
@@ -72,28 +76,30 @@ func (c *userinfoClient) fetch(ctx context.Context, token *oidc.IDToken, client,
 		return nil, userinfoUnavailable(errors.New("its response has no subject"))
 	case info.Subject != token.Subject:
 		return nil, invalidToken("the access token is for another person")
-	case token.AccessTokenHash == "" && isForOtherClient(client, claims, accessToken):
+	case token.AccessTokenHash == "" && isForOtherClient(clientID, claims, accessToken):
 		return nil, invalidToken("the access token was issued to a different client")
 	}
 	return claims, nil
 }
 
-// isForOtherClient reports whether a userinfo response, or the access token that the provider has accepted for it, names a
-// client other than ours. The audience of an access token is no such name: it is the API at which the token is used.
-func isForOtherClient(client string, userinfo claimSet, accessToken string) bool {
-	var token claimSet
-	if parts := strings.Split(accessToken, "."); len(parts) == 3 {
+// isForOtherClient reports whether a userinfo response, or the access token that the provider accepted for it, names an
+// OAuth client other than clientID. The access token's audience is ignored, because it names the API at which the token
+// is used.
+func isForOtherClient(clientID string, userinfo claimSet, accessToken string) bool {
+	var tokenClaims claimSet
+	if parts := strings.Split(accessToken, "."); len(parts) == 3 { // a JWT
 		payload, _ := base64.RawURLEncoding.DecodeString(strings.TrimRight(parts[1], "="))
-		_ = json.Unmarshal(payload, &token) // an opaque token has no claims
+		_ = json.Unmarshal(payload, &tokenClaims) // an opaque token has no claims
 	}
-	namesOther := func(claims claimSet, names ...string) bool {
+
+	namesOtherClient := func(claims claimSet, names ...string) bool {
 		return slices.ContainsFunc(names, func(name string) bool {
 			clients := parseGroups(claims, name) // a string or a list
-			return len(clients) > 0 && !slices.Contains(clients, client)
+			return len(clients) > 0 && !slices.Contains(clients, clientID)
 		})
 	}
-	// cid is the name at Okta, and appid at Entra ID.
-	return namesOther(userinfo, "azp", "client_id", "aud") || namesOther(token, "azp", "client_id", "cid", "appid")
+	// Okta calls the claim cid, and Entra ID calls it appid.
+	return namesOtherClient(userinfo, "azp", "client_id", "aud") || namesOtherClient(tokenClaims, "azp", "client_id", "cid", "appid")
 }
 
 // redactToken removes a token from a provider's error text, which is logged. The text may have it escaped for JSON or a URL.
