@@ -32,11 +32,11 @@ import (
 const (
 	// loginTimeout limits the time from the upgrade to the end of the login.
 	loginTimeout = 5 * time.Second
-	// maxLogins limits the connections that have not logged in yet.
-	maxLogins = 256
+	// maxPendingLogins limits the connections that have not logged in yet.
+	maxPendingLogins = 256
 )
 
-// Reasons for refusing a connection, as used in metrics and logs.
+// Reasons for rejecting a connection, as used in metrics and logs.
 const (
 	refusedFull     = "full"
 	refusedServer   = "server"
@@ -61,8 +61,8 @@ type Config struct {
 type Peer struct {
 	Address netip.Addr
 	Network netip.Prefix // the addresses that count as one sender
-	// Admit is called after nats-server has accepted the client's credential. It reports whether that belongs to a user, as
-	// opposed to a service or an operator. If not, the connection is refused.
+	// Admit is called after nats-server has accepted the client's credential. It reports whether that belongs to a
+	// user, as opposed to a service or an operator. If not, the connection is rejected.
 	Admit func(access.Credential) (user bus.UserKey, ok bool)
 	// OnClose is called when an upgraded connection has ended.
 	OnClose func()
@@ -76,14 +76,15 @@ type Bridge struct {
 	draining     atomic.Bool
 	running      sync.WaitGroup
 
-	mu       sync.Mutex
-	sessions map[*session]struct{}
-	logins   []*session // those that have not logged in, the oldest first
+	mu            sync.Mutex
+	sessions      map[*session]struct{}
+	pendingLogins []*session // the sessions that have not logged in yet, oldest first
 }
 
-// New returns a Bridge without connections.
+// New returns a Bridge without connections, and registers its metrics.
 func New(cfg Config) *Bridge {
 	b := &Bridge{cfg: cfg, loginTimeout: loginTimeout, sessions: map[*session]struct{}{}}
+
 	metrics := promauto.With(cfg.Metrics)
 	b.refused = metrics.NewCounterVec(prometheus.CounterOpts{
 		Name: "unibus_websocket_refused_total",
@@ -95,6 +96,7 @@ func New(cfg Config) *Bridge {
 	} {
 		b.refused.WithLabelValues(reason)
 	}
+
 	gauge := func(name, help string, count func() int) {
 		metrics.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
 			b.mu.Lock()
@@ -102,8 +104,9 @@ func New(cfg Config) *Bridge {
 			return float64(count())
 		})
 	}
-	gauge("unibus_websocket_connections", "Authenticated WebSocket connections. All WebSocket metrics are absent if WebSocket is disabled.", func() int { return len(b.sessions) - len(b.logins) })
-	gauge("unibus_websocket_logins", "WebSocket connections that have not logged in yet.", func() int { return len(b.logins) })
+	gauge("unibus_websocket_connections", "Authenticated WebSocket connections. All WebSocket metrics are absent if WebSocket is disabled.",
+		func() int { return len(b.sessions) - len(b.pendingLogins) })
+	gauge("unibus_websocket_logins", "WebSocket connections that have not logged in yet.", func() int { return len(b.pendingLogins) })
 	gauge("unibus_websocket_max_connections", "Maximum number of WebSocket connections on this node.", func() int { return cfg.MaxConnections })
 	return b
 }
@@ -117,17 +120,21 @@ func (b *Bridge) Open(w http.ResponseWriter, r *http.Request, peer Peer) (upgrad
 		s.cancel(nil)
 		return false, err
 	}
-	// The server comes first, so that a load balancer or client can try another node after a 503.
+	// Connect to the server before upgrading, so that a failure can be a 503, after which the client can try another
+	// node.
 	if err := s.dialServer(); err != nil {
 		b.remove(s)
-		b.refused.WithLabelValues(cmp.Or(s.refusal(nil), refusedServer)).Inc()
+		b.refused.WithLabelValues(cmp.Or(s.rejectionReason(nil), refusedServer)).Inc()
 		return false, bus.E(bus.Unavailable, "the NATS server of this node does not answer")
 	}
+
+	// InsecureSkipVerify skips only the library's Origin check, which the caller has made.
 	ws, err := websocket.Accept(hijacker{w, s}, r, &websocket.AcceptOptions{InsecureSkipVerify: true})
 	if err != nil {
 		b.remove(s)
 		return false, nil // Accept has sent the error
 	}
+
 	go func() {
 		defer b.remove(s)
 		defer peer.OnClose()
@@ -136,20 +143,19 @@ func (b *Bridge) Open(w http.ResponseWriter, r *http.Request, peer Peer) (upgrad
 	return true, nil
 }
 
-// Drain refuses new connections, and tells clients to move to another node, as nats-server does in lame
-// duck mode.
+// Drain rejects new connections, and tells clients to move to another node, as nats-server does in lame duck mode.
 func (b *Bridge) Drain() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.draining.Store(true)
 	for s := range b.sessions {
-		if s.admitted {
-			s.wake()
+		if s.isLoggedIn {
+			s.interruptServerRead()
 		}
 	}
 }
 
-// Close ends all connections, and waits for that.
+// Close closes all connections, and waits until their goroutines have finished.
 func (b *Bridge) Close() {
 	b.mu.Lock()
 	b.draining.Store(true)

@@ -35,11 +35,11 @@ func TestFloodDisplacesItself(t *testing.T) {
 	for range 1000 {
 		_, _ = addFrom(t, b, "192.0.2.66/32", now)
 	}
-	if len(b.logins) != 256 || first.ctx.Err() != nil {
-		t.Fatalf("%d logins wait, and the first of the flood has ended: %v", len(b.logins), first.ctx.Err())
+	if len(b.pendingLogins) != 256 || first.ctx.Err() != nil {
+		t.Fatalf("%d logins wait, and the first of the flood has ended: %v", len(b.pendingLogins), first.ctx.Err())
 	}
-	if _, err := addFrom(t, b, "192.0.2.2/32", now); err != nil || first.refusal(nil) != "evicted" {
-		t.Errorf("another network gets %v, and the oldest of the flood %q", err, first.refusal(nil))
+	if _, err := addFrom(t, b, "192.0.2.2/32", now); err != nil || first.rejectionReason(nil) != "evicted" {
+		t.Errorf("another network gets %v, and the oldest of the flood %q", err, first.rejectionReason(nil))
 	}
 	if _, err := addFrom(t, b, "192.0.2.66/32", now.Add(2*time.Second)); err != nil || patient.ctx.Err() != nil {
 		t.Errorf("a neighbour of the flood gets %v, and the oldest login of all %v", err, patient.ctx.Err())
@@ -49,7 +49,7 @@ func TestFloodDisplacesItself(t *testing.T) {
 func TestUsersAreLimitedAndNeverEvicted(t *testing.T) {
 	b, now := newTestBridge(1), time.Now()
 	user, _ := addFrom(t, b, "192.0.2.1/32", now)
-	b.markAdmitted(user)
+	b.markLoggedIn(user)
 	if _, err := addFrom(t, b, "192.0.2.2/32", now.Add(time.Hour)); err == nil || user.ctx.Err() != nil {
 		t.Errorf("one more gets %v, and the user %v", err, user.ctx.Err())
 	}
@@ -66,7 +66,7 @@ func TestBytesBeforeTheLoginAreLimited(t *testing.T) {
 		_, _ = theirs.Write(make([]byte, 1<<20))
 		_ = theirs.Close()
 	}()
-	if n, err := io.Copy(io.Discard, &limitedConn{Conn: ours}); n > 32<<10 || !errors.Is(err, refusal("size")) {
+	if n, err := io.Copy(io.Discard, &limitedConn{Conn: ours}); n > 32<<10 || !errors.Is(err, rejection("size")) {
 		t.Errorf("%d bytes are read, then %v", n, err)
 	}
 }

@@ -30,19 +30,20 @@ func closeTCP(c net.Conn) {
 	_ = c.Close()
 }
 
-// limitedConn limits the time of each write, and the bytes that are read before the login.
+// limitedConn limits the duration of each write, and the number of bytes that are read before the login.
 type limitedConn struct {
 	net.Conn
 	loggedIn  bool // set before a second goroutine uses the connection
 	bytesRead int
 }
 
+// Read reads from the connection. Before the login, it fails once the client has sent more than maxLoginBytes.
 func (c *limitedConn) Read(p []byte) (int, error) {
 	if c.loggedIn {
 		return c.Conn.Read(p)
 	}
 	if c.bytesRead > maxLoginBytes {
-		return 0, refusal(refusedSize)
+		return 0, rejection(refusedSize)
 	}
 	n, err := c.Conn.Read(p)
 	c.bytesRead += n
@@ -66,14 +67,17 @@ type hijacker struct {
 	session *session
 }
 
+// Hijack takes over the HTTP connection, and stores it in the session as a limitedConn.
 func (h hijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	conn, buffered, err := http.NewResponseController(h.ResponseWriter).Hijack()
 	if err != nil {
 		return nil, nil, err
 	}
+
 	h.session.client = &limitedConn{Conn: conn}
 	context.AfterFunc(h.session.ctx, func() { closeTCP(conn) })
-	const maxFrameHeader = 14 // so that a frame needs one write
+
+	const maxFrameHeader = 14 // the buffer has room for it, so that a frame needs only one write
 	return h.session.client, bufio.NewReadWriter(buffered.Reader, bufio.NewWriterSize(h.session.client, bufferSize+maxFrameHeader)), nil
 }
 
@@ -87,6 +91,7 @@ type messageStream struct {
 	message io.Reader // nil between messages
 }
 
+// Read reads from the current WebSocket message, and moves on to the next message when that one ends.
 func (m *messageStream) Read(p []byte) (n int, err error) {
 	for n == 0 && err == nil {
 		if m.message == nil {
@@ -109,20 +114,22 @@ func (m *messageStream) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// flushingReader is a reader that calls flush before each read, so that no output stays buffered while it blocks. An
-// expired read deadline is not an error: the reader clears it, calls flush again and continues reading.
+// flushingReader is a reader that calls flush before each read, so that no output stays buffered while it blocks.
 type flushingReader struct {
-	from  io.Reader
-	flush func() error
+	source io.Reader
+	flush  func() error
 }
 
+// Read flushes and then reads. An expired read deadline is not an error, but a signal from another goroutine to flush
+// again. Read then clears the deadline and continues.
 func (f flushingReader) Read(p []byte) (int, error) {
 	for {
 		if err := f.flush(); err != nil {
 			return 0, err
 		}
-		n, err := f.from.Read(p)
-		conn, isConn := f.from.(net.Conn)
+
+		n, err := f.source.Read(p)
+		conn, isConn := f.source.(net.Conn)
 		if !isConn || !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}

@@ -21,60 +21,65 @@ func (b *Bridge) add(s *session) error {
 	if b.draining.Load() {
 		return bus.E(bus.Unavailable, "this node is stopping")
 	}
-	if len(b.logins) >= maxLogins || len(b.sessions) >= b.cfg.MaxConnections {
-		victim := chooseEviction(b.logins, s.peer.Network, s.began)
+
+	if len(b.pendingLogins) >= maxPendingLogins || len(b.sessions) >= b.cfg.MaxConnections {
+		victim := chooseEviction(b.pendingLogins, s.peer.Network, s.began)
 		if victim == nil {
 			b.refused.WithLabelValues(refusedFull).Inc()
 			return bus.E(bus.Unavailable, "this node has too many WebSocket connections")
 		}
-		victim.cancel(refusal(refusedEvicted))
-		b.forget(victim)
+		victim.cancel(rejection(refusedEvicted))
+		b.unregisterLocked(victim)
 	}
+
 	b.sessions[s] = struct{}{}
-	b.logins = append(b.logins, s)
+	b.pendingLogins = append(b.pendingLogins, s)
 	b.running.Add(1)
 	return nil
 }
 
-// chooseEviction picks the pending login to close in favor of a new connection from the network from. It returns nil if
-// the new connection should be refused instead. It picks the oldest login of the network that has the most, so a flood
-// mostly displaces itself.
-func chooseEviction(logins []*session, from netip.Prefix, now time.Time) (victim *session) {
+// chooseEviction picks the pending login to close in favor of a new connection from newNetwork. It returns nil if the
+// new connection should be rejected instead. It picks the oldest login of the network that has the most, so a flood
+// mostly displaces itself. logins must be sorted oldest first.
+func chooseEviction(logins []*session, newNetwork netip.Prefix, now time.Time) (victim *session) {
 	counts := map[netip.Prefix]int{}
 	for _, s := range logins {
 		counts[s.peer.Network]++
 	}
+
 	for _, s := range logins {
 		if victim == nil || counts[s.peer.Network] > counts[victim.peer.Network] {
 			victim = s
 		}
 	}
-	if victim != nil && counts[victim.peer.Network] <= counts[from]+1 && now.Sub(victim.began) < loginGrace {
+
+	// Spare a recent login, unless its network has more of them than the newcomer's would.
+	if victim != nil && counts[victim.peer.Network] <= counts[newNetwork]+1 && now.Sub(victim.began) < loginGrace {
 		return nil
 	}
 	return victim
 }
 
-// markAdmitted records that a user has logged in.
-func (b *Bridge) markAdmitted(s *session) {
+// markLoggedIn records that a user has logged in.
+func (b *Bridge) markLoggedIn(s *session) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	s.admitted = true
-	b.logins = slices.DeleteFunc(b.logins, func(other *session) bool { return other == s })
+	s.isLoggedIn = true
+	b.pendingLogins = slices.DeleteFunc(b.pendingLogins, func(other *session) bool { return other == s })
 }
 
-// remove ends a connection that add has accepted.
+// remove closes and unregisters a session that add has accepted.
 func (b *Bridge) remove(s *session) {
 	s.cancel(nil)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.forget(s)
+	b.unregisterLocked(s)
 	b.running.Done()
 }
 
-// forget removes a session from the bridge, so that it no longer uses up the connection limits. The caller must hold
+// unregisterLocked removes a session from the bridge, so that it no longer uses up the connection limits. The caller must hold
 // mu.
-func (b *Bridge) forget(s *session) {
+func (b *Bridge) unregisterLocked(s *session) {
 	delete(b.sessions, s)
-	b.logins = slices.DeleteFunc(b.logins, func(other *session) bool { return other == s })
+	b.pendingLogins = slices.DeleteFunc(b.pendingLogins, func(other *session) bool { return other == s })
 }

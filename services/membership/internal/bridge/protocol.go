@@ -20,16 +20,16 @@ const bufferSize = 8 << 10
 // maxNameLength limits the name that a client gives its connection, in bytes.
 const maxNameLength = 256
 
-// refusal is the error of a connection that the bridge ends on purpose. Its text is the reason.
-type refusal string
+// rejection is the error for a connection that the bridge closes on purpose. Its text is the reason.
+type rejection string
 
-func (r refusal) Error() string { return string(r) }
+func (r rejection) Error() string { return string(r) }
 
 // readLine returns the next line, including its line terminator. The slice is valid until the next read.
 func readLine(in *bufio.Reader) ([]byte, error) {
 	line, err := in.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
-		return nil, refusal(refusedSize)
+		return nil, rejection(refusedSize)
 	}
 	return line, err
 }
@@ -38,7 +38,7 @@ func readLine(in *bufio.Reader) ([]byte, error) {
 func payloadSize(line []byte) (int, error) {
 	size, ok := natswire.PayloadSize(line)
 	if !ok {
-		return 0, refusal(refusedProtocol)
+		return 0, rejection(refusedProtocol)
 	}
 	return size, nil
 }
@@ -47,8 +47,8 @@ func payloadSize(line []byte) (int, error) {
 // follows. Only known operations are allowed, because the server would accept a second CONNECT, with which a user could
 // log in as a service. The line's only CR must be in its final CRLF, so that the server cannot split it differently.
 func checkClientLine(line []byte) (payload int, err error) {
-	if end := bytes.IndexByte(line, '\r'); end < 0 || end != len(line)-len("\r\n") {
-		return 0, refusal(refusedProtocol)
+	if firstCR := bytes.IndexByte(line, '\r'); firstCR < 0 || firstCR != len(line)-len("\r\n") {
+		return 0, rejection(refusedProtocol)
 	}
 	switch {
 	case natswire.HasVerb(line, "PUB"), natswire.HasVerb(line, "HPUB"):
@@ -56,7 +56,7 @@ func checkClientLine(line []byte) (payload int, err error) {
 	case natswire.HasVerb(line, "SUB"), natswire.HasVerb(line, "UNSUB"), natswire.HasVerb(line, "PING"), natswire.HasVerb(line, "PONG"):
 		return 0, nil
 	}
-	return 0, refusal(refusedProtocol)
+	return 0, rejection(refusedProtocol)
 }
 
 // connectOptions holds the fields of a client's CONNECT that the bridge forwards to nats-server. It has no user and no
@@ -77,60 +77,66 @@ type connectOptions struct {
 	TLSRequired  bool   `json:"tls_required"`
 }
 
-// parseConnect parses a client's CONNECT line, and returns the options to forward and the client's credential. Of the fields for a
-// login it forwards only what the auth service can verify, so no password or token of nats-server's own configuration works here.
-// It prefixes the connection name with the client's address, because the server sees only the address of the bridge.
-func parseConnect(line []byte, from netip.Addr) (connectOptions, access.Credential, error) {
+// parseConnect parses a client's CONNECT line, and returns the options to forward to nats-server and the client's
+// credential. It forwards only the login fields that the auth service can verify, so no password or token from
+// nats-server's own configuration works here.
+func parseConnect(line []byte, clientAddr netip.Addr) (connectOptions, access.Credential, error) {
 	sent := struct {
 		connectOptions
 		User     string `json:"user"`
 		Password string `json:"pass"`
 	}{connectOptions: connectOptions{Verbose: true, Pedantic: true, Echo: true}} // the defaults of the server
 	if !natswire.HasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &sent) != nil {
-		return connectOptions{}, access.Credential{}, refusal(refusedProtocol)
+		return connectOptions{}, access.Credential{}, rejection(refusedProtocol)
 	}
-	o := sent.connectOptions
-	claimed, reason := access.ReadCredential(access.ConnectFields{
-		NKey: o.NKey, Signature: o.Signature, User: sent.User, Password: sent.Password, Token: o.Token,
+
+	// Rewrite the login fields according to the kind of credential.
+	options := sent.connectOptions
+	claimed, credentialProblem := access.ReadCredential(access.ConnectFields{
+		NKey: options.NKey, Signature: options.Signature, User: sent.User, Password: sent.Password, Token: options.Token,
 	})
 	key, err := bus.ParseUserKey(claimed.NKey)
-	hasKey := err == nil && key.NKey() == claimed.NKey && o.Signature != ""
+	hasSignedKey := err == nil && key.NKey() == claimed.NKey && options.Signature != ""
 	switch {
-	case claimed.WorkloadToken != "":
-		o.Token = claimed.WorkloadToken
-	case reason != "" || (claimed.Token == "" && !hasKey):
-		return connectOptions{}, access.Credential{}, refusal(refusedLogin)
-	case claimed.Token != "":
-		o.Signature = ""
-		o.Token = claimed.Token
-	case claimed.Account != "":
-		o.NKey = claimed.NKey
-		o.Token = claimed.Account.NATSAccount()
-	default:
-		o.NKey = claimed.NKey
-		o.Token = ""
+	case claimed.WorkloadToken != "": // a platform token, as from Kubernetes
+		options.Token = claimed.WorkloadToken
+	case credentialProblem != "" || (claimed.Token == "" && !hasSignedKey):
+		return connectOptions{}, access.Credential{}, rejection(refusedLogin)
+	case claimed.Token != "": // a login token
+		options.Signature = ""
+		options.Token = claimed.Token
+	case claimed.Account != "": // an nkey, with the application account to join
+		options.NKey = claimed.NKey
+		options.Token = claimed.Account.NATSAccount()
+	default: // only an nkey
+		options.NKey = claimed.NKey
+		options.Token = ""
 	}
-	name := strings.ToValidUTF8(o.Name[:min(len(o.Name), maxNameLength)], "")
-	o.Name = strings.TrimSpace(fmt.Sprintf("[wss %s] %s", from, name))
-	o.TLSRequired = true
-	return o, claimed, nil
+
+	// Prefix the connection's name with the client's address, because the server sees only the address of the bridge.
+	name := strings.ToValidUTF8(options.Name[:min(len(options.Name), maxNameLength)], "")
+	options.Name = strings.TrimSpace(fmt.Sprintf("[wss %s] %s", clientAddr, name))
+	options.TLSRequired = true
+	return options, claimed, nil
 }
 
 // serverInfo holds the fields of an INFO line.
 type serverInfo map[string]any
 
-// parseInfo reads an INFO line and drops what a client behind the bridge must not act on: the demand to
-// begin TLS, which the WebSocket has already, and the addresses of NATS ports.
+// parseInfo parses the server's INFO line, and drops what a client behind the bridge must not act on: the demand to
+// start TLS, which the WebSocket already has, and the addresses of NATS ports.
 func parseInfo(line []byte) (serverInfo, error) {
 	var info serverInfo
 	if !natswire.HasVerb(line, "INFO") {
 		return nil, errors.New("the server has sent no INFO")
 	}
+
 	decoder := json.NewDecoder(bytes.NewReader(line[len("INFO"):]))
 	decoder.UseNumber()
 	if err := decoder.Decode(&info); err != nil || info == nil {
 		return nil, errors.New("the server's INFO cannot be read")
 	}
+
 	for _, name := range []string{"tls_required", "connect_urls", "ws_connect_urls", "host", "port", "ip", "client_ip"} {
 		delete(info, name)
 	}
@@ -138,7 +144,7 @@ func parseInfo(line []byte) (serverInfo, error) {
 	return info, nil
 }
 
-// writeJSONLine writes an operation whose argument is JSON. An error shows at the next flush.
+// writeJSONLine writes a NATS protocol operation whose argument is JSON. A write error surfaces at the next flush.
 func writeJSONLine(out *bufio.Writer, verb string, argument any) {
 	data, _ := json.Marshal(argument) // it was decoded from JSON
 	_, _ = fmt.Fprintf(out, "%s %s\r\n", verb, data)

@@ -30,18 +30,18 @@ type session struct {
 	ctx    context.Context // closes both connections when it ends
 	cancel context.CancelCauseFunc
 
-	admitted bool // written with Bridge.mu
+	isLoggedIn bool // written with Bridge.mu held
 
 	client     *limitedConn
 	server     *tls.Conn
 	fromClient *bufio.Reader
 	toServer   *bufio.Writer
 
-	fromServer *bufio.Reader
-	toClient   *bufio.Writer
-	info       serverInfo // the newest
-	inMessage  bool       // toClient has only a part of a message
-	hinted     bool       // the client knows that the node drains
+	fromServer   *bufio.Reader
+	toClient     *bufio.Writer
+	info         serverInfo // the server's latest INFO
+	inMessage    bool       // only part of a message has been written to toClient
+	sentLameDuck bool       // the client has been told that the node is draining
 }
 
 func newSession(ctx context.Context, b *Bridge, peer Peer) *session {
@@ -50,9 +50,11 @@ func newSession(ctx context.Context, b *Bridge, peer Peer) *session {
 	return s
 }
 
-// dialServer connects to the server as any client does: it reads INFO, and then begins TLS.
+// dialServer connects to nats-server as any client does: it reads the INFO line, and then starts TLS. The connection is
+// closed when the session ends.
 func (s *session) dialServer() error {
-	defer time.AfterFunc(serverTimeout, func() { s.cancel(refusal(refusedServer)) }).Stop()
+	defer time.AfterFunc(serverTimeout, func() { s.cancel(rejection(refusedServer)) }).Stop() // cancels the session unless this returns in time
+
 	roots, err := s.bridge.cfg.Roots()
 	if err != nil {
 		return err
@@ -62,6 +64,7 @@ func (s *session) dialServer() error {
 		return err
 	}
 	context.AfterFunc(s.ctx, func() { closeTCP(conn) })
+
 	s.fromServer = bufio.NewReaderSize(conn, bufferSize)
 	line, err := s.fromServer.ReadSlice('\n')
 	if err != nil {
@@ -70,12 +73,13 @@ func (s *session) dialServer() error {
 	if s.info, err = parseInfo(line); err != nil {
 		return err
 	}
+
 	host, _, _ := net.SplitHostPort(s.bridge.cfg.Server)
 	s.server = tls.Client(conn, &tls.Config{RootCAs: roots, ServerName: host, MinVersion: tls.VersionTLS12})
 	return s.server.HandshakeContext(s.ctx)
 }
 
-// run serves the connection until one side ends it.
+// run performs the client's login, and then relays between the WebSocket and nats-server until one side closes.
 func (s *session) run(ws *websocket.Conn) {
 	ws.SetReadLimit(-1) // messages are streamed, and the server limits payloads
 	stream := &messageStream{ctx: context.WithoutCancel(s.ctx), ws: ws}
@@ -84,69 +88,78 @@ func (s *session) run(ws *websocket.Conn) {
 	s.fromClient = bufio.NewReaderSize(flushingReader{stream, s.toServer.Flush}, bufferSize)
 	s.fromServer.Reset(flushingReader{s.server, s.flushToClient})
 
-	timer := time.AfterFunc(s.bridge.loginTimeout, func() { s.cancel(refusal(refusedTimeout)) })
+	timer := time.AfterFunc(s.bridge.loginTimeout, func() { s.cancel(rejection(refusedTimeout)) })
 	key, err := s.login()
 	timer.Stop()
 	if err != nil {
-		s.report(err)
-		if reason := s.refusal(err); reason == refusedLogin || reason == refusedNoUser {
+		s.recordRejection(err)
+		if reason := s.rejectionReason(err); reason == refusedLogin || reason == refusedNoUser {
 			_, _ = s.toClient.WriteString("-ERR 'Authorization Violation'\r\n")
 		}
 		s.close(ws)
 		return
 	}
+
 	s.bridge.cfg.Log.Info("WebSocket login", "caller", key.NKey(), "from", s.peer.Address.String())
 	s.client.loggedIn = true
-	s.bridge.markAdmitted(s)
+	s.bridge.markLoggedIn(s)
+
 	clientDone := make(chan struct{})
 	go func() {
 		defer close(clientDone)
-		s.report(s.relayClient())
-		// The server reads the rest, and then closes its side, which ends relayServer.
+		s.recordRejection(s.relayClient())
+		// The server reads the remaining data and then closes its side, which ends relayServer.
 		time.AfterFunc(closeTimeout, func() { s.cancel(nil) })
 		_ = s.toServer.Flush()
 		_ = s.server.CloseWrite()
 	}()
+
 	_ = s.relayServer() // it always ends with an error
 	s.close(ws)
 	<-clientDone
 }
 
-// close sends what is left, such as the server's last error, and ends both connections.
+// close sends the client any buffered data, such as the server's last error, and closes both connections. It gives up
+// after closeTimeout.
 func (s *session) close(ws *websocket.Conn) {
 	defer time.AfterFunc(closeTimeout, func() { s.cancel(nil) }).Stop()
 	closeTCP(s.server)
 	_ = s.toClient.Flush()
-	if s.admitted { // others get no time for a closing handshake
+	if s.isLoggedIn { // a client that hasn't logged in gets no closing handshake
 		_ = ws.Close(websocket.StatusNormalClosure, "")
 	}
 	s.cancel(nil)
 	_ = ws.CloseNow()
 }
 
-// refusal returns the reason for which the bridge has ended the session, or "" if it has not.
-func (s *session) refusal(err error) string {
-	var reason refusal
+// rejectionReason returns why the bridge closed the session, or "" if it didn't. It takes the reason from the session's
+// context, or else from err.
+func (s *session) rejectionReason(err error) string {
+	var reason rejection
 	if !errors.As(context.Cause(s.ctx), &reason) {
 		errors.As(err, &reason)
 	}
 	return string(reason)
 }
 
-// report counts a refusal. It logs at the debug level, because anybody can cause one.
-func (s *session) report(err error) {
-	if reason := s.refusal(err); reason != "" {
+// recordRejection counts and logs why the bridge closed the session, if it did. It logs at the debug level, because
+// anybody can cause a rejection.
+func (s *session) recordRejection(err error) {
+	if reason := s.rejectionReason(err); reason != "" {
 		s.bridge.refused.WithLabelValues(reason).Inc()
 		s.bridge.cfg.Log.Debug("WebSocket refused", "reason", reason, "from", s.peer.Address.String())
 	}
 }
 
-// login relays CONNECT and PING. The server answers the PING only after it has accepted the credential.
+// login relays the NATS handshake (INFO, CONNECT, PING and PONG) between the client and the server, and returns the key
+// of the user who logged in. The server responds to the PING only after it has accepted the credential. Services and
+// operators are rejected even if the server accepts them.
 func (s *session) login() (key bus.UserKey, err error) {
 	writeJSONLine(s.toClient, "INFO", s.info)
 	if err := s.toClient.Flush(); err != nil {
 		return key, err
 	}
+
 	line, err := readLine(s.fromClient)
 	if err != nil {
 		return key, err
@@ -163,20 +176,22 @@ func (s *session) login() (key bus.UserKey, err error) {
 		_, _ = s.toClient.WriteString("+OK\r\n")
 		_ = s.toClient.Flush()
 	}
+
 	if line, err = readLine(s.fromClient); err != nil {
 		return key, err
 	}
 	if !natswire.HasVerb(line, "PING") {
-		return key, refusal(refusedProtocol)
+		return key, rejection(refusedProtocol)
 	}
 	_, _ = s.toServer.WriteString("PING\r\n")
 	if err := s.awaitServer("PONG"); err != nil {
 		return key, err
 	}
-	// Only now that the client has proven its credential may the response depend on who it is.
+	// Check who the client is only after the server has accepted its credential, so that the response reveals nothing
+	// to strangers.
 	key, isUser := s.peer.Admit(claimed)
 	if !isUser {
-		return key, refusal(refusedNoUser)
+		return key, rejection(refusedNoUser)
 	}
 	_, err = s.toClient.WriteString("PONG\r\n")
 	return key, err
@@ -196,10 +211,10 @@ func (s *session) awaitServer(verb string) error {
 		case natswire.HasVerb(line, verb):
 			return nil
 		case string(line) == "-ERR 'Authorization Violation'\r\n":
-			return refusal(refusedLogin)
+			return rejection(refusedLogin)
 		case natswire.HasVerb(line, "-ERR"):
 			_, _ = s.toClient.Write(line)
-			return refusal(refusedServer)
+			return rejection(refusedServer)
 		case natswire.HasVerb(line, "PING"):
 			_, _ = s.toServer.WriteString("PONG\r\n")
 			_ = s.toServer.Flush()
@@ -207,21 +222,23 @@ func (s *session) awaitServer(verb string) error {
 	}
 }
 
-// relayClient passes the operations of a user on to the server.
+// relayClient forwards NATS protocol operations from a logged-in client to the server, until a connection fails or the
+// client sends an operation that isn't allowed.
 func (s *session) relayClient() error {
 	for {
 		line, err := readLine(s.fromClient)
 		if err != nil {
 			return err
 		}
-		payload, err := checkClientLine(line)
+		payloadLen, err := checkClientLine(line)
 		if err != nil {
 			return err
 		}
+
 		if _, err := s.toServer.Write(line); err != nil {
 			return err
 		}
-		if err := natswire.CopyPayload(s.toServer, s.fromClient, payload); err != nil {
+		if err := natswire.CopyPayload(s.toServer, s.fromClient, payloadLen); err != nil {
 			return err
 		}
 	}
@@ -231,11 +248,12 @@ func (s *session) relayClient() error {
 // that it rewrites only real INFO lines and never a payload that looks like one.
 func (s *session) relayServer() error {
 	for {
-		s.hintIfDraining()
+		s.sendLameDuckIfDraining()
 		line, err := readLine(s.fromServer)
 		if err != nil {
 			return err
 		}
+
 		if natswire.HasVerb(line, "INFO") {
 			if s.info, err = parseInfo(line); err != nil {
 				return err
@@ -243,17 +261,19 @@ func (s *session) relayServer() error {
 			writeJSONLine(s.toClient, "INFO", s.info)
 			continue
 		}
-		payload := 0
+
+		payloadLen := 0
 		if natswire.HasVerb(line, "MSG") || natswire.HasVerb(line, "HMSG") {
-			if payload, err = payloadSize(line); err != nil {
+			if payloadLen, err = payloadSize(line); err != nil {
 				return err
 			}
 		}
+
 		if _, err := s.toClient.Write(line); err != nil {
 			return err
 		}
 		s.inMessage = true
-		if err := natswire.CopyPayload(s.toClient, s.fromServer, payload); err != nil {
+		if err := natswire.CopyPayload(s.toClient, s.fromServer, payloadLen); err != nil {
 			return err
 		}
 		s.inMessage = false
@@ -261,19 +281,19 @@ func (s *session) relayServer() error {
 }
 
 func (s *session) flushToClient() error {
-	s.hintIfDraining()
+	s.sendLameDuckIfDraining()
 	return s.toClient.Flush()
 }
 
-// hintIfDraining sends the client an INFO with the lame duck flag if the bridge is draining. It does so only once, and
+// sendLameDuckIfDraining sends the client an INFO with the lame duck flag if the bridge is draining. It does so only once, and
 // never in the middle of a message.
-func (s *session) hintIfDraining() {
-	if s.admitted && !s.inMessage && !s.hinted && s.bridge.draining.Load() {
-		s.hinted = true
+func (s *session) sendLameDuckIfDraining() {
+	if s.isLoggedIn && !s.inMessage && !s.sentLameDuck && s.bridge.draining.Load() {
+		s.sentLameDuck = true
 		s.info["ldm"] = true
 		writeJSONLine(s.toClient, "INFO", s.info)
 	}
 }
 
-// wake interrupts the wait for the server, so that the session calls hintIfDraining.
-func (s *session) wake() { _ = s.server.SetReadDeadline(time.Now()) }
+// interruptServerRead wakes the goroutine that is waiting for the server, so that it calls sendLameDuckIfDraining.
+func (s *session) interruptServerRead() { _ = s.server.SetReadDeadline(time.Now()) }

@@ -22,10 +22,10 @@ import (
 const (
 	// maxScrapes limits the scrapes in flight, because each makes nats-server list its streams.
 	maxScrapes = 8
-	// authcalloutTimeout is shorter than the timeout of a scrape, so that Prometheus learns who has failed.
+	// authcalloutTimeout is shorter than the timeout of a scrape, so that Prometheus learns which service has failed.
 	authcalloutTimeout = 4 * time.Second
 	maxAuthcalloutSize = 4 << 20
-	complaintInterval  = 10 * time.Minute
+	errorLogInterval   = 10 * time.Minute
 )
 
 // Handler serves scrape.MembershipPath and scrape.AuthcalloutPath.
@@ -34,8 +34,8 @@ type Handler struct {
 	membership http.Handler
 	log        *slog.Logger
 	slots      chan struct{}
-	loopback   http.Transport // without a proxy, and follows no redirect
-	complaints rate.Sometimes
+	loopback   http.Transport // uses no proxy, and follows no redirects
+	errorLog   rate.Sometimes
 }
 
 // New returns a Handler that reads accessFile at each request. membership serves the metrics of this process.
@@ -45,7 +45,7 @@ func New(accessFile string, membership http.Handler, log *slog.Logger) *Handler 
 		membership: membership,
 		log:        log,
 		slots:      make(chan struct{}, maxScrapes),
-		complaints: rate.Sometimes{Interval: complaintInterval},
+		errorLog:   rate.Sometimes{Interval: errorLogInterval},
 	}
 }
 
@@ -54,16 +54,19 @@ func IsScrape(r *http.Request) bool {
 	return r.Method == http.MethodGet && (r.URL.Path == scrape.MembershipPath || r.URL.Path == scrape.AuthcalloutPath)
 }
 
+// ServeHTTP checks a Prometheus scrape's bearer token. It then serves the metrics of this service, or proxies those of
+// the local auth service.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	access, err := h.readAccess()
-	if err != nil {
-		h.complaints.Do(func() { h.log.Error("all scrapes over the API's port are refused", "file", h.accessFile, "err", err) })
+	if err != nil { // access is then empty, and allows nobody
+		h.errorLog.Do(func() { h.log.Error("all scrapes over the API's port are refused", "file", h.accessFile, "err", err) })
 	}
 	if !access.Allows(bearerToken(r)) {
 		w.Header().Set("WWW-Authenticate", scrape.Challenge)
 		http.Error(w, "to read the metrics, send the secret created by `unibusctl monitoring config`", http.StatusUnauthorized)
 		return
 	}
+
 	select {
 	case h.slots <- struct{}{}:
 		defer func() { <-h.slots }()
@@ -71,19 +74,22 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "too many scrapes at once", http.StatusTooManyRequests)
 		return
 	}
+
 	if r.URL.Path == scrape.MembershipPath {
 		h.membership.ServeHTTP(w, r)
 		return
 	}
-	page, contentType, err := h.fetchAuthcallout(r.Context(), access.AuthcalloutPort)
+
+	body, contentType, err := h.fetchAuthcallout(r.Context(), access.AuthcalloutPort)
 	if err != nil {
 		http.Error(w, "the auth service does not answer: "+err.Error(), http.StatusBadGateway)
 		return
 	}
 	w.Header().Set("Content-Type", contentType)
-	_, _ = w.Write(page)
+	_, _ = w.Write(body)
 }
 
+// readAccess reads the settings that say who may scrape. A missing file allows nobody, and is not an error.
 func (h *Handler) readAccess() (scrape.Access, error) {
 	data, err := os.ReadFile(h.accessFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -103,23 +109,25 @@ func bearerToken(r *http.Request) string {
 	return token
 }
 
-// fetchAuthcallout returns the whole page of the auth service. It passes on nothing of the caller's request, because the same
-// listener serves profiles.
-func (h *Handler) fetchAuthcallout(ctx context.Context, port int) (page []byte, contentType string, err error) {
+// fetchAuthcallout fetches the metrics of the local auth service. It forwards no part of the scraper's request, because
+// the same listener also serves profiles.
+func (h *Handler) fetchAuthcallout(ctx context.Context, port int) (body []byte, contentType string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, authcalloutTimeout)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d/metrics", port), nil)
 	if err != nil {
 		return nil, "", err
 	}
+
 	resp, err := h.loopback.RoundTrip(req)
 	if err != nil {
 		return nil, "", err
 	}
 	defer func() { _ = resp.Body.Close() }()
+
 	if resp.StatusCode != http.StatusOK {
 		return nil, "", fmt.Errorf("status %d", resp.StatusCode)
 	}
-	page, err = io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxAuthcalloutSize))
-	return page, resp.Header.Get("Content-Type"), err
+	body, err = io.ReadAll(http.MaxBytesReader(nil, resp.Body, maxAuthcalloutSize))
+	return body, resp.Header.Get("Content-Type"), err
 }

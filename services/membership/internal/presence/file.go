@@ -11,7 +11,8 @@ import (
 // fileName is the name of the ledger's file in the state directory.
 const fileName = "presence.json"
 
-// load merges the file in dir into the ledger. A missing file is no error, and a damaged one adds nothing.
+// load merges the saved presence records in dir into the ledger. A missing file is not an error, and a corrupt one adds
+// nothing.
 func (l *ledger) load(dir string) error {
 	data, err := os.ReadFile(filepath.Join(dir, fileName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -20,6 +21,7 @@ func (l *ledger) load(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	var s snapshot
 	if err := json.Unmarshal(data, &s); err != nil {
 		return err
@@ -28,14 +30,15 @@ func (l *ledger) load(dir string) error {
 	return nil
 }
 
-// save replaces the file in dir. It does not sync it: after a power failure the other nodes have the data, and without any
-// file the observation begins anew.
+// save atomically replaces the ledger's file in dir. It doesn't sync the file: after a power failure the other nodes
+// have the data, and if no node has it, tracking simply starts over.
 func (l *ledger) save(dir string) error {
-	all, _ := l.changesAfter(0)
+	all, _ := l.changesAfter(0) // version 0 selects everything
 	data, err := json.Marshal(all)
 	if err != nil {
 		return err
 	}
+
 	file := filepath.Join(dir, fileName)
 	if err := os.WriteFile(file+".new", data, 0o600); err != nil {
 		return err

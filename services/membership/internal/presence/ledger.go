@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// maxPeriods bounds the list of observed periods, which grows by one with each interruption. Dropping the oldest can only
-// shorten an absence.
+// maxPeriods bounds the list of observed periods, which grows by one with each interruption. Dropping the oldest can
+// only shorten an absence.
 const maxPeriods = 1000
 
-// period is a span of observed time, in Unix milliseconds.
+// period is a span of observed time, during which no user could have connected unnoticed. The times are Unix
+// milliseconds.
 type period struct {
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
@@ -26,7 +27,7 @@ type snapshot struct {
 // sighting is when a user was last seen.
 type sighting struct {
 	at      int64  // Unix milliseconds
-	version uint64 // of the ledger when at was set, so that a peer can fetch only what has changed
+	version uint64 // the ledger's version when at was set, so that a peer can fetch only what has changed
 }
 
 // ledger holds when each user was last seen, and the observed periods. Both only grow, so ledgers can be merged in any
@@ -39,14 +40,15 @@ type ledger struct {
 	observed []period // sorted and disjoint
 }
 
-// see records that the user with this nkey was present at the given time.
-func (l *ledger) see(nkey string, at time.Time) {
+// markSeen records that the user with this nkey was present at the given time.
+func (l *ledger) markSeen(nkey string, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.seeLocked(nkey, at.UnixMilli())
+	l.markSeenLocked(nkey, at.UnixMilli())
 }
 
-func (l *ledger) seeLocked(nkey string, at int64) {
+// markSeenLocked records that a user was seen at a time in Unix milliseconds, unless a later time is already known.
+func (l *ledger) markSeenLocked(nkey string, at int64) {
 	if at <= l.seen[nkey].at {
 		return
 	}
@@ -67,12 +69,13 @@ func (l *ledger) lastSeen(nkey string) time.Time {
 	return time.Time{}
 }
 
-// observe records that no user can have been present unnoticed between from and to.
-func (l *ledger) observe(from, to time.Time) {
+// addObservedPeriod records that no user can have been connected unnoticed between from and to.
+func (l *ledger) addObservedPeriod(from, to time.Time) {
 	l.merge(snapshot{Observed: []period{{from.UnixMilli(), to.UnixMilli()}}})
 }
 
-// observedAfter returns how much of the time after start was observed.
+// observedAfter returns how much of the time since start lies within observed periods, in which no user could have
+// connected unnoticed.
 func (l *ledger) observedAfter(start time.Time) (total time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,7 +95,8 @@ func (l *ledger) firstObserved() time.Time {
 	return time.UnixMilli(l.observed[0].From).UTC()
 }
 
-// changesAfter returns the sightings that are newer than a version, all observed periods, and the current version.
+// changesAfter returns the last-seen times that have changed since the given version of the ledger, along with all
+// observed periods and the current version.
 func (l *ledger) changesAfter(version uint64) (changes snapshot, current uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,18 +115,19 @@ func (l *ledger) merge(s snapshot) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for nkey, at := range s.Seen {
-		l.seeLocked(nkey, at)
+		l.markSeenLocked(nkey, at)
 	}
-	l.observed = unitePeriods(slices.Concat(l.observed, s.Observed))
+	l.observed = mergePeriods(slices.Concat(l.observed, s.Observed))
 }
 
-// unitePeriods sorts periods and joins those that touch, so that no time counts twice. It reuses the slice.
-func unitePeriods(periods []period) []period {
+// mergePeriods sorts periods and joins those that touch or overlap, so that no time counts twice. It keeps only the
+// newest maxPeriods, and reuses the slice.
+func mergePeriods(periods []period) []period {
 	slices.SortFunc(periods, func(a, b period) int { return cmp.Compare(a.From, b.From) })
 	out := periods[:0]
 	for _, p := range periods {
 		switch last := len(out) - 1; {
-		case p.To < p.From:
+		case p.To < p.From: // invalid, so drop it
 		case last >= 0 && p.From <= out[last].To:
 			out[last].To = max(out[last].To, p.To)
 		default:

@@ -18,7 +18,7 @@ const (
 )
 
 const (
-	// sightingsPerPage keeps a page well below the largest message.
+	// sightingsPerPage keeps a page well below the maximum message size.
 	sightingsPerPage = 5000
 	// maxPendingPages is how many pages may wait to be merged.
 	maxPendingPages = 256
@@ -26,7 +26,7 @@ const (
 
 // cursor says how much of a peer's ledger this node has merged.
 type cursor struct {
-	Boot    string `json:"boot"` // identifies the peer's process, because versions begin anew with each
+	Boot    string `json:"boot"` // identifies the peer's process, because versions restart with each process
 	Version uint64 `json:"version"`
 }
 
@@ -44,24 +44,29 @@ type ledgerPage struct {
 	Cursor *cursor `json:"cursor,omitempty"`
 }
 
+// handleLedgerRequest responds to another node's request for this node's presence records, with the changes that it
+// hasn't fetched yet.
 func (t *Tracker) handleLedgerRequest(m *nats.Msg) {
 	var request ledgerRequest
 	if json.Unmarshal(m.Data, &request) != nil || request.Node == t.cfg.Node {
 		return
 	}
+
 	for _, page := range t.pagesAfter(request.Cursors[t.cfg.Node]) {
 		if body, err := json.Marshal(page); err == nil {
-			_ = t.cfg.Conn.Publish(responsePrefix+strings.TrimPrefix(m.Subject, requestPrefix), body) // or the requester times out
+			_ = t.cfg.Conn.Publish(responsePrefix+strings.TrimPrefix(m.Subject, requestPrefix), body) // if this fails, the requester times out
 		}
 	}
 }
 
-// pagesAfter returns what has changed in this node's ledger since c, in at least one page.
+// pagesAfter returns the changes to this node's presence ledger since a peer's cursor c, split into at least one page.
+// Only the last page has the observed periods and the new cursor.
 func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
-	if c.Boot != t.boot {
-		c.Version = 0
+	if c.Boot != t.processID {
+		c.Version = 0 // the cursor is from an earlier process, so send everything
 	}
 	changes, version := t.ledger.changesAfter(c.Version)
+
 	seen := map[string]int64{}
 	for nkey, at := range changes.Seen {
 		if seen[nkey] = at; len(seen) == sightingsPerPage {
@@ -69,41 +74,46 @@ func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
 			seen = map[string]int64{}
 		}
 	}
-	return append(pages, ledgerPage{snapshot{seen, changes.Observed}, t.cfg.Node, len(pages), &cursor{t.boot, version}})
+
+	return append(pages, ledgerPage{snapshot{seen, changes.Observed}, t.cfg.Node, len(pages), &cursor{t.processID, version}})
 }
 
-// fetchLedgers merges the ledgers of the other nodes. It returns the nodes whose whole response has not arrived when ctx
-// ends. The caller holds the survey lock.
-func (t *Tracker) fetchLedgers(ctx context.Context, nodes []string) (silent []string) {
-	silent = slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return n == t.cfg.Node })
-	id := rand.Text()
+// fetchLedgers asks the other nodes for their new presence records, and merges those into the local ledger. It returns
+// the nodes whose response was still incomplete when ctx expired. The caller must hold the survey lock.
+func (t *Tracker) fetchLedgers(ctx context.Context, nodes []string) (pending []string) {
+	pending = slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return n == t.cfg.Node })
+
+	requestID := rand.Text()
 	responses := make(chan *nats.Msg, maxPendingPages)
-	sub, err := t.cfg.Conn.ChanSubscribe(responsePrefix+id, responses)
+	sub, err := t.cfg.Conn.ChanSubscribe(responsePrefix+requestID, responses)
 	if err != nil {
-		return silent
+		return pending
 	}
 	defer func() { _ = sub.Unsubscribe() }()
+
 	body, err := json.Marshal(ledgerRequest{t.cfg.Node, t.cursors})
-	if err != nil || t.cfg.Conn.Publish(requestPrefix+id, body) != nil {
-		return silent
+	if err != nil || t.cfg.Conn.Publish(requestPrefix+requestID, body) != nil {
+		return pending
 	}
-	next := map[string]int{} // the index of each node's next page
-	for len(silent) > 0 {
+
+	nextPageIndex := map[string]int{} // the index of each node's next page
+	for len(pending) > 0 {
 		select {
 		case <-ctx.Done():
-			return silent
+			return pending
 		case m := <-responses:
 			var page ledgerPage
-			if json.Unmarshal(m.Data, &page) != nil || page.Index != next[page.Node] {
-				continue // after a lost page the node stays silent
+			if json.Unmarshal(m.Data, &page) != nil || page.Index != nextPageIndex[page.Node] {
+				continue // after a lost page, the node's response stays incomplete
 			}
-			next[page.Node]++
+
+			nextPageIndex[page.Node]++
 			t.ledger.merge(page.snapshot)
-			if page.Cursor != nil {
+			if page.Cursor != nil { // the last page
 				t.cursors[page.Node] = *page.Cursor
-				silent = slices.DeleteFunc(silent, func(n string) bool { return n == page.Node })
+				pending = slices.DeleteFunc(pending, func(n string) bool { return n == page.Node })
 			}
 		}
 	}
-	return silent
+	return pending
 }

@@ -16,7 +16,7 @@ var start = time.Unix(1_000_000, 0)
 func minute(n int) time.Time { return start.Add(time.Duration(n) * time.Minute) }
 
 func surveyAt(n int, epoch string, connected ...string) *survey {
-	s := &survey{began: minute(n), ended: minute(n), epoch: epoch, connected: map[string]bool{}}
+	s := &survey{began: minute(n), ended: minute(n), continuityID: epoch, connected: map[string]bool{}}
 	for _, nkey := range connected {
 		s.connected[nkey] = true
 	}
@@ -40,7 +40,7 @@ func TestAbsenceCountsOnlyObservedTime(t *testing.T) {
 	} {
 		tracker := &Tracker{last: &survey{}}
 		for _, s := range c.surveys {
-			tracker.record(s)
+			tracker.recordSurvey(s)
 		}
 		if got := tracker.ledger.observedAfter(tracker.ledger.lastSeen("host")); got != time.Duration(c.minutes)*time.Minute {
 			t.Errorf("%s: absent for %s, want %d minutes", name, got, c.minutes)
@@ -51,7 +51,7 @@ func TestAbsenceCountsOnlyObservedTime(t *testing.T) {
 // A user is absent only if every node has responded, and none has the user.
 func TestDecideAbsence(t *testing.T) {
 	silent := surveyAt(0, "", "other")
-	silent.silent = []string{"n3"}
+	silent.unresponsive = []string{"n3"}
 	for name, c := range map[string]struct {
 		survey   *survey
 		observed time.Duration
@@ -74,13 +74,13 @@ func TestDecideAbsence(t *testing.T) {
 
 // A peer gets 20,000 users in pages that fit into a message, then only the changes, and everything again from a new process.
 func TestPeersFetchOnlyChanges(t *testing.T) {
-	from, to := &Tracker{boot: "first"}, &ledger{}
+	from, to := &Tracker{processID: "first"}, &ledger{}
 	nkey := func(i int) string { return fmt.Sprintf("U%055d", i) }
 	for i := range 20_000 {
-		from.ledger.see(nkey(i), minute(1))
+		from.ledger.markSeen(nkey(i), minute(1))
 	}
-	from.ledger.observe(minute(0), minute(3))
-	to.observe(minute(2), minute(4))
+	from.ledger.addObservedPeriod(minute(0), minute(3))
+	to.addObservedPeriod(minute(2), minute(4))
 	fetch := func(c cursor) (sightings int, next cursor) {
 		for _, page := range from.pagesAfter(c) {
 			var received ledgerPage
@@ -99,10 +99,10 @@ func TestPeersFetchOnlyChanges(t *testing.T) {
 		return sightings, next
 	}
 	all, c := fetch(cursor{})
-	from.ledger.see(nkey(7), minute(2))
-	from.ledger.see(nkey(8), minute(0))
+	from.ledger.markSeen(nkey(7), minute(2))
+	from.ledger.markSeen(nkey(8), minute(0))
 	changed, c := fetch(c)
-	from.boot = "second"
+	from.processID = "second"
 	again, _ := fetch(c)
 	if all != 20_000 || changed != 1 || again != 20_000 {
 		t.Errorf("fetched %d, %d and %d sightings", all, changed, again)
@@ -116,8 +116,8 @@ func TestPeersFetchOnlyChanges(t *testing.T) {
 func TestLedgerFile(t *testing.T) {
 	dir := t.TempDir()
 	var saved, loaded, damaged ledger
-	saved.see("host", minute(1))
-	saved.observe(minute(0), minute(3))
+	saved.markSeen("host", minute(1))
+	saved.addObservedPeriod(minute(0), minute(3))
 	if err := loaded.load(dir); err != nil {
 		t.Fatal(err)
 	}

@@ -22,32 +22,34 @@ const (
 	surveyTimeout = 2 * time.Second
 )
 
-// survey is what all nodes have reported at one time. It is immutable.
+// survey is a snapshot of who is connected, collected from all nodes. It is immutable.
 type survey struct {
 	began, ended time.Time
 	connected    map[string]bool // by nkey, and by login token: see tokenPrefix
-	silent       []string        // nodes whose server or membership service has not responded
+	unresponsive []string        // nodes whose server or membership service didn't respond
 	connections  int64           // see countConnections
-	// epoch changes whenever a user may have been missed or was unable to connect. It is empty if that is the case now.
-	epoch string
+	// continuityID changes whenever a user may have been missed or was unable to connect. It is empty if that is the
+	// case now.
+	continuityID string
 }
 
-// isFresh reports whether s may be reused. Every owner of a room can request a survey, and its cost grows with the number
-// of connections, so the time for which it is reused does too.
+// isFresh reports whether s is recent enough to be reused. Every room owner can request a survey, and its cost grows
+// with the number of connections. So it is reused for one second, plus a millisecond per connection.
 func (s *survey) isFresh(now time.Time) bool {
 	age := now.Sub(s.ended)
 	return age >= 0 && age < time.Second+time.Duration(max(s.connections, int64(len(s.connected))))*time.Millisecond
 }
 
-// isContinuous reports whether the time between two surveys counts as observed. A long gap means that this process was
-// frozen, or that its clock was set. Round(0) selects the wall clock, by which the ledger measures.
+// isContinuous reports whether no user can have been missed between two surveys. A long gap means that this process was
+// frozen, or that its clock was set.
 func isContinuous(previous, next *survey) bool {
-	gap := next.began.Round(0).Sub(previous.began.Round(0))
-	return next.epoch != "" && next.epoch == previous.epoch && gap >= 0 && gap <= 2*surveyInterval
+	gap := next.began.Round(0).Sub(previous.began.Round(0)) // Round(0) selects the wall clock, which the ledger uses
+	return next.continuityID != "" && next.continuityID == previous.continuityID && gap >= 0 && gap <= 2*surveyInterval
 }
 
-// lock serializes surveys, and guards the fields that they use.
-func (t *Tracker) lock(ctx context.Context) (unlock func(), err error) {
+// lockSurvey acquires the survey lock, which serializes surveys and guards the fields that they use. It fails if ctx is
+// canceled first.
+func (t *Tracker) lockSurvey(ctx context.Context) (unlock func(), err error) {
 	select {
 	case t.surveying <- struct{}{}:
 		return func() { <-t.surveying }, nil
@@ -56,52 +58,62 @@ func (t *Tracker) lock(ctx context.Context) (unlock func(), err error) {
 	}
 }
 
-// currentSurvey returns the last survey if it is fresh, and otherwise makes a new one.
+// currentSurvey returns a snapshot of who is connected to the cluster. It reuses the last survey if that is fresh.
+// Otherwise it queries all nodes, and updates the last-seen times in the ledger.
 func (t *Tracker) currentSurvey(ctx context.Context) (*survey, error) {
 	if level := t.cfg.View.Level(); level < stream.Level8 {
 		return nil, bus.E(bus.Conflict, "presence needs a cluster of level %d (the storage format "+
 			"version), but this one is at level %d", stream.Level8, level).
 			WithHint("unibusctl cluster rollout finish")
 	}
-	unlock, err := t.lock(ctx)
+
+	unlock, err := t.lockSurvey(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
+
 	if t.last.isFresh(t.cfg.Now()) {
 		return t.last, nil
 	}
-	ctx = context.WithoutCancel(ctx) // others share the result, so a caller who leaves must not make nodes seem silent
+
+	// Other callers share the result, so a caller who gives up must not make nodes seem unresponsive.
+	ctx = context.WithoutCancel(ctx)
 	if err := t.refreshNodes(ctx); err != nil {
 		return nil, err
 	}
 	s := t.queryNodes(ctx, nil)
-	t.record(s)
+	t.recordSurvey(s)
 	return s, nil
 }
 
-// record enters a survey of all users into the ledger. The caller holds the survey lock.
-func (t *Tracker) record(s *survey) {
+// recordSurvey updates the ledger from s, a survey of all connected users. It marks those users as seen. If nobody can
+// have been missed since the previous survey, it also marks the time in between as observed, so that it counts toward
+// absences. The caller must hold the survey lock.
+func (t *Tracker) recordSurvey(s *survey) {
 	previous := t.last
 	t.last = s
 	for nkey := range s.connected {
-		t.ledger.see(nkey, s.ended)
+		t.ledger.markSeen(nkey, s.ended)
 	}
+
 	switch {
 	case isContinuous(previous, s):
+		// A user who was connected at the previous survey should have been seen since, at least by a disconnect event.
+		// If that event is late or lost, assume that they stayed until now.
 		for nkey := range previous.connected {
-			if !t.ledger.lastSeen(nkey).After(previous.ended) { // the event of the disconnect is late or lost
-				t.ledger.see(nkey, s.ended)
+			if !t.ledger.lastSeen(nkey).After(previous.ended) {
+				t.ledger.markSeen(nkey, s.ended)
 			}
 		}
-		t.ledger.observe(previous.began, s.began)
-	case s.epoch != "" && t.ledger.firstObserved().IsZero():
-		t.ledger.observe(s.began, s.began)
+		t.ledger.addObservedPeriod(previous.began, s.began)
+	case s.continuityID != "" && t.ledger.firstObserved().IsZero(): // the first complete survey starts the observation
+		t.ledger.addObservedPeriod(s.began, s.began)
 	}
 }
 
-// refreshNodes updates the names of the nodes. During an election it keeps the former ones. The caller holds the survey
-// lock.
+// refreshNodes updates t.nodes, the names of the cluster's nodes. If they can't be read, as during an election, it
+// keeps the previous names, and fails only if there are none. The caller must hold the survey lock.
 func (t *Tracker) refreshNodes(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -115,33 +127,38 @@ func (t *Tracker) refreshNodes(ctx context.Context) error {
 	return nil
 }
 
-// queryNodes lists the connections and publish streams of one user, or of all if user is nil, and merges the ledgers of the
-// other nodes. The caller holds the survey lock.
+// queryNodes surveys the NATS connections and direct publish streams of one user, or of all users if user is nil. It
+// also merges the other nodes' presence records into the ledger. The caller must hold the survey lock.
 func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
+
 	s := &survey{began: t.cfg.Now(), connected: map[string]bool{}}
 	nkey := ""
 	if user != nil {
 		nkey = user.NKey()
 	}
+
 	var (
-		running              sync.WaitGroup
-		lists                sys.ConnectionLists
-		streams              []bus.ConnectionInfo
-		noRecorder, noLedger []string
+		running                          sync.WaitGroup
+		lists                            sys.ConnectionLists
+		publishStreams                   []bus.ConnectionInfo
+		missingRecorders, missingLedgers []string
 	)
 	running.Go(func() { lists = sys.List(ctx, t.cfg.Conn, t.nodes, nkey, t.cfg.Now) })
-	running.Go(func() { streams, noRecorder = line.QueryRecorders(ctx, t.cfg.Conn, t.nodes, line.Query{User: user}) })
-	running.Go(func() { noLedger = t.fetchLedgers(ctx, t.nodes) })
+	running.Go(func() {
+		publishStreams, missingRecorders = line.QueryRecorders(ctx, t.cfg.Conn, t.nodes, line.Query{User: user})
+	})
+	running.Go(func() { missingLedgers = t.fetchLedgers(ctx, t.nodes) })
 	running.Wait()
 
 	if user == nil {
 		s.connections = t.countConnections(lists)
 	}
-	var servers []string
-	for id, list := range lists.Whole {
-		servers = append(servers, id)
+
+	var serverIDs []string
+	for id, list := range lists.Whole { // the servers that sent a complete list
+		serverIDs = append(serverIDs, id)
 		for _, c := range list.Rows {
 			s.connected[string(c.User)] = true
 			if token, ok := tokenOf(c); ok {
@@ -149,19 +166,21 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 			}
 		}
 	}
-	for _, c := range streams {
+	for _, c := range publishStreams {
 		s.connected[c.SignPub.NKey()] = true
 	}
-	s.silent = slices.Compact(slices.Sorted(slices.Values(slices.Concat(lists.Missing, noRecorder, noLedger))))
-	if len(s.silent) == 0 {
-		s.epoch = t.currentEpoch(servers)
+
+	s.unresponsive = slices.Compact(slices.Sorted(slices.Values(slices.Concat(lists.Missing, missingRecorders, missingLedgers))))
+	if len(s.unresponsive) == 0 {
+		s.continuityID = t.currentContinuityID(serverIDs)
 	}
 	s.ended = t.cfg.Now()
 	return s
 }
 
-// countConnections returns roughly how many connections the servers had to go through for lists of all users. A list that has
-// not arrived in time was no cheaper, so then the last count stands, with the events since.
+// countConnections estimates how many connections the servers had to scan to produce lists, and stores the estimate,
+// which paces the surveys. A list that arrived too late was no cheaper. If one is missing, the result is therefore at
+// least the previous estimate, as updated by connect and disconnect events.
 func (t *Tracker) countConnections(lists sys.ConnectionLists) (n int64) {
 	for _, list := range lists.Whole {
 		n += int64(len(list.Rows))
@@ -173,27 +192,30 @@ func (t *Tracker) countConnections(lists sys.ConnectionLists) (n int64) {
 	return n
 }
 
-// currentEpoch returns a text that changes when a server or service restarts, or when this node loses its lease or events.
-// servers are the IDs of the running servers. It returns "" while users cannot log in.
-func (t *Tracker) currentEpoch(servers []string) string {
-	_, held := t.cfg.View.Lease()
-	parts := slices.Clone(servers)
-	hasAuth := false
-	for _, h := range t.cfg.View.Holders() {
-		if h.OnNode() {
-			parts = append(parts, h.Boot)
-			hasAuth = hasAuth || h.Service == "authcallout"
+// currentContinuityID returns a string that changes whenever a connection may have been missed or prevented: when a
+// server or service restarts, or when this node loses its lease, reconnects or drops events. serverIDs lists the
+// running servers. It returns "" while users cannot log in.
+func (t *Tracker) currentContinuityID(serverIDs []string) string {
+	_, hasLease := t.cfg.View.Lease()
+	processIDs := slices.Clone(serverIDs)
+	hasAuthService := false
+	for _, holder := range t.cfg.View.Holders() {
+		if holder.OnNode() { // an auth or membership service
+			processIDs = append(processIDs, holder.Boot)
+			hasAuthService = hasAuthService || holder.Service == "authcallout"
 		}
 	}
+
 	dropped, err := t.events.Dropped()
 	if appEvents := t.appEvents.Load(); appEvents != nil && err == nil {
-		var more int
-		more, err = appEvents.Dropped()
-		dropped += more
+		var appDropped int
+		appDropped, err = appEvents.Dropped()
+		dropped += appDropped
 	}
-	if !held || !hasAuth || err != nil {
+
+	if !hasLease || !hasAuthService || err != nil {
 		return ""
 	}
-	slices.Sort(parts)
-	return fmt.Sprintf("%s %d %d %d", strings.Join(parts, " "), t.leaseLosses.Load(), t.cfg.Conn.Stats().Reconnects, dropped)
+	slices.Sort(processIDs)
+	return fmt.Sprintf("%s %d %d %d", strings.Join(processIDs, " "), t.leaseLosses.Load(), t.cfg.Conn.Stats().Reconnects, dropped)
 }

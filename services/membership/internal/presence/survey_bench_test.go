@@ -16,7 +16,7 @@ func BenchmarkSurvey(b *testing.B) {
 	tracker, dir, n := &Tracker{last: &survey{}}, b.TempDir(), 0
 	for b.Loop() {
 		n++
-		tracker.record(surveyAt(n, "a", nkeys...))
+		tracker.recordSurvey(surveyAt(n, "a", nkeys...))
 		for range 2 {
 			for _, page := range tracker.pagesAfter(cursor{}) {
 				var received ledgerPage

@@ -10,11 +10,11 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// tokenPrefix begins the name of a login token in the ledger and in a survey, where tokens are listed like the keys of users.
-// So recording the last use of a token costs no write to the cluster.
+// tokenPrefix marks a login token in the ledger and in a survey, where tokens are listed alongside the keys of users.
+// Recording the last use of a token therefore costs no write to the cluster.
 const tokenPrefix = "token:"
 
-// tokenOf returns the ledger's name for the login token of a connection.
+// tokenOf returns the ledger's name for the login token with which a connection logged in. ok is false if it used none.
 func tokenOf(c sys.Connection) (name string, ok bool) {
 	if !bytes.Contains(c.Tags, []byte(tokenPrefix)) { // most connections have none, and their tags are long
 		return "", false
@@ -23,10 +23,11 @@ func tokenOf(c sys.Connection) (name string, ok bool) {
 	return tokenPrefix + id, id != ""
 }
 
-// TokenLastSeen is like LastSeen, for the login token with this ID. Each survey renews it while a connection has the token.
+// TokenLastSeen returns roughly when the login token with this ID was last in use, or zero. Each survey renews the time
+// while a connection has the token.
 func (t *Tracker) TokenLastSeen(id string) time.Time { return t.ledger.lastSeen(tokenPrefix + id) }
 
-// FillLastUse sets LastUsed of each token that the nodes have seen in use. While a node is silent, that time may
+// FillLastUse sets LastUsed of each token that the nodes have seen in use. While a node is unresponsive, that time may
 // be too early. t may be nil.
 func (t *Tracker) FillLastUse(ctx context.Context, tokens []bus.LoginTokenInfo) {
 	if t == nil || len(tokens) == 0 {

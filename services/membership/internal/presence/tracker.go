@@ -18,14 +18,14 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// eventsSubject has the connect and disconnect events of all servers.
+// eventsSubject carries the connect and disconnect events of all servers.
 const eventsSubject = "$SYS.ACCOUNT." + sys.UserAccount + ".*"
 
-// minRetryInterval is the first wait after a survey that began no observed period. It doubles up to surveyInterval, because
-// a node may be down for days.
+// minRetryInterval is the first wait after a survey that failed or was incomplete. The wait doubles up to
+// surveyInterval, because a node may be down for days.
 const minRetryInterval = 2 * time.Second
 
-// waitPerConnection gives the least time between two periodic surveys: 200 s with 10,000 connections.
+// waitPerConnection sets the minimum time between two periodic surveys: 200 s with 10,000 connections.
 const waitPerConnection = 20 * time.Millisecond
 
 // Config configures a Tracker.
@@ -33,20 +33,20 @@ type Config struct {
 	Conn     *nats.Conn // in account CTRL
 	View     *lease.View
 	Node     string
-	StateDir string // empty: after a restart, only the other nodes know the past
+	StateDir string // if empty, only the other nodes know the history after a restart
 	Log      *slog.Logger
 	Now      func() time.Time
 
-	OnEvent func(*nats.Msg, sys.Event) // is called with each event of a server about a connection; may be nil
+	OnEvent func(*nats.Msg, sys.Event) // called with each server event about a connection; may be nil
 }
 
 // Tracker is one node's knowledge of the presence of users. It is safe for concurrent use.
 type Tracker struct {
 	cfg         Config
-	boot        string // see cursor
+	processID   string // random; see cursor.Boot
 	ledger      ledger
 	events      *nats.Subscription
-	appEvents   atomic.Pointer[nats.Subscription] // nil before level 9
+	appEvents   atomic.Pointer[nats.Subscription] // nil before storage format level 9
 	leaseLosses atomic.Uint64
 	connections atomic.Int64 // an estimate: see countConnections
 
@@ -56,14 +56,16 @@ type Tracker struct {
 	cursors   map[string]cursor // by node
 }
 
-// New loads the ledger and subscribes to events. The subscriptions end with cfg.Conn.
+// New returns a Tracker with the records saved in cfg.StateDir. It subscribes to connection events and to the other
+// nodes' requests for its records. The subscriptions end when cfg.Conn is closed.
 func New(cfg Config) (*Tracker, error) {
-	t := &Tracker{cfg: cfg, boot: rand.Text(), surveying: make(chan struct{}, 1), last: &survey{}, cursors: map[string]cursor{}}
+	t := &Tracker{cfg: cfg, processID: rand.Text(), surveying: make(chan struct{}, 1), last: &survey{}, cursors: map[string]cursor{}}
 	if cfg.StateDir != "" {
 		if err := t.ledger.load(cfg.StateDir); err != nil {
 			cfg.Log.Warn("cannot read the saved presence; asking the other nodes", "err", err)
 		}
 	}
+
 	var err error
 	if t.events, err = cfg.Conn.Subscribe(eventsSubject, t.handleEvent); err != nil {
 		return nil, err
@@ -74,11 +76,14 @@ func New(cfg Config) (*Tracker, error) {
 	return t, nil
 }
 
+// handleEvent processes a server's event about a connection. It updates the estimated number of connections, and marks
+// the user and any login token as seen.
 func (t *Tracker) handleEvent(m *nats.Msg) {
 	e, ok := sys.ParseEvent(m.Data)
 	if !ok || len(e.User) == 0 {
 		return
 	}
+
 	switch {
 	case strings.HasSuffix(m.Subject, ".CONNECT"):
 		t.connections.Add(1)
@@ -88,18 +93,21 @@ func (t *Tracker) handleEvent(m *nats.Msg) {
 	if t.cfg.OnEvent != nil {
 		t.cfg.OnEvent(m, e)
 	}
-	t.ledger.see(string(e.User), t.cfg.Now())
+
+	t.ledger.markSeen(string(e.User), t.cfg.Now())
 	if token, ok := tokenOf(e.Connection); ok {
-		t.ledger.see(token, t.cfg.Now())
+		t.ledger.markSeen(token, t.cfg.Now())
 	}
 }
 
-// watchApps subscribes to the events of the application accounts, once the cluster has the level at which users can connect to
-// them. Until then a server may have a configuration that forbids the subscription.
+// watchApps subscribes to the connection events of application accounts. It first waits for storage format level 9, at
+// which users can connect to those accounts. Until then a server may have a configuration that forbids the
+// subscription.
 func (t *Tracker) watchApps(ctx context.Context) {
 	if t.cfg.View.WaitLevel(ctx, stream.Level9) != nil {
 		return
 	}
+
 	sub, err := t.cfg.Conn.Subscribe(sys.AppEventsSubject, t.handleEvent)
 	if err != nil {
 		t.cfg.Log.Warn("this node does not see who connects to application accounts", "err", err)
@@ -111,7 +119,7 @@ func (t *Tracker) watchApps(ctx context.Context) {
 // HandleRequest records an authenticated API request of a user. t may be nil.
 func (t *Tracker) HandleRequest(user bus.UserKey) {
 	if t != nil {
-		t.ledger.see(user.NKey(), t.cfg.Now())
+		t.ledger.markSeen(user.NKey(), t.cfg.Now())
 	}
 }
 
@@ -122,25 +130,29 @@ func (t *Tracker) HandleLease(held bool) {
 	}
 }
 
-// Run makes the periodic surveys and saves the ledger, until ctx ends.
+// Run periodically surveys who is connected and saves the ledger, until ctx is canceled.
 func (t *Tracker) Run(ctx context.Context) {
 	defer t.save()
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { t.watchApps(ctx) })
-	retry, epoch := minRetryInterval, ""
+
+	retryDelay, lastContinuityID := minRetryInterval, ""
 	for t.cfg.View.WaitLease(ctx) == nil {
 		s, err := t.currentSurvey(ctx)
 		wait := surveyInterval
 		switch {
-		case err != nil || s.epoch == "":
-			wait = retry
-			retry = min(2*retry, surveyInterval)
-		case s.epoch != epoch: // more restarts tend to follow, and each would cost a whole interval
+		case err != nil || s.continuityID == "": // failed or incomplete
+			wait = retryDelay
+			retryDelay = min(2*retryDelay, surveyInterval)
+		case s.continuityID != lastContinuityID:
+			// Something has restarted. More restarts tend to follow, and each one keeps the time since the previous
+			// survey from counting as observed, so survey again soon.
 			wait = surveyInterval / 10
-			retry = minRetryInterval
-			epoch = s.epoch
+			retryDelay = minRetryInterval
+			lastContinuityID = s.continuityID
 		}
+
 		t.save()
 		if t.waitForSurvey(ctx, wait) != nil {
 			return
@@ -148,8 +160,9 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// waitForSurvey waits for at least wait, and with many connections for up to surveyInterval. Surveys fail, and are repeated, just
-// when the servers are busy with clients that reconnect. So the clients that arrive during the wait prolong it.
+// waitForSurvey waits until the next survey is due: for at least wait, and with many connections for up to
+// surveyInterval. Surveys tend to fail and be repeated just when the servers are busy with reconnecting clients, so
+// clients that connect during the wait prolong it.
 func (t *Tracker) waitForSurvey(ctx context.Context, wait time.Duration) error {
 	for waited := time.Duration(0); waited < wait; {
 		if err := stream.Pause(ctx, wait-waited); err != nil {
@@ -161,6 +174,7 @@ func (t *Tracker) waitForSurvey(ctx context.Context, wait time.Duration) error {
 	return nil
 }
 
+// save writes the ledger to the state directory, if there is one and the cluster supports presence.
 func (t *Tracker) save() {
 	if t.cfg.StateDir == "" || t.cfg.View.Level() < stream.Level8 {
 		return
@@ -170,17 +184,19 @@ func (t *Tracker) save() {
 	}
 }
 
-// Report returns the presence of the members of a room, without hooks and revoked users. While a node is silent, a member
-// who is not connected to another node has the state bus.PresenceUnknown.
+// Report returns which members of a room are connected, and when each was last seen. It omits webhooks and revoked
+// users. While a node is unresponsive, a member who is not connected to another node has the state bus.PresenceUnknown.
 func (t *Tracker) Report(ctx context.Context, state access.State, room bus.RoomID) (bus.RoomPresence, error) {
 	s, err := t.currentSurvey(ctx)
 	if err != nil {
 		return bus.RoomPresence{}, err
 	}
+
 	out := bus.RoomPresence{
 		Room: room, At: s.ended.UTC().Truncate(time.Millisecond), Since: optionalTime(t.ledger.firstObserved()),
-		Silent: append([]string{}, s.silent...), Members: []bus.MemberPresence{},
+		Silent: append([]string{}, s.unresponsive...), Members: []bus.MemberPresence{},
 	}
+
 	for _, m := range state.Members(room) {
 		u, _, ok := state.User(m.User)
 		if !ok || m.Status != bus.Present || u.Status == bus.Revoked {
@@ -194,11 +210,12 @@ func (t *Tracker) Report(ctx context.Context, state access.State, room bus.RoomI
 	return out, nil
 }
 
+// stateOf returns whether a user is connected. A user who wasn't found may still be connected to an unresponsive node.
 func (s *survey) stateOf(nkey string) bus.PresenceState {
 	switch {
 	case s.connected[nkey]:
 		return bus.PresenceConnected
-	case len(s.silent) > 0:
+	case len(s.unresponsive) > 0:
 		return bus.PresenceUnknown
 	}
 	return bus.PresenceOffline
@@ -214,29 +231,34 @@ func optionalTime(t time.Time) *time.Time {
 // LastSeen returns roughly when this node last knew of a connection or a request of the user, or zero. It does no I/O.
 func (t *Tracker) LastSeen(user bus.UserKey) time.Time { return t.ledger.lastSeen(user.NKey()) }
 
-// IsAbsent reports whether a user is proven to have been absent for at least d: they have no connection now, and have had
-// neither a connection nor a signed API request for d of observed time. The absence begins no earlier than the last write
-// of the user's record, because a user who was just created, resumed, renewed or restored could not connect before.
+// IsAbsent reports whether a user is known to have been absent for at least minAbsence: they have no connection now,
+// and have had neither a connection nor a signed API request for that long. Only observed time counts, during which the
+// user couldn't have connected unnoticed.
 //
-// While a node is silent, IsAbsent returns false or a bus.Unavailable error. It does no I/O for a user seen within d.
-func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, d time.Duration) (bool, error) {
+// While a node is unresponsive, IsAbsent returns false or a bus.Unavailable error. It does no I/O for a user seen
+// within minAbsence.
+func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence time.Duration) (bool, error) {
 	state := t.cfg.View.State()
 	nkey := user.NKey()
-	written, ok := access.UserStoredAt(state, user)
+	recordWrittenAt, ok := access.UserStoredAt(state, user)
 	if !ok {
 		return false, state.UserNotFoundError(user)
 	}
+
+	// The absence begins no earlier than the last write of the user's record, because a user who was just created,
+	// resumed, renewed or restored could not connect before.
 	absentSince := func() time.Time {
-		if seen := t.ledger.lastSeen(nkey); seen.After(written) {
+		if seen := t.ledger.lastSeen(nkey); seen.After(recordWrittenAt) {
 			return seen
 		}
-		return written
+		return recordWrittenAt
 	}
-	if t.cfg.Now().Sub(absentSince()) < d {
+	if t.cfg.Now().Sub(absentSince()) < minAbsence {
 		return false, nil
 	}
+
 	isAbsentIn := func(s *survey) (bool, error) {
-		return decideAbsence(s, nkey, t.ledger.observedAfter(absentSince()), d)
+		return decideAbsence(s, nkey, t.ledger.observedAfter(absentSince()), minAbsence)
 	}
 	s, err := t.currentSurvey(ctx)
 	if err != nil {
@@ -245,8 +267,8 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, d time.Duratio
 	if absent, err := isAbsentIn(s); !absent {
 		return false, err
 	}
-	// The survey may be some seconds old, so ask again about this user.
-	unlock, err := t.lock(ctx)
+	// The survey may be a few seconds old, so ask the nodes again about this user.
+	unlock, err := t.lockSurvey(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -254,18 +276,19 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, d time.Duratio
 	return isAbsentIn(t.queryNodes(ctx, &user))
 }
 
-// decideAbsence decides whether a user has been absent for d, given a survey and the observed time since they were last
-// seen.
-func decideAbsence(s *survey, nkey string, observed, d time.Duration) (bool, error) {
+// decideAbsence reports whether a user has been absent for minAbsence. s is a survey of the current connections, and
+// observed is the time since the user was last seen during which they couldn't have connected unnoticed. It returns an
+// error if the survey is inconclusive.
+func decideAbsence(s *survey, nkey string, observed, minAbsence time.Duration) (bool, error) {
 	switch {
 	case s.connected[nkey]:
 		return false, nil
-	case len(s.silent) > 0:
-		return false, bus.E(bus.Unavailable, "cannot determine who is connected to %s", strings.Join(s.silent, " and ")).
+	case len(s.unresponsive) > 0:
+		return false, bus.E(bus.Unavailable, "cannot determine who is connected to %s", strings.Join(s.unresponsive, " and ")).
 			WithHint("unibusctl cluster status")
-	case s.epoch == "":
+	case s.continuityID == "":
 		return false, bus.E(bus.Unavailable, "cannot tell which users are absent, because users cannot log in at the moment").
 			WithHint("unibusctl cluster status")
 	}
-	return observed >= d && observed > 0, nil
+	return observed >= minAbsence && observed > 0, nil
 }
