@@ -11,24 +11,26 @@ import (
 // Interval is the time between two measurements. All nodes measure at its multiples.
 const Interval = 10 * time.Second
 
-// ledger finds the messages of plain rooms in the flows of all nodes. The flow of one node is not enough: the recorders share
-// a queue group, so a durable room's message that was sent to one node is delivered on any of them.
+// ledger derives the number of messages in plain (non-durable) rooms from the flows of all nodes. One node's flow is
+// not enough: the services that store durable rooms' messages share a queue group, so a message sent to one node may be
+// delivered on any.
 //
-// Every node keeps the same ledger, and the first by name reports the result.
+// Every node keeps the same ledger, and the first node by name reports the result.
 type ledger struct {
 	periods map[int64]*period // by the Unix time of their end
 	// uncounted is the number of messages that users have sent, and that were neither delivered to a service nor
-	// counted as plain yet. The servers are not read at the same instant, so until the next period it is too high
-	// or too low by the messages in between.
+	// counted as plain yet. The servers are not read at the same instant, so until the next period it is off by the
+	// messages in between.
 	uncounted int64
 }
 
-// period is the sum of the flows that have arrived at one tick.
+// period is the sum of the flows that all nodes reported for one interval.
 type period struct {
 	Flow
-	firstNode string
+	firstNode string // the first by name of those nodes, which reports the period
 }
 
+// add adds a node's message counts to the period that ends nearest to arrivedAt.
 func (l *ledger) add(node string, flow Flow, arrivedAt time.Time) {
 	end := arrivedAt.Round(Interval).Unix()
 	p := l.periods[end]
@@ -41,15 +43,17 @@ func (l *ledger) add(node string, flow Flow, arrivedAt time.Time) {
 	p.Delivered += flow.Delivered
 }
 
-// settle returns the messages that node is to report. It leaves the period that ends now, whose flows are still arriving.
+// settle removes the finished periods, and returns the number of plain-room messages in those that node is responsible
+// for reporting. It skips the period that ends now, whose counts are still arriving from other nodes.
 func (l *ledger) settle(node string, now time.Time) (messages int64) {
 	for _, end := range slices.Sorted(maps.Keys(l.periods)) {
 		if end >= now.Round(Interval).Unix() {
 			break
 		}
+
 		p := l.periods[end]
 		delete(l.periods, end)
-		count := l.count(p.Flow)
+		count := l.countPlain(p.Flow) // on every node, to keep the ledgers in step
 		if p.firstNode == node {
 			messages += count
 		}
@@ -57,17 +61,21 @@ func (l *ledger) settle(node string, now time.Time) (messages int64) {
 	return messages
 }
 
-// count returns the messages of plain rooms that are certain after one more period.
-func (l *ledger) count(flow Flow) int64 {
+// countPlain takes one period's cluster-wide flow, and returns how many more messages are now certain to have gone to
+// plain (non-durable) rooms. Those are the messages that users sent but no unibus service received. The uncertain
+// remainder is carried over to the next period in l.uncounted.
+func (l *ledger) countPlain(flow Flow) int64 {
 	surplus := flow.Sent - flow.Delivered
-	oldDeficit := min(0, l.uncounted)
+	previousDeficit := min(0, l.uncounted)
 	l.uncounted += surplus
-	// Part of the surplus may consist of messages that reached a service just after that service's server was read. The
-	// sender's own node gets about its share of such messages and has counted them, so the deliveries bound their number.
-	doubtful := min(max(0, surplus), stream.Replicas*flow.Delivered)
-	count := max(0, l.uncounted-doubtful)
-	// Deliveries of what a service or a silent node has sent are never matched by sent messages, and this deficit must not hide
-	// plain messages for long. So it halves in each period, and never exceeds the period's deliveries.
-	l.uncounted = max(l.uncounted-count, min(0, surplus)+oldDeficit/2, -flow.Delivered)
+	// Hold back the part of the surplus that may have reached a service just after that service's server was read. The
+	// sender's own node gets about its share of such messages and has counted them, so the deliveries, times the number
+	// of nodes, bound their number.
+	maybeInFlight := min(max(0, surplus), stream.Replicas*flow.Delivered)
+	count := max(0, l.uncounted-maybeInFlight)
+	// A negative remainder comes from deliveries whose sender wasn't counted, such as a service or a user on an
+	// unresponsive node. This deficit must not hide plain messages for long, so it halves in each period, and never
+	// exceeds the period's deliveries.
+	l.uncounted = max(l.uncounted-count, min(0, surplus)+previousDeficit/2, -flow.Delivered)
 	return count
 }

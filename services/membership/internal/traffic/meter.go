@@ -23,7 +23,7 @@ type Monitor interface {
 // RoomStream is the local replica of a durable room.
 type RoomStream struct {
 	LastSeq  uint64
-	IsLeader bool // only the leader counts, so that the nodes' figures add up
+	IsLeader bool // only the leader counts, so that the nodes' numbers add up
 }
 
 // maxReportedRooms limits the rooms in bus.NodeRates.
@@ -66,9 +66,11 @@ type Measurement struct {
 	Flow  Flow           // for AddFlow
 }
 
-// Measure covers the time since the last call. After an error the next call covers both periods.
+// Measure returns this node's message rates since the previous call, and adds the messages to the totals. rooms holds
+// the current state of the local replicas of durable rooms. The first call returns no rates. After an error, the next
+// call covers both periods.
 func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, now time.Time) (Measurement, error) {
-	accounts, err := readAccounts(ctx, m.monitor)
+	accountTotals, err := readAccounts(ctx, m.monitor)
 	if err != nil {
 		return Measurement{}, err
 	}
@@ -76,28 +78,31 @@ func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, no
 	if err != nil {
 		return Measurement{}, err
 	}
-	added := counts{plain: m.settlePlain(now), accounts: receivedSince(m.accounts, accounts)}
-	byRoom := storedSince(m.rooms, rooms)
-	for _, n := range byRoom {
+
+	added := counts{plain: m.settlePlain(now), accounts: receivedSince(m.accounts, accountTotals)}
+	storedByRoom := storedSince(m.rooms, rooms)
+	for _, n := range storedByRoom {
 		added.durable += n
 	}
+
 	elapsed := now.Sub(m.measuredAt).Seconds()
 	isFirst := m.measuredAt.IsZero()
 	m.measuredAt = now
 	m.rooms = rooms
-	m.accounts = accounts
-	m.add(added)
+	m.accounts = accountTotals
+	m.addToTotals(added)
+
 	if isFirst || elapsed <= 0 {
 		return Measurement{Flow: flow}, nil
 	}
-	busiest := perSecond(byRoom, elapsed)
+	busiest := perSecond(storedByRoom, elapsed)
 	return Measurement{Flow: flow, Rates: &bus.NodeRates{
 		At: now.UTC(), Plain: float64(added.plain) / elapsed, Durable: float64(added.durable) / elapsed,
 		Rooms: busiest[:min(len(busiest), maxReportedRooms)], Accounts: perSecond(added.accounts, elapsed),
 	}}, nil
 }
 
-// AddFlow takes the flow that a node has just reported. It must get those of all nodes, including this one.
+// AddFlow records the flow that a node has just reported. It must be called for all nodes, including this one.
 func (m *Meter) AddFlow(node string, flow Flow, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,31 +115,32 @@ func (m *Meter) settlePlain(now time.Time) int64 {
 	return m.plain.settle(m.node, now)
 }
 
-// receivedSince returns how many messages each account has received. A new account counts from its second measurement.
-func receivedSince(before, now map[bus.AppAccount]int64) map[bus.AppAccount]int64 {
+// receivedSince returns how many messages each account has received between two readings of its counter. A new account
+// counts from its second measurement.
+func receivedSince(before, current map[bus.AppAccount]int64) map[bus.AppAccount]int64 {
 	received := map[bus.AppAccount]int64{}
-	for name, n := range now {
+	for name, n := range current {
 		received[name] = 0
-		if was, isKnown := before[name]; isKnown {
-			received[name] = max(0, n-was)
+		if previous, isKnown := before[name]; isKnown {
+			received[name] = max(0, n-previous)
 		}
 	}
 	return received
 }
 
-// storedSince returns how many messages the rooms that this node leads have stored. A new stream counts from its second
-// measurement, because a restore fills one with old messages.
-func storedSince(before, now map[bus.RoomID]RoomStream) map[bus.RoomID]int64 {
+// storedSince returns how many messages were stored between two measurements in each room that this node leads. A new
+// stream counts from its second measurement, because a restore fills it with old messages.
+func storedSince(before, current map[bus.RoomID]RoomStream) map[bus.RoomID]int64 {
 	stored := map[bus.RoomID]int64{}
-	for id, r := range now {
-		if was, isKnown := before[id]; isKnown && r.IsLeader && r.LastSeq > was.LastSeq {
-			stored[id] = int64(r.LastSeq - was.LastSeq)
+	for id, r := range current {
+		if previous, isKnown := before[id]; isKnown && r.IsLeader && r.LastSeq > previous.LastSeq {
+			stored[id] = int64(r.LastSeq - previous.LastSeq)
 		}
 	}
 	return stored
 }
 
-// perSecond returns the rates, the highest first.
+// perSecond converts message counts over a number of seconds to rates, sorted with the highest first.
 func perSecond[Name ~string](messages map[Name]int64, seconds float64) []bus.MessageRate {
 	rates := []bus.MessageRate{}
 	for name, n := range messages {
@@ -159,6 +165,7 @@ func readAccounts(ctx context.Context, monitor Monitor) (map[bus.AppAccount]int6
 			} `json:"received"`
 		} `json:"account_statz"`
 	}
+
 	err := monitor.Read(ctx, "/accstatz?unused=true", &stats)
 	received := map[bus.AppAccount]int64{}
 	for _, a := range stats.Accounts {
@@ -169,11 +176,13 @@ func readAccounts(ctx context.Context, monitor Monitor) (map[bus.AppAccount]int6
 	return received, err
 }
 
-func (m *Meter) add(added counts) {
+// addToTotals adds one period's counts to the running totals, and drops the totals of accounts that no longer exist.
+func (m *Meter) addToTotals(added counts) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.totals.plain += added.plain
 	m.totals.durable += added.durable
+
 	maps.DeleteFunc(m.totals.accounts, func(name bus.AppAccount, _ int64) bool {
 		_, exists := added.accounts[name]
 		return !exists
@@ -203,7 +212,7 @@ var (
 		"Messages that an account's applications sent to this node, updated every 10 seconds. Sum over all nodes.", []string{"app_account"}, nil)
 )
 
-// Collect sends the totals. No label names a room.
+// Collect emits the totals as Prometheus metrics. No label names a room.
 func (m *Meter) Collect(to chan<- prometheus.Metric) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -11,19 +11,21 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// No service sees the messages of plain rooms, and the server counts none by subject. But all else that users send goes to the
-// services. So the plain messages are what users have sent, less what the services have been given. This file reads both
-// figures on one server; ledger.go adds up those of all nodes.
+// No service sees the messages of plain (non-durable) rooms, and nats-server doesn't count messages by subject. But
+// everything else that users send goes to unibus's services. So the plain messages are what users have sent, minus what
+// the services have received. This file reads both numbers on one server; ledger.go adds up those of all nodes.
 
 const (
 	firstListLimit = 64 // connections in the first response
 	listGrowth     = 8  // the factor by which a list that was too short is extended
 	maxListLimit   = 32768
-	// forgetAfter drops a connection whose end was missed. If it is still open, one of its periods is not counted.
+	// forgetAfter is when an unseen connection is dropped, in case its close was missed. If it is still open, one of
+	// its periods is not counted.
 	forgetAfter = 24 * time.Hour
 )
 
-// userSubjects begin the subjects on which services receive from users: durable rooms, JetStream calls, acks, live requests.
+// userSubjects lists the prefixes of the subjects on which services receive from users: durable rooms, JetStream calls,
+// acks and live requests.
 var userSubjects = []string{"room.", "js.", "reply.", "asking."}
 
 // connectionList is a response of /connz.
@@ -54,14 +56,14 @@ type subscriptionID struct {
 	sid string
 }
 
-// sender is what was last seen of a user's connection.
+// sender is the last known state of a user's connection.
 type sender struct {
 	sent     int64
 	seenAt   time.Time
 	isClosed bool
 }
 
-// Flow is what one server has passed on in one period.
+// Flow counts the messages that passed through one server in one period.
 type Flow struct {
 	Sent      int64 `json:"sent"`      // by its users
 	Delivered int64 `json:"delivered"` // to its services, from the users of any node
@@ -69,54 +71,65 @@ type Flow struct {
 
 // flowReader turns the counters of one server's connections into a Flow for each period.
 type flowReader struct {
-	serverID  string
-	beganAt   time.Time // by the server's clock, like readAt
-	readAt    time.Time
-	senders   map[uint64]sender
-	delivered map[subscriptionID]int64
+	serverID    string
+	firstReadAt time.Time // by the server's clock, like lastReadAt
+	lastReadAt  time.Time
+	senders     map[uint64]sender
+	delivered   map[subscriptionID]int64
 }
 
-// read returns the flow since the last call.
+// read returns how many messages users have sent to the local server since the last call, and how many it has delivered
+// to unibus's services.
 func (r *flowReader) read(ctx context.Context, monitor Monitor) (Flow, error) {
-	open, err := listSince(ctx, monitor, "state=open&sort=last", r.readAt)
+	open, err := listSince(ctx, monitor, "state=open&sort=last", r.lastReadAt)
 	if err != nil {
 		return Flow{}, err
 	}
-	closed, err := listSince(ctx, monitor, "state=closed&sort=stop", r.readAt)
+	closed, err := listSince(ctx, monitor, "state=closed&sort=stop", r.lastReadAt)
 	if err != nil {
 		return Flow{}, err
 	}
+
 	delivered, err := readDeliveries(ctx, monitor, open.Connections)
 	if err != nil {
 		return Flow{}, err
 	}
+
 	open.Connections = append(open.Connections, closed.Connections...)
-	return r.advance(open, delivered), nil
+	return r.update(open, delivered), nil
 }
 
-func (r *flowReader) advance(list connectionList, delivered map[subscriptionID]int64) Flow {
-	if list.ServerID != r.serverID { // a new server counts from 0, and uses the same numbers for its connections
-		*r = flowReader{serverID: list.ServerID, beganAt: list.Now, senders: map[uint64]sender{}, delivered: delivered}
+// update stores the server's latest counters, and returns the flow since the previous reading.
+func (r *flowReader) update(list connectionList, delivered map[subscriptionID]int64) Flow {
+	if list.ServerID != r.serverID { // a restarted server counts from 0, and reuses connection IDs
+		*r = flowReader{serverID: list.ServerID, firstReadAt: list.Now, senders: map[uint64]sender{}, delivered: delivered}
 	}
-	flow := Flow{Sent: r.advanceSenders(list), Delivered: r.advanceDeliveries(list, delivered)}
-	r.readAt = list.Now
+	flow := Flow{Sent: r.updateSenders(list), Delivered: r.updateDeliveries(list, delivered)}
+	r.lastReadAt = list.Now
 	return flow
 }
 
-// advanceSenders returns how many messages users have sent since the last reading.
-func (r *flowReader) advanceSenders(list connectionList) (sent int64) {
+// updateSenders stores the message counters of the user connections in list, and returns how many messages they have
+// sent since the last reading.
+func (r *flowReader) updateSenders(list connectionList) (sent int64) {
 	for _, c := range list.Connections {
 		if !c.isUser() {
 			continue
 		}
-		before, isKnown := r.senders[c.CID]
-		hadEnded := c.Stop != nil && !c.Stop.After(r.readAt) // the previous reading has counted it, and may have forgotten it since
-		isNew := c.Start.After(r.beganAt) && !hadEnded
+
+		// Count a connection that has a baseline: either an earlier reading, or zero because it opened after tracking
+		// began. A connection that closed before the previous reading was counted then, and may have been forgotten
+		// since.
+		previous, isKnown := r.senders[c.CID]
+		wasAlreadyClosed := c.Stop != nil && !c.Stop.After(r.lastReadAt)
+		isNew := c.Start.After(r.firstReadAt) && !wasAlreadyClosed
 		if isKnown || isNew {
-			sent += max(0, c.Sent-before.sent)
+			sent += max(0, c.Sent-previous.sent)
 		}
 		r.senders[c.CID] = sender{sent: c.Sent, seenAt: list.Now, isClosed: c.Stop != nil}
 	}
+
+	// Forget the closed connections that the server no longer lists, and any that haven't been listed for a long time.
 	maps.DeleteFunc(r.senders, func(_ uint64, s sender) bool {
 		hasLeftList := s.isClosed && s.seenAt.Before(list.Now)
 		return hasLeftList || list.Now.Sub(s.seenAt) > forgetAfter
@@ -124,12 +137,14 @@ func (r *flowReader) advanceSenders(list connectionList) (sent int64) {
 	return sent
 }
 
-// advanceDeliveries returns how many messages services have been given since the last reading.
-func (r *flowReader) advanceDeliveries(list connectionList, delivered map[subscriptionID]int64) (added int64) {
+// updateDeliveries stores the message counters of the services' subscriptions, and returns how many messages they have
+// received since the last reading. list holds the connections that were recently active or closed.
+func (r *flowReader) updateDeliveries(list connectionList, delivered map[subscriptionID]int64) (added int64) {
 	for id, n := range delivered {
 		added += max(0, n-r.delivered[id])
 	}
-	// A service that was idle is not listed, and still has its counters.
+	// Forget a missing subscription only if its connection is listed. An idle service isn't listed, but still has its
+	// counters.
 	maps.DeleteFunc(r.delivered, func(id subscriptionID, _ int64) bool {
 		_, exists := delivered[id]
 		return !exists && slices.ContainsFunc(list.Connections, func(c connection) bool { return c.CID == id.cid })
@@ -138,15 +153,18 @@ func (r *flowReader) advanceDeliveries(list connectionList, delivered map[subscr
 	return added
 }
 
-// listSince returns at least the connections to the rooms that were active or have ended since a time. query sorts them newest
-// first, so that thousands of idle hosts cost little. The first call, with a zero time, lists all.
+// listSince returns the connections in the rooms account that were active or closed after since, and possibly older
+// ones. query must sort them newest first, so that thousands of idle hosts cost little. A zero since lists all, up to
+// maxListLimit.
 func listSince(ctx context.Context, monitor Monitor, query string, since time.Time) (list connectionList, err error) {
+	// Ask for longer and longer lists, until one is complete or reaches back far enough.
 	for limit := firstListLimit; ; limit *= listGrowth {
 		list = connectionList{}
 		err := monitor.Read(ctx, fmt.Sprintf("/connz?auth=true&acc=%s&limit=%d&%s", sys.UserAccount, limit, query), &list)
 		if err != nil || len(list.Connections) < limit || limit >= maxListLimit {
 			return list, err
 		}
+
 		oldest := list.Connections[limit-1]
 		if oldest.Stop != nil {
 			oldest.LastActivity = *oldest.Stop
@@ -157,18 +175,21 @@ func listSince(ctx context.Context, monitor Monitor, query string, since time.Ti
 	}
 }
 
-// readDeliveries returns how many messages each subscription of a service has got from users.
+// readDeliveries returns how many messages each subscription of a unibus service has received from users. open lists
+// the connections to examine; those of users are skipped.
 func readDeliveries(ctx context.Context, monitor Monitor, open []connection) (map[subscriptionID]int64, error) {
 	delivered := map[subscriptionID]int64{}
 	for _, c := range open {
 		if c.isUser() {
 			continue
 		}
+
 		var detail connectionList
 		// Without acc, the server copies its map of all connections, under a lock that every login needs.
 		if err := monitor.Read(ctx, fmt.Sprintf("/connz?subs=detail&acc=%s&cid=%d", sys.UserAccount, c.CID), &detail); err != nil {
 			return nil, err
 		}
+
 		for _, service := range detail.Connections {
 			for _, s := range service.Subscriptions {
 				if slices.ContainsFunc(userSubjects, func(prefix string) bool { return strings.HasPrefix(s.Subject, prefix) }) {

@@ -40,7 +40,7 @@ func TestFlowCountsEachMessageOnce(t *testing.T) {
 		{"a restart", "b", []connection{service(5), user(2, 85, 9000)}, 0, Flow{}},
 	} {
 		list := connectionList{ServerID: step.server, Now: at(10 * (i + 1)), Connections: step.connections}
-		if got := r.advance(list, map[subscriptionID]int64{{1, "7"}: step.recorded}); got != step.want {
+		if got := r.update(list, map[subscriptionID]int64{{1, "7"}: step.recorded}); got != step.want {
 			t.Errorf("%s: %+v, want %+v", step.name, got, step.want)
 		}
 	}
