@@ -131,7 +131,7 @@ func (v *View) Holders() []Holder {
 // stream is being loaded. The caller holds mu.
 func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierRecord, err error) {
 	err = json.Unmarshal(r.Value, &barrier)
-	if barrier.V == 0 { // not a barrier, but a test write
+	if barrier.V == 0 { // not a barrier, but another kind of marker, such as a write test
 		return barrierRecord{}, nil
 	}
 
