@@ -131,6 +131,7 @@ type appReplica struct {
 // its kind of storage.
 var memoryGroupPattern = regexp.MustCompile(`^S-R[0-9]+M-`)
 
+// stream converts r, a replica of a stream in account, to its API representation.
 func (r appReplica) stream(account bus.AppAccount) bus.AppStream {
 	return bus.AppStream{
 		Account: account, Name: r.Name, Memory: memoryGroupPattern.MatchString(r.Group), SingleReplica: r.Cluster.Group == "",
