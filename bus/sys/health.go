@@ -25,8 +25,8 @@ type FaultKind int
 
 // The kinds of StoreFault.
 const (
-	FaultBehind         FaultKind = iota // the server starts, catches up or is cut off, and may recover by itself
-	FaultCopying                         // the server copies the messages of a stream from another one
+	FaultBehind         FaultKind = iota // the server is starting, catching up or partitioned, and may recover by itself
+	FaultCopying                         // the server is copying a stream's messages from another server
 	FaultWriteFailed                     // a write has failed, or the server has disabled JetStream after one
 	FaultMissingStream                   // the server lacks a stream that it should hold
 	FaultUnknownAccount                  // the server's configuration lacks an application account of which it should hold streams
@@ -50,14 +50,15 @@ func (e healthError) isOfRoomConsumer() bool {
 	return e.Type == "CONSUMER" && strings.HasPrefix(e.Stream, bus.RoomStream(""))
 }
 
-// isOfApp reports whether e is about an application account. What programs do there says nothing about the server.
+// isOfApp reports whether e is about an application account. What applications do there says nothing about the server's
+// health.
 func (e healthError) isOfApp() bool {
 	_, isApp := bus.AppAccountOf(e.Account)
 	return isApp
 }
 
-// appFaults returns the faults of application accounts, apart from those of consumers, which come and go. The Stream of each is
-// ACCOUNT/STREAM, or only the account for FaultUnknownAccount.
+// appFaults returns the faults in application accounts, sorted by Stream. It ignores consumers, which come and go. The
+// Stream of each fault is ACCOUNT/STREAM, or only the account for FaultUnknownAccount.
 func (h healthResponse) appFaults() (out []StoreFault) {
 	for _, e := range h.Errors {
 		switch account, isApp := bus.AppAccountOf(e.Account); {
@@ -72,6 +73,8 @@ func (h healthResponse) appFaults() (out []StoreFault) {
 	return out
 }
 
+// faults returns the faults of the server and of unibus's own streams. It leaves out application accounts and room
+// consumers.
 func (h healthResponse) faults() (out []StoreFault) {
 	for _, e := range h.Errors {
 		if e.isOfRoomConsumer() || e.isOfApp() {
@@ -105,31 +108,33 @@ func (m *Monitor) Healthz(ctx context.Context) error {
 	return err
 }
 
-// readHealth reads the details of /healthz for one account, or for all if account is empty.
-func (m *Monitor) readHealth(ctx context.Context, account string) (h healthResponse, err error) {
+// readHealth reads the details of /healthz for one account, or for all if account is empty. An unhealthy server lists
+// its problems in the response, so a status other than 200 is an error only if it lists none.
+func (m *Monitor) readHealth(ctx context.Context, account string) (health healthResponse, err error) {
 	const path = "/healthz"
 	resp, err := m.doRequest(ctx, path+"?details=true&account="+url.QueryEscape(account))
 	if err != nil {
-		return h, err
+		return health, err
 	}
 	defer func() { _ = resp.Body.Close() }()
-	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(&h); err != nil {
+
+	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(&health); err != nil {
 		return healthResponse{}, fmt.Errorf("%s: %w", path, err)
 	}
-	if len(h.Errors) == 0 && resp.StatusCode != http.StatusOK {
-		return h, fmt.Errorf("%s answered %d", path, resp.StatusCode)
+	if len(health.Errors) == 0 && resp.StatusCode != http.StatusOK {
+		return health, fmt.Errorf("%s answered %d", path, resp.StatusCode)
 	}
-	return h, nil
+	return health, nil
 }
 
 // classifyFault returns the FaultKind for an error text from nats-server's health check. The texts come from healthz in
 // monitor.go and isStreamHealthy in jetstream_cluster.go. The server has no other texts for these faults.
 func classifyFault(text string) FaultKind {
-	for part, kind := range map[string]FaultKind{
+	for phrase, kind := range map[string]FaultKind{
 		"write error": FaultWriteFailed, "apply error": FaultWriteFailed, "JetStream not enabled": FaultWriteFailed, "stream catching up": FaultCopying,
 		"stream not found": FaultMissingStream, "stream assignment error": FaultMissingStream, "monitor goroutine not running": FaultMissingStream,
 	} {
-		if strings.Contains(text, part) {
+		if strings.Contains(text, phrase) {
 			return kind
 		}
 	}

@@ -17,8 +17,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// maxInfoSize is the longest accepted INFO line, in bytes: another program's port may
-// send anything.
+// maxInfoSize is the longest accepted INFO line, in bytes: a port that isn't NATS may send anything.
 const maxInfoSize = 64 << 10
 
 // Info is the part of a server's INFO line that unibus uses. The server sends it in
@@ -32,15 +31,16 @@ type Info struct {
 	Nonce        string `json:"nonce"`
 }
 
-// ReadInfo connects to the client port of a server, host:port, and reads its INFO
-// line. It waits until ctx ends.
+// ReadInfo connects to a server's client port, given as host:port, and reads its INFO line. It waits until ctx is
+// canceled.
 func ReadInfo(ctx context.Context, address string) (info Info, err error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return info, err
 	}
 	defer func() { _ = conn.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // closing the connection interrupts the read
+
 	line, err := bufio.NewReaderSize(conn, maxInfoSize).ReadSlice('\n')
 	switch {
 	case ctx.Err() != nil:
@@ -48,6 +48,7 @@ func ReadInfo(ctx context.Context, address string) (info Info, err error) {
 	case err != nil:
 		return info, err
 	}
+
 	data, ok := bytes.CutPrefix(line, []byte("INFO "))
 	if !ok {
 		return info, fmt.Errorf("the port sent %.40q, which is not the INFO line of a nats-server", line)
@@ -55,75 +56,81 @@ func ReadInfo(ctx context.Context, address string) (info Info, err error) {
 	return info, json.Unmarshal(data, &info)
 }
 
-// CheckServers returns nil if CheckTLS succeeds for at least one server. Otherwise
-// the error holds the cause for each server.
-func CheckServers(ctx context.Context, servers []string, trust *tls.Config) error {
+// CheckServers tries a TLS handshake with all servers in parallel, and returns nil if at least one succeeds. Otherwise
+// the error lists the cause for each server.
+func CheckServers(ctx context.Context, servers []string, tlsConfig *tls.Config) error {
 	errs := make([]error, len(servers))
-	var wait sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, s := range servers {
-		wait.Go(func() { errs[i] = CheckTLS(ctx, s, trust) })
+		wg.Go(func() { errs[i] = CheckTLS(ctx, s, tlsConfig) })
 	}
-	wait.Wait()
-	var why *bus.Error
+	wg.Wait()
+
+	// Group the servers by cause. Each message contains its server's address, so replace that with a NUL placeholder
+	// first, and with the list of addresses afterwards.
+	var bestErr *bus.Error
 	var causes []string
-	where := map[string][]string{} // servers by cause
+	serversByCause := map[string][]string{}
 	for i, err := range errs {
-		e := new(bus.Error)
-		if !errors.As(err, &e) {
-			return nil
+		busErr := new(bus.Error)
+		if !errors.As(err, &busErr) {
+			return nil // this server is reachable
 		}
-		if why == nil || why.Code == bus.Unavailable { // a refused certificate is a better hint than a timeout
-			why = e
+		if bestErr == nil || bestErr.Code == bus.Unavailable { // a rejected certificate is a better hint than a timeout
+			bestErr = busErr
 		}
-		cause := strings.ReplaceAll(e.Msg, servers[i], "\x00")
-		if where[cause] == nil {
+		cause := strings.ReplaceAll(busErr.Msg, servers[i], "\x00")
+		if serversByCause[cause] == nil {
 			causes = append(causes, cause)
 		}
-		where[cause] = append(where[cause], servers[i])
+		serversByCause[cause] = append(serversByCause[cause], servers[i])
 	}
 	for i, c := range causes {
-		causes[i] = strings.ReplaceAll(c, "\x00", strings.Join(where[c], ", "))
+		causes[i] = strings.ReplaceAll(c, "\x00", strings.Join(serversByCause[c], ", "))
 	}
+
 	switch len(servers) {
 	case 0:
 		return bus.E(bus.Invalid, "no server address is given")
 	case 1:
-		return why
+		return bestErr
 	}
-	return bus.E(why.Code, "no server can be reached: %s", strings.Join(causes, "; ")).
-		WithReason(bus.ReasonUnreachable).WithHint("%s", bus.ShellLiteral(why.Hint))
+	return bus.E(bestErr.Code, "no server can be reached: %s", strings.Join(causes, "; ")).
+		WithReason(bus.ReasonUnreachable).WithHint("%s", bus.ShellLiteral(bestErr.Hint))
 }
 
-// CheckTLS performs a TLS handshake with server, given as tls://host:port, and then disconnects. It returns a bus.Unavailable
-// error if no nats-server responds before ctx is done, and bus.Unauthenticated if the certificate is rejected. The error names
-// the address and the cause.
-func CheckTLS(ctx context.Context, server string, trust *tls.Config) error {
+// CheckTLS performs a TLS handshake with server, given as tls://host:port, and then disconnects. It returns a
+// bus.Unavailable error if no nats-server responds before ctx is canceled, and bus.Unauthenticated if the certificate
+// is rejected. The error names the address and the cause.
+func CheckTLS(ctx context.Context, server string, tlsConfig *tls.Config) error {
 	u, err := url.Parse(server)
 	if err != nil || u.Hostname() == "" {
 		return bus.E(bus.Invalid, "%.100q is not the address of a server: tls://host:port is expected", server)
 	}
 	address := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "4222"))
-	where := "tls://" + address
+	target := "tls://" + address
+
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err == nil {
 		defer func() { _ = conn.Close() }()
-		trust = trust.Clone()
-		trust.ServerName = cmp.Or(trust.ServerName, u.Hostname())
-		err = tls.Client(NewTLSConn(conn), trust).HandshakeContext(ctx)
+		tlsConfig = tlsConfig.Clone()
+		tlsConfig.ServerName = cmp.Or(tlsConfig.ServerName, u.Hostname())
+		err = tls.Client(NewTLSConn(conn), tlsConfig).HandshakeContext(ctx)
 	}
 	if err == nil {
 		return nil
 	}
-	if why := bus.CertificateError(where, err); why != nil {
-		return why
+
+	if certErr := bus.CertificateError(target, err); certErr != nil {
+		return certErr
 	}
 	if ctx.Err() != nil {
 		err = errors.New("no answer in time")
 	}
-	if op := new(net.OpError); errors.As(err, &op) {
-		err = op.Err
+	if opErr := new(net.OpError); errors.As(err, &opErr) {
+		err = opErr.Err // strip the address, which the message below already contains
 	}
-	return bus.E(bus.Unavailable, "%s: %w", where, err).WithHint("unibusctl env shows where the address comes from")
+	return bus.E(bus.Unavailable, "%s: %w", target, err).WithHint("unibusctl env shows where the address comes from")
 }
 
 // TLSConn wraps a client connection so that a TLS handshake works on any unibus port. It discards the plaintext INFO line that
@@ -146,6 +153,7 @@ func NewTLSConn(conn net.Conn) *TLSConn {
 // answer is valid after the handshake.
 func (c *TLSConn) ReceivedInfo() bool { return c.gotInfo }
 
+// Read reads from the connection. On the first call, it skips the plaintext INFO line if there is one.
 func (c *TLSConn) Read(p []byte) (int, error) {
 	if !c.started {
 		first, err := c.reader.Peek(1)

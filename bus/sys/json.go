@@ -5,21 +5,23 @@ import (
 	"encoding/json"
 )
 
-// ForEachMember calls f with the raw members of a JSON object. It reports whether data is
-// exactly one object.
+// ForEachMember calls f for each member of the JSON object in data, with the decoded key and the raw value. It reports
+// whether data is exactly one object.
 func ForEachMember(data []byte, f func(key, value []byte)) bool {
 	return scanList(data, '{', '}', func(rest []byte) ([]byte, bool) {
 		key, rest, ok := cutValue(rest)
 		if !ok || key[0] != '"' {
 			return nil, false
 		}
+
 		rest = skipSpace(rest)
 		if len(rest) == 0 || rest[0] != ':' {
 			return nil, false
 		}
-		v, rest, ok := cutValue(skipSpace(rest[1:]))
+
+		value, rest, ok := cutValue(skipSpace(rest[1:]))
 		if ok {
-			f(DecodeString(key), v)
+			f(DecodeString(key), value)
 		}
 		return rest, ok
 	})
@@ -37,20 +39,25 @@ func forEachElement(data []byte, f func(value []byte)) bool {
 	})
 }
 
-func scanList(data []byte, begin, end byte, one func(rest []byte) ([]byte, bool)) bool {
+// scanList walks through a JSON object or array, which is delimited by the bytes begin and end. For each item it calls
+// scanItem, which must consume the item and return the remaining input. It reports whether data is exactly one such
+// list.
+func scanList(data []byte, begin, end byte, scanItem func(rest []byte) ([]byte, bool)) bool {
 	rest := skipSpace(data)
 	if len(rest) == 0 || rest[0] != begin {
 		return false
 	}
 	rest = skipSpace(rest[1:])
 	if len(rest) > 0 && rest[0] == end {
-		return len(skipSpace(rest[1:])) == 0
+		return len(skipSpace(rest[1:])) == 0 // an empty list
 	}
+
 	for {
 		var ok bool
-		if rest, ok = one(rest); !ok {
+		if rest, ok = scanItem(rest); !ok {
 			return false
 		}
+
 		rest = skipSpace(rest)
 		if len(rest) == 0 {
 			return false
@@ -66,15 +73,18 @@ func scanList(data []byte, begin, end byte, one func(rest []byte) ([]byte, bool)
 	}
 }
 
-// cutValue splits data into its first raw JSON value and the rest.
-func cutValue(data []byte) (v, rest []byte, ok bool) {
+// cutValue splits data into its first raw JSON value and the rest. It only finds where the value ends, and doesn't
+// validate it.
+func cutValue(data []byte) (value, rest []byte, ok bool) {
 	if len(data) == 0 {
 		return nil, nil, false
 	}
+
 	switch data[0] {
 	case '"':
 		n := quotedLen(data)
 		return data[:max(n, 0)], data[max(n, 0):], n > 0
+	// Find the matching bracket, skipping over strings.
 	case '{', '[':
 		depth := 0
 		for i := 0; i < len(data); i++ {
@@ -95,6 +105,8 @@ func cutValue(data []byte) (v, rest []byte, ok bool) {
 		}
 		return nil, nil, false
 	}
+
+	// A number, true, false or null extends to the next delimiter.
 	n := bytes.IndexAny(data, ",]} \t\r\n")
 	if n < 0 {
 		n = len(data)
@@ -111,8 +123,10 @@ func quotedLen(data []byte) int {
 			return -1
 		}
 		i += n + 1
+
+		// A quote ends the string only if an even number of backslashes precedes it.
 		escapes := 0
-		for data[i-2-escapes] == '\\' { // ends at data[0] at the latest
+		for data[i-2-escapes] == '\\' { // stops at the opening quote at the latest
 			escapes++
 		}
 		if escapes%2 == 0 {
@@ -121,7 +135,8 @@ func quotedLen(data []byte) int {
 	}
 }
 
-// DecodeString decodes a raw JSON string, and returns nil for any other value.
+// DecodeString decodes a raw JSON string, and returns nil for any other value. If the string has no escapes, the result
+// points into raw.
 func DecodeString(raw []byte) []byte {
 	if len(raw) < 2 || raw[0] != '"' {
 		return nil
@@ -129,6 +144,7 @@ func DecodeString(raw []byte) []byte {
 	if bytes.IndexByte(raw, '\\') < 0 {
 		return raw[1 : len(raw)-1]
 	}
+
 	var s string
 	if json.Unmarshal(raw, &s) != nil {
 		return nil

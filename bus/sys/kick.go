@@ -12,9 +12,9 @@ import (
 // Outcome is the result of asking a server to close a client connection.
 type Outcome string
 
-// The outcomes. Only Closed and Gone prove that the connection no longer exists. For a leaf node, see [LeafLink].
+// The outcomes. Only Closed and Gone confirm that the connection no longer exists. For a leaf node, see [LeafLink].
 const (
-	Closed      Outcome = "closed"      // we closed it, or the server reported its end
+	Closed      Outcome = "closed"      // we closed it, or the server reported that it closed
 	Gone        Outcome = "gone"        // the server has no such connection
 	Unreachable Outcome = "unreachable" // no server with that id is reachable
 	Silent      Outcome = "silent"      // no answer in time
@@ -45,17 +45,18 @@ func OutcomeOf(m *nats.Msg) Outcome {
 	if len(m.Data) == 0 {
 		return Unreachable // no responders
 	}
-	var answer struct {
+
+	var response struct {
 		Error *struct {
 			Description string `json:"description"`
 		} `json:"error"`
 	}
-	switch err := json.Unmarshal(m.Data, &answer); {
+	switch err := json.Unmarshal(m.Data, &response); {
 	case err != nil:
 		return Refused
-	case answer.Error == nil:
+	case response.Error == nil:
 		return Closed
-	case strings.Contains(answer.Error.Description, "no such client"):
+	case strings.Contains(response.Error.Description, "no such client"):
 		return Gone
 	}
 	return Refused

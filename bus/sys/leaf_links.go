@@ -12,14 +12,14 @@ import (
 	"unibus.internal/bus"
 )
 
-// linkRetryInterval is the time between two kicks of a link that its server has not registered yet.
+// linkRetryInterval is the time between two kicks of a leaf node connection that its server has not registered yet.
 const linkRetryInterval = 10 * time.Millisecond
 
 // LeafLink identifies the connection of a leaf node.
 //
-// A server admits a leaf node to its account, and sends the connect event, before it registers the link (nats-server leafnode.go,
-// processLeafNodeConnect). Meanwhile it answers a kick with "no such client", and leaves the link out of its list. Only the list of
-// the account has it all along.
+// A server adds a leaf node to its account, and sends the connect event, before it registers the connection
+// (nats-server leafnode.go, processLeafNodeConnect). In the meantime it answers a kick with "no such client", and
+// leaves the connection out of its server-wide list. Only the account's own list has it all along.
 type LeafLink struct {
 	Server  string // its ID
 	Node    string
@@ -27,18 +27,20 @@ type LeafLink struct {
 	CID     uint64
 }
 
-// IsGone reports whether the server confirms, before ctx ends, that the link no longer exists.
+// IsGone reports whether the server confirms, before ctx is canceled, that the leaf node connection no longer exists.
 func (l LeafLink) IsGone(ctx context.Context, nc *nats.Conn) bool {
 	filter := listRequest{ServerName: l.Node, Account: l.Account, CID: l.CID}
-	listing := list(ctx, nc, []string{l.Node}, filter, time.Now, func() {}).Whole[l.Server]
+	listing := listConnections(ctx, nc, []string{l.Node}, filter, time.Now, func() {}).Whole[l.Server]
 	return listing != nil && len(listing.Rows) == 0
 }
 
-// Kick is like the function [Kick], but reports Gone only if that is certain.
+// Kick asks the server to close the leaf node's connection. The server answers "no such client" for a leaf node that is
+// still being registered, so Kick retries until the account's connection list confirms that it is gone, or ctx is
+// canceled.
 func (l LeafLink) Kick(ctx context.Context, nc *nats.Conn) Outcome {
 	for {
-		if out := Kick(ctx, nc, l.Server, l.CID); out != Gone || l.IsGone(ctx, nc) {
-			return out
+		if outcome := Kick(ctx, nc, l.Server, l.CID); outcome != Gone || l.IsGone(ctx, nc) {
+			return outcome
 		}
 		select {
 		case <-ctx.Done():
@@ -48,37 +50,41 @@ func (l LeafLink) Kick(ctx context.Context, nc *nats.Conn) Outcome {
 	}
 }
 
-// ListWithLinks is like [List], but also has each [LeafLink] to one of the accounts that is not registered yet.
+// ListWithLinks is like [List], but also includes leaf node connections to the given accounts that aren't fully
+// registered yet. Those appear only in each account's own connection list.
 func ListWithLinks(
 	ctx context.Context, nc *nats.Conn, nodes []string, user string, accounts []bus.AppAccount, now func() time.Time,
 ) ConnectionLists {
 	byAccount := make([]ConnectionLists, len(accounts))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, account := range accounts {
-		asking.Go(func() {
-			byAccount[i] = list(ctx, nc, nodes, listRequest{User: user, Account: account.NATSAccount()}, now, func() {})
+		wg.Go(func() {
+			byAccount[i] = listConnections(ctx, nc, nodes, listRequest{User: user, Account: account.NATSAccount()}, now, func() {})
 		})
 	}
+
 	all := List(ctx, nc, nodes, user, now)
-	asking.Wait()
+	wg.Wait()
 	for _, lists := range byAccount {
-		all.addLinks(lists)
+		all.addLeafLinks(lists)
 	}
 	return all
 }
 
-// addLinks adds the links in other. A node that is missing there becomes missing here, and keeps the rows that are known.
-func (cl *ConnectionLists) addLinks(other ConnectionLists) {
+// addLeafLinks merges the leaf node connections from other into cl, keeping each list sorted by connection ID. A node
+// that is missing in other becomes missing in cl too, but keeps the rows that are already known.
+func (cl *ConnectionLists) addLeafLinks(other ConnectionLists) {
 	for _, node := range other.Missing {
 		if !slices.Contains(cl.Missing, node) {
 			cl.Missing = append(cl.Missing, node)
 		}
 	}
-	for server, l := range cl.Whole {
-		for _, c := range cmp.Or(other.Whole[server], &Listing{}).Rows {
-			i, isListed := slices.BinarySearchFunc(l.Rows, c.CID, func(row Connection, cid uint64) int { return cmp.Compare(row.CID, cid) })
-			if c.IsLeaf && !isListed {
-				l.Rows = slices.Insert(l.Rows, i, c)
+
+	for server, listing := range cl.Whole {
+		for _, conn := range cmp.Or(other.Whole[server], &Listing{}).Rows {
+			i, isListed := slices.BinarySearchFunc(listing.Rows, conn.CID, func(row Connection, cid uint64) int { return cmp.Compare(row.CID, cid) })
+			if conn.IsLeaf && !isListed {
+				listing.Rows = slices.Insert(listing.Rows, i, conn)
 			}
 		}
 	}

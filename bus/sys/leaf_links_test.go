@@ -8,7 +8,7 @@ import (
 // A link that only its account's list has is found, and a node without that list has proven nothing.
 func TestAddLinks(t *testing.T) {
 	all := ConnectionLists{Whole: map[string]*Listing{"A": {Rows: []Connection{{CID: 1}, {CID: 5, IsLeaf: true}}}, "B": {Node: "n2"}}}
-	all.addLinks(ConnectionLists{
+	all.addLeafLinks(ConnectionLists{
 		Whole:   map[string]*Listing{"A": {Rows: []Connection{{CID: 1}, {CID: 3, IsLeaf: true}, {CID: 5, IsLeaf: true}}}},
 		Missing: []string{"n2"},
 	})

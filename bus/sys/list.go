@@ -16,11 +16,11 @@ const (
 	listSubject = "sys.connz"
 	// UserAccount is the NATS account to which users connect.
 	UserAccount = "BUS"
-	// SuspendedAccount is the account in which the clients of suspended users wait until a
-	// resume. Nobody can publish there.
+	// SuspendedAccount is the account in which the clients of suspended users wait until they are resumed. Nobody can
+	// publish there.
 	SuspendedAccount = "WAIT"
-	// AppEventsSubject has the connect and disconnect events of the application accounts, as sys.app.<name>.<event> in account
-	// CTRL. Only the configurations from storage level 9 on let the services subscribe to it.
+	// AppEventsSubject has the connect and disconnect events of the application accounts, as sys.app.<name>.<event> in
+	// account CTRL. Only the configurations from storage format level 9 on let the services subscribe to it.
 	AppEventsSubject = "sys.app.*.*"
 )
 
@@ -41,6 +41,7 @@ type listRequest struct {
 // 512 KiB on every change of access.
 const responseBufferSize = 256
 
+// sendListRequest sends a connection list (CONNZ) request, whose responses arrive on inbox.
 func sendListRequest(nc *nats.Conn, inbox string, r listRequest) error {
 	r.Auth = true
 	body, err := json.Marshal(r)
@@ -61,7 +62,7 @@ type ConnectionLists struct {
 // for the servers named in nodes until ctx is done. A node that does not respond is listed in Missing, and must not be assumed
 // to have no connections. The result also includes any other servers that respond.
 func List(ctx context.Context, nc *nats.Conn, nodes []string, user string, now func() time.Time) ConnectionLists {
-	return list(ctx, nc, nodes, listRequest{User: user}, now, func() {})
+	return listConnections(ctx, nc, nodes, listRequest{User: user}, now, func() {})
 }
 
 // ListNode is like List for all users, but asks only the server of one node. It also gives up if one page takes pageTimeout.
@@ -70,77 +71,89 @@ func ListNode(ctx context.Context, nc *nats.Conn, node string, pageTimeout time.
 	defer cancel()
 	timeout := time.AfterFunc(pageTimeout, cancel)
 	defer timeout.Stop()
-	return list(ctx, nc, []string{node}, listRequest{ServerName: node}, time.Now, func() { timeout.Reset(pageTimeout) })
+	return listConnections(ctx, nc, []string{node}, listRequest{ServerName: node}, time.Now, func() { timeout.Reset(pageTimeout) })
 }
 
 // ListSubscribers is like List, but requests the connections to a NATS account that have a subscription overlapping subject.
 func ListSubscribers(ctx context.Context, nc *nats.Conn, nodes []string, account, subject string) ConnectionLists {
-	return list(ctx, nc, nodes, listRequest{Account: account, Subject: subject}, time.Now, func() {})
+	return listConnections(ctx, nc, nodes, listRequest{Account: account, Subject: subject}, time.Now, func() {})
 }
 
-// list asks for the connections that filter selects. Without a ServerName it asks every server.
-func list(ctx context.Context, nc *nats.Conn, nodes []string, filter listRequest, now func() time.Time, onPage func()) ConnectionLists {
-	out := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
-	open := map[string]*Listing{}
+// listConnections collects, page by page, the user connections that filter selects from each server. Without a
+// ServerName it asks every server. It waits for nodes until ctx is canceled, and reports those without a complete list
+// in Missing. onPage is called for each page that arrives.
+func listConnections(ctx context.Context, nc *nats.Conn, nodes []string, filter listRequest, now func() time.Time, onPage func()) ConnectionLists {
+	result := ConnectionLists{Began: now(), Whole: map[string]*Listing{}}
+	partial := map[string]*Listing{} // by server ID: lists that still lack pages
 	waiting := slices.Clone(nodes)
 	slices.Sort(waiting)
+
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	if err != nil {
-		out.Missing = waiting
-		return out
+		result.Missing = waiting
+		return result
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	next := func(node string, offset int) error {
+
+	requestPage := func(node string, offset int) error {
 		return sendListRequest(nc, inbox, listRequest{
 			User: filter.User, Account: filter.Account, Subject: filter.Subject, CID: filter.CID,
 			Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != "",
 		})
 	}
-	if next(filter.ServerName, 0) != nil {
-		out.Missing = waiting
-		return out
+	if requestPage(filter.ServerName, 0) != nil {
+		result.Missing = waiting
+		return result
 	}
-	for len(waiting) > 0 || len(open) > 0 {
+
+	for len(waiting) > 0 || len(partial) > 0 {
 		m, err := sub.NextMsgWithContext(ctx)
-		if err != nil || len(m.Data) == 0 { // the time is over, or no server is there
+		if err != nil || len(m.Data) == 0 { // the time is up, or there are no responders
 			break
 		}
-		p, ok := parsePage(m.Data)
-		if !ok || p.errText != "" {
+		page, ok := parsePage(m.Data)
+		if !ok || page.errText != "" {
 			continue
 		}
 		onPage()
-		l := open[p.server]
-		if l == nil {
-			l = &Listing{Server: p.server, Node: p.node, Time: p.time}
-			open[p.server] = l
+
+		listing := partial[page.server]
+		if listing == nil {
+			listing = &Listing{Server: page.server, Node: page.node, Time: page.time}
+			partial[page.server] = listing
 		}
-		offset := l.addPage(p)
-		if !l.done {
-			if next(l.Node, offset) != nil {
+		offset := listing.addPage(page)
+		if !listing.done {
+			if requestPage(listing.Node, offset) != nil {
 				break
 			}
 			continue
 		}
-		l.Rows = slices.DeleteFunc(l.Rows, func(c Connection) bool { return !c.isOfUser() })
-		delete(open, p.server)
-		out.Whole[p.server] = l
-		waiting = slices.DeleteFunc(waiting, func(n string) bool { return n == l.Node })
+
+		// This server's list is complete.
+		listing.Rows = slices.DeleteFunc(listing.Rows, func(c Connection) bool { return !c.isOfUser() })
+		delete(partial, page.server)
+		result.Whole[page.server] = listing
+		waiting = slices.DeleteFunc(waiting, func(n string) bool { return n == listing.Node })
 	}
-	for _, l := range open {
-		if !slices.Contains(waiting, l.Node) {
-			waiting = append(waiting, l.Node)
+
+	// A server that sent only some of its pages counts as missing too.
+	for _, listing := range partial {
+		if !slices.Contains(waiting, listing.Node) {
+			waiting = append(waiting, listing.Node)
 		}
 	}
-	out.Missing = waiting
-	return out
+	result.Missing = waiting
+	return result
 }
 
-// pingInterval is how often AnyResponds asks. A request to a server that is cut off is lost, and the server may return meanwhile.
+// pingInterval is how often AnyResponds repeats its request. A request to a partitioned server is lost, and the server
+// may return in the meantime.
 const pingInterval = 500 * time.Millisecond
 
-// AnyResponds reports whether any of the nodes responds before ctx ends.
+// AnyResponds reports whether the server of any of the nodes responds to a cheap monitoring request before ctx is
+// canceled.
 func AnyResponds(ctx context.Context, nc *nats.Conn, nodes []string) bool {
 	inbox := nc.NewInbox()
 	responses := make(chan *nats.Msg, responseBufferSize)
@@ -149,15 +162,19 @@ func AnyResponds(ctx context.Context, nc *nats.Conn, nodes []string) bool {
 		return false
 	}
 	defer func() { _ = sub.Unsubscribe() }()
+
 	for {
-		for _, n := range nodes { // with a limit in place of a cid, the server would describe and sort all its connections
+		// Ask for a single connection by ID. With a limit instead, the server would describe and sort all its
+		// connections.
+		for _, n := range nodes {
 			if sendListRequest(nc, inbox, listRequest{CID: 1, ServerName: n, Exact: true}) != nil {
 				return false
 			}
 		}
+
 		select {
 		case m := <-responses:
-			return len(m.Data) > 0
+			return len(m.Data) > 0 // an empty message means "no responders"
 		case <-ctx.Done():
 			return false
 		case <-time.After(pingInterval):
@@ -174,38 +191,40 @@ type connzPage struct {
 	errText      string
 }
 
-func parsePage(data []byte) (p connzPage, ok bool) {
+// parsePage parses one server's response to a connection list (CONNZ) request. ok is false if it is malformed or
+// doesn't identify the server.
+func parsePage(data []byte) (page connzPage, ok bool) {
 	ok = ForEachMember(data, func(key, value []byte) {
 		switch string(key) {
 		case "server":
 			ForEachMember(value, func(key, value []byte) {
 				switch string(key) {
 				case "id":
-					p.server = string(DecodeString(value))
+					page.server = string(DecodeString(value))
 				case "name":
-					p.node = string(DecodeString(value))
+					page.node = string(DecodeString(value))
 				case "time":
-					_ = p.time.UnmarshalJSON(value) // the zero time agrees with no clock
+					_ = page.time.UnmarshalJSON(value) // on error the time stays zero, which agrees with no clock
 				}
 			})
 		case "data":
 			ForEachMember(value, func(key, value []byte) {
 				switch string(key) {
 				case "offset":
-					p.offset, _ = strconv.Atoi(string(value))
+					page.offset, _ = strconv.Atoi(string(value))
 				case "connections":
 					forEachElement(value, func(value []byte) {
-						s := Connection{rawJSON: value}
-						ForEachMember(value, func(key, value []byte) { s.setField(key, value) })
-						p.rows = append(p.rows, s)
+						conn := Connection{rawJSON: value}
+						ForEachMember(value, func(key, value []byte) { conn.setField(key, value) })
+						page.rows = append(page.rows, conn)
 					})
 				}
 			})
 		case "error":
-			p.errText = string(value)
+			page.errText = string(value)
 		}
 	})
-	return p, ok && p.server != ""
+	return page, ok && page.server != ""
 }
 
 // Listing is one server's list of connections, assembled from pages sorted by connection ID. The list changes while it is
@@ -224,34 +243,40 @@ const (
 	pageOverlap = 32
 )
 
-// addPage merges p into the listing, and returns the offset of the next page to request. After the last page it sets l.done.
-func (l *Listing) addPage(p connzPage) (next int) {
+// addPage merges a page of connections into the listing, and returns the offset of the next page to request. After the
+// last page it sets l.done. Consecutive pages must overlap, because connections that close shift the later ones to
+// lower offsets.
+func (l *Listing) addPage(page connzPage) (next int) {
 	switch {
-	case p.offset == 0:
-		l.Rows = p.rows
+	case page.offset == 0:
+		l.Rows = page.rows
 		l.overlap = pageOverlap
 	case len(l.Rows) == 0:
-		return 0
+		return 0 // nothing to overlap with, so start from the beginning
 	default:
-		last := l.Rows[len(l.Rows)-1].CID
-		if len(p.rows) == 0 || p.rows[0].CID > last {
+		lastCID := l.Rows[len(l.Rows)-1].CID
+
+		// Without an overlap, connections may have been skipped. Step back further each time.
+		if len(page.rows) == 0 || page.rows[0].CID > lastCID {
 			l.overlap *= 2
-			next = max(0, p.offset-l.overlap)
+			next = max(0, page.offset-l.overlap)
 			if next == 0 { // start over
 				l.Rows = nil
 			}
 			return next
 		}
+
 		l.overlap = pageOverlap
-		for _, r := range p.rows {
-			if r.CID > last {
+		for _, r := range page.rows {
+			if r.CID > lastCID {
 				l.Rows = append(l.Rows, r)
 			}
 		}
 	}
-	l.done = len(p.rows) < pageLimit
+
+	l.done = len(page.rows) < pageLimit
 	if l.done {
 		return 0
 	}
-	return p.offset + len(p.rows) - pageOverlap
+	return page.offset + len(page.rows) - pageOverlap
 }

@@ -7,9 +7,10 @@ type ForeignListener struct {
 	Open bool
 }
 
-// ForeignListeners reports, for each of gateway, leafnode, MQTT and WebSocket, whether the server has it enabled. An outgoing
-// leaf node connection is reported as open too, because the other end can then use the account. The leaf listener of a server
-// whose accounts allow leaf nodes is not: only a login there shows whether it has users of its own.
+// ForeignListeners reports, for each of gateway, leafnode, MQTT and WebSocket, whether the server has it enabled. An
+// outgoing leaf node connection counts as open too, because the other end can then use the account. A leaf node
+// listener doesn't count if the server's accounts allow leaf nodes: only a login there can show whether it has users of
+// its own.
 func (v *Varz) ForeignListeners() []ForeignListener {
 	hasUndeclaredPort := v.Leaf.Port != 0 && len(LeafAccountsIn(v.Metadata)) == 0
 	return []ForeignListener{

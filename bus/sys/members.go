@@ -29,10 +29,10 @@ type Members struct {
 	Names []string // nil unless the leader has answered; no other server lists them
 }
 
-// RequestMembers asks the servers for the size of the cluster and the names of its servers. nc must be in account CTRL. Only
-// the JetStream leader reports the names. If another server first reports a size equal to known, RequestMembers returns at
-// once, without names.
-func RequestMembers(ctx context.Context, nc *nats.Conn, known int) (Members, error) {
+// RequestMembers asks the servers for the size of the cluster and the names of its servers. nc must be in the
+// control-plane account, CTRL. Only the JetStream leader reports the names. If another server first reports a size
+// equal to expectedSize, RequestMembers returns immediately, without names.
+func RequestMembers(ctx context.Context, nc *nats.Conn, expectedSize int) (Members, error) {
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	if err != nil {
@@ -42,30 +42,33 @@ func RequestMembers(ctx context.Context, nc *nats.Conn, known int) (Members, err
 	if err := nc.PublishRequest(membersSubject, inbox, nil); err != nil {
 		return Members{}, err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
-	var out Members
+	var largest Members
 	for {
 		m, err := sub.NextMsgWithContext(ctx)
 		switch {
 		case errors.Is(err, nats.ErrNoResponders):
 			return Members{}, ErrNoMembers
-		case err != nil && out.Size > 0: // an election
-			return out, nil
+		case err != nil && largest.Size > 0: // no leader answered, as during an election, so return only the size
+			return largest, nil
 		case err != nil:
 			return Members{}, err
 		}
+
 		members := parseMembers(m.Data)
-		if members.Names != nil || members.Size == known { // a server that is just starting may count fewer
+		if members.Names != nil || members.Size == expectedSize {
 			return members, nil
 		}
-		out.Size = max(out.Size, members.Size)
+		largest.Size = max(largest.Size, members.Size) // a server that is just starting may count fewer
 	}
 }
 
-// parseMembers parses one server's STATSZ response. It returns the zero Members if the server does not run JetStream.
+// parseMembers extracts the cluster's size from one server's STATSZ response, and also the servers' names if that
+// server is the JetStream leader. It returns the zero Members if the server doesn't run JetStream.
 func parseMembers(data []byte) Members {
-	var a struct {
+	var response struct {
 		Server struct{ Name string }
 		Statsz struct {
 			JetStream struct {
@@ -77,16 +80,17 @@ func parseMembers(data []byte) Members {
 			}
 		}
 	}
-	if json.Unmarshal(data, &a) != nil {
+	if json.Unmarshal(data, &response) != nil {
 		return Members{}
 	}
-	meta := a.Statsz.JetStream.Meta
-	out := Members{Size: meta.Size}
-	if meta.Leader != "" && meta.Leader == a.Server.Name && len(meta.Replicas) > 0 {
-		out.Names = []string{meta.Leader}
+
+	meta := response.Statsz.JetStream.Meta
+	members := Members{Size: meta.Size}
+	if meta.Leader != "" && meta.Leader == response.Server.Name && len(meta.Replicas) > 0 {
+		members.Names = []string{meta.Leader}
 		for _, r := range meta.Replicas {
-			out.Names = append(out.Names, r.Name)
+			members.Names = append(members.Names, r.Name)
 		}
 	}
-	return out
+	return members
 }

@@ -111,8 +111,8 @@ type (
 		Messages uint64 `json:"messages"`
 		FirstSeq uint64 `json:"first_seq"`
 		LastSeq  uint64 `json:"last_seq"`
-		// IsStateRoom is true if the stream belongs to a state room or a job room, which remove messages between others. Its
-		// FirstSeq can therefore jump.
+		// IsStateRoom is true if the stream belongs to a state room or a job room. These rooms remove messages from the
+		// middle of the stream, so FirstSeq can jump.
 		IsStateRoom bool `json:"state_room,omitempty"`
 		// Expires is true if the replica has messages, and removes them at a maximum age.
 		Expires bool `json:"expires,omitempty"`
@@ -150,10 +150,11 @@ func NewMonitor(base string) (*Monitor, error) {
 	if err != nil || u.Scheme != "http" || u.Host == "" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.User != nil {
 		return nil, fmt.Errorf("monitor URL %q is not http://HOST:PORT", base)
 	}
+
 	return &Monitor{
 		base: "http://" + u.Host,
 		client: &http.Client{
-			// Ignores proxy settings of the environment.
+			// A new Transport ignores the proxy settings in the environment.
 			Transport:     &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: 5 * time.Second},
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		},
@@ -171,8 +172,9 @@ func (m *Monitor) Jsz(ctx context.Context) (j Jsz, err error) {
 	return j, m.get(ctx, "/jsz?accounts=true", &j)
 }
 
-// JszStreams reads /jsz with the accounts BUS and CTRL and their streams. It leaves application accounts out: their streams may
-// have the names of ours, any number of replicas, and configurations larger than a response may be.
+// JszStreams reads /jsz for unibus's own accounts, BUS and CTRL, including their streams. It leaves out application
+// accounts, because their streams may have the same names as unibus's, any number of replicas, and configurations that
+// exceed the maximum response size.
 func (m *Monitor) JszStreams(ctx context.Context) (j Jsz, err error) {
 	const path = "/jsz?streams=true&config=true&acc="
 	var control Jsz
@@ -194,7 +196,8 @@ func (a JszAccount) LocalStorage() (bytes uint64) {
 	return bytes
 }
 
-// Streams returns the server's own replica of each stream in account, as raw JSON in the format of JetStream's stream info.
+// Streams returns the local server's replica of each stream in account, as raw JSON in the format of JetStream's stream
+// info. It returns nil if the server doesn't list the account.
 func (m *Monitor) Streams(ctx context.Context, account string) ([]json.RawMessage, error) {
 	var j struct {
 		Accounts []struct {
@@ -207,13 +210,16 @@ func (m *Monitor) Streams(ctx context.Context, account string) ([]json.RawMessag
 	return j.Accounts[0].Streams, nil
 }
 
-// UnmarshalJSON decodes an account, and derives [ReplicaState.IsStateRoom] from the configuration of each stream.
-// Streams cannot get a field for that, because its unnamed struct type is part of the released API.
+// UnmarshalJSON decodes an account from a JSZ response. From each stream's configuration, it also derives
+// [ReplicaState.IsStateRoom] and when the oldest message expires.
 func (a *JszAccount) UnmarshalJSON(data []byte) error {
-	type withoutMethods JszAccount
+	type withoutMethods JszAccount // avoids calling this method recursively
 	if err := json.Unmarshal(data, (*withoutMethods)(a)); err != nil || len(a.Streams) == 0 {
 		return err
 	}
+
+	// Decode the extra fields separately. Streams can't get new fields, because its unnamed struct type is part of the
+	// released API.
 	var limits struct {
 		Streams []struct {
 			Config struct {
@@ -229,11 +235,15 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &limits); err != nil {
 		return err
 	}
+
 	a.expiries = map[string]time.Time{}
 	for i, s := range limits.Streams {
 		if s.Config.MaxAge > 0 && a.Streams[i].State.Messages > 0 {
 			a.expiries[a.Streams[i].Name] = s.State.Oldest.Add(s.Config.MaxAge)
 		}
+
+		// A state room keeps one message per subject, and a job room rejects new messages when full. Both remove
+		// messages from the middle of the stream.
 		isSparse := s.Config.MaxPerSubject == 1 || s.Config.Discard == "new"
 		a.Streams[i].State.IsStateRoom = isSparse && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
 	}
@@ -246,7 +256,7 @@ const maxExpiryDelay = time.Second
 // Replicas returns the state of the server's own replicas, by stream name. It is empty unless j was requested with streams.
 // It leaves application accounts out. The names of all other streams are unique across accounts.
 func (j *Jsz) Replicas() map[string]ReplicaState {
-	out := map[string]ReplicaState{}
+	replicas := map[string]ReplicaState{}
 	for _, a := range j.Accounts {
 		if _, isApp := bus.AppAccountOf(a.Name); isApp {
 			continue
@@ -257,10 +267,10 @@ func (j *Jsz) Replicas() map[string]ReplicaState {
 				state.Expires = true
 				state.IsOverdue = j.Now.Sub(expiry) > maxExpiryDelay
 			}
-			out[s.Name] = state
+			replicas[s.Name] = state
 		}
 	}
-	return out
+	return replicas
 }
 
 // Routez reads /routez.
@@ -271,7 +281,7 @@ func (m *Monitor) Routez(ctx context.Context) (r Routez, err error) {
 // ReceivedMessages reads from /accstatz how many messages the server has received from the
 // clients of an account, services included.
 func (m *Monitor) ReceivedMessages(ctx context.Context, account string) (int64, error) {
-	var z struct {
+	var response struct {
 		Accounts []struct {
 			Name     string `json:"acc"`
 			Received struct {
@@ -279,10 +289,11 @@ func (m *Monitor) ReceivedMessages(ctx context.Context, account string) (int64, 
 			} `json:"received"`
 		} `json:"account_statz"`
 	}
-	if err := m.get(ctx, "/accstatz?unused=true", &z); err != nil {
+
+	if err := m.get(ctx, "/accstatz?unused=true", &response); err != nil {
 		return 0, err
 	}
-	for _, a := range z.Accounts {
+	for _, a := range response.Accounts {
 		if a.Name == account {
 			return a.Received.Messages, nil
 		}
@@ -302,10 +313,13 @@ func (m *Monitor) get(ctx context.Context, path string, into any) error {
 		return err
 	}
 	defer func() { _ = resp.Body.Close() }()
+
 	if resp.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s answered %d", path, resp.StatusCode)
 	}
-	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(into); err != nil { // a truncated response is an error
+
+	// A truncated response fails to decode, so it is an error too.
+	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(into); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil

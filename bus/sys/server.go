@@ -15,8 +15,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// The functions in this file need a connection with the key sys, in the system
-// account.
+// The functions in this file need a connection to the system account, made with the sys key.
 
 // responseTimeout is the longest wait for the answers of all servers.
 const responseTimeout = 2 * time.Second
@@ -35,7 +34,7 @@ type serverResponse[T any] struct {
 	} `json:"error"`
 }
 
-// RequestVarz asks the server with that id for its VARZ. It waits until ctx ends.
+// RequestVarz asks the server with the given ID for its VARZ. It waits until ctx is canceled.
 func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	m, err := nc.RequestWithContext(ctx, "$SYS.REQ.SERVER."+id+".VARZ", nil)
 	if err != nil {
@@ -56,6 +55,7 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 	if err != nil {
 		return bus.E(bus.Unavailable, "the server does not answer: %w", err)
 	}
+
 	var resp serverResponse[struct{}]
 	if err := json.Unmarshal(m.Data, &resp); err != nil {
 		return bus.E(bus.Internal, "the server gave an unreadable answer: %.80q", m.Data)
@@ -66,18 +66,18 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 	return nil
 }
 
-// Uptimes returns each server's uptime, measured by its own clock, keyed by server name. It waits until number servers have
-// responded, or for at most 2 s, so the result may have fewer entries.
-func Uptimes(ctx context.Context, nc *nats.Conn, number int) (map[string]time.Duration, error) {
+// Uptimes returns each server's uptime, measured by its own clock, keyed by server name. It waits until the expected
+// number of servers have responded, or for at most 2 s, so the result may have fewer entries.
+func Uptimes(ctx context.Context, nc *nats.Conn, expected int) (map[string]time.Duration, error) {
 	type data struct{ Start, Now time.Time }
-	out := map[string]time.Duration{}
+	uptimes := map[string]time.Duration{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.VARZ": ""}, func(resp serverResponse[data]) (enough bool) {
 		if resp.Data != nil && !resp.Data.Start.IsZero() {
-			out[resp.Server.Name] = resp.Data.Now.Sub(resp.Data.Start)
+			uptimes[resp.Server.Name] = resp.Data.Now.Sub(resp.Data.Start)
 		}
-		return len(out) == number
+		return len(uptimes) == expected
 	})
-	return out, err
+	return uptimes, err
 }
 
 // Server describes a running nats-server, as reported by [Servers].
@@ -89,11 +89,12 @@ type Server struct {
 	Connections    int       // connections in account BUS and in application accounts
 }
 
-// Servers describes all servers, sorted by name, from their VARZ and STATZ responses. It waits until number servers have
-// responded; if number is 0, it waits 2 s. It returns a bus.Unavailable error if fewer respond, or if a server sends only one
-// of the two responses.
-func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
-	type data struct {
+// Servers describes all servers, sorted by name, from their VARZ and STATZ responses. It waits until the expected
+// number of servers have responded, or for 2 s if expected is 0. It returns a bus.Unavailable error if fewer respond,
+// or if a server sends only one of the two responses.
+func Servers(ctx context.Context, nc *nats.Conn, expected int) ([]Server, error) {
+	// Both kinds of response are decoded into this type.
+	type response struct {
 		ConfigLoadTime *time.Time `json:"config_load_time"` // VARZ, with the next two
 		MaxPayload     int        `json:"max_payload"`
 		Cluster        struct {
@@ -104,20 +105,22 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 			Connections int    `json:"conns"`
 		} `json:"account_statz"`
 	}
-	found := map[string]*Server{}
-	whole := 0
+
+	byID := map[string]*Server{}
+	complete := 0 // the number of servers that have sent both responses
 	err := requestAll(ctx, nc, map[string]string{
 		"$SYS.REQ.SERVER.PING.VARZ":   "",
 		"$SYS.REQ.ACCOUNT.PING.STATZ": `{"include_unused":true}`,
-	}, func(resp serverResponse[data]) (enough bool) {
+	}, func(resp serverResponse[response]) (enough bool) {
 		if resp.Server.ID == "" || resp.Data == nil {
 			return false
 		}
-		s := found[resp.Server.ID]
+		s := byID[resp.Server.ID]
 		if s == nil {
-			s = &Server{Name: resp.Server.Name, ID: resp.Server.ID, Connections: -1}
-			found[s.ID] = s
+			s = &Server{Name: resp.Server.Name, ID: resp.Server.ID, Connections: -1} // -1 until STATZ arrives
+			byID[s.ID] = s
 		}
+
 		if resp.Data.ConfigLoadTime != nil {
 			s.ConfigLoadTime = *resp.Data.ConfigLoadTime
 			s.Cluster = resp.Data.Cluster.Name
@@ -130,24 +133,26 @@ func Servers(ctx context.Context, nc *nats.Conn, number int) ([]Server, error) {
 				}
 			}
 		}
+
 		if !s.ConfigLoadTime.IsZero() && s.Connections >= 0 {
-			whole++
+			complete++
 		}
-		return number > 0 && whole == number
+		return expected > 0 && complete == expected
 	})
 	if err != nil {
 		return nil, err
 	}
-	if whole < max(number, 1) || whole < len(found) {
-		return nil, bus.E(bus.Unavailable, "only %d of %d servers answered", whole,
-			max(number, len(found), 1)).WithHint("unibusctl cluster status")
+	if complete < max(expected, 1) || complete < len(byID) {
+		return nil, bus.E(bus.Unavailable, "only %d of %d servers answered", complete,
+			max(expected, len(byID), 1)).WithHint("unibusctl cluster status")
 	}
-	var out []Server
-	for _, s := range found {
-		out = append(out, *s)
+
+	var servers []Server
+	for _, s := range byID {
+		servers = append(servers, *s)
 	}
-	slices.SortFunc(out, func(a, b Server) int { return cmp.Compare(a.Name, b.Name) })
-	return out, nil
+	slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(a.Name, b.Name) })
+	return servers, nil
 }
 
 // Route is a cluster connection between the servers with the IDs Server and Remote. A new connection between the same servers
@@ -157,80 +162,85 @@ type Route struct {
 	Number         uint64
 }
 
-// Routes returns the routes of all servers. Each route appears twice, once from each end. It returns a bus.Unavailable error
-// if fewer than number servers respond within 2 s.
-func Routes(ctx context.Context, nc *nats.Conn, number int) (map[Route]bool, error) {
+// Routes returns the routes of all servers. Each route appears twice, once from each end. It returns a bus.Unavailable
+// error if fewer than the expected number of servers respond within 2 s.
+func Routes(ctx context.Context, nc *nats.Conn, expected int) (map[Route]bool, error) {
 	answered := map[string]bool{}
-	out := map[Route]bool{}
+	routes := map[Route]bool{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(resp serverResponse[Routez]) (enough bool) {
 		if resp.Server.ID == "" || resp.Data == nil {
 			return false
 		}
 		answered[resp.Server.ID] = true
 		for _, r := range resp.Data.Routes {
-			out[Route{resp.Server.ID, r.RemoteID, r.Number}] = true
+			routes[Route{resp.Server.ID, r.RemoteID, r.Number}] = true
 		}
-		return len(answered) == number
+		return len(answered) == expected
 	})
-	if err == nil && len(answered) < number {
+
+	if err == nil && len(answered) < expected {
 		err = bus.E(bus.Unavailable, "only %d of %d servers listed their routes", len(answered),
-			number).WithHint("unibusctl cluster status")
+			expected).WithHint("unibusctl cluster status")
 	}
-	return out, err
+	return routes, err
 }
 
-// Replicas returns the state of each server's own replica of a stream, keyed by server name. It waits until number replicas
-// have been reported, or for at most 2 s, so the result may have fewer entries.
-func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, number int) (map[string]ReplicaState, error) {
-	out := map[string]ReplicaState{}
+// Replicas returns the state of each server's own replica of a stream, keyed by server name. It waits until the
+// expected number of replicas have been reported, or for at most 2 s, so the result may have fewer entries.
+func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, expected int) (map[string]ReplicaState, error) {
+	replicas := map[string]ReplicaState{}
 	err := requestAll(ctx, nc, map[string]string{
 		"$SYS.REQ.SERVER.PING.JSZ": `{"account":"` + account + `","streams":true}`,
 	}, func(resp serverResponse[Jsz]) (enough bool) {
 		if resp.Data == nil {
 			return false
 		}
-		for _, of := range resp.Data.Accounts {
-			for _, s := range of.Streams {
-				if of.Name == account && s.Name == stream {
-					out[resp.Server.Name] = s.State.ReplicaState
+		for _, details := range resp.Data.Accounts {
+			for _, s := range details.Streams {
+				if details.Name == account && s.Name == stream {
+					replicas[resp.Server.Name] = s.State.ReplicaState
 				}
 			}
 		}
-		return len(out) == number
+		return len(replicas) == expected
 	})
-	return out, err
+	return replicas, err
 }
 
-// ReplicasByServer returns the state of every stream replica of unibus, keyed by server name and then by stream name. It
-// waits until number servers have responded, or for at most 2 s, so the result may have fewer entries.
-func ReplicasByServer(ctx context.Context, nc *nats.Conn, number int) (map[string]map[string]ReplicaState, error) {
-	out := map[string]map[string]ReplicaState{}
+// ReplicasByServer returns the state of every stream replica of unibus, keyed by server name and then by stream name.
+// It waits until the expected number of servers have responded, or for at most 2 s, so the result may have fewer
+// entries.
+func ReplicasByServer(ctx context.Context, nc *nats.Conn, expected int) (map[string]map[string]ReplicaState, error) {
+	replicas := map[string]map[string]ReplicaState{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.JSZ": `{"accounts":true,"streams":true}`},
 		func(resp serverResponse[Jsz]) (enough bool) {
 			if resp.Data == nil {
 				return false
 			}
-			out[resp.Server.Name] = resp.Data.Replicas()
-			return len(out) == number
+			replicas[resp.Server.Name] = resp.Data.Replicas()
+			return len(replicas) == expected
 		})
-	return out, err
+	return replicas, err
 }
 
-// StoreFaults returns the storage faults that each server's health check reports, keyed by server name. A
-// replica that is still being copied is reported as a fault, although JSZ can show it as current. StoreFaults waits until
-// number servers have responded, or for at most 2 s, so the result may have fewer entries. It leaves application accounts out.
-func StoreFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]StoreFault, error) {
-	return requestFaults(ctx, nc, number, healthResponse.faults)
+// StoreFaults returns the storage faults that each server's health check reports, keyed by server name. A replica that
+// is still being copied is reported as a fault, although JSZ can show it as current. StoreFaults waits until the
+// expected number of servers have responded, or for at most 2 s, so the result may have fewer entries. It leaves
+// application accounts out.
+func StoreFaults(ctx context.Context, nc *nats.Conn, expected int) (map[string][]StoreFault, error) {
+	return requestFaults(ctx, nc, expected, healthResponse.faults)
 }
 
 // AppFaults is like [StoreFaults], for application accounts only. The Stream of a fault is ACCOUNT/STREAM, or the name of the
 // account for [FaultUnknownAccount].
-func AppFaults(ctx context.Context, nc *nats.Conn, number int) (map[string][]StoreFault, error) {
-	return requestFaults(ctx, nc, number, healthResponse.appFaults)
+func AppFaults(ctx context.Context, nc *nats.Conn, expected int) (map[string][]StoreFault, error) {
+	return requestFaults(ctx, nc, expected, healthResponse.appFaults)
 }
 
-func requestFaults(ctx context.Context, nc *nats.Conn, number int, pick func(healthResponse) []StoreFault) (map[string][]StoreFault, error) {
-	out := map[string][]StoreFault{}
+// requestFaults asks all servers for their detailed health, and returns the faults that selectFaults picks from each
+// response, by server name. It waits until the expected number of servers have responded, or for at most 2 s.
+func requestFaults(ctx context.Context, nc *nats.Conn, expected int, selectFaults func(healthResponse) []StoreFault) (map[string][]StoreFault, error) {
+	faults := map[string][]StoreFault{}
 	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.HEALTHZ": `{"details":true}`},
 		func(resp serverResponse[healthResponse]) (enough bool) {
 			if resp.Data == nil {
@@ -238,15 +248,15 @@ func requestFaults(ctx context.Context, nc *nats.Conn, number int, pick func(hea
 			}
 			// Readers create and delete consumers all the time, so one may just be missing.
 			resp.Data.Errors = slices.DeleteFunc(resp.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
-			out[resp.Server.Name] = pick(*resp.Data)
-			return len(out) == number
+			faults[resp.Server.Name] = selectFaults(*resp.Data)
+			return len(faults) == expected
 		})
-	return out, err
+	return faults, err
 }
 
-// requestAll sends requests, a map from subject to body, to all servers. It calls the callback with every readable
-// response, until the callback returns true or the request times out.
-func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]string, each func(serverResponse[T]) (enough bool)) error {
+// requestAll sends requests, a map from subject to body, to all servers. It calls onResponse with every readable
+// response, until that returns true or responseTimeout passes. The timeout isn't an error.
+func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]string, onResponse func(serverResponse[T]) (enough bool)) error {
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
 	for subject, body := range requests {
@@ -258,15 +268,16 @@ func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]s
 		return bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	wait, cancel := context.WithTimeout(ctx, responseTimeout)
+
+	waitCtx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	for {
-		m, err := sub.NextMsgWithContext(wait)
+		m, err := sub.NextMsgWithContext(waitCtx)
 		if err != nil {
 			return ctx.Err() // nil if only our own timeout has passed
 		}
 		var resp serverResponse[T]
-		if json.Unmarshal(m.Data, &resp) == nil && each(resp) {
+		if json.Unmarshal(m.Data, &resp) == nil && onResponse(resp) {
 			return nil
 		}
 	}
@@ -292,10 +303,11 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 	if err != nil {
 		return err
 	}
+
 	const attemptTimeout, retryInterval = 5 * time.Second, 200 * time.Millisecond
 	for {
-		try, cancel := context.WithTimeout(ctx, attemptTimeout)
-		m, err := nc.RequestWithContext(try, "$JS.API.SERVER.REMOVE", body)
+		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		m, err := nc.RequestWithContext(attemptCtx, "$JS.API.SERVER.REMOVE", body)
 		cancel()
 		switch {
 		case ctx.Err() != nil:
@@ -306,6 +318,7 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 		case !errors.Is(err, nats.ErrNoResponders) && !errors.Is(err, context.DeadlineExceeded):
 			return bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(retryInterval):
@@ -313,23 +326,25 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 	}
 }
 
+// parseRemoveResponse converts JetStream's response to a request to remove the named server into an error, or nil on
+// success.
 func parseRemoveResponse(name string, data []byte) error {
-	var answer struct {
+	var response struct {
 		Success bool `json:"success"`
 		Error   *struct {
 			Code        int    `json:"err_code"`
 			Description string `json:"description"`
 		} `json:"error"`
 	}
-	switch err := json.Unmarshal(data, &answer); {
+	switch err := json.Unmarshal(data, &response); {
 	case err != nil:
 		return bus.E(bus.Internal, "the servers gave an unreadable answer: %.80q", data)
-	case answer.Error != nil && answer.Error.Code == errCodeNotMember:
+	case response.Error != nil && response.Error.Code == errCodeNotMember:
 		return bus.E(bus.NotFound, "node %s is not a member of the cluster: it never was, or it was removed",
 			name).WithHint("unibusctl cluster status --direct")
-	case answer.Error != nil:
-		return bus.E(bus.Conflict, "the servers refuse to remove the node: %s", answer.Error.Description)
-	case !answer.Success:
+	case response.Error != nil:
+		return bus.E(bus.Conflict, "the servers refuse to remove the node: %s", response.Error.Description)
+	case !response.Success:
 		return bus.E(bus.Internal, "the servers gave an unreadable answer: %.80q", data)
 	}
 	return nil
