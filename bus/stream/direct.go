@@ -22,6 +22,7 @@ func DirectGet(ctx context.Context, nc *nats.Conn, name string, request any) (ms
 	if err != nil {
 		return nil, false, err
 	}
+
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, maxDirectBatch+1)) // SubscribeSync would allocate 512 KiB
 	if err != nil {
@@ -31,19 +32,21 @@ func DirectGet(ctx context.Context, nc *nats.Conn, name string, request any) (ms
 	if err := nc.PublishRequest("$JS.API.DIRECT.GET."+name, inbox, body); err != nil {
 		return nil, false, err
 	}
+
 	for {
 		m, err := sub.NextMsgWithContext(ctx)
 		if err != nil {
 			return nil, false, err
 		}
 		switch status := m.Header.Get("Status"); status {
-		case "":
-		case "204", "404": // the end, or no message at all
+		case "": // a stored message
+		case "204", "404": // the end of the batch, or no message at all
 			pending := m.Header.Get("Nats-Num-Pending")
 			return msgs, pending != "" && pending != "0", nil
 		default:
 			return nil, false, fmt.Errorf("status %s %s", status, m.Header.Get("Description"))
 		}
+
 		at, err1 := time.Parse(time.RFC3339Nano, m.Header.Get(nats.JSTimeStamp))
 		seq, err2 := strconv.ParseUint(m.Header.Get(nats.JSSequence), 10, 64)
 		if err := errors.Join(err1, err2); err != nil {

@@ -20,28 +20,29 @@ const (
 // meta leader.
 const nonexistentConsumer = "unibus-nobody"
 
-// Find looks up a stream by name. It returns jetstream.ErrStreamNotFound only after confirming that the stream does not
-// exist. A server that is still starting also reports existing streams as not found. So Find also asks the JetStream meta
-// leader, which alone knows all streams, and retries.
+// Find looks up a stream by name. It returns jetstream.ErrStreamNotFound only after confirming that the stream doesn't
+// exist, because a server that is still starting also reports existing streams as not found. To confirm it, Find asks
+// the JetStream meta leader, which alone knows all streams, and retries.
 func Find(ctx context.Context, js jetstream.JetStream, name string) (jetstream.Stream, error) {
 	s, err := js.Stream(ctx, name)
-	for try := 1; errors.Is(err, jetstream.ErrStreamNotFound); try++ {
-		// Only the leader of JetStream answers this request, and every key of a service may
-		// make it. It deletes nothing.
-		switch known := js.DeleteConsumer(ctx, name, nonexistentConsumer); {
-		case errors.Is(known, jetstream.ErrStreamNotFound):
-		case errors.Is(known, jetstream.ErrConsumerNotFound):
+	for attempt := 1; errors.Is(err, jetstream.ErrStreamNotFound); attempt++ {
+		// Try to delete a consumer that doesn't exist. Only the meta leader answers this request, and every service's
+		// key is allowed to make it.
+		switch leaderErr := js.DeleteConsumer(ctx, name, nonexistentConsumer); {
+		case errors.Is(leaderErr, jetstream.ErrStreamNotFound): // the leader agrees
+		case errors.Is(leaderErr, jetstream.ErrConsumerNotFound):
 			return nil, bus.E(bus.Unavailable, "stream %s exists, and its servers are still starting",
 				name).WithHint("unibusctl cluster wait")
 		default:
 			return nil, bus.E(bus.Unavailable, "cannot determine whether stream %s exists: the servers have no leader: %w",
-				name, known).WithHint("unibusctl cluster status")
+				name, leaderErr).WithHint("unibusctl cluster status")
 		}
-		if try == notFoundConfirmations {
+
+		if attempt == notFoundConfirmations {
 			return nil, err
 		}
-		if late := Pause(ctx, notFoundRetryInterval); late != nil {
-			return nil, late
+		if ctxErr := Pause(ctx, notFoundRetryInterval); ctxErr != nil {
+			return nil, ctxErr
 		}
 		s, err = js.Stream(ctx, name)
 	}

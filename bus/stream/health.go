@@ -26,12 +26,12 @@ type Health struct {
 	MaxLag           uint64 `json:"max_follower_lag"`
 	Messages         uint64 `json:"messages"`
 	Bytes            uint64 `json:"bytes"`
-	LimitBytes       uint64 `json:"-"` // size at which the stream refuses writes; 0: it drops the oldest message instead
+	LimitBytes       uint64 `json:"-"` // size at which the stream rejects writes; 0: it drops the oldest message instead
 	LimitMessages    uint64 `json:"-"` // the same in messages; 0: no limit
 	Err              error  `json:"-"`
 
 	Missing time.Duration `json:"-"` // retention that an audit stream falls short of: see RetentionShortfall
-	Absent  bool          `json:"-"` // the stream does not exist, which is proven
+	Absent  bool          `json:"-"` // the stream is confirmed not to exist
 	Remade  bool          `json:"-"` // a repair has recreated the stream
 
 	// Behind lists the running nodes whose replica lags. That is common right after a write, and a second request
@@ -78,6 +78,7 @@ func SettledHealthOfAll(ctx context.Context, nc *nats.Conn) []Health {
 	return forEachStream(func(name string) Health { return SettledHealthOf(ctx, nc, name) })
 }
 
+// forEachStream calls health for all control-plane streams in parallel, and returns the results in creation order.
 func forEachStream(health func(name string) Health) []Health {
 	names := Names()
 	out := make([]Health, len(names))
@@ -92,8 +93,8 @@ func forEachStream(health func(name string) Health) []Health {
 // settleTimeout is how long SettledHealthOf gives a follower to catch up.
 const settleTimeout = 1500 * time.Millisecond
 
-// SettledHealthOf is like [HealthOf], but asks again briefly while a follower lags. A healthy follower of a busy stream is
-// often one record behind, but not on every try.
+// SettledHealthOf is like [HealthOf], but keeps asking for up to settleTimeout while a follower lags. A healthy
+// follower of a busy stream is often one record behind, but not on every try.
 func SettledHealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 	h := HealthOf(ctx, nc, name)
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
@@ -106,34 +107,35 @@ func SettledHealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 	return h
 }
 
-// HealthFromMonitor returns the health of every control-plane stream, like HealthOfAll, but uses monitoring data and costs
-// a tenth as much. near is the local server's monitoring response about its streams (sys.Monitor.Streams). If that server
-// lacks a stream or knows no leader for it, HealthFromMonitor queries the stream itself. Only the leader's node knows the
-// state of the followers.
-func HealthFromMonitor(ctx context.Context, nc *nats.Conn, near []json.RawMessage) []Health {
-	known := map[string]*jetstream.StreamInfo{} // an operator's own streams too
-	for _, data := range near {
+// HealthFromMonitor returns the health of every control-plane stream, like HealthOfAll, but uses monitoring data and
+// costs a tenth as much. localStreams is the local server's monitoring response about its streams
+// (sys.Monitor.Streams). If that server lacks a stream or knows no leader for it, HealthFromMonitor queries the stream
+// itself. Only the leader's node knows the state of the followers.
+func HealthFromMonitor(ctx context.Context, nc *nats.Conn, localStreams []json.RawMessage) []Health {
+	infoByName := map[string]*jetstream.StreamInfo{} // may include streams that an operator created
+	for _, data := range localStreams {
 		var info jetstream.StreamInfo
 		if json.Unmarshal(data, &info) == nil && info.Cluster != nil && info.Cluster.Leader != "" {
 			info.TimeStamp = time.Now()
-			known[info.Config.Name] = &info
+			infoByName[info.Config.Name] = &info
 		}
 	}
+
 	names := Names()
-	out := make([]Health, len(names))
+	health := make([]Health, len(names))
 	var wg sync.WaitGroup
 	for i, name := range names {
-		if info := known[name]; info != nil {
-			out[i] = healthFrom(info)
+		if info := infoByName[name]; info != nil {
+			health[i] = healthFrom(info)
 			continue
 		}
-		wg.Go(func() { out[i] = HealthOf(ctx, nc, name) })
+		wg.Go(func() { health[i] = HealthOf(ctx, nc, name) })
 	}
 	wg.Wait()
-	return out
+	return health
 }
 
-// HealthOf asks one stream of account CTRL for its state.
+// HealthOf asks one control-plane stream for its state. A failure is reported in the result's Err.
 func HealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 	h := Health{Stream: name}
 	js := JetStream(nc)
@@ -150,24 +152,27 @@ func HealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 	return healthFrom(s.CachedInfo())
 }
 
+// healthFrom converts the info of a control-plane stream to a Health. Err is set if the stream's configuration is
+// wrong.
 func healthFrom(info *jetstream.StreamInfo) Health {
 	name := info.Config.Name
 	h := Health{Stream: name, Replicas: info.Config.Replicas, Messages: info.State.Msgs, Bytes: info.State.Bytes}
-	if info.Config.Discard == jetstream.DiscardNew {
+	if info.Config.Discard == jetstream.DiscardNew { // only such a stream rejects writes when it is full
 		h.LimitBytes = uint64(max(0, info.Config.MaxBytes))
 		h.LimitMessages = uint64(max(0, info.Config.MaxMsgs))
 	}
-	h.Remade = info.Config.FirstSeq > 1
+	h.Remade = info.Config.FirstSeq > 1 // a repair recreates a stream with a later first sequence
 	_, h.Missing = RetentionShortfall(name, info.State, info.TimeStamp)
 	h.Err = Check(info.Config)
 	if info.Cluster == nil {
 		return h
 	}
+
 	h.Leader = info.Cluster.Leader
 	for _, r := range info.Cluster.Replicas {
 		h.Followers++
 		switch {
-		case r.Offline:
+		case r.Offline: // counts as neither current nor behind
 		case r.Current:
 			h.FollowersCurrent++
 		default:
@@ -178,29 +183,31 @@ func healthFrom(info *jetstream.StreamInfo) Health {
 	return h
 }
 
-// Peers returns the names of all nodes that have a replica of the users bucket, including nodes that are down. Callers use
-// the list to tell when all nodes have responded.
-//
-// Peers takes at most 2 s, and resends its request every 0.5 s. A leader that is paused or has just died never responds,
-// and its successor responds only to new requests. Resending keeps both from delaying the caller. Earlier requests stay open,
-// because on a slow link every response takes longer than that.
+// Peers returns the names of all nodes that have a replica of the users bucket, including nodes that are down. Callers
+// use the list to tell when all nodes have responded. It takes at most 2 s.
 func Peers(ctx context.Context, nc *nats.Conn) ([]string, error) {
 	s, err := lookUpRepeatedly(ctx, JetStream(nc), Name(Users))
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "stream %s: %w", Name(Users), err)
 	}
-	c := s.CachedInfo().Cluster
-	if c == nil || c.Leader == "" {
+
+	cluster := s.CachedInfo().Cluster
+	if cluster == nil || cluster.Leader == "" {
 		return nil, bus.E(bus.Unavailable, "stream %s has no leader", Name(Users))
 	}
-	names := []string{c.Leader}
-	for _, r := range c.Replicas {
+	names := []string{cluster.Leader}
+	for _, r := range cluster.Replicas {
 		names = append(names, r.Name)
 	}
 	return names, nil
 }
 
-// lookUpRepeatedly returns the first response to any of the requests that it sends within APITimeout.
+// lookUpRepeatedly looks up a stream, and resends the request every 0.5 s for up to APITimeout. It returns the first
+// response.
+//
+// A leader that is paused or has just died never responds, and its successor responds only to new requests. Resending
+// keeps both from delaying the caller. Earlier requests stay open, because on a slow link every response takes longer
+// than 0.5 s.
 func lookUpRepeatedly(ctx context.Context, js jetstream.JetStream, name string) (jetstream.Stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, APITimeout)
 	defer cancel()
@@ -209,6 +216,7 @@ func lookUpRepeatedly(ctx context.Context, js jetstream.JetStream, name string) 
 		err    error
 	}
 	first := make(chan response, 1)
+
 	for {
 		go func() {
 			s, err := js.Stream(ctx, name)
@@ -240,6 +248,7 @@ func ProbeAll(ctx context.Context, nc *nats.Conn) map[string]error {
 		writes.Go(func() { failures[i] = Probe(ctx, nc, name) })
 	}
 	writes.Wait()
+
 	failed := map[string]error{}
 	for i, name := range names {
 		if failures[i] != nil {
@@ -257,8 +266,9 @@ func Probe(ctx context.Context, nc *nats.Conn, name string) error {
 	if Definition(name).AllowMsgTTL {
 		m.Header.Set("Nats-TTL", (10 * time.Second).String())
 	}
-	pctx, cancel := context.WithTimeout(ctx, WriteTimeout)
+
+	writeCtx, cancel := context.WithTimeout(ctx, WriteTimeout)
 	defer cancel()
-	_, err := js.PublishMsg(pctx, m, jetstream.WithExpectStream(name), jetstream.WithRetryAttempts(0))
+	_, err := js.PublishMsg(writeCtx, m, jetstream.WithExpectStream(name), jetstream.WithRetryAttempts(0))
 	return err
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Pause sleeps for d, for example before a retry. It returns ctx's error as soon as ctx ends.
+// Pause sleeps for d, for example before a retry. It returns ctx's error as soon as ctx is canceled.
 func Pause(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
