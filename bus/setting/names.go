@@ -19,10 +19,11 @@ const (
 	ofUnibusctl = "PROFILE CREDENTIAL API_URL NATS_URL CA TIMEOUT IDENTITY TRUST OPS_SEED SYS_SEED BUS_SEED EXEC_TIMEOUT BACKUP_RECIPIENTS " +
 		"BACKUP_SIGNER RUN_DIR LOCAL LOCAL_HOST LOCAL_LISTEN PORT_OFFSET PORT_BASE INVENTORY INVITE"
 
-	// forOthers are set by unibus for scripts and for the commands that it runs, which may start one of its programs again.
+	// forOthers are set by unibus for scripts and for the commands that it runs, which may start a unibus binary again.
 	forOthers = "CLUSTER INBOX_PREFIX JS_PREFIX ROOM TOPIC SENDER SENDER_KEY SEQ TIME CUT QUEUE DELIVERIES " +
 		"DEAD_REASON DEAD_TOPIC TO OPEN RINGS BACKUP_NAME BACKUP_BYTES"
-	// givenToAuthcallout are in the environment that unibusctl makes for a service that does not read them.
+	// givenToAuthcallout are variables that unibusctl puts into the auth service's environment although that service
+	// doesn't read them.
 	givenToAuthcallout = "MONITOR_URL DRAIN_DELAY"
 )
 
@@ -44,7 +45,7 @@ func withPrefix(list string) (names []string) {
 	return names
 }
 
-func has(list, name string) bool { return slices.Contains(withPrefix(list), name) }
+func isListed(list, name string) bool { return slices.Contains(withPrefix(list), name) }
 
 // Mistake is a variable that looks like a setting, and has no effect.
 type Mistake struct {
@@ -53,16 +54,18 @@ type Mistake struct {
 	IsTypo  bool   // Name resembles a setting of the program
 }
 
-// Check returns the mistake in the name of a variable that somebody has written into a program's own file of settings, or nil.
-// There it is also a mistake to omit the prefix, or to set what only another program reads.
+// Check checks a variable name that somebody has written into the settings file of program, a unibus binary. It returns
+// nil if the program reads that variable, or if the name isn't meant for unibus. In such a file, it is also a mistake
+// to omit the UNIBUS_ prefix, or to set a variable that only another binary reads.
 func Check(program, name string) *Mistake {
-	own := Names(program)
+	settings := Names(program)
 	switch {
-	case slices.Contains(own, name):
+	case slices.Contains(settings, name):
 		return nil
-	case slices.Contains(own, prefix+strings.ToUpper(name)):
+	case slices.Contains(settings, prefix+strings.ToUpper(name)):
 		return typo(program, name, prefix+strings.ToUpper(name))
 	}
+
 	for _, other := range []string{membership, authcallout, unibusctl} {
 		if slices.Contains(Names(other), name) {
 			return &Mistake{Name: name, Problem: name + " is a setting of " + other + ", and not of " + program}
@@ -74,25 +77,27 @@ func Check(program, name string) *Mistake {
 // kubernetesPattern matches the variables that Kubernetes sets for a Service whose name begins with unibus.
 var kubernetesPattern = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP).*)$`)
 
-// CheckEnviron returns the mistakes in the environment of a program, which has lines as from os.Environ. It accepts the
-// variables of unibusctl in a service and the reverse, because one shell may run both.
+// CheckEnviron returns the misspelled or misplaced UNIBUS_ variables in the environment of program, a unibus binary.
+// environ has lines as from os.Environ. It accepts the variables of unibusctl in a service and the reverse, because one
+// shell may run both.
 func CheckEnviron(program string, environ []string) (mistakes []Mistake) {
 	isKubernetes := slices.ContainsFunc(environ, func(line string) bool { return strings.HasPrefix(line, "KUBERNETES_SERVICE_HOST=") })
+
 	for _, line := range slices.Sorted(slices.Values(environ)) {
 		name, _, _ := strings.Cut(line, "=")
-		var m *Mistake
-		switch isOfService := has(ofAuthcallout, name) || has(ofMembership, name); {
-		case !hasPrefix(name), has(ofUnibusctl, name), has(forOthers, name):
-		case isKubernetes && kubernetesPattern.MatchString(name):
-		case !isOfService:
-			m = checkUnknown(program, name)
-		case program == unibusctl:
-		case program == authcallout && has(givenToAuthcallout, name):
+		var mistake *Mistake
+		switch isServiceSetting := isListed(ofAuthcallout, name) || isListed(ofMembership, name); {
+		case !hasPrefix(name), isListed(ofUnibusctl, name), isListed(forOthers, name): // unrelated to unibus, or accepted in every binary
+		case isKubernetes && kubernetesPattern.MatchString(name): // set by Kubernetes
+		case !isServiceSetting:
+			mistake = checkUnknown(program, name)
+		case program == unibusctl: // a service's setting is fine in unibusctl
+		case program == authcallout && isListed(givenToAuthcallout, name): // unused, but put there by unibusctl
 		default:
-			m = Check(program, name)
+			mistake = Check(program, name)
 		}
-		if m != nil {
-			mistakes = append(mistakes, *m)
+		if mistake != nil {
+			mistakes = append(mistakes, *mistake)
 		}
 	}
 	return mistakes
@@ -100,18 +105,19 @@ func CheckEnviron(program string, environ []string) (mistakes []Mistake) {
 
 func hasPrefix(name string) bool { return strings.HasPrefix(strings.ToUpper(name), prefix) }
 
-// checkUnknown returns the mistake in a name that no program reads, or nil if it is not meant for unibus.
+// checkUnknown returns the Mistake for a variable name that no unibus binary reads, with a suggestion if it resembles a
+// setting of program. It returns nil if the name isn't meant for unibus.
 func checkUnknown(program, name string) *Mistake {
-	own := Names(program)
+	settings := Names(program)
 	if hasPrefix(name) {
-		if near := closest(strings.ToUpper(name)[len(prefix):], own); near != "" {
-			return typo(program, name, near)
+		if suggestion := closest(strings.ToUpper(name)[len(prefix):], settings); suggestion != "" {
+			return typo(program, name, suggestion)
 		}
 		return &Mistake{Name: name, Problem: name + " is not a setting of " + program}
 	}
 	// The mistake may be in the prefix, as in UNIBSU_LEASE and UNIBUS-LEASE.
-	normal := strings.ReplaceAll(strings.ToUpper(name), "-", "_")
-	if first, rest, _ := strings.Cut(normal, "_"); slices.Contains(own, prefix+rest) && similarity(first, "UNIBUS") >= minSimilarity {
+	normalized := strings.ReplaceAll(strings.ToUpper(name), "-", "_")
+	if first, rest, _ := strings.Cut(normalized, "_"); slices.Contains(settings, prefix+rest) && similarity(first, "UNIBUS") >= minSimilarity {
 		return typo(program, name, prefix+rest)
 	}
 	return nil
@@ -135,15 +141,17 @@ func closest(word string, names []string) (best string) {
 	return best
 }
 
-// similarity returns the share of pairs of neighbouring letters that two names have in common (the Dice coefficient). Unlike an
-// edit distance, it also finds a name in which a word is missing, or two words are swapped.
+// similarity returns the share of pairs of neighboring letters that two names have in common (the Dice coefficient).
+// Unlike an edit distance, it also finds a name in which a word is missing, or two words are swapped.
 func similarity(a, b string) float64 {
-	a = "_" + a + "_"
+	a = "_" + a + "_" // pad the names, so that the first and last letters form pairs too
 	b = "_" + b + "_"
+
 	pairs := map[string]int{}
 	for i := range len(a) - 1 {
 		pairs[a[i:i+2]]++
 	}
+
 	shared := 0
 	for i := range len(b) - 1 {
 		if pair := b[i : i+2]; pairs[pair] > 0 {

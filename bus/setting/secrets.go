@@ -34,7 +34,7 @@ func (w redactingWriter) Write(text []byte) (int, error) {
 	return len(text), err
 }
 
-// LogOptions returns the options for the log of a service. They remove secrets from its texts and errors.
+// LogOptions returns the handler options for a service's log. They redact secrets from string and error attributes.
 func LogOptions() *slog.HandlerOptions {
 	return &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		var text string
@@ -46,6 +46,7 @@ func LogOptions() *slog.HandlerOptions {
 				text = fmt.Sprint(err) // unlike err.Error(), this does not panic on a nil pointer
 			}
 		}
+
 		if redacted := bus.RedactSecrets(text); redacted != text {
 			a.Value = slog.StringValue(redacted)
 		}

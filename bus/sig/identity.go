@@ -38,8 +38,9 @@ func ParseIdentity(seed []byte) (*Identity, error) {
 	if prefix != nkeys.PrefixByteUser {
 		return nil, bus.E(bus.Invalid, "this is the seed of a key of type %s, not of a user (SU...)", prefix)
 	}
+
 	id := &Identity{private: ed25519.NewKeyFromSeed(raw)}
-	copy(id.key[:], id.private[ed25519.SeedSize:])
+	copy(id.key[:], id.private[ed25519.SeedSize:]) // the second half of an ed25519 private key is the public key
 	return id, nil
 }
 

@@ -48,8 +48,8 @@ var ErrSkew = errors.New("created is outside the window")
 // The key may belong to nobody, and the nonce may have been used before.
 type Verified struct {
 	Key     bus.UserKey
-	Run     string    // the only process that may accept the request: see Bind; empty: any
-	Nonce   string    // with the run, if there is one; unique only together with Key
+	Run     string    // ID of the only server process that may accept the request: see Bind; empty: any
+	Nonce   string    // includes the process ID, if there is one; unique only together with Key
 	Created time.Time // whole seconds, at most Window from now
 }
 
@@ -123,42 +123,46 @@ func Sign(req *http.Request, body []byte, s Signer, created time.Time, nonce str
 	return SignStream(req, DigestOf(body), s, created, nonce)
 }
 
-// SignStream is like Sign, but takes the body's digest, for routes that accept a body of any length. The caller may send
-// the body while reading it, and needs only its digest in advance.
+// SignStream is like Sign, but takes the body's digest, for routes that accept a body of any length. The caller may
+// send the body while reading it, and needs only its digest in advance.
 func SignStream(req *http.Request, body Digest, s Signer, created time.Time, nonce string) error {
-	st := signedValues{
+	values := signedValues{
 		method: cmp.Or(req.Method, http.MethodGet), authority: lowerASCII(cmp.Or(req.Host, req.URL.Host)), digest: body.Field(),
 		created: created.Unix(), nonce: nonce, key: s.Key(),
 	}
 	if req.URL.Scheme == "https" {
-		st.authority = strings.TrimSuffix(st.authority, ":443")
+		values.authority = strings.TrimSuffix(values.authority, ":443")
 	}
+
+	// Apply the same checks as the verifier.
 	if req.URL.Fragment != "" || req.URL.User != nil {
 		return bus.E(bus.Invalid, "cannot sign a request whose URL has a fragment or a user")
 	}
 	reason := checkFraming(req)
 	if reason == "" {
-		st.path, st.query, reason = splitTarget(req.URL.RequestURI())
+		values.path, values.query, reason = splitTarget(req.URL.RequestURI())
 	}
 	if reason == "" {
-		reason = st.check()
+		reason = values.check()
 	}
 	if reason != "" {
 		return bus.E(bus.Invalid, "cannot sign this request: %s", reason)
 	}
-	signature, err := s.Sign(st.base())
+
+	signature, err := s.Sign(values.base())
 	if err != nil {
 		return bus.E(bus.Internal, "sign the request: %w", err)
 	}
 	if len(signature) != ed25519.SignatureSize {
 		return bus.E(bus.Internal, "the signer did not return an ed25519 signature")
 	}
+
 	if req.Header == nil {
 		req.Header = http.Header{}
 	}
-	req.Host = st.authority
-	req.Header.Set("Content-Digest", st.digest)
-	req.Header.Set("Signature-Input", st.input())
+	req.Host = values.authority
+	req.Header.Set("Content-Digest", values.digest)
+	req.Header.Set("Signature-Input", values.input())
 	req.Header.Set("Signature", signatureField(signature))
 	return nil
 }
@@ -173,39 +177,43 @@ func Verify(r *http.Request, body []byte, authorities []string, now time.Time) (
 	if len(body) > MaxBody {
 		return Verified{}, unauthenticatedError(reasonTooLarge)
 	}
-	v, digest, err := VerifyStream(r, authorities, now)
+
+	// Report ErrSkew only if the body matches too.
+	verified, digest, err := VerifyStream(r, authorities, now)
 	if err != nil && !errors.Is(err, ErrSkew) {
-		return v, err
+		return verified, err
 	}
 	if digest != DigestOf(body) {
 		return Verified{}, unauthenticatedError("Content-Digest does not match the body")
 	}
-	return v, err
+	return verified, err
 }
 
-// VerifyStream is Verify for a body that has not been read yet. Before the caller
-// acts on the request, it must read the whole body, compare its digest with the
-// returned one, and check that no trailers came.
+// VerifyStream checks the signature of a request whose body hasn't been read yet, and returns its signer and the signed
+// digest of the body. It is otherwise like Verify. Before the caller acts on the request, it must read the whole body,
+// compare its digest with the returned one, and check that no trailers came.
 func VerifyStream(r *http.Request, authorities []string, now time.Time) (Verified, Digest, error) {
-	st, signature, reason := parseHeaders(r)
-	if reason == "" && !isKnownAuthority(st.authority, authorities) {
+	values, signature, reason := parseHeaders(r)
+	if reason == "" && !isKnownAuthority(values.authority, authorities) {
 		reason = "the authority is not a name of this server"
 	}
 	if reason != "" {
 		return Verified{}, Digest{}, unauthenticatedError(reason)
 	}
-	if !ed25519.Verify(st.key[:], st.base(), signature) {
-		return Verified{}, Digest{}, unauthenticatedError("wrong signature of " + st.key.NKey())
+
+	if !ed25519.Verify(values.key[:], values.base(), signature) {
+		return Verified{}, Digest{}, unauthenticatedError("wrong signature of " + values.key.NKey())
 	}
-	digest, _ := ParseDigest(st.digest) // parseHeaders has checked the form
+	digest, _ := ParseDigest(values.digest) // parseHeaders has checked the form
 	// The window is checked last, so that only a genuine request gets ErrSkew.
-	created := time.Unix(st.created, 0)
+	created := time.Unix(values.created, 0)
 	if age := now.Sub(created); age > Window || age < -Window {
-		return Verified{}, digest, bus.E(bus.Unauthenticated, "request of %s refused: %w by %s", st.key, ErrSkew,
+		return Verified{}, digest, bus.E(bus.Unauthenticated, "request of %s refused: %w by %s", values.key, ErrSkew,
 			(age.Abs() - Window).Round(time.Millisecond))
 	}
-	run, _, _ := cutProcessID(st.nonce) // parseHeaders has checked the form
-	return Verified{Key: st.key, Run: run, Nonce: st.nonce, Created: created}, digest, nil
+
+	processID, _, _ := cutProcessID(values.nonce) // parseHeaders has checked the form
+	return Verified{Key: values.key, Run: processID, Nonce: values.nonce, Created: created}, digest, nil
 }
 
 func unauthenticatedError(reason string) error {
@@ -223,62 +231,62 @@ func isKnownAuthority(authority string, authorities []string) bool {
 }
 
 // parseHeaders strictly parses a request's Signature-Input, Signature and Content-Digest headers, checking every byte.
-// reason tells why the request must be rejected, or is empty.
-func parseHeaders(r *http.Request) (st signedValues, signature []byte, reason string) {
+// It doesn't verify the signature. reason says why the request must be rejected, or is empty.
+func parseHeaders(r *http.Request) (values signedValues, signature []byte, reason string) {
 	if reason = checkFraming(r); reason != "" {
-		return st, nil, reason
+		return values, nil, reason
 	}
 	inputs := r.Header.Values("Signature-Input")
 	signatures := r.Header.Values("Signature")
 	digests := r.Header.Values("Content-Digest")
 	if len(inputs) != 1 || len(signatures) != 1 || len(digests) != 1 {
-		return st, nil, "Signature-Input, Signature and Content-Digest must be there once each"
+		return values, nil, "Signature-Input, Signature and Content-Digest must be there once each"
 	}
 	input := inputs[0]
-	sigText := signatures[0]
+	signatureHeader := signatures[0]
 	digest := digests[0]
 
-	st.method = r.Method
-	st.authority = lowerASCII(r.Host)
-	if st.path, st.query, reason = splitTarget(r.RequestURI); reason != "" {
-		return st, nil, reason
+	values.method = r.Method
+	values.authority = lowerASCII(r.Host)
+	if values.path, values.query, reason = splitTarget(r.RequestURI); reason != "" {
+		return values, nil, reason
 	}
 	// The signed URL must be the one that the router uses.
-	if r.URL == nil || r.URL.Host != "" || r.URL.EscapedPath() != st.path || "?"+r.URL.RawQuery != st.query {
-		return st, nil, "the URL was changed after the request arrived"
+	if r.URL == nil || r.URL.Host != "" || r.URL.EscapedPath() != values.path || "?"+r.URL.RawQuery != values.query {
+		return values, nil, "the URL was changed after the request arrived"
 	}
 	if _, ok := ParseDigest(digest); !ok {
-		return st, nil, "Content-Digest is not of the profile " + Tag
+		return values, nil, "Content-Digest is not of the profile " + Tag
 	}
-	st.digest = digest
+	values.digest = digest
 
-	// parse cuts the values out wherever they seem to be. The comparison below
-	// refuses every spelling but the one of the profile.
+	// Cut the values out wherever they seem to be. The comparison below rejects every spelling except the one that the
+	// unibus-v1 profile prescribes.
 	_, rest, _ := strings.Cut(input, ";created=")
 	created, rest, _ := strings.Cut(rest, `;nonce="`)
 	nonce, rest, _ := strings.Cut(rest, `";keyid="`)
 	keyid, _, _ := strings.Cut(rest, `"`)
 	var err error
-	if st.created, err = strconv.ParseInt(created, 10, 64); err != nil {
-		return st, nil, "Signature-Input has no created"
+	if values.created, err = strconv.ParseInt(created, 10, 64); err != nil {
+		return values, nil, "Signature-Input has no created"
 	}
-	st.nonce = nonce
-	if st.key, err = bus.ParseUserKey(keyid); err != nil {
-		return st, nil, "keyid: " + err.Error()
+	values.nonce = nonce
+	if values.key, err = bus.ParseUserKey(keyid); err != nil {
+		return values, nil, "keyid: " + err.Error()
 	}
-	if reason = st.check(); reason != "" {
-		return st, nil, reason
+	if reason = values.check(); reason != "" {
+		return values, nil, reason
 	}
-	if input != st.input() {
-		return st, nil, "Signature-Input is not of the profile " + Tag
+	if input != values.input() {
+		return values, nil, "Signature-Input is not of the profile " + Tag
 	}
 
-	text, _ := strings.CutPrefix(sigText, Label+"=:")
+	text, _ := strings.CutPrefix(signatureHeader, Label+"=:")
 	signature, err = base64.StdEncoding.DecodeString(strings.TrimSuffix(text, ":"))
-	if err != nil || len(signature) != ed25519.SignatureSize || sigText != signatureField(signature) {
-		return st, nil, "Signature is not of the profile " + Tag
+	if err != nil || len(signature) != ed25519.SignatureSize || signatureHeader != signatureField(signature) {
+		return values, nil, "Signature is not of the profile " + Tag
 	}
-	return st, signature, ""
+	return values, signature, ""
 }
 
 // checkFraming returns a reason to reject a request that has a Content-Encoding or trailers, or "" if it has neither. With
@@ -293,8 +301,8 @@ func checkFraming(r *http.Request) (reason string) {
 	return ""
 }
 
-// check returns an error text if a value does not have its required form. Without
-// this check a quote or a line feed could extend one value into the next.
+// check returns a reason to reject the request if a signed value doesn't have its required form, or "". Without this
+// check, a quote or a line feed could extend one value into the next.
 func (s *signedValues) check() (reason string) {
 	switch {
 	case len(s.method) == 0 || len(s.method) > maxMethod || !allBytes(s.method, func(c byte) bool { return 'A' <= c && c <= 'Z' }):
@@ -304,19 +312,21 @@ func (s *signedValues) check() (reason string) {
 	case s.created <= 0:
 		return "created is not after 1970"
 	}
-	run, nonce, bound := cutProcessID(s.nonce)
+
+	// The nonce may be prefixed with a server process ID: see Bind.
+	processID, nonce, hasProcessID := cutProcessID(s.nonce)
 	if len(nonce) < minNonce || len(nonce) > maxNonce || !allBytes(nonce, isNonceChar) {
 		return "the nonce is not 22 to 64 characters of base64url"
 	}
-	if bound && !IsProcessID(run) {
+	if hasProcessID && !IsProcessID(processID) {
 		return "the run before the nonce is not 22 characters of base64url"
 	}
 	return ""
 }
 
-// Bind prefixes nonce with a server process ID, so that only that API process accepts the signed request. run is the ID
-// that the process sends in bus.ProcessIDHeader. It has the same form as a nonce from NewNonce.
-func Bind(run, nonce string) string { return run + processIDSeparator + nonce }
+// Bind prefixes nonce with a server process ID, so that only that API process accepts the signed request. processID is
+// the ID that the process sends in bus.ProcessIDHeader. It has the same form as a nonce from NewNonce.
+func Bind(processID, nonce string) string { return processID + processIDSeparator + nonce }
 
 // IsProcessID reports whether s has the form of a process ID.
 func IsProcessID(s string) bool { return len(s) == processIDLength && allBytes(s, isNonceChar) }
@@ -324,9 +334,10 @@ func IsProcessID(s string) bool { return len(s) == processIDLength && allBytes(s
 // processIDSeparator separates a process ID from the nonce. No unbound nonce contains it.
 const processIDSeparator = "."
 
-func cutProcessID(bound string) (run, nonce string, ok bool) {
-	if run, nonce, ok = strings.Cut(bound, processIDSeparator); ok {
-		return run, nonce, true
+// cutProcessID splits the result of Bind. If there is no process ID, it returns the whole text as the nonce and false.
+func cutProcessID(bound string) (processID, nonce string, ok bool) {
+	if processID, nonce, ok = strings.Cut(bound, processIDSeparator); ok {
+		return processID, nonce, true
 	}
 	return "", bound, false
 }
@@ -335,29 +346,30 @@ func cutProcessID(bound string) (run, nonce string, ok bool) {
 // in origin form and strictly follow RFC 3986. It must not contain a segment that a proxy would merge or resolve, an
 // encoded separator, dot or control byte, or a question mark without a query.
 func splitTarget(target string) (path, query, reason string) {
-	path, raw, has := strings.Cut(target, "?")
+	path, rawQuery, hasQuery := strings.Cut(target, "?")
 	switch {
 	case !strings.HasPrefix(path, "/"):
 		return "", "", "the request target is not a path"
-	case has && raw == "":
+	case hasQuery && rawQuery == "":
 		return "", "", "the query is empty"
 	case !isValidEncoding(path, `/\.`):
 		return "", "", "the path contains a forbidden byte, plain or encoded"
-	case !isValidEncoding(strings.ReplaceAll(raw, "?", ""), ""):
+	case !isValidEncoding(strings.ReplaceAll(rawQuery, "?", ""), ""):
 		return "", "", "the query contains a forbidden byte, plain or encoded"
 	}
+
 	segments := strings.Split(path[1:], "/")
 	for i, s := range segments {
 		if s == "." || s == ".." || (s == "" && i < len(segments)-1) {
 			return "", "", "the path is not normalized"
 		}
 	}
-	return path, "?" + raw, ""
+	return path, "?" + rawQuery, ""
 }
 
 // isValidEncoding reports whether s contains only characters that RFC 3986 allows in a path. Percent-escapes must not
-// encode a control byte or any byte listed in never.
-func isValidEncoding(s, never string) bool {
+// encode a control byte or any byte listed in forbidden.
+func isValidEncoding(s, forbidden string) bool {
 	for i := 0; i < len(s); i++ {
 		if s[i] != '%' {
 			if !isPathChar(s[i]) {
@@ -365,11 +377,12 @@ func isValidEncoding(s, never string) bool {
 			}
 			continue
 		}
+
 		if len(s) < i+3 {
 			return false
 		}
 		b, err := strconv.ParseUint(s[i+1:i+3], 16, 8)
-		if err != nil || b < ' ' || b == 0x7f || strings.IndexByte(never, byte(b)) >= 0 {
+		if err != nil || b < ' ' || b == 0x7f || strings.IndexByte(forbidden, byte(b)) >= 0 {
 			return false
 		}
 		i += 2
@@ -401,9 +414,9 @@ func isNonceChar(c byte) bool { return isAlphanumeric(c) || c == '-' || c == '_'
 
 func isAuthorityChar(c byte) bool { return isAlphanumeric(c) || strings.IndexByte("-._:[]", c) >= 0 }
 
-func allBytes(s string, in func(byte) bool) bool {
+func allBytes(s string, isAllowed func(byte) bool) bool {
 	for i := range len(s) {
-		if !in(s[i]) {
+		if !isAllowed(s[i]) {
 			return false
 		}
 	}

@@ -21,7 +21,7 @@ type Record struct {
 	Key      string // key in a bucket; in another stream the whole subject
 	Revision uint64
 	At       time.Time   // time of storage, by the clock of the stream's leader
-	Value    []byte      // nil: somebody deleted the key by hand
+	Value    []byte      // nil: somebody deleted the key manually
 	Header   nats.Header // headers of a message in a room; nil for a record
 }
 
@@ -55,7 +55,7 @@ func (m Message) Record(prefix string) Record {
 // ErrForeign is returned by a Reader that receives a message that did not come from its JetStream consumer.
 var ErrForeign = errors.New("received a message that did not come from the stream")
 
-// ErrWindowEnded ends a Reader that has [Reader.EndsWithWindow] set. A new Reader can go on with the next message.
+// ErrWindowEnded ends a Reader that has [Reader.EndsWithWindow] set. A new Reader can continue with the next message.
 var ErrWindowEnded = errors.New("the consumer has sent its first window")
 
 // Reader reads one stream in order through a JetStream consumer. It is not safe for concurrent use, and must be closed
@@ -94,34 +94,37 @@ func LastPerKey(bucket string) nats.ConsumerConfig {
 	return nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: Subject(bucket, ">")}
 }
 
-// Open returns a Reader for the named stream. start sets the start position, and may override the heartbeat interval and the
-// inactive threshold. ctx applies only to creating the Reader.
+// Open returns a Reader for the named stream. config sets the start position, and may override the heartbeat interval
+// and the inactive threshold. ctx applies only to creating the Reader.
 //
-// near names the node whose replica the Reader should use; "" allows any. The server places consumers at random, so Open
-// keeps creating consumers until one is on that node. After 20 attempts, or half of ctx's remaining time, it accepts any
-// node. Reader.Node names the node that was chosen.
-func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.ConsumerConfig) (*Reader, error) {
+// preferredNode is the node whose replica the Reader should use, or "" for any. The server places consumers at random,
+// so Open keeps creating consumers until one is on that node. After 20 attempts, or half of ctx's remaining time, it
+// accepts any node. Reader.Node names the node that was chosen.
+func Open(ctx context.Context, nc *nats.Conn, name, preferredNode string, config nats.ConsumerConfig) (*Reader, error) {
 	js, err := nc.JetStream(nats.MaxWait(APITimeout))
 	if err != nil {
 		return nil, err
 	}
-	start.AckPolicy = nats.AckNonePolicy
-	start.MaxDeliver = 1
-	start.Replicas = 1
-	start.MemoryStorage = true
-	start.FlowControl = true
-	start.InactiveThreshold = cmp.Or(start.InactiveThreshold, inactiveThreshold)
-	if start.Heartbeat == 0 {
-		start.Heartbeat = Heartbeat
+
+	config.AckPolicy = nats.AckNonePolicy
+	config.MaxDeliver = 1
+	config.Replicas = 1
+	config.MemoryStorage = true
+	config.FlowControl = true
+	config.InactiveThreshold = cmp.Or(config.InactiveThreshold, inactiveThreshold)
+	if config.Heartbeat == 0 {
+		config.Heartbeat = Heartbeat
 	}
-	acceptAny := time.Now().Add(APITimeout)
-	if end, ok := ctx.Deadline(); ok {
-		acceptAny = time.Now().Add(time.Until(end) / 2)
+
+	acceptAnyAfter := time.Now().Add(APITimeout)
+	if deadline, ok := ctx.Deadline(); ok {
+		acceptAnyAfter = time.Now().Add(time.Until(deadline) / 2)
 	}
-	r := &Reader{nc: nc, Silence: 3 * start.Heartbeat}
-	for try := 1; ; try++ {
-		start.DeliverSubject = nc.NewInbox() // nobody subscribes yet, so an unwanted consumer sends nothing
-		consumer, err := js.AddConsumer(name, &start, nats.Context(ctx))
+
+	r := &Reader{nc: nc, Silence: 3 * config.Heartbeat}
+	for attempt := 1; ; attempt++ {
+		config.DeliverSubject = nc.NewInbox() // nobody subscribes yet, so an unwanted consumer sends nothing
+		consumer, err := js.AddConsumer(name, &config, nats.Context(ctx))
 		if err != nil {
 			return nil, err
 		}
@@ -130,26 +133,32 @@ func Open(ctx context.Context, nc *nats.Conn, name, near string, start nats.Cons
 		if consumer.Cluster != nil {
 			r.Node = consumer.Cluster.Leader
 		}
+
 		remove := func() { _ = js.DeleteConsumer(name, consumer.Name, nats.MaxWait(100*time.Millisecond)) }
 		r.deleteConsumer = remove
-		if near == "" || r.Node == near || try == maxPlacementAttempts || time.Now().After(acceptAny) {
+		if preferredNode == "" || r.Node == preferredNode || attempt == maxPlacementAttempts || time.Now().After(acceptAnyAfter) {
 			break
 		}
-		go remove() // waiting for it would halve the number of attempts
+		go remove() // in the background, because waiting would halve the number of attempts
 	}
-	if err := r.subscribe(start); err != nil {
+
+	if err := r.subscribe(config); err != nil {
 		r.Close()
 		return nil, err
 	}
 	return r, nil
 }
 
+// subscribe subscribes to the consumer's deliver subject, which starts the delivery.
 func (r *Reader) subscribe(consumer nats.ConsumerConfig) (err error) {
-	if consumer.HeadersOnly { // NextMsg would turn a stored message with the header "Status: 503" and no payload into an error
+	// Use a channel for messages without payloads, because NextMsg would turn a stored message with the header "Status:
+	// 503" into an error.
+	if consumer.HeadersOnly {
 		r.headers = make(chan *nats.Msg, r.nc.Opts.SubChanLen)
 		r.sub, err = r.nc.ChanSubscribe(consumer.DeliverSubject, r.headers)
 		return err
 	}
+
 	if r.sub, err = r.nc.SubscribeSync(consumer.DeliverSubject); err != nil {
 		return err
 	}
@@ -157,7 +166,8 @@ func (r *Reader) subscribe(consumer nats.ConsumerConfig) (err error) {
 	return r.sub.SetPendingLimits(maxPendingMessages, maxPendingBytes)
 }
 
-// receive returns what the consumer sends next. It waits for r.Silence, and without payloads once more after a ping.
+// receive returns the next message from the consumer, or nats.ErrTimeout if none arrives within r.Silence. A
+// headers-only Reader first pings the server and then waits once more.
 func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
 	if r.headers == nil {
 		return r.sub.NextMsg(r.Silence)
@@ -165,6 +175,7 @@ func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
 	if len(r.headers) > 0 { // saves a timer
 		return <-r.headers, nil
 	}
+
 	for hasPinged := false; ; hasPinged = true {
 		select {
 		case msg := <-r.headers:
@@ -173,7 +184,8 @@ func (r *Reader) receive(ctx context.Context) (*nats.Msg, error) {
 			return nil, ctx.Err()
 		case <-time.After(r.Silence):
 		}
-		// On a slow link, the messages may wait behind those of other consumers. The response to a ping waits there too.
+		// On a slow link, the messages may wait behind those of other consumers. The response to a ping waits in the
+		// same queue.
 		if hasPinged || r.ping(ctx) != nil {
 			return nil, nats.ErrTimeout
 		}
@@ -200,19 +212,20 @@ func (r *Reader) Close() {
 	r.deleteConsumer()
 }
 
-// Messages yields the messages of the stream in order and without a gap, and waits
-// for new ones. It yields an error once, as its last value: the cause of ctx's end,
-// or a fault that makes the consumer unreliable. A Reader supports only one such
-// loop.
+// Messages yields the messages of the stream in order and without a gap, and waits for new ones. Its last value is an
+// error: the cause of ctx's cancellation, or a fault that makes the consumer unreliable. A Reader supports only one
+// such loop.
 func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
 		stop := context.AfterFunc(ctx, func() { _ = r.sub.Unsubscribe() }) // cheaper than a context for each message
 		defer stop()
-		for waiting := time.Now(); ; {
+
+		for lastMessageAt := time.Now(); ; {
 			if r.isWindowFull && r.Buffered() == 0 {
 				yield(Message{}, ErrWindowEnded)
 				return
 			}
+
 			msg, err := r.receive(ctx)
 			switch {
 			case ctx.Err() != nil:
@@ -226,10 +239,13 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 				yield(Message{}, err)
 				return
 			}
-			isStored := strings.HasPrefix(msg.Reply, "$JS.ACK.") // a program may give its message a header Status
+
+			// Handle heartbeats and flow control. A Status header alone doesn't identify them, because an application
+			// may set that header on a stored message.
+			isStored := strings.HasPrefix(msg.Reply, "$JS.ACK.")
 			if status := msg.Header.Get("Status"); status != "" && !isStored {
 				if err = r.handleControl(msg, status); err == nil && r.Idle != nil {
-					err = r.Idle(time.Since(waiting))
+					err = r.Idle(time.Since(lastMessageAt))
 				}
 				if err != nil {
 					yield(Message{}, err)
@@ -237,10 +253,11 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 				}
 				continue
 			}
+
 			if m, err := r.toMessage(msg); !yield(m, err) || err != nil {
 				return
 			}
-			waiting = time.Now()
+			lastMessageAt = time.Now()
 		}
 	}
 }
@@ -249,13 +266,14 @@ func (r *Reader) Messages(ctx context.Context) iter.Seq2[Message, error] {
 // either cannot read them from disk or is too busy.
 var ErrLost = errors.New("the replica is busy, or has lost messages: unibusctl cluster check --deep")
 
-// Stored yields the messages that the stream holds now, like Messages, and ends after
-// the last of them.
+// Stored is like Messages, but stops after the last message that the stream currently holds instead of waiting for new
+// ones. It yields ErrLost if the replica sends only heartbeats although messages are pending.
 func (r *Reader) Stored(ctx context.Context) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
 		if r.Pending == 0 {
 			return
 		}
+
 		r.Idle = func(waited time.Duration) error {
 			if waited > 2*Heartbeat {
 				return fmt.Errorf("%s: %w", r.Node, ErrLost)
@@ -270,6 +288,8 @@ func (r *Reader) Stored(ctx context.Context) iter.Seq2[Message, error] {
 	}
 }
 
+// toMessage converts a message from the consumer. It returns an error if msg didn't come from JetStream, or if an
+// earlier message was lost.
 func (r *Reader) toMessage(msg *nats.Msg) (Message, error) {
 	md, err := msg.Metadata()
 	if err != nil {
@@ -278,6 +298,7 @@ func (r *Reader) toMessage(msg *nats.Msg) (Message, error) {
 	if r.consumerSeq++; md.Sequence.Consumer != r.consumerSeq {
 		return Message{}, fmt.Errorf("gap before consumer sequence %d, want %d", md.Sequence.Consumer, r.consumerSeq)
 	}
+
 	m := Message{
 		Subject: msg.Subject, Sequence: md.Sequence.Stream, At: md.Timestamp, Header: msg.Header, Data: msg.Data,
 		Pending: md.NumPending,
@@ -294,6 +315,9 @@ func (r *Reader) handleControl(msg *nats.Msg, status string) error {
 	if status != "100" {
 		return fmt.Errorf("consumer ended with status %s %s", status, msg.Header.Get("Description"))
 	}
+
+	// A control message with a reply subject is a flow control request. Leaving it unanswered stops the server from
+	// sending more.
 	if msg.Reply != "" && r.EndsWithWindow {
 		r.isWindowFull = true
 	}
@@ -303,6 +327,8 @@ func (r *Reader) handleControl(msg *nats.Msg, status string) error {
 	if msg.Reply != "" {
 		return msg.Respond(nil)
 	}
+
+	// A heartbeat may name a flow control request that is still unanswered.
 	if stalled := msg.Header.Get("Nats-Consumer-Stalled"); stalled != "" {
 		return r.nc.Publish(stalled, nil)
 	}

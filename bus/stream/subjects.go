@@ -27,44 +27,50 @@ func Subjects(ctx context.Context, nc *nats.Conn, name, filter string) ([]string
 		if err != nil {
 			return nil, 0, err
 		}
-		var answer struct {
+
+		var response struct {
 			Error *jetstream.APIError `json:"error"`
 			Total int                 `json:"total"`
 			State struct {
 				Subjects map[string]uint64 `json:"subjects"`
 			} `json:"state"`
 		}
-		switch err := json.Unmarshal(m.Data, &answer); {
+		switch err := json.Unmarshal(m.Data, &response); {
 		case err != nil:
 			return nil, 0, err
-		case answer.Error != nil:
-			return nil, 0, answer.Error
+		case response.Error != nil:
+			return nil, 0, response.Error
 		}
-		return slices.Sorted(maps.Keys(answer.State.Subjects)), answer.Total, nil
+		return slices.Sorted(maps.Keys(response.State.Subjects)), response.Total, nil
 	})
 }
 
-// allPages merges the pages of a sorted list that changes while it is read. page returns the items from an offset on,
-// and the length of the list.
-func allPages(page func(offset int) (some []string, total int, err error)) ([]string, error) {
-	all := map[string]bool{}
-	last := ""
+// allPages fetches all pages of a sorted list that may change while it is read, and returns the sorted items. fetchPage
+// returns the items from an offset on, and the length of the list.
+func allPages(fetchPage func(offset int) (items []string, total int, err error)) ([]string, error) {
+	seen := map[string]bool{}
+	lastItem := ""
 	for offset := 0; ; {
-		some, total, err := page(offset)
+		some, total, err := fetchPage(offset)
 		if err != nil {
 			return nil, err
 		}
-		if offset > 0 && (len(some) == 0 || some[0] > last) {
+
+		// Pages must overlap. If this one doesn't, deletions have shifted the list and items may have been skipped, so
+		// step back.
+		if offset > 0 && (len(some) == 0 || some[0] > lastItem) {
 			offset = max(0, offset-10*pageOverlap)
 			continue
 		}
+
 		for _, s := range some {
-			all[s] = true
+			seen[s] = true
 		}
 		if offset+len(some) >= total || len(some) <= pageOverlap {
-			return slices.Sorted(maps.Keys(all)), nil
+			return slices.Sorted(maps.Keys(seen)), nil
 		}
-		last = some[len(some)-1]
+
+		lastItem = some[len(some)-1]
 		offset += len(some) - pageOverlap
 	}
 }
