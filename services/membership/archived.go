@@ -51,9 +51,10 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components)
 				if svc.mayPurge() {
 					_, err = live.PurgeDue(opCtx, room)
 				}
-			case isDraining, wasRecentlyShrunk, !svc.node.ReplicasMatch(bus.RoomStream(room.ID)): // wait until no messages are in flight, it is due again, and the replicas agree
-			// Shrink the room's stream to its content, and record the smaller reservation.
+			// Don't shrink a room while messages may be in flight, its replicas differ, or it was shrunk recently.
+			case isDraining, wasRecentlyShrunk, !svc.node.ReplicasMatch(bus.RoomStream(room.ID)):
 			default:
+				// Shrink the room's stream to its content, and record the smaller reservation.
 				var reservedBytes int64
 				if reservedBytes, err = svc.recorder.Shrink(opCtx, room.ID); err == nil {
 					err = change.SetReservedBytes(opCtx, svc.store, room.ID, reservedBytes)
