@@ -83,8 +83,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		return run()
 	}
 
-	// Judge the age of messages by the other nodes' clocks if the local one is wrong, because expired messages could
-	// otherwise look lost.
+	// Use the other nodes' time if the local clock is wrong, because expired messages could otherwise look lost.
 	now := disk.clock.CorrectedNow
 	if command == "check" && checkNotRoot(*dir) == nil {
 		now = disk.clock.PeerClock(ctx)
