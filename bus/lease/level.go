@@ -111,7 +111,7 @@ func (v *View) Upgrade(nodes []string) Upgrade {
 
 // RaiseLevel upgrades the cluster to the newest storage format level, and calls raised for each control-plane stream
 // whose settings it changes. It is idempotent, and needs the operator (ops) credentials. The membership service
-// upgrades the rooms' streams itself when it sees the new level.
+// upgrades the streams of the rooms' account, BUS, itself when it sees the new level.
 func (v *View) RaiseLevel(ctx context.Context, raised func(stream string)) error {
 	for _, name := range stream.Names() {
 		changed, err := stream.RaiseLevel(ctx, v.js, name, stream.NewestLevel)
