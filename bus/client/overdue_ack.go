@@ -90,11 +90,11 @@ func (r *resender) step(ctx context.Context) {
 	}
 	defer c.publishMu.RUnlock()
 
-	// A pong that was requested after the message was sent shows that the server has it. Without one, and unless the
-	// Conn has moved to another server anyway, check that the server still responds.
+	// The server is usable if the Conn has moved to it since the message was sent, or if it has answered a later ping.
+	// Otherwise ping it, and send no copies through it for now.
 	server := c.liveConn()
-	serverMayHaveIt := server != r.attempt.server || server.lastPong.load() > r.attempt.sentAt
-	if !serverMayHaveIt {
+	isServerUsable := server != r.attempt.server || server.lastPong.load() > r.attempt.sentAt
+	if !isServerUsable {
 		c.ping(server, !isLarge /* failover */)
 	}
 
@@ -119,7 +119,7 @@ func (r *resender) step(ctx context.Context) {
 	if isLarge {
 		copies = min(copies, 1)
 	}
-	for ; serverMayHaveIt && copies > 0; copies-- {
+	for ; isServerUsable && copies > 0; copies-- {
 		r.awaitCopyAck(ctx, c.sendForAck(r.message))
 	}
 }
