@@ -47,7 +47,7 @@ type ownership int
 const (
 	ownershipUnknown     ownership = iota
 	ownershipHeld                  // no other worker can have received the job
-	ownershipInDoubt               // another worker may have it, or may have finished it
+	ownershipMaybeLost             // another worker may have it, or may have finished it
 	ownershipJobFinished           // the queue no longer waits for a result
 )
 
@@ -247,7 +247,7 @@ func (c *claim) checkOwnership(ctx context.Context) (ownership, error) {
 	case info.Delivered.Consumer <= latest.number: // the queue has delivered nothing since
 		return ownershipHeld, nil
 	}
-	return ownershipInDoubt, nil
+	return ownershipMaybeLost, nil
 }
 
 // report sends the job's result to the servers, retrying for up to jetStreamTimeout. After a bus.Unavailable error, or

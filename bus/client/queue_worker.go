@@ -192,17 +192,17 @@ func (w *worker) accept(job *Job) {
 		w.mu.Unlock()
 		return
 	}
-	newest := newClaim(w, job)
-	w.claims[idOf(job)] = newest
+	jobClaim := newClaim(w, job)
+	w.claims[idOf(job)] = jobClaim
 	w.mu.Unlock()
 
 	w.accepted++
 	w.handlerSlots <- struct{}{}
 	w.handlers.Add(1)
 	w.reporters.Go(func() {
-		defer w.forget(newest)
-		w.handle(newest, previous)
-		if err := newest.reportPendingResult(w.reportCtx); err != nil && w.callbacks.OnUnreported != nil {
+		defer w.forget(jobClaim)
+		w.handle(jobClaim, previous)
+		if err := jobClaim.reportPendingResult(w.reportCtx); err != nil && w.callbacks.OnUnreported != nil {
 			w.callbacks.OnUnreported(job, err)
 		}
 	})
@@ -221,7 +221,7 @@ func (w *worker) handle(c, previous *claim) {
 
 	// If this process was paused while the job arrived, another worker may have it by now.
 	job := c.job
-	if owned, _ := c.checkOwnership(w.reportCtx); owned == ownershipInDoubt || owned == ownershipJobFinished {
+	if owned, _ := c.checkOwnership(w.reportCtx); owned == ownershipMaybeLost || owned == ownershipJobFinished {
 		return
 	}
 
