@@ -27,9 +27,9 @@ type firstAttempt struct {
 func (r *Room) collectAcks() {
 	for {
 		r.mu.Lock()
-		attempts := r.streamed
-		r.streamed = nil
-		r.collecting = len(attempts) > 0
+		attempts := r.sentOnStream
+		r.sentOnStream = nil
+		r.isCollectingAcks = len(attempts) > 0
 		r.mu.Unlock()
 		if len(attempts) == 0 {
 			return

@@ -21,7 +21,7 @@ func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, r
 	}
 	defer r.unlock()
 
-	if !r.newest().IsOwner(k.cfg.Identity.Key()) {
+	if !r.newestRoster().IsOwner(k.cfg.Identity.Key()) {
 		return nil, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can give a user the room key", id)
 	}
 	return r.signAdmission(user, role)
@@ -30,11 +30,11 @@ func (k *Keys) Admission(ctx context.Context, id bus.RoomID, user bus.UserKey, r
 // signAdmission signs this user's approval for another user to receive the room's key. The approval refers to the
 // room's newest roster (signed member list).
 func (r *roomKeys) signAdmission(user bus.UserKey, role bus.RoomRole) ([]byte, error) {
-	roster := r.newest()
+	roster := r.newestRoster()
 	return seal.Admission{
-		Room: r.id, User: user, Role: role, Epoch: roster.Epoch, Roster: roster.Hash(),
-		At: r.keys.cfg.Now(),
-	}.Sign(r.keys.cfg.Identity)
+		Room: r.roomID, User: user, Role: role, Epoch: roster.Epoch, Roster: roster.Hash(),
+		At: r.userKeys.cfg.Now(),
+	}.Sign(r.userKeys.cfg.Identity)
 }
 
 // Accept accepts an invitation to an encrypted room. The user can read the room once the Conn of an owner has created
@@ -131,7 +131,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 	}
 	defer r.unlock()
 
-	roster := r.newest()
+	roster := r.newestRoster()
 	if !roster.IsOwner(k.cfg.Identity.Key()) {
 		return 0, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can share its earlier keys", id)
 	}
@@ -158,9 +158,9 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 		return 0, err
 	}
 	missingKeys := map[uint64]seal.Key{}
-	for _, oldRoster := range r.chain {
+	for _, oldRoster := range r.rosters {
 		if _, isMember := oldRoster.Member(user); oldRoster.Epoch >= firstEpoch && !isMember {
-			if key, have := r.secrets[oldRoster.Epoch]; have {
+			if key, have := r.keysByEpoch[oldRoster.Epoch]; have {
 				missingKeys[oldRoster.Epoch] = key
 			}
 		}
@@ -177,7 +177,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 func (r *roomKeys) grantKeys(ctx context.Context, user bus.UserKey, recipientKey bus.EncryptionKey, keys map[uint64]seal.Key) error {
 	var granted []bus.GrantedKey
 	for _, epoch := range slices.Sorted(maps.Keys(keys)) {
-		envelope, err := seal.SealEnvelope(r.keys.cfg.Identity, r.chain.at(epoch), keys[epoch], user, recipientKey)
+		envelope, err := seal.SealEnvelope(r.userKeys.cfg.Identity, r.rosters.at(epoch), keys[epoch], user, recipientKey)
 		if err != nil {
 			return err
 		}
@@ -185,7 +185,7 @@ func (r *roomKeys) grantKeys(ctx context.Context, user bus.UserKey, recipientKey
 	}
 
 	for chunk := range slices.Chunk(granted, maxEnvelopesPerRequest) {
-		if _, err := r.keys.cfg.API.GrantKeys(ctx, r.id, user, chunk); err != nil {
+		if _, err := r.userKeys.cfg.API.GrantKeys(ctx, r.roomID, user, chunk); err != nil {
 			return err
 		}
 	}

@@ -31,7 +31,7 @@ func (k *Keys) Appoint(ctx context.Context, id bus.RoomID, owner bus.UserKey) (s
 	defer r.unlock()
 
 	// The appointment is valid only for the epoch (key generation) that follows the current signed member list.
-	roster := r.newest()
+	roster := r.newestRoster()
 	appointment, err := seal.Appoint(k.cfg.Identity, id, roster.Epoch+1, roster.Hash(), owner)
 	if err != nil {
 		return "", err
@@ -91,17 +91,17 @@ func appointmentsAfter(chain rosterChain, afterEpoch uint64) []Appointed {
 // holds the lock.
 func (r *roomKeys) alertAppointments(ctx context.Context) error {
 	lastAlerted := r.alertedEpoch
-	r.alertedEpoch = r.newest().Epoch
+	r.alertedEpoch = r.newestRoster().Epoch
 
-	appointments := appointmentsAfter(r.chain, lastAlerted)
+	appointments := appointmentsAfter(r.rosters, lastAlerted)
 	trustedNames := map[bus.UserKey]string{}
 	if len(appointments) == 0 {
 		return nil
 	}
 
 	// Drop the appointments that the user has confirmed, and collect the usernames that the trust store knows.
-	if err := r.keys.updateTrust(func(t *Trust) {
-		appointments = slices.DeleteFunc(appointments, func(a Appointed) bool { return a.Epoch <= t.Rooms[r.id].Appointed })
+	if err := r.userKeys.updateTrust(func(t *Trust) {
+		appointments = slices.DeleteFunc(appointments, func(a Appointed) bool { return a.Epoch <= t.Rooms[r.roomID].Appointed })
 		for username, key := range t.Handles {
 			trustedNames[key] = string(username)
 		}
@@ -115,14 +115,14 @@ func (r *roomKeys) alertAppointments(ctx context.Context) error {
 
 	// For other users, fall back to the usernames that the servers report. These are unverified, so show the key too.
 	unverifiedNames := map[bus.UserKey]string{}
-	if members, err := r.keys.cfg.API.MemberKeys(ctx, r.id); err == nil {
+	if members, err := r.userKeys.cfg.API.MemberKeys(ctx, r.roomID); err == nil {
 		for _, m := range members {
 			unverifiedNames[m.SignPub] = fmt.Sprintf("%s (%s)", m.Handle, m.SignPub.NKey())
 		}
 	}
 
 	for _, a := range appointments {
-		r.keys.raiseAlert(r.id, a.Owner, a.warning(r.id, func(k bus.UserKey) string {
+		r.userKeys.raiseAlert(r.roomID, a.Owner, a.warning(r.roomID, func(k bus.UserKey) string {
 			return cmp.Or(trustedNames[k], unverifiedNames[k], k.NKey())
 		}))
 	}
@@ -151,12 +151,12 @@ func (a Appointed) warning(room bus.RoomID, displayName func(bus.UserKey) string
 // appointed owner.
 func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
 	r.alertedEpoch = epoch
-	return r.keys.updateTrust(func(t *Trust) {
+	return r.userKeys.updateTrust(func(t *Trust) {
 		// The trust store has only one "confirmed up to" epoch, so don't advance it past appointments that the user
 		// hasn't confirmed.
-		if room := t.Rooms[r.id]; len(appointmentsAfter(r.chain, room.Appointed)) == 0 {
+		if room := t.Rooms[r.roomID]; len(appointmentsAfter(r.rosters, room.Appointed)) == 0 {
 			room.Appointed = epoch
-			t.Rooms[r.id] = room
+			t.Rooms[r.roomID] = room
 		}
 	})
 }
@@ -171,7 +171,7 @@ func (r *roomKeys) pollEpochs(ctx context.Context) {
 		if r.lock(ctx) != nil {
 			return
 		}
-		if r.keys.cfg.Now().Sub(r.refreshedAt) > keyRefreshInterval {
+		if r.userKeys.cfg.Now().Sub(r.refreshedAt) > keyRefreshInterval {
 			// The error can be ignored, because refresh itself raises an alert if the response contradicts an earlier
 			// one.
 			_ = r.refresh(ctx)

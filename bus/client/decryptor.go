@@ -58,12 +58,12 @@ func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 		order, err = d.tracker.Observe(sender, m)
 	}
 
-	userKeys := d.roomKeys.keys
+	userKeys := d.roomKeys.userKeys
 	if err != nil {
 		// Don't raise an alert for a temporary failure. In a durable room, such a message is tried again.
 		isFinal := d.isNonDurable || !mayDecryptLater(err)
 		if bus.CodeOf(err) != bus.Unavailable && isFinal {
-			userKeys.raiseAlert(d.roomKeys.id, sender, err)
+			userKeys.raiseAlert(d.roomKeys.roomID, sender, err)
 		}
 		return nil, err
 	}
@@ -75,15 +75,15 @@ func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 		deleted := min(order.Missing, d.deleted)
 		d.deleted -= deleted
 		if deleted > 0 { // still an alert, because nobody can prove that the deletion was authorized
-			userKeys.raiseAlert(d.roomKeys.id, sender,
+			userKeys.raiseAlert(d.roomKeys.roomID, sender,
 				bus.E(bus.NotFound, "%d messages of %s were deleted, according to the servers", deleted, sender))
 		}
 		if order.Missing > deleted {
-			userKeys.raiseAlert(d.roomKeys.id, sender,
+			userKeys.raiseAlert(d.roomKeys.roomID, sender,
 				bus.E(bus.Unavailable, "%d messages of %s have not arrived", order.Missing-deleted, sender))
 		}
 	case order.Late:
-		userKeys.raiseAlert(d.roomKeys.id, sender, bus.E(bus.Conflict, "message %d from %s arrived out of order", m.Counter, sender))
+		userKeys.raiseAlert(d.roomKeys.roomID, sender, bus.E(bus.Conflict, "message %d from %s arrived out of order", m.Counter, sender))
 	}
 	return m.Payload, nil
 }
@@ -98,7 +98,7 @@ func (d *decryptor) decrypt(
 		return seal.Message{}, err
 	}
 	if err != nil {
-		return seal.Message{}, bus.E(bus.Forbidden, "a message in room %s is not encrypted", d.roomKeys.id)
+		return seal.Message{}, bus.E(bus.Forbidden, "a message in room %s is not encrypted", d.roomKeys.roomID)
 	}
 
 	epochKey, err := lookupEpoch(epoch)
@@ -142,13 +142,13 @@ func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 	}
 
 	room := d.roomKeys
-	now := d.roomKeys.keys.cfg.Now()
+	now := d.roomKeys.userKeys.cfg.Now()
 	if known := room.snapshot.Load(); m.Epoch < known.newest && now.Sub(known.newestSeenAt) > oldEpochGrace {
-		return bus.E(bus.Forbidden, "a message from %s in room %s is encrypted with an outdated key (epoch %d)", sender, room.id, m.Epoch)
+		return bus.E(bus.Forbidden, "a message from %s in room %s is encrypted with an outdated key (epoch %d)", sender, room.roomID, m.Epoch)
 	}
 
 	if age := now.Sub(m.SentAt); age.Abs() > clockTolerance {
-		return bus.E(bus.Forbidden, "a message of %s in room %s says that it was sent %s ago", sender, room.id,
+		return bus.E(bus.Forbidden, "a message of %s in room %s says that it was sent %s ago", sender, room.roomID,
 			age.Round(time.Second)).
 			WithHint("check the clocks on the sender's host and on this one")
 	}

@@ -12,7 +12,7 @@ import (
 // newest key. It never falls back to an older key, which a removed member might know. The caller holds the room's lock.
 func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 	// Check for a newer key from time to time. If no node responds, keep using the cached key for up to maxKeyAge.
-	now := r.keys.cfg.Now()
+	now := r.userKeys.cfg.Now()
 	age := now.Sub(r.refreshedAt)
 	isRefreshDue := age > keyRefreshInterval && now.Sub(r.refreshFailedAt) > keyRetryInterval
 	if age > maxKeyAge || isRefreshDue {
@@ -20,27 +20,27 @@ func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 		switch {
 		case err == nil:
 		case bus.CodeOf(err) == bus.Unavailable && age <= maxKeyAge:
-			r.refreshFailedAt = r.keys.cfg.Now() // not "now": the request may have taken longer than keyRetryInterval
+			r.refreshFailedAt = r.userKeys.cfg.Now() // not "now": the request may have taken longer than keyRetryInterval
 		default:
 			return seal.Epoch{}, err
 		}
 	}
 
-	roster := r.newest()
+	roster := r.newestRoster()
 	if roster.Epoch == 0 {
-		return seal.Epoch{}, bus.E(bus.Conflict, "room %s has no key yet: its creator must make the first one", r.id).
-			WithHint("unibusctl room rekey %s", r.id)
+		return seal.Epoch{}, bus.E(bus.Conflict, "room %s has no key yet: its creator must make the first one", r.roomID).
+			WithHint("unibusctl room rekey %s", r.roomID)
 	}
 
 	// This user's copy of the key may have been uploaded since the last refresh. Ask again, if the rate limit allows
 	// it.
-	key, hasKey := r.secrets[roster.Epoch]
-	if !hasKey && r.allowKeyRequest(r.keys.cfg.Identity.Key()) {
+	key, hasKey := r.keysByEpoch[roster.Epoch]
+	if !hasKey && r.allowKeyRequest(r.userKeys.cfg.Identity.Key()) {
 		if err := r.refresh(ctx); err != nil {
 			return seal.Epoch{}, err
 		}
-		roster = r.newest()
-		key, hasKey = r.secrets[roster.Epoch]
+		roster = r.newestRoster()
+		key, hasKey = r.keysByEpoch[roster.Epoch]
 	}
 
 	if !hasKey {
@@ -52,12 +52,12 @@ func (r *roomKeys) currentEpoch(ctx context.Context) (seal.Epoch, error) {
 // errMissingKey returns the error for a user who lacks the room key that belongs to roster (a signed member list). It
 // is bus.Forbidden if the user isn't in the roster, and bus.Unavailable if the key may still arrive.
 func (r *roomKeys) errMissingKey(roster *seal.Roster) error {
-	if _, isMember := roster.Member(r.keys.cfg.Identity.Key()); !isMember {
-		return bus.E(bus.Forbidden, "no owner of room %s has admitted you to epoch %d yet", r.id, roster.Epoch).
-			WithHint("an owner runs: unibusctl room rekey %s --admit %s", r.id, r.keys.cfg.Identity.Key().NKey())
+	if _, isMember := roster.Member(r.userKeys.cfg.Identity.Key()); !isMember {
+		return bus.E(bus.Forbidden, "no owner of room %s has admitted you to epoch %d yet", r.roomID, roster.Epoch).
+			WithHint("an owner runs: unibusctl room rekey %s --admit %s", r.roomID, r.userKeys.cfg.Identity.Key().NKey())
 	}
-	return bus.E(bus.Unavailable, "your key for epoch %d of room %s is not there yet", roster.Epoch, r.id).
-		WithHint("if it does not arrive within ten seconds, an owner runs: unibusctl room rekey %s", r.id)
+	return bus.E(bus.Unavailable, "your key for epoch %d of room %s is not there yet", roster.Epoch, r.roomID).
+		WithHint("if it does not arrive within ten seconds, an owner runs: unibusctl room rekey %s", r.roomID)
 }
 
 // encrypt encrypts and signs messages with the room's current key. It accepts at most seal.MaxBatchSize messages.
@@ -73,12 +73,12 @@ func (r *roomKeys) encrypt(ctx context.Context, messages ...seal.Plaintext) ([][
 	}
 
 	// The sender numbers and signs this user's messages. Create it on first use.
-	if r.sender == nil {
-		if r.sender, err = seal.NewSender(r.keys.cfg.Identity, r.keys.cfg.Rand, r.keys.cfg.Now); err != nil {
+	if r.encrypter == nil {
+		if r.encrypter, err = seal.NewSender(r.userKeys.cfg.Identity, r.userKeys.cfg.Rand, r.userKeys.cfg.Now); err != nil {
 			return nil, err
 		}
 	}
-	return r.sender.Seal(epoch, messages...)
+	return r.encrypter.Seal(epoch, messages...)
 }
 
 // newEncryptedFile prepares to encrypt the named file with the current key of room id.

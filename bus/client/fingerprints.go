@@ -129,8 +129,8 @@ func (k *Keys) ForgetRoom(ctx context.Context, id bus.RoomID) error {
 	}
 
 	// Clear the keys and member lists in memory.
-	r.chain = nil
-	r.secrets = map[uint64]seal.Key{}
+	r.rosters = nil
+	r.keysByEpoch = map[uint64]seal.Key{}
 	r.refreshedAt = time.Time{}
 	r.alertedEpoch = 0
 	r.updateSnapshot()

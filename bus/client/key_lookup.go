@@ -65,7 +65,7 @@ func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, since time.Tim
 		}
 
 		if !sleep(ctx, wait) {
-			return bus.E(bus.Unavailable, "the key of epoch %d of room %s is not known yet: %w", epoch, r.id, ctx.Err())
+			return bus.E(bus.Unavailable, "the key of epoch %d of room %s is not known yet: %w", epoch, r.roomID, ctx.Err())
 		}
 	}
 }
@@ -75,8 +75,8 @@ func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, since time.Tim
 // caller holds the lock.
 func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, since time.Time) (wait time.Duration, err error) {
 	// Fetch from the newest known epoch on, or from the wanted epoch if its key is missing.
-	afterEpoch := max(r.newest().Epoch, 1) - 1
-	if _, hasKey := r.secrets[epoch]; !hasKey {
+	afterEpoch := max(r.newestRoster().Epoch, 1) - 1
+	if _, hasKey := r.keysByEpoch[epoch]; !hasKey {
 		afterEpoch = min(afterEpoch, epoch-1)
 	}
 
@@ -134,14 +134,14 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 	if err := r.extendChainTo(ctx, epoch); err != nil {
 		return seal.Epoch{}, keyLookupError{err}
 	}
-	key, hasKey := r.secrets[epoch]
+	key, hasKey := r.keysByEpoch[epoch]
 	// If the key is missing, ask the servers, subject to the sender's rate limit. If the epoch exists, the missing key
 	// isn't the sender's fault, so use a shared limit instead.
-	if epoch <= r.newest().Epoch {
+	if epoch <= r.newestRoster().Epoch {
 		sender = bus.UserKey{}
 	}
 	if !hasKey && epoch >= 1 && r.allowKeyRequest(sender) {
-		err := r.refreshAfter(ctx, min(r.newest().Epoch, epoch-1))
+		err := r.refreshAfter(ctx, min(r.newestRoster().Epoch, epoch-1))
 		if err == nil {
 			err = r.extendChainTo(ctx, epoch) // a new process has loaded only the newest epochs
 		}
@@ -149,34 +149,34 @@ func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch ui
 			r.rateLimits[sender].tokens++ // refund the token, because the sender did not cause this failure
 			return seal.Epoch{}, keyLookupError{err}
 		}
-		if key, hasKey = r.secrets[epoch]; hasKey {
+		if key, hasKey = r.keysByEpoch[epoch]; hasKey {
 			r.rateLimits[sender].tokens++ // refund the token, because only unsuccessful requests count
 		} else {
 			// Don't count the request's duration, or each slow request would refill the bucket for the next.
-			r.rateLimits[sender].updatedAt = r.keys.cfg.Now()
+			r.rateLimits[sender].updatedAt = r.userKeys.cfg.Now()
 		}
 	}
 	if hasKey {
-		return seal.Epoch{Roster: r.chain.at(epoch), Key: key}, nil
+		return seal.Epoch{Roster: r.rosters.at(epoch), Key: key}, nil
 	}
 
 	// There is no key for this user. Work out why.
-	if roster := r.chain.at(epoch); roster != nil {
-		me := r.keys.cfg.Identity.Key()
+	if roster := r.rosters.at(epoch); roster != nil {
+		me := r.userKeys.cfg.Identity.Key()
 		if _, isMember := roster.Member(me); !isMember {
 			return seal.Epoch{}, bus.E(bus.NotFound,
 				"you have no key for epoch %d of room %s, because you weren't on the room's signed member list when that key was created",
-				epoch, r.id).
-				WithHint("to share earlier keys with you, a room owner runs: unibusctl room grant %s %s", r.id, me.NKey())
+				epoch, r.roomID).
+				WithHint("to share earlier keys with you, a room owner runs: unibusctl room grant %s %s", r.roomID, me.NKey())
 		}
 	}
 
 	// The members' copies of a brand-new key may still be uploading.
-	if roster := r.newest(); roster.Epoch == epoch && epoch > 0 &&
-		r.keys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
+	if roster := r.newestRoster(); roster.Epoch == epoch && epoch > 0 &&
+		r.userKeys.cfg.Now().Sub(r.newestSeenAt) < keyUploadTimeout {
 		return seal.Epoch{}, r.errMissingKey(roster)
 	}
-	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is encrypted for epoch %d, for which you have no key", r.id, epoch)
+	return seal.Epoch{}, bus.E(bus.Forbidden, "a message of room %s is encrypted for epoch %d, for which you have no key", r.roomID, epoch)
 }
 
 // tokenBucket rate limits the key requests that one sender can trigger.
@@ -188,7 +188,7 @@ type tokenBucket struct {
 // allowKeyRequest reports whether sender's rate limit allows another request for the room's keys, and takes a token if
 // so. The caller holds the room's lock.
 func (r *roomKeys) allowKeyRequest(sender bus.UserKey) bool {
-	now := r.keys.cfg.Now()
+	now := r.userKeys.cfg.Now()
 	bucket := r.rateLimits[sender]
 	if bucket == nil {
 		if len(r.rateLimits) > seal.MaxMembers { // some entries must belong to removed members, so start afresh

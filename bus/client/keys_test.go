@@ -962,8 +962,8 @@ func (u *testUser) checkRostersRead(t *testing.T, v *hostileServer, rosters int)
 	t.Helper()
 	u.restart(t, v)
 	_, err := u.seal(t, "x")
-	if requireNoError(t, err); len(u.keys.keysForRoom("ops").chain) != rosters {
-		t.Errorf("%s has read %d rosters, want %d", u.name, len(u.keys.keysForRoom("ops").chain), rosters)
+	if requireNoError(t, err); len(u.keys.keysForRoom("ops").rosters) != rosters {
+		t.Errorf("%s has read %d rosters, want %d", u.name, len(u.keys.keysForRoom("ops").rosters), rosters)
 	}
 }
 
@@ -984,9 +984,9 @@ func TestKeysOfALongHistory(t *testing.T) {
 	for _, most := range []int64{5, 1} { // the number needs the whole history, once
 		before := v.keyRequests.Load()
 		_, err = bob.keys.RoomStatus(t.Context(), "ops")
-		if requireNoError(t, err); v.keyRequests.Load()-before != most || len(bob.keys.keysForRoom("ops").chain) != 1 {
+		if requireNoError(t, err); v.keyRequests.Load()-before != most || len(bob.keys.keysForRoom("ops").rosters) != 1 {
 			t.Errorf("%d requests, want %d; %d rosters are kept", v.keyRequests.Load()-before, most,
-				len(bob.keys.keysForRoom("ops").chain))
+				len(bob.keys.keysForRoom("ops").rosters))
 		}
 	}
 	epoch, err := seal.MessageEpoch(old)

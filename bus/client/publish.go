@@ -202,9 +202,9 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 
 	// Queue the message for encryption, and start the goroutine that encrypts and sends, unless it is running.
 	r.mu.Lock()
-	r.unsealed = append(r.unsealed, unencryptedMessage{ctx, seal.Plaintext{Topic: topic, Payload: bytes.Clone(m.Data)}, m, future})
-	wasEncrypting := r.sealing
-	r.sealing = true
+	r.toEncrypt = append(r.toEncrypt, unencryptedMessage{ctx, seal.Plaintext{Topic: topic, Payload: bytes.Clone(m.Data)}, m, future})
+	wasEncrypting := r.isEncrypting
+	r.isEncrypting = true
 	r.mu.Unlock()
 	if !wasEncrypting {
 		r.conn.startOrRun(r.encryptQueued)
@@ -300,14 +300,14 @@ func (r *Room) encryptQueued() {
 	for {
 		// Take the next batch from the queue.
 		r.mu.Lock()
-		batchSize := encryptionBatchSize(r.unsealed)
-		batch := slices.Clone(r.unsealed[:batchSize])
-		clear(r.unsealed[:batchSize]) // don't keep the messages in memory
-		r.unsealed = r.unsealed[batchSize:]
-		if len(r.unsealed) == 0 {
-			r.unsealed = nil
+		batchSize := encryptionBatchSize(r.toEncrypt)
+		batch := slices.Clone(r.toEncrypt[:batchSize])
+		clear(r.toEncrypt[:batchSize]) // don't keep the messages in memory
+		r.toEncrypt = r.toEncrypt[batchSize:]
+		if len(r.toEncrypt) == 0 {
+			r.toEncrypt = nil
 		}
-		r.sealing = batchSize > 0
+		r.isEncrypting = batchSize > 0
 		r.mu.Unlock()
 		if batchSize == 0 {
 			return
@@ -409,8 +409,8 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture
 	// Number the message, so that subscribers can restore the sender's order. The lock covers the first attempt too, so
 	// that messages are sent in the order of their numbers.
 	r.mu.Lock()
-	r.sent++
-	number := r.sent
+	r.lastNumber++
+	number := r.lastNumber
 	future.number = number
 	r.unacked[number] = struct{}{}
 	m.Header.Set(bus.OrderHeader, orderHeader{r.session, number, r.lowestUnacked()}.encode())
@@ -419,7 +419,7 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture
 
 	if errors.Is(ack.err, nats.ErrMaxPayload) { // the message is too large and was not sent, so the next one gets its number
 		delete(r.unacked, number)
-		r.sent--
+		r.lastNumber--
 		r.mu.Unlock()
 		_, err := r.retryUntilStored(ctx, m, ack, future) // returns the error at once
 		r.finishUnsent(future, err)
@@ -430,9 +430,9 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture
 	// message sent over NATS gets its own.
 	attempt := firstAttempt{ctx, m, ack, future}
 	if ack.stream != nil {
-		r.streamed = append(r.streamed, attempt)
-		wasCollecting := r.collecting
-		r.collecting = true
+		r.sentOnStream = append(r.sentOnStream, attempt)
+		wasCollecting := r.isCollectingAcks
+		r.isCollectingAcks = true
 		r.mu.Unlock()
 		if !wasCollecting {
 			r.conn.startOrRun(r.collectAcks)
@@ -458,8 +458,8 @@ func (r *Room) finishSent(future *PublishFuture, seq uint64, err error) {
 	r.mu.Lock()
 	delete(r.unacked, future.number)
 	oldestInFlight := r.lowestUnacked()
-	newlyFinished := int(oldestInFlight - r.releasedBase)
-	r.releasedBase = oldestInFlight
+	newlyFinished := int(oldestInFlight - r.releasedBelow)
+	r.releasedBelow = oldestInFlight
 
 	// Predict whether the caller's next message ID will be a duplicate, in which case that message must be sent alone.
 	expectsDuplicate := future.duplicate || err != nil // after an error, the caller may send the message again
@@ -497,12 +497,12 @@ func (r *Room) sendFirstAttempt(m *nats.Msg) *pendingAck {
 // lowestUnacked returns the sender-assigned number of the oldest message that is still in flight, that is, neither
 // stored nor abandoned. If there is none, it returns the number that the next message will get. The caller holds mu.
 func (r *Room) lowestUnacked() uint64 {
-	for ; r.base <= r.sent; r.base++ {
-		if _, inFlight := r.unacked[r.base]; inFlight {
+	for ; r.oldestUnacked <= r.lastNumber; r.oldestUnacked++ {
+		if _, inFlight := r.unacked[r.oldestUnacked]; inFlight {
 			break
 		}
 	}
-	return r.base
+	return r.oldestUnacked
 }
 
 // buildMessage validates o, and returns its topic and the unencrypted NATS message for it.

@@ -426,8 +426,8 @@ func TestPossibleDuplicateIsSentAlone(t *testing.T) {
 		{Topic: "x", Data: make([]byte, 1<<20)},
 		{Topic: "x", Header: map[string][]string{"Unibus-A": {"\n"}}},
 	} {
-		if _, err := room.PublishAsync(t.Context(), o).Wait(t.Context()); bus.CodeOf(err) != bus.Invalid || room.sent != 8 {
-			t.Errorf("refused before it is sent: %v, and %d numbers are used", err, room.sent)
+		if _, err := room.PublishAsync(t.Context(), o).Wait(t.Context()); bus.CodeOf(err) != bus.Invalid || room.lastNumber != 8 {
+			t.Errorf("refused before it is sent: %v, and %d numbers are used", err, room.lastNumber)
 		}
 	}
 	ctx, giveUp := context.WithCancel(t.Context())
@@ -560,7 +560,7 @@ func TestDroppedMessagesAreReported(t *testing.T) {
 // ends while the room's key is awaited, the others are still sent. A large message is
 // encrypted alone.
 func TestBatchEncryptionKeepsMessagesIndependent(t *testing.T) {
-	keys := &roomKeys{id: "ops", lockCh: make(chan struct{}, 1)}
+	keys := &roomKeys{roomID: "ops", lockCh: make(chan struct{}, 1)}
 	keys.lockCh <- struct{}{} // somebody asks for the keys
 	r := &Room{id: "ops", encrypted: true, keys: keys, window: make(chan struct{}, 3)}
 	ended, cancel := context.WithCancel(t.Context())

@@ -54,50 +54,58 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 		return RekeyResult{}, err
 	}
 	defer r.unlock()
+
 	force := o.Force
-	waited := false
-	for try := 1; ; try++ {
+	hasWaitedForKey := false
+
+	// Each round starts from the room's latest state, because another owner may create an epoch at the same time.
+	for attempt := 1; ; attempt++ {
 		if err := r.refresh(ctx); err != nil {
 			return RekeyResult{}, err
 		}
-		before := r.newest()
-		o := o
-		promised, err := r.preAdmitted(ctx)
+		current := r.newestRoster()
+		o := o // a copy for this round
+		preAdmitted, err := r.preAdmitted(ctx)
 		if err != nil {
 			return RekeyResult{}, err
 		}
 		o.Force = force
-		o.preAdmitted = promised
-		if !r.needsNewEpoch(before, o) {
-			_, isMember := before.Member(k.cfg.Identity.Key())
-			if _, has := r.secrets[before.Epoch]; isMember && !has {
-				if waited { // the epoch was interrupted: soon the room will need the next one
-					return RekeyResult{}, r.errMissingKey(before)
+		o.preAdmitted = preAdmitted
+
+		// If the current epoch is sufficient, we're done as soon as we have its key.
+		if !r.needsNewEpoch(current, o) {
+			_, isMember := current.Member(k.cfg.Identity.Key())
+			if _, hasKey := r.keysByEpoch[current.Epoch]; isMember && !hasKey {
+				if hasWaitedForKey { // the key's upload was interrupted, so the room will soon need a new epoch
+					return RekeyResult{}, r.errMissingKey(current)
 				}
-				waited = true
-				sleep(ctx, time.Second) // another owner is probably making the epoch
+				hasWaitedForKey = true
+				sleep(ctx, time.Second) // another owner is probably uploading the keys
 				continue
 			}
 			return RekeyResult{
-				Room: id, Epoch: before.Epoch, Members: len(before.Members), Changes: []seal.Difference{},
-				Already: true, Number: seal.RoomFingerprint(before),
+				Room: id, Epoch: current.Epoch, Members: len(current.Members), Changes: []seal.Difference{},
+				Already: true, Number: seal.RoomFingerprint(current),
 			}, nil
 		}
-		next, err := r.nextEpoch(ctx, before, o)
+
+		// Create the next epoch and upload it.
+		next, err := r.nextEpoch(ctx, current, o)
 		if err != nil {
 			return RekeyResult{}, err
 		}
 		_, err = k.cfg.API.NewEpoch(ctx, id, next.Bytes(), next.envelopes)
-		if bus.CodeOf(err) == bus.Conflict && try < maxRekeyAttempts {
+		if bus.CodeOf(err) == bus.Conflict && attempt < maxRekeyAttempts {
 			k.cfg.Log.Info("another epoch was made meanwhile", "room", id, "epoch", next.Epoch, "err", err)
-			force = false  // the other owner's epoch is new enough
-			waited = false // its keys may still be on the way
+			force = false           // the other owner's epoch is new enough
+			hasWaitedForKey = false // its keys may still be on the way
 			continue
 		}
 		if err != nil {
 			return RekeyResult{}, err
 		}
-		if o.Appointment != nil { // the user has just accepted it
+
+		if o.Appointment != nil { // this user has just accepted the appointment, and needs no alert about it
 			if err := r.recordOwnAppointment(next.Epoch); err != nil {
 				return RekeyResult{}, err
 			}
@@ -105,7 +113,8 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 		if err := r.adoptEpoch(ctx, next); err != nil {
 			return RekeyResult{}, err
 		}
-		changes := append([]seal.Difference{}, next.Differences(before)...)
+
+		changes := append([]seal.Difference{}, next.Differences(current)...)
 		return RekeyResult{
 			Room: id, Epoch: next.Epoch, Members: len(next.Members), Changes: changes,
 			Number: seal.RoomFingerprint(next.Roster),
@@ -113,7 +122,8 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 	}
 }
 
-// needsNewEpoch reports whether Rekey has to create the epoch after current.
+// needsNewEpoch reports whether Rekey has to create a new epoch (key generation). current is the signed member list of
+// the newest one.
 func (r *roomKeys) needsNewEpoch(current *seal.Roster, o RekeyOptions) bool {
 	isRequired := current.Epoch == 0 || r.lastResponse.RekeyRequired
 	isRequested := o.Force || o.Appointment != nil
@@ -127,19 +137,20 @@ func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 	if err := r.refresh(ctx); err != nil {
 		return err
 	}
-	if stored := r.chain.at(next.Epoch); stored == nil || stored.Hash() != next.Hash() {
+	if stored := r.rosters.at(next.Epoch); stored == nil || stored.Hash() != next.Hash() {
 		return r.raiseAlertFor(bus.E(bus.Forbidden,
 			"the servers accepted your new key (epoch %d) for room %s, but now return a different one",
-			next.Epoch, r.id))
+			next.Epoch, r.roomID))
 	}
-	r.secrets[next.Epoch] = next.key
+	r.keysByEpoch[next.Epoch] = next.key
 	r.updateSnapshot()
 	return nil
 }
 
-func hasAllMembers(r *seal.Roster, who []Admission) bool {
-	return !slices.ContainsFunc(who, func(a Admission) bool {
-		m, _ := r.Member(a.User)
+// hasAllMembers reports whether roster includes every user in admissions, with at least the admitted role.
+func hasAllMembers(roster *seal.Roster, admissions []Admission) bool {
+	return !slices.ContainsFunc(admissions, func(a Admission) bool {
+		m, _ := roster.Member(a.User)
 		return m.Role.Rank() < a.Role.Rank()
 	})
 }
@@ -153,79 +164,90 @@ type signedEpoch struct {
 }
 
 // nextEpoch decides who is in the room's next epoch (key generation), and creates that epoch without uploading it.
-// before is the signed member list of the current epoch.
-func (r *roomKeys) nextEpoch(ctx context.Context, before *seal.Roster, o RekeyOptions) (*signedEpoch, error) {
-	k := r.keys
-	listed, err := k.cfg.API.MemberKeys(ctx, r.id)
+// current is the signed member list of the current epoch.
+func (r *roomKeys) nextEpoch(ctx context.Context, current *seal.Roster, o RekeyOptions) (*signedEpoch, error) {
+	userKeys := r.userKeys
+	serverMembers, err := userKeys.cfg.API.MemberKeys(ctx, r.roomID)
 	if err != nil {
 		return nil, err
 	}
-	wanted, err := r.nextMembers(before, listed, o)
+	roles, err := r.nextMembers(current, serverMembers, o)
 	if err != nil {
 		return nil, err
 	}
+
+	// Pair each of those users with their public encryption key.
 	var members []bus.MemberKey
-	for _, m := range listed {
-		if role, in := wanted[m.SignPub]; in {
+	for _, m := range serverMembers {
+		if role, isIncluded := roles[m.SignPub]; isIncluded {
 			if m.EncryptionKey == nil {
 				return nil, bus.E(bus.Conflict, "%s has published no encryption key", cmp.Or(string(m.Handle), m.SignPub.NKey())).
-					WithHint("they run once: unibusctl room verify %s", r.id)
+					WithHint("they run once: unibusctl room verify %s", r.roomID)
 			}
 			m.Role = role
 			members = append(members, m)
 		}
 	}
-	return r.signEpoch(before, members, k.cfg.Identity, o.Appointment)
+	return r.signEpoch(current, members, userKeys.cfg.Identity, o.Appointment)
 }
 
-// signEpoch generates a new room key, signs the member list that follows before, and encrypts the key for each of
-// members.
+// signEpoch creates the epoch (key generation) that follows previous. It generates a new room key, signs the new member
+// list, and encrypts the key for each of members. appointment is set if signer is a newly appointed owner.
 func (r *roomKeys) signEpoch(
-	before *seal.Roster, members []bus.MemberKey, signer seal.Identity, appointment *seal.Appointment,
+	previous *seal.Roster, members []bus.MemberKey, signer seal.Identity, appointment *seal.Appointment,
 ) (*signedEpoch, error) {
-	k := r.keys
-	if err := k.pinKeys(members); err != nil {
+	userKeys := r.userKeys
+
+	// The servers supplied the members' encryption keys, so check them against the trust store.
+	if err := userKeys.pinKeys(members); err != nil {
 		return nil, r.raiseAlertFor(err)
 	}
+
 	roster := seal.Roster{
-		Room: r.id, Epoch: before.Epoch + 1, Previous: before.Hash(), CreatedAt: k.cfg.Now(),
+		Room: r.roomID, Epoch: previous.Epoch + 1, Previous: previous.Hash(), CreatedAt: userKeys.cfg.Now(),
 		Appointed: appointment,
 	}
-	key, err := seal.NewKey(k.cfg.Rand)
+	key, err := seal.NewKey(userKeys.cfg.Rand)
 	if err != nil {
 		return nil, err
 	}
-	roster.Commitment = key.Commitment(r.id, roster.Epoch)
-	public := map[bus.UserKey]bus.EncryptionKey{}
+	roster.Commitment = key.Commitment(r.roomID, roster.Epoch) // lets members verify that they all got the same key
+
+	publicKeys := map[bus.UserKey]bus.EncryptionKey{}
 	for _, m := range members {
 		roster.Members = append(roster.Members,
 			seal.Member{User: m.SignPub, Role: m.Role, N: m.EncryptionKey.N, Key: seal.HashOf(m.EncryptionKey.Public)})
-		public[m.SignPub] = *m.EncryptionKey
+		publicKeys[m.SignPub] = *m.EncryptionKey
 	}
+
 	signed, err := roster.Sign(signer)
 	if err != nil {
 		return nil, err
 	}
-	envelopes, err := sealEnvelopes(signer, signed, key, public)
+	envelopes, err := encryptKeyForMembers(signer, signed, key, publicKeys)
 	return &signedEpoch{signed, key, envelopes}, err
 }
 
-// sealEnvelopes encrypts a room key for each member of r, in parallel on all CPUs. In a large room this is most of the
-// cost of a key change, and it blocks the owner's other work on the room.
-func sealEnvelopes(id seal.Identity, r *seal.Roster, key seal.Key, public map[bus.UserKey]bus.EncryptionKey) ([][]byte, error) {
-	envelopes := make([][]byte, len(r.Members))
-	errs := make([]error, len(r.Members))
-	var next atomic.Int64
+// encryptKeyForMembers encrypts a room key for each member of roster, and returns the results in the roster's order. It
+// uses all CPUs, because in a large room this is most of the cost of a key change, and it blocks the owner's other work
+// on the room.
+func encryptKeyForMembers(signer seal.Identity, roster *seal.Roster, key seal.Key, publicKeys map[bus.UserKey]bus.EncryptionKey) ([][]byte, error) {
+	envelopes := make([][]byte, len(roster.Members))
+	errs := make([]error, len(roster.Members))
+
+	// Each worker repeatedly takes the next member.
+	var nextIndex atomic.Int64
 	var workers sync.WaitGroup
-	for range min(runtime.GOMAXPROCS(0), len(r.Members)) {
+	for range min(runtime.GOMAXPROCS(0), len(roster.Members)) {
 		workers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < len(errs); i = int(next.Add(1)) - 1 {
-				m := r.Members[i]
-				envelopes[i], errs[i] = seal.SealEnvelope(id, r, key, m.User, public[m.User])
+			for i := int(nextIndex.Add(1)) - 1; i < len(errs); i = int(nextIndex.Add(1)) - 1 {
+				m := roster.Members[i]
+				envelopes[i], errs[i] = seal.SealEnvelope(signer, roster, key, m.User, publicKeys[m.User])
 			}
 		})
 	}
 	workers.Wait()
+
 	for _, err := range errs {
 		if err != nil {
 			return nil, err
@@ -234,46 +256,54 @@ func sealEnvelopes(id seal.Identity, r *seal.Roster, key seal.Key, public map[bu
 	return envelopes, nil
 }
 
-// nextMembers returns the users who get the room's next key, with their roles. listed is the member list according to
-// the servers. It can remove members but never add one: a listed user whom no owner has admitted gets no key.
-func (r *roomKeys) nextMembers(before *seal.Roster, listed []bus.MemberKey, o RekeyOptions) (map[bus.UserKey]bus.RoomRole, error) {
-	me := r.keys.cfg.Identity.Key()
-	listedRoles := map[bus.UserKey]bus.RoomRole{}
-	for _, m := range listed {
-		listedRoles[m.SignPub] = m.Role
+// nextMembers returns the users who get the room's next key, with their roles. current is the newest signed member
+// list. serverMembers is the member list according to the servers, which aren't trusted: it can remove members or lower
+// their roles, but never add one.
+func (r *roomKeys) nextMembers(current *seal.Roster, serverMembers []bus.MemberKey, o RekeyOptions) (map[bus.UserKey]bus.RoomRole, error) {
+	me := r.userKeys.cfg.Identity.Key()
+	serverRoles := map[bus.UserKey]bus.RoomRole{}
+	for _, m := range serverMembers {
+		serverRoles[m.SignPub] = m.Role
 	}
+
+	// Check that this user may create the key.
 	roles := map[bus.UserKey]bus.RoomRole{}
 	switch {
 	case o.Appointment != nil:
 		roles[me] = bus.Owner
-	case before.Epoch == 0 && r.lastResponse.Creator == me:
+	case current.Epoch == 0 && r.lastResponse.Creator == me:
 		roles[me] = bus.Owner
-	case before.Epoch == 0:
-		return nil, bus.E(bus.Forbidden, "only the creator of room %s can generate its first key", r.id)
-	case !before.IsOwner(me):
-		return nil, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can replace its key", r.id).
-			WithHint("if the room has lost all of its owners, a trusted admin runs: unibusctl room appoint %s USER", r.id)
+	case current.Epoch == 0:
+		return nil, bus.E(bus.Forbidden, "only the creator of room %s can generate its first key", r.roomID)
+	case !current.IsOwner(me):
+		return nil, bus.E(bus.Forbidden, "only an owner in the roster (signed member list) of room %s can replace its key", r.roomID).
+			WithHint("if the room has lost all of its owners, a trusted admin runs: unibusctl room appoint %s USER", r.roomID)
 	}
-	if listedRoles[me] != bus.Owner {
-		return nil, bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.id)
+	if serverRoles[me] != bus.Owner {
+		return nil, bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.roomID)
 	}
-	for _, m := range before.Members {
-		if role := lowerRole(m.Role, listedRoles[m.User]); roles[m.User].Rank() < role.Rank() {
+
+	// Keep the current members, unless the servers have removed or demoted them.
+	for _, m := range current.Members {
+		if role := lowerRole(m.Role, serverRoles[m.User]); roles[m.User].Rank() < role.Rank() {
 			roles[m.User] = role
 		}
 	}
+
+	// Add the users whose admission an owner has signed earlier, and those whom the caller admits now.
 	for _, a := range o.preAdmitted {
-		if listedRoles[a.User].Rank() >= a.Role.Rank() && roles[a.User].Rank() < a.Role.Rank() {
+		if serverRoles[a.User].Rank() >= a.Role.Rank() && roles[a.User].Rank() < a.Role.Rank() {
 			roles[a.User] = a.Role
 		}
 	}
 	for _, a := range o.Admit {
-		if role := listedRoles[a.User]; role.Rank() < a.Role.Rank() || a.Role.Rank() == 0 {
-			return nil, bus.E(bus.Conflict, "%s is not an active %s of room %s", a.User, a.Role, r.id).
-				WithHint("unibusctl room add %s %s --role %s", r.id, a.User, a.Role)
+		if role := serverRoles[a.User]; role.Rank() < a.Role.Rank() || a.Role.Rank() == 0 {
+			return nil, bus.E(bus.Conflict, "%s is not an active %s of room %s", a.User, a.Role, r.roomID).
+				WithHint("unibusctl room add %s %s --role %s", r.roomID, a.User, a.Role)
 		}
 		roles[a.User] = a.Role
 	}
+
 	return roles, nil
 }
 
@@ -285,15 +315,17 @@ func (k *Keys) RekeyIfNeeded(ctx context.Context, id bus.RoomID) error {
 	if err != nil {
 		return err
 	}
-	s, err := r.status(ctx)
+
+	status, err := r.status(ctx)
 	r.unlock()
-	isUpToDate := s.HasKey && !s.RekeyRequired && s.Promised == 0
-	if err != nil || !s.Owner || isUpToDate {
+	isUpToDate := status.HasKey && !status.RekeyRequired && status.Promised == 0
+	if err != nil || !status.Owner || isUpToDate {
 		return err
 	}
-	done, err := k.Rekey(ctx, id, RekeyOptions{})
-	if err == nil && !done.Already {
-		k.cfg.Log.Info("made another key", "room", id, "epoch", done.Epoch, "members", done.Members)
+
+	result, err := k.Rekey(ctx, id, RekeyOptions{})
+	if err == nil && !result.Already {
+		k.cfg.Log.Info("made another key", "room", id, "epoch", result.Epoch, "members", result.Members)
 	}
 	return err
 }

@@ -18,35 +18,44 @@ const (
 	rekeyTimeout     = time.Minute
 )
 
-// rekeyLoop publishes the user's encryption key, and makes new keys for the encrypted
-// rooms that the user owns.
+// rekeyLoop publishes the user's encryption key, and then creates new keys for the encrypted rooms that the user owns,
+// whenever they need one. It checks periodically and when rekeySignal fires, until ctx is canceled.
 func (c *Conn) rekeyLoop(ctx context.Context) {
 	_, publishErr := c.cfg.Keys.PublishEncryptionKey(ctx)
 	for {
 		wait := jitter(rekeyCheckInterval)
-		if publishErr != nil { // without the encryption key, no owner can give the user a room's key
+
+		// Without the user's encryption key, no owner can give them a room's key, so retry soon.
+		if publishErr != nil {
 			c.log.Warn("cannot publish the encryption key", "err", publishErr)
 			wait = maxReconnectDelay
 		}
+
 		for _, g := range c.Rooms() {
 			if g.Encrypted && g.Role == bus.Owner && publishErr == nil {
 				c.rekeyIfNeeded(ctx, g.Room)
 			}
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-c.rekeySignal:
 		case <-time.After(wait):
 		}
+
+		// Wait a random time, so that a room's owners don't all create a key at once.
 		if !sleep(ctx, rand.N(rekeyCheckJitter)) {
 			return
 		}
+
 		if publishErr != nil {
 			_, publishErr = c.cfg.Keys.PublishEncryptionKey(ctx)
 		}
 	}
 }
 
+// rekeyIfNeeded creates a new key for room if it needs one. It logs a failure, and schedules another check if the
+// failure may be temporary.
 func (c *Conn) rekeyIfNeeded(ctx context.Context, room bus.RoomID) {
 	ctx, cancel := context.WithTimeout(ctx, rekeyTimeout)
 	defer cancel()
@@ -54,7 +63,9 @@ func (c *Conn) rekeyIfNeeded(ctx context.Context, room bus.RoomID) {
 	if err != nil && ctx.Err() == nil {
 		c.log.Warn("cannot make a new key for a room that may need one", "room", room, "err", err)
 	}
-	if bus.CodeOf(err) == bus.Unavailable { // if an epoch was interrupted, owners cannot write until the next one
+
+	// Retry soon, because if the upload of a key was interrupted, owners cannot write until there is a new one.
+	if bus.CodeOf(err) == bus.Unavailable {
 		time.AfterFunc(maxReconnectDelay, func() { notify(c.rekeySignal) })
 	}
 }

@@ -14,7 +14,7 @@ import (
 const (
 	// reorderTimeout is how long a subscription holds back a message while it waits for earlier ones from the same
 	// sender. It must exceed the time that a sender needs to resend messages lost by failing nodes, even across several
-	// elections in a row. That took 49 s on a machine loaded to seven times its capacity. If the sender has exited,
+	// elections in a row. That took 49 s on a host loaded to seven times its capacity. If the sender has exited,
 	// nothing is resent and the wait is in vain.
 	reorderTimeout = 90 * time.Second
 	// maxSessions, maxHeld and maxSkipped bound the state that a subscription keeps to reorder a sender's messages: the
@@ -27,27 +27,31 @@ const (
 	orderNumberBits  = 62
 )
 
-// orderHeader is the parsed value of bus.OrderHeader, which lets subscribers restore a sender's order. n is the
-// message's number within the sender's session. base is the lowest number that was still unacknowledged when the
-// message was sent.
+// orderHeader is the parsed value of bus.OrderHeader, which lets subscribers restore a sender's order. A session is one
+// run of a sender's message numbering. number is the message's number within the session. base is the lowest number
+// that was still unacknowledged when the message was sent.
 type orderHeader struct {
-	session string
-	n, base uint64
+	session      string
+	number, base uint64
 }
 
 func (h orderHeader) encode() string {
-	return h.session + " " + strconv.FormatUint(h.n, 10) + " " + strconv.FormatUint(h.base, 10)
+	return h.session + " " + strconv.FormatUint(h.number, 10) + " " + strconv.FormatUint(h.base, 10)
 }
 
+// parseOrderHeader parses a header of the form "SESSION NUMBER BASE". It returns false if the header is empty or
+// invalid.
 func parseOrderHeader(header string) (orderHeader, bool) {
 	session, numbers, _ := strings.Cut(header, " ")
-	n, base, _ := strings.Cut(numbers, " ")
+	numberText, baseText, _ := strings.Cut(numbers, " ")
+
 	order := orderHeader{session: session}
 	var numberErr, baseErr error
-	order.n, numberErr = strconv.ParseUint(n, 10, orderNumberBits)
-	order.base, baseErr = strconv.ParseUint(base, 10, orderNumberBits)
+	order.number, numberErr = strconv.ParseUint(numberText, 10, orderNumberBits)
+	order.base, baseErr = strconv.ParseUint(baseText, 10, orderNumberBits)
+
 	hasSession := session != "" && len(session) <= maxSessionLength
-	hasNumbers := numberErr == nil && baseErr == nil && order.base > 0 && order.base <= order.n
+	hasNumbers := numberErr == nil && baseErr == nil && order.base > 0 && order.base <= order.number
 	return order, hasSession && hasNumbers
 }
 
@@ -69,7 +73,7 @@ type reorderer struct {
 // shared deadline would expire even though each gap is filled in time.
 type heldMessage struct {
 	session  *session
-	n        uint64
+	number   uint64
 	deadline time.Time
 }
 
@@ -79,32 +83,38 @@ type seqIndex[T any] struct {
 	sorted []uint64 // the sequence numbers, including some that were removed
 }
 
-func (s *seqIndex[T]) add(seq uint64, what T) {
-	if len(s.sorted) >= 2*len(s.values)+maxHeld { // removed entries pile up behind a long-lived one
+// add sets the value for seq.
+func (s *seqIndex[T]) add(seq uint64, value T) {
+	// Removed numbers pile up in sorted behind a long-lived one, so clean up occasionally.
+	if len(s.sorted) >= 2*len(s.values)+maxHeld {
 		s.sorted = slices.DeleteFunc(s.sorted, func(seq uint64) bool { _, ok := s.values[seq]; return !ok })
 	}
-	s.values[seq] = what
-	at, _ := slices.BinarySearch(s.sorted, seq) // at the end, unless an older state of the room was restored
-	s.sorted = slices.Insert(s.sorted, at, seq)
+
+	s.values[seq] = value
+	i, _ := slices.BinarySearch(s.sorted, seq) // at the end, unless an older state of the room was restored
+	s.sorted = slices.Insert(s.sorted, i, seq)
 }
 
 func (s *seqIndex[T]) remove(seq uint64) { delete(s.values, seq) }
 
-// lowest returns the lowest sequence number in the index, or next if that is lower.
-func (s *seqIndex[T]) lowest(next uint64) uint64 {
+// lowest returns the lowest sequence number in the index, or limit if that is lower or the index is empty.
+func (s *seqIndex[T]) lowest(limit uint64) uint64 {
+	// Discard removed numbers from the front.
 	for ; len(s.sorted) > 0; s.sorted = s.sorted[1:] {
 		if _, ok := s.values[s.sorted[0]]; ok {
-			return min(next, s.sorted[0])
+			return min(limit, s.sorted[0])
 		}
 	}
-	return next
+	return limit
 }
 
+// senderState is what a reorderer knows about one sender.
 type senderState struct {
 	sessions []*session // most recently used last
-	held     int
+	held     int        // number of held messages in all its sessions
 }
 
+// session is the reordering state of one run of a sender's message numbering.
 type session struct {
 	sender  *senderState
 	id      string
@@ -120,97 +130,111 @@ func newReorderer(deliver func(Message), stats *SubscriptionStats) *reorderer {
 	}
 }
 
-// sessionFor returns the reordering state for the sender session that order names, and creates it if needed. A new session
-// expects message number order.base first. If the sender has too many sessions, the least recently used one is flushed and
-// evicted.
+// sessionFor returns the reordering state for the session (one run of a sender's message numbering) that m belongs to,
+// and creates it if needed. order is m's order header.
 func (r *reorderer) sessionFor(m Message, order orderHeader) *session {
-	s := r.senders[m.Sender]
-	if s == nil {
-		s = &senderState{}
-		r.senders[m.Sender] = s
+	sender := r.senders[m.Sender]
+	if sender == nil {
+		sender = &senderState{}
+		r.senders[m.Sender] = sender
 	}
-	for i, known := range s.sessions {
+
+	// If the session is known, mark it as the most recently used.
+	for i, known := range sender.sessions {
 		if known.id == order.session {
-			s.sessions = append(slices.Delete(s.sessions, i, i+1), known)
+			sender.sessions = append(slices.Delete(sender.sessions, i, i+1), known)
 			return known
 		}
 	}
-	if len(s.sessions) == r.maxSessions {
-		r.flushSession(s.sessions[0])
-		s.sessions = s.sessions[1:]
+
+	// Make room by evicting the least recently used session, after delivering its held messages.
+	if len(sender.sessions) == r.maxSessions {
+		r.flushSession(sender.sessions[0])
+		sender.sessions = sender.sessions[1:]
 	}
-	started := &session{sender: s, id: order.session, next: order.base, held: map[uint64]Message{}, skipped: map[uint64]struct{}{}}
-	s.sessions = append(s.sessions, started)
-	return started
+
+	// The sender's messages below order.base were settled before m was sent, so don't wait for them.
+	created := &session{sender: sender, id: order.session, next: order.base, held: map[uint64]Message{}, skipped: map[uint64]struct{}{}}
+	sender.sessions = append(sender.sessions, created)
+	return created
 }
 
-// recordEarlier records a message from before the start of the subscription, without delivering
-// it.
+// recordEarlier records a message from before the start of the subscription, without delivering it, so that its
+// sender's later messages don't wait for it.
 func (r *reorderer) recordEarlier(m Message) {
 	order, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
 	if !ok {
 		return
 	}
+
 	s := r.sessionFor(m, order)
-	delete(s.skipped, order.n)
-	if order.n >= s.next {
-		s.skip(order.n)
-		s.next = order.n + 1
+	delete(s.skipped, order.number)
+	if order.number >= s.next {
+		s.skip(order.number)
+		s.next = order.number + 1
 	}
 }
 
-// add takes the next message in the room's stored order. It delivers the message, buffers it until its sender's earlier
+// add takes the next message in the room's stored order. It delivers the message, holds it until its sender's earlier
 // messages arrive, or drops it as a duplicate.
 func (r *reorderer) add(m Message, now time.Time) {
 	order, ok := parseOrderHeader(m.Header.Get(bus.OrderHeader))
-	if !ok {
+	if !ok { // the sender doesn't number its messages
 		r.deliver(m)
 		return
 	}
+
 	s := r.sessionFor(m, order)
-	_, held := s.held[order.n]
-	_, skipped := s.skipped[order.n]
-	delivered := order.n < s.next && !skipped
-	if held || delivered {
+	_, isHeld := s.held[order.number]
+	_, wasSkipped := s.skipped[order.number]
+	wasDelivered := order.number < s.next && !wasSkipped
+	if isHeld || wasDelivered {
 		r.stats.Duplicates++
 		return
 	}
-	if other, held := r.held.values[m.Seq]; held { // the held message dates from before a restore of the room
-		r.skipTo(other.session, other.n)
+
+	// If a held message has the same sequence number, it dates from before a restore of the room. Release it.
+	if other, isSeqTaken := r.held.values[m.Seq]; isSeqTaken {
+		r.skipTo(other.session, other.number)
 	}
-	if order.n > s.next {
+
+	// The message is early. Don't wait for messages that the sender had already settled, or if too many are being held.
+	if order.number > s.next {
 		r.skipTo(s, order.base)
-		if order.n > s.next && s.sender.held >= r.maxHeld {
+		if order.number > s.next && s.sender.held >= r.maxHeld {
 			r.flushSession(s)
 		}
 	}
+
 	switch {
-	case order.n > s.next:
-		s.held[order.n] = m
-		r.held.add(m.Seq, heldMessage{s, order.n, now.Add(reorderTimeout)})
+	case order.number > s.next:
+		s.held[order.number] = m
+		r.held.add(m.Seq, heldMessage{s, order.number, now.Add(reorderTimeout)})
 		s.sender.held++
 		r.stats.Reordered++
-	case order.n == s.next:
+	case order.number == s.next:
 		r.deliver(m)
 		s.next++
 		r.deliverReady(s)
-	default: // a late message is better than a lost one
-		delete(s.skipped, order.n)
+	default: // we had stopped waiting for this one, but a late message is better than a lost one
+		delete(s.skipped, order.number)
 		r.stats.Late++
 		r.deliver(m)
 	}
 }
 
-// skipTo stops waiting for the missing messages of s that are numbered below n, and delivers the buffered messages that
-// this unblocks.
-func (r *reorderer) skipTo(s *session, n uint64) {
-	for s.next < n {
-		first := n
-		for held := range s.held {
-			first = min(first, held)
+// skipTo stops waiting for the missing messages of s that are numbered below number, and delivers the held messages
+// that this unblocks.
+func (r *reorderer) skipTo(s *session, number uint64) {
+	for s.next < number {
+		// Skip only up to the first held message, which must still be delivered.
+		resumeAt := number
+		for heldNumber := range s.held {
+			resumeAt = min(resumeAt, heldNumber)
 		}
-		s.skip(first)
-		s.next = first
+
+		s.skip(resumeAt)
+		s.next = resumeAt
 		r.deliverReady(s)
 	}
 }
@@ -222,14 +246,14 @@ func (r *reorderer) flushSession(s *session) {
 	}
 }
 
-// skip records the message numbers from s.next up to, but not including, n as skipped, so that a late arrival is not
+// skip records the message numbers from s.next up to, but not including, end as skipped, so that a late arrival is not
 // mistaken for a duplicate. It remembers at most maxSkipped numbers.
-func (s *session) skip(n uint64) {
-	for from := max(s.next, n-min(n, maxSkipped)); from < n; from++ {
+func (s *session) skip(end uint64) {
+	for number := max(s.next, end-min(end, maxSkipped)); number < end; number++ {
 		if len(s.skipped) >= maxSkipped {
 			clear(s.skipped)
 		}
-		s.skipped[from] = struct{}{}
+		s.skipped[number] = struct{}{}
 	}
 }
 
@@ -240,6 +264,7 @@ func (r *reorderer) deliverReady(s *session) {
 		if !ok {
 			return
 		}
+
 		delete(s.held, s.next)
 		r.held.remove(m.Seq)
 		s.sender.held--
@@ -252,10 +277,10 @@ func (r *reorderer) deliverReady(s *session) {
 // timeout, or the zero time if no message is buffered.
 func (r *reorderer) expire(now time.Time) time.Time {
 	for {
-		first := r.held.values[r.held.lowest(math.MaxUint64)]
-		if first.session == nil || now.Before(first.deadline) {
-			return first.deadline
+		oldest := r.held.values[r.held.lowest(math.MaxUint64)]
+		if oldest.session == nil || now.Before(oldest.deadline) { // a nil session means that no message is held
+			return oldest.deadline
 		}
-		r.skipTo(first.session, first.n)
+		r.skipTo(oldest.session, oldest.number)
 	}
 }

@@ -17,32 +17,36 @@ func (r *Room) Request(ctx context.Context, topic string, data []byte) (Message,
 	if err := r.subscribeReplies(ctx); err != nil {
 		return Message{}, err
 	}
-	id, answer, forget := r.requests.register()
-	defer forget()
+
+	id, reply, unregister := r.requests.register()
+	defer unregister()
 	if _, err := r.PublishAsync(ctx,
 		OutgoingMessage{Topic: topic, Data: data, Header: nats.Header{requestHeader: {id}}}).Wait(ctx); err != nil {
 		return Message{}, err
 	}
+
 	select {
-	case m := <-answer:
+	case m := <-reply:
 		return m, nil
 	case <-ctx.Done():
 		return Message{}, bus.E(bus.Unavailable, "nobody in room %s has answered: %w", r.id, ctx.Err())
 	}
 }
 
-// subscribeReplies subscribes to the replies for this user, unless a subscription exists.
+// subscribeReplies subscribes to the replies to this user's calls of Request, unless a subscription exists.
 func (r *Room) subscribeReplies(ctx context.Context) error {
 	if r.replySub.Load() != nil {
 		return nil
 	}
-	mine := replyTopicPrefix + "." + r.conn.key.NKey() + "."
-	sub, err := r.Subscribe(ctx, SubscribeOptions{Topic: mine + "*"}, func(m Message) {
-		r.requests.deliver(strings.TrimPrefix(m.Topic, mine), m)
+
+	replyPrefix := replyTopicPrefix + "." + r.conn.key.NKey() + "."
+	sub, err := r.Subscribe(ctx, SubscribeOptions{Topic: replyPrefix + "*"}, func(m Message) {
+		r.requests.deliver(strings.TrimPrefix(m.Topic, replyPrefix), m)
 	})
 	if err != nil {
 		return err
 	}
+
 	if !r.replySub.CompareAndSwap(nil, sub) { // another Request has subscribed meanwhile
 		go sub.Unsubscribe()
 	}
@@ -57,13 +61,15 @@ func (m Message) IsRequest() bool { return m.replySubject != "" || m.Header.Get(
 // to is not a request in this room. For other errors, see Publish. Responses to RequestOne and RequestMany are not
 // acknowledged, so for those Reply does not wait for a server.
 func (r *Room) Reply(ctx context.Context, to Message, data []byte) error {
-	if to.replySubject != "" {
+	if to.replySubject != "" { // a live request, from RequestOne or RequestMany
 		return r.respond(ctx, to, data, nats.Header{})
 	}
+
 	id := to.Header.Get(requestHeader)
-	if to.Room != r.id || id == "" || strings.ContainsRune(id, '.') {
+	if to.Room != r.id || id == "" || strings.ContainsRune(id, '.') { // the id must be a single token of the reply topic
 		return bus.E(bus.Invalid, "the message is not a request in room %s", r.id)
 	}
+
 	_, err := r.PublishAsync(ctx, OutgoingMessage{
 		Topic: replyTopicPrefix + "." + to.Sender.NKey() + "." + id,
 		Data:  data,

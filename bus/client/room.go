@@ -20,10 +20,10 @@ const (
 	maxInFlight   = 256
 	minRetryDelay = 50 * time.Millisecond
 	maxRetryDelay = time.Second
-	// maxRoomFullRetries limits the attempts to send a message that is refused because the room, or the sender's share
+	// maxRoomFullRetries limits the attempts to send a message that is rejected because the room, or the sender's share
 	// of it, is full. Each node tracks the share separately, so another node may still accept the message.
 	maxRoomFullRetries = 20
-	// receiptTimeout limits the wait for a server to confirm a plain message. It is longer than
+	// receiptTimeout limits the wait for a server to confirm a message to a room that is not durable. It is longer than
 	// nats.go needs to notice an unresponsive server.
 	receiptTimeout = 20 * time.Second
 	// permissionGracePeriod is how long a publish is retried after being denied. It gives the nodes time to learn that
@@ -43,7 +43,7 @@ type Room struct {
 	durable   bool
 	encrypted bool
 	isState   bool
-	isForJobs bool
+	isJobRoom bool
 	keys      *roomKeys // nil unless the room is encrypted
 
 	subjectPrefix string // the subject of a message without its topic
@@ -54,7 +54,7 @@ type Room struct {
 	// then.
 	durableSender atomic.Pointer[Room]
 
-	session       string
+	session       string        // identifies this Room's run of message numbers: see orderHeader
 	window        chan struct{} // semaphore with a slot for each message in flight; see acquireWindow
 	exclusiveLock chan struct{} // held while one message acquires all slots
 	leader        atomic.Value  // the name of the node that leads the room's stream; nil: unknown
@@ -67,19 +67,19 @@ type Room struct {
 	requests        replyWaiters[Message]            // calls of Request that wait for a reply
 	replySub        atomic.Pointer[RoomSubscription] // receives the replies; nil before the first Request
 
-	mu           sync.Mutex
-	sent         uint64              // number of messages sent in this session
-	unacked      map[uint64]struct{} // sent messages that are neither stored nor given up
-	base         uint64              // see lowestUnacked; never decreases
-	releasedBase uint64              // the window slots of all lower message numbers are released
+	mu            sync.Mutex
+	lastNumber    uint64              // the number of the last message sent in this session
+	unacked       map[uint64]struct{} // the numbers of the sent messages that are neither stored nor abandoned
+	oldestUnacked uint64              // see lowestUnacked; never decreases
+	releasedBelow uint64              // the window slots of all lower message numbers are released
 
-	streamed   []firstAttempt // messages on a publish stream, which wait for collectAcks
-	collecting bool           // collectAcks is running
+	sentOnStream     []firstAttempt // messages on a publish stream, which wait for collectAcks
+	isCollectingAcks bool           // collectAcks is running
 
 	receipts *receiptBatch // the batch that the next message may join; can be nil
 
-	unsealed []unencryptedMessage // messages that wait for their encryption
-	sealing  bool                 // encryptQueued is running
+	toEncrypt    []unencryptedMessage // messages that wait for their encryption
+	isEncrypting bool                 // encryptQueued is running
 }
 
 // Room returns the Room with the given id. Calls with the same id return the same Room. It requires DialConfig.API, to
@@ -103,37 +103,42 @@ func (c *Conn) prefetchRooms(ctx context.Context) {
 		c.prefetches[id] = done
 		c.workers.Go(func() {
 			defer close(done)
-			_, _ = c.openRoom(ctx, id) // Room tries again
+			_, _ = c.openRoom(ctx, id) // on failure, Conn.Room tries again and reports the error
 		})
 	}
 }
 
+// openRoom returns the cached Room for id, or looks the room up in the API and caches a new Room for it.
 func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 	id, err := bus.ParseRoomID(string(id))
 	if err != nil {
 		return nil, err
 	}
-	if r, known := c.openRooms.Load(id); known {
+
+	if r, isOpen := c.openRooms.Load(id); isOpen {
 		return r.(*Room), nil
 	}
+
 	if c.cfg.API == nil {
 		return nil, bus.E(bus.Invalid, "can't open a room without an API client: set DialConfig.API")
 	}
-	asked := time.Now()
+	requestedAt := time.Now()
 	info, topics, err := c.cfg.API.roomInfoAndTopics(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	c.mu.Lock()
-	c.learnTopics(asked, bus.RoomGrant{Room: id, Topics: topics})
+	c.learnTopics(requestedAt, bus.RoomGrant{Room: id, Topics: topics})
 	c.mu.Unlock()
+
 	encrypted, err := c.cfg.Keys.checkEncrypted(id, info.Encrypted)
 	if err != nil {
 		return nil, err
 	}
+
 	r := c.newRoom(id, info.Durable, encrypted)
 	r.isState = info.Retention != nil && info.Retention.State
-	r.isForJobs = info.Retention != nil && info.Retention.Jobs
+	r.isJobRoom = info.Retention != nil && info.Retention.Jobs
 	r.alwaysDurable = info.Durable && info.DurableSince == nil
 	if encrypted {
 		if c.cfg.Keys == nil {
@@ -141,15 +146,17 @@ func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 		}
 		r.keys = c.cfg.Keys.keysForRoom(id)
 	}
-	known, _ := c.openRooms.LoadOrStore(id, r)
-	return known.(*Room), nil
+
+	// If another goroutine has opened the room meanwhile, use its Room.
+	cached, _ := c.openRooms.LoadOrStore(id, r)
+	return cached.(*Room), nil
 }
 
 func (c *Conn) newRoom(id bus.RoomID, durable, encrypted bool) *Room {
 	return &Room{
 		conn: c, id: id, durable: durable, encrypted: encrypted, session: nuid.Next(), window: make(chan struct{}, maxInFlight),
 		exclusiveLock: make(chan struct{}, 1), subjectPrefix: bus.RoomSubject(id, c.key, ""),
-		unacked: map[uint64]struct{}{}, base: 1, releasedBase: 1,
+		unacked: map[uint64]struct{}{}, oldestUnacked: 1, releasedBelow: 1,
 		requests: replyWaiters[Message]{waiting: map[string]chan Message{}},
 	}
 }
@@ -171,9 +178,9 @@ func (r *Room) IsState() bool { return r.isState }
 
 // IsJobRoom reports whether the room was a job room when it was opened. A job room keeps every unfinished job,
 // regardless of age. See bus.Retention.Jobs.
-func (r *Room) IsJobRoom() bool { return r.isForJobs }
+func (r *Room) IsJobRoom() bool { return r.isJobRoom }
 
 // Members returns the members of the room.
 func (r *Room) Members(ctx context.Context) ([]bus.MemberInfo, error) {
-	return r.conn.cfg.API.Members(ctx, r.id, false)
+	return r.conn.cfg.API.Members(ctx, r.id, false /* former members */)
 }

@@ -55,7 +55,7 @@ func (k *Keys) RoomStatus(ctx context.Context, id bus.RoomID) (RoomKeyStatus, er
 func (k *Keys) lockAndRefresh(ctx context.Context, id bus.RoomID) (*roomKeys, error) {
 	r := k.keysForRoom(id)
 	err := r.lock(ctx)
-	if err == nil {
+	if err == nil { // keep the lock only on success
 		if err = r.refresh(ctx); err != nil {
 			r.unlock()
 		}
@@ -65,34 +65,34 @@ func (k *Keys) lockAndRefresh(ctx context.Context, id bus.RoomID) (*roomKeys, er
 
 // keysForRoom returns the key cache of room id, and creates it on first use.
 func (k *Keys) keysForRoom(id bus.RoomID) *roomKeys {
-	known, ok := k.rooms.Load(id)
+	cached, ok := k.rooms.Load(id)
 	if !ok {
 		r := &roomKeys{
-			keys: k, id: id, lockCh: make(chan struct{}, 1), secrets: map[uint64]seal.Key{},
+			userKeys: k, roomID: id, lockCh: make(chan struct{}, 1), keysByEpoch: map[uint64]seal.Key{},
 			rateLimits: map[bus.UserKey]*tokenBucket{},
 		}
 		r.updateSnapshot()
-		known, _ = k.rooms.LoadOrStore(id, r)
+		cached, _ = k.rooms.LoadOrStore(id, r)
 	}
-	return known.(*roomKeys)
+	return cached.(*roomKeys)
 }
 
-// roomKeys holds the verified rosters and keys of one room. Its methods require the lock, which is
-// also held during API requests, so that no goroutine acts on a partial response.
+// roomKeys holds the verified rosters (signed member lists) and keys of one encrypted room. Its methods require the
+// lock, which is also held during API requests, so that no goroutine acts on a partial response.
 type roomKeys struct {
-	keys   *Keys
-	id     bus.RoomID
-	lockCh chan struct{}
+	userKeys *Keys
+	roomID   bus.RoomID
+	lockCh   chan struct{}
 
-	chain           rosterChain
-	secrets         map[uint64]seal.Key // this user's room keys, by epoch
+	rosters         rosterChain
+	keysByEpoch     map[uint64]seal.Key // the room keys that this user has, by epoch (key generation)
 	lastResponse    bus.RoomKeys        // the newest response of the servers, without epochs
 	refreshedAt     time.Time           // when the newest response came
 	refreshFailedAt time.Time           // when a refresh in currentEpoch last failed
 	rateLimits      map[bus.UserKey]*tokenBucket
 	newestSeenAt    time.Time // when the newest epoch was first seen
 	alertedEpoch    uint64    // appointments up to this epoch have raised an alert in this process
-	sender          *seal.Sender
+	encrypter       *seal.Sender
 
 	recheckedAt    time.Time // when the last successful request of refetchKeys began, by the real clock
 	recheckedAfter uint64    // that request fetched the epochs after this one
@@ -111,79 +111,90 @@ type knownEpochs struct {
 // updateSnapshot replaces the snapshot of the room's keys that decryption reads without locking. The caller holds the
 // lock.
 func (r *roomKeys) updateSnapshot() {
-	s := &knownEpochs{epochs: map[uint64]seal.Epoch{}, newest: r.newest().Epoch, newestSeenAt: r.newestSeenAt}
-	for epoch, key := range r.secrets {
-		s.epochs[epoch] = seal.Epoch{Roster: r.chain.at(epoch), Key: key}
+	snapshot := &knownEpochs{epochs: map[uint64]seal.Epoch{}, newest: r.newestRoster().Epoch, newestSeenAt: r.newestSeenAt}
+	for epoch, key := range r.keysByEpoch {
+		snapshot.epochs[epoch] = seal.Epoch{Roster: r.rosters.at(epoch), Key: key}
 	}
-	r.snapshot.Store(s)
+	r.snapshot.Store(snapshot)
 }
 
+// lock takes the room's lock. It returns a bus.Unavailable error if ctx is canceled first.
 func (r *roomKeys) lock(ctx context.Context) error {
 	select {
 	case r.lockCh <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return bus.E(bus.Unavailable, "the keys of room %s are still being fetched: %w", r.id, ctx.Err())
+		return bus.E(bus.Unavailable, "the keys of room %s are still being fetched: %w", r.roomID, ctx.Err())
 	}
 }
 
 func (r *roomKeys) unlock() { <-r.lockCh }
 
-func (r *roomKeys) newest() *seal.Roster { return r.chain.newest() }
+func (r *roomKeys) newestRoster() *seal.Roster { return r.rosters.newest() }
 
+// status describes the room's current key and members, from the cached state and the trust store. The caller holds the
+// lock.
 func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
-	s := RoomKeyStatus{
-		Room: r.id, RekeyRequired: r.lastResponse.RekeyRequired, Why: r.lastResponse.Why,
-		Waiting: r.lastResponse.Waiting, Owner: r.lastResponse.Creator == r.keys.cfg.Identity.Key(), Appointed: []Appointed{},
+	status := RoomKeyStatus{
+		Room: r.roomID, RekeyRequired: r.lastResponse.RekeyRequired, Why: r.lastResponse.Why,
+		Waiting: r.lastResponse.Waiting, Owner: r.lastResponse.Creator == r.userKeys.cfg.Identity.Key(), Appointed: []Appointed{},
 	}
-	roster := r.newest()
-	if roster.Epoch == 0 {
-		return s, nil
+
+	roster := r.newestRoster()
+	if roster.Epoch == 0 { // the room has no key yet
+		return status, nil
 	}
-	_, s.HasKey = r.secrets[roster.Epoch]
-	s.Epoch = roster.Epoch
-	s.Roster = roster.Hash()
-	s.Number = seal.RoomFingerprint(roster)
-	s.Members = len(roster.Members)
-	s.Signer = &roster.Signer
-	promised, err := r.preAdmitted(ctx)
+
+	_, status.HasKey = r.keysByEpoch[roster.Epoch]
+	status.Epoch = roster.Epoch
+	status.Roster = roster.Hash()
+	status.Number = seal.RoomFingerprint(roster)
+	status.Members = len(roster.Members)
+	status.Signer = &roster.Signer
+
+	preAdmitted, err := r.preAdmitted(ctx)
 	if err != nil {
-		return s, err
+		return status, err
 	}
-	s.Owner = roster.IsOwner(r.keys.cfg.Identity.Key())
-	s.Promised = len(promised)
-	err = r.keys.updateTrust(func(t *Trust) {
-		known := t.Rooms[r.id]
-		s.Verified = known.Verified
-		s.Appointed = appointmentsAfter(r.chain, known.Appointed)
+	status.Owner = roster.IsOwner(r.userKeys.cfg.Identity.Key())
+	status.Promised = len(preAdmitted)
+
+	err = r.userKeys.updateTrust(func(t *Trust) {
+		trusted := t.Rooms[r.roomID]
+		status.Verified = trusted.Verified
+		status.Appointed = appointmentsAfter(r.rosters, trusted.Appointed)
 	})
-	return s, err
+	return status, err
 }
 
-// preAdmitted returns the members who are waiting for the room's key and have a valid signed admission. An admission is
-// signed by an owner, or by a departed member for their own replacement key.
-func (r *roomKeys) preAdmitted(ctx context.Context) (out []Admission, err error) {
-	taken := map[bus.UserKey]bool{} // departed members who already have a successor
-	for _, w := range r.lastResponse.Waiting {
-		admission, err := seal.ParseAdmission(w.Admission)
-		if err != nil || !w.Key {
+// preAdmitted returns the members who are waiting for the room's key and have a valid admission (a signed approval). An
+// admission is signed by an owner, or by a departed member for their own replacement key.
+func (r *roomKeys) preAdmitted(ctx context.Context) (admitted []Admission, err error) {
+	hasSuccessor := map[bus.UserKey]bool{} // departed members who already have a successor
+	for _, waiting := range r.lastResponse.Waiting {
+		admission, err := seal.ParseAdmission(waiting.Admission)
+		if err != nil || !waiting.Key { // no admission, or no encryption key to use for this member
 			continue
 		}
+
 		if err := r.extendChainTo(ctx, admission.Epoch); err != nil {
 			return nil, err
 		}
-		if !admission.IsValid(r.id, w.User, r.chain, r.keys.cfg.Now()) {
-			if taken[admission.Owner] || !r.isSuccessor(admission, w.User) {
+
+		// If no owner has signed the admission, it may be from a departed member, who can name only one successor.
+		if !admission.IsValid(r.roomID, waiting.User, r.rosters, r.userKeys.cfg.Now()) {
+			if hasSuccessor[admission.Owner] || !r.isSuccessor(admission, waiting.User) {
 				continue
 			}
-			taken[admission.Owner] = true
+			hasSuccessor[admission.Owner] = true
 		}
-		out = append(out, Admission{w.User, lowerRole(admission.Role, w.Role)})
+
+		admitted = append(admitted, Admission{waiting.User, lowerRole(admission.Role, waiting.Role)})
 	}
-	return out, nil
+	return admitted, nil
 }
 
-// lowerRole returns the role with fewer rights.
+// lowerRole returns the role with fewer permissions.
 func lowerRole(a, b bus.RoomRole) bus.RoomRole {
 	if b.Rank() < a.Rank() {
 		return b
@@ -195,88 +206,102 @@ func lowerRole(a, b bus.RoomRole) bus.RoomRole {
 // for two reasons. This user's copy of its key may have arrived since. And after a backup is restored, a different
 // epoch may have the same number, so nobody could read messages encrypted with the cached key.
 func (r *roomKeys) refresh(ctx context.Context) error {
-	return r.refreshAfter(ctx, max(r.newest().Epoch, 1)-1)
+	return r.refreshAfter(ctx, max(r.newestRoster().Epoch, 1)-1)
 }
 
 // errTrustChanged means that another process of this user changed the room's entry in the trust store while the room's
 // keys were being fetched. The fetch must be repeated.
 var errTrustChanged = errors.New("another program has changed the trust store")
 
-// refreshAfter fetches and verifies the room's epochs (key generations) that follow the epoch after. If one is invalid,
-// it changes nothing and returns an error.
-//
-// A new process starts at the epoch in the trust store, not at epoch 1. If the store does not know the room, the first
-// member list must be trusted on first use anyway, so a long history is skipped as far as the servers suggest.
-// verifySkippedHistory verifies the skipped part later.
-func (r *roomKeys) refreshAfter(ctx context.Context, after uint64) error {
+// refreshAfter fetches and verifies the room's epochs (key generations) that follow afterEpoch. If one is invalid, it
+// changes nothing and returns an error. It starts over if another process changes the room's entry in the trust store
+// meanwhile.
+func (r *roomKeys) refreshAfter(ctx context.Context, afterEpoch uint64) error {
 	for {
 		// Check the response against the trust store as it was before the request: the response cannot
 		// contain an epoch that another process of this user creates meanwhile.
-		var known TrustedRoom
-		if err := r.keys.updateTrust(func(t *Trust) { known = t.Rooms[r.id] }); err != nil {
+		var trusted TrustedRoom
+		if err := r.userKeys.updateTrust(func(t *Trust) { trusted = t.Rooms[r.roomID] }); err != nil {
 			return err
 		}
-		if len(r.chain) == 0 {
-			after = max(known.startEpoch(), 1) - 1
+
+		// A new process starts at the epoch in the trust store, not at epoch 1.
+		if len(r.rosters) == 0 {
+			afterEpoch = max(trusted.startEpoch(), 1) - 1
 		}
-		if err := r.fetchEpochsAfter(ctx, after, known); !errors.Is(err, errTrustChanged) {
+
+		if err := r.fetchEpochsAfter(ctx, afterEpoch, trusted); !errors.Is(err, errTrustChanged) {
 			return err
 		}
 	}
 }
 
-func (r *roomKeys) fetchEpochsAfter(ctx context.Context, after uint64, known TrustedRoom) (err error) {
-	now := r.keys.cfg.Now()
-	chain := slices.Clone(r.chain)
+// fetchEpochsAfter fetches the room's epochs (key generations) that follow afterEpoch, verifies them, and caches their
+// member lists and keys. trusted is the room's entry in the trust store from before the request. If verification fails,
+// it raises an alert and caches nothing.
+func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trusted TrustedRoom) (err error) {
+	now := r.userKeys.cfg.Now()
+	rosters := slices.Clone(r.rosters)
 	envelopes := map[uint64][]byte{}
 	var page bus.RoomKeys
-	for page, err = range r.epochPages(ctx, bus.UserKey{}, after) {
+
+	for page, err = range r.epochPages(ctx, bus.UserKey{} /* current identity */, afterEpoch) {
 		if err != nil {
 			return err
 		}
-		if len(chain) == 0 && known.Epoch == 0 && after == 0 && page.Next > 0 && page.Begin > page.Next {
-			return r.fetchEpochsAfter(ctx, page.Begin-1, known)
+
+		// If the room is new to this user, its first member list must be trusted on first use anyway. So skip a long
+		// history, as far as the servers suggest. verifySkippedHistory verifies the skipped part later.
+		if len(rosters) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && page.Next > 0 && page.Begin > page.Next {
+			return r.fetchEpochsAfter(ctx, page.Begin-1, trusted)
 		}
+
 		for _, e := range page.Epochs {
-			if chain, err = r.verifyAndAppend(chain, page.Creator, e, after); err != nil {
+			if rosters, err = r.verifyAndAppend(rosters, page.Creator, e, afterEpoch); err != nil {
 				return r.raiseAlertFor(err)
 			}
 			envelopes[e.Epoch] = e.Envelope
 		}
 	}
-	if err := r.pinChain(chain, page.Epoch, known, now); err != nil {
+
+	// Check the result against the trust store, and save it there.
+	if err := r.pinChain(rosters, page.Epoch, trusted, now); err != nil {
 		if errors.Is(err, errTrustChanged) {
 			return err
 		}
 		return r.raiseAlertFor(err)
 	}
-	if chain.newest().Epoch > r.newest().Epoch {
+
+	// Everything is verified, so update the cache.
+	if rosters.newest().Epoch > r.newestRoster().Epoch {
 		r.newestSeenAt = now
 	}
 	page.Epochs = nil
-	r.chain = chain
+	r.rosters = rosters
 	r.lastResponse = page
 	r.refreshedAt = now
+
 	if err := r.alertAppointments(ctx); err != nil {
 		return err
 	}
-	maps.Copy(r.secrets, r.openEnvelopes(envelopes, bus.UserKey{}, r.keys.privateKey))
+	maps.Copy(r.keysByEpoch, r.openEnvelopes(envelopes, bus.UserKey{} /* current identity */, r.userKeys.privateKey))
 	r.updateSnapshot()
 	return nil
 }
 
-// epochPages returns an iterator over the unverified pages of the room's epochs (key generations) that follow the epoch
-// after. The pages include the room keys encrypted for this user or, if former is not zero, for that previous identity
-// of the user.
-func (r *roomKeys) epochPages(ctx context.Context, former bus.UserKey, after uint64) iter.Seq2[bus.RoomKeys, error] {
+// epochPages returns an iterator over the unverified pages of the room's epochs (key generations) that follow
+// afterEpoch. The pages include the room keys encrypted for this user or, if former is not zero, for that previous
+// identity of the user.
+func (r *roomKeys) epochPages(ctx context.Context, former bus.UserKey, afterEpoch uint64) iter.Seq2[bus.RoomKeys, error] {
 	return func(yield func(bus.RoomKeys, error) bool) {
 		for {
-			page, err := r.keys.cfg.API.FormerRoomKeys(ctx, r.id, former, after)
-			if !yield(page, err) || err != nil || page.Next <= after || len(page.Epochs) == 0 {
-				// the last page, or pages that never end
+			page, err := r.userKeys.cfg.API.FormerRoomKeys(ctx, r.roomID, former, afterEpoch)
+
+			// Stop at the last page, and also at a page that makes no progress.
+			if !yield(page, err) || err != nil || page.Next <= afterEpoch || len(page.Epochs) == 0 {
 				return
 			}
-			after = page.Next
+			afterEpoch = page.Next
 		}
 	}
 }
@@ -285,7 +310,7 @@ func (r *roomKeys) epochPages(ctx context.Context, former bus.UserKey, after uin
 // problem with the user's local files.
 func (r *roomKeys) raiseAlertFor(err error) error {
 	if bus.CodeOf(err) != bus.Invalid {
-		r.keys.raiseAlert(r.id, bus.UserKey{}, err)
+		r.userKeys.raiseAlert(r.roomID, bus.UserKey{} /* no particular user */, err)
 	}
 	return err
 }
@@ -293,132 +318,148 @@ func (r *roomKeys) raiseAlertFor(err error) error {
 // parseRoster parses the signed member list in e, and checks that it is for the epoch that e claims.
 func (r *roomKeys) parseRoster(e bus.RoomEpoch) (*seal.Roster, error) {
 	roster, err := seal.ParseRoster(e.Roster)
-	if bus.CodeOf(err) == bus.Conflict { // of a newer release
+	if bus.CodeOf(err) == bus.Conflict { // the roster has the format of a newer release
 		return nil, err
 	}
 	if err != nil {
-		return nil, bus.E(bus.Forbidden, "the servers returned an invalid roster (signed member list) for room %s: %w", r.id, err)
+		return nil, bus.E(bus.Forbidden, "the servers returned an invalid roster (signed member list) for room %s: %w", r.roomID, err)
 	}
+
 	if roster.Epoch != e.Epoch {
 		return nil, bus.E(bus.Forbidden, "the servers returned the member list for key epoch %d of room %s when asked for epoch %d",
-			roster.Epoch, r.id, e.Epoch)
+			roster.Epoch, r.roomID, e.Epoch)
 	}
 	return roster, nil
 }
 
-// verifyAndAppend verifies that the roster (signed member list) in e follows the last one in chain, and appends it. If
-// chain is empty and after is not 0, there is no predecessor to check. That first roster is then either verified later
-// by pinChain against the trust store, or trusted on first use.
-func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus.RoomEpoch, after uint64) (rosterChain, error) {
+// verifyAndAppend verifies that the roster (signed member list) in e follows the last one in chain, and returns chain
+// with the roster appended. creator is the room's creator, and afterEpoch is the epoch after which the fetch began.
+func (r *roomKeys) verifyAndAppend(chain rosterChain, creator bus.UserKey, e bus.RoomEpoch, afterEpoch uint64) (rosterChain, error) {
 	roster, err := r.parseRoster(e)
 	if err != nil {
 		return nil, err
 	}
-	if same := chain.at(e.Epoch); same != nil {
-		if roster.Room != r.id || roster.Hash() != same.Hash() {
+
+	// A roster that we already have must not have changed.
+	if known := chain.at(e.Epoch); known != nil {
+		if roster.Room != r.roomID || roster.Hash() != known.Hash() {
 			return nil, r.errRosterChanged(e.Epoch)
 		}
 		return chain, nil
 	}
-	if len(chain) == 0 && after > 0 && e.Epoch == after+1 && roster.Room == r.id {
+
+	// If the fetch began in the middle of the history, the first roster has no predecessor to check. It is either
+	// verified later by pinChain against the trust store, or trusted on first use.
+	if len(chain) == 0 && afterEpoch > 0 && e.Epoch == afterEpoch+1 && roster.Room == r.roomID {
 		return append(chain, roster), nil
 	}
-	var before *seal.Roster
+
+	var previous *seal.Roster
 	if len(chain) > 0 {
-		before = chain.newest()
+		previous = chain.newest()
 	}
+
+	// If an admin has appointed the roster's signer, the user must trust that admin.
 	var admins map[bus.UserKey]TrustedAdmin
 	if roster.Appointed != nil {
-		if err := r.keys.updateTrust(func(t *Trust) { admins = t.Admins }); err != nil {
+		if err := r.userKeys.updateTrust(func(t *Trust) { admins = t.Admins }); err != nil {
 			return nil, err
 		}
 	}
-	trusted := func(k bus.UserKey) bool { _, ok := admins[k]; return ok }
-	if err := roster.VerifySuccessor(before, r.id, creator, trusted); err != nil {
+	isTrustedAdmin := func(k bus.UserKey) bool { _, ok := admins[k]; return ok }
+	if err := roster.VerifySuccessor(previous, r.roomID, creator, isTrustedAdmin); err != nil {
 		return nil, err
 	}
 	return append(chain, roster), nil
 }
 
 func (r *roomKeys) errRosterChanged(epoch uint64) error {
-	return bus.E(bus.Forbidden, "the servers returned a different signed member list for room %s (key epoch %d) than before", r.id, epoch).
-		WithHint(restoreHint, r.id)
+	return bus.E(bus.Forbidden, "the servers returned a different signed member list for room %s (key epoch %d) than before", r.roomID, epoch).
+		WithHint(restoreHint, r.roomID)
 }
 
 // restoreHint is the hint for errors in which the servers return an older state than the client has
 // seen.
 const restoreHint = "if a backup was restored: unibusctl room verify %s --accept, then restart your programs"
 
-// pinChain checks a room's signed member lists against the trust store, and saves the newest one there. epochs is the
-// number of key generations that the servers report, which must match chain. known is the trust store's entry from
-// before chain was fetched. If the entry has changed since, pinChain returns errTrustChanged.
-func (r *roomKeys) pinChain(chain rosterChain, epochs uint64, known TrustedRoom, now time.Time) error {
-	return r.keys.cfg.Trust.Update(func(t *Trust) error {
-		was := t.Rooms[r.id]
+// pinChain checks a room's rosters (signed member lists) against the trust store, and saves the newest one there.
+// reportedEpoch is the newest epoch (key generation) according to the servers, which must match chain. before is the
+// trust store's entry from before chain was fetched. If the entry has changed since, pinChain returns errTrustChanged.
+func (r *roomKeys) pinChain(chain rosterChain, reportedEpoch uint64, before TrustedRoom, now time.Time) error {
+	return r.userKeys.cfg.Trust.Update(func(t *Trust) error {
+		stored := t.Rooms[r.roomID]
 		newest := chain.newest()
-		same := chain.at(known.Epoch)
+		pinnedRoster := chain.at(before.Epoch)
+
 		switch {
-		case was.Epoch != known.Epoch || was.Roster != known.Roster:
+		case stored.Epoch != before.Epoch || stored.Roster != before.Roster:
 			return errTrustChanged
-		case epochs < was.Epoch:
+		case reportedEpoch < stored.Epoch:
 			return bus.E(bus.Forbidden,
 				"the servers returned key epoch %d of room %s, but this client has already seen epoch %d: they show an old state",
-				epochs, r.id, was.Epoch).
-				WithHint(restoreHint, r.id)
-		case newest.Epoch != epochs:
+				reportedEpoch, r.roomID, stored.Epoch).
+				WithHint(restoreHint, r.roomID)
+		case newest.Epoch != reportedEpoch:
 			return bus.E(bus.Forbidden,
 				"the servers report that room %s has %d key epochs, but this client knows of %d: they show an old state, or none",
-				r.id, epochs, newest.Epoch).WithHint(restoreHint, r.id)
-		case was.Epoch > 0 && (same == nil || same.Hash() != was.Roster):
+				r.roomID, reportedEpoch, newest.Epoch).WithHint(restoreHint, r.roomID)
+		case stored.Epoch > 0 && (pinnedRoster == nil || pinnedRoster.Hash() != stored.Roster):
 			return bus.E(bus.Forbidden,
-				"the servers show another epoch %d of room %s than before: the room's history was changed", was.Epoch, r.id).
-				WithHint(restoreHint, r.id)
-		case newest.Epoch == 0:
+				"the servers show another epoch %d of room %s than before: the room's history was changed", stored.Epoch, r.roomID).
+				WithHint(restoreHint, r.roomID)
+		case newest.Epoch == 0: // the room has no key yet, so there is nothing to save
 			return nil
 		}
-		next := was
-		if was.Epoch != newest.Epoch {
-			next.Epoch = newest.Epoch
-			next.Roster = newest.Hash()
-			next.Seen = now.UTC().Truncate(time.Second)
+
+		updated := stored
+		if stored.Epoch != newest.Epoch {
+			updated.Epoch = newest.Epoch
+			updated.Roster = newest.Hash()
+			updated.Seen = now.UTC().Truncate(time.Second)
 		}
-		next.Appointed = max(was.Appointed, newest.Epoch)
-		if unreported := appointmentsAfter(chain, was.Appointed); len(unreported) > 0 {
-			next.Appointed = unreported[0].Epoch - 1
+
+		// Mark epochs as seen only up to the first appointment of an owner that the user hasn't confirmed.
+		updated.Appointed = max(stored.Appointed, newest.Epoch)
+		if unreported := appointmentsAfter(chain, stored.Appointed); len(unreported) > 0 {
+			updated.Appointed = unreported[0].Epoch - 1
 		}
-		if first := chain[0]; was.Epoch == 0 && first.Epoch > 1 {
-			next.Skipped = Skipped{first.Epoch, first.Hash()}
+
+		// If this is the first time that we see the room and the early history was skipped, remember to verify it
+		// later.
+		if first := chain[0]; stored.Epoch == 0 && first.Epoch > 1 {
+			updated.Skipped = Skipped{first.Epoch, first.Hash()}
 		}
-		t.Rooms[r.id] = next
+		t.Rooms[r.roomID] = updated
 		return nil
 	})
 }
 
-// openEnvelopes decrypts the room keys in envelopes that this user does not have yet, and returns them by epoch (key
-// generation). private returns the decryption keys of the user's current identity, or of the former identity given by
-// of. An envelope that cannot be decrypted raises an alert and is skipped.
+// openEnvelopes decrypts envelopes, which are room keys encrypted for one user, and returns the keys by epoch (key
+// generation). It skips keys that are already cached. privateKey looks up that user's decryption keys. An envelope that
+// cannot be decrypted is skipped, and raises an alert about alertUser, which may be zero.
 func (r *roomKeys) openEnvelopes(
-	envelopes map[uint64][]byte, of bus.UserKey, private func(n uint64) (*seal.PrivateKey, error),
+	envelopes map[uint64][]byte, alertUser bus.UserKey, privateKey func(keyNumber uint64) (*seal.PrivateKey, error),
 ) map[uint64]seal.Key {
-	found := map[uint64]seal.Key{}
+	keys := map[uint64]seal.Key{}
 	for _, epoch := range slices.Sorted(maps.Keys(envelopes)) {
-		if _, has := r.secrets[epoch]; has || envelopes[epoch] == nil || r.chain.at(epoch) == nil {
+		if _, hasKey := r.keysByEpoch[epoch]; hasKey || envelopes[epoch] == nil || r.rosters.at(epoch) == nil {
 			continue
 		}
+
 		var key seal.Key
-		var p *seal.PrivateKey
+		var private *seal.PrivateKey
 		n, err := seal.EnvelopeKeyNumber(envelopes[epoch])
 		if err == nil {
-			p, err = private(n)
+			private, err = privateKey(n)
 		}
 		if err == nil {
-			key, err = seal.OpenEnvelope(envelopes[epoch], p, r.chain.at(epoch), r.newest())
+			key, err = seal.OpenEnvelope(envelopes[epoch], private, r.rosters.at(epoch), r.newestRoster())
 		}
 		if err != nil {
-			r.keys.raiseAlert(r.id, of, err) // continue without this key
+			r.userKeys.raiseAlert(r.roomID, alertUser, err) // continue without this key
 			continue
 		}
-		found[epoch] = key
+		keys[epoch] = key
 	}
-	return found
+	return keys
 }

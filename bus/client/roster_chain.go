@@ -37,15 +37,15 @@ const minRosterPage = 32
 // list contains the hash of its predecessor, so the servers cannot substitute older ones. The caller holds the room's
 // lock.
 func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
-	if len(r.chain) == 0 || epoch == 0 || epoch >= r.chain[0].Epoch {
+	if len(r.rosters) == 0 || epoch == 0 || epoch >= r.rosters[0].Epoch {
 		return nil
 	}
-	older, envelopes, err := r.fetchOlderRosters(ctx, epoch, r.chain[0].Epoch, r.chain[0].Previous)
+	older, envelopes, err := r.fetchOlderRosters(ctx, epoch, r.rosters[0].Epoch, r.rosters[0].Previous)
 	if err != nil {
 		return err
 	}
-	r.chain = append(older, r.chain...)
-	maps.Copy(r.secrets, r.openEnvelopes(envelopes, bus.UserKey{}, r.keys.privateKey))
+	r.rosters = append(older, r.rosters...)
+	maps.Copy(r.keysByEpoch, r.openEnvelopes(envelopes, bus.UserKey{}, r.userKeys.privateKey))
 	r.updateSnapshot()
 	return nil
 }
@@ -81,15 +81,15 @@ func (r *roomKeys) fetchOlderRosters(
 		}
 	}
 	for _, roster := range slices.Backward(older) {
-		if roster.Room != r.id || roster.Epoch+1 != end || roster.Hash() != hash {
+		if roster.Room != r.roomID || roster.Epoch+1 != end || roster.Hash() != hash {
 			return nil, nil, r.raiseAlertFor(r.errRosterChanged(roster.Epoch))
 		}
 		end = roster.Epoch
 		hash = roster.Previous
 	}
 	if end != first {
-		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers no longer return key epoch %d of room %s", first, r.id).
-			WithHint(restoreHint, r.id))
+		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers no longer return key epoch %d of room %s", first, r.roomID).
+			WithHint(restoreHint, r.roomID))
 	}
 	return older, envelopes, nil
 }
@@ -101,13 +101,13 @@ func (r *roomKeys) fetchOlderRosters(
 func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 	for {
 		var at Skipped
-		if err := r.keys.updateTrust(func(t *Trust) { at = t.Rooms[r.id].Skipped }); err != nil || at.Epoch == 0 {
+		if err := r.userKeys.updateTrust(func(t *Trust) { at = t.Rooms[r.roomID].Skipped }); err != nil || at.Epoch == 0 {
 			return err
 		}
 		older, _, err := r.fetchOlderRosters(ctx, at.Epoch, at.Epoch+1, at.Roster)
 		if bus.CodeOf(err) == bus.Unavailable {
 			return bus.E(bus.Unavailable, "%d epochs of the history of room %s are still to be verified: %w", at.Epoch,
-				r.id, err).WithHint("repeat the command to continue")
+				r.roomID, err).WithHint("repeat the command to continue")
 		}
 		if err != nil {
 			return err
@@ -116,11 +116,11 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 		for _, roster := range older {
 			if roster.Appointed != nil {
 				return r.raiseAlertFor(bus.E(bus.Forbidden,
-					"the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.id).
-					WithHint("the servers may be compromised. Check who is in the room: unibusctl room members %s", r.id))
+					"the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.roomID).
+					WithHint("the servers may be compromised. Check who is in the room: unibusctl room members %s", r.roomID))
 			}
 			if before != nil || roster.Epoch == 1 { // otherwise the next page verifies this roster
-				if err := roster.VerifySuccessor(before, r.id, r.lastResponse.Creator, nil); err != nil {
+				if err := roster.VerifySuccessor(before, r.roomID, r.lastResponse.Creator, nil); err != nil {
 					return r.raiseAlertFor(err)
 				}
 			}
@@ -130,10 +130,10 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 		if older[0].Epoch > 1 {
 			next = Skipped{older[0].Epoch, older[0].Hash()}
 		}
-		if err := r.keys.updateTrust(func(t *Trust) {
-			if room := t.Rooms[r.id]; room.Skipped == at {
+		if err := r.userKeys.updateTrust(func(t *Trust) {
+			if room := t.Rooms[r.roomID]; room.Skipped == at {
 				room.Skipped = next
-				t.Rooms[r.id] = room
+				t.Rooms[r.roomID] = room
 			}
 		}); err != nil {
 			return err

@@ -42,7 +42,7 @@ func (k *Keys) admitSuccessor(ctx context.Context, id bus.RoomID, to bus.UserKey
 		return nil, err
 	}
 	defer r.unlock()
-	me, in := r.newest().Member(k.cfg.Identity.Key())
+	me, in := r.newestRoster().Member(k.cfg.Identity.Key())
 	if !in {
 		return nil, nil
 	}
@@ -51,7 +51,7 @@ func (k *Keys) admitSuccessor(ctx context.Context, id bus.RoomID, to bus.UserKey
 
 // isSuccessor reports whether a is a valid admission in which a departed member names user as their replacement key.
 func (r *roomKeys) isSuccessor(a seal.Admission, user bus.UserKey) bool {
-	return a.AllowsSuccessor(r.id, user, r.chain, r.keys.cfg.Now(), func(k bus.UserKey) bool {
+	return a.AllowsSuccessor(r.roomID, user, r.rosters, r.userKeys.cfg.Now(), func(k bus.UserKey) bool {
 		return slices.ContainsFunc(r.lastResponse.Why, func(w bus.RekeyReason) bool {
 			return w.Why == bus.RekeyDeparted && w.User != nil && *w.User == k
 		})
@@ -107,7 +107,7 @@ func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResu
 func (r *roomKeys) inherit(
 	ctx context.Context, former seal.Identity, public bus.EncryptionKey, active bool,
 ) (InheritResult, error) {
-	out := InheritResult{Room: r.id}
+	out := InheritResult{Room: r.roomID}
 	if err := r.lock(ctx); err != nil {
 		return out, err
 	}
@@ -126,8 +126,8 @@ func (r *roomKeys) inherit(
 	if err != nil {
 		return out, err
 	}
-	me := r.keys.cfg.Identity.Key()
-	roster := r.newest()
+	me := r.userKeys.cfg.Identity.Key()
+	roster := r.newestRoster()
 	if roster.Epoch == 0 {
 		return out, nil
 	}
@@ -135,15 +135,15 @@ func (r *roomKeys) inherit(
 		if err := r.signSuccessionEpoch(ctx, roster, former, public); err != nil {
 			return out, err
 		}
-		roster = r.newest()
+		roster = r.newestRoster()
 	}
 	if err := r.grantKeys(ctx, me, public, found); err != nil {
 		return out, err
 	}
-	maps.Copy(r.secrets, found)
+	maps.Copy(r.keysByEpoch, found)
 	r.updateSnapshot()
 	out.Epochs = len(found)
-	_, out.HasKey = r.secrets[roster.Epoch]
+	_, out.HasKey = r.keysByEpoch[roster.Epoch]
 	if !out.HasKey && active {
 		if _, was := roster.Member(former.Key()); was || len(found) > 0 {
 			return out, r.errMissingKey(roster)
@@ -179,8 +179,8 @@ func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[ui
 func (r *roomKeys) signSuccessionEpoch(
 	ctx context.Context, before *seal.Roster, former seal.Identity, mine bus.EncryptionKey,
 ) error {
-	k := r.keys
-	listed, err := k.cfg.API.MemberKeys(ctx, r.id)
+	k := r.userKeys
+	listed, err := k.cfg.API.MemberKeys(ctx, r.roomID)
 	if err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ func (r *roomKeys) signSuccessionEpoch(
 		entry, in := before.Member(m.SignPub)
 		switch {
 		case m.SignPub == me && m.Role != bus.Owner:
-			return bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.id)
+			return bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.roomID)
 		case m.SignPub == me:
 			m.EncryptionKey = &mine
 		case !in || m.EncryptionKey == nil:
@@ -214,7 +214,7 @@ func (r *roomKeys) signSuccessionEpoch(
 	if err != nil {
 		return err
 	}
-	if _, err := k.cfg.API.NewEpoch(ctx, r.id, next.Bytes(), next.envelopes); err != nil {
+	if _, err := k.cfg.API.NewEpoch(ctx, r.roomID, next.Bytes(), next.envelopes); err != nil {
 		return err
 	}
 	return r.adoptEpoch(ctx, next)
