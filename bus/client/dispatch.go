@@ -63,7 +63,7 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 		if err != nil {
 			r.room.conn.log.Warn("a message cannot be opened", "room", r.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
 			r.undecryptable.Add(1)
-			r.sub.countUndecryptable()
+			r.inner.countUndecryptable()
 			if r.room.durable && r.opts.OnGap != nil && isSelected {
 				r.opts.OnGap(Gap{r.room.id, m.Seq, m.Seq, GapUndecryptable})
 			}

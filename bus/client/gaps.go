@@ -156,9 +156,9 @@ func (r *RoomSubscription) reportGap(ctx context.Context, g Gap) {
 		case r.opts.OnGap != nil:
 			r.opts.OnGap(g)
 		case r.opts.OnLost == nil || g.Reason == GapLost: // OnLost alone is enough only for expired messages
-			r.sub.mu.Lock()
-			defer r.sub.mu.Unlock()
-			r.sub.reportMissed(g.Err())
+			r.inner.mu.Lock()
+			defer r.inner.mu.Unlock()
+			r.inner.reportMissed(g.Err())
 		}
 	})
 }

@@ -116,7 +116,7 @@ func TestBufferedMessagesAreNotFetched(t *testing.T) {
 	var heard []uint64
 	h := &RoomSubscription{room: &Room{conn: new(Conn)}, feed: newFeedBuffer()}
 	a := &sequencer{sub: h, nextSeq: 5, highestSeq: 4, pending: map[uint64]Message{}}
-	a.order = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
+	a.reorderer = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
 	for seq := uint64(5); seq <= 9; seq++ {
 		h.feed.put(Message{Seq: seq})
 	}
@@ -136,7 +136,7 @@ func TestBufferedMessagesAreNotFetched(t *testing.T) {
 func TestDeletedMessagesAreSkipped(t *testing.T) {
 	var heard []uint64
 	a := &sequencer{sub: &RoomSubscription{room: &Room{conn: new(Conn)}, feed: newFeedBuffer()}, nextSeq: 5, highestSeq: 9, pending: map[uint64]Message{}}
-	a.order = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
+	a.reorderer = newReorderer(func(m Message) { heard = append(heard, m.Seq) }, &a.stats)
 	for _, seq := range []uint64{6, 7, 8} {
 		a.pending[seq] = Message{Seq: seq}
 	}

@@ -98,8 +98,8 @@ type RoomSubscription struct {
 	room      *Room
 	opts      SubscribeOptions
 	handler   func(Message)
-	sub       *Subscription
-	decryptor *decryptor // nil unless the room is encrypted
+	inner     *Subscription // receives the room's messages from NATS
+	decryptor *decryptor    // nil unless the room is encrypted
 	senders   bus.Senders
 
 	stop    context.CancelFunc
@@ -115,7 +115,7 @@ type RoomSubscription struct {
 	feed *feedBuffer
 
 	startDrain     func()        // closes drainRequested
-	drainRequested chan struct{} // tells deliveryLoop to end after the newest message
+	drainRequested chan struct{} // tells deliveryLoop to stop after the newest message
 	drained        chan struct{} // closed when deliveryLoop has delivered the newest message
 
 	delivered, undecryptable atomic.Uint64
@@ -150,34 +150,41 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 	if !r.durable && opts.From.kind != fromNow {
 		return nil, bus.E(bus.Invalid, "room %s is not durable: it stores no earlier messages", r.id)
 	}
-	run, stop := context.WithCancel(r.conn.openCtx) // it ends with Unsubscribe or Close, not with ctx
+
+	runCtx, stop := context.WithCancel(r.conn.openCtx) // canceled by Unsubscribe or Close, not with ctx
 	sub := &RoomSubscription{
 		room: r, opts: opts, handler: handler, stop: stop, feed: newFeedBuffer(),
 		drainRequested: make(chan struct{}), drained: make(chan struct{}),
 	}
 	sub.startDrain = sync.OnceFunc(func() { close(sub.drainRequested) })
 	sub.sequencerStats.Store(&SubscriptionStats{})
+
+	// An encrypted room needs goroutines that decrypt in parallel, deliver in order, and watch for new keys.
 	if r.encrypted {
 		sub.decryptor = r.keys.newDecryptor(!r.durable)
 		sub.decryptor.isFiltered = opts.Topic != "" && opts.Topic != ">"
-		sub.deliveryQueue = sub.startQueue(run)
+		sub.deliveryQueue = sub.startQueue(runCtx)
 		for range min(runtime.GOMAXPROCS(0), maxDecryptWorkers) {
-			sub.decryptQueues = append(sub.decryptQueues, sub.startQueue(run))
+			sub.decryptQueues = append(sub.decryptQueues, sub.startQueue(runCtx))
 		}
-		sub.startWorker(func() { r.keys.pollEpochs(run) })
+		sub.startWorker(func() { r.keys.pollEpochs(runCtx) })
 	}
-	sub.sub = &Subscription{
+
+	sub.inner = &Subscription{
 		conn: r.conn, subject: bus.RoomSubscribe(r.id), room: r.id, topic: opts.Topic, hadAccess: true,
-		handler: func(m Message) { sub.dispatch(run, m) },
+		handler: func(m Message) { sub.dispatch(runCtx, m) },
 	}
+
+	// In a durable room, listen to the feed of stored messages instead of the senders' own subjects.
 	if r.durable {
-		sub.sub.subject = bus.FeedSubscribe(r.id)
-		sub.sub.rawHandler = sub.handleFeedMessage
-		sub.sub.filtersChanged = make(chan struct{}, 1)
+		sub.inner.subject = bus.FeedSubscribe(r.id)
+		sub.inner.rawHandler = sub.handleFeedMessage
+		sub.inner.filtersChanged = make(chan struct{}, 1)
 	}
-	_, err := r.conn.subscribe(sub.sub)
+
+	_, err := r.conn.subscribe(sub.inner)
 	if err == nil && r.durable {
-		err = sub.startDurable(ctx, run)
+		err = sub.startDurable(ctx, runCtx)
 	}
 	if err != nil {
 		sub.Unsubscribe()
@@ -186,13 +193,14 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 	return sub, nil
 }
 
-// startDurable begins to deliver the messages of a durable room.
-func (r *RoomSubscription) startDurable(ctx, run context.Context) error {
-	if err := r.room.conn.Flush(ctx); err != nil { // from here on the feed delivers every new message
+// startDurable begins to deliver the messages of a durable room. ctx limits the setup, and runCtx the delivery.
+func (r *RoomSubscription) startDurable(ctx, runCtx context.Context) error {
+	if err := r.room.conn.Flush(ctx); err != nil { // from here on, the NATS subscription receives every new message
 		return err
 	}
-	sequencer, err := r.newSequencer(ctx, run)
-	if err == nil && !r.startWorker(func() { r.deliveryLoop(run, sequencer) }) {
+
+	sequencer, err := r.newSequencer(ctx, runCtx)
+	if err == nil && !r.startWorker(func() { r.deliveryLoop(runCtx, sequencer) }) {
 		err = bus.E(bus.Unavailable, "the connection is closed")
 	}
 	return err
@@ -214,7 +222,7 @@ func (r *RoomSubscription) startWorker(f func()) bool {
 // still run when Unsubscribe returns.
 func (r *RoomSubscription) Unsubscribe() {
 	r.stop()
-	r.sub.Unsubscribe()
+	r.inner.Unsubscribe()
 	r.workers.Wait()
 }
 
@@ -223,6 +231,7 @@ func (r *RoomSubscription) Unsubscribe() {
 // done first, Drain returns a bus.Unavailable error and the subscription stays active.
 func (r *RoomSubscription) Drain(ctx context.Context) error {
 	r.startDrain()
+
 	wait := func(done <-chan struct{}) error {
 		select {
 		case <-done:
@@ -231,16 +240,20 @@ func (r *RoomSubscription) Drain(ctx context.Context) error {
 			return bus.E(bus.Unavailable, "messages of room %s are still undelivered: %w", r.room.id, ctx.Err())
 		}
 	}
-	passed := r.drained
+
+	// Wait until every message has been dispatched. In an encrypted room, they must then still pass the decryption
+	// queue.
+	dispatched := r.drained
 	if !r.room.durable {
-		passed = r.sub.idle()
+		dispatched = r.inner.idle()
 	}
-	err := wait(passed)
+	err := wait(dispatched)
 	if err == nil {
-		opened := make(chan struct{}) // an encrypted room has a second queue
-		r.runInOrder(ctx, func() { close(opened) })
-		err = wait(opened)
+		delivered := make(chan struct{})
+		r.runInOrder(ctx, func() { close(delivered) })
+		err = wait(delivered)
 	}
+
 	if err == nil {
 		r.Unsubscribe()
 	}
@@ -252,7 +265,7 @@ func (r *RoomSubscription) Stats() SubscriptionStats {
 	s := *r.sequencerStats.Load()
 	s.Delivered = r.delivered.Load()
 	s.Undecryptable = r.undecryptable.Load()
-	s.Dropped = r.sub.Dropped()
+	s.Dropped = r.inner.Dropped()
 	s.Heard = s.Delivered
 	s.Unopened = s.Undecryptable
 	return s
@@ -260,4 +273,4 @@ func (r *RoomSubscription) Stats() SubscriptionStats {
 
 // Err returns the most recent reason why messages were missed, or nil. DialConfig.OnMissed lists the possible errors.
 // Err may be called after Unsubscribe.
-func (r *RoomSubscription) Err() error { return r.sub.Err() }
+func (r *RoomSubscription) Err() error { return r.inner.Err() }

@@ -33,36 +33,40 @@ func (c rosterChain) at(epoch uint64) *seal.Roster {
 // history backwards does not cost one request per epoch.
 const minRosterPage = 32
 
-// extendChainTo fetches older signed member lists and keys, if necessary, so that r.chain reaches back to epoch. Each
-// list contains the hash of its predecessor, so the servers cannot substitute older ones. The caller holds the room's
-// lock.
+// extendChainTo fetches older rosters (signed member lists) and keys, if necessary, so that r.rosters reaches back to
+// epoch. Each roster contains the hash of its predecessor, so the servers cannot substitute older ones. The caller
+// holds the room's lock.
 func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
 	if len(r.rosters) == 0 || epoch == 0 || epoch >= r.rosters[0].Epoch {
 		return nil
 	}
+
 	older, envelopes, err := r.fetchOlderRosters(ctx, epoch, r.rosters[0].Epoch, r.rosters[0].Previous)
 	if err != nil {
 		return err
 	}
+
 	r.rosters = append(older, r.rosters...)
-	maps.Copy(r.keysByEpoch, r.openEnvelopes(envelopes, bus.UserKey{}, r.userKeys.privateKey))
+	maps.Copy(r.keysByEpoch, r.openEnvelopes(envelopes, bus.UserKey{} /* current identity */, r.userKeys.privateKey))
 	r.updateSnapshot()
 	return nil
 }
 
 // fetchOlderRosters fetches and verifies the rosters (signed member lists) of the epochs from first up to, but not
-// including, end. It may start earlier than first. The last roster must have the given hash. It also returns this
+// including, end. It may start earlier than first. The last roster must have the hash wantHash. It also returns this
 // user's encrypted copies of the room keys, by epoch.
 func (r *roomKeys) fetchOlderRosters(
-	ctx context.Context, first, end uint64, hash seal.Hash,
+	ctx context.Context, first, end uint64, wantHash seal.Hash,
 ) (older rosterChain, envelopes map[uint64][]byte, err error) {
+	// Fetch at least a full page.
 	if end > minRosterPage {
 		first = min(first, end-minRosterPage)
 	} else {
 		first = 1
 	}
+
 	envelopes = map[uint64][]byte{}
-	for page, err := range r.epochPages(ctx, bus.UserKey{}, first-1) {
+	for page, err := range r.epochPages(ctx, bus.UserKey{} /* current identity */, first-1) {
 		if err != nil {
 			return nil, nil, err
 		}
@@ -80,12 +84,14 @@ func (r *roomKeys) fetchOlderRosters(
 			break
 		}
 	}
+
+	// Follow the chain of hashes backwards, from the roster that we trust down to first.
 	for _, roster := range slices.Backward(older) {
-		if roster.Room != r.roomID || roster.Epoch+1 != end || roster.Hash() != hash {
+		if roster.Room != r.roomID || roster.Epoch+1 != end || roster.Hash() != wantHash {
 			return nil, nil, r.raiseAlertFor(r.errRosterChanged(roster.Epoch))
 		}
 		end = roster.Epoch
-		hash = roster.Previous
+		wantHash = roster.Previous
 	}
 	if end != first {
 		return nil, nil, r.raiseAlertFor(bus.E(bus.Forbidden, "the servers no longer return key epoch %d of room %s", first, r.roomID).
@@ -94,45 +100,53 @@ func (r *roomKeys) fetchOlderRosters(
 	return older, envelopes, nil
 }
 
-// verifySkippedHistory verifies the old signed member lists that the client skipped when it first saw the room, so that
-// the room's fingerprint covers its whole history. It also checks the servers' claim that no admin appointed an owner
-// in that period. It works backwards page by page and saves its progress, because years of a large room's history fit
-// neither into memory nor into one request's timeout. The caller holds the room's lock.
+// verifySkippedHistory verifies the old rosters (signed member lists) that the client skipped when it first saw the
+// room, so that the room's fingerprint covers its whole history. It also checks the servers' claim that no admin
+// appointed an owner in that period. The caller holds the room's lock.
+//
+// It works backwards page by page and saves its progress, because years of a large room's history fit neither into
+// memory nor into one request's timeout.
 func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 	for {
-		var at Skipped
-		if err := r.userKeys.updateTrust(func(t *Trust) { at = t.Rooms[r.roomID].Skipped }); err != nil || at.Epoch == 0 {
+		// Fetch the page that ends with the oldest verified roster. Epoch 0 means that nothing is left to verify.
+		var oldestVerified Skipped
+		if err := r.userKeys.updateTrust(func(t *Trust) { oldestVerified = t.Rooms[r.roomID].Skipped }); err != nil ||
+			oldestVerified.Epoch == 0 {
 			return err
 		}
-		older, _, err := r.fetchOlderRosters(ctx, at.Epoch, at.Epoch+1, at.Roster)
+		older, _, err := r.fetchOlderRosters(ctx, oldestVerified.Epoch, oldestVerified.Epoch+1, oldestVerified.Roster)
 		if bus.CodeOf(err) == bus.Unavailable {
-			return bus.E(bus.Unavailable, "%d epochs of the history of room %s are still to be verified: %w", at.Epoch,
+			return bus.E(bus.Unavailable, "%d epochs of the history of room %s are still to be verified: %w", oldestVerified.Epoch,
 				r.roomID, err).WithHint("repeat the command to continue")
 		}
 		if err != nil {
 			return err
 		}
-		var before *seal.Roster
+
+		var previous *seal.Roster
 		for _, roster := range older {
 			if roster.Appointed != nil {
 				return r.raiseAlertFor(bus.E(bus.Forbidden,
-					"the servers have hidden that admin %s appointed %s as an owner of room %s", roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.roomID).
+					"the servers have hidden that admin %s appointed %s as an owner of room %s",
+					roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.roomID).
 					WithHint("the servers may be compromised. Check who is in the room: unibusctl room members %s", r.roomID))
 			}
-			if before != nil || roster.Epoch == 1 { // otherwise the next page verifies this roster
-				if err := roster.VerifySuccessor(before, r.roomID, r.lastResponse.Creator, nil); err != nil {
+			if previous != nil || roster.Epoch == 1 { // the first roster of this page is verified with the next page
+				if err := roster.VerifySuccessor(previous, r.roomID, r.lastResponse.Creator, nil); err != nil {
 					return r.raiseAlertFor(err)
 				}
 			}
-			before = roster
+			previous = roster
 		}
-		var next Skipped
+
+		// Save the progress, unless another process has done so meanwhile.
+		var progress Skipped
 		if older[0].Epoch > 1 {
-			next = Skipped{older[0].Epoch, older[0].Hash()}
+			progress = Skipped{older[0].Epoch, older[0].Hash()}
 		}
 		if err := r.userKeys.updateTrust(func(t *Trust) {
-			if room := t.Rooms[r.roomID]; room.Skipped == at {
-				room.Skipped = next
+			if room := t.Rooms[r.roomID]; room.Skipped == oldestVerified {
+				room.Skipped = progress
 				t.Rooms[r.roomID] = room
 			}
 		}); err != nil {

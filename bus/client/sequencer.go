@@ -14,7 +14,7 @@ import (
 type sequencer struct {
 	sub               *RoomSubscription
 	ctx               context.Context
-	order             *reorderer
+	reorderer         *reorderer
 	nextSeq           uint64             // the sequence number to deliver next
 	highestSeq        uint64             // the highest sequence number that is known to exist
 	pending           map[uint64]Message // received messages that wait for earlier ones
@@ -43,16 +43,20 @@ func (s *sequencer) suspectRestore(checks int) {
 // slow handler does not make them expire.
 func (s *sequencer) now() time.Time { return time.Now().Add(-s.handlerTime) }
 
-// newSequencer returns a sequencer positioned at the subscription's start. It also reads the messages just before that
-// position, to learn which message comes next from each sender.
-func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, error) {
-	s := &sequencer{sub: r, ctx: run, pending: map[uint64]Message{}}
-	s.order = newReorderer(func(m Message) {
-		m.Next = min(s.order.held.lowest(s.nextSeq), m.Seq+1) // FromCursor needs the time of the message before Message.Next
+// newSequencer returns a sequencer, which delivers a durable room's messages in order, positioned at the subscription's
+// start. It also reads the messages just before that position, to learn which message comes next from each sender. ctx
+// limits this setup, and runCtx the delivery.
+func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer, error) {
+	s := &sequencer{sub: r, ctx: runCtx, pending: map[uint64]Message{}}
+	s.reorderer = newReorderer(func(m Message) {
+		// Next is where a reader would resume. It must not skip held messages, and must not go beyond the message after
+		// m, because FromCursor takes m's time as that of the message before Next.
+		m.Next = min(s.reorderer.held.lowest(s.nextSeq), m.Seq+1)
 		began := time.Now()
-		r.dispatch(run, m)
+		r.dispatch(runCtx, m)
 		s.handlerTime += time.Since(began)
 	}, &s.stats)
+
 	api := r.room.conn.cfg.API
 	room := r.room.id
 	from := r.opts.From
@@ -63,8 +67,9 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		}
 		from = FromSequence(seq)
 	}
+
 	switch from.kind {
-	case fromStart:
+	case fromStart: // start at the oldest stored message, or at a lost range before it, so that the loss is reported
 		s.nextSeq = 1
 		page, err := api.fetchMessages(ctx, room, MessageQuery{Limit: 1})
 		if err != nil {
@@ -77,25 +82,28 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 				s.nextSeq = max(1, min(s.nextSeq, page.Lost[0].First))
 			}
 		}
+
 	case fromSequence:
-		before := func() ([]bus.StoredMessage, error) {
+		fetchLookBack := func() ([]bus.StoredMessage, error) {
 			page, _, err := api.Messages(ctx, room,
 				MessageQuery{After: from.seq - 1 - min(from.seq-1, lookBackMessages), Limit: lookBackMessages})
 			return page, err
 		}
-		page, err := before()
+		page, err := fetchLookBack()
 		s.nextSeq = from.seq
 		s.lastStoredAt = from.at
-		// If the cursor's last message still exists, nothing was restored. Timestamps alone do not
-		// prove a restore, because the clocks of two leaders differ.
+		// Check whether the room was restored from a backup since the cursor was saved. If the cursor's last message
+		// still exists, it wasn't. Timestamps alone do not prove a restore, because the clocks of two leaders differ.
 		if err == nil && !from.at.IsZero() &&
 			!slices.ContainsFunc(page, func(m bus.StoredMessage) bool { return m.Time.Equal(from.at) }) {
 			s.suspectRestore(1)
 			if _, err = s.checkRestored(ctx); err == nil && s.nextSeq != from.seq {
 				from.seq = s.nextSeq
-				page, err = before()
+				page, err = fetchLookBack()
 			}
 		}
+
+		// A start position without a time can't be checked that way, so just check that the room has reached it.
 		if err == nil && from.at.IsZero() && endsBefore(page, from.seq-1) {
 			// Large messages or a slow node can cut a page short. The time of the page's last message must not be used
 			// then: the messages between it and the cursor are newer, and would look like those of a restored room.
@@ -108,9 +116,10 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		}
 		s.nextSeq = from.seq
 		s.recordEarlier(page)
-	default:
+
+	default: // fromNow
 		limit := lookBackMessages
-		if s.isLimited() {
+		if s.isTopicRestricted() { // the sender's order isn't restored for such a member, so there's no need to look back
 			limit = 1
 		}
 		page, last, err := api.Messages(ctx, room, MessageQuery{Newest: true, Limit: limit})
@@ -120,10 +129,11 @@ func (r *RoomSubscription) newSequencer(ctx, run context.Context) (*sequencer, e
 		s.nextSeq = last + 1
 		s.recordEarlier(page)
 		// A replica that lags leaves out the newest messages, which would later look like those of a restored room.
-		if endsBefore(page, last) && !s.isLimited() {
+		if endsBefore(page, last) && !s.isTopicRestricted() {
 			s.recordStoredAt(time.Now())
 		}
 	}
+
 	s.highestSeq = s.nextSeq - 1
 	if s.lastStoredAt.IsZero() && from.kind != fromStart {
 		s.lastStoredAt = time.Now()
@@ -136,28 +146,32 @@ func endsBefore(page []bus.StoredMessage, seq uint64) bool {
 	return len(page) == 0 || page[len(page)-1].Seq < seq
 }
 
-// checkRestored reports whether the room was restored from a backup. If so, it calls DialConfig.OnMissed and
-// rewinds delivery to the first message since the restore.
+// checkRestored reports whether the room was restored from a backup, which makes it reuse sequence numbers. If so, it
+// calls DialConfig.OnMissed and rewinds delivery to the first message since the restore. If not, it counts down
+// restoreChecksLeft.
 func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	if s.suspectedStoredAt.IsZero() { // FromStart before its first message: there is nothing to compare with
 		s.restoreChecksLeft = 0
 		return false, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	room := s.sub.room
-	next, err := room.conn.cfg.API.RewindCursor(ctx, room.id, s.suspectedSeq, s.suspectedStoredAt)
+	resumeSeq, err := room.conn.cfg.API.RewindCursor(ctx, room.id, s.suspectedSeq, s.suspectedStoredAt)
 	if err != nil {
 		return false, err
 	}
-	if next == s.suspectedSeq {
+	if resumeSeq == s.suspectedSeq {
 		s.restoreChecksLeft = max(0, s.restoreChecksLeft-1)
 		return false, nil
 	}
+
 	room.conn.reportMissed(room.id, bus.E(bus.Conflict,
-		"an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", room.id, next))
-	s.nextSeq = next
-	s.highestSeq = next
+		"an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d again", room.id, resumeSeq))
+
+	s.nextSeq = resumeSeq
+	s.highestSeq = resumeSeq
 	s.restoreChecksLeft = 0
 	for seq := range s.pending {
 		s.dropPending(seq)
@@ -165,10 +179,12 @@ func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
+// recordEarlier takes note of the messages in page that precede the subscription's start, without delivering them.
+// Their senders' later messages then don't wait for them.
 func (s *sequencer) recordEarlier(page []bus.StoredMessage) {
 	for _, stored := range page {
 		if stored.Seq < s.nextSeq {
-			s.order.recordEarlier(messageFromStored(s.sub.room.id, stored))
+			s.reorderer.recordEarlier(messageFromStored(s.sub.room.id, stored))
 			s.recordStoredAt(stored.Time)
 		}
 	}
@@ -177,85 +193,93 @@ func (s *sequencer) recordEarlier(page []bus.StoredMessage) {
 const (
 	// maxFetchBackoffRounds limits the delay between attempts to fetch missing messages to 1.6 s.
 	maxFetchBackoffRounds = 4
-	// maxRefusedBackoffRounds lets that delay grow to maxReconnectDelay after a refusal: the user may no longer be a member,
-	// and the audit log records each refused read.
-	maxRefusedBackoffRounds = 10
+	// maxRejectedBackoffRounds lets that delay grow to maxReconnectDelay after a rejection: the user may no longer be a
+	// member, and the audit log records each rejected read.
+	maxRejectedBackoffRounds = 10
 )
 
 // deliveryLoop delivers a durable room's messages as they arrive over NATS, and fetches any missing ones from the API.
-// It runs until ctx ends or the subscription is drained.
+// It runs until ctx is canceled or the subscription is drained.
 func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
-	var retry <-chan time.Time // when to try again after a failure
+	var retryTimer <-chan time.Time // when to fetch again; nil if a fetch may be made at once
 	failures := 0
-	suspectedGap := uint64(0)
-	fetchAll := r.opts.From.kind != fromNow // read at once, because earlier messages may exist
-	connects := r.room.conn.state().connectCount
-	last := r.drainRequested
-	ending := false
+	suspectedGap := uint64(0)                 // state that fetchMissing keeps between calls
+	fetchToEnd := r.opts.From.kind != fromNow // catch up at once, because earlier messages may exist
+	connectCount := r.room.conn.state().connectCount
+	drainRequested := r.drainRequested
+	isDraining := false
+
 	for {
+		// After a reconnect, read to the end of the room. The messages missed in the outage may be the newest, so that
+		// no later one would reveal the gap.
 		state := r.room.conn.state()
-		if state.connectCount > connects { // messages of the outage may be the newest, so no later one would reveal the gap
-			connects = state.connectCount
-			fetchAll = true
+		if state.connectCount > connectCount {
+			connectCount = state.connectCount
+			fetchToEnd = true
 			s.suspectRestore(1)
 		}
+
 		s.processBuffered()
-		needsFetch := fetchAll || s.hasMissing() || s.restoreChecksLeft > 0
-		if needsFetch && retry == nil {
-			complete, err := s.fetchMissing(fetchAll, &suspectedGap)
+		needsFetch := fetchToEnd || s.hasMissing() || s.restoreChecksLeft > 0
+		if needsFetch && retryTimer == nil {
+			isComplete, err := s.fetchMissing(fetchToEnd, &suspectedGap)
 			switch {
 			case ctx.Err() != nil:
 				return
-			case ending && err != nil && bus.CodeOf(err) != bus.Unavailable: // the user may not read the remaining messages
-				fetchAll = false
+			case isDraining && err != nil && bus.CodeOf(err) != bus.Unavailable: // the user may not read the remaining messages, so stop trying
+				fetchToEnd = false
 				s.highestSeq = s.nextSeq - 1
-			case err == nil && !complete && len(s.pending) == 0 && failures > maxHeadFetchFailures:
+			case err == nil && !isComplete && len(s.pending) == 0 && failures > maxHeadFetchFailures: // an announced message never appeared, so ignore the announcement
 				s.highestSeq = s.nextSeq - 1
-				fetchAll = false
+				fetchToEnd = false
 				failures = 0
-			case err != nil || !complete:
+			case err != nil || !isComplete: // back off and try again
 				failures++
 				maxRounds := maxFetchBackoffRounds
 				if err != nil && bus.CodeOf(err) != bus.Unavailable {
-					maxRounds = maxRefusedBackoffRounds
+					maxRounds = maxRejectedBackoffRounds
 				}
-				retry = time.After(backoffAfter(min(failures, maxRounds)))
-			default:
-				fetchAll = false
+				retryTimer = time.After(backoffAfter(min(failures, maxRounds)))
+			default: // caught up
+				fetchToEnd = false
 				failures = 0
 				if s.restoreChecksLeft > 0 {
-					retry = time.After(backoffAfter(maxRestoreChecks - s.restoreChecksLeft))
+					retryTimer = time.After(backoffAfter(maxRestoreChecks - s.restoreChecksLeft))
 				}
 			}
 		}
-		held := s.expireHeld()
+
+		heldTimer := s.expireHeld()
 		interval := gapCheckInterval
-		if s.isLimited() { // a limited member gets no announcement that would reveal a missed message
+		if s.isTopicRestricted() { // a member who is restricted to some topics gets no announcement that would reveal a missed message
 			interval /= 3
 		}
 		stats := s.stats
 		r.sequencerStats.Store(&stats)
-		if ending && !fetchAll && held == nil && !s.hasMissing() {
+
+		// A drain is finished once everything has been fetched and delivered.
+		if isDraining && !fetchToEnd && heldTimer == nil && !s.hasMissing() {
 			close(r.drained)
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			return
-		case <-last:
-			last = nil
-			ending = true
-			fetchAll = true
-			retry = nil
+		case <-drainRequested:
+			drainRequested = nil // handle it only once
+			isDraining = true
+			fetchToEnd = true
+			retryTimer = nil
 		case <-r.feed.ready:
-		case <-r.sub.filtersChanged: // the feed has missed messages on the new topics since the change
-			fetchAll = true
+		case <-r.inner.filtersChanged: // the NATS subscription has missed messages on the new topics
+			fetchToEnd = true
 		case <-state.changed:
-		case <-retry:
-			retry = nil
-		case <-time.After(jitter(interval)):
-			fetchAll = true
-		case <-held:
+		case <-retryTimer:
+			retryTimer = nil
+		case <-time.After(jitter(interval)): // the periodic check for missed messages
+			fetchToEnd = true
+		case <-heldTimer:
 		}
 	}
 }
@@ -267,32 +291,33 @@ func (s *sequencer) hasMissing() bool { return s.highestSeq >= s.nextSeq || len(
 // before each fetch from the API, because an announcement can overtake its message, and because messages arrive during
 // a fetch. Otherwise a subscription to a busy room would fetch every message from the API.
 func (s *sequencer) processBuffered() {
-	waiting, known := s.sub.feed.takeAll()
-	for _, m := range waiting {
+	messages, highestSeq := s.sub.feed.takeAll()
+	for _, m := range messages {
 		s.processMessage(m)
 	}
-	s.highestSeq = max(s.highestSeq, known)
+	s.highestSeq = max(s.highestSeq, highestSeq)
 }
 
 // processMessage handles a message received over NATS. It delivers the message if it is next in sequence, buffers it if
 // it is early, and drops it if it is a duplicate.
 func (s *sequencer) processMessage(m Message) {
 	switch {
-	case m.Seq < s.nextSeq:
+	case m.Seq < s.nextSeq: // a duplicate
 		s.sub.feed.release(m)
 		s.stats.Duplicates++
+		// An old sequence number with a newer time suggests that the room was restored from a backup.
 		if m.Time.After(s.lastStoredAt) {
 			s.suspectRestore(maxRestoreChecks)
 		}
 	case m.Seq == s.nextSeq && s.restoreChecksLeft == maxRestoreChecks:
-		// earlier messages probably exist: wait for the first restore check
+		// A restore was just suspected, so earlier messages probably exist. Hold this one until the first check.
 		s.dropPending(m.Seq)
 		s.pending[m.Seq] = m
 	case m.Seq == s.nextSeq:
 		s.sub.feed.release(m)
 		s.deliver(m)
 		s.deliverPending()
-	default:
+	default: // early
 		s.dropPending(m.Seq)
 		s.pending[m.Seq] = m
 		s.highestSeq = max(s.highestSeq, m.Seq)
@@ -307,6 +332,7 @@ func (s *sequencer) dropPending(seq uint64) {
 	}
 }
 
+// deliverPending delivers the buffered messages that have become next in sequence.
 func (s *sequencer) deliverPending() {
 	for {
 		m, ok := s.pending[s.nextSeq]
@@ -326,45 +352,51 @@ func (s *sequencer) recordStoredAt(at time.Time) {
 	}
 }
 
+// deliver advances the sequencer past m, and passes m on to be delivered in its sender's order.
 func (s *sequencer) deliver(m Message) {
 	s.nextSeq = m.Seq + 1
 	s.recordStoredAt(m.Time)
-	if s.isLimited() { // a sender's earlier messages may have other topics, and would be awaited in vain
-		s.order.deliver(m)
+
+	// A member who is restricted to some topics may never see the sender's earlier messages, so don't wait for them.
+	if s.isTopicRestricted() {
+		s.reorderer.deliver(m)
 		return
 	}
-	s.order.add(m, s.now())
+	s.reorderer.add(m, s.now())
 }
 
-// isLimited reports whether the user may read only some topics of the room.
-func (s *sequencer) isLimited() bool { return s.sub.room.conn.topicsOf(s.sub.room.id) != nil }
+// isTopicRestricted reports whether the user may read only some topics of the room.
+func (s *sequencer) isTopicRestricted() bool { return s.sub.room.conn.topicsOf(s.sub.room.id) != nil }
 
 // expireHeld delivers the messages whose wait for their sender's earlier messages has timed out. It returns a channel
 // that fires at the next such timeout, or nil if no message is waiting.
 func (s *sequencer) expireHeld() <-chan time.Time {
-	if at := s.order.expire(s.now()); !at.IsZero() {
+	if at := s.reorderer.expire(s.now()); !at.IsZero() {
 		return time.After(at.Sub(s.now()))
 	}
 	return nil
 }
 
-// fetchMissing fetches missing messages from the API and delivers them. If all is true, it reads up to the room's
-// newest message; otherwise it stops once no known message is missing. *suspectedGap carries between calls a sequence
-// number that a response omitted. Another node may still have that message, so it is reported as lost only when it is
-// omitted a second time.
-func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool, err error) {
+// fetchMissing fetches missing messages from the API and delivers them. If toEnd is true, it reads up to the room's
+// newest message; otherwise it stops once no known message is missing. complete is false if some still are.
+//
+// *suspectedGap carries between calls a sequence number that a response omitted. Another node may still have that
+// message, so it is reported as lost only when it is omitted a second time.
+func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (complete bool, err error) {
 	for {
 		ctx, cancel := context.WithTimeout(s.ctx, fetchTimeout)
 		page, err := s.sub.room.conn.cfg.API.fetchMessages(ctx, s.sub.room.id,
 			MessageQuery{After: s.nextSeq - 1, Limit: fetchPageSize})
 		cancel()
-		if len(page.Messages) > 0 && s.nextSeq > 1 { // the feed missed these messages, so it may have missed a restore too
+
+		// If NATS didn't deliver these messages, we may have missed a restore from a backup too. Check that before
+		// accepting them, because other messages may have to come first.
+		if len(page.Messages) > 0 && s.nextSeq > 1 {
 			if _, wasReceived := s.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
 				s.suspectRestore(1)
 			}
 		}
 		if err == nil && s.restoreChecksLeft > 0 {
-			// check this before accepting messages, because others may have to come before them
 			var restored bool
 			if restored, err = s.checkRestored(s.ctx); restored {
 				continue
@@ -373,27 +405,33 @@ func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 		if err != nil {
 			return false, err
 		}
-		before := s.nextSeq
+
+		startSeq := s.nextSeq
 		if n := len(page.Messages); n > 0 {
 			s.sub.watermark.observe(page.Messages[n-1].Time)
 		}
+
+		// A page for a member who is restricted to some topics has gaps that mean nothing, so it is handled separately.
 		if page.Filtered {
 			if err := s.deliverFiltered(&page); err != nil {
 				return false, err
 			}
-			hasAdvanced := s.nextSeq > before
+			hasAdvanced := s.nextSeq > startSeq
 			s.processBuffered()
-			if isDone := !s.hasMissing() && (!all || len(page.Messages) == 0); isDone || !hasAdvanced {
+			if isDone := !s.hasMissing() && (!toEnd || len(page.Messages) == 0); isDone || !hasAdvanced {
 				return !s.hasMissing(), nil
 			}
 			continue
 		}
+
+		// Deliver the page's messages, and account for the sequence numbers in between. page.Hidden lists the deleted
+		// ones.
 		for _, stored := range page.Messages {
 			s.skipDeleted(&page.Hidden)
 			if stored.Seq < s.nextSeq {
 				continue
 			}
-			if page.State {
+			if page.State { // in a state room, the absent messages were replaced by newer ones
 				s.skipSilentlyTo(stored.Seq)
 			}
 			if stored.Seq > s.nextSeq {
@@ -402,7 +440,7 @@ func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 					return false, nil
 				}
 				s.skipAbsent(&page, stored.Seq)
-				if stored.Seq < s.nextSeq { // skipDeleted has delivered it from the feed
+				if stored.Seq < s.nextSeq { // it had also arrived over NATS, and was delivered while skipping
 					continue
 				}
 			}
@@ -413,23 +451,27 @@ func (s *sequencer) fetchMissing(all bool, suspectedGap *uint64) (complete bool,
 				return false, s.ctx.Err()
 			}
 		}
+
+		// Account for deleted and expired messages after the last one. Stop if the page brought nothing new.
 		s.skipDeleted(&page.Hidden)
 		s.skipAbsent(&page, page.ExpiredTo+1)
-		if s.nextSeq == before && len(page.Messages) == 0 {
+		if s.nextSeq == startSeq && len(page.Messages) == 0 {
 			return !s.hasMissing(), nil
 		}
+
 		s.processBuffered()
 		s.expireHeld()
-		if !all && !s.hasMissing() {
+		if !toEnd && !s.hasMissing() {
 			return true, nil
 		}
 	}
 }
 
 // skipAbsent advances the sequencer to sequence number next, and reports the messages that it skips as gaps. Deleted
-// messages are not reported.
+// messages, which page.Hidden lists, are not reported.
 func (s *sequencer) skipAbsent(page *messagePage, next uint64) {
 	for s.nextSeq < next {
+		// Handle the range up to the next deleted message.
 		last := next - 1
 		if len(page.Hidden) > 0 {
 			last = min(last, page.Hidden[0]-1)
@@ -437,25 +479,26 @@ func (s *sequencer) skipAbsent(page *messagePage, next uint64) {
 		for _, g := range page.splitGaps(s.sub.room.id, s.nextSeq, last) {
 			s.skipGap(g)
 		}
+
 		s.nextSeq = last + 1
 		s.skipDeleted(&page.Hidden)
 	}
 }
 
 // skipDeleted advances the sequencer past deleted messages, and delivers the buffered messages that become next in
-// sequence. hidden is the sorted list of deleted sequence numbers; the handled ones are removed from it. A deleted
+// sequence. deletedSeqs is the sorted list of deleted sequence numbers; the handled ones are removed from it. A deleted
 // message is not reported as lost, and is not delivered even if it arrived before its deletion.
-func (s *sequencer) skipDeleted(hidden *[]uint64) {
-	for ; len(*hidden) > 0; *hidden = (*hidden)[1:] {
-		s.dropPending((*hidden)[0])
+func (s *sequencer) skipDeleted(deletedSeqs *[]uint64) {
+	for ; len(*deletedSeqs) > 0; *deletedSeqs = (*deletedSeqs)[1:] {
+		s.dropPending((*deletedSeqs)[0])
 		s.deliverPending()
-		if (*hidden)[0] > s.nextSeq {
+		if (*deletedSeqs)[0] > s.nextSeq { // other messages must come first
 			return
 		}
-		if (*hidden)[0] == s.nextSeq {
+		if (*deletedSeqs)[0] == s.nextSeq {
 			s.nextSeq++
 			s.stats.Hidden++
-			if s.sub.decryptor != nil {
+			if s.sub.decryptor != nil { // tell the decryptor to expect a gap in some sender's numbering
 				s.sub.runInOrder(s.ctx, func() { s.sub.decryptor.deleted++ })
 			}
 		}
@@ -463,6 +506,8 @@ func (s *sequencer) skipDeleted(hidden *[]uint64) {
 	s.deliverPending()
 }
 
+// skipGap counts the messages in g as lost, discards any buffered messages up to its end, and reports the gap to the
+// application. The caller advances nextSeq.
 func (s *sequencer) skipGap(g Gap) {
 	s.stats.Lost += g.Last - g.First + 1
 	for seq := range s.pending {

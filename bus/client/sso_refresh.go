@@ -35,7 +35,7 @@ type SSOSession struct {
 }
 
 // maxRefreshDelay and minRefreshDelay bound the delay before a failed single sign-on refresh is retried.
-// refreshPollInterval is how often the clock is checked for a due refresh, because the machine may have been asleep.
+// refreshPollInterval is how often the clock is checked for a due refresh, because the host may have been asleep.
 // maxRefreshWait is how long a call waits for a refresh while access is still valid.
 const (
 	maxRefreshDelay     = 10 * time.Minute
@@ -59,6 +59,8 @@ func (s *SSOSession) nextAttempt() time.Time {
 	if s.Tried.IsZero() {
 		return s.Next
 	}
+
+	// The delay is a tenth of the time until (or since) access expires, within limits.
 	return s.Tried.Add(min(maxRefreshDelay, max(minRefreshDelay, s.Ends.Sub(s.Tried).Abs()/10)))
 }
 
@@ -96,7 +98,7 @@ type ssoRefresher struct {
 	file    string
 	cluster *cluster
 
-	exchangeMu sync.Mutex // held from the use of a refresh token until its successor is saved
+	exchangeMu sync.Mutex // held from the use of a refresh token until its replacement is saved
 
 	mu        sync.Mutex
 	nextCheck time.Time   // when the file must be read again
@@ -123,19 +125,23 @@ func newSSORefresher(file string, nodes *cluster) *ssoRefresher {
 	return &ssoRefresher{file: file, cluster: nodes}
 }
 
-// start begins a refresh, unless one is running. It returns the running one. rejectedAt is as for refresh.
+// start begins a refresh in the background, unless one is running. It returns the running refresh, and whether this
+// call started it. rejectedAt is the start time of a rejected request that calls for the refresh, or zero for a routine
+// one.
 func (r *ssoRefresher) start(ctx context.Context, rejectedAt time.Time) (run *refreshRun, started bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.running != nil {
 		return r.running, false
 	}
+
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	run = &refreshRun{cancel: cancel, done: make(chan struct{})}
 	r.running = run
+
 	go func() {
 		defer cancel()
-		run.refreshed, _ = r.refresh(ctx, rejectedAt)
+		run.refreshed, _ = r.refresh(ctx, rejectedAt) // a failed exchange is logged and saved in the session file
 		run.canceled = !run.refreshed && ctx.Err() != nil
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -145,19 +151,21 @@ func (r *ssoRefresher) start(ctx context.Context, rejectedAt time.Time) (run *re
 	return run, true
 }
 
-// refreshIfDue refreshes the user's access if a refresh is due. It ignores errors, because access stays valid until it
-// expires. Until then it waits for a slow provider only for maxRefreshWait, and not for a refresh of another goroutine.
+// refreshIfDue refreshes the user's single sign-on access if a refresh is due. It ignores errors, because access stays
+// valid until it expires. It doesn't wait for a refresh that another goroutine has started. r may be nil.
 func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
 	if r == nil {
 		return
 	}
+
 	r.mu.Lock()
 	due := !r.cluster.now().Before(r.nextCheck)
 	r.mu.Unlock()
 	if !due {
 		return
 	}
-	run, started := r.start(ctx, time.Time{})
+
+	run, started := r.start(ctx, time.Time{} /* routine refresh */)
 	if !started {
 		return
 	}
@@ -166,7 +174,9 @@ func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
 		return
 	case <-time.After(maxRefreshWait):
 	}
-	if s, err := ReadSignIn(r.file); err == nil && !r.cluster.now().Before(s.Ends) {
+
+	// The provider is slow. Keep waiting only if access has already expired.
+	if session, err := ReadSignIn(r.file); err == nil && !r.cluster.now().Before(session.Ends) {
 		select {
 		case <-run.done:
 		case <-ctx.Done():
@@ -174,8 +184,8 @@ func (r *ssoRefresher) refreshIfDue(ctx context.Context) {
 	}
 }
 
-// refreshAfterRejection refreshes access after a request that started at began was rejected. It
-// reports whether access was refreshed, by this process or another.
+// refreshAfterRejection refreshes single sign-on access after a request that started at began was rejected. It reports
+// whether access was refreshed, by this process or another. r may be nil.
 func (r *ssoRefresher) refreshAfterRejection(ctx context.Context, began time.Time) bool {
 	for r != nil {
 		run, started := r.start(ctx, began)
@@ -184,6 +194,8 @@ func (r *ssoRefresher) refreshAfterRejection(ctx context.Context, began time.Tim
 		case <-ctx.Done():
 			return false
 		}
+
+		// If the refresh was another goroutine's or was canceled, try again with our own.
 		if started && !run.canceled {
 			return run.refreshed
 		}
@@ -191,25 +203,30 @@ func (r *ssoRefresher) refreshAfterRejection(ctx context.Context, began time.Tim
 	return false
 }
 
-// finish waits until a refresh token that is in use has been replaced, and cancels a refresh that has not used one yet. A
-// process that exits in between loses its session.
+// finish prepares for the process to exit. It cancels a refresh that has not used the refresh token yet. If the token
+// is in use, it waits until the replacement is saved, because a process that exits in between loses its session. r may
+// be nil.
 func (r *ssoRefresher) finish() {
 	if r == nil {
 		return
 	}
+
 	r.mu.Lock()
 	if r.running != nil {
 		r.running.cancel()
 	}
 	r.mu.Unlock()
+
+	// Taking the lock waits for a running token exchange.
 	r.exchangeMu.Lock()
 	defer r.exchangeMu.Unlock()
 }
 
-// refreshLoop refreshes access until ctx ends.
+// refreshLoop refreshes the user's single sign-on access whenever that is due, until ctx is canceled. r may be nil.
 func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 	for r != nil && ctx.Err() == nil {
 		r.refreshIfDue(ctx)
+
 		r.mu.Lock()
 		wait := r.nextCheck.Sub(r.cluster.now())
 		r.mu.Unlock()
@@ -218,96 +235,113 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 	r.finish()
 }
 
-// refresh renews the user's single sign-on access if that is needed, while holding the session file's lock. If rejectedAt
-// is zero, it refreshes only when a refresh is due. Otherwise it is the start time of a rejected request, and it
-// refreshes unless another process has done so since. done reports whether access was renewed.
-func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (done bool, err error) {
+// refresh renews the user's single sign-on access if that is needed, and saves the outcome in the session file. If
+// rejectedAt is zero, it refreshes only when a refresh is due. Otherwise rejectedAt is the start time of a rejected
+// request, and it refreshes unless another process has done so since. It reports whether access was renewed.
+func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renewed bool, err error) {
+	// Without the lock, two processes could use the same refresh token, which would end both their sessions.
 	unlock, err := lockFile(r.file + ".lock")
-	if err != nil { // without the lock two programs could use one refresh token, and end both sign-ins
+	if err != nil {
 		return false, err
 	}
 	defer unlock()
-	s, err := ReadSignIn(r.file)
+
+	session, err := ReadSignIn(r.file)
 	now := r.cluster.now()
+
+	// Whatever happens, decide when to look at the file again.
 	defer func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.nextCheck = s.nextAttempt()
-		if s.Refresh == "" || s.User != r.cluster.identity.Key() {
-			r.nextCheck = now.Add(refreshPollInterval) // until somebody signs in again
+		r.nextCheck = session.nextAttempt()
+		if session.Refresh == "" || session.User != r.cluster.identity.Key() {
+			r.nextCheck = now.Add(refreshPollInterval) // poll until somebody signs in again
 		}
 	}()
+
 	switch {
-	case err != nil || s.Refresh == "" || s.User != r.cluster.identity.Key():
+	case err != nil || session.Refresh == "" || session.User != r.cluster.identity.Key(): // there is no usable session
 		return false, err
-	case !rejectedAt.IsZero() && s.Done.After(rejectedAt):
+	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // another process has refreshed since the rejection
 		return true, nil
-	case rejectedAt.IsZero() && now.Before(s.nextAttempt()), !rejectedAt.IsZero() && now.Sub(s.Tried) < minRefreshDelay:
+	case rejectedAt.IsZero() && now.Before(session.nextAttempt()), !rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay: // too early
 		return false, nil
 	}
+
 	r.exchangeMu.Lock()
 	defer r.exchangeMu.Unlock()
 	if ctx.Err() != nil {
 		return false, ctx.Err()
 	}
-	// the provider may accept a refresh token once: its response must not be lost
-	err = r.exchangeToken(context.WithoutCancel(ctx), &s)
+	// Don't let the exchange be canceled. The provider may accept a refresh token only once, so its response must not
+	// be lost.
+	err = r.exchangeToken(context.WithoutCancel(ctx), &session)
 	if err != nil {
-		s.Tried = r.cluster.now()
-		s.Why = err.Error()
-		r.cluster.log.Warn("cannot refresh single sign-on access", "ends", s.Ends, "err", err)
+		session.Tried = r.cluster.now()
+		session.Why = err.Error()
+		r.cluster.log.Warn("cannot refresh single sign-on access", "ends", session.Ends, "err", err)
 	}
-	return err == nil, errors.Join(err, s.Save(r.file))
+	return err == nil, errors.Join(err, session.Save(r.file))
 }
 
-// exchangeToken trades the refresh token for a new ID token, and sends that to a node to extend the user's access.
-func (r *ssoRefresher) exchangeToken(ctx context.Context, s *SSOSession) error {
+// exchangeToken trades the refresh token for a new ID token, and sends that to a node to extend the user's access. On
+// success, it records the new expiry in session.
+func (r *ssoRefresher) exchangeToken(ctx context.Context, session *SSOSession) error {
 	api := &Client{cluster: r.cluster} // has no refresher, which avoids recursion
-	t, err := r.useRefreshToken(ctx, s)
+	tokens, err := r.useRefreshToken(ctx, session)
 	if bus.CodeOf(err) == bus.Unauthenticated {
-		// Dex keeps one refresh token for a person, so another machine with this key may be the one that refreshes access.
-		if me, meErr := api.Me(ctx); meErr == nil && me.ExpiresAt != nil && me.ExpiresAt.After(s.Ends) {
-			s.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
+		// Dex (an identity provider) keeps one refresh token per person, so another host with the same key may be the
+		// one that refreshes access. If access has been extended, count that as a success.
+		if me, meErr := api.Me(ctx); meErr == nil && me.ExpiresAt != nil && me.ExpiresAt.After(session.Ends) {
+			session.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
 			return nil
 		}
 	}
 	if err != nil {
 		return err
 	}
-	config, err := api.SSOOffer(ctx) // an admin may have set userinfo since the sign-in
+
+	// Send the access token only if the nodes need it, and still use the same provider. An admin may have changed the
+	// settings since the sign-in.
+	config, err := api.SSOOffer(ctx)
 	if err != nil {
 		return err
 	}
-	in := bus.SignIn{IDToken: t.ID}
-	if config.Userinfo && config.Issuer == s.Issuer && config.ClientID == s.ClientID {
-		in.AccessToken = t.Access
+	signIn := bus.SignIn{IDToken: tokens.ID}
+	if config.Userinfo && config.Issuer == session.Issuer && config.ClientID == session.ClientID {
+		signIn.AccessToken = tokens.Access
 	}
-	if _, err := api.SignIn(ctx, in); err != nil {
+	if _, err := api.SignIn(ctx, signIn); err != nil {
 		return err
 	}
+
+	// Find out when access expires now.
 	me, err := api.Me(ctx)
 	if err == nil && me.ExpiresAt != nil {
-		s.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
+		session.MarkRefreshed(r.cluster.now(), *me.ExpiresAt)
 	}
 	return err
 }
 
-// useRefreshToken requests new tokens. A provider may accept each refresh token only once, so the new one is saved before
-// anything else can fail, also if the response is otherwise useless. The old one is dropped only if the provider says that it
-// is invalid: any other error may pass.
-func (r *ssoRefresher) useRefreshToken(ctx context.Context, s *SSOSession) (Tokens, error) {
-	t, err := s.exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {s.Refresh}}, r.cluster.routes.proxy)
+// useRefreshToken requests new tokens from the provider. A provider may accept each refresh token only once, so the new
+// one is saved before anything else can fail, even if the response is otherwise useless.
+func (r *ssoRefresher) useRefreshToken(ctx context.Context, session *SSOSession) (Tokens, error) {
+	tokens, err := session.exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {session.Refresh}},
+		r.cluster.routes.proxy)
+
+	// Drop the old token only if the provider says that it is invalid. Any other error may be temporary.
 	if oauthErrorCode(err) == "invalid_grant" {
-		s.Refresh = ""
+		session.Refresh = ""
 	}
-	if t.Refresh != "" && (t.Refresh != s.Refresh || t.BasicAuth != s.BasicAuth) {
-		s.Refresh = t.Refresh
-		s.BasicAuth = t.BasicAuth
-		if err := s.Save(r.file); err != nil {
-			return t, err
+
+	if tokens.Refresh != "" && (tokens.Refresh != session.Refresh || tokens.BasicAuth != session.BasicAuth) {
+		session.Refresh = tokens.Refresh
+		session.BasicAuth = tokens.BasicAuth
+		if err := session.Save(r.file); err != nil {
+			return tokens, err
 		}
 	}
-	return t, err
+	return tokens, err
 }
 
 // sendWithRefresh sends a request, in a batch if possible. If the nodes reject the caller, it
@@ -319,6 +353,7 @@ func sendWithRefresh(ctx context.Context, c *Client, r request) (*response, erro
 		}
 		return c.cluster.send(ctx, r)
 	}
+
 	c.refresher.refreshIfDue(ctx)
 	began := c.cluster.now()
 	resp, err := send()
