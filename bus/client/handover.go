@@ -96,8 +96,8 @@ func (c *Conn) handOver(ctx context.Context) error {
 		}
 		moved = append(moved, s)
 		oldSubsDrained = append(oldSubsDrained, s.oldConnDrained())
-		s.sub.drain()
-		s.sub = s.next
+		s.natsSubs.drain()
+		s.natsSubs = s.next
 		s.next = nil
 	}
 	c.mu.Unlock()

@@ -98,7 +98,7 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 		// Test the permission on a subject within the room's requests. "_probe" is in the sender's position, so no real
 		// request arrives there. A member who is restricted to some topics must name one of them.
 		probeSubject := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
-		if filters := r.conn.topicsOf(r.id).Readable(topic); len(filters) > 0 {
+		if filters := r.conn.topicPermissions(r.id).Readable(topic); len(filters) > 0 {
 			probeSubject += "." + filters[0]
 		}
 		if isDenied, err := r.conn.isSubscriptionDenied(ctx, probeSubject); err != nil || !isDenied {

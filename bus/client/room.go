@@ -128,7 +128,7 @@ func (c *Conn) openRoom(ctx context.Context, id bus.RoomID) (*Room, error) {
 		return nil, err
 	}
 	c.mu.Lock()
-	c.learnTopics(requestedAt, bus.RoomGrant{Room: id, Topics: topics})
+	c.updateTopicPermissions(requestedAt, bus.RoomGrant{Room: id, Topics: topics})
 	c.mu.Unlock()
 
 	encrypted, err := c.cfg.Keys.checkEncrypted(id, info.Encrypted)

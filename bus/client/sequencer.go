@@ -366,7 +366,9 @@ func (s *sequencer) deliver(m Message) {
 }
 
 // isTopicRestricted reports whether the user may read only some topics of the room.
-func (s *sequencer) isTopicRestricted() bool { return s.sub.room.conn.topicsOf(s.sub.room.id) != nil }
+func (s *sequencer) isTopicRestricted() bool {
+	return s.sub.room.conn.topicPermissions(s.sub.room.id) != nil
+}
 
 // expireHeld delivers the messages whose wait for their sender's earlier messages has timed out. It returns a channel
 // that fires at the next such timeout, or nil if no message is waiting.

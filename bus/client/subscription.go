@@ -33,22 +33,23 @@ type Subscription struct {
 	senders    bus.Senders
 
 	queue       string // the queue group; may be empty
-	isResponder bool   // the messages are live requests, whose reply subjects the gateway has chosen
+	isResponder bool   // the messages are live requests, whose reply subjects a node has chosen
 
-	topic   string   // the topic filter that the program has asked for; empty: all
+	topic   string   // the topic filter that the application has asked for; empty: all
 	filters []string // the result of currentFilters at the last subscribeOn; guarded by Conn.mu
 
 	// filtersChanged is signaled once the Subscription has moved to other filters. Only durable rooms set it.
 	filtersChanged chan struct{}
 	hasNewFilters  atomic.Bool // the next handover has to signal filtersChanged
 
-	next       natsSubscriptions // the subscription on the new connection during a handover; guarded by Conn.mu
-	sub        natsSubscriptions // the subscription on the live connection; guarded by Conn.mu
-	generation int               // incremented for each connection that it subscribes on; guarded by Conn.mu
+	// A handover is the Conn's move to a new NATS connection. Conn.mu guards these three fields.
+	next       natsSubscriptions // the NATS subscriptions on the new connection during a handover
+	natsSubs   natsSubscriptions // the NATS subscriptions on the current connection
+	generation int               // incremented for each connection that it subscribes on
 
 	mu             sync.Mutex
 	nextGeneration int         // generation of the new connection during a handover; else 0
-	held           []*nats.Msg // messages of the new connection, until the old one is empty
+	held           []*nats.Msg // messages from the new connection, held until the old one is drained
 	ended          bool
 
 	pending      messageQueue  // messages that wait for the handler
@@ -91,9 +92,11 @@ func (c *Conn) Subscribe(room bus.RoomID, handler func(Message)) (*Subscription,
 	return c.subscribe(&Subscription{conn: c, subject: bus.RoomSubscribe(room), room: room, handler: handler})
 }
 
+// subscribe subscribes s on the current NATS connection, and registers it so that it moves to later connections.
 func (c *Conn) subscribe(s *Subscription) (*Subscription, error) {
 	var err error
 	s.subscribedAt = time.Now()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.connState.status == Closed {
@@ -102,7 +105,8 @@ func (c *Conn) subscribe(s *Subscription) (*Subscription, error) {
 	if c.connState.status == Revoked {
 		return nil, errRevoked(c.key)
 	}
-	if s.sub, err = s.subscribeOn(c.live.nc); err != nil {
+
+	if s.natsSubs, err = s.subscribeOn(c.live.nc); err != nil {
 		return nil, bus.E(bus.Unavailable, "not subscribed: %w", err)
 	}
 	c.subs[s] = struct{}{}
@@ -116,7 +120,7 @@ func (s *Subscription) Unsubscribe() {
 	defer s.conn.mu.Unlock()
 	delete(s.conn.subs, s)
 	s.end()
-	s.sub.unsubscribe()
+	s.natsSubs.unsubscribe()
 	s.next.unsubscribe()
 }
 
@@ -130,8 +134,7 @@ func (s *Subscription) end() {
 	s.pendingBytes = 0
 }
 
-// drain waits until the handler has processed all messages or ctx ends. Then it ends
-// the subscription.
+// drain waits until the handler has processed all messages or ctx is canceled. Then it ends the subscription.
 func (s *Subscription) drain(ctx context.Context) {
 	select {
 	case <-s.idle():
@@ -147,9 +150,10 @@ func (s *Subscription) idle() chan struct{} {
 	if s.workerDone != nil {
 		return s.workerDone
 	}
-	none := make(chan struct{})
-	close(none)
-	return none
+
+	alreadyIdle := make(chan struct{})
+	close(alreadyIdle)
+	return alreadyIdle
 }
 
 // prepareHandover subscribes on nc, the NATS connection that is about to replace the current one. Messages from nc are
@@ -159,23 +163,26 @@ func (s *Subscription) prepareHandover(nc *nats.Conn) (err error) {
 	s.nextGeneration = s.generation + 1
 	s.held = nil
 	s.mu.Unlock()
+
 	s.next, err = s.subscribeOn(nc)
 	return err
 }
 
-// subscribeOn creates the underlying NATS subscription on nc. It tags that subscription's messages with a new
-// generation number, which tells the connections apart. The caller holds Conn.mu.
+// subscribeOn creates the underlying NATS subscriptions on nc, for the topics that the user may currently read. It tags
+// their messages with a new generation number, which tells the connections apart. The caller holds Conn.mu.
 func (s *Subscription) subscribeOn(nc *nats.Conn) (natsSubscriptions, error) {
 	s.generation++
 	generation := s.generation
+
 	if filters := s.currentFilters(); !slices.Equal(filters, s.filters) {
 		s.filters = filters
-		s.hasNewFilters.Store(generation > 1)
+		s.hasNewFilters.Store(generation > 1) // the first subscription isn't a change
 	}
+
 	subs, err := s.subscribeFilters(nc, func(m *nats.Msg) { s.receive(m, generation) })
 	for _, sub := range subs {
 		if err == nil && s.rawHandler == nil {
-			err = sub.SetPendingLimits(-1, -1) // enqueue limits the queue, and counts what it drops
+			err = sub.SetPendingLimits(-1, -1) // no limit here: enqueue limits the queue, and counts what it drops
 		}
 	}
 	return subs, err
@@ -185,11 +192,12 @@ func (s *Subscription) subscribeOn(nc *nats.Conn) (natsSubscriptions, error) {
 // messages for this subscription. The caller holds Conn.mu.
 func (s *Subscription) oldConnDrained() <-chan struct{} {
 	done := make(chan struct{})
-	var closed atomic.Int64
-	all := int64(len(s.sub))
-	for _, sub := range s.sub {
+	var closedCount atomic.Int64
+	total := int64(len(s.natsSubs))
+
+	for _, sub := range s.natsSubs {
 		sub.SetClosedHandler(func(string) {
-			if closed.Add(1) == all {
+			if closedCount.Add(1) == total {
 				close(done)
 			}
 		})
@@ -218,11 +226,13 @@ func (s *Subscription) completeHandover() {
 	s.nextGeneration = 0
 	s.held = nil
 	s.mu.Unlock()
+
 	s.flushingHeld = true
 	for _, m := range held { // acceptMu is locked, so newer messages wait for these
 		s.enqueue(m, generation)
 	}
 	s.flushingHeld = false
+
 	if s.hasNewFilters.Swap(false) {
 		notify(s.filtersChanged)
 	}
@@ -254,7 +264,7 @@ func (s *Subscription) countUndecryptable() {
 func (s *Subscription) scheduleReport() {
 	if !s.reportScheduled {
 		s.reportScheduled = true
-		time.AfterFunc(missedReportInterval, func() { _ = s.Err() })
+		time.AfterFunc(missedReportInterval, func() { _ = s.Err() }) // Err makes the report
 	}
 }
 
@@ -262,12 +272,13 @@ func (s *Subscription) scheduleReport() {
 // The caller holds mu.
 func (s *Subscription) reportCounts() {
 	s.reportScheduled = false
-	if n := s.dropped.Load(); n > s.reportedCounts[0] {
-		s.reportedCounts[0] = n
+	if dropped := s.dropped.Load(); dropped > s.reportedCounts[0] {
+		s.reportedCounts[0] = dropped
 		s.reportMissed(bus.E(bus.Unavailable,
-			"%d messages of room %s were dropped so far, because this program reads them too slowly", n, s.room).
+			"%d messages of room %s were dropped so far, because this program reads them too slowly", dropped, s.room).
 			WithHint("read them faster, or use another room that stores messages: unibusctl room create NAME --durable"))
 	}
+
 	if s.undecryptable > s.reportedCounts[1] {
 		s.reportedCounts[1] = s.undecryptable
 		s.reportMissed(errUndecryptable(s.room, s.undecryptable))
@@ -292,24 +303,26 @@ func (c *Conn) reportMissed(room bus.RoomID, why error) {
 	}
 }
 
-// reportRemovals reports a bus.Forbidden error on each subscription that can no longer get any message. asked is when
-// c.rooms was requested from the API; subscriptions created since then are skipped. The caller holds mu.
-func (c *Conn) reportRemovals(asked time.Time) {
+// reportRemovals reports a bus.Forbidden error, once, on each subscription that has lost access to all its messages.
+// requestedAt is when c.rooms was requested from the API; subscriptions created since then are skipped. The caller
+// holds mu.
+func (c *Conn) reportRemovals(requestedAt time.Time) {
 	for s := range c.subs {
-		if !asked.After(s.subscribedAt) {
+		if !requestedAt.After(s.subscribedAt) {
 			continue
 		}
-		lost := s.checkAccess(c.rooms)
-		if lost != nil && s.hadAccess {
+
+		accessErr := s.checkAccess(c.rooms)
+		if accessErr != nil && s.hadAccess {
 			s.mu.Lock()
-			s.reportMissed(lost)
+			s.reportMissed(accessErr)
 			s.mu.Unlock()
 		}
-		s.hadAccess = lost == nil
+		s.hadAccess = accessErr == nil
 	}
 }
 
-// checkAccess returns a bus.Forbidden error if a user with these rooms gets none of the subscription's messages.
+// checkAccess returns a bus.Forbidden error if a user with these memberships gets none of the subscription's messages.
 func (s *Subscription) checkAccess(rooms []bus.RoomGrant) error {
 	i := slices.IndexFunc(rooms, func(g bus.RoomGrant) bool { return g.Room == s.room })
 	topic := cmp.Or(s.topic, ">")
@@ -335,6 +348,7 @@ func (s *Subscription) receive(m *nats.Msg, generation int) {
 		return
 	}
 	s.mu.Unlock()
+
 	s.acceptMu.Lock()
 	defer s.acceptMu.Unlock()
 	s.enqueue(m, generation)
@@ -347,30 +361,38 @@ func (s *Subscription) receive(m *nats.Msg, generation int) {
 func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	s.mu.Lock()
 	ended := s.ended
-	moving := s.nextGeneration != 0
+	isSwitching := s.nextGeneration != 0
 	s.mu.Unlock()
+
 	if s.rawHandler != nil {
 		if !ended {
 			s.rawHandler(m) // the raw handler detects duplicates by sequence number
 		}
 		return
 	}
-	token, topic, ok := cutSenderAndTopic(m.Subject)
+
+	senderToken, topic, ok := cutSenderAndTopic(m.Subject)
 	if ended || !ok {
 		return
 	}
+
+	// Work out the id for detecting duplicates. For a live request, the end of the reply subject is random and serves
+	// as the id.
 	id := m.Header.Get(messageIDHeader)
 	replySubject := ""
 	var expiry requestExpiry
-	if s.isResponder { // the end of the reply subject is random, so it identifies the request
+	if s.isResponder {
 		id = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):]
 		replySubject = m.Reply
 		expiry = s.conn.takeExpiry(m)
 	}
-	sender, err := s.senders.Key(token)
-	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), moving || s.flushingHeld) {
+
+	sender, err := s.senders.Key(senderToken)
+	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), isSwitching || s.flushingHeld) {
 		return
 	}
+
+	// Queue the message unless the queue is full, and start the handler's goroutine if it isn't running.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	size := m.Size()
@@ -382,6 +404,7 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 		s.scheduleReport()
 		return
 	}
+
 	s.pending.push(pendingMessage{Message{
 		Room: s.room, Sender: sender,
 		Topic: bus.ReceivedTopic(topic), Data: m.Data, Header: m.Header, replySubject: replySubject, expiry: expiry,
@@ -400,7 +423,7 @@ func cutSenderAndTopic(subject string) (sender, topic string, ok bool) {
 	return strings.Cut(rest, ".")
 }
 
-// handlerLoop calls the handler until no message waits.
+// handlerLoop calls the handler for each queued message, and returns when the queue is empty.
 func (s *Subscription) handlerLoop() {
 	for {
 		s.mu.Lock()

@@ -9,9 +9,9 @@ import (
 	"unibus.internal/bus/seal"
 )
 
-// Users who rotate their identity keep their encrypted rooms, as long as they still have the old
-// identity. Before the replacement, the old identity signs admissions for the new one
-// (Keys.Successor). After it, the new identity takes over the keys (Keys.Inherit).
+// Users who replace their identity key keep their encrypted rooms, as long as they still have the old key. Before the
+// replacement, the old identity signs admissions for the new one (Keys.Successor). After it, the new identity takes
+// over the room keys (Keys.Inherit).
 
 // Successor signs approvals for a new identity key to take your place in your encrypted rooms. Pass the result to
 // Client.ReplaceKey. A connected owner then automatically shares each room's next key with the new identity.
@@ -20,30 +20,34 @@ func (k *Keys) Successor(ctx context.Context, to bus.UserKey) (map[bus.RoomID][]
 	if err != nil {
 		return nil, err
 	}
-	out := map[bus.RoomID][]byte{}
-	for _, g := range me.Rooms {
-		if !g.Encrypted {
+
+	admissions := map[bus.RoomID][]byte{}
+	for _, membership := range me.Rooms {
+		if !membership.Encrypted {
 			continue
 		}
-		signed, err := k.admitSuccessor(ctx, g.Room, to)
+		signed, err := k.admitSuccessor(ctx, membership.Room, to)
 		if err != nil {
 			return nil, err
 		}
 		if signed != nil {
-			out[g.Room] = signed
+			admissions[membership.Room] = signed
 		}
 	}
-	return out, nil
+	return admissions, nil
 }
 
+// admitSuccessor signs an approval for the identity key "to" to replace this user in an encrypted room, with the same
+// role. It returns nil if this user isn't in the room's signed member list.
 func (k *Keys) admitSuccessor(ctx context.Context, id bus.RoomID, to bus.UserKey) ([]byte, error) {
 	r, err := k.lockAndRefresh(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	defer r.unlock()
-	me, in := r.newestRoster().Member(k.cfg.Identity.Key())
-	if !in {
+
+	me, isMember := r.newestRoster().Member(k.cfg.Identity.Key())
+	if !isMember {
 		return nil, nil
 	}
 	return r.signAdmission(to, me.Role)
@@ -51,6 +55,7 @@ func (k *Keys) admitSuccessor(ctx context.Context, id bus.RoomID, to bus.UserKey
 
 // isSuccessor reports whether a is a valid admission in which a departed member names user as their replacement key.
 func (r *roomKeys) isSuccessor(a seal.Admission, user bus.UserKey) bool {
+	// The callback reports whether the servers list the given member as departed.
 	return a.AllowsSuccessor(r.roomID, user, r.rosters, r.userKeys.cfg.Now(), func(k bus.UserKey) bool {
 		return slices.ContainsFunc(r.lastResponse.Why, func(w bus.RekeyReason) bool {
 			return w.Why == bus.RekeyDeparted && w.User != nil && *w.User == k
@@ -73,7 +78,7 @@ type InheritResult struct {
 // Afterwards every application with the new identity can read those rooms' messages, and former is no longer needed.
 // The result omits rooms in which former had no key, or whose keys the current identity already has.
 func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResult, error) {
-	public, err := k.PublishEncryptionKey(ctx)
+	encryptionKey, err := k.PublishEncryptionKey(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -81,75 +86,87 @@ func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResu
 	if err != nil {
 		return nil, err
 	}
-	out := []InheritResult{}
+
+	results := []InheritResult{}
 	for _, info := range rooms {
 		if !info.Encrypted || info.Purged {
 			continue
 		}
-		got, err := k.keysForRoom(info.Room).inherit(ctx, former, public, info.Status == bus.RoomActive)
-		got.Err = err
-		if err == nil && got.HasKey && info.Status == bus.RoomActive {
-			got.Err = k.RekeyIfNeeded(ctx, info.Room) // the next roster is without the old key
+
+		result, err := k.keysForRoom(info.Room).inherit(ctx, former, encryptionKey, info.Status == bus.RoomActive)
+		result.Err = err
+		if err == nil && result.HasKey && info.Status == bus.RoomActive {
+			result.Err = k.RekeyIfNeeded(ctx, info.Room) // create a room key that excludes the former identity
 		}
-		if got.Err != nil {
-			got.Why = got.Err.Error()
+
+		if result.Err != nil {
+			result.Why = result.Err.Error()
 		}
-		if got.Epochs > 0 || got.Err != nil {
-			out = append(out, got)
+		if result.Epochs > 0 || result.Err != nil {
+			results = append(results, result)
 		}
 	}
-	return out, nil
+	return results, nil
 }
 
 // inherit transfers the keys of one room from the user's former identity to the current one, by encrypting them for
-// public. public must be the user's encryption key as verified by PublishEncryptionKey, because a key fetched later
-// could be one that the servers have substituted.
+// encryptionKey and uploading them. encryptionKey must have been verified by PublishEncryptionKey, because a key
+// fetched later could be one that the servers have substituted.
 func (r *roomKeys) inherit(
-	ctx context.Context, former seal.Identity, public bus.EncryptionKey, active bool,
+	ctx context.Context, former seal.Identity, encryptionKey bus.EncryptionKey, isRoomActive bool,
 ) (InheritResult, error) {
-	out := InheritResult{Room: r.roomID}
+	result := InheritResult{Room: r.roomID}
 	if err := r.lock(ctx); err != nil {
-		return out, err
+		return result, err
 	}
 	defer r.unlock()
+
+	// Load the room's whole history of keys.
 	err := r.refresh(ctx)
 	if err == nil {
 		err = r.extendChainTo(ctx, 1)
 	}
-	if err == nil { // another process of this user may have stored keys since
+	if err == nil { // another process of this user may have uploaded keys since they were cached
 		err = r.refreshAfter(ctx, 0)
 	}
 	if err != nil {
-		return out, err
+		return result, err
 	}
-	found, err := r.formerKeys(ctx, former)
+
+	formerKeys, err := r.formerKeys(ctx, former)
 	if err != nil {
-		return out, err
+		return result, err
 	}
+
 	me := r.userKeys.cfg.Identity.Key()
 	roster := r.newestRoster()
-	if roster.Epoch == 0 {
-		return out, nil
+	if roster.Epoch == 0 { // the room has no key yet
+		return result, nil
 	}
-	if _, isMember := roster.Member(me); !isMember && active && roster.IsOwner(former.Key()) {
-		if err := r.signSuccessionEpoch(ctx, roster, former, public); err != nil {
-			return out, err
+
+	// If the former identity is an owner, it can admit the new one itself.
+	if _, isMember := roster.Member(me); !isMember && isRoomActive && roster.IsOwner(former.Key()) {
+		if err := r.signSuccessionEpoch(ctx, roster, former, encryptionKey); err != nil {
+			return result, err
 		}
 		roster = r.newestRoster()
 	}
-	if err := r.grantKeys(ctx, me, public, found); err != nil {
-		return out, err
+
+	if err := r.grantKeys(ctx, me, encryptionKey, formerKeys); err != nil {
+		return result, err
 	}
-	maps.Copy(r.keysByEpoch, found)
+	maps.Copy(r.keysByEpoch, formerKeys)
 	r.updateSnapshot()
-	out.Epochs = len(found)
-	_, out.HasKey = r.keysByEpoch[roster.Epoch]
-	if !out.HasKey && active {
-		if _, was := roster.Member(former.Key()); was || len(found) > 0 {
-			return out, r.errMissingKey(roster)
+	result.Epochs = len(formerKeys)
+	_, result.HasKey = r.keysByEpoch[roster.Epoch]
+
+	// If the former identity had access but the current key is still missing, say what the user has to wait for.
+	if !result.HasKey && isRoomActive {
+		if _, wasMember := roster.Member(former.Key()); wasMember || len(formerKeys) > 0 {
+			return result, r.errMissingKey(roster)
 		}
 	}
-	return out, nil
+	return result, nil
 }
 
 // formerKeys fetches and decrypts the room keys that were encrypted for the user's former identity. It returns those
@@ -157,7 +174,7 @@ func (r *roomKeys) inherit(
 func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[uint64]seal.Key, error) {
 	envelopes := map[uint64][]byte{}
 	for page, err := range r.epochPages(ctx, former.Key(), 0) {
-		if bus.CodeOf(err) == bus.Invalid {
+		if bus.CodeOf(err) == bus.Invalid { // older nodes reject the request for a former identity's keys
 			err = bus.E(bus.Unavailable,
 				"the cluster's services are too old to transfer room keys: try again after the cluster is upgraded")
 		}
@@ -168,53 +185,58 @@ func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[ui
 			envelopes[e.Epoch] = e.Envelope
 		}
 	}
+
 	return r.openEnvelopes(envelopes, former.Key(), func(n uint64) (*seal.PrivateKey, error) {
 		return seal.NewPrivateKey(former, n)
 	}), nil
 }
 
 // signSuccessionEpoch creates and uploads a new room key in which former, the user's previous identity and an owner,
-// admits the current identity. It is for rooms with no other owner. former signs the new member list and so must be in
-// it; the next list omits former.
+// admits the current identity. It is for rooms with no other owner. current is the room's newest signed member list.
 func (r *roomKeys) signSuccessionEpoch(
-	ctx context.Context, before *seal.Roster, former seal.Identity, mine bus.EncryptionKey,
+	ctx context.Context, current *seal.Roster, former seal.Identity, myEncryptionKey bus.EncryptionKey,
 ) error {
-	k := r.userKeys
-	listed, err := k.cfg.API.MemberKeys(ctx, r.roomID)
+	userKeys := r.userKeys
+	serverMembers, err := userKeys.cfg.API.MemberKeys(ctx, r.roomID)
 	if err != nil {
 		return err
 	}
-	me := k.cfg.Identity.Key()
+
+	// Keep the members who are in both the signed list and the servers' list, and add this user.
+	me := userKeys.cfg.Identity.Key()
 	var members []bus.MemberKey
-	for _, m := range listed {
-		entry, in := before.Member(m.SignPub)
+	for _, m := range serverMembers {
+		signed, isInRoster := current.Member(m.SignPub)
 		switch {
 		case m.SignPub == me && m.Role != bus.Owner:
 			return bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.roomID)
 		case m.SignPub == me:
-			m.EncryptionKey = &mine
-		case !in || m.EncryptionKey == nil:
+			m.EncryptionKey = &myEncryptionKey
+		case !isInRoster || m.EncryptionKey == nil:
 			continue
 		default:
-			m.Role = lowerRole(m.Role, entry.Role)
+			m.Role = lowerRole(m.Role, signed.Role)
 		}
 		members = append(members, m)
 	}
-	entry, _ := before.Member(former.Key())
-	p, err := seal.NewPrivateKey(former, entry.N)
+
+	// The former identity signs the new member list, and so must be in it. The next list will omit it.
+	formerEntry, _ := current.Member(former.Key())
+	formerPrivate, err := seal.NewPrivateKey(former, formerEntry.N)
 	if err != nil {
 		return err
 	}
-	public, err := p.Bind(former, k.cfg.Now())
+	formerPublic, err := formerPrivate.Bind(former, userKeys.cfg.Now())
 	if err != nil {
 		return err
 	}
-	members = append(members, bus.MemberKey{SignPub: former.Key(), Role: bus.Owner, EncryptionKey: &public})
-	next, err := r.signEpoch(before, members, former, nil)
+	members = append(members, bus.MemberKey{SignPub: former.Key(), Role: bus.Owner, EncryptionKey: &formerPublic})
+
+	next, err := r.signEpoch(current, members, former, nil /* no appointment */)
 	if err != nil {
 		return err
 	}
-	if _, err := k.cfg.API.NewEpoch(ctx, r.roomID, next.Bytes(), next.envelopes); err != nil {
+	if _, err := userKeys.cfg.API.NewEpoch(ctx, r.roomID, next.Bytes(), next.envelopes); err != nil {
 		return err
 	}
 	return r.adoptEpoch(ctx, next)

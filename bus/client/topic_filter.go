@@ -8,16 +8,18 @@ import (
 )
 
 // validateTopicFilter checks the syntax of SubscribeOptions.Topic.
-func validateTopicFilter(s string) error {
-	if s == "" || wildcard.IsTopicFilter(s) {
+func validateTopicFilter(filter string) error {
+	if filter == "" || wildcard.IsTopicFilter(filter) {
 		return nil
 	}
-	for token := range strings.SplitSeq(s, ".") {
+
+	// The filter is invalid. Find the most helpful error.
+	for token := range strings.SplitSeq(filter, ".") {
 		if token != "*" && strings.ContainsRune(token, '*') {
 			return bus.E(bus.Invalid, "in a topic filter, * must be a token of its own")
 		}
 	}
-	_, err := bus.ParseTopic(s) // it is no topic either, and this error says what one is
+	_, err := bus.ParseTopic(filter) // it isn't a valid topic either, and this error describes the syntax
 	return err
 }
 

@@ -11,42 +11,49 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file adapts a Conn to memberships that are limited to some topics. The servers enforce the limits. The client has
-// to know them, because a server refuses a subscription that reaches beyond them.
+// This file adapts a Conn to memberships that are restricted to some topics. The servers enforce the restrictions. The
+// client has to know them, because a server denies a subscription that reaches beyond them.
 
-// topicsOf returns the user's topic permissions in a room, or nil if no limits are known.
-func (c *Conn) topicsOf(room bus.RoomID) *bus.TopicPermissions {
-	if all := c.topicPerms.Load(); all != nil {
-		return (*all)[room]
+// topicPermissions returns the user's topic permissions in a room, or nil if no restrictions are known.
+func (c *Conn) topicPermissions(room bus.RoomID) *bus.TopicPermissions {
+	if byRoom := c.topicPerms.Load(); byRoom != nil {
+		return (*byRoom)[room]
 	}
 	return nil
 }
 
-// learnTopics records the topic permissions in rooms, which the API was asked for at the time asked. If a subscription
-// needs other subjects now, the Conn moves to a new connection. The caller holds mu.
-func (c *Conn) learnTopics(asked time.Time, rooms ...bus.RoomGrant) {
-	if asked.Before(c.topicsFetchedAt) {
+// updateTopicPermissions records the topic permissions in rooms, which were requested from the API at requestedAt. It
+// ignores a response that is older than the last change. If a subscription now needs other subjects, the Conn moves to
+// a new NATS connection. The caller holds mu.
+func (c *Conn) updateTopicPermissions(requestedAt time.Time, rooms ...bus.RoomGrant) {
+	if requestedAt.Before(c.topicsFetchedAt) {
 		return
 	}
-	var all map[bus.RoomID]*bus.TopicPermissions
+
+	// Readers use the map without a lock, so make changes in a copy.
+	var updated map[bus.RoomID]*bus.TopicPermissions
 	for _, g := range rooms {
-		if g.Topics.Equal(c.topicsOf(g.Room)) {
+		if g.Topics.Equal(c.topicPermissions(g.Room)) {
 			continue
 		}
-		if all == nil {
-			all = map[bus.RoomID]*bus.TopicPermissions{}
+		if updated == nil {
+			updated = map[bus.RoomID]*bus.TopicPermissions{}
 			if known := c.topicPerms.Load(); known != nil {
-				maps.Copy(all, *known)
+				maps.Copy(updated, *known)
 			}
 		}
-		all[g.Room] = g.Topics
+		updated[g.Room] = g.Topics
 	}
-	if all == nil {
+	if updated == nil { // nothing has changed
 		return
 	}
-	c.topicPerms.Store(&all)
-	c.topicsFetchedAt = asked
-	notify(c.refreshRoomsSignal) // a slower response about another room is ignored from now on
+
+	c.topicPerms.Store(&updated)
+	c.topicsFetchedAt = requestedAt
+
+	// An older response about another room may still arrive, and will be ignored. So fetch all rooms again.
+	notify(c.refreshRoomsSignal)
+
 	for s := range c.subs {
 		if !slices.Equal(s.filters, s.currentFilters()) {
 			notify(c.handoverSignal)
@@ -57,23 +64,27 @@ func (c *Conn) learnTopics(asked time.Time, rooms ...bus.RoomGrant) {
 // isTopicAllowed reports whether the user's topic permissions in a room satisfy allows. Before it returns false it asks the
 // API, because an owner may just have widened them.
 func (c *Conn) isTopicAllowed(ctx context.Context, room bus.RoomID, allows func(*bus.TopicPermissions) bool) bool {
-	if allows(c.topicsOf(room)) {
+	if allows(c.topicPermissions(room)) {
 		return true
 	}
-	asked := time.Now()
-	me, err := c.cfg.API.Me(ctx) // only the API can have told of a limit
+
+	requestedAt := time.Now()
+
+	// Restrictions are only learned from the API, so c.cfg.API is set if we get here.
+	me, err := c.cfg.API.Me(ctx)
 	if err != nil {
 		return false
 	}
+
 	c.mu.Lock()
-	c.learnTopics(asked, me.Rooms...)
+	c.updateTopicPermissions(requestedAt, me.Rooms...)
 	c.mu.Unlock()
-	return allows(c.topicsOf(room))
+	return allows(c.topicPermissions(room))
 }
 
-// checkPublishTopic returns a bus.Forbidden error if the user is known to be limited to other topics.
+// checkPublishTopic returns a bus.Forbidden error if the user is known to be restricted to other topics.
 func (c *Conn) checkPublishTopic(ctx context.Context, room bus.RoomID, topic string) error {
-	if c.topicsOf(room) == nil || c.isTopicAllowed(ctx, room, func(p *bus.TopicPermissions) bool { return p.MayPublish(topic) }) {
+	if c.topicPermissions(room) == nil || c.isTopicAllowed(ctx, room, func(p *bus.TopicPermissions) bool { return p.MayPublish(topic) }) {
 		return nil
 	}
 	return c.topicError(room, "publish on", topic)
@@ -83,7 +94,7 @@ func (c *Conn) checkPublishTopic(ctx context.Context, room bus.RoomID, topic str
 // reason.
 func (c *Conn) checkDeniedTopic(room bus.RoomID, m *nats.Msg) error {
 	_, _, topic, err := bus.ParseRoomSubject(m.Subject)
-	if err != nil || c.topicsOf(room).MayPublish(topic) {
+	if err != nil || c.topicPermissions(room).MayPublish(topic) {
 		return nil // the subject was built from a valid topic
 	}
 	return c.topicError(room, "publish on", topic)
@@ -98,28 +109,34 @@ func (c *Conn) checkSubscribeTopic(ctx context.Context, room bus.RoomID, filter 
 }
 
 func (c *Conn) topicError(room bus.RoomID, verb, topic string) error {
-	return bus.E(bus.Forbidden, "you may not %s %s in room %s, where your membership allows: %s", verb, topic, room, c.topicsOf(room)).
+	return bus.E(bus.Forbidden, "you may not %s %s in room %s, where your membership allows: %s", verb, topic, room, c.topicPermissions(room)).
 		WithHint("unibusctl room members %s", room)
 }
 
-// currentFilters returns the topic filters to which s has to subscribe one by one, or nil if it can use its subject.
+// currentFilters returns the topic filters to which s has to subscribe one by one, because the user may read only those
+// topics. It returns nil if s can subscribe to its whole subject.
 func (s *Subscription) currentFilters() []string {
-	topics := s.conn.topicsOf(s.room)
+	topics := s.conn.topicPermissions(s.room)
 	if topics == nil {
 		return nil
 	}
-	filter := ">" // a durable room's subscription has to see each readable message, or it would fetch them later
+
+	// Only a responder narrows its subscription. A durable room's subscription has to see each readable message, or it
+	// would fetch the others from the API later.
+	filter := ">"
 	if s.isResponder {
 		filter = s.topic
 	}
+
 	filters := topics.Readable(filter)
 	if len(filters) == 0 {
-		return nil // the server refuses the subject, as it does for a former member
+		return nil // nothing is readable, so the server will deny the subject, as it does for a former member
 	}
 	return filters
 }
 
-// subscribeFilters subscribes to s.subject on nc, or to the parts of it that s.filters select.
+// subscribeFilters subscribes to s.subject on nc. If the user may read only some topics, it subscribes to each of
+// s.filters instead, and makes sure that handler gets each message once.
 func (s *Subscription) subscribeFilters(nc *nats.Conn, handler nats.MsgHandler) (subs natsSubscriptions, err error) {
 	filters := s.filters
 	if filters == nil {
@@ -129,6 +146,7 @@ func (s *Subscription) subscribeFilters(nc *nats.Conn, handler nats.MsgHandler) 
 		}
 		return natsSubscriptions{sub}, nil
 	}
+
 	subjectOf := bus.RoomTopicSubscribe
 	switch {
 	case s.isResponder:
@@ -136,12 +154,14 @@ func (s *Subscription) subscribeFilters(nc *nats.Conn, handler nats.MsgHandler) 
 	case s.subject == bus.FeedSubscribe(s.room):
 		subjectOf = bus.FeedTopicSubscribe
 	}
+
 	var subjects []string
 	for _, filter := range filters {
 		earlier := slices.Clip(subjects)
 		subjects = append(subjects, subjectOf(s.room, filter))
 		sub, err := nc.QueueSubscribe(subjectOf(s.room, filter), s.queue, func(m *nats.Msg) {
-			// If filters overlap, each gets a copy, except in a queue group.
+			// If filters overlap, each subscription gets a copy (except in a queue group), so only the first that
+			// matches passes it on.
 			if s.queue != "" || !slices.ContainsFunc(earlier, func(subject string) bool { return TopicMatches(subject, m.Subject) }) {
 				handler(m)
 			}
@@ -170,8 +190,8 @@ func (subs natsSubscriptions) drain() {
 	}
 }
 
-// skipOtherTopics advances the sequencer to the sequence number next, in a page for a limited member. The missing
-// sequence numbers belong to other topics, so it reports only the gaps that the page names.
+// skipOtherTopics advances the sequencer to the sequence number next, in a page for a member who is restricted to some
+// topics. Most missing sequence numbers belong to other topics, so it reports only the gaps that the page names.
 func (s *sequencer) skipOtherTopics(page *messagePage, next uint64) {
 	for _, g := range page.gapsForQuery(s.sub.room.id, MessageQuery{After: s.nextSeq - 1}) {
 		g.First = max(g.First, s.nextSeq)
@@ -183,11 +203,14 @@ func (s *sequencer) skipOtherTopics(page *messagePage, next uint64) {
 	s.skipSilentlyTo(max(next, s.nextSeq))
 }
 
-// deliverFiltered delivers a page that has only the topics of a limited member.
+// deliverFiltered delivers a page of stored messages for a member who is restricted to some topics, and advances the
+// sequencer to the end of the range that the page covers.
 func (s *sequencer) deliverFiltered(page *messagePage) error {
+	// Don't deliver deleted messages, even if they have arrived over NATS.
 	for _, seq := range page.Hidden {
 		s.dropPending(seq)
 	}
+
 	for _, stored := range page.Messages {
 		if stored.Seq < s.nextSeq {
 			continue
@@ -202,6 +225,7 @@ func (s *sequencer) deliverFiltered(page *messagePage) error {
 			return s.ctx.Err()
 		}
 	}
+
 	s.skipOtherTopics(page, page.Through+1)
 	s.deliverPending()
 	return nil

@@ -20,7 +20,7 @@ import (
 type Trust struct {
 	V       int                          `json:"v"`
 	Users   map[bus.UserKey]TrustedUser  `json:"users"`
-	Handles map[bus.Handle]bus.UserKey   `json:"handles"` // the key that a handle stands for
+	Handles map[bus.Handle]bus.UserKey   `json:"handles"` // the key that each username stands for
 	Rooms   map[bus.RoomID]TrustedRoom   `json:"rooms"`
 	Admins  map[bus.UserKey]TrustedAdmin `json:"admins"` // admins who may appoint owners
 }
@@ -64,41 +64,45 @@ type TrustedAdmin struct {
 
 const trustVersion = 1
 
-// pinHandle records that handle h belongs to key k. It returns a bus.Forbidden error if h is already recorded with a
-// different key.
-func (t *Trust) pinHandle(h bus.Handle, k bus.UserKey) error {
-	if h == "" {
+// pinHandle records that username belongs to key. It returns a bus.Forbidden error if the username is already recorded
+// with a different key.
+func (t *Trust) pinHandle(username bus.Handle, key bus.UserKey) error {
+	if username == "" {
 		return nil
 	}
-	if was, known := t.Handles[h]; known && was != k {
+
+	if pinned, known := t.Handles[username]; known && pinned != key {
 		return bus.E(bus.Forbidden,
 			"the servers say that %s has another key: %s, and no longer %s. Either they replaced it, or someone is impersonating them",
-			h, k, was).
-			WithHint("unibusctl user verify %s", h)
+			username, key, pinned).
+			WithHint("unibusctl user verify %s", username)
 	}
-	t.Handles[h] = k
+
+	t.Handles[username] = key
 	return nil
 }
 
 // pinEncryptionKey checks a user's encryption key against the newest one recorded, and records it. It returns a
 // bus.Forbidden error if the key is not signed by the user, is older than the recorded key, or differs from a recorded
 // key with the same number.
-func (t *Trust) pinEncryptionKey(user bus.UserKey, k *bus.EncryptionKey, now time.Time) error {
-	if err := k.Verify(user); err != nil {
+func (t *Trust) pinEncryptionKey(user bus.UserKey, key *bus.EncryptionKey, now time.Time) error {
+	if err := key.Verify(user); err != nil {
 		return bus.E(bus.Forbidden, "the encryption key that the servers returned for %s is not signed by that user: %w", user, err)
 	}
+
 	known := t.Users[user]
-	hash := seal.HashOf(k.Public)
+	hash := seal.HashOf(key.Public)
 	switch {
-	case k.N < known.N:
+	case key.N < known.N:
 		return bus.E(bus.Forbidden, "the servers returned encryption key %d for %s, but this client has already seen a newer one, %d",
-			k.N, user, known.N)
-	case k.N == known.N && known.Key != nil && *known.Key != hash:
-		return bus.E(bus.Forbidden, "%s has signed two encryption keys under the number %d", user, k.N)
-	case k.N > known.N:
-		known.N = k.N
+			key.N, user, known.N)
+	case key.N == known.N && known.Key != nil && *known.Key != hash:
+		return bus.E(bus.Forbidden, "%s has signed two encryption keys under the number %d", user, key.N)
+	case key.N > known.N:
+		known.N = key.N
 		known.Key = &hash
 	}
+
 	if known.Seen.IsZero() {
 		known.Seen = now
 	}
@@ -132,37 +136,41 @@ func (m *memoryTrust) Update(f func(*Trust) error) error {
 	return err
 }
 
-// applyTrustUpdate applies f to a serialized Trust. It returns the result, and whether it changed.
-func applyTrustUpdate(old []byte, f func(*Trust) error) (b []byte, changed bool, err error) {
+// applyTrustUpdate decodes the serialized Trust in old, which may be empty, and applies update to it. It returns the
+// new serialized form, and whether update changed anything.
+func applyTrustUpdate(old []byte, update func(*Trust) error) (data []byte, changed bool, err error) {
+	// Start with empty maps, so that update can write to all of them.
 	t := &Trust{
 		Users: map[bus.UserKey]TrustedUser{}, Handles: map[bus.Handle]bus.UserKey{},
 		Rooms: map[bus.RoomID]TrustedRoom{}, Admins: map[bus.UserKey]TrustedAdmin{},
 	}
 	if len(bytes.TrimSpace(old)) > 0 {
-		var known Trust
-		if err := json.Unmarshal(old, &known); err != nil {
+		var stored Trust
+		if err := json.Unmarshal(old, &stored); err != nil {
 			return nil, false, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 		}
-		if known.V != trustVersion {
-			return nil, false, bus.E(bus.Internal, "the trust store is from a later release (version %d)", known.V)
+		if stored.V != trustVersion {
+			return nil, false, bus.E(bus.Internal, "the trust store is from a later release (version %d)", stored.V)
 		}
-		maps.Copy(t.Users, known.Users)
-		maps.Copy(t.Handles, known.Handles)
-		maps.Copy(t.Rooms, known.Rooms)
-		maps.Copy(t.Admins, known.Admins)
+		maps.Copy(t.Users, stored.Users)
+		maps.Copy(t.Handles, stored.Handles)
+		maps.Copy(t.Rooms, stored.Rooms)
+		maps.Copy(t.Admins, stored.Admins)
 	}
 	t.V = trustVersion
+
+	// Encode before and after the update, to find out whether it changed anything.
 	before, err := json.MarshalIndent(t, "", " ")
 	if err == nil {
-		if err = f(t); err != nil {
+		if err = update(t); err != nil {
 			return nil, false, err
 		}
-		b, err = json.MarshalIndent(t, "", " ")
+		data, err = json.MarshalIndent(t, "", " ")
 	}
 	if err != nil {
 		return nil, false, bus.E(bus.Internal, "cannot write the trust store: %w", err)
 	}
-	return append(b, '\n'), !bytes.Equal(b, before), nil
+	return append(data, '\n'), !bytes.Equal(data, before), nil
 }
 
 // FileTrust returns a TrustStore backed by a file with mode 0600. On Unix, several applications can share the file.
@@ -175,23 +183,29 @@ type fileTrust struct {
 	mu   sync.Mutex
 }
 
+// Update implements TrustStore. It holds a lock file while it reads and replaces the trust file.
 func (ft *fileTrust) Update(f func(*Trust) error) error {
 	ft.mu.Lock()
 	defer ft.mu.Unlock()
+
+	// Reading must also work where nothing can be written, so a failure to lock matters only if there is a change to
+	// save.
 	unlock, writeErr := lockFile(ft.path + ".lock")
 	if writeErr == nil {
 		defer unlock()
 	}
+
 	old, err := ft.read()
 	if err != nil {
 		return err
 	}
-	b, changed, err := applyTrustUpdate(old, f)
-	if err != nil || !changed { // reading must also work where the file cannot be written
+	data, changed, err := applyTrustUpdate(old, f)
+	if err != nil || !changed {
 		return err
 	}
+
 	if writeErr == nil {
-		writeErr = replaceFile(ft.path, b)
+		writeErr = replaceFile(ft.path, data)
 	}
 	if writeErr != nil {
 		if e := new(fs.PathError); errors.As(writeErr, &e) { // the PathError would repeat the path
@@ -204,6 +218,8 @@ func (ft *fileTrust) Update(f func(*Trust) error) error {
 	return nil
 }
 
+// read returns the content of the trust file, or nil if it doesn't exist. It rejects a file that other users can write
+// to.
 func (ft *fileTrust) read() ([]byte, error) {
 	info, err := os.Stat(ft.path)
 	switch {
@@ -215,6 +231,7 @@ func (ft *fileTrust) read() ([]byte, error) {
 		return nil, bus.E(bus.Forbidden, "the trust file %s is unsafe, because it is writable by others",
 			ft.path).WithHint("chmod 600 %s", ft.path)
 	}
+
 	b, err := bus.ReadFile(ft.path, bus.MaxFileSize)
 	if err != nil {
 		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
@@ -222,29 +239,31 @@ func (ft *fileTrust) read() ([]byte, error) {
 	return b, nil
 }
 
-// replaceFile atomically replaces the file at path with one that contains b and has mode 0600. A file that is a mount
-// point is overwritten in place instead.
-func replaceFile(path string, b []byte) error {
-	if isMount, err := bus.OverwriteMount(path, b); isMount {
+// replaceFile atomically replaces the file at path with one that contains data and has mode 0600. A file that is a
+// mount point is overwritten in place instead.
+func replaceFile(path string, data []byte) error {
+	if isMount, err := bus.OverwriteMount(path, data); isMount {
 		return err
 	}
-	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // root could replace /dev/null
+	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() { // when running as root, the rename could even replace /dev/null
 		return errors.New("the path is not a regular file, so it won't be overwritten")
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
+
+	// Write a temporary file in the same directory, and rename it.
+	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*")
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(b)
+	_, err = tmp.Write(data)
 	if err == nil {
-		err = f.Sync()
+		err = tmp.Sync()
 	}
-	err = errors.Join(err, f.Close())
+	err = errors.Join(err, tmp.Close())
 	if err == nil {
-		err = os.Rename(f.Name(), path)
+		err = os.Rename(tmp.Name(), path)
 	}
 	if err != nil {
-		_ = os.Remove(f.Name())
+		_ = os.Remove(tmp.Name())
 	}
 	return err
 }
