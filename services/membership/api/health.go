@@ -52,7 +52,7 @@ type HealthConfig struct {
 	Conn               *nats.Conn
 	Monitor            *sys.Monitor                   // the monitoring endpoint of the local nats-server
 	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
-	SeedFile           string                         // the seed of membership-ctrl, with which a deliberately invalid login identifies itself as a probe
+	SeedFile           string                         // membership-ctrl's seed, which marks a login as a probe
 	Certs              *Certificates
 	OutOfServiceReason func() string          // why the node has left service; "" if it hasn't
 	DegradedReason     func() string          // a fault despite which the node still serves; "" if there is none
