@@ -58,7 +58,9 @@ func (h *Health) Notices() (out []bus.NodeFault) {
 			add(condition.BucketNearLimit, "", "stream %s is filled to %.0f %%; at 80 %% members can change nothing in it",
 				r.Stream, 100*r.UsedFraction())
 		}
-		if isAudit := r.Stream == stream.Audit || r.Stream == stream.Access; isAudit && r.Missing > 0 { // Missing is how far the log falls short of its retention period
+
+		// r.Missing is how far an audit stream falls short of its retention period.
+		if isAudit := r.Stream == stream.Audit || r.Stream == stream.Access; isAudit && r.Missing > 0 {
 			add(condition.AuditTruncated, "unibusctl audit list --since 1h", "audit stream %s is full and is dropping entries early", r.Stream)
 		}
 	}

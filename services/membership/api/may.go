@@ -227,7 +227,8 @@ func authorizeRoomManagement(user principal, t target, roleSuffices bool) error 
 	switch {
 	case user.role == bus.Admin:
 		return nil
-	case t.callerRole.Rank() == 0 && user.role == bus.Auditor && t.roomExists: // an auditor can list the room, so "no room" would mislead
+	case t.callerRole.Rank() == 0 && user.role == bus.Auditor && t.roomExists:
+		// An auditor can list the room, so "no room" would mislead.
 		return bus.E(bus.Forbidden, "you are not a member of room %s, and an auditor only sees its settings and members", t.room)
 	case t.callerRole.Rank() == 0:
 		return roomNotFound(t.room)
@@ -240,7 +241,8 @@ func authorizeRoomManagement(user principal, t target, roleSuffices bool) error 
 // within any topics that they are limited to.
 func authorizeRoomContent(user principal, t target, roleSuffices bool) error {
 	switch {
-	case t.callerRole.Rank() == 0 && user.role.MayInspect() && t.roomExists: // admins and auditors can list all rooms, so this reveals nothing
+	case t.callerRole.Rank() == 0 && user.role.MayInspect() && t.roomExists:
+		// Admins and auditors can list all rooms, so this response reveals nothing.
 		return bus.E(bus.NotFound, "you are not a member of room %s, and only members may access its content", t.room).
 			WithHint("unibusctl room members %s", t.room)
 	case t.callerRole.Rank() == 0:
