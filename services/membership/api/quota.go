@@ -71,9 +71,11 @@ func (m *quotaManager) quota(person access.Person) (bus.Budget, []bus.Room) {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
+	// Hooks use the same limit as rooms.
 	return bus.Budget{
 		Rooms:    bus.QuotaUsage{Used: roomsCreated, Limit: limits.Rooms},
-		Hooks:    bus.QuotaUsage{Used: m.view.State().CountHooksCreatedBy(person), Limit: limits.Rooms}, // hooks use the same limit as rooms
+		Hooks:    bus.QuotaUsage{Used: m.view.State().CountHooksCreatedBy(person), Limit: limits.Rooms},
 		Changes:  bus.QuotaUsage{Used: int64(usage.changes + 0.5), Limit: limits.Changes},
 		Reserved: bus.QuotaUsage{Used: reservedBytes(rooms), Limit: limits.Reserved},
 		Stored:   bus.QuotaUsage{Used: usage.uploadingBytes, Limit: limits.Stored},
@@ -139,8 +141,9 @@ func (m *quotaManager) chargeChange(c *caller, act action, bodySize int) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if limits.Changes > 0 && usage.changes+cost > float64(limits.Changes) {
+		// The client may retry once one change has drained from the count.
 		return &rateLimitedError{quotaExceededError(bus.Unavailable, c.access.User,
-			fmt.Sprintf("%d changes in a day", limits.Changes)), day / time.Duration(limits.Changes)} // retry once one change has drained
+			fmt.Sprintf("%d changes in a day", limits.Changes)), day / time.Duration(limits.Changes)}
 	}
 	usage.changes += cost
 	return nil
