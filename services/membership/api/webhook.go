@@ -316,7 +316,8 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 	// An alert that has changed and then returned to an earlier state looks like a duplicate. Store it under a new ID.
 	if result.Duplicate {
 		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, msg, message); ok {
-			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", message.ID[:40], seq)} // every sender of this alert derives the same ID
+			// Every sender of this alert derives the same ID.
+			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", message.ID[:40], seq)}
 			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, msg)
 		}
 	}
