@@ -45,7 +45,9 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components)
 			var err error
 			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 			isDraining := room.ArchivedAt != nil && now.Sub(*room.ArchivedAt) < archiveDrainDelay
-			wasRecentlyShrunk := room.Holds != 0 && now.Sub(measuredAt[room.ID]) < archiveRemeasureInterval // Holds is 0 until the room is first shrunk
+
+			// room.Holds is 0 until the room is first shrunk.
+			wasRecentlyShrunk := room.Holds != 0 && now.Sub(measuredAt[room.ID]) < archiveRemeasureInterval
 			switch purgeAt := room.PurgeAt(); {
 			case purgeAt != nil && !now.Before(*purgeAt):
 				if svc.mayPurge() {
