@@ -61,7 +61,9 @@ func parseOrigins(s string) ([]string, error) {
 		if err != nil || !isOrigin(u, origin) {
 			return nil, fmt.Errorf("browser origin %q is not https://HOST or https://HOST:PORT", text)
 		}
-		origins[i] = strings.TrimSuffix(origin, map[string]string{"https": ":443", "http": ":80"}[u.Scheme]) // browsers omit the default port
+
+		// Browsers omit the default port.
+		origins[i] = strings.TrimSuffix(origin, map[string]string{"https": ":443", "http": ":80"}[u.Scheme])
 	}
 	return origins, nil
 }

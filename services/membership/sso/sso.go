@@ -259,7 +259,8 @@ func checkTokenType(rawToken, clientID string, audience []string, claims claimSe
 		// Some providers put the scope into ID tokens too. Such a token must show that it was issued to this client, and is not an
 		// access token that another client has requested for this audience.
 		return "it is an access token"
-	case claims["azp"] != nil && stringClaim("azp") != clientID, claims["azp"] == nil && len(audience) > 1: // azp is the client to which it was issued
+	case claims["azp"] != nil && stringClaim("azp") != clientID, claims["azp"] == nil && len(audience) > 1:
+		// azp names the client to which the token was issued.
 		return "it was made for another client"
 	}
 	return ""
