@@ -53,7 +53,8 @@ func newSession(ctx context.Context, b *Bridge, peer Peer) *session {
 // dialServer connects to nats-server as any client does: it reads the INFO line, and then starts TLS. The connection is
 // closed when the session ends.
 func (s *session) dialServer() error {
-	defer time.AfterFunc(serverTimeout, func() { s.cancel(rejection(refusedServer)) }).Stop() // cancels the session unless this returns in time
+	// Cancel the session unless this function returns in time.
+	defer time.AfterFunc(serverTimeout, func() { s.cancel(rejection(refusedServer)) }).Stop()
 
 	roots, err := s.bridge.cfg.Roots()
 	if err != nil {

@@ -54,7 +54,8 @@ func (t *Tracker) handleLedgerRequest(m *nats.Msg) {
 
 	for _, page := range t.pagesAfter(request.Cursors[t.cfg.Node]) {
 		if body, err := json.Marshal(page); err == nil {
-			_ = t.cfg.Conn.Publish(responsePrefix+strings.TrimPrefix(m.Subject, requestPrefix), body) // if this fails, the requester times out
+			// If this fails, the requester times out.
+			_ = t.cfg.Conn.Publish(responsePrefix+strings.TrimPrefix(m.Subject, requestPrefix), body)
 		}
 	}
 }
