@@ -91,8 +91,10 @@ func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.Memb
 	if resolveErr == nil {
 		user = key.NKey()
 		g.Admission, result.Keyless = k.Admission(ctx, id, key, g.Role)
+
+		// Forbidden means that the caller isn't an owner in the room's signed member list. Before the room's first key
+		// there is no such list, so there can be no admission. Any other error is a real failure.
 		if result.Keyless != nil && bus.CodeOf(result.Keyless) != bus.Forbidden {
-			// Before the room has its first key, it has no signed member list, so there can be no admission.
 			return AdmitResult{}, result.Keyless
 		}
 	}
