@@ -72,8 +72,9 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 	return nil
 }
 
-// hasPassed reports whether the cluster's clock is past t. If either the local clock or an outdated reading of the
-// cluster's clock says so, it takes a new reading. If that fails, it errs on the safe side and returns true.
+// hasPassed reports whether the cluster's clock is past t. If the last reading of that clock is outdated, and either it
+// or the local clock says that t has passed, hasPassed takes a new reading. If that fails, it errs on the safe side and
+// returns true.
 func (c *Client) hasPassed(ctx context.Context, t time.Time) bool {
 	apiCluster := c.cluster
 	localNow := apiCluster.now()
