@@ -51,14 +51,13 @@ const (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
-	context.AfterFunc(ctx, stop)  // a second signal ends the process at once
-	signal.Ignore(syscall.SIGHUP) // there is nothing to reload, and a reload of all units must not end this process
+	context.AfterFunc(ctx, stop)  // a second signal kills the process immediately
+	signal.Ignore(syscall.SIGHUP) // there is nothing to reload, and a reload of all units must not kill this process
 	bus.LimitMaxProcs(os.Getenv)
 	os.Exit(run(ctx, os.Args[1:], os.Getenv, os.Environ(), os.Stderr))
 }
 
-// config holds the operator's settings. Each has a flag and an environment
-// variable.
+// config holds the operator's settings. Each has a flag and an environment variable.
 type config struct {
 	node, natsURL, caFile, credsDir string
 	adminListen, issuer             string
@@ -67,126 +66,136 @@ type config struct {
 	lease, ttl                      time.Duration
 	machineSessions                 bool
 	stateDir                        string
-	maxUserConns                    int // limit of connections
+	maxUserConns                    int // connection limit per user
 	rateLimit                       callout.RateLimit
 	pacingRate                      int // new connections per second during an overload; 0: unlimited
 	logFormat                       string
 	checkOnly                       bool
 }
 
+// parseConfig reads and validates the settings from the flags in args. Each flag defaults to its environment variable.
 func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (config, error) {
-	var c config
-	fs := flag.NewFlagSet("unibus-authcallout", flag.ContinueOnError)
-	env := func(name, fallback string) string {
+	var cfg config
+	flags := flag.NewFlagSet("unibus-authcallout", flag.ContinueOnError)
+	envOr := func(name, fallback string) string {
 		if v := getenv(name); v != "" {
 			return v
 		}
 		return fallback
 	}
-	var leaseText, ttl, perUser, services, backups, restores string
-	fs.StringVar(&c.node, "node", env("UNIBUS_NODE", ""), "name of this node ($UNIBUS_NODE)")
-	fs.StringVar(&c.natsURL, "nats-url", env("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "URL of this node's nats-server ($UNIBUS_NATS_URL)")
-	fs.StringVar(&c.caFile, "ca", env("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "CA certificate used to verify nats-server ($UNIBUS_CA)")
-	fs.StringVar(&c.credsDir, "creds-dir", env("UNIBUS_CREDS_DIR", env("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
+
+	// Define the flags. Those that need parsing are read as text first.
+	var leaseText, ttlText, perUserText, services, backups, restores string
+	flags.StringVar(&cfg.node, "node", envOr("UNIBUS_NODE", ""), "name of this node ($UNIBUS_NODE)")
+	flags.StringVar(&cfg.natsURL, "nats-url", envOr("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "URL of this node's nats-server ($UNIBUS_NATS_URL)")
+	flags.StringVar(&cfg.caFile, "ca", envOr("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "CA certificate used to verify nats-server ($UNIBUS_CA)")
+	flags.StringVar(&cfg.credsDir, "creds-dir", envOr("UNIBUS_CREDS_DIR", envOr("CREDENTIALS_DIRECTORY", "/etc/unibus/creds")),
 		"directory containing the service's private keys, unless systemd passes them as credentials ($UNIBUS_CREDS_DIR, $CREDENTIALS_DIRECTORY)")
-	fs.StringVar(&c.adminListen, "admin-listen", env("UNIBUS_ADMIN_LISTEN", "127.0.0.1:9480"),
+	flags.StringVar(&cfg.adminListen, "admin-listen", envOr("UNIBUS_ADMIN_LISTEN", "127.0.0.1:9480"),
 		"loopback address for metrics and profiling. Scraping through the API port requires 127.0.0.1 and the port set in "+
 			"nodes.env ($UNIBUS_ADMIN_LISTEN)")
-	fs.StringVar(&c.issuer, "issuer", env("UNIBUS_ISSUER", ""), "expected public key of issuer.nk, the key that signs login approvals ($UNIBUS_ISSUER)")
-	fs.StringVar(&services, "service-keys", env("UNIBUS_SERVICE_KEYS", ""),
+	flags.StringVar(&cfg.issuer, "issuer", envOr("UNIBUS_ISSUER", ""), "expected public key of issuer.nk, the key that signs login approvals ($UNIBUS_ISSUER)")
+	flags.StringVar(&services, "service-keys", envOr("UNIBUS_SERVICE_KEYS", ""),
 		"comma-separated public keys of authcallout-bus.nk, membership-bus.nk and membership-gateway.nk. The auth service "+
 			"disconnects any other key that does not belong to a user. If unset, only its own key is exempt ($UNIBUS_SERVICE_KEYS)")
-	fs.StringVar(&backups, "backup-keys", env("UNIBUS_BACKUP_KEYS", ""),
+	flags.StringVar(&backups, "backup-keys", envOr("UNIBUS_BACKUP_KEYS", ""),
 		"comma-separated public keys that may back up the streams in application accounts ($UNIBUS_BACKUP_KEYS)")
-	fs.StringVar(&restores, "restore-keys", env("UNIBUS_RESTORE_KEYS", ""),
+	flags.StringVar(&restores, "restore-keys", envOr("UNIBUS_RESTORE_KEYS", ""),
 		"comma-separated public keys that may back up and restore the streams in application accounts ($UNIBUS_RESTORE_KEYS)")
-	fs.StringVar(&leaseText, "lease", env("UNIBUS_LEASE", "10s"),
+	flags.StringVar(&leaseText, "lease", envOr("UNIBUS_LEASE", "10s"),
 		"how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s ($UNIBUS_LEASE)")
-	fs.StringVar(&ttl, "user-ttl", env("UNIBUS_USER_TTL", "12h"),
+	flags.StringVar(&ttlText, "user-ttl", envOr("UNIBUS_USER_TTL", "12h"),
 		"maximum session length, from 1m to 720h, after which clients reconnect automatically. A node that cannot reach a quorum "+
 			"for this long closes all its client connections ($UNIBUS_USER_TTL)")
-	machineSessions := fs.String("machine-sessions", env("UNIBUS_MACHINE_SESSIONS", ""),
+	machineSessions := flags.String("machine-sessions", envOr("UNIBUS_MACHINE_SESSIONS", ""),
 		"on or off. If on, machine users' connections to application accounts also expire after UNIBUS_USER_TTL, even if no auth "+
 			"service is running. Defaults to on if that time is below 12h. Use the same value everywhere, because one service set to "+
 			"on closes old connections on all nodes ($UNIBUS_MACHINE_SESSIONS)")
-	fs.StringVar(&c.stateDir, "state-dir", env("UNIBUS_STATE_DIR", getenv("RUNTIME_DIRECTORY")),
+	flags.StringVar(&cfg.stateDir, "state-dir", envOr("UNIBUS_STATE_DIR", getenv("RUNTIME_DIRECTORY")),
 		"directory where the service records when it last reached a quorum, so that this survives a restart. Defaults to "+
 			"systemd's runtime directory. Connection pacing only works with that default ($UNIBUS_STATE_DIR, $RUNTIME_DIRECTORY)")
-	fs.StringVar(&perUser, "user-connections",
-		env("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
+	flags.StringVar(&perUserText, "user-connections",
+		envOr("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
 		"maximum connections per user, not counting application accounts. Above the limit, the user's oldest connections are "+
 			"closed ($UNIBUS_USER_CONNECTIONS)")
-	connectRate := fs.String("user-connects", env("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
+	connectRate := flags.String("user-connects", envOr("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
 		"login rate limit per user or token on this node, as PER_SECOND:BURST, to slow down reconnect loops. You need not raise "+
 			"it for an application with many instances: the burst grows by 4 for each additional simultaneous connection to "+
 			"application accounts in the last ten minutes ($UNIBUS_USER_CONNECTS)")
-	pacingRate := fs.String("connection-pacing", env("UNIBUS_CONNECTION_PACING", pacing.Auto),
+	pacingRate := flags.String("connection-pacing", envOr("UNIBUS_CONNECTION_PACING", pacing.Auto),
 		"how many new client connections per second the node accepts while it is overloaded by logins: auto (based on its CPUs), "+
 			"off, or a number from 20 to 10000. Set CONNECTION_PACING in nodes.env to change it on all nodes ($UNIBUS_CONNECTION_PACING)")
-	fs.StringVar(&c.logFormat, "log-format", env("UNIBUS_LOG_FORMAT", "text"), "log format: text or json ($UNIBUS_LOG_FORMAT)")
-	fs.BoolVar(&c.checkOnly, "check", false, "check the configuration and exit")
-	if err := setting.ParseFlags(fs, args, stderr); err != nil {
-		return c, err
+	flags.StringVar(&cfg.logFormat, "log-format", envOr("UNIBUS_LOG_FORMAT", "text"), "log format: text or json ($UNIBUS_LOG_FORMAT)")
+	flags.BoolVar(&cfg.checkOnly, "check", false, "check the configuration and exit")
+
+	if err := setting.ParseFlags(flags, args, stderr); err != nil {
+		return cfg, err
 	}
-	if fs.NArg() > 0 {
-		return c, fmt.Errorf("unexpected argument %q", fs.Arg(0))
+	if flags.NArg() > 0 {
+		return cfg, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}
+
+	// Parse and validate the values.
 	var leaseErr, ttlErr, perUserErr error
 	var err error
-	if c.rateLimit, err = callout.ParseRateLimit(*connectRate); err != nil {
-		return c, err
+	if cfg.rateLimit, err = callout.ParseRateLimit(*connectRate); err != nil {
+		return cfg, err
 	}
-	if c.pacingRate, err = pacing.ParseRate(*pacingRate, runtime.NumCPU()); err != nil {
-		return c, fmt.Errorf("UNIBUS_CONNECTION_PACING %w", err)
+	if cfg.pacingRate, err = pacing.ParseRate(*pacingRate, runtime.NumCPU()); err != nil {
+		return cfg, fmt.Errorf("UNIBUS_CONNECTION_PACING %w", err)
 	}
-	c.maxUserConns, perUserErr = strconv.Atoi(perUser)
-	c.lease, leaseErr = time.ParseDuration(leaseText)
-	c.ttl, ttlErr = time.ParseDuration(ttl)
-	host, _, listenErr := net.SplitHostPort(c.adminListen)
+
+	cfg.maxUserConns, perUserErr = strconv.Atoi(perUserText)
+	cfg.lease, leaseErr = time.ParseDuration(leaseText)
+	cfg.ttl, ttlErr = time.ParseDuration(ttlText)
+	host, _, listenErr := net.SplitHostPort(cfg.adminListen)
 	ip := net.ParseIP(host)
 	switch {
-	case leaseErr != nil || c.lease < lease.MinLease || c.lease > lease.MaxLease:
-		return c, fmt.Errorf("lease %q is not a duration from 1s to 10s", leaseText)
+	case leaseErr != nil || cfg.lease < lease.MinLease || cfg.lease > lease.MaxLease:
+		return cfg, fmt.Errorf("lease %q is not a duration from 1s to 10s", leaseText)
 	case ttlErr != nil:
-		return c, fmt.Errorf("user ttl %q is not a duration", ttl)
-	case perUserErr != nil || c.maxUserConns < 1:
-		return c, fmt.Errorf("user connections %q is not a number from 1 upwards; check UNIBUS_USER_CONNECTIONS", perUser)
-	case c.logFormat != "text" && c.logFormat != "json":
-		return c, fmt.Errorf("log format %q is not text or json", c.logFormat)
-	case c.node == "":
-		return c, errors.New("the node has no name; set UNIBUS_NODE")
+		return cfg, fmt.Errorf("user ttl %q is not a duration", ttlText)
+	case perUserErr != nil || cfg.maxUserConns < 1:
+		return cfg, fmt.Errorf("user connections %q is not a number from 1 upwards; check UNIBUS_USER_CONNECTIONS", perUserText)
+	case cfg.logFormat != "text" && cfg.logFormat != "json":
+		return cfg, fmt.Errorf("log format %q is not text or json", cfg.logFormat)
+	case cfg.node == "":
+		return cfg, errors.New("the node has no name; set UNIBUS_NODE")
 	case listenErr != nil || ip == nil || !ip.IsLoopback():
-		return c, fmt.Errorf("admin address %q is not on loopback; set UNIBUS_ADMIN_LISTEN to 127.0.0.1:PORT", c.adminListen)
+		return cfg, fmt.Errorf("admin address %q is not on loopback; set UNIBUS_ADMIN_LISTEN to 127.0.0.1:PORT", cfg.adminListen)
 	}
-	if c.machineSessions, err = parseMachineSessions(*machineSessions, c.ttl); err != nil {
-		return c, err
+
+	if cfg.machineSessions, err = parseMachineSessions(*machineSessions, cfg.ttl); err != nil {
+		return cfg, err
 	}
-	if c.serviceKeys, err = parsePublicKeys("service", services); err != nil {
-		return c, err
+	if cfg.serviceKeys, err = parsePublicKeys("service", services); err != nil {
+		return cfg, err
 	}
-	if c.backupKeys, err = parsePublicKeys("backup", backups); err != nil {
-		return c, err
+	if cfg.backupKeys, err = parsePublicKeys("backup", backups); err != nil {
+		return cfg, err
 	}
-	c.restoreKeys, err = parsePublicKeys("restore", restores)
-	return c, err
+	cfg.restoreKeys, err = parsePublicKeys("restore", restores)
+	return cfg, err
 }
 
-// renderedTTL is the UNIBUS_USER_TTL that unibusctl writes into the settings of every node.
-const renderedTTL = 12 * time.Hour
+// standardUserTTL is the UNIBUS_USER_TTL that unibusctl writes into the settings of every node.
+const standardUserTTL = 12 * time.Hour
 
-// parseMachineSessions reads UNIBUS_MACHINE_SESSIONS. An operator who has shortened the TTL relies on that bound, and so by default
-// keeps the one that nats-server enforces without any auth service.
+// parseMachineSessions parses UNIBUS_MACHINE_SESSIONS, which says whether the session TTL also applies to machine users
+// in application accounts.
 func parseMachineSessions(text string, ttl time.Duration) (bool, error) {
 	switch text {
 	case "":
-		return ttl < renderedTTL, nil
+		// An operator who has shortened the TTL relies on that limit, so by default keep the session expiry that
+		// nats-server enforces even without an auth service.
+		return ttl < standardUserTTL, nil
 	case "on", "off":
 		return text == "on", nil
 	}
 	return false, fmt.Errorf("machine sessions %q is not on or off; check UNIBUS_MACHINE_SESSIONS", text)
 }
 
-// parsePublicKeys reads a list of users' nkeys, separated by commas. kind names them in an error.
+// parsePublicKeys parses a comma-separated list of user nkeys. kind describes the keys in an error.
 func parsePublicKeys(kind, list string) (keys []string, err error) {
 	for key := range strings.SplitSeq(list, ",") {
 		if key = strings.TrimSpace(key); key == "" {
@@ -200,43 +209,52 @@ func parsePublicKeys(kind, list string) (keys []string, err error) {
 	return keys, nil
 }
 
+// run runs the auth service until ctx is canceled or it fails, and returns the process's exit code.
 func run(ctx context.Context, args []string, getenv func(string) string, environ []string, stderr io.Writer) int {
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
-	c, err := parseConfig(args, getenv, stderr)
+	cfg, err := parseConfig(args, getenv, stderr)
 	if errors.Is(err, flag.ErrHelp) {
 		return 0
 	}
-	if c.logFormat == "json" {
+
+	// Set up logging before reporting a configuration error, so that the error has the requested format.
+	if cfg.logFormat == "json" {
 		log = slog.New(slog.NewJSONHandler(stderr, setting.LogOptions()))
 	}
-	for _, m := range setting.CheckEnviron("unibus-authcallout", environ) {
-		log.Warn("a variable has no effect", "problem", m.Problem)
+	for _, warning := range setting.CheckEnviron("unibus-authcallout", environ) {
+		log.Warn("a variable has no effect", "problem", warning.Problem)
 	}
 	if err != nil {
 		return logStartupError(log, exitConfig, err)
 	}
-	p, err := loadProcess(c, log)
+
+	p, err := loadProcess(cfg, log)
 	if err != nil {
 		return logStartupError(log, exitConfig, err)
 	}
-	if c.checkOnly {
+	if cfg.checkOnly {
 		fmt.Fprintln(stderr, "unibus-authcallout: the configuration is valid")
 		return 0
 	}
-	admin, err := net.Listen("tcp", c.adminListen)
+
+	adminListener, err := net.Listen("tcp", cfg.adminListen)
 	if err != nil {
 		return logStartupError(log, exitUnavailable, err)
 	}
-	defer func() { _ = admin.Close() }()
-	stopWatching := p.watchOverload(ctx) // before connecting, which an overload can prevent
+	defer func() { _ = adminListener.Close() }()
+
+	// Watch for an overload before connecting, because an overload can prevent the connection.
+	stopWatching := p.watchOverload(ctx)
 	defer stopWatching()
-	p.startAdmin(admin)
+	p.startAdmin(adminListener)
+
 	if err := p.inspectServer(ctx); err != nil {
 		return logStartupError(log, exitConfig, err)
 	}
 	if ctx.Err() != nil {
 		return 0
 	}
+
 	defer p.closeConnections()
 	if err := p.connect(); err != nil {
 		return logStartupError(log, exitConfig, err)
@@ -244,28 +262,30 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	return p.serve(ctx)
 }
 
-// loadProcess reads every file that the service needs, so that -check finds the same
-// errors as a start.
-func loadProcess(c config, log *slog.Logger) (*process, error) {
-	keys, err := loadKeys(c)
+// loadProcess reads every file that the service needs, so that -check finds the same errors as a start.
+func loadProcess(cfg config, log *slog.Logger) (*process, error) {
+	keys, err := loadKeys(cfg)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := bus.LoadRootCAs(c.caFile); err != nil {
+	if _, err := bus.LoadRootCAs(cfg.caFile); err != nil {
 		return nil, err
 	}
+
+	// Check that all three seeds are readable. Only the public key for account BUS is kept.
 	busKey := ""
-	for _, seed := range []string{authSeedFile, ctrlSeedFile, busSeedFile} {
-		public, err := readPublicKey(filepath.Join(c.credsDir, seed))
+	for _, seedFile := range []string{authSeedFile, ctrlSeedFile, busSeedFile} {
+		public, err := readPublicKey(filepath.Join(cfg.credsDir, seedFile))
 		if err != nil {
 			return nil, err
 		}
-		if seed == busSeedFile {
+		if seedFile == busSeedFile {
 			busKey = public
 		}
 	}
-	p := newProcess(c, log, keys)
-	p.busKey = busKey
+
+	p := newProcess(cfg, log, keys)
+	p.busNKey = busKey
 	return p, nil
 }
 
@@ -285,46 +305,50 @@ func logStartupError(log *slog.Logger, code int, err error) int {
 }
 
 // loadKeys reads the current issuer and curve keys from the credentials directory. It also reads the next pair (the
-// "-next" files), which exists while keys are being replaced.
-func loadKeys(c config) ([]callout.Keys, error) {
+// "-next" files), which exists while keys are being replaced. It returns an error if the configuration expects an
+// issuer that is in neither pair.
+func loadKeys(cfg config) ([]callout.Keys, error) {
 	var keys []callout.Keys
 	for _, suffix := range []string{"", "-next"} {
-		issuer, err := bus.ReadSecret(filepath.Join(c.credsDir, "issuer"+suffix+".nk"))
+		issuerSeed, err := bus.ReadSecret(filepath.Join(cfg.credsDir, "issuer"+suffix+".nk"))
 		if suffix != "" && errors.Is(err, fs.ErrNotExist) {
 			break
 		}
 		if err != nil {
 			return nil, err
 		}
-		curve, err := bus.ReadSecret(filepath.Join(c.credsDir, "xkey"+suffix+".nk"))
+		curveSeed, err := bus.ReadSecret(filepath.Join(cfg.credsDir, "xkey"+suffix+".nk"))
 		if err != nil {
 			return nil, err
 		}
-		k, err := callout.ParseKeys(issuer, curve)
-		clear(issuer)
-		clear(curve)
+
+		pair, err := callout.ParseKeys(issuerSeed, curveSeed)
+		clear(issuerSeed) // don't leave the seeds in memory
+		clear(curveSeed)
 		if err != nil {
-			return nil, fmt.Errorf("%s, issuer%s.nk and xkey%s.nk: %w", c.credsDir, suffix, suffix, err)
+			return nil, fmt.Errorf("%s, issuer%s.nk and xkey%s.nk: %w", cfg.credsDir, suffix, suffix, err)
 		}
-		keys = append(keys, k)
+		keys = append(keys, pair)
 	}
-	for _, k := range keys {
-		if c.issuer == "" || k.Issuer.Public == c.issuer {
+
+	for _, pair := range keys {
+		if cfg.issuer == "" || pair.Issuer.Public == cfg.issuer {
 			return keys, nil
 		}
 	}
-	return nil, fmt.Errorf("%s holds the seed of %s, and UNIBUS_ISSUER is %s", filepath.Join(c.credsDir, "issuer.nk"),
-		keys[0].Issuer.Public, c.issuer)
+	return nil, fmt.Errorf("%s holds the seed of %s, and UNIBUS_ISSUER is %s", filepath.Join(cfg.credsDir, "issuer.nk"),
+		keys[0].Issuer.Public, cfg.issuer)
 }
 
 // slowPingInterval is the ping interval for connections that need not detect a hung local server quickly.
 const slowPingInterval = 20 * time.Second
 
-// connSettings returns the settings for one NATS connection. A pings value of 0 selects the default interval.
-func (p *process) connSettings(seed, purpose string, pings time.Duration) sys.ConnectOptions {
+// connSettings returns the settings for one NATS connection. seedFile is a file in the credentials directory, and
+// purpose becomes part of the client name. A pingInterval of 0 selects the default.
+func (p *process) connSettings(seedFile, purpose string, pingInterval time.Duration) sys.ConnectOptions {
 	return sys.ConnectOptions{
-		URL: p.cfg.natsURL, SeedFile: filepath.Join(p.cfg.credsDir, seed), CAFile: p.cfg.caFile,
-		Name: "unibus-authcallout " + p.cfg.node + " " + purpose, Inbox: inboxPrefix, Timeout: 5 * time.Second, Pings: pings,
+		URL: p.cfg.natsURL, SeedFile: filepath.Join(p.cfg.credsDir, seedFile), CAFile: p.cfg.caFile,
+		Name: "unibus-authcallout " + p.cfg.node + " " + purpose, Inbox: inboxPrefix, Timeout: 5 * time.Second, Pings: pingInterval,
 		Options: []nats.Option{nats.ErrorHandler(p.logNATSError)}, Lost: func(err error) { p.connErrors <- err },
 	}
 }

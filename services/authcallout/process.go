@@ -43,21 +43,21 @@ type process struct {
 	cfg            config
 	log            *slog.Logger
 	keys           []callout.Keys
-	reg            *prometheus.Registry
+	registry       *prometheus.Registry
 	status         atomic.Value // string, for systemd and /readyz
 	authConns      []*nats.Conn
 	ctrlConn       *nats.Conn
 	hasConns       atomic.Bool // authConns and ctrlConn are set
 	busConn        *nats.Conn
-	busKey         string // nkey of busConn
+	busNKey        string // nkey of busConn
 	view           *lease.View
 	audit          *audit.Writer
 	reports        connreport.Reporter
 	service        *callout.Service
 	enforcer       *callout.Enforcer
 	overload       overload.Watcher
-	ready          atomic.Bool
-	leaseChanges   chan bool
+	isVerified     atomic.Bool               // verifyCallout has succeeded, and the service isn't stopping
+	leaseChanges   chan bool                 // receives whether the lease is held, at each change
 	connErrors     chan error                // errors of permanently closed connections
 	lastNodeReport atomic.Pointer[time.Time] // when the last node health report arrived
 }
@@ -66,24 +66,25 @@ type process struct {
 // two seconds. Without a valid report, the service responds to requests whenever it holds its lease.
 const nodeReportTTL = 10 * time.Second
 
+// newProcess returns a process that isn't connected yet, with its build and process metrics registered.
 func newProcess(cfg config, log *slog.Logger, keys []callout.Keys) *process {
 	p := &process{
-		cfg: cfg, log: log, keys: keys, reg: prometheus.NewRegistry(), leaseChanges: make(chan bool, 16),
-		connErrors: make(chan error, authConnections+2),
+		cfg: cfg, log: log, keys: keys, registry: prometheus.NewRegistry(), leaseChanges: make(chan bool, 16),
+		connErrors: make(chan error, authConnections+2), // one for each NATS connection
 	}
 	p.setStatus("starting")
-	info := prometheus.NewGauge(prometheus.GaugeOpts{
+
+	buildInfo := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "unibus_build_info", Help: "Always 1. The labels identify the service, its version and its Go version.",
 		ConstLabels: prometheus.Labels{"version": version, "go": runtime.Version(), "service": "authcallout"},
 	})
-	info.Set(1)
-	p.reg.MustRegister(info)
-	registerProcessMetrics(p.reg, time.Now())
+	buildInfo.Set(1)
+	p.registry.MustRegister(buildInfo)
+	registerProcessMetrics(p.registry, time.Now())
 	return p
 }
 
-// rootCAs returns the CAs that the probes trust. They are the same as for
-// sys.Connect.
+// rootCAs returns the CAs that the test connections trust. They are the same as for sys.Connect.
 func (p *process) rootCAs() (*x509.CertPool, error) { return bus.LoadRootCAs(p.cfg.caFile) }
 
 // setStatus sets the status text of `systemctl status` and /readyz.
@@ -102,15 +103,15 @@ func (p *process) logNATSError(_ *nats.Conn, sub *nats.Subscription, err error) 
 	p.log.Error("nats", "err", err, "subject", subject)
 }
 
-// inspectServer waits for the local nats-server. It returns an error if the server's configuration could admit
-// unauthenticated clients: no authentication, no nonce, no TLS, or a version in which clients can bypass the auth
-// callout.
+// inspectServer waits until the local nats-server responds, and checks the INFO that it sends. It returns an error if
+// the server's configuration could admit unauthenticated clients: no authentication, no nonce, no TLS, or a version in
+// which clients can bypass the auth callout. It returns nil if ctx is canceled first.
 func (p *process) inspectServer(ctx context.Context) error {
 	for ctx.Err() == nil {
 		info, err := p.readInfo(ctx)
 		if err != nil {
 			p.setStatus("waiting for the own nats-server: " + err.Error())
-			_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
+			_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog) // keep systemd's watchdog satisfied during the wait
 			_ = stream.Pause(ctx, serverRetryInterval)
 			continue
 		}
@@ -120,21 +121,22 @@ func (p *process) inspectServer(ctx context.Context) error {
 }
 
 // checkServerInfo returns an error if a server setting could admit unauthenticated clients.
-func checkServerInfo(i sys.Info, server string) error {
+func checkServerInfo(info sys.Info, serverURL string) error {
 	switch {
-	case !i.AuthRequired:
-		return fmt.Errorf("%s lets clients in without authentication: see authorization in conf.d/accounts.conf", server)
-	case i.Nonce == "":
+	case !info.AuthRequired:
+		return fmt.Errorf("%s lets clients in without authentication: see authorization in conf.d/accounts.conf", serverURL)
+	case info.Nonce == "":
 		return fmt.Errorf("%s offers no nonce to sign, so clients cannot log in with a key: its "+
-			"configuration must contain at least one nkey user", server)
-	case !i.TLSRequired:
-		return fmt.Errorf("%s does not require TLS: see conf.d/tls.conf", server)
-	case !sys.VersionAllowed(i.Version):
-		return fmt.Errorf("%s is nats-server %s; the oldest allowed is %s", server, i.Version, sys.OldestVersion)
+			"configuration must contain at least one nkey user", serverURL)
+	case !info.TLSRequired:
+		return fmt.Errorf("%s does not require TLS: see conf.d/tls.conf", serverURL)
+	case !sys.VersionAllowed(info.Version):
+		return fmt.Errorf("%s is nats-server %s; the oldest allowed is %s", serverURL, info.Version, sys.OldestVersion)
 	}
 	return nil
 }
 
+// readInfo fetches the INFO with which the local nats-server greets a new connection.
 func (p *process) readInfo(ctx context.Context) (sys.Info, error) {
 	u, err := url.Parse(p.cfg.natsURL)
 	if err != nil {
@@ -145,7 +147,10 @@ func (p *process) readInfo(ctx context.Context) (sys.Info, error) {
 	return sys.ReadInfo(ctx, u.Host)
 }
 
+// connect opens the service's NATS connections, creates its components, and subscribes to authorization requests. serve
+// then starts the components.
 func (p *process) connect() (err error) {
+	// Connect to account AUTH for the authorization requests, and to account CTRL for everything else.
 	for n := range authConnections {
 		nc, err := sys.Connect(p.connSettings(authSeedFile, fmt.Sprintf("auth %d", n+1), slowPingInterval))
 		if err != nil {
@@ -153,10 +158,12 @@ func (p *process) connect() (err error) {
 		}
 		p.authConns = append(p.authConns, nc)
 	}
-	if p.ctrlConn, err = sys.Connect(p.connSettings(ctrlSeedFile, "control", 0)); err != nil {
+	if p.ctrlConn, err = sys.Connect(p.connSettings(ctrlSeedFile, "control", 0 /* default ping interval */)); err != nil {
 		return err
 	}
 	p.hasConns.Store(true)
+
+	// The View is the in-memory copy of the access records.
 	p.view, err = lease.New(lease.Config{
 		Conn: p.ctrlConn, Service: "authcallout", Node: p.cfg.node, Lease: p.cfg.lease, Log: p.log,
 		OnLease:  func(held bool) { p.leaseChanges <- held },
@@ -168,15 +175,17 @@ func (p *process) connect() (err error) {
 	if _, err = p.ctrlConn.Subscribe(bus.NodeSubject(p.cfg.node), p.handleNodeReport); err != nil {
 		return err
 	}
+
+	// The Service decides logins.
 	p.audit = audit.NewWriter(audit.Config{Conn: p.ctrlConn, Instance: p.view.Instance(), Log: p.log})
-	places := connlimit.New()
-	if err := places.Watch(p.ctrlConn); err != nil {
+	connLimiter := connlimit.New()
+	if err := connLimiter.Watch(p.ctrlConn); err != nil {
 		return err
 	}
 	p.service, err = callout.New(callout.Config{
-		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.reg),
-		Audit: p.audit, Now: time.Now, Places: places, MachineSessions: p.cfg.machineSessions,
-		Reports: &p.reports, ProbeKeys: slices.Concat([]string{p.busKey}, p.cfg.backupKeys, p.cfg.restoreKeys),
+		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.registry),
+		Audit: p.audit, Now: time.Now, Places: connLimiter, MachineSessions: p.cfg.machineSessions,
+		Reports: &p.reports, ProbeKeys: slices.Concat([]string{p.busNKey}, p.cfg.backupKeys, p.cfg.restoreKeys),
 		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) }, RateLimit: p.cfg.rateLimit,
 		BackupKeys: callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
 	})
@@ -186,16 +195,20 @@ func (p *process) connect() (err error) {
 	if err := p.service.UseControl(p.ctrlConn); err != nil {
 		return err
 	}
+
+	// The Enforcer closes connections that have lost access, and notifies their users through account BUS.
 	if p.busConn, err = sys.Connect(p.connSettings(busSeedFile, "notices", slowPingInterval)); err != nil {
 		return err
 	}
 	p.enforcer = callout.NewEnforcer(callout.EnforcerConfig{
 		View: p.view, Service: p.service, Control: p.ctrlConn, Notices: p.busConn,
-		Services: slices.Concat([]string{p.busKey}, p.cfg.serviceKeys, p.cfg.backupKeys, p.cfg.restoreKeys),
+		Services: slices.Concat([]string{p.busNKey}, p.cfg.serviceKeys, p.cfg.backupKeys, p.cfg.restoreKeys),
 		Peers:    p.view.Nodes,
-		Node:     p.cfg.node, Limit: p.cfg.maxUserConns, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewEnforceMetrics(p.reg), Now: time.Now,
+		Node:     p.cfg.node, Limit: p.cfg.maxUserConns, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewEnforceMetrics(p.registry), Now: time.Now,
 		MachineSessions: p.cfg.machineSessions,
 	})
+
+	// Connection events may be lost during a reconnect, or by a slow subscription.
 	p.ctrlConn.SetReconnectHandler(func(*nats.Conn) { p.enforcer.Resync() })
 	p.ctrlConn.SetErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
 		p.logNATSError(nc, sub, err)
@@ -203,7 +216,8 @@ func (p *process) connect() (err error) {
 			p.enforcer.Resync()
 		}
 	})
-	p.reg.MustRegister(
+
+	p.registry.MustRegister(
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "unibus_audit_dropped_total",
 			Help: "Audit log entries lost because too many arrived at once or the cluster had no quorum for too long.",
@@ -225,6 +239,7 @@ func (p *process) connect() (err error) {
 				return float64(p.enforcer.NumClosing())
 			}),
 	)
+
 	if err := p.enforcer.Watch(); err != nil {
 		return err
 	}
@@ -250,85 +265,97 @@ func (p *process) closeConnections() {
 	}
 }
 
-// serve handles requests until ctx ends, and returns the exit code. On shutdown it first waits until no server can act
-// on an authorization response any more. Only then does it flush the audit log and release the lease.
+// serve runs the service's components and its main loop until ctx is canceled or the service fails, and returns the
+// exit code.
 func (p *process) serve(ctx context.Context) int {
-	answering, stopAnswering := context.WithCancel(context.WithoutCancel(ctx))
-	deciding, stopDeciding := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopDeciding()
-	defer stopAnswering()
-	var work, state sync.WaitGroup
-	work.Go(func() { p.service.Run(answering) })
-	state.Go(func() { p.view.Run(deciding) })
-	state.Go(func() { p.audit.Run(deciding) })
-	state.Go(func() { p.enforcer.Run(deciding) })
-	state.Go(func() { p.relayConditions(deciding) })
-	state.Go(func() { p.reports.Run(deciding, p.ctrlConn.Publish) })
-	state.Go(func() {
-		lastlease.Watch(deciding, lastlease.Config{
+	// Neither context follows ctx, so that the components can be stopped in order below.
+	loginCtx, stopLogins := context.WithCancel(context.WithoutCancel(ctx))
+	backgroundCtx, stopBackground := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopBackground()
+	defer stopLogins()
+
+	var logins, background sync.WaitGroup
+	logins.Go(func() { p.service.Run(loginCtx) })
+	background.Go(func() { p.view.Run(backgroundCtx) })
+	background.Go(func() { p.audit.Run(backgroundCtx) })
+	background.Go(func() { p.enforcer.Run(backgroundCtx) })
+	background.Go(func() { p.relayConditions(backgroundCtx) })
+	background.Go(func() { p.reports.Run(backgroundCtx, p.ctrlConn.Publish) })
+	background.Go(func() {
+		lastlease.Watch(backgroundCtx, lastlease.Config{
 			Dir: p.cfg.stateDir, TTL: p.cfg.ttl, Lease: p.view.Lease, OnOverdue: p.enforcer.CloseOverdue, Log: p.log, Now: time.Now,
 		})
 	})
+
 	verified := make(chan error, 1)
-	go func() { verified <- p.verifyCallout(answering) }()
+	go func() { verified <- p.verifyCallout(loginCtx) }()
 	p.setStatus("waiting for a lease")
-	code := 0
+	exitCode := 0
 loop:
 	for {
 		select {
 		case <-ctx.Done():
 			break loop
 		case held := <-p.leaseChanges:
-			p.leaseChanged(ctx, held)
+			p.handleLeaseChange(ctx, held)
 		case err := <-p.connErrors:
 			p.log.Error("cannot go on", "err", err)
-			code = exitUnavailable
+			exitCode = exitUnavailable
 			break loop
 		case err := <-verified:
 			if err != nil {
-				code = logStartupError(p.log, exitConfig, err)
+				exitCode = logStartupError(p.log, exitConfig, err)
 				break loop
 			}
-			p.ready.Store(true)
+			p.isVerified.Store(true)
 			p.log.Info("verified: the local server asks this service about unknown clients, and refuses them")
 		case <-bus.NextTick(time.Now(), statusInterval):
 			p.reportStatus(ctx)
 		}
 	}
+
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyStopping)
-	p.ready.Store(false)
-	stopAnswering()
-	work.Wait()
-	stopDeciding()
-	state.Wait()
+	p.isVerified.Store(false)
+
+	// First wait until no server can act on an authorization response any more. Only then flush the audit log and
+	// release the lease.
+	stopLogins()
+	logins.Wait()
+	stopBackground()
+	background.Wait()
 	p.log.Info("stopped")
-	return code
+	return exitCode
 }
 
-// handleNodeReport handles a health report about this node. If the node is out of service, this instance releases its lease
-// and claims no more requests, and the other instances respond for the node's server.
-func (p *process) handleNodeReport(m *nats.Msg) {
-	var r bus.NodeReport
-	if json.Unmarshal(m.Data, &r) != nil || r.V != 1 {
+// handleNodeReport handles a health report from this node's membership service. If the node is out of service, this
+// instance releases its lease and handles no more logins, and the other nodes' instances respond for the node's server.
+func (p *process) handleNodeReport(msg *nats.Msg) {
+	var report bus.NodeReport
+	if json.Unmarshal(msg.Data, &report) != nil || report.V != 1 {
 		return
 	}
-	away := ""
-	if r.Away {
-		away = "faulty"
-		if len(r.Faults) > 0 {
-			away = r.Faults[0].What
+
+	outOfServiceReason := "" // empty while the node is in service
+	if report.Away {
+		outOfServiceReason = "faulty"
+		if len(report.Faults) > 0 {
+			outOfServiceReason = report.Faults[0].What
 		}
 	}
+
 	now := time.Now()
 	p.lastNodeReport.Store(&now)
-	p.view.SetOutOfService(away)
+	p.view.SetOutOfService(outOfServiceReason)
 }
 
-func (p *process) leaseChanged(ctx context.Context, held bool) {
+// handleLeaseChange stops deciding logins when the lease is lost, and resumes when it is held again. Before resuming,
+// it closes the local server's connections that lost access in the meantime. If that fails, reportStatus tries again.
+func (p *process) handleLeaseChange(ctx context.Context, held bool) {
 	if !held {
 		p.service.Leave()
 		return
 	}
+
 	if !p.enforcer.SweepLocalServer(ctx) {
 		p.setStatus("waiting for the own server's list of connections")
 		return
@@ -337,40 +364,45 @@ func (p *process) leaseChanged(ctx context.Context, held bool) {
 	p.enforcer.Resync()
 }
 
-// reportStatus reports to the systemd watchdog from the main loop, so a hanging loop is noticed. It also makes a
-// service with a lease try to join again, if it could not because its sweep had failed.
+// reportStatus notifies the systemd watchdog and updates the status text. It runs in the main loop, so that a hanging
+// loop is noticed. If the service has a lease but isn't deciding logins yet, it also tries again to start.
 func (p *process) reportStatus(ctx context.Context) {
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
-	if at := p.lastNodeReport.Load(); at != nil && time.Since(*at) >= nodeReportTTL { // handleNodeReport applies any newer report
+
+	// Forget an outdated health report. handleNodeReport applies any newer one.
+	if at := p.lastNodeReport.Load(); at != nil && time.Since(*at) >= nodeReportTTL {
 		p.view.SetOutOfService("")
 	}
+
 	_, held := p.view.Lease()
 	switch {
 	case !held:
 		p.setStatus("no lease: " + p.view.Fault())
 	case !p.service.Joined():
-		p.leaseChanged(ctx, true)
+		p.handleLeaseChange(ctx, true /* held */)
 	default:
 		p.setStatus("answering")
 	}
 }
 
-// verifyCallout verifies that the local server sends authorization requests to this service. It connects without a key and
-// with an unknown key. Both must be denied, and the request for the unknown key must arrive here. A server without the
-// auth callout would either deny all users or admit anybody.
+// verifyCallout verifies that the local server sends authorization requests to this service. It connects without a key
+// and with an unknown key. Both must be denied, and the request for the unknown key must arrive here. A server without
+// the auth callout would either deny all users or admit anybody. It returns nil if ctx is canceled first.
 func (p *process) verifyCallout(ctx context.Context) error {
 	unknownUser, err := nkeys.CreateUser()
 	if err != nil {
 		return err
 	}
-	pub, _ := unknownUser.PublicKey()
-	key, err := bus.ParseUserKey(pub)
+	publicKey, _ := unknownUser.PublicKey()
+	key, err := bus.ParseUserKey(publicKey)
 	if err != nil {
 		return err
 	}
-	seen, forget := p.service.Expect(key)
+
+	requestArrived, forget := p.service.Expect(key)
 	defer forget()
-	for refusals := 0; ctx.Err() == nil; {
+
+	for rejections := 0; ctx.Err() == nil; {
 		if err := p.view.WaitLease(ctx); err != nil {
 			return nil // stopping
 		}
@@ -378,29 +410,32 @@ func (p *process) verifyCallout(ctx context.Context) error {
 			_ = stream.Pause(ctx, 100*time.Millisecond)
 			continue
 		}
-		admitted, refused := p.probe(pub, unknownUser)
+
+		admitted, rejected := p.probe(publicKey, unknownUser)
 		if admitted {
 			return fmt.Errorf("%s admits unauthenticated clients", p.cfg.natsURL)
 		}
 		select {
-		case <-seen:
+		case <-requestArrived:
 			return nil
 		default:
 		}
-		if refused && p.service.Joined() {
-			refusals++
-			if refusals == maxProbes {
+
+		// Another instance may have taken the request, so try several times, with growing pauses.
+		if rejected && p.service.Joined() {
+			rejections++
+			if rejections == maxProbes {
 				return fmt.Errorf("%s refuses unknown clients without asking this service: see auth_callout in conf.d/accounts.conf", p.cfg.natsURL)
 			}
 		}
-		_ = stream.Pause(ctx, min(maxProbeInterval, time.Duration(refusals+1)*maxProbeInterval/20))
+		_ = stream.Pause(ctx, min(maxProbeInterval, time.Duration(rejections+1)*maxProbeInterval/20))
 	}
 	return nil
 }
 
 // maxProbes and maxProbeInterval bound the test connections with which verifyCallout checks the local server at
 // startup. The first probe usually reaches this instance. Retries are needed if another instance takes the request: one
-// of an older release has priority, and on a busy machine any may take over. The first pauses are short, and all fifty
+// of an older release has priority, and on a busy host any may take over. The first pauses are short, and all fifty
 // probes take 8 s.
 const (
 	maxProbes        = 50
@@ -423,26 +458,28 @@ func (p *process) isListening() bool {
 	return p.service.Joined()
 }
 
-// probe tries to connect to the local server twice: without a key, and with the unregistered key pub. admitted reports
-// whether either attempt succeeded. refused reports whether the second attempt was denied; only that attempt can be
-// recognized when it reaches this service.
-func (p *process) probe(pub string, kp nkeys.KeyPair) (admitted, refused bool) {
+// probe tries to connect to the local server twice: without a key, and with the unregistered publicKey. admitted
+// reports whether either attempt succeeded. rejected reports whether the second attempt was denied; only that attempt
+// can be recognized when it reaches this service.
+func (p *process) probe(publicKey string, keyPair nkeys.KeyPair) (admitted, rejected bool) {
 	common := []nats.Option{
 		nats.ClientTLSConfig(nil, p.rootCAs), nats.NoReconnect(), nats.Timeout(2 * time.Second),
 		nats.Name(p.probeName()),
 	}
-	for _, opts := range [][]nats.Option{common, append(common, nats.Nkey(pub, kp.Sign))} {
+
+	for _, opts := range [][]nats.Option{common, append(common, nats.Nkey(publicKey, keyPair.Sign))} {
 		nc, err := nats.Connect(p.cfg.natsURL, opts...)
 		if err == nil {
 			nc.Close()
 			return true, false
 		}
-		refused = errors.Is(err, nats.ErrAuthorization)
+		rejected = errors.Is(err, nats.ErrAuthorization)
 	}
-	return false, refused
+	return false, rejected
 }
 
-// probeName returns the client name by which every auth service tells this instance's probe from an ordinary refused client.
+// probeName returns the client name for this instance's test connections. It carries a signature by which every auth
+// service tells them from ordinary rejected clients. If the key can't be read, the name is unsigned.
 func (p *process) probeName() string {
 	key, err := bus.ReadSeed(filepath.Join(p.cfg.credsDir, busSeedFile))
 	if err != nil {
@@ -452,37 +489,40 @@ func (p *process) probeName() string {
 	return probe.Name(callout.ProbeName, key, time.Now())
 }
 
-// startAdmin serves metrics and profiles on loopback. It tells systemd that the
-// unit has started. If the unit waited for a quorum instead, the first node of a
-// cluster could never start.
+// startAdmin serves metrics, health checks and profiles on the loopback listener ln, and tells systemd that the unit
+// has started.
 func (p *process) startAdmin(ln net.Listener) {
 	mux := http.NewServeMux()
-	mux.Handle("/metrics", promhttp.HandlerFor(p.reg, promhttp.HandlerOpts{}))
+	mux.Handle("/metrics", promhttp.HandlerFor(p.registry, promhttp.HandlerOpts{}))
 	mux.HandleFunc("/livez", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, `{"status":"ok"}`) })
 	mux.HandleFunc("/readyz", p.serveReadyz)
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+
 	srv := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
 	go func() {
 		if err := srv.Serve(ln); err != nil && !errors.Is(err, net.ErrClosed) {
 			p.log.Error("the admin listener has failed", "err", err)
 		}
 	}()
+
+	// Don't wait for a quorum before telling systemd, or the first node of a cluster could never start.
 	_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)
 }
 
-// serveReadyz answers 200 if this instance answers requests and verifyCallout has
-// succeeded.
+// serveReadyz responds with the service's status text. The HTTP status is 200 if verifyCallout has succeeded and this
+// instance is deciding logins, and 503 otherwise.
 func (p *process) serveReadyz(w http.ResponseWriter, _ *http.Request) {
 	status, _ := p.status.Load().(string)
 	code := http.StatusServiceUnavailable
-	if p.ready.Load() {
+	if p.isVerified.Load() {
 		if _, held := p.view.Lease(); held && p.service.Joined() {
 			code = http.StatusOK
 		}
 	}
+
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(code)

@@ -20,20 +20,23 @@ func registerProcessMetrics(reg prometheus.Registerer, started time.Time) {
 	reg.MustRegister(collectors.NewGoCollector(), withoutStartTime{process}, startTime)
 }
 
-// withoutStartTime is an unchecked collector of all that another collects, except for startTimeMetric.
-type withoutStartTime struct{ all prometheus.Collector }
+// withoutStartTime wraps a collector and omits its startTimeMetric. It describes no metrics, which makes it an
+// unchecked collector.
+type withoutStartTime struct{ inner prometheus.Collector }
 
 func (withoutStartTime) Describe(chan<- *prometheus.Desc) {}
 
-func (w withoutStartTime) Collect(to chan<- prometheus.Metric) {
+// Collect passes on all metrics of the wrapped collector, except for the process's start time.
+func (w withoutStartTime) Collect(out chan<- prometheus.Metric) {
 	collected := make(chan prometheus.Metric)
 	go func() {
 		defer close(collected)
-		w.all.Collect(collected)
+		w.inner.Collect(collected)
 	}()
+
 	for m := range collected {
 		if !strings.Contains(m.Desc().String(), startTimeMetric) {
-			to <- m
+			out <- m
 		}
 	}
 }
