@@ -1,11 +1,11 @@
 // Package callout implements the NATS auth callout, which decides who may connect and with which permissions.
 //
-// Decisions use a View, an in-memory copy of the access records. A View is only valid while the service has a lease, which
-// is a recent confirmation from a quorum that the copy is current. See package lease for details, and [access.Session] for a
-// connection's permissions.
+// Decisions use a View, an in-memory copy of the access records. A View is only valid while the service has a lease,
+// which is a recent confirmation from a quorum that the copy is current. See package lease for details, and
+// [access.Session] for a connection's permissions.
 //
-// For each new connection, nats-server sends the client's details in a request that it signs and encrypts to the service's
-// curve key. A [Service] answers within 1.5 seconds, in five steps:
+// For each new connection, nats-server sends the client's details in a request that it signs and encrypts to the
+// service's curve key. A [Service] answers within 1.5 seconds, in five steps:
 //
 //	open    check that a genuine, current nats-server made the request (decode.go)
 //	verify  check that the client has the user's private key, or a login token (login.go)
@@ -13,11 +13,11 @@
 //	decide  a pure function of that access (decide.go)
 //	mint    write the decision into a signed JWT (mint.go)
 //
-// A rejected client gets the same error immediately, whatever the reason. The reason only appears in the log, metrics and
-// audit log. Most clients stop reconnecting after two rejections, so for a temporary problem such as a missing lease, the
-// Service doesn't answer and closes the connection shortly afterwards (undecided.go). If an instance has no lease or hangs,
-// the other instances answer for its node (dispatch.go). Under overload, the newest requests are handled first and the
-// remaining connections are closed (queue.go).
+// A rejected client gets the same error immediately, whatever the reason. The reason only appears in the log, metrics
+// and audit log. Most clients stop reconnecting after two rejections, so for a temporary problem such as a missing
+// lease, the Service doesn't answer and closes the connection shortly afterwards (undecided.go). If an instance has no
+// lease or hangs, the other instances answer for its node (dispatch.go). Under overload, the newest requests are
+// handled first and the remaining connections are closed (queue.go).
 //
 // A login must not race with a revocation. Before reading the View, the Service therefore marks the user as having a
 // login in progress, which is called a hold. It keeps the hold until its answer to nats-server can have no further
@@ -25,8 +25,8 @@
 // can open a lasting connection.
 //
 // An [Enforcer] closes connections that have lost access (enforce.go). It tracks all connections (connections.go) and
-// regularly checks its table against the servers' lists (sweep.go). It also renews sessions before they expire (renew.go),
-// except for machine users in application accounts (open_ended.go).
+// regularly checks its table against the servers' lists (sweep.go). It also renews sessions before they expire
+// (renew.go), except for machine users in application accounts (open_ended.go).
 //
 // The code uses these terms:
 //
@@ -63,17 +63,15 @@ const (
 	// Queue is the prefix of an auth service instance's queue group name; the node name is appended to it. Each
 	// instance thus has its own group and receives every request, on one of its connections.
 	Queue = "unibus-authcallout"
-	// Deadline is the longest time from receipt to reply. Some clients wait only
-	// 2 s for a connection.
+	// Deadline is the longest time from receipt to reply. Some clients wait only 2 s for a connection.
 	Deadline = 1500 * time.Millisecond
 	// responseTTL is how long a server accepts an authorization response, unless responseExpiry gives it longer.
 	responseTTL = 2 * time.Second
 	// expiryMargin is the time added to a response's expiry to allow for rounding to seconds and for clock skew. Once both have
 	// passed, no server accepts the authorization response.
 	expiryMargin = 3 * time.Second
-	// maxRequestAge is the age at which a request is ignored, because most clients have
-	// stopped waiting. It is measured with the server's clock, in whole seconds.
-	// After a pause a process finds many such requests in its queue.
+	// maxRequestAge is the age at which a request is ignored, because most clients have stopped waiting. It is measured
+	// with the server's clock, in whole seconds. After a pause a process finds many such requests in its queue.
 	maxRequestAge = 4 * time.Second
 	// maxBarrierWaits limits the requests that wait for a barrier.
 	maxBarrierWaits = 1024
@@ -91,13 +89,13 @@ type Config struct {
 	Now       func() time.Time
 	RateLimit RateLimit // connect rate limit per user; zero: unlimited
 
-	MachineSessions bool // TTL also limits machines in application accounts, so no session is open-ended
+	MachineSessions bool // TTL also limits machine users in application accounts, so no session is open-ended
 
-	Reports   *connreport.Reporter // nil: nobody is told of refusals and closings
+	Reports   *connreport.Reporter // nil: nobody is told of rejections and closed connections
 	ProbeKeys []string             // nkeys whose proofs mark a login as a probe: see package probe
 
 	BackupKeys BackupKeys
-	Places     *connlimit.Limiter // nil: only nats-server limits the connections of application accounts
+	Places     *connlimit.Limiter // enforces the connection limits of application accounts; nil: only nats-server does
 
 	// IsSwept reports whether the open connections on a node's nats-server have been checked against current
 	// permissions. The Service does not respond to a server until they have. If IsSwept is nil, all servers are treated
@@ -117,53 +115,56 @@ type accessView interface {
 
 // Service answers authorization requests. It is safe for concurrent use.
 type Service struct {
-	cfg          Config
-	view         accessView
-	decoder      *requestDecoder
-	minter       *minter
-	jobs         *requestQueue
-	barrierSlots chan struct{}  // semaphore for requests that wait for a barrier
-	placeChecks  sync.WaitGroup // requests that wait for the servers in replyWithinLimits
-	inflight     *inflightResponses
-	limiter      *connectLimiter // nil: no limit
+	cfg             Config
+	view            accessView
+	decoder         *requestDecoder
+	minter          *minter
+	jobs            *requestQueue
+	barrierSlots    chan struct{}  // semaphore for requests that wait for a barrier
+	connLimitChecks sync.WaitGroup // requests that wait for the servers in replyWithinLimits
+	inflight        *inflightResponses
+	rateLimiter     *connectLimiter // nil: no limit
 
 	dispatch          dispatcher
 	closer            *loginCloser
 	keyRequests       keyRequests
 	lastRestoreNotice atomic.Pointer[time.Time]
 
-	mu     sync.Mutex
-	subs   []*nats.Subscription
-	joined bool
-	probes map[bus.UserKey]chan struct{}
+	mu           sync.Mutex
+	subs         []*nats.Subscription
+	joined       bool
+	expectedKeys map[bus.UserKey]chan struct{} // see Expect
 }
 
+// authJob is an authorization request on its way through the queue.
 type authJob struct {
-	msg      *nats.Msg
-	respond  func([]byte) error
-	received time.Time
-	standby  bool // another instance had priority for this request
+	msg       *nats.Msg
+	respond   func([]byte) error
+	received  time.Time
+	isStandby bool // another instance had priority for this request
 
-	isClaimed      bool // this instance has published a claim
-	isOnlyObserved bool // this instance may not decide, and closes the login if no other one does
-	isRepeated     bool // an earlier request about the same connection got no answer either
+	isClaimed   bool // this instance has published a claim
+	observeOnly bool // this instance may not decide, and closes the login if no other one does
+	isRepeated  bool // an earlier request about the same connection got no answer either
 }
 
 // New creates a Service. Call Run to start it.
 func New(cfg Config) (*Service, error) {
-	m, err := newMinter(cfg.Keys, cfg.TTL, cfg.Now)
+	minter, err := newMinter(cfg.Keys, cfg.TTL, cfg.Now)
 	if err != nil {
 		return nil, err
 	}
-	m.limitsMachines = cfg.MachineSessions
+	minter.limitsMachines = cfg.MachineSessions
+
 	var limiter *connectLimiter
 	if cfg.RateLimit != (RateLimit{}) {
 		limiter = newConnectLimiter(cfg.RateLimit)
 	}
+
 	return &Service{
-		limiter: limiter, cfg: cfg, view: cfg.View, decoder: newRequestDecoder(cfg.Keys, cfg.Now), minter: m,
+		rateLimiter: limiter, cfg: cfg, view: cfg.View, decoder: newRequestDecoder(cfg.Keys, cfg.Now), minter: minter,
 		jobs: newRequestQueue(), barrierSlots: make(chan struct{}, maxBarrierWaits),
-		inflight: newInflightResponses(), probes: map[bus.UserKey]chan struct{}{}, closer: newLoginCloser(),
+		inflight: newInflightResponses(), expectedKeys: map[bus.UserKey]chan struct{}{}, closer: newLoginCloser(),
 		dispatch: dispatcher{
 			holders: cfg.View.Holders, publish: func(string, []byte) error { return nil },
 			afterFunc: func(d time.Duration, f func()) { time.AfterFunc(d, f) },
@@ -171,11 +172,12 @@ func New(cfg Config) (*Service, error) {
 	}, nil
 }
 
-// Listen subscribes to authorization requests on conns, which must be connections to account AUTH. Until Join, the Service only
-// closes the logins that no instance decides.
+// Listen subscribes to authorization requests on conns, which must be connections to account AUTH. Until Join is
+// called, the Service decides no logins, and only closes those that no other instance decides.
 func (s *Service) Listen(conns ...*nats.Conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, nc := range conns {
 		sub, err := nc.QueueSubscribe(Subject, Queue+"-"+s.cfg.Node, s.handleRequest)
 		if err == nil {
@@ -211,32 +213,36 @@ func (s *Service) Joined() bool {
 	return s.joined
 }
 
-// enqueue queues an authorization request for the workers. A request that a full queue drops stays unanswered, which is safe: its
-// client waits for its own timeout, and tries again.
-func (s *Service) enqueue(j authJob) {
-	if dropped, isFull := s.jobs.push(j); isFull && !dropped.isOnlyObserved {
+// enqueue queues an authorization request for the workers. A request that a full queue drops stays unanswered, which is
+// safe: its client waits for its own timeout, and tries again.
+func (s *Service) enqueue(job authJob) {
+	if dropped, isFull := s.jobs.push(job); isFull && !dropped.observeOnly {
 		s.cfg.Metrics.shed.Inc()
 	}
 	s.cfg.Metrics.queueDepth.Set(float64(s.jobs.depth()))
 }
 
-// Run handles authorization requests until ctx ends, with one worker per CPU. It then finishes the queued requests and
-// waits until every response has been used by a server or has expired. The caller may release the View's lease after
-// Run returns.
+// Run handles authorization requests until ctx is canceled, with one worker per CPU. It then finishes the queued
+// requests and waits until every response has been used by a server or has expired. The caller may release the View's
+// lease after Run returns.
 func (s *Service) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	stop := make(chan struct{})
 	for range max(2, runtime.GOMAXPROCS(0)) {
 		workers.Go(func() { s.runWorker(ctx, stop) })
 	}
+
 	<-ctx.Done()
 	s.leaveAndDrain()
 	close(stop)
 	workers.Wait()
-	for range cap(s.barrierSlots) { // with all slots taken, no request waits any more
+
+	// Wait for the requests that continue outside the workers. Taking every slot of the semaphore means that none is
+	// still waiting for a barrier.
+	for range cap(s.barrierSlots) {
 		s.barrierSlots <- struct{}{}
 	}
-	s.placeChecks.Wait()
+	s.connLimitChecks.Wait()
 	s.inflight.waitIdle(lease.MaxLease + expiryMargin)
 }
 
@@ -248,11 +254,13 @@ func (s *Service) leaveAndDrain() {
 	s.subs = nil
 	s.mu.Unlock()
 	defer s.Leave()
+
 	for _, sub := range subs {
 		if err := sub.Drain(); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
 			s.cfg.Log.Warn("leaving the queue group", "err", err)
 		}
 	}
+
 	timeout := time.NewTimer(Deadline)
 	defer timeout.Stop()
 	for _, sub := range subs {
@@ -267,13 +275,14 @@ func (s *Service) leaveAndDrain() {
 	}
 }
 
+// runWorker handles queued authorization requests. Once stop is closed, it handles those that remain and returns.
 func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 	for {
 		select {
 		case <-s.jobs.ready:
 			s.handleJob(ctx, s.jobs.pop(s.cfg.Now()))
 		case <-stop:
-			for { // answer the queued requests
+			for {
 				select {
 				case <-s.jobs.ready:
 					s.handleJob(ctx, s.jobs.pop(s.cfg.Now()))
@@ -285,135 +294,153 @@ func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 	}
 }
 
-// handleJob handles one request.
-func (s *Service) handleJob(ctx context.Context, j authJob) {
+// handleJob handles one queued authorization request. It checks that the request is genuine and still wanted,
+// identifies the client, and then has the login decided and answered. Other auth service instances receive the same
+// request, and may announce with a claim that they are handling it.
+func (s *Service) handleJob(ctx context.Context, job authJob) {
 	s.cfg.Metrics.queueDepth.Set(float64(s.jobs.depth()))
 	now := s.cfg.Now()
 	s.dispatch.markProgress(now)
-	if j.isOnlyObserved {
-		s.observeJob(j, now)
+
+	if job.observeOnly {
+		s.observeJob(job, now)
 		return
 	}
 	// On an overloaded cluster claims arrive late, and each request would be handled three times, so check again. Only
-	// a claim from the server's own node counts here, or two standbys could both skip the request.
-	if j.standby && s.dispatch.claimedByOwner.has(j.msg.Reply) {
-		s.withdrawClaim(j)
+	// a claim from the instance on the server's own node counts here, or two standbys could both skip the request.
+	if job.isStandby && s.dispatch.claimedByOwner.has(job.msg.Reply) {
+		s.withdrawClaim(job)
 		return
 	}
-	if now.Sub(j.received) > Deadline {
-		s.shed(j)
+	if now.Sub(job.received) > Deadline {
+		s.shed(job)
 		return
 	}
-	c, err := s.decoder.open(j.msg)
+
+	authReq, err := s.decoder.open(job.msg)
 	if err != nil {
 		reason := "malformed"
 		if errors.Is(err, errLateRequest) {
 			reason = "late"
 		}
-		s.recordOutcome(j, nil, noResponseOutcome(reason, err), nil)
+		s.recordOutcome(job, nil, noResponseOutcome(reason, err), nil)
 		return
 	}
-	if s.closer.ended.has(c.key()) {
-		s.endServerWait(j, c)
+
+	// This login has already been closed or abandoned, and the server is asking about it again.
+	if s.closer.ended.has(authReq.key()) {
+		s.endServerWait(job, authReq)
 		return
 	}
-	if j.standby {
-		if s.dispatch.admittedConns.has(responseKey{c.serverID, c.clientID}) { // an older release has answered, or its claim is late
+	if job.isStandby {
+		if s.dispatch.admittedConns.has(responseKey{authReq.serverID, authReq.clientID}) { // an older release has answered, or the other instance's claim is late
 			return
 		}
 		s.cfg.Metrics.takeovers.Inc()
 	}
-	c.clientName, c.isProbe = probe.Verify(c.clientName, s.cfg.ProbeKeys, now)
-	req, refusal, ok := s.identify(c)
+
+	// Find out who the client is.
+	authReq.clientName, authReq.isProbe = probe.Verify(authReq.clientName, s.cfg.ProbeKeys, now)
+	identity, rejection, ok := s.identify(authReq)
 	switch {
-	case !ok && refusal.noResponse:
-		s.withholdResponse(j, c, refusal, nil)
+	case !ok && rejection.noResponse:
+		s.withholdResponse(job, authReq, rejection, nil)
 		return
 	case !ok:
-		s.deny(j, c, refusal, nil)
+		s.deny(job, authReq, rejection, nil)
 		return
 	}
-	c.request = req
-	c.login = req.describeLogin()
-	s.signalProbe(req.User)
-	if s.cfg.IsSwept != nil && !s.cfg.IsSwept(c.serverName) {
-		s.withholdResponse(j, c, closeOutcome("unswept", nil), nil)
+
+	authReq.identity = identity
+	authReq.loginDescription = identity.describeLogin()
+	s.signalExpectedKey(identity.User)
+
+	// Close the login, so that the client retries, if its server's existing connections haven't been checked since an
+	// outage, or if the user is connecting too often.
+	if s.cfg.IsSwept != nil && !s.cfg.IsSwept(authReq.serverName) {
+		s.withholdResponse(job, authReq, closeOutcome("unswept", nil), nil)
 		return
 	}
-	if s.limiter != nil && !s.limiter.allow(req.rateLimitKey(), s.cfg.Now()) {
-		s.withholdResponse(j, c, closeOutcome("pace", nil), nil)
+	if s.rateLimiter != nil && !s.rateLimiter.allow(identity.rateLimitKey(), s.cfg.Now()) {
+		s.withholdResponse(job, authReq, closeOutcome("pace", nil), nil)
 		return
 	}
-	if req.tokenID == "" && s.cfg.BackupKeys.has(c.nkey) {
-		s.replyToBackup(j, c, req)
+
+	if identity.tokenID == "" && s.cfg.BackupKeys.has(authReq.nkey) {
+		s.replyToBackup(job, authReq, identity)
 		return
 	}
-	s.decideAndReply(ctx, j, c, req)
+	s.decideAndReply(ctx, job, authReq, identity)
 }
 
-// shed gives up a request that has waited too long, and closes its login. The server would otherwise keep the socket for 25 s,
-// while its client opens others.
-func (s *Service) shed(j authJob) {
+// shed gives up on an authorization request that has waited too long, and closes its client's connection. The server
+// would otherwise keep the socket for 25 s, while the client opens others.
+func (s *Service) shed(job authJob) {
 	s.cfg.Metrics.shed.Inc()
-	s.withdrawClaim(j)
-	if s.cfg.Now().Sub(j.received) > maxRequestAge { // decideClose would leave it alone
+	s.withdrawClaim(job)
+
+	if s.cfg.Now().Sub(job.received) > maxRequestAge { // too old to be closed safely: see decideClose
 		return
 	}
-	if c, err := s.decoder.open(j.msg); err == nil {
-		s.scheduleClose(j, c, "overloaded")
-		s.reportRefusal(c, closeOutcome("overloaded", nil))
+	if authReq, err := s.decoder.open(job.msg); err == nil {
+		s.scheduleClose(job, authReq, "overloaded")
+		s.reportRefusal(authReq, closeOutcome("overloaded", nil))
 	}
 }
 
-// observeJob handles a request that this instance may not decide. It counts and logs nothing, because normally another instance
-// answers.
-func (s *Service) observeJob(j authJob, now time.Time) {
-	if now.Sub(j.received) > Deadline || s.dispatch.claimed.has(j.msg.Reply) {
+// observeJob handles an authorization request while this instance may not decide logins. It only arranges for the
+// connection to be closed if no other instance answers. It counts and logs nothing, because normally another instance
+// does answer.
+func (s *Service) observeJob(job authJob, now time.Time) {
+	if now.Sub(job.received) > Deadline || s.dispatch.claimed.has(job.msg.Reply) {
 		return
 	}
-	switch c, err := s.decoder.open(j.msg); {
-	case err != nil:
-	case s.closer.ended.has(c.key()):
-		s.endServerWait(j, c)
+
+	switch authReq, err := s.decoder.open(job.msg); {
+	case err != nil: // an invalid or late request is ignored
+	case s.closer.ended.has(authReq.key()): // the login is already closed, and the server is asking again
+		s.endServerWait(job, authReq)
 	default:
-		s.scheduleClose(j, c, "no_lease")
+		s.scheduleClose(job, authReq, "no_lease")
 	}
 }
 
-// decideAndReply decides whether a verified user may connect, and sends the response. Before reading the View it sets a
-// hold on the user, which delays the acknowledgement of changes to that user. The hold lasts until the server has used
-// the response or the response has expired.
-//
-// A denial may be based on stale data, so before denying, the Service brings the View up to date with a barrier write
-// and decides again. A revoked user is denied at once, because revocation is final. The barrier runs outside the
-// workers, so that a flood of unknown keys cannot delay registered users.
-func (s *Service) decideAndReply(ctx context.Context, j authJob, c *authRequest, req Request) {
-	release := s.view.Hold(req.User)
-	v := s.evaluate(req)
-	if !v.outcome.mayBeStale() {
-		s.replyWithinLimits(ctx, j, c, req, release, v)
+// decideAndReply decides whether a verified user may connect, and sends the response. Before reading the View (the
+// cached access records) it sets a hold on the user, which delays the acknowledgement of changes to that user. The hold
+// lasts until the server has used the response or the response has expired.
+func (s *Service) decideAndReply(ctx context.Context, job authJob, authReq *authRequest, identity Request) {
+	releaseHold := s.view.Hold(identity.User)
+	verdict := s.evaluate(identity)
+	if !verdict.outcome.mayBeStale() { // an approval, a denial that is final (such as a revocation), or no answer
+		s.replyWithinLimits(ctx, job, authReq, identity, releaseHold, verdict)
 		return
 	}
+
+	// The denial may be based on stale data, so bring the View up to date with a barrier write, and decide again. The
+	// barrier runs outside the workers, so that a flood of unknown keys cannot delay registered users.
 	select {
 	case s.barrierSlots <- struct{}{}:
 	default:
+		// Too many requests are waiting already, so drop this one.
 		s.cfg.Metrics.shed.Inc()
-		release()
+		releaseHold()
 		return
 	}
+
 	go func() {
 		defer func() { <-s.barrierSlots }()
-		bctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), j.received.Add(Deadline))
+		barrierCtx, cancel := context.WithDeadline(context.WithoutCancel(ctx), job.received.Add(Deadline))
 		defer cancel()
-		if err := s.view.Barrier(bctx); err != nil {
-			v.outcome = closeOutcome("no_barrier", err)
+		if err := s.view.Barrier(barrierCtx); err != nil {
+			verdict.outcome = closeOutcome("no_barrier", err)
 		} else {
-			v = s.evaluate(req)
+			verdict = s.evaluate(identity)
 		}
-		if v.outcome.reason == reasonUnknown {
-			v.outcome = s.refuseOrCloseUnknown(c, v.outcome)
+
+		if verdict.outcome.reason == reasonUnknown {
+			verdict.outcome = s.refuseOrCloseUnknown(authReq, verdict.outcome)
 		}
-		s.replyWithinLimits(ctx, j, c, req, release, v)
+		s.replyWithinLimits(ctx, job, authReq, identity, releaseHold, verdict)
 	}()
 }
 
@@ -427,144 +454,162 @@ type decision struct {
 
 // evaluate decides an authorization request from the in-memory View, without I/O. If the View has no lease, its data
 // may be stale, and the outcome is to close the login.
-func (s *Service) evaluate(req Request) decision {
-	until, held := s.view.Lease()
+func (s *Service) evaluate(identity Request) decision {
+	leaseExpiry, held := s.view.Lease()
 	if !held {
-		return decision{leaseExpiry: until, outcome: closeOutcome("no_lease", nil)}
+		return decision{leaseExpiry: leaseExpiry, outcome: closeOutcome("no_lease", nil)}
 	}
-	access, err := s.view.Access(req.User)
-	access, out := decideLogin(req, access, err, s.cfg.Now())
-	return decision{access, until, out}
+
+	userAccess, err := s.view.Access(identity.User)
+	userAccess, out := decideLogin(identity, userAccess, err, s.cfg.Now())
+	return decision{userAccess, leaseExpiry, out}
 }
 
-// reply sends the authorization response for decision v, unless the outcome is to send none. It calls release, which
+// reply sends the authorization response for verdict, unless its outcome is to send none. It calls releaseHold, which
 // lets changes to the user be acknowledged again, once no server can act on the response.
-func (s *Service) reply(j authJob, c *authRequest, req Request, release func(), v decision) {
-	kept := false
+func (s *Service) response(job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
+	isHoldHandedOver := false
 	defer func() {
-		if !kept {
-			release()
+		if !isHoldHandedOver {
+			releaseHold()
 		}
 	}()
-	access := v.access
-	out := v.outcome
+
+	userAccess := verdict.access
+	out := verdict.outcome
 	switch {
 	case out.noResponse:
-		s.withholdResponse(j, c, out, access)
+		s.withholdResponse(job, authReq, out, userAccess)
 		return
 	case !out.allow && !out.suspended:
-		s.deny(j, c, out, access)
+		s.deny(job, authReq, out, userAccess)
 		return
 	}
+
+	// Build the approval for the kind of account that the client gets.
 	now := s.cfg.Now()
-	isAdmitted := s.dispatch.admittedConns.has(c.key())
-	expires := responseExpiry(now, v.leaseExpiry, isAdmitted)
+	isAlreadyAdmitted := s.dispatch.admittedConns.has(authReq.key())
+	expires := responseExpiry(now, verdict.leaseExpiry, isAlreadyAdmitted)
 	mint := s.minter.admit
-	switch granted, isApp := access.Account(); {
+	switch granted, isApp := userAccess.Account(); {
 	case isApp && out.suspended:
 		mint = s.minter.admitSuspendedFromApp
 	case isApp:
 		mint = s.minter.admitToApp
-		req.account = granted.Account // the client may have named no account, and got its default account
-		c.login = req.describeLogin()
+		identity.account = granted.Account // the client may have specified no account, and got its default account
+		authReq.loginDescription = identity.describeLogin()
 	case out.suspended:
 		mint = s.minter.admitSuspended
 	}
-	reply, err := mint(c, req, access, expires)
+	reply, err := mint(authReq, identity, userAccess, expires)
 	if err != nil {
-		s.recordOutcome(j, c, noResponseOutcome("mint", err), access)
+		s.recordOutcome(job, authReq, noResponseOutcome("mint", err), userAccess)
 		return
 	}
-	// The process may have been paused since the lease was checked, so check it
-	// again. If a pause comes after this line, the answer's own expiry makes it
-	// void.
+	// The process may have been paused since the lease was checked, so check it again. If a pause comes after this
+	// line, the response's own expiry makes it void.
 	if _, held := s.view.Lease(); !held {
-		s.withholdResponse(j, c, closeOutcome("lease_lost", nil), access)
+		s.withholdResponse(job, authReq, closeOutcome("lease_lost", nil), userAccess)
 		return
 	}
-	kept = true
-	unsent := s.inflight.add(c.key(), release, expires.Sub(now)+expiryMargin, func() {
-		if !isAdmitted {
-			s.reportUnusedResponse(c)
+
+	// Keep the hold until the server reports the connection, or the response expires.
+	isHoldHandedOver = true
+	cancelInflight := s.inflight.add(authReq.key(), releaseHold, expires.Sub(now)+expiryMargin, func() {
+		if !isAlreadyAdmitted {
+			s.reportUnusedResponse(authReq)
 		}
 	})
-	err = j.respond(reply)
+
+	err = job.respond(reply)
 	if err == nil {
-		s.recordOutcome(j, c, out, access)
+		s.recordOutcome(job, authReq, out, userAccess)
 		return
 	}
-	unsent()
+
+	cancelInflight()
 	if errors.Is(err, nats.ErrMaxPayload) { // a retry would fail too
-		s.deny(j, c, outcome{reason: "too_large", logAsError: true, err: err}, access)
+		s.deny(job, authReq, outcome{reason: "too_large", logAsError: true, err: err}, userAccess)
 		return
 	}
-	s.recordOutcome(j, c, noResponseOutcome("reply", err), access)
+	s.recordOutcome(job, authReq, noResponseOutcome("reply", err), userAccess)
 }
 
-// responseExpiry returns until when a server may accept an admission. It refuses the client after that, as if the credential were
-// wrong, so the response lasts as long as the lease allows on a server whose clock is behind. Its hold normally ends much sooner, with
-// the connect event. For a connection that is already admitted none may come, so that response is short. It is a pure function.
-func responseExpiry(now, leaseExpiry time.Time, isAdmitted bool) time.Time {
+// responseExpiry returns the time until which a server may accept a login approval. isAlreadyAdmitted says that the
+// server has admitted this connection before.
+func responseExpiry(now, leaseExpiry time.Time, isAlreadyAdmitted bool) time.Time {
 	leaseLeft := leaseExpiry.Sub(now)
-	short := min(responseTTL, leaseLeft) // an answer must not outlive the lease on which it is based
-	if isAdmitted {
-		return now.Add(short)
+	shortTTL := min(responseTTL, leaseLeft) // a response must not outlive the lease on which it is based
+
+	// An approval delays changes to its user until it expires or, normally much sooner, the server sends a connect
+	// event. For a connection that is already admitted no event may come, so keep the response short.
+	if isAlreadyAdmitted {
+		return now.Add(shortTTL)
 	}
-	return now.Add(max(short, leaseLeft-maxClockSkew))
+
+	// After the expiry, the server rejects the client as if its credential were wrong. So the response lasts as long as
+	// the lease allows on a server whose clock is behind.
+	return now.Add(max(shortTTL, leaseLeft-maxClockSkew))
 }
 
 // withholdResponse records an outcome without a response, and arranges for the login to be closed if the outcome says so.
-func (s *Service) withholdResponse(j authJob, c *authRequest, out outcome, access *access.Access) {
-	if out.closes {
-		s.withdrawClaim(j)
-		s.scheduleClose(j, c, out.reason)
+func (s *Service) withholdResponse(job authJob, authReq *authRequest, out outcome, userAccess *access.Access) {
+	if out.closeConn {
+		s.withdrawClaim(job)
+		s.scheduleClose(job, authReq, out.reason)
 	}
-	s.recordOutcome(j, c, out, access)
+	s.recordOutcome(job, authReq, out, userAccess)
 }
 
-func (s *Service) deny(j authJob, c *authRequest, out outcome, access *access.Access) {
-	reply, err := s.minter.deny(c, s.cfg.Now().Add(responseTTL))
+// deny sends the response that rejects a login, and records the outcome.
+func (s *Service) deny(job authJob, authReq *authRequest, out outcome, userAccess *access.Access) {
+	response, err := s.minter.deny(authReq, s.cfg.Now().Add(responseTTL))
 	if err == nil {
-		err = j.respond(reply)
+		err = job.respond(response)
 	}
 	if err != nil {
 		out = noResponseOutcome("reply", err)
 	}
-	s.recordOutcome(j, c, out, access)
+	s.recordOutcome(job, authReq, out, userAccess)
 }
 
 // recordOutcome writes the outcome of an authorization request to the log, the metrics and the audit log. The logged
-// key is only what the client claimed, unless the result is allow or the reason concerns the user's record. c is nil if
-// the request did not come from a genuine server.
-func (s *Service) recordOutcome(j authJob, c *authRequest, out outcome, access *access.Access) {
+// key is only what the client claimed, unless the result is allow or the reason concerns the user's record. authReq is
+// nil if the request did not come from a genuine server, and userAccess is nil if it wasn't looked up.
+func (s *Service) recordOutcome(job authJob, authReq *authRequest, out outcome, userAccess *access.Access) {
 	now := s.cfg.Now()
-	took := now.Sub(j.received)
+	took := now.Sub(job.received)
 	s.cfg.Metrics.duration.Observe(took.Seconds())
-	if c != nil && c.isProbe && !out.allow && !out.logAsError { // a probe is meant to fail
+
+	// A probe is one of unibus's own test logins. It is meant to fail, so it is only counted.
+	if authReq != nil && authReq.isProbe && !out.allow && !out.logAsError {
 		s.cfg.Metrics.requests.WithLabelValues("probe", out.reason).Inc()
 		return
 	}
+
 	s.cfg.Metrics.requests.WithLabelValues(out.result(), out.reason).Inc()
-	s.auditDecision(c, out, now)
-	s.reportRefusal(c, out)
-	args := []any{"result", out.result(), "reason", out.reason, "ms", float64(took.Microseconds()) / 1000}
-	if c != nil {
-		args = append(args, "key", truncateForLog(c.nkey), "server", c.serverName, "client", c.clientID, "host", c.host)
+	s.auditDecision(authReq, out, now)
+	s.reportRefusal(authReq, out)
+
+	logArgs := []any{"result", out.result(), "reason", out.reason, "ms", float64(took.Microseconds()) / 1000}
+	if authReq != nil {
+		logArgs = append(logArgs, "key", truncateForLog(authReq.nkey), "server", authReq.serverName, "client", authReq.clientID, "host", authReq.host)
 	}
-	if c != nil && c.login != "" {
-		args = append(args, "login", strings.TrimPrefix(c.login, ", "))
+	if authReq != nil && authReq.loginDescription != "" {
+		logArgs = append(logArgs, "login", strings.TrimPrefix(authReq.loginDescription, ", "))
 	}
-	if access != nil {
-		args = append(args, "handle", access.User.Handle, "rooms", len(access.Rooms))
+	if userAccess != nil {
+		logArgs = append(logArgs, "handle", userAccess.User.Handle, "rooms", len(userAccess.Rooms))
 	}
 	if out.err != nil {
-		args = append(args, "err", out.err)
+		logArgs = append(logArgs, "err", out.err)
 	}
+
 	if out.logAsError {
-		s.cfg.Log.Error("connect", args...)
+		s.cfg.Log.Error("connect", logArgs...)
 		return
 	}
-	s.cfg.Log.Info("connect", args...)
+	s.cfg.Log.Info("connect", logArgs...)
 }
 
 // truncateForLog truncates untrusted text for the log.
@@ -576,19 +621,20 @@ func (s *Service) Expect(k bus.UserKey) (seen <-chan struct{}, forget func()) {
 	ch := make(chan struct{})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.probes[k] = ch
+	s.expectedKeys[k] = ch
 	return ch, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.probes, k)
+		delete(s.expectedKeys, k)
 	}
 }
 
-func (s *Service) signalProbe(k bus.UserKey) {
+// signalExpectedKey wakes up a caller of Expect who is waiting for a request by key k.
+func (s *Service) signalExpectedKey(k bus.UserKey) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if ch, ok := s.probes[k]; ok {
+	if ch, ok := s.expectedKeys[k]; ok {
 		close(ch)
-		delete(s.probes, k)
+		delete(s.expectedKeys, k)
 	}
 }

@@ -18,11 +18,11 @@ import (
 // Connection lists correct the table, because an event can be lost and a killed server sends none. The caller must
 // synchronize access.
 type connTable struct {
-	byID    map[connID]*connection
-	users   map[string]*userConns // by the nkey that the servers report
-	servers map[string]*server    // by id; a server has a new id after each start
-	places  *connlimit.Limiter    // is told of the connections to application accounts; may be nil
-	rates   *connectLimiter       // likewise
+	byID        map[connID]*connection
+	users       map[string]*userConns // by the nkey that the servers report
+	servers     map[string]*server    // by id; a server has a new id after each start
+	connLimiter *connlimit.Limiter    // is told about the connections to application accounts; may be nil
+	rateLimiter *connectLimiter       // is told about the same connections; may be nil
 }
 
 // connID identifies a client connection by its server and client ID (cid). It is never reused, because a server never
@@ -53,7 +53,7 @@ type connection struct {
 	kick             *kick          // the current attempt to close it
 	closeUnconfirmed bool           // the server did not confirm that it was closed
 	renewTimer       *time.Timer    // closes it before its credential expires; may be nil
-	lastCloseTimer   *time.Timer    // closes it in the last seconds of its credential, also without a lease; may be nil
+	expiryCloseTimer *time.Timer    // closes it in the last seconds of its credential, even without a lease; may be nil
 }
 
 // userConns holds the open connections of one user.
@@ -61,7 +61,7 @@ type userConns struct {
 	nkey             string
 	key              bus.UserKey // zero if nkey is invalid
 	conns            []*connection
-	inApps           int            // how many of them are in application accounts
+	numAppConns      int            // how many of conns are in application accounts
 	checkedAccess    *access.Access // the access against which all connections were last checked
 	expiryTimer      *time.Timer    // may be nil
 	lastLimitCheck   time.Time      // time of the last check of the limit
@@ -75,7 +75,7 @@ func newConnTable() *connTable {
 	}
 }
 
-// ensureServer returns the server with that id, and adds it if it is new.
+// ensureServer returns the server with that ID, and adds it if it is new. known reports whether it existed before.
 func (t *connTable) ensureServer(id, node []byte) (s *server, known bool) {
 	if s = t.servers[string(id)]; s != nil {
 		return s, true
@@ -85,31 +85,33 @@ func (t *connTable) ensureServer(id, node []byte) (s *server, known bool) {
 	return s, false
 }
 
-// add adds a connection. An existing entry is replaced: either a connection list arrived before the connect event, or
-// the client has authenticated again.
-func (t *connTable) add(s *server, e sys.Connection, now time.Time) *connection {
-	id := connID{s, e.CID}
+// add adds a connection that srv has reported, and returns its entry. An existing entry is replaced: either a
+// connection list arrived before the connect event, or the client has authenticated again.
+func (t *connTable) add(srv *server, reported sys.Connection, now time.Time) *connection {
+	id := connID{srv, reported.CID}
 	if old := t.byID[id]; old != nil {
 		t.remove(old)
 	}
-	u := t.users[string(e.User)]
-	if u == nil {
-		u = &userConns{nkey: string(e.User), key: decodeUserKey(e.User)}
-		t.users[u.nkey] = u
+
+	user := t.users[string(reported.User)]
+	if user == nil {
+		user = &userConns{nkey: string(reported.User), key: decodeUserKey(reported.User)}
+		t.users[user.nkey] = user
 	}
-	c := &connection{
-		Session: access.ReadSession(e.Tags, e.Start, e.IsSuspended()), id: id, owner: u, host: string(e.Host),
-		name: truncateName(e.Name), firstSeen: now, isOpenEnded: isMarkedOpenEnded(e.Tags), isLeaf: e.IsLeaf,
+
+	conn := &connection{
+		Session: access.ReadSession(reported.Tags, reported.Start, reported.IsSuspended()), id: id, owner: user, host: string(reported.Host),
+		name: truncateName(reported.Name), firstSeen: now, isOpenEnded: isMarkedOpenEnded(reported.Tags), isLeaf: reported.IsLeaf,
 	}
-	t.byID[id] = c
-	t.takePlace(c)
-	c.index = len(u.conns)
-	u.conns = append(u.conns, c)
-	return c
+	t.byID[id] = conn
+	t.takePlace(conn)
+	conn.index = len(user.conns)
+	user.conns = append(user.conns, conn)
+	return conn
 }
 
-// decodeUserKey converts the nkey in a server's report. It does not check the key,
-// because that was done when the user was registered.
+// decodeUserKey converts the nkey in a server's report, and returns the zero key if it is malformed. It does not
+// validate the key further, because that was done when the user was registered.
 func decodeUserKey(nkey []byte) (k bus.UserKey) {
 	raw, err := nkeys.Decode(nkeys.PrefixByteUser, nkey)
 	if err == nil && len(raw) == len(k) {
@@ -121,55 +123,65 @@ func decodeUserKey(nkey []byte) (k bus.UserKey) {
 // truncateName limits the length of the name that a client has chosen.
 func truncateName(name []byte) string { return string(name[:min(len(name), 64)]) }
 
-func (t *connTable) remove(c *connection) {
-	if t.byID[c.id] != c {
+// remove deletes conn from the table and stops its timers. It also forgets the user if that was their last connection.
+// It does nothing if conn has already been removed or replaced.
+func (t *connTable) remove(conn *connection) {
+	if t.byID[conn.id] != conn {
 		return
 	}
-	delete(t.byID, c.id)
-	t.freePlace(c)
-	if c.renewTimer != nil {
-		c.renewTimer.Stop()
+
+	delete(t.byID, conn.id)
+	t.freePlace(conn)
+	if conn.renewTimer != nil {
+		conn.renewTimer.Stop()
 	}
-	if c.lastCloseTimer != nil {
-		c.lastCloseTimer.Stop()
+	if conn.expiryCloseTimer != nil {
+		conn.expiryCloseTimer.Stop()
 	}
-	u := c.owner
-	last := len(u.conns) - 1
-	u.conns[last].index = c.index
-	u.conns[c.index] = u.conns[last]
-	u.conns = slices.Delete(u.conns, last, last+1)
-	if len(u.conns) == 0 {
-		delete(t.users, u.nkey)
-		if u.expiryTimer != nil {
-			u.expiryTimer.Stop()
+
+	// Fill the gap in the user's list with its last connection.
+	user := conn.owner
+	last := len(user.conns) - 1
+	user.conns[last].index = conn.index
+	user.conns[conn.index] = user.conns[last]
+	user.conns = slices.Delete(user.conns, last, last+1)
+
+	if len(user.conns) == 0 {
+		delete(t.users, user.nkey)
+		if user.expiryTimer != nil {
+			user.expiryTimer.Stop()
 		}
 	}
 }
 
-// connsOnServer returns the connections to a server. If only is not empty, it returns just those of that user.
-func (t *connTable) connsOnServer(s *server, only string) (out []*connection) {
+// connsOnServer returns the connections to a server. If onlyUser, an nkey, is not empty, it returns just those of that
+// user.
+func (t *connTable) connsOnServer(srv *server, onlyUser string) (conns []*connection) {
 	candidates := maps.Values(t.byID)
-	if only != "" {
-		candidates = slices.Values(cmp.Or(t.users[only], &userConns{}).conns)
+	if onlyUser != "" {
+		candidates = slices.Values(cmp.Or(t.users[onlyUser], &userConns{}).conns)
 	}
+
 	for c := range candidates {
-		if c.id.server == s {
-			out = append(out, c)
+		if c.id.server == srv {
+			conns = append(conns, c)
 		}
 	}
-	return out
+	return conns
 }
 
 // excessConns returns the user's connections that exceed limit, oldest first, so that the user keeps the newest ones.
-// It ignores connections that are being closed. It also ignores those on unresponsive servers, which may no longer
-// exist. An application account has a limit of its own, because the replicas of one program share a user there.
 //
 // Each auth service instance may know only some of the connections. Together the instances still never close too many,
 // because an instance closes a connection only if it knows of at least limit newer ones.
 func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*connection {
-	if len(u.conns)-u.inApps <= limit {
+	if len(u.conns)-u.numAppConns <= limit {
 		return nil
 	}
+
+	// Don't count connections that are being closed, or those on unresponsive servers, which may no longer exist. Nor
+	// do those in application accounts count: these have their own limit, because an application's instances share a
+	// user.
 	live := make([]*connection, 0, len(u.conns))
 	for _, c := range u.conns {
 		if c.kick == nil && !c.isInApp() && isResponsive(c.id.server) {
@@ -179,6 +191,7 @@ func (u *userConns) excessConns(limit int, isResponsive func(*server) bool) []*c
 	if len(live) <= limit {
 		return nil
 	}
+
 	slices.SortFunc(live, func(a, b *connection) int {
 		return cmp.Or(a.Start.Compare(b.Start), cmp.Compare(a.id.server.id, b.id.server.id), cmp.Compare(a.id.cid, b.id.cid))
 	})

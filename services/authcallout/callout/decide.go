@@ -12,7 +12,7 @@ type outcome struct {
 	allow      bool
 	permanent  bool   // the denial is permanent: no later change can reverse it
 	noResponse bool   // send no answer
-	closes     bool   // with noResponse: close the login, so that its client tries again
+	closeConn  bool   // with noResponse: close the login, so that its client tries again
 	logAsError bool   // log it as an error
 	suspended  bool   // admit the suspended user to the WAIT account
 	reason     string // for log and metrics; the client never gets it
@@ -22,6 +22,7 @@ type outcome struct {
 // mayBeStale reports whether this denial could be stale, that is, whether a recent change could allow the connection.
 func (o outcome) mayBeStale() bool { return !o.allow && !o.permanent && !o.noResponse }
 
+// result returns the outcome's label for logs, metrics and the audit log.
 func (o outcome) result() string {
 	switch {
 	case o.allow:
@@ -43,23 +44,25 @@ func noResponseOutcome(reason string, err error) outcome {
 
 // closeOutcome is the outcome for a login that cannot be admitted now, and may be later. reason becomes a label of metrics.
 func closeOutcome(reason string, err error) outcome {
-	return outcome{noResponse: true, closes: true, reason: reason, err: err}
+	return outcome{noResponse: true, closeConn: true, reason: reason, err: err}
 }
 
-// decide reports whether a user with access a may connect. It admits the user only if the user's record is readable
-// (err is nil), active and not expired. An admitted connection gets the permissions in a. It is a pure function.
-func decide(a *access.Access, err error, now time.Time) outcome {
+// decide returns whether a user may connect, given the result of looking up their access. It admits the user only if
+// the user's record is readable (lookupErr is nil), active and not expired. userAccess is nil for an unknown user. It
+// is a pure function.
+func decide(userAccess *access.Access, lookupErr error, now time.Time) outcome {
 	switch {
-	case err != nil:
-		return outcome{reason: "broken_record", logAsError: true, err: err}
-	case a == nil:
+	case lookupErr != nil:
+		return outcome{reason: "broken_record", logAsError: true, err: lookupErr}
+	case userAccess == nil:
 		return denyOutcome(reasonUnknown)
 	}
-	allow, reason := a.Admitted(now)
+
+	allow, reason := userAccess.Admitted(now)
 	return outcome{
 		allow: allow, reason: reason,
-		permanent:  a.User.Status == bus.Revoked,
-		suspended:  a.IsSuspended(now),
+		permanent:  userAccess.User.Status == bus.Revoked,
+		suspended:  userAccess.IsSuspended(now),
 		logAsError: reason == "unknown_status" || reason == "too_many_rooms",
 	}
 }

@@ -36,8 +36,8 @@ const maxSharedKeys = 64
 // errLateRequest means that a request is genuine, but too old to answer.
 var errLateRequest = errors.New("the request arrived too late")
 
-// authRequest is a verified authorization request from a nats-server. Only open returns one. Certificates are not copied
-// into it, because nothing needs them.
+// authRequest is a verified authorization request from a nats-server. Only requestDecoder.open returns one.
+// Certificates are not copied into it, because nothing needs them.
 type authRequest struct {
 	keys                   *Keys
 	sharedKey              *[32]byte // for the encryption between the server and us
@@ -52,14 +52,13 @@ type authRequest struct {
 	nkey, sig              string
 	jwt                    string
 	user, password, token  string  // any of them may be a login token: never log them
-	isVerified             bool    // the client has proven that it is the user of nkey
-	login                  string  // see Request.describeLogin
-	request                Request // what the client has proven and asked for; zero until then
-	isProbe                bool    // the client has proven that it is a probe of unibus
+	isVerified             bool    // the client has authenticated as the user of nkey
+	loginDescription       string  // see Request.describeLogin
+	identity               Request // who the client is and which account it wants; zero until that is verified
+	isProbe                bool    // the client has shown that it is one of unibus's own test logins
 }
 
-// requestDecoder decrypts requests. It computes the shared key once per server, because
-// that takes 0.1 ms.
+// requestDecoder decrypts requests. It computes the shared key once per server, because that takes 0.1 ms.
 type requestDecoder struct {
 	keys []Keys
 	now  func() time.Time
@@ -75,12 +74,12 @@ func newRequestDecoder(keys []Keys, now func() time.Time) *requestDecoder {
 // open decrypts an authorization request and verifies that it is recent, signed by a nats-server of an allowed version,
 // and addressed to one of our issuer keys. If open returns an error, the Service does not respond, because no genuine
 // server is waiting.
-func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
-	serverKey := m.Header.Get(serverKeyHeader)
+func (d *requestDecoder) open(msg *nats.Msg) (*authRequest, error) {
+	serverKey := msg.Header.Get(serverKeyHeader)
 	if serverKey == "" {
 		return nil, errors.New("the request is not encrypted: auth_callout of the server has no xkey")
 	}
-	token, shared, err := d.decrypt(m.Data, serverKey)
+	token, shared, err := d.decrypt(msg.Data, serverKey)
 	if err != nil {
 		return nil, err
 	}
@@ -88,26 +87,29 @@ func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &claims.AuthorizationRequest
+
+	request := &claims.AuthorizationRequest
 	switch {
 	case claims.Audience != requestAudience:
 		return nil, fmt.Errorf("unexpected audience %.40q", claims.Audience)
-	case r.Type != jwt.AuthorizationRequestClaim || r.Version != 2:
-		return nil, fmt.Errorf("unexpected token type %.40q, version %d", r.Type, r.Version)
-	case claims.Issuer != r.Server.ID:
+	case request.Type != jwt.AuthorizationRequestClaim || request.Version != 2:
+		return nil, fmt.Errorf("unexpected token type %.40q, version %d", request.Type, request.Version)
+	case claims.Issuer != request.Server.ID:
 		return nil, errors.New("the signer does not match the server's ID")
-	case r.Server.XKey != serverKey:
+	case request.Server.XKey != serverKey:
 		return nil, errors.New("one server has signed the request, and another one has encrypted it")
 	case claims.Expires <= d.now().Unix():
 		return nil, fmt.Errorf("%w, and has expired", errLateRequest)
 	case d.now().Sub(time.Unix(claims.IssuedAt, 0)) > maxRequestAge:
 		return nil, fmt.Errorf("%w (sent at %s): a node is overloaded, this process was paused, or the clocks differ",
 			errLateRequest, time.Unix(claims.IssuedAt, 0).UTC().Format(time.TimeOnly))
-	case !sys.VersionAllowed(r.Server.Version):
-		return nil, fmt.Errorf("server %.40q is older than allowed", r.Server.Version)
-	case !nkeys.IsValidPublicUserKey(r.UserNkey):
+	case !sys.VersionAllowed(request.Server.Version):
+		return nil, fmt.Errorf("server %.40q is older than allowed", request.Server.Version)
+	case !nkeys.IsValidPublicUserKey(request.UserNkey):
 		return nil, errors.New("the request has no user key")
 	}
+
+	// Find the generation of our keys that the request is addressed to.
 	var keys *Keys
 	for i := range d.keys {
 		if d.keys[i].Issuer.Public == claims.Subject {
@@ -117,13 +119,14 @@ func (d *requestDecoder) open(m *nats.Msg) (*authRequest, error) {
 	if keys == nil {
 		return nil, fmt.Errorf("unknown issuer %.60q", claims.Subject)
 	}
-	client := &r.ClientInformation
-	connect := &r.ConnectOptions
+
+	client := &request.ClientInformation
+	connectOpts := &request.ConnectOptions
 	return &authRequest{
-		keys: keys, sharedKey: shared, serverID: r.Server.ID, serverName: r.Server.Name, clientID: client.ID, userNKey: r.UserNkey,
-		clientName: connect.Name,
-		host:       client.Host, clientKind: client.Kind, clientType: client.Type, nonce: client.Nonce, nkey: connect.Nkey,
-		sig: connect.SignedNonce, jwt: connect.JWT, user: connect.Username, password: connect.Password, token: connect.Token,
+		keys: keys, sharedKey: shared, serverID: request.Server.ID, serverName: request.Server.Name, clientID: client.ID, userNKey: request.UserNkey,
+		clientName: connectOpts.Name,
+		host:       client.Host, clientKind: client.Kind, clientType: client.Type, nonce: client.Nonce, nkey: connectOpts.Nkey,
+		sig: connectOpts.SignedNonce, jwt: connectOpts.JWT, user: connectOpts.Username, password: connectOpts.Password, token: connectOpts.Token,
 	}, nil
 }
 
@@ -134,6 +137,7 @@ func (d *requestDecoder) decrypt(data []byte, serverKey string) (token []byte, s
 		!bytes.HasPrefix(data, []byte(sealVersion)) {
 		return nil, nil, errors.New("the request is damaged, or encrypted in an unknown way")
 	}
+
 	var nonce [sealNonceSize]byte
 	copy(nonce[:], data[len(sealVersion):])
 	for i := range d.keys {
@@ -148,43 +152,49 @@ func (d *requestDecoder) decrypt(data []byte, serverKey string) (token []byte, s
 	return nil, nil, errors.New("the request cannot be decrypted: auth_callout of the server has another xkey, or the data is damaged")
 }
 
-func (d *requestDecoder) sharedKey(k *Keys, serverKey string) (*[32]byte, error) {
-	id := k.Curve.Public + serverKey
+// sharedKey returns the key for the encryption between our curve key in keys and a server's public curve key. It caches
+// the result.
+func (d *requestDecoder) sharedKey(keys *Keys, serverKey string) (*[32]byte, error) {
+	cacheKey := keys.Curve.Public + serverKey
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if s := d.sharedKeys[id]; s != nil {
-		return s, nil
+	if cached := d.sharedKeys[cacheKey]; cached != nil {
+		return cached, nil
 	}
+
 	raw, err := nkeys.Decode(nkeys.PrefixByteCurve, []byte(serverKey))
 	if err != nil || len(raw) != 32 {
 		return nil, errors.New("the server's curve key is malformed")
 	}
 	var peer, shared [32]byte
 	copy(peer[:], raw)
-	box.Precompute(&shared, &peer, &k.Curve.private)
+	box.Precompute(&shared, &peer, &keys.Curve.private)
+
 	if len(d.sharedKeys) >= maxSharedKeys {
 		clear(d.sharedKeys)
 	}
-	d.sharedKeys[id] = &shared
+	d.sharedKeys[cacheKey] = &shared
 	return &shared, nil
 }
 
-// verifyToken checks the form and the signature of a server's JWT.
+// verifyToken checks the form and the signature of a server's JWT, and returns its claims.
 //
-// jwt.Decode would be slower, because it parses the claims twice. It also accepts
-// older forms of tokens, which no allowed server makes.
+// jwt.Decode would be slower, because it parses the claims twice. It also accepts older forms of tokens, which no
+// allowed server makes.
 func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 	parts := bytes.Split(token, []byte("."))
 	if len(parts) != 3 {
 		return nil, errors.New("not a JWT")
 	}
-	if string(parts[0]) != jwtHeader {
+
+	if string(parts[0]) != jwtHeader { // the usual header needs no decoding
 		var header jwt.Header
 		if err := decodePart(parts[0], &header); err != nil || header.Algorithm != jwt.AlgorithmNkey ||
 			!strings.EqualFold(header.Type, jwt.TokenTypeJwt) {
 			return nil, errors.New("the JWT's header is not that of a server")
 		}
 	}
+
 	raw, err := base64.RawURLEncoding.AppendDecode(nil, parts[1])
 	if err != nil {
 		return nil, fmt.Errorf("claims: %w", err)
@@ -193,6 +203,7 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 	if !ok {
 		return nil, errors.New("the claims are not a JSON object")
 	}
+
 	signer, err := nkeys.Decode(nkeys.PrefixByteServer, []byte(claims.Issuer))
 	if err != nil || len(signer) != ed25519.PublicKeySize {
 		return nil, errors.New("the issuer is not a server key")
@@ -201,7 +212,7 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 	if err != nil || len(sig) != ed25519.SignatureSize {
 		return nil, errors.New("the signature is malformed")
 	}
-	if !ed25519.Verify(signer, token[:len(parts[0])+1+len(parts[1])], sig) {
+	if !ed25519.Verify(signer, token[:len(parts[0])+1+len(parts[1])], sig) { // the signature covers "header.claims"
 		return nil, errors.New("the signature is not the issuer's")
 	}
 	return claims, nil
@@ -211,45 +222,50 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 // uses. This is much faster than encoding/json. The other fields are not validated, which is safe because the signing
 // server encoded them itself.
 func readClaims(raw []byte) (*jwt.AuthorizationRequestClaims, bool) {
-	c := new(jwt.AuthorizationRequestClaims)
-	r := &c.AuthorizationRequest
-	server := &r.Server
-	client := &r.ClientInformation
-	connect := &r.ConnectOptions
+	claims := new(jwt.AuthorizationRequestClaims)
+	request := &claims.AuthorizationRequest
+	server := &request.Server
+	client := &request.ClientInformation
+	opts := &request.ConnectOptions
 	version := int64(0)
-	id := int64(0)
-	texts := map[string]*string{
-		"aud": &c.Audience, "iss": &c.Issuer, "sub": &c.Subject, "nats type": (*string)(&r.Type), "nats user_nkey": &r.UserNkey,
+	clientID := int64(0)
+
+	// Each field is identified by its key, preceded by the key of the enclosing object, if any, and a space.
+	stringFields := map[string]*string{
+		"aud": &claims.Audience, "iss": &claims.Issuer, "sub": &claims.Subject, "nats type": (*string)(&request.Type), "nats user_nkey": &request.UserNkey,
 		"server_id id": &server.ID, "server_id name": &server.Name, "server_id version": &server.Version, "server_id xkey": &server.XKey,
 		"client_info host": &client.Host, "client_info kind": &client.Kind, "client_info type": &client.Type,
 		"client_info nonce": &client.Nonce,
-		"connect_opts jwt":  &connect.JWT, "connect_opts nkey": &connect.Nkey, "connect_opts sig": &connect.SignedNonce,
-		"connect_opts name": &connect.Name,
-		"connect_opts user": &connect.Username, "connect_opts pass": &connect.Password, "connect_opts auth_token": &connect.Token,
+		"connect_opts jwt":  &opts.JWT, "connect_opts nkey": &opts.Nkey, "connect_opts sig": &opts.SignedNonce,
+		"connect_opts name": &opts.Name,
+		"connect_opts user": &opts.Username, "connect_opts pass": &opts.Password, "connect_opts auth_token": &opts.Token,
 	}
-	numbers := map[string]*int64{"exp": &c.Expires, "iat": &c.IssuedAt, "nats version": &version, "client_info id": &id}
-	var read func(inside string, raw []byte) bool
-	read = func(inside string, raw []byte) bool {
+	intFields := map[string]*int64{"exp": &claims.Expires, "iat": &claims.IssuedAt, "nats version": &version, "client_info id": &clientID}
+
+	var readObject func(prefix string, raw []byte) bool
+	readObject = func(prefix string, raw []byte) bool {
 		return sys.ForEachMember(raw, func(key, value []byte) {
-			name := inside + string(key)
+			name := prefix + string(key)
 			switch name {
 			case "nats", "nats server_id", "nats client_info", "nats connect_opts":
-				read(string(key)+" ", value)
+				readObject(string(key)+" ", value)
 			}
-			if text := texts[name]; text != nil {
+			if text := stringFields[name]; text != nil {
 				*text = string(sys.DecodeString(value))
 			}
-			if number := numbers[name]; number != nil {
+			if number := intFields[name]; number != nil {
 				*number, _ = strconv.ParseInt(string(value), 10, 64)
 			}
 		})
 	}
-	ok := read("", raw)
-	r.Version = int(version)
-	client.ID = uint64(max(0, id))
-	return c, ok
+
+	ok := readObject("", raw)
+	request.Version = int(version)
+	client.ID = uint64(max(0, clientID))
+	return claims, ok
 }
 
+// decodePart decodes one base64-encoded JSON part of a JWT.
 func decodePart(part []byte, into any) error {
 	raw, err := base64.RawURLEncoding.AppendDecode(nil, part)
 	if err != nil {

@@ -172,7 +172,7 @@ func (s *Service) handleRequest(m *nats.Msg) {
 		s.claimRequest(j)
 		return
 	}
-	j.standby = true
+	j.isStandby = true
 	s.dispatch.afterFunc(time.Duration(turn)*standbyDelay, func() { s.takeOver(j, j.received) })
 }
 
@@ -225,8 +225,8 @@ func (s *Service) claimRequest(j authJob) {
 	if s.jobs.depth() == 0 {
 		d.markProgress(now)
 	}
-	j.isOnlyObserved = !s.mayDecide()
-	j.isClaimed = !j.isOnlyObserved && !d.isStalled(now)
+	j.observeOnly = !s.mayDecide()
+	j.isClaimed = !j.observeOnly && !d.isStalled(now)
 	s.enqueue(j)
 	if j.isClaimed {
 		_ = d.publish(claimPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the request is answered twice

@@ -101,7 +101,7 @@ func TestStalledWorkersPublishNoClaims(t *testing.T) {
 func TestAStandbySkipsAnAdmittedConnection(t *testing.T) {
 	g := newServiceFixture(t)
 	j := g.newJob(g.requestParts(t).message(t))
-	j.standby = true
+	j.isStandby = true
 	g.handleAndWait(t, j)
 	g.wantAdmitted(t)
 	c, err := g.service.decoder.open(j.msg)
@@ -117,7 +117,7 @@ func TestQueuedStandbyYieldsOnlyToLocalNode(t *testing.T) {
 	for claimant, answers := range map[string]int{"n3": 0, "n2": 1} {
 		g := newDispatchFixture(t)
 		j := g.newJob(g.requestParts(t).message(t))
-		j.msg.Reply, j.standby = replySubject("n3", "x"), true
+		j.msg.Reply, j.isStandby = replySubject("n3", "x"), true
 		g.service.handleClaim(&nats.Msg{Subject: claimPrefix + claimant, Data: []byte(j.msg.Reply)})
 		if g.handleAndWait(t, j); len(g.replies) != answers {
 			t.Errorf("after a late claim of %s: %d answers, want %d", claimant, len(g.replies), answers)

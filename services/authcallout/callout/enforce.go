@@ -108,8 +108,8 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.EnforcementResult){},
 		sweeps: map[string]*nodeSweep{}, awaitingEvent: map[connID]bool{},
 	}
-	e.table.places = cfg.Service.cfg.Places
-	e.table.rates = cfg.Service.limiter
+	e.table.connLimiter = cfg.Service.cfg.Places
+	e.table.rateLimiter = cfg.Service.rateLimiter
 	if cfg.Notices != nil {
 		e.publish = cfg.Notices.Publish
 		e.flush = func() { _ = cfg.Notices.FlushTimeout(noticeFlushTimeout) }

@@ -18,18 +18,18 @@ const replyMargin = 200 * time.Millisecond
 func (s *Service) replyWithinLimits(ctx context.Context, j authJob, c *authRequest, req Request, release func(), v decision) {
 	login, needsPlace := s.describePlace(c, v)
 	if !needsPlace || s.cfg.Places.TryAdmit(login) {
-		s.reply(j, c, req, release, v)
+		s.response(j, c, req, release, v)
 		return
 	}
-	s.placeChecks.Go(func() {
+	s.connLimitChecks.Go(func() {
 		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), j.received.Add(Deadline-replyMargin))
 		defer cancel()
 		if verdict := s.cfg.Places.Admit(ctx, login); verdict != connlimit.Fits {
 			v.outcome = closeOutcome(string(verdict), nil)
 			req.account = login.Account // the client may have named no account, and the log must name its default account
-			c.login = req.describeLogin()
+			c.loginDescription = req.describeLogin()
 		}
-		s.reply(j, c, req, release, v)
+		s.response(j, c, req, release, v)
 	})
 }
 
@@ -56,12 +56,12 @@ func (t *connTable) takePlace(c *connection) {
 	if !c.isInApp() {
 		return
 	}
-	c.owner.inApps++
-	if t.places != nil {
-		t.places.NoteOpened(c.id.client(), connlimit.Holder{Account: c.Login.Account, User: c.owner.key})
+	c.owner.numAppConns++
+	if t.connLimiter != nil {
+		t.connLimiter.NoteOpened(c.id.client(), connlimit.Holder{Account: c.Login.Account, User: c.owner.key})
 	}
-	if t.rates != nil {
-		t.rates.countReplicas(c.rateLimitKey(), +1, time.Now())
+	if t.rateLimiter != nil {
+		t.rateLimiter.countReplicas(c.rateLimitKey(), +1, time.Now())
 	}
 }
 
@@ -70,12 +70,12 @@ func (t *connTable) freePlace(c *connection) {
 	if !c.isInApp() {
 		return
 	}
-	c.owner.inApps--
-	if t.places != nil {
-		t.places.NoteClosed(c.id.client())
+	c.owner.numAppConns--
+	if t.connLimiter != nil {
+		t.connLimiter.NoteClosed(c.id.client())
 	}
-	if t.rates != nil {
-		t.rates.countReplicas(c.rateLimitKey(), -1, time.Now())
+	if t.rateLimiter != nil {
+		t.rateLimiter.countReplicas(c.rateLimitKey(), -1, time.Now())
 	}
 }
 

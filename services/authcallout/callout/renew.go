@@ -124,7 +124,7 @@ func (e *Enforcer) scheduleLastClose(c *connection) {
 	if e.cfg.TTL == 0 || left < 0 { // if it has outlived that expiry, its credential was issued under a longer TTL
 		return
 	}
-	c.lastCloseTimer = time.AfterFunc(left-lastCloseMargin, func() {
+	c.expiryCloseTimer = time.AfterFunc(left-lastCloseMargin, func() {
 		e.mu.Lock()
 		defer e.unlock()
 		if e.table.byID[c.id] == c && (!endsWithAccess || e.isRenewalOverdue(c)) {

@@ -32,7 +32,7 @@ func (r *authRequest) findTokenRemains() (id string, found bool) {
 
 // reportRefusal reports a login that was denied, or closed without an answer.
 func (s *Service) reportRefusal(c *authRequest, out outcome) {
-	isUndecided := out.noResponse && !out.closes
+	isUndecided := out.noResponse && !out.closeConn
 	if s.cfg.Reports == nil || c == nil || out.allow || isUndecided {
 		return
 	}
@@ -40,7 +40,7 @@ func (s *Service) reportRefusal(c *authRequest, out outcome) {
 	login.Reason = out.reason
 	s.cfg.Reports.NoteRefusal(connreport.Refusal{
 		Login: login, At: s.cfg.Now(), Node: c.serverName, Address: c.host, Client: truncateName([]byte(bus.RedactSecrets(c.clientName))),
-		Detail: c.request.describeWorkload(),
+		Detail: c.identity.describeWorkload(),
 	})
 }
 
@@ -57,10 +57,10 @@ func (s *Service) reportUnusedResponse(c *authRequest) {
 // findRefusedUser returns the user that a refused client has claimed to be, if the records have that user. From a client that has
 // not proven itself it takes only a key, a token's ID or an audience, and only if the records have them.
 func (r *authRequest) findRefusedUser(state access.State) connreport.Login {
-	if r.request.workloadName != "" { // its audience has named the machine
-		return connreport.Login{User: r.request.User.NKey(), Account: r.request.account, Unverified: !r.isVerified}
+	if r.identity.workloadName != "" { // its audience has named the machine
+		return connreport.Login{User: r.identity.User.NKey(), Account: r.identity.account, Unverified: !r.isVerified}
 	}
-	if id, _ := r.findTokenRemains(); id != "" && r.request.tokenID == "" {
+	if id, _ := r.findTokenRemains(); id != "" && r.identity.tokenID == "" {
 		if holder, ok := state.TokenHolder(id); ok {
 			token, _ := holder.LoginToken(id)
 			isOwn := r.isVerified && r.nkey == holder.Key.NKey()
@@ -75,7 +75,7 @@ func (r *authRequest) findRefusedUser(state access.State) connreport.Login {
 	case !r.isVerified:
 		return connreport.Login{User: key.NKey(), Unverified: true}
 	}
-	login := connreport.Login{User: key.NKey(), Account: r.request.account, Token: r.request.tokenID}
+	login := connreport.Login{User: key.NKey(), Account: r.identity.account, Token: r.identity.tokenID}
 	if login.Account == "" && login.Token == "" {
 		login.Account = u.DefaultAccount
 	}

@@ -78,7 +78,7 @@ func (e *Enforcer) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() { e.renewAtNewLevel(ctx) })
-	watching.Go(func() { e.watchApps(ctx) })
+	watching.Go(func() { e.watchAppAccounts(ctx) })
 	for ctx.Err() == nil {
 		for _, node := range e.takeDueNodes(ctx) {
 			watching.Go(func() { e.runSweep(ctx, node) })

@@ -49,7 +49,7 @@ func (e *Enforcer) mayDelegate(node string) bool {
 		return false
 	case s.serverFaults != serverFaults{}, !e.IsSwept(node): // only a list clears these
 		return false
-	case e.table.places != nil && e.table.places.WasFullSince(s.listedAt): // a lost disconnect event may be keeping clients out
+	case e.table.connLimiter != nil && e.table.connLimiter.WasFullSince(s.listedAt): // a lost disconnect event may be keeping clients out
 		return false
 	}
 	return slices.ContainsFunc(e.view.Holders(), func(h lease.Holder) bool {

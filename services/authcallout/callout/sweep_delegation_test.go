@@ -65,7 +65,7 @@ func TestDelegatedSweepIsTakenOver(t *testing.T) {
 			places.Admit(ctx, connlimit.Login{Client: connlimit.Client{Server: "NA", ID: 8}, Holder: holder, UserLimit: 1})
 			f.mu.Lock()
 			defer f.mu.Unlock()
-			f.table.places = places
+			f.table.connLimiter = places
 		}, 1, 1},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -174,7 +174,7 @@ func (s *Service) describeUndecided(j authJob, c *authRequest, state loginState)
 	}
 	return undecidedLogin{
 		age: s.cfg.Now().Sub(j.received), state: state, isClaimedByOther: s.dispatch.hasOpenClaim(j.msg.Reply),
-		isOnlyObserved: j.isOnlyObserved, isOtherDeciding: s.dispatch.hasClaimSince(j.received), isRepeated: j.isRepeated,
+		isOnlyObserved: j.observeOnly, isOtherDeciding: s.dispatch.hasClaimSince(j.received), isRepeated: j.isRepeated,
 	}
 }
 

@@ -175,7 +175,7 @@ func TestTemporaryConditionsCloseTheLogin(t *testing.T) {
 			f.lookup = func() (*access.Access, error) { f.loseLease(); return grant() }
 		}},
 		"over its rate": {"pace", func(f *closeFixture, _ *requestParts) {
-			f.service.limiter = &connectLimiter{limit: RateLimit{PerSecond: 1}}
+			f.service.rateLimiter = &connectLimiter{limit: RateLimit{PerSecond: 1}}
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -296,7 +296,7 @@ func TestStaleAndForgedRequestsCloseNothing(t *testing.T) {
 		stale := f.newJob(f.requestParts(t).message(t))
 		stale.received = testTime.Add(-maxRequestAge - 1)
 		for _, j := range []authJob{stale, f.newJob(forged.message(t))} {
-			j.isOnlyObserved = isOnlyObserved
+			j.observeOnly = isOnlyObserved
 			f.handleAndWait(t, j)
 		}
 	}

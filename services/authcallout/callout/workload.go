@@ -22,8 +22,8 @@ func (s *Service) identifyWorkload(c *authRequest, claimed access.Credential) (r
 		v.Reason = "ambiguous"
 	}
 	req = Request{User: v.Machine.Key, account: v.Workload.Account, workload: v.Login.Workload, workloadName: v.Workload.Name}
-	c.request = req
-	c.login = req.describeLogin()
+	c.identity = req
+	c.loginDescription = req.describeLogin()
 	if v.IsOwn { // only such tokens reach the audit log, which strangers must not be able to fill
 		c.nkey = v.Machine.Key.NKey()
 		c.isVerified = true
