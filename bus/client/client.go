@@ -261,7 +261,10 @@ func ErrorOf(status int, header http.Header, body []byte) error {
 			WithHint("unibusctl env shows the address in use")
 	}
 
-	busErr := &bus.Error{Code: bus.Code(errorCode), Msg: problem.Detail, Hint: problem.Hint, Err: cause, Reason: problem.Reason, Room: problem.Room}
+	busErr := &bus.Error{
+		Code: bus.Code(errorCode), Msg: problem.Detail, Hint: problem.Hint,
+		Err: cause, Reason: problem.Reason, Room: problem.Room,
+	}
 
 	// Any other code is reported as Internal.
 	if !slices.Contains([]bus.Code{
