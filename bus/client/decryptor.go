@@ -144,7 +144,8 @@ func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 	room := d.roomKeys
 	now := d.roomKeys.userKeys.cfg.Now()
 	if known := room.snapshot.Load(); m.Epoch < known.newest && now.Sub(known.newestSeenAt) > oldEpochGrace {
-		return bus.E(bus.Forbidden, "a message from %s in room %s is encrypted with an outdated key (epoch %d)", sender, room.roomID, m.Epoch)
+		return bus.E(bus.Forbidden, "a message from %s in room %s is encrypted with an outdated key (epoch %d)",
+			sender, room.roomID, m.Epoch)
 	}
 
 	if age := now.Sub(m.SentAt); age.Abs() > clockTolerance {
