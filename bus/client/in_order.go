@@ -64,10 +64,13 @@ func Ordered(messages []Message) []Message {
 type orderedReader struct {
 	reorderer *reorderer
 	stats     SubscriptionStats
-	slots     []sessionKey             // the session of each buffered message, in storage order; each slot is filled with that session's next message
-	ready     map[sessionKey][]Message // the messages that can be yielded, in their sender's order
-	buffered  seqIndex[bool]           // sequence numbers of the buffered messages
-	bytes     int                      // total size of the buffered messages
+
+	// slots has the session of each buffered message, in storage order. Each slot is filled with that session's next
+	// message.
+	slots    []sessionKey
+	ready    map[sessionKey][]Message // the messages that can be yielded, in their sender's order
+	buffered seqIndex[bool]           // sequence numbers of the buffered messages
+	bytes    int                      // total size of the buffered messages
 }
 
 // sessionKey identifies one run of a sender's message numbering.

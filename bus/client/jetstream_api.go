@@ -67,7 +67,8 @@ func (c *Conn) callJetStream(ctx context.Context, subject string, request, respo
 // checkResponse returns nil. After each failed attempt it calls checkPermanentFailure, and gives up if that returns an
 // error. wasRetried reports whether it made more than one attempt.
 func (c *Conn) requestUntilAnswered(
-	ctx context.Context, subject string, body []byte, checkResponse func(*nats.Msg) error, checkPermanentFailure func(context.Context) error,
+	ctx context.Context, subject string, body []byte,
+	checkResponse func(*nats.Msg) error, checkPermanentFailure func(context.Context) error,
 ) (m *nats.Msg, wasRetried bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, jetStreamTimeout)
 	defer cancel()
