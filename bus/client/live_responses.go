@@ -80,7 +80,8 @@ func (in *responseInbox) deliver(id string, m *nats.Msg) {
 	}
 
 	if messageID := m.Header.Get(messageIDHeader); messageID != "" && len(messageID) <= maxDedupIDLength {
-		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)} // cloned, so that they don't keep all headers in memory
+		// Copy the strings, so that they don't keep all headers in memory.
+		key := [2]string{strings.Clone(m.Header.Get(bus.ResponderHeader)), strings.Clone(messageID)}
 		if q.seen[key] {
 			return
 		}
