@@ -76,7 +76,8 @@ func (d *publishDenials) recordError(err error) {
 			close(d.requests)
 		}
 	case "room":
-		if len(d.subjects) >= maxDeniedSubjects && !d.subjects[subject] { // start a new map, and let waiting publishers know that denials were forgotten
+		// If the map is full, start a new one, and let waiting publishers know that denials were forgotten.
+		if len(d.subjects) >= maxDeniedSubjects && !d.subjects[subject] {
 			d.subjects = nil
 			d.overflows.Add(1)
 		}
