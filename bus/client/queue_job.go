@@ -180,7 +180,8 @@ func (j *Job) finish(ctx context.Context, r result) error {
 
 	// There is no open claim, so send the result directly. Any reply confirms it.
 	acceptAnyReply := func(*nats.Msg) error { return nil }
-	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body), acceptAnyReply, j.queue.checkPermanentFailure)
+	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body),
+		acceptAnyReply, j.queue.checkPermanentFailure)
 	return err
 }
 
