@@ -226,10 +226,12 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 			switch {
 			case ctx.Err() != nil:
 				return
-			case isDraining && err != nil && bus.CodeOf(err) != bus.Unavailable: // the user may not read the remaining messages, so stop trying
+			case isDraining && err != nil && bus.CodeOf(err) != bus.Unavailable:
+				// The user may not read the remaining messages, so stop trying.
 				fetchToEnd = false
 				s.highestSeq = s.nextSeq - 1
-			case err == nil && !isComplete && len(s.pending) == 0 && failures > maxHeadFetchFailures: // an announced message never appeared, so ignore the announcement
+			case err == nil && !isComplete && len(s.pending) == 0 && failures > maxHeadFetchFailures:
+				// An announced message never appeared, so ignore the announcement.
 				s.highestSeq = s.nextSeq - 1
 				fetchToEnd = false
 				failures = 0

@@ -264,7 +264,8 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renew
 		return false, err
 	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // another process has refreshed since the rejection
 		return true, nil
-	case rejectedAt.IsZero() && now.Before(session.nextAttempt()), !rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay: // too early
+	case rejectedAt.IsZero() && now.Before(session.nextAttempt()),
+		!rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay: // too early
 		return false, nil
 	}
 
