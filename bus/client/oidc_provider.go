@@ -127,7 +127,7 @@ func explainDiscoveryError(issuer string, status int, err error) error {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		hint = "if a private CA has signed its certificate, an admin puts that CA into ca in the section sso"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled),
-		errors.As(err, new(*url.Error)):
+		errors.As(err, new(*url.Error)): // a network problem, for which the default hint fits
 	case status == http.StatusOK, status == http.StatusNotFound:
 		err = bus.E(bus.NotFound, "it has no configuration for OpenID Connect, status %d", status)
 		hint = "check issuer: it is the address before /.well-known/openid-configuration"
