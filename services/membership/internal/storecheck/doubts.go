@@ -8,39 +8,41 @@ import (
 	"time"
 )
 
-// This file remembers that the server has begun with an empty store, and what has been done about the replicas that are in doubt
-// for that or any other reason.
+// This file records that the server started with an empty store (an "empty start"), and what has been done about
+// replicas that may be missing messages for that or any other reason.
 
-// ResyncState is what a store remembers about its replicas that may lack messages. Its file and JSON have the name of the first cause
-// that was known, the empty start.
+// ResyncState is what a store remembers about its replicas that may be missing messages. For compatibility, its file
+// and JSON field are named after one of the causes, the empty start.
 type ResyncState struct {
-	At                 time.Time `json:"at,omitzero"`        // when the store was last empty; zero until the server has made it, or if unknown
-	EmptyStartFinished bool      `json:"finished,omitempty"` // no doubt is left from that start
+	At                 time.Time `json:"at,omitzero"`        // when the store was last empty; zero until the server has created it, or if unknown
+	EmptyStartFinished bool      `json:"finished,omitempty"` // all replicas from that empty start have been verified
 
-	// SafeCopies has the streams whose replica has had its settings and consumers from its first message on, or is otherwise known to
-	// be whole. It is emptied when the nodes have compared them.
+	// SafeCopies lists the streams whose replica had its settings and consumers before its first message, or is
+	// otherwise known to be complete. It is cleared once the nodes have compared them.
 	SafeCopies   []string `json:"prepared,omitempty"`
 	KeptSettings bool     `json:"kept_settings,omitempty"` // see keepInterestSettings
 
 	Replacements int               `json:"replacements,omitempty"` // how many orders have been carried out
-	ReplacedAt   []time.Time       `json:"replaced_at,omitempty"`  // when, in the day before the newest of them
-	Replacing    map[string]string `json:"replacing,omitempty"`    // the order that a check was carrying out when it was interrupted
+	ReplacedAt   []time.Time       `json:"replaced_at,omitempty"`  // when, for the day up to the newest of them
+	Replacing    map[string]string `json:"replacing,omitempty"`    // the order in progress, in case the check is interrupted
 	RequestedAt  time.Time         `json:"requested_at,omitzero"`  // when an operator last asked for a replacement
-	SetAsideAt   time.Time         `json:"set_aside_at,omitzero"`  // names the directory of short replicas, until they are whole
+	SetAsideAt   time.Time         `json:"set_aside_at,omitzero"`  // when the current resync first set files aside; names their directory
 
 	Skips          []Skip    `json:"skips,omitempty"`
 	SkipsClearedAt time.Time `json:"skips_cleared_at,omitzero"`
 }
 
-// IsEmptyStart reports whether replicas may still lack messages because the store has begun empty. d may be nil.
+// IsEmptyStart reports whether replicas may still be missing messages because the server started with an empty store.
+// rs may be nil.
 func (rs *ResyncState) IsEmptyStart() bool { return rs != nil && !rs.EmptyStartFinished }
 
-// IsResyncing reports whether the store waits for an order that ends a repair. d may be nil.
+// IsResyncing reports whether a resync has begun, and the nodes haven't yet confirmed that it is finished. rs may be
+// nil.
 func (rs *ResyncState) IsResyncing() bool {
 	return rs.IsEmptyStart() || (rs != nil && !rs.SetAsideAt.IsZero())
 }
 
-// OrDefault returns a copy of d, or for nil the Doubts of a store that has none.
+// OrDefault returns a copy of rs. If rs is nil, it returns the state of a store with nothing to resync.
 func (rs *ResyncState) OrDefault() ResyncState {
 	if rs == nil {
 		return ResyncState{EmptyStartFinished: true}
@@ -54,12 +56,14 @@ func resyncStatePath(root string) string {
 
 func (s *Store) metaGroupFile() string { return filepath.Join(s.raftRoot(), MetaGroup, "meta.inf") }
 
-// readResyncState returns nil for a store that an earlier release has begun. A file that cannot be read counts as a new start.
+// readResyncState loads the store's ResyncState. It returns nil for a store from an earlier release, which has been
+// checked but has no such file. Otherwise, a missing or unreadable file counts as a start with an empty store.
 func (s *Store) readResyncState() *ResyncState {
-	var d ResyncState
-	if readJSON(resyncStatePath(s.root), &d) == nil {
-		return &d
+	var state ResyncState
+	if readJSON(resyncStatePath(s.root), &state) == nil {
+		return &state
 	}
+
 	wasChecked := exists(s.ledgerDir()) || exists(s.accountLedgerDir())
 	if wasChecked && !exists(resyncStatePath(s.root)) {
 		return nil
@@ -67,29 +71,33 @@ func (s *Store) readResyncState() *ResyncState {
 	return &ResyncState{}
 }
 
-// saveResyncState writes the first file in the state directory of a new store. When nats-server starts or reloads, it removes every empty
-// directory in the store. That can happen just after ours was created, so the write gets a second try.
-func (s *Store) saveResyncState(d *ResyncState) error {
+// saveResyncState writes state to disk, creating the check's state directory if the store is new.
+func (s *Store) saveResyncState(state *ResyncState) error {
 	write := func() error {
 		if err := s.mkdir(s.stateDir); err != nil {
 			return err
 		}
-		return errors.Join(writeJSON(resyncStatePath(s.root), d, 0o600, true), syncDir(s.stateDir))
+		return errors.Join(writeJSON(resyncStatePath(s.root), state, 0o600, true /* sync */), syncDir(s.stateDir))
 	}
+
+	// When nats-server starts or reloads, it removes every empty directory in the store. That can happen just after
+	// ours was created, so try a second time.
 	if err := write(); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return write()
 }
 
-// recordEmptyStart records that the store is new. It must come before the first ledger is written.
+// recordEmptyStart saves the creation time of a new, empty store, unless that is already known. It must run before the
+// first ledger is written, because a ledger makes the store look as if it came from an earlier release.
 func (s *Store) recordEmptyStart() error {
-	d := s.readResyncState()
-	if !d.IsEmptyStart() || !d.At.IsZero() {
+	state := s.readResyncState()
+	if !state.IsEmptyStart() || !state.At.IsZero() {
 		return nil
 	}
+
 	var meta raftGroupMeta
-	_ = readJSON(s.metaGroupFile(), &meta) // the server may not have made it yet
-	d.At = cmp.Or(meta.Created, s.now()).UTC()
-	return s.saveResyncState(d)
+	_ = readJSON(s.metaGroupFile(), &meta) // the server may not have created it yet
+	state.At = cmp.Or(meta.Created, s.now()).UTC()
+	return s.saveResyncState(state)
 }

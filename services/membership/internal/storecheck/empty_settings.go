@@ -10,49 +10,59 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file gives the empty store of a refill the settings of its interest streams and their consumers. The server then has the
-// consumers before the first message, and skips none: see restoreInterestSettings.
+// This file handles `unibusctl cluster refill`, which wipes a node's store. It copies the settings of interest streams
+// and their consumers into the new store, so that the server has the consumers before the first message and drops none.
+// See also restoreInterestSettings.
 
 const (
-	// formerStoreName is the directory beside the store to which a refill moves it, until the server has started.
+	// formerStoreName is the directory next to the store, where `cluster refill` keeps the old store until the server
+	// has started.
 	formerStoreName = "damaged"
-	// repeatedRefillTime is the time within which a second refill keeps nothing, in case that the settings were the trouble.
+	// A second `cluster refill` within repeatedRefillTime keeps nothing, in case the settings were the problem.
 	repeatedRefillTime = time.Hour
 )
 
-// keepInterestSettings makes the store, if there is none and a refill has just moved the former one away.
+// keepInterestSettings creates a new store after `cluster refill` has moved the old one away, and copies the settings
+// of replicated interest streams and their consumers into it. Without them, the server would drop the messages that it
+// copies before it has recreated the consumers. It does nothing if the store exists.
 func (s *Store) keepInterestSettings() error {
-	former := filepath.Join(filepath.Dir(s.root), formerStoreName)
-	if exists(s.root) || !exists(former) {
+	oldRoot := filepath.Join(filepath.Dir(s.root), formerStoreName)
+	if exists(s.root) || !exists(oldRoot) {
 		return nil
 	}
-	var before ResyncState
-	_ = readJSON(resyncStatePath(former), &before) // an earlier release has written none
-	if before.KeptSettings && s.now().Sub(before.At) < repeatedRefillTime {
+
+	// After a repeated refill, keep nothing, in case the settings were the problem.
+	var oldState ResyncState
+	_ = readJSON(resyncStatePath(oldRoot), &oldState) // an earlier release didn't write this file
+	if oldState.KeptSettings && s.now().Sub(oldState.At) < repeatedRefillTime {
 		return nil
 	}
+
 	if err := os.Mkdir(s.root, 0o700); err != nil {
 		return err
 	}
-	e := &ResyncState{At: s.now().UTC(), KeptSettings: true}
-	accounts, _ := listDir(former) // what cannot be read is treated as on a new disk
+	state := &ResyncState{At: s.now().UTC(), KeptSettings: true}
+
+	accounts, _ := listDir(oldRoot) // anything unreadable is treated as on a new disk
 	for _, account := range accounts {
-		names, _ := listDir(filepath.Join(former, account, "streams"))
+		names, _ := listDir(filepath.Join(oldRoot, account, "streams"))
 		for _, name := range names {
 			id := streamID(account, name)
 			dir := filepath.Join(account, "streams", name)
-			if !IsAccountStream(id) || !isReplicatedInterestStream(filepath.Join(former, dir)) {
+			if !IsAccountStream(id) || !isReplicatedInterestStream(filepath.Join(oldRoot, dir)) {
 				continue
 			}
-			if err := s.copyStreamSettings(filepath.Join(former, dir), filepath.Join(s.root, dir), name); err != nil {
+
+			if err := s.copyStreamSettings(filepath.Join(oldRoot, dir), filepath.Join(s.root, dir), name); err != nil {
 				s.log.Warn("the settings of an interest stream are not kept", "stream", id, "err", err)
-				_ = os.RemoveAll(filepath.Join(s.root, dir)) // or the server ignores it, for lack of the stream's settings
+				_ = os.RemoveAll(filepath.Join(s.root, dir)) // if this fails, the server ignores a directory without stream settings
 				continue
 			}
-			e.SafeCopies = append(e.SafeCopies, id)
+			state.SafeCopies = append(state.SafeCopies, id)
 		}
 	}
-	return s.saveResyncState(e)
+
+	return s.saveResyncState(state)
 }
 
 func isReplicatedInterestStream(streamDir string) bool {
@@ -61,21 +71,24 @@ func isReplicatedInterestStream(streamDir string) bool {
 	return err == nil && config.Retention == interestRetention && config.Replicas >= stream.Replicas
 }
 
-// copyStreamSettings copies those of the stream last, so that the server never loads it with only some of its consumers.
+// copyStreamSettings copies the settings of the named stream and its consumers from one stream directory to another.
 func (s *Store) copyStreamSettings(from, to, name string) error {
 	consumers, err := listDir(filepath.Join(from, "obs"))
 	if err != nil {
 		return err
 	}
-	for _, c := range consumers {
-		if err := s.copySettings(filepath.Join(from, "obs", c), filepath.Join(to, "obs", c), name+"/"+c); err != nil {
+	for _, consumer := range consumers {
+		if err := s.copySettings(filepath.Join(from, "obs", consumer), filepath.Join(to, "obs", consumer), name+"/"+consumer); err != nil {
 			return err
 		}
 	}
+
+	// Copy the stream's settings last, so that the server never loads it with only some of its consumers.
 	return s.copySettings(from, to, name)
 }
 
-// copySettings copies the settings of a stream or consumer if they are intact. The server does not verify those of a consumer.
+// copySettings copies the settings of a stream or consumer, or returns errBadChecksum if they are corrupt. They are
+// verified here because the server doesn't verify a consumer's settings.
 func (s *Store) copySettings(from, to, hashKey string) error {
 	settings, settingsErr := os.ReadFile(filepath.Join(from, "meta.inf"))
 	checksum, checksumErr := os.ReadFile(filepath.Join(from, "meta.sum"))
@@ -85,10 +98,11 @@ func (s *Store) copySettings(from, to, hashKey string) error {
 	if string(checksum) != settingsChecksum(hashKey, settings) {
 		return errBadChecksum
 	}
+
 	return errors.Join(
 		s.mkdir(to),
-		writeFile(filepath.Join(to, "meta.sum"), checksum, 0o600, true),
-		writeFile(filepath.Join(to, "meta.inf"), settings, 0o600, true),
+		writeFile(filepath.Join(to, "meta.sum"), checksum, 0o600, true /* sync */),
+		writeFile(filepath.Join(to, "meta.inf"), settings, 0o600, true /* sync */),
 		syncDir(to),
 	)
 }

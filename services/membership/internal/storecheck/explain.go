@@ -29,7 +29,7 @@ func (c streamConfig) mayHaveExpired(sample sampleMessage, now time.Time) bool {
 
 // logChanges summarizes the operations on a stream that are in the Raft log after the snapshot.
 type logChanges struct {
-	lastWriteBySubject map[string]int64 // time of the newest message of each subject
+	lastWriteBySubject map[string]int64 // time of the newest message on each subject
 	messages, bytes    int64
 	deleted            map[uint64]bool
 	purgeFilters       []string // subject filters of the purges
@@ -43,6 +43,8 @@ func (c *logChanges) add(r *record) {
 	}
 }
 
+// addOperation adds one operation from a stream's Raft log to the summary. The op codes are those of nats-server.
+// Anything that can't be parsed sets hasUnknownEntry.
 func (c *logChanges) addOperation(op byte, data []byte) {
 	const (
 		messageOp           = 4
@@ -50,6 +52,7 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 		deleteOp            = 6
 		compressedMessageOp = 14
 	)
+
 	var err error
 	var removal struct {
 		Seq     uint64 `json:"seq"`
@@ -57,6 +60,7 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 			Filter string `json:"filter"`
 		} `json:"request"`
 	}
+
 	switch op {
 	case compressedMessageOp:
 		data, err = s2.Decode(nil, data)
@@ -64,9 +68,9 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 	case messageOp:
 		d := decoder{data: data}
 		d.u64() // sequence
-		at := int64(d.u64())
+		timestamp := int64(d.u64())
 		subject := string(d.take(d.u16()))
-		c.lastWriteBySubject[subject] = max(c.lastWriteBySubject[subject], at)
+		c.lastWriteBySubject[subject] = max(c.lastWriteBySubject[subject], timestamp)
 		c.messages++
 		c.bytes += int64(len(data) + recordHeaderLen)
 		c.hasUnknownEntry = c.hasUnknownEntry || d.failed
@@ -79,6 +83,7 @@ func (c *logChanges) addOperation(op byte, data []byte) {
 	default:
 		c.hasUnknownEntry = true
 	}
+
 	c.hasUnknownEntry = c.hasUnknownEntry || err != nil
 }
 
@@ -94,38 +99,40 @@ type missingSample struct {
 }
 
 // isExplained reports whether the server may have removed the missing message on purpose, through a deletion, a purge
-// or a stream limit. It does no I/O. After a power cut the newest messages may be only in the Raft log, so the size
-// checks add the log's messages to those on disk. This can count a message twice, which ensures that a doubtful case is
-// not reported as damage.
+// or a stream limit. It does no I/O.
 func (s missingSample) isExplained() bool {
-	c := s.config
+	config := s.config
 	log := s.log
+
 	switch {
-	case log.hasUnknownEntry, log.deleted[s.Seq], c.Retention != "limits", c.AllowRollup && log.messages > 0:
+	case log.hasUnknownEntry, log.deleted[s.Seq], config.Retention != "limits", config.AllowRollup && log.messages > 0:
 		return true
 	case slices.ContainsFunc(log.purgeFilters, func(filter string) bool { return matchesFilter(filter, s.Subject) }):
 		return true
-	case c.MaxPerSubject > 0 && (log.lastWriteBySubject[s.Subject] > s.Time || s.reconfigured):
+	case config.MaxPerSubject > 0 && (log.lastWriteBySubject[s.Subject] > s.Time || s.reconfigured): // a newer message on the subject may have replaced it
 		return true
-	case !s.isOldest:
+	case !s.isOldest: // the remaining limits only remove the oldest messages
 		return false
 	case s.reconfigured:
 		return true
 	}
-	exceedsBytes := c.MaxBytes > 0 && s.Size+s.newerBytes+log.bytes > c.MaxBytes
-	exceedsMessages := c.MaxMsgs > 0 && s.newerSeqs+log.messages >= c.MaxMsgs
-	return c.Discard == "old" && (exceedsBytes || exceedsMessages)
+
+	// After a power cut the newest messages may be only in the Raft log, so add the log's messages to those on disk.
+	// This can count a message twice, which errs on the side of not reporting damage.
+	exceedsBytes := config.MaxBytes > 0 && s.Size+s.newerBytes+log.bytes > config.MaxBytes
+	exceedsMessages := config.MaxMsgs > 0 && s.newerSeqs+log.messages >= config.MaxMsgs
+	return config.Discard == "old" && (exceedsBytes || exceedsMessages)
 }
 
-// mayBeExplained is like isExplained, for a missing message that is not a sample, and of which less is known: its
-// subject and its TTL are unknown, its time is a lower bound, and its size an upper bound.
+// mayBeExplained is like isExplained, but for a missing message that wasn't a sample, so less is known about it. Its
+// subject and TTL are unknown, its time is a lower bound, and its size is an upper bound.
 func (s missingSample) mayBeExplained(now time.Time) bool {
 	mayBeReplaced := s.config.MaxPerSubject > 0 && s.log.messages > 0
 	mayBeExpired := s.config.AllowTTL || (s.isOldest && s.config.mayHaveExpired(s.sampleMessage, now))
 	return mayBeReplaced || mayBeExpired || len(s.log.purgeFilters) > 0 || s.isExplained()
 }
 
-// matchesFilter reports whether a subject matches the filter of a purge. An empty filter matches all.
+// matchesFilter reports whether a subject matches the filter of a purge. An empty filter matches every subject.
 func matchesFilter(filter, subject string) bool {
 	return filter == "" || wildcard.Matches(filter, subject)
 }

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 )
 
-// moveDurably renames a file or directory, if it exists, and makes that durable.
+// moveDurably renames a file or directory and syncs both parent directories. It does nothing if from doesn't exist.
 func moveDurably(from, to string) error {
 	if !exists(from) {
 		return nil
@@ -27,7 +27,8 @@ func syncDir(dir string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// mkdir creates a directory inside the store. It never creates the store's own directory.
+// mkdir durably creates a directory inside the store, along with any missing parents. It never creates the store's own
+// directory.
 func (s *Store) mkdir(dir string) error {
 	if dir == s.root || exists(dir) {
 		return nil
@@ -57,15 +58,17 @@ func writeJSON(path string, v any, mode fs.FileMode, sync bool) error {
 	return writeFile(path, data, mode, sync)
 }
 
-// writeFile replaces a file in one step. With sync, a power cut leaves the old content or the new one.
+// writeFile atomically replaces the file at path, by way of a temporary file. If sync is set, a power cut leaves either
+// the old or the new content.
 func writeFile(path string, data []byte, mode fs.FileMode, sync bool) error {
 	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, mode)
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(data)
 	if err == nil && mode != 0o600 {
-		err = f.Chmod(mode) // in spite of the umask
+		err = f.Chmod(mode) // override the umask
 	}
 	if err == nil && sync {
 		err = f.Sync()
@@ -74,5 +77,6 @@ func writeFile(path string, data []byte, mode fs.FileMode, sync bool) error {
 		_ = os.Remove(f.Name())
 		return err
 	}
+
 	return os.Rename(f.Name(), path)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/minio/highwayhash"
 )
 
-// This file reads the formats of nats-server: filestore.go, raft.go and store.go.
+// This file parses nats-server's file formats. See its filestore.go, raft.go and store.go.
 
 var littleEndian = binary.LittleEndian
 
@@ -36,6 +36,7 @@ var (
 	errUnknownFormat = errors.New("its format is unknown")
 )
 
+// newHash returns the hash function that nats-server uses for checksums, keyed with key.
 func newHash(key string) hash.Hash64 {
 	sum := sha256.Sum256([]byte(key))
 	h, _ := highwayhash.New64(sum[:]) // the key has the right length
@@ -46,12 +47,13 @@ func newHash(key string) hash.Hash64 {
 // or Raft log.
 func blockKey(name string, index int) string { return fmt.Sprintf("%s-%d", name, index) }
 
-// verifyChecksum returns data without its trailing checksum, and reports whether the checksum is correct for the hash
-// key key.
+// verifyChecksum returns data without its trailing checksum, and reports whether that checksum is correct for the given
+// hash key.
 func verifyChecksum(key string, data []byte) ([]byte, bool) {
 	if len(data) < checksumLen {
 		return nil, false
 	}
+
 	body := data[:len(data)-checksumLen]
 	h := newHash(key)
 	_, _ = h.Write(body)
@@ -71,15 +73,16 @@ type record struct {
 // hasTTL reports whether the message has a per-message TTL.
 func (r *record) hasTTL() bool { return bytes.Contains(r.header, []byte("Nats-TTL:")) }
 
-// readRecords parses a block file and calls each for every record. It returns errTorn if the file ends inside a record,
-// errBadRecord if a record is corrupt, or the error from reading the file.
-func readRecords(from io.Reader, key string, each func(*record)) error {
-	in := bufio.NewReaderSize(from, 32<<10)
+// readRecords parses a block file and calls visit for every record. key is the hash key for the checksums. It returns
+// errTorn if the file ends inside a record, errBadRecord if a record is corrupt, or the error from reading the file.
+func readRecords(from io.Reader, key string, visit func(*record)) error {
+	buffered := bufio.NewReaderSize(from, 32<<10)
 	h := newHash(key)
 	var buf []byte
 	var r record
+
 	for {
-		head, err := in.Peek(recordHeaderLen)
+		head, err := buffered.Peek(recordHeaderLen)
 		switch {
 		case errors.Is(err, io.EOF) && len(head) == 0:
 			return nil
@@ -88,20 +91,22 @@ func readRecords(from io.Reader, key string, each func(*record)) error {
 		case err != nil:
 			return err
 		}
+
 		size := recordLen(head)
 		if size < recordHeaderLen+checksumLen || size > maxRecordLen {
 			return errBadRecord
 		}
 		buf = slices.Grow(buf[:0], size)[:size]
-		if _, err := io.ReadFull(in, buf); errors.Is(err, io.ErrUnexpectedEOF) {
+		if _, err := io.ReadFull(buffered, buf); errors.Is(err, io.ErrUnexpectedEOF) {
 			return errTorn
 		} else if err != nil {
 			return err
 		}
+
 		if !r.parse(buf, h) {
 			return errBadRecord
 		}
-		each(&r)
+		visit(&r)
 	}
 }
 
@@ -111,65 +116,80 @@ func recordLen(data []byte) int { return int(littleEndian.Uint32(data) &^ hasHea
 // salvage is what is left of a damaged block.
 type salvage struct {
 	data             []byte   // its valid records
-	seqs             []uint64 // of the messages among them
-	hasBrokenFraming bool     // the records no longer follow each other, so the server gives up the rest of the block
+	seqs             []uint64 // sequence numbers of the messages among them
+	hasBrokenFraming bool     // the record lengths no longer line up, so the server gives up on the rest of the block
 }
 
-// salvageRecords returns the valid records in data, also those after invalid ones.
+// salvageRecords extracts all valid records from the contents of a damaged block, including those that follow invalid
+// ones. key is the hash key for the checksums.
 func salvageRecords(data []byte, key string) (s salvage) {
 	const maxPlausibleSeq = 1 << 40 // avoids computing a checksum at most offsets
 	h := newHash(key)
 	var r record
-	next := 0 // where the lengths of the records so far put the next one
-	for at := 0; at+recordHeaderLen+checksumLen <= len(data); {
-		size := recordLen(data[at:])
-		fits := size >= recordHeaderLen+checksumLen && size <= len(data)-at
-		isPlausible := littleEndian.Uint64(data[at+4:])&^(erasedBit|tombstoneBit) < maxPlausibleSeq
-		if at == next && fits && isPlausible {
-			next += size
+
+	// Try to parse a record at every offset. framedEnd follows the chain of length fields from the start, as the server
+	// would.
+	framedEnd := 0
+	for offset := 0; offset+recordHeaderLen+checksumLen <= len(data); {
+		size := recordLen(data[offset:])
+		fits := size >= recordHeaderLen+checksumLen && size <= len(data)-offset
+		isPlausible := littleEndian.Uint64(data[offset+4:])&^(erasedBit|tombstoneBit) < maxPlausibleSeq
+		if offset == framedEnd && fits && isPlausible {
+			framedEnd += size
 		}
-		if !fits || !isPlausible || !r.parse(data[at:at+size], h) {
-			at++
+
+		if !fits || !isPlausible || !r.parse(data[offset:offset+size], h) {
+			offset++
 			continue
 		}
-		s.data = append(s.data, data[at:at+size]...)
+
+		s.data = append(s.data, data[offset:offset+size]...)
 		if r.isMessage {
 			s.seqs = append(s.seqs, r.seq)
 		}
-		at += size
+		offset += size
 	}
-	s.hasBrokenFraming = next != len(data)
+
+	s.hasBrokenFraming = framedEnd != len(data)
 	return s
 }
 
 // encodeTombstone returns the record with which the server marks a message as removed.
-func encodeTombstone(key string, seq uint64, at int64) []byte {
-	return encodeEmptyRecord(key, seq|tombstoneBit, at)
+func encodeTombstone(key string, seq uint64, timestamp int64) []byte {
+	return encodeEmptyRecord(key, seq|tombstoneBit, timestamp)
 }
 
-// encodeEmptyRecord returns a record without a message. flaggedSeq is a sequence number with tombstoneBit or erasedBit.
-func encodeEmptyRecord(key string, flaggedSeq uint64, at int64) []byte {
+// encodeEmptyRecord returns a block file record that has no message. flaggedSeq is a sequence number with tombstoneBit
+// or erasedBit set, and timestamp is in Unix nanoseconds.
+func encodeEmptyRecord(key string, flaggedSeq uint64, timestamp int64) []byte {
 	out := littleEndian.AppendUint32(nil, recordHeaderLen+checksumLen)
 	out = littleEndian.AppendUint64(out, flaggedSeq)
-	out = littleEndian.AppendUint64(out, uint64(at))
+	out = littleEndian.AppendUint64(out, uint64(timestamp))
 	h := newHash(key)
-	_, _ = h.Write(out[4:])
+	_, _ = h.Write(out[4:])                 // the checksum covers the sequence number and time
 	out = littleEndian.AppendUint16(out, 0) // no subject
 	return littleEndian.AppendUint64(out, h.Sum64())
 }
 
+// parse decodes buf, which must be exactly one record, into r. It reports whether the record is well-formed and its
+// checksum under h is correct.
+//
+// The layout is: length (4 bytes), sequence number (8), time (8), subject length (2), subject, an optional header
+// length (4) and header, payload, checksum (8).
 func (r *record) parse(buf []byte, h hash.Hash64) bool {
 	body := buf[recordHeaderLen : len(buf)-checksumLen]
 	subjectLen := int(littleEndian.Uint16(buf[20:]))
 	if subjectLen > len(body) {
 		return false
 	}
+
 	seq := littleEndian.Uint64(buf[4:])
 	*r = record{
 		seq: seq &^ (erasedBit | tombstoneBit), time: int64(littleEndian.Uint64(buf[12:])),
 		isMessage: seq != 0 && seq&(erasedBit|tombstoneBit) == 0,
 		subject:   body[:subjectLen], size: int64(len(buf)), checksum: littleEndian.Uint64(buf[len(buf)-checksumLen:]),
 	}
+
 	body = body[subjectLen:]
 	headerLen := 0
 	if littleEndian.Uint32(buf)&hasHeadersBit != 0 {
@@ -181,6 +201,8 @@ func (r *record) parse(buf []byte, h hash.Hash64) bool {
 	}
 	r.header = body[:headerLen]
 	r.payload = body[headerLen:]
+
+	// The checksum covers everything except the length fields.
 	h.Reset()
 	_, _ = h.Write(buf[4:20])
 	_, _ = h.Write(r.subject)
@@ -194,6 +216,7 @@ type decoder struct {
 	failed bool
 }
 
+// take consumes the next n bytes. After a failure it returns 8 zero bytes, enough for any fixed-size integer.
 func (d *decoder) take(n uint64) []byte {
 	if d.failed || n > uint64(len(d.data)) {
 		d.failed = true
@@ -229,15 +252,14 @@ func (d *decoder) varint() int64 {
 	return v
 }
 
-// snapshot is a Raft snapshot. For a stream it lists the messages that the replica had at that log
-// entry; the server syncs them before it writes the snapshot. The zero value means that there is no
-// snapshot.
+// snapshot is a Raft snapshot. For a stream, it lists the messages that the replica had at that log entry. The server
+// syncs those messages before it writes the snapshot. The zero value means that there is no snapshot.
 type snapshot struct {
 	path  string
 	file  fileInfo
 	term  uint64 // of the last log entry that the snapshot replaces
 	index uint64 // of that entry
-	state []byte // of a group that is no stream
+	state []byte // the raw state, for a consumer's group
 
 	firstSeq, lastSeq uint64
 	deleted           []SeqRange // ranges of removed messages, sorted
@@ -263,11 +285,11 @@ func (s *snapshot) isRemoved(seq uint64) bool {
 	return found || seq < s.firstSeq
 }
 
-// newestLiveSeq returns the highest sequence number that the snapshot does not call removed, or 0.
+// newestLiveSeq returns the highest sequence number that the snapshot doesn't list as removed, or 0 if there is none.
 func (s *snapshot) newestLiveSeq() uint64 {
 	seq := s.lastSeq
-	if n := len(s.deleted) - 1; n >= 0 && s.deleted[n].First <= seq && seq <= s.deleted[n].Last {
-		seq = max(s.deleted[n].First, 1) - 1
+	if last := len(s.deleted) - 1; last >= 0 && s.deleted[last].First <= seq && seq <= s.deleted[last].Last {
+		seq = max(s.deleted[last].First, 1) - 1
 	}
 	if seq < s.firstSeq {
 		return 0
@@ -282,6 +304,7 @@ func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 	if !ok {
 		return snapshot{}, errBadChecksum
 	}
+
 	d := decoder{data: body}
 	s := snapshot{term: d.u64(), index: d.u64()}
 	d.take(d.u32()) // peers
@@ -296,17 +319,21 @@ func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 	return s, nil
 }
 
+// parseStreamState decodes the part of a stream's Raft snapshot that says which messages exist: the first and last
+// sequence numbers, and the removed messages in between. An unknown format sets d.failed.
 func (s *snapshot) parseStreamState(d *decoder) {
 	const (
 		streamMagic        = 42
 		plainVersion       = 1
 		versionWithSources = 2 // with the server's feature flag js_snapshot_sources
 	)
+
 	magic := d.u8()
 	version := d.u8()
 	if magic != streamMagic || (version != plainVersion && version != versionWithSources) {
 		d.failed = true
 	}
+
 	d.uvarint() // messages
 	d.uvarint() // bytes
 	s.firstSeq = d.uvarint()
@@ -319,6 +346,7 @@ func (s *snapshot) parseStreamState(d *decoder) {
 			d.take(d.uvarint()) // identity
 		}
 	}
+
 	d.uvarint() // deleted messages
 	for len(d.data) > 0 && !d.failed {
 		s.parseDeleted(d)
@@ -326,7 +354,8 @@ func (s *snapshot) parseStreamState(d *decoder) {
 	s.sortDeleted()
 }
 
-// parseDeleted reads one range or set of removed messages.
+// parseDeleted decodes one group of removed messages, and adds it to s.deleted. nats-server encodes a group either as a
+// range, or as a set: a tree whose nodes each hold a bitmap of sequence numbers.
 func (s *snapshot) parseDeleted(d *decoder) {
 	const (
 		rangeMagic = 33
@@ -334,10 +363,11 @@ func (s *snapshot) parseDeleted(d *decoder) {
 		setVersion = 2
 		setWords   = 32 // 64-bit words in each node of a set
 	)
+
 	switch magic := d.u8(); {
 	case magic == rangeMagic:
-		if first, n := d.uvarint(), d.uvarint(); n > 0 {
-			s.addDeleted(first, first+n-1)
+		if first, count := d.uvarint(), d.uvarint(); count > 0 {
+			s.addDeleted(first, first+count-1)
 		}
 	case magic == setMagic && d.u8() == setVersion:
 		nodes := d.u32()
@@ -358,7 +388,8 @@ func (s *snapshot) parseDeleted(d *decoder) {
 	}
 }
 
-// sortDeleted sorts and merges the removed messages. The nodes of a set come in the order of their tree, and ranges may overlap them.
+// sortDeleted sorts and merges the ranges of removed messages. That is needed because a set's nodes are stored in tree
+// order, and ranges may overlap them.
 func (s *snapshot) sortDeleted() {
 	unsorted := s.deleted
 	slices.SortFunc(unsorted, func(a, b SeqRange) int { return cmp.Compare(a.First, b.First) })
@@ -368,6 +399,8 @@ func (s *snapshot) sortDeleted() {
 	}
 }
 
+// addDeleted appends a range of removed messages, or extends the previous range if the new one starts within or
+// directly after it.
 func (s *snapshot) addDeleted(first, last uint64) {
 	if n := len(s.deleted) - 1; n >= 0 && s.deleted[n].First <= first && first <= s.deleted[n].Last+1 {
 		s.deleted[n].Last = max(s.deleted[n].Last, last)
@@ -376,26 +409,30 @@ func (s *snapshot) addDeleted(first, last uint64) {
 	s.deleted = append(s.deleted, SeqRange{first, last})
 }
 
-// parseIndex returns the last sequence number in an index.db, or 0 if it has none. The server
-// writes this file in place and without a sync, so a crash may leave it empty, truncated at a
-// sector, or with zeros in its last sector. That is not an error.
+// parseIndex returns the last sequence number in the index.db of the named stream or Raft group. It returns 0 if the
+// index is from a newer server or was torn by a crash, and errBadChecksum if it is otherwise corrupt.
 func parseIndex(name string, data []byte) (lastSeq uint64, err error) {
 	const (
 		sector          = 512
 		indexMagic      = 11
 		maxIndexVersion = 4
 	)
+
 	body, ok := verifyChecksum(name, data)
 	if !ok {
+		// The server writes this file in place and without a sync, so a crash may leave it empty, truncated at a
+		// sector, or with zeros in its last sector.
 		if len(bytes.Trim(data[len(data)/sector*sector:], "\x00")) == 0 {
 			return 0, nil
 		}
 		return 0, errBadChecksum
 	}
+
 	d := decoder{data: body}
 	if magic, version := d.u8(), d.u8(); magic != indexMagic || version > maxIndexVersion {
 		return 0, nil
 	}
+
 	for range 4 { // messages, bytes, first sequence and its time
 		d.uvarint()
 	}
@@ -416,35 +453,38 @@ func entryTerm(r *record) uint64 {
 	return d.u64()
 }
 
-// eachOperation calls do with each operation in a log entry. It reports whether that was all that the entry changes.
-func eachOperation(r *record, do func(op byte, data []byte)) (isAll bool) {
+// eachOperation calls visit with the op code and data of each operation in the Raft log entry r. isComplete is false if
+// the entry is malformed or contains a snapshot, so that it may change more than those operations show.
+func eachOperation(r *record, visit func(op byte, data []byte)) (isComplete bool) {
 	const (
 		normalEntry      = 0
 		oldSnapshotEntry = 1
 		snapshotEntry    = 6
 	)
+
 	d := decoder{data: r.payload}
 	d.take(40) // leader, term, commit, previous term and index
-	isAll = true
+
+	isComplete = true
 	for n := d.u16(); n > 0 && !d.failed; n-- {
 		entry := decoder{data: d.take(d.u32())}
 		switch entry.u8() {
 		case normalEntry:
 			op := entry.u8()
-			do(op, entry.data)
+			visit(op, entry.data)
 		case oldSnapshotEntry, snapshotEntry:
-			isAll = false
+			isComplete = false
 		}
 	}
-	return isAll && !d.failed
+	return isComplete && !d.failed
 }
 
 // isValidPeersFile reports whether data has the format of a peers.idx file, which has no checksum.
 func isValidPeersFile(data []byte) bool {
 	const maxServers = 255
 	d := decoder{data: data}
-	size := d.u32()
-	known := d.u32()
-	d.take(8 * known)
-	return !d.failed && size >= 1 && size <= maxServers && len(d.data) <= 2
+	clusterSize := d.u32()
+	peerCount := d.u32()
+	d.take(8 * peerCount) // the peers' IDs
+	return !d.failed && clusterSize >= 1 && clusterSize <= maxServers && len(d.data) <= 2
 }

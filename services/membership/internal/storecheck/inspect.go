@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// MetaGroup is the Raft group in which the servers agree on the list of streams. It has a log and no messages.
+// MetaGroup is the Raft group in which the servers agree on the list of streams. It has a log but no messages.
 const MetaGroup = "_meta_"
 
-// Part is the part of a replica that is damaged.
+// Part identifies the part of a replica that is damaged.
 type Part string
 
 // The parts of a replica.
@@ -24,7 +24,7 @@ const (
 	PartTerm     Part = "term"     // the file with its Raft term and vote
 	PartPeers    Part = "peers"    // the file with the members of its Raft group, which the server rebuilds
 	PartConsumer Part = "consumer" // the state or the Raft log of one of its consumers
-	PartEmptied  Part = "emptied"  // all of a stream with one replica, which the server has made again
+	PartEmptied  Part = "emptied"  // all of a stream with one replica, which the server has recreated empty
 )
 
 // damage describes one damaged part of a replica.
@@ -32,13 +32,13 @@ type damage struct {
 	part        Part
 	file        string // path of the damaged file, for an index, term or peers file
 	description string
-	// notCausedByApp means that no program can have caused the finding, as it could by uploading files in a snapshot: the check had read
-	// these bytes intact. It is set only in application accounts.
+	// notCausedByApp means that an earlier check read these bytes intact, so an application can't have caused the
+	// finding, as it could by uploading files in a snapshot. It is set only in application accounts.
 	notCausedByApp bool
 
 	lost      []SeqRange // messages that the server may not find
-	lostBytes int64
-	// lostKnownThrough is the last message of a block with an invalid record. Up to there, lost is complete.
+	lostBytes int64      // an estimate, for comparing damaged replicas
+	// lostKnownThrough is the last message of a block with an invalid record. The lost ranges are complete up to there.
 	lostKnownThrough uint64
 }
 
@@ -53,31 +53,32 @@ type ledger struct {
 	Term           uint64  `json:"term"`
 	Snapshot       uint64  `json:"snapshot"`  // index of the newest snapshot
 	CommittedIndex uint64  `json:"committed"` // highest committed index seen; the log must never end before it
-	Log            []block `json:"log"`
+	Log            []block `json:"log"`       // the block files of the Raft log
 
 	SyncedSeq    uint64  `json:"synced"`   // messages up to this sequence number are synced, and survive a power cut
 	ReplayEndSeq uint64  `json:"replayed"` // a starting server may drop and replay messages up to this sequence number
-	Blocks       []block `json:"blocks"`
+	Blocks       []block `json:"blocks"`   // the block files with the stream's messages
 
-	ReplayStartSeq    uint64                      `json:"replayed_from,omitempty"` // the sequence number to which a starting server cuts the stream for the replay
-	ConsumerPositions map[string]consumerProgress `json:"readers,omitempty"`       // by name of the consumer
+	ReplayStartSeq    uint64                      `json:"replayed_from,omitempty"` // a starting server truncates the stream here for the replay
+	ConsumerPositions map[string]consumerProgress `json:"readers,omitempty"`       // by consumer name
 
 	Config    streamConfig `json:"config,omitzero"`
-	StoppedAt time.Time    `json:"stopped_at,omitzero"` // of the last check of a stopped server, which precedes each start
+	StoppedAt time.Time    `json:"stopped_at,omitzero"` // when the stopped server was last checked, which precedes each start
 
 	ConfigModTime     int64  `json:"config_time"`  // modification time of the file with the stream's settings
-	ReconfiguredIndex uint64 `json:"reconfigured"` // snapshots before this index predate the last change of the settings, which may have removed messages
+	ReconfiguredIndex uint64 `json:"reconfigured"` // snapshots before this index predate the last settings change, which may have removed messages
 
 	App accountLedger `json:"app,omitzero"`
 }
 
-// replica is one stream with its Raft group, or the meta group.
+// replica is the local copy of one stream with its Raft group, or of the meta group. The embedded ledger is its last
+// verified state.
 type replica struct {
 	ledger
-	streamDir, raftDir string // streamDir is "" for the meta group, and raftDir for a stream with one replica
+	streamDir, raftDir string // streamDir is "" for the meta group, and raftDir is "" for a stream with one replica
 	savedAt            time.Time
 	unsaved            bool      // the ledger has changed since savedAt
-	verifiedAt         time.Time // time of the last inspection without a finding; zero if another process has made it
+	verifiedAt         time.Time // time of the last inspection without findings; zero if another process did it
 
 	// Files that are parsed again only when they have changed.
 	cachedAt       time.Time
@@ -87,9 +88,9 @@ type replica struct {
 	indexes        [2]cachedFile[uint64] // index files of the stream and of the log
 	term           cachedFile[uint64]
 	peers          cachedFile[bool]
-	consumerStates map[string]*cachedFile[consumerState] // by name of the consumer
+	consumerStates map[string]*cachedFile[consumerState] // by consumer name
 
-	loggedSeqByConsumer map[string]uint64 // by name of the consumer: the newest message in its Raft log; only Check knows that
+	loggedSeqByConsumer map[string]uint64 // the highest stream sequence in each consumer's Raft log; set only by Check
 
 	app accountReplica
 }
@@ -108,6 +109,7 @@ func (c *cachedFile[T]) load(path string, parse func([]byte) (T, error)) (value 
 	if err != nil {
 		return value, err
 	}
+
 	if info != c.file {
 		data, err := os.ReadFile(path)
 		if err != nil {
@@ -129,7 +131,8 @@ func (r *replica) dropCaches() {
 	r.app.index = cachedFile[blockIndex]{}
 }
 
-// inspection is one check of a replica's files against its ledger, the record of their last verified state.
+// inspection is one check of a replica's files against its ledger, the record of their last verified state. The
+// promoted ledger fields, such as Blocks, hold that previous state, and nextLedger holds what is on disk now.
 type inspection struct {
 	*replica
 	now           time.Time
@@ -139,13 +142,13 @@ type inspection struct {
 	nextLedger   ledger
 	findings     []damage
 	log          *logChanges       // nil until it is needed
-	newConsumers map[string]uint64 // consumers that the ledger lacks, with the message after which they are followed
+	newConsumers map[string]uint64 // consumers that aren't in the ledger yet, with their starting positions
 
 	isComplete     bool // the replica has every message up to its snapshot's last
 	needsEndMarker bool // see mayHaveRemovedLastMessages
 
 	account        accountInspection
-	allowsLogReset bool // the Raft log and term may go back without being damaged
+	allowsLogReset bool // it isn't damage if the Raft log or term has gone backwards
 }
 
 // errSnapshotChanged means that the server wrote a snapshot during the inspection, so the findings are unreliable.
@@ -169,11 +172,13 @@ func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 func (in *inspection) run() error {
 	in.detectGroupReset()
 	in.nextLedger = in.ledger
+
 	for _, dir := range []string{in.raftDir, in.streamDir} {
 		if dir != "" && exists(filepath.Join(dir, "meta.key")) {
 			return errEncrypted
 		}
 	}
+
 	messages, err := in.readMessages()
 	if err != nil {
 		return err
@@ -181,11 +186,14 @@ func (in *inspection) run() error {
 	if err := in.checkRaft(); err != nil || messages == nil {
 		return err
 	}
-	if in.hasDamage(PartLog) { // only the log could explain a missing message
+
+	// Without an intact Raft log, a missing message can't be told from one that was removed on purpose. So look only
+	// for invalid records, and count everything that has disappeared as lost.
+	if in.hasDamage(PartLog) {
 		in.checkBlocks()
-		for _, was := range messages.staleBlocks {
-			if now := blockAt(in.nextLedger.Blocks, was.Index); now.Last < was.Last {
-				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(was.First, now.Last+1), was.Last})
+		for _, previous := range messages.staleBlocks {
+			if current := blockAt(in.nextLedger.Blocks, previous.Index); current.Last < previous.Last {
+				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(previous.First, current.Last+1), previous.Last})
 			}
 		}
 		return nil
@@ -193,8 +201,8 @@ func (in *inspection) run() error {
 	return in.checkMessages(messages)
 }
 
-// detectGroupReset begins the ledger anew if the server has made the Raft group again. It does that when it cannot apply an
-// entry, as on a full disk, and then catches up from the leader.
+// detectGroupReset resets the ledger (the last verified state) if the server has recreated the replica's Raft group.
+// The server does that when it can't apply an entry, as on a full disk, and then catches up from the leader.
 func (in *inspection) detectGroupReset() {
 	group, err := in.group.load(filepath.Join(in.raftDir, "meta.inf"), func(data []byte) (g raftGroupMeta, err error) {
 		return g, json.Unmarshal(data, &g)
@@ -202,8 +210,9 @@ func (in *inspection) detectGroupReset() {
 	if err != nil {
 		return
 	}
+
 	switch isReset := !in.GroupCreated.IsZero() && !in.GroupCreated.Equal(group.Created); {
-	case isReset && in.isAppStream():
+	case isReset && in.isAppStream(): // an application stream keeps its messages
 		in.forgetLog()
 	case isReset:
 		in.ledger = ledger{Stream: in.Stream, Account: in.Account, Group: in.Group}
@@ -215,13 +224,13 @@ func (in *inspection) hasDamage(part Part) bool {
 	return slices.ContainsFunc(in.findings, func(d damage) bool { return d.part == part })
 }
 
-// readIndex returns the last sequence recorded in the index.db under dir, or 0 if it is missing or corrupt. A corrupt
-// index is recorded as damage; of names what the index belongs to, for the description.
-func (in *inspection) readIndex(c *cachedFile[uint64], dir, name, of string) (uint64, error) {
+// readIndex returns the last sequence number in the index.db under dir, or 0 if the index is missing or corrupt. A
+// corrupt index is recorded as damage. name is the stream or Raft group, and label describes what is indexed.
+func (in *inspection) readIndex(cache *cachedFile[uint64], dir, name, label string) (uint64, error) {
 	path := filepath.Join(dir, "msgs", "index.db")
-	lastSeq, err := c.load(path, func(data []byte) (uint64, error) { return parseIndex(name, data) })
+	lastSeq, err := cache.load(path, func(data []byte) (uint64, error) { return parseIndex(name, data) })
 	if errors.Is(err, errBadChecksum) {
-		in.addDamage(PartIndex, path, "the index of its %s has a wrong checksum", of)
+		in.addDamage(PartIndex, path, "the index of its %s has a wrong checksum", label)
 		return 0, nil
 	}
 	return lastSeq, ignoreMissing(err)

@@ -12,11 +12,12 @@ import (
 
 func (s *Store) ledgerDir() string { return filepath.Join(s.stateDir, "ledger") }
 
-// accountLedgerDir is apart from ledgerDir, where a release before level 10 would take such a ledger for that of a room.
+// accountLedgerDir is separate from ledgerDir, where a release before storage format level 10 would mistake such a
+// ledger for a room's.
 func (s *Store) accountLedgerDir() string { return filepath.Join(s.stateDir, "account-ledger") }
 
-// ledgerPath returns the file of a ledger. A stream of an account has a directory, because its name may be too
-// long for a file name with a suffix.
+// ledgerPath returns the file for the ledger of the stream with the given ID. An application stream gets a directory,
+// because its name may be too long for a file name with a suffix.
 func (s *Store) ledgerPath(id string) string {
 	if IsAccountStream(id) {
 		return filepath.Join(s.accountLedgerDir(), idPath(id), "ledger.json")
@@ -38,26 +39,30 @@ func ledgerChecksum(data []byte) uint64 {
 	return h.Sum64()
 }
 
-func (s *Store) saveLedger(r *replica) error { return s.writeLedger(r, true) }
+func (s *Store) saveLedger(r *replica) error { return s.writeLedger(r, true /* sync */) }
 
-// writeLedger stores a ledger. Without sync, a power cut may leave the earlier one, or none.
+// writeLedger saves r's ledger (its last verified state) with a checksum. Without sync, a power cut may leave the
+// previous ledger, or none.
 func (s *Store) writeLedger(r *replica, sync bool) error {
 	data, err := json.Marshal(r.ledger)
 	if err != nil {
 		return err
 	}
+
 	path := s.ledgerPath(r.id())
 	if err := s.mkdir(filepath.Dir(path)); err != nil {
 		return err
 	}
-	if err := writeJSON(path, ledgerFile{1, ledgerChecksum(data), data}, 0o600, sync); err != nil {
+	if err := writeJSON(path, ledgerFile{1 /* version */, ledgerChecksum(data), data}, 0o600, sync); err != nil {
 		return err
 	}
+
+	// Remember this version of the file, so that loadLedgers doesn't read it back.
 	s.ledgerFiles[r.id()], err = stat(path)
 	return err
 }
 
-// listLedgers returns the file of each stored ledger, by ID.
+// listLedgers returns the file information of each saved ledger, by stream ID.
 func (s *Store) listLedgers() (map[string]fileInfo, error) {
 	ids, err := listIDs(s.accountLedgerDir())
 	names, listErr := listDir(s.ledgerDir())
@@ -66,6 +71,7 @@ func (s *Store) listLedgers() (map[string]fileInfo, error) {
 			ids = append(ids, id)
 		}
 	}
+
 	files := map[string]fileInfo{}
 	for _, id := range ids {
 		if info, err := stat(s.ledgerPath(id)); err == nil {
@@ -75,27 +81,31 @@ func (s *Store) listLedgers() (map[string]fileInfo, error) {
 	return files, errors.Join(err, listErr)
 }
 
-// loadLedgers reads the ledgers that another process has written. An unreadable ledger is treated as missing.
+// loadLedgers updates s.replicas with the ledgers (last verified states) that another process has written or deleted
+// since the last call. An unreadable ledger is treated as missing.
 func (s *Store) loadLedgers() error {
 	files, err := s.listLedgers()
 	if err != nil {
 		return err
 	}
+
 	for id := range s.ledgerFiles {
 		if _, found := files[id]; !found { // somebody has emptied the store
 			delete(s.ledgerFiles, id)
 			delete(s.replicas, id)
 		}
 	}
+
 	for id, info := range files {
-		if info == s.ledgerFiles[id] {
+		if info == s.ledgerFiles[id] { // unchanged
 			continue
 		}
 		s.ledgerFiles[id] = info
-		var f ledgerFile
+
+		var file ledgerFile
 		r := &replica{}
-		if readJSON(s.ledgerPath(id), &f) != nil || f.Version != 1 || f.Checksum != ledgerChecksum(f.Ledger) ||
-			json.Unmarshal(f.Ledger, &r.ledger) != nil {
+		if readJSON(s.ledgerPath(id), &file) != nil || file.Version != 1 || file.Checksum != ledgerChecksum(file.Ledger) ||
+			json.Unmarshal(file.Ledger, &r.ledger) != nil {
 			s.log.Warn("cannot read a ledger; starting a new one", "stream", id)
 			delete(s.replicas, id)
 			continue
@@ -105,6 +115,7 @@ func (s *Store) loadLedgers() error {
 	return nil
 }
 
+// removeLedger forgets the replica with the given ID, and deletes its ledger.
 func (s *Store) removeLedger(id string) error {
 	delete(s.replicas, id)
 	delete(s.ledgerFiles, id)

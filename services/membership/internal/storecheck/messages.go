@@ -15,19 +15,22 @@ type messageFiles struct {
 	config       streamConfig
 	indexLastSeq uint64          // last sequence number according to the index
 	staleBlocks  []block         // known blocks that were deleted or read again from the beginning
-	sampleFound  map[uint64]bool // whether each known sample was found again
-	highestSeq   uint64          // sequence number in any block
+	sampleFound  map[uint64]bool // by sequence number: whether each known sample message was found again
+	highestSeq   uint64          // the highest sequence number in any block
 }
 
 // errNotReplicated is returned for a stream that has only one replica. Such a stream is not checked, because there is
 // no other copy from which to repair it.
 var errNotReplicated = errors.New("the stream has no other replica")
 
-// readMessages reads the stream's settings, index and blocks. It returns nil if there are no messages to check.
+// readMessages reads the stream's settings, consumer positions, index and new blocks, and stores the blocks' state in
+// in.nextLedger. It returns nil if there are no messages to check. That includes a lost settings file, which it records
+// as damage.
 func (in *inspection) readMessages() (*messageFiles, error) {
 	if in.streamDir == "" {
 		return nil, nil
 	}
+
 	config, err := in.config.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c streamConfig, err error) {
 		if json.Unmarshal(data, &c) != nil {
 			err = errBadChecksum
@@ -35,7 +38,7 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 		return c, err
 	})
 	switch missing := errors.Is(err, fs.ErrNotExist); {
-	case missing && len(in.Blocks) == 0: // the server has not made the stream yet
+	case missing && len(in.Blocks) == 0: // the server hasn't created the stream yet
 		return nil, nil
 	case missing, errors.Is(err, errBadChecksum):
 		in.addLostSettings()
@@ -47,34 +50,39 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 	case config.Compression != "" && config.Compression != "none":
 		return nil, errCompressed
 	}
+
 	if err := in.readConsumers(); err != nil {
 		return nil, err
 	}
-	m := &messageFiles{config: config, sampleFound: map[uint64]bool{}}
-	if m.indexLastSeq, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
+
+	files := &messageFiles{config: config, sampleFound: map[uint64]bool{}}
+	if files.indexLastSeq, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
 		return nil, err
 	}
+
+	// While reading the blocks, tick off the known sample messages and choose new ones. Before the server starts, also
+	// re-read the blocks that consumers have read since they were last verified.
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
-			m.sampleFound[sample.Seq] = false
+			files.sampleFound[sample.Seq] = false
 		}
 	}
-	in.nextLedger.Blocks, m.staleBlocks, err = blockReader{
+	in.nextLedger.Blocks, files.staleBlocks, err = blockReader{
 		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now,
 		shouldReread: func(b *block) bool {
 			return in.shouldReread(b) || (in.serverStopped && in.nextLedger.hasUnverifiedReads(b))
 		},
 		visit: func(b *block, r *record) {
-			if _, known := m.sampleFound[r.seq]; known {
-				m.sampleFound[r.seq] = true
+			if _, known := files.sampleFound[r.seq]; known {
+				files.sampleFound[r.seq] = true
 			}
 			if !r.hasTTL() && !in.snapshot.isRemoved(r.seq) {
 				b.addSample(r)
 			}
 		},
 	}.update(in.Blocks)
-	m.highestSeq = highestSeq(in.nextLedger.Blocks)
-	return m, err
+	files.highestSeq = highestSeq(in.nextLedger.Blocks)
+	return files, err
 }
 
 func highestSeq(blocks []block) (highest uint64) {
@@ -84,73 +92,84 @@ func highestSeq(blocks []block) (highest uint64) {
 	return highest
 }
 
+// addLostSettings records that the stream's settings file is missing or corrupt. All of its known messages count as
+// lost.
 func (in *inspection) addLostSettings() {
-	d := damage{part: PartMessages, description: "the file with its settings is gone or cannot be read"}
+	finding := damage{part: PartMessages, description: "the file with its settings is gone or cannot be read"}
 	for _, b := range in.Blocks {
-		d.lostBytes += b.Valid
+		finding.lostBytes += b.Valid
 		if b.Last > 0 {
-			d.lost = append(d.lost, SeqRange{b.First, b.Last})
+			finding.lost = append(finding.lost, SeqRange{b.First, b.Last})
 		}
 	}
-	in.findings = append(in.findings, d)
+	in.findings = append(in.findings, finding)
 }
 
-// willReplay reports whether the server will store this message again from its log, regardless of
-// the blocks. A starting server does so for all messages after its snapshot.
+// willReplay reports whether the server will store this message again from its Raft log, regardless of the blocks. A
+// starting server does so for all messages after its snapshot.
 func (in *inspection) willReplay(seq uint64) bool {
 	return seq > in.snapshot.lastSeq && (in.serverStopped || seq <= in.ReplayEndSeq)
 }
 
-func (in *inspection) checkMessages(m *messageFiles) error {
-	in.detectConfigChange(m.config)
+// checkMessages looks for corrupt or lost messages in the blocks that readMessages has read, and adds them to
+// in.findings. It also records in in.nextLedger how far the messages are synced and verified.
+func (in *inspection) checkMessages(files *messageFiles) error {
+	in.detectConfigChange(files.config)
 	in.checkBlocks()
-	if err := in.checkLastMessages(m); err != nil {
+	if err := in.checkLastMessages(files); err != nil {
 		return err
 	}
 	// If the blocks end before the snapshot, the snapshot came from the leader, and the replica is still catching up.
-	in.isComplete = m.highestSeq >= in.snapshot.lastSeq
+	in.isComplete = files.highestSeq >= in.snapshot.lastSeq
 	if in.isComplete {
 		in.nextLedger.SyncedSeq = in.snapshot.lastSeq
 	}
+
+	// When the server starts, it will drop the messages after its snapshot and replay them.
 	if in.serverStopped {
 		in.nextLedger.ReplayStartSeq = in.snapshot.lastSeq
-		in.nextLedger.ReplayEndSeq = m.highestSeq
+		in.nextLedger.ReplayEndSeq = files.highestSeq
 	}
+
 	in.advanceVerifiedPositions()
-	return in.checkSamples(m)
+	return in.checkSamples(files)
 }
 
-// detectConfigChange notes whether the stream's limits may have been lower at some time. If the settings file was written
-// again, even equal limits may have been lowered and raised in between. The exception is a write by a starting
-// server, which sometimes rewrites the same settings.
+// detectConfigChange records in the next ledger if the stream's limits may have been lower at some time since the last
+// check, which could explain missing messages.
 func (in *inspection) detectConfigChange(config streamConfig) {
-	const startTime = 2 * time.Minute
-	written := in.config.file.ModTime
-	isFromStart := config == in.Config && time.Unix(0, written).Sub(in.StoppedAt).Abs() < startTime
-	if in.ConfigModTime != 0 && in.ConfigModTime != written && !isFromStart {
+	const startupWindow = 2 * time.Minute
+	modTime := in.config.file.ModTime
+
+	// If the settings file was rewritten, even unchanged limits may have been lowered and raised in between. The
+	// exception is a starting server, which sometimes rewrites the same settings.
+	isStartupRewrite := config == in.Config && time.Unix(0, modTime).Sub(in.StoppedAt).Abs() < startupWindow
+	if in.ConfigModTime != 0 && in.ConfigModTime != modTime && !isStartupRewrite {
 		in.nextLedger.ReconfiguredIndex = in.snapshot.index + 1
 	}
-	in.recordConfig(config, written)
+	in.recordConfig(config, modTime)
 }
 
-// recordConfig keeps the stream's settings in the ledger, with the times of their file and of the server's stop.
-func (in *inspection) recordConfig(config streamConfig, written int64) {
+// recordConfig stores the stream's settings and their modification time in the next ledger. If the server is stopped,
+// it records that time too.
+func (in *inspection) recordConfig(config streamConfig, modTime int64) {
 	in.nextLedger.Config = config
-	in.nextLedger.ConfigModTime = written
+	in.nextLedger.ConfigModTime = modTime
 	if in.serverStopped {
 		in.nextLedger.StoppedAt = in.now
 	}
 }
 
-// checkBlocks looks for invalid records that no crash explains.
+// checkBlocks adds a finding for each message block with an invalid record that no crash explains.
 func (in *inspection) checkBlocks() {
 	highest := uint64(0)
 	for i, b := range in.nextLedger.Blocks {
-		// The server cuts a torn end off, and gets those messages again. If it had synced them, the check of the
-		// samples finds the loss.
+		// The server truncates a torn end, and gets those messages again. If it had synced them, checkSamples finds the
+		// loss.
 		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
 		// A new block may have reached the disk with no more than the tombstone that it begins with.
 		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
+
 		highest = max(highest, b.HighestSeq)
 		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.isKnownTornTail(in.Blocks, b) {
 			in.findings = append(in.findings, in.describeFault(b, highest))
@@ -158,26 +177,31 @@ func (in *inspection) checkBlocks() {
 	}
 }
 
-// describeFault returns the damage of a block with an invalid record. before is the sequence number before that record.
-func (in *inspection) describeFault(b block, before uint64) damage {
-	d := damage{part: PartMessages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
-	rest := in.salvageAfterFault(b)
-	d.lostBytes = b.File.Size - b.Valid - int64(len(rest.data))
-	last := max(before+1, blockAt(in.Blocks, b.Index).Last)
-	for _, seq := range rest.seqs {
-		last = max(last, seq)
-		if !rest.hasBrokenFraming && seq > before+1 {
-			d.lost = append(d.lost, SeqRange{before + 1, seq - 1})
+// describeFault returns a finding for a block with an invalid record, including the ranges of messages that the server
+// will be unable to read. lastGoodSeq is the sequence number before that record.
+func (in *inspection) describeFault(b block, lastGoodSeq uint64) damage {
+	finding := damage{part: PartMessages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
+	salvaged := in.salvageAfterFault(b)
+	finding.lostBytes = b.File.Size - b.Valid - int64(len(salvaged.data))
+
+	// If the record lengths are intact, only the gaps between the remaining valid records are lost. Otherwise the
+	// server gives up on the whole rest of the block.
+	blockLastSeq := max(lastGoodSeq+1, blockAt(in.Blocks, b.Index).Last)
+	for _, seq := range salvaged.seqs {
+		blockLastSeq = max(blockLastSeq, seq)
+		if !salvaged.hasBrokenFraming && seq > lastGoodSeq+1 {
+			finding.lost = append(finding.lost, SeqRange{lastGoodSeq + 1, seq - 1})
 		}
-		if !rest.hasBrokenFraming {
-			before = seq
+		if !salvaged.hasBrokenFraming {
+			lastGoodSeq = seq
 		}
 	}
-	if before < last {
-		d.lost = append(d.lost, SeqRange{before + 1, last})
+
+	if lastGoodSeq < blockLastSeq {
+		finding.lost = append(finding.lost, SeqRange{lastGoodSeq + 1, blockLastSeq})
 	}
-	d.lostKnownThrough = last
-	return d
+	finding.lostKnownThrough = blockLastSeq
+	return finding
 }
 
 // salvageAfterFault returns the valid records of a block that follow its first invalid one.
@@ -194,31 +218,34 @@ func blockAt(blocks []block, index int) block {
 	return block{}
 }
 
-// checkLastMessages looks for synced messages that are missing at the end. Left alone, the server would trust its index, and
-// mark them as deleted.
-func (in *inspection) checkLastMessages(m *messageFiles) (err error) {
-	end := min(max(m.indexLastSeq, in.SyncedSeq, highestSeq(in.Blocks)), in.snapshot.lastSeq)
-	if end <= m.highestSeq {
+// checkLastMessages adds a finding if messages that had been synced to disk are missing from the end of the stream.
+// Left alone, the server would trust its index and mark them as deleted.
+func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
+	expectedLastSeq := min(max(files.indexLastSeq, in.SyncedSeq, highestSeq(in.Blocks)), in.snapshot.lastSeq)
+	if expectedLastSeq <= files.highestSeq {
 		return nil
 	}
-	if end == in.snapshot.lastSeq {
-		if in.needsEndMarker, err = in.mayHaveRemovedLastMessages(m); in.needsEndMarker || err != nil {
+
+	// The server may have removed the last messages on purpose, and lost only its record of that.
+	if expectedLastSeq == in.snapshot.lastSeq {
+		if in.needsEndMarker, err = in.mayHaveRemovedLastMessages(files); in.needsEndMarker || err != nil {
 			return err
 		}
 	}
-	// A replica that catches up has messages before its snapshot's last that it has not synced yet.
-	end = min(end, max(m.indexLastSeq, in.SyncedSeq))
-	if end > m.highestSeq {
+	// A replica that is catching up may not have synced all the messages up to its snapshot's last.
+	expectedLastSeq = min(expectedLastSeq, max(files.indexLastSeq, in.SyncedSeq))
+	if expectedLastSeq > files.highestSeq {
 		in.findings = append(in.findings, damage{
-			part: PartMessages, description: fmt.Sprintf("its messages end at %d, and had reached %d", m.highestSeq, end),
-			lost: in.unexplainedRange(m.highestSeq, end), lostBytes: int64(end-m.highestSeq) * recordHeaderLen,
+			part: PartMessages, description: fmt.Sprintf("its messages end at %d, and had reached %d", files.highestSeq, expectedLastSeq),
+			lost:      in.unexplainedRange(files.highestSeq, expectedLastSeq),
+			lostBytes: int64(expectedLastSeq-files.highestSeq) * recordHeaderLen,
 		})
 	}
 	return nil
 }
 
-// unexplainedRange returns the range of messages from after+1 to last. It leaves out the messages that follow an invalid record
-// in their block, because describeFault has already found which of these are lost.
+// unexplainedRange returns the sequence numbers in (after, last], or nil if there are none. It leaves out the messages
+// that follow an invalid record in their block, because describeFault has already determined which of those are lost.
 func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 	for _, d := range in.findings {
 		after = max(after, d.lostKnownThrough)
@@ -229,128 +256,154 @@ func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 	return []SeqRange{{after + 1, last}}
 }
 
-// mayHaveRemovedLastMessages reports whether the server may have removed the snapshot's last messages on purpose. It then deletes their block,
-// and marks the last sequence number in a new one, which it does not sync. A power cut can leave that new block without records.
-func (in *inspection) mayHaveRemovedLastMessages(m *messageFiles) (bool, error) {
+// mayHaveRemovedLastMessages reports whether the last messages of the Raft snapshot, which aren't on disk, may have
+// been removed on purpose. In that case the server deletes their block and marks the last sequence number in a new one,
+// which it doesn't sync. A power cut can leave that new block without records.
+func (in *inspection) mayHaveRemovedLastMessages(files *messageFiles) (bool, error) {
+	// The newest block must have no messages, and not because it was truncated.
 	if n := len(in.nextLedger.Blocks); n > 0 {
-		newest := in.nextLedger.Blocks[n-1]
-		was := blockAt(in.Blocks, newest.Index)
-		heldSynced := was.hasMessagesIn(0, in.snapshot.lastSeq) && in.wasTruncated(was)
-		if newest.Last != 0 || heldSynced {
+		newestBlock := in.nextLedger.Blocks[n-1]
+		previous := blockAt(in.Blocks, newestBlock.Index)
+		lostSyncedMessages := previous.hasMessagesIn(0, in.snapshot.lastSeq) && in.wasTruncated(previous)
+		if newestBlock.Last != 0 || lostSyncedMessages {
 			return false, nil
 		}
 	}
+
+	// Find out whether something explains the absence of the newest message that the snapshot lists as existing.
 	const maxMessageLen = 1 << 20
-	newest := sampleMessage{Seq: in.snapshot.newestLiveSeq(), Size: maxMessageLen}
-	if newest.Seq <= m.highestSeq {
+	lastMessage := sampleMessage{Seq: in.snapshot.newestLiveSeq(), Size: maxMessageLen}
+	if lastMessage.Seq <= files.highestSeq {
 		return true, nil
 	}
+
+	// If that message was a sample, its details are known. Otherwise, the preceding sample gives a lower bound for its
+	// time.
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
-			if sample.Seq == newest.Seq {
-				return in.isRemovedOnPurpose(sample, m)
+			if sample.Seq == lastMessage.Seq {
+				return in.isRemovedOnPurpose(sample, files)
 			}
-			if sample.Seq < newest.Seq {
-				newest.Time = sample.Time
+			if sample.Seq < lastMessage.Seq {
+				lastMessage.Time = sample.Time
 			}
 		}
 	}
-	missing, err := in.describeMissing(newest, m)
+
+	missing, err := in.describeMissing(lastMessage, files)
 	return err == nil && missing.mayBeExplained(in.now), err
 }
 
-// isKnownTornTail reports whether the pre-start check has already accepted the invalid tail of a
-// block, which the starting server has not truncated yet.
+// isKnownTornTail reports whether the check before the server's start has already accepted b's invalid tail, which the
+// starting server hasn't truncated yet.
 func (in *inspection) isKnownTornTail(known []block, b block) bool {
 	return !in.serverStopped && slices.ContainsFunc(known,
 		func(k block) bool { return k.Index == b.Index && k.Fault != "" && k.File == b.File })
 }
 
-func (in *inspection) checkSamples(m *messageFiles) error {
-	for _, was := range m.staleBlocks {
-		description, err := in.findMissingSample(was, m)
+// checkSamples adds a finding for each deleted or rewritten block that has lost one of its sample messages without an
+// explanation.
+func (in *inspection) checkSamples(files *messageFiles) error {
+	for _, previous := range files.staleBlocks {
+		description, err := in.findMissingSample(previous, files)
 		if err != nil {
 			return err
 		}
-		now := blockAt(in.nextLedger.Blocks, was.Index)
-		isReported := now.Fault != "" && !now.isTorn() && in.hasDamage(PartMessages)
+
+		// Don't report the block twice if checkBlocks has already found an invalid record in it.
+		current := blockAt(in.nextLedger.Blocks, previous.Index)
+		isReported := current.Fault != "" && !current.isTorn() && in.hasDamage(PartMessages)
 		if description != "" && !isReported {
 			in.findings = append(in.findings, damage{
 				part: PartMessages, description: description,
-				lost: []SeqRange{{max(was.First, now.Last+1), was.Last}}, lostBytes: max(was.Valid-now.Valid, 0),
+				lost:      []SeqRange{{max(previous.First, current.Last+1), previous.Last}},
+				lostBytes: max(previous.Valid-current.Valid, 0),
 			})
 		}
 	}
 	return nil
 }
 
-// findMissingSample describes the first sample of a block that is gone without an explanation. It returns "" if there
-// is none.
-func (in *inspection) findMissingSample(was block, m *messageFiles) (string, error) {
-	for _, sample := range was.Samples {
-		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(was)
-		wasBeforeMarker := in.needsEndMarker && sample.Seq <= in.snapshot.lastSeq
-		// The leader's snapshot can end a replay early, and the server then copies what it has dropped.
+// findMissingSample checks whether the sample messages that were remembered from a block still exist. previous is the
+// block's last verified state. It returns a description of the first sample that is gone without an explanation, or ""
+// if there is none.
+func (in *inspection) findMissingSample(previous block, files *messageFiles) (string, error) {
+	for _, sample := range previous.Samples {
+		// Skip a sample that is still there, that the server will replay from its log, or that was never synced.
+		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(previous)
+		isCoveredByEndMarker := in.needsEndMarker && sample.Seq <= in.snapshot.lastSeq
+		// The leader's snapshot can end a replay early, and the server then copies the messages that it dropped.
 		mayBeDropped := in.serverStopped || sample.Seq <= in.ReplayEndSeq
-		wasUnsynced := mayBeDropped && sample.Seq > max(m.highestSeq, in.SyncedSeq) && !wasBeforeMarker
-		if m.sampleFound[sample.Seq] || isReplayed || wasUnsynced {
+		wasUnsynced := mayBeDropped && sample.Seq > max(files.highestSeq, in.SyncedSeq) && !isCoveredByEndMarker
+		if files.sampleFound[sample.Seq] || isReplayed || wasUnsynced {
 			continue
 		}
+
 		// The server removes messages by writing a new file. Except for a replay, it truncates a file only where it
 		// finds damage, and its next snapshot then lists the lost messages as deleted.
-		if sample.Seq <= in.SyncedSeq && in.wasTruncated(was) && !in.mayBeTruncatedForReplay(was) {
-			return fmt.Sprintf("%s was cut, and message %d is gone", was.name(), sample.Seq), nil
+		if sample.Seq <= in.SyncedSeq && in.wasTruncated(previous) && !in.mayBeTruncatedForReplay(previous) {
+			return fmt.Sprintf("%s was cut, and message %d is gone", previous.name(), sample.Seq), nil
 		}
-		isExplained, err := in.isRemovedOnPurpose(sample, m)
+
+		isExplained, err := in.isRemovedOnPurpose(sample, files)
 		if err != nil {
 			return "", err
 		}
 		if !isExplained {
-			return fmt.Sprintf("message %d of %s is gone, and nothing has removed it", sample.Seq, was.name()), nil
+			return fmt.Sprintf("message %d of %s is gone, and nothing has removed it", sample.Seq, previous.name()), nil
 		}
 	}
 	return "", nil
 }
 
-// isRemovedOnPurpose reports whether the snapshot, the log or a limit of the stream explains that a sample is gone.
-func (in *inspection) isRemovedOnPurpose(sample sampleMessage, m *messageFiles) (bool, error) {
-	if in.snapshot.isRemoved(sample.Seq) || m.config.mayHaveExpired(sample, in.now) {
+// isRemovedOnPurpose reports whether the Raft snapshot, the Raft log or a stream limit explains why a sample message is
+// gone.
+func (in *inspection) isRemovedOnPurpose(sample sampleMessage, files *messageFiles) (bool, error) {
+	if in.snapshot.isRemoved(sample.Seq) || files.config.mayHaveExpired(sample, in.now) {
 		return true, nil
 	}
-	missing, err := in.describeMissing(sample, m)
+	missing, err := in.describeMissing(sample, files)
 	return err == nil && missing.isExplained(), err
 }
 
-// lostSyncedPart reports whether a block has lost messages that the server had synced. was is the block's previous
+// lostSyncedPart reports whether a block has lost messages that the server had synced, given the block's previous
 // state. It is true if the server is stopped, and the block began at or before the snapshot's last message but now ends
-// before it. The block's missing sample messages then indicate damage, because the Raft log cannot replay messages from
+// before it. The block's missing sample messages then indicate damage, because the Raft log can't replay messages from
 // before the snapshot.
-func (in *inspection) lostSyncedPart(was block) bool {
+func (in *inspection) lostSyncedPart(previous block) bool {
 	lastSeq := in.snapshot.lastSeq
-	return in.serverStopped && was.First <= lastSeq && !slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {
-		return b.Index == was.Index && b.HighestSeq >= lastSeq
+	return in.serverStopped && previous.First <= lastSeq && !slices.ContainsFunc(in.nextLedger.Blocks, func(b block) bool {
+		return b.Index == previous.Index && b.HighestSeq >= lastSeq
 	})
 }
 
-func (in *inspection) wasTruncated(was block) bool {
-	now := blockAt(in.nextLedger.Blocks, was.Index)
-	return was.File.CreatedAt != 0 && now.File.sameFile(was.File) && now.Valid < was.Valid
+// wasTruncated reports whether a block is still the same file as in its previous state, but has fewer valid bytes. It
+// is false if the file system doesn't record creation times, because an inode can be reused.
+func (in *inspection) wasTruncated(previous block) bool {
+	current := blockAt(in.nextLedger.Blocks, previous.Index)
+	return previous.File.CreatedAt != 0 && current.File.sameFile(previous.File) && current.Valid < previous.Valid
 }
 
-// mayBeTruncatedForReplay reports whether the server's last start may have cut a block. For a replay, the server cuts the block with
-// the snapshot's last message. It cuts after the newest message that was not removed, so the records of removed messages go too.
-func (in *inspection) mayBeTruncatedForReplay(was block) bool {
-	return was.First <= in.ReplayStartSeq && in.ReplayStartSeq <= was.HighestSeq && was.Last <= in.ReplayEndSeq
+// mayBeTruncatedForReplay reports whether the server may have truncated a block at its last start. To replay its log,
+// the server truncates the block with the snapshot's last message. It cuts after the newest message that wasn't
+// removed, so the records of removed messages go too.
+func (in *inspection) mayBeTruncatedForReplay(previous block) bool {
+	return previous.First <= in.ReplayStartSeq && in.ReplayStartSeq <= previous.HighestSeq && previous.Last <= in.ReplayEndSeq
 }
 
-func (in *inspection) describeMissing(sample sampleMessage, m *messageFiles) (missing missingSample, err error) {
-	if _, err := in.logChanges(); err != nil {
+// describeMissing gathers the facts needed to decide whether a missing sample message was removed on purpose: the
+// stream's limits, the operations in its Raft log, and which older and newer messages remain.
+func (in *inspection) describeMissing(sample sampleMessage, files *messageFiles) (missing missingSample, err error) {
+	if _, err := in.logChanges(); err != nil { // fills in.log
 		return missing, err
 	}
+
 	missing = missingSample{
-		sampleMessage: sample, config: m.config, log: in.log, isOldest: true, reconfigured: in.nextLedger.ReconfiguredIndex > in.snapshot.index,
-		newerSeqs: int64(max(m.highestSeq, in.snapshot.lastSeq)) - int64(sample.Seq),
+		sampleMessage: sample, config: files.config, log: in.log, isOldest: true,
+		reconfigured: in.nextLedger.ReconfiguredIndex > in.snapshot.index,
+		newerSeqs:    int64(max(files.highestSeq, in.snapshot.lastSeq)) - int64(sample.Seq),
 	}
+
 	for _, b := range in.nextLedger.Blocks {
 		if b.Last > sample.Seq {
 			missing.newerBytes += b.File.Size
