@@ -10,8 +10,8 @@ import (
 	"slices"
 )
 
-// Position is the newest entry of a Raft log. Of two replicas, the one with the higher position has all that the
-// other has confirmed.
+// Position identifies the newest entry of a Raft log. Of two replicas, the one with the higher position has every entry
+// that the other has committed.
 type Position struct {
 	Term  uint64 `json:"term"`
 	Index uint64 `json:"index"`
@@ -27,6 +27,8 @@ func (in *inspection) checkRaft() (err error) {
 	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil {
 		return err
 	}
+
+	// Read the new log entries, tracking the highest commit index that each block mentions.
 	in.nextLedger.Log, _, err = blockReader{
 		dir: filepath.Join(in.raftDir, "msgs"), name: in.Group, now: in.now, shouldReread: in.shouldReread,
 		visit: func(b *block, r *record) { b.Commit = max(b.Commit, commitIndex(r)) },
@@ -34,38 +36,44 @@ func (in *inspection) checkRaft() (err error) {
 	if err != nil {
 		return err
 	}
+
 	switch err := in.loadSnapshot(); {
 	case errors.Is(err, errBadChecksum):
-		in.addDamage(PartLog, "", "its Raft snapshot has a wrong checksum")
+		in.addDamage(PartLog, "" /* file */, "its Raft snapshot has a wrong checksum")
 	case err != nil:
 		return err
-	case in.snapshot.index < in.Snapshot && !in.allowsLogReset:
-		in.addDamage(PartLog, "", "its Raft snapshot is gone")
+	case in.snapshot.index < in.Snapshot && !in.allowsLogReset: // older than at the last check
+		in.addDamage(PartLog, "" /* file */, "its Raft snapshot is gone")
 	default:
 		in.checkLog()
 	}
+
 	return in.checkTermAndPeers()
 }
 
+// checkLog adds a finding if the Raft log has an invalid entry or a gap, or ends before an entry that was known to be
+// committed. Unless it finds an invalid entry or a gap, it records the snapshot and commit indexes in the next ledger.
 func (in *inspection) checkLog() {
-	end := in.snapshot.index
+	lastIndex := in.snapshot.index
 	committed := in.CommittedIndex
+
 	for i, b := range in.nextLedger.Log {
-		// The server syncs each entry, so a crash can spoil only the last one, which the node has not acknowledged.
-		last := i == len(in.nextLedger.Log)-1
+		// The server syncs each entry, so a crash can only tear the last one, which the node hasn't acknowledged.
+		isLastBlock := i == len(in.nextLedger.Log)-1
 		switch {
-		case b.Fault != "" && (!last || !in.mayBeUnsynced(b)):
-			in.addDamage(PartLog, "", "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
+		case b.Fault != "" && (!isLastBlock || !in.mayBeUnsynced(b)):
+			in.addDamage(PartLog, "" /* file */, "%s of its Raft log: %s, at byte %d", b.name(), b.Fault, b.Valid)
 			return
-		case b.First > end+1:
-			in.addDamage(PartLog, "", "its Raft log lacks the entries %d to %d", end+1, b.First-1)
+		case b.First > lastIndex+1:
+			in.addDamage(PartLog, "" /* file */, "its Raft log lacks the entries %d to %d", lastIndex+1, b.First-1)
 			return
 		}
-		end = max(end, b.Last)
+		lastIndex = max(lastIndex, b.Last)
 		committed = max(committed, b.Commit)
 	}
-	if end < committed && !in.allowsLogReset {
-		in.addDamage(PartLog, "", "its Raft log ends at entry %d, and had reached %d", end, committed)
+
+	if lastIndex < committed && !in.allowsLogReset {
+		in.addDamage(PartLog, "" /* file */, "its Raft log ends at entry %d, and had reached %d", lastIndex, committed)
 	}
 	in.nextLedger.Snapshot = in.snapshot.index
 	in.nextLedger.CommittedIndex = committed
@@ -77,6 +85,7 @@ func (in *inspection) mayBeUnsynced(b block) bool {
 	if !in.serverStopped {
 		return b.isTorn() || in.isKnownTornTail(in.Log, b)
 	}
+
 	data, err := os.ReadFile(filepath.Join(in.raftDir, "msgs", b.name()))
 	if err != nil || int64(len(data)) <= b.Valid {
 		return false
@@ -85,38 +94,44 @@ func (in *inspection) mayBeUnsynced(b block) bool {
 	return len(salvageRecords(data[b.Valid:], blockKey(in.Group, b.Index)).data) == 0
 }
 
-// newestSnapshot returns the path of the snapshot that the server would load, or "".
+// newestSnapshot returns the path of the Raft snapshot that the server would load, or "" if there is none.
 func (in *inspection) newestSnapshot() (path string, err error) {
 	dir := filepath.Join(in.raftDir, "snapshots")
 	names, err := listDir(dir)
+
 	var newest [2]uint64
 	for _, name := range names {
-		var at [2]uint64 // term and index
-		_, _ = fmt.Sscanf(name, "snap.%d.%d", &at[0], &at[1])
-		if name == fmt.Sprintf("snap.%d.%d", at[0], at[1]) && slices.Compare(at[:], newest[:]) > 0 {
-			newest = at
+		var termAndIndex [2]uint64
+		_, _ = fmt.Sscanf(name, "snap.%d.%d", &termAndIndex[0], &termAndIndex[1]) // the next line rejects other names
+		if name == fmt.Sprintf("snap.%d.%d", termAndIndex[0], termAndIndex[1]) && slices.Compare(termAndIndex[:], newest[:]) > 0 {
+			newest = termAndIndex
 			path = filepath.Join(dir, name)
 		}
 	}
 	return path, err
 }
 
+// loadSnapshot parses the replica's newest Raft snapshot into in.snapshot, unless it is already loaded. It returns
+// errBadChecksum if the snapshot is corrupt, and errSnapshotChanged if the server has just replaced it.
 func (in *inspection) loadSnapshot() error {
 	path, err := in.newestSnapshot()
 	if path == "" || err != nil {
 		in.snapshot = snapshot{}
 		return err
 	}
+
 	info, err := stat(path)
-	if err == nil && path == in.snapshot.path && info == in.snapshot.file {
+	if err == nil && path == in.snapshot.path && info == in.snapshot.file { // unchanged since the last call
 		return nil
 	}
+
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return errSnapshotChanged
 	} else if err != nil {
 		return err
 	}
+
 	if in.snapshot, err = parseSnapshot(in.Group, data, in.streamDir != ""); err != nil {
 		return fmt.Errorf("its Raft snapshot: %w", err)
 	}
@@ -135,6 +150,8 @@ func (in *inspection) checkTermAndPeers() error {
 		}
 		return littleEndian.Uint64(data), nil
 	})
+
+	// A missing file counts as term 0.
 	switch unreadable := errors.Is(err, errUnknownFormat); {
 	case !unreadable && ignoreMissing(err) != nil:
 		return err
@@ -143,6 +160,7 @@ func (in *inspection) checkTermAndPeers() error {
 	default:
 		in.nextLedger.Term = term
 	}
+
 	path = filepath.Join(in.raftDir, "peers.idx")
 	valid, err := in.peers.load(path, func(data []byte) (bool, error) { return isValidPeersFile(data), nil })
 	if err == nil && !valid {
@@ -151,7 +169,7 @@ func (in *inspection) checkTermAndPeers() error {
 	return ignoreMissing(err)
 }
 
-// logChanges returns the summary of the entries after the snapshot, which an inspection reads only once.
+// logChanges returns a summary of the Raft log entries after the snapshot. It reads the log only once per inspection.
 func (in *inspection) logChanges() (_ *logChanges, err error) {
 	if in.log == nil {
 		in.log, err = in.readLog()
@@ -159,7 +177,8 @@ func (in *inspection) logChanges() (_ *logChanges, err error) {
 	return in.log, err
 }
 
-// readLog reads the entries after the snapshot.
+// readLog summarizes the stream operations in the Raft log after the snapshot. It returns errSnapshotChanged if the
+// server has written a new snapshot meanwhile, because the summary may then be incomplete.
 func (in *inspection) readLog() (*logChanges, error) {
 	log := &logChanges{lastWriteBySubject: map[string]int64{}, deleted: map[uint64]bool{}}
 	_, _, err := blockReader{
@@ -169,10 +188,11 @@ func (in *inspection) readLog() (*logChanges, error) {
 				log.add(r)
 			}
 		},
-	}.update(nil)
+	}.update(nil /* known blocks */)
 	if err != nil {
 		return nil, err
 	}
+
 	path, err := in.newestSnapshot()
 	if err == nil && path != in.snapshot.path {
 		err = errSnapshotChanged
@@ -180,8 +200,8 @@ func (in *inspection) readLog() (*logChanges, error) {
 	return log, err
 }
 
-// visitLog calls visit with each entry after the snapshot that a starting server would read, and returns the position
-// of the last one. The server gives the log up at the first entry that is missing or invalid.
+// visitLog calls visit with each Raft log entry after the snapshot that a starting server would read, and returns the
+// position of the last one. Like the server, it stops at the first missing or invalid entry.
 func (in *inspection) visitLog(visit func(*record)) (Position, error) {
 	end := Position{Term: in.snapshot.term, Index: in.snapshot.index}
 	_, _, err := blockReader{
@@ -192,11 +212,12 @@ func (in *inspection) visitLog(visit func(*record)) (Position, error) {
 				visit(r)
 			}
 		},
-	}.update(nil)
+	}.update(nil /* known blocks */)
 	return end, err
 }
 
-// position returns the position at which a starting server would find the log. It is zero if the server cannot use it.
+// position returns where a starting server would find the Raft log to end. It is zero if the snapshot is corrupt, which
+// makes the log unusable.
 func (in *inspection) position() (Position, error) {
 	if err := in.loadSnapshot(); errors.Is(err, errBadChecksum) {
 		return Position{}, nil

@@ -11,11 +11,12 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// The leader of a consumer reads its own node's replica, and silently passes over what it cannot read. This file
-// follows how far each consumer has come through blocks that were found intact afterwards. When damage is found, the
-// membership service can then tell which consumers may have skipped it.
+// A consumer's leader reads from its own node's replica, and silently skips what it can't read. This file tracks how
+// far each consumer has read through blocks that were afterwards found intact. When damage is found, the membership
+// service can then tell which consumers may have skipped it.
 
-// newConsumerAge is the age up to which a consumer that the check sees for the first time is followed from its start.
+// newConsumerAge is the age up to which a newly seen consumer is tracked from its starting point, instead of its
+// current position.
 const newConsumerAge = 2 * time.Minute
 
 // consumerProgress is what the ledger knows about one consumer.
@@ -23,28 +24,30 @@ type consumerProgress struct {
 	Delivered     uint64    `json:"delivered"`            // the newest message that it has delivered
 	OldestUnacked uint64    `json:"unfinished,omitempty"` // its oldest message without an ack, which it may read again
 	Verified      uint64    `json:"verified"`             // the messages up to here were found intact after it had read them
-	Since         time.Time `json:"since,omitzero"`       // it has read the later messages after this time; zero if unknown
+	Since         time.Time `json:"since,omitzero"`       // it read the later messages after this time; zero if unknown
 }
 
-// Exposure says which consumers may have read the messages that a replica has lost.
+// Exposure describes which consumers may have read past the messages that a replica has lost.
 type Exposure struct {
 	Lost      []SeqRange        `json:"lost"`
 	Consumers map[string]Cursor `json:"consumers"`
 	Since     time.Time         `json:"since,omitzero"` // a consumer that is not listed was created after this time; zero if unknown
 
-	// Reached has the newest message that each consumer had read when the server stopped with the damaged files. The
-	// consumer has read no later message from these files. Reached is nil while the server runs, and lacks a consumer
-	// whose own files do not show its position.
+	// Reached has the newest message that each consumer had read when the server stopped with the damaged files, so it
+	// read no later message from them. Reached is nil while the server is running, and omits consumers whose own files
+	// don't show their position.
 	Reached map[string]uint64 `json:"reached,omitempty"`
 }
 
-// Cursor says that a consumer had skipped nothing up to a sequence number, and reads the later messages after a time.
+// Cursor records that a consumer skipped nothing up to sequence number After, and read any later messages after the
+// time Since.
 type Cursor struct {
 	After uint64    `json:"after"`
 	Since time.Time `json:"since,omitzero"` // zero if unknown
 }
 
-// readConsumers notes in nextLedger how far the consumers of the stream have come.
+// readConsumers reads the state files of the stream's consumers, and records their positions in in.nextLedger. If
+// damage is found later, those positions show which consumers may have skipped lost messages.
 func (in *inspection) readConsumers() error {
 	dir := filepath.Join(in.streamDir, "obs")
 	names, err := listDir(dir)
@@ -53,7 +56,8 @@ func (in *inspection) readConsumers() error {
 		in.consumerStates = nil
 		return err
 	}
-	readers := map[string]consumerProgress{}
+
+	positions := map[string]consumerProgress{}
 	states := map[string]*cachedFile[consumerState]{}
 	in.newConsumers = map[string]uint64{}
 	for _, name := range names {
@@ -61,35 +65,40 @@ func (in *inspection) readConsumers() error {
 		if states[name] == nil {
 			states[name] = &cachedFile[consumerState]{}
 		}
-		r, known := in.ConsumerPositions[name]
+
+		progress, isKnown := in.ConsumerPositions[name]
 		state, err := states[name].load(filepath.Join(dir, name, stateFile), parseConsumerState)
 		switch {
-		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errBadState): // a running server does not read the file
-			if known {
-				readers[name] = r
+		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errBadState): // keep the old position; a running server doesn't read this file
+			if isKnown {
+				positions[name] = progress
 			}
 			continue
 		case err != nil:
 			return err
-		case !known:
-			r.Verified = in.initialVerifiedSeq(filepath.Join(dir, name), state)
-			r.Delivered = r.Verified
-			in.newConsumers[name] = r.Verified
+		case !isKnown:
+			progress.Verified = in.initialVerifiedSeq(filepath.Join(dir, name), state)
+			progress.Delivered = progress.Verified
+			in.newConsumers[name] = progress.Verified
 		}
-		if r.Verified == r.Delivered {
-			r.Since = in.verifiedAt
+
+		// If everything that the consumer had read was verified, it read anything newer after the last inspection.
+		if progress.Verified == progress.Delivered {
+			progress.Since = in.verifiedAt
 		}
-		r.Delivered = max(state.delivered.stream, in.loggedSeqByConsumer[name])
-		r.OldestUnacked = state.oldestPending()
-		r.Verified = min(r.Verified, r.Delivered) // a consumer can be rewound, or created anew
-		readers[name] = r
+		progress.Delivered = max(state.delivered.stream, in.loggedSeqByConsumer[name])
+		progress.OldestUnacked = state.oldestPending()
+		progress.Verified = min(progress.Verified, progress.Delivered) // a consumer can be rewound or recreated
+		positions[name] = progress
 	}
-	in.nextLedger.ConsumerPositions = readers
+
+	in.nextLedger.ConsumerPositions = positions
 	in.consumerStates = states
 	return nil
 }
 
-// initialVerifiedSeq returns the sequence number after which a consumer is followed.
+// initialVerifiedSeq returns the sequence number after which a newly seen consumer's reads are tracked. That is its
+// starting point if it was created recently and that point is known, and otherwise its current position.
 func (in *inspection) initialVerifiedSeq(dir string, state consumerState) uint64 {
 	config, err := readConsumerConfig(dir)
 	isNew := err == nil && in.now.Sub(config.Created) < newConsumerAge
@@ -99,85 +108,96 @@ func (in *inspection) initialVerifiedSeq(dir string, state consumerState) uint64
 	return max(config.StartSeq, 1) - 1
 }
 
-// advanceVerifiedPositions moves each reader past the messages that this inspection has read from the disk.
+// advanceVerifiedPositions moves each consumer's Verified position forward over the delivered messages that this
+// inspection has just read from disk and found intact.
 func (in *inspection) advanceVerifiedPositions() {
 	if len(in.nextLedger.ConsumerPositions) == 0 {
 		return
 	}
-	lastKnown := highestSeq(in.Blocks) // later messages are new, and were read just now
-	for name, r := range in.nextLedger.ConsumerPositions {
-		verified := r.Delivered
+
+	lastKnownSeq := highestSeq(in.Blocks) // later messages are new, and were read just now
+	for name, progress := range in.nextLedger.ConsumerPositions {
+		// Stop before the first block with delivered messages that wasn't re-read in this inspection.
+		verified := progress.Delivered
 		for _, b := range in.nextLedger.Blocks {
-			if b.hasMessagesIn(r.Verified, min(r.Delivered, lastKnown)) && !b.Read.Equal(in.now) {
-				verified = max(r.Verified, b.First-1)
+			if b.hasMessagesIn(progress.Verified, min(progress.Delivered, lastKnownSeq)) && !b.Read.Equal(in.now) {
+				verified = max(progress.Verified, b.First-1)
 				break
 			}
 		}
-		r.Verified = verified
-		if verified == r.Delivered {
-			r.Since = time.Time{}
+
+		progress.Verified = verified
+		if verified == progress.Delivered {
+			progress.Since = time.Time{}
 		}
-		in.nextLedger.ConsumerPositions[name] = r
+		in.nextLedger.ConsumerPositions[name] = progress
 	}
 }
 
-// hasUnverifiedReads reports whether a consumer has read messages of a block since they were last found intact.
+// hasUnverifiedReads reports whether a consumer has read messages from b since they were last found intact.
 func (l *ledger) hasUnverifiedReads(b *block) bool {
-	for r := range maps.Values(l.ConsumerPositions) {
-		if b.hasMessagesIn(r.Verified, r.Delivered) {
+	for progress := range maps.Values(l.ConsumerPositions) {
+		if b.hasMessagesIn(progress.Verified, progress.Delivered) {
 			return true
 		}
 	}
 	return false
 }
 
-// exposure returns what the findings mean for consumers, added to what earlier findings have meant. It is nil if no
-// message of a room is lost.
+// exposure returns which messages the inspection found lost, and where the consumers were at that point, merged with an
+// earlier Exposure that may be nil. It returns nil if no messages are lost, or if the stream isn't in the account that
+// holds the rooms.
 func (in *inspection) exposure(earlier *Exposure) *Exposure {
 	const maxRanges = 64
-	e := Exposure{Consumers: in.cursors(), Since: in.verifiedAt}
+	exposure := Exposure{Consumers: in.cursors(), Since: in.verifiedAt}
 	if earlier != nil {
-		e = *earlier
-		e.Lost = slices.Clone(e.Lost)
+		exposure = *earlier
+		exposure.Lost = slices.Clone(exposure.Lost)
 	}
-	for _, d := range in.findings {
-		for _, lost := range d.lost {
-			if !slices.ContainsFunc(e.Lost, func(r SeqRange) bool { return r.First <= lost.First && lost.Last <= r.Last }) {
-				e.Lost = append(e.Lost, lost)
+
+	// Add the lost ranges that aren't covered yet.
+	for _, finding := range in.findings {
+		for _, lost := range finding.lost {
+			if !slices.ContainsFunc(exposure.Lost, func(r SeqRange) bool { return r.First <= lost.First && lost.Last <= r.Last }) {
+				exposure.Lost = append(exposure.Lost, lost)
 			}
 		}
 	}
-	if len(e.Lost) == 0 || in.Account != sys.UserAccount {
+	if len(exposure.Lost) == 0 || in.Account != sys.UserAccount {
 		return nil
 	}
-	for len(e.Lost) > maxRanges {
-		last := e.Lost[len(e.Lost)-1]
-		merged := &e.Lost[len(e.Lost)-2]
+
+	// Limit the size by merging the last ranges, which can only overstate the loss.
+	for len(exposure.Lost) > maxRanges {
+		last := exposure.Lost[len(exposure.Lost)-1]
+		merged := &exposure.Lost[len(exposure.Lost)-2]
 		merged.First = min(merged.First, last.First)
 		merged.Last = max(merged.Last, last.Last)
-		e.Lost = e.Lost[:len(e.Lost)-1]
+		exposure.Lost = exposure.Lost[:len(exposure.Lost)-1]
 	}
+
 	if in.serverStopped {
-		e.Reached = in.loggedSeqByConsumer
+		exposure.Reached = in.loggedSeqByConsumer
 	}
-	return &e
+	return &exposure
 }
 
-// cursors returns the last verified position of each consumer.
+// cursors returns the position up to which each consumer is known not to have skipped anything.
 func (in *inspection) cursors() map[string]Cursor {
-	out := map[string]Cursor{}
+	cursors := map[string]Cursor{}
 	for name, after := range in.newConsumers {
-		out[name] = Cursor{After: after, Since: in.verifiedAt}
+		cursors[name] = Cursor{After: after, Since: in.verifiedAt}
 	}
-	for name, r := range in.ConsumerPositions {
-		c := Cursor{After: r.Verified, Since: r.Since}
-		if r.OldestUnacked > 0 {
-			c.After = min(c.After, r.OldestUnacked-1)
+
+	for name, progress := range in.ConsumerPositions {
+		cursor := Cursor{After: progress.Verified, Since: progress.Since}
+		if progress.OldestUnacked > 0 { // an unacknowledged message may be read again
+			cursor.After = min(cursor.After, progress.OldestUnacked-1)
 		}
-		if r.Verified == r.Delivered {
-			c.Since = in.verifiedAt
+		if progress.Verified == progress.Delivered {
+			cursor.Since = in.verifiedAt
 		}
-		out[name] = c
+		cursors[name] = cursor
 	}
-	return out
+	return cursors
 }

@@ -8,206 +8,244 @@ import (
 	"time"
 )
 
-// This file carries out the orders with which the nodes recover a stream that has fewer than two unsuspected copies.
+// This file carries out the orders with which the nodes recover a stream that has fewer than two intact replicas.
 
-// recordPendingAction records an order in the notice, so that a later check finishes it if this one is interrupted.
+// recordPendingAction saves an order in the damage notice, so that a later check finishes it if this one is
+// interrupted.
 func (c *replicaCheck) recordPendingAction(action Action) error {
 	n := c.notice
 	n.PendingAction = action
 	return c.storeNotice(n)
 }
 
-// restoreAsSource makes a suspected replica the source of its stream.
+// restoreAsSource carries out the nodes' decision to recover the stream from this damaged replica. It moves any
+// quarantined files back into the store, repairs them enough for the server to lead with them, and marks the notice
+// accordingly.
 func (c *replicaCheck) restoreAsSource() error {
 	r := c.replica
 	if err := c.recordPendingAction(ActionRestore); err != nil {
 		return err
 	}
+
 	if c.notice.AwaitsReplacement() {
 		if err := errors.Join(r.releaseHold(), c.moveBack(r.id(), r.movedPaths(c.notice.Held), c.notice.Copy.Dir)); err != nil {
 			return err
 		}
 	}
-	r.forgetFiles(true)
+
+	// Files in a format that the check can't read are used as they are.
+	r.forgetFiles(true /* withLog */)
 	if err := c.makeUsable(); err != nil && !errors.Is(err, errCompressed) && !errors.Is(err, errEncrypted) {
 		return err
 	}
-	if in, err := c.inspect(r, true, rereadAll); err == nil { // Watch must know what the server will replay
-		r.ledger = in.nextLedger
+
+	// Start a new ledger from the restored files, because Watch must know what the server will replay.
+	if result, err := c.inspect(r, true /* server stopped */, rereadAll); err == nil {
+		r.ledger = result.nextLedger
 	}
 	if err := c.saveLedger(r); err != nil {
 		return err
 	}
-	n := c.notice
-	n.State = StateRestored
-	n.Chosen = true
-	n.Forced = false
-	n.Copy = QuarantinedCopy{}
-	n.Held = false
-	n.PendingAction = ""
-	return c.storeNotice(n)
+
+	notice := c.notice
+	notice.State = StateRestored
+	notice.Chosen = true
+	notice.Forced = false
+	notice.Copy = QuarantinedCopy{}
+	notice.Held = false
+	notice.PendingAction = ""
+	return c.storeNotice(notice)
 }
 
-// makeUsable changes the files of a chosen replica so that the server can lead with them, and keeps the originals. The
-// server would give up the rest of a block after an invalid record, and cannot copy such a block to a follower.
+// makeUsable repairs a damaged replica's files so that the server can lead the stream with them, and keeps backups of
+// the originals. It removes invalid records, because the server would give up on the rest of their block, and can't
+// copy such a block to a follower.
 func (c *replicaCheck) makeUsable() error {
 	r := c.replica
-	in, err := c.inspect(r, true, rereadAll)
+	result, err := c.inspect(r, true /* server stopped */, rereadAll)
 	if err != nil {
 		return err
 	}
-	for _, d := range in.findings {
-		if err := r.repairMetadataFile(d); err != nil {
+	for _, finding := range result.findings {
+		if err := r.repairMetadataFile(finding); err != nil {
 			return err
 		}
 	}
-	isLogDamaged := in.hasDamage(PartLog) || c.notice.Held
+
+	isLogDamaged := result.hasDamage(PartLog) || c.notice.Held
 	if isLogDamaged {
-		for _, b := range in.nextLedger.Log {
+		for _, b := range result.nextLedger.Log {
 			if _, err := c.backUpOriginal(filepath.Join(r.raftDir, "msgs", b.name()), "raft-"+b.name()); err != nil {
 				return err
 			}
 		}
 	}
-	if r.streamDir == "" {
+	if r.streamDir == "" { // the meta group has no messages
 		return nil
 	}
-	for _, b := range in.nextLedger.Blocks {
-		// The server drops the messages after its snapshot, and a damaged log may not bring them all back.
-		if b.Fault != "" || (isLogDamaged && b.Last > in.snapshot.lastSeq) {
+
+	for _, b := range result.nextLedger.Blocks {
+		// With a damaged log, also back up the messages after the snapshot. The server drops them, and the log may not
+		// bring them all back.
+		if b.Fault != "" || (isLogDamaged && b.Last > result.snapshot.lastSeq) {
 			if err := c.salvageBlock(b); err != nil {
 				return err
 			}
 		}
 	}
+
+	// Make the server rebuild its indexes. If the last messages of the snapshot are gone, mark them as removed so that
+	// it doesn't wait for them.
 	if err := errors.Join(dropIndex(r.streamDir), dropIndex(r.raftDir)); err != nil {
 		return err
 	}
-	if in, err = c.inspect(r, true, rereadAll); err != nil || highestSeq(in.nextLedger.Blocks) >= in.snapshot.lastSeq {
+	if result, err = c.inspect(r, true /* server stopped */, rereadAll); err != nil || highestSeq(result.nextLedger.Blocks) >= result.snapshot.lastSeq {
 		return err
 	}
-	return in.writeEndMarker()
+	return result.writeEndMarker()
 }
 
-// backUpOriginal copies a file into the notice's directory, unless it is there already, and returns its content.
+// backUpOriginal copies a file into the damage notice's directory under the given name, unless an earlier attempt
+// already has. It returns the file's current content.
 func (c *replicaCheck) backUpOriginal(path, name string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
+
 	dir := c.originalsDir(c.replica.id(), c.notice.FoundAt)
 	if err := c.mkdir(dir); err != nil || exists(filepath.Join(dir, name)) {
 		return data, err
 	}
-	return data, errors.Join(writeFile(filepath.Join(dir, name), data, 0o600, true), syncDir(dir))
+	return data, errors.Join(writeFile(filepath.Join(dir, name), data, 0o600, true /* sync */), syncDir(dir))
 }
 
-// salvageBlock writes a block again without its invalid records.
+// salvageBlock backs up a message block and, if it has invalid records, rewrites it without them.
 func (c *replicaCheck) salvageBlock(b block) error {
 	path := filepath.Join(c.replica.streamDir, "msgs", b.name())
 	data, err := c.backUpOriginal(path, b.name())
 	if err != nil || b.Fault == "" {
 		return err
 	}
+
 	if b.Compressed {
 		data = readBlockRecords(path, b)
 	}
-	return writeFile(path, salvageRecords(data, blockKey(c.replica.Stream, b.Index)).data, 0o600, true)
+	return writeFile(path, salvageRecords(data, blockKey(c.replica.Stream, b.Index)).data, 0o600, true /* sync */)
 }
 
-// useIncompleteAsSource makes a replica the source although it lacks the end of its snapshot. The nodes order that if all
-// three replicas lack these messages, and no check had seen the messages before they were gone.
-func (c *replicaCheck) useIncompleteAsSource(in *inspection) error {
-	end, err := in.position()
-	if err != nil || end.Index != c.order.Index || c.replica.streamDir == "" {
+// useIncompleteAsSource makes this replica the source for recovering the stream, although it is missing the last
+// messages of its Raft snapshot. The nodes order that if all three replicas are missing those messages, and no check
+// saw them before they were gone.
+func (c *replicaCheck) useIncompleteAsSource(result *inspection) error {
+	// Ignore the order if the Raft log has changed since it was given.
+	logEnd, err := result.position()
+	if err != nil || logEnd.Index != c.order.Index || c.replica.streamDir == "" {
 		return err
 	}
-	in.addDamage(PartMessages, "", "its messages end at %d, and its Raft snapshot at %d", highestSeq(in.nextLedger.Blocks), in.snapshot.lastSeq)
-	n := addFindings(c.notice, in.Stream, in.findings, in.now)
-	n.PendingAction = ActionRestore
-	if err := c.storeNotice(n); err != nil {
+
+	// Record the loss in a damage notice.
+	result.addDamage(PartMessages, "" /* file */, "its messages end at %d, and its Raft snapshot at %d",
+		highestSeq(result.nextLedger.Blocks), result.snapshot.lastSeq)
+	notice := addFindings(c.notice, result.Stream, result.findings, result.now)
+	notice.PendingAction = ActionRestore
+	if err := c.storeNotice(notice); err != nil {
 		return err
 	}
 	return c.restoreAsSource()
 }
 
+// restoreLog moves a held (stopped) replica's Raft log back from quarantine, so that the replica can vote again. Its
+// messages stay set aside.
 func (c *replicaCheck) restoreLog() error {
 	r := c.replica
 	if err := c.recordPendingAction(ActionRestoreLog); err != nil {
 		return err
 	}
+
 	if err := errors.Join(r.releaseHold(), c.moveBack(r.id(), r.logPaths(), c.notice.Copy.Dir)); err != nil {
 		return err
 	}
-	n := c.notice
-	n.Held = false
-	n.PendingAction = ""
-	return c.storeNotice(n)
+
+	notice := c.notice
+	notice.Held = false
+	notice.PendingAction = ""
+	return c.storeNotice(notice)
 }
 
-// preserve links the blocks of a running replica into the directory of its notice, and returns that notice. The server
-// deletes and replaces blocks when it follows a leader that lacks their messages, and these links outlast that.
-func (s *Store) preserve(r *replica, n DamageNotice) (DamageNotice, error) {
+// preserve backs up a running replica's message blocks by hard-linking them into its notice's directory, and returns
+// the updated notice. The server deletes and replaces blocks when it follows a leader that is missing their messages,
+// and the links survive that.
+func (s *Store) preserve(r *replica, notice DamageNotice) (DamageNotice, error) {
 	now := s.now().UTC().Truncate(time.Millisecond)
-	to := s.originalsDir(r.id(), now)
-	if n.Since.IsZero() {
-		n.Stream = r.id()
-		n.Created = r.App.Created
-		n.Since = now
+	backupDir := s.originalsDir(r.id(), now)
+
+	if notice.Since.IsZero() {
+		notice.Stream = r.id()
+		notice.Created = r.App.Created
+		notice.Since = now
 	}
-	n.Part = PartMessages
-	n.State = StateQuarantined
-	n.FoundAt = now
-	n.What = "it lacked confirmed messages"
-	n.Preserved = true
-	n.Chosen = false
-	if err := s.mkdir(to); err != nil {
-		return n, err
+	notice.Part = PartMessages
+	notice.State = StateQuarantined
+	notice.FoundAt = now
+	notice.What = "it lacked confirmed messages"
+	notice.Preserved = true
+	notice.Chosen = false
+
+	if err := s.mkdir(backupDir); err != nil {
+		return notice, err
 	}
-	indexes, err := listBlocks(filepath.Join(r.streamDir, "msgs")) // the ledger of an account may lack some
+	indexes, err := listBlocks(filepath.Join(r.streamDir, "msgs")) // the ledger of an application stream may omit some
 	if err != nil {
-		return n, err
+		return notice, err
 	}
 	for _, index := range indexes {
 		b := block{Index: index}
-		err := os.Link(filepath.Join(r.streamDir, "msgs", b.name()), filepath.Join(to, b.name()))
-		if ignoreMissing(err) != nil && !errors.Is(err, fs.ErrExist) {
-			return n, err
+		err := os.Link(filepath.Join(r.streamDir, "msgs", b.name()), filepath.Join(backupDir, b.name()))
+		if ignoreMissing(err) != nil && !errors.Is(err, fs.ErrExist) { // the block may be deleted or already linked
+			return notice, err
 		}
 	}
-	return n, syncDir(to)
+	return notice, syncDir(backupDir)
 }
 
-// upgradeOldNotice completes a notice from an earlier release, which did not describe the files that it set aside.
-func (s *Store) upgradeOldNotice(n DamageNotice, in *inspection) (DamageNotice, error) {
-	if n.State == "" || !n.FoundAt.IsZero() || n.Since.IsZero() {
-		return n, nil
+// upgradeOldNotice fills in the fields that a damage notice from an earlier release lacks, and returns any other notice
+// unchanged. Such a notice doesn't describe the files that were set aside, so if the replica is still waiting for its
+// messages, they are examined here.
+func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (DamageNotice, error) {
+	if notice.State == "" || !notice.FoundAt.IsZero() || notice.Since.IsZero() {
+		return notice, nil
 	}
-	n.FoundAt = n.Since
-	if n.State != StateQuarantined || in.isComplete || in.streamDir == "" {
-		return n, nil
+	notice.FoundAt = notice.Since
+	if notice.State != StateQuarantined || result.isComplete || result.streamDir == "" {
+		return notice, nil
 	}
+
+	// Of the two quarantine directories, choose the one with the newest message.
 	highest := uint64(0)
 	for _, name := range []string{firstDir, latestDir} {
-		dir := filepath.Join(s.quarantineDir(n.Stream, name), "stream")
+		dir := filepath.Join(s.quarantineDir(notice.Stream, name), "stream")
 		if !exists(dir) {
 			continue
 		}
+
 		blocks, _, err := blockReader{
-			dir: filepath.Join(dir, "msgs"), name: n.Stream, shouldReread: rereadAll, visit: func(*block, *record) {},
-		}.update(nil)
+			dir: filepath.Join(dir, "msgs"), name: notice.Stream, shouldReread: rereadAll, visit: func(*block, *record) {},
+		}.update(nil /* known blocks */)
 		if err != nil && !errors.Is(err, errCompressed) {
-			return n, err
+			return notice, err
 		}
-		if n.AwaitsReplacement() && highestSeq(blocks) <= highest {
+		if notice.AwaitsReplacement() && highestSeq(blocks) <= highest {
 			continue
 		}
+
+		// Estimate the loss from the messages missing at the end, plus the invalid bytes.
 		highest = highestSeq(blocks)
-		n.Copy = QuarantinedCopy{Dir: name, Snapshot: in.snapshot.index}
-		n.LostBytes = int64(in.snapshot.lastSeq-min(highest, in.snapshot.lastSeq)) * recordHeaderLen
+		notice.Copy = QuarantinedCopy{Dir: name, Snapshot: result.snapshot.index}
+		notice.LostBytes = int64(result.snapshot.lastSeq-min(highest, result.snapshot.lastSeq)) * recordHeaderLen
 		for _, b := range blocks {
-			n.LostBytes += b.File.Size - b.Valid
+			notice.LostBytes += b.File.Size - b.Valid
 		}
 	}
-	return n, nil
+	return notice, nil
 }

@@ -10,17 +10,18 @@ import (
 	"time"
 )
 
-// These directories of a notice hold the files that were set aside.
+// These subdirectories of a notice's directory hold the files that were set aside.
 const (
 	firstDir    = "first"     // when the replica was damaged for the first time
 	latestDir   = "latest"    // when it was damaged most recently
 	partialDir  = "partial"   // the server's incomplete copy, while the files that were set aside were still needed
-	originalDir = "originals" // files of a chosen replica, before the check or the server has changed them
+	originalDir = "originals" // a chosen replica's files, before the check or the server changed them
 )
 
 // movedPath is a file or directory of a replica, with the name under which it is set aside.
 type movedPath struct{ name, path string }
 
+// messagePaths returns the paths to move aside in order to discard the replica's messages. The meta group has none.
 func (r *replica) messagePaths() []movedPath {
 	if r.streamDir == "" {
 		return nil
@@ -28,9 +29,9 @@ func (r *replica) messagePaths() []movedPath {
 	if !r.isAppStream() {
 		return []movedPath{{"stream", r.streamDir}}
 	}
-	// The consumers' files stay. A consumer with a single replica then gets the messages again; if it were created anew with the
-	// policy "new", it would skip them. The settings go, so that the server does not load the stream, but creates it again.
-	// An interest stream gets a copy of them back: see restoreInterestSettings.
+	// In an application stream, the consumers' files stay. A consumer with a single replica then gets the messages
+	// again, whereas it would skip them if it were recreated with the policy "new". The settings are moved, so that the
+	// server recreates the stream instead of loading it. An interest stream gets them back in restoreInterestSettings.
 	return []movedPath{
 		{"settings", filepath.Join(r.streamDir, "meta.inf")},
 		{"settings-sum", filepath.Join(r.streamDir, "meta.sum")},
@@ -38,6 +39,8 @@ func (r *replica) messagePaths() []movedPath {
 	}
 }
 
+// logPaths returns the paths to move aside in order to discard the replica's Raft log. The term and vote aren't
+// included.
 func (r *replica) logPaths() (paths []movedPath) {
 	for _, name := range []string{"snapshots", "msgs", "commit.idx"} {
 		paths = append(paths, movedPath{"raft-" + name, filepath.Join(r.raftDir, name)})
@@ -45,8 +48,8 @@ func (r *replica) logPaths() (paths []movedPath) {
 	return paths
 }
 
-// movedPaths returns what is set aside of a replica. The messages come first, so that an interrupted move never leaves
-// an empty log next to old messages.
+// movedPaths returns the paths to move aside for the replica's messages and, if withLog is set, its Raft log. The
+// messages come first, so that an interrupted move never leaves an empty log next to old messages.
 func (r *replica) movedPaths(withLog bool) []movedPath {
 	if withLog {
 		return append(r.messagePaths(), r.logPaths()...)
@@ -63,12 +66,13 @@ func moveAll(paths []movedPath, to string) error {
 	return nil
 }
 
-// wouldOverwrite reports whether one of the paths would replace something in a directory.
+// wouldOverwrite reports whether moving the paths into dir would replace something that is already there.
 func wouldOverwrite(paths []movedPath, dir string) bool {
 	return slices.ContainsFunc(paths, func(p movedPath) bool { return exists(p.path) && exists(filepath.Join(dir, p.name)) })
 }
 
-// prepareQuarantineDir returns the name of an existing directory into which the paths can be moved.
+// prepareQuarantineDir creates a directory into which the stream's paths can be moved, and returns its name. That is
+// firstDir if it has room for them. Otherwise it is latestDir, whose previous contents are deleted.
 func (s *Store) prepareQuarantineDir(stream string, paths []movedPath) (string, error) {
 	name := firstDir
 	if wouldOverwrite(paths, s.quarantineDir(stream, name)) {
@@ -88,8 +92,8 @@ func (s *Store) originalsDir(stream string, found time.Time) string {
 	return filepath.Join(s.quarantineDir(stream, originalDir), found.Format(dirTimeLayout))
 }
 
-// moveAside moves paths of a replica into a directory of its notice. What is in that directory stays: a path whose
-// place is taken goes to partialDir.
+// moveAside moves a replica's paths into the quarantine directory named dir. It never overwrites files there. A path
+// that is already taken goes to partialDir instead, replacing any earlier one.
 func (s *Store) moveAside(stream string, paths []movedPath, dir string) error {
 	for _, p := range paths {
 		to := s.quarantineDir(stream, dir)
@@ -116,37 +120,44 @@ func (s *Store) quarantine(r *replica, withLog bool, dir string) error {
 	return s.saveLedger(r)
 }
 
+// forgetFiles resets the replica's ledger (its last verified state) after its messages were moved, so that their
+// absence isn't reported as damage. It keeps the stream's identity and Raft term. It also keeps the state of the Raft
+// log, unless withLog is set.
 func (r *replica) forgetFiles(withLog bool) {
-	forgotten := ledger{Stream: r.Stream, Account: r.Account, Group: r.Group, Term: r.Term}
+	reset := ledger{Stream: r.Stream, Account: r.Account, Group: r.Group, Term: r.Term}
 	if r.isAppStream() {
-		forgotten.App = accountLedger{Created: r.App.Created, Replicas: r.App.Replicas, WasReplicated: true}
+		reset.App = accountLedger{Created: r.App.Created, Replicas: r.App.Replicas, WasReplicated: true}
 	}
 	if !withLog {
-		forgotten.Log = r.Log
-		forgotten.Snapshot = r.Snapshot
-		forgotten.CommittedIndex = r.CommittedIndex
+		reset.Log = r.Log
+		reset.Snapshot = r.Snapshot
+		reset.CommittedIndex = r.CommittedIndex
 	}
-	r.ledger = forgotten
+
+	r.ledger = reset
 	r.dropCaches()
 }
 
-// holdFile is a snapshot that is newer than any other, and that the server cannot read. The server then does not run
-// the replica: unlike an empty one, it does not vote. test/upstream verifies that.
+// holdFile returns the path of a fake Raft snapshot that is newer than any other, and that the server can't read. While
+// it exists, the server doesn't run the replica, which therefore doesn't vote as an empty one would. test/upstream
+// verifies that.
 func (r *replica) holdFile() string {
 	return filepath.Join(r.raftDir, "snapshots", fmt.Sprintf("snap.%d.%[1]d", int64(math.MaxInt64)))
 }
 
+// hold keeps the server from running the replica, by writing an unreadable Raft snapshot. See holdFile.
 func (r *replica) hold() error {
 	dir := filepath.Dir(r.holdFile())
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := writeFile(r.holdFile(), []byte("held by unibus\n"), 0o600, true); err != nil {
+	if err := writeFile(r.holdFile(), []byte("held by unibus\n"), 0o600, true /* sync */); err != nil {
 		return err
 	}
 	return errors.Join(syncDir(dir), syncDir(r.raftDir))
 }
 
+// releaseHold undoes hold, so that the server runs the replica again.
 func (r *replica) releaseHold() error {
 	if r.raftDir == "" {
 		return nil
@@ -154,14 +165,16 @@ func (r *replica) releaseHold() error {
 	return ignoreMissing(os.Remove(r.holdFile()))
 }
 
-// moveBack returns paths from a directory of the notice to the store, the log before the messages. It can be repeated
-// after an interruption.
+// moveBack moves paths from the quarantine directory named dir back into the store. It goes in reverse order, so that
+// the Raft log comes before the messages. The call can be repeated after an interruption.
 func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 	for _, p := range slices.Backward(paths) {
 		from := filepath.Join(s.quarantineDir(stream, dir), p.name)
 		if !exists(from) {
 			continue
 		}
+
+		// First move away whatever the server has put there since.
 		if err := s.moveAside(stream, []movedPath{p}, dir); err != nil {
 			return err
 		}
@@ -172,18 +185,18 @@ func (s *Store) moveBack(stream string, paths []movedPath, dir string) error {
 	return nil
 }
 
-// repairMetadataFile repairs a damaged index, peers or term file. It deletes an index or peers file, which the server
-// rebuilds. It overwrites a term file with the term that follows the last term in the ledger, since the replica is not
-// known to have voted in that term.
-func (r *replica) repairMetadataFile(d damage) error {
-	switch d.part {
+// repairMetadataFile repairs a damaged index, peers or term file, and ignores other kinds of damage. It deletes an
+// index or peers file, which the server rebuilds. It overwrites a term file with the term after the last one in the
+// ledger, because the replica isn't known to have voted in that term.
+func (r *replica) repairMetadataFile(finding damage) error {
+	switch finding.part {
 	case PartIndex, PartPeers:
-		return ignoreMissing(os.Remove(d.file))
+		return ignoreMissing(os.Remove(finding.file))
 	case PartTerm:
 		if err := os.MkdirAll(r.raftDir, 0o700); err != nil {
 			return err
 		}
-		return writeFile(d.file, littleEndian.AppendUint64(nil, r.Term+1), 0o600, true)
+		return writeFile(finding.file, littleEndian.AppendUint64(nil, r.Term+1), 0o600, true /* sync */)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// stateDirName is the directory of the check inside the store.
+// stateDirName is the directory inside the store where this package keeps its state.
 const stateDirName = "_unibus"
 
 // Store checks the JetStream files of one nats-server for damage. Several processes may use the same store at once, but
@@ -53,8 +53,8 @@ func (g raftGroupMeta) isValid() bool {
 	return isKnown && IsValidStreamName(m.Stream) && IsValidStreamName(m.Account)
 }
 
-// Open returns a Store for the nats-server whose store_dir is dir. reportPath is the file for the Report, by which it
-// also finds the Orders. Open does no I/O.
+// Open returns a Store for the nats-server whose store_dir is dir. reportPath is the file for the Report, and also
+// determines where the Orders are. Open does no I/O.
 func Open(dir, reportPath string, log *slog.Logger, now func() time.Time) *Store {
 	root := filepath.Join(dir, "jetstream")
 	return &Store{
@@ -63,13 +63,14 @@ func Open(dir, reportPath string, log *slog.Logger, now func() time.Time) *Store
 	}
 }
 
-// lock takes an exclusive file lock on the store, waiting until ctx ends. It writes nothing, so it works on a full
-// disk. It returns an error matching fs.ErrNotExist if the server has never run.
+// lock takes an exclusive file lock on the store, waiting until ctx is canceled. It writes nothing, so it works on a
+// full disk. It returns an error matching fs.ErrNotExist if the server has never run.
 func (s *Store) lock(ctx context.Context) (unlock func(), err error) {
 	f, err := os.Open(s.root)
 	if err != nil {
 		return nil, err
 	}
+
 	for {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if err == nil {
@@ -95,36 +96,44 @@ func (s *Store) findReplicas() error {
 	if err := s.loadLedgers(); err != nil {
 		return err
 	}
+
 	raftRoot := s.raftRoot()
 	names, err := listDir(raftRoot)
 	if err != nil {
 		return err
 	}
 	maps.DeleteFunc(s.groups, func(name string, _ raftGroupMeta) bool { _, found := slices.BinarySearch(names, name); return !found })
-	newest := map[string]string{} // by ID; the server may leave the group of a deleted stream behind
+
+	// Find each stream's Raft group. Take the newest, because the server may leave a deleted stream's group behind.
+	groupByStream := map[string]string{}
 	for _, name := range names {
-		g, known := s.groups[name]
+		meta, isKnown := s.groups[name]
 		if name == MetaGroup {
-			_ = readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) // only for its time
-			g.Metadata = raftGroupMeta{}.Metadata
-			g.Metadata.Stream = MetaGroup
-		} else if !known && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &g) != nil || !g.isValid()) {
+			_ = readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) // only its creation time is needed
+			meta.Metadata = raftGroupMeta{}.Metadata
+			meta.Metadata.Stream = MetaGroup
+		} else if !isKnown && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) != nil || !meta.isValid()) {
 			continue
 		}
-		s.groups[name] = g
-		if g.Metadata.Type == "consumer" {
+
+		s.groups[name] = meta
+		if meta.Metadata.Type == "consumer" {
 			continue
 		}
-		id := streamID(g.Metadata.Account, g.Metadata.Stream)
-		if other, ok := newest[id]; !ok || g.Created.After(s.groups[other].Created) {
-			newest[id] = name
+		id := streamID(meta.Metadata.Account, meta.Metadata.Stream)
+		if other, ok := groupByStream[id]; !ok || meta.Created.After(s.groups[other].Created) {
+			groupByStream[id] = name
 		}
 	}
-	for id, name := range newest {
+
+	// Add unibus's own streams that are new or have a new group.
+	for id, name := range groupByStream {
 		if r := s.replicas[id]; !IsAccountStream(id) && (r == nil || r.Group != name) {
 			s.replicas[id] = &replica{ledger: ledger{Stream: id, Account: s.groups[name].Metadata.Account, Group: name}}
 		}
 	}
+
+	// Set their directories, and forget those whose files are all gone.
 	for name, r := range s.replicas {
 		if r.isAppStream() {
 			continue
@@ -133,35 +142,41 @@ func (s *Store) findReplicas() error {
 		if name != MetaGroup {
 			r.streamDir = filepath.Join(s.root, r.Account, "streams", name)
 		}
-		if newest[name] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
+		if groupByStream[name] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
 			if err := s.removeLedger(name); err != nil {
 				return err
 			}
 		}
 	}
-	return s.findAccountReplicas(newest)
+
+	return s.findAccountReplicas(groupByStream)
 }
 
-// inspect checks a replica's files against their last verified state. stopped means that the server is not running.
-// reread selects the blocks to read again from the beginning.
-func (s *Store) inspect(r *replica, stopped bool, reread func(*block) bool) (*inspection, error) {
-	return s.inspectWithin(r, stopped, reread, nil)
+// inspect checks a replica's files against their last verified state. serverStopped means that the server isn't
+// running. shouldReread selects the blocks to read again from the beginning.
+func (s *Store) inspect(r *replica, serverStopped bool, shouldReread func(*block) bool) (*inspection, error) {
+	return s.inspectWithin(r, serverStopped, shouldReread, nil /* mayRead */)
 }
 
-// inspectWithin is like inspect. Of a replica of an application account it reads only the new blocks that mayRead allows.
-func (s *Store) inspectWithin(r *replica, stopped bool, reread func(*block) bool, mayRead func(fileInfo) bool) (*inspection, error) {
-	in := &inspection{replica: r, now: s.now(), serverStopped: stopped, shouldReread: reread}
+// inspectWithin checks a replica's files against their last verified state, like inspect. In an application stream,
+// mayRead also limits which new or changed blocks are read.
+func (s *Store) inspectWithin(
+	r *replica, serverStopped bool, shouldReread func(*block) bool, mayRead func(fileInfo) bool,
+) (*inspection, error) {
+	result := &inspection{replica: r, now: s.now(), serverStopped: serverStopped, shouldReread: shouldReread}
 	if r.isAppStream() {
-		in.account = accountInspection{mayRead: mayRead, storeCreated: s.groups[MetaGroup].Created}
-		return in, in.runForAccount()
+		result.account = accountInspection{mayRead: mayRead, storeCreated: s.groups[MetaGroup].Created}
+		return result, result.runForAccount()
 	}
-	err := in.run()
+
+	err := result.run()
 	if errors.Is(err, errNotReplicated) || s.isHalfDeleted(r) {
-		in.nextLedger = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}
-		in.findings = nil
+		// Don't report damage in a stream that has nothing to be repaired from, or is being deleted.
+		result.nextLedger = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}
+		result.findings = nil
 		err = nil
 	}
-	return in, err
+	return result, err
 }
 
 // saveInterval is the longest that a minor change to a replica's ledger (its last verified state) stays unsaved. A
@@ -169,42 +184,48 @@ func (s *Store) inspectWithin(r *replica, stopped bool, reread func(*block) bool
 // syncing its ledger at every check would dominate the cost of an idle node.
 const saveInterval = time.Minute
 
-// commitInspection adopts the state found by an inspection as the replica's last verified state. It writes the state to
-// disk at once if the change is important, and otherwise at most once per saveInterval.
-func (s *Store) commitInspection(in *inspection) error {
-	_, stored := s.ledgerFiles[in.id()]
-	in.unsaved = in.unsaved || !stored || !reflect.DeepEqual(in.ledger, in.nextLedger)
-	sameWitnesses := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
-	urgent := !stored || in.serverStopped || in.streamDir == "" || in.Term != in.nextLedger.Term || in.Snapshot != in.nextLedger.Snapshot ||
-		!slices.EqualFunc(in.Blocks, in.nextLedger.Blocks, sameWitnesses) || in.hasUrgentAccountChange()
-	// Accounts may have thousands of streams, and a sync for each would delay every start of the server.
-	needsSync := !in.isAppStream() || !stored || in.hasUrgentAccountChange()
-	in.ledger = in.nextLedger
-	in.verifiedAt = in.now
-	isDue := urgent || in.now.Sub(in.savedAt).Abs() >= saveInterval
-	if !in.unsaved || !isDue {
+// commitInspection adopts the state found by an inspection as the replica's last verified state (its ledger). It writes
+// the ledger to disk immediately if the change is important, and otherwise at most once per saveInterval.
+func (s *Store) commitInspection(result *inspection) error {
+	_, isOnDisk := s.ledgerFiles[result.id()]
+	result.unsaved = result.unsaved || !isOnDisk || !reflect.DeepEqual(result.ledger, result.nextLedger)
+
+	sameSamples := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
+	isUrgent := !isOnDisk || result.serverStopped || result.streamDir == "" || // the meta group
+		result.Term != result.nextLedger.Term || result.Snapshot != result.nextLedger.Snapshot ||
+		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange()
+	// Applications may have thousands of streams, and a sync for each would delay every start of the server.
+	needsSync := !result.isAppStream() || !isOnDisk || result.hasUrgentAccountChange()
+
+	result.ledger = result.nextLedger
+	result.verifiedAt = result.now
+
+	isDue := isUrgent || result.now.Sub(result.savedAt).Abs() >= saveInterval
+	if !result.unsaved || !isDue {
 		return nil
 	}
-	err := s.writeLedger(in.replica, needsSync)
+
+	err := s.writeLedger(result.replica, needsSync)
 	if err == nil {
-		in.unsaved = false
-		in.savedAt = in.now
+		result.unsaved = false
+		result.savedAt = result.now
 	}
 	return err
 }
 
-// hasUrgentAccountChange reports whether the ledger of a replica of an account has changed in what a check after a crash needs.
+// hasUrgentAccountChange reports whether the inspection changed a part of an application stream's ledger that a check
+// after a crash depends on, so that it must be saved immediately.
 func (in *inspection) hasUrgentAccountChange() bool {
-	was := in.App
+	previous := in.App
 	next := in.nextLedger.App
-	hasFirstMessage := was.NewestSeq == 0 && next.NewestSeq != 0
+	hasFirstMessage := previous.NewestSeq == 0 && next.NewestSeq != 0
 	isNewStream := in.ConfigModTime == 0 && in.nextLedger.ConfigModTime != 0
-	hasOtherEnd := in.SyncedSeq != in.nextLedger.SyncedSeq
-	hasNewHistory := was.WasReplicated != next.WasReplicated || len(was.Reported) != len(next.Reported)
-	return in.isAppStream() && (hasFirstMessage || isNewStream || hasOtherEnd || hasNewHistory)
+	syncedSeqChanged := in.SyncedSeq != in.nextLedger.SyncedSeq
+	historyChanged := previous.WasReplicated != next.WasReplicated || len(previous.Reported) != len(next.Reported)
+	return in.isAppStream() && (hasFirstMessage || isNewStream || syncedSeqChanged || historyChanged)
 }
 
-// replicasByPriority returns the replicas of unibus itself, starting with the streams on which access decisions depend.
+// replicasByPriority returns the replicas of unibus's own streams, starting with those that access decisions depend on.
 func (s *Store) replicasByPriority() []*replica {
 	all := slices.DeleteFunc(slices.Collect(maps.Values(s.replicas)), func(r *replica) bool { return r.isAppStream() })
 	slices.SortFunc(all, func(a, b *replica) int {
@@ -213,6 +234,7 @@ func (s *Store) replicasByPriority() []*replica {
 	return all
 }
 
+// failurePath returns the file that says why the last Check failed.
 func (s *Store) failurePath() string { return filepath.Join(s.stateDir, "failure") }
 
 // IsValidStreamName reports whether a name is valid for a stream, and therefore safe as a directory name.

@@ -8,10 +8,12 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file names replicas. A stream of unibus itself has its name as its ID. A stream of an application account has the ID
-// ACCOUNT/STREAM, because programs may choose any name, even that of a stream of a room or of another account.
+// This file defines stream IDs. One of unibus's own streams has its name as its ID. An application stream has the ID
+// ACCOUNT/STREAM, because applications may choose any name, even that of a room's stream or a stream in another
+// account.
 
-// SplitAccountStream returns the parts of the ID of a stream of an application account. It reports false for any other text.
+// SplitAccountStream splits an application stream's ID, ACCOUNT/STREAM, into its parts. ok is false for any other
+// string.
 func SplitAccountStream(id string) (account bus.AppAccount, stream string, ok bool) {
 	name, stream, found := strings.Cut(id, "/")
 	if !found {
@@ -21,13 +23,14 @@ func SplitAccountStream(id string) (account bus.AppAccount, stream string, ok bo
 	return account, stream, err == nil && IsValidStreamName(stream)
 }
 
-// IsAccountStream reports whether id is that of a stream of an application account.
+// IsAccountStream reports whether id identifies a stream in an application account.
 func IsAccountStream(id string) bool {
 	_, _, ok := SplitAccountStream(id)
 	return ok
 }
 
-// CompareIDs orders streams by their IDs, with those of accounts last, so that programs cannot push ours out of a bounded list.
+// CompareIDs orders stream IDs by name, with application streams last, so that applications can't push unibus's own
+// streams out of a truncated list.
 func CompareIDs(a, b string) int {
 	switch isAccountA, isAccountB := IsAccountStream(a), IsAccountStream(b); {
 	case isAccountA == isAccountB:
@@ -38,7 +41,7 @@ func CompareIDs(a, b string) int {
 	return -1
 }
 
-// streamID returns the ID of a stream in an account as nats-server names it.
+// streamID returns the ID of a stream, given the name that nats-server uses for its account.
 func streamID(natsAccount, stream string) string {
 	if account, isApp := bus.AppAccountOf(natsAccount); isApp {
 		return bus.AppStream{Account: account, Name: stream}.FullName()
@@ -61,7 +64,8 @@ func idPath(id string) string {
 	return id
 }
 
-// listIDs returns the IDs of the streams that have an entry in dir, as idPath names it.
+// listIDs returns the IDs of the streams that have an entry in dir. As in idPath, application streams are in a
+// subdirectory for their account.
 func listIDs(dir string) (ids []string, err error) {
 	names, err := listDir(dir)
 	for _, name := range names {
@@ -69,6 +73,7 @@ func listIDs(dir string) (ids []string, err error) {
 			ids = append(ids, name)
 			continue
 		}
+
 		streams, listErr := listDir(filepath.Join(dir, name))
 		err = errors.Join(err, listErr)
 		for _, stream := range streams {

@@ -15,8 +15,8 @@ var versionPattern = regexp.MustCompile(`^\d+\.\d+\.\d+[\w.+-]*$`)
 // IsKnownServer reports whether the check can read the files of a version of nats-server.
 func IsKnownServer(version string) bool { return natsversion.IsTested(version) }
 
-// checkServerVersion returns an error if the server that last ran on this store has a version that the check does not
-// know.
+// checkServerVersion returns an error if the server that last ran on this store has a version that the check doesn't
+// know. It also saves the version from the orders.
 func (s *Store) checkServerVersion(orders Orders) error {
 	version := s.persistValue("server-version", orders.ServerVersion)
 	if !versionPattern.MatchString(version) || IsKnownServer(version) { // a damaged version file must not stop the checks
@@ -25,22 +25,24 @@ func (s *Store) checkServerVersion(orders Orders) error {
 	return unknownServerError(version)
 }
 
-// mayCheckStopped reports whether the files of a stopped server can be checked. After a return to a tested version, that server is
-// about to read them, so it needs the repairs whichever version ran last.
+// mayCheckStopped reports whether a stopped server's files can be checked, which needs a known server version. That can
+// be the version that ran last, or the one about to start: after a rollback to a tested version, that server needs the
+// repairs whichever version ran last.
 func (s *Store) mayCheckStopped(ctx context.Context, orders Orders) bool {
 	return s.checkServerVersion(orders) == nil || IsKnownServer(natsversion.OfBinary(ctx, s.ServerBinary))
 }
 
-// persistValue keeps a value from the orders in a file of the store, because a reboot removes the orders. It returns value, or the
-// stored value if value is empty.
+// persistValue saves a value from the orders in the named file in the store, because a reboot deletes the orders. It
+// returns value. If value is empty, it saves nothing and returns the stored value.
 func (s *Store) persistValue(name, value string) string {
 	path := filepath.Join(s.stateDir, name)
 	stored, _ := os.ReadFile(path) // missing before the first orders
 	if value == "" || value == string(stored) {
 		return string(stored)
 	}
+
 	if s.mkdir(s.stateDir) == nil {
-		_ = writeFile(path, []byte(value), 0o600, true) // the next check tries again
+		_ = writeFile(path, []byte(value), 0o600, true /* sync */) // on error, the next check tries again
 	}
 	return value
 }
