@@ -13,37 +13,41 @@ import (
 	"unibus.internal/services/membership/internal/suspect"
 )
 
-// This file exchanges the periodic counts of the replicas between the nodes.
+// This file exchanges the periodic message counts of replicas between the nodes.
 
 var leaderlessStreamsDesc = prometheus.NewDesc("unibus_app_account_leaderless_streams",
 	"Streams of an application account that have a replica on this node, and have had no leader for 30 s.", []string{"app_account"}, nil)
 
-// accountCounts is a node's message about its replicas of application accounts. It is separate from nodeStats, so that programs
-// cannot make the stats too large. It uses the same subject, but lacks the field "node", so earlier releases ignore it.
+// accountCounts is a node's message with the counts of its application replicas. It is separate from nodeStats, so that
+// applications can't make the stats too large. It uses the same subject, but has no "node" field, so earlier releases
+// ignore it.
 type accountCounts struct {
 	Node     string                    `json:"accounts_of"`
 	Replicas map[string]suspect.Counts `json:"account_replicas"` // by countsKey
 }
 
-// accountsState is what a node knows about the replicas of application accounts. Node.mu guards it.
+// accountsState is what a node knows about its replicas in application accounts. Node.mu guards it.
 type accountsState struct {
-	leaderless          map[bus.AppAccount]int
-	hasOnlyCopyInMemory bool
+	leaderless          map[bus.AppAccount]int // number of streams without a leader
+	hasOnlyCopyInMemory bool                   // a restart would lose a memory stream with one replica
 }
 
 func countsKey(r appstream.Replica) string { return suspect.Key(r.FullName(), r.Group) }
 
-// countReplicas returns the message of a node about its replicas of those streams that have more than one.
+// countReplicas builds the message with node's counts for its replicated application streams, up to suspect.MaxCounts
+// of them. A replica without a leader, or with one of the given faults, is marked as behind.
 func countReplicas(node string, replicas []appstream.Replica, faults []sys.StoreFault, now time.Time) accountCounts {
 	isFaulty := map[string]bool{}
 	for _, f := range faults {
 		isFaulty[f.Stream] = true
 	}
-	out := accountCounts{Node: node, Replicas: map[string]suspect.Counts{}}
+
+	message := accountCounts{Node: node, Replicas: map[string]suspect.Counts{}}
 	for _, r := range replicas {
-		if r.SingleReplica || len(out.Replicas) == suspect.MaxCounts {
+		if r.SingleReplica || len(message.Replicas) == suspect.MaxCounts {
 			continue
 		}
+
 		counts := suspect.Counts{
 			Messages: r.State.Messages, FirstSeq: r.State.FirstSeq, LastSeq: r.State.LastSeq,
 			Leads: r.Leader == node, IsBehind: r.Leader == "" || isFaulty[r.FullName()],
@@ -51,17 +55,19 @@ func countReplicas(node string, replicas []appstream.Replica, faults []sys.Store
 		if r.State.Messages > 0 {
 			counts.OldestAge = int64(now.Sub(r.OldestAt).Seconds())
 		}
-		out.Replicas[countsKey(r)] = counts
+		message.Replicas[countsKey(r)] = counts
 	}
-	return out
+	return message
 }
 
-// publishAccountCounts tells all nodes the counts of these replicas.
+// publishAccountCounts records the message counts of the local application replicas, and sends them to the other nodes
+// for comparison.
 func (n *Node) publishAccountCounts(replicas []appstream.Replica, faults []sys.StoreFault, now time.Time) {
 	counts := countReplicas(n.cfg.Node, replicas, faults, now)
 	if len(counts.Replicas) == 0 {
 		return
 	}
+
 	n.mu.Lock()
 	n.counts.AddPeriodic(n.cfg.Node, counts.Replicas, n.cfg.Now())
 	for _, r := range replicas {
@@ -70,17 +76,20 @@ func (n *Node) publishAccountCounts(replicas []appstream.Replica, faults []sys.S
 		}
 	}
 	n.mu.Unlock()
+
 	if data, err := json.Marshal(counts); err == nil {
-		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+statsSubjectSuffix, data)
+		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+statsSubjectSuffix, data) // if it is lost, the next stats interval sends new counts
 	}
 }
 
-// recordAccountCounts stores the counts that a node has published. It reports false if the message is of another kind.
+// recordAccountCounts stores the message counts that a peer has published for its application replicas. It returns
+// false if data is some other kind of message.
 func (n *Node) recordAccountCounts(data []byte) bool {
 	var counts accountCounts
 	if json.Unmarshal(data, &counts) != nil || counts.Node == "" {
 		return false
 	}
+
 	if counts.Node != n.cfg.Node {
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -89,30 +98,36 @@ func (n *Node) recordAccountCounts(data []byte) bool {
 	return true
 }
 
-// recordRoomCountsLocked stores the counts of the rooms in a node's stats.
+// recordRoomCountsLocked extracts the rooms' message counts from a node's stats, and stores them for comparing
+// replicas. For the local node, it also registers each room as a replica to compare.
 func (n *Node) recordRoomCountsLocked(stats *nodeStats) {
 	counts := map[string]suspect.Counts{}
 	for name, r := range stats.Replicas {
 		if !suspect.IsRoomStream(name) {
 			continue
 		}
-		key := suspect.Key(name, "")
-		counts[key] = suspect.Counts{Messages: r.Messages, FirstSeq: r.FirstSeq, LastSeq: r.LastSeq, IsBehind: r.IsBehind, IsOverdue: r.IsOverdue}
+
+		key := suspect.Key(name, "" /* group */)
+		counts[key] = suspect.Counts{
+			Messages: r.Messages, FirstSeq: r.FirstSeq, LastSeq: r.LastSeq, IsBehind: r.IsBehind, IsOverdue: r.IsOverdue,
+		}
 		if _, isKnown := n.resync.replicas[key]; !isKnown && stats.Node == n.cfg.Node {
 			n.resync.replicas[key] = suspect.Replica{ID: name, Replicas: stream.Replicas}
 		}
 	}
+
 	n.counts.AddPeriodic(stats.Node, counts, n.cfg.Now())
 }
 
-// isLedElsewhere reports whether another node has recently said that it leads the stream of a replica.
+// isLedElsewhere reports whether another node has recently reported that it leads r's stream.
 func (n *Node) isLedElsewhere(r appstream.Replica) bool {
 	key := countsKey(r)
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for node, h := range n.counts.Of(key, now) {
-		if h.Newest().Leads && node != n.cfg.Node {
+
+	for node, history := range n.counts.Of(key, now) {
+		if history.Newest().Leads && node != n.cfg.Node {
 			return true
 		}
 	}

@@ -15,63 +15,77 @@ import (
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
-// This file has what differs between the recovery of a stream of an application account and that of a room. No program may be able
-// to cause a restart of a server, and a stream may have fewer than three replicas.
+// This file has the parts of stream recovery that are specific to application accounts. No application may be able to
+// cause a server restart, and a stream may have fewer than three replicas.
 
-// planAccountRecovery is planRecovery for a stream of an application account.
-func planAccountRecovery(id string, all replicaSet) recoveryPlan {
-	replicas := 0
-	for _, c := range all {
-		replicas = max(replicas, c.Replicas)
+// planAccountRecovery decides what each node should do with its replica of a troubled application stream. A corrupt
+// stream with three replicas is handled like any other, by planRecovery. Otherwise, the only possible action is to
+// unblock an intact stream that has no leader because its replicas are waiting for messages that none of them has.
+func planAccountRecovery(id string, replicas replicaSet) recoveryPlan {
+	replicaCount := 0
+	for _, replica := range replicas {
+		replicaCount = max(replicaCount, replica.Replicas)
 	}
-	isUndamaged := all.areAll(replicaGood, replicaStalled, replicaEmpty) && !all.anyReplica(func(c replicaStatus) bool { return c.Marked })
-	hasTooFew := replicas > 0 && replicas < stream.Replicas // a held replica reports 0 replicas
+
+	isUndamaged := replicas.areAll(replicaGood, replicaStalled, replicaEmpty) &&
+		!replicas.anyReplica(func(c replicaStatus) bool { return c.Marked })
+	hasTooFew := replicaCount > 0 && replicaCount < stream.Replicas // a held (stopped) replica reports 0 replicas
 	if !isUndamaged && !hasTooFew {
-		return planRecovery(id, all)
+		return planRecovery(id, replicas)
 	}
-	p := recoveryPlan{actions: map[string]storecheck.Action{}}
-	haveAllReported := replicas > 0 && len(all) == replicas
-	if isUndamaged && haveAllReported && !all.hasLeader() {
-		if source := chooseNodeToMarkEnd(all); source != "" {
-			p.assign(storecheck.ActionMarkEnd, source)
+
+	plan := recoveryPlan{actions: map[string]storecheck.Action{}}
+	haveAllReported := replicaCount > 0 && len(replicas) == replicaCount
+	if isUndamaged && haveAllReported && !replicas.hasLeader() {
+		if source := chooseNodeToMarkEnd(replicas); source != "" {
+			plan.assign(storecheck.ActionMarkEnd, source)
 		}
 	}
-	return p
+	return plan
 }
 
-// chooseNodeToMarkEnd returns the node whose replica is to do without the last messages of its Raft snapshot, or "". After a power cut
-// all replicas may wait for such messages, which they had removed themselves. A replica is chosen only if no complete replica can
-// be elected, and no other replica has any of those messages.
-func chooseNodeToMarkEnd(all replicaSet) string {
-	confirmed := confirmedPosition(all)
+// chooseNodeToMarkEnd returns the node whose replica should treat the last messages of its Raft snapshot as removed, or
+// "" if there is none. After a power cut, all replicas may be waiting for such messages, which they had removed
+// themselves. A replica is chosen only if no complete replica can be elected, and no other replica has any of those
+// messages.
+func chooseNodeToMarkEnd(replicas replicaSet) string {
+	confirmed := confirmedPosition(replicas)
 	isElectable := func(c replicaStatus) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
-	if all.anyReplica(func(c replicaStatus) bool { return c.State == replicaGood && isElectable(c) }) {
+	if replicas.anyReplica(func(c replicaStatus) bool { return c.State == replicaGood && isElectable(c) }) {
 		return ""
 	}
-	for _, node := range all.nodesIn(replicaStalled) {
-		c := all[node]
-		hasWhatItLacks := func(other replicaStatus) bool {
-			return other.Messages > 0 && other.LastSeq > c.LastSeq && other.FirstSeq <= c.WaitsForSeq
+
+	for _, node := range replicas.nodesIn(replicaStalled) {
+		stalled := replicas[node]
+		hasAwaitedMessages := func(other replicaStatus) bool {
+			return other.Messages > 0 && other.LastSeq > stalled.LastSeq && other.FirstSeq <= stalled.WaitsForSeq
 		}
-		if c.WaitsForSeq != 0 && isElectable(c) && !all.anyReplica(hasWhatItLacks) {
+		if stalled.WaitsForSeq != 0 && isElectable(stalled) && !replicas.anyReplica(hasAwaitedMessages) {
 			return node
 		}
 	}
 	return ""
 }
 
-// mayRestartForAccount reports whether the server may restart by itself to carry out an order about a stream of an account.
-func mayRestartForAccount(notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, all replicaSet, hasOnlyCopyInMemory bool) bool {
-	isWantedByOperator := notice.Forced || all.isOverridden()
-	// A restart loses the streams whose only copy is in memory. A stream that goes on with two replicas can wait for an operator.
+// mayRestartForAccount reports whether the server may restart automatically to carry out a repair order for an
+// application stream. Applications must not be able to cause restarts, so that needs an operator's request, or damage
+// that no application can have caused.
+func mayRestartForAccount(
+	notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, replicas replicaSet, hasOnlyCopyInMemory bool,
+) bool {
+	isWantedByOperator := notice.Forced || replicas.isOverridden()
+	// A restart loses the streams whose only copy is in memory. A stream that still works with two replicas can wait
+	// for an operator instead.
 	isWorthTheLoss := !hasOnlyCopyInMemory || !plan.isRoutine
-	// No program can cause MarkEnd: it requires that the replica already lacked its end when the server was last stopped.
+	// No application can cause ActionMarkEnd, because the replica must already have been stalled when the server was
+	// last stopped.
 	return isWantedByOperator || action == storecheck.ActionMarkEnd || (notice.NotCausedByApp && isWorthTheLoss)
 }
 
-// warnOfManualRestartLocked adds the warning for a stream that does not work until an operator restarts the server.
+// warnOfManualRestartLocked adds a warning that an application stream won't work until an operator restarts the server,
+// because the node may not do so automatically.
 func (n *Node) warnOfManualRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
-	if !plan.isRoutine && action != storecheck.ActionPreserve { // otherwise the warning about the notice names the command
+	if !plan.isRoutine && action != storecheck.ActionPreserve { // otherwise the damage notice's warning already has the command
 		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
 			Code: condition.RestartNeeded,
 			What: id + " can be recovered from this node's damaged replica, which needs a restart" + n.describeRestartLossLocked(),
@@ -80,7 +94,8 @@ func (n *Node) warnOfManualRestartLocked(id string, action storecheck.Action, pl
 	}
 }
 
-// describeRestartLossLocked continues a warning that asks an operator for a restart. It returns "" if a restart loses nothing.
+// describeRestartLossLocked returns the text to append to a warning that asks for a restart, or "" if a restart loses
+// nothing.
 func (n *Node) describeRestartLossLocked() string {
 	if !n.accounts.hasOnlyCopyInMemory {
 		return ""
@@ -89,19 +104,22 @@ func (n *Node) describeRestartLossLocked() string {
 		"as described in " + accountsHelpCommand
 }
 
-// addLiveAccountReplicas adds the replicas of application accounts that the local server runs to live, as far as they are among ids
-// and can be read. A failure here must not delay the recovery of rooms and users.
+// addLiveAccountReplicas adds to live the local server's Raft state for the replicated application streams in ids,
+// which must be sorted. Streams that can't be read are left out, because a failure here must not delay the recovery of
+// rooms and users.
 func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []string, live map[string]*liveReplica) {
 	if !slices.ContainsFunc(ids, storecheck.IsAccountStream) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	replicas, _ := appstream.LocalReplicas(ctx, monitor)
 	for _, r := range replicas {
-		if _, isTroubled := slices.BinarySearch(ids, r.FullName()); !isTroubled || r.SingleReplica {
+		if _, isWanted := slices.BinarySearch(ids, r.FullName()); !isWanted || r.SingleReplica {
 			continue
 		}
+
 		groups, _ := readRaftGroups(ctx, monitor, r.Account.NATSAccount(), r.Group)
 		if group := groups[r.Group]; group != nil {
 			group.lastSeq = r.State.LastSeq
@@ -112,23 +130,25 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 	}
 }
 
-// troubledAccountStreamsLocked returns the streams of application accounts with which this node has trouble.
+// troubledAccountStreamsLocked returns up to maxNotices application streams whose local replica is corrupt, waiting for
+// a replacement, or stalled.
 func (n *Node) troubledAccountStreamsLocked() (ids []string) {
-	for _, d := range n.storeReport.Notices {
-		if storecheck.IsAccountStream(d.Stream) && (d.AwaitsReplacement() || d.UsesDamagedFiles()) {
-			ids = append(ids, d.Stream)
+	for _, notice := range n.storeReport.Notices {
+		if storecheck.IsAccountStream(notice.Stream) && (notice.AwaitsReplacement() || notice.UsesDamagedFiles()) {
+			ids = append(ids, notice.Stream)
 		}
 	}
 	ids = append(ids, slices.Sorted(maps.Keys(n.storeReport.Stalled))...)
 	return ids[:min(len(ids), maxNotices)]
 }
 
-// stepDownInterval is the pause after a failed attempt to give up the leadership in an account. Each attempt adds a
-// login to the audit log.
+// stepDownInterval is the pause after a failed attempt to give up leadership of an application stream. Each attempt
+// adds a login to the audit log.
 const stepDownInterval = 5 * time.Second
 
-// stepDownInAccounts is stepDownDamaged for application accounts, until ctx ends. It has its own goroutine, because it needs the auth
-// service, and a server that takes another connection to the account.
+// stepDownInAccounts hands leadership to a healthy peer whenever this node leads an application stream with a damaged
+// replica, until ctx is canceled. It has its own goroutine, because logging in to the account depends on the auth
+// service and on the server accepting another connection.
 func (n *Node) stepDownInAccounts(ctx context.Context) {
 	for pause := recoveryInterval; stream.Pause(ctx, pause) == nil; {
 		pause = recoveryInterval
@@ -137,6 +157,7 @@ func (n *Node) stepDownInAccounts(ctx context.Context) {
 			if successor == "" {
 				continue
 			}
+
 			err := n.stepDownInAccount(ctx, r, successor)
 			n.logStepDown(r.FullName(), successor, err)
 			if err != nil {
@@ -146,14 +167,18 @@ func (n *Node) stepDownInAccounts(ctx context.Context) {
 	}
 }
 
-// damagedAccountLeaders returns the damaged replicas of application accounts that lead their streams.
+// damagedAccountLeaders returns the local application replicas that are damaged but currently lead their replicated
+// stream.
 func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 	n.mu.Lock()
-	damaged := slices.DeleteFunc(n.unfitToLeadLocked(n.cfg.Node), func(id string) bool { return !storecheck.IsAccountStream(id) })
+	damaged := slices.DeleteFunc(n.unfitToLeadLocked(n.cfg.Node), func(id string) bool {
+		return !storecheck.IsAccountStream(id)
+	})
 	n.mu.Unlock()
 	if len(damaged) == 0 {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	replicas, _ := appstream.LocalReplicas(ctx, n.cfg.Monitor) // runChecks reports an unresponsive server
@@ -162,73 +187,83 @@ func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
 	})
 }
 
-// unfitToLeadLocked returns the streams that node should not lead: those of damagedStreamsLocked, and the damaged
-// streams that have too few replicas to be repaired.
+// unfitToLeadLocked returns the streams that node shouldn't lead. These are the ones from damagedStreamsLocked, plus
+// those with damaged messages that have too few replicas to be repaired.
 func (n *Node) unfitToLeadLocked(node string) []string {
 	ids := n.damagedStreamsLocked(node)
-	for _, d := range n.noticesLocked(node) {
-		if d.State == storecheck.StateUnrepaired && d.Part == storecheck.PartMessages {
-			ids = append(ids, d.Stream)
+	for _, notice := range n.noticesLocked(node) {
+		if notice.State == storecheck.StateUnrepaired && notice.Part == storecheck.PartMessages {
+			ids = append(ids, notice.Stream)
 		}
 	}
 	return ids
 }
 
-// accountSuccessor returns another node that has a current replica of the same stream, and no known damage in it, or "".
+// accountSuccessor returns a peer that can take over leadership of r's stream, because its replica is current and has
+// no known damage. It returns "" if there is none.
 func (n *Node) accountSuccessor(r appstream.Replica) string {
 	key := countsKey(r)
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	all := n.counts.Of(key, now)
-	for _, node := range slices.Sorted(maps.Keys(all)) {
-		if node != n.cfg.Node && !all[node].Newest().IsBehind && !slices.Contains(n.unfitToLeadLocked(node), r.FullName()) {
+
+	historyByNode := n.counts.Of(key, now)
+	for _, node := range slices.Sorted(maps.Keys(historyByNode)) {
+		if node != n.cfg.Node && !historyByNode[node].Newest().IsBehind &&
+			!slices.Contains(n.unfitToLeadLocked(node), r.FullName()) {
 			return node
 		}
 	}
 	return ""
 }
 
+// stepDownInAccount logs in to r's application account, and asks the stream's leader to hand over to successor.
 func (n *Node) stepDownInAccount(ctx context.Context, r appstream.Replica, successor string) error {
 	nc, err := n.cfg.DialAccount(r.Account)
 	if err != nil {
 		return fmt.Errorf("log in to the account: %w", err)
 	}
 	defer nc.Close()
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	return requestStepDown(ctx, nc, r.Name, successor)
 }
 
-// unrepairedWarning returns the warning for a notice about a stream with fewer than three replicas.
-func unrepairedWarning(node string, d storecheck.DamageNotice) bus.NodeFault {
-	account, name, _ := storecheck.SplitAccountStream(d.Stream)
+// unrepairedWarning returns the warning for damage in an application stream that has fewer than three replicas. It
+// tells the operator how to restore the stream from a backup, or accept the loss.
+func unrepairedWarning(node string, notice storecheck.DamageNotice) bus.NodeFault {
+	account, name, _ := storecheck.SplitAccountStream(notice.Stream)
 	restore := bus.Command("unibusctl --direct restore FILE --age-identity KEY --account %s --stream %s", account, name)
 	const backup = "with a backup from before the loss: "
-	accept := "; then, or to accept the loss: " + refillCommand(node, d.Stream)
-	what := fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", d.Stream, d.What)
-	if d.Part == storecheck.PartEmptied {
-		what = fmt.Sprintf("%s had its only replica here, and has come back empty: %s", d.Stream, d.What)
+	accept := "; then, or to accept the loss: " + refillCommand(node, notice.Stream)
+
+	what := fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", notice.Stream, notice.What)
+	if notice.Part == storecheck.PartEmptied {
+		what = fmt.Sprintf("%s had its only replica here, and has come back empty: %s", notice.Stream, notice.What)
 		restore += " --replace-empty, or if it has new messages"
 	}
 	return bus.NodeFault{Code: condition.ReplicaDamaged, What: what, Next: backup + restore + " --as NAME" + accept}
 }
 
-// unrepairedStreams returns what the store check has found in the replicas that cannot be repaired, by stream.
+// unrepairedStreams describes the damage in each local replica that can't be repaired, by stream ID. It returns at most
+// maxNotices entries.
 func (n *Node) unrepairedStreams() map[string]string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	found := map[string]string{}
-	for _, d := range n.storeReport.Notices {
-		if d.State == storecheck.StateUnrepaired && len(found) < maxNotices {
-			found[d.Stream] = d.What
+
+	damageByStream := map[string]string{}
+	for _, notice := range n.storeReport.Notices {
+		if notice.State == storecheck.StateUnrepaired && len(damageByStream) < maxNotices {
+			damageByStream[notice.Stream] = notice.What
 		}
 	}
-	return found
+	return damageByStream
 }
 
-// blocksReadiness reports whether a notice counts in /healthz, which closes the gate of a rollout. A notice about a stream
-// of an account counts only if no program can have caused the damage, and only while the damaged files are in use.
-func blocksReadiness(d storecheck.DamageNotice) bool {
-	return !storecheck.IsAccountStream(d.Stream) || (d.NotCausedByApp && d.State == storecheck.StateInUse)
+// blocksReadiness reports whether a damage notice counts in /healthz, which makes a rollout's readiness check fail. For
+// an application stream it counts only while the damaged files are in use, and only if no application can have caused
+// the damage.
+func blocksReadiness(notice storecheck.DamageNotice) bool {
+	return !storecheck.IsAccountStream(notice.Stream) || (notice.NotCausedByApp && notice.State == storecheck.StateInUse)
 }

@@ -7,33 +7,39 @@ import (
 	"unibus.internal/bus"
 )
 
-// Only the configuration of a stream tells its max_bytes, and programs can make configurations so large that a response over NATS
-// would cost this service its connection. So each node reads those of its own replicas over HTTP, and publishes only the sums.
+// Only a stream's configuration shows its max_bytes, and applications can make configurations so large that a response
+// over NATS would cost this service its connection. So each node reads the configurations of its own replicas over
+// HTTP, and publishes only the sums.
 
-// accountReservations has the sums of one node, for each account of which it has a replica. A nil value is unknown.
+// accountReservations holds one node's reserved and used storage for each account that has a replica there. A nil value
+// means unknown.
 type accountReservations map[bus.AppAccount]*bus.AppReservations
 
-// measureReservations adds up the local replicas of each account.
+// measureReservations adds up the storage that each application account's local replicas reserve or use. It returns nil
+// if the replicas have never been listed. An account whose streams can't be read gets a nil entry.
 func (c *appCollector) measureReservations(ctx context.Context) accountReservations {
 	if c.replicas == nil && !c.isCurrent {
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	all := accountReservations{}
+
+	byAccount := accountReservations{}
 	for _, r := range c.replicas {
-		if _, isMeasured := all[r.Account]; isMeasured {
+		if _, isMeasured := byAccount[r.Account]; isMeasured {
 			continue
 		}
-		all[r.Account] = nil
+		byAccount[r.Account] = nil
 		if replicas, err := c.monitor.Streams(ctx, r.Account.NATSAccount()); err == nil {
-			all[r.Account] = sumReplicas(replicas)
+			byAccount[r.Account] = sumReplicas(replicas)
 		}
 	}
-	return all
+	return byAccount
 }
 
-// sumReplicas adds up replicas in the format of JetStream's stream info. It returns nil if one is unreadable.
+// sumReplicas adds up the storage of replicas, given as JetStream stream info. A stream with max_bytes counts with that
+// limit, and any other with its current size. It returns nil if any replica can't be parsed.
 func sumReplicas(replicas []json.RawMessage) *bus.AppReservations {
 	var sum bus.AppReservations
 	for _, raw := range replicas {
@@ -51,37 +57,43 @@ func sumReplicas(replicas []json.RawMessage) *bus.AppReservations {
 		if json.Unmarshal(raw, &r) != nil {
 			return nil
 		}
-		to := &sum.Disk
+
+		total := &sum.Disk
 		if r.Config.Storage == "memory" {
-			to = &sum.Memory
+			total = &sum.Memory
 		}
 		if r.Config.MaxBytes <= 0 {
-			to.Unreserved += r.State.Bytes
+			total.Unreserved += r.State.Bytes
 			continue
 		}
-		to.Reserved += r.Config.MaxBytes
+		total.Reserved += r.Config.MaxBytes
+
+		// Flag a stream that is over 80% full, unless it is designed to stay full by discarding old messages.
 		isMeantToBeFull := r.Config.Retention == "limits" && r.Config.Discard == "old"
 		if !isMeantToBeFull && r.State.Bytes > r.Config.MaxBytes/5*4 {
-			to.Filling = true
+			total.Filling = true
 		}
 	}
 	return &sum
 }
 
-// AppReservations returns the reservations of an account on all nodes, as of each node's latest stats. It returns nil while
-// those of a node are unknown, as they are if it runs an earlier release.
+// AppReservations returns an account's reserved and used storage, summed over the latest stats of all nodes. It returns
+// nil while any node's share is unknown, as it is if that node runs an earlier release.
 func (n *Node) AppReservations(account bus.AppAccount) *bus.AppReservations {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if len(n.allNodes) == 0 {
 		return nil
 	}
+
 	var sum bus.AppReservations
 	for _, p := range n.allNodes {
 		stats := n.stats[p.Node]
 		if stats == nil || stats.Reservations == nil {
 			return nil
 		}
+
 		part, hasReplicas := stats.Reservations[account]
 		if !hasReplicas {
 			continue
@@ -89,6 +101,7 @@ func (n *Node) AppReservations(account bus.AppAccount) *bus.AppReservations {
 		if part == nil {
 			return nil
 		}
+
 		addReservation(&sum.Disk, part.Disk)
 		addReservation(&sum.Memory, part.Memory)
 	}

@@ -10,13 +10,13 @@ func (n *Node) Addresses() string {
 	return n.addresses
 }
 
-// formatAddresses lists the nodes for bus.NodesHeader. A node of an earlier release reports no NATS address.
+// formatAddresses formats the nodes' API and NATS addresses for bus.NodesHeader.
 func formatAddresses(nodes []peer) string {
 	var entries []string
 	for _, p := range nodes {
 		switch {
-		case p.API == "":
-		case p.NATS == "":
+		case p.API == "": // no known address, so leave it out
+		case p.NATS == "": // an earlier release reports no NATS address
 			entries = append(entries, p.Node+" https://"+p.API)
 		default:
 			entries = append(entries, p.Node+" https://"+p.API+" tls://"+p.NATS)

@@ -1,10 +1,11 @@
-// Package node monitors the local node's health, exchanges health reports with the other nodes, and takes a faulty node out
-// of service.
+// Package node monitors the local node's health, exchanges health reports with the other nodes, and takes a faulty node
+// out of service.
 //
-// A faulty host does more harm than a dead one: with a failing disk or a wrong clock, its server stays in the cluster but
-// answers incorrectly or not at all. Each node therefore checks its nats-server over loopback every two seconds. It leaves
-// service only for a fault that already stops it from working: a failed or hung write, a missing stream, or a clock that
-// disagrees with both other nodes. Low disk space is only a warning, because it usually affects all nodes together.
+// A faulty host does more harm than a dead one: with a failing disk or a wrong clock, its server stays in the cluster
+// but answers incorrectly or not at all. Each node therefore checks its nats-server over loopback every two seconds. It
+// leaves service only for a fault that already stops it from working: a failed or hung write, a missing stream, or a
+// clock that disagrees with both other nodes. Low disk space is only a warning, because it usually affects all nodes
+// together.
 //
 // To preserve quorum, only one node can leave at a time, and only if both others are serving and agree. On the node
 // that leaves, /healthz returns 503 and the services stop answering requests. If its nats-server is causing harm, the
@@ -15,14 +16,17 @@
 // been frozen for 20 seconds while both other nodes are serving. It also applies when a full disk disabled JetStream
 // and space has since been freed.
 //
-// If one of a node's stream replicas is corrupt, the node immediately gives up leadership of that stream. The node
-// stays in service, and shows a warning until an operator has repaired the replica.
+// If one of a node's stream replicas is corrupt, the node immediately gives up leadership of that stream, and normally
+// goes on to replace the replica automatically. It shows a warning, and keeps the old files, until an operator clears
+// them. An operator has to act if the automatic restart didn't help, if an application may have caused the damage, if a
+// restart would lose a memory stream, or if the stream has fewer than three replicas.
 //
-// Two repairs restart the node's nats-server, so they also need the other nodes' agreement. One moves the files of a
-// corrupt replica aside. The other copies streams again, because replicas are missing messages or the node started with
-// an empty store (see package suspect).
+// Two automatic repairs restart the node's nats-server, so they also need the other nodes' agreement. One moves the
+// files of a corrupt replica aside, and the server then copies the stream from a peer. The other, a resync, does the
+// same for intact files, because replicas are missing messages or the node started with an empty store (see package
+// suspect).
 //
-// If fewer than two nodes have a good copy of a stream, all three compare their copies and choose one (see planRecovery). It
-// is possible that no node is serving at that point, so these restarts need no agreement. They happen one at a time, and
-// only while the other nodes are reporting.
+// If fewer than two nodes have a good copy of a stream, all three compare their copies and choose one (see
+// planRecovery). It is possible that no node is serving at that point, so these restarts need no agreement. They happen
+// one at a time, and only while the other nodes are reporting.
 package node

@@ -35,13 +35,14 @@ const (
 	scrubRate           = 256 << 10
 	burstTime           = time.Minute
 
-	// A block from which a consumer has read is scrubbed sooner, because the consumer may have skipped a damaged message.
+	// A block that a consumer has read from is scrubbed sooner, because the consumer may have skipped a damaged
+	// message.
 	consumedScrubInterval = 10 * time.Second
 	consumedScrubRate     = 4 << 20
 
-	// wakeInterval is how often a pausing Watch looks for new orders and notices.
+	// wakeInterval is how often Watch looks for new orders and notices between two checks.
 	wakeInterval = time.Second
-	// fileReadCost is charged for each block besides its size, so that many small ones use up the budget too.
+	// fileReadCost is charged for each block on top of its size, so that many small blocks use up the budget too.
 	fileReadCost = 4096
 )
 
@@ -74,7 +75,7 @@ type watcher struct {
 
 	lastCheckAt    time.Time
 	unsaved        map[string]DamageNotice // notices that could not be written to disk
-	createdNotices map[string]bool         // streams whose first notice this process has made
+	createdNotices map[string]bool         // streams whose first notice was created by this process
 
 	accounts accountsWatcher
 }
@@ -88,38 +89,49 @@ func newWatcher(s *Store) *watcher {
 	}
 }
 
-// Watch checks the store while the server is running, until ctx ends or stop returns true. After
-// each check it writes a Report to a file, or updates that file's modification time.
+// Watch repeatedly checks the store for corruption while the server is running, until ctx is canceled or stop returns
+// true. After each check it writes a Report to a file, or updates that file's modification time if nothing has changed.
 func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
-	var written *Report
-	publish := func(r Report) {
-		r.Resync = s.readResyncState()
-		r.HasFailedAtStart = exists(s.failurePath())
-		r = s.withDiskProblem(r)
-		if now := s.now(); written != nil && reflect.DeepEqual(r, *written) && os.Chtimes(s.reportPath, now, now) == nil {
+
+	var lastWritten *Report
+	publish := func(report Report) {
+		report.Resync = s.readResyncState()
+		report.HasFailedAtStart = exists(s.failurePath())
+		report = s.withDiskProblem(report)
+
+		// If nothing has changed, only touch the file to show that the check is alive.
+		if now := s.now(); lastWritten != nil && reflect.DeepEqual(report, *lastWritten) && os.Chtimes(s.reportPath, now, now) == nil {
 			return
 		}
-		if r.Problem != "" && (written == nil || written.Problem != r.Problem) {
-			s.log.Error("some files of the store are not checked", "why", r.Problem)
+
+		if report.Problem != "" && (lastWritten == nil || lastWritten.Problem != report.Problem) {
+			s.log.Error("some files of the store are not checked", "why", report.Problem)
 		}
-		if err := writeJSON(s.reportPath, r, 0o644, false); err != nil {
+		if err := writeJSON(s.reportPath, report, 0o644, false /* sync */); err != nil {
 			s.log.Error("the report cannot be written", "err", err)
 			return
 		}
-		written = &r
+		lastWritten = &report
 	}
-	notices, _ := s.notices() // at once, because the first check may take long; it reports an error too
+
+	// Publish the existing notices immediately, because the first check may take long. That check also reports any
+	// error in reading them.
+	notices, _ := s.notices()
 	publish(newReport(notices, nil))
+
 	for !stop() {
-		began := cpuTime() - w.accounts.cost
+		// Application accounts have their own schedule, so their CPU time isn't counted here.
+		cpuBefore := cpuTime() - w.accounts.cost
 		inputs := s.statInputs()
-		r := w.checkIfDiskUsable(ctx)
+		report := w.checkIfDiskUsable(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		publish(r)
-		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-w.accounts.cost-began)), maxInterval)
+		publish(report)
+
+		// Pause in proportion to the CPU time used, but wake up early if there are new orders or notices.
+		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-w.accounts.cost-cpuBefore)), maxInterval)
 		for waited := time.Duration(0); waited < pause && (waited == 0 || s.statInputs() == inputs); waited += wakeInterval {
 			if stream.Pause(ctx, wakeInterval) != nil {
 				return
@@ -128,7 +140,8 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	}
 }
 
-// statInputs returns a value that changes when another process writes orders or a notice, or begins the store.
+// statInputs returns a value that changes when another process writes orders or a notice, or initializes the store.
+// Missing files count as zero values.
 func (s *Store) statInputs() (inputs [4]fileInfo) {
 	inputs[0], _ = stat(OrdersPath(s.reportPath))
 	inputs[1], _ = stat(s.noticeDir(""))
@@ -137,7 +150,7 @@ func (s *Store) statInputs() (inputs [4]fileInfo) {
 	return inputs
 }
 
-// cpuTime returns the processor time that this process has used.
+// cpuTime returns the CPU time that this process has used.
 func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
@@ -153,58 +166,73 @@ func newReport(notices map[string]DamageNotice, err error) Report {
 	return r
 }
 
+// checkAll runs one check of the whole store while the server is running, and returns the report to publish. It carries
+// out the orders that need no restart, looks for corruption, and updates the damage notices. Errors go into the report.
 func (w *watcher) checkAll(ctx context.Context) Report {
 	unlock, err := w.lock(ctx)
-	if errors.Is(err, fs.ErrNotExist) {
+	if errors.Is(err, fs.ErrNotExist) { // the server has never run
 		return Report{}
 	}
 	if err == nil {
 		defer unlock()
 		err = errors.Join(w.recordEmptyStart(), w.findReplicas())
 	}
-	notices, unread := w.notices()
+
+	notices, readErr := w.notices()
 	maps.Copy(notices, w.unsaved)
-	if err = errors.Join(err, unread); err != nil {
+	if err = errors.Join(err, readErr); err != nil {
 		return newReport(notices, err)
 	}
+
 	orders := w.readOrders()
-	doubtsErr := errors.Join(w.finishResync(orders.Resync), w.saveSkips(orders.Resync))
+	resyncErr := errors.Join(w.finishResync(orders.Resync), w.saveSkips(orders.Resync))
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
-	for name, n := range notices {
+
+	// Update the notices of unibus's own streams that were deleted or recreated.
+	for name, notice := range notices {
 		if !IsAccountStream(name) {
-			w.setNotice(notices, w.noticeForGroup(n, w.replicas[name]))
+			w.setNotice(notices, w.noticeForGroup(notice, w.replicas[name]))
 		}
 	}
-	errs := append(w.executeLiveOrders(orders, notices), doubtsErr)
+
+	errs := append(w.executeLiveOrders(orders, notices), resyncErr)
+
+	// The server changes its files in several steps, so wait and look again before reporting damage. Skip that if the
+	// disk was swapped meanwhile, or the replicas can't be listed again.
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil {
-		var again []*replica
-		for _, in := range suspects {
-			if w.replicas[in.Stream] == in.replica { // not deleted or made anew meanwhile
-				in.dropCaches()
-				again = append(again, in.replica)
+		var toConfirm []*replica
+		for _, suspect := range suspects {
+			if w.replicas[suspect.Stream] == suspect.replica { // not deleted or recreated meanwhile
+				suspect.dropCaches()
+				toConfirm = append(toConfirm, suspect.replica)
 			}
 		}
-		for _, in := range w.checkReplicas(again, notices, suspectBlocks(suspects), &errs) {
-			w.recordFinding(in, notices)
+		for _, result := range w.checkReplicas(toConfirm, notices, suspectBlocks(suspects), &errs) {
+			w.recordFinding(result, notices)
 		}
 	}
+
 	errs = append(errs, w.checkAccounts(ctx, orders, notices)...)
-	for name, n := range notices {
-		if w.replicas[name] == nil && n.State == StateInUse && !exists(w.quarantineDir(name, firstDir)) {
-			// the stream was deleted
+
+	// Drop the notices of deleted streams that have no quarantined files.
+	for name, notice := range notices {
+		if w.replicas[name] == nil && notice.State == StateInUse && !exists(w.quarantineDir(name, firstDir)) {
 			delete(notices, name)
 			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
 			delete(w.unsaved, name)
 		}
 	}
-	for name, n := range w.unsaved {
-		if w.saveNotice(n) == nil {
+
+	// A notice that can't be saved stays in memory, and is tried again in the next check.
+	for name, notice := range w.unsaved {
+		if w.saveNotice(notice) == nil {
 			delete(w.unsaved, name)
 		}
 	}
+
 	if failure, err := os.ReadFile(w.failurePath()); err == nil {
 		errs = append(errs, fmt.Errorf("the check before the server's start has failed: %s", failure))
 	}
@@ -213,29 +241,31 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	return report
 }
 
-// checkReplicas inspects the given replicas and returns the inspections that found damage. It updates the saved state
-// (ledger) only of undamaged replicas. Errors are appended to *errs.
+// checkReplicas inspects the given replicas while the server is running, and returns the inspections that found new
+// damage. It saves the verified state (ledger) only of undamaged replicas. Errors are appended to *errs.
 func (w *watcher) checkReplicas(
-	all []*replica, notices map[string]DamageNotice, reread func(*block) bool, errs *[]error,
+	replicas []*replica, notices map[string]DamageNotice, shouldReread func(*block) bool, errs *[]error,
 ) (suspects []*inspection) {
-	for _, r := range all {
-		n := notices[r.Stream]
-		if n.Held || n.isVerdictFinal() {
+	for _, r := range replicas {
+		notice := notices[r.Stream]
+		if notice.Held || notice.isVerdictFinal() { // the replica is stopped, or already known to be damaged
 			continue
 		}
-		in, err := w.inspect(r, false, reread)
+
+		result, err := w.inspect(r, false /* server stopped */, shouldReread)
 		switch {
-		case errors.Is(err, errSnapshotChanged), n.isAcceptedDamage(in):
+		case errors.Is(err, errSnapshotChanged), notice.isAcceptedDamage(result): // the result is unreliable, or the nodes have accepted this damage
 			continue
-		case err == nil && len(in.findings) == 0:
-			if n, err = w.upgradeOldNotice(n, in); err == nil {
-				w.setNotice(notices, n.withoutObsoleteQuarantine(in))
-				err = w.commitInspection(in)
+		case err == nil && len(result.findings) == 0:
+			if notice, err = w.upgradeOldNotice(notice, result); err == nil {
+				w.setNotice(notices, notice.withoutObsoleteQuarantine(result))
+				err = w.commitInspection(result)
 			}
-		case err == nil && (n.State != StateInUse || in.hasDamage(PartMessages)):
-			suspects = append(suspects, in)
+		case err == nil && (notice.State != StateInUse || result.hasDamage(PartMessages)): // skip a replica that is awaiting repair, unless its messages are now damaged too
+			suspects = append(suspects, result)
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // somebody has just moved the store away
+
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // files can vanish if someone has just moved the store
 			*errs = append(*errs, fmt.Errorf("%s: %w", r.Stream, err))
 		}
 	}
@@ -246,9 +276,9 @@ func (w *watcher) checkReplicas(
 // used to read those blocks again when confirming suspected damage.
 func suspectBlocks(suspects []*inspection) func(*block) bool {
 	chosen := map[uint64]bool{}
-	for _, in := range suspects {
-		for _, b := range slices.Concat(in.nextLedger.Blocks, in.nextLedger.Log) {
-			if b.Read.Equal(in.now) {
+	for _, result := range suspects {
+		for _, b := range slices.Concat(result.nextLedger.Blocks, result.nextLedger.Log) {
+			if b.Read.Equal(result.now) {
 				chosen[b.File.Inode] = true
 			}
 		}
@@ -258,17 +288,18 @@ func suspectBlocks(suspects []*inspection) func(*block) bool {
 
 // recordFinding logs the confirmed damage from an inspection and updates the replica's notice. It deletes a damaged
 // index right away.
-func (w *watcher) recordFinding(in *inspection, notices map[string]DamageNotice) {
-	for _, d := range in.findings {
-		w.log.Error("a replica is damaged", "stream", in.id(), "what", d.description)
-		if d.part == PartIndex { // the server reads it only when it starts
-			_ = in.repairMetadataFile(d) // or the next check finds it again
+func (w *watcher) recordFinding(result *inspection, notices map[string]DamageNotice) {
+	for _, finding := range result.findings {
+		w.log.Error("a replica is damaged", "stream", result.id(), "what", finding.description)
+		if finding.part == PartIndex { // the server reads it only when it starts
+			_ = result.repairMetadataFile(finding) // on error, the next check finds it again
 		}
 	}
-	if _, known := notices[in.id()]; !known {
-		w.createdNotices[in.id()] = true
+
+	if _, known := notices[result.id()]; !known {
+		w.createdNotices[result.id()] = true
 	}
-	w.setNotice(notices, w.noticeForGroup(notices[in.id()].withFindings(in), in.replica))
+	w.setNotice(notices, w.noticeForGroup(notices[result.id()].withFindings(result), result.replica))
 }
 
 // setNotice replaces one of the notices, and queues it for saving if it has changed.
@@ -279,8 +310,8 @@ func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 	}
 }
 
-// withdrawFindings removes the notices that this process has made before it learned that it cannot read the files of
-// the server. It returns the remaining notices.
+// withdrawFindings removes the damage notices that this process created before it learned that it can't read this
+// server version's files. Notices with quarantined files are kept. It returns the remaining notices.
 func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
 	for name := range w.createdNotices {
 		if !exists(w.quarantineDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil {
@@ -292,22 +323,24 @@ func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]D
 	return notices
 }
 
-// executeLiveOrders carries out the orders that need no restart of the server.
+// executeLiveOrders carries out the orders that need no restart of the server: marking a damaged stream's consumers as
+// checked, and backing up an intact replica's files. It updates notices accordingly.
 func (w *watcher) executeLiveOrders(orders Orders, notices map[string]DamageNotice) (errs []error) {
 	for name := range orders.Streams {
-		n := notices[name]
+		notice := notices[name]
 		r := w.replicaOf(name)
-		order := orders.orderFor(name, n)
-		n = n.withConsumersChecked(order)
-		if order.Action == ActionPreserve && r != nil && !n.UsesDamagedFiles() {
-			preserved, err := w.preserve(r, n)
+		order := orders.orderFor(name, notice)
+		notice = notice.withConsumersChecked(order)
+
+		if order.Action == ActionPreserve && r != nil && !notice.UsesDamagedFiles() {
+			preserved, err := w.preserve(r, notice)
 			if err != nil {
 				errs = append(errs, fmt.Errorf("%s: %w", name, err))
 				continue
 			}
-			n = preserved
+			notice = preserved
 		}
-		w.setNotice(notices, n)
+		w.setNotice(notices, notice)
 	}
 	return errs
 }
@@ -318,28 +351,31 @@ func (w *watcher) chooseRereads() func(*block) bool {
 	now := w.now()
 	elapsed := max(0, now.Sub(w.lastCheckAt))
 	w.lastCheckAt = now
-	passed, grown, old := blocksToScrub(w.replicasByPriority(), now)
+	consumed, grown, old := blocksToScrub(w.replicasByPriority(), now)
+
 	chosen := map[uint64]bool{}
 	w.consumedBudget.refill(elapsed)
-	w.consumedBudget.selectBlocks(passed, chosen)
+	w.consumedBudget.selectBlocks(consumed, chosen)
 	w.activeBudget.refill(elapsed)
 	w.activeBudget.selectBlocks(grown, chosen)
 	w.scrubBudget.refill(elapsed)
 	w.scrubBudget.selectBlocks(old, chosen)
+
 	return func(b *block) bool { return chosen[b.File.Inode] }
 }
 
-// blocksToScrub returns the blocks that are due to be read again: those that a consumer has passed, those that have grown, and the
-// others. It also lets the replicas read their small files again when those are due.
-func blocksToScrub(all []*replica, now time.Time) (passed, grown, old []*block) {
-	for _, r := range all {
+// blocksToScrub returns the blocks that are due to be re-read to find silent corruption, in three groups: those that a
+// consumer has read since they were verified, those that have grown, and all others. It also drops each replica's
+// cached small files when those are due to be re-read.
+func blocksToScrub(replicas []*replica, now time.Time) (consumed, grown, old []*block) {
+	for _, r := range replicas {
 		for kind, blocks := range map[Part][]block{PartMessages: r.Blocks, PartLog: r.Log} {
 			for i := range blocks {
-				age := now.Sub(blocks[i].Read).Abs()
-				isResting := age >= consumedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
+				age := now.Sub(blocks[i].Read).Abs() // time since the block was last read in full
+				isDueIfConsumed := age >= consumedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval)
 				switch {
-				case kind == PartMessages && isResting && r.hasUnverifiedReads(&blocks[i]):
-					passed = append(passed, &blocks[i])
+				case kind == PartMessages && isDueIfConsumed && r.hasUnverifiedReads(&blocks[i]):
+					consumed = append(consumed, &blocks[i])
 				case blocks[i].Grown && age >= activeScrubInterval:
 					grown = append(grown, &blocks[i])
 				case age >= scrubInterval:
@@ -347,10 +383,11 @@ func blocksToScrub(all []*replica, now time.Time) (passed, grown, old []*block) 
 				}
 			}
 		}
+
 		if now.Sub(r.cachedAt).Abs() >= scrubInterval {
 			r.dropCaches()
 			r.cachedAt = now
 		}
 	}
-	return passed, grown, old
+	return consumed, grown, old
 }
