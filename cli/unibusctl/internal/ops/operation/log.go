@@ -16,21 +16,22 @@ import (
 )
 
 const (
-	// writeTimeout outlasts the elections that follow the loss of a node.
+	// writeTimeout limits a write to the audit log. It is longer than the elections that follow the loss of a node.
 	writeTimeout = 30 * time.Second
 	// optionalWriteTimeout is how long a repair waits for an audit log that may have no quorum.
 	optionalWriteTimeout = 3 * time.Second
 )
 
-// Log writes the changes of nodes to the audit log. It connects for each write, because the servers restart in between.
+// Log writes changes to nodes to the audit log. It opens a new connection for each write, because the servers may
+// restart in between.
 type Log struct {
 	Console *term.Console
 	Reach   nodes.Reach
 	Open    func(context.Context, nodes.Reach) (*admin.Live, error)
-	Key     func() (bus.UserKey, error) // of the operator's identity
+	Key     func() (bus.UserKey, error) // returns the public key of the operator's identity
 }
 
-// At returns the log of the cluster at reach, or nil if l is nil.
+// At returns a copy of l that connects to the cluster at reach, or nil if l is nil.
 func (l *Log) At(reach nodes.Reach) *Log {
 	if l == nil {
 		return nil
@@ -40,7 +41,8 @@ func (l *Log) At(reach nodes.Reach) *Log {
 	return &moved
 }
 
-// Operator returns the operator's login, and their handle if the cluster knows their identity.
+// Operator describes who runs the command: their local USER@HOST, and also their unibus username if they have an
+// identity and the cluster can be asked about it.
 func (l *Log) Operator(ctx context.Context) string {
 	if l == nil {
 		return remote.Operator()
@@ -48,6 +50,7 @@ func (l *Log) Operator(ctx context.Context) string {
 	if _, err := l.Key(); err != nil {
 		return remote.Operator()
 	}
+
 	live, err := l.open(ctx)
 	if err != nil {
 		return remote.Operator()
@@ -56,6 +59,7 @@ func (l *Log) Operator(ctx context.Context) string {
 	return l.operatorIn(live)
 }
 
+// operatorIn returns the operator's local USER@HOST, preceded by their unibus username if live knows their key.
 func (l *Log) operatorIn(live *admin.Live) string {
 	if key, err := l.Key(); err == nil {
 		if user, _, ok := live.View.State().User(key); ok {
@@ -65,12 +69,15 @@ func (l *Log) operatorIn(live *admin.Live) string {
 	return remote.Operator()
 }
 
-// Record calls act between the attempts and the outcomes of a plan's changes. Run does that for each operation; the engine of
-// local clusters calls it itself.
+// Record calls act, and audits it. For each of the plan's changes, it writes an "attempt" entry before the call and an
+// "outcome" entry after it. A failure to write the attempts prevents the call only if plan.NeedsAudit is set.
+//
+// Run calls Record for each operation. The code that runs local clusters calls it directly.
 func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() error) error {
 	if l == nil || len(plan.Changes) == 0 {
 		return act()
 	}
+
 	timeout := optionalWriteTimeout
 	if plan.NeedsAudit {
 		timeout = writeTimeout
@@ -80,6 +87,7 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 		return bus.E(bus.Unavailable, "the audit log cannot be written, so nothing was changed: %w", err).
 			WithHint("unibusctl cluster status. To install files while the audit log is unavailable: unibusctl deploy stage")
 	}
+
 	err := act()
 	entry.Kind = bus.AuditOutcome
 	switch {
@@ -90,7 +98,8 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 	default:
 		entry.Result = "ok"
 	}
-	if err == nil { // the cluster may be coming back
+
+	if err == nil { // the servers may still be recovering from the change
 		timeout = writeTimeout
 	}
 	if err := l.write(context.WithoutCancel(ctx), timeout, entry, plan.Changes); err != nil {
@@ -99,24 +108,27 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 	return err
 }
 
-// write stores an entry for each change. Its actor is the ops seed: the operator's name is their own claim, and so only a detail.
+// write stores a copy of entry in the audit log for each change, with its own request ID and detail. The actor is the
+// operator key that all operators share. The operator's name is unverified, so it appears only in the detail.
 func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditEntry, changes []string) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	live, err := l.open(ctx)
 	if err != nil {
 		return err
 	}
 	defer live.Close()
-	request := entry.Request
+
+	requestPrefix := entry.Request
 	entry.Actor = admin.Direct
 	entry.At = l.Console.Now().UTC()
 	operator := l.operatorIn(live)
 	for i, change := range changes {
-		entry.Request = fmt.Sprintf("%s%04d", request, i)
+		entry.Request = fmt.Sprintf("%s%04d", requestPrefix, i)
 		entry.Detail = fmt.Sprintf("by %s: %s", operator, change)
 		if entry.Kind == bus.AuditOutcome {
-			live.Config.Audit.RecordAsync(entry) // only this also reaches the log of access; Close waits for it
+			live.Config.Audit.RecordAsync(entry) // only RecordAsync also writes to the access log; Close waits for it
 		} else if err := live.Config.Audit.Record(ctx, entry); err != nil {
 			return err
 		}
@@ -124,6 +136,8 @@ func (l *Log) write(ctx context.Context, timeout time.Duration, entry bus.AuditE
 	return nil
 }
 
+// open connects to the cluster with the operator's key. If none is set, it looks for one next to the system account's
+// key.
 func (l *Log) open(ctx context.Context) (*admin.Live, error) {
 	reach := l.Reach
 	if reach.OpsSeed == "" { // some commands need only the sys seed

@@ -12,82 +12,93 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Operation is one command's change of nodes.
+// Operation describes one command's change to the nodes.
 type Operation struct {
 	Action    string         // its name in the audit log, such as cluster.apply
-	Hosts     []*remote.Host // all nodes, whichever of them change; none for a command that needs no ssh
+	Hosts     []*remote.Host // all nodes, even those that don't change; none for a command that needs no ssh
 	Log       *Log           // nil: nothing is audited
-	OnlyPlans bool           // Run ends after the plan, and takes no lock
+	OnlyPlans bool           // Run stops after showing the plan, and takes no lock
 	// Finishes lists the actions whose interrupted work this operation also completes, so that its success clears their notes.
 	Finishes []string
-	// NotedAs replaces Action in the operation's note, if a run with other flags wouldn't complete its work.
+	// NotedAs replaces Action in the operation's Note, if a run with other flags wouldn't complete its work.
 	NotedAs string
 
-	// Plan checks the cluster, and changes no node. After a question it is called again.
+	// Plan inspects the cluster and decides what to do, without changing any node. It is called again after the
+	// operator has confirmed the plan.
 	Plan func(context.Context) (Plan, error)
 }
 
-// Plan is what an operation will do, as the cluster is now.
+// Plan describes what an operation will do, given the cluster's current state.
 type Plan struct {
 	Show    func() // prints the plan and its warnings, once; may be nil
-	Refusal error  // ends the operation after Show
+	Refusal error  // if set, the operation fails with this error after Show
 
 	Question string // empty: the plan needs no confirmation
-	// Terms are the facts, beyond Question and Changes, to which the operator consents. Leave out what changes in normal life,
-	// such as the number of clients.
+	// Terms are further facts that the operator agrees to, besides Question and Changes. If they change before the plan
+	// is carried out, it is rejected. Leave out anything that changes in normal operation, such as the number of
+	// clients.
 	Terms []string
 
-	Wait func(context.Context) error // until the cluster can take the change; may be nil
+	Wait func(context.Context) error // waits until the cluster is ready for the change; may be nil
 
-	Changes    []string // each is an entry of the audit log
-	NeedsAudit bool     // nothing changes unless they are written; a repair must not set it
-	IsUnproven bool     // a node that is down will lack them
+	Changes    []string // each becomes an entry in the audit log
+	NeedsAudit bool     // change nothing unless the entries were written; a repair must not set it
+	IsUnproven bool     // a node that is down won't get the changes
 
 	Act func(context.Context, remote.Lock) error // nil: there is nothing to do
 }
 
-// covers reports whether consent to p is consent to other.
+// covers reports whether the operator's confirmation of p also applies to other, because the two plans would do the
+// same.
 func (p Plan) covers(other Plan) bool {
 	return p.Question == other.Question && slices.Equal(p.Changes, other.Changes) && slices.Equal(p.Terms, other.Terms)
 }
 
-// Run carries out an operation. It returns a bus.Unavailable error while another run holds the lock, and a bus.Conflict error if
-// the plan has changed while its question was open. A node that does not answer is not locked, so that it can be repaired or replaced.
+// Run carries out an operation: it locks the nodes, makes the plan, asks for confirmation if needed, and acts. It
+// returns a bus.Unavailable error if another command holds the lock, and a bus.Conflict error if the plan changed while
+// it waited for confirmation. An unresponsive node isn't locked, so that it can be repaired or replaced.
 func Run(ctx context.Context, c *term.Console, op Operation) error {
 	c.PrintHeading()
 	if op.OnlyPlans {
 		_, err := op.makePlan(ctx, nil)
 		return err
 	}
+
 	unconfirmed, err := op.attempt(ctx, c, nil)
-	if unconfirmed == nil {
+	if unconfirmed == nil { // finished or failed, without needing to ask
 		return err
 	}
-	// The lock is free meanwhile: an unanswered question must block nobody.
+	// The lock isn't held here, so that an unanswered prompt blocks nobody.
 	if err := c.Confirm(unconfirmed.Question); err != nil {
 		return err
 	}
+
 	_, err = op.attempt(ctx, c, unconfirmed)
 	return err
 }
 
-// attempt plans and acts under the lock. It returns the plan instead, if the operator has yet to confirm it.
+// attempt locks the nodes, makes the plan and carries it out. If the plan still needs confirmation, attempt returns it
+// instead. confirmed is the plan that the operator has already agreed to, or nil on the first attempt.
 func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Plan) (unconfirmed *Plan, err error) {
 	ctx, lock, unlock, err := remote.TakeLock(ctx, c, op.Hosts) //nolint:forbidigo // this is its one caller
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
+
 	plan, err := op.makePlan(ctx, confirmed)
 	if err != nil {
 		return nil, err
 	}
-	if plan.Act == nil { // an interrupted run may have done everything but remove its note
+
+	// There is nothing to do, but an interrupted run may have left its "unfinished" note, so remove that.
+	if plan.Act == nil {
 		return nil, op.actWithNote(ctx, c, plan, func(context.Context) error { return nil })
 	}
 	if confirmed == nil && plan.Question != "" && !c.Yes {
 		return &plan, nil
 	}
+
 	if plan.Wait != nil {
 		if err := plan.Wait(ctx); err != nil {
 			return nil, err
@@ -98,11 +109,14 @@ func (op Operation) attempt(ctx context.Context, c *term.Console, confirmed *Pla
 	})
 }
 
+// makePlan calls op.Plan, and shows the plan unless the operator has already confirmed one. It returns an error if the
+// plan is rejected, or differs from the confirmed one.
 func (op Operation) makePlan(ctx context.Context, confirmed *Plan) (Plan, error) {
 	plan, err := op.Plan(ctx)
 	if err != nil {
 		return plan, err
 	}
+
 	if confirmed == nil && plan.Show != nil {
 		plan.Show()
 	}
@@ -112,7 +126,7 @@ func (op Operation) makePlan(ctx context.Context, confirmed *Plan) (Plan, error)
 	return plan, plan.Refusal
 }
 
-// OutdatedPlanError refuses a plan that has changed while its question was open.
+// OutdatedPlanError returns the error for a plan that changed while the operator was being asked to confirm it.
 func OutdatedPlanError() error {
 	return bus.E(bus.Conflict, "the cluster or your files have changed since that plan was shown, so nothing was applied").
 		WithHint("repeat the command")

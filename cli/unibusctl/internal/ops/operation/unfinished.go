@@ -17,7 +17,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// UnfinishedPrefix begins the names of the files that a command keeps in the cluster directory until it is done. Git ignores them.
+// UnfinishedPrefix is the name prefix of the files that a command keeps in the cluster directory until it has finished.
+// Git ignores them.
 const UnfinishedPrefix = ".unfinished-"
 
 // Note records a command that began to change the nodes and hasn't finished. It is a file next to the inventory, so it
@@ -41,7 +42,8 @@ func (n Note) Command() string {
 
 func notePrefix(inventory string) string { return UnfinishedPrefix + filepath.Base(inventory) + "~" }
 
-// Unfinished returns the notes next to an inventory file, oldest first. It skips any that it can't read.
+// Unfinished returns the notes about unfinished commands that are stored next to an inventory file, oldest first. It
+// skips any that it can't read.
 func Unfinished(inventory string) (notes []Note) {
 	dir := filepath.Dir(inventory)
 	entries, _ := os.ReadDir(dir)
@@ -49,37 +51,46 @@ func Unfinished(inventory string) (notes []Note) {
 		if !strings.HasPrefix(entry.Name(), notePrefix(inventory)) {
 			continue
 		}
+
 		note := Note{Path: filepath.Join(dir, entry.Name())}
 		if data, err := bus.ReadText(note.Path); err == nil && json.Unmarshal(data, &note) == nil && len(note.Args) > 0 {
 			notes = append(notes, note)
 		}
 	}
+
 	slices.SortFunc(notes, func(a, b Note) int { return a.Began.Compare(b.Began) })
 	return notes
 }
 
+// notedKey marks the context of an operation that already has a Note.
 type notedKey struct{}
 
-// actWithNote carries out a plan, and keeps a Note from its start until it succeeds. An operation that runs inside another
-// one gets no note of its own.
+// actWithNote calls act, and keeps a Note file next to the inventory until it succeeds. If the command is interrupted
+// or fails, the note reminds the operator to run it again. An operation that runs inside another one gets no note of
+// its own.
 func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan, act func(context.Context) error) error {
 	if c.InventoryPath == "" || op.Action == "" || ctx.Value(notedKey{}) != nil {
 		return act(ctx)
 	}
+
+	// Name the file after a hash of the command, so that running it again reuses the same note.
 	action := cmp.Or(op.NotedAs, op.Action)
 	id := sha256.Sum256(fmt.Appendf(nil, "%s %s %q", action, c.Command, c.Args))
 	note := Note{Action: action, Args: c.Argv, Began: c.Now()}
 	note.Path = filepath.Join(filepath.Dir(c.InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.InventoryPath), id[:4]))
 	note.Dir, _ = os.Getwd() // if this fails, the reminder only lacks its cd
 	if data, err := json.Marshal(note); err == nil {
-		_ = term.WriteFile(note.Path, data, 0o600, true) // a read-only directory must not stop the change
+		_ = term.WriteFile(note.Path, data, 0o600, true /* overwrite */) // a read-only directory must not stop the change
 	}
+
 	if err := act(context.WithValue(ctx, notedKey{}, true)); err != nil {
 		if outcome := new(term.OutcomeError); errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, &outcome) {
 			c.Infof("The change is not finished. To continue, run the command again: %s", note.Command())
 		}
 		return err
 	}
+
+	// Remove this note. If the change reached every node, also remove those of the commands whose work it completed.
 	for _, other := range Unfinished(c.InventoryPath) {
 		if other.Path == note.Path || (!plan.IsUnproven && slices.Contains(op.Finishes, other.Action)) {
 			_ = os.Remove(other.Path) // a note that stays only causes a needless reminder

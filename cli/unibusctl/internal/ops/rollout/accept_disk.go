@@ -12,22 +12,25 @@ import (
 // acceptDiskResult is what AcceptDisk prints.
 type acceptDiskResult struct {
 	Node    string   `json:"node"`
-	Details []string `json:"details"` // why its server did not start
+	Details []string `json:"details"` // why the node's server didn't start
 	Done    bool     `json:"done"`    // false: there was nothing to accept
 }
 
-// AcceptDisk shows why a node refuses its store, and after a confirmation lets its server start on the files that it finds. It needs
-// neither the API nor NATS, because no node may be serving.
+// AcceptDisk handles a node that keeps its server stopped because it doesn't trust its data disk. It shows the node's
+// reasons, and after confirmation lets the server start with the files that are on the disk. It needs neither the API
+// nor NATS, because no node may be serving.
 func AcceptDisk(ctx context.Context, c *term.Console, node string, o Options) error {
 	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err
 	}
+
 	var details []string
 	err = r.operate(ctx, "cluster.disk", func(ctx context.Context) (plan operation.Plan, err error) {
 		if details, err = r.host.DescribeDisk(ctx); err != nil || len(details) == 0 {
-			return plan, err
+			return plan, err // without details, there is nothing to accept
 		}
+
 		change := fmt.Sprintf("let %s go on with the files that it finds now", node)
 		return operation.Plan{
 			Show: func() {
@@ -44,9 +47,10 @@ func AcceptDisk(ctx context.Context, c *term.Console, node string, o Options) er
 	if err != nil {
 		return err
 	}
+
 	if len(details) == 0 {
 		return c.PrintResult(acceptDiskResult{Node: node, Details: []string{}}, "%s has its disk: nothing was changed", node)
 	}
 	c.Infof("Next, once node %s is serving again: unibusctl cluster check --deep", node)
-	return c.PrintResult(acceptDiskResult{node, details, true}, "%s goes on with the files that it finds now", node)
+	return c.PrintResult(acceptDiskResult{node, details, true /* Done */}, "%s goes on with the files that it finds now", node)
 }

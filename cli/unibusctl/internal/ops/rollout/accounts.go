@@ -17,13 +17,15 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// CheckAccountEvents returns an error unless the server of each named node runs a configuration of level 9 or later. Only that
-// lets the services watch the connections of application accounts. nc is a connection to the NATS account CTRL.
+// CheckAccountEvents returns an error unless each named node's server runs a configuration for storage format level 9
+// or later. The services need that to watch the connections of application accounts. nc must be connected to the NATS
+// account CTRL.
 func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) error {
 	servers, err := sys.RequestAppAccounts(ctx, nc, names)
 	if err != nil {
 		return err
 	}
+
 	for _, node := range names {
 		switch accounts, answered := servers[node]; {
 		case !answered:
@@ -38,7 +40,7 @@ func CheckAccountEvents(ctx context.Context, nc *nats.Conn, names []string) erro
 	return nil
 }
 
-// surveyAccounts returns the application accounts of the named nodes' servers.
+// surveyAccounts asks the named nodes' servers for their application accounts and streams.
 func surveyAccounts(ctx context.Context, reach nodes.Reach, names []string) (bus.AppAccountList, error) {
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
@@ -59,17 +61,19 @@ func (g *healthGate) nodeNames() (names []string) {
 	return names
 }
 
-// appFaults returns the faults of application accounts, by name of each server that has answered.
-func appFaults(ctx context.Context, reach nodes.Reach, servers int) (map[string][]sys.StoreFault, error) {
+// appFaults returns the stream faults in application accounts, by node. A server that doesn't respond is omitted.
+// serverCount is the number of responses to wait for.
+func appFaults(ctx context.Context, reach nodes.Reach, serverCount int) (map[string][]sys.StoreFault, error) {
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer nc.Close()
-	return sys.AppFaults(ctx, nc, servers)
+	return sys.AppFaults(ctx, nc, serverCount)
 }
 
-// checkAccountsKept returns an error if the configuration on the disk of a node lacks an account that has streams, on any node.
+// checkAccountsKept returns an error if the configuration on node h's disk omits a running account that has streams on
+// any node.
 func checkAccountsKept(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
 	if len(running.Accounts) == 0 {
 		return nil
@@ -81,12 +85,14 @@ func checkAccountsKept(ctx context.Context, h *remote.Host, running bus.AppAccou
 	return checkRemovable(h.Name, nodeconf.DeclaredAccounts(files[nodeconf.AccountsConf]), running)
 }
 
-// checkRemovable returns an error unless every running account that a node's configuration lacks is known to have no streams.
+// checkRemovable returns an error unless every running account that the node would lose is known to have no streams.
+// kept lists the accounts in the node's new configuration.
 func checkRemovable(node string, kept []bus.AppAccount, running bus.AppAccountList) error {
 	for _, a := range running.Accounts {
 		if slices.Contains(kept, a.Name) || slices.Contains(a.MissingOn, node) {
-			continue
+			continue // the node keeps the account, or doesn't have it anyway
 		}
+
 		if err := remote.CheckAccountsKept(kept, a.Streams); err != nil {
 			return err
 		}
@@ -98,7 +104,8 @@ func checkRemovable(node string, kept []bus.AppAccount, running bus.AppAccountLi
 	return nil
 }
 
-// checkNoAccountLost returns an error if a reload has taken an account that has streams from a node.
+// checkNoAccountLost compares the accounts from before and after a node's reload, and returns an error if the node has
+// lost an account that has streams.
 func checkNoAccountLost(node string, before, after bus.AppAccountList) error {
 	for _, a := range before.Accounts {
 		isKept := slices.ContainsFunc(after.Accounts, func(b bus.AppAccountInfo) bool {
@@ -113,8 +120,9 @@ func checkNoAccountLost(node string, before, after bus.AppAccountList) error {
 	return nil
 }
 
-// lateAccounts returns the accounts that a reload has given to a node after programs had begun to use them on other nodes. A
-// server discards the subscriptions of an account that it does not have, and gets them again only when a route reconnects.
+// lateAccounts returns the accounts that a reload added to a node after applications had begun to use them on other
+// nodes. A server discards the subscriptions of an account that it doesn't have, and receives them again only when a
+// route reconnects.
 func lateAccounts(node string, before, after bus.AppAccountList) (names []string) {
 	for _, a := range after.Accounts {
 		wasMissing := slices.ContainsFunc(before.Accounts, func(b bus.AppAccountInfo) bool {
@@ -147,13 +155,15 @@ func singleReplicas(list bus.AppAccountList, node string) (streams []bus.AppStre
 	return streams
 }
 
-// warnOfRestart names the streams that a restart of a node's server interrupts or empties.
+// warnOfRestart warns about the single-replica streams that a restart of the node's server interrupts or empties.
 func warnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
 	for _, warning := range restartWarnings(list, node) {
 		c.Infof("WARNING: %s", warning)
 	}
 }
 
+// restartWarnings returns warnings about the streams whose only replica is on the node. During a restart, file streams
+// are unavailable, and memory streams lose their messages.
 func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
 	var onDisk, inMemory []bus.AppStream
 	for _, s := range singleReplicas(list, node) {
@@ -163,6 +173,7 @@ func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
 			onDisk = append(onDisk, s)
 		}
 	}
+
 	if len(onDisk) > 0 {
 		warnings = append(warnings, fmt.Sprintf("%s has the only replica of %s: unavailable while it restarts", node, nodes.NameStreams(onDisk)))
 	}
@@ -173,59 +184,69 @@ func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
 	return warnings
 }
 
-// findLastCopies returns the streams of application accounts that a node holds, and of which no other node is known to have a
-// replica that works.
+// findLastCopies returns the application streams that node h holds, and for which no other node is known to have a
+// working replica. Erasing the node would destroy them. It fails unless every server responds.
 func (g *healthGate) findLastCopies(ctx context.Context, h *remote.Host) ([]bus.AppStream, error) {
-	stored, err := h.StoredAppStreams(ctx) // also those that its server cannot load
+	stored, err := h.StoredAppStreams(ctx) // includes streams that the node's server can't load
 	if err != nil {
 		return nil, err
 	}
-	list, err := g.surveyAccounts(ctx)
-	if err != nil || len(stored)+len(list.Accounts) == 0 {
+	accounts, err := g.surveyAccounts(ctx)
+	if err != nil || len(stored)+len(accounts.Accounts) == 0 {
 		return nil, err
 	}
+
 	faults, err := appFaults(ctx, g.endpoints, len(g.inventory.Nodes))
 	if err != nil {
 		return nil, err
 	}
-	if len(list.Missing) > 0 || len(faults) < len(g.inventory.Nodes) {
+	if len(accounts.Missing) > 0 || len(faults) < len(g.inventory.Nodes) {
 		return nil, bus.E(bus.Unavailable, "some servers didn't report their application streams, so it isn't safe to erase any data. "+
 			"The JetStream store of node %s was not changed",
 			h.Name).
 			WithHint("repeat the command when the cluster is less busy")
 	}
-	return lastCopies(h.Name, stored, list, faults), nil
+
+	return lastCopies(h.Name, stored, accounts, faults), nil
 }
 
-func lastCopies(node string, stored []bus.AppStream, list bus.AppAccountList, faults map[string][]sys.StoreFault) []bus.AppStream {
-	held := slices.Clone(stored)
-	isSafe := map[string]bool{}
-	for _, a := range list.Accounts {
+// lastCopies returns the streams that node holds and for which no peer has a replica without faults. stored lists the
+// streams found on the node's disk, accounts holds the servers' reports, and faults is keyed by node. A stream can
+// appear in the result more than once.
+func lastCopies(node string, stored []bus.AppStream, accounts bus.AppAccountList, faults map[string][]sys.StoreFault) []bus.AppStream {
+	onNode := slices.Clone(stored)
+	hasHealthyPeer := map[string]bool{}
+	for _, a := range accounts.Accounts {
 		for _, s := range a.Streams {
-			if slices.ContainsFunc(stored, func(own bus.AppStream) bool { return own.FullName() == s.FullName() }) {
-				held = append(held, s) // unlike the files, s names the other nodes, even if this node has not loaded the stream
+			if slices.ContainsFunc(stored, func(onDisk bus.AppStream) bool { return onDisk.FullName() == s.FullName() }) {
+				// Unlike the entry from the disk, s lists the stream's other nodes, even if this node hasn't loaded the
+				// stream.
+				onNode = append(onNode, s)
 			}
-			for _, other := range s.Nodes {
+
+			for _, holder := range s.Nodes {
+				// A fault applies either to one stream or to its whole account.
 				isFaulty := func(f sys.StoreFault) bool { return f.Stream == s.FullName() || f.Stream == string(a.Name) }
-				if other == node {
-					held = append(held, s)
-				} else if !slices.ContainsFunc(faults[other], isFaulty) {
-					isSafe[s.FullName()] = true
+				if holder == node {
+					onNode = append(onNode, s)
+				} else if !slices.ContainsFunc(faults[holder], isFaulty) {
+					hasHealthyPeer[s.FullName()] = true
 				}
 			}
 		}
 	}
-	return slices.DeleteFunc(held, func(s bus.AppStream) bool { return isSafe[s.FullName()] })
+
+	return slices.DeleteFunc(onNode, func(s bus.AppStream) bool { return hasHealthyPeer[s.FullName()] })
 }
 
-// checkLastCopies returns an error if emptying a node would destroy the last copy of a stream, unless the operator has asked for
-// that.
-func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warnings []string, err error) {
-	only, replicated := splitLastCopies(node, last)
+// checkLastCopies decides whether a node may be erased although it has the last working copies of the given streams. It
+// returns an error if there are any, or only warnings if the operator passed --discard-last-copies.
+func (g *healthGate) checkLastCopies(node string, streams []bus.AppStream) (warnings []string, err error) {
+	unreplicated, replicated := splitLastCopies(node, streams)
 	switch {
 	case g.DiscardsLastCopies:
-		if len(only) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s has the only copy of %s: those messages will be lost", node, nodes.NameStreams(only)))
+		if len(unreplicated) > 0 {
+			warnings = append(warnings, fmt.Sprintf("%s has the only copy of %s: those messages will be lost", node, nodes.NameStreams(unreplicated)))
 		}
 		if len(replicated) > 0 {
 			warnings = append(warnings, fmt.Sprintf("no other replica of %s works, so any messages stored only on node %s will be lost",
@@ -237,29 +258,31 @@ func (g *healthGate) checkLastCopies(node string, last []bus.AppStream) (warning
 			nodes.NameStreams(replicated), node).
 			WithHint("unibusctl account show %s; to delete this node's replica anyway, add --discard-last-copies",
 				replicated[0].Account)
-	case len(only) > 0:
+	case len(unreplicated) > 0:
 		return nil, bus.E(bus.Conflict, "node %s has the only copy of %s, which a refill would destroy by erasing the node's data",
-			node, nodes.NameStreams(only)).
+			node, nodes.NameStreams(unreplicated)).
 			WithHint(appstream.ScaleUpAdvice + ". To accept the loss of those messages, add --discard-last-copies")
 	}
 	return warnings, nil
 }
 
-// splitLastCopies separates the streams that no other node holds from those whose other replicas do not work. A stream may occur
-// twice in last: once from the node's files, without a list of nodes, and once from the servers' reports.
-func splitLastCopies(node string, last []bus.AppStream) (only, replicated []bus.AppStream) {
-	isElsewhere := map[string]bool{}
-	for _, s := range last {
+// splitLastCopies separates the streams that exist only on node from those that have replicas elsewhere, which don't
+// work. A stream can appear twice in streams: once from the node's files, without a list of nodes, and once from the
+// servers' reports.
+func splitLastCopies(node string, streams []bus.AppStream) (unreplicated, replicated []bus.AppStream) {
+	hasOtherReplica := map[string]bool{}
+	for _, s := range streams {
 		if slices.ContainsFunc(s.Nodes, func(n string) bool { return n != node }) {
-			isElsewhere[s.FullName()] = true
+			hasOtherReplica[s.FullName()] = true
 		}
 	}
-	for _, s := range last {
-		if isElsewhere[s.FullName()] {
+
+	for _, s := range streams {
+		if hasOtherReplica[s.FullName()] {
 			replicated = append(replicated, s)
 		} else {
-			only = append(only, s)
+			unreplicated = append(unreplicated, s)
 		}
 	}
-	return only, replicated
+	return unreplicated, replicated
 }

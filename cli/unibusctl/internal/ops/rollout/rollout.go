@@ -21,7 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// nodeRolloutResult is a node in the JSON of a rollout.
+// nodeRolloutResult describes one node in the JSON output of a rollout.
 type nodeRolloutResult struct {
 	Node      string   `json:"node"`
 	Units     []string `json:"units"` // units that were, or need to be, restarted or reloaded
@@ -37,18 +37,19 @@ type Options struct {
 	From      string        // name of the first node; empty: the first of the inventory
 
 	Endpoints    nodes.Reach   // only CA and seeds are used; the URLs come from the inventory
-	GateTimeout  time.Duration // if set, it limits each wait for a healthy cluster, also while a copy advances
-	StallTimeout time.Duration // limits such a wait otherwise, and begins anew whenever a copy advances; 0 means 120 s
+	GateTimeout  time.Duration // if set, a fixed limit on each wait for a healthy cluster
+	StallTimeout time.Duration // otherwise, how long such a wait may last without copy progress; 0 means 120 s
 	Live         doctor.OpenLiveFunc
 	Log          *operation.Log
 
-	WaitsForAccounts   bool // the gate never opens while a replica of an application account is not current
-	DiscardsLastCopies bool // a refill may destroy streams of application accounts that no other node has
+	WaitsForAccounts   bool // the readiness check fails while any application stream has a lagging replica
+	DiscardsLastCopies bool // a resync may destroy application streams or messages that no other node has
 	IgnoresIncomplete  bool // a node may be stopped although it has the only complete copy of a stream
 
 	Source string // the node from which RefillStream copies, even if the third replica differs from it; may be empty
 }
 
+// newHealthGate reads the inventory, and returns a healthGate for its nodes.
 func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
 	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
@@ -57,7 +58,7 @@ func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
 	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}, nil
 }
 
-// OpenGate describes a cluster that has passed the gate.
+// OpenGate describes a cluster that has passed the readiness check.
 type OpenGate struct {
 	Nodes    int
 	Warnings []string // about replicas that may not be current
@@ -65,14 +66,16 @@ type OpenGate struct {
 	Conditions []nodes.Problem // everything that the nodes report
 }
 
-// WaitHealthy waits until the cluster is healthy enough to take a node down. On timeout it returns bus.Unavailable with the reason.
-// The result has Conditions even if the gate stays closed.
+// WaitHealthy runs the readiness check for "cluster gate": it waits until the cluster is healthy enough to take any one
+// node down. On timeout it returns bus.Unavailable with the reason. The result's Conditions are set even if the check
+// fails.
 func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, error) {
 	g, err := newHealthGate(c, o)
 	if err != nil {
 		return OpenGate{}, err
 	}
-	g.timeoutText = "the gate stays closed" // only who runs cluster gate knows that word
+
+	g.timeoutText = "the gate stays closed" // only users of "cluster gate" know the word "gate"
 	warnings, err := g.waitForGate(ctx, "")
 	if err != nil {
 		return OpenGate{Conditions: g.listConditions(ctx)}, err
@@ -80,7 +83,8 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 	if err := g.checkMayStop(ctx, g.nodeNames()...); err != nil {
 		return OpenGate{Conditions: g.listConditions(ctx)}, err
 	}
-	running, _ := g.surveyAccounts(ctx) // only for a warning
+
+	running, _ := g.surveyAccounts(ctx) // needed only for a warning, so ignore errors
 	g.warnOfDuplicates(ctx, running)
 	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings, Conditions: g.listConditions(ctx)}, nil
 }
@@ -94,10 +98,13 @@ func (g *healthGate) listConditions(ctx context.Context) []nodes.Problem {
 	return nodes.Assess(nodes.Evidence{Health: health}, g.Now()).Conditions()
 }
 
-// Run performs a rolling change: it applies verb to each node that needs it, one at a time, and waits for a healthy cluster
-// before and after each. verb is "restart" (all services), "upgrade" (restart the services whose files have changed since they
-// started) or "reload" (nats-server loads changed files). Run stops at the first failure. Without --yes it only shows which
-// nodes need the change. It prints a single result.
+// Run performs a rolling change. It applies verb to each node that needs it, one at a time, and waits for a healthy
+// cluster before and after each. verb is one of:
+//   - "restart": restart all services.
+//   - "upgrade": restart the services whose files have changed since they started.
+//   - "reload": make nats-server load its changed files.
+//
+// Run stops at the first failure. Without --yes, it only shows which nodes need the change. It prints a single result.
 func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	g, err := newHealthGate(c, o)
 	if err != nil {
@@ -107,6 +114,8 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 	if err != nil {
 		return err
 	}
+
+	// All nodes are locked, even if --from skips some of them.
 	op := operation.Operation{Action: "cluster.rollout", Hosts: hosts, Log: o.Log, OnlyPlans: !c.Yes}
 	if o.From != "" {
 		if _, err := g.inventory.Node(o.From); err != nil {
@@ -114,57 +123,63 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 		}
 		hosts = hosts[slices.IndexFunc(hosts, func(h *remote.Host) bool { return h.Name == o.From }):]
 	}
-	rolled := make([]nodeRolloutResult, len(hosts))
-	op.Plan = func(ctx context.Context) (operation.Plan, error) { return g.planRollout(ctx, hosts, rolled, verb) }
+
+	results := make([]nodeRolloutResult, len(hosts))
+	op.Plan = func(ctx context.Context) (operation.Plan, error) { return g.planRollout(ctx, hosts, results, verb) }
 	if err := operation.Run(ctx, c, op); err != nil {
 		return err
 	}
+
 	if !c.Yes {
 		c.Infof("Nothing was changed. Next: run the same command with --yes")
 	}
-	return printRolled(c, verb, rolled)
+	return printRolloutResults(c, verb, results)
 }
 
-// planRollout fills in rolled, which has an element for each host.
-func (g *healthGate) planRollout(ctx context.Context, hosts []*remote.Host, rolled []nodeRolloutResult, verb string) (plan operation.Plan, err error) {
+// planRollout finds the systemd units that verb must restart or reload on each host, and returns the plan that does so
+// one node at a time. results has an element for each host, and is filled in during planning and as each node finishes.
+func (g *healthGate) planRollout(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (plan operation.Plan, err error) {
 	for i, h := range hosts {
-		rolled[i].Node = h.Name
-		if rolled[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
+		results[i].Node = h.Name
+		if results[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
 			return plan, err
 		}
-		if len(rolled[i].Units) > 0 {
-			plan.Changes = append(plan.Changes, fmt.Sprintf("%s %s on %s", verb, strings.Join(rolled[i].Units, ", "), h.Name))
+		if len(results[i].Units) > 0 {
+			plan.Changes = append(plan.Changes, fmt.Sprintf("%s %s on %s", verb, strings.Join(results[i].Units, ", "), h.Name))
 		}
 	}
-	before, err := g.checkPlan(ctx, hosts, rolled, verb)
+
+	accountsBefore, err := g.checkPlan(ctx, hosts, results, verb)
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
-		if len(before.Accounts) > 0 {
-			defer reportSharesSince(ctx, g.Console, g.endpoints, g.nodeNames(), before)
+		if len(accountsBefore.Accounts) > 0 {
+			defer reportSharesSince(ctx, g.Console, g.endpoints, g.nodeNames(), accountsBefore)
 		}
-		return rollSequentially(rolled, func(i int) error {
+		return rollSequentially(results, func(i int) error {
 			started := g.Now()
-			if err := g.rollNode(ctx, lock, hosts[i], verb, rolled[i].Units); err != nil {
-				return withResumeHint(err, rolled[i].Node, verb, g.Options)
+			if err := g.rollNode(ctx, lock, hosts[i], verb, results[i].Units); err != nil {
+				return withResumeHint(err, results[i].Node, verb, g.Options)
 			}
-			rolled[i].ElapsedMS = g.Now().Sub(started).Milliseconds()
-			g.Infof("%s: done, the cluster is healthy again after %d ms", rolled[i].Node, rolled[i].ElapsedMS)
+			results[i].ElapsedMS = g.Now().Sub(started).Milliseconds()
+			g.Infof("%s: done, the cluster is healthy again after %d ms", results[i].Node, results[i].ElapsedMS)
 			return nil
 		})
 	}
 	return plan, err
 }
 
-func printRolled(c *term.Console, verb string, rolled []nodeRolloutResult) error {
-	return c.Print(map[string]any{"verb": verb, "nodes": rolled}, func(t table.Writer) {
+// printRolloutResults prints what was done, or would be done, on each node.
+func printRolloutResults(c *term.Console, verb string, results []nodeRolloutResult) error {
+	return c.Print(map[string]any{"verb": verb, "nodes": results}, func(t table.Writer) {
 		if c.IsPretty() {
 			t.AppendHeader(table.Row{"node", verb, "state"})
-			for _, r := range rolled {
+			for _, r := range results {
 				t.AppendRow(table.Row{r.Node, strings.Join(r.Units, " "), r.describeState()})
 			}
 			return
 		}
+
 		t.AppendHeader(table.Row{"node", verb, "done", "seconds"})
-		for _, r := range rolled {
+		for _, r := range results {
 			units := strings.Join(r.Units, " ")
 			if units == "" {
 				units = "nothing: it is current"
@@ -184,23 +199,27 @@ func (r nodeRolloutResult) describeState() string {
 	return "planned"
 }
 
-// checkPlan refuses a rollout that would remove an application account with streams, or add a share too early, before it
-// changes any node. It also names the streams that the restarts affect, and what added and removed accounts inherit and leave. It
-// returns the accounts of the running servers, if it had to ask for them.
-func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, rolled []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
-	if !slices.ContainsFunc(rolled, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
-		return bus.AppAccountList{}, nil
+// checkPlan rejects a rollout, before any node is changed, if it would remove an application account that has streams,
+// or add a share (an export between accounts) too early. It also warns about the streams that the restarts affect, and
+// about what added accounts inherit and removed accounts leave behind. It returns the running servers' accounts, if it
+// had to fetch them.
+func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
+	if !slices.ContainsFunc(results, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
+		return bus.AppAccountList{}, nil // only nats-server's configuration matters here
 	}
 	running, err := g.surveyAccounts(ctx)
 	if err != nil {
-		return running, nil // the gate says what is wrong, and rollNode checks again
+		return running, nil // the readiness check reports the problem, and rollNode checks again
 	}
+
+	// Check the configuration that each server is about to load.
 	var changes AccountChanges
 	var addedShares []bus.AppShare
 	for i, h := range hosts {
-		if !slices.Contains(rolled[i].Units, natsUnit) {
+		if !slices.Contains(results[i].Units, natsUnit) {
 			continue
 		}
+
 		if err := checkAccountsKept(ctx, h, running); err != nil {
 			return running, err
 		}
@@ -209,6 +228,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, rolled
 			return running, err
 		}
 		addedShares = append(addedShares, inventory.SharesNotIn(addedShares, added)...)
+
 		if verb != "reload" {
 			warnOfRestart(g.Console, running, h.Name)
 		}
@@ -217,6 +237,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, rolled
 				"account with the same name: %v", h.Name, err)
 		}
 	}
+
 	if verb != "reload" {
 		g.warnOfDuplicates(ctx, running)
 	}
@@ -229,73 +250,81 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, rolled
 	return running, nil
 }
 
-// rollSequentially calls do, in order, for each node in rolled that has systemd units to restart or reload. It stops at the
-// first failure, because continuing would take a second node down.
-func rollSequentially(rolled []nodeRolloutResult, do func(i int) error) error {
-	for i := range rolled {
-		if len(rolled[i].Units) == 0 {
+// rollSequentially calls do, in order, for each node in results that has systemd units to restart or reload. It stops
+// at the first failure, because continuing would take a second node down.
+func rollSequentially(results []nodeRolloutResult, do func(i int) error) error {
+	for i := range results {
+		if len(results[i].Units) == 0 {
 			continue
 		}
 		if err := do(i); err != nil {
 			return err
 		}
-		rolled[i].Done = true
+		results[i].Done = true
 	}
 	return nil
 }
 
 // withResumeHint adds the command that resumes the rollout to an error, and keeps the error's code and hint.
 func withResumeHint(err error, node, verb string, o Options) error {
-	first := bus.Command("repair %s", node)
-	if known := (*bus.Error)(nil); errors.As(err, &known) && known.Hint != "" {
-		first = known.Hint
+	repairHint := bus.Command("repair %s", node)
+	if busErr := (*bus.Error)(nil); errors.As(err, &busErr) && busErr.Hint != "" {
+		repairHint = busErr.Hint
 	}
-	options := []string{"--inventory", o.Inventory, "--from", node, "--yes", "--sys-seed", o.Endpoints.SysSeed}
+
+	resumeArgs := []string{"--inventory", o.Inventory, "--from", node, "--yes", "--sys-seed", o.Endpoints.SysSeed}
 	if o.Access.SSHConfig != "" {
-		options = append(options, "--ssh-config", o.Access.SSHConfig)
+		resumeArgs = append(resumeArgs, "--ssh-config", o.Access.SSHConfig)
 	}
+
 	return bus.E(bus.CodeOf(err), "the rollout stopped at %s, and the remaining nodes were not changed: %w", node, err).
-		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(first), verb, options)
+		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(repairHint), verb, resumeArgs)
 }
 
-// pendingUnits returns the systemd units on node h that verb ("restart", "upgrade" or "reload") must act on. systemd restarts
-// them in the right order.
+// pendingUnits returns the systemd units on node h that verb ("restart", "upgrade" or "reload") must act on. A restart
+// covers all units, and the other verbs only those that are out of date. The order doesn't matter, because systemd
+// restarts them in the right order.
 func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb string) ([]string, error) {
-	current := false // the server runs the configuration on its disk
+	isConfigLoaded := false // whether the server runs the configuration on its disk
 	if verb != "restart" {
 		output, err := h.Run(ctx, "digest")
 		if err != nil {
 			return nil, err
 		}
+
 		varz, err := g.endpoints.VarzOf(ctx, h.Node)
-		current = err == nil && configDigest(varz) == output.Get("config")
-		if verb == "reload" && !current {
+		isConfigLoaded = err == nil && configDigest(varz) == output.Get("config")
+		if verb == "reload" && !isConfigLoaded {
 			return []string{natsUnit}, err
 		}
-		// The digest does not cover certificates, so pendingUnits compares those of the ports
-		// with the files. New certificates alone need only a reload, not a restart.
-		why, err := g.describeStaleCerts(ctx, h)
+		// The digest doesn't cover certificates, so compare the ones that the ports serve with the files. New
+		// certificates alone need only a reload, not a restart.
+		staleCerts, err := g.describeStaleCerts(ctx, h)
 		switch {
-		case verb == "reload" && (err != nil || why == ""):
+		case verb == "reload" && (err != nil || staleCerts == ""):
 			return []string{}, err
 		case verb == "reload":
-			g.Infof("%s: its server %s", h.Name, why)
+			g.Infof("%s: its server %s", h.Name, staleCerts)
 			return []string{natsUnit}, nil
-		case why != "" && current:
-			g.Infof("%s: its server %s. To load the new certificates without a restart, run unibusctl cluster rollout reload", h.Name, why)
+		case staleCerts != "" && isConfigLoaded:
+			g.Infof("%s: its server %s. To load the new certificates without a restart, run unibusctl cluster rollout reload", h.Name, staleCerts)
 		}
 	}
+
 	output, err := h.Run(ctx, "report")
 	if err != nil {
 		return nil, err
 	}
+
+	// Mention connection pacing only once per rollout.
 	if output.IsPacingPending() && g.inventory.AllowsPacing() && !g.hasNotedPacing {
 		g.hasNotedPacing = true
 		g.Infof("WARNING: %s", inventory.PacingNote)
 	}
+
 	units := []string{}
 	for _, u := range output.Units() {
-		hasOldConfig := u.Name == natsUnit && !current
+		hasOldConfig := u.Name == natsUnit && !isConfigLoaded
 		if verb == "restart" || !u.IsCurrent() || hasOldConfig {
 			units = append(units, u.Name)
 		}
@@ -305,8 +334,8 @@ func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb stri
 
 func configDigest(varz sys.Varz) string { return strings.TrimPrefix(varz.ConfigDigest, "sha256:") }
 
-// describeStaleCerts says how the certificates of a running server differ from the
-// files on its disk. It returns "" if they are the same.
+// describeStaleCerts describes how the certificates that a running server uses differ from the files on its disk. It
+// returns "" if they are the same.
 func (g *healthGate) describeStaleCerts(ctx context.Context, h *remote.Host) (string, error) {
 	s, err := readCertState(ctx, g.inventory, h)
 	if err != nil {
@@ -317,12 +346,15 @@ func (g *healthGate) describeStaleCerts(ctx context.Context, h *remote.Host) (st
 
 const natsUnit = "unibus-nats"
 
-// checkConfigOf returns the accounts of the running servers, or an error if verb may not give a node the configuration on its disk.
+// checkConfigOf returns an error if it isn't safe for node h to load the configuration on its disk by means of verb.
+// The configuration must keep every account that has streams, and must not add leaf nodes or shares too early. It also
+// returns the running servers' accounts.
 func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb string) (bus.AppAccountList, error) {
 	running, err := g.surveyAccounts(ctx)
 	if err != nil {
 		return running, err
 	}
+
 	if err := checkAccountsKept(ctx, h, running); err != nil {
 		return running, err
 	}
@@ -333,16 +365,18 @@ func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb str
 	return running, err
 }
 
-// rollNode restarts or reloads one node. It first waits until the other nodes are healthy, and afterwards until all
-// nodes are.
+// rollNode restarts the given units on one node, or reloads its server if verb is "reload". It waits until the other
+// nodes are healthy beforehand, and until all nodes are afterwards. It then verifies that nats-server has loaded the
+// new configuration and certificates.
 func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.Host, verb string, units []string) error {
 	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
-	var accounts bus.AppAccountList
-	if slices.Contains(units, natsUnit) { // programs may have created streams since checkPlan
+
+	var accountsBefore bus.AppAccountList
+	if slices.Contains(units, natsUnit) { // applications may have created streams since checkPlan
 		var err error
-		if accounts, err = g.checkConfigOf(ctx, h, verb); err != nil {
+		if accountsBefore, err = g.checkConfigOf(ctx, h, verb); err != nil {
 			return err
 		}
 	}
@@ -351,26 +385,29 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 			return err
 		}
 	}
+
 	g.Infof("%s: %s %s", h.Name, verb, strings.Join(units, " "))
-	words := append([]string{"restart"}, units...)
-	var before []sys.Server
-	var former sys.Varz
+	scriptArgs := append([]string{"restart"}, units...)
+	var serversBefore []sys.Server
+	var varzBefore sys.Varz
 	if verb == "reload" {
-		words = []string{"reload"}
+		// Record the servers' current state, to detect harmful effects of the reload below.
+		scriptArgs = []string{"reload"}
 		nc, err := g.endpoints.DialSys(ctx)
 		if err != nil {
 			return err
 		}
-		before, err = sys.Servers(ctx, nc, len(g.inventory.Nodes))
+		serversBefore, err = sys.Servers(ctx, nc, len(g.inventory.Nodes))
 		nc.Close()
 		if err != nil {
 			return err
 		}
-		if former, err = g.endpoints.VarzOf(ctx, h.Node); err != nil {
+		if varzBefore, err = g.endpoints.VarzOf(ctx, h.Node); err != nil {
 			return err
 		}
 	}
-	output, err := lock.On(h).Change(ctx, words...)
+
+	output, err := lock.On(h).Change(ctx, scriptArgs...)
 	if err != nil {
 		return err
 	}
@@ -380,9 +417,12 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 				u.State).WithHint("on %s: journalctl -u %s", h.Name, u.Name)
 		}
 	}
+
 	if err := g.waitUntilHealthy(ctx, ""); err != nil {
 		return err
 	}
+
+	// The remaining checks apply only if nats-server was restarted or reloaded.
 	if !slices.Contains(units, natsUnit) {
 		return nil
 	}
@@ -394,16 +434,18 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		return bus.E(bus.Conflict, "nats-server on node %s still runs its old configuration, because it rejected the new one", h.Name).
 			WithHint("on %s: journalctl -u unibus-nats; if the setting requires a restart, use cluster rollout upgrade", h.Name)
 	}
-	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, former, varz), checkHarmfulReload(before, h.Name, varz)); err != nil {
+
+	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, varzBefore, varz), checkHarmfulReload(serversBefore, h.Name, varz)); err != nil {
 		return err
 	}
-	if verb == "reload" && len(accounts.Accounts) > 0 {
-		after, _ := g.surveyAccounts(ctx) // only for a warning
-		warnOfLateAccounts(g.Console, h.Name, accounts, after)
+	if verb == "reload" && len(accountsBefore.Accounts) > 0 {
+		accountsAfter, _ := g.surveyAccounts(ctx) // needed only for a warning, so ignore errors
+		warnOfLateAccounts(g.Console, h.Name, accountsBefore, accountsAfter)
 	}
-	why, err := g.describeStaleCerts(ctx, h)
-	if err == nil && why != "" {
-		err = bus.E(bus.Conflict, "the new TLS certificates were not loaded: nats-server on %s %s after the %s", h.Name, why,
+
+	staleCerts, err := g.describeStaleCerts(ctx, h)
+	if err == nil && staleCerts != "" {
+		err = bus.E(bus.Conflict, "the new TLS certificates were not loaded: nats-server on %s %s after the %s", h.Name, staleCerts,
 			verb).WithHint("on %s: journalctl -u unibus-nats", h.Name)
 	}
 	return err

@@ -90,7 +90,7 @@ func TestRolloutTable(t *testing.T) {
 		"NODE RELOAD DONE SECONDS n1 unibus-nats true 12 n2 unibus-nats false 0 n3 nothing: it is current false 0": term.NewScreen(&out),
 	} {
 		out.Reset()
-		err := printRolled(&term.Console{Out: screen}, "reload", rolled)
+		err := printRolloutResults(&term.Console{Out: screen}, "reload", rolled)
 		if got := strings.Join(strings.Fields(out.String()), " "); err != nil || got != want {
 			t.Errorf("%q, want %q: %v", got, want, err)
 		}

@@ -15,7 +15,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Heading names the cluster of the settings and its hosts, for the plans and questions of commands that read no inventory.
+// Heading returns a line that identifies the cluster that the settings point to, by its hosts. Commands that read no
+// inventory print it above their plans and prompts.
 func (s Settings) Heading() string {
 	if s.Profile.Dir != "" && slices.Equal(s.Reach.API, s.Profile.APIURLs) {
 		return fmt.Sprintf("Cluster of profile %s: %s", s.Profile.Name, hostNames(s.Reach.API))
@@ -26,7 +27,8 @@ func (s Settings) Heading() string {
 	return "Cluster: " + hostNames(s.Reach.API)
 }
 
-// hostNames leaves out the ports, so that a heading is the same with and without --direct.
+// hostNames returns the hosts of the URLs as a comma-separated list. It leaves out the ports, so that a heading is the
+// same with and without --direct.
 func hostNames(urls []string) string {
 	var names []string
 	for _, u := range urls {
@@ -39,6 +41,7 @@ func hostNames(urls []string) string {
 	return strings.Join(slices.Compact(names), ", ")
 }
 
+// addressesOf returns the host:port of each URL, as a comma-separated list.
 func addressesOf(urls []string) string {
 	var hosts []string
 	for _, u := range urls {
@@ -47,22 +50,24 @@ func addressesOf(urls []string) string {
 	return strings.Join(hosts, ", ")
 }
 
-// LocalInUse returns the local cluster whose addresses the settings have, or nil. It looks in the profile's directory, and then
-// in UNIBUS_LOCAL, which the file env of a local cluster sets.
+// LocalInUse returns the local (single-host) cluster that the settings point to, or nil. It first tries the profile's
+// directory, and then UNIBUS_LOCAL, which a local cluster's env file sets. Each counts only if the API URLs in use came
+// from the same source.
 func LocalInUse(console *term.Console, s Settings) *local.Cluster {
 	if slices.Equal(s.Reach.API, s.Profile.APIURLs) {
 		if cluster := local.Find(console, s.Profile.Dir); cluster != nil {
 			return cluster
 		}
 	}
+
 	if !slices.Equal(s.Reach.API, nodes.SplitURLs(console.Getenv("UNIBUS_API_URL"))) {
 		return nil
 	}
 	return local.Find(console, console.Getenv("UNIBUS_LOCAL"))
 }
 
-// InventoryInUse returns an inventory that lists an address of the settings, or nil. It is for commands that follow the
-// profile wherever they run, and only know more with an inventory.
+// InventoryInUse returns an inventory that lists one of the settings' API addresses, or nil. It is for commands that
+// always follow the profile, and use an inventory only for extra information.
 func InventoryInUse(console *term.Console, s Settings) *inventory.Inventory {
 	for _, path := range []string{console.Getenv("UNIBUS_INVENTORY"), inventory.FileName, s.inventoryPath(console)} {
 		if inv, err := inventory.Read(path); err == nil && listsAny(inv, s.Reach.API) {
@@ -72,7 +77,8 @@ func InventoryInUse(console *term.Console, s Settings) *inventory.Inventory {
 	return nil
 }
 
-// inventoryPath returns the inventory to which the settings lead, so that a profile works from anywhere, or "".
+// inventoryPath returns the path of the inventory that belongs to the settings, or "". It lets a profile work from any
+// directory.
 func (s Settings) inventoryPath(console *term.Console) string {
 	if inUse := LocalInUse(console, s); inUse != nil {
 		return inUse.InventoryFile()
@@ -80,7 +86,8 @@ func (s Settings) inventoryPath(console *term.Console) string {
 	return inventoryBeside(s.Reach.OpsSeed)
 }
 
-// inventoryBeside returns the inventory of the cluster directory that holds an ops seed, or "".
+// inventoryBeside returns the path of the inventory in the cluster directory that contains the seed file opsSeed, or
+// "".
 func inventoryBeside(opsSeed string) string {
 	path := filepath.Join(filepath.Dir(opsSeed), "..", inventory.FileName)
 	if opsSeed == "" || !term.Exists(path) {
@@ -89,8 +96,9 @@ func inventoryBeside(opsSeed string) string {
 	return path
 }
 
-// isForeign reports whether a profile is for another cluster than c. Names and keys cannot tell: most clusters are called unibus,
-// two may share a company's CA, and a restored copy has all keys of its original.
+// isForeign reports whether a profile is for a cluster other than c. It compares paths and addresses, because names and
+// keys can't tell clusters apart: most are called unibus, two may share a company's CA, and a restored copy has all the
+// keys of its original.
 func isForeign(p client.Profile, c *Cluster) bool {
 	if c.Parsed == nil || len(p.APIURLs) == 0 {
 		return false
@@ -98,20 +106,21 @@ func isForeign(p client.Profile, c *Cluster) bool {
 	return !term.IsSameFile(inventoryBeside(p.OpsSeed), c.Inventory) && !listsAny(c.Parsed, p.APIURLs)
 }
 
-// listsAny reports whether one of the URLs of an API leads to a node of inv, or to its load balancer.
+// listsAny reports whether any of the API URLs points to one of inv's nodes, or to its load balancer.
 func listsAny(inv *inventory.Inventory, apiURLs []string) bool {
-	own := slices.Clone(inv.APIAuthorities)
+	knownAddresses := slices.Clone(inv.APIAuthorities)
 	for _, n := range inv.Nodes {
 		hosts := n.Addresses()
 		if inventory.IsLoopback(n.Public) {
 			hosts = append(hosts, "localhost")
 		}
 		for _, host := range hosts {
-			own = append(own, net.JoinHostPort(host, strconv.Itoa(n.Ports.API)))
+			knownAddresses = append(knownAddresses, net.JoinHostPort(host, strconv.Itoa(n.Ports.API)))
 		}
 	}
+
 	normalize := func(address string) string { return strings.ToLower(strings.TrimSuffix(address, ":443")) }
 	return slices.ContainsFunc(apiURLs, func(url string) bool {
-		return slices.ContainsFunc(own, func(address string) bool { return normalize(address) == normalize(nodes.HostPort(url)) })
+		return slices.ContainsFunc(knownAddresses, func(address string) bool { return normalize(address) == normalize(nodes.HostPort(url)) })
 	})
 }

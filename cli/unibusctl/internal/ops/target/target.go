@@ -18,25 +18,26 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// ErrOneMachine refuses a local cluster in the scope Deployed.
+// ErrOneMachine means that a command that needs a cluster on separate hosts (scope Deployed) was given a local cluster.
 var ErrOneMachine = errors.New("a cluster on one machine")
 
 // Scope says on which clusters a command can work.
 type Scope int
 
 const (
-	AnyCluster Scope = iota // on one machine or on three
-	Deployed                // only on nodes that have machines of their own
-	// NewDirectory is for a command that makes a cluster directory. The profile is then that of another cluster, and does not count.
+	AnyCluster Scope = iota // on one host or on three
+	Deployed                // only clusters whose nodes have their own hosts
+	// NewDirectory is for a command that creates a cluster directory. Any profile belongs to another cluster, so it is
+	// ignored.
 	NewDirectory
 )
 
-// Files are the paths of a cluster. In a Request, those that the operator has not named are empty.
+// Files holds the paths of a cluster's files. In a Request, those that the operator didn't specify are empty.
 type Files struct {
 	Inventory string
 	Secrets   string
 	PKI       string
-	LocalDir  string // has the nodes' directories, if they are on this machine
+	LocalDir  string // contains the nodes' directories, if they are on this host
 }
 
 // Request is what a command line says about its cluster.
@@ -45,29 +46,30 @@ type Request struct {
 	Scope Scope
 }
 
-// Settings are the global settings that lead to a cluster.
+// Settings are the global settings that identify a cluster.
 type Settings struct {
 	Profile        client.Profile
-	IsProfileNamed bool        // by a flag or a variable, and not merely selected
+	IsProfileNamed bool        // given by a flag or environment variable, rather than being the default
 	Reach          nodes.Reach // from the profile, unless flags or variables override it
 }
 
-// Cluster is the cluster that a command means.
+// Cluster is the cluster that a command acts on.
 type Cluster struct {
 	Files
 	Parsed *inventory.Inventory // nil if the inventory is missing or invalid: each command has its own error for that
-	Local  *local.Cluster       // nil unless local up runs all its nodes
+	Local  *local.Cluster       // nil unless "unibusctl local up" runs all its nodes
 
-	IsNamed          bool // a flag or a variable has named the inventory
+	IsNamed          bool // a flag or environment variable specified the inventory
 	IsProfileForeign bool // the selected profile is for another cluster
 }
 
-// Resolve returns the cluster of the first inventory among these: the one that is named, that of a named local cluster, the one in
-// the working directory, and that of the profile. It returns a usage error if a named profile is for another cluster.
+// Resolve determines which cluster a command acts on. It uses the first of these inventories: the one in the request,
+// that of the local cluster in the request, the one in the working directory, and that of the profile. It returns a
+// usage error if the choice is ambiguous, as when an explicitly given profile is for another cluster.
 func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
 	c := &Cluster{Files: r.Files, IsNamed: r.Inventory != ""}
 	switch namedLocal := local.Find(console, r.LocalDir); {
-	case c.IsNamed:
+	case c.IsNamed: // use the given inventory
 	case namedLocal != nil:
 		c.Inventory = namedLocal.InventoryFile()
 		c.IsNamed = true
@@ -76,15 +78,19 @@ func Resolve(console *term.Console, s Settings, r Request) (*Cluster, error) {
 	default:
 		c.Inventory = cmp.Or(s.inventoryPath(console), inventory.FileName)
 	}
-	c.complete(console)
+
+	c.fillDefaults(console)
 	if r.Scope == NewDirectory {
-		return c, nil
+		return c, nil // the profile belongs to another cluster
 	}
+
 	c.IsProfileForeign = isForeign(s.Profile, c)
 	return c, c.check(s, LocalInUse(console, s), r.Scope)
 }
 
-func (c *Cluster) complete(console *term.Console) {
+// fillDefaults derives the rest of c from c.Inventory: the default directories next to it, the parsed inventory, and
+// the local cluster that it belongs to, if any.
+func (c *Cluster) fillDefaults(console *term.Console) {
 	dir := filepath.Dir(c.Inventory)
 	c.Secrets = cmp.Or(c.Secrets, filepath.Join(dir, "secrets"))
 	c.PKI = cmp.Or(c.PKI, filepath.Join(dir, "pki"))
@@ -94,11 +100,12 @@ func (c *Cluster) complete(console *term.Console) {
 	if local.IsInventory(c.Inventory) {
 		c.Local = local.Find(console, dir)
 	}
-	// The file env of a local cluster sets the variable, and says nothing about an inventory of other nodes.
-	isOnlyVariable := c.LocalDir == console.Getenv("UNIBUS_LOCAL")
-	hasLogin := func(n inventory.Node) bool { return n.SSH != "" }
-	knowsItsPlace := c.Local != nil || (c.Parsed != nil && slices.ContainsFunc(c.Parsed.Nodes, hasLogin))
-	if isOnlyVariable && knowsItsPlace && !term.IsSameFile(dir, c.LocalDir) {
+	// Sourcing a local cluster's env file sets UNIBUS_LOCAL. Ignore that value if the inventory is for another cluster,
+	// and itself says where its nodes are.
+	isLocalDirFromEnv := c.LocalDir == console.Getenv("UNIBUS_LOCAL")
+	hasSSHLogin := func(n inventory.Node) bool { return n.SSH != "" }
+	inventoryLocatesNodes := c.Local != nil || (c.Parsed != nil && slices.ContainsFunc(c.Parsed.Nodes, hasSSHLogin))
+	if isLocalDirFromEnv && inventoryLocatesNodes && !term.IsSameFile(dir, c.LocalDir) {
 		c.LocalDir = ""
 	}
 	if c.Local != nil {
@@ -106,21 +113,23 @@ func (c *Cluster) complete(console *term.Console) {
 	}
 }
 
-// check refuses a command line that could mean two clusters, or a cluster on which the command cannot work. inUse may be nil.
-func (c *Cluster) check(s Settings, inUse *local.Cluster, scope Scope) error {
-	isBesideLocal := inUse != nil && !term.IsSameFile(c.Inventory, inUse.InventoryFile())
+// check returns an error if the command line could mean two different clusters, or if the command can't work on this
+// kind of cluster. localInUse is the local cluster that the settings point to, or nil.
+func (c *Cluster) check(s Settings, localInUse *local.Cluster, scope Scope) error {
+	differsFromLocal := localInUse != nil && !term.IsSameFile(c.Inventory, localInUse.InventoryFile())
 	switch {
 	case c.IsProfileForeign && s.IsProfileNamed:
 		next := "run the command without the profile, or specify its inventory with --inventory FILE"
-		if own := inventoryBeside(s.Profile.OpsSeed); own != "" {
-			next = bus.Command("run the command without the profile, or add --inventory %s", own)
+		if profileInventory := inventoryBeside(s.Profile.OpsSeed); profileInventory != "" {
+			next = bus.Command("run the command without the profile, or add --inventory %s", profileInventory)
 		}
-		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s", s.Profile.Name, addressesOf(s.Profile.APIURLs), c.Inventory, c.describe())
+		problem := fmt.Sprintf("the profile %s is for the cluster at %s, but %s is for %s",
+			s.Profile.Name, addressesOf(s.Profile.APIURLs), c.Inventory, c.describe())
 		return &term.UsageError{Problem: problem, Next: next}
-	case isBesideLocal && !c.IsNamed && scope == AnyCluster:
+	case differsFromLocal && !c.IsNamed && scope == AnyCluster:
 		return term.Usagef("your profile is for the cluster in %s, but %s in the current directory is for another cluster: "+
 			"choose one with --inventory FILE",
-			inUse.ShortDir(), inventory.FileName)
+			localInUse.ShortDir(), inventory.FileName)
 	case c.Local != nil && scope == Deployed:
 		return bus.E(bus.Conflict, "%s is %w, but this command needs a cluster on three hosts", c.Local.ShortDir(), ErrOneMachine).
 			WithHint("to apply its files: %s; to move it to three machines: unibusctl local grow --help", bus.ShellLiteral(c.Local.StartCommand()))
@@ -132,7 +141,7 @@ func (c *Cluster) describe() string {
 	return fmt.Sprintf("the cluster %s at %s", c.Parsed.Cluster, addressesOf(c.Reach(c.Parsed).API))
 }
 
-// Reach returns the addresses of an inventory, with the keys of the cluster directory.
+// Reach returns the connection settings for the inventory's nodes, with the CA and keys from the cluster directory.
 func (f Files) Reach(inv *inventory.Inventory) nodes.Reach {
 	return nodes.Reach{
 		CA: pki.Dir(f.PKI).CACert(pki.ClientCA), OpsSeed: filepath.Join(f.Secrets, "ops.nk"), SysSeed: filepath.Join(f.Secrets, "sys.nk"),
