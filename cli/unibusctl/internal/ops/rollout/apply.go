@@ -17,50 +17,56 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// ApplyOptions name the files that the nodes are to match. The inventory is that of Files.
+// ApplyOptions specifies the files that the nodes should match. The inventory is taken from Files.
 type ApplyOptions struct {
 	Options
 	Files   deploy.Options
 	Sources deploy.Sources
 	Lost    inventory.Node // the node that Files.Successor replaces
 
-	Moves       bool // Lost may still run, and is then stopped
-	SkipsChecks bool // of the machine that joins
+	Moves       bool // Lost may still be running, in which case it is stopped
+	SkipsChecks bool // skip the checks of a joining node's host
 
 	RestartsForSettings bool // an edited nats.conf is loaded by a restart, even if a reload seems enough
 }
 
-// Application is one run of `cluster apply`. It stores no progress: a run after an interruption plans what is left.
+// ApplyRun is one run of `cluster apply`. It stores no progress: after an interruption, a new run plans whatever is
+// left.
 type Application struct {
 	*healthGate
 	Plan    Plan
-	Refusal error // why the plan may not be carried out, or nil
+	Refusal error // why the plan must not be carried out, or nil
 
 	options ApplyOptions
 	staging *deploy.Staging
 	facts   clusterFacts
 
-	hasPassedDoctor bool // after the previous node loaded the edited nats.conf
+	hasPassedDoctor bool // the doctor checks passed after the previous node loaded the edited nats.conf
 }
 
-// PlanApply compares the cluster with the files, and changes no node. Call Close afterwards.
+// PlanApply compares the cluster with the operator's files, and plans what `cluster apply` has to do. It changes no
+// node. If the plan isn't allowed, the result's Refusal says why. Call Close afterwards.
 func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Application, error) {
 	staging, err := deploy.Prepare(ctx, c, o.Files, o.Sources)
 	if err != nil {
 		return nil, err
 	}
+
 	inv := staging.Inventory()
 	gate := &healthGate{Console: c, Options: o.Options, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
 	a := &Application{healthGate: gate, options: o, staging: staging, Refusal: staging.Check(ctx)}
 	if a.facts, err = a.gatherFacts(ctx); err != nil {
 		a.Close()
-		return nil, cmp.Or(a.Refusal, err) // outdated keys explain a failed login
+		return nil, cmp.Or(a.Refusal, err) // prefer the refusal: outdated keys would explain a failed login
 	}
+
+	// Don't let the readiness check fail on the certificate of a node whose address is changing.
 	for _, n := range a.facts.nodes {
 		if a.facts.isReaddressed(n) {
 			gate.readdressed = n.Host.Name
 		}
 	}
+
 	a.Plan, err = makePlan(a.facts)
 	a.Refusal = cmp.Or(a.Refusal, err)
 	return a, nil
@@ -69,15 +75,17 @@ func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*Applicati
 // Close removes the temporary files.
 func (a *Application) Close() { a.staging.Close() }
 
-// Record returns the newest record, or nil.
+// Record returns the newest record of the configuration that was applied to the nodes, or nil.
 func (a *Application) Record() *applied.Record { return a.staging.Record() }
 
-// IsOnlyEdit reports whether the plan holds nothing but an edit, or the rest of that edit's interrupted run.
+// IsOnlyEdit reports whether the plan contains nothing but the given edit, or what is left of it after an interrupted
+// run.
 func (a *Application) IsOnlyEdit(edit applied.Edit) bool {
 	return len(a.Plan.Drift) == 0 && len(edit.Others(a.Plan.Changes)) == 0
 }
 
-// Terms returns what consent to the plan covers, beyond its changes, whose texts leave out secrets and commands.
+// Terms returns the facts that the operator agrees to besides the plan's list of changes, whose texts omit secrets and
+// commands.
 func (a *Application) Terms() []string { return append(a.Plan.Terms(), a.staging.Digest()) }
 
 // Versions returns the releases that the nodes have on their disks.
@@ -90,60 +98,71 @@ func (a *Application) Versions() (versions []string) {
 	return versions
 }
 
-// IsClusterStopped reports whether the plan repairs a cluster without a quorum, whose audit log cannot be written beforehand.
-func (a *Application) IsClusterStopped() bool { return a.facts.isStopped }
+// IsClusterStopped reports whether the plan repairs a cluster that has no quorum, so that the audit log can't be
+// written beforehand.
+func (a *Application) IsClusterStopped() bool { return a.facts.isClusterDown }
 
 // AwaitsFinish reports whether the cluster still writes the format of an earlier release.
 func (a *Application) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
 
-// WarnOfAccess says what added and removed accounts inherit and leave, and what new shares allow beyond their rows.
+// WarnOfAccess prints warnings about access that the operator may not expect: what added accounts inherit, what removed
+// accounts leave behind, and what new shares (exports between accounts) allow indirectly.
 func (a *Application) WarnOfAccess(ctx context.Context) {
-	if a.facts.isStopped {
-		return
+	if a.facts.isClusterDown {
+		return // the running accounts are unknown
 	}
+
 	var changes AccountChanges
 	changes.note(accountNames(a.facts.accounts), a.inventory.AccountNames())
 	for _, n := range a.facts.nodes {
 		changes.Stored = append(changes.Stored, n.Streams...)
 	}
 	WarnOfLeftovers(ctx, a.Console, a.Live, a.endpoints, changes)
+
 	added := a.facts.addedShares()
 	inventory.WarnOfIndirectShares(a.Console, inventory.SharesNotIn(added, a.inventory.Shares), added)
 	WarnOfDeletions(ctx, a.Console, a.endpoints, a.nodeNames(), added)
 }
 
-// WaitForGate returns an error if the plan restarts something, and the cluster cannot spare the first node.
+// WaitForGate waits until the cluster can spare the first node that the plan restarts. It doesn't wait if nothing
+// restarts, or if a node joins or a failed server is revived, because those steps come before the restarts.
 func (a *Application) WaitForGate(ctx context.Context) error {
-	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil && !a.facts.hasBrokenServer() { // these come first
+	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil && !a.facts.hasBrokenServer() {
 		return a.waitUntilHealthy(ctx, a.Plan.Steps[i].Node)
 	}
 	return nil
 }
 
-// Run carries out the plan. It stops at the first node that fails.
+// Run carries out the plan, and stops at the first node that fails. An edit of nats.conf is applied last, after all
+// other changes.
 func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
 	if err := a.prepareJoin(ctx, lock); err != nil {
 		return err
 	}
+
 	steps, err := a.holdSettings(ctx)
 	if err != nil {
 		return err
 	}
-	hasTwoRounds := len(a.Plan.lateShares) > 0
-	if hasTwoRounds {
-		if err := a.staging.Withhold(ctx, a.Plan.lateShares); err != nil {
+
+	// A share (an export between accounts) can be loaded only once every server has its accounts. If those are new,
+	// withhold the share until a second round.
+	needsSecondRound := len(a.Plan.deferredShares) > 0
+	if needsSecondRound {
+		if err := a.staging.Withhold(ctx, a.Plan.deferredShares); err != nil {
 			return err
 		}
 	}
 	if err := a.runRound(ctx, lock, steps); err != nil {
 		return err
 	}
-	if hasTwoRounds {
+	if needsSecondRound {
 		a.Infof("Every node has the new accounts. Their shares follow in a second pass.")
-		if err := a.loadLateShares(ctx, lock); err != nil {
+		if err := a.loadDeferredShares(ctx, lock); err != nil {
 			return err
 		}
 	}
+
 	a.reportAccounts(ctx)
 	a.warnOfClosedLeafPorts(ctx)
 	if err := a.finishJoin(ctx, lock); err != nil {
@@ -152,17 +171,20 @@ func (a *Application) Run(ctx context.Context, lock remote.Lock) error {
 	if err := a.rollOutSettings(ctx, lock, steps); err != nil {
 		return err
 	}
-	// Until this mark, the next run takes up the changes of this one.
+	// Record that the nodes are up to date. Until then, the next run would resume this run's changes.
 	if err := a.staging.MarkCurrent(ctx, lock, a.Plan.Behind()...); err != nil {
 		return &term.OutcomeError{Err: err}
 	}
 	return nil
 }
 
-func (a *Application) loadLateShares(ctx context.Context, lock remote.Lock) error {
-	if err := a.staging.Withhold(ctx, nil); err != nil {
+// loadDeferredShares runs the second round of a change: it installs the configuration with the shares that were
+// withheld, and reloads every server.
+func (a *Application) loadDeferredShares(ctx context.Context, lock remote.Lock) error {
+	if err := a.staging.Withhold(ctx, nil); err != nil { // withhold nothing
 		return err
 	}
+
 	var reloads []Step
 	for _, s := range a.Plan.Steps {
 		reloads = append(reloads, Step{Node: s.Node, Reload: true})
@@ -170,11 +192,13 @@ func (a *Application) loadLateShares(ctx context.Context, lock remote.Lock) erro
 	return a.runRound(ctx, lock, reloads)
 }
 
+// runRound installs the staged files on all nodes, and then activates them. It reloads servers, revives failed ones,
+// starts a joining node, restarts the other nodes one at a time, and waits for new certificates to be served.
 func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []Step) error {
 	if err := a.staging.Install(ctx, lock, a.Plan.Changes); err != nil {
 		return err
 	}
-	// Reloads come first: they take seconds, so that the servers differ only briefly.
+	// Reloads come first. They take only seconds, so the servers' configurations differ only briefly.
 	for _, s := range steps {
 		if s.Reload {
 			if err := a.reload(ctx, lock, s); err != nil {
@@ -185,6 +209,7 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 	if err := a.closeOutdatedLinks(ctx, steps); err != nil {
 		return err
 	}
+
 	if err := a.reviveServers(ctx, lock, steps); err != nil {
 		return err
 	}
@@ -195,6 +220,7 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 			}
 		}
 	}
+
 	for _, s := range steps {
 		if s.needsGate() {
 			if err := a.rollNode(ctx, lock, a.factsOf(s).Host, "restart", s.Restart); err != nil {
@@ -202,6 +228,7 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 			}
 		}
 	}
+
 	for _, s := range steps {
 		if s.servesNewCertificates() {
 			if err := a.waitForCertificates(ctx, a.factsOf(s).Host); err != nil {
@@ -212,7 +239,8 @@ func (a *Application) runRound(ctx context.Context, lock remote.Lock, steps []St
 	return nil
 }
 
-// waitForCertificates waits for the membership service, which neither a reload nor a signal reaches: it polls its certificate's file.
+// waitForCertificates waits until the node serves the certificates on its disk. The membership service can't be told to
+// reload: it polls its certificate file.
 func (a *Application) waitForCertificates(ctx context.Context, h *remote.Host) error {
 	onDisk, err := readDiskCerts(ctx, h)
 	if err != nil {
@@ -225,40 +253,48 @@ func (a *Application) factsOf(s Step) nodeFacts {
 	return a.facts.nodes[slices.IndexFunc(a.facts.nodes, func(n nodeFacts) bool { return n.Host.Name == s.Node })]
 }
 
+// stoppedAt wraps err to say that the change stopped at node and is only partly applied. It keeps err's hint, and adds
+// how to continue.
 func stoppedAt(node string, err error) error {
-	first := bus.Command("repair %s", node)
-	if known := (*bus.Error)(nil); errors.As(err, &known) && known.Hint != "" {
-		first = known.Hint
+	repairHint := bus.Command("repair %s", node)
+	if busErr := (*bus.Error)(nil); errors.As(err, &busErr) && busErr.Hint != "" {
+		repairHint = busErr.Hint
 	}
 	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, "+
 		"and has not been applied to all nodes: %w", node, err).
-		WithHint("%s; then, to continue: unibusctl cluster apply", bus.ShellLiteral(first))}
+		WithHint("%s; then, to continue: unibusctl cluster apply", bus.ShellLiteral(repairHint))}
 }
 
-// reload makes a server load its files, and waits until its node serves with them. A reload takes no node away, so it needs no gate.
+// reload makes a node's server load its new files, and waits until the node is ready again. A reload doesn't take the
+// node out of service, so it needs no readiness check beforehand.
 func (a *Application) reload(ctx context.Context, lock remote.Lock, s Step) error {
 	h := a.factsOf(s).Host
-	if a.changes(applied.Account, applied.Ends) { // programs may have created streams since the plan
+	if a.hasChange(applied.Account, applied.Ends) { // an account is removed, and may have gained streams since planning
 		if _, err := a.checkConfigOf(ctx, h, "reload"); err != nil {
 			return err
 		}
 	}
+
 	a.Infof("%s: reload", h.Name)
-	if err := a.loadFiles(ctx, lock, h); err != nil || s.isDown {
+	if err := a.loadFiles(ctx, lock, h); err != nil || s.isDown { // don't wait for a node that was already down
 		return err
 	}
+
+	// After a change of keys or CAs, run the full readiness check, because only that tests whether users can still log
+	// in.
 	isAnyDown := slices.ContainsFunc(a.Plan.Steps, func(other Step) bool { return other.isDown })
-	changesTrust := a.changes(applied.Key, applied.Alters) || a.changes(applied.CA, applied.Alters)
-	if changesTrust && !isAnyDown { // only the gate tries whether users can still log in
+	changesTrust := a.hasChange(applied.Key, applied.Alters) || a.hasChange(applied.CA, applied.Alters)
+	if changesTrust && !isAnyDown {
 		return a.waitUntilHealthy(ctx, "")
 	}
-	if why := a.waitUntilReady(ctx, h); why != "" {
-		return bus.E(bus.Unavailable, "after the reload %s", why).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)
+	if reason := a.waitUntilReady(ctx, h); reason != "" {
+		return bus.E(bus.Unavailable, "after the reload %s", reason).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)
 	}
 	return nil
 }
 
-// waitUntilReady returns "" once the node serves, or the reason why it has not in time.
+// waitUntilReady waits up to recoveryTimeout for the node to be ready. It returns "" on success, and otherwise the
+// reason why it isn't.
 func (g *healthGate) waitUntilReady(ctx context.Context, h *remote.Host) string {
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
@@ -269,21 +305,25 @@ func (g *healthGate) waitUntilReady(ctx context.Context, h *remote.Host) string 
 	}
 }
 
-func (a *Application) changes(kind applied.Kind, effect applied.Effect) bool {
+// hasChange reports whether the plan has a change with the given effect on an item of the given kind.
+func (a *Application) hasChange(kind applied.Kind, effect applied.Effect) bool {
 	return slices.ContainsFunc(a.Plan.Changes, func(c applied.Change) bool { return c.Item.Kind() == kind && c.Effect == effect })
 }
 
-// loadFiles reloads a server, and waits until it reports the configuration on its disk.
+// loadFiles reloads a node's server, and waits until the server reports the digest of the configuration on its disk. If
+// the server keeps reporting another digest, the node is marked for a restart and an error is returned.
 func (a *Application) loadFiles(ctx context.Context, lock remote.Lock, h *remote.Host) error {
+	// Connect to this server beforehand, because a reload rejects the logins that it interrupts.
 	reach := a.endpoints
 	reach.NATS = []string{h.NATSURL()}
 	dialCtx, cancel := context.WithTimeout(ctx, reloadTimeout)
-	nc, err := reach.DialSys(dialCtx) // beforehand, because a reload refuses the logins that it interrupts
+	nc, err := reach.DialSys(dialCtx)
 	cancel()
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
+
 	readVarz := func() (sys.Varz, error) {
 		if !nc.IsConnected() {
 			return reach.VarzOf(ctx, h.Node)
@@ -292,20 +332,22 @@ func (a *Application) loadFiles(ctx context.Context, lock remote.Lock, h *remote
 		defer cancel()
 		return sys.RequestVarz(ctx, nc, nc.ConnectedServerId())
 	}
+
 	output, err := lock.On(h).Change(ctx, "reload")
 	if err != nil {
 		return err
 	}
+
 	for deadline := a.Now().Add(reloadTimeout); ; {
 		varz, err := readVarz()
 		switch {
 		case err == nil && configDigest(varz) == output.Get("config"):
 			return nil
-		case a.Now().Before(deadline):
+		case a.Now().Before(deadline): // keep waiting
 		case err != nil:
 			return err
 		default:
-			return refusedReload(ctx, lock, h)
+			return handleRejectedReload(ctx, lock, h)
 		}
 		if err := stream.Pause(ctx, recoveryPollInterval); err != nil {
 			return err
@@ -313,9 +355,10 @@ func (a *Application) loadFiles(ctx context.Context, lock remote.Lock, h *remote
 	}
 }
 
-// refusedReload makes the next plan restart the server. This plan could not foresee that, because the setting was on the disk
-// already, and nobody has agreed to a restart yet.
-func refusedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error {
+// handleRejectedReload marks the node so that the next plan restarts its server, and returns the error for the
+// operator. The current plan couldn't foresee the rejection, because the setting was already on the disk, and nobody
+// has agreed to a restart yet.
+func handleRejectedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	if _, err := lock.On(h).Change(ctx, "mark_due", deploy.ConfigMark); err != nil {
 		return err
 	}
@@ -324,21 +367,25 @@ func refusedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error 
 		WithHint("to see why, run on %s: journalctl -u unibus-nats", h.Name)
 }
 
+// reportAccounts tells the operator, after a change to shares or a new account, on which nodes the shares are in
+// effect. It also warns if a new account was used before every node had loaded it.
 func (a *Application) reportAccounts(ctx context.Context) {
-	isNews := func(c applied.Change) bool {
+	needsReport := func(c applied.Change) bool {
 		return c.Item.Kind() == applied.Share || (c.Item.Kind() == applied.Account && c.Effect == applied.Adds)
 	}
-	if a.facts.isStopped || !slices.ContainsFunc(a.Plan.Changes, isNews) {
+	if a.facts.isClusterDown || !slices.ContainsFunc(a.Plan.Changes, needsReport) {
 		return
 	}
+
 	after, err := a.surveyAccounts(ctx)
 	if err != nil {
-		after = bus.AppAccountList{Missing: a.nodeNames()}
+		after = bus.AppAccountList{Missing: a.nodeNames()} // treat every node as unconfirmed
 	}
 	reportShares(a.Console, a.nodeNames(), a.facts.accounts, after)
+
 	for _, account := range after.Accounts {
 		isNew := !slices.Contains(accountNames(a.facts.accounts), account.Name)
-		if isNew && account.Usage.Connections > 0 { // see lateAccounts
+		if isNew && account.Usage.Connections > 0 { // lateAccounts explains why that matters
 			a.Infof("WARNING: account %s accepted connections before every node had loaded it. Until those applications reconnect, "+
 				"their subscriptions may miss messages published through these nodes: %s", account.Name, strings.Join(a.nodeNames()[1:], " and "))
 		}

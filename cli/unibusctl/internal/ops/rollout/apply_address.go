@@ -8,16 +8,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 )
 
-// isReaddressed reports whether a node's row has changed, and its server can't be reached at the address in the new row. That
-// is expected while it still presents a certificate for its old address, so the plan restarts the node instead of leaving it behind.
+// isReaddressed reports whether a node's row in the inventory has changed, and its server can't be reached at the new
+// address. That is expected while it still presents a certificate for its old address, so the plan restarts the node
+// instead of skipping it.
 func (f clusterFacts) isReaddressed(n nodeFacts) bool {
-	return n.Err == nil && !n.Joins && n.loadedDigest == "" && slices.ContainsFunc(f.changes, func(c applied.Change) bool {
+	return n.Err == nil && !n.Joins && n.runningDigest == "" && slices.ContainsFunc(f.changes, func(c applied.Change) bool {
 		return c.Item == applied.Node.Item(n.Host.Name) && c.Effect == applied.Alters
 	})
 }
 
-// checkAddresses refuses to move several servers to new addresses in one run. The first to restart would look for the others
-// at addresses on which they don't listen yet.
+// checkAddresses rejects a plan that moves several servers to new addresses in one run. The first server to restart
+// would look for the others at addresses on which they don't listen yet.
 func (f clusterFacts) checkAddresses() error {
 	var moving []string
 	for _, n := range f.nodes {
@@ -25,6 +26,7 @@ func (f clusterFacts) checkAddresses() error {
 			moving = append(moving, n.Host.Name)
 		}
 	}
+
 	if len(moving) < 2 {
 		return nil
 	}

@@ -15,132 +15,159 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 )
 
-// gatherFacts asks the running cluster what a plan needs to know. It changes nothing.
-func (a *Application) gatherFacts(ctx context.Context) (f clusterFacts, err error) {
-	f = clusterFacts{inventory: a.inventory, installsPrograms: !a.options.Sources.KeepsPrograms, restartsForSettings: a.options.RestartsForSettings}
+// gatherFacts collects everything that a plan needs to know from the nodes and their servers. It changes nothing.
+func (a *Application) gatherFacts(ctx context.Context) (facts clusterFacts, err error) {
+	facts = clusterFacts{inventory: a.inventory, installsPrograms: !a.options.Sources.KeepsPrograms, restartsForSettings: a.options.RestartsForSettings}
+
 	states := a.staging.Nodes()
 	if !slices.ContainsFunc(states, func(n deploy.NodeState) bool { return n.IsDeployed }) {
 		if states[0].Err != nil {
-			return f, states[0].Err
+			return facts, states[0].Err
 		}
-		return f, bus.E(bus.Conflict, "there is no cluster on these machines yet").WithHint("unibusctl cluster init --inventory %s", a.inventory.Path)
+		return facts, bus.E(bus.Conflict, "there is no cluster on these machines yet").WithHint("unibusctl cluster init --inventory %s", a.inventory.Path)
 	}
-	if f.nodes, err = nodes.MapConcurrently(states, func(n deploy.NodeState) (nodeFacts, error) { return a.examineNode(ctx, n) }); err != nil {
-		return f, err
+
+	if facts.nodes, err = nodes.MapConcurrently(states, func(n deploy.NodeState) (nodeFacts, error) { return a.examineNode(ctx, n) }); err != nil {
+		return facts, err
 	}
-	joining, err := findJoining(f.nodes)
+
+	joining, err := findJoining(facts.nodes)
 	if joining != nil {
-		f.join, err = a.gatherJoinFacts(ctx, joining)
+		facts.join, err = a.gatherJoinFacts(ctx, joining)
 	}
 	if err != nil {
-		return f, err
+		return facts, err
 	}
-	loaded := map[string]map[string]string{}
-	for _, n := range f.nodes {
-		loaded[n.Host.Name] = n.loaded
+
+	// Work out what changes, including anything that an interrupted run began.
+	metadataByNode := map[string]map[string]string{}
+	for _, n := range facts.nodes {
+		metadataByNode[n.Host.Name] = n.runningMetadata
 	}
-	f.changes = a.staging.Changes(loaded)
+	facts.changes = a.staging.Changes(metadataByNode)
 	if record := a.staging.Record(); a.staging.IsRecorded() {
-		f.changes = withInterrupted(f.changes, record.Last(), states)
+		facts.changes = withInterrupted(facts.changes, record.Last(), states)
 	}
-	if slices.ContainsFunc(f.changes, func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) {
-		a.compareWithMachines(ctx, f.nodes)
+
+	// If an account is added or changed, check its limits against the hosts' resources.
+	if slices.ContainsFunc(facts.changes, func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) {
+		a.inspectHosts(ctx, facts.nodes)
 	}
-	serving := slices.DeleteFunc(slices.Clone(f.nodes), func(n nodeFacts) bool { return n.loadedDigest == "" })
-	if f.isStopped = f.hasBrokenServer() && 2*len(serving) <= len(f.nodes); f.isStopped {
-		f.level = a.staging.Level()
-		return f, nil
+
+	// If bad files have stopped so many servers that there is no quorum, plan from the nodes' disks alone.
+	responding := slices.DeleteFunc(slices.Clone(facts.nodes), func(n nodeFacts) bool { return n.runningDigest == "" })
+	if facts.isClusterDown = facts.hasBrokenServer() && 2*len(responding) <= len(facts.nodes); facts.isClusterDown {
+		facts.level = a.staging.Level()
+		return facts, nil
 	}
-	if err := a.askServers(ctx, &f); err != nil {
-		return f, bus.E(bus.CodeOf(err), "cannot read the cluster's running configuration: %w", err).
+
+	if err := a.askServers(ctx, &facts); err != nil {
+		return facts, bus.E(bus.CodeOf(err), "cannot read the cluster's running configuration: %w", err).
 			WithHint("unibusctl cluster status. If an edit of nats.conf has stopped the servers, undo it and run this again. " +
 				"To install other files on a cluster that is down: unibusctl deploy stage")
 	}
-	return f, nil
+	return facts, nil
 }
 
-// withInterrupted returns the changes of the last revision if no node has got to its end, and then any others. So the run that
-// finishes them also reports and audits them.
+// withInterrupted adds the changes of an interrupted run to changes, so that the run that finishes them also reports
+// and audits them. last, the newest recorded revision, counts as interrupted if it included reloads and restarts, and
+// no node has completed it. Its changes come first in the result.
 func withInterrupted(changes []applied.Change, last applied.Revision, states []deploy.NodeState) []applied.Change {
-	hasEnded := slices.ContainsFunc(states, func(n deploy.NodeState) bool { return n.Revision >= last.Number })
-	if hasEnded || !last.Activates {
+	wasCompleted := slices.ContainsFunc(states, func(n deploy.NodeState) bool { return n.Revision >= last.Number })
+	if wasCompleted || !last.Activates {
 		return changes
 	}
-	others := slices.DeleteFunc(slices.Clone(changes), func(c applied.Change) bool {
-		return slices.ContainsFunc(last.Changes, func(begun applied.Change) bool { return begun.Item == c.Item })
+
+	newChanges := slices.DeleteFunc(slices.Clone(changes), func(c applied.Change) bool {
+		return slices.ContainsFunc(last.Changes, func(lastChange applied.Change) bool { return lastChange.Item == c.Item })
 	})
-	return slices.Concat(last.Changes, others)
+	return slices.Concat(last.Changes, newChanges)
 }
 
+// examineNode adds to a node's on-disk state what the node is actually running: its systemd units, and its server's
+// configuration and certificates. A node that is down isn't an error, and gets a downReason instead.
 func (a *Application) examineNode(ctx context.Context, state deploy.NodeState) (nodeFacts, error) {
 	n := nodeFacts{NodeState: state}
 	h := state.Host
+
 	if state.Err != nil {
-		n.whyDown = state.Err.Error()
+		n.downReason = state.Err.Error()
 		return n, nil // the plan decides whether it can do without the node
 	}
 	if !state.IsDeployed || (state.Joins && !state.Join.HasStore) {
-		n.whyDown = "it is an empty machine"
+		n.downReason = "it is an empty machine"
 		return n, nil
 	}
+
+	// Find the units that need a restart. If an OS package has installed new units, all of them do.
 	output, err := h.Run(ctx, "due")
 	if err != nil {
 		return n, err
 	}
 	n.units = output.Units()
-	n.due = output.All("due")
-	n.replaced = output.All("replaced")
+	n.pendingRestarts = output.All("due")
+	n.unitsWithNewBinary = output.All("replaced")
 	n.isPacingPending = output.IsPacingPending() && !a.options.Sources.KeepsPrograms
 	if output.Get("packaged") != "" && !a.options.Sources.KeepsPrograms {
 		for _, u := range n.units {
-			n.due = append(n.due, u.Name)
+			n.pendingRestarts = append(n.pendingRestarts, u.Name)
 		}
 	}
+
+	// Ask the server which configuration it runs.
 	varz, err := a.endpoints.VarzOf(ctx, h.Node)
 	if err != nil {
-		varz, err = a.endpoints.VarzOf(ctx, h.Node) // one slow answer does not make a node down
+		varz, err = a.endpoints.VarzOf(ctx, h.Node) // retry, because one slow response doesn't mean that the node is down
 	}
 	if err != nil {
-		n.whyDown = "its server does not answer"
+		n.downReason = "its server does not answer"
 		n.isBroken = a.isBrokenByFile(ctx, n)
 		return n, nil
 	}
-	n.loadedDigest = configDigest(varz)
+
+	n.runningDigest = configDigest(varz)
 	n.runningVersion = varz.Version
-	n.loaded = varz.Metadata
-	if n.whyDown = a.whyNotReady(ctx, h); n.whyDown != "" {
-		n.whyDown = a.whyNotReady(ctx, h)
+	n.runningMetadata = varz.Metadata
+	if n.downReason = a.whyNotReady(ctx, h); n.downReason != "" {
+		n.downReason = a.whyNotReady(ctx, h) // try once more, as above
 	}
-	why, _ := a.describeStaleCerts(ctx, h) // a port that does not answer is the gate's business
-	n.hasStaleCerts = why != ""
-	n.outdatedSettings, err = a.staging.OutdatedSettings(ctx, h.Name, n.loaded)
+
+	staleCerts, _ := a.describeStaleCerts(ctx, h) // the readiness check reports a port that doesn't respond
+	n.hasStaleCerts = staleCerts != ""
+	n.outdatedSettings, err = a.staging.OutdatedSettings(ctx, h.Name, n.runningMetadata)
 	return n, err
 }
 
-// isBrokenByFile reports whether a server that does not answer may have failed because of a file that this run replaces. The node
-// itself must confirm the failure, because the server may only be unreachable from here, or stopped on purpose.
+// isBrokenByFile reports whether an unresponsive server may have failed because of a configuration file that this run
+// replaces. The node itself must confirm the failure, because the server may just be unreachable from here, or stopped
+// on purpose.
 func (a *Application) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	wasEdited := func(name string) bool {
 		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
 	}
-	// Every pending edit makes the settings differ, so that alone does not explain an outage.
+	// The file must have been edited on the node, or be nats.conf. Any pending edit makes nats.conf differ, so that
+	// counts only if this run undoes the last edit, or the server's log blames a setting.
 	hasSuspectFile := slices.ContainsFunc(n.Files, wasEdited) ||
 		(n.HasOtherSettings && (a.staging.UndoesLastEdit(ctx, n.Host.Name) || logBlamesSettings(ctx, n.Host)))
-	i := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
-	if !hasSuspectFile || n.Joins || i < 0 || n.units[i].State == "inactive" {
+	natsIndex := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
+	if !hasSuspectFile || n.Joins || natsIndex < 0 || n.units[natsIndex].State == "inactive" { // "inactive" means stopped on purpose
 		return false
 	}
-	if n.units[i].State != "active" {
+
+	// The failure is confirmed if systemd says so, or if the node responds that it isn't ready.
+	if n.units[natsIndex].State != "active" {
 		return true
 	}
 	health, err := a.healthOf(ctx, n.Host.Name)
 	return err == nil && health.Reached && !health.Ready
 }
 
-// logBlamesSettings reports whether a node's server has just exited with an error that a setting can cause. systemd keeps restarting
-// such a server, so older errors do not count.
+// logBlamesSettings reports whether a node's server has just exited with an error that a setting can cause. systemd
+// keeps restarting such a server, so older errors don't count. It returns false if the log can't be read.
 func logBlamesSettings(ctx context.Context, h *remote.Host) bool {
 	const recentSeconds = 120
+
+	// Use the node's own clock to select the recent log entries.
 	state, err := h.Run(ctx, "server_process")
 	if err != nil {
 		return false
@@ -149,11 +176,12 @@ func logBlamesSettings(ctx context.Context, h *remote.Host) bool {
 	if err != nil {
 		return false
 	}
+
 	output, err := h.Run(ctx, "server_errors", strconv.FormatInt(now-recentSeconds, 10))
 	return err == nil && serverlog.BlamesSettings(output.All("log"))
 }
 
-// whyNotReady returns "" if the node serves.
+// whyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.
 func (g *healthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
 	reach := g.endpoints
 	reach.API = []string{h.APIURL()}
@@ -167,11 +195,14 @@ func (g *healthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
 	return ""
 }
 
-func (a *Application) compareWithMachines(ctx context.Context, all []nodeFacts) {
-	compared, _ := nodes.MapConcurrently(all, func(n nodeFacts) (nodeFacts, error) {
+// inspectHosts checks the accounts' limits against each host's disk and memory. It updates the elements of all with the
+// resulting warnings and with the ports that are in use. A host that can't be inspected doesn't fail the plan.
+func (a *Application) inspectHosts(ctx context.Context, all []nodeFacts) {
+	updated, _ := nodes.MapConcurrently(all, func(n nodeFacts) (nodeFacts, error) {
 		if n.Err != nil {
 			return n, n.Err
 		}
+
 		machine, err := n.Host.Inspect(ctx, a.Now)
 		if err != nil {
 			n.warnings = []string{"the limits were not compared with the machine: " + err.Error()}
@@ -181,9 +212,11 @@ func (a *Application) compareWithMachines(ctx context.Context, all []nodeFacts) 
 		n.listening = machine.Listening
 		return n, nil
 	})
-	copy(all, compared)
+	copy(all, updated)
 }
 
+// askServers fills in the facts that come from the running cluster: its storage format level, members, application
+// accounts, and each server's number of clients.
 func (a *Application) askServers(ctx context.Context, f *clusterFacts) error {
 	live, err := a.Live(ctx, a.endpoints)
 	if err != nil {
@@ -191,7 +224,8 @@ func (a *Application) askServers(ctx context.Context, f *clusterFacts) error {
 	}
 	defer live.Close()
 	f.level = live.View.Level()
-	f.members, _ = live.View.Nodes(ctx) // they may not know the name of a dead node
+	f.members, _ = live.View.Nodes(ctx) // on error, members stays nil: the servers may not know a dead node's name
+
 	nc, err := a.endpoints.DialSys(ctx)
 	if err != nil {
 		return err
@@ -200,7 +234,8 @@ func (a *Application) askServers(ctx context.Context, f *clusterFacts) error {
 	if f.accounts, err = (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: a.nodeNames()}).Run(ctx); err != nil {
 		return err
 	}
-	servers, _ := sys.Servers(ctx, nc, len(f.nodes)-len(f.accounts.Missing)) // only for warnings
+
+	servers, _ := sys.Servers(ctx, nc, len(f.nodes)-len(f.accounts.Missing)) // needed only for warnings, so ignore errors
 	for i, n := range f.nodes {
 		if j := slices.IndexFunc(servers, func(s sys.Server) bool { return s.Name == n.Host.Name }); j >= 0 {
 			f.nodes[i].clients = servers[j].Connections

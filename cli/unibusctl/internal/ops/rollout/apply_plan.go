@@ -18,44 +18,44 @@ import (
 	"unibus.internal/internal/applimit"
 )
 
-// clusterFacts is all that a plan is made from. The functions of this file do no I/O.
+// clusterFacts holds everything that a plan is based on. The functions in this file do no I/O.
 type clusterFacts struct {
 	inventory        *inventory.Inventory
 	changes          []applied.Change
 	installsPrograms bool
-	isStopped        bool // bad files have cost the quorum, so members and accounts are unknown
+	isClusterDown    bool // bad files have stopped a quorum of servers, so members and accounts are unknown
 
 	restartsForSettings bool // see ApplyOptions
 
 	level    stream.Level
-	members  []string // the nodes that the servers count; nil if they cannot tell
+	members  []string // the nodes that the servers count as members; nil if they can't tell
 	accounts bus.AppAccountList
 	nodes    []nodeFacts
-	join     *joinFacts // nil unless a machine is to become a node
+	join     *joinFacts // nil unless a host is joining the cluster
 }
 
-// nodeFacts is what a node has on its disk, and what it runs.
+// nodeFacts describes what a node has on its disk, and what it is running.
 type nodeFacts struct {
 	deploy.NodeState
-	whyDown string // empty if it serves, and ssh reaches it
+	downReason string // empty if the node is serving and ssh can reach it
 
-	loadedDigest   string // of the configuration that its server runs; empty if that does not answer
-	loaded         map[string]string
-	runningVersion string // of its server
-	clients        int
-	hasStaleCerts  bool
+	runningDigest   string            // of the configuration that its server runs; empty if the server doesn't respond
+	runningMetadata map[string]string // its server's metadata, which describes the loaded configuration
+	runningVersion  string            // of its server
+	clients         int
+	hasStaleCerts   bool
 
 	outdatedSettings *string // the nats.conf that its server runs, if that is not the wanted one
-	isBroken         bool    // its server has failed, and a file that may be the cause is replaced
+	isBroken         bool    // its server has failed, and this run replaces a file that may be the cause
 
-	units    []remote.Unit
-	due      []string // the marks of earlier runs
-	replaced []string // the units whose program on disk is not the one that runs
-	warnings []string
+	units              []remote.Unit
+	pendingRestarts    []string // marks left by earlier runs: unit names, or deploy.ConfigMark
+	unitsWithNewBinary []string // the units whose binary on disk isn't the one that is running
+	warnings           []string
 
 	isPacingPending bool // see remote.ScriptOutput.IsPacingPending
 
-	listening []int // the ports in use on its machine; known only if an account changes
+	listening []int // the ports in use on its host; known only if an account changes
 }
 
 // getsPacing reports whether an upgrade brings connection pacing to the node. A package may have installed the unit already.
@@ -66,14 +66,14 @@ func (n nodeFacts) getsPacing() bool {
 // Plan is what `cluster apply` would do.
 type Plan struct {
 	Changes  []applied.Change `json:"changes"`
-	Steps    []Step           `json:"nodes"`    // in their order
+	Steps    []Step           `json:"nodes"`    // in the order of execution
 	Warnings []string         `json:"warnings"` // who is disconnected, and what is lost
 	Drift    []string         `json:"drift"`    // what has changed on the nodes without a record
 
 	Server *ServerVersions `json:"nats_server,omitempty"`
 
-	lostCopies []string       // the streams that only a replaced node had
-	lateShares []bus.AppShare // they are loaded once every server has their accounts
+	lostCopies     []string       // the streams that only a replaced node had
+	deferredShares []bus.AppShare // loaded in a second round, once every server has their accounts
 }
 
 // Step is the part of a Plan for one node.
@@ -82,18 +82,20 @@ type Step struct {
 	Files   []string `json:"files"`
 	Reload  bool     `json:"reload"`
 	Restart []string `json:"restart"`
-	Joins   bool     `json:"joins"`  // it starts without data, and copies those of the others
+	Joins   bool     `json:"joins"`  // the node starts without data, and copies it from the others
 	Why     string   `json:"why"`    // the reason for a restart of the server, or for Behind
 	Behind  bool     `json:"behind"` // the node will not run the new configuration
 
-	// TriesSettings says that the node gets the edited nats.conf after all other changes, and loses it again if its server fails.
+	// TriesSettings means that the node gets the edited nats.conf after all other changes, and is rolled back if its
+	// server fails.
 	TriesSettings bool `json:"tries_nats_conf,omitempty"`
 
-	isDown  bool
-	revives bool // its server has failed, so its restart takes nothing away
+	isDown        bool
+	revivesServer bool // its server has failed, so restarting it costs nothing
 }
 
-func (s Step) needsGate() bool { return s.restarts() && !s.revives }
+// needsGate reports whether the step restarts a node that may be serving, and so must wait for the readiness check.
+func (s Step) needsGate() bool { return s.restarts() && !s.revivesServer }
 
 func (s Step) restartsServer() bool { return slices.Contains(s.Restart, natsUnit) }
 
@@ -101,22 +103,23 @@ func (s Step) restarts() bool { return len(s.Restart) > 0 }
 
 func (s Step) hasWork() bool { return len(s.Files) > 0 || s.Reload || s.Joins || s.restarts() }
 
-// servesNewCertificates reports whether a node that stays up gets a certificate. One that is down loads it at its start.
+// servesNewCertificates reports whether a running node gets a new certificate. A node that is down loads it when it
+// starts.
 func (s Step) servesNewCertificates() bool {
 	return !s.isDown && slices.ContainsFunc(s.Files, isCertificate)
 }
 
-// HasWork reports whether the cluster differs from the files in something that the plan mends.
+// HasWork reports whether the plan changes anything.
 func (p Plan) HasWork() bool { return len(p.Changes) > 0 || slices.ContainsFunc(p.Steps, Step.hasWork) }
 
-// IsHarmless reports whether the plan only adds and raises, and disturbs nobody.
+// IsHarmless reports whether the plan only adds things and raises limits, and neither restarts nor adds a node.
 func (p Plan) IsHarmless() bool {
 	isHarmful := func(c applied.Change) bool { return !c.IsHarmless() }
 	disturbs := func(s Step) bool { return s.restarts() || s.Joins }
 	return !slices.ContainsFunc(p.Changes, isHarmful) && !slices.ContainsFunc(p.Steps, disturbs)
 }
 
-// Behind returns the nodes that the plan does not reach.
+// Behind returns the nodes that the plan can't update, because they are down.
 func (p Plan) Behind() (names []string) {
 	for _, s := range p.Steps {
 		if s.Behind {
@@ -126,18 +129,20 @@ func (p Plan) Behind() (names []string) {
 	return names
 }
 
-// CheckDone returns an error if the plan, once it is carried out, may not be reported as done. Only a change that takes nothing away
-// may leave a node behind. A run without changes may be the repetition of one that does.
+// CheckDone returns an error if the plan, once carried out, must not be reported as complete because a node was down
+// and missed it. Only harmless changes, which take nothing away, may leave a node behind. A plan without changes fails
+// too, because it may be the repetition of a run that had some.
 func (p Plan) CheckDone() error {
 	behind := strings.Join(p.Behind(), " and ")
-	lacking := slices.DeleteFunc(slices.Clone(p.Changes), applied.Change.IsHarmless)
+	harmfulChanges := slices.DeleteFunc(slices.Clone(p.Changes), applied.Change.IsHarmless)
 	const hint = "repeat the command when %s is back; if it is lost: unibusctl cluster replace %s HOST"
+
 	switch {
 	case behind == "":
 		return nil
-	case len(lacking) > 0:
+	case len(harmfulChanges) > 0:
 		return bus.E(bus.Unavailable, "the change is not done yet: the other nodes were updated, but node %s lacks: %s",
-			behind, strings.Join(applied.Texts(lacking), "; ")).
+			behind, strings.Join(applied.Texts(harmfulChanges), "; ")).
 			WithHint(hint, p.Behind()[0], p.Behind()[0])
 	case len(p.Changes) == 0:
 		return bus.E(bus.Unavailable, "could not confirm that %s is up to date. The other nodes match your configuration files",
@@ -146,7 +151,8 @@ func (p Plan) CheckDone() error {
 	return nil
 }
 
-// Terms returns what consent to the plan covers, beyond its changes. Numbers of clients are not among that.
+// Terms returns the facts that the operator agrees to besides the plan's changes: the streams that are lost, and each
+// node's files and restarts. It leaves out the numbers of clients.
 func (p Plan) Terms() []string {
 	terms := slices.Clone(p.lostCopies)
 	for _, s := range p.Steps {
@@ -155,59 +161,74 @@ func (p Plan) Terms() []string {
 	return terms
 }
 
-// makePlan chooses the mildest action for each node. If it returns an error, the plan says what was refused.
-func makePlan(f clusterFacts) (Plan, error) {
-	p := Plan{Changes: append([]applied.Change{}, f.changes...), Warnings: []string{}, Drift: []string{}}
-	for _, s := range f.addedShares() {
-		if checkShareOrder([]bus.AppShare{s}, f.accounts) != nil {
-			p.lateShares = append(p.lateShares, s)
+// makePlan chooses the least disruptive action for each node, and collects the warnings for the operator. If the plan
+// isn't allowed, it returns an error along with the plan, which then shows what was rejected.
+func makePlan(facts clusterFacts) (Plan, error) {
+	plan := Plan{Changes: append([]applied.Change{}, facts.changes...), Warnings: []string{}, Drift: []string{}}
+
+	// Defer the shares whose accounts aren't on every server yet.
+	for _, s := range facts.addedShares() {
+		if checkShareOrder([]bus.AppShare{s}, facts.accounts) != nil {
+			plan.deferredShares = append(plan.deferredShares, s)
 		}
 	}
-	p.Warnings = append(p.Warnings, f.accountWarnings()...)
-	if p.Server = f.serverVersions(); p.Server != nil {
-		p.Warnings = append(p.Warnings, p.Server.warnings()...)
+
+	plan.Warnings = append(plan.Warnings, facts.accountWarnings()...)
+	if plan.Server = facts.serverVersions(); plan.Server != nil {
+		plan.Warnings = append(plan.Warnings, plan.Server.warnings()...)
 	}
-	if f.inventory.AllowsPacing() && slices.ContainsFunc(f.nodes, nodeFacts.getsPacing) {
-		p.Warnings = append(p.Warnings, inventory.PacingNote)
+	if facts.inventory.AllowsPacing() && slices.ContainsFunc(facts.nodes, nodeFacts.getsPacing) {
+		plan.Warnings = append(plan.Warnings, inventory.PacingNote)
 	}
-	if f.isStopped {
-		p.Warnings = append(p.Warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")
+	if facts.isClusterDown {
+		plan.Warnings = append(plan.Warnings, "the cluster is down, so this plan was checked only against the nodes' disks, and is audited afterwards")
 	}
-	if f.join != nil {
-		p.Warnings = append(p.Warnings, f.join.warnings()...)
-		p.lostCopies = slices.Sorted(slices.Values(f.join.lostCopies))
+	if facts.join != nil {
+		plan.Warnings = append(plan.Warnings, facts.join.warnings()...)
+		plan.lostCopies = slices.Sorted(slices.Values(facts.join.lostCopies))
 	}
+
 	var refusal error
-	for _, n := range f.nodes {
-		step := f.join.adjust(n, f.planNode(n))
-		if step.isDown && (step.restarts() || step.TriesSettings) { // the others can be spared only once it is back
-			p.Steps = slices.Insert(p.Steps, 0, step)
+	for _, n := range facts.nodes {
+		step := facts.join.adjust(n, facts.planNode(n))
+
+		// A node that is down goes first, because the others can be spared only once it is back.
+		if step.isDown && (step.restarts() || step.TriesSettings) {
+			plan.Steps = slices.Insert(plan.Steps, 0, step)
 		} else {
-			p.Steps = append(p.Steps, step)
+			plan.Steps = append(plan.Steps, step)
 		}
-		p.Warnings = append(p.Warnings, f.nodeWarnings(n, step)...)
-		p.Drift = append(p.Drift, f.driftOf(n)...)
-		refusal = cmp.Or(refusal, f.checkNode(n, step))
+		plan.Warnings = append(plan.Warnings, facts.nodeWarnings(n, step)...)
+		plan.Drift = append(plan.Drift, facts.driftOf(n)...)
+		refusal = cmp.Or(refusal, facts.checkNode(n, step))
 	}
-	return p, cmp.Or(f.checkJoin(), f.checkMembers(), f.checkAddresses(), refusal, f.checkWithNodesDown(p), f.checkShares(), f.checkLeaves())
+
+	return plan, cmp.Or(facts.checkJoin(), facts.checkMembers(), facts.checkAddresses(), refusal,
+		facts.checkWithNodesDown(plan), facts.checkShares(), facts.checkLeaves())
 }
 
 func (f clusterFacts) hasBrokenServer() bool {
 	return slices.ContainsFunc(f.nodes, func(n nodeFacts) bool { return n.isBroken })
 }
 
+// addedShares returns the inventory's shares (exports between accounts) that no server has yet, or nil if the cluster
+// is down.
 func (f clusterFacts) addedShares() []bus.AppShare {
-	if f.isStopped {
+	if f.isClusterDown {
 		return nil
 	}
 	return inventory.SharesNotIn(sharesAnywhere(f.accounts), f.inventory.Shares)
 }
 
+// planNode decides what one node needs: a restart of some units, a reload of its server, or only new files. If its
+// server doesn't respond and isn't going to be restarted, the node is marked as Behind.
 func (f clusterFacts) planNode(n nodeFacts) Step {
-	step := Step{Node: n.Host.Name, Files: append([]string{}, n.Files...), Restart: []string{}, isDown: n.whyDown != ""}
-	marks := slices.Concat(n.Marks, n.due)
-	hasOldConfig := n.loadedDigest != n.Trial.Digest
-	if hasOldConfig && slices.Contains(marks, deploy.ConfigMark) {
+	step := Step{Node: n.Host.Name, Files: append([]string{}, n.Files...), Restart: []string{}, isDown: n.downReason != ""}
+	restartMarks := slices.Concat(n.Marks, n.pendingRestarts)
+
+	// Look for a reason to restart nats-server. Setting step.Why causes the restart below.
+	hasOldConfig := n.runningDigest != n.Trial.Digest
+	if hasOldConfig && slices.Contains(restartMarks, deploy.ConfigMark) {
 		step.Why = cmp.Or(n.Trial.WhyRestart, "a reload cannot load the new configuration")
 	}
 	if account := f.missedAccount(n.Host.Name); account != "" {
@@ -217,28 +238,32 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 	if f.isReaddressed(n) {
 		step.Why = "its address has changed in the inventory, and it doesn't answer at the new one yet"
 	}
-	if step.revives = n.isBroken; step.revives {
+	if step.revivesServer = n.isBroken; step.revivesServer {
 		step.Why = "its server is not working with the files that it has now"
 	}
 	step.TriesSettings = n.outdatedSettings != nil
 	if step.TriesSettings && f.restartsForSettings {
 		step.Why = cmp.Or(step.Why, "--restart was given")
 	}
-	isDue := func(u remote.Unit) bool {
+
+	// Choose the units to restart. A changed binary counts only if this run installs binaries.
+	needsRestart := func(u remote.Unit) bool {
 		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.installsPrograms)
-		return isStale || slices.Contains(marks, u.Name) || (u.Name == natsUnit && step.Why != "")
+		return isStale || slices.Contains(restartMarks, u.Name) || (u.Name == natsUnit && step.Why != "")
 	}
 	for _, u := range n.units {
-		isStopped := u.State != "active" && slices.ContainsFunc(n.units, isDue) // the gate waits for the whole node
-		if isDue(u) || isStopped {
+		// If anything restarts, also start the stopped units, because the readiness check waits for the whole node.
+		isStopped := u.State != "active" && slices.ContainsFunc(n.units, needsRestart)
+		if needsRestart(u) || isStopped {
 			step.Restart = append(step.Restart, u.Name)
 		}
 	}
+
 	switch {
-	case slices.Contains(step.Restart, natsUnit):
-	case n.loadedDigest == "":
+	case slices.Contains(step.Restart, natsUnit): // the restart loads everything
+	case n.runningDigest == "":
 		step.Behind = true
-		step.Why = n.whyDown
+		step.Why = n.downReason
 	default:
 		step.Reload = hasOldConfig || n.hasStaleCerts || slices.ContainsFunc(n.Files, isServerCertificate)
 	}
@@ -249,7 +274,8 @@ func isCertificate(name string) bool { return slices.Contains(pki.CertificateFil
 
 func isServerCertificate(name string) bool { return isCertificate(name) && pki.IsReadByServer(name) }
 
-// missedAccount returns an account whose subscriptions a reload would not bring to a node: see lateAccounts.
+// missedAccount returns an account that is already in use on other nodes but missing on this one, or "". A reload
+// wouldn't bring its existing subscriptions to the node: see lateAccounts.
 func (f clusterFacts) missedAccount(node string) bus.AppAccount {
 	for _, a := range f.accounts.Accounts {
 		_, isKept := f.inventory.Account(a.Name)
@@ -261,22 +287,26 @@ func (f clusterFacts) missedAccount(node string) bus.AppAccount {
 	return ""
 }
 
-// unaskedPrograms returns the units of a node whose restart would start another program, for which nobody has asked.
-func (f clusterFacts) unaskedPrograms(n nodeFacts) []string {
-	return slices.DeleteFunc(slices.Clone(n.replaced), func(unit string) bool { return f.installsPrograms || slices.Contains(n.due, unit) })
+// unrequestedUpgrades returns the node's units whose restart would start a different binary, although neither this run
+// nor an earlier one asked for that.
+func (f clusterFacts) unrequestedUpgrades(n nodeFacts) []string {
+	return slices.DeleteFunc(slices.Clone(n.unitsWithNewBinary), func(unit string) bool { return f.installsPrograms || slices.Contains(n.pendingRestarts, unit) })
 }
 
+// driftOf describes the files and binaries that were changed on a node outside `cluster apply`.
 func (f clusterFacts) driftOf(n nodeFacts) (drift []string) {
 	if len(n.Drifted) > 0 {
 		drift = append(drift, fmt.Sprintf("%s was changed outside cluster apply: %s", n.Host.Name, nodes.NameFirst(n.Drifted, len(n.Drifted))))
 	}
-	if units := f.unaskedPrograms(n); len(units) > 0 {
+	if units := f.unrequestedUpgrades(n); len(units) > 0 {
 		drift = append(drift, fmt.Sprintf("%s has other programs on its disk than it runs, which only --programs changes: %s",
 			n.Host.Name, strings.Join(units, ", ")))
 	}
 	return drift
 }
 
+// checkNode returns an error if step must not be applied to the node: the configuration is invalid, renames the
+// cluster, needs a newer release or removes an account that has streams, or a restart would switch binaries unasked.
 func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 	name := n.Host.Name
 	isRestarted := func(unit string) bool { return slices.Contains(step.Restart, unit) }
@@ -290,23 +320,28 @@ func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 	case n.HasOlderPrograms:
 		return bus.E(bus.Conflict, "node %s has an earlier release, which may not work with the configuration that this release generates", name).
 			WithHint("to upgrade: unibusctl cluster apply --programs")
-	case slices.ContainsFunc(f.unaskedPrograms(n), isRestarted):
+	case slices.ContainsFunc(f.unrequestedUpgrades(n), isRestarted):
 		return bus.E(bus.Conflict, "this change restarts node %s, which would then run different binaries: "+
 			"the binaries on its disk were replaced without using cluster apply", name).
 			WithHint("to install the binaries of this release: unibusctl cluster apply --programs")
 	}
+
 	return checkRemovable(name, f.inventory.AccountNames(), f.accounts)
 }
 
-// checkMembers refuses to forget a node, unless the operator replaces it.
+// checkMembers returns an error if a member of the cluster is missing from the inventory, unless this run replaces that
+// node.
 func (f clusterFacts) checkMembers() error {
-	known := slices.Clone(f.members)
+	members := slices.Clone(f.members)
+
+	// If the servers couldn't list the members, check the nodes that the changes would remove.
 	for _, c := range f.changes {
 		if f.members == nil && c.Item.Kind() == applied.Node && c.Effect == applied.Ends {
-			known = append(known, c.Item.Name())
+			members = append(members, c.Item.Name())
 		}
 	}
-	for _, name := range known {
+
+	for _, name := range members {
 		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n inventory.Node) bool { return isMember(name, n.Name) })
 		isReplaced := f.join != nil && f.join.lost != "" && isMember(name, f.join.lost)
 		if !hasRow && !isReplaced {
@@ -317,12 +352,14 @@ func (f clusterFacts) checkMembers() error {
 	return nil
 }
 
-// checkWithNodesDown refuses what needs all nodes. A restart would end the quorum. A node that returns without a new key is cut off,
-// and one without a new account or share loses messages of its clients.
+// checkWithNodesDown returns an error if some node is down and the plan needs all nodes. Restarting another node would
+// lose the quorum. A node that rejoins without a new key is cut off, and one without a new account or share loses its
+// clients' messages.
 func (f clusterFacts) checkWithNodesDown(p Plan) error {
+	// Find the nodes that stay down: those that the plan doesn't bring back or start.
 	var down []string
 	for i, s := range p.Steps {
-		isRevived := !s.Behind && (s.revives || f.isStopped || (i == 0 && s.restarts()))
+		isRevived := !s.Behind && (s.revivesServer || f.isClusterDown || (i == 0 && s.restarts()))
 		if s.isDown && !isRevived && !s.Joins {
 			down = append(down, s.Node)
 		}
@@ -330,29 +367,32 @@ func (f clusterFacts) checkWithNodesDown(p Plan) error {
 	if len(down) == 0 {
 		return nil
 	}
-	refuse := func(what string) error {
+
+	reject := func(what string) error {
 		return bus.E(bus.Unavailable, "cannot apply your changes while node %s is down. This change needs all nodes: %s",
 			strings.Join(down, " and "), what).
 			WithHint("postpone that change until %s is back. You can still change limits and remove shares. If it is lost: "+
 				"unibusctl cluster replace %s HOST",
 				down[0], down[0])
 	}
+
 	if 2*len(p.Behind()) >= len(p.Steps) {
 		return bus.E(bus.Unavailable, "too few nodes answer to apply changes: %s cannot be reached", strings.Join(p.Behind(), " and ")).
 			WithHint("unibusctl status. If the nodes are running, check that you can log in to them over ssh")
 	}
 	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 {
-		return refuse(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))
+		return reject(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))
 	}
 	if len(p.Behind()) > 0 && slices.ContainsFunc(p.Steps, func(s Step) bool { return s.TriesSettings }) {
-		return refuse("an edit of nats.conf, which could stop a second server")
+		return reject("an edit of nats.conf, which could stop a second server")
 	}
 	if i := slices.IndexFunc(p.Changes, needsAllNodes); i >= 0 {
-		return refuse(p.Changes[i].Text)
+		return reject(p.Changes[i].Text)
 	}
 	return nil
 }
 
+// needsAllNodes reports whether a change may be applied only while every node is up.
 func needsAllNodes(c applied.Change) bool {
 	switch c.Item.Kind() {
 	case applied.Account:
@@ -365,6 +405,7 @@ func needsAllNodes(c applied.Change) bool {
 	return false
 }
 
+// checkShares returns an error if the plan adds shares, but the cluster's storage format level is too old for them.
 func (f clusterFacts) checkShares() error {
 	if len(f.addedShares()) == 0 {
 		return nil
@@ -372,6 +413,8 @@ func (f clusterFacts) checkShares() error {
 	return CheckShareLevel(f.level)
 }
 
+// accountWarnings warns about removed accounts that still have connections, and about limits that are lowered below an
+// account's current usage.
 func (f clusterFacts) accountWarnings() (warnings []string) {
 	for _, a := range f.accounts.Accounts {
 		wanted, isKept := f.inventory.Account(a.Name)
@@ -381,10 +424,11 @@ func (f clusterFacts) accountWarnings() (warnings []string) {
 			}
 			continue
 		}
+
 		for _, limit := range applimit.Of(wanted.Limits) {
 			before := limit.Get(a.Limits)
 			after := limit.Get(wanted.Limits)
-			isLowered := after < before || (limit.IsOptional() && before == 0)
+			isLowered := after < before || (limit.IsOptional() && before == 0) // an optional limit of 0 was unset
 			if isLowered && after < limit.Get(a.Usage) {
 				warnings = append(warnings, fmt.Sprintf("account %s uses more %s than its new limit: %s", a.Name, limit.Key, limit.WhenExceeded))
 			}
@@ -393,14 +437,16 @@ func (f clusterFacts) accountWarnings() (warnings []string) {
 	return warnings
 }
 
+// nodeWarnings returns the warnings for one node, including which of its clients the step disconnects.
 func (f clusterFacts) nodeWarnings(n nodeFacts, step Step) []string {
 	warnings := slices.Clone(n.warnings)
 	warnf := func(format string, args ...any) {
 		warnings = append(warnings, fmt.Sprintf(format, args...))
 	}
+
 	connections := term.Pluralize(n.clients, "connection")
 	switch {
-	case n.loadedDigest == "":
+	case n.runningDigest == "": // the server doesn't respond, so its clients are unknown
 	case slices.Contains(step.Restart, natsUnit):
 		warnf("%s closes its %s for the restart; clients move to the other nodes", step.Node, connections)
 		warnings = append(warnings, restartWarnings(f.accounts, step.Node)...)
@@ -409,6 +455,7 @@ func (f clusterFacts) nodeWarnings(n nodeFacts, step Step) []string {
 	case slices.Contains(step.Restart, "unibus-membership"):
 		warnf("%s closes its connections to the API and over WebSocket; clients move to the other nodes", step.Node)
 	}
+
 	if limit := n.Trial.LowerPayload; limit > 0 {
 		warnf("%s will disconnect each client that sends more than %s at once", step.Node, term.FormatSize(int64(limit)))
 	}

@@ -28,9 +28,9 @@ func matchingCluster() *clusterFacts {
 		h := &remote.Host{Node: inventory.Node{Name: name}}
 		f.inventory.Nodes = append(f.inventory.Nodes, h.Node)
 		f.nodes = append(f.nodes, nodeFacts{
-			NodeState:    deploy.NodeState{Host: h, IsDeployed: true, Trial: deploy.Trial{Digest: "old"}},
-			loadedDigest: "old",
-			units:        []remote.Unit{{Name: natsUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
+			NodeState:     deploy.NodeState{Host: h, IsDeployed: true, Trial: deploy.Trial{Digest: "old"}},
+			runningDigest: "old",
+			units:         []remote.Unit{{Name: natsUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
 		})
 	}
 	return f
@@ -46,7 +46,7 @@ func (f *clusterFacts) change(item applied.Item, effect applied.Effect, marks ..
 }
 
 func (f *clusterFacts) switchOff(i int) *clusterFacts {
-	f.nodes[i] = nodeFacts{NodeState: deploy.NodeState{Host: f.nodes[i].Host, Err: errors.New("off")}, whyDown: "off"}
+	f.nodes[i] = nodeFacts{NodeState: deploy.NodeState{Host: f.nodes[i].Host, Err: errors.New("off")}, downReason: "off"}
 	return f
 }
 
@@ -70,12 +70,12 @@ func summarizeSteps(p Plan) string {
 
 func replaceProgram(f *clusterFacts) {
 	f.nodes[0].units[1].StaleReason = "program"
-	f.nodes[0].replaced = []string{"unibus-membership"}
+	f.nodes[0].unitsWithNewBinary = []string{"unibus-membership"}
 }
 
 func TestPlanChoosesTheMildestAction(t *testing.T) {
 	limit := func() *clusterFacts { return matchingCluster().change("account shop", applied.Raises) }
-	markDue := func(f *clusterFacts) { f.nodes[2].due = []string{deploy.ConfigMark} }
+	markDue := func(f *clusterFacts) { f.nodes[2].pendingRestarts = []string{deploy.ConfigMark} }
 	for name, c := range map[string]struct {
 		facts *clusterFacts
 		want  string
@@ -89,7 +89,7 @@ func TestPlanChoosesTheMildestAction(t *testing.T) {
 		"a new package":            {matchingCluster().with(replaceProgram), ""},
 		"with --programs":          {matchingCluster().with(replaceProgram).with(func(f *clusterFacts) { f.installsPrograms = true }), "n1:membership"},
 		"a stopped node goes first": {matchingCluster().change("nats.conf", applied.Alters, deploy.ConfigMark).with(func(f *clusterFacts) {
-			f.nodes[2].whyDown = "stopped"
+			f.nodes[2].downReason = "stopped"
 			f.nodes[2].units[1].State = "failed"
 		}), "n3:nats n3:membership n1:nats n2:nats"},
 		"a missed account": {matchingCluster().with(func(f *clusterFacts) {
@@ -109,8 +109,8 @@ func TestPlanForNewAddresses(t *testing.T) {
 	move := func(f *clusterFacts, i int) *clusterFacts {
 		f.change(applied.Node.Item(f.nodes[i].Host.Name), applied.Alters)
 		f.nodes[i].HasNewNames = true
-		f.nodes[i].loadedDigest = ""
-		f.nodes[i].whyDown = "its server does not answer"
+		f.nodes[i].runningDigest = ""
+		f.nodes[i].downReason = "its server does not answer"
 		return f
 	}
 	if p, err := makePlan(*move(matchingCluster(), 1)); err != nil || summarizeSteps(p) != "n2:nats n1:reload n3:reload" {
@@ -180,8 +180,8 @@ func TestPlanLoadsAnAccountBeforeItsShare(t *testing.T) {
 	f := matchingCluster().with(addAccountWithShare)
 	f.inventory.Accounts = append(f.inventory.Accounts, inventory.Account{Name: "stats"})
 	for _, want := range []int{1, 0} {
-		if p, err := makePlan(*f); err != nil || len(p.lateShares) != want {
-			t.Errorf("%d shares wait, want %d: %v", len(p.lateShares), want, err)
+		if p, err := makePlan(*f); err != nil || len(p.deferredShares) != want {
+			t.Errorf("%d shares wait, want %d: %v", len(p.deferredShares), want, err)
 		}
 		f.accounts.Accounts = append(f.accounts.Accounts, bus.AppAccountInfo{Name: "stats"})
 	}
@@ -211,8 +211,8 @@ func TestPlanNamesLosses(t *testing.T) {
 func TestPlanOfAnEditWithANodeDown(t *testing.T) {
 	f := matchingCluster().change(applied.NATSConf.Item(""), applied.Alters)
 	f.nodes[0].outdatedSettings = new("")
-	f.nodes[2].loadedDigest = ""
-	f.nodes[2].whyDown = "its server does not answer"
+	f.nodes[2].runningDigest = ""
+	f.nodes[2].downReason = "its server does not answer"
 	if _, err := makePlan(*f); !strings.Contains(fmt.Sprint(err), "could stop a second server") {
 		t.Errorf("with n3 down: %v", err)
 	}

@@ -20,46 +20,56 @@ import (
 // only after the previous one has survived it. All other changes are applied first, with the old nats.conf, so that rolling the edit
 // back never restores access.
 
-// holdSettings takes the edit out of the files to install, and returns the steps for all other changes.
+// holdSettings keeps the edited nats.conf out of the files that are installed first, so that it can be tried separately
+// afterwards. It returns the steps for all other changes.
 func (a *Application) holdSettings(ctx context.Context) ([]Step, error) {
-	held := map[string]*string{}
+	oldSettingsByNode := map[string]*string{}
 	for _, s := range a.Plan.Steps {
 		if s.TriesSettings {
-			held[s.Node] = a.factsOf(s).outdatedSettings
+			oldSettingsByNode[s.Node] = a.factsOf(s).outdatedSettings
 		}
 	}
-	if len(held) == 0 {
+	if len(oldSettingsByNode) == 0 {
 		return a.Plan.Steps, nil
 	}
-	if err := a.staging.HoldSettings(ctx, held); err != nil {
+
+	if err := a.staging.HoldSettings(ctx, oldSettingsByNode); err != nil {
 		return nil, err
 	}
+
+	// Plan the affected nodes again, without the edit.
 	steps := slices.Clone(a.Plan.Steps)
 	for _, state := range a.staging.Nodes() {
 		if i := slices.IndexFunc(steps, func(s Step) bool { return s.Node == state.Host.Name }); steps[i].TriesSettings {
 			n := a.factsOf(steps[i])
 			n.NodeState = state
-			n.outdatedSettings = nil // these steps leave out the edit
+			n.outdatedSettings = nil
 			steps[i] = a.facts.join.adjust(n, a.facts.planNode(n))
 		}
 	}
 	return steps, nil
 }
 
-// rollOutSettings gives the held nodes the edit. done has the steps that holdSettings returned.
-func (a *Application) rollOutSettings(ctx context.Context, lock remote.Lock, done []Step) error {
+// rollOutSettings gives the edited nats.conf to the nodes that need it, one at a time. firstPass holds the steps that
+// have already been carried out, as returned by holdSettings.
+func (a *Application) rollOutSettings(ctx context.Context, lock remote.Lock, firstPass []Step) error {
 	for i, s := range a.Plan.Steps {
 		if !s.TriesSettings {
 			continue
 		}
+
 		trial, err := a.staging.TrySettings(ctx, s.Node)
 		if err != nil {
 			return stoppedAt(s.Node, err)
 		}
-		load := &serverLoad{healthGate: a.healthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isStopped}
-		if s.restartsServer() && (trial.WhyRestart != "" || a.facts.restartsForSettings || !done[i].restartsServer()) {
+		load := &serverLoad{healthGate: a.healthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isClusterDown}
+
+		// If the plan includes a restart, do it now, unless the first pass already did and a reload is enough for the
+		// edit.
+		if s.restartsServer() && (trial.WhyRestart != "" || a.facts.restartsForSettings || !firstPass[i].restartsServer()) {
 			load.restart = []string{natsUnit}
 		}
+
 		if err := a.trySettings(ctx, load); err != nil {
 			return err
 		}
@@ -67,12 +77,18 @@ func (a *Application) rollOutSettings(ctx context.Context, lock remote.Lock, don
 	return nil
 }
 
+// trySettings installs the edited nats.conf on one node, loads it, and checks that the node keeps working. If it
+// doesn't, trySettings restores the previous file and returns an error.
 func (a *Application) trySettings(ctx context.Context, load *serverLoad) error {
 	node := load.host.Name
-	if err := a.waitUntilSpared(ctx, load); err != nil {
+	if err := a.waitUntilSpareable(ctx, load); err != nil {
 		return stoppedAt(node, err)
 	}
-	checksLogins := load.isReload() && (a.hasPassedDoctor || a.passesDoctor(ctx)) // an earlier failure is not the fault of the edit
+
+	// After a reload, the doctor checks test that users can log in. Use them only if they pass beforehand, so that the
+	// edit isn't blamed for an earlier failure.
+	checksLogins := load.isReload() && (a.hasPassedDoctor || a.passesDoctor(ctx))
+
 	a.Infof("%s: trying the edited nats.conf", node)
 	err := a.staging.InstallSettings(ctx, load.lock, node)
 	if err == nil {
@@ -83,7 +99,7 @@ func (a *Application) trySettings(ctx context.Context, load *serverLoad) error {
 	}
 	if err == nil && !load.isReload() {
 		// A rollback restarts the node again, which is only safe if the other nodes are healthy.
-		if err = a.waitUntilHealthy(ctx, ""); err != nil && a.waitUntilSpared(ctx, load) != nil {
+		if err = a.waitUntilHealthy(ctx, ""); err != nil && a.waitUntilSpareable(ctx, load) != nil {
 			return stoppedAt(node, err)
 		}
 	}
@@ -94,37 +110,41 @@ func (a *Application) trySettings(ctx context.Context, load *serverLoad) error {
 	return nil
 }
 
-// doctorPatience is how long the checks of unibusctl doctor may take to pass around a reload.
-const doctorPatience = time.Minute
+// doctorTimeout is how long the checks of `unibusctl doctor` may take to pass, before or after a reload.
+const doctorTimeout = time.Minute
 
 func (a *Application) passesDoctor(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, doctorPatience)
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
 	return a.runDoctor(ctx, "") == nil
 }
 
-// waitForDoctor waits until the checks of unibusctl doctor pass. Unlike readiness, they try whether users can log in.
+// waitForDoctor waits until the checks of `unibusctl doctor` pass. Unlike /healthz, they test whether users can log in.
+// On timeout it returns the first error, because the last may only say that time ran out.
 func (a *Application) waitForDoctor(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, doctorPatience)
+	ctx, cancel := context.WithTimeout(ctx, doctorTimeout)
 	defer cancel()
-	first := a.runDoctor(ctx, "") // the last error may only say that the time is up
-	for err := first; err != nil; err = a.runDoctor(ctx, "") {
+	firstErr := a.runDoctor(ctx, "")
+	for err := firstErr; err != nil; err = a.runDoctor(ctx, "") {
 		if stream.Pause(ctx, time.Second) != nil {
-			return first
+			return firstErr
 		}
 	}
 	return nil
 }
 
-// waitUntilSpared waits until the cluster would survive the loss of the node. A reload only needs the nodes to be ready, because
-// the edit may be the cure for whatever else is wrong. It can still stop the server, which must not have the only copy of a stream.
-func (a *Application) waitUntilSpared(ctx context.Context, load *serverLoad) error {
+// waitUntilSpareable waits until the cluster would survive the loss of the node that is about to load the edited
+// nats.conf. Even a reload can stop the server, so the node must not have the only complete copy of a stream.
+func (a *Application) waitUntilSpareable(ctx context.Context, load *serverLoad) error {
 	if !load.isReload() {
 		if err := a.waitUntilHealthy(ctx, load.host.Name); err != nil {
 			return err
 		}
 		return a.checkMayStop(ctx, load.host.Name)
 	}
+
+	// For a reload, the nodes only need to be ready, because the edit may be the fix for whatever else is wrong. If
+	// this node is already out of service, don't wait at all.
 	if load.wasUnready {
 		return a.checkMayStop(ctx, load.host.Name)
 	}
@@ -137,19 +157,20 @@ func (a *Application) waitUntilSpared(ctx context.Context, load *serverLoad) err
 	return a.checkMayStop(ctx, load.host.Name)
 }
 
-// nodesWithEdit returns the nodes that still run the edited nats.conf after it has failed on one.
+// nodesWithEdit returns the nodes that still run the edited nats.conf after it has failed on the node named failed:
+// those that got it earlier in this run, and those that already had it.
 func (p Plan) nodesWithEdit(failed string) (names []string) {
-	last := slices.IndexFunc(p.Steps, func(s Step) bool { return s.Node == failed })
+	failedIndex := slices.IndexFunc(p.Steps, func(s Step) bool { return s.Node == failed })
 	for i, s := range p.Steps {
-		if i < last || !s.TriesSettings {
+		if i < failedIndex || !s.TriesSettings {
 			names = append(names, s.Node)
 		}
 	}
 	return names
 }
 
-// cancelRestarts removes the marks that a failed edit has left, which would turn the next reload into a restart. A staged edit has
-// also marked the nodes that never tried it.
+// cancelRestarts removes the restart marks that a failed edit of nats.conf has left on the nodes, which would turn the
+// next reload into a restart. If the edit was staged, the nodes that never tried it are marked too.
 func (a *Application) cancelRestarts(ctx context.Context, lock remote.Lock) error {
 	var errs []error
 	for _, s := range a.Plan.Steps {
@@ -161,30 +182,36 @@ func (a *Application) cancelRestarts(ctx context.Context, lock remote.Lock) erro
 	return errors.Join(errs...)
 }
 
-// restoreSettings brings a node back with its previous nats.conf, and returns the error for the operator.
+// restoreSettings rolls a node back to its previous nats.conf after the edited file failed with cause. It always
+// returns an error, which tells the operator what failed and what is still in effect.
 func (a *Application) restoreSettings(ctx context.Context, load *serverLoad, cause error) error {
 	node := load.host.Name
 	wasRejected := load.isReload() && errors.Is(cause, errNotLoaded)
 	cause = load.explain(ctx, cause)
+
 	a.Infof("%s: restoring the previous nats.conf", node)
 	err := a.staging.RestoreSettings(ctx, load.lock, node)
 	if err == nil {
 		err = load.undo(ctx)
 	}
-	others := slices.DeleteFunc(slices.Clone(a.Plan.Changes), func(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf })
-	edited := a.Plan.nodesWithEdit(node)
+
+	// Clean up the restart marks and the record of what was applied.
+	otherChanges := slices.DeleteFunc(slices.Clone(a.Plan.Changes), func(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf })
+	editedNodes := a.Plan.nodesWithEdit(node)
 	err = errors.Join(err, a.cancelRestarts(ctx, load.lock))
-	if err := errors.Join(err, a.staging.RecordRestoredSettings(ctx, load.lock, node, others, edited)); err != nil {
+	if err := errors.Join(err, a.staging.RecordRestoredSettings(ctx, load.lock, node, otherChanges, editedNodes)); err != nil {
 		return bus.E(bus.Unavailable, "the edited nats.conf failed on %s: %w. The rollback did not finish: %w", node, cause, err).
 			WithHint("undo the edit, then run: unibusctl cluster apply")
 	}
+
 	outcome := fmt.Sprintf("%s is serving with its previous nats.conf again, and the rollout stopped there", node)
-	if len(edited) > 0 {
-		outcome += ". The edit is still in effect on " + strings.Join(edited, " and ")
+	if len(editedNodes) > 0 {
+		outcome += ". The edit is still in effect on " + strings.Join(editedNodes, " and ")
 	}
-	if len(others) > 0 {
+	if len(otherChanges) > 0 {
 		outcome += ". The other changes remain in effect"
 	}
+
 	failure := bus.E(bus.Invalid, "the edited nats.conf failed on %s: %w. %s", node, cause, outcome)
 	if wasRejected {
 		return failure.WithHint("correct nats.conf, or if the setting needs a restart, run: unibusctl cluster apply --restart")
@@ -192,14 +219,16 @@ func (a *Application) restoreSettings(ctx context.Context, load *serverLoad, cau
 	return failure.WithHint("correct nats.conf, then run: unibusctl cluster apply")
 }
 
-// reviveServers restarts the servers that a bad file has stopped. They start together, because none is ready without a quorum.
+// reviveServers restarts the servers that a bad configuration file has stopped.
 func (a *Application) reviveServers(ctx context.Context, lock remote.Lock, steps []Step) error {
 	var loads []*serverLoad
 	for _, s := range steps {
-		if s.revives {
+		if s.revivesServer {
 			loads = append(loads, &serverLoad{healthGate: a.healthGate, host: a.factsOf(s).Host, lock: lock, restart: s.Restart})
 		}
 	}
+
+	// Start all of them before waiting for any, because none can become ready without a quorum.
 	for _, phase := range []func(*serverLoad, context.Context) error{(*serverLoad).begin, (*serverLoad).confirm} {
 		for _, load := range loads {
 			if err := phase(load, ctx); err != nil {

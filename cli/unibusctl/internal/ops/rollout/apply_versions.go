@@ -8,7 +8,7 @@ import (
 	"unibus.internal/internal/natsversion"
 )
 
-// ServerVersions are the versions of nats-server before and after a plan that installs programs.
+// ServerVersions holds the versions of nats-server before and after a plan that changes the binaries.
 type ServerVersions struct {
 	From []string `json:"from"` // more than one during an upgrade
 	To   string   `json:"to"`   // empty if it is unknown
@@ -22,20 +22,23 @@ func (v ServerVersions) String() string {
 	return "nats-server changes from " + cmp.Or(strings.Join(v.From, " and "), unknown) + " to " + cmp.Or(v.To, unknown)
 }
 
-// serverVersions returns nil if the plan neither installs programs nor starts a server that an earlier command has installed.
+// serverVersions returns the nats-server versions before and after the plan. It returns nil if the plan neither
+// installs binaries nor restarts a server into a version that an earlier command installed.
 func (f clusterFacts) serverVersions() *ServerVersions {
 	v := &ServerVersions{From: []string{}}
 	isRelevant := f.installsPrograms
+
 	for _, n := range f.nodes {
 		from := cmp.Or(n.runningVersion, n.ServerVersion)
 		if from != "" && !slices.Contains(v.From, from) {
 			v.From = append(v.From, from)
 		}
-		if startsAnother := from != n.NextServerVersion && f.planNode(n).restartsServer(); startsAnother || f.installsPrograms {
+		if switchesVersion := from != n.NextServerVersion && f.planNode(n).restartsServer(); switchesVersion || f.installsPrograms {
 			isRelevant = true
 			v.To = cmp.Or(n.NextServerVersion, v.To)
 		}
 	}
+
 	if !isRelevant {
 		return nil
 	}

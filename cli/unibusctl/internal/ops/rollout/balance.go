@@ -27,7 +27,8 @@ const (
 	controlAccount = "CTRL"
 	// moveTimeout is how long one stream may take to get its new leader.
 	moveTimeout = 15 * time.Second
-	// leaderPollTimeout is short, because a server does not answer during an election.
+	// leaderPollTimeout limits one request for a stream's leader. It is short because servers don't respond during an
+	// election.
 	leaderPollTimeout = time.Second
 )
 
@@ -45,58 +46,64 @@ type NodeLeads struct {
 	After  int    `json:"after"`
 }
 
-// Balance spreads the leaders of the streams of all NATS accounts over the nodes, after a confirmation. It refuses while a node is
-// down. If some leaders do not move, it returns the result with an error.
+// Balance spreads the stream leaders of all NATS accounts evenly over the nodes, after asking for confirmation. It
+// fails if a node is down. If some leaders don't move, it returns the result along with an error. busSeed is the seed
+// file of the key for the account that holds the rooms.
 func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed string, dryRun bool) (Balanced, error) {
 	ops, err := reach.DialOps(ctx)
 	if err != nil {
 		return Balanced{}, err
 	}
 	defer ops.Close()
-	names, err := stream.Peers(ctx, ops)
+
+	nodeNames, err := stream.Peers(ctx, ops)
 	if err != nil {
 		return Balanced{}, err
 	}
-	slices.Sort(names)
+	slices.Sort(nodeNames)
+
 	var streams []*ledStream
 	result := Balanced{DryRun: dryRun}
-	var failure error
+	var moveErr error
 	plan := func(ctx context.Context) (plan operation.Plan, err error) {
-		if streams, err = listLeaders(ctx, sys.AppSurvey{Conn: ops, Nodes: names}); err != nil {
+		if streams, err = listLeaders(ctx, sys.AppSurvey{Conn: ops, Nodes: nodeNames}); err != nil {
 			return plan, err
 		}
-		planLeaders(streams, names)
+		planLeaders(streams, nodeNames)
 		moves := slices.DeleteFunc(slices.Clone(streams), func(s *ledStream) bool { return s.target == s.leader })
 		if result.Moves = len(moves); len(moves) == 0 {
 			return plan, nil
 		}
+
 		plan.Question = fmt.Sprintf("move the leaders of %s?", term.Pluralize(len(moves), "stream"))
 		plan.Act = func(ctx context.Context, _ remote.Lock) error {
 			m := &leaderMover{reach: reach, busSeed: busSeed, ops: ops}
 			failed := m.moveAll(ctx, c, moves)
 			if result.Moves -= failed; failed > 0 {
-				failure = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", term.Pluralize(failed, "leader")).
+				moveErr = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", term.Pluralize(failed, "leader")).
 					WithHint("unibusctl cluster status")))
 			}
 			return nil
 		}
 		return plan, nil
 	}
-	// Leaders also move by themselves, so the audit log gets no entry.
+	// Leaders also move on their own, so this isn't recorded in the audit log.
 	if err := operation.Run(ctx, c, operation.Operation{OnlyPlans: dryRun, Plan: plan}); err != nil {
 		return Balanced{}, err
 	}
+
 	before := map[string]int{}
 	for _, s := range streams {
 		before[s.leader]++
 	}
 	after := countTargets(streams)
-	for _, node := range names {
+	for _, node := range nodeNames {
 		result.Nodes = append(result.Nodes, NodeLeads{node, before[node], after[node]})
 	}
-	return result, failure
+	return result, moveErr
 }
 
+// leadersJsz is the part of a server's JSZ response that says who leads each stream.
 type leadersJsz struct {
 	Accounts []struct {
 		Streams []struct {
@@ -106,23 +113,27 @@ type leadersJsz struct {
 	} `json:"account_details"`
 }
 
-// listLeaders returns the streams that have a leader, sorted by account.
+// listLeaders returns every stream that has a leader, in unibus's own accounts and the application accounts, sorted by
+// account. It fails if any server doesn't respond.
 func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStream, err error) {
 	declared, err := sys.RequestAppAccounts(ctx, servers.Conn, servers.Nodes)
 	if err != nil {
 		return nil, err
 	}
+
 	accounts := map[string]bool{controlAccount: true, sys.UserAccount: true}
-	for _, ofNode := range declared {
-		for name := range ofNode {
+	for _, nodeAccounts := range declared {
+		for name := range nodeAccounts {
 			accounts[name.NATSAccount()] = true
 		}
 	}
+
 	for _, account := range slices.Sorted(maps.Keys(accounts)) {
 		byNode, err := appstream.AskServers[leadersJsz](ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true}`, account))
 		if err != nil {
 			return nil, err
 		}
+
 		for _, node := range servers.Nodes {
 			jsz, hasAnswered := byNode[node]
 			if !hasAnswered {
@@ -135,12 +146,15 @@ func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStre
 	return streams, nil
 }
 
+// ledBy returns the streams that node leads according to j, its own JSZ response, sorted by name. Each stream's
+// candidates for leadership are the node and its current followers.
 func (j leadersJsz) ledBy(node, account string) (streams []*ledStream) {
 	for _, a := range j.Accounts {
 		for _, s := range a.Streams {
 			if s.Group.Leader != node {
 				continue
 			}
+
 			led := &ledStream{account: account, name: s.Name, leader: node, candidates: []string{node}}
 			for _, f := range s.Group.Replicas {
 				if f.Current {
@@ -150,24 +164,28 @@ func (j leadersJsz) ledBy(node, account string) (streams []*ledStream) {
 			streams = append(streams, led)
 		}
 	}
+
 	slices.SortFunc(streams, func(a, b *ledStream) int { return cmp.Compare(a.name, b.name) })
 	return streams
 }
 
-// leaderMover has the logins to all NATS accounts.
+// leaderMover moves stream leaders. It can log in to every NATS account.
 type leaderMover struct {
 	reach   nodes.Reach
 	busSeed string
 	ops     *nats.Conn
 
-	account string // of conn and dialErr
+	account string // the account that conn and dialErr belong to
 	conn    *nats.Conn
 	dialErr error
 }
 
-// moveAll returns the number of streams whose leader did not move, and resets their targets.
+// moveAll moves each stream's leadership to its target node, and returns the number of failures. For each failure, it
+// resets the stream's target to its original leader. Once ctx is canceled, the remaining streams fail without a
+// warning.
 func (m *leaderMover) moveAll(ctx context.Context, c *term.Console, moves []*ledStream) (failed int) {
 	defer m.close()
+
 	for _, s := range moves {
 		err := ctx.Err()
 		if err == nil {
@@ -176,6 +194,7 @@ func (m *leaderMover) moveAll(ctx context.Context, c *term.Console, moves []*led
 		if err == nil {
 			continue
 		}
+
 		if ctx.Err() == nil {
 			c.Infof("WARNING: the leader of stream %s in account %s did not move to node %s: %v", bus.ShellQuote(s.name), s.account, s.target, err)
 		}
@@ -191,11 +210,13 @@ func (m *leaderMover) close() {
 	}
 }
 
-// connect keeps one connection at a time, because an account's connections are limited.
+// connect returns a connection to the NATS account, reusing the previous result if the account is the same. It keeps
+// only one connection open at a time, because accounts have connection limits.
 func (m *leaderMover) connect(ctx context.Context, account string) (*nats.Conn, error) {
 	if account == m.account {
 		return m.conn, m.dialErr
 	}
+
 	m.close()
 	m.account = account
 	switch name, isApp := bus.AppAccountOf(account); {
@@ -203,15 +224,17 @@ func (m *leaderMover) connect(ctx context.Context, account string) (*nats.Conn, 
 		m.conn, m.dialErr = m.reach.DialForBackup(ctx, m.reach.OpsSeed, name)
 	case account == controlAccount:
 		m.conn, m.dialErr = m.ops, nil
-	default:
+	default: // the account that holds the rooms
 		m.conn, m.dialErr = m.reach.Dial(ctx, m.busSeed, "_INBOX_membership")
 	}
 	return m.conn, m.dialErr
 }
 
+// move asks the stream's leader to step down in favor of s.target, and waits until that node leads the stream.
 func (m *leaderMover) move(ctx context.Context, s *ledStream) error {
 	ctx, cancel := context.WithTimeout(ctx, moveTimeout)
 	defer cancel()
+
 	nc, err := m.connect(ctx, s.account)
 	if err != nil {
 		return err
@@ -219,33 +242,38 @@ func (m *leaderMover) move(ctx context.Context, s *ledStream) error {
 	if _, err := callStream(ctx, nc, "LEADER.STEPDOWN", s.name, fmt.Sprintf(`{"placement":{"preferred":%q}}`, s.target)); err != nil {
 		return err
 	}
-	seen := errors.New("it has no leader")
+
+	lastProblem := errors.New("it has no leader")
 	for {
-		poll, cancel := context.WithTimeout(ctx, leaderPollTimeout)
-		group, _ := callStream(poll, nc, "INFO", s.name, "") // an error is an election
+		pollCtx, cancel := context.WithTimeout(ctx, leaderPollTimeout)
+		group, _ := callStream(pollCtx, nc, "INFO", s.name, "") // an error means that an election is in progress
 		cancel()
+
 		if group.Leader == s.target {
 			return nil
 		}
 		if group.Leader != "" {
-			seen = fmt.Errorf("%s leads it", group.Leader)
+			lastProblem = fmt.Errorf("%s leads it", group.Leader)
 		}
 		if stream.Pause(ctx, 50*time.Millisecond) != nil {
-			return seen
+			return lastProblem
 		}
 	}
 }
 
+// callStream sends a request to $JS.API.STREAM.<verb>.<name>, and returns the cluster information in the response, or
+// the API's error.
 func callStream(ctx context.Context, nc *nats.Conn, verb, name, request string) (jsapi.Cluster, error) {
-	m, err := nc.RequestWithContext(ctx, "$JS.API.STREAM."+verb+"."+name, []byte(request))
+	msg, err := nc.RequestWithContext(ctx, "$JS.API.STREAM."+verb+"."+name, []byte(request))
 	if err != nil {
 		return jsapi.Cluster{}, err
 	}
+
 	var response struct {
 		Group jsapi.Cluster `json:"cluster"`
 		Error *jsapi.Error  `json:"error"`
 	}
-	if err := json.Unmarshal(m.Data, &response); err != nil || response.Error == nil {
+	if err := json.Unmarshal(msg.Data, &response); err != nil || response.Error == nil {
 		return response.Group, err
 	}
 	return jsapi.Cluster{}, response.Error

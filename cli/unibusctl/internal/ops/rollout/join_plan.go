@@ -63,8 +63,8 @@ func findJoining(all []nodeFacts) (*nodeFacts, error) {
 			return nil, bus.E(bus.Conflict, "nodes %s and %s would start without data at the same time, which can lose all data in the cluster",
 				name, n.Host.Name).
 				WithHint("add one node to the inventory at a time. If two nodes are lost: unibusctl help when-something-is-wrong")
-		case n.whyDown != "":
-			return nil, unhealthyError(name, n.Host.Name+": "+n.whyDown)
+		case n.downReason != "":
+			return nil, unhealthyError(name, n.Host.Name+": "+n.downReason)
 		}
 	}
 	return &all[i], nil
@@ -152,7 +152,7 @@ func (j *joinFacts) adjust(n nodeFacts, step Step) Step {
 	const authUnit = "unibus-authcallout"
 	switch {
 	case j == nil:
-	case n.Joins && n.loadedDigest == "":
+	case n.Joins && n.runningDigest == "":
 		step = Step{Node: step.Node, Files: step.Files, Restart: []string{}, Joins: true}
 	case n.Joins:
 		step.Joins = true

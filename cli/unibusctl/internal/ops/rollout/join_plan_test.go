@@ -57,7 +57,7 @@ func TestWhoMayJoin(t *testing.T) {
 
 func TestNodeJoinsOnlyBesideServingOnes(t *testing.T) {
 	node := func(name string, joins bool, whyDown string) nodeFacts {
-		return nodeFacts{NodeState: deploy.NodeState{Host: hostNamed(name), Joins: joins}, whyDown: whyDown}
+		return nodeFacts{NodeState: deploy.NodeState{Host: hostNamed(name), Joins: joins}, downReason: whyDown}
 	}
 	for want, second := range map[string]nodeFacts{
 		"<nil>":                         node("n2", false, ""),

@@ -59,7 +59,7 @@ func HasLeafListener(metadata map[string]string) bool { return len(sys.LeafAccou
 func (f clusterFacts) checkLeaves() error {
 	for _, n := range f.nodes {
 		var running inventory.AccountRows
-		running.AddLoaded(n.loaded)
+		running.AddLoaded(n.runningMetadata)
 		if err := f.inventory.CheckLeafOrder(running); err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func (f clusterFacts) checkLeaves() error {
 }
 
 func (f clusterFacts) opensLeafPort(n nodeFacts) bool {
-	return n.loadedDigest != "" && !HasLeafListener(n.loaded) && f.inventory.HasLeafListener()
+	return n.runningDigest != "" && !HasLeafListener(n.runningMetadata) && f.inventory.HasLeafListener()
 }
 
 // whyLeafRestart returns the reason for a restart if a node opens or closes its leaf listener, and else "".
@@ -83,7 +83,7 @@ func (f clusterFacts) whyLeafRestart(n nodeFacts) string {
 	switch {
 	case f.opensLeafPort(n):
 		return fmt.Sprintf("it opens port %d for leaf nodes", n.Host.Ports.LeafPort())
-	case HasLeafListener(n.loaded) && !f.inventory.HasLeafListener():
+	case HasLeafListener(n.runningMetadata) && !f.inventory.HasLeafListener():
 		return "it closes its port for leaf nodes"
 	}
 	return ""

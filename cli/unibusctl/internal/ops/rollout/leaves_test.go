@@ -24,7 +24,7 @@ func allowingLeaves() *clusterFacts {
 
 func TestPlanForLeaves(t *testing.T) {
 	p, err := makePlan(*allowingLeaves().with(func(f *clusterFacts) {
-		f.nodes[2].loaded = map[string]string{sys.LeafAccountsKey: "farm"}
+		f.nodes[2].runningMetadata = map[string]string{sys.LeafAccountsKey: "farm"}
 		f.nodes[2].listening = []int{7422}
 	}))
 	if err != nil || summarizeSteps(p) != "n1:nats n2:nats n3:reload" || !strings.Contains(p.Steps[0].Why, "port 7422") {
@@ -35,7 +35,7 @@ func TestPlanForLeaves(t *testing.T) {
 		"port 7422 of n2":                allowingLeaves().with(func(f *clusterFacts) { f.nodes[1].listening = []int{7422} }),
 		"needs all nodes":                allowingLeaves().switchOff(2),
 		"cannot both allow": allowingLeaves().with(func(f *clusterFacts) {
-			f.nodes[0].loaded = map[string]string{sys.AppSharesKey: "from=shop to=hq subjects=a"}
+			f.nodes[0].runningMetadata = map[string]string{sys.AppSharesKey: "from=shop to=hq subjects=a"}
 		}),
 	} {
 		if _, err := makePlan(*f); !strings.Contains(fmt.Sprint(err), want) {
