@@ -4,7 +4,7 @@ import (
 	"slices"
 )
 
-// ledStream is a stream with its leader.
+// ledStream is a stream with its current leader and its planned leader.
 type ledStream struct {
 	account, name string // as nats-server knows them
 	leader        string
@@ -12,16 +12,18 @@ type ledStream struct {
 	target        string   // the node that should lead it
 }
 
-// planLeaders sets the targets. It first spreads the streams of each account, because one account may have all the load, and then
-// evens out the totals. Streams that are spread already stay.
+// planLeaders sets each stream's target, the node that should lead it. It first spreads the streams of each account
+// over the nodes, because one account may have all the load, and then evens out the totals. Streams that are already
+// balanced keep their leader.
 func planLeaders(streams []*ledStream, nodes []string) {
 	byAccount := map[string][]*ledStream{}
 	for _, s := range streams {
 		s.target = s.leader
 		byAccount[s.account] = append(byAccount[s.account], s)
 	}
-	for _, own := range byAccount {
-		spread(own, nodes, func(*ledStream, string) bool { return true })
+
+	for _, accountStreams := range byAccount {
+		spread(accountStreams, nodes, func(*ledStream, string) bool { return true })
 	}
 	spread(streams, nodes, func(s *ledStream, to string) bool {
 		leads := countTargets(byAccount[s.account])
@@ -29,7 +31,8 @@ func planLeaders(streams []*ledStream, nodes []string) {
 	})
 }
 
-// spread moves streams as long as a stream can go to a node that leads at least two streams fewer than its present node.
+// spread reassigns the streams' targets for as long as some stream can move to a node that leads at least two fewer
+// streams than its current target. It always makes the move with the biggest gap first. mayMove can veto a move.
 func spread(streams []*ledStream, nodes []string, mayMove func(s *ledStream, to string) bool) {
 	leads := countTargets(streams)
 	for {
@@ -43,6 +46,7 @@ func spread(streams []*ledStream, nodes []string, mayMove func(s *ledStream, to 
 				}
 			}
 		}
+
 		if best == nil {
 			return
 		}
@@ -52,6 +56,7 @@ func spread(streams []*ledStream, nodes []string, mayMove func(s *ledStream, to 
 	}
 }
 
+// countTargets returns how many of the streams each node is planned to lead.
 func countTargets(streams []*ledStream) map[string]int {
 	leads := map[string]int{}
 	for _, s := range streams {

@@ -34,8 +34,8 @@ type CertificateOptions struct {
 	Dir  pki.Dir
 	Rand io.Reader
 
-	Successor *pki.KeyPair // an existing CA that follows the client CA; nil: RotateCA makes one
-	NoResult  bool         // stdout is the caller's
+	Successor *pki.KeyPair // an existing CA to replace the client CA; if nil, RotateCA creates one
+	NoResult  bool         // print no result, because the caller uses stdout
 }
 
 // certDeployer copies the certificates of a PKI directory to all nodes, and checks
@@ -50,6 +50,7 @@ type certDeployer struct {
 	planned  certRunResult
 }
 
+// newCertDeployer returns a certDeployer for the inventory's nodes, which trusts the client CA in o.Dir.
 func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
 	g, err := newHealthGate(c, o.Options)
 	if err != nil {
@@ -61,30 +62,32 @@ func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, erro
 }
 
 // Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every
-// certificate if all is set. If only is not empty, it names the nodes that get new certificates. Renew then copies the changed
-// files to all nodes, one at a time. Without --yes it only lists the files.
-func Renew(ctx context.Context, c *term.Console, o CertificateOptions, only []string, all bool) error {
+// certificate if all is set. If onlyNodes isn't empty, only those nodes get new certificates. Renew then copies the
+// changed files to all nodes, one at a time. Without --yes it only lists the files.
+func Renew(ctx context.Context, c *term.Console, o CertificateOptions, onlyNodes []string, all bool) error {
 	d, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
 	}
-	for _, name := range only {
+	for _, name := range onlyNodes {
 		if _, err := d.inventory.Node(name); err != nil {
 			return err
 		}
 	}
-	return d.operate(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planRenewal(ctx, only, all) })
+	return d.runOperation(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planRenewal(ctx, onlyNodes, all) })
 }
 
-// operate runs the plan of makePlan. Without --yes it only lists the files.
-func (d *certDeployer) operate(ctx context.Context, makePlan func(context.Context) (operation.Plan, error)) error {
+// runOperation locks the nodes and carries out the plan that makePlan returns. Without --yes, it only prints the files
+// that would change.
+func (d *certDeployer) runOperation(ctx context.Context, makePlan func(context.Context) (operation.Plan, error)) error {
 	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.Log.At(d.endpoints), OnlyPlans: !d.Yes, Plan: makePlan}
-	if d.Access.Local == "" { // only deployed nodes keep a record
+	if d.Access.Local == "" { // only remote nodes keep a record of what was applied
 		op.Plan = func(ctx context.Context) (operation.Plan, error) {
 			files := deploy.Options{Inventory: d.Inventory, SSHConfig: d.Access.SSHConfig, Operator: op.Log.Operator(ctx)}
 			return deploy.PlanCertificates(ctx, d.Console, files, d.dir, makePlan)
 		}
 	}
+
 	if err := operation.Run(ctx, d.Console, op); err != nil || d.Yes {
 		return err
 	}
@@ -92,8 +95,10 @@ func (d *certDeployer) operate(ctx context.Context, makePlan func(context.Contex
 	return d.print(d.planned)
 }
 
-func (d *certDeployer) planRenewal(ctx context.Context, only []string, all bool) (operation.Plan, error) {
-	cas, err := d.dir.Signers(d.Now())
+// planRenewal returns the plan that reissues the certificates that are due, or all of them, and deploys them. If
+// onlyNodes isn't empty, only those nodes get new certificates.
+func (d *certDeployer) planRenewal(ctx context.Context, onlyNodes []string, all bool) (operation.Plan, error) {
+	signers, err := d.dir.Signers(d.Now())
 	if err != nil {
 		return operation.Plan{}, err
 	}
@@ -101,6 +106,8 @@ func (d *certDeployer) planRenewal(ctx context.Context, only []string, all bool)
 	if err != nil {
 		return operation.Plan{}, err
 	}
+
+	// Check that the new certificates won't break connections between nodes or with clients.
 	for _, role := range pki.CAs() {
 		rotation, err := d.dir.Rotation(role)
 		if err != nil {
@@ -111,25 +118,27 @@ func (d *certDeployer) planRenewal(ctx context.Context, only []string, all bool)
 			return operation.Plan{}, err
 		}
 	}
-	due := func(n inventory.Node, role pki.LeafRole, cert *x509.Certificate) bool {
-		if len(only) > 0 && !slices.Contains(only, n.Name) {
+
+	isDue := func(n inventory.Node, role pki.LeafRole, cert *x509.Certificate) bool {
+		if len(onlyNodes) > 0 && !slices.Contains(onlyNodes, n.Name) {
 			return false
 		}
-		return all || d.dir.NeedsRenewal(d.Now(), d.inventory.Path, n, role, cert, cas)
+		return all || d.dir.NeedsRenewal(d.Now(), d.inventory.Path, n, role, cert, signers)
 	}
 	return d.planChange(ctx, certRunResult{}, states,
-		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.inventory.Nodes[i], due) }, func() error {
-			return d.dir.IssueAll(d.issuer, d.inventory.Nodes, cas, due)
+		func(i int, _ *pki.State) []string { return d.dir.DueFiles(d.inventory.Nodes[i], isDue) }, func() error {
+			return d.dir.IssueAll(d.issuer, d.inventory.Nodes, signers, isDue)
 		})
 }
 
-// planChange returns the plan that calls change to update the PKI directory, and then copies the directory to the nodes. renewed
-// returns the files that would be reissued for one node.
+// planChange returns the plan that calls updateDir to update the PKI directory, and then copies the directory to the
+// nodes. states describes each node's current certificates, and reissuedFiles returns the files that updateDir would
+// reissue for the node at index i.
 func (d *certDeployer) planChange(
-	ctx context.Context, run certRunResult, states []*pki.State, renewed func(i int, s *pki.State) []string, change func() error,
+	ctx context.Context, run certRunResult, states []*pki.State, reissuedFiles func(i int, s *pki.State) []string, updateDir func() error,
 ) (plan operation.Plan, err error) {
 	d.planned = run
-	d.planned.Nodes = d.planNodes(states, renewed)
+	d.planned.Nodes = d.planNodes(states, reissuedFiles)
 	for _, n := range d.planned.Nodes {
 		if len(n.Files) > 0 {
 			plan.Changes = append(plan.Changes, "replace the certificates of "+n.Node)
@@ -138,15 +147,18 @@ func (d *certDeployer) planChange(
 	if run.Stage != "" && len(plan.Changes) > 0 {
 		plan.Changes = append(plan.Changes, fmt.Sprintf("change the %s CA: stage %s", run.Authority, run.Stage))
 	}
-	expired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
-	if d.Yes && !expired {
+
+	// All nodes must be ready, unless this renews expired certificates, with which they can't be.
+	hasExpired := run.Stage == "" && slices.ContainsFunc(states, func(s *pki.State) bool { return s.Expired(d.Now()) })
+	if d.Yes && !hasExpired {
 		plan.Refusal = d.endpoints.AllReady(ctx)
 	}
+
 	plan.Act = func(ctx context.Context, lock remote.Lock) error {
-		if err := change(); err != nil {
+		if err := updateDir(); err != nil {
 			return err
 		}
-		if expired {
+		if hasExpired {
 			if err := d.replaceExpired(ctx, lock, states); err != nil {
 				return err
 			}
@@ -156,24 +168,25 @@ func (d *certDeployer) planChange(
 	return plan, nil
 }
 
-// replaceExpired installs new certificates on all nodes after the old ones have expired. Since no client trusts these nodes,
-// it skips the usual health checks and reloads the servers over ssh instead of NATS. That kind of reload closes no connections
-// either.
+// replaceExpired installs new certificates on the nodes after the old ones have expired, and waits until all nodes are
+// ready. No client trusts these nodes, so it skips the usual health checks, and reloads the servers over ssh instead of
+// NATS. That kind of reload doesn't close connections either.
 func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, states []*pki.State) error {
-	id := remote.BackupID(d.Now())
+	backupID := remote.BackupID(d.Now())
 	for i, h := range d.hosts {
 		changes, err := d.diffFiles(ctx, h)
 		if err == nil && len(changes) == 0 && !states[i].Expired(d.Now()) {
-			continue
+			continue // this node is up to date
 		}
 		if err == nil && len(changes) > 0 {
 			if err = lock.On(h).Send(ctx, changes); err == nil {
-				_, err = lock.On(h).InstallChanges(ctx, "renew", changes, id)
+				_, err = lock.On(h).InstallChanges(ctx, "renew", changes, backupID)
 			}
 		}
 		if err != nil {
 			return err
 		}
+
 		if h.IsLocal() {
 			d.Infof("%s: its certificates have expired, and new ones are in place: reload its nats-server now (SIGHUP)", h.Name)
 			continue
@@ -183,27 +196,29 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 			return err
 		}
 	}
-	wait, cancel := context.WithTimeout(ctx, gateTimeout)
+
+	waitCtx, cancel := context.WithTimeout(ctx, gateTimeout)
 	defer cancel()
 	for {
-		err := d.endpoints.AllReady(wait)
-		if err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
+		err := d.endpoints.AllReady(waitCtx)
+		if err == nil || stream.Pause(waitCtx, recoveryPollInterval) != nil {
 			return err
 		}
 	}
 }
 
-// RotateCA runs one stage of a CA rotation on all nodes. It refuses a stage until every node has finished the previous
+// RotateCA runs one stage of a CA rotation on all nodes. It rejects a stage until every node has finished the previous
 // one. Without --yes it only shows what would change.
 func RotateCA(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA, stage string) error {
 	d, err := newCertDeployer(c, o)
 	if err != nil {
 		return err
 	}
-	return d.operate(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planStage(ctx, role, stage, o.Successor) })
+	return d.runOperation(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planStage(ctx, role, stage, o.Successor) })
 }
 
-// ResumeStage returns the stage at which a whole CA rotation begins or continues. It changes nothing.
+// ResumeStage returns the stage at which a CA rotation should begin or continue, based on the certificates on the
+// nodes' disks. It changes nothing.
 func ResumeStage(ctx context.Context, c *term.Console, o CertificateOptions, role pki.CA) (string, error) {
 	d, err := newCertDeployer(c, o)
 	if err != nil {
@@ -217,11 +232,14 @@ func ResumeStage(ctx context.Context, c *term.Console, o CertificateOptions, rol
 	return rotation.ResumeStage(states), err
 }
 
+// planStage returns the plan for one stage of rotating the CA with the given role. successor is an existing CA to
+// rotate to, or nil to create one. It fails if the stage is out of order, or would break connections.
 func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string, successor *pki.KeyPair) (operation.Plan, error) {
-	cas, err := d.dir.Signers(d.Now()) // fails if verify finds an error in one of the CAs
+	signers, err := d.dir.Signers(d.Now()) // fails if one of the CAs is invalid
 	if err != nil {
 		return operation.Plan{}, err
 	}
+
 	rotation, err := d.dir.Rotation(role)
 	if err != nil {
 		return operation.Plan{}, err
@@ -229,9 +247,10 @@ func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string,
 	if err := rotation.CheckOrder(stage); err != nil {
 		return operation.Plan{}, err
 	}
-	if rotation, err = rotation.WithSuccessor(successor, stage, d.issuer, d.inventory.Nodes, cas); err != nil {
+	if rotation, err = rotation.WithSuccessor(successor, stage, d.issuer, d.inventory.Nodes, signers); err != nil {
 		return operation.Plan{}, err
 	}
+
 	states, err := d.readStates(ctx)
 	if err != nil {
 		return operation.Plan{}, err
@@ -240,9 +259,10 @@ func (d *certDeployer) planStage(ctx context.Context, role pki.CA, stage string,
 	if err := pki.CheckTrustOverlap(role, bundle, signer, states); err != nil {
 		return operation.Plan{}, err
 	}
+
 	run := certRunResult{Authority: role.Name(), Stage: stage}
 	return d.planChange(ctx, run, states, func(_ int, s *pki.State) []string { return rotation.Files(stage, s) }, func() error {
-		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, cas)
+		return d.dir.ApplyStage(d.issuer, d.inventory.Nodes, rotation, stage, signers)
 	})
 }
 
@@ -271,7 +291,7 @@ func (d *certDeployer) diffFiles(ctx context.Context, h *remote.Host) ([]remote.
 	return h.Compare(ctx, files)
 }
 
-// readCertState reads the certificates on a node's disk and on its ports.
+// readCertState reads the certificates on a node's disk, and those that its ports serve.
 func readCertState(ctx context.Context, inv *inventory.Inventory, h *remote.Host) (*pki.State, error) {
 	s, err := readDiskCerts(ctx, h)
 	if err != nil {
@@ -306,16 +326,16 @@ type nodeCertResult struct {
 
 // planNodes lists, for each node, the files that would be replaced: those that would be reissued, and those that already
 // differ from the PKI directory.
-func (d *certDeployer) planNodes(states []*pki.State, renewed func(i int, s *pki.State) []string) []nodeCertResult {
-	var out []nodeCertResult
+func (d *certDeployer) planNodes(states []*pki.State, reissuedFiles func(i int, s *pki.State) []string) []nodeCertResult {
+	var results []nodeCertResult
 	for i, s := range states {
-		files := append(slices.Clone(s.Changes), renewed(i, s)...)
+		files := append(slices.Clone(s.Changes), reissuedFiles(i, s)...)
 		slices.Sort(files)
 		files = slices.Compact(files)
 		needsReload := s.StaleServerCerts() != "" || slices.ContainsFunc(files, pki.IsReadByServer)
-		out = append(out, nodeCertResult{Node: s.Node, Files: files, Reload: needsReload})
+		results = append(results, nodeCertResult{Node: s.Node, Files: files, Reload: needsReload})
 	}
-	return out
+	return results
 }
 
 // certRunResult is the JSON output of renew and rotate-ca.
@@ -328,6 +348,7 @@ type certRunResult struct {
 	RoutesDropped int              `json:"routes_dropped"` // how many of these were closed, whether or not they came back
 }
 
+// print writes the result of a certificate change, with a row for each node.
 func (d *certDeployer) print(run certRunResult) error {
 	if d.noResult {
 		return nil
@@ -336,34 +357,38 @@ func (d *certDeployer) print(run certRunResult) error {
 		t.AppendHeader(table.Row{"node", "files", "server", "done"})
 		for _, n := range run.Nodes {
 			files := strings.Join(n.Files, " ")
-			server := ""
+			reloadStatus := ""
 			if files == "" {
 				files = "nothing differs"
 			}
+
 			switch {
 			case n.Reload && !run.Done:
-				server = "to be reloaded"
+				reloadStatus = "to be reloaded"
 			case n.Reload && n.Dropped == 0:
-				server = fmt.Sprintf("reloaded; none of %d clients was cut off", n.Clients)
+				reloadStatus = fmt.Sprintf("reloaded; none of %d clients was cut off", n.Clients)
 			case n.Reload:
-				server = fmt.Sprintf("reloaded; %d of %d clients back after %d ms", n.Dropped, n.Clients, n.ReconnectMS)
+				reloadStatus = fmt.Sprintf("reloaded; %d of %d clients back after %d ms", n.Dropped, n.Clients, n.ReconnectMS)
 			}
+
 			var done any = n.Done
 			if d.IsPretty() {
 				done = map[bool]string{true: "yes", false: "not yet"}[n.Done]
 			}
-			t.AppendRow(table.Row{n.Node, files, server, done})
+			t.AppendRow(table.Row{n.Node, files, reloadStatus, done})
 		}
 	})
 }
 
-// deployAndReport copies the PKI directory to the nodes and prints the result.
+// deployAndReport copies the PKI directory to the nodes, and prints the result even if a node fails. It also counts how
+// many routes between the servers were dropped in the process.
 func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, run certRunResult) error {
 	before, err := d.routes(ctx)
 	if err != nil {
 		return err
 	}
 	run.Routes = len(before)
+
 	run.Nodes, err = d.updateNodes(ctx, lock)
 	if err == nil {
 		var after map[sys.Route]bool
@@ -375,6 +400,7 @@ func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, ru
 			}
 		}
 	}
+
 	run.Done = err == nil
 	if printErr := d.print(run); printErr != nil && err == nil {
 		err = printErr
@@ -385,6 +411,7 @@ func (d *certDeployer) deployAndReport(ctx context.Context, lock remote.Lock, ru
 	return err
 }
 
+// routes returns the set of route connections that currently exist between the servers.
 func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
 	nc, err := d.endpoints.DialSys(ctx)
 	if err != nil {
@@ -394,24 +421,27 @@ func (d *certDeployer) routes(ctx context.Context) (map[sys.Route]bool, error) {
 	return sys.Routes(ctx, nc, len(d.hosts))
 }
 
-// updateNodes updates one node after the other, and waits until each uses the files of
-// the PKI directory. It stops at the first node that fails. A new run continues
-// there, because it compares the nodes with the PKI directory again.
+// updateNodes updates the nodes one at a time, and waits until each uses the files from the PKI directory. It stops at
+// the first node that fails. Running the command again continues there, because it compares the nodes with the PKI
+// directory again.
 func (d *certDeployer) updateNodes(ctx context.Context, lock remote.Lock) ([]nodeCertResult, error) {
-	id := remote.BackupID(d.Now())
-	var out []nodeCertResult
+	backupID := remote.BackupID(d.Now())
+	var results []nodeCertResult
 	for _, h := range d.hosts {
-		result, err := d.updateNode(ctx, lock, h, id)
-		out = append(out, result)
+		result, err := d.updateNode(ctx, lock, h, backupID)
+		results = append(results, result)
 		if err != nil {
-			return out, bus.E(bus.CodeOf(err), "%s: %w; the remaining nodes were not changed", h.Name,
+			return results, bus.E(bus.CodeOf(err), "%s: %w; the remaining nodes were not changed", h.Name,
 				err).WithHint("repair %s, then repeat the command", h.Name)
 		}
 	}
-	return out, nil
+	return results, nil
 }
 
-func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remote.Host, id string) (nodeCertResult, error) {
+// updateNode installs the certificate files that differ on one node, reloads its server if it uses outdated ones, and
+// waits until the node serves the new ones. The old files are saved in the backup backupID. All nodes must be ready
+// before each change.
+func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remote.Host, backupID string) (nodeCertResult, error) {
 	result := nodeCertResult{Node: h.Name, Files: []string{}}
 	changes, err := d.diffFiles(ctx, h)
 	if err != nil {
@@ -425,15 +455,16 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 		if err := lock.On(h).Send(ctx, changes); err != nil {
 			return result, err
 		}
-		if _, err := lock.On(h).InstallChanges(ctx, "renew", changes, id); err != nil {
+		if _, err := lock.On(h).InstallChanges(ctx, "renew", changes, backupID); err != nil {
 			return result, err
 		}
 	}
-	s, err := readCertState(ctx, d.inventory, h)
+
+	certs, err := readCertState(ctx, d.inventory, h)
 	if err != nil {
 		return result, err
 	}
-	if s.StaleServerCerts() != "" {
+	if certs.StaleServerCerts() != "" {
 		result.Reload = true
 		d.Infof("%s: reloading nats-server, so that it uses the new certificates", h.Name)
 		if err := d.endpoints.AllReady(ctx); err != nil {
@@ -447,7 +478,8 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 		result.Dropped = reloaded.Dropped
 		result.ReconnectMS = reloaded.ReconnectMS
 	}
-	if err := d.waitForServedCerts(ctx, h, s); err != nil {
+
+	if err := d.waitForServedCerts(ctx, h, certs); err != nil {
 		return result, err
 	}
 	result.Done = true
@@ -464,7 +496,7 @@ func (d *certDeployer) waitForServedCerts(ctx context.Context, h *remote.Host, s
 	})
 }
 
-// waitForCertLoad repeats check until it passes, and otherwise returns its last error.
+// waitForCertLoad calls check repeatedly until it succeeds. After certLoadTimeout, it returns check's last error.
 func waitForCertLoad(ctx context.Context, check func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
 	defer cancel()
@@ -475,7 +507,7 @@ func waitForCertLoad(ctx context.Context, check func(context.Context) error) err
 	}
 }
 
-// checkServedCerts returns an error unless the node's ports use the certificates that s has read from its disk.
+// checkServedCerts returns an error unless the node's ports serve the certificates on its disk, as described by s.
 func checkServedCerts(ctx context.Context, inv *inventory.Inventory, h *remote.Host, s *pki.State) error {
 	ports, err := remote.ProbePorts(ctx, inv, h.Node, h.Access())
 	if err != nil {

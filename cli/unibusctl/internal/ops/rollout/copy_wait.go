@@ -9,121 +9,136 @@ import (
 	"unibus.internal/internal/copyprogress"
 )
 
-// This file lets a wait last for as long as a copy needs, but not for as long as a program writes or creates streams: only those
-// messages count that the streams had when the wait began.
+// This file lets a wait last for as long as a node needs to copy replicas from its peers. Only the messages that
+// existed when the wait began count, so that an application can't prolong it by writing or creating streams.
 
-// NewNodeTimeout is the default limit of a wait for a node that has begun empty. It begins anew whenever the node's copy advances.
+// NewNodeTimeout is the default limit on waiting for a node that started with an empty store. It restarts whenever the
+// node makes progress in copying replicas.
 const NewNodeTimeout = 10 * time.Minute
 
-// withLimit returns the context of a wait. It ends after Options.GateTimeout, or else once byDefault has passed without a call of
-// longwork.Advance.
-func (o Options) withLimit(parent context.Context, byDefault time.Duration) (context.Context, context.CancelFunc) {
+// withWaitTimeout returns the context for a wait. If o.GateTimeout is set, that is a fixed limit. Otherwise, the
+// context is canceled once stallLimit has passed without any progress being reported for it.
+func (o Options) withWaitTimeout(parent context.Context, stallLimit time.Duration) (context.Context, context.CancelFunc) {
 	if o.GateTimeout > 0 {
 		return context.WithTimeout(parent, o.GateTimeout)
 	}
-	return longwork.WithLimit(parent, byDefault)
+	return longwork.WithLimit(parent, stallLimit)
 }
 
-// copyWait follows late replicas from survey to survey.
+// copyWait tracks the progress of lagging replicas from one poll of the servers to the next. Each stream has a target,
+// which is its last sequence when the wait began.
 type copyWait struct {
-	goals      map[string]uint64 // by Raft group: the last sequence number when the wait began
-	goalsUntil time.Time         // later streams get no goal
-	progress   copyprogress.Progress
-	isPending  map[copyprogress.ReplicaID]bool // of the replicas with a goal that have been late: false once one has been current
-	hasMoved   map[copyprogress.ReplicaID]bool
+	targetSeqs      map[string]uint64 // by the stream's Raft group
+	addTargetsUntil time.Time         // streams that appear later get no target
+	progress        copyprogress.Progress
+	isPending       map[copyprogress.ReplicaID]bool // for lagging replicas with a target: true until they have been current once
+	hasAdvanced     map[copyprogress.ReplicaID]bool // the replicas that have received messages during the wait
 
-	movedAt  time.Time // when a replica that is being copied has last got messages, or else the start
-	gainedAt time.Time // when a replica has last come closer to its goal or become current, or else the start
+	lastCopiedAt   time.Time // when a copy last received messages, or lastProgressAt if that is later
+	lastProgressAt time.Time // when a replica last came closer to its target or became current; at first, the start
 }
 
 func newCopyWait(now time.Time) *copyWait {
 	return &copyWait{
-		goals: map[string]uint64{}, goalsUntil: now.Add(gateTimeout), movedAt: now, gainedAt: now,
-		isPending: map[copyprogress.ReplicaID]bool{}, hasMoved: map[copyprogress.ReplicaID]bool{},
+		targetSeqs: map[string]uint64{}, addTargetsUntil: now.Add(gateTimeout), lastCopiedAt: now, lastProgressAt: now,
+		isPending: map[copyprogress.ReplicaID]bool{}, hasAdvanced: map[copyprogress.ReplicaID]bool{},
 	}
 }
 
-// noteGoals gives a goal to each stream that has none. Servers that are starting do not list all streams at once, so that goes on
-// until closeGoals, or for gateTimeout.
-func (w *copyWait) noteGoals(positions copyprogress.Positions, now time.Time) {
-	if !now.Before(w.goalsUntil) {
+// recordTargets sets the target sequence of each stream that has none yet, to that of its most advanced replica.
+// Servers that are starting don't list all streams at once, so targets are added until freezeTargets is called or
+// gateTimeout has passed.
+func (w *copyWait) recordTargets(positions copyprogress.Positions, now time.Time) {
+	if !now.Before(w.addTargetsUntil) {
 		return
 	}
-	furthest := map[string]uint64{}
+
+	highestSeqs := map[string]uint64{}
 	for node := range positions {
 		for _, goal := range positions.Goals(node) {
-			furthest[goal.Group] = max(furthest[goal.Group], goal.LastSeq)
+			highestSeqs[goal.Group] = max(highestSeqs[goal.Group], goal.LastSeq)
 		}
 	}
-	for group, lastSeq := range furthest {
-		if _, isKnown := w.goals[group]; !isKnown && group != "" {
-			w.goals[group] = lastSeq
+
+	for group, lastSeq := range highestSeqs {
+		if _, isKnown := w.targetSeqs[group]; !isKnown && group != "" {
+			w.targetSeqs[group] = lastSeq
 		}
 	}
 }
 
-func (w *copyWait) closeGoals() { w.goalsUntil = time.Time{} }
+// freezeTargets makes recordTargets ignore any further streams.
+func (w *copyWait) freezeTargets() { w.addTargetsUntil = time.Time{} }
 
-// observe notes the replicas that are late now, and reports whether any has come closer to its goal or become current.
-func (w *copyWait) observe(late []lateReplica, now time.Time) (hasGained bool) {
-	isLate := map[copyprogress.ReplicaID]bool{}
-	for _, r := range late {
-		isLate[r.ReplicaID] = true
-		goal, hasGoal := w.goals[r.group]
-		if _, isKnown := w.isPending[r.ReplicaID]; hasGoal && !isKnown {
+// observe updates w with the replicas that are lagging now. It reports whether any replica has made progress, meaning
+// that it came closer to its target sequence or became current. Messages beyond the target were written during the
+// wait, so they don't count.
+func (w *copyWait) observe(lagging []lateReplica, now time.Time) (hasProgressed bool) {
+	isLagging := map[copyprogress.ReplicaID]bool{}
+	for _, r := range lagging {
+		isLagging[r.ReplicaID] = true
+		targetSeq, hasTarget := w.targetSeqs[r.group]
+		if _, isKnown := w.isPending[r.ReplicaID]; hasTarget && !isKnown {
 			w.isPending[r.ReplicaID] = true
 		}
+
 		if !w.progress.Advances(r.ReplicaID, r.serverID, r.lastSeq) {
 			continue
 		}
-		w.hasMoved[r.ReplicaID] = true
-		hasGained = hasGained || r.lastSeq <= goal
+		w.hasAdvanced[r.ReplicaID] = true
+		hasProgressed = hasProgressed || r.lastSeq <= targetSeq
 		if r.isCopying {
-			w.movedAt = now
+			w.lastCopiedAt = now
 		}
 	}
+
+	// A pending replica that is no longer lagging has become current.
 	for id, isPending := range w.isPending {
-		if isPending && !isLate[id] {
+		if isPending && !isLagging[id] {
 			w.isPending[id] = false
-			hasGained = true
+			hasProgressed = true
 		}
 	}
-	if hasGained {
-		w.gainedAt = now
-		w.movedAt = now
+
+	if hasProgressed {
+		w.lastProgressAt = now
+		w.lastCopiedAt = now
 	}
-	return hasGained
+	return hasProgressed
 }
 
-// isAdvancing reports whether a replica that has got messages during the wait is still late, and the copy has lately gained.
+// isAdvancing reports whether a copy only needs more time: some replica that has received messages during the wait is
+// still lagging, and there was progress recently.
 func (w *copyWait) isAdvancing(now time.Time) bool {
-	for id := range w.hasMoved {
+	for id := range w.hasAdvanced {
 		if w.isPending[id] {
-			return now.Sub(w.gainedAt) < accountsGracePeriod
+			return now.Sub(w.lastProgressAt) < accountsGracePeriod
 		}
 	}
 	return false
 }
 
-// isAnyShortOfGoal reports whether a replica lacks messages from before the wait, and can get them. A stream whose replica has
-// advanced is only electing a leader if it has none.
-func (w *copyWait) isAnyShortOfGoal(late []lateReplica) bool {
-	return slices.ContainsFunc(late, func(r lateReplica) bool {
-		return r.lastSeq < w.goals[r.group] && (!r.isLeaderless || w.hasMoved[r.ReplicaID])
+// isAnyBelowTarget reports whether any lagging replica is missing messages from before the wait, and can still get
+// them. A stream without a leader counts only if its replica has advanced during the wait, in which case it is just
+// holding an election.
+func (w *copyWait) isAnyBelowTarget(lagging []lateReplica) bool {
+	return slices.ContainsFunc(lagging, func(r lateReplica) bool {
+		return r.lastSeq < w.targetSeqs[r.group] && (!r.isLeaderless || w.hasAdvanced[r.ReplicaID])
 	})
 }
 
-// followCopy surveys the servers, and lets wait observe the late replicas of one node, which it returns. If they have gained, it
-// extends the limit of ctx.
-func (g *healthGate) followCopy(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []lateReplica, error) {
+// pollCopyProgress asks the servers about their replicas, and returns their responses and the node's lagging replicas.
+// It records those in wait, and restarts ctx's stall timeout if they have made progress.
+func (g *healthGate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []lateReplica, error) {
 	survey, err := g.surveyReplicas(ctx)
 	if err != nil {
 		return survey, nil, err
 	}
-	late := slices.DeleteFunc(survey.lateReplicas(""), func(r lateReplica) bool { return r.Node != node })
-	wait.noteGoals(survey.positions, g.Now())
-	if wait.observe(late, g.Now()) {
+
+	lagging := slices.DeleteFunc(survey.lateReplicas(""), func(r lateReplica) bool { return r.Node != node })
+	wait.recordTargets(survey.positions, g.Now())
+	if wait.observe(lagging, g.Now()) {
 		longwork.Advance(ctx)
 	}
-	return survey, late, nil
+	return survey, lagging, nil
 }

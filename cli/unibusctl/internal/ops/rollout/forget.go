@@ -19,13 +19,15 @@ import (
 // forgetTimeout limits the removal of a dead node. It allows for a leader election, in case the dead node was the leader.
 const forgetTimeout = 20 * time.Second
 
-// RemoveNode removes a dead node from the JetStream cluster, after asking for confirmation. It refuses a node that is
+// RemoveNode removes a dead node from the JetStream cluster, after asking for confirmation. It rejects a node that is
 // running.
 func RemoveNode(ctx context.Context, c *term.Console, reach nodes.Reach, log *operation.Log, node string) error {
 	plan := func(ctx context.Context) (operation.Plan, error) { return planRemoval(ctx, c, reach, node) }
 	return operation.Run(ctx, c, operation.Operation{Action: "cluster.forget", Log: log, Plan: plan})
 }
 
+// planRemoval returns the plan that removes a dead node from the JetStream cluster. It fails if the node is still
+// running, or if the remaining nodes have no quorum.
 func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node string) (operation.Plan, error) {
 	ctx, cancel := c.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
@@ -34,11 +36,13 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 		return operation.Plan{}, err
 	}
 	defer nc.Close()
-	answering, err := sys.Servers(ctx, nc, 0)
+
+	servers, err := sys.Servers(ctx, nc, 0)
 	if err != nil {
 		return operation.Plan{}, err
 	}
-	running := serverNames(answering)
+
+	running := serverNames(servers)
 	if slices.Contains(running, node) {
 		return operation.Plan{}, bus.E(bus.Conflict, "cannot remove the node while %s is running: the other servers are connected to it",
 			node).WithHint("stop unibus-nats on %s first, if you want to remove it", node)
@@ -47,7 +51,8 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 		return operation.Plan{}, bus.E(bus.Unavailable, "too few nodes are running: only %s answers, and removing a node needs a quorum of two",
 			strings.Join(running, ", ")).WithHint("unibusctl cluster status")
 	}
-	accounts, _ := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}.Run(ctx) // only for a warning
+
+	accounts, _ := sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}.Run(ctx) // needed only for a warning, so ignore errors
 	return operation.Plan{
 		Show: func() {
 			if len(accounts.Accounts) > 0 {
@@ -71,7 +76,8 @@ func planRemoval(ctx context.Context, c *term.Console, reach nodes.Reach, node s
 	}, nil
 }
 
-// forgetNode removes a node that is known to be dead from the JetStream cluster, unless that has been done.
+// forgetNode removes a node that is known to be dead from the JetStream cluster. It succeeds if the node was already
+// removed.
 func forgetNode(ctx context.Context, reach nodes.Reach, node string) error {
 	if err := removePeer(ctx, reach, node, forgetTimeout); bus.CodeOf(err) != bus.NotFound {
 		return err

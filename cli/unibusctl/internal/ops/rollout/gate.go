@@ -17,119 +17,141 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// gateTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server to
-// catch up, the streams to elect leaders, and the services to renew their leases. It begins anew whenever a copy advances.
+// gateTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server
+// to catch up, the streams to elect leaders, and the services to renew their leases. It restarts whenever a node makes
+// progress in copying replicas.
 const gateTimeout = 120 * time.Second
 
 // gatePollInterval is the pause between two checks of a cluster that is not healthy yet.
 const gatePollInterval = 500 * time.Millisecond
 
-// healthGate decides whether the cluster is healthy enough to take the next node down.
+// healthGate runs the readiness check (the "gate"), which decides whether the cluster is healthy enough to take the
+// next node down. It also holds the inventory and connection settings that the commands in this package share.
 type healthGate struct {
 	*term.Console
 	Options
 	inventory *inventory.Inventory
 	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
 
-	isRepair    bool   // if set, damage on other nodes does not fail the health check
-	timeoutText string // if set, it begins the error of a wait that has timed out
+	isRepair    bool   // if set, corruption on other nodes doesn't fail the check
+	timeoutText string // if set, the start of the error message after a timeout
 	readdressed string // the node that may present a certificate for its old address until it restarts
 
 	hasNotedPacing bool // a rollout mentions connection pacing once, rather than for each node
 }
 
-// gateCheck is the result of checking the cluster's health once.
-type gateCheck struct {
-	why      string   // why the gate is closed, or ""
-	verdict  string   // if set, it replaces why once waiting has not helped
-	warnings []string // about replicas that may not be current, and do not keep the gate closed
-	copying  string   // the copy that a node reports, which may have just ended
-	isDown   bool     // a node does not answer, so that asking its server would only take time
+// readinessStatus is the result of one round of the readiness check.
+type readinessStatus struct {
+	waitReason    string   // why the check doesn't pass yet; "" if it passes
+	timeoutReason string   // if set, replaces waitReason in the error after a timeout
+	warnings      []string // about replicas that may not be current, but don't block the check
+	reportedCopy  string   // a copy of replicas that some node reports, which may have just finished
+	isNodeDown    bool     // a node doesn't respond, so querying its server would only waste time
 }
 
-// checkNodes checks the nodes, and the streams of unibus itself. The node named by except may be down, because it is the next to be
+// checkNodes is the first part of the readiness check. It checks that the nodes are ready and have no suspect replicas,
+// and that unibus's own streams are current and accept writes. exceptNode may be down, because it is the next to be
 // changed.
-func (g *healthGate) checkNodes(ctx context.Context, except string) (gateCheck, error) {
+//
+// A problem that may clear up is returned in the status's waitReason. An error means that waiting won't help.
+func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readinessStatus, error) {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
-		return gateCheck{}, err
+		return readinessStatus{}, err
 	}
-	excepted := false
+
+	isExceptNodeDown := false
 	for i, n := range health {
 		name := g.inventory.Nodes[i].Name
 		switch {
 		case n.Ready && n.Node != name:
-			return gateCheck{why: fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node))}, nil
-		case n.DamagedReplicas > 0 && name != except && !g.isRepair: // waiting does not help: an operator must repair it
-			return gateCheck{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s on node %s, which must be repaired first",
+			return readinessStatus{waitReason: fmt.Sprintf("at the address of %s another node answers: %s", name, term.Quote(n.Node))}, nil
+		case n.DamagedReplicas > 0 && name != exceptNode && !g.isRepair: // an operator must repair it
+			return readinessStatus{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s on node %s, which must be repaired first",
 				term.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
 		case n.Ready:
-		case name == except && name == g.readdressed:
-			excepted = true
+		case name == exceptNode && name == g.readdressed: // its certificate is still for its old address
+			isExceptNodeDown = true
 		case n.Hint != "": // its certificate is rejected, which waiting does not fix
-			return gateCheck{}, bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.ShellLiteral(n.Hint))
-		case name == except:
-			excepted = true
+			return readinessStatus{}, bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.ShellLiteral(n.Hint))
+		case name == exceptNode:
+			isExceptNodeDown = true
 		default:
-			return gateCheck{why: fmt.Sprintf("%s is not ready: %s", name, n.Error), isDown: n.IsDown()}, nil
+			return readinessStatus{waitReason: fmt.Sprintf("%s is not ready: %s", name, n.Error), isNodeDown: n.IsDown()}, nil
 		}
 	}
-	why, warning := judgeDoubts(health, except, g.WaitsForAccounts)
-	if why != "" {
-		return gateCheck{why: why}, nil
+
+	waitReason, warning := checkSuspectReplicas(health, exceptNode, g.WaitsForAccounts)
+	if waitReason != "" {
+		return readinessStatus{waitReason: waitReason}, nil
 	}
+
+	// Check unibus's own streams.
 	streams, err := g.endpoints.Streams(ctx)
 	if err != nil {
-		return gateCheck{why: "the streams do not answer: " + err.Error()}, nil // a closed gate, not a failed command
+		return readinessStatus{waitReason: "the streams do not answer: " + err.Error()}, nil // keep waiting rather than fail
 	}
-	writes := g.endpoints.ProbeWrites(ctx)
-	verdict := nodes.EvaluateHealth(health, streams, writes)
-	isExplained := verdict.Code == int(term.Warning) && excepted // a warning means that a node or a replica is missing
+	writeErrors := g.endpoints.ProbeWrites(ctx)
+	verdict := nodes.EvaluateHealth(health, streams, writeErrors)
+	isExplained := verdict.Code == int(term.Warning) && isExceptNodeDown // a warning means that a node or a replica is missing
 	if verdict.Code != int(term.OK) && !isExplained {
-		return gateCheck{why: nodes.DescribeWait(health, streams, writes), verdict: verdict.Text().Current()}, nil
+		return readinessStatus{waitReason: nodes.DescribeWait(health, streams, writeErrors), timeoutReason: verdict.Text().Current()}, nil
 	}
-	c := gateCheck{warnings: nodes.DescribeReplicaWarnings(health, except), copying: nodes.DescribeAnyCopy(health, except)}
-	if warning != "" { // it is one of the node's own warnings, and says more
-		c.warnings = []string{warning}
+
+	status := readinessStatus{
+		warnings:     nodes.DescribeReplicaWarnings(health, exceptNode),
+		reportedCopy: nodes.DescribeAnyCopy(health, exceptNode),
 	}
-	return c, nil
+	if warning != "" { // it is one of the node's own warnings, but more specific
+		status.warnings = []string{warning}
+	}
+	return status, nil
 }
 
-// checkReplicas adds what the servers say about their replicas to the result of checkNodes. It follows a copy also while something
-// else keeps the gate closed, and extends the limit of ctx if that has advanced.
-func (g *healthGate) checkReplicas(ctx context.Context, c gateCheck, wait *accountsWait, except string) (gateCheck, error) {
-	if c.isDown {
+// checkReplicas is the second part of the readiness check. It adds what the servers report about their replicas to
+// status, the result of checkNodes. It tracks copy progress even while something else blocks the check, and restarts
+// ctx's stall timeout whenever there is some.
+func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, wait *accountsWait, exceptNode string) (readinessStatus, error) {
+	if status.isNodeDown {
 		wait.interrupt()
-		return c, nil
+		return status, nil
 	}
+
 	survey, err := g.surveyReplicas(ctx)
 	if err != nil {
-		c.why = cmp.Or(c.why, "the servers do not answer: "+err.Error()) // a closed gate, not a failed command
-		return c, nil
+		status.waitReason = cmp.Or(status.waitReason, "the servers do not answer: "+err.Error()) // keep waiting rather than fail
+		return status, nil
 	}
+
 	now := g.Now()
-	late := survey.lateReplicas(except)
-	wait.noteGoals(survey.positions, now)
-	if wait.observe(late, now) {
+	lagging := survey.lateReplicas(exceptNode)
+	wait.recordTargets(survey.positions, now)
+	if wait.observe(lagging, now) {
 		longwork.Advance(ctx)
 	}
-	c.why = cmp.Or(c.why, describeIncompleteStore(g.inventory, survey.stores, except), survey.describeSilent(g.inventory, except))
-	if c.why != "" {
+
+	// Application streams are evaluated only once everything else is healthy. Until then, just add any copy progress to
+	// the reason.
+	status.waitReason = cmp.Or(status.waitReason, describeIncompleteStore(g.inventory, survey.stores, exceptNode), survey.describeSilent(g.inventory, exceptNode))
+	if status.waitReason != "" {
 		wait.interrupt()
-		if progress := describeCopy(late, now.Sub(wait.movedAt) >= accountsGracePeriod); progress != "" {
-			return gateCheck{why: progress + "; " + c.why}, nil
+		if progress := describeCopy(lagging, now.Sub(wait.lastCopiedAt) >= accountsGracePeriod); progress != "" {
+			return readinessStatus{waitReason: progress + "; " + status.waitReason}, nil
 		}
-		return c, nil
+		return status, nil
 	}
-	why, warning, err := wait.judge(late, now)
-	c.why = why
+
+	waitReason, warning, err := wait.evaluate(lagging, now)
+	status.waitReason = waitReason
 	switch {
 	case warning != "":
-		c.warnings = slices.Insert(c.warnings, 0, warning)
-	case why == "" && wait.hasJustGained(now): // or status would contradict the open gate for some seconds
-		c.why = c.copying
+		status.warnings = slices.Insert(status.warnings, 0, warning)
+	case waitReason == "" && wait.mayHaveJustFinished(now):
+		// Wait until the node stops reporting its copy, or "cluster status" would contradict this check for a few
+		// seconds.
+		status.waitReason = status.reportedCopy
 	}
-	return c, err
+	return status, err
 }
 
 // storeFaults asks each server for the problems of its JetStream store, and returns them by node name.
@@ -142,13 +164,14 @@ func (g *healthGate) storeFaults(ctx context.Context) (map[string][]sys.StoreFau
 	return sys.StoreFaults(ctx, nc, len(g.inventory.Nodes))
 }
 
-// describeIncompleteStore describes the first node, other than except, whose store may lack data, including rooms and
-// files. It returns "" if there is none.
-func describeIncompleteStore(inv *inventory.Inventory, stores map[string][]sys.StoreFault, except string) string {
+// describeIncompleteStore describes the first node, other than exceptNode, whose server doesn't respond or reports a
+// fault in unibus's own streams, including rooms and files. It returns "" if there is none. stores holds the faults by
+// node.
+func describeIncompleteStore(inv *inventory.Inventory, stores map[string][]sys.StoreFault, exceptNode string) string {
 	for _, n := range inv.Nodes {
 		faults, answered := stores[n.Name]
 		switch {
-		case n.Name == except:
+		case n.Name == exceptNode:
 		case !answered:
 			return fmt.Sprintf("the server of %s does not answer", n.Name)
 		case len(faults) > 0:
@@ -158,67 +181,75 @@ func describeIncompleteStore(inv *inventory.Inventory, stores map[string][]sys.S
 	return ""
 }
 
-// waitUntilHealthy is waitForGate for a caller to which warnings make no difference.
-func (g *healthGate) waitUntilHealthy(ctx context.Context, except string) error {
-	_, err := g.waitForGate(ctx, except)
+// waitUntilHealthy waits until the cluster passes the readiness check, ignoring exceptNode. It is waitForGate without
+// the returned warnings.
+func (g *healthGate) waitUntilHealthy(ctx context.Context, exceptNode string) error {
+	_, err := g.waitForGate(ctx, exceptNode)
 	return err
 }
 
-// waitForGate waits until the cluster passes checkNodes, checkReplicas, checkComparisons and the checks of `unibusctl doctor`,
-// ignoring the node named by except. The last may fail at first, because a killed service keeps its lease for a few seconds and changes wait for that lease.
-// It prints and returns the warnings about replicas that may not be current.
-func (g *healthGate) waitForGate(ctx context.Context, except string) (warnings []string, err error) {
-	ctx, cancel := g.withLimit(ctx, cmp.Or(g.StallTimeout, gateTimeout))
+// waitForGate runs the readiness check repeatedly until it passes or times out. It ignores exceptNode, which may be "".
+// The timeout restarts whenever a node makes progress in copying replicas, unless g.GateTimeout is set. It prints and
+// returns any warnings about replicas that may not be current.
+func (g *healthGate) waitForGate(ctx context.Context, exceptNode string) (warnings []string, err error) {
+	ctx, cancel := g.withWaitTimeout(ctx, cmp.Or(g.StallTimeout, gateTimeout))
 	defer cancel()
-	wait := newAccountsWait(g.Now(), g.Options)
-	var last gateCheck // the last one that the time limit has not cut short
+
+	appWait := newAccountsWait(g.Now(), g.Options)
+	var lastStatus readinessStatus // for the timeout error; never from a check that the timeout cut short
 	var comparison comparisonWait
 	var log WaitLog
 	for {
-		c, err := g.checkNodes(ctx, except)
+		status, err := g.checkNodes(ctx, exceptNode)
 		if err != nil {
 			return nil, err
 		}
-		if last.why == "" && !nodes.HasEnded(ctx) {
-			last = c
+		if lastStatus.waitReason == "" && !nodes.HasEnded(ctx) {
+			lastStatus = status
 		}
-		if c, err = g.checkReplicas(ctx, c, wait, except); err != nil {
+
+		if status, err = g.checkReplicas(ctx, status, appWait, exceptNode); err != nil {
 			return nil, err
 		}
-		if c, err = g.checkComparisons(ctx, c, &comparison, except); err != nil {
+		if status, err = g.checkComparisons(ctx, status, &comparison, exceptNode); err != nil {
 			return nil, err
 		}
-		if c.why == "" {
-			if err = g.runDoctor(ctx, except); err == nil {
-				g.warn(c.warnings...)
-				return c.warnings, nil
+
+		// The doctor checks run last. They may fail at first, because a killed service keeps its lease for a few
+		// seconds, and access changes wait for that lease.
+		if status.waitReason == "" {
+			if err = g.runDoctor(ctx, exceptNode); err == nil {
+				g.warn(status.warnings...)
+				return status.warnings, nil
 			}
-			c.why = err.Error()
+			status.waitReason = err.Error()
 		}
+
 		if !nodes.HasEnded(ctx) {
-			last = c
-			if log.IsDue(c.why, g.Now()) {
-				g.Infof("waiting until the cluster is healthy: %s", c.why)
+			lastStatus = status
+			if log.IsDue(status.waitReason, g.Now()) {
+				g.Infof("waiting until the cluster is healthy: %s", status.waitReason)
 			}
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return nil, g.timeoutError(last, wait.isAdvancing(g.Now()))
+			return nil, g.timeoutError(lastStatus, appWait.isAdvancing(g.Now()))
 		}
 	}
 }
 
-// timeoutError returns the error of a wait that has ended after the check last. isAdvancing says that a copy only needs more time.
-func (g *healthGate) timeoutError(last gateCheck, isAdvancing bool) error {
+// timeoutError returns the error for a readiness check that timed out. last is the latest complete result. isAdvancing
+// means that a node is copying replicas and only needs more time.
+func (g *healthGate) timeoutError(last readinessStatus, isAdvancing bool) error {
 	outcome := cmp.Or(g.timeoutText, "the cluster has not become healthy in time")
 	switch {
-	case last.why == "":
+	case last.waitReason == "":
 		return bus.E(bus.Unavailable, "%s: the time limit ran out before the readiness checks finished",
 			outcome).WithHint("run the command again with a longer --timeout")
 	case isAdvancing:
-		return bus.E(bus.Unavailable, "%s: %s", outcome, last.why).WithHint("run the command without --timeout, " +
+		return bus.E(bus.Unavailable, "%s: %s", outcome, last.waitReason).WithHint("run the command without --timeout, " +
 			"so that it waits for as long as copying makes progress")
 	}
-	return bus.E(bus.Unavailable, "%s: %s", outcome, cmp.Or(last.verdict, last.why)).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
+	return bus.E(bus.Unavailable, "%s: %s", outcome, cmp.Or(last.timeoutReason, last.waitReason)).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 }
 
 func (g *healthGate) warn(warnings ...string) {
@@ -227,18 +258,20 @@ func (g *healthGate) warn(warnings ...string) {
 	}
 }
 
-// runDoctor runs the checks of `unibusctl doctor`, and returns an error for any failure that is not caused by the node named
-// by except.
-func (g *healthGate) runDoctor(ctx context.Context, except string) error {
-	o := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Access: g.Access, Live: g.Live, Now: g.Now}
-	ctx, cancel := o.WithTimeout(ctx)
+// runDoctor runs the checks of `unibusctl doctor`, and returns an error for the first failure that isn't caused by
+// exceptNode being down. Warnings don't count.
+func (g *healthGate) runDoctor(ctx context.Context, exceptNode string) error {
+	options := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Access: g.Access, Live: g.Live, Now: g.Now}
+	ctx, cancel := options.WithTimeout(ctx)
 	defer cancel()
-	for _, c := range doctor.Run(ctx, o).Checks {
+
+	for _, check := range doctor.Run(ctx, options).Checks {
 		switch {
-		case c.Status == term.OK, c.Status == term.Warning:
-		case except != "" && (c.Node == except || c.Name == "callouts"): // the excepted node's auth service cannot acknowledge changes
+		case check.Status == term.OK, check.Status == term.Warning:
+		// "callouts" fails too while exceptNode is down, because its auth service can't acknowledge changes.
+		case exceptNode != "" && (check.Node == exceptNode || check.Name == "callouts"):
 		default:
-			return bus.E(bus.Unavailable, "doctor: %s %s: %s", c.Node, c.Name, c.Detail)
+			return bus.E(bus.Unavailable, "doctor: %s %s: %s", check.Node, check.Name, check.Detail)
 		}
 	}
 	return nil

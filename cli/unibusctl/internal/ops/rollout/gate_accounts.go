@@ -9,76 +9,83 @@ import (
 	"unibus.internal/bus"
 )
 
-// accountsGracePeriod is how long the gate waits for replicas of application accounts that come no closer to their goals.
+// accountsGracePeriod is how long the readiness check waits for replicas of application streams that make no progress.
 const accountsGracePeriod = 30 * time.Second
 
-// copyReportDelay is how long a node may take to notice that its copy has ended.
+// copyReportDelay is how long a node may take to notice that it has finished copying replicas.
 const copyReportDelay = 8 * time.Second
 
-// accountsWait is the gate's wait for the replicas of application accounts. Without it, the next restart could take the quorum
-// from a stream that has not caught up yet. But programs create, scale and break their streams as they like, and must not be able
-// to stop a rollout, which may even be what repairs them. So the wait ends when the replicas have the messages from before the wait,
-// or stand still.
+// accountsWait tracks how long the readiness check has waited for the replicas of application streams. Without that
+// wait, the next restart could cost a stream that hasn't caught up its quorum. However, applications create, scale and
+// break their streams as they like, and must not be able to block a rollout, which may even be what repairs them. So
+// the wait ends when the replicas have the messages from before it began, or stop making progress.
 type accountsWait struct {
 	*copyWait
-	began        time.Time
-	timeout      time.Duration
-	isExtended   bool      // the timeout begins anew with each gain
-	isStrict     bool      // the gate fails instead of opening, because the next step destroys a store
-	healthySince time.Time // since when nothing else has kept the gate closed; zero while something does
+	began              time.Time
+	timeout            time.Duration
+	restartsOnProgress bool      // the timeout restarts with each bit of progress
+	isStrict           bool      // fail instead of passing with a warning, because the next step destroys a store
+	healthySince       time.Time // since when nothing else has blocked the check; zero while something does
 }
 
 func newAccountsWait(now time.Time, o Options) *accountsWait {
 	return &accountsWait{
 		copyWait: newCopyWait(now), began: now, timeout: cmp.Or(o.GateTimeout, o.StallTimeout, gateTimeout),
-		isExtended: o.GateTimeout == 0, isStrict: o.WaitsForAccounts,
+		restartsOnProgress: o.GateTimeout == 0, isStrict: o.WaitsForAccounts,
 	}
 }
 
-// interrupt notes that something else keeps the gate closed, such as a node that restarts. Its copy cannot advance meanwhile.
+// interrupt records that something else is blocking the readiness check, such as a restarting node. Replicas can't be
+// expected to advance during that time.
 func (w *accountsWait) interrupt() { w.healthySince = time.Time{} }
 
-// isNearTimeout reports whether only a quarter of the timeout is left, which the checks need that follow the wait.
+// isNearTimeout reports whether only a quarter of the timeout is left. The checks that follow this wait need that time.
 func (w *accountsWait) isNearTimeout(now time.Time) bool {
 	began := w.began
-	if w.isExtended {
-		began = w.gainedAt
+	if w.restartsOnProgress {
+		began = w.lastProgressAt
 	}
 	return now.Sub(began) > w.timeout-w.timeout/4
 }
 
-// hasJustGained reports whether a copy from before the wait may have ended so lately that its node still reports it.
-func (w *accountsWait) hasJustGained(now time.Time) bool {
-	return len(w.isPending) > 0 && now.Sub(w.gainedAt) < copyReportDelay && !w.isNearTimeout(now)
+// mayHaveJustFinished reports whether a copy of replicas may have finished so recently that its node still reports it.
+// It returns false near the timeout.
+func (w *accountsWait) mayHaveJustFinished(now time.Time) bool {
+	return len(w.isPending) > 0 && now.Sub(w.lastProgressAt) < copyReportDelay && !w.isNearTimeout(now)
 }
 
-// judge returns why the gate stays closed, or else a warning about the replica that it no longer waits for. It returns an error
-// if the gate will not open. The wait must have observed late.
-func (w *accountsWait) judge(late []lateReplica, now time.Time) (why, warning string, err error) {
-	w.closeGoals()
+// evaluate decides whether the readiness check should keep waiting for the lagging replicas, which must already have
+// been passed to observe. It returns a waitReason to keep waiting, a warning to pass despite the lag, or neither if
+// nothing lags. In strict mode it never passes with a warning, and returns an error once the copy has stalled.
+func (w *accountsWait) evaluate(lagging []lateReplica, now time.Time) (waitReason, warning string, err error) {
+	w.freezeTargets()
 	w.healthySince = cmp.Or(w.healthySince, now)
-	if len(late) == 0 {
+	if len(lagging) == 0 {
 		return "", "", nil
 	}
-	withoutMove := min(now.Sub(w.movedAt), now.Sub(w.healthySince))
-	withoutGain := min(now.Sub(w.gainedAt), now.Sub(w.healthySince))
-	first := slices.MinFunc(late, func(a, b lateReplica) int { return cmp.Compare(a.rank(), b.rank()) })
-	why = cmp.Or(describeCopy(late, withoutMove >= accountsGracePeriod), first.String())
+
+	// Time during which something else blocked the check doesn't count as a stall.
+	sinceLastCopy := min(now.Sub(w.lastCopiedAt), now.Sub(w.healthySince))
+	sinceLastProgress := min(now.Sub(w.lastProgressAt), now.Sub(w.healthySince))
+	example := slices.MinFunc(lagging, func(a, b lateReplica) int { return cmp.Compare(a.rank(), b.rank()) })
+	waitReason = cmp.Or(describeCopy(lagging, sinceLastCopy >= accountsGracePeriod), example.String())
+
 	const risk = ": it may be unavailable while another node is down"
 	switch {
-	case w.isStrict && withoutMove >= stallTimeout:
-		account, _, _ := strings.Cut(first.Stream, "/")
-		return "", "", bus.E(bus.Unavailable, "cannot continue: %s", why).WithHint("unibusctl account show %s", account)
-	case w.isStrict:
-	case withoutGain >= accountsGracePeriod:
-		return "", why + risk, nil
-	case w.isNearTimeout(now) && !w.isAnyShortOfGoal(late):
-		return "", why + risk + "; a longer --timeout waits longer", nil
+	case w.isStrict && sinceLastCopy >= stallTimeout:
+		account, _, _ := strings.Cut(example.Stream, "/")
+		return "", "", bus.E(bus.Unavailable, "cannot continue: %s", waitReason).WithHint("unibusctl account show %s", account)
+	case w.isStrict: // keep waiting
+	case sinceLastProgress >= accountsGracePeriod:
+		return "", waitReason + risk, nil
+	case w.isNearTimeout(now) && !w.isAnyBelowTarget(lagging):
+		return "", waitReason + risk + "; a longer --timeout waits longer", nil
 	}
-	return why, "", nil
+	return waitReason, "", nil
 }
 
-// rank orders late replicas for a message: first one that explains a long wait, and then the worst.
+// rank orders lagging replicas for a message, lowest first: one that is being copied, which explains a long wait, then
+// one without a leader, then the rest.
 func (r lateReplica) rank() int {
 	switch {
 	case r.isLeaderless:

@@ -126,11 +126,11 @@ func runAccountsWait(course func(second int) replicaSurvey, o Options) string {
 		}
 		survey := course(second)
 		late := survey.lateReplicas("")
-		wait.noteGoals(survey.positions, now)
+		wait.recordTargets(survey.positions, now)
 		if wait.observe(late, now) && o.GateTimeout == 0 {
 			end = now.Add(wait.timeout)
 		}
-		why, warning, err := wait.judge(late, now)
+		why, warning, err := wait.evaluate(late, now)
 		switch {
 		case err != nil:
 			return fmt.Sprintf("%d s: %v", second, err)
@@ -147,9 +147,9 @@ func TestRestartIsNoStalledCopy(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	wait := newAccountsWait(now, Options{})
 	late := surveyOf("", streamAt{"shop/A", 10, 100, false}).lateReplicas("")
-	_, _, _ = wait.judge(late, now)
+	_, _, _ = wait.evaluate(late, now)
 	wait.interrupt()
-	if why, warning, _ := wait.judge(late, now.Add(time.Minute)); why != "n2 is copying shop/A, and has 10.0 of 100.0 MiB" {
+	if why, warning, _ := wait.evaluate(late, now.Add(time.Minute)); why != "n2 is copying shop/A, and has 10.0 of 100.0 MiB" {
 		t.Errorf("closed for %q, and warns %q", why, warning)
 	}
 }
@@ -174,15 +174,15 @@ func TestSilentServerProvesNothing(t *testing.T) {
 func TestGateLingersOnlyAfterItsOwnCopy(t *testing.T) {
 	start := time.Unix(1_000_000, 0)
 	wait := newAccountsWait(start, Options{})
-	if wait.hasJustGained(start) {
+	if wait.mayHaveJustFinished(start) {
 		t.Error("it lingers without having waited")
 	}
 	survey := surveyOf("", streamAt{"shop/A", 10, 100, false})
-	wait.noteGoals(survey.positions, start)
+	wait.recordTargets(survey.positions, start)
 	wait.observe(survey.lateReplicas(""), start)
 	end := start.Add(20 * time.Second)
 	wait.observe(nil, end)
-	if !wait.hasJustGained(end) || wait.hasJustGained(end.Add(8*time.Second)) {
+	if !wait.mayHaveJustFinished(end) || wait.mayHaveJustFinished(end.Add(8*time.Second)) {
 		t.Error("it does not linger for 8 s after the copy")
 	}
 }

@@ -9,45 +9,52 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// This file keeps the next node up while replicas of another may lack messages. A restart would hand that one consumers, which then
-// skip those messages.
+// This file keeps a rollout from restarting the next node while another node has suspect replicas, which may be missing
+// messages. The restart would move consumers to that node, and they would skip those messages.
 
-// comparisonTimeout is how long the gate waits for the nodes to compare their replicas, after all else is healthy. Each absence of a
-// node makes them begin again.
+// comparisonTimeout is how long the readiness check waits for the nodes to compare their replicas, once everything else
+// is healthy. The nodes start comparing again each time one of them has been away.
 const comparisonTimeout = time.Minute
 
-// comparisonWait is the gate's wait for the comparison that follows the return of a node. The zero value is ready for use.
+// comparisonWait tracks how long the readiness check has waited for the nodes to compare their replicas after a node
+// has rejoined. The zero value is ready for use.
 type comparisonWait struct {
 	since time.Time
 }
 
-// checkComparisons adds to an open gate what the nodes have found by now. It asks anew, because a node can compare a replica only once
-// that has caught up.
-func (g *healthGate) checkComparisons(ctx context.Context, c gateCheck, wait *comparisonWait, except string) (gateCheck, error) {
-	if c.why != "" {
+// checkComparisons is the third part of the readiness check. If status has passed so far, it waits for the nodes to
+// compare their replicas, and adds what they have found. It fetches the nodes' health again, because a node can compare
+// a replica only once that replica has caught up.
+func (g *healthGate) checkComparisons(ctx context.Context, status readinessStatus, wait *comparisonWait, exceptNode string) (readinessStatus, error) {
+	if status.waitReason != "" {
 		*wait = comparisonWait{}
-		return c, nil
+		return status, nil
 	}
+
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
-		return c, err
+		return status, err
 	}
-	why, warning := wait.judge(health, except, g.WaitsForAccounts, g.Now())
-	c.why = why
-	if warning != "" && !slices.Contains(c.warnings, warning) {
-		c.warnings = append(c.warnings, warning)
+
+	waitReason, warning := wait.evaluate(health, exceptNode, g.WaitsForAccounts, g.Now())
+	status.waitReason = waitReason
+	if warning != "" && !slices.Contains(status.warnings, warning) {
+		status.warnings = append(status.warnings, warning)
 	}
-	return c, nil
+	return status, nil
 }
 
-// judge is judgeDoubts, and also waits for the nodes that cannot tell yet.
-func (w *comparisonWait) judge(health []nodes.Health, except string, isStrict bool, now time.Time) (why, warning string) {
-	if why, warning = judgeDoubts(health, except, isStrict); why != "" {
-		return why, ""
+// evaluate returns a waitReason while a node other than exceptNode has suspect replicas that are worth waiting for, or
+// is still comparing its replicas with its peers'. Otherwise it may return a warning, as when a comparison takes longer
+// than comparisonTimeout. With isStrict, it waits for all suspect replicas.
+func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isStrict bool, now time.Time) (waitReason, warning string) {
+	if waitReason, warning = checkSuspectReplicas(health, exceptNode, isStrict); waitReason != "" {
+		return waitReason, ""
 	}
+
 	for _, n := range health {
 		switch {
-		case n.Node == except, !n.IsComparing:
+		case n.Node == exceptNode, !n.IsComparing:
 			continue
 		case w.since.IsZero():
 			w.since = now
@@ -59,12 +66,13 @@ func (w *comparisonWait) judge(health []nodes.Health, except string, isStrict bo
 	return "", warning
 }
 
-// judgeDoubts returns why the gate stays closed, or else a warning about a node for which it does not wait. isStrict means that
-// the next step destroys a store.
-func judgeDoubts(health []nodes.Health, except string, isStrict bool) (why, warning string) {
+// checkSuspectReplicas looks for nodes, other than exceptNode, that report replicas which may be missing messages. It
+// returns a waitReason if such a node asks the others not to restart yet, and otherwise only a warning. isStrict, for a
+// step that destroys a store, makes any such node a reason to wait.
+func checkSuspectReplicas(health []nodes.Health, exceptNode string, isStrict bool) (waitReason, warning string) {
 	for _, n := range health {
 		switch {
-		case n.Doubts == nil, n.Node == except:
+		case n.Doubts == nil, n.Node == exceptNode:
 		case n.Doubts.Waits, isStrict:
 			return n.DescribeDoubts(), ""
 		default:
@@ -74,12 +82,13 @@ func judgeDoubts(health []nodes.Health, except string, isStrict bool) (why, warn
 	return "", warning
 }
 
-// requireOthersWhole returns an error if emptying a node would leave a single replica that is known to be whole.
-func (g *healthGate) requireOthersWhole(ctx context.Context, node string) error {
+// requirePeersComplete returns an error if another node has suspect replicas, so that erasing node would leave only one
+// replica that is known to be complete. With --discard-last-copies, only peers that ask the others to wait count.
+func (g *healthGate) requirePeersComplete(ctx context.Context, node string) error {
 	health, err := g.endpoints.Health(ctx)
-	if why, _ := judgeDoubts(health, node, !g.DiscardsLastCopies); why != "" {
+	if reason, _ := checkSuspectReplicas(health, node, !g.DiscardsLastCopies); reason != "" {
 		return bus.E(bus.Unavailable, "it isn't safe to copy data from the other nodes, so "+
-			"node %s cannot be refilled yet: %s", node, why).WithHint("unibusctl cluster wait")
+			"node %s cannot be refilled yet: %s", node, reason).WithHint("unibusctl cluster wait")
 	}
 	return err
 }

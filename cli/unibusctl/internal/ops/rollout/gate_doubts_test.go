@@ -20,7 +20,7 @@ func TestGateWaitsForAnEmptyStart(t *testing.T) {
 		"the node itself":      {waits: true, isStrict: true, except: "n3"},
 	} {
 		start := &nodes.Doubts{What: "it began empty", Next: "a command", Waits: c.waits}
-		why, warning := judgeDoubts([]nodes.Health{{Node: "n1"}, {Node: "n3", Doubts: start}}, c.except, c.isStrict)
+		why, warning := checkSuspectReplicas([]nodes.Health{{Node: "n1"}, {Node: "n3", Doubts: start}}, c.except, c.isStrict)
 		if why != c.why || warning != c.warning {
 			t.Errorf("%s: closed for %q, warning %q", name, why, warning)
 		}
@@ -37,7 +37,7 @@ func TestGateWaitsForAComparison(t *testing.T) {
 		except          string
 		isClosed, warns bool
 	}{{0, "", true, false}, {59 * time.Second, "", true, false}, {59 * time.Second, "n3", false, false}, {time.Minute, "", false, true}} {
-		if why, warning := wait.judge(health, c.except, false, began.Add(c.after)); (why != "") != c.isClosed || (warning != "") != c.warns {
+		if why, warning := wait.evaluate(health, c.except, false, began.Add(c.after)); (why != "") != c.isClosed || (warning != "") != c.warns {
 			t.Errorf("%+v: closed for %q, warning %q", c, why, warning)
 		}
 	}

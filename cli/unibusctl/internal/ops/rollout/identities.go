@@ -10,20 +10,24 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// warnOfDuplicates names the streams that would copy an origin again because of a restart.
+// warnOfDuplicates warns about streams that would receive all messages of their source stream again after a restart,
+// because that source's replicas have different creation times. It is best effort, and ignores errors.
 func (g *healthGate) warnOfDuplicates(ctx context.Context, running bus.AppAccountList) {
+	// It takes at least two streams for one to source from another.
 	accounts := slices.DeleteFunc(slices.Clone(running.Accounts), func(a bus.AppAccountInfo) bool { return len(a.Streams) < 2 })
 	if len(accounts) == 0 {
 		return
 	}
+
 	nc, err := g.endpoints.DialSys(ctx)
-	if err != nil { // the gate says what is wrong
+	if err != nil { // the readiness check reports the problem
 		return
 	}
 	defer nc.Close()
+
 	for _, a := range accounts {
-		found, _ := appstream.SplitIdentities(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: g.nodeNames()}, a.Name)
-		for _, s := range found {
+		splits, _ := appstream.SplitIdentities(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: g.nodeNames()}, a.Name)
+		for _, s := range splits {
 			if len(s.Endangered) > 0 {
 				g.WarnAlways("%s", compare.DescribeSplitIdentity(s))
 			}

@@ -18,25 +18,31 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// deadNodeTimeout is how long a node that is said to be dead gets to show that it is not.
+// deadNodeTimeout is how long a supposedly dead node gets to show that it is alive.
 const deadNodeTimeout = 5 * time.Second
 
-// gatherJoinFacts examines the machine that joins, and the node whose place it takes.
+// gatherJoinFacts examines the host n that joins the cluster, and the node that it replaces, if any. It stops early if
+// the join is going to be rejected or has already begun. It returns an error if the other nodes are incomplete or the
+// host is unsuitable.
 func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
 	j := &joinFacts{JoinState: n.Join, host: n.Host, lost: a.options.Lost.Name, mayLose: a.DiscardsLastCopies}
 	var err error
 	if j.signOfLife, err = a.findSignOfLife(ctx, j); err != nil {
 		return nil, err
 	}
-	if j.HasStore { // it is refused, or has passed the rest before
+
+	if j.HasStore { // either the host is rejected, or an interrupted run has passed the other checks
 		return j, nil
 	}
+
+	// The old node is still alive. Continue only if this run is going to stop it.
 	if j.signOfLife != "" {
 		if err := a.gatherMoveFacts(ctx, j); err != nil || j.leaving == nil {
 			return j, err
 		}
 	}
-	if err := a.checkOthersWhole(ctx, j); err != nil {
+
+	if err := a.checkPeersComplete(ctx, j); err != nil {
 		return nil, err
 	}
 	machine, err := j.host.Inspect(ctx, a.Now)
@@ -46,28 +52,33 @@ func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinF
 	if err := a.checkMachine(ctx, machine); err != nil {
 		return nil, err
 	}
+
 	if j.lost != "" && j.leaving == nil {
 		j.lostCopies = a.findLostCopies(ctx, j.host.Name)
 	}
+
+	// Unless this run installs binaries, the new node gets those of the other nodes.
 	if a.options.Sources.KeepsPrograms {
 		j.programs, err = a.staging.FindPrograms(ctx, machine)
 	}
 	return j, err
 }
 
-// without returns a gate that knows only the other nodes.
+// without returns a healthGate for all nodes except the named one.
 func (g *healthGate) without(node string) *healthGate {
 	others := *g.inventory
 	others.Nodes = slices.DeleteFunc(slices.Clone(others.Nodes), func(n inventory.Node) bool { return n.Name == node })
 	return &healthGate{Console: g.Console, Options: g.Options, inventory: &others, endpoints: g.endpoints.ForInventory(&others)}
 }
 
-// findSignOfLife returns why the predecessor of a joining node is not dead, or "". Silence proves nothing, so the operator must
-// confirm too.
+// findSignOfLife checks whether the node that the joining host replaces is really dead. It returns the evidence that it
+// isn't, or "" if there is none. Silence proves nothing, so the operator must also confirm the replacement.
 func (a *Application) findSignOfLife(ctx context.Context, j *joinFacts) (string, error) {
-	if j.hasStarted() && !j.renames() { // the new node answers to that name
+	if j.hasStarted() && !j.renames() { // the new node is already running under that name
 		return "", nil
 	}
+
+	// Are the other servers still connected to it?
 	nc, err := a.without(j.host.Name).endpoints.DialSys(ctx)
 	if err != nil {
 		return "", err
@@ -80,57 +91,66 @@ func (a *Application) findSignOfLife(ctx context.Context, j *joinFacts) (string,
 	if slices.Contains(serverNames(servers), j.predecessor()) {
 		return "the other servers are connected to it", nil
 	}
-	old := a.options.Lost
-	if old.Public == "" || old.Public == j.host.Public {
-		return "", nil
+
+	// Does its address accept connections? It may be frozen, or cut off from the other nodes.
+	oldNode := a.options.Lost
+	if oldNode.Public == "" || oldNode.Public == j.host.Public {
+		return "", nil // there is no separate old address to try
 	}
 	ctx, cancel := context.WithTimeout(ctx, deadNodeTimeout)
 	defer cancel()
-	if conn, err := new(net.Dialer).DialContext(ctx, "tcp", old.NATSAddress()); err == nil { // it may be frozen, or cut off
+	if conn, err := new(net.Dialer).DialContext(ctx, "tcp", oldNode.NATSAddress()); err == nil {
 		_ = conn.Close() // nothing was written
-		return "it accepts connections at " + old.NATSAddress(), nil
+		return "it accepts connections at " + oldNode.NATSAddress(), nil
 	}
+
+	// Would it come back after a reboot?
 	if h := a.formerHost(); h != nil {
 		if state, _ := h.JoinState(ctx); state.StartsAtBoot {
-			return old.SSHHost() + " would start it at its next boot", nil
+			return oldNode.SSHHost() + " would start it at its next boot", nil
 		}
 	}
 	return "", nil
 }
 
-// checkOthersWhole returns an error if a new node could copy a loss from the others.
-func (g *healthGate) checkOthersWhole(ctx context.Context, j *joinFacts) error {
+// checkPeersComplete returns an error if an existing node has suspect, corrupt or incomplete replicas, because the
+// joining node could copy that loss.
+func (g *healthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error {
 	joining := j.host.Name
-	others := g.without(joining)
-	health, err := others.endpoints.Health(ctx)
+	peers := g.without(joining)
+	health, err := peers.endpoints.Health(ctx)
 	if err != nil {
 		return err
 	}
-	why, _ := judgeDoubts(health, "", false)
+
+	problem, _ := checkSuspectReplicas(health, "", false)
 	for _, n := range health {
 		if n.DamagedReplicas > 0 {
-			why = "damage was found on " + n.Name()
+			problem = "damage was found on " + n.Name()
 		}
 	}
-	answering := others
-	if j.leaving != nil { // its server answers too
-		answering = g
+
+	responders := peers
+	if j.leaving != nil { // the old node's server still responds too
+		responders = g
 	}
-	stores, err := answering.storeFaults(ctx)
+	stores, err := responders.storeFaults(ctx)
 	if err != nil {
 		return err
 	}
-	if why = cmp.Or(why, describeIncompleteStore(others.inventory, stores, "")); why != "" {
-		return unhealthyError(joining, why)
+	if problem = cmp.Or(problem, describeIncompleteStore(peers.inventory, stores, "")); problem != "" {
+		return unhealthyError(joining, problem)
 	}
 	return nil
 }
 
-// checkMachine prints warnings about a new machine and its network, and returns an error if a node would not work there.
+// checkMachine checks a joining node's host and its network connections. It prints warnings, and returns an error if a
+// node wouldn't work there.
 func (a *Application) checkMachine(ctx context.Context, m *remote.Machine) error {
 	if a.options.SkipsChecks {
 		return nil
 	}
+
 	ports := remote.PortCheck{Ports: remote.NeededPorts(a.inventory), Empty: []*remote.Host{m.Host}}
 	for _, n := range a.staging.Nodes() {
 		ports.Hosts = append(ports.Hosts, n.Host)
@@ -139,30 +159,34 @@ func (a *Application) checkMachine(ctx context.Context, m *remote.Machine) error
 	if err != nil {
 		return err
 	}
-	lacking, err := m.CheckBackupPrograms(ctx, a.inventory, term.Critical) // no later step would notice
+
+	missingPrograms, err := m.CheckBackupPrograms(ctx, a.inventory, term.Critical) // critical, because no later step would notice
 	if err != nil {
 		return err
 	}
-	return remote.ReportMachines(a.Console, slices.Concat(m.Check(a.inventory), lacking, remote.LinkFindings(closed)))
+	return remote.ReportMachines(a.Console, slices.Concat(m.Check(a.inventory), missingPrograms, remote.LinkFindings(closed)))
 }
 
-// findLostCopies returns the streams that the accounts have, and of which no running server has a replica. What it cannot find
-// out counts as lost.
-func (g *healthGate) findLostCopies(ctx context.Context, joining string) (lost []string) {
-	others := g.without(joining)
-	held, err := others.surveyAccounts(ctx)
+// findLostCopies returns the application streams that still exist in their accounts, but have no replica on any server
+// other than that of exceptNode. Streams that can't be listed count as lost, and appear in the result as a description.
+func (g *healthGate) findLostCopies(ctx context.Context, exceptNode string) (lost []string) {
+	peers := g.without(exceptNode)
+	survey, err := peers.surveyAccounts(ctx)
 	if err != nil {
 		return []string{fmt.Sprintf("streams that cannot be listed (%v)", err)}
 	}
-	for _, account := range held.Accounts {
+
+	for _, account := range survey.Accounts {
+		// List the account's streams through the JetStream API, which includes those without a running replica.
 		client := streamio.NewClient(func(ctx context.Context) (*nats.Conn, error) {
-			return others.endpoints.DialForBackup(ctx, g.endpoints.OpsSeed, account.Name)
+			return peers.endpoints.DialForBackup(ctx, g.endpoints.OpsSeed, account.Name)
 		})
 		names, err := client.StreamNames(ctx)
 		client.Close()
 		if err != nil {
 			lost = append(lost, fmt.Sprintf("streams of %s that cannot be listed (%v)", account.Name, err))
 		}
+
 		for _, name := range names {
 			if !slices.ContainsFunc(account.Streams, func(s bus.AppStream) bool { return s.Name == name }) {
 				lost = append(lost, string(account.Name)+"/"+name)
@@ -172,12 +196,15 @@ func (g *healthGate) findLostCopies(ctx context.Context, joining string) (lost [
 	return lost
 }
 
-// prepareJoin does what must come before the nodes get their new files.
+// prepareJoin does the work that must precede installing the nodes' new files. It always saves the inventory and
+// certificates in the operator's directory. If a host joins, it also copies the binaries there, and stops or removes
+// the node that is being replaced.
 func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
 	if j == nil {
-		return a.staging.SaveFiles() // the row of a forgotten node may be gone
+		return a.staging.SaveFiles() // the row of a removed node may have been dropped from the inventory
 	}
+
 	if err := a.staging.CopyPrograms(ctx, lock, j.programs, j.host); err != nil {
 		return err
 	}
@@ -186,36 +213,42 @@ func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 			return err
 		}
 	}
-	switch sign, err := a.findSignOfLife(ctx, j); { // the copy may have taken minutes
+
+	// Check again that the old node is dead, because copying the binaries may have taken minutes.
+	switch signOfLife, err := a.findSignOfLife(ctx, j); {
 	case err != nil:
 		return err
-	case sign != "":
-		return stillAnswersError(j.predecessor(), sign)
+	case signOfLife != "":
+		return stillAnswersError(j.predecessor(), signOfLife)
 	}
+
 	if err := lock.On(j.host).BeginJoin(ctx, j.predecessor()); err != nil {
 		return err
 	}
 	if err := a.staging.SaveFiles(); err != nil {
 		return err
 	}
-	if j.lost == "" || !j.renames() { // a node that keeps its name keeps its place
+
+	if j.lost == "" || !j.renames() { // a node that keeps its name also keeps its membership
 		return nil
 	}
 	a.Infof("%s: removing the node from the cluster", j.lost)
 	return forgetNode(ctx, a.endpoints, j.lost)
 }
 
-// join starts the new node, and waits until it has copied the data of the others.
+// join starts the new node, and waits until it has copied the other nodes' data and the cluster is healthy.
 func (a *Application) join(ctx context.Context, lock remote.Lock, h *remote.Host) error {
 	a.Infof("%s: starting and copying data from the other nodes. Don't restart any other node until this finishes", h.Name)
 	if _, err := lock.On(h).Change(ctx, "start"); err != nil {
 		return err
 	}
-	patient := *a.healthGate
-	patient.StallTimeout = NewNodeTimeout
-	return patient.waitUntilHealthy(ctx, "")
+	longWaitGate := *a.healthGate
+	longWaitGate.StallTimeout = NewNodeTimeout
+	return longWaitGate.waitUntilHealthy(ctx, "")
 }
 
+// finishJoin removes the new host's record of being in the middle of a join, and reminds the operator to update their
+// monitoring. It does nothing if no node joined.
 func (a *Application) finishJoin(ctx context.Context, lock remote.Lock) error {
 	j := a.facts.join
 	if j == nil {

@@ -86,7 +86,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed string) (operation.Plan, error) {
 	node := r.host.Name
 	// The comparison may have taken hours.
-	if err := cmp.Or(r.requireOthersReady(ctx, node), r.requireOthersWhole(ctx, node)); err != nil {
+	if err := cmp.Or(r.requireOthersReady(ctx, node), r.requirePeersComplete(ctx, node)); err != nil {
 		return operation.Plan{}, err
 	}
 	last, err := r.findLastCopies(ctx, r.host)
@@ -285,17 +285,17 @@ const stallTimeout = time.Minute
 // waitForCatchUp waits until the server of a node has caught up or is stuck. Until then its
 // replicas lack messages without being damaged.
 func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
-	ctx, cancel := g.withLimit(ctx, NewNodeTimeout)
+	ctx, cancel := g.withWaitTimeout(ctx, NewNodeTimeout)
 	defer cancel()
 	wait := newCopyWait(g.Now())
 	var log WaitLog
 	for {
-		survey, late, err := g.followCopy(ctx, wait, node)
+		survey, late, err := g.pollCopyProgress(ctx, wait, node)
 		if err != nil {
 			return err
 		}
 		lacks, err := catchUpStatus(node, survey.stores)
-		if err != nil || lacks == "" || g.Now().Sub(wait.movedAt) > stallTimeout {
+		if err != nil || lacks == "" || g.Now().Sub(wait.lastCopiedAt) > stallTimeout {
 			return err
 		}
 		lacks = cmp.Or(describeCopy(late, false), lacks)

@@ -175,7 +175,7 @@ func (g *healthGate) waitForAppReplica(ctx context.Context, id copyprogress.Repl
 	wait := newCopyWait(g.Now())
 	var log WaitLog
 	for {
-		survey, late, err := g.followCopy(ctx, wait, id.Node)
+		survey, late, err := g.pollCopyProgress(ctx, wait, id.Node)
 		why := survey.describeSilent(g.inventory, "")
 		if err != nil {
 			why = "the servers do not answer: " + err.Error()
@@ -185,7 +185,7 @@ func (g *healthGate) waitForAppReplica(ctx context.Context, id copyprogress.Repl
 				why, id.Node).WithHint("unibusctl cluster status")
 		}
 		late = slices.DeleteFunc(late, func(r lateReplica) bool { return r.ReplicaID != id })
-		if len(late) == 0 || g.Now().Sub(wait.movedAt) >= accountsGracePeriod {
+		if len(late) == 0 || g.Now().Sub(wait.lastCopiedAt) >= accountsGracePeriod {
 			return len(late) > 0, nil
 		}
 		why = cmp.Or(describeCopy(late, false), late[0].String())

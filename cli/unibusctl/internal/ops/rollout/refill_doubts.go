@@ -92,7 +92,7 @@ func (g *healthGate) waitForEndOfDoubts(ctx context.Context, node string) error 
 	reported := ""
 	wait := newCopyWait(g.Now())
 	for stream.Pause(ctx, gatePollInterval) == nil {
-		_, _, _ = g.followCopy(ctx, wait, node) // only to extend the limit
+		_, _, _ = g.pollCopyProgress(ctx, wait, node) // only to extend the limit
 		switch n, err := g.healthOf(ctx, node); {
 		case err != nil:
 			return err
