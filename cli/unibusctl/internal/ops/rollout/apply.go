@@ -113,7 +113,7 @@ func (a *Application) WarnOfAccess(ctx context.Context) {
 	}
 
 	var changes AccountChanges
-	changes.note(accountNames(a.facts.accounts), a.inventory.AccountNames())
+	changes.addDiff(accountNames(a.facts.accounts), a.inventory.AccountNames())
 	for _, n := range a.facts.nodes {
 		changes.Stored = append(changes.Stored, n.Streams...)
 	}

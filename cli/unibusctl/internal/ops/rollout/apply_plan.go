@@ -343,7 +343,7 @@ func (f clusterFacts) checkMembers() error {
 
 	for _, name := range members {
 		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n inventory.Node) bool { return isMember(name, n.Name) })
-		isReplaced := f.join != nil && f.join.lost != "" && isMember(name, f.join.lost)
+		isReplaced := f.join != nil && f.join.lostNode != "" && isMember(name, f.join.lostNode)
 		if !hasRow && !isReplaced {
 			return bus.E(bus.Conflict, "%s is a node of the cluster, but has no row in the inventory %s", name, f.inventory.Path).
 				WithHint("put the row back. If the node is lost, then: unibusctl cluster replace %s HOST", name)

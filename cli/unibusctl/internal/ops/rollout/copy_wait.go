@@ -73,7 +73,7 @@ func (w *copyWait) freezeTargets() { w.addTargetsUntil = time.Time{} }
 // observe updates w with the replicas that are lagging now. It reports whether any replica has made progress, meaning
 // that it came closer to its target sequence or became current. Messages beyond the target were written during the
 // wait, so they don't count.
-func (w *copyWait) observe(lagging []lateReplica, now time.Time) (hasProgressed bool) {
+func (w *copyWait) observe(lagging []laggingReplica, now time.Time) (hasProgressed bool) {
 	isLagging := map[copyprogress.ReplicaID]bool{}
 	for _, r := range lagging {
 		isLagging[r.ReplicaID] = true
@@ -121,21 +121,21 @@ func (w *copyWait) isAdvancing(now time.Time) bool {
 // isAnyBelowTarget reports whether any lagging replica is missing messages from before the wait, and can still get
 // them. A stream without a leader counts only if its replica has advanced during the wait, in which case it is just
 // holding an election.
-func (w *copyWait) isAnyBelowTarget(lagging []lateReplica) bool {
-	return slices.ContainsFunc(lagging, func(r lateReplica) bool {
+func (w *copyWait) isAnyBelowTarget(lagging []laggingReplica) bool {
+	return slices.ContainsFunc(lagging, func(r laggingReplica) bool {
 		return r.lastSeq < w.targetSeqs[r.group] && (!r.isLeaderless || w.hasAdvanced[r.ReplicaID])
 	})
 }
 
 // pollCopyProgress asks the servers about their replicas, and returns their responses and the node's lagging replicas.
 // It records those in wait, and restarts ctx's stall timeout if they have made progress.
-func (g *healthGate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []lateReplica, error) {
+func (g *healthGate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []laggingReplica, error) {
 	survey, err := g.surveyReplicas(ctx)
 	if err != nil {
 		return survey, nil, err
 	}
 
-	lagging := slices.DeleteFunc(survey.lateReplicas(""), func(r lateReplica) bool { return r.Node != node })
+	lagging := slices.DeleteFunc(survey.laggingReplicas(""), func(r laggingReplica) bool { return r.Node != node })
 	wait.recordTargets(survey.positions, g.Now())
 	if wait.observe(lagging, g.Now()) {
 		longwork.Advance(ctx)

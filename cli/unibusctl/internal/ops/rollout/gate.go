@@ -124,7 +124,7 @@ func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 	}
 
 	now := g.Now()
-	lagging := survey.lateReplicas(exceptNode)
+	lagging := survey.laggingReplicas(exceptNode)
 	wait.recordTargets(survey.positions, now)
 	if wait.observe(lagging, now) {
 		longwork.Advance(ctx)
@@ -132,7 +132,7 @@ func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 
 	// Application streams are evaluated only once everything else is healthy. Until then, just add any copy progress to
 	// the reason.
-	status.waitReason = cmp.Or(status.waitReason, describeIncompleteStore(g.inventory, survey.stores, exceptNode), survey.describeSilent(g.inventory, exceptNode))
+	status.waitReason = cmp.Or(status.waitReason, describeIncompleteStore(g.inventory, survey.storeFaults, exceptNode), survey.describeUnresponsive(g.inventory, exceptNode))
 	if status.waitReason != "" {
 		wait.interrupt()
 		if progress := describeCopy(lagging, now.Sub(wait.lastCopiedAt) >= accountsGracePeriod); progress != "" {

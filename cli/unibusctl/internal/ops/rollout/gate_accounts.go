@@ -57,7 +57,7 @@ func (w *accountsWait) mayHaveJustFinished(now time.Time) bool {
 // evaluate decides whether the readiness check should keep waiting for the lagging replicas, which must already have
 // been passed to observe. It returns a waitReason to keep waiting, a warning to pass despite the lag, or neither if
 // nothing lags. In strict mode it never passes with a warning, and returns an error once the copy has stalled.
-func (w *accountsWait) evaluate(lagging []lateReplica, now time.Time) (waitReason, warning string, err error) {
+func (w *accountsWait) evaluate(lagging []laggingReplica, now time.Time) (waitReason, warning string, err error) {
 	w.freezeTargets()
 	w.healthySince = cmp.Or(w.healthySince, now)
 	if len(lagging) == 0 {
@@ -67,7 +67,7 @@ func (w *accountsWait) evaluate(lagging []lateReplica, now time.Time) (waitReaso
 	// Time during which something else blocked the check doesn't count as a stall.
 	sinceLastCopy := min(now.Sub(w.lastCopiedAt), now.Sub(w.healthySince))
 	sinceLastProgress := min(now.Sub(w.lastProgressAt), now.Sub(w.healthySince))
-	example := slices.MinFunc(lagging, func(a, b lateReplica) int { return cmp.Compare(a.rank(), b.rank()) })
+	example := slices.MinFunc(lagging, func(a, b laggingReplica) int { return cmp.Compare(a.rank(), b.rank()) })
 	waitReason = cmp.Or(describeCopy(lagging, sinceLastCopy >= accountsGracePeriod), example.String())
 
 	const risk = ": it may be unavailable while another node is down"
@@ -86,7 +86,7 @@ func (w *accountsWait) evaluate(lagging []lateReplica, now time.Time) (waitReaso
 
 // rank orders lagging replicas for a message, lowest first: one that is being copied, which explains a long wait, then
 // one without a leader, then the rest.
-func (r lateReplica) rank() int {
+func (r laggingReplica) rank() int {
 	switch {
 	case r.isLeaderless:
 		return 1

@@ -125,7 +125,7 @@ func runAccountsWait(course func(second int) replicaSurvey, o Options) string {
 			return fmt.Sprintf("%d s: closed %s", second, lastWhy)
 		}
 		survey := course(second)
-		late := survey.lateReplicas("")
+		late := survey.laggingReplicas("")
 		wait.recordTargets(survey.positions, now)
 		if wait.observe(late, now) && o.GateTimeout == 0 {
 			end = now.Add(wait.timeout)
@@ -146,7 +146,7 @@ func runAccountsWait(course func(second int) replicaSurvey, o Options) string {
 func TestRestartIsNoStalledCopy(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	wait := newAccountsWait(now, Options{})
-	late := surveyOf("", streamAt{"shop/A", 10, 100, false}).lateReplicas("")
+	late := surveyOf("", streamAt{"shop/A", 10, 100, false}).laggingReplicas("")
 	_, _, _ = wait.evaluate(late, now)
 	wait.interrupt()
 	if why, warning, _ := wait.evaluate(late, now.Add(time.Minute)); why != "n2 is copying shop/A, and has 10.0 of 100.0 MiB" {
@@ -158,14 +158,14 @@ func TestRestartIsNoStalledCopy(t *testing.T) {
 func TestSilentServerProvesNothing(t *testing.T) {
 	survey := surveyOf("", streamAt{"shop/A", 10, 100, false})
 	inv := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}}}
-	if why := survey.describeSilent(inv, ""); why != "" {
+	if why := survey.describeUnresponsive(inv, ""); why != "" {
 		t.Error(why)
 	}
 	delete(survey.positions, "n1")
-	if why := survey.describeSilent(inv, ""); why != "the server of n1 does not answer" || survey.describeSilent(inv, "n1") != "" {
+	if why := survey.describeUnresponsive(inv, ""); why != "the server of n1 does not answer" || survey.describeUnresponsive(inv, "n1") != "" {
 		t.Errorf("closed for %q", why)
 	}
-	if late := survey.lateReplicas(""); len(late) != 1 || late[0].isLeaderless {
+	if late := survey.laggingReplicas(""); len(late) != 1 || late[0].isLeaderless {
 		t.Errorf("%+v", late)
 	}
 }
@@ -179,7 +179,7 @@ func TestGateLingersOnlyAfterItsOwnCopy(t *testing.T) {
 	}
 	survey := surveyOf("", streamAt{"shop/A", 10, 100, false})
 	wait.recordTargets(survey.positions, start)
-	wait.observe(survey.lateReplicas(""), start)
+	wait.observe(survey.laggingReplicas(""), start)
 	end := start.Add(20 * time.Second)
 	wait.observe(nil, end)
 	if !wait.mayHaveJustFinished(end) || wait.mayHaveJustFinished(end.Add(8*time.Second)) {

@@ -25,7 +25,7 @@ const deadNodeTimeout = 5 * time.Second
 // the join is going to be rejected or has already begun. It returns an error if the other nodes are incomplete or the
 // host is unsuitable.
 func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
-	j := &joinFacts{JoinState: n.Join, host: n.Host, lost: a.options.Lost.Name, mayLose: a.DiscardsLastCopies}
+	j := &joinFacts{JoinState: n.Join, host: n.Host, lostNode: a.options.Lost.Name, mayLoseData: a.DiscardsLastCopies}
 	var err error
 	if j.signOfLife, err = a.findSignOfLife(ctx, j); err != nil {
 		return nil, err
@@ -37,7 +37,7 @@ func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinF
 
 	// The old node is still alive. Continue only if this run is going to stop it.
 	if j.signOfLife != "" {
-		if err := a.gatherMoveFacts(ctx, j); err != nil || j.leaving == nil {
+		if err := a.gatherMoveFacts(ctx, j); err != nil || j.oldHost == nil {
 			return j, err
 		}
 	}
@@ -53,7 +53,7 @@ func (a *Application) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinF
 		return nil, err
 	}
 
-	if j.lost != "" && j.leaving == nil {
+	if j.lostNode != "" && j.oldHost == nil {
 		j.lostCopies = a.findLostCopies(ctx, j.host.Name)
 	}
 
@@ -131,7 +131,7 @@ func (g *healthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error
 	}
 
 	responders := peers
-	if j.leaving != nil { // the old node's server still responds too
+	if j.oldHost != nil { // the old node's server still responds too
 		responders = g
 	}
 	stores, err := responders.storeFaults(ctx)
@@ -208,8 +208,8 @@ func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 	if err := a.staging.CopyPrograms(ctx, lock, j.programs, j.host); err != nil {
 		return err
 	}
-	if j.leaving != nil {
-		if err := a.stopLeaving(ctx, lock, j); err != nil {
+	if j.oldHost != nil {
+		if err := a.stopOldNode(ctx, lock, j); err != nil {
 			return err
 		}
 	}
@@ -229,11 +229,11 @@ func (a *Application) prepareJoin(ctx context.Context, lock remote.Lock) error {
 		return err
 	}
 
-	if j.lost == "" || !j.renames() { // a node that keeps its name also keeps its membership
+	if j.lostNode == "" || !j.renames() { // a node that keeps its name also keeps its membership
 		return nil
 	}
-	a.Infof("%s: removing the node from the cluster", j.lost)
-	return forgetNode(ctx, a.endpoints, j.lost)
+	a.Infof("%s: removing the node from the cluster", j.lostNode)
+	return forgetNode(ctx, a.endpoints, j.lostNode)
 }
 
 // join starts the new node, and waits until it has copied the other nodes' data and the cluster is healthy.

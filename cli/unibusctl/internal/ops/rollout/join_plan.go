@@ -15,31 +15,33 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// This file decides whether a machine may join the cluster, as a further node or in place of a lost one. It does no I/O.
+// This file decides whether a host may join the cluster, as an additional node or in place of a lost one. It does no
+// I/O.
 
-// joinFacts is what a plan knows about the machine that joins.
+// joinFacts is what a plan knows about the host that joins the cluster.
 type joinFacts struct {
 	remote.JoinState
-	host *remote.Host
-	lost string // the node that the operator gives up in this run; empty for cluster apply
+	host     *remote.Host
+	lostNode string // the node that this run replaces; empty for cluster apply
 
-	signOfLife string       // why the node whose place it takes is not dead, or ""
-	lostCopies []string     // streams that only that node had
-	leaving    *remote.Host // its machine, if this run stops it there
-	mayLose    bool
-	programs   deploy.ClusterPrograms
+	signOfLife  string       // evidence that the replaced node is still alive, or ""
+	lostCopies  []string     // streams that only the replaced node had
+	oldHost     *remote.Host // the replaced node's host, if this run stops the node there
+	mayLoseData bool         // --discard-last-copies was given
+	programs    deploy.ClusterPrograms
 }
 
 // hasStarted reports whether an interrupted run has started the new node.
 func (j *joinFacts) hasStarted() bool { return j.Replaces != "" && j.HasStore }
 
-// predecessor returns the node whose place it takes, or else its own name.
-func (j *joinFacts) predecessor() string { return cmp.Or(j.lost, j.Replaces, j.host.Name) }
+// predecessor returns the name of the node that the joining host replaces, or its own name if it replaces none.
+func (j *joinFacts) predecessor() string { return cmp.Or(j.lostNode, j.Replaces, j.host.Name) }
 
+// renames reports whether the joining host replaces a node that has a different name.
 func (j *joinFacts) renames() bool { return j.predecessor() != j.host.Name }
 
-// isMember reports whether member, as the servers list it, is this node. They describe a node that has been dead since their
-// start by its ID.
+// isMember reports whether member, an entry in the servers' list of members, refers to node. The servers identify a
+// node by its peer ID if it has been dead since they started.
 func isMember(member, node string) bool {
 	return member == node || (!inventory.IsName(member) && strings.Contains(member, sys.PeerID(node)))
 }
@@ -48,13 +50,14 @@ func (f clusterFacts) hasMember(node string) bool {
 	return slices.ContainsFunc(f.members, func(member string) bool { return isMember(member, node) })
 }
 
-// findJoining returns the node that joins, or nil. The new node copies from the others, and two empty replicas could overrule the
-// one with the data. So it returns an error unless all others serve.
+// findJoining returns the node that joins the cluster, or nil. It returns an error unless all other nodes are serving,
+// because the new node copies from them, and two empty replicas could outvote the one that has the data.
 func findJoining(all []nodeFacts) (*nodeFacts, error) {
 	i := slices.IndexFunc(all, func(n nodeFacts) bool { return n.Joins })
 	if i < 0 {
 		return nil, nil
 	}
+
 	name := all[i].Host.Name
 	for _, n := range all {
 		switch {
@@ -74,36 +77,40 @@ func unhealthyError(joining, why string) error {
 	return bus.E(bus.Unavailable, "node %s cannot join while another node is unhealthy: %s", joining, why).WithHint("unibusctl cluster status")
 }
 
-// checkJoin returns an error unless the machine may start as a node.
+// checkJoin returns an error if the joining host must not start as a node, for example because the node it replaces is
+// still alive, data would be lost, or its name is taken. It returns nil if no host joins.
 func (f clusterFacts) checkJoin() error {
 	j := f.join
 	if j == nil {
 		return nil
 	}
+
 	name := j.host.Name
-	old := j.predecessor()
-	isConfirmed := j.lost != "" || j.Replaces != ""
+	oldName := j.predecessor()
+	isReplacement := j.lostNode != "" || j.Replaces != ""
 	switch {
 	case j.signOfLife != "":
-		return stillAnswersError(old, j.signOfLife)
-	case j.leaving != nil && !j.mayLose && len(j.lostCopies) > 0:
-		return leftBehindError(old, j.lostCopies)
-	case j.HasStore && j.Replaces != old:
+		return stillAnswersError(oldName, j.signOfLife)
+	case j.oldHost != nil && !j.mayLoseData && len(j.lostCopies) > 0:
+		return leftBehindError(oldName, j.lostCopies)
+	case j.HasStore && j.Replaces != oldName: // its data isn't from an interrupted run of this join
 		return j.host.StoreInUseError()
 	case f.members == nil:
 		return bus.E(bus.Unavailable, "the servers didn't report which nodes belong to the cluster").WithHint("unibusctl cluster status")
-	case !isConfirmed && f.hasMember(name):
+	case !isReplacement && f.hasMember(name):
 		return bus.E(bus.Conflict, "node %s belongs to the cluster, but its host has no unibus data",
 			name).WithHint("unibusctl cluster replace %s %s", name, j.host.SSH)
 	case j.renames() && !j.hasStarted() && f.hasMember(name):
 		return bus.E(bus.Conflict, "the cluster already has a node named %s", name).WithHint("choose another --name")
-	case j.renames() && j.lost == "" && f.hasMember(old):
-		return bus.E(bus.Conflict, "the replacement of node %s was interrupted", old).WithHint("unibusctl cluster replace %s %s", old, j.host.SSH)
-	case len(j.lostCopies) > 0 && !j.mayLose:
+	case j.renames() && j.lostNode == "" && f.hasMember(oldName):
+		return bus.E(bus.Conflict, "the replacement of node %s was interrupted", oldName).WithHint("unibusctl cluster replace %s %s", oldName, j.host.SSH)
+	case len(j.lostCopies) > 0 && !j.mayLoseData:
 		return bus.E(bus.Conflict, "%s", j.describeLosses()).
 			WithHint("if the old host's disk can be saved, start that host instead. To accept the loss of this data, " +
 				"add --discard-last-copies")
 	}
+
+	// A join can't be combined with a change of keys or CAs.
 	for _, c := range f.changes {
 		if kind := c.Item.Kind(); kind == applied.Key || kind == applied.CA {
 			return bus.E(bus.Conflict, "node %s cannot join the cluster in the same run as this change: %s",
@@ -120,7 +127,7 @@ func stillAnswersError(node, signOfLife string) error {
 			"systemctl disable --now unibus.target unibus-nats")
 }
 
-// howToSave says how a stream with one replica outlasts the move of its node.
+// howToSave explains how to keep a single-replica stream when its node moves.
 const howToSave = appstream.ScaleUpAdvice
 
 func leftBehindError(node string, streams []string) error {
@@ -128,10 +135,10 @@ func leftBehindError(node string, streams []string) error {
 		WithHint(howToSave + ". To accept the loss of those messages, add --discard-last-copies")
 }
 
-// warnings returns what the join takes away.
+// warnings returns the warnings about a join: that the old node is stopped, and which streams are lost.
 func (j *joinFacts) warnings() (warnings []string) {
-	if j.leaving != nil {
-		warnings = append(warnings, fmt.Sprintf("%s stops on %s; its clients move to the other nodes", j.lost, j.leaving.SSHHost()))
+	if j.oldHost != nil {
+		warnings = append(warnings, fmt.Sprintf("%s stops on %s; its clients move to the other nodes", j.lostNode, j.oldHost.SSHHost()))
 	}
 	if len(j.lostCopies) > 0 {
 		warnings = append(warnings, j.describeLosses())
@@ -139,24 +146,27 @@ func (j *joinFacts) warnings() (warnings []string) {
 	return warnings
 }
 
+// describeLosses lists the streams that only the replaced node has. If that node is still running, it also says how to
+// save them.
 func (j *joinFacts) describeLosses() string {
-	if j.signOfLife != "" || j.leaving != nil {
+	if j.signOfLife != "" || j.oldHost != nil {
 		return fmt.Sprintf("%s has the only copy of %s, which would be lost. To save a stream while %[1]s runs: %[3]s",
-			j.lost, strings.Join(j.lostCopies, ", "), howToSave)
+			j.lostNode, strings.Join(j.lostCopies, ", "), howToSave)
 	}
-	return fmt.Sprintf("%s had the only copy of %s: those messages are lost", j.lost, strings.Join(j.lostCopies, ", "))
+	return fmt.Sprintf("%s had the only copy of %s: those messages are lost", j.lostNode, strings.Join(j.lostCopies, ", "))
 }
 
-// adjust adds to the step of a node what the join needs of it.
+// adjust returns a node's step, modified for the join. j is nil if no node joins.
 func (j *joinFacts) adjust(n nodeFacts, step Step) Step {
 	const authUnit = "unibus-authcallout"
 	switch {
 	case j == nil:
-	case n.Joins && n.runningDigest == "":
+	case n.Joins && n.runningDigest == "": // the new node isn't running yet, so it is simply started
 		step = Step{Node: step.Node, Files: step.Files, Restart: []string{}, Joins: true}
 	case n.Joins:
 		step.Joins = true
-	case j.renames() && !slices.Contains(step.Restart, authUnit): // it would go on asking the old server for its connections
+	case j.renames() && !slices.Contains(step.Restart, authUnit):
+		// Restart the other nodes' auth services, which would otherwise keep asking the old server for its connections.
 		step.Restart = append(step.Restart, authUnit)
 	}
 	return step

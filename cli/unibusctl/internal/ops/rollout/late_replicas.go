@@ -13,18 +13,18 @@ import (
 	"unibus.internal/internal/copyprogress"
 )
 
-// lateReplica is a replica that its server calls not current.
-type lateReplica struct {
+// laggingReplica is a replica that its server reports as not current.
+type laggingReplica struct {
 	copyprogress.ReplicaID
 	serverID     string
-	group        string // the stream's Raft group, by the other servers; "" if none has it
+	group        string // the stream's Raft group according to the other servers; "" if none has it
 	lastSeq      uint64
 	isCopying    bool
 	isLeaderless bool
-	ofNode       bus.CopyProgress // of all replicas of its node
+	nodeProgress bus.CopyProgress // covers all replicas on its node
 }
 
-func (r lateReplica) String() string {
+func (r laggingReplica) String() string {
 	switch {
 	case r.isLeaderless:
 		return r.Stream + " has no leader"
@@ -34,12 +34,14 @@ func (r lateReplica) String() string {
 	return fmt.Sprintf("on %s, %s is not current", r.Node, r.Stream)
 }
 
-// describeCopy says how far the first node is that copies from a leader, or returns "" if none does.
-func describeCopy(late []lateReplica, isStalled bool) string {
-	copies := slices.DeleteFunc(slices.Clone(late), func(r lateReplica) bool { return !r.isCopying || r.isLeaderless })
+// describeCopy describes the progress of the first node that is copying replicas from their leaders, or returns "" if
+// there is none. isStalled selects the wording for a copy that has stopped advancing.
+func describeCopy(lagging []laggingReplica, isStalled bool) string {
+	copies := slices.DeleteFunc(slices.Clone(lagging), func(r laggingReplica) bool { return !r.isCopying || r.isLeaderless })
 	if len(copies) == 0 {
 		return ""
 	}
+
 	first := copies[0]
 	var streams []string
 	for _, r := range copies {
@@ -47,79 +49,87 @@ func describeCopy(late []lateReplica, isStalled bool) string {
 			streams = append(streams, r.Stream)
 		}
 	}
+
 	names := nodes.NameFirst(streams, len(streams))
 	if isStalled {
-		return fmt.Sprintf("on %s, the copy of %s does not advance, at %s", first.Node, names, first.ofNode)
+		return fmt.Sprintf("on %s, the copy of %s does not advance, at %s", first.Node, names, first.nodeProgress)
 	}
-	return fmt.Sprintf("%s is copying %s, and has %s", first.Node, names, first.ofNode)
+	return fmt.Sprintf("%s is copying %s, and has %s", first.Node, names, first.nodeProgress)
 }
 
-// replicaSurvey is what the servers say about their own replicas.
+// replicaSurvey holds what the servers report about their own replicas.
 type replicaSurvey struct {
-	stores    map[string][]sys.StoreFault // by node, without application accounts
-	accounts  map[string][]sys.StoreFault // by node
-	positions copyprogress.Positions      // nil if there is no fault
+	storeFaults map[string][]sys.StoreFault // by node, excluding application accounts
+	accounts    map[string][]sys.StoreFault // by node, for application accounts
+	positions   copyprogress.Positions      // each replica's last sequence; nil if there are no faults
 }
 
-// surveyReplicas asks all servers. The maps of the result lack one that does not answer.
-func (g *healthGate) surveyReplicas(ctx context.Context) (s replicaSurvey, err error) {
+// surveyReplicas asks all servers for their stream faults and, if there are any, for how much of each stream they have.
+// A server that doesn't respond is missing from the result's maps.
+func (g *healthGate) surveyReplicas(ctx context.Context) (survey replicaSurvey, err error) {
 	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
-		return s, err
+		return survey, err
 	}
 	defer nc.Close()
-	if s.stores, err = sys.StoreFaults(ctx, nc, len(g.inventory.Nodes)); err != nil {
-		return s, err
+
+	if survey.storeFaults, err = sys.StoreFaults(ctx, nc, len(g.inventory.Nodes)); err != nil {
+		return survey, err
 	}
-	if s.accounts, err = sys.AppFaults(ctx, nc, len(g.inventory.Nodes)); err != nil {
-		return s, err
+	if survey.accounts, err = sys.AppFaults(ctx, nc, len(g.inventory.Nodes)); err != nil {
+		return survey, err
 	}
-	answered := slices.Sorted(maps.Keys(s.accounts))
-	if slices.ContainsFunc(answered, func(node string) bool { return len(s.faultsOf(node)) > 0 }) {
-		s.positions, err = copyprogress.Read(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: answered})
+
+	responded := slices.Sorted(maps.Keys(survey.accounts))
+	if slices.ContainsFunc(responded, func(node string) bool { return len(survey.faultsOf(node)) > 0 }) {
+		survey.positions, err = copyprogress.Read(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: responded})
 	}
-	return s, err
+	return survey, err
 }
 
 func (s replicaSurvey) faultsOf(node string) []sys.StoreFault {
-	return slices.Concat(s.stores[node], s.accounts[node])
+	return slices.Concat(s.storeFaults[node], s.accounts[node])
 }
 
-// describeSilent names the first server, other than except, that has not answered in full. It returns "" if there is none.
-func (s replicaSurvey) describeSilent(inv *inventory.Inventory, except string) string {
+// describeUnresponsive returns a message about the first server, other than exceptNode, that didn't respond to the
+// whole survey. It returns "" if all did.
+func (s replicaSurvey) describeUnresponsive(inv *inventory.Inventory, exceptNode string) string {
 	for _, n := range inv.Nodes {
-		_, hasFaults := s.accounts[n.Name]
-		_, hasPositions := s.positions[n.Name]
-		hasAnswered := hasFaults && (hasPositions || s.positions == nil)
-		if !hasAnswered && n.Name != except {
+		_, reportedFaults := s.accounts[n.Name]
+		_, reportedPositions := s.positions[n.Name]
+		hasResponded := reportedFaults && (reportedPositions || s.positions == nil)
+		if !hasResponded && n.Name != exceptNode {
 			return fmt.Sprintf("the server of %s does not answer", n.Name)
 		}
 	}
 	return ""
 }
 
-// lateReplicas returns the replicas that are not current, on all nodes but except.
-func (s replicaSurvey) lateReplicas(except string) (late []lateReplica) {
+// laggingReplicas returns the replicas that aren't current, on all nodes except exceptNode.
+func (s replicaSurvey) laggingReplicas(exceptNode string) (lagging []laggingReplica) {
 	for _, node := range slices.Sorted(maps.Keys(s.positions)) {
-		if node == except {
+		if node == exceptNode {
 			continue
 		}
+
 		faults := s.faultsOf(node)
-		own := s.positions[node]
-		goals := s.positions.Goals(node)
-		copies, progress := s.positions.Measure(node, faults)
+		server := s.positions[node]
+		peerPositions := s.positions.Goals(node)
+		copyingStreams, progress := s.positions.Measure(node, faults)
+
 		for _, f := range faults {
-			if f.Stream == "" {
+			if f.Stream == "" { // a fault of the whole server
 				continue
 			}
-			_, isMeasured := slices.BinarySearch(copies, f.Stream)
-			late = append(late, lateReplica{
-				ReplicaID: copyprogress.ReplicaID{Node: node, Stream: f.Stream}, serverID: own.ID,
-				group: goals[f.Stream].Group, lastSeq: own.Replicas[f.Stream].LastSeq, ofNode: progress,
-				isCopying:    isMeasured || f.Kind == sys.FaultCopying,
+			_, isBeingCopied := slices.BinarySearch(copyingStreams, f.Stream)
+			lagging = append(lagging, laggingReplica{
+				ReplicaID: copyprogress.ReplicaID{Node: node, Stream: f.Stream}, serverID: server.ID,
+				group: peerPositions[f.Stream].Group, lastSeq: server.Replicas[f.Stream].LastSeq, nodeProgress: progress,
+				isCopying: isBeingCopied || f.Kind == sys.FaultCopying,
+				// Only trust this if every responding server reported its positions.
 				isLeaderless: len(s.positions) == len(s.accounts) && s.positions.IsLeaderless(f.Stream),
 			})
 		}
 	}
-	return late
+	return lagging
 }

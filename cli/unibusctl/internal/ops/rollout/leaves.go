@@ -18,8 +18,8 @@ import (
 	"unibus.internal/internal/leaflink"
 )
 
-// CheckLeafLevel returns an error unless a cluster at this level may allow leaf nodes. Before level 11 a node can run a release that
-// takes their listener for a foreign one, and leaves service.
+// CheckLeafLevel returns an error unless a cluster at this storage format level may allow leaf nodes. Below level 11, a
+// node may run a release that mistakes their listener for one that it didn't configure, and leaves service.
 func CheckLeafLevel(level stream.Level) error {
 	if level >= stream.Level11 {
 		return nil
@@ -31,7 +31,7 @@ func CheckLeafLevel(level stream.Level) error {
 			"Then add leaves=on again")
 }
 
-// CheckLiveLeafLevel is CheckLeafLevel for a running cluster.
+// CheckLiveLeafLevel returns an error unless the running cluster's storage format level allows leaf nodes.
 func CheckLiveLeafLevel(ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach) error {
 	live, err := open(ctx, reach)
 	if err != nil {
@@ -41,11 +41,13 @@ func CheckLiveLeafLevel(ctx context.Context, open doctor.OpenLiveFunc, reach nod
 	return CheckLeafLevel(live.View.Level())
 }
 
-// checkLeafLevelOf is CheckLeafLevel for the configuration on a node's disk.
+// checkLeafLevelOf returns an error if the configuration on node h's disk enables leaf nodes, but the cluster's storage
+// format level is too old for them.
 func (g *healthGate) checkLeafLevelOf(ctx context.Context, h *remote.Host) error {
 	if !g.inventory.HasLeafListener() {
 		return nil
 	}
+
 	files, err := h.Read(ctx, nodeconf.NodeConf)
 	if err != nil || !HasLeafListener(nodeconf.DeclaredMetadata(files[nodeconf.NodeConf])) {
 		return err
@@ -56,6 +58,8 @@ func (g *healthGate) checkLeafLevelOf(ctx context.Context, h *remote.Host) error
 // HasLeafListener reports whether a server with this metadata listens for leaf nodes.
 func HasLeafListener(metadata map[string]string) bool { return len(sys.LeafAccountsIn(metadata)) > 0 }
 
+// checkLeaves returns an error if the inventory's settings for leaf nodes can't be applied: they conflict with what a
+// server is running, the leaf port is already in use, or the storage format level is too old.
 func (f clusterFacts) checkLeaves() error {
 	for _, n := range f.nodes {
 		var running inventory.AccountRows
@@ -63,17 +67,20 @@ func (f clusterFacts) checkLeaves() error {
 		if err := f.inventory.CheckLeafOrder(running); err != nil {
 			return err
 		}
+
 		if port := n.Host.Ports.LeafPort(); f.opensLeafPort(n) && slices.Contains(n.listening, port) {
 			return bus.E(bus.Conflict, "another program listens on port %d of %s, which is needed for leaf node connections", port, n.Host.Name).
 				WithHint("stop that program, or set another LEAF_PORT in %s", f.inventory.Path)
 		}
 	}
+
 	if !f.inventory.HasLeafListener() {
 		return nil
 	}
 	return CheckLeafLevel(f.level)
 }
 
+// opensLeafPort reports whether the plan adds a leaf node listener to a running server.
 func (f clusterFacts) opensLeafPort(n nodeFacts) bool {
 	return n.runningDigest != "" && !HasLeafListener(n.runningMetadata) && f.inventory.HasLeafListener()
 }
@@ -89,37 +96,43 @@ func (f clusterFacts) whyLeafRestart(n nodeFacts) string {
 	return ""
 }
 
-// OutdatedLinks returns the accounts whose links must end once the servers have reloaded with changes, which lead to inv.
+// OutdatedLinks returns the accounts whose leaf node connections must be closed after the servers have reloaded,
+// because a reload doesn't update existing connections. inv is the inventory after the changes.
 func OutdatedLinks(inv *inventory.Inventory, changes []applied.Change) (accounts []bus.AppAccount) {
 	allowed := inv.LeafAccounts()
-	if len(allowed) == 0 { // the restart that closes the listener ends all links
+	if len(allowed) == 0 { // the restart that removes the listener closes all connections
 		return nil
 	}
+
 	for _, c := range changes {
 		share, _ := bus.ParseShare(c.Item.Name()) // zero for other items
 		account := bus.AppAccount(c.Item.Name())
 		switch kind := c.Item.Kind(); {
-		case kind == applied.Share && slices.Contains(allowed, share.To):
+		case kind == applied.Share && slices.Contains(allowed, share.To): // the account's imports have changed
 			accounts = append(accounts, share.To)
-		case kind == applied.Account && !c.IsHarmless() && !slices.Contains(allowed, account):
+		case kind == applied.Account && !c.IsHarmless() && !slices.Contains(allowed, account): // the account may have lost its permission for leaf nodes
 			accounts = append(accounts, account)
 		}
 	}
+
 	slices.Sort(accounts)
 	return slices.Compact(accounts)
 }
 
-// CloseLinks closes links that a reload has left as they were. reach needs the seed of ops.
+// CloseLinks closes the selected leaf node connections, which would otherwise keep their old access after a reload.
+// reach must have the operator's key.
 func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links leaflink.Selection) error {
 	if len(links.Accounts) == 0 {
 		return nil
 	}
+
 	const failure = "leaf nodes connected to node %s may still have their previous access: %w"
 	nc, err := reach.DialOps(ctx)
 	if err != nil {
 		return bus.E(bus.Unavailable, failure, links.Node, err)
 	}
 	defer nc.Close()
+
 	closed, err := leaflink.Close(ctx, nc, links)
 	if err != nil {
 		return bus.E(bus.Unavailable, failure, links.Node, err).WithHint("unibusctl conn list")
@@ -131,19 +144,21 @@ func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links l
 	return nil
 }
 
-// closeLinksSince is CloseLinks for a command that knows a change only from the server's state before and after it.
+// closeLinksSince closes the leaf node connections that a reload has made outdated. It is for commands that know what
+// changed only from the server's VARZ before and after the reload.
 func closeLinksSince(ctx context.Context, c *term.Console, reach nodes.Reach, before, after sys.Varz) error {
 	return CloseLinks(ctx, c, reach, leaflink.Selection{
 		Node: after.Name, Accounts: leaflink.Outdated(before.Metadata, after.Metadata), Allowed: sys.LeafAccountsIn(after.Metadata),
 	})
 }
 
-// closeOutdatedLinks includes the nodes without work, which an interrupted run has reloaded.
+// closeOutdatedLinks closes the leaf node connections whose access the plan changes. It also covers nodes whose step
+// has no work, because an interrupted run may have reloaded them.
 func (a *Application) closeOutdatedLinks(ctx context.Context, steps []Step) error {
 	links := leaflink.Selection{Accounts: OutdatedLinks(a.inventory, a.Plan.Changes), Allowed: a.inventory.LeafAccounts()}
 	for _, s := range steps {
 		if s.Behind || s.Joins || slices.Contains(s.Restart, natsUnit) {
-			continue
+			continue // these nodes are down, new or about to restart
 		}
 		links.Node = s.Node
 		if err := CloseLinks(ctx, a.Console, a.endpoints, links); err != nil {
@@ -153,7 +168,8 @@ func (a *Application) closeOutdatedLinks(ctx context.Context, steps []Step) erro
 	return nil
 }
 
-// warnOfClosedLeafPorts tries the leaf listeners that this run has opened.
+// warnOfClosedLeafPorts tests the leaf node ports that this run has opened, and warns about those that can't be
+// reached.
 func (a *Application) warnOfClosedLeafPorts(ctx context.Context) {
 	check := remote.PortCheck{Ports: []remote.NeededPort{remote.LeafPort()}}
 	for _, n := range a.facts.nodes {
@@ -161,7 +177,7 @@ func (a *Application) warnOfClosedLeafPorts(ctx context.Context) {
 			check.Hosts = append(check.Hosts, n.Host)
 		}
 	}
-	closed, _ := check.FindClosed(ctx) // the attempts from this machine need no ssh
+	closed, _ := check.FindClosed(ctx) // the error is about ssh, which tests from this host don't need
 	for _, link := range closed {
 		a.WarnAlways("%s: %s", link, link.Fix())
 	}

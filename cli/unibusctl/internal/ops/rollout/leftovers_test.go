@@ -14,7 +14,7 @@ func TestAddedAccountInheritsStoredStreams(t *testing.T) {
 	var stderr strings.Builder
 	console := &term.Console{Err: term.NewScreen(&stderr)}
 	changes := AccountChanges{Stored: []bus.AppStream{{Account: "shop", Name: "ORDERS"}, {Account: "kept", Name: "BILLS"}}}
-	changes.note([]bus.AppAccount{"kept"}, []bus.AppAccount{"kept", "shop", "fresh"})
+	changes.addDiff([]bus.AppAccount{"kept"}, []bus.AppAccount{"kept", "shop", "fresh"})
 	changes.warn(console, nil, nil)
 	want := `WARNING: account shop inherits from an earlier account with this name, which left these items behind:
 - stored streams: shop/ORDERS

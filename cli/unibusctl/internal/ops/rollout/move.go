@@ -8,9 +8,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-// This file stops a node that moves to another machine. From then on it is replaced like a lost one.
+// This file stops a node that is moving to another host. From then on, it is replaced like a lost node.
 
-// formerCluster returns a gate for the nodes as they are before the replacement.
+// formerCluster returns a healthGate for the nodes as they were before the replacement, with the replaced node last.
 func (a *Application) formerCluster() *healthGate {
 	former := a.without(a.options.Files.Successor)
 	former.inventory.Nodes = append(former.inventory.Nodes, a.options.Lost)
@@ -18,38 +18,44 @@ func (a *Application) formerCluster() *healthGate {
 	return former
 }
 
-// formerHost returns the machine that the replaced node has had, or nil if that is unknown or has the address of its successor.
+// formerHost returns the replaced node's host. It returns nil if that is unknown, or has the same address as the new
+// host.
 func (a *Application) formerHost() *remote.Host {
-	old := a.options.Lost
-	next, _ := a.inventory.Node(a.options.Files.Successor)
+	oldNode := a.options.Lost
+	newNode, _ := a.inventory.Node(a.options.Files.Successor)
 	hosts, err := remote.Hosts(a.formerCluster().inventory, a.Access)
-	if err != nil || old.Public == next.Public || old.SSHHost() == next.SSHHost() {
+	if err != nil || oldNode.Public == newNode.Public || oldNode.SSHHost() == newNode.SSHHost() {
 		return nil
 	}
-	return hosts[len(hosts)-1]
+	return hosts[len(hosts)-1] // formerCluster puts the replaced node last
 }
 
-// gatherMoveFacts examines a replaced node that is not dead. It sets j.leaving if this run may stop it.
+// gatherMoveFacts examines a node that is being replaced but is still alive, and records in j the streams that only
+// that node has. If the operator passed --move and its host is known, it sets j.oldHost so that this run stops the
+// node.
 func (a *Application) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error) {
 	h := a.formerHost()
 	if h == nil || !a.options.Moves {
-		list, _ := a.formerCluster().surveyAccounts(ctx) // only for the refusal
-		j.lostCopies = fullNames(singleReplicas(list, j.lost))
+		list, _ := a.formerCluster().surveyAccounts(ctx) // the join will be rejected; this only adds detail
+		j.lostCopies = fullNames(singleReplicas(list, j.lostNode))
 		return nil
 	}
-	j.leaving = h
+
+	j.oldHost = h
 	j.signOfLife = ""
 	j.lostCopies, err = a.formerCluster().findCopiesLeftBehind(ctx, h)
 	return err
 }
 
-// findCopiesLeftBehind is like findLastCopies, but does without the node's own server, which a full disk may have stopped.
+// findCopiesLeftBehind returns the names of the application streams that have their last working copy on node h, and so
+// would be lost if it moved. Unlike findLastCopies, it doesn't need h's own server, which a full disk may have stopped.
+// All other servers must respond.
 func (g *healthGate) findCopiesLeftBehind(ctx context.Context, h *remote.Host) ([]string, error) {
 	stored, err := h.StoredAppStreams(ctx)
 	if err != nil {
 		return nil, err
 	}
-	list, err := g.surveyAccounts(ctx)
+	accounts, err := g.surveyAccounts(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -57,15 +63,17 @@ func (g *healthGate) findCopiesLeftBehind(ctx context.Context, h *remote.Host) (
 	if err != nil {
 		return nil, err
 	}
-	others := g.without(h.Name)
-	for _, name := range others.nodeNames() {
-		if _, hasAnswered := faults[name]; !hasAnswered || slices.Contains(list.Missing, name) {
+
+	peers := g.without(h.Name)
+	for _, name := range peers.nodeNames() {
+		if _, hasAnswered := faults[name]; !hasAnswered || slices.Contains(accounts.Missing, name) {
 			return nil, bus.E(bus.Unavailable, "node %s did not report its streams, so node %s was not stopped",
 				name, h.Name).WithHint("unibusctl status")
 		}
 	}
-	names := fullNames(lastCopies(h.Name, stored, list, faults))
-	if slices.Contains(list.Missing, h.Name) { // its disk does not show the streams in its memory
+
+	names := fullNames(lastCopies(h.Name, stored, accounts, faults))
+	if slices.Contains(accounts.Missing, h.Name) { // its server is down, and its disk doesn't show memory streams
 		names = append(names, g.findLostCopies(ctx, h.Name)...)
 	}
 	slices.Sort(names)
@@ -79,25 +87,28 @@ func fullNames(streams []bus.AppStream) (names []string) {
 	return names
 }
 
-// stopLeaving stops the node on its former machine, once the others have all that the operator has not given up.
-func (a *Application) stopLeaving(ctx context.Context, lock remote.Lock, j *joinFacts) error {
+// stopOldNode stops and disables the replaced node on its old host. It first makes sure that the other nodes have all
+// data, except for the streams whose loss the operator has accepted.
+func (a *Application) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFacts) error {
 	former := a.formerCluster()
-	former.WaitsForAccounts = true // a stream may just have got its further replicas
-	if err := former.waitUntilHealthy(ctx, j.lost); err != nil {
+	former.WaitsForAccounts = true // a stream may only just have been given more replicas
+	if err := former.waitUntilHealthy(ctx, j.lostNode); err != nil {
 		return err
 	}
 	if !a.DiscardsLastCopies {
-		if err := former.checkSoleCopies(ctx, []string{j.lost}, "--discard-last-copies"); err != nil {
+		if err := former.checkSoleCopies(ctx, []string{j.lostNode}, "--discard-last-copies"); err != nil {
 			return err
 		}
 	}
-	last, err := former.findCopiesLeftBehind(ctx, j.leaving)
+
+	leftBehind, err := former.findCopiesLeftBehind(ctx, j.oldHost)
 	if err != nil {
 		return err
 	}
-	if unplanned := slices.DeleteFunc(last, func(name string) bool { return slices.Contains(j.lostCopies, name) }); len(unplanned) > 0 {
-		return leftBehindError(j.lost, unplanned)
+	if unplanned := slices.DeleteFunc(leftBehind, func(name string) bool { return slices.Contains(j.lostCopies, name) }); len(unplanned) > 0 {
+		return leftBehindError(j.lostNode, unplanned)
 	}
-	a.Infof("%s: stopping the node on host %s", j.lost, j.leaving.SSHHost())
-	return lock.On(j.leaving).Retire(ctx)
+
+	a.Infof("%s: stopping the node on host %s", j.lostNode, j.oldHost.SSHHost())
+	return lock.On(j.oldHost).Retire(ctx)
 }

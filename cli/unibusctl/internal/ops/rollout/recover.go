@@ -17,14 +17,16 @@ type recoverResult struct {
 	Stream string `json:"stream"`
 }
 
-// RecoverStream tells a node that its stream need not wait for the node that does not respond. The two others then choose
-// the better of their copies. It needs neither the API nor NATS, because no node may be serving.
+// RecoverStream tells a node to recover a corrupt stream without waiting any longer for the unresponsive third node.
+// The two remaining nodes then choose the better of their copies. It needs neither the API nor NATS, because no node
+// may be serving.
 func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Options) error {
 	r, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err
 	}
-	override := func(ctx context.Context, lock remote.Lock) error {
+
+	overrideWait := func(ctx context.Context, lock remote.Lock) error {
 		err := lock.On(r.host).OverrideWait(ctx, name)
 		if storefault.NotWaiting.Matches(err) {
 			return bus.E(bus.Conflict, "there is nothing to do: this command only ends a node's wait for its peers, "+
@@ -33,19 +35,22 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Op
 		}
 		return err
 	}
+
 	err = r.operate(ctx, "cluster.recover", func(ctx context.Context) (operation.Plan, error) {
-		var reached []string // the missing machine may return while the question is open
+		// Make the reachable nodes part of what is confirmed, because the missing host may return during the prompt.
+		var reachableNodes []string
 		for _, h := range r.all {
 			if h.IsLocked(ctx) {
-				reached = append(reached, h.Name)
+				reachableNodes = append(reachableNodes, h.Name)
 			}
 		}
+
 		return operation.Plan{
 			Question: fmt.Sprintf("recover %s from two nodes? Data stored only on the third node will be lost, "+
 				"and the bus will be unavailable during a restart", name),
-			Terms:   reached,
+			Terms:   reachableNodes,
 			Changes: []string{fmt.Sprintf("let %s recover %s from two nodes", node, name)},
-			Act:     override,
+			Act:     overrideWait,
 		}, nil
 	})
 	if err != nil {

@@ -25,55 +25,62 @@ const refillAction = "cluster.refill"
 type refillResult struct {
 	Node        string               `json:"node"`
 	Stream      string               `json:"stream,omitempty"` // set if only one stream was refilled
-	Differences []replica.Difference `json:"found"`            // what the node had lost
+	Differences []replica.Difference `json:"found"`            // how the node's replicas differed from the others
 	Missing     []string             `json:"missing"`          // streams of which the node has no replica
 	Done        bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
 	ElapsedMS   int64                `json:"elapsed_ms"`
-	// Unjudged has the streams of application accounts that could not be compared message by message.
-	Unjudged []compare.AppComparison `json:"app_replicas,omitempty"`
+	// Unverified lists the application streams that couldn't be compared message by message.
+	Unverified []compare.AppComparison `json:"app_replicas,omitempty"`
 
-	holders []string // the nodes that have a replica of the one stream of an account
+	holders []string // when resyncing one application stream, the nodes that have a replica of it
 }
 
-// Refill deletes one node's JetStream store, so that the other nodes replicate everything to it again. It prints one result,
-// and done reports whether the store was rebuilt. busSeed is passed to compare.Replicas.
+// Refill resyncs a node: it deletes the node's JetStream store, so that the other nodes replicate everything to it
+// again. It prints one result, and done reports whether the store was rebuilt. busSeed is the seed file of the key for
+// reading room streams.
 //
-// A new replica copies the stream's leader, including any data loss there. Refill therefore first checks that the other nodes
-// are ready and hold the same messages in every stream, also in those of application accounts. When the node's server stops, another node becomes the leader of its
-// streams. It refuses to destroy the last copy of a stream of an application account, unless o.DiscardsLastCopies is set.
+// A new replica copies the stream's leader, including any data loss there. Refill therefore first checks that the other
+// nodes are ready and hold the same messages in every stream, including application streams. When the node's server
+// stops, another node takes over the streams that it led. Refill doesn't destroy the last copy of an application
+// stream, unless o.DiscardsLastCopies is set.
 //
-// Refill leaves the node unchanged if it is not running or has merely timed out. It also does so if the node has all data,
-// unless anyway is set. Repeating the command resumes after an interruption: Refill waits while the node is still catching up,
-// and the server never starts with a half-deleted store.
-func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway bool, o Options) (done bool, err error) {
+// Refill leaves the node unchanged if it isn't running or has merely timed out. It also does so if the node has all
+// data, unless force is set. Repeating the command resumes after an interruption: Refill waits while the node is still
+// catching up, and the server never starts with a half-deleted store.
+func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bool, o Options) (done bool, err error) {
 	o.StallTimeout = NewNodeTimeout
-	r, err := newNodeRepair(c, node, o)
+	repair, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return false, err
 	}
-	r.isRepair = true
+	repair.isRepair = true
+
 	var result refillResult
-	err = r.operate(ctx, refillAction, func(ctx context.Context) (plan operation.Plan, err error) {
-		if result, err = r.findDamage(ctx, node, busSeed); err != nil {
+	err = repair.operate(ctx, refillAction, func(ctx context.Context) (plan operation.Plan, err error) {
+		if result, err = repair.findDamage(ctx, node, busSeed); err != nil {
 			return plan, err
 		}
-		if anyway || result.differs() {
-			return r.planWipe(ctx, &result, busSeed)
+		if force || result.differs() {
+			return repair.planWipe(ctx, &result, busSeed)
 		}
+
+		// No difference was found, which means nothing for a stream that couldn't be read.
 		if !o.DiscardsLastCopies {
-			err = requireAllRead(node, result.Unjudged)
+			err = requireAllRead(node, result.Unverified)
 		}
 		return plan, err
 	})
-	if err == nil && !result.Done { // an earlier run may have been interrupted
-		err = r.waitUntilHealthy(ctx, "")
+
+	if err == nil && !result.Done { // an interrupted run may have left the node still copying
+		err = repair.waitUntilHealthy(ctx, "")
 	}
 	if err != nil {
 		return false, err
 	}
-	result.ElapsedMS = r.elapsedMS()
+
+	result.ElapsedMS = repair.elapsedMS()
 	if !result.Done {
-		if health, err := r.endpoints.Health(ctx); err == nil &&
+		if health, err := repair.endpoints.Health(ctx); err == nil &&
 			slices.ContainsFunc(health, func(n nodes.Health) bool { return n.Node == node && n.DamagedReplicas > 0 }) {
 			c.Infof("Node %s still reports damaged data. To see the affected streams and how to repair each one, run unibusctl cluster status", node)
 		}
@@ -82,23 +89,29 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, anyway b
 	return true, c.PrintResult(result, "refilled %s: it has the same data as the others, after %d ms%s", node, result.ElapsedMS, result.caveat())
 }
 
-// planWipe returns the plan that empties the node, and completes result.
+// planWipe returns the plan that erases the node's store and resyncs it from the other nodes. The plan is rejected if
+// that would destroy the last copy of a stream, unless the operator allowed it. result holds the differences found so
+// far, and is completed when the plan runs.
 func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed string) (operation.Plan, error) {
 	node := r.host.Name
-	// The comparison may have taken hours.
-	if err := cmp.Or(r.requireOthersReady(ctx, node), r.requirePeersComplete(ctx, node)); err != nil {
+	// Check the other nodes again, because the comparison may have taken hours.
+	if err := cmp.Or(r.requirePeersReady(ctx, node), r.requirePeersComplete(ctx, node)); err != nil {
 		return operation.Plan{}, err
 	}
-	last, err := r.findLastCopies(ctx, r.host)
+
+	lastCopyStreams, err := r.findLastCopies(ctx, r.host)
 	if err != nil {
 		return operation.Plan{}, err
 	}
-	warnings, refusal := r.checkLastCopies(node, last)
-	lost := result.streamsWithLosses()
-	for _, s := range last {
-		lost = append(lost, s.FullName())
+	warnings, refusal := r.checkLastCopies(node, lastCopyStreams)
+
+	// The operator confirms this exact list, so the plan is rejected if it changes during the prompt.
+	streamsLosingData := result.streamsWithLosses()
+	for _, s := range lastCopyStreams {
+		streamsLosingData = append(streamsLosingData, s.FullName())
 	}
-	slices.Sort(lost)
+	slices.Sort(streamsLosingData)
+
 	change := fmt.Sprintf("empty the store of %s, and fill it from the other nodes", node)
 	return operation.Plan{
 		Show: func() {
@@ -109,12 +122,13 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 		},
 		Refusal:  refusal,
 		Question: change + "?",
-		Terms:    slices.Compact(lost),
+		Terms:    slices.Compact(streamsLosingData),
 		Changes:  []string{change},
 		Act:      func(ctx context.Context, lock remote.Lock) error { return r.wipe(ctx, lock, result, busSeed) },
 	}, nil
 }
 
+// printDamage prints how the node's replicas differ from the others, and which ones it is missing.
 func (r *nodeRepair) printDamage(result refillResult) {
 	for _, d := range result.Differences {
 		r.Infof("%s: %s", d.Stream, d.Found)
@@ -124,57 +138,67 @@ func (r *nodeRepair) printDamage(result refillResult) {
 	}
 }
 
-func (r *nodeRepair) warnOfWipe(ctx context.Context, result refillResult, lastCopies []string) {
-	for _, warning := range lastCopies {
+// warnOfWipe prints what erasing the node would lose, and which streams couldn't be fully compared.
+func (r *nodeRepair) warnOfWipe(ctx context.Context, result refillResult, lastCopyWarnings []string) {
+	for _, warning := range lastCopyWarnings {
 		r.Infof("WARNING: %s", warning)
 	}
-	accounts, _ := r.surveyAccounts(ctx) // only for a warning
+	accounts, _ := r.surveyAccounts(ctx) // needed only for warnings, so ignore errors
 	r.warnOfLosses(ctx, accounts, result)
-	if leftOut := compare.DescribeUnverified(result.Unjudged); leftOut != "" {
-		r.Infof("%s", leftOut)
+	if unverified := compare.DescribeUnverified(result.Unverified); unverified != "" {
+		r.Infof("%s", unverified)
 	}
 }
 
-// wipe empties the node, waits until it has copied the data of the others, and compares them.
+// wipe erases the node's store, waits until the node has copied the other nodes' data, and verifies the result by
+// comparing the replicas again. It records the outcome in result.
 func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillResult, busSeed string) error {
 	node := r.host.Name
 	if err := lock.On(r.host).WipeStore(ctx); err != nil {
 		return err
 	}
+
 	r.Infof("The store of node %s is empty now. The node is starting, and will copy the data from the other nodes", node)
 	if err := r.waitUntilHealthy(ctx, ""); err != nil {
 		return err
 	}
+
+	// Relax the comparison: the erased node has no last copies to protect, and an application that scales a stream must
+	// not make the resync fail. Whether unread streams are acceptable still depends on the operator's flag.
 	acceptsUnread := r.DiscardsLastCopies
-	r.DiscardsLastCopies = true // the wiped node has no last copies, and a program that scales a stream must not fail the refill
-	left, err := r.findDamage(ctx, node, busSeed)
-	if err == nil && left.differs() {
+	r.DiscardsLastCopies = true
+	remaining, err := r.findDamage(ctx, node, busSeed)
+	if err == nil && remaining.differs() {
 		err = bus.E(bus.Internal, "the resync failed: node %s copied the data of the other nodes, "+
 			"but its replicas still differ from theirs",
 			node).WithHint("unibusctl cluster check --deep")
 	}
 	if err == nil && !acceptsUnread {
-		err = requireAllRead(node, left.Unjudged)
+		err = requireAllRead(node, remaining.Unverified)
 	}
+
 	result.Done = err == nil
-	result.Unjudged = left.Unjudged
+	result.Unverified = remaining.Unverified
 	return err
 }
 
-// caveat returns the end of a line that says that replicas have the same data. It is "" if all were compared in full.
+// caveat returns a suffix for the "same data" message that lists the streams that weren't fully compared, or "" if all
+// were.
 func (r refillResult) caveat() string {
-	if len(r.Unjudged) == 0 {
+	if len(r.Unverified) == 0 {
 		return ""
 	}
-	return "; " + compare.DescribeUnverified(r.Unjudged)
+	return "; " + compare.DescribeUnverified(r.Unverified)
 }
 
-// requireOthersReady returns an error unless every node other than the named one is ready.
-func (g *healthGate) requireOthersReady(ctx context.Context, node string) error {
+// requirePeersReady returns an error unless every node other than the named one is ready, and responds under its own
+// name.
+func (g *healthGate) requirePeersReady(ctx context.Context, node string) error {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
 		return err
 	}
+
 	for i, n := range health {
 		if name := g.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
 			return bus.E(bus.Unavailable, "a refill copies a node's data from the other nodes, but "+
@@ -185,36 +209,45 @@ func (g *healthGate) requireOthersReady(ctx context.Context, node string) error 
 	return nil
 }
 
-// findDamage compares a node's replicas with those of the other nodes, and returns what the node lacks. It returns an error
-// unless the other nodes are ready and hold identical data.
+// findDamage compares all of a node's replicas with those of the other nodes, and returns how the node's replicas
+// differ and which are missing. It returns an error if the node can't safely be resynced, because the other nodes
+// aren't ready or don't hold identical data. busSeed is the seed file of the key for reading room streams.
 func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refillResult, error) {
-	if err := g.requireOthersReady(ctx, node); err != nil {
+	if err := g.requirePeersReady(ctx, node); err != nil {
 		return refillResult{}, err
 	}
 	if err := g.waitForCatchUp(ctx, node); err != nil {
 		return refillResult{}, err
 	}
+
 	g.Infof("comparing the data on all nodes")
 	progress := g.Progress("messages compared")
 	defer progress.Clear()
 	reach := g.endpoints
 	reach.OnCompared = progress.Add
-	compared, err := compare.Replicas(ctx, reach, busSeed)
+
+	// Compare unibus's own streams.
+	comparisons, err := compare.Replicas(ctx, reach, busSeed)
 	if err != nil {
 		return refillResult{}, err
 	}
-	result, err := collectLosses(node, compared)
+	result, err := collectDifferences(node, comparisons)
 	if err != nil {
 		return result, err
 	}
-	apps := compare.AppReplicas(ctx, reach)
-	own, err := collectAppLosses(node, apps, g.DiscardsLastCopies)
-	result.Differences = append(result.Differences, own...)
-	// Leave out streams with one replica. Such a stream is either not on this node, or is a last copy, of which the operator is told anyway.
-	result.Unjudged = slices.DeleteFunc(compare.Unjudged(apps), func(c compare.AppComparison) bool { return c.Replicas == 1 })
+
+	// Compare the application streams.
+	appComparisons := compare.AppReplicas(ctx, reach)
+	appDifferences, err := collectAppDamage(node, appComparisons, g.DiscardsLastCopies)
+	result.Differences = append(result.Differences, appDifferences...)
+	// Leave out single-replica streams. Such a stream is either on another node, or is a last copy, which is reported
+	// separately.
+	result.Unverified = slices.DeleteFunc(compare.Unjudged(appComparisons), func(c compare.AppComparison) bool { return c.Replicas == 1 })
 	if err != nil || len(result.Missing) == 0 {
 		return result, err
 	}
+
+	// A busy node that timed out also seems to have no replica, so confirm that with its server.
 	return result, g.confirmStreamsMissing(ctx, node, result.Missing)
 }
 
@@ -225,16 +258,17 @@ const (
 	missingStreamCheckInterval = 2 * time.Second
 )
 
-// confirmStreamsMissing returns an error unless the node's own server reports these streams as missing. A busy node
-// that timed out may still have all data.
+// confirmStreamsMissing returns an error unless the node's own server confirms, in several checks in a row, that it has
+// lost these streams. A busy node that timed out during the comparison may still have all its data.
 func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, streams []string) error {
 	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
-	for try := 1; ; try++ {
-		held, err := sys.ReplicasByServer(ctx, nc, len(g.inventory.Nodes))
+
+	for attempt := 1; ; attempt++ {
+		replicasByNode, err := sys.ReplicasByServer(ctx, nc, len(g.inventory.Nodes))
 		if err != nil {
 			return err
 		}
@@ -242,7 +276,8 @@ func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, str
 		if err != nil {
 			return err
 		}
-		if err := checkReplicasLost(node, streams, held, faults); err != nil || try == missingStreamChecks {
+
+		if err := checkReplicasLost(node, streams, replicasByNode, faults); err != nil || attempt == missingStreamChecks {
 			return err
 		}
 		if err := stream.Pause(ctx, missingStreamCheckInterval); err != nil {
@@ -251,24 +286,26 @@ func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, str
 	}
 }
 
-// checkReplicasLost returns an error unless the servers' reports prove that node has lost its replica of each of the streams.
-// That requires that two other nodes hold the stream, and that the node's own server lacks it or cannot run it.
+// checkReplicasLost returns an error unless the servers' reports confirm that node has lost its replica of each of the
+// streams. That requires that two other nodes hold the stream, and that the node's own server responded and either
+// doesn't have the stream or can't run it. Both maps are keyed by node.
 func checkReplicasLost(
-	node string, streams []string, held map[string]map[string]sys.ReplicaState, faults map[string][]sys.StoreFault,
+	node string, streams []string, replicasByNode map[string]map[string]sys.ReplicaState, faults map[string][]sys.StoreFault,
 ) error {
-	own, answered := held[node]
+	nodeReplicas, answered := replicasByNode[node]
 	for _, name := range streams {
-		others := 0
-		for n, replicas := range held {
+		peerCount := 0
+		for n, replicas := range replicasByNode {
 			if _, holds := replicas[name]; holds && n != node {
-				others++
+				peerCount++
 			}
 		}
-		_, hasReplica := own[name]
-		broken := slices.ContainsFunc(faults[node],
+
+		_, hasReplica := nodeReplicas[name]
+		isBroken := slices.ContainsFunc(faults[node],
 			func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
-		hasWorkingReplica := hasReplica && !broken
-		if !answered || others < stream.Replicas-1 || hasWorkingReplica {
+		hasWorkingReplica := hasReplica && !isBroken
+		if !answered || peerCount < stream.Replicas-1 || hasWorkingReplica {
 			return bus.E(bus.Unavailable,
 				"node %s did not answer in time when asked about stream %s. The node's data may be intact, so its store was not changed",
 				node, name).
@@ -282,56 +319,62 @@ func checkReplicasLost(
 // stream, or its Raft log may be damaged.
 const stallTimeout = time.Minute
 
-// waitForCatchUp waits until the server of a node has caught up or is stuck. Until then its
-// replicas lack messages without being damaged.
+// waitForCatchUp waits until a node's server has caught up with its peers, or has copied nothing for stallTimeout. Both
+// count as success. Until then, its replicas may be missing messages without being corrupt, so comparing them would be
+// misleading.
 func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
 	ctx, cancel := g.withWaitTimeout(ctx, NewNodeTimeout)
 	defer cancel()
+
 	wait := newCopyWait(g.Now())
 	var log WaitLog
 	for {
-		survey, late, err := g.pollCopyProgress(ctx, wait, node)
+		survey, lagging, err := g.pollCopyProgress(ctx, wait, node)
 		if err != nil {
 			return err
 		}
-		lacks, err := catchUpStatus(node, survey.stores)
-		if err != nil || lacks == "" || g.Now().Sub(wait.lastCopiedAt) > stallTimeout {
+		backlog, err := catchUpStatus(node, survey.storeFaults)
+		if err != nil || backlog == "" || g.Now().Sub(wait.lastCopiedAt) > stallTimeout {
 			return err
 		}
-		lacks = cmp.Or(describeCopy(late, false), lacks)
-		if log.IsDue(lacks, g.Now()) {
-			g.Infof("waiting until %s has caught up: %s", node, lacks)
+
+		backlog = cmp.Or(describeCopy(lagging, false /* isStalled */), backlog)
+		if log.IsDue(backlog, g.Now()) {
+			g.Infof("waiting until %s has caught up: %s", node, backlog)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return bus.E(bus.Unavailable, "node %s is still copying data from the other nodes: %s", node, lacks).WithHint("repeat the command later")
+			return bus.E(bus.Unavailable, "node %s is still copying data from the other nodes: %s", node, backlog).WithHint("repeat the command later")
 		}
 	}
 }
 
-// catchUpStatus describes what a node's server has yet to replicate, or returns "" if nothing. It returns an error if the server does
-// not respond, because a stopped server may have all data.
-func catchUpStatus(node string, stores map[string][]sys.StoreFault) (lacks string, err error) {
-	faults, answered := stores[node]
+// catchUpStatus describes what a node's server has yet to replicate, or returns "" if it has caught up. It returns an
+// error if the server didn't respond, because a stopped server may still have all its data.
+func catchUpStatus(node string, faultsByNode map[string][]sys.StoreFault) (backlog string, err error) {
+	faults, answered := faultsByNode[node]
 	if !answered {
 		return "", bus.E(bus.Unavailable, "nats-server on %s is not running, so its JetStream store can't be checked. "+
 			"The store may be intact, and was not erased", node).
 			WithHint("on %s: systemctl start unibus.target; then the same command", node)
 	}
+
+	// Prefer a copy in progress, and otherwise use the first fault. A failed write isn't a matter of catching up.
 	for _, f := range faults {
-		if f.Kind == sys.FaultCopying || (f.Kind != sys.FaultWriteFailed && lacks == "") {
-			lacks = f.Detail
+		if f.Kind == sys.FaultCopying || (f.Kind != sys.FaultWriteFailed && backlog == "") {
+			backlog = f.Detail
 		}
 	}
-	return lacks, nil
+	return backlog, nil
 }
 
-// collectLosses returns what a node's replicas lack. It returns an error unless all other nodes
-// were compared and have the same data.
-func collectLosses(node string, compared []replica.Comparison) (refillResult, error) {
+// collectDifferences extracts, from the comparisons of unibus's own streams, the differences in node's replicas and the
+// streams that it has no replica of. It returns an error unless all other nodes were compared and have the same data,
+// because a resync copies from them.
+func collectDifferences(node string, comparisons []replica.Comparison) (refillResult, error) {
 	result := refillResult{Node: node, Differences: []replica.Difference{}, Missing: []string{}}
-	for _, c := range compared {
+	for _, c := range comparisons {
 		for _, d := range c.Differences {
-			if d.Node != node {
+			if d.Node != node { // another node, or no single node, is the odd one out
 				return result, bus.E(bus.Conflict,
 					"cannot refill this node (replace its data with a copy from the other nodes). The other nodes' replicas differ, "+
 						"so one may have lost messages, and a refill could spread a loss: %s: %s", d.Stream, d.Found).
@@ -340,9 +383,10 @@ func collectLosses(node string, compared []replica.Comparison) (refillResult, er
 			}
 			result.Differences = append(result.Differences, d)
 		}
-		if others := slices.DeleteFunc(slices.Clone(c.Missing), func(n string) bool { return n == node }); len(others) > 0 {
+
+		if missingPeers := slices.DeleteFunc(slices.Clone(c.Missing), func(n string) bool { return n == node }); len(missingPeers) > 0 {
 			return result, bus.E(bus.Unavailable, "cannot check the data on the other nodes: %s has no replica of %s to compare",
-				strings.Join(others, " and "), c.Stream).
+				strings.Join(missingPeers, " and "), c.Stream).
 				WithHint("unibusctl cluster status")
 		}
 		if len(c.Missing) > 0 {

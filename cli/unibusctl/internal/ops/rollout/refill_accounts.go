@@ -16,25 +16,28 @@ import (
 	"unibus.internal/internal/copyprogress"
 )
 
-// appLosses returns how a node's replica of a stream of an application account differs from the others. It returns an error if
-// replacing that replica could copy a loss, or destroy messages that no other replica has. mayDiscard allows the latter.
-func appLosses(node string, c compare.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
+// appDifferencesToRepair returns the differences in an application stream that replacing node's replica would resolve.
+// It returns an error if the replacement could copy a loss from a peer, or destroy messages that no other replica has.
+// mayDiscard (--discard-last-copies) allows the latter, and also tolerates peers that may only be lagging.
+func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard bool) (toRepair []replica.Difference, err error) {
 	for _, d := range c.Differences {
-		lacksInPair := c.Replicas == 2 && d.Holder != "" && d.Holder != node
-		// If a replica is missing from the comparison, it may have the same messages as the holder, which is
-		// then not the only one.
-		hasOneHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
-		isSurplus := hasOneHolder && d.Holder == node
+		// d.Node is the one node that is missing messages, and d.Holder is the one node that has them. Either may be
+		// "".
+		isBehindOnlyPeer := c.Replicas == 2 && d.Holder != "" && d.Holder != node
+		// If a replica wasn't compared, it may have the same messages as the holder, which then isn't the only one.
+		hasSoleHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
+		nodeIsSoleHolder := hasSoleHolder && d.Holder == node
+
 		switch {
-		case d.Node == node, lacksInPair, isSurplus && mayDiscard:
-			own = append(own, d)
-		case isSurplus:
+		case d.Node == node, isBehindOnlyPeer, nodeIsSoleHolder && mayDiscard:
+			toRepair = append(toRepair, d)
+		case nodeIsSoleHolder:
 			return nil, bus.E(bus.Conflict, "cannot erase this node's data and copy it from its peers: "+
 				"node %s has messages of %s that no other node has, which a refill would destroy: %s",
 				node, c.Stream, d.Found).
 				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
 					bus.ShellLiteral(compare.DescribeRescue(d)))
-		case d.Lags && (hasOneHolder || mayDiscard): // a server that was killed may keep an expired message for ever
+		case d.Lags && (hasSoleHolder || mayDiscard): // harmless: a server that was killed may keep an expired message forever
 		case d.Lags:
 			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
 				"the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
@@ -46,46 +49,49 @@ func appLosses(node string, c compare.AppComparison, mayDiscard bool) (own []rep
 				WithHint("unibusctl cluster check --deep")
 		}
 	}
-	return own, nil
+	return toRepair, nil
 }
 
-// collectAppLosses is appLosses for all streams of which the node has, or should have, a replica. It returns only certain damage:
-// a program that scales a stream makes a replica lag, and that is no reason to empty a node.
-func collectAppLosses(node string, compared []compare.AppComparison, mayDiscard bool) (own []replica.Difference, err error) {
-	for _, c := range compared {
-		if c.Replicas == 0 {
+// collectAppDamage returns the corruption in node's replicas of application streams. It leaves out differences that may
+// be lag, because an application that scales a stream causes those, and that is no reason to erase a node. It returns
+// an error if a resync would be unsafe for any stream that has, or should have, a replica on the node. mayDiscard is
+// --discard-last-copies.
+func collectAppDamage(node string, comparisons []compare.AppComparison, mayDiscard bool) (damage []replica.Difference, err error) {
+	for _, c := range comparisons {
+		if c.Replicas == 0 { // the streams couldn't be listed
 			return nil, bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared: %s",
 				c.Stream, c.Why).WithHint("repeat the command when the cluster is less busy")
 		}
 		if c.Replicas < stream.Replicas && !slices.Contains(c.Nodes, node) {
-			continue
+			continue // the stream isn't on this node
 		}
-		if c.Differences, err = appLosses(node, c, mayDiscard); err != nil {
+
+		if c.Differences, err = appDifferencesToRepair(node, c, mayDiscard); err != nil {
 			return nil, err
 		}
-		own = append(own, c.Damage()...)
-		// A stream without a leader has no replica that works, so it is left to checkLastCopies.
-		isUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedOthers(node, c)
-		if isUnchecked && !mayDiscard {
+		damage = append(damage, c.Damage()...)
+		// A stream without a leader has no working replica, so it is left to checkLastCopies.
+		arePeersUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedPeers(node, c)
+		if arePeersUnchecked && !mayDiscard {
 			return nil, bus.E(bus.Unavailable, "the other nodes' replicas of %s could not be compared, and a refill could spread a loss"+
 				" by overwriting this node's data with an incomplete copy", c.Stream).
 				WithHint("unibusctl cluster check --deep. To continue anyway and risk losing messages, " +
 					"repeat the command with --discard-last-copies")
 		}
 	}
-	return own, nil
+	return damage, nil
 }
 
-// hasComparedOthers reports whether the replicas on two other nodes were compared.
-func hasComparedOthers(node string, c compare.AppComparison) bool {
-	others := slices.DeleteFunc(slices.Clone(c.Nodes), func(n string) bool { return n == node })
-	return c.Compared != compare.NotCompared && !c.ReadFailed && len(others) >= stream.Replicas-1
+// hasComparedPeers reports whether the stream's replicas on two nodes other than node were successfully compared.
+func hasComparedPeers(node string, c compare.AppComparison) bool {
+	peers := slices.DeleteFunc(slices.Clone(c.Nodes), func(n string) bool { return n == node })
+	return c.Compared != compare.NotCompared && !c.ReadFailed && len(peers) >= stream.Replicas-1
 }
 
-// requireAllRead returns an error if a stream of which the node has, or should have, a replica is unread. The node can then not be
-// said to have the same data as the others.
-func requireAllRead(node string, compared []compare.AppComparison) error {
-	for _, c := range compared {
+// requireAllRead returns an error if an application stream that has, or should have, a replica on node couldn't be
+// read. In that case, the node can't be said to have the same data as the others.
+func requireAllRead(node string, comparisons []compare.AppComparison) error {
+	for _, c := range comparisons {
 		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node)
 		if concernsNode && c.IsUnread() {
 			return bus.E(bus.Unavailable, "could not read stream %s to verify that the replica on node %s is complete: %s", c.Stream, node, c.Why).
@@ -95,13 +101,15 @@ func requireAllRead(node string, compared []compare.AppComparison) error {
 	return nil
 }
 
-// requireAppNotices returns an error unless the nodes can tell a stream of an application account from others of its name.
-func (g *healthGate) requireAppNotices(ctx context.Context) error {
+// requireAppRepairLevel returns an error unless the cluster's storage format level allows repairing a single
+// application stream. At older levels, the nodes can't tell such a stream from others with the same name.
+func (g *healthGate) requireAppRepairLevel(ctx context.Context) error {
 	nc, err := g.endpoints.DialOps(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
+
 	level, err := stream.ClusterLevel(ctx, stream.JetStream(nc))
 	if err == nil && level < stream.Level10 {
 		return bus.E(bus.Conflict, "the cluster's storage format version (its level) is too old: "+
@@ -111,53 +119,64 @@ func (g *healthGate) requireAppNotices(ctx context.Context) error {
 	return err
 }
 
-// errFewReplicas is what findAppDamage returns for a stream that has no two other replicas to copy from.
+// errFewReplicas is the error from findAppDamage for a stream that doesn't have two other replicas to copy from.
 var errFewReplicas = bus.E(bus.Conflict, "the stream has fewer than three replicas")
 
-// findAppDamage is findStreamDamage for a stream of an application account.
+// findAppDamage compares a node's replica of the application stream s with the other replicas, and returns the
+// differences. It fails if the replica can't safely be replaced. The error is bus.NotFound if the stream doesn't exist,
+// and errFewReplicas if it has fewer than three replicas.
 func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppStream) (refillResult, error) {
 	result := refillResult{Node: node, Stream: s.FullName(), Differences: []replica.Difference{}, Missing: []string{}}
 	isStuck, err := g.waitForAppReplica(ctx, copyprogress.ReplicaID{Node: node, Stream: s.FullName()})
 	if err != nil {
 		return result, err
 	}
+
 	g.Infof("comparing the replicas of %s", s.FullName())
-	compared := compare.AppStream(ctx, g.endpoints, s)
-	if len(compared) == 0 {
+	comparisons := compare.AppStream(ctx, g.endpoints, s)
+	if len(comparisons) == 0 {
 		return result, bus.E(bus.NotFound, "stream %s does not exist", s.FullName())
 	}
-	c := compared[0]
-	if i := slices.IndexFunc(compared, func(c compare.AppComparison) bool { return c.Replicas == 0 }); i >= 0 {
-		c = compared[i] // some streams could not be listed, and the silent server may hold this one
+
+	comparison := comparisons[0]
+
+	// An entry with no replicas means that a server didn't list its streams. That takes precedence, because the server
+	// may hold this stream.
+	if i := slices.IndexFunc(comparisons, func(c compare.AppComparison) bool { return c.Replicas == 0 }); i >= 0 {
+		comparison = comparisons[i]
 	}
-	result.holders = c.Nodes
-	if err := checkComparedWithOthers(node, s, c, isStuck); err != nil {
+	result.holders = comparison.Nodes
+	if err := checkComparedWithPeers(node, s, comparison, isStuck); err != nil {
 		return result, err
 	}
-	own, err := appLosses(node, c, g.DiscardsLastCopies)
+
+	// If the operator chose a source node, only that node has to be complete.
+	toRepair, err := appDifferencesToRepair(node, comparison, g.DiscardsLastCopies)
 	if g.Source != "" {
-		own, err = lossesAgainst(g.Source, node, c)
+		toRepair, err = lossesAgainst(g.Source, node, comparison)
 	}
-	result.Differences = append(result.Differences, own...)
-	if !slices.Contains(c.Nodes, node) {
-		result.Missing = []string{c.Stream}
+	result.Differences = append(result.Differences, toRepair...)
+
+	if !slices.Contains(comparison.Nodes, node) {
+		result.Missing = []string{comparison.Stream}
 	}
-	if c.Compared == compare.ByCounts {
-		result.Unjudged = []compare.AppComparison{c}
+	if comparison.Compared == compare.ByCounts {
+		result.Unverified = []compare.AppComparison{comparison}
 	}
 	return result, err
 }
 
-// checkComparedWithOthers returns an error unless the replicas of two other nodes were compared, and the node's own too. The
-// node's own replica may be absent if its server says that it is stuck.
-func checkComparedWithOthers(node string, s bus.AppStream, c compare.AppComparison, isStuck bool) error {
+// checkComparedWithPeers returns an error unless the comparison c covered the stream's replicas on node and on two
+// other nodes. The node's own replica may be left out if isStuck is set, meaning that its server reports it as lagging
+// without progress.
+func checkComparedWithPeers(node string, s bus.AppStream, c compare.AppComparison, isStuck bool) error {
 	switch {
 	case c.Replicas > 0 && c.Replicas < stream.Replicas:
 		return errFewReplicas
 	case c.Compared == compare.NotCompared, c.ReadFailed:
 		return bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared, so none was replaced: %s", s.FullName(), c.Why).
 			WithHint("unibusctl account show %s", s.Account)
-	case !hasComparedOthers(node, c):
+	case !hasComparedPeers(node, c):
 		return bus.E(bus.Unavailable, "cannot replace this node's replica of %s: two other replicas must agree first, "+
 			"but only the replicas on %s could be compared", c.Stream,
 			strings.Join(c.Nodes, " and ")).WithHint("unibusctl account show %s", s.Account)
@@ -170,34 +189,39 @@ func checkComparedWithOthers(node string, s bus.AppStream, c compare.AppComparis
 	return nil
 }
 
-// waitForAppReplica waits until a replica is current, or has made no progress for a while. isStuck is set in the second case.
+// waitForAppReplica waits until a replica of an application stream is current, or its node has copied nothing for
+// accountsGracePeriod. isStuck is true in the second case. It fails if any server doesn't respond.
 func (g *healthGate) waitForAppReplica(ctx context.Context, id copyprogress.ReplicaID) (isStuck bool, err error) {
 	wait := newCopyWait(g.Now())
 	var log WaitLog
 	for {
-		survey, late, err := g.pollCopyProgress(ctx, wait, id.Node)
-		why := survey.describeSilent(g.inventory, "")
+		survey, lagging, err := g.pollCopyProgress(ctx, wait, id.Node)
+		reason := survey.describeUnresponsive(g.inventory, "")
 		if err != nil {
-			why = "the servers do not answer: " + err.Error()
+			reason = "the servers do not answer: " + err.Error()
 		}
-		if why != "" {
+		if reason != "" {
 			return false, bus.E(bus.Unavailable, "%s. The JetStream store on node %s may be intact, so it was not erased",
-				why, id.Node).WithHint("unibusctl cluster status")
+				reason, id.Node).WithHint("unibusctl cluster status")
 		}
-		late = slices.DeleteFunc(late, func(r lateReplica) bool { return r.ReplicaID != id })
-		if len(late) == 0 || g.Now().Sub(wait.lastCopiedAt) >= accountsGracePeriod {
-			return len(late) > 0, nil
+
+		lagging = slices.DeleteFunc(lagging, func(r laggingReplica) bool { return r.ReplicaID != id })
+		if len(lagging) == 0 || g.Now().Sub(wait.lastCopiedAt) >= accountsGracePeriod {
+			return len(lagging) > 0, nil
 		}
-		why = cmp.Or(describeCopy(late, false), late[0].String())
-		if log.IsDue(why, g.Now()) {
-			g.Infof("waiting until %s has caught up: %s", id.Node, why)
+
+		reason = cmp.Or(describeCopy(lagging, false /* isStalled */), lagging[0].String())
+		if log.IsDue(reason, g.Now()) {
+			g.Infof("waiting until %s has caught up: %s", id.Node, reason)
 		}
 		if stream.Pause(ctx, gatePollInterval) != nil {
-			return false, bus.E(bus.Unavailable, "node %s has not caught up yet: %s", id.Node, why).WithHint("repeat the command later")
+			return false, bus.E(bus.Unavailable, "node %s has not caught up yet: %s", id.Node, reason).WithHint("repeat the command later")
 		}
 	}
 }
 
+// planAcceptLoss returns the plan for a stream that has too few replicas to be repaired. It leaves the stream as it is,
+// and only clears the node's warning about it.
 func (s *streamRefill) planAcceptLoss(result refillResult) operation.Plan {
 	change := fmt.Sprintf("keep %s as it is, and end the warning of %s about it", result.Stream, s.host.Name)
 	return operation.Plan{
@@ -211,7 +235,8 @@ func (s *streamRefill) planAcceptLoss(result refillResult) operation.Plan {
 	}
 }
 
-// acceptLoss ends a node's warning about a stream that has too few replicas for a repair.
+// acceptLoss clears node h's corruption warning about a stream that has too few replicas to be repaired, deletes any
+// files that the node moved aside, and prints the result. It fails if the server is still using the corrupt files.
 func (g *healthGate) acceptLoss(ctx context.Context, lock remote.Lock, h *remote.Host, result refillResult) error {
 	inUse, err := lock.On(h).ClearDamage(ctx, result.Stream)
 	if err != nil {
@@ -222,6 +247,7 @@ func (g *healthGate) acceptLoss(ctx context.Context, lock remote.Lock, h *remote
 			h.Name, result.Stream).
 			WithHint("unibusctl cluster status")
 	}
+
 	if len(result.holders) > 0 && !slices.Contains(result.holders, h.Name) {
 		return g.PrintResult(result, "%s has no replica of %s, and keeps nothing of it; the stream is on %s", h.Name, result.Stream,
 			strings.Join(result.holders, " and "))

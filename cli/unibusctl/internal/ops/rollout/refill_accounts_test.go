@@ -52,7 +52,7 @@ func TestRefillFromEqualReplicasOfAccounts(t *testing.T) {
 		"the better of two":           {comparedOn(2, withN1, difference{Holder: "n3"}), false, bus.Conflict, 0},
 		"two on other nodes, unequal": {comparedOn(2, others, difference{Holder: "n1"}), false, "", 0},
 	} {
-		own, err := collectAppLosses("n3", []compare.AppComparison{c.compared}, c.mayDiscard)
+		own, err := collectAppDamage("n3", []compare.AppComparison{c.compared}, c.mayDiscard)
 		if bus.CodeOf(err) != c.code || len(own) != c.found {
 			t.Errorf("%s: %+v, %v", name, own, err)
 		}
@@ -76,7 +76,7 @@ func TestReplicaNeedsTwoOthers(t *testing.T) {
 		"a failed read":    {countedOnAll(true), false, bus.Unavailable},
 		"two replicas":     {comparedOn(2, []string{"n1", "n3"}), false, bus.Conflict},
 	} {
-		err := checkComparedWithOthers("n3", shopStream("A"), c.compared, c.isStuck)
+		err := checkComparedWithPeers("n3", shopStream("A"), c.compared, c.isStuck)
 		if bus.CodeOf(err) != c.code || errors.Is(err, errFewReplicas) != (c.compared.Replicas == 2) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -26,7 +26,7 @@ const (
 // messages. name is streamsInDoubt or interestStreams.
 func (r *nodeRepair) planDoubted(ctx context.Context, name string) (operation.Plan, error) {
 	h := r.host
-	if err := r.requireOthersReady(ctx, h.Name); err != nil {
+	if err := r.requirePeersReady(ctx, h.Name); err != nil {
 		return operation.Plan{}, err
 	}
 	before, err := r.healthOf(ctx, h.Name)

@@ -33,7 +33,7 @@ func TestRefillFromEqualNodesOnly(t *testing.T) {
 		"another one is away":  {[]replica.Comparison{damaged("n3"), without("n2")}, bus.Unavailable, 1, 0},
 		"only another is sick": {[]replica.Comparison{damaged("n1")}, bus.Conflict, 0, 0},
 	} {
-		v, err := collectLosses("n3", c.compared)
+		v, err := collectDifferences("n3", c.compared)
 		if bus.CodeOf(err) != c.code || len(v.Differences) != c.found || len(v.Missing) != c.missing {
 			t.Errorf("%s: %+v, %v", name, v, err)
 		}

@@ -130,7 +130,7 @@ func reloadWithAccounts(
 		return r, err
 	}
 	var changes AccountChanges
-	changes.note(accountNames(before), accountNames(after))
+	changes.addDiff(accountNames(before), accountNames(after))
 	WarnOfLeftovers(ctx, c, open, reach, changes)
 	warnOfLateAccounts(c, node, before, after)
 	inventory.WarnOfIndirectShares(c, sharesAnywhere(before), sharesOn(after, node))

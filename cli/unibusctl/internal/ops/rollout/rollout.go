@@ -232,7 +232,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, result
 		if verb != "reload" {
 			warnOfRestart(g.Console, running, h.Name)
 		}
-		if err := changes.noteChangesOn(ctx, h, running); err != nil {
+		if err := changes.addChangesOn(ctx, h, running); err != nil {
 			g.Infof("WARNING: cannot tell whether a new account on node %s would inherit data or access from an earlier "+
 				"account with the same name: %v", h.Name, err)
 		}
