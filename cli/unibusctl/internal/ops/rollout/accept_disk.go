@@ -26,7 +26,7 @@ func AcceptDisk(ctx context.Context, c *term.Console, node string, o Options) er
 	}
 
 	var details []string
-	err = r.operate(ctx, "cluster.disk", func(ctx context.Context) (plan operation.Plan, err error) {
+	err = r.runOperation(ctx, "cluster.disk", func(ctx context.Context) (plan operation.Plan, err error) {
 		if details, err = r.host.DescribeDisk(ctx); err != nil || len(details) == 0 {
 			return plan, err // without details, there is nothing to accept
 		}

@@ -140,13 +140,13 @@ func (a *Application) waitUntilSpareable(ctx context.Context, load *serverLoad) 
 		if err := a.waitUntilHealthy(ctx, load.host.Name); err != nil {
 			return err
 		}
-		return a.checkMayStop(ctx, load.host.Name)
+		return a.checkSafeToStop(ctx, load.host.Name)
 	}
 
 	// For a reload, the nodes only need to be ready, because the edit may be the fix for whatever else is wrong. If
 	// this node is already out of service, don't wait at all.
 	if load.wasUnready {
-		return a.checkMayStop(ctx, load.host.Name)
+		return a.checkSafeToStop(ctx, load.host.Name)
 	}
 	for _, n := range a.facts.nodes {
 		if why := a.waitUntilReady(ctx, n.Host); why != "" {
@@ -154,7 +154,7 @@ func (a *Application) waitUntilSpareable(ctx context.Context, load *serverLoad) 
 				n.Host.Name, why).WithHint("unibusctl status")
 		}
 	}
-	return a.checkMayStop(ctx, load.host.Name)
+	return a.checkSafeToStop(ctx, load.host.Name)
 }
 
 // nodesWithEdit returns the nodes that still run the edited nats.conf after it has failed on the node named failed:

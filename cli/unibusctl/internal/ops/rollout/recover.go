@@ -36,7 +36,7 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o Op
 		return err
 	}
 
-	err = r.operate(ctx, "cluster.recover", func(ctx context.Context) (operation.Plan, error) {
+	err = r.runOperation(ctx, "cluster.recover", func(ctx context.Context) (operation.Plan, error) {
 		// Make the reachable nodes part of what is confirmed, because the missing host may return during the prompt.
 		var reachableNodes []string
 		for _, h := range r.all {

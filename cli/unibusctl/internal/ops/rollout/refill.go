@@ -56,7 +56,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bo
 	repair.isRepair = true
 
 	var result refillResult
-	err = repair.operate(ctx, refillAction, func(ctx context.Context) (plan operation.Plan, err error) {
+	err = repair.runOperation(ctx, refillAction, func(ctx context.Context) (plan operation.Plan, err error) {
 		if result, err = repair.findDamage(ctx, node, busSeed); err != nil {
 			return plan, err
 		}

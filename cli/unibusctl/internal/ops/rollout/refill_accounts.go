@@ -153,7 +153,7 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 	// If the operator chose a source node, only that node has to be complete.
 	toRepair, err := appDifferencesToRepair(node, comparison, g.DiscardsLastCopies)
 	if g.Source != "" {
-		toRepair, err = lossesAgainst(g.Source, node, comparison)
+		toRepair, err = differencesFromSource(g.Source, node, comparison)
 	}
 	result.Differences = append(result.Differences, toRepair...)
 

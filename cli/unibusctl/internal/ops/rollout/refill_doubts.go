@@ -15,48 +15,57 @@ import (
 )
 
 const (
-	// streamsInDoubt stands for all replicas of a node that may lack messages.
-	streamsInDoubt = "_in_doubt_"
-	// interestStreams is its released name, which the store check of every release knows.
+	// suspectStreams is a special stream name that selects all of a node's replicas that may be missing messages.
+	suspectStreams = "_in_doubt_"
+	// interestStreams is the older name for suspectStreams. It is the one sent to nodes, because every release
+	// understands it.
 	interestStreams = "_interest_"
 )
 
-// planDoubted plans that a node copies again, in one restart, all replicas that it cannot show to be whole. The node itself compares them,
-// and refuses if that would lose messages. With no such replica, it ends the node's warnings about consumers that may have skipped
-// messages. name is streamsInDoubt or interestStreams.
-func (r *nodeRepair) planDoubted(ctx context.Context, name string) (operation.Plan, error) {
+// planSuspectResync returns the plan that makes the node restart once and copy all its suspect replicas again. Those
+// are the replicas that it can't confirm to be complete. The node compares them itself, and declines if that would lose
+// messages.
+//
+// If there are no suspect replicas, the plan instead clears the node's warnings about consumers that may have skipped
+// messages. name is the special stream name that the operator gave: suspectStreams or interestStreams.
+func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operation.Plan, error) {
 	h := r.host
 	if err := r.requirePeersReady(ctx, h.Name); err != nil {
 		return operation.Plan{}, err
 	}
-	before, err := r.healthOf(ctx, h.Name)
+	health, err := r.healthOf(ctx, h.Name)
 	if err != nil {
 		return operation.Plan{}, err
 	}
 	result := refillResult{Node: h.Name, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
-	if !before.Ready {
-		return operation.Plan{}, bus.E(bus.Unavailable, "%s is not ready: %s", h.Name, before.Error).WithHint("unibusctl cluster wait")
+	if !health.Ready {
+		return operation.Plan{}, bus.E(bus.Unavailable, "%s is not ready: %s", h.Name, health.Error).WithHint("unibusctl cluster wait")
 	}
-	unchanged := "%s has no replica in doubt, so none was replaced; its warnings about skipped messages end within seconds"
-	done := "%s has copied its replicas that were in doubt from the other nodes"
-	if name == interestStreams { // released texts
-		unchanged = "%s reports no interest stream that its empty start has left in doubt: nothing was changed"
-		done = "%s has copied its interest streams from the other nodes"
+
+	unchangedFormat := "%s has no replica in doubt, so none was replaced; its warnings about skipped messages end within seconds"
+	doneFormat := "%s has copied its replicas that were in doubt from the other nodes"
+	if name == interestStreams { // the older name keeps its released messages
+		unchangedFormat = "%s reports no interest stream that its empty start has left in doubt: nothing was changed"
+		doneFormat = "%s has copied its interest streams from the other nodes"
 	}
-	if before.Doubts == nil && name == interestStreams { // its released text says that nothing was changed
-		return operation.Plan{Act: func(context.Context, remote.Lock) error { return r.PrintResult(result, unchanged, h.Name) }}, nil
+
+	// Without suspect replicas, only the warnings are cleared. With the older name not even that, because its message
+	// says that nothing was changed.
+	if health.Doubts == nil && name == interestStreams {
+		return operation.Plan{Act: func(context.Context, remote.Lock) error { return r.PrintResult(result, unchangedFormat, h.Name) }}, nil
 	}
-	if before.Doubts == nil {
+	if health.Doubts == nil {
 		return operation.Plan{
 			Changes: []string{fmt.Sprintf("end the warnings of %s about skipped messages", h.Name)},
 			Act: func(ctx context.Context, lock remote.Lock) error {
 				if _, err := lock.On(h).ClearDamage(ctx, interestStreams); err != nil {
 					return err
 				}
-				return r.PrintResult(result, unchanged, h.Name)
+				return r.PrintResult(result, unchangedFormat, h.Name)
 			},
 		}, nil
 	}
+
 	change := fmt.Sprintf("restart %s, and fill its replicas that are in doubt from the other nodes", h.Name)
 	return operation.Plan{
 		Show: func() {
@@ -70,16 +79,18 @@ func (r *nodeRepair) planDoubted(ctx context.Context, name string) (operation.Pl
 			if err := lock.On(h).ReplaceReplica(ctx, interestStreams); err != nil {
 				return err
 			}
-			if err := r.waitForEndOfDoubts(ctx, h.Name); err != nil {
+			if err := r.waitUntilNotSuspect(ctx, h.Name); err != nil {
 				return err
 			}
+
 			result.Done = true
 			result.ElapsedMS = r.elapsedMS()
-			return r.PrintResult(result, done, h.Name)
+			return r.PrintResult(result, doneFormat, h.Name)
 		},
 	}, nil
 }
 
+// healthOf returns the /healthz response of the named node, which must be in the inventory.
 func (g *healthGate) healthOf(ctx context.Context, node string) (nodes.Health, error) {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
@@ -88,25 +99,30 @@ func (g *healthGate) healthOf(ctx context.Context, node string) (nodes.Health, e
 	return health[slices.IndexFunc(g.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
 }
 
-func (g *healthGate) waitForEndOfDoubts(ctx context.Context, node string) error {
-	reported := ""
+// waitUntilNotSuspect waits until a restarted node is ready, has compared its replicas with its peers', and reports
+// none as suspect. It fails if replicas remain suspect and the node no longer asks others to wait for it.
+func (g *healthGate) waitUntilNotSuspect(ctx context.Context, node string) error {
+	lastPrinted := ""
 	wait := newCopyWait(g.Now())
+
 	for stream.Pause(ctx, gatePollInterval) == nil {
-		_, _, _ = g.pollCopyProgress(ctx, wait, node) // only to extend the limit
-		switch n, err := g.healthOf(ctx, node); {
+		_, _, _ = g.pollCopyProgress(ctx, wait, node) // called only to extend ctx's timeout while a copy advances
+
+		switch health, err := g.healthOf(ctx, node); {
 		case err != nil:
 			return err
-		case !n.Ready:
-		case n.Doubts == nil && n.IsComparing:
-		case n.Doubts == nil:
+		case !health.Ready: // still starting
+		case health.Doubts == nil && health.IsComparing: // too early to tell
+		case health.Doubts == nil:
 			return nil
-		case !n.Doubts.Waits:
-			return bus.E(bus.Unavailable, "node %s was restarted, but %s", node, n.Doubts.What).WithHint("unibusctl cluster status")
-		case n.Doubts.What != reported:
-			reported = n.Doubts.What
-			g.Infof("waiting for %s: %s", node, reported)
+		case !health.Doubts.Waits:
+			return bus.E(bus.Unavailable, "node %s was restarted, but %s", node, health.Doubts.What).WithHint("unibusctl cluster status")
+		case health.Doubts.What != lastPrinted:
+			lastPrinted = health.Doubts.What
+			g.Infof("waiting for %s: %s", node, lastPrinted)
 		}
 	}
+
 	return bus.E(bus.Unavailable, "node %s was restarted, but has not finished checking and copying its replicas yet",
 		node).WithHint("unibusctl cluster wait")
 }

@@ -13,48 +13,57 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// This file says, before a refill asks for confirmation, what the other nodes cannot give back.
+// This file warns, before a resync asks for confirmation, about data that the other nodes can't restore.
 
-// warnOfLosses names the messages and the positions of consumers that are lost with the replicas that r is about. Each
-// kind of refill restarts a server, so it also names the sources that would lose their position by that.
-func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountList, r refillResult) {
+// warnOfLosses warns about what is lost when the replicas in result are replaced: messages that only that node has, and
+// the positions of consumers whose only replica is there. Every resync restarts a server, so it also warns about
+// streams that would then receive their source's messages again.
+func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountList, result refillResult) {
 	g.warnOfDuplicates(ctx, running)
-	for _, d := range r.Differences {
-		if r.loses(d) {
-			g.WarnAlways("data loss in stream %s: any messages that only %s has will be lost. %s", d.Stream, r.Node, compare.DescribeRescue(d))
+
+	for _, d := range result.Differences {
+		if result.losesMessages(d) {
+			g.WarnAlways("data loss in stream %s: any messages that only %s has will be lost. %s", d.Stream, result.Node, compare.DescribeRescue(d))
 		}
 	}
+
+	// Look for single-replica consumers on the streams that are replaced.
 	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
-		g.WarnAlways("cannot tell whether a consumer has its only replica on node %s: %v", r.Node, err)
+		g.WarnAlways("cannot tell whether a consumer has its only replica on node %s: %v", result.Node, err)
 		return
 	}
 	defer nc.Close()
+
 	for _, a := range running.Accounts {
-		isReplaced := func(s bus.AppStream) bool { return r.Stream == "" || r.Stream == s.FullName() }
+		isReplaced := func(s bus.AppStream) bool { return result.Stream == "" || result.Stream == s.FullName() } // an empty Stream means all streams
 		if !slices.ContainsFunc(a.Streams, isReplaced) {
 			continue
 		}
-		lone, _ := appstream.LoneConsumers(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: []string{r.Node}}, a.Name, r.Node) // only for a warning
-		for _, name := range slices.Sorted(maps.Keys(lone)) {
+
+		// This is only for a warning, so ignore errors.
+		loneConsumers, _ := appstream.LoneConsumers(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: []string{result.Node}}, a.Name, result.Node)
+		for _, name := range slices.Sorted(maps.Keys(loneConsumers)) {
 			if s := (bus.AppStream{Account: a.Name, Name: name}); isReplaced(s) {
 				g.WarnAlways("the refill will reset some consumers: in %s, these consumers have their only replica on %s, "+
 					"and will get all messages again: %s. To keep their positions, "+
 					"first change the applications that create these consumers so that they don't set a replica count. "+
 					"Then run this for each consumer, as a user of the stream's account: %s",
-					s.FullName(), r.Node, nodes.NameFirst(lone[name], len(lone[name])),
-					bus.Command("nats consumer edit %s %s --replicas 3", name, lone[name][0]))
+					s.FullName(), result.Node, nodes.NameFirst(loneConsumers[name], len(loneConsumers[name])),
+					bus.Command("nats consumer edit %s %s --replicas 3", name, loneConsumers[name][0]))
 			}
 		}
 	}
 }
 
-// loses reports whether a difference is about messages that only the refilled node has.
-func (r refillResult) loses(d replica.Difference) bool { return d.Holder == r.Node && !d.Lags }
+// losesMessages reports whether d describes messages that only the resynced node has, and that the resync therefore
+// discards.
+func (r refillResult) losesMessages(d replica.Difference) bool { return d.Holder == r.Node && !d.Lags }
 
+// streamsWithLosses returns the streams in which the resync discards messages that no other node has.
 func (r refillResult) streamsWithLosses() (names []string) {
 	for _, d := range r.Differences {
-		if r.loses(d) {
+		if r.losesMessages(d) {
 			names = append(names, d.Stream)
 		}
 	}

@@ -40,30 +40,33 @@ type reloadResult struct {
 	ClientsMissing bool   `json:"not_all_back"` // some clients did not reconnect; they may have exited
 }
 
-// Reload makes servers reload their configuration, one at a time: the nodes in only, in that order, or all. It stops at
-// the first node after which the cluster does not recover within a minute.
-func Reload(ctx context.Context, c *term.Console, o Options, only []string, dryRun bool) error {
+// Reload makes the servers reload their configuration, one at a time, after asking for confirmation. It reloads
+// onlyNodes in the given order, or all running servers if that is empty. It stops at the first node after which the
+// cluster doesn't recover within a minute.
+func Reload(ctx context.Context, c *term.Console, o Options, onlyNodes []string, dryRun bool) error {
 	var change string
 	plan := func(ctx context.Context) (operation.Plan, error) {
 		running, err := listServers(ctx, o.Endpoints)
 		if err != nil {
 			return operation.Plan{}, err
 		}
-		want, err := selectServers(only, running)
+		toReload, err := selectServers(onlyNodes, running)
 		if err != nil {
 			return operation.Plan{}, err
 		}
-		change = "reload " + strings.Join(want, ", ") + ", one after the other"
+
+		change = "reload " + strings.Join(toReload, ", ") + ", one after the other"
 		return operation.Plan{
 			Refusal:  o.Endpoints.AllReady(ctx),
 			Question: change + "?",
 			Terms:    serverNames(running),
 			Changes:  []string{change},
 			Act: func(ctx context.Context, _ remote.Lock) error {
-				return reloadEach(ctx, c, o.Endpoints, o.Live, want, running)
+				return reloadEach(ctx, c, o.Endpoints, o.Live, toReload, running)
 			},
 		}, nil
 	}
+
 	err := operation.Run(ctx, c, operation.Operation{Action: "cluster.reload", Log: o.Log, OnlyPlans: dryRun, Plan: plan})
 	if err == nil && dryRun {
 		return c.PrintPlan(change)
@@ -71,6 +74,7 @@ func Reload(ctx context.Context, c *term.Console, o Options, only []string, dryR
 	return err
 }
 
+// listServers returns the servers that are currently running.
 func listServers(ctx context.Context, reach nodes.Reach) ([]sys.Server, error) {
 	nc, err := reach.DialSys(ctx)
 	if err != nil {
@@ -80,64 +84,73 @@ func listServers(ctx context.Context, reach nodes.Reach) ([]sys.Server, error) {
 	return sys.Servers(ctx, nc, 0)
 }
 
-func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, want []string, running []sys.Server) error {
-	before, err := surveyAccounts(ctx, reach, serverNames(running))
+// reloadEach reloads the servers in toReload one at a time, and prints the results. If one fails, it stops, and the
+// error's hint gives the command to continue. running lists all running servers.
+func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, toReload []string, running []sys.Server) error {
+	accountsBefore, err := surveyAccounts(ctx, reach, serverNames(running))
 	if err != nil {
 		return err
 	}
-	defer reportSharesSince(ctx, c, reach, serverNames(running), before)
-	done := []reloadResult{}
-	for i, node := range want {
-		r, err := reloadWithAccounts(ctx, c, reach, open, node, serverNames(running))
+	defer reportSharesSince(ctx, c, reach, serverNames(running), accountsBefore)
+
+	results := []reloadResult{}
+	for i, node := range toReload {
+		result, err := reloadWithAccounts(ctx, c, reach, open, node, serverNames(running))
 		if err != nil {
-			if left := want[i+1:]; len(left) > 0 {
-				c.Infof("not reloaded: %s", strings.Join(left, ", "))
+			if skipped := toReload[i+1:]; len(skipped) > 0 {
+				c.Infof("not reloaded: %s", strings.Join(skipped, ", "))
 			}
-			e := bus.E(bus.CodeOf(err), "%s: %w", node, err)
-			left := []string{}
-			for _, n := range want[i:] {
-				left = append(left, "--node", n)
+
+			nodeErr := bus.E(bus.CodeOf(err), "%s: %w", node, err)
+			resumeArgs := []string{}
+			for _, n := range toReload[i:] {
+				resumeArgs = append(resumeArgs, "--node", n)
 			}
-			return e.WithHint("unibusctl cluster status, and then: unibusctl cluster reload %s", left)
+			return nodeErr.WithHint("unibusctl cluster status, and then: unibusctl cluster reload %s", resumeArgs)
 		}
-		done = append(done, r)
+
+		results = append(results, result)
 		if !c.JSON {
-			c.Printf("%s", formatReloadResult(r))
+			c.Printf("%s", formatReloadResult(result))
 		}
 	}
+
 	if c.JSON {
-		return c.Print(map[string]any{"reloaded": done}, nil)
+		return c.Print(map[string]any{"reloaded": results}, nil)
 	}
 	return nil
 }
 
-// reloadWithAccounts reloads one server, and checks what that has done to its application accounts. This
-// command cannot read the node's files, so it notices a removed account only afterwards, and then stops
-// before the other nodes lose the account too.
+// reloadWithAccounts reloads one server, and checks the effect on its application accounts and shares. This command
+// can't read the node's files, so it notices a removed account only afterwards. It then returns an error, so that the
+// caller stops before the other nodes lose the account too.
 func reloadWithAccounts(
-	ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, all []string,
+	ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, allNodes []string,
 ) (reloadResult, error) {
-	before, err := surveyAccounts(ctx, reach, all)
+	before, err := surveyAccounts(ctx, reach, allNodes)
 	if err != nil {
 		return reloadResult{}, err
 	}
-	r, err := reloadServer(ctx, c, reach, node)
+	result, err := reloadServer(ctx, c, reach, node)
 	if err != nil {
-		return r, err
+		return result, err
 	}
-	after, err := surveyAccounts(ctx, reach, all)
+	after, err := surveyAccounts(ctx, reach, allNodes)
 	if err != nil {
-		return r, err
+		return result, err
 	}
+
 	var changes AccountChanges
 	changes.addDiff(accountNames(before), accountNames(after))
 	WarnOfLeftovers(ctx, c, open, reach, changes)
 	warnOfLateAccounts(c, node, before, after)
 	inventory.WarnOfIndirectShares(c, sharesAnywhere(before), sharesOn(after, node))
-	WarnOfDeletions(ctx, c, reach, all, inventory.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
-	return r, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(ctx, open, reach, node, before, after))
+	WarnOfDeletions(ctx, c, reach, allNodes, inventory.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
+
+	return result, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(ctx, open, reach, node, before, after))
 }
 
+// formatReloadResult returns a line that says how long a reload took and how many clients it disconnected.
 func formatReloadResult(r reloadResult) string {
 	s := fmt.Sprintf("reloaded %s: ready in %d ms", r.Node, r.ReadyMS)
 	switch {
@@ -149,12 +162,14 @@ func formatReloadResult(r reloadResult) string {
 	return s + fmt.Sprintf("; none of %d clients was cut off", r.Clients)
 }
 
-// selectServers returns the names of the servers to reload, in order.
+// selectServers returns the names of the servers to reload: those in named, or all running servers if named is empty.
+// It returns an error if a named server isn't running.
 func selectServers(named []string, running []sys.Server) ([]string, error) {
 	all := serverNames(running)
 	if len(named) == 0 {
 		return all, nil
 	}
+
 	for _, n := range named {
 		if !slices.Contains(all, n) {
 			return nil, bus.E(bus.NotFound, "cannot reload the requested node: no server %s answers; the running servers are %s", term.Quote(n),
@@ -164,103 +179,117 @@ func selectServers(named []string, running []sys.Server) ([]string, error) {
 	return named, nil
 }
 
-// reloadServer reloads one server and waits until the cluster has recovered.
-func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node string) (r reloadResult, err error) {
+// reloadServer reloads one server, and waits until it has loaded its configuration, all nodes are ready, and the
+// clients have reconnected. The result records how long that took and how many clients were dropped.
+func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node string) (result reloadResult, err error) {
 	nc, err := reach.DialSysAt(ctx, node)
 	if err != nil {
-		return r, err
+		return result, err
 	}
 	defer nc.Close()
-	before, err := sys.Servers(ctx, nc, 0)
+
+	serversBefore, err := sys.Servers(ctx, nc, 0)
 	if err != nil {
-		return r, err
+		return result, err
 	}
-	i := slices.IndexFunc(before, func(s sys.Server) bool { return s.Name == node })
-	if i < 0 {
-		return r, bus.E(bus.Unavailable, "the server does not answer")
+	indexBefore := slices.IndexFunc(serversBefore, func(s sys.Server) bool { return s.Name == node })
+	if indexBefore < 0 {
+		return result, bus.E(bus.Unavailable, "the server does not answer")
 	}
-	r = reloadResult{Node: node, Clients: countClients(before)}
+
+	result = reloadResult{Node: node, Clients: countClients(serversBefore)}
 	began := c.Now()
-	former, loaded, err := requestReload(ctx, nc, before[i].ID)
+	varzBefore, varzAfter, err := requestReload(ctx, nc, serversBefore[indexBefore].ID)
 	if err != nil {
-		return r, err
+		return result, err
 	}
-	if err := cmp.Or(closeLinksSince(ctx, c, reach, former, loaded), checkHarmfulReload(before, node, loaded)); err != nil {
-		return r, err
+	if err := cmp.Or(closeLinksSince(ctx, c, reach, varzBefore, varzAfter), checkHarmfulReload(serversBefore, node, varzAfter)); err != nil {
+		return result, err
 	}
+
+	// Poll until the cluster has recovered. Failed polls are simply retried.
 	recoveryCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
-	why := "the server has not loaded the new configuration"
+	waitReason := "the server has not loaded the new configuration"
 	for {
-		current, err := sys.Servers(recoveryCtx, nc, len(before))
+		servers, err := sys.Servers(recoveryCtx, nc, len(serversBefore))
 		if err == nil {
-			j := slices.IndexFunc(current, func(s sys.Server) bool { return s.Name == node })
-			switch missing := r.Clients - countClients(current); {
+			index := slices.IndexFunc(servers, func(s sys.Server) bool { return s.Name == node })
+
+			// Track how many clients were dropped, and when they were all back.
+			switch missing := result.Clients - countClients(servers); {
 			case missing > 0:
-				r.Dropped = max(r.Dropped, missing)
-				r.ReconnectMS = 0
-				why = fmt.Sprintf("%d clients have not reconnected", missing)
-			case r.Dropped > 0 && r.ReconnectMS == 0:
-				r.ReconnectMS = c.Now().Sub(began).Milliseconds()
+				result.Dropped = max(result.Dropped, missing)
+				result.ReconnectMS = 0
+				waitReason = fmt.Sprintf("%d clients have not reconnected", missing)
+			case result.Dropped > 0 && result.ReconnectMS == 0:
+				result.ReconnectMS = c.Now().Sub(began).Milliseconds()
 			}
-			if r.ReadyMS == 0 && j >= 0 && current[j].ConfigLoadTime.After(before[i].ConfigLoadTime) {
+
+			// Record when the new configuration was loaded and all nodes were ready.
+			if result.ReadyMS == 0 && index >= 0 && servers[index].ConfigLoadTime.After(serversBefore[indexBefore].ConfigLoadTime) {
 				if err := reach.AllReady(recoveryCtx); err == nil {
-					r.ReadyMS = c.Now().Sub(began).Milliseconds()
-					r.LoadedAt = current[j].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
+					result.ReadyMS = c.Now().Sub(began).Milliseconds()
+					result.LoadedAt = servers[index].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
 				} else {
-					why = err.Error()
+					waitReason = err.Error()
 				}
 			}
-			waited := c.Now().Sub(began) > time.Second // a server closes connections a moment after it has answered
-			clientsAreBack := r.Dropped == 0 || r.ReconnectMS > 0
-			if r.ReadyMS > 0 && waited && clientsAreBack {
-				return r, nil
+
+			hasSettled := c.Now().Sub(began) > time.Second // a server closes connections shortly after it has responded
+			clientsAreBack := result.Dropped == 0 || result.ReconnectMS > 0
+			if result.ReadyMS > 0 && hasSettled && clientsAreBack {
+				return result, nil
 			}
-			if r.ReadyMS > 0 && c.Now().Sub(began) > reloadTimeout { // a client that has ended never comes back
-				r.ClientsMissing = true
-				return r, nil
+			if result.ReadyMS > 0 && c.Now().Sub(began) > reloadTimeout { // a client that has exited never comes back
+				result.ClientsMissing = true
+				return result, nil
 			}
 		}
 		if stream.Pause(recoveryCtx, recoveryPollInterval) != nil {
-			return r, cmp.Or(ctx.Err(), error(bus.E(bus.Unavailable, "the cluster has not recovered after %s: %s", recoveryTimeout, why)))
+			return result, cmp.Or(ctx.Err(), error(bus.E(bus.Unavailable, "the cluster has not recovered after %s: %s", recoveryTimeout, waitReason)))
 		}
 	}
 }
 
-// requestReload returns the state of a server before and after its reload.
-func requestReload(ctx context.Context, nc *nats.Conn, server string) (before, after sys.Varz, err error) {
+// requestReload tells the server with the given ID to reload, and returns its VARZ from before and after.
+func requestReload(ctx context.Context, nc *nats.Conn, serverID string) (before, after sys.Varz, err error) {
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
-	if before, err = sys.RequestVarz(ctx, nc, server); err != nil {
+
+	if before, err = sys.RequestVarz(ctx, nc, serverID); err != nil {
 		return before, after, err
 	}
-	if err := sys.Reload(ctx, nc, server); err != nil {
+	if err := sys.Reload(ctx, nc, serverID); err != nil {
 		return before, after, err
 	}
-	after, err = sys.RequestVarz(ctx, nc, server)
+	after, err = sys.RequestVarz(ctx, nc, serverID)
 	return before, after, err
 }
 
-// checkHarmfulReload returns an error if a reload has changed the node's cluster name or lowered its message size limit.
-// nats-server applies both harmful changes without a warning. A lower limit is accepted as intended if another server already
-// has it. These changes become visible only after the first node has reloaded; `config check --against` finds them earlier.
+// checkHarmfulReload returns an error if a reload has changed the node's cluster name or lowered its max_payload.
+// nats-server applies both changes without a warning. A lower limit is taken to be intended if some server already had
+// it. before lists all servers before the reload, and varz is from the node afterwards.
+//
+// These changes become visible only after the first node has reloaded. `config check --against` finds them earlier.
 func checkHarmfulReload(before []sys.Server, node string, varz sys.Varz) error {
-	least := 0
+	lowestMaxPayload := 0
 	for i, s := range before {
 		if s.Name != node && s.Cluster != varz.Cluster.Name {
 			return bus.E(bus.Conflict,
 				"its cluster.name is %s now, and that of %s is %s, so the other servers will refuse routes from this node; change the name back",
 				term.Quote(varz.Cluster.Name), s.Name, term.Quote(s.Cluster))
 		}
-		if i == 0 || s.MaxPayload < least {
-			least = s.MaxPayload
+		if i == 0 || s.MaxPayload < lowestMaxPayload {
+			lowestMaxPayload = s.MaxPayload
 		}
 	}
-	if varz.MaxPayload < least {
+
+	if varz.MaxPayload < lowestMaxPayload {
 		return bus.E(bus.Conflict,
 			"max_payload is %d now, not %d: the server will disconnect any client that sends a larger message; change it back, "+
 				"or repeat the command to accept the lower limit",
-			varz.MaxPayload, least)
+			varz.MaxPayload, lowestMaxPayload)
 	}
 	return nil
 }

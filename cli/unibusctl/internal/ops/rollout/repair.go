@@ -10,7 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// nodeRepair is a command that repairs one node. It works without the audit log, and without the lock of a node that is down.
+// nodeRepair holds the state of a command that repairs one node. Such a command works even if the audit log can't be
+// written, or a node is down and can't be locked.
 type nodeRepair struct {
 	*healthGate
 	host    *remote.Host
@@ -18,6 +19,7 @@ type nodeRepair struct {
 	started time.Time
 }
 
+// newNodeRepair prepares the repair of the named node. It returns an error if the node isn't in the inventory.
 func newNodeRepair(c *term.Console, node string, o Options) (*nodeRepair, error) {
 	g, err := newHealthGate(c, o)
 	if err != nil {
@@ -26,6 +28,7 @@ func newNodeRepair(c *term.Console, node string, o Options) (*nodeRepair, error)
 	if _, err := g.inventory.Node(node); err != nil {
 		return nil, err
 	}
+
 	all, err := remote.Hosts(g.inventory, g.Access)
 	if err != nil {
 		return nil, err
@@ -34,7 +37,8 @@ func newNodeRepair(c *term.Console, node string, o Options) (*nodeRepair, error)
 	return &nodeRepair{healthGate: g, host: host, all: all, started: c.Now()}, nil
 }
 
-func (r *nodeRepair) operate(ctx context.Context, action string, plan func(context.Context) (operation.Plan, error)) error {
+// runOperation locks the reachable nodes and carries out the plan, which is audited as action.
+func (r *nodeRepair) runOperation(ctx context.Context, action string, plan func(context.Context) (operation.Plan, error)) error {
 	return operation.Run(ctx, r.Console, operation.Operation{Action: action, Hosts: r.all, Log: r.Log, Plan: plan})
 }
 

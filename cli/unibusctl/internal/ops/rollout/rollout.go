@@ -80,7 +80,7 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 	if err != nil {
 		return OpenGate{Conditions: g.listConditions(ctx)}, err
 	}
-	if err := g.checkMayStop(ctx, g.nodeNames()...); err != nil {
+	if err := g.checkSafeToStop(ctx, g.nodeNames()...); err != nil {
 		return OpenGate{Conditions: g.listConditions(ctx)}, err
 	}
 
@@ -381,7 +381,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		}
 	}
 	if verb != "reload" && slices.Contains(units, natsUnit) {
-		if err := g.checkMayStop(ctx, h.Name); err != nil {
+		if err := g.checkSafeToStop(ctx, h.Name); err != nil {
 			return err
 		}
 	}

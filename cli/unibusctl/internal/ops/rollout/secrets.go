@@ -13,15 +13,16 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-// CheckDeployed returns a bus.Conflict error unless every node runs with the keys and configuration that want describes. A
-// node's files must match, its server must report their digest, and its services must have started after the files were
-// written. The last check needs ssh. want's Name, Etc and State are filled in for each node.
+// CheckDeployed returns a bus.Conflict error unless every node runs with the keys and configuration that want
+// describes. A node's files must match, its server must report their digest, and its services must have started after
+// the files were written. The last check needs ssh. want's Name, Etc and State are filled in for each node.
 func CheckDeployed(ctx context.Context, reach nodes.Reach, access remote.Access, want nodeconf.Node) error {
 	hosts, err := remote.Hosts(want.Inventory, access)
 	if err != nil {
 		return err
 	}
 	reach.CA = cmp.Or(reach.CA, want.PKI.CACert(pki.ClientCA))
+
 	for _, h := range hosts {
 		want.Name = h.Name
 		want.Etc = h.EtcDir
@@ -33,7 +34,10 @@ func CheckDeployed(ctx context.Context, reach nodes.Reach, access remote.Access,
 	return nil
 }
 
+// checkNodeCurrent returns an error unless node h has the NATS configuration and credentials that want describes, and
+// is running with them.
 func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, want nodeconf.Node) error {
+	// The files on the node's disk must match.
 	files, err := want.Files()
 	if err != nil {
 		return err
@@ -50,6 +54,8 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, wa
 		return bus.E(bus.Conflict, "node %s does not have the files of the previous stage of the key rotation: %s", h.Name,
 			strings.Join(remote.Names(changes), ", ")).WithHint(hint)
 	}
+
+	// The server must have loaded them. The generated file contains the digest that the server reports.
 	varz, err := reach.VarzOf(ctx, h.Node)
 	if err != nil {
 		return err
@@ -59,6 +65,8 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, wa
 		return bus.E(bus.Conflict, "cannot continue the key rotation: the server of %s does not run the previous stage yet (it has not "+
 			"loaded that stage's configuration)", h.Name).WithHint(hint)
 	}
+
+	// The services must have been restarted since. A node in a local directory has no systemd units to check.
 	if h.IsLocal() {
 		return nil
 	}

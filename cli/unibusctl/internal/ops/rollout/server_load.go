@@ -13,8 +13,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 )
 
-// survivalPeriod is how long a node must serve with a new configuration. A server reports the new digest before it has applied the
-// settings, and its node takes a few seconds to notice a failure.
+// survivalPeriod is how long a node must keep serving with a new configuration before it counts as working. A server
+// reports the new digest before it has applied the settings, and its node takes a few seconds to notice a failure.
 const survivalPeriod = 5 * time.Second
 
 var (
@@ -29,15 +29,16 @@ type serverLoad struct {
 	lock    remote.Lock
 	restart []string // the units to restart; empty for a reload
 
-	wasUnready bool // the node was out of service already, so only its server is checked
+	wasUnready bool // the node was already out of service, so only its server is checked
 
-	since   string // when it began, in Unix time by the node's clock; empty before that
-	process string // identifies the process that must survive
-	digest  string // of the configuration on disk
+	beganAt   string // Unix time by the node's clock; empty until begin is called
+	processID string // identifies the server process that must survive
+	digest    string // of the configuration on disk
 }
 
 func (l *serverLoad) isReload() bool { return len(l.restart) == 0 }
 
+// run reloads or restarts the server, and waits until it has survived the new configuration.
 func (l *serverLoad) run(ctx context.Context) error {
 	if err := l.begin(ctx); err != nil {
 		return err
@@ -45,46 +46,53 @@ func (l *serverLoad) run(ctx context.Context) error {
 	return l.confirm(ctx)
 }
 
+// begin reloads or restarts the server without waiting for the outcome. It records the time, the expected configuration
+// digest and the server's process, for confirm to check.
 func (l *serverLoad) begin(ctx context.Context) error {
 	state, err := l.host.Run(ctx, "server_process")
 	if err != nil {
 		return err
 	}
-	l.since = state.Get("now")
-	l.process = state.Get("process")
-	words := []string{"reload"}
+	l.beganAt = state.Get("now")
+	l.processID = state.Get("process")
+
+	scriptArgs := []string{"reload"}
 	if !l.isReload() {
-		words = append([]string{"restart"}, l.restart...)
+		scriptArgs = append([]string{"restart"}, l.restart...)
 	}
-	l.Infof("%s: %s", l.host.Name, strings.Join(words, " "))
-	output, err := l.lock.On(l.host).Change(ctx, words...)
+	l.Infof("%s: %s", l.host.Name, strings.Join(scriptArgs, " "))
+	output, err := l.lock.On(l.host).Change(ctx, scriptArgs...)
 	l.digest = output.Get("config")
+
+	// After a restart, it is the new process that has to survive.
 	if err == nil && !l.isReload() {
 		state, err = l.host.Run(ctx, "server_process")
-		l.process = state.Get("process")
+		l.processID = state.Get("process")
 	}
 	return err
 }
 
-// confirm waits until the node has served with the configuration for survivalPeriod.
+// confirm waits until the node has served with the new configuration for survivalPeriod without interruption. It fails
+// immediately if the server exits, and tolerates other problems until a deadline.
 func (l *serverLoad) confirm(ctx context.Context) error {
 	timeout := gateTimeout
 	if l.isReload() {
 		timeout = 2 * reloadTimeout
 	}
 	deadline := l.Now().Add(cmp.Or(l.GateTimeout, timeout))
-	var servesSince time.Time
+
+	var servingSince time.Time
 	for {
 		switch err := l.checkServing(ctx); {
 		case err == nil:
-			servesSince = cmp.Or(servesSince, l.Now())
-			if l.Now().Sub(servesSince) >= survivalPeriod {
+			servingSince = cmp.Or(servingSince, l.Now())
+			if l.Now().Sub(servingSince) >= survivalPeriod {
 				return nil
 			}
 		case errors.Is(err, errServerExited):
 			return err
 		case l.Now().Before(deadline):
-			servesSince = time.Time{}
+			servingSince = time.Time{} // start the survival period again
 		default:
 			return err
 		}
@@ -94,25 +102,30 @@ func (l *serverLoad) confirm(ctx context.Context) error {
 	}
 }
 
+// checkProcess returns errServerExited unless the server process that begin recorded is still running.
 func (l *serverLoad) checkProcess(ctx context.Context) error {
 	state, err := l.host.Run(ctx, "server_process")
-	if err == nil && (l.process == "" || state.Get("process") != l.process) {
+	if err == nil && (l.processID == "" || state.Get("process") != l.processID) {
 		return errServerExited
 	}
 	return err
 }
 
+// checkServing returns an error unless the server process is still running, accepts a login and has loaded the expected
+// configuration. The node must also be ready, unless it wasn't before.
 func (l *serverLoad) checkServing(ctx context.Context) error {
 	if err := l.checkProcess(ctx); err != nil {
 		return err
 	}
-	varz, err := l.endpoints.VarzOf(ctx, l.host.Node) // on a new connection, so this also tries a login
+
+	varz, err := l.endpoints.VarzOf(ctx, l.host.Node) // uses a new connection, so this also tests a login
 	if err != nil {
 		return fmt.Errorf("nats-server does not answer: %w", err)
 	}
 	if configDigest(varz) != l.digest {
 		return errNotLoaded
 	}
+
 	if why := l.whyNotReady(ctx, l.host); why != "" && !l.wasUnready {
 		return errors.New(why)
 	}
@@ -121,28 +134,32 @@ func (l *serverLoad) checkServing(ctx context.Context) error {
 
 // explain adds the server's own error message to a failure.
 func (l *serverLoad) explain(ctx context.Context, failure error) error {
-	if l.since == "" {
+	if l.beganAt == "" {
 		return failure
 	}
-	output, _ := l.host.Run(ctx, "server_errors", l.since) // the failure is worth reporting without it
+	output, _ := l.host.Run(ctx, "server_errors", l.beganAt) // best effort: the failure is worth reporting without the log
 	if message := serverlog.FindFailure(output.All("log")); message != "" {
 		return fmt.Errorf("%w (server log: %s)", failure, message)
 	}
 	return failure
 }
 
-// undo loads the files again after they were restored. A server that has outlived a reload is restarted only if another reload
-// does not help, because a restart empties its memory streams.
+// undo makes the server load its files again, after the caller has restored the previous ones. If the server survived a
+// reload, undo tries another reload first, because a restart empties its memory streams.
 func (l *serverLoad) undo(ctx context.Context) error {
-	if l.since == "" {
-		return nil
+	if l.beganAt == "" {
+		return nil // the server was never asked to load the new files
 	}
+
 	if l.isReload() && !errors.Is(l.checkProcess(ctx), errServerExited) {
 		err := l.run(ctx)
-		if err == nil || l.without(l.host.Name).endpoints.AllReady(ctx) != nil { // the cluster may depend on this server
+
+		// Don't fall back to a restart unless the other nodes are ready, because the cluster may depend on this server.
+		if err == nil || l.without(l.host.Name).endpoints.AllReady(ctx) != nil {
 			return err
 		}
 	}
+
 	l.restart = []string{natsUnit}
 	return l.run(ctx)
 }

@@ -17,7 +17,8 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// sharesOf returns each share that any server has, once.
+// sharesOf returns the shares (exports between accounts) that any server has. Each is listed under both its accounts,
+// so only the exporting account's entry is used.
 func sharesOf(list bus.AppAccountList) (all []bus.AppShareInfo) {
 	for _, a := range list.Accounts {
 		for _, s := range a.Shares {
@@ -29,6 +30,7 @@ func sharesOf(list bus.AppAccountList) (all []bus.AppShareInfo) {
 	return all
 }
 
+// sharesAnywhere returns the shares (exports between accounts) that at least one server has.
 func sharesAnywhere(list bus.AppAccountList) (shares []bus.AppShare) {
 	for _, s := range sharesOf(list) {
 		shares = append(shares, s.AppShare)
@@ -36,7 +38,7 @@ func sharesAnywhere(list bus.AppAccountList) (shares []bus.AppShare) {
 	return shares
 }
 
-// sharesOn returns the shares that the server of a node has. A server that has not answered is taken to have all shares.
+// sharesOn returns the shares that a node's server has. A server that didn't respond is assumed to have all shares.
 func sharesOn(list bus.AppAccountList, node string) (shares []bus.AppShare) {
 	for _, s := range sharesOf(list) {
 		if !slices.Contains(s.MissingOn, node) {
@@ -46,15 +48,15 @@ func sharesOn(list bus.AppAccountList, node string) (shares []bus.AppShare) {
 	return shares
 }
 
-// checkShareOrder is inventory.CheckShareOrder for the accounts of the running servers.
+// checkShareOrder returns an error if an added share involves an account that isn't on every running server yet.
 func checkShareOrder(added []bus.AppShare, running bus.AppAccountList) error {
 	return inventory.CheckShareOrder(added, func(name bus.AppAccount) bool {
 		return slices.ContainsFunc(running.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == name && len(a.MissingOn) == 0 })
 	})
 }
 
-// CheckShareLevel returns an error unless a cluster at this level may have shares. Before level 10 a node can go back to a release
-// that neither shows nor audits them.
+// CheckShareLevel returns an error unless a cluster at this storage format level may have shares (exports between
+// accounts). Below level 10, a node can be rolled back to a release that neither shows nor audits them.
 func CheckShareLevel(level stream.Level) error {
 	if level >= stream.Level10 {
 		return nil
@@ -66,7 +68,7 @@ func CheckShareLevel(level stream.Level) error {
 			"Then add the shares again")
 }
 
-// CheckLiveShareLevel is CheckShareLevel for a running cluster.
+// CheckLiveShareLevel returns an error unless the running cluster's storage format level allows shares.
 func CheckLiveShareLevel(ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach) error {
 	live, err := open(ctx, reach)
 	if err != nil {
@@ -76,17 +78,21 @@ func CheckLiveShareLevel(ctx context.Context, open doctor.OpenLiveFunc, reach no
 	return CheckShareLevel(live.View.Level())
 }
 
-// checkShares returns the shares that verb would give to a node, or an error if it may not.
+// checkShares returns the shares (exports between accounts) that node h would gain by loading the configuration on its
+// disk. It returns an error if the storage format level is too old, or if verb is "reload" and a share's accounts
+// aren't on every server yet.
 func (g *healthGate) checkShares(ctx context.Context, h *remote.Host, verb string, running bus.AppAccountList) ([]bus.AppShare, error) {
 	files, err := h.Read(ctx, nodeconf.NodeConf)
 	if err != nil {
 		return nil, err
 	}
+
 	added := inventory.SharesNotIn(sharesOn(running, h.Name), nodeconf.DeclaredShares(files[nodeconf.NodeConf]))
 	if len(added) == 0 {
 		return nil, nil
 	}
-	// A server that restarts gets new routes, over which the others announce all their subscriptions again.
+	// The order matters only for a reload. A restarted server gets new routes, over which the others announce all their
+	// subscriptions again.
 	if err := checkShareOrder(added, running); err != nil && verb == "reload" {
 		return nil, bus.E(bus.Conflict, "%w", err).
 			WithHint("unibusctl cluster apply, which rolls out the account without its SHARE rows first")
@@ -94,7 +100,9 @@ func (g *healthGate) checkShares(ctx context.Context, h *remote.Host, verb strin
 	return added, CheckLiveShareLevel(ctx, g.Live, g.endpoints)
 }
 
-// checkLoadedShares is checkShares for a command that sees a node's configuration only after its server has loaded it.
+// checkLoadedShares returns an error if a reload has given the node a share (an export between accounts) too early:
+// before every server had its accounts, or at too old a storage format level. It is for commands that see a node's
+// configuration only after the server has loaded it.
 func checkLoadedShares(
 	ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach, node string, before, after bus.AppAccountList,
 ) error {
@@ -102,6 +110,7 @@ func checkLoadedShares(
 	if len(added) == 0 {
 		return nil
 	}
+
 	if err := checkShareOrder(added, before); err != nil {
 		return bus.E(bus.Conflict, "%w: restart all nodes, one at a time, before applications use the share", err)
 	}
@@ -111,12 +120,14 @@ func checkLoadedShares(
 	return nil
 }
 
-// WarnOfDeletions names each of the shared consumers whose acks delete messages. reach needs the seed of the system account.
+// WarnOfDeletions warns about each consumer that is shared with another account and whose acks delete messages, as in a
+// work queue or interest stream. running names the nodes to query, and reach must have the system account's key.
 func WarnOfDeletions(ctx context.Context, c *term.Console, reach nodes.Reach, running []string, shares []bus.AppShare) {
 	for _, s := range shares {
 		if s.Kind != bus.ShareConsumer {
 			continue
 		}
+
 		retention := readRetention(ctx, reach, running, s)
 		if retention == "" {
 			c.Infof("WARNING: no server reports a stream %s in account %s, so the shared stream's retention could not be checked. "+
@@ -128,7 +139,7 @@ func WarnOfDeletions(ctx context.Context, c *term.Console, reach nodes.Reach, ru
 	}
 }
 
-// readRetention returns the retention of a shared consumer's stream, or "" if no server tells it.
+// readRetention returns the retention policy of a shared consumer's stream, or "" if no server reports it.
 func readRetention(ctx context.Context, reach nodes.Reach, running []string, s bus.AppShare) string {
 	if len(running) == 0 {
 		return ""
@@ -138,30 +149,35 @@ func readRetention(ctx context.Context, reach nodes.Reach, running []string, s b
 		return ""
 	}
 	defer nc.Close()
+
 	retentions, _ := appstream.Retentions(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: running}, s.From)
 	return retentions[s.Stream]
 }
 
-// reportShares says of each share that has changed between two surveys of the named nodes whether it has begun or ended on all.
-func reportShares(c *term.Console, all []string, before, after bus.AppAccountList) {
-	earlier := map[bus.AppShare]bus.AppShareInfo{}
+// reportShares compares the shares (exports between accounts) from before and after a change. For each share that was
+// added or removed, it tells the operator whether that has taken effect on all nodes. It also warns about any share
+// that some node is missing.
+func reportShares(c *term.Console, allNodes []string, before, after bus.AppAccountList) {
+	// Start with all previous shares, and delete those that still exist.
+	removed := map[bus.AppShare]bus.AppShareInfo{}
 	for _, s := range sharesOf(before) {
-		earlier[s.AppShare] = s
+		removed[s.AppShare] = s
 	}
 	for _, s := range sharesOf(after) {
-		was, isKnown := earlier[s.AppShare]
-		delete(earlier, s.AppShare)
-		isChanged := !isKnown || len(was.MissingOn) > 0
+		previous, isKnown := removed[s.AppShare]
+		delete(removed, s.AppShare)
+		isChanged := !isKnown || len(previous.MissingOn) > 0
 		switch {
 		case len(s.MissingOn) > 0:
 			c.Infof("WARNING: the share %q is missing on %s, and works on the other nodes"+
 				" (a share is an export from one account to another)", s.AppShare, strings.Join(s.MissingOn, " and "))
 		case isChanged && len(after.Missing) == 0:
-			c.Infof("The share %q works on all %d nodes.", s.AppShare, len(all))
+			c.Infof("The share %q works on all %d nodes.", s.AppShare, len(allNodes))
 		}
 	}
+
 	for _, s := range sharesOf(before) {
-		if _, isGone := earlier[s.AppShare]; !isGone {
+		if _, isGone := removed[s.AppShare]; !isGone {
 			continue
 		}
 		if len(after.Missing) > 0 {
@@ -169,22 +185,23 @@ func reportShares(c *term.Console, all []string, before, after bus.AppAccountLis
 				s.AppShare, strings.Join(after.Missing, " and "))
 			continue
 		}
-		c.Infof("The share %q has ended on all %d nodes.", s.AppShare, len(all))
+		c.Infof("The share %q has ended on all %d nodes.", s.AppShare, len(allNodes))
 		WarnOfOpenPulls(c, s.AppShare)
 	}
 }
 
-// reportSharesSince is reportShares with a new survey.
-func reportSharesSince(ctx context.Context, c *term.Console, reach nodes.Reach, all []string, before bus.AppAccountList) {
-	after, err := surveyAccounts(ctx, reach, all)
+// reportSharesSince fetches the servers' current shares, and reports how they have changed since before.
+func reportSharesSince(ctx context.Context, c *term.Console, reach nodes.Reach, allNodes []string, before bus.AppAccountList) {
+	after, err := surveyAccounts(ctx, reach, allNodes)
 	if err != nil {
-		after = bus.AppAccountList{Missing: all}
+		after = bus.AppAccountList{Missing: allNodes} // treat every node as unconfirmed
 	}
-	reportShares(c, all, before, after)
+	reportShares(c, allNodes, before, after)
 }
 
-// WarnOfOpenPulls warns that messages may still flow after a share has ended. nats-server still routes the responses to a request
-// that has already crossed to the other account, and a pull request can ask for any number of messages.
+// WarnOfOpenPulls warns that messages may still flow after a shared consumer's export was removed. nats-server still
+// routes the responses to a request that has already crossed to the other account, and a pull request can ask for any
+// number of messages.
 func WarnOfOpenPulls(c *term.Console, s bus.AppShare) {
 	if s.Kind == bus.ShareConsumer {
 		c.Infof("A pending pull request from account %s still receives messages. To stop it, delete the consumer, "+

@@ -12,23 +12,25 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// DiskCertificates lists the certificates on the disks of the nodes. If dir is
-// not empty, it compares them with the PKI directory; if live is set, also with
-// the nodes' ports. A node that does not answer gets a row with the error.
+// DiskCertificates returns the status of the certificates on the nodes' disks. If dir isn't empty, it compares them
+// with that PKI directory. If live is set, it also compares them with what the nodes' ports serve. An unresponsive node
+// gets a row with the error.
 func DiskCertificates(ctx context.Context, inv *inventory.Inventory, hosts []*remote.Host, dir pki.Dir, live bool, now time.Time) []pki.CertStatus {
-	lists, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) ([]pki.CertStatus, error) {
-		s, err := readDiskCerts(ctx, h)
+	rowsByNode, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) ([]pki.CertStatus, error) {
+		certs, err := readDiskCerts(ctx, h)
 		if err != nil {
 			return []pki.CertStatus{errorRow(h.Name, err)}, nil
 		}
+
 		if live {
-			if ports, err := remote.ProbePorts(ctx, inv, h.Node, h.Access()); err == nil { // if it fails, the rows of the ports show the error
-				s.SetServedCerts(ports)
+			// Ignore a failure here, because the rows for the ports show the error.
+			if ports, err := remote.ProbePorts(ctx, inv, h.Node, h.Access()); err == nil {
+				certs.SetServedCerts(ports)
 			}
 		}
-		return s.CertStatuses(dir, now), nil
+		return certs.CertStatuses(dir, now), nil
 	})
-	return slices.Concat(lists...)
+	return slices.Concat(rowsByNode...)
 }
 
 // PortCertificates reads the certificates of all ports concurrently. timeout limits each port; 0 means 5 s. If dir is not
@@ -36,13 +38,14 @@ func DiskCertificates(ctx context.Context, inv *inventory.Inventory, hosts []*re
 func PortCertificates(ctx context.Context, ports []remote.Port, dir pki.Dir, timeout time.Duration, now time.Time) []pki.CertStatus {
 	rows, _ := nodes.MapConcurrently(ports, func(port remote.Port) (pki.CertStatus, error) {
 		port.Timeout = timeout
-		shown, err := port.Probe(ctx)
+		handshake, err := port.Probe(ctx)
 		if err != nil {
 			return errorRow(port.Address, err), nil
 		}
-		row := pki.PortCertStatus(shown, now)
+
+		row := pki.PortCertStatus(handshake, now)
 		if dir != "" {
-			row.Compare(dir, shown.Cert, now)
+			row.Compare(dir, handshake.Cert, now)
 		}
 		return row, nil
 	})

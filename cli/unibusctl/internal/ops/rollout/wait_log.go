@@ -5,23 +5,24 @@ import (
 	"time"
 )
 
-// progressInterval is how often a wait repeats a reason in which only the progress of a copy has changed.
+// progressInterval is how often a wait prints its reason again if only the progress of a copy has changed.
 const progressInterval = 15 * time.Second
 
-// progressPattern matches the parts of a reason that change all the time while a node copies: a clause that ends with a size, and
-// nats-server's own error.
+// progressPattern matches the parts of a reason that change all the time while a node copies replicas: a clause that
+// ends with a size, and nats-server's own error.
 var progressPattern = regexp.MustCompile(`[^;]*[0-9] [KMG]iB|JetStream stream '.*`)
 
-// WaitLog decides which reasons of a wait are printed. The zero value is ready for use.
+// WaitLog limits how often a polling loop prints the reason why it is still waiting. The zero value is ready for use.
 type WaitLog struct {
 	last      string
 	printedAt time.Time
 }
 
-// IsDue reports whether a reason is to be printed now.
+// IsDue reports whether reason should be printed now, and if so records it as printed. A new reason is always due, the
+// same reason never, and one in which only the copy progress changed at most every progressInterval.
 func (l *WaitLog) IsDue(reason string, now time.Time) bool {
-	isProgress := progressPattern.ReplaceAllString(reason, "") == progressPattern.ReplaceAllString(l.last, "")
-	if reason == l.last || (isProgress && now.Sub(l.printedAt) < progressInterval) {
+	onlyProgressChanged := progressPattern.ReplaceAllString(reason, "") == progressPattern.ReplaceAllString(l.last, "")
+	if reason == l.last || (onlyProgressChanged && now.Sub(l.printedAt) < progressInterval) {
 		return false
 	}
 	l.last = reason
