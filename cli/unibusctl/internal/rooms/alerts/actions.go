@@ -92,40 +92,47 @@ func ParseSelection(s string) (Selection, bool) {
 
 // Select returns the open alerts that a selection covers.
 func (s *State) Select(selection Selection) (out []Alert) {
-	for _, a := range s.find(selection) {
+	for _, a := range s.findBySelection(selection) {
 		out = append(out, *a)
 	}
 	return out
 }
 
-func (s *State) find(selection Selection) (out []*Alert) {
+// findBySelection returns pointers to the open alerts that selection covers, either by their own ID or by their group's
+// ID.
+func (s *State) findBySelection(selection Selection) (out []*Alert) {
 	ids := make(map[string]bool, len(selection.IDs))
 	for _, id := range selection.IDs {
 		ids[id] = true
 	}
+
 	type group struct{ name, severity string }
-	inGroup := map[group]bool{} // saves a hash for each alert
+
+	// Cache the result for each group, because GroupID computes a hash.
+	isGroupSelected := map[group]bool{}
 	for i := range s.open {
 		a := &s.open[i]
 		g := group{a.Name, a.Severity}
-		if _, known := inGroup[g]; !known {
-			inGroup[g] = ids[a.GroupID()]
+		if _, known := isGroupSelected[g]; !known {
+			isGroupSelected[g] = ids[a.GroupID()]
 		}
-		if a.Seq <= selection.AsOf && (ids[a.shortID] || inGroup[g]) {
+
+		if a.Seq <= selection.AsOf && (ids[a.shortID] || isGroupSelected[g]) {
 			out = append(out, a)
 		}
 	}
 	return out
 }
 
-// findSame returns pointers to the open alerts in s that have the same ID and sequence number as an alert in all.
-func (s *State) findSame(all []Alert) (out []*Alert) {
-	seqs := make(map[string]uint64, len(all))
-	for _, a := range all {
-		seqs[a.shortID] = a.Seq
+// findOpenAlerts returns pointers to the open alerts in s that have the same ID and sequence number as one of copies.
+func (s *State) findOpenAlerts(copies []Alert) (out []*Alert) {
+	seqByID := make(map[string]uint64, len(copies))
+	for _, a := range copies {
+		seqByID[a.shortID] = a.Seq
 	}
+
 	for i := range s.open {
-		if seq, ok := seqs[s.open[i].shortID]; ok && seq == s.open[i].Seq {
+		if seq, ok := seqByID[s.open[i].shortID]; ok && seq == s.open[i].Seq {
 			out = append(out, &s.open[i])
 		}
 	}
@@ -134,42 +141,48 @@ func (s *State) findSame(all []Alert) (out []*Alert) {
 
 // Do applies act to the given alerts in s immediately, on behalf of user act.By. It does not wait for the action's messages to
 // arrive from the room.
-func (s *State) Do(act Action, all []Alert, now time.Time) []Event {
-	return append(s.Expire(now), s.do(act, s.findSame(all), now)...)
+func (s *State) Do(act Action, targets []Alert, now time.Time) []Event {
+	return append(s.Expire(now), s.applyTo(act, s.findOpenAlerts(targets), now)...)
 }
 
-func (s *State) do(act Action, all []*Alert, now time.Time) (events []Event) {
-	for _, a := range all {
+// applyTo applies act to targets on behalf of user act.By, and returns an event for each alert whose status has
+// changed. Resolved alerts are removed from s.
+func (s *State) applyTo(act Action, targets []*Alert, now time.Time) (events []Event) {
+	for _, a := range targets {
 		if act.Verb == Resolve {
 			events = s.resolve(events, a, act.By)
 			continue
 		}
-		var kind EventKind
+
+		var kind EventKind // stays empty if there is nothing to report
 		switch {
 		case a.AutoGranted:
-			continue
+			continue // an automatically granted access request needs no response
 		case act.Verb == Ack:
+			// If the same user acknowledges again, only the duration is renewed.
 			if a.AckedBy != act.By {
 				kind = Acked
 			}
-			a.reopen(now)
+			a.clearAckAndSnooze(now)
 			a.AckedBy = act.By
 			a.ackedAt = now
 			a.AckedUntil = now.Add(act.Duration())
 		case act.Verb == Snooze:
-			a.reopen(now)
+			a.clearAckAndSnooze(now)
 			a.SnoozedBy = act.By
 			a.SnoozedUntil = now.Add(act.Duration())
 			kind = WasSnoozed
 		case act.Verb == Unack && !a.isUnacked():
-			a.reopen(now)
+			a.clearAckAndSnooze(now)
 			kind = Unacked
 		}
+
 		s.schedule(a)
 		if kind != "" {
 			events = append(events, Event{Kind: kind, Alert: *a, By: act.By})
 		}
 	}
+
 	s.dropEnded()
 	return events
 }
@@ -185,57 +198,71 @@ func hasActionHeader(m client.Message) bool {
 	return strings.HasPrefix(m.Topic, topicAlert+".") && m.Header.Get(verbHeader) != ""
 }
 
-// applyAction applies the Action in m, for which IsAction must be true. A malformed message changes nothing, so its alerts
-// keep paging.
-func (s *State) applyAction(m client.Message, topic []string, from bus.MemberInfo) []Event {
+// applyAction applies the Action in m, for which IsAction must be true. topic is m's topic, split into tokens. A
+// malformed message changes nothing, so its alerts keep paging.
+func (s *State) applyAction(m client.Message, topic []string, sender bus.MemberInfo) []Event {
 	act := Action{Verb: Verb(m.Header.Get(verbHeader)), By: m.Header.Get(byHeader)}
+
+	// The topic ack.WHICH.HANDLE names the user on whose behalf the sender acts.
 	if topic[0] == topicAck && len(topic) > 2 {
 		act.By = strings.Join(topic[2:], ".")
 	}
+
+	// Decide who is credited with the action.
 	switch {
 	case act.By == "":
-		act.By = cmp.Or(string(from.Handle), "the pager")
-	case m.Sender == s.Pager:
+		act.By = cmp.Or(string(sender.Handle), "the pager")
+	case m.Sender == s.Pager: // the pager is trusted to act for others
 	case s.Pager == (bus.UserKey{}):
-		act.By = bus.Truncate(act.By, maxByBytes) + " (via " + string(from.Handle) + ")"
+		// The pager's key is unknown, so accept the claim but show who made it.
+		act.By = bus.Truncate(act.By, maxByBytes) + " (via " + string(sender.Handle) + ")"
 	default:
-		return nil
+		return nil // other members may not act for someone else
 	}
+
+	// Without action headers, the message is a plain acknowledgement of the sequence numbers in its topic.
 	if act.Verb == "" {
-		return s.do(Action{Verb: Ack, By: act.By}, readableBy(from, s.findBySeq(topic[1])), m.Time)
+		return s.applyTo(Action{Verb: Ack, By: act.By}, readableBy(sender, s.findBySeq(topic[1])), m.Time)
 	}
+
+	// An invalid duration is treated like a missing one, or clamped if too large. An invalid selection matches no
+	// alerts.
 	seconds, _ := strconv.ParseUint(m.Header.Get(secondsHeader), 10, 31)
 	act.For = time.Duration(seconds) * time.Second
-	x, _ := ParseSelection(m.Header.Get(selectionHeader))
-	all := readableBy(from, s.find(x))
+	selection, _ := ParseSelection(m.Header.Get(selectionHeader))
+	targets := readableBy(sender, s.findBySelection(selection))
+
 	if act.Verb == Resolve {
-		for _, a := range all {
-			if a.reminder != nil { // a replay that begins at the reminder might take it for a later alert
-				s.keepSpan(a, m.Seq)
+		for _, a := range targets {
+			// A replay that began at the reminder might mistake it for a new alert.
+			if a.reminder != nil {
+				s.addReplaySpan(a, m.Seq)
 			}
 		}
 	}
-	return s.do(act, all, m.Time)
+	return s.applyTo(act, targets, m.Time)
 }
 
-// readableBy removes from all the alerts whose topic the member may not read. A permission to publish on a topic such as
-// alert.web-1.disk must not let a limited member silence the alerts of others.
-func readableBy(member bus.MemberInfo, all []*Alert) []*Alert {
+// readableBy removes from candidates the alerts whose topic the member may not read. A permission to publish on a topic
+// such as alert.web-1.disk must not let a limited member silence the alerts of others.
+func readableBy(member bus.MemberInfo, candidates []*Alert) []*Alert {
 	topics := member.Topics.Expand(member.Handle)
-	return slices.DeleteFunc(all, func(a *Alert) bool { return !topics.MaySubscribe(a.topic) })
+	return slices.DeleteFunc(candidates, func(a *Alert) bool { return !topics.MaySubscribe(a.topic) })
 }
 
-// Ack acknowledges the alerts that which selects (see findBySeq), and reports whether that changed anything.
-func (s *State) Ack(which, who string) (changed bool) {
-	return len(s.do(Action{Verb: Ack, By: who}, s.findBySeq(which), s.now)) > 0
+// Ack acknowledges the alerts that seqRange selects (see findBySeq), and reports whether that changed anything.
+func (s *State) Ack(seqRange, username string) (changed bool) {
+	return len(s.applyTo(Action{Verb: Ack, By: username}, s.findBySeq(seqRange), s.now)) > 0
 }
 
-// findBySeq returns the open alerts selected by which. A single sequence number selects all alerts that the message reported.
-// A range FIRST-LAST selects only the unacknowledged alerts of those messages.
-func (s *State) findBySeq(which string) (out []*Alert) {
-	from, to, isRange := strings.Cut(which, "-")
+// findBySeq returns the open alerts selected by seqRange. A single sequence number selects all alerts that the message
+// reported. A range FIRST-LAST selects only the unacknowledged alerts of those messages.
+func (s *State) findBySeq(seqRange string) (out []*Alert) {
+	// A malformed number is parsed as 0, which is no message's sequence number.
+	from, to, isRange := strings.Cut(seqRange, "-")
 	first, _ := strconv.ParseUint(from, 10, 64)
 	last, _ := strconv.ParseUint(cmp.Or(to, from), 10, 64)
+
 	for i := range s.open {
 		a := &s.open[i]
 		isSkipped := isRange && a.AckedBy != ""
@@ -246,57 +273,64 @@ func (s *State) findBySeq(which string) (out []*Alert) {
 	return out
 }
 
-// Messages returns the room messages that apply act to exactly the given alerts. Call it before Do.
+// Messages returns the room messages that apply act to exactly the alerts in targets. Call it before Do.
 //
-// Older pagers (storage level 7) read only the topic, and can only acknowledge all alerts of a message at once. For them, an
-// acknowledgement or resolution uses an ack topic whenever that covers no other alert. They keep paging for the remaining
-// alerts.
-func (s *State) Messages(act Action, all []Alert) (out []client.OutgoingMessage) {
+// Older pagers (storage format level 7) read only the topic, ack.FIRST-LAST, which acknowledges all alerts in a range
+// of messages. For their sake, an acknowledgement or resolution uses such a topic wherever it covers no other alert.
+// They keep paging for the remaining alerts.
+func (s *State) Messages(act Action, targets []Alert) (out []client.OutgoingMessage) {
 	chosen := map[*Alert]bool{}
-	for _, a := range s.findSame(all) {
+	for _, a := range s.findOpenAlerts(targets) {
 		chosen[a] = true
 	}
-	var run, rest []*Alert // run has the chosen alerts since the message first, and nothing else among them needs a response
-	first := uint64(1)
-	flushRun := func() {
-		if len(run) > 0 {
-			out = append(out, s.encodeAction(act, run, fmt.Sprintf("%d-%d", first, run[len(run)-1].Seq))...)
+
+	// inRange collects the chosen alerts since message rangeStart, as long as an ack topic can cover them.
+	var inRange, outsideRanges []*Alert
+	rangeStart := uint64(1)
+	flushRange := func() {
+		if len(inRange) > 0 {
+			out = append(out, s.encodeAction(act, inRange, fmt.Sprintf("%d-%d", rangeStart, inRange[len(inRange)-1].Seq))...)
 		}
-		run = nil
+		inRange = nil
 	}
+
+	// Visit the open alerts in groups, one for each message that reported them.
 	for i := 0; i < len(s.open); {
 		seq := s.open[i].Seq
-		hasOthers := act.Verb != Ack && act.Verb != Resolve
-		var these []*Alert
+		breaksRange := act.Verb != Ack && act.Verb != Resolve
+		var chosenInMessage []*Alert
 		for ; i < len(s.open) && s.open[i].Seq == seq; i++ {
 			if a := &s.open[i]; chosen[a] {
-				these = append(these, a)
+				chosenInMessage = append(chosenInMessage, a)
 			} else if a.AckedBy == "" && !a.AutoGranted {
-				hasOthers = true
+				breaksRange = true // an ack topic would silence this alert too
 			}
 		}
-		if hasOthers {
-			flushRun()
-			rest = append(rest, these...)
-			first = seq + 1
+
+		if breaksRange {
+			flushRange()
+			outsideRanges = append(outsideRanges, chosenInMessage...)
+			rangeStart = seq + 1
 		} else {
-			run = append(run, these...)
+			inRange = append(inRange, chosenInMessage...)
 		}
 	}
-	flushRun()
-	return append(out, s.encodeAction(act, rest, "")...)
+
+	flushRange()
+	return append(out, s.encodeAction(act, outsideRanges, "")...)
 }
 
-// encodeAction encodes an action on the given alerts as one or more room messages. If which is not empty, the last message
-// uses it in an ack topic (see findBySeq).
-func (s *State) encodeAction(act Action, all []*Alert, which string) (out []client.OutgoingMessage) {
-	for part := range slices.Chunk(all, maxIDsPerMessage) {
+// encodeAction encodes an action on targets as room messages, each of which lists up to maxIDsPerMessage alerts. If
+// seqRange is not empty, the last message gets the topic ack.SEQRANGE, which older pagers understand.
+func (s *State) encodeAction(act Action, targets []*Alert, seqRange string) (out []client.OutgoingMessage) {
+	for chunk := range slices.Chunk(targets, maxIDsPerMessage) {
 		selection := Selection{AsOf: s.lastSeq}
-		for _, a := range part {
+		for _, a := range chunk {
 			selection.IDs = append(selection.IDs, a.shortID)
 		}
+
 		m := client.OutgoingMessage{
-			Topic: topicAlert + "." + string(act.Verb), Data: []byte(describeAction(act, part)),
+			Topic: topicAlert + "." + string(act.Verb), Data: []byte(describeAction(act, chunk)),
 			Header: nats.Header{verbHeader: {string(act.Verb)}, selectionHeader: {selection.String()}},
 		}
 		if act.Verb == Ack || act.Verb == Snooze {
@@ -307,23 +341,25 @@ func (s *State) encodeAction(act Action, all []*Alert, which string) (out []clie
 		}
 		out = append(out, m)
 	}
-	if which != "" {
-		out[len(out)-1].Topic = strings.TrimSuffix(topicAck+"."+which+"."+act.By, ".")
+
+	if seqRange != "" {
+		out[len(out)-1].Topic = strings.TrimSuffix(topicAck+"."+seqRange+"."+act.By, ".")
 	}
 	return out
 }
 
 // describeAction returns the text of an action for the room's history. It does not quote the alerts, whose messages may be
 // deleted later.
-func describeAction(act Action, all []*Alert) string {
-	what := fmt.Sprintf("alert %s of #%d", all[0].shortID, all[0].Seq) // frozen text
-	if len(all) > 1 {
-		what = fmt.Sprintf("%d alerts of #%d", len(all), all[0].Seq) // frozen text
-		if last := all[len(all)-1].Seq; last != all[0].Seq {
-			what += fmt.Sprintf(" to #%d", last)
+func describeAction(act Action, targets []*Alert) string {
+	subject := fmt.Sprintf("alert %s of #%d", targets[0].shortID, targets[0].Seq) // frozen text
+	if len(targets) > 1 {
+		subject = fmt.Sprintf("%d alerts of #%d", len(targets), targets[0].Seq) // frozen text
+		if last := targets[len(targets)-1].Seq; last != targets[0].Seq {
+			subject += fmt.Sprintf(" to #%d", last)
 		}
 	}
-	text := act.Verb.Past() + " " + what
+
+	text := act.Verb.Past() + " " + subject
 	if act.Verb == Ack || act.Verb == Snooze {
 		text += " for " + bus.BriefDuration(act.Duration())
 	}

@@ -45,17 +45,17 @@ type Alert struct {
 	Room        bus.RoomID // set for an access request: the requested room, whose owners are paged
 	AutoGranted bool       // the access request was granted without approval, and needs no action
 
-	id         string // the hook's key followed by hook.Alert.ID; empty: a single event, which no message will resolve
-	shortID    string
-	source     source
-	topic      string    // topic of the first report
-	reminds    bool      // see hook.Report.Reminds
-	isLegacy   bool      // its latest report was stored before level 8
-	reminder   *reminder // the latest report after the first
-	ackedAt    time.Time
-	repeatedAt time.Time // time of the first report after the acknowledgement
-	reopenedAt time.Time // when its last acknowledgement or snooze ended
-	ended      bool      // marked for State.dropEnded
+	fullID             string // the hook's key followed by hook.Alert.ID; empty for a one-off alert, which no message will resolve
+	shortID            string
+	source             source
+	topic              string    // topic of the first report
+	sendsReminders     bool      // its source reports the alert again from time to time while it fires
+	isLegacy           bool      // its latest report was stored before level 8
+	reminder           *reminder // the latest report after the first
+	ackedAt            time.Time
+	remindedAfterAckAt time.Time // time of the first report after the acknowledgement
+	reopenedAt         time.Time // when its last acknowledgement or snooze ended
+	ended              bool      // marked for State.dropEnded
 }
 
 // source is the hook that has reported an alert. Its name is empty for any other sender.
@@ -75,27 +75,28 @@ type reminder struct {
 	report hook.Alert
 }
 
-// Reported returns the firing and the resolved alerts in report r of message m. It builds each alert as if m were its first
-// report.
-func Reported(m client.Message, r hook.Report) (firing, resolved []Alert) {
-	for n, one := range r.Alerts {
-		if one.Firing {
-			firing = append(firing, newAlert(m, r, n))
+// Reported returns the firing and the resolved alerts in report, which came from message m. It builds each alert as if
+// m were its first report.
+func Reported(m client.Message, report hook.Report) (firing, resolved []Alert) {
+	for n, reported := range report.Alerts {
+		if reported.Firing {
+			firing = append(firing, newAlert(m, report, n))
 		} else {
-			resolved = append(resolved, newAlert(m, r, n))
+			resolved = append(resolved, newAlert(m, report, n))
 		}
 	}
 	return firing, resolved
 }
 
-// SearchText returns what the alerts in m say about themselves, such as their descriptions and labels. A webhook's text leaves
-// much of that out.
+// SearchText returns the names, descriptions, links and labels of the alerts in m, for searching. A webhook message's
+// own text leaves much of that out.
 func SearchText(m client.Message) string {
 	if m.Header.Get(hook.AlertsHeader) == "" && m.Header.Get(bus.OriginalHeader) == "" {
-		return "" // the text is all there is
+		return "" // the message has no details beyond its text
 	}
+
 	var parts []string
-	for _, a := range ReadReport(m, true).Alerts {
+	for _, a := range ReadReport(m, true /* fromHook */).Alerts {
 		parts = append(parts, a.Name, a.Summary, a.Description, a.Severity)
 		parts = append(parts, a.Links...)
 		for name, value := range a.Labels {
@@ -105,17 +106,20 @@ func SearchText(m client.Message) string {
 	return strings.Join(parts, "\n")
 }
 
-// newAlert returns alert number n of the report in message m.
-func newAlert(m client.Message, r hook.Report, n int) Alert {
-	one := r.Alerts[n]
+// newAlert builds an Alert from entry n of the report in message m.
+func newAlert(m client.Message, report hook.Report, n int) Alert {
+	reported := report.Alerts[n]
 	a := Alert{
-		Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: one.Says, About: one.About, reminds: r.Reminds,
-		shortID: shorten(fmt.Sprintf("%s %d %d", m.Room, m.Seq, n)), topic: m.Topic,
+		Seq: m.Seq, At: m.Time, LastSeen: m.Time, Text: reported.Says, About: reported.About, sendsReminders: report.Reminds,
+		shortID: shortHash(fmt.Sprintf("%s %d %d", m.Room, m.Seq, n)), topic: m.Topic,
 	}
-	if one.ID != "" {
-		a.id = m.Sender.Hex() + " " + one.ID
+
+	// If the source identifies the alert, derive the ID from that instead of the message, so that later reports get the
+	// same ID.
+	if reported.ID != "" {
+		a.fullID = m.Sender.Hex() + " " + reported.ID
 		a.isLegacy = isLegacy(m)
-		a.shortID = shorten(a.id)
+		a.shortID = shortHash(a.fullID)
 	}
 	return a
 }
@@ -132,7 +136,8 @@ func newSingleEvent(text, severity string) hook.Alert {
 	return hook.Alert{Says: line, Firing: true, About: hook.About{Name: line, Description: rest, Severity: severity}}
 }
 
-func shorten(id string) string {
+// shortHash returns the first idLength hex digits of id's SHA-256 hash.
+func shortHash(id string) string {
 	sum := sha256.Sum256([]byte(id))
 	return hex.EncodeToString(sum[:idLength/2])
 }
@@ -141,38 +146,39 @@ func shorten(id string) string {
 func (a Alert) ID() string { return a.shortID }
 
 // GroupID returns an identifier shared by all alerts with the same name and severity.
-func (a Alert) GroupID() string { return shorten("group " + a.Level().String() + " " + a.Name) }
+func (a Alert) GroupID() string { return shortHash("group " + a.Level().String() + " " + a.Name) }
 
 // IsSingleEvent reports whether the alert is a message that its sender will neither repeat nor resolve.
-func (a Alert) IsSingleEvent() bool { return a.id == "" }
+func (a Alert) IsSingleEvent() bool { return a.fullID == "" }
 
 // isRestartedBy reports whether report, a firing report with a's ID, describes a new outage rather than the ongoing one.
 // Alertmanager never reports the end of a silenced alert, so a later start time is the only sign.
 func (a *Alert) isRestartedBy(report hook.Alert) bool {
-	// Whole seconds, because the text of messages from before level 8 has no more.
+	// Compare whole seconds, because messages from before storage format level 8 have no finer precision.
 	return report.Restarts || (!a.Since.IsZero() && report.Since.Unix() > a.Since.Unix())
 }
 
-// isNewerThan reports whether a began after the outage that report resolves. Such a stale report can come from the slower of
-// two redundant senders.
+// isNewerThan reports whether a began after the outage that report resolves, in which case report must not resolve a.
+// Such a stale report can come from the slower of two redundant senders.
 func (a *Alert) isNewerThan(report hook.Alert) bool {
-	// If a client gives no start time, Alertmanager uses the end time as the start. That time is in the future while the alert
-	// fires, and is the present when it is resolved.
+	// If a client gives no start time, Alertmanager uses the end time as the start. That time is in the future while
+	// the alert fires, and is the present when it is resolved, so the two can't be compared.
 	if a.Since.After(a.At) && report.Since.Equal(report.Until) {
 		return false
 	}
+
 	hasTimes := !report.Since.IsZero() && !report.Until.IsZero()
 	return hasTimes && report.Since.Unix() < a.Since.Unix() && report.Until.Unix() <= a.Since.Unix()
 }
 
 func (a *Alert) isUnacked() bool { return a.AckedBy == "" && a.SnoozedBy == "" && !a.AutoGranted }
 
-// reopen ends the alert's acknowledgement or snooze.
-func (a *Alert) reopen(at time.Time) {
+// clearAckAndSnooze ends the alert's acknowledgement or snooze, and records when that happened.
+func (a *Alert) clearAckAndSnooze(at time.Time) {
 	a.AckedBy = ""
 	a.AckedUntil = time.Time{}
 	a.ackedAt = time.Time{}
-	a.repeatedAt = time.Time{}
+	a.remindedAfterAckAt = time.Time{}
 	a.SnoozedBy = ""
 	a.SnoozedUntil = time.Time{}
 	a.reopenedAt = at
@@ -182,21 +188,25 @@ func (a *Alert) reopen(at time.Time) {
 // acknowledged or snoozed alert, and zero if the alert will need none.
 func (a Alert) DueAt() time.Time {
 	switch {
-	case a.AutoGranted, a.AckedBy != "" && a.IsSingleEvent():
+	case a.AutoGranted, a.AckedBy != "" && a.IsSingleEvent(): // the alert will never need a response
 		return time.Time{}
 	case a.SnoozedBy != "":
 		return a.SnoozedUntil
-	case a.AckedBy == "":
+	case a.AckedBy == "": // neither acknowledged nor snoozed, so it is already due
 		return later(a.At, a.reopenedAt)
-	case !a.reminds:
+	case !a.sendsReminders: // the source sends no reminders, so the acknowledgement ends on time
 		return a.AckedUntil
-	case a.repeatedAt.IsZero(): // probably silenced: there is no sign that it keeps firing
+	case a.remindedAfterAckAt.IsZero():
+		// No reminder has arrived since the acknowledgement, so the alert was probably silenced at its source.
 		return later(a.AckedUntil, a.ackedAt.Add(MaxAge))
 	}
-	return later(a.AckedUntil, a.repeatedAt)
+
+	// The acknowledgement lasts at least until a reminder has shown that the alert still fires.
+	return later(a.AckedUntil, a.remindedAfterAckAt)
 }
 
-// Status returns the alert's status at a time.
+// Status returns whether the alert is firing, acknowledged or snoozed at time now. An alert that will never need a
+// response counts as acknowledged.
 func (a Alert) Status(now time.Time) Status {
 	switch due := a.DueAt(); {
 	case due.IsZero(), a.AckedBy != "" && now.Before(due):
@@ -221,8 +231,11 @@ func (a *Alert) nextEvent() (at time.Time, kind EventKind) {
 		at = a.DueAt()
 		kind = AckExpired
 	}
-	if end := a.LastSeen.Add(MaxAge); a.isLegacy && (at.IsZero() || !at.Before(end)) {
-		return end, Closed
+
+	// An alert stored before storage format level 8 is closed MaxAge after its last report, if nothing else is due
+	// earlier.
+	if closeAt := a.LastSeen.Add(MaxAge); a.isLegacy && (at.IsZero() || !at.Before(closeAt)) {
+		return closeAt, Closed
 	}
 	return at, kind
 }
@@ -234,13 +247,15 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-// Where returns the labels that say which host or pod the alert is about, as NAME=VALUE. It is empty if there are none.
-// A single event has no labels, but a topic such as alert.db1 may say it.
+// Where describes which host or pod the alert is about, as space-separated NAME=VALUE labels. The result is empty if
+// the alert has no such labels.
 func (a Alert) Where() string {
+	// A one-off alert has no labels, but a topic such as alert.db1 may identify the host.
 	if a.IsSingleEvent() && len(a.Labels) == 0 && strings.HasPrefix(a.topic, topicAlert+".") {
 		return "topic=" + a.topic
 	}
-	find := func(names ...string) string {
+
+	firstLabel := func(names ...string) string {
 		for _, name := range names {
 			if value := a.Labels[name]; value != "" {
 				return name + "=" + value
@@ -248,21 +263,23 @@ func (a Alert) Where() string {
 		}
 		return ""
 	}
-	// In Kubernetes, instance is the address of an exporter, and so is pod for alerts about a workload.
-	place := cmp.Or(
-		find("deployment", "statefulset", "daemonset", "job_name", "cronjob", "persistentvolumeclaim"),
-		find("pod", "k8s.pod.name", "k8s_pod_name", "pod_name", "kubernetes_pod_name"),
-		find("host", "hostname", "host.name", "nodename", "node", "instance", "target", "service", "hook", "job"))
-	var all []string
-	for _, one := range []string{
-		place, find("namespace", "k8s.namespace.name", "k8s_namespace_name", "kubernetes_namespace"),
-		find("mountpoint", "device"), find("cluster"),
+	// Prefer the workload, then the pod, then the host. In Kubernetes, the instance label is the address of an
+	// exporter, and for alerts about a workload the pod label refers to the exporter too.
+	location := cmp.Or(
+		firstLabel("deployment", "statefulset", "daemonset", "job_name", "cronjob", "persistentvolumeclaim"),
+		firstLabel("pod", "k8s.pod.name", "k8s_pod_name", "pod_name", "kubernetes_pod_name"),
+		firstLabel("host", "hostname", "host.name", "nodename", "node", "instance", "target", "service", "hook", "job"))
+
+	var parts []string
+	for _, part := range []string{
+		location, firstLabel("namespace", "k8s.namespace.name", "k8s_namespace_name", "kubernetes_namespace"),
+		firstLabel("mountpoint", "device"), firstLabel("cluster"),
 	} {
-		if one != "" {
-			all = append(all, one)
+		if part != "" {
+			parts = append(parts, part)
 		}
 	}
-	return strings.Join(all, " ")
+	return strings.Join(parts, " ")
 }
 
 // Link returns the first of the alert's links that a browser can open: its runbook, dashboard or source. It may be empty.

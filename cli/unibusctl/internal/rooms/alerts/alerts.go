@@ -23,7 +23,7 @@ import (
 //	ack.WHICH            the sender acknowledges; with those headers, they count instead of WHICH
 //	ack.WHICH.HANDLE     the pager acknowledges for a user who has pressed a notification's button
 //	call.LAST.STEP.NAME  the pager with this name has paged for all alerts up to LAST: see package pager
-//	request.ROOM.HANDLE.TIME.IS
+//	request.ROOM.HANDLE.TIME.STATUS
 //	                     the pager announces this user's access request: see applyRequest
 const (
 	topicAlert   = "alert"
@@ -66,35 +66,40 @@ type State struct {
 	// zero, any member may do so, and AckedBy then also names that member.
 	Pager bus.UserKey
 
-	open       []Alert   // unresolved alerts, by sequence
-	lastSeq    uint64    // sequence number of the newest message applied
-	now        time.Time // the latest time that Apply or Expire has seen
-	nextChange time.Time // Expire has nothing to do before this time; zero: never
-	spans      []span    // see Cursor
+	open        []Alert      // unresolved alerts, by sequence
+	lastSeq     uint64       // sequence number of the newest message applied
+	now         time.Time    // the latest time that Apply or Expire has seen
+	nextChange  time.Time    // Expire has nothing to do before this time; zero: never
+	replaySpans []replaySpan // see Cursor
 }
 
-// span is a range of messages about one alert. A replay must not start inside it, because the last
-// message would be misread without the first.
-type span struct {
+// replaySpan is a range of messages about one alert. A replay must not start inside it, because the last message would
+// be misread without the first.
+type replaySpan struct {
 	first, last uint64
 	at          time.Time // time of the first message
 }
 
-// Apply updates the state with the next message of the room. from is its sender, or empty if unknown.
-func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
+// Apply updates the state with the next message of the room, and returns the resulting changes to alerts. sender is
+// empty if the message's sender is unknown.
+func (s *State) Apply(m client.Message, sender bus.MemberInfo) []Event {
 	events := s.Expire(m.Time)
 	s.lastSeq = max(s.lastSeq, m.Seq)
-	if m.Sender == bus.SystemKey() { // the nodes report a silent hook as a hook would
-		from = bus.MemberInfo{}
+
+	// The nodes themselves report a webhook that has gone silent, in the same format that a webhook uses.
+	if m.Sender == bus.SystemKey() {
+		sender = bus.MemberInfo{}
 	}
-	changes, isControl := s.applyControl(m, from)
+
+	changes, isControl := s.applyControl(m, sender)
 	if !isControl {
-		// treat an unknown sender as a hook: better a spurious page than none
-		changes = s.applyReport(m, from, ReadReport(m, from.Kind().IsHook() || from.Handle == ""))
+		// Treat an unknown sender as a webhook, because a spurious page is better than a missed one.
+		changes = s.applyReport(m, sender, ReadReport(m, sender.Kind().IsHook() || sender.Handle == ""))
 		changes = append(changes, s.Expire(m.Time)...) // a reminder can end an acknowledgement
 	}
+
 	if len(s.open) == 0 {
-		s.spans = nil
+		s.replaySpans = nil
 	}
 	return append(events, changes...)
 }
@@ -102,35 +107,38 @@ func (s *State) Apply(m client.Message, from bus.MemberInfo) []Event {
 // applyControl applies m if it is an action on alerts or an access request, and skips it if it is the record of a page.
 // isControl is false for all other messages. Messages from webhooks are never control messages, because anyone with a
 // webhook's secret can choose its topics.
-func (s *State) applyControl(m client.Message, from bus.MemberInfo) (events []Event, isControl bool) {
+func (s *State) applyControl(m client.Message, sender bus.MemberInfo) (events []Event, isControl bool) {
 	topic := strings.Split(m.Topic, ".")
 	fromPager := m.Sender == s.Pager
-	if from.Kind().IsHook() || (from.Handle == "" && !fromPager) {
+	if sender.Kind().IsHook() || (sender.Handle == "" && !fromPager) {
 		return nil, false
 	}
-	mayAnnounce := fromPager || s.Pager == (bus.UserKey{})
+
+	// If the state doesn't know the pager's key, any member may announce an access request.
+	mayAnnounceRequests := fromPager || s.Pager == (bus.UserKey{})
 	switch {
 	case IsAction(m):
-		return s.applyAction(m, topic, from), true
-	case topic[0] == topicRequest && len(topic) == requestTopicTokens && mayAnnounce:
+		return s.applyAction(m, topic, sender), true
+	case topic[0] == topicRequest && len(topic) == requestTopicTokens && mayAnnounceRequests:
 		s.applyRequest(m, topic)
 	default:
+		// The pager's record of a page changes nothing, but must not be read as an alert either.
 		return nil, topic[0] == topicAck || topic[0] == topicPage
 	}
 	return nil, true
 }
 
-// isAlertTopic reports whether topic is "alert" or lies below it, as alert.db1 does.
+// isAlertTopic reports whether topic is "alert" or a subtopic of it, such as alert.db1.
 func isAlertTopic(topic string) bool {
 	return topic == topicAlert || strings.HasPrefix(topic, topicAlert+".")
 }
 
-// ReadReport parses the alerts that m reports. A message that is not from a webhook reports an alert only if its topic is
-// "alert" or lies below it.
+// ReadReport parses the alerts that m reports. A message that is not from a webhook reports an alert only if its topic
+// is "alert" or starts with "alert.".
 func ReadReport(m client.Message, fromHook bool) hook.Report {
 	text, document := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	switch {
-	case hasActionHeader(m) && m.Header.Get(hook.AlertsHeader) == "": // no alert, even if its sender is unknown
+	case hasActionHeader(m) && m.Header.Get(hook.AlertsHeader) == "": // an action is not an alert, even if its sender is unknown
 	case fromHook:
 		return hook.ReadReport(m.Topic, m.Header.Get(hook.AlertsHeader), text, document)
 	case isAlertTopic(m.Topic):
@@ -139,15 +147,17 @@ func ReadReport(m client.Message, fromHook bool) hook.Report {
 	return hook.Report{}
 }
 
-// noteReminder records that an open alert was reported again.
-func (s *State) noteReminder(a *Alert, m client.Message, report hook.Alert) {
+// recordReminder records that message m has reported the open alert a again, and reschedules a's next timed change.
+func (s *State) recordReminder(a *Alert, m client.Message, report hook.Alert) {
 	if m.Time.After(a.LastSeen) {
 		a.LastSeen = m.Time
 	}
 	a.reminder = &reminder{m.Seq, report}
 	a.isLegacy = isLegacy(m)
-	if a.AckedBy != "" && a.repeatedAt.IsZero() {
-		a.repeatedAt = m.Time
+
+	// The first reminder after an acknowledgement shows that the alert is still firing, which affects DueAt.
+	if a.AckedBy != "" && a.remindedAfterAckAt.IsZero() {
+		a.remindedAfterAckAt = m.Time
 	}
 	s.schedule(a)
 }
@@ -162,6 +172,7 @@ func (s *State) resolve(events []Event, a *Alert, by string) []Event {
 	return events
 }
 
+// dropEnded removes the alerts that are marked as ended from s.open.
 func (s *State) dropEnded() {
 	for i := range s.open {
 		if s.open[i].ended {
@@ -171,10 +182,10 @@ func (s *State) dropEnded() {
 	}
 }
 
-// keepSpan records that a replay must not begin between an alert's first report and the message last.
-func (s *State) keepSpan(a *Alert, last uint64) {
-	if one := (span{a.Seq, last, a.At}); len(s.spans) == 0 || s.spans[len(s.spans)-1] != one {
-		s.spans = append(s.spans, one)
+// addReplaySpan records that a replay must not begin between a's first report and message lastSeq.
+func (s *State) addReplaySpan(a *Alert, lastSeq uint64) {
+	if span := (replaySpan{a.Seq, lastSeq, a.At}); len(s.replaySpans) == 0 || s.replaySpans[len(s.replaySpans)-1] != span {
+		s.replaySpans = append(s.replaySpans, span)
 	}
 }
 
@@ -192,34 +203,42 @@ func (s *State) Remove(seq uint64) {
 		if a.reminder != nil && a.reminder.seq == seq {
 			a.reminder = nil
 		}
+
+		// The deleted message matters further only to the alerts that it was the first to report.
 		switch {
 		case a.Seq != seq:
 		case a.reminder == nil:
-			a.ended = true
+			a.ended = true // no other message reports this alert
 		default:
+			// The latest reminder becomes the alert's first report.
 			a.Seq = a.reminder.seq
 			a.Text = a.reminder.report.Says
 			a.About = a.reminder.report.About
 			a.reminder = nil
 		}
 	}
+
 	s.dropEnded()
 	slices.SortStableFunc(s.open, func(a, b Alert) int { return cmp.Compare(a.Seq, b.Seq) })
 }
 
-// insert adds the alerts of one message in sequence order. Messages from different senders can arrive out of order.
-func (s *State) insert(all ...Alert) {
-	if len(all) == 0 {
+// insert adds the new alerts of one message to s.open, which stays sorted by sequence number although messages from
+// different senders can arrive out of order. It fills in missing names and IDs.
+func (s *State) insert(added ...Alert) {
+	if len(added) == 0 {
 		return
 	}
-	for i := range all {
-		a := &all[i]
+
+	for i := range added {
+		a := &added[i]
 		a.Name = cmp.Or(a.Name, a.Text)
-		a.shortID = cmp.Or(a.shortID, shorten(a.id))
+		a.shortID = cmp.Or(a.shortID, shortHash(a.fullID))
 		s.schedule(a)
 	}
-	i, _ := slices.BinarySearchFunc(s.open, all[0].Seq+1, func(b Alert, seq uint64) int { return cmp.Compare(b.Seq, seq) })
-	s.open = slices.Insert(s.open, i, all...)
+
+	// Insert before the first alert from a later message.
+	i, _ := slices.BinarySearchFunc(s.open, added[0].Seq+1, func(b Alert, seq uint64) int { return cmp.Compare(b.Seq, seq) })
+	s.open = slices.Insert(s.open, i, added...)
 }
 
 // schedule moves s.nextChange earlier if necessary, so that Expire handles a's next timed change.
@@ -232,7 +251,8 @@ func (s *State) schedule(a *Alert) {
 // NextChange returns when Expire must be called next, or the zero time if nothing changes by itself.
 func (s *State) NextChange() time.Time { return s.nextChange }
 
-// Expire moves the state's clock to now, which ends the acknowledgements and snoozes that have run out.
+// Expire moves the state's clock to now, which ends the acknowledgements and snoozes that have run out. It returns an
+// event for each change.
 func (s *State) Expire(now time.Time) (events []Event) {
 	if now.After(s.now) {
 		s.now = now
@@ -240,12 +260,15 @@ func (s *State) Expire(now time.Time) (events []Event) {
 	if s.nextChange.IsZero() || s.now.Before(s.nextChange) {
 		return nil
 	}
+
 	s.nextChange = time.Time{}
 	for i := range s.open {
 		a := &s.open[i]
+
+		// Several changes of one alert may be due, such as the end of a snooze and then its closing.
 		for at, kind := a.nextEvent(); !a.ended && !at.IsZero() && !s.now.Before(at); at, kind = a.nextEvent() {
 			if kind != Closed {
-				a.reopen(at)
+				a.clearAckAndSnooze(at)
 			}
 			events = append(events, Event{Kind: kind, Alert: *a})
 			a.ended = kind == Closed
@@ -254,6 +277,7 @@ func (s *State) Expire(now time.Time) (events []Event) {
 			s.schedule(a)
 		}
 	}
+
 	s.dropEnded()
 	return events
 }
@@ -275,17 +299,21 @@ func (s *State) Unacked() (out []Alert) {
 // LastSeq returns the sequence number of the newest message that was applied.
 func (s *State) LastSeq() uint64 { return s.lastSeq }
 
-// Cursor returns the position from which replaying the room rebuilds the same open alerts. That is next, or an earlier
-// position no later than the oldest open alert. at is the time of the message before next.
+// Cursor returns the position from which replaying the room rebuilds the same open alerts. The arguments are the
+// caller's own position: the sequence number of the next message, and the time of the message before it. The result has
+// the same form, and is moved back as far as necessary.
 func (s *State) Cursor(next uint64, at time.Time) (uint64, time.Time) {
+	// The replay must include the first report of the oldest open alert.
 	if len(s.open) > 0 && s.open[0].Seq < next {
 		next = s.open[0].Seq
-		at = s.open[0].At.Add(-1)
+		at = s.open[0].At.Add(-1) // one nanosecond before that message
 	}
-	for _, one := range slices.Backward(s.spans) {
-		if one.first < next && next <= one.last {
-			next = one.first
-			at = one.at.Add(-1)
+
+	// It also must not start in the middle of messages that only make sense together.
+	for _, span := range slices.Backward(s.replaySpans) {
+		if span.first < next && next <= span.last {
+			next = span.first
+			at = span.at.Add(-1)
 		}
 	}
 	return next, at

@@ -12,7 +12,8 @@ import (
 // minPrefix is the minimum length of an ID prefix that can select an alert.
 const minPrefix = 4
 
-// AppliesTo reports whether v should be applied to a when the user selected several alerts at once rather than naming a.
+// AppliesTo reports whether action v makes sense for alert a. For example, only an acknowledged or snoozed alert can be
+// unacknowledged. It is used to skip alerts when the user has selected several at once instead of naming one.
 func (v Verb) AppliesTo(a Alert) bool {
 	switch v {
 	case Ack:
@@ -30,25 +31,30 @@ func (v Verb) AppliesTo(a Alert) bool {
 // sequence number with an optional #. Find returns a bus.NotFound error if nothing matches, and a bus.Invalid error if word is
 // ambiguous.
 func Find(open []Alert, word string) ([]Alert, error) {
-	seq, _ := strconv.ParseUint(strings.TrimPrefix(word, "#"), 10, 64)
+	seq, _ := strconv.ParseUint(strings.TrimPrefix(word, "#"), 10, 64) // 0 if word is not a number
 	hasPrefix := func(id string) bool { return len(word) >= minPrefix && strings.HasPrefix(id, strings.ToLower(word)) }
-	meanings := map[string][]Alert{}
+
+	// Collect the matching alerts for each way of interpreting word.
+	matchesByMeaning := map[string][]Alert{}
 	for _, a := range open {
 		for meaning, matches := range map[string]bool{
 			a.ID(): hasPrefix(a.ID()), a.GroupID(): hasPrefix(a.GroupID()), "name": strings.EqualFold(a.Name, word), "message": a.IsReportedBy(seq),
 		} {
 			if matches {
-				meanings[meaning] = append(meanings[meaning], a)
+				matchesByMeaning[meaning] = append(matchesByMeaning[meaning], a)
 			}
 		}
 	}
+
+	// word is ambiguous unless all interpretations select the same alerts.
 	var found []Alert
-	for _, these := range meanings {
-		if found != nil && !slices.EqualFunc(found, these, func(a, b Alert) bool { return a.ID() == b.ID() }) {
+	for _, matched := range matchesByMeaning {
+		if found != nil && !slices.EqualFunc(found, matched, func(a, b Alert) bool { return a.ID() == b.ID() }) {
 			return nil, bus.E(bus.Invalid, "%.40q matches more than one alert: use a complete ID", word)
 		}
-		found = these
+		found = matched
 	}
+
 	if found == nil {
 		return nil, bus.E(bus.NotFound, "no open alert matches %.40q", word)
 	}
@@ -63,6 +69,6 @@ func (a Alert) IsReportedBy(seq uint64) bool {
 // After returns a copy of the alert with act applied on behalf of user act.By. If act resolves the alert, the copy is
 // unchanged.
 func (a Alert) After(act Action, now time.Time) Alert {
-	new(State).do(act, []*Alert{&a}, now)
+	new(State).applyTo(act, []*Alert{&a}, now)
 	return a
 }

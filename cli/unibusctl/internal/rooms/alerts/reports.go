@@ -8,52 +8,60 @@ import (
 	"unibus.internal/bus/hook"
 )
 
-// incomingReport is the report of one message while it is applied to a State.
+// incomingReport holds the report of one message while it is applied to a State.
 type incomingReport struct {
 	hook.Report
 	state   *State
 	message client.Message
 	source  source
 
-	// The open alerts that the sender may end, by hook.Alert.ID: its own, and those of the hooks that it has replaced.
-	own       map[string]*Alert
-	inherited map[string][]*Alert
+	// The open alerts that the sender may resolve, by hook.Alert.ID: those that it reported, and those from earlier
+	// hooks with the same name.
+	senderAlerts    map[string]*Alert
+	inheritedAlerts map[string][]*Alert
 
 	added  []Alert
 	events []Event
 }
 
-// applyReport applies the alerts that a message reports. An alert keeps the sequence number of its first report,
-// so a reminder does not page again. Only the hook that reported an alert can resolve it, or a later hook of the same name.
-func (s *State) applyReport(m client.Message, from bus.MemberInfo, report hook.Report) []Event {
+// applyReport applies the firing and resolved alerts that message m reports, and returns the changes. An alert keeps
+// the sequence number of its first report, so a reminder does not page again. Only the webhook that reported an alert
+// can resolve it, or a later webhook with the same name.
+func (s *State) applyReport(m client.Message, sender bus.MemberInfo, report hook.Report) []Event {
 	if len(report.Alerts)+len(report.Ends) == 0 {
 		return nil
 	}
-	r := &incomingReport{Report: report, state: s, message: m, source: source{hook: from.Hook, createdAt: from.AddedAt}}
+
+	r := &incomingReport{Report: report, state: s, message: m, source: source{hook: sender.Hook, createdAt: sender.AddedAt}}
 	r.indexOpenAlerts()
-	lastFiring := map[string]int{} // if a message says several things about an alert, its last firing report counts
-	for n, one := range r.Alerts {
-		if one.Firing && one.ID != "" {
-			lastFiring[one.ID] = n
+
+	// If a message has several entries for one alert, only the last firing entry counts.
+	lastFiring := map[string]int{}
+	for n, reported := range r.Alerts {
+		if reported.Firing && reported.ID != "" {
+			lastFiring[reported.ID] = n
 		}
 	}
-	for n, one := range r.Alerts {
-		switch last, isFiring := lastFiring[one.ID]; {
-		case isFiring && n != last:
-		case one.Firing:
+	for n, reported := range r.Alerts {
+		switch last, isFiring := lastFiring[reported.ID]; {
+		case isFiring && n != last: // superseded by another entry
+		case reported.Firing:
 			r.applyFiring(n)
 		default:
-			r.applyResolved(one)
+			r.applyResolved(reported)
 		}
 	}
+
+	// The report may also list resolved alerts by their IDs alone.
 	for _, id := range r.Ends {
 		for _, a := range r.findOpen(id) {
 			r.events = s.resolve(r.events, a, "")
 		}
 	}
-	if len(r.own)+len(r.inherited) > 0 {
+	if len(r.senderAlerts)+len(r.inheritedAlerts) > 0 {
 		s.dropEnded()
 	}
+
 	for _, a := range r.added {
 		r.events = append(r.events, Event{Kind: Fired, Alert: a})
 	}
@@ -61,32 +69,35 @@ func (s *State) applyReport(m client.Message, from bus.MemberInfo, report hook.R
 	return r.events
 }
 
-// indexOpenAlerts fills r.own and r.inherited, unless r is a single event, which cannot refer to an open alert.
+// indexOpenAlerts finds the open alerts that the message's sender may update or resolve, and stores them in
+// r.senderAlerts and r.inheritedAlerts.
 func (r *incomingReport) indexOpenAlerts() {
+	// A one-off alert has no ID, so it can't refer to an open alert.
 	if len(r.Alerts) == 1 && r.Alerts[0].ID == "" && len(r.Ends) == 0 {
 		return
 	}
-	r.own = map[string]*Alert{}
-	r.inherited = map[string][]*Alert{}
+
+	r.senderAlerts = map[string]*Alert{}
+	r.inheritedAlerts = map[string][]*Alert{}
 	sender := r.message.Sender.Hex()
 	for i := range r.state.open {
 		a := &r.state.open[i]
-		switch key, id, hasID := strings.Cut(a.id, " "); {
-		case !hasID:
-		case key == sender:
-			r.own[id] = a
-		case a.source.isReplacedBy(r.source):
-			r.inherited[id] = append(r.inherited[id], a)
+		switch reporterKey, id, hasID := strings.Cut(a.fullID, " "); {
+		case !hasID: // no report can refer to this alert
+		case reporterKey == sender:
+			r.senderAlerts[id] = a
+		case a.source.isReplacedBy(r.source): // reported by an earlier webhook with the same name
+			r.inheritedAlerts[id] = append(r.inheritedAlerts[id], a)
 		}
 	}
 }
 
-// findOpen returns the open alerts with this ID that the sender may end.
+// findOpen returns the open alerts with this ID that the sender may resolve.
 func (r *incomingReport) findOpen(id string) (all []*Alert) {
-	if a := r.own[id]; a != nil {
+	if a := r.senderAlerts[id]; a != nil {
 		all = append(all, a)
 	}
-	return append(all, r.inherited[id]...)
+	return append(all, r.inheritedAlerts[id]...)
 }
 
 // applyFiring applies alert number n of the report: it is either a reminder, or a new alert that replaces
@@ -95,12 +106,13 @@ func (r *incomingReport) findOpen(id string) (all []*Alert) {
 // A report never counts as a reminder of an alert from a replaced hook. Otherwise somebody with that hook's leaked secret
 // could plant an alert with a low severity, and the real alert would page nobody.
 func (r *incomingReport) applyFiring(n int) {
-	one := r.Alerts[n]
-	if a := r.own[one.ID]; a != nil && !a.isRestartedBy(one) {
-		r.state.noteReminder(a, r.message, one)
+	reported := r.Alerts[n]
+	if a := r.senderAlerts[reported.ID]; a != nil && !a.isRestartedBy(reported) {
+		r.state.recordReminder(a, r.message, reported)
 		return
 	}
-	for _, a := range r.findOpen(one.ID) {
+
+	for _, a := range r.findOpen(reported.ID) {
 		a.ended = true
 	}
 	fired := newAlert(r.message, r.Report, n)
@@ -108,19 +120,24 @@ func (r *incomingReport) applyFiring(n int) {
 	r.added = append(r.added, fired)
 }
 
-// applyResolved applies the end of an alert.
-func (r *incomingReport) applyResolved(one hook.Alert) {
-	open := r.findOpen(one.ID)
-	if len(open) == 0 && r.IsGuess && isAlertTopic(r.message.Topic) { // such as "the error rate is up"
-		event := hook.Report{Alerts: []hook.Alert{newSingleEvent(one.Says, "")}}
+// applyResolved resolves the open alerts that reported refers to, except those that began after the reported outage.
+func (r *incomingReport) applyResolved(reported hook.Alert) {
+	open := r.findOpen(reported.ID)
+
+	// IsGuess means that the text only looks like a resolution, such as "the error rate is up". If it matches no open
+	// alert and has an alert topic, it is a new one-off alert.
+	if len(open) == 0 && r.IsGuess && isAlertTopic(r.message.Topic) {
+		event := hook.Report{Alerts: []hook.Alert{newSingleEvent(reported.Says, "")}}
 		r.added = append(r.added, newAlert(r.message, event, 0))
 	}
+
 	for _, a := range open {
-		if a.isNewerThan(one) {
+		if a.isNewerThan(reported) {
 			continue
 		}
 		if r.IsGuess {
-			r.state.keepSpan(a, r.message.Seq)
+			// A replay that saw only this message would not recognize it as a resolution.
+			r.state.addReplaySpan(a, r.message.Seq)
 		}
 		r.events = r.state.resolve(r.events, a, "")
 	}
