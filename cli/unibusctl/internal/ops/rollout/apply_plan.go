@@ -68,7 +68,7 @@ type Plan struct {
 	Changes  []applied.Change `json:"changes"`
 	Steps    []Step           `json:"nodes"`    // in the order of execution
 	Warnings []string         `json:"warnings"` // who is disconnected, and what is lost
-	Drift    []string         `json:"drift"`    // what has changed on the nodes without a record
+	Drift    []string         `json:"drift"`    // what was changed on the nodes outside cluster apply
 
 	Server *ServerVersions `json:"nats_server,omitempty"`
 
