@@ -258,7 +258,7 @@ func (p *planner) plannedPermissions(account bus.AppAccount, username bus.Handle
 			return rights, true
 		}
 		entry, isListed := p.file.Accounts[account].Users[username]
-		want, hasExpired, _ := entry.terms(username, p.Now) // planGrant reports the entry's mistakes
+		want, hasExpired, _ := entry.grantAt(username, p.Now) // planGrant reports the entry's mistakes
 		return want.AccountRights, isListed && !hasExpired
 	}
 

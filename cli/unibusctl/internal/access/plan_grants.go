@@ -14,9 +14,9 @@ import (
 
 // This file plans the entry of one user for one application account.
 
-// resolve returns the grant that this file entry gives a user at the time now, without the account and user filled in.
+// grantAt returns the grant that this file entry gives a user at the time now, without the account and user filled in.
 // If the entry has expired, its "then" grant takes over. hasExpired is true if nothing is left.
-func (g Grant) terms(username bus.Handle, now time.Time) (want bus.GrantInfo, hasExpired bool, err error) {
+func (g Grant) grantAt(username bus.Handle, now time.Time) (want bus.GrantInfo, hasExpired bool, err error) {
 	var permissionsErr, expiryErr, limitErr error
 	want.AccountRights, permissionsErr = g.permissionsFor(username)
 	want.ExpiresAt, expiryErr = parseExpiry(g.Expires)
@@ -26,7 +26,7 @@ func (g Grant) terms(username bus.Handle, now time.Time) (want bus.GrantInfo, ha
 		return want, hasExpired, err
 	}
 
-	next, nextHasExpired, err := g.Then.grant().terms(username, now)
+	next, nextHasExpired, err := g.Then.grant().grantAt(username, now)
 	switch {
 	case err != nil:
 		return want, false, fmt.Errorf("then: %w", err)
@@ -102,7 +102,7 @@ func isSameNextGrant(a, b *bus.NextGrant) bool {
 // existing grant, or zero.
 func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	username := key.user
-	want, hasExpired, err := entry.terms(username, p.Now)
+	want, hasExpired, err := entry.grantAt(username, p.Now)
 	if err != nil {
 		p.addProblem("account %s, user %s: %v", key.account, username, err)
 		return

@@ -459,7 +459,7 @@ func (s *search) exportAndApply(was story) story {
 	s.checkGains(was, is, future{}, future{})
 	var stated []bus.GrantInfo
 	if entry, ok := f.Accounts["shop"].Users[h]; ok {
-		g, _, _ := entry.terms(h, was.now)
+		g, _, _ := entry.grantAt(h, was.now)
 		stated = append(stated, g)
 	}
 	for hour, want := range s.show(stated, was.now) {
