@@ -83,8 +83,9 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 		return true
 	}
 
-	// Compare how long the access lasts, and the accounts.
-	if accessDuration, _ := accessAfterJoin(want); accessDuration != 0 && accessDuration != time.Duration(invite.Access)*time.Second { // planUser reports the error
+	// Compare how long the access lasts, and the accounts. planUser reports any parse errors.
+	if accessDuration, _ := accessAfterJoin(want); accessDuration != 0 &&
+		accessDuration != time.Duration(invite.Access)*time.Second {
 		return true
 	}
 	expiry, err := parseExpiry(want.Expires)

@@ -292,7 +292,8 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 		}
 		confirmCommand := bus.Command("unibusctl room add %s %s --role %s", room.Room, username, role)
 		if want.until != nil { // repeating the permanent role would undo the temporary one that follows
-			confirmCommand = bus.Command("unibusctl room add %s %s --role %s --expires %s", room.Room, username, want.role, want.until.Format(time.RFC3339))
+			confirmCommand = bus.Command("unibusctl room add %s %s --role %s --expires %s",
+				room.Room, username, want.role, want.until.Format(time.RFC3339))
 		}
 		if member.ByGroup && until == nil && role == current.permanentRole() {
 			confirmCommand = setTopicsCommand(room.Room, username, want.topics) // room add would make the group's membership permanent
@@ -300,7 +301,8 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 			p.addNote("%s has room %s through a single sign-on group; the role in the file is permanent, and outlasts the group", username, room.Room)
 		}
 
-		p.addStep(stepPhase, membershipKey(room.Room, username), fmt.Sprintf("make %s %s of room %s%s", username, newRole, room.Room, topicsText), confirmCommand,
+		p.addStep(stepPhase, membershipKey(room.Room, username),
+			fmt.Sprintf("make %s %s of room %s%s", username, newRole, room.Room, topicsText), confirmCommand,
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.AdmitMember(ctx, room.Room, nkey, grant)
 			})
