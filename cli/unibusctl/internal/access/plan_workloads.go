@@ -176,7 +176,8 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 		p.addProblem("%s: %v", label, err)
 		return
 	case !isRegistered:
-		p.addProblem("%s uses issuer %s, which is not defined in the file or in the cluster%s", label, want.Issuer, suggestName(want.Issuer, issuerURLs))
+		p.addProblem("%s uses issuer %s, which is not defined in the file or in the cluster%s",
+			label, want.Issuer, suggestName(want.Issuer, issuerURLs))
 		return
 	case !p.canHaveWorkloadLogin(username, label, want.Account):
 		return
@@ -287,7 +288,8 @@ func (p *planner) pruneWorkloadLogins() {
 		}
 
 		label := fmt.Sprintf("workload login %s of %s", login.Name, login.Handle)
-		p.addStep(p.revokePhaseFor(login.Handle), login.Handle, "revoke "+label, bus.Command("unibusctl workload revoke %s %s", login.Handle, login.Name),
+		p.addStep(p.revokePhaseFor(login.Handle), login.Handle, "revoke "+label,
+			bus.Command("unibusctl workload revoke %s %s", login.Handle, login.Name),
 			func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 				return p.opts.Workloads.RevokeWorkloadLogin(ctx, login.NKey, login.Name)
 			})

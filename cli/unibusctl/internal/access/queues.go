@@ -253,8 +253,8 @@ func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current
 	case p.UnreadQueues[roomID] != nil:
 		p.addManualFix("%s is neither compared nor changed: %v", label, p.UnreadQueues[roomID])
 		return
-	case current.Name != "" && current.Equal(want), !p.requireStorageLevel(stream.Level8, label): // nothing to change, or the problem is already recorded
-		return
+	case current.Name != "" && current.Equal(want), !p.requireStorageLevel(stream.Level8, label):
+		return // nothing to change, or the problem is already recorded
 	case current.Custom:
 		p.addManualFix("%s differs from the file, and has settings of another NATS client, such as a backoff: change it there", label)
 		return
