@@ -21,7 +21,8 @@ func (p *planner) findLosses() {
 		changeNow := bus.ConsequencesOf(before.accessAt(p.Now), after.accessAt(p.Now), p.Now)
 		changeTomorrow := bus.ConsequencesOf(before.accessAt(tomorrow), after.accessAt(tomorrow), tomorrow)
 		losesLogin := after.User.Status != bus.Active || isExpiredAt(after.User.FixedExpiry(), tomorrow)
-		losesGrant := slices.ContainsFunc(slices.Concat(changeNow.Grants, changeTomorrow.Grants), func(d bus.GrantDiff) bool { return d.After == nil })
+		losesGrant := slices.ContainsFunc(slices.Concat(changeNow.Grants, changeTomorrow.Grants),
+			func(d bus.GrantDiff) bool { return d.After == nil })
 
 		switch {
 		case !changeNow.LosesAccess && !changeTomorrow.LosesAccess, !p.hasAccess(p.existingUsers[username]): // loses nothing, or had no access before
