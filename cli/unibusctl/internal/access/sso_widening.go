@@ -32,7 +32,8 @@ func describeSSOGains(current, want bus.SSOSettings) (gains []string) {
 		gains = append(gains, "people may replace their key by signing in")
 	}
 	readsUserinfo := func(s bus.SSOSettings) bool { return s.Userinfo != nil && *s.Userinfo }
-	if current.Claim != want.Claim || current.Scopes != want.Scopes || current.Params != want.Params || readsUserinfo(current) != readsUserinfo(want) {
+	if current.Claim != want.Claim || current.Scopes != want.Scopes || current.Params != want.Params ||
+		readsUserinfo(current) != readsUserinfo(want) {
 		gains = append(gains, "groups are found in another way")
 	}
 	if current.CA != want.CA || current.Redirect != want.Redirect || !slices.Equal(current.Previous, want.Previous) {
