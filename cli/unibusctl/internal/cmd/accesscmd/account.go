@@ -15,15 +15,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// AccountCommand returns the command account. declarations are its subcommands that change the inventory.
-func AccountCommand(a *cmdutil.App, declarations []*cli.Command) *cli.Command {
+// AccountCommand returns the "account" command. inventoryCommands are its subcommands that change the inventory.
+func AccountCommand(a *cmdutil.App, inventoryCommands []*cli.Command) *cli.Command {
 	return &cli.Command{
 		Name: "account", Usage: "manage NATS accounts for your applications",
 		Description: "An application account is an ordinary NATS account with its own subjects and streams. An operator adds the " +
 			"account to the cluster, then admins give users access to it. For a walkthrough, run `unibusctl help accounts`.",
 		Subcommands: slices.Concat(
 			[]*cli.Command{accountListCommand(a), accountShowCommand(a)},
-			declarations,
+			inventoryCommands,
 			[]*cli.Command{accountGrantCommand(a), accountRevokeCommand(a), accountContextCommand(a)},
 		),
 	}
@@ -40,9 +40,10 @@ type rightsFlags struct {
 }
 
 func (r *rightsFlags) flags() []cli.Flag {
-	patterns := func(name, usage string, to *[]string) cli.Flag {
-		return &cli.StringSliceFlag{Name: name, Usage: usage + " (repeat)", Action: cmdutil.ParseIntoList(to, cmdutil.ParseString)}
+	patternFlag := func(name, usage string, dest *[]string) cli.Flag {
+		return &cli.StringSliceFlag{Name: name, Usage: usage + " (repeat)", Action: cmdutil.ParseIntoList(dest, cmdutil.ParseString)}
 	}
+
 	return []cli.Flag{
 		&cli.BoolFlag{Name: "full", Usage: "allow all subjects, including JetStream", Destination: &r.full},
 		&cli.BoolFlag{
@@ -62,10 +63,10 @@ func (r *rightsFlags) flags() []cli.Flag {
 			Name: "allow-responses", Usage: "allow replies to any reply subject, up to `COUNT/TIME` per request (1/2m is one reply within 2 minutes)",
 			Action: cmdutil.ParseInto(&r.responses, bus.ParseResponses),
 		},
-		patterns("allow-publish", "allow publishing only to subjects that match `PATTERN`", &r.publish.Allow),
-		patterns("deny-publish", "deny publishing to subjects that match `PATTERN`", &r.publish.Deny),
-		patterns("allow-subscribe", "allow subscribing only to `PATTERN`; use 'PATTERN QUEUE' to require a queue group", &r.subscribe.Allow),
-		patterns("deny-subscribe", "deny subscribing to subjects that match `PATTERN`", &r.subscribe.Deny),
+		patternFlag("allow-publish", "allow publishing only to subjects that match `PATTERN`", &r.publish.Allow),
+		patternFlag("deny-publish", "deny publishing to subjects that match `PATTERN`", &r.publish.Deny),
+		patternFlag("allow-subscribe", "allow subscribing only to `PATTERN`; use 'PATTERN QUEUE' to require a queue group", &r.subscribe.Allow),
+		patternFlag("deny-subscribe", "deny subscribing to subjects that match `PATTERN`", &r.subscribe.Deny),
 	}
 }
 
@@ -81,6 +82,7 @@ func (r *rightsFlags) commandLine() (line string) {
 			line += " --" + name + bus.Command(" %s", value)
 		}
 	}
+
 	addSwitch("full", r.full)
 	addSwitch("read-only", r.readOnly)
 	addSwitch("subscribe-only", r.subscribeOnly)
@@ -91,6 +93,7 @@ func (r *rightsFlags) commandLine() (line string) {
 	if !r.responses.IsZero() {
 		addValues("allow-responses", r.responses.Text())
 	}
+
 	addValues("allow-publish", r.publish.Allow...)
 	addValues("deny-publish", r.publish.Deny...)
 	addValues("allow-subscribe", r.subscribe.Allow...)
@@ -98,53 +101,59 @@ func (r *rightsFlags) commandLine() (line string) {
 	return line
 }
 
-// rights returns nil if no flag was given.
+// permissions returns the account permissions that the flags specify, or nil if no flag was given. It rejects flags
+// that can't be combined.
 func (r *rightsFlags) rights() (*bus.AccountRights, error) {
-	var named []bus.AccountRights
-	limited := bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe, Presets: r.presets, Responses: r.responses}
+	var candidates []bus.AccountRights
+	restricted := bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe, Presets: r.presets, Responses: r.responses}
 	if r.privateInbox {
-		limited.Inbox = bus.PrivateInbox
+		restricted.Inbox = bus.PrivateInbox
 	}
+
 	if r.readOnly {
-		return r.readOnlyRights(limited)
+		return r.readOnlyRights(restricted)
 	}
-	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero() || limited.IsExtended()
-	if r.full && !hasPatterns { // together with patterns, the flag only drops the earlier patterns
-		named = append(named, bus.AccountRights{Mode: bus.AccountFull})
+
+	// Collect each kind of access that the flags ask for. There must be at most one.
+	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero() || restricted.IsExtended()
+	if r.full && !hasPatterns { // together with patterns, --full only drops the earlier patterns
+		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountFull})
 	}
 	if r.subscribeOnly {
-		named = append(named, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
+		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
 	}
 	if hasPatterns {
-		named = append(named, limited)
+		candidates = append(candidates, restricted)
 	}
-	switch len(named) {
+
+	switch len(candidates) {
 	case 0:
 		return nil, nil
 	case 1:
-		return &named[0], named[0].Validate()
+		return &candidates[0], candidates[0].Validate()
 	}
 	return nil, term.Usagef("--subscribe-only can't be combined with other permission flags: remove --full, subject patterns, --preset, " +
 		"--allow-responses or --private-inbox")
 }
 
-// readOnlyRights returns the rights of --read-only, with extra from the other flags.
+// readOnlyPermissions returns the permissions of --read-only, combined with extra from the other flags.
 func (r *rightsFlags) readOnlyRights(extra bus.AccountRights) (*bus.AccountRights, error) {
 	if r.full || r.subscribeOnly {
 		return nil, term.Usagef("--read-only can't be combined with --full or --subscribe-only. To let a read-only user subscribe " +
 			"to live messages, add --allow-subscribe PATTERN")
 	}
-	rights, err := bus.ReadOnlyRightsWith(extra)
+	permissions, err := bus.ReadOnlyRightsWith(extra)
 	if invalid, ok := errors.AsType[*bus.Error](err); ok {
 		return nil, &term.UsageError{Problem: invalid.Error(), Next: invalid.Hint}
 	}
-	return &rights, err
+	return &permissions, err
 }
 
-// change returns what the flags do to an existing grant. --read-only replaces it, or the user could still publish as before.
+// grantChange returns what the flags do to an existing grant. Most flags amend it, but --full and --read-only replace
+// it. Otherwise, a read-only user could still publish as before.
 func (r *rightsFlags) change() (bus.GrantChange, error) {
-	named, err := r.rights()
-	return bus.ChangeRights(named, r.full || r.readOnly), err
+	permissions, err := r.rights()
+	return bus.ChangeRights(permissions, r.full || r.readOnly), err
 }
 
 type accountGrantOptions struct {
@@ -155,6 +164,7 @@ type accountGrantOptions struct {
 	expires *cmdutil.Deadline
 }
 
+// accountGrantCommand returns the "account grant" command.
 func accountGrantCommand(a *cmdutil.App) *cli.Command {
 	var o accountGrantOptions
 	return &cli.Command{
@@ -211,12 +221,14 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 					Next:    bus.Command("unibusctl user set %s --no-default-account", o.user),
 				}
 			}
-			named, err := o.rights.change()
+
+			flagChange, err := o.rights.change()
 			if err != nil {
 				return err
 			}
-			o.change.Rights = named.Rights
-			o.change.Amend = named.Amend
+			o.change.Rights = flagChange.Rights
+			o.change.Amend = flagChange.Amend
+
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) {
 				return term.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
 					"run it again to set any limits")
@@ -227,14 +239,16 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 					return err
 				}
 			}
+
 			if err = runAccountGrant(c.Context, a, o); err == nil {
-				warnOfGrantedLeaks(c.Context, a, o.user, o.change.Rights, o.account)
+				reportUserPermissions(c.Context, a, o.user, o.change.Rights, o.account)
 			}
 			return err
 		},
 	}
 }
 
+// parseConnectionLimit parses the value of --max-connections. It returns 0 for "unlimited".
 func parseConnectionLimit(s string) (bus.ConnectionLimit, error) {
 	if s == "unlimited" {
 		return 0, nil
@@ -287,6 +301,8 @@ func accountContextCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runAccountContext writes a nats CLI context with which the caller connects to an application account. The caller must
+// have a grant for the account.
 func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOptions) error {
 	if a.Settings.CA == "" {
 		return cmdutil.MissingCAError()
@@ -294,23 +310,27 @@ func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOpti
 	if err := cmdutil.RequireProfileFiles(a, "a context of the nats CLI"); err != nil {
 		return err
 	}
-	me, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
+
+	me, err := cmdutil.QueryBackend(ctx, a,
+		func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.Me(ctx) })
 	if err != nil {
 		return err
 	}
 	grant, ok := cmdutil.FindGrant(me.Grants, o.account)
 	if !ok {
-		noGrant := bus.E(bus.Forbidden, "user %s has no grant for account %s, and so can't connect to it", me.Handle, o.account)
+		noGrantErr := bus.E(bus.Forbidden, "user %s has no grant for account %s, and so can't connect to it", me.Handle, o.account)
 		if me.Role == bus.Admin {
-			return noGrant.WithHint("unibusctl account grant %s %s", o.account, me.Handle)
+			return noGrantErr.WithHint("unibusctl account grant %s %s", o.account, me.Handle)
 		}
-		return noGrant.WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
+		return noGrantErr.WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
 	}
-	n, label := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity}.ForAccount(&a.Console, me.Handle, grant)
-	return writeNATSContext(a, n, label, o.name, o.makeDefault)
+
+	natsContext, label := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity}.ForAccount(&a.Console, me.Handle, grant)
+	return writeNATSContext(a, natsContext, label, o.name, o.makeDefault)
 }
 
-// describeGrant returns a grant's rights with its limit, expiry and origin, on one line.
+// describeGrant describes a grant on one line: its permissions, connection limit, expiry and origin, and the grant that
+// follows it.
 func describeGrant(g bus.GrantInfo) string {
 	text := g.String()
 	if g.MaxConnections != 0 {
@@ -335,18 +355,19 @@ func describeGrant(g bus.GrantInfo) string {
 }
 
 // describeAccountAccess returns a phrase such as "read-only access to account shop".
-func describeAccountAccess(given bus.AccountAccess) string {
-	extent := string(given.Mode)
+func describeAccountAccess(granted bus.AccountAccess) string {
+	extent := string(granted.Mode)
 	switch {
-	case given.IsReadOnly():
+	case granted.IsReadOnly():
 		extent = "read-only"
-	case given.Mode == bus.AccountPatterns:
+	case granted.Mode == bus.AccountPatterns:
 		extent = "restricted"
 	}
-	return fmt.Sprintf("%s access to account %s", extent, given.Account)
+	return fmt.Sprintf("%s access to account %s", extent, granted.Account)
 }
 
-// describeGroupLimit returns what holds a user's groups back in an account, on one line.
+// describeGroupLimit describes, on one line, a limit that an admin has put on what a user's single sign-on groups give
+// them in an account.
 func describeGroupLimit(l bus.GroupLimit) string {
 	text := "revoked, whatever their groups give"
 	if l.Rights != nil {

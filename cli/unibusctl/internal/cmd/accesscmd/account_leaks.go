@@ -10,47 +10,54 @@ import (
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
-// reportPermissions says what restricted permissions really allow, after a command has set them. named holds the permissions on
-// the command line.
-func reportPermissions(a *cmdutil.App, given bus.AccountAccess, named bus.AccountRights) {
-	if given.Mode != bus.AccountPatterns {
+// reportPermissions prints what a grant with subject patterns really allows, after a command has set it, and warns of
+// likely mistakes. fromFlags holds just the permissions on the command line. It prints nothing for other kinds of
+// grant.
+func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.AccountRights) {
+	if granted.Mode != bus.AccountPatterns {
 		return
 	}
-	d := grantcheck.Describe(given.AccountRights)
-	a.Infof("Permissions in account %s:", given.Account)
-	for _, field := range permissionFields(d) {
+
+	description := grantcheck.Describe(granted.AccountRights)
+	a.Infof("Permissions in account %s:", granted.Account)
+	for _, field := range permissionFields(description) {
 		a.Infof("%s: %s", field[0], field[1])
 	}
-	if given.IsReadOnly() {
+	if granted.IsReadOnly() {
 		a.Infof("Read-only access protects against mistakes. If you don't trust a reader, give them a separate account.")
 	}
-	// A script that just adds a deny rule gets no warning, as in earlier releases.
-	if direction, warning := grantcheck.OpenDirection(given.AccountRights); direction != "" && (a.IsInteractive() || !hasOnlyDenies(named)) {
-		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", given.Account, warning, map[string]string{
+	// Warn if only one of publishing and subscribing is restricted. A script that just adds a deny rule gets no
+	// warning, as in earlier releases.
+	if direction, warning := grantcheck.OpenDirection(granted.AccountRights); direction != "" &&
+		(a.IsInteractive() || !hasOnlyDenies(fromFlags)) {
+		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", granted.Account, warning, map[string]string{
 			"publish": "--allow-publish PATTERN or --deny-publish '>'",
 			"subscribe": "--allow-subscribe PATTERN. If it only publishes, use --private-inbox and set that inbox prefix in the client, " +
 				"or --deny-subscribe '>' if it needs no replies or JetStream acknowledgements",
 		}[direction])
 	}
-	warnOfLeaks(a, given)
+
+	warnOfPermissionPitfalls(a, granted)
 }
 
-// warnOfLeaks tells of each pattern that delivers more than it names, of each preset that a deny breaks, and of an inbox or its
-// prefix, without which programs time out.
-func warnOfLeaks(a *cmdutil.App, given bus.AccountAccess) {
-	for _, warning := range given.Warnings() {
-		a.Infof("WARNING: account %s: %s", given.Account, warning)
+// warnOfPermissionPitfalls warns about patterns that deliver more than they seem to, and presets that a deny rule
+// breaks. It also points out a missing inbox or a required inbox prefix, either of which makes an application's
+// requests time out.
+func warnOfPermissionPitfalls(a *cmdutil.App, granted bus.AccountAccess) {
+	for _, warning := range granted.Warnings() {
+		a.Infof("WARNING: account %s: %s", granted.Account, warning)
 	}
-	if lacksInbox(given.AccountRights) && a.IsInteractive() {
+	if lacksInbox(granted.AccountRights) && a.IsInteractive() {
 		a.Infof("WARNING: account %s: these permissions allow no replies to reach the user, so requests and JetStream calls will time "+
-			"out. If the application needs them, add --private-inbox, which keeps the other permissions. See: unibusctl help account-rights", given.Account)
+			"out. If the application needs them, add --private-inbox, which keeps the other permissions. See: unibusctl help account-rights", granted.Account)
 	}
-	if given.Inbox != "" {
-		a.Infof("In account %s, programs must set the inbox prefix %s, or their requests time out.", given.Account, given.Inbox)
+	if granted.Inbox != "" {
+		a.Infof("In account %s, programs must set the inbox prefix %s, or their requests time out.", granted.Account, granted.Inbox)
 	}
 }
 
-// lacksInbox reports whether r names subjects for both directions, and none on which a reply could arrive.
+// lacksInbox reports whether r has allow lists for both publishing and subscribing, but allows no subject on which a
+// reply could arrive.
 func lacksInbox(r bus.AccountRights) bool {
 	_, subscribe := r.Permissions()
 	mayMatchInbox := func(pattern string) bool {
@@ -59,21 +66,24 @@ func lacksInbox(r bus.AccountRights) bool {
 	return len(r.Publish.Allow) > 0 && len(r.Subscribe.Allow) > 0 && !slices.ContainsFunc(subscribe.Allow, mayMatchInbox)
 }
 
-// warnOfGrantedLeaks calls reportPermissions for the user's grants after a command has changed them. named holds the rights on the
-// command line, and may be nil. It reads the whole grants, because they keep the patterns that the command has not named. The
-// change is already made, so a failed read is not an error.
-func warnOfGrantedLeaks(ctx context.Context, a *cmdutil.App, user string, named *bus.AccountRights, accounts ...bus.AppAccount) {
-	if named == nil || named.Mode != bus.AccountPatterns {
+// reportUserPermissions prints what a user's grants for the accounts really allow, after a command has changed them. It
+// does nothing unless fromFlags, the permissions on the command line, has subject patterns.
+func reportUserPermissions(ctx context.Context, a *cmdutil.App, user string, fromFlags *bus.AccountRights, accounts ...bus.AppAccount) {
+	if fromFlags == nil || fromFlags.Mode != bus.AccountPatterns {
 		return
 	}
+
+	// Read the whole grants, because they keep the patterns that the command didn't mention. The change is already
+	// made, so if the read fails, just fall back on the flags.
 	grants, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.GrantInfo, error) {
 		return b.Grants(ctx, bus.GrantQuery{User: user})
 	})
+
 	for _, account := range accounts {
-		given := bus.AccountAccess{Account: account, AccountRights: *named}
+		granted := bus.AccountAccess{Account: account, AccountRights: *fromFlags}
 		if g, ok := cmdutil.FindGrant(grants, account); ok {
-			given = g.AccountAccess
+			granted = g.AccountAccess
 		}
-		reportPermissions(a, given, *named)
+		reportPermissions(a, granted, *fromFlags)
 	}
 }

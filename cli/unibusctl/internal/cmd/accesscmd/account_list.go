@@ -39,27 +39,30 @@ func accountListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// printAccounts prints the table of "account list", followed by any warnings about the accounts.
 func printAccounts(a *cmdutil.App, list bus.AppAccountList) error {
 	defer warnAboutAccounts(a, list)
+
 	if len(list.Accounts) == 0 && !a.JSON {
 		a.Infof("There is no account that you can access. Admins grant access, and operators add accounts: unibusctl help accounts")
 		return nil
 	}
+
 	header := table.Row{"account", "users", "connections", "streams", "disk"}
-	if a.IsPretty() { // a pipe keeps its released columns
+	if a.IsPretty() { // pipes keep the original columns, because scripts rely on them
 		header = append(header, "reserved")
 	}
-	return term.PrintRows(&a.Console, list, list.Accounts, header, func(i bus.AppAccountInfo) table.Row {
-		if !i.Declared {
-			return table.Row{i.Name, i.Users, "-", "-", "not declared", "-"}[:len(header)]
+	return term.PrintRows(&a.Console, list, list.Accounts, header, func(account bus.AppAccountInfo) table.Row {
+		if !account.Declared { // no server has the account, but users have grants for it
+			return table.Row{account.Name, account.Users, "-", "-", "not declared", "-"}[:len(header)]
 		}
 		reserved := "-"
-		if i.Reservations != nil {
-			reserved = fmt.Sprintf("%d%%", i.Reservations.Disk.Reserved*100/max(i.Limits.Disk, 1))
+		if account.Reservations != nil {
+			reserved = fmt.Sprintf("%d%%", account.Reservations.Disk.Reserved*100/max(account.Limits.Disk, 1))
 		}
 		return table.Row{
-			i.Name, i.Users, fmt.Sprintf("%d/%d", i.Usage.Connections, i.Limits.Connections),
-			fmt.Sprintf("%d/%d", i.Usage.Streams, i.Limits.Streams), formatFraction(i.Usage.Disk, i.Limits.Disk), reserved,
+			account.Name, account.Users, fmt.Sprintf("%d/%d", account.Usage.Connections, account.Limits.Connections),
+			fmt.Sprintf("%d/%d", account.Usage.Streams, account.Limits.Streams), formatFraction(account.Usage.Disk, account.Limits.Disk), reserved,
 		}[:len(header)]
 	})
 }
@@ -69,65 +72,76 @@ func formatFraction(used, limit int64) string {
 	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), term.FormatSize(limit))
 }
 
+// warnAboutAccounts prints the warnings for a list of accounts, including those about leftovers: the grants and invites
+// that remain for accounts that no server has.
 func warnAboutAccounts(a *cmdutil.App, list bus.AppAccountList) {
 	for _, account := range list.Accounts {
-		if !slices.ContainsFunc(list.Leftovers, func(left bus.AppAccountLeftovers) bool { return left.Account == account.Name }) {
+		if !slices.ContainsFunc(list.Leftovers, func(leftovers bus.AppAccountLeftovers) bool { return leftovers.Account == account.Name }) {
 			warnAboutAccount(a, account)
 		}
 	}
-	var ended []string // no command removes such grants, so they get one line and no warning
-	for _, left := range list.Leftovers {
-		if left.HasOnlyEnded() {
-			ended = append(ended, string(left.Account))
+
+	// No command removes inactive grants, so accounts that have only those get one line and no warning.
+	var inactiveOnly []string
+	for _, leftovers := range list.Leftovers {
+		if leftovers.HasOnlyEnded() {
+			inactiveOnly = append(inactiveOnly, string(leftovers.Account))
 		} else {
-			warnAboutLeftovers(a, left)
+			warnAboutLeftovers(a, leftovers)
 		}
 	}
-	if len(ended) > 0 {
+	if len(inactiveOnly) > 0 {
 		a.Infof("These removed accounts still have inactive grants or invites, which a new account with the same name would inherit: %s.",
-			strings.Join(ended, ", "))
+			strings.Join(inactiveOnly, ", "))
 	}
 }
 
-func warnAboutLeftovers(a *cmdutil.App, left bus.AppAccountLeftovers) {
-	a.Infof("WARNING: no server has the account %s, but access to it is still configured. A new account with this name would inherit:", left.Account)
-	rollout.PrintLeftovers(&a.Console, left)
+func warnAboutLeftovers(a *cmdutil.App, leftovers bus.AppAccountLeftovers) {
+	a.Infof("WARNING: no server has the account %s, but access to it is still configured. A new account with this name would inherit:", leftovers.Account)
+	rollout.PrintLeftovers(&a.Console, leftovers)
 }
 
-func warnAboutAccount(a *cmdutil.App, i bus.AppAccountInfo) {
+// warnAboutAccount warns if an account is missing on some or all servers, or if its streams reserve most of its disk or
+// memory.
+func warnAboutAccount(a *cmdutil.App, account bus.AppAccountInfo) {
 	switch {
-	case !i.Declared:
+	case !account.Declared:
 		a.Infof("WARNING: no server has the account %s, but users still have grants for it. These will work again if you add the "+
 			"account. To list them: %s",
-			i.Name, bus.Command("unibusctl account show %s", i.Name))
-	case len(i.MissingOn) > 0:
+			account.Name, bus.Command("unibusctl account show %s", account.Name))
+	case len(account.MissingOn) > 0:
 		a.Infof("WARNING: account %s is missing on %s: to add the "+
-			"account there, run %s", i.Name, strings.Join(i.MissingOn, " and "), cmdutil.ApplyHint(a))
+			"account there, run %s", account.Name, strings.Join(account.MissingOn, " and "), cmdutil.ApplyHint(a))
 	}
-	if i.Reservations != nil {
-		warnAboutHeadroom(a, i.Name, "disk", i.Reservations.Disk, i.Limits.Disk)
-		warnAboutHeadroom(a, i.Name, "memory", i.Reservations.Memory, i.Limits.Memory)
+
+	if account.Reservations != nil {
+		warnAboutHeadroom(a, account.Name, "disk", account.Reservations.Disk, account.Limits.Disk)
+		warnAboutHeadroom(a, account.Name, "memory", account.Reservations.Memory, account.Limits.Memory)
 	}
 }
 
-// warnAboutHeadroom tells of streams that will stop when they are full. resource is the key of the limit in the inventory.
-func warnAboutHeadroom(a *cmdutil.App, name bus.AppAccount, resource string, r bus.AppReservation, limit int64) {
-	if !r.LacksHeadroom(limit) {
-		// At a terminal, the tables have the reserved space.
-		isMuch := r.Reserved > limit/5*4
-		if isMuch || (r.Reserved > 0 && !a.IsPretty() && !a.JSON) {
+// warnAboutHeadroom reports how much of an account's limit its streams have reserved. It warns if so little is left
+// that a full stream may reject new messages. resource is "disk" or "memory", as in the inventory.
+func warnAboutHeadroom(a *cmdutil.App, name bus.AppAccount, resource string, reservation bus.AppReservation, limit int64) {
+	if !reservation.LacksHeadroom(limit) {
+		isMostlyReserved := reservation.Reserved > limit/5*4 // over 80%
+
+		// In a terminal, the tables already show the reserved space, so mention it only if it is high.
+		if isMostlyReserved || (reservation.Reserved > 0 && !a.IsPretty() && !a.JSON) {
 			a.Infof("The streams of account %s reserve %s of its %s of %s. New streams can reserve only the rest.",
-				name, term.FormatSize(r.Reserved), term.FormatSize(limit), resource)
+				name, term.FormatSize(reservation.Reserved), term.FormatSize(limit), resource)
 		}
-		if isMuch {
+		if isMostlyReserved {
 			a.Infof("To make room, give the account more %s or lower a stream's max_bytes. To see what each stream reserves: %s",
 				resource, bus.Command("unibusctl stream list %s", name))
 		}
 		return
 	}
+
+	// The suggested limit is rounded up to whole megabytes.
 	a.Infof("WARNING: the streams of account %s reserve %s of its %s %s limit, which leaves no headroom. A full stream may refuse new "+
 		"messages instead of discarding old ones. Lower a stream's max_bytes, or raise the account's limit to at least %[4]s=%dMB: %s",
-		name, term.FormatSize(r.Reserved), term.FormatSize(limit), resource, (r.Needed()+1<<20-1)>>20, declareAccountsHint)
+		name, term.FormatSize(reservation.Reserved), term.FormatSize(limit), resource, (reservation.Needed()+1<<20-1)>>20, declareAccountsHint)
 }
 
 // accountDetail is the result of account show.
@@ -152,21 +166,25 @@ func accountShowCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runAccountShow prints one account's limits, usage, grants and streams. It returns an error after printing if a node
+// didn't respond.
 func runAccountShow(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name bus.AppAccount) error {
 	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
 	if err != nil {
 		return err
 	}
-	for _, left := range list.Leftovers {
-		warnAboutLeftovers(a, left)
+	for _, leftovers := range list.Leftovers {
+		warnAboutLeftovers(a, leftovers)
 	}
 	if len(list.Accounts) == 0 {
 		return bus.E(bus.NotFound, "there is no account %s, or you don't have permission to see it", name).WithHint("unibusctl account list")
 	}
+
 	detail := accountDetail{AppAccountInfo: list.Accounts[0], Missing: list.Missing}
 	if detail.Grants, err = b.Grants(ctx, bus.GrantQuery{Account: name}); err != nil {
 		return err
 	}
+
 	if a.JSON {
 		detail.Described = []describedGrant{}
 		for _, g := range detail.Grants {
@@ -179,49 +197,56 @@ func runAccountShow(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name
 	return cmp.Or(err, cmdutil.CheckAccountsComplete(list))
 }
 
-func showAccount(a *cmdutil.App, d accountDetail) (err error) {
-	if d.Declared {
-		err = showAccountLimits(a, d.AppAccountInfo)
+// showAccount prints the text output of "account show": the tables of limits, users, streams and shares, followed by
+// notes and warnings.
+func showAccount(a *cmdutil.App, account accountDetail) (err error) {
+	if account.Declared {
+		err = showAccountLimits(a, account.AppAccountInfo)
 	}
-	if d.Declared && len(d.Grants) > 0 {
+	if account.Declared && len(account.Grants) > 0 {
 		err = errors.Join(err, a.PrintText("\n"))
 	}
-	err = errors.Join(err, showAccountUsers(a, d.Grants))
-	if len(d.Streams) > 0 {
-		err = errors.Join(err, a.PrintText("\n"), showAccountStreams(a, d.Streams))
-		a.Infof("To see stream limits and consumer lag: %s", bus.Command("unibusctl stream list %s", d.Name))
+	err = errors.Join(err, showAccountUsers(a, account.Grants))
+	if len(account.Streams) > 0 {
+		err = errors.Join(err, a.PrintText("\n"), showAccountStreams(a, account.Streams))
+		a.Infof("To see stream limits and consumer lag: %s", bus.Command("unibusctl stream list %s", account.Name))
 	}
-	err = errors.Join(err, showShares(a, d.Shares, d.Grants))
-	if d.Leaves != nil {
-		a.Infof("Leaf nodes are allowed to connect to this account at these addresses: %s.", strings.Join(d.Leaves.Addresses, ", "))
+	err = errors.Join(err, showShares(a, account.Shares, account.Grants))
+
+	if account.Leaves != nil {
+		a.Infof("Leaf nodes are allowed to connect to this account at these addresses: %s.", strings.Join(account.Leaves.Addresses, ", "))
 	}
-	if d.Declared { // for an undeclared account, runAccountShow has printed what is left of it
-		warnAboutAccount(a, d.AppAccountInfo)
+	if account.Declared { // if no server has the account, runAccountShow has printed its leftovers
+		warnAboutAccount(a, account.AppAccountInfo)
 	}
-	if len(d.Grants) == 0 {
-		a.Infof("Nobody has access to this account yet. To give a user access: %s", bus.Command("unibusctl account grant %s USER", d.Name))
+	if len(account.Grants) == 0 {
+		a.Infof("Nobody has access to this account yet. To give a user access: %s", bus.Command("unibusctl account grant %s USER", account.Name))
 	}
 	return err
 }
 
-func showAccountLimits(a *cmdutil.App, i bus.AppAccountInfo) error {
+// showAccountLimits prints a table with an account's usage of each limited resource.
+func showAccountLimits(a *cmdutil.App, account bus.AppAccountInfo) error {
 	header := table.Row{"resource", "used", "limit", "reserved"}
-	return cmdutil.ShowList(a, applimit.Of(i.Limits), header, func(limit applimit.Limit) table.Row {
+	return cmdutil.ShowList(a, applimit.Of(account.Limits), header, func(limit applimit.Limit) table.Row {
 		format := limit.Format
 		if limit.IsSize() {
 			format = term.FormatSize
 		}
+
 		used, reserved := "-", ""
 		if limit.IsMeasured {
-			used = format(limit.Get(i.Usage))
+			used = format(limit.Get(account.Usage))
 		}
-		if r, ok := limit.Reservation(i.Reservations); ok && a.IsPretty() { // a pipe keeps its released columns
+		if r, ok := limit.Reservation(account.Reservations); ok && a.IsPretty() { // pipes keep the original columns
 			reserved = format(r.Reserved)
 		}
-		return table.Row{limit.Label(), used, format(limit.Get(i.Limits)), reserved}
+		return table.Row{limit.Label(), used, format(limit.Get(account.Limits)), reserved}
 	})
 }
 
+// showAccountUsers prints a table of the users that have a grant for an account. In a terminal, their subject patterns
+// follow the table.
 func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 	grants = slices.SortedFunc(slices.Values(grants), func(x, y bus.GrantInfo) int { return cmp.Compare(x.Handle, y.Handle) })
 	err := cmdutil.ShowList(a, grants, table.Row{"user", "rights", "expires", "note"}, func(g bus.GrantInfo) table.Row {
@@ -235,7 +260,7 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		if g.Default {
 			notes = append(notes, "default")
 		}
-		if g.Mode == bus.AccountPatterns && !a.IsPretty() { // a pipe has no width, and gets one line for each user
+		if g.Mode == bus.AccountPatterns && !a.IsPretty() { // a pipe has no width limit, so the patterns stay on the user's line
 			notes = append(notes, g.String())
 		}
 		if g.Afterwards != nil { // last, because all that follows "then" describes the later grant
@@ -243,33 +268,36 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		}
 		return table.Row{g.Handle, g.Mode, cmdutil.ExpiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
 	})
+
 	if err != nil || !a.IsPretty() {
 		return err
 	}
 	return showAccountPatterns(a, grants)
 }
 
-// showAccountPatterns prints each set of patterns once, because all hosts of a fleet have the same set.
+// showAccountPatterns prints the subject patterns in grants, with the users that have them and what they allow. It
+// prints each set of patterns once, because all hosts of a fleet have the same set.
 func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
-	var texts []string
-	users := map[string][]string{}
+	var patternSets []string
+	usersBySet := map[string][]string{}
 	effective := map[string]grantcheck.Description{}
 	for _, g := range grants {
 		if g.Mode != bus.AccountPatterns {
 			continue
 		}
-		text := g.String()
-		if users[text] == nil {
-			texts = append(texts, text)
-			effective[text] = grantcheck.Describe(g.AccountRights)
+		patternSet := g.String()
+		if usersBySet[patternSet] == nil {
+			patternSets = append(patternSets, patternSet)
+			effective[patternSet] = grantcheck.Describe(g.AccountRights)
 		}
-		users[text] = append(users[text], string(g.Handle))
+		usersBySet[patternSet] = append(usersBySet[patternSet], string(g.Handle))
 	}
-	for _, text := range texts {
-		if err := a.PrintWrapped("Patterns of %s: %s", strings.Join(users[text], ", "), text); err != nil {
+
+	for _, patternSet := range patternSets {
+		if err := a.PrintWrapped("Patterns of %s: %s", strings.Join(usersBySet[patternSet], ", "), patternSet); err != nil {
 			return err
 		}
-		if err := a.PrintFields(permissionFields(effective[text])); err != nil {
+		if err := a.PrintFields(permissionFields(effective[patternSet])); err != nil {
 			return err
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
-// showShares prints a table of shares after an empty line, and then their warnings. grants are checked for responders who cannot
-// reply.
+// showShares prints an empty line, a table of what accounts share with each other, and warnings about those shares. It
+// uses grants to warn about responders that aren't allowed to reply.
 func showShares(a *cmdutil.App, shares []bus.AppShareInfo, grants []bus.GrantInfo) error {
 	if len(shares) == 0 {
 		return nil
@@ -24,6 +24,7 @@ func readSharesOf(ctx context.Context, a *cmdutil.App, user string, grants []bus
 	if len(grants) == 0 {
 		return nil
 	}
+
 	var list bus.AppAccountList
 	err := a.WithBackend(ctx, cmdutil.AccountsTimeout, func(ctx context.Context, b cmdutil.Backend) (err error) {
 		list, err = b.AppAccounts(ctx, bus.AppAccountQuery{User: user})

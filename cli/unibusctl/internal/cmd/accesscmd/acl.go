@@ -17,6 +17,7 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
+// ACLCommand returns the "acl" command.
 func ACLCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "acl", Usage: "check what a user can do, or who has access",
@@ -24,6 +25,7 @@ func ACLCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// aclExplainCommand returns the "acl explain" command.
 func aclExplainCommand(a *cmdutil.App) *cli.Command {
 	var user string
 	return &cli.Command{
@@ -33,33 +35,36 @@ func aclExplainCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl acl explain alice",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
-			x, err := readAccess(c.Context, a, user)
+			info, err := readAccess(c.Context, a, user)
 			if err != nil {
 				return err
 			}
-			if !x.Admitted {
-				a.Infof("user %s is not admitted: %s. They can't log in at the moment", x.User.Handle, x.Reason)
+			if !info.Admitted {
+				a.Infof("user %s is not admitted: %s. They can't log in at the moment", info.User.Handle, info.Reason)
 			}
-			x.Grants = withoutRemovedAccounts(c.Context, a, user, x.Grants)
-			shares := readSharesOf(c.Context, a, user, x.Grants)
-			if err := printAccess(a, x, shares); err != nil || a.JSON {
+
+			info.Grants = withoutRemovedAccounts(c.Context, a, user, info.Grants)
+			shares := readSharesOf(c.Context, a, user, info.Grants)
+			if err := printAccess(a, info, shares); err != nil || a.JSON {
 				return err
 			}
 			if a.IsPretty() {
-				if err := printEffectivePermissions(a, x.Grants); err != nil {
+				if err := printEffectivePermissions(a, info.Grants); err != nil {
 					return err
 				}
 			}
-			return showShares(a, shares, x.Grants)
+			return showShares(a, shares, info.Grants)
 		},
 	}
 }
 
-// withoutRemovedAccounts leaves out the grants for accounts that no server has, and says so.
+// withoutRemovedAccounts returns a user's grants without those for accounts that no server has, and prints a note about
+// each. If the servers can't be asked, it warns and keeps all grants.
 func withoutRemovedAccounts(ctx context.Context, a *cmdutil.App, user string, grants []bus.GrantInfo) []bus.GrantInfo {
 	if len(grants) == 0 {
 		return grants
 	}
+
 	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
 		return b.AppAccounts(ctx, bus.AppAccountQuery{User: user})
 	})
@@ -67,6 +72,7 @@ func withoutRemovedAccounts(ctx context.Context, a *cmdutil.App, user string, gr
 		a.Infof("WARNING: could not check whether the user's accounts still exist on the servers: %v", err)
 		return grants
 	}
+
 	for _, account := range list.Accounts {
 		if g, ok := cmdutil.FindGrant(grants, account.Name); ok && !account.Declared {
 			a.Infof("No server has account %s, so this grant has no effect: %s", g.Account, describeGrant(g))
@@ -76,51 +82,58 @@ func withoutRemovedAccounts(ctx context.Context, a *cmdutil.App, user string, gr
 	return grants
 }
 
-// printAccess prints the result of acl explain. Only JSON has the shares.
-func printAccess(a *cmdutil.App, x bus.AccessInfo, shares []bus.AppShareInfo) error {
+// printAccess prints the result of "acl explain": the subjects that a user may use, and why. Only the JSON output
+// includes the shares.
+func printAccess(a *cmdutil.App, info bus.AccessInfo, shares []bus.AppShareInfo) error {
 	if a.IsBrief() {
-		return showAccess(a, x)
+		return showAccess(a, info)
 	}
+
 	permissions := map[bus.AppAccount]bus.SubjectPermissions{}
-	for _, g := range x.Grants {
+	for _, g := range info.Grants {
 		permissions[g.Account] = g.CredentialPermissions()
 	}
-	result := map[string]any{"access": x, "account_permissions": permissions}
+	result := map[string]any{"access": info, "account_permissions": permissions}
 	if len(shares) > 0 {
 		result["shares"] = shares
 	}
-	return a.Print(withEffectivePermissions(result, x.Grants), func(t table.Writer) {
+
+	return a.Print(withEffectivePermissions(result, info.Grants), func(t table.Writer) {
 		t.AppendHeader(table.Row{"may", "subject", "because of"})
-		for _, r := range x.Publish {
+		for _, r := range info.Publish {
 			t.AppendRow(table.Row{"publish", r.Subject, ruleReason(r)})
 		}
-		for _, r := range x.Subscribe {
+		for _, r := range info.Subscribe {
 			t.AppendRow(table.Row{"subscribe", r.Subject, ruleReason(r)})
 		}
-		t.AppendRows(grantRules(x.Grants))
+		t.AppendRows(grantRules(info.Grants))
 	})
 }
 
-// grantRules returns the rows of acl explain for a user's application accounts.
+// grantRules returns the rows of "acl explain" (verb, subject, reason) for a user's application accounts.
 func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 	for _, g := range grants {
-		add := func(verb string, p bus.SubjectPatterns) {
-			if len(p.Allow) == 0 && !slices.Contains(p.Deny, ">") {
-				p.Allow = []string{">"}
+		addRows := func(verb string, patterns bus.SubjectPatterns) {
+			// An empty allow list allows everything.
+			if len(patterns.Allow) == 0 && !slices.Contains(patterns.Deny, ">") {
+				patterns.Allow = []string{">"}
 			}
-			for _, subject := range p.Allow {
+			for _, subject := range patterns.Allow {
 				rows = append(rows, table.Row{verb, subject, grantReason(g) + presetReason(g.AccountRights, verb, subject)})
 			}
-			for _, subject := range p.Deny {
+			for _, subject := range patterns.Deny {
 				rows = append(rows, table.Row{"not " + verb, subject, grantReason(g)})
 			}
 		}
+
 		permissions := g.CredentialPermissions()
-		add("publish", permissions.Publish)
+		addRows("publish", permissions.Publish)
 		if !g.Responses.IsZero() {
 			rows = append(rows, table.Row{"respond", ">", fmt.Sprintf("account %s: %s, also a denied one", g.Account, g.Responses)})
 		}
-		add("subscribe", permissions.Subscribe)
+		addRows("subscribe", permissions.Subscribe)
+
+		// Some patterns let a wildcard subscription receive more than the allow list says.
 		for _, leak := range permissions.Leaks() {
 			reason := fmt.Sprintf("account %s: a subscription to %s, on nats-server 2.15.3", g.Account, leak.Subscription)
 			for _, subject := range leak.Subjects {
@@ -131,34 +144,38 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 	return rows
 }
 
-// grantReason is ruleReason for an application account.
+// grantReason describes the grant g for the "because of" column of "acl explain".
 func grantReason(g bus.GrantInfo) string {
-	if g.Mode == bus.AccountPatterns { // the rows show them
+	if g.Mode == bus.AccountPatterns { // the rows already show the patterns
 		g.AccountRights = bus.AccountRights{Mode: "limited"}
 	}
 	return fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))
 }
 
-// presetReason returns a clause that names the presets or the inbox behind an allowed pattern, or "".
-func presetReason(r bus.AccountRights, verb, pattern string) string {
-	if verb == "subscribe" && pattern == r.Inboxes() {
+// presetReason explains where a pattern that the permissions allow for verb ("publish" or "subscribe") comes from. It
+// returns a clause such as "; preset read-bucket:carts" or "; private inbox", or "" if neither a preset nor the inbox
+// adds it.
+func presetReason(permissions bus.AccountRights, verb, pattern string) string {
+	if verb == "subscribe" && pattern == permissions.Inboxes() {
 		switch {
-		case r.UsesDefaultInbox():
+		case permissions.UsesDefaultInbox():
 			return "; " + bus.DefaultInboxTerm
-		case r.Inbox != "":
+		case permissions.Inbox != "":
 			return "; private inbox"
 		}
 	}
+
 	var names []string
-	for _, p := range r.Presets {
-		publish, subscribe := p.Subjects(r.Inboxes())
-		if p.ReadsStream() {
+	for _, preset := range permissions.Presets {
+		publish, subscribe := preset.Subjects(permissions.Inboxes())
+		if preset.ReadsStream() {
 			publish = append(publish, bus.StreamLookupSubject)
 		}
 		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) {
-			names = append(names, string(p))
+			names = append(names, string(preset))
 		}
 	}
+
 	if len(names) == 0 {
 		return ""
 	}
@@ -169,16 +186,17 @@ func readAccess(ctx context.Context, a *cmdutil.App, user string) (bus.AccessInf
 	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AccessInfo, error) { return b.Access(ctx, user) })
 }
 
-func ruleReason(r bus.SubjectRule) string {
-	if r.Room == "" {
+func ruleReason(rule bus.SubjectRule) string {
+	if rule.Room == "" {
 		return "every user"
 	}
-	if r.Queue != "" {
-		return fmt.Sprintf("%s of room %s, in queue group %s", r.Role, r.Room, r.Queue)
+	if rule.Queue != "" {
+		return fmt.Sprintf("%s of room %s, in queue group %s", rule.Role, rule.Room, rule.Queue)
 	}
-	return fmt.Sprintf("%s of room %s", r.Role, r.Room)
+	return fmt.Sprintf("%s of room %s", rule.Role, rule.Room)
 }
 
+// aclCanIOptions holds the arguments and flags of "acl can-i".
 type aclCanIOptions struct {
 	user, verb, subject string
 	topic               string // if it is set, subject is a room
@@ -186,7 +204,7 @@ type aclCanIOptions struct {
 	queue, stream       string
 }
 
-func (o aclCanIOptions) use() bus.SubjectUse {
+func (o aclCanIOptions) subjectUse() bus.SubjectUse {
 	return bus.SubjectUse{Publish: o.verb == "publish", Subject: o.subject, Queue: o.queue}
 }
 
@@ -199,6 +217,7 @@ type canIAnswer struct {
 	Verdict *grantcheck.Verdict `json:"answer,omitempty"` // only for read, write and delete
 }
 
+// aclCanICommand returns the "acl can-i" command.
 func aclCanICommand(a *cmdutil.App) *cli.Command {
 	var o aclCanIOptions
 	return &cli.Command{
@@ -229,12 +248,14 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "queue", Usage: "check a subscription in this queue `GROUP` (application accounts only)", Destination: &o.queue},
 			&cli.StringFlag{Name: "stream", Usage: "with read, write or delete: ask about the stream `NAME` instead of a subject", Destination: &o.stream},
 		},
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName), cmdutil.StringArg(&o.verb), cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName), cmdutil.StringArg(&o.verb),
+			cmdutil.StringArg(&o.subject), cmdutil.StringArg(&o.topic)),
 		Action: func(c *cli.Context) error {
-			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true)) {
+			if c.IsSet("queue") && (o.verb != "subscribe" || c.NArg() > 3 || !isValidSubject(o.queue, true /* allowWildcards */)) {
 				return term.Usagef("--queue takes the name of one queue group. It only applies when checking subscribe permission, and " +
 					"can't be combined with the TOPIC argument")
 			}
+
 			switch {
 			case grantcheck.IsVerb(o.verb) || c.IsSet("stream"):
 				return runACLCanIInquiry(c.Context, a, o)
@@ -248,80 +269,95 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runACLCanI answers whether a user may publish or subscribe to a subject. It checks in an application account if one
+// was given or the user has a default account, and otherwise in the user's rooms.
 func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
-	if err := checkCanI(o.verb, o.subject); err != nil {
+	if err := validateCanIArgs(o.verb, o.subject); err != nil {
 		return err
 	}
-	x, err := readAccess(ctx, a, o.user)
+	info, err := readAccess(ctx, a, o.user)
 	if err != nil {
 		return err
 	}
-	if o.account != "" || x.User.DefaultAccount != "" {
-		answer := decideWithServers(ctx, a, x, o)
+
+	if o.account != "" || info.User.DefaultAccount != "" {
+		answer := decideWithServers(ctx, a, info, o)
 		if !answer.Allowed {
-			noteAccessThroughStreams(a, x, o)
+			noteAccessThroughStreams(a, info, o)
 		}
 		return reportCanI(a, answer)
 	}
+
 	if o.queue != "" {
 		return term.Usagef("--queue only applies to application accounts: add --account ACCOUNT")
 	}
-	rules := x.Subscribe
-	use := o.use()
+
+	rules := info.Subscribe
+	use := o.subjectUse()
 	if use.Publish {
-		rules = x.Publish
+		rules = info.Publish
 		use.Subject = mapPublishSubject(use.Subject)
 	}
-	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", x.User.Handle, o.verb)}
-	if len(x.Grants) > 0 {
+
+	// The answer is no, unless one of the user's rules for rooms allows the subject.
+	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", info.User.Handle, o.verb)}
+	if len(info.Grants) > 0 {
 		answer.Reason += " in rooms; --account asks about an account"
 	}
-	if !x.Admitted {
-		answer.Reason = fmt.Sprintf("%s is not admitted: %s", x.User.Handle, x.Reason)
+	if !info.Admitted {
+		answer.Reason = fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
 	}
-	for _, r := range rules {
-		only := bus.SubjectPatterns{Allow: []string{r.Subject}} // a credential for rooms denies nothing but queue groups
-		if (bus.SubjectPermissions{Publish: only, Subscribe: only}).Decide(use).Allowed {
+	for _, rule := range rules {
+		rulePatterns := bus.SubjectPatterns{Allow: []string{rule.Subject}} // a credential for rooms denies nothing but queue groups
+		if (bus.SubjectPermissions{Publish: rulePatterns, Subscribe: rulePatterns}).Decide(use).Allowed {
 			answer.Allowed = true
-			answer.Reason = ruleReason(r)
-			answer.Rule = &r
+			answer.Reason = ruleReason(rule)
+			answer.Rule = &rule
 			break
 		}
 	}
-	if room, topic, ok := parseRequestSubject(o.subject); ok && answer.Allowed && o.verb == "publish" { // the gateway checks these
-		if i := slices.IndexFunc(x.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && !g.Topics.MayPublish(topic) }); i >= 0 {
+
+	// For a request in a room, the membership service also checks the user's topic permissions.
+	if room, topic, ok := parseRequestSubject(o.subject); ok && answer.Allowed && o.verb == "publish" {
+		if i := slices.IndexFunc(info.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && !g.Topics.MayPublish(topic) }); i >= 0 {
 			answer.Allowed = false
 			answer.Rule = nil
-			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", x.User.Handle, room, x.Rooms[i].Topics)
+			answer.Reason = fmt.Sprintf("%s is limited in room %s: %s", info.User.Handle, room, info.Rooms[i].Topics)
 		}
 	}
-	if !answer.Allowed && x.Admitted {
-		suggestOtherSubject(a, x, o)
-		noteAccessInAccounts(a, x, o)
+
+	if !answer.Allowed && info.Admitted {
+		suggestOtherSubject(a, info, o)
+		noteAccessInAccounts(a, info, o)
 	}
 	return reportCanI(a, answer)
 }
 
-// decideWithServers is decideInAccount for the servers that run. If they cannot be asked, it warns and answers for the oldest.
+// decideWithServers answers "acl can-i" in an application account, taking into account the nats-server version that is
+// running and whether the servers have the account. If they can't be asked, it warns and answers for the oldest
+// version.
 func decideWithServers(ctx context.Context, a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) canIAnswer {
 	answer := decideInAccount(info, o, bus.AppAccountInfo{})
-	if !answer.Allowed && o.use().Publish { // all versions refuse the same messages
+	if !answer.Allowed && o.subjectUse().Publish { // all versions reject the same messages
 		return answer
 	}
+
 	account := cmp.Or(o.account, info.User.DefaultAccount)
-	servers, isKnown := fetchAccountOfServers(ctx, a, account)
+	accountInfo, isKnown := fetchAccountInfo(ctx, a, account)
 	if !isKnown {
 		return answer
 	}
-	answer = decideInAccount(info, o, servers)
-	if answer.Allowed && !servers.Declared {
+
+	answer = decideInAccount(info, o, accountInfo)
+	if answer.Allowed && !accountInfo.Declared {
 		return canIAnswer{Reason: fmt.Sprintf("no server has the account %s, for which %s still has a grant", account, info.User.Handle)}
 	}
 	return answer
 }
 
-// fetchAccountOfServers returns what the servers say about an account. It warns if they do not tell, or if only some have it.
-func fetchAccountOfServers(ctx context.Context, a *cmdutil.App, name bus.AppAccount) (account bus.AppAccountInfo, isKnown bool) {
+// fetchAccountInfo returns what the servers report about an account. isKnown is false if they report nothing. It warns
+// if the request fails, or if only some servers have the account.
+func fetchAccountInfo(ctx context.Context, a *cmdutil.App, name bus.AppAccount) (account bus.AppAccountInfo, isKnown bool) {
 	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
 		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
 	})
@@ -331,6 +367,7 @@ func fetchAccountOfServers(ctx context.Context, a *cmdutil.App, name bus.AppAcco
 	if len(list.Accounts) == 0 {
 		return account, false
 	}
+
 	account = list.Accounts[0]
 	if len(account.MissingOn) > 0 {
 		a.Infof("WARNING: account %s is missing on %s, so logins to the account are refused there. To fix that, run: %s",
@@ -339,7 +376,7 @@ func fetchAccountOfServers(ctx context.Context, a *cmdutil.App, name bus.AppAcco
 	return account, true
 }
 
-func checkCanI(verb, subject string) error {
+func validateCanIArgs(verb, subject string) error {
 	if verb != "publish" && verb != "subscribe" {
 		return term.Usagef("invalid operation %s: expected publish, subscribe, read, write or delete", term.Quote(verb))
 	}
@@ -349,8 +386,8 @@ func checkCanI(verb, subject string) error {
 	return nil
 }
 
-// suggestOtherSubject prints a hint if the answer is no because of the form of the subject, and not because
-// of the user's rights.
+// suggestOtherSubject prints a hint if "acl can-i" answered no because the wrong kind of subject was given, and not
+// because of the user's permissions.
 func suggestOtherSubject(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
 	rest, isRoomSubject := strings.CutPrefix(o.subject, "room.")
 	coversFeed := func(r bus.SubjectRule) bool { return wildcard.Covers(r.Subject, "feed."+rest) }
@@ -363,25 +400,28 @@ func suggestOtherSubject(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) 
 	}
 }
 
-// runACLCanIInRoom answers acl can-i for a topic of a room.
+// runACLCanIInRoom answers "acl can-i" for a topic of a room. o.subject is the room's name.
 func runACLCanIInRoom(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	if o.account != "" {
 		return term.Usagef("TOPIC only applies to rooms, so it can't be combined with --account")
 	}
-	if err := checkCanI(o.verb, o.topic); err != nil {
+	if err := validateCanIArgs(o.verb, o.topic); err != nil {
 		return err
 	}
 	room, err := bus.ParseRoomID(o.subject)
 	if err != nil {
 		return err
 	}
-	x, err := readAccess(ctx, a, o.user)
+
+	info, err := readAccess(ctx, a, o.user)
 	if err != nil {
 		return err
 	}
-	return reportCanI(a, decideInRoom(x, o.verb, room, o.topic))
+	return reportCanI(a, decideInRoom(info, o.verb, room, o.topic))
 }
 
+// decideInRoom answers whether the user that info describes may publish or subscribe to a topic in a room, from their
+// role and topic permissions there.
 func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic string) canIAnswer {
 	i := slices.IndexFunc(info.Rooms, func(g bus.RoomGrant) bool { return g.Room == room })
 	switch {
@@ -390,25 +430,27 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 	case i < 0:
 		return canIAnswer{Reason: fmt.Sprintf("%s is not a member of room %s", info.User.Handle, room)}
 	}
-	g := info.Rooms[i]
-	answer := canIAnswer{Reason: fmt.Sprintf("%s of room %s", g.Role, room)}
-	answer.Allowed = g.Topics.MaySubscribe(topic)
+
+	membership := info.Rooms[i]
+	answer := canIAnswer{Reason: fmt.Sprintf("%s of room %s", membership.Role, room)}
+	answer.Allowed = membership.Topics.MaySubscribe(topic)
 	if verb == "publish" {
-		answer.Allowed = g.Role.MayPublish() && g.Topics.MayPublish(topic)
+		answer.Allowed = membership.Role.MayPublish() && membership.Topics.MayPublish(topic)
 	}
-	if g.Topics != nil {
-		answer.Reason += ": " + g.Topics.String()
+	if membership.Topics != nil {
+		answer.Reason += ": " + membership.Topics.String()
 	}
 	return answer
 }
 
-// findUsableGrant returns the user's grant for the named account, or for their default account if named is empty. If they
-// can't log in there, refusal says why.
-func findUsableGrant(info bus.AccessInfo, named bus.AppAccount) (g bus.GrantInfo, refusal string) {
-	account := cmp.Or(named, info.User.DefaultAccount)
+// findUsableGrant returns the user's grant for the requested account, or for their default account if requested is
+// empty. If they can't log in there, rejection says why.
+func findUsableGrant(info bus.AccessInfo, requested bus.AppAccount) (g bus.GrantInfo, rejection string) {
+	account := cmp.Or(requested, info.User.DefaultAccount)
 	g, hasGrant := cmdutil.FindGrant(info.Grants, account)
-	// info.Admitted is about the user's bare nkey. Two of its refusals say nothing about a login that names the account.
-	isAmbiguousKey := info.Reason == "rooms_and_default_account" && named != ""
+	// info.Admitted is about a login with only the user's nkey. Two reasons for rejecting that say nothing about a
+	// login that specifies the account: no_grant, and having both rooms and a default account.
+	isAmbiguousKey := info.Reason == "rooms_and_default_account" && requested != ""
 	switch {
 	case !info.Admitted && info.Reason != "no_grant" && !isAmbiguousKey:
 		return g, fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
@@ -418,13 +460,14 @@ func findUsableGrant(info bus.AccessInfo, named bus.AppAccount) (g bus.GrantInfo
 	return g, ""
 }
 
-// decideInAccount answers acl can-i for an application account: the one that o names, or else the user's default account.
-func decideInAccount(info bus.AccessInfo, o aclCanIOptions, servers bus.AppAccountInfo) canIAnswer {
-	g, refusal := findUsableGrant(info, o.account)
-	if refusal != "" {
-		return canIAnswer{Reason: refusal}
+// decideInAccount answers "acl can-i" for the application account in o, or else the user's default account. accountInfo
+// tells how strictly the servers match wildcards.
+func decideInAccount(info bus.AccessInfo, o aclCanIOptions, accountInfo bus.AppAccountInfo) canIAnswer {
+	g, rejection := findUsableGrant(info, o.account)
+	if rejection != "" {
+		return canIAnswer{Reason: rejection}
 	}
-	decision := g.CredentialPermissions().DecideIn(servers, o.use())
+	decision := g.CredentialPermissions().DecideIn(accountInfo, o.subjectUse())
 	reason := append([]string{fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))}, decision.Remarks()...)
 	return canIAnswer{SubjectDecision: decision, Reason: strings.Join(reason, "; ")}
 }
@@ -442,12 +485,11 @@ func parseRequestSubject(subject string) (room bus.RoomID, topic string, ok bool
 	return room, topic, err == nil && strings.HasPrefix(subject, "ask.")
 }
 
-// isValidSubject reports whether s is a valid NATS subject. Only subscriptions may
-// contain wildcards.
-func isValidSubject(s string, wildcards bool) bool {
+// isValidSubject reports whether s is a valid NATS subject, which may contain wildcards only if allowWildcards is set.
+func isValidSubject(s string, allowWildcards bool) bool {
 	isLiteral := func(token string) bool { return !strings.ContainsAny(token, " \t\r\n\x00") }
 	isWildcard := func(token string) bool { return token == "*" || token == ">" }
-	return wildcard.IsValid(s, isLiteral) && (wildcards || !slices.ContainsFunc(strings.Split(s, "."), isWildcard))
+	return wildcard.IsValid(s, isLiteral) && (allowWildcards || !slices.ContainsFunc(strings.Split(s, "."), isWildcard))
 }
 
 // mapPublishSubject returns the subject that the server checks permissions against when a client publishes to subject. It
@@ -455,10 +497,12 @@ func isValidSubject(s string, wildcards bool) bool {
 // in the result is a placeholder, because no permission depends on it.
 func mapPublishSubject(subject string) string {
 	const minRequestTokens, ackTokens, ackConsumerToken = 4, 9, 3
+
 	switch tokens := strings.Split(subject, "."); {
 	case tokens[0] == "ask" && len(tokens) >= minRequestTokens:
 		return "asking.node." + strings.Join(tokens[1:], ".")
 	case strings.HasPrefix(subject, "$JS.ACK.") && len(tokens) == ackTokens:
+		// A room's consumer names use ~ in place of dots.
 		return "reply." + strings.ReplaceAll(tokens[ackConsumerToken], "~", ".") + ".ack"
 	}
 	return subject

@@ -152,7 +152,7 @@ func noteAccessThroughStreams(a *cmdutil.App, info bus.AccessInfo, o aclCanIOpti
 	if refusal != "" {
 		return
 	}
-	if verb, ok := grantcheck.WiderVerb(g.AccountRights, o.use()); ok {
+	if verb, ok := grantcheck.WiderVerb(g.AccountRights, o.subjectUse()); ok {
 		a.Infof("Note: %s may still be able to %s these messages through JetStream. To check: %s", info.User.Handle, verb,
 			bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, verb, o.subject, g.Account))
 	}
@@ -163,7 +163,7 @@ func noteAccessInAccounts(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions)
 	for _, g := range info.Grants {
 		check := bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account)
 		switch {
-		case g.CredentialPermissions().Decide(o.use()).Allowed:
+		case g.CredentialPermissions().Decide(o.subjectUse()).Allowed:
 			a.Infof("Note: this answer is only about rooms. The user's permissions in account %s do allow this. To confirm: %s", g.Account, check)
 		case len(info.Rooms) == 0:
 			a.Infof("Note: this answer is only about rooms. Account %s doesn't allow this either. To see why: %s", g.Account, check)

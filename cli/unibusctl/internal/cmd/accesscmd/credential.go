@@ -95,7 +95,7 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 			}
 			err := runCredentialCreate(c.Context, a, o)
 			if err == nil {
-				warnOfGrantedLeaks(c.Context, a, string(o.handle), o.change.Rights, o.accounts...)
+				reportUserPermissions(c.Context, a, string(o.handle), o.change.Rights, o.accounts...)
 			}
 			return err
 		},

@@ -109,7 +109,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			o.machine.accounts = []bus.AppAccount{o.token.Account}
 			if err = runTokenCreate(c.Context, a, o); err == nil {
 				printConnectionSettings(a)
-				warnOfGrantedLeaks(c.Context, a, o.user, o.machine.change.Rights, o.token.Account)
+				reportUserPermissions(c.Context, a, o.user, o.machine.change.Rights, o.token.Account)
 			}
 			return err
 		},

@@ -306,7 +306,7 @@ func checkWorkloadAccount(ctx context.Context, a *cmdutil.App, result bus.Worklo
 	if !result.Admitted {
 		return result
 	}
-	if account, isKnown := fetchAccountOfServers(ctx, a, result.Login.Account); isKnown && !account.Declared {
+	if account, isKnown := fetchAccountInfo(ctx, a, result.Login.Account); isKnown && !account.Declared {
 		result.Admitted = false
 		result.Failed = "account"
 		result.Detail = "no server has account " + string(account.Name)
