@@ -269,7 +269,7 @@ func accountRevokeCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl account revoke shop bob --yes",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&account, bus.ParseAppAccount), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
-			previewBeforePrompt(c.Context, a, user, consequence.RevokeAccount(account), withoutLeft)
+			previewBeforePrompt(c.Context, a, user, consequence.RevokeAccount(account), omitKnownCredentials)
 			return a.PromptAndMakeChange(c.Context, fmt.Sprintf("revoke the access of user %s to account %s?", user, account),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 					return b.RevokeAccount(ctx, account, user)

@@ -22,59 +22,69 @@ const (
 	inquiryTimeout        = cmdutil.AccountsTimeout + streamSettingsTimeout
 )
 
-// parseQuestion also accepts a stream as ACCOUNT/STREAM, and then sets account.
+// parseQuestion validates the arguments of a read, write or delete question, which is about either a subject or a
+// stream. The stream may be given as ACCOUNT/STREAM, in which case parseQuestion also sets *account.
 func parseQuestion(verb, subject, stream string, account *bus.AppAccount) (grantcheck.Question, error) {
 	if prefix, name, _ := strings.Cut(stream, "/"); name != "" {
-		named, err := bus.ParseAppAccount(prefix)
+		streamAccount, err := bus.ParseAppAccount(prefix)
 		if err != nil {
 			return grantcheck.Question{}, err
 		}
-		if *account != "" && *account != named {
+		if *account != "" && *account != streamAccount {
 			return grantcheck.Question{}, term.Usagef("--stream and --account specify different accounts")
 		}
-		*account, stream = named, name
+		*account, stream = streamAccount, name
 	}
+
 	q := grantcheck.Question{Verb: grantcheck.Verb(verb), Subject: subject, Stream: stream}
 	switch {
 	case !grantcheck.IsVerb(verb):
 		return q, term.Usagef("expected read, write or delete, not %s", term.Quote(verb))
 	case (subject == "") == (stream == ""):
 		return q, term.Usagef("give either a SUBJECT or --stream NAME")
-	case subject != "" && !isValidSubject(subject, true):
+	case subject != "" && !isValidSubject(subject, true /* allowWildcards */):
 		return q, term.Usagef("%s is not a valid subject", term.Quote(subject))
-	case stream != "" && (!isValidSubject(stream, false) || strings.ContainsAny(stream, "./")):
+	case stream != "" && (!isValidSubject(stream, false /* allowWildcards */) || strings.ContainsAny(stream, "./")):
 		return q, term.Usagef("--stream takes the name of one stream, not %s", term.Quote(stream))
 	}
 	return q, nil
 }
 
-// readStreams returns what the caller can see of an account's streams. A role only reveals their names, so the settings are
-// read with the caller's own grant. hasAllNodes says that every node contributed to account.
+// readStreams returns what the caller can see of an account's streams, for questions about subjects. hasAllNodes says
+// that every node contributed to account. Any failure is recorded in the result's Problem field.
 func readStreams(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccountInfo, hasAllNodes bool, subjects ...string) grantcheck.Streams {
 	ctx, cancel := context.WithTimeout(ctx, streamSettingsTimeout)
 	defer cancel()
-	streams := grantcheck.NamedStreams(account, hasAllNodes && len(account.Streams) == account.Usage.Streams) // members may not see names
-	cfg, own, err := findOwnLogin(ctx, a, b, account.Name)
+
+	// The list of names may be incomplete, because members may not see them.
+	streams := grantcheck.NamedStreams(account, hasAllNodes && len(account.Streams) == account.Usage.Streams)
+
+	// The API reveals only the names, so connect to the account with the caller's own grant to read the settings.
+	cfg, callerGrant, err := findCallerLogin(ctx, a, b, account.Name)
 	if streams.Problem = err; err == nil {
-		streams.ReadSettings(ctx, cfg, own, subjects)
+		streams.ReadSettings(ctx, cfg, callerGrant, subjects)
 	}
 	return streams
 }
 
-func findOwnLogin(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccount) (cfg client.DialConfig, own bus.GrantInfo, err error) {
+// findCallerLogin returns the connection settings and the grant with which the caller can connect to account. It fails
+// with --direct, or if the caller has no grant.
+func findCallerLogin(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account bus.AppAccount) (cfg client.DialConfig, grant bus.GrantInfo, err error) {
 	if a.Settings.Direct {
-		return cfg, own, errors.New("--direct doesn't connect to application accounts")
+		return cfg, grant, errors.New("--direct doesn't connect to application accounts")
 	}
+
 	me, err := b.Me(ctx)
 	if err != nil {
-		return cfg, own, err
+		return cfg, grant, err
 	}
-	own, hasGrant := cmdutil.FindGrant(me.Grants, account)
+	grant, hasGrant := cmdutil.FindGrant(me.Grants, account)
 	if !hasGrant {
-		return cfg, own, fmt.Errorf("you have no access to account %s yourself", account)
+		return cfg, grant, fmt.Errorf("you have no access to account %s yourself", account)
 	}
+
 	identity, err := a.Signer()
-	return client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: identity, Name: "unibusctl acl"}, own, err
+	return client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: identity, Name: "unibusctl acl"}, grant, err
 }
 
 func warnOfUnreadStreams(a *cmdutil.App, streams grantcheck.Streams) {
@@ -84,7 +94,7 @@ func warnOfUnreadStreams(a *cmdutil.App, streams grantcheck.Streams) {
 	}
 }
 
-// runACLCanIInquiry answers acl can-i for read, write and delete.
+// runACLCanIInquiry answers "acl can-i" for the verbs read, write and delete, which cover access through JetStream too.
 func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	q, err := parseQuestion(o.verb, o.subject, o.stream, &o.account)
 	if err != nil {
@@ -94,11 +104,14 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 		return term.Usagef("read, write and delete only apply to application accounts: give one SUBJECT and --account. For a room, use " +
 			"publish or subscribe")
 	}
+
 	return a.WithBackend(ctx, inquiryTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		info, err := b.Access(ctx, o.user)
 		if err != nil {
 			return err
 		}
+
+		// Without --account, use the user's only account, or else their default one.
 		if o.account == "" && len(info.Grants) == 1 {
 			o.account = info.Grants[0].Account
 		}
@@ -109,6 +122,8 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 	})
 }
 
+// answerForUser answers the question q for the user that info describes, in the account called name. It prints the
+// verdict and returns it as the command's result.
 func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info bus.AccessInfo, name bus.AppAccount, q grantcheck.Question) error {
 	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
 	if err != nil {
@@ -118,16 +133,19 @@ func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info 
 	if err != nil {
 		return err
 	}
-	g, refusal := findUsableGrant(info, name)
-	if refusal != "" {
-		return reportVerdict(a, grantcheck.No, refusal)
+
+	grant, rejection := findUsableGrant(info, name)
+	if rejection != "" {
+		return reportVerdict(a, grantcheck.No, rejection)
 	}
+
 	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject)
 	inquiry, err := grantcheck.NewInquiry(account, streams, q)
 	if err != nil {
 		return err
 	}
-	answer := inquiry.Answer(info.User.Handle, g.AccountRights)
+
+	answer := inquiry.Answer(info.User.Handle, grant.AccountRights)
 	reason := "by " + answer.How
 	switch {
 	case answer.Verdict == grantcheck.Possibly:
@@ -135,21 +153,23 @@ func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info 
 	case answer.Verdict == grantcheck.No && q.Verb == grantcheck.Delete && !inquiry.IsStored():
 		reason = "no stream stores " + q.Subject
 	case answer.Verdict == grantcheck.No:
-		reason = describeGrant(g)
+		reason = describeGrant(grant)
 	}
 	return reportVerdict(a, answer.Verdict, fmt.Sprintf("account %s: %s", name, reason))
 }
 
+// reportVerdict prints the answer of "acl can-i" with its reason, and sets the matching exit code.
 func reportVerdict(a *cmdutil.App, v grantcheck.Verdict, reason string) error {
 	codes := map[grantcheck.Verdict]int{grantcheck.Yes: term.ExitDone, grantcheck.No: term.ExitFailed, grantcheck.Possibly: term.ExitUnavailable}
 	answer := canIAnswer{SubjectDecision: bus.SubjectDecision{Allowed: v == grantcheck.Yes}, Reason: reason, Verdict: &v}
 	return a.ReportCheck(answer, codes[v], v.String()+": "+reason)
 }
 
-// noteAccessThroughStreams follows a "no" for publish or subscribe, which people tend to take for "can't write" or "can't read".
+// noteAccessThroughStreams prints a note if the user may still reach the messages through JetStream. It follows a "no"
+// for publish or subscribe, which people tend to take for "can't write" or "can't read".
 func noteAccessThroughStreams(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
-	g, refusal := findUsableGrant(info, o.account)
-	if refusal != "" {
+	g, rejection := findUsableGrant(info, o.account)
+	if rejection != "" {
 		return
 	}
 	if verb, ok := grantcheck.WiderVerb(g.AccountRights, o.subjectUse()); ok {
@@ -158,15 +178,16 @@ func noteAccessThroughStreams(a *cmdutil.App, info bus.AccessInfo, o aclCanIOpti
 	}
 }
 
-// noteAccessInAccounts follows a "no" for rooms, in case the question was meant for an account.
+// noteAccessInAccounts prints what the answer of "acl can-i" would be in the user's application accounts. It follows a
+// "no" for rooms, in case the question was meant for an account.
 func noteAccessInAccounts(a *cmdutil.App, info bus.AccessInfo, o aclCanIOptions) {
 	for _, g := range info.Grants {
-		check := bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account)
+		checkCommand := bus.Command("unibusctl acl can-i %s %s %s --account %s", info.User.Handle, o.verb, o.subject, g.Account)
 		switch {
 		case g.CredentialPermissions().Decide(o.subjectUse()).Allowed:
-			a.Infof("Note: this answer is only about rooms. The user's permissions in account %s do allow this. To confirm: %s", g.Account, check)
+			a.Infof("Note: this answer is only about rooms. The user's permissions in account %s do allow this. To confirm: %s", g.Account, checkCommand)
 		case len(info.Rooms) == 0:
-			a.Infof("Note: this answer is only about rooms. Account %s doesn't allow this either. To see why: %s", g.Account, check)
+			a.Infof("Note: this answer is only about rooms. Account %s doesn't allow this either. To see why: %s", g.Account, checkCommand)
 		}
 	}
 }

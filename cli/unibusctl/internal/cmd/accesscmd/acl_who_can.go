@@ -55,10 +55,13 @@ type whoCanResult struct {
 	HasSettings bool `json:"stream_settings_read"`
 }
 
+// runACLWhoCan lists everyone for whom the answer to q is yes or possibly, in the account called name (or the only
+// account, if name is empty).
 func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name bus.AppAccount, q grantcheck.Question) error {
-	if err := requireInspector(ctx, a, b); err != nil {
+	if err := requireAdminOrAuditor(ctx, a, b); err != nil {
 		return err
 	}
+
 	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{}) // indirect shares involve the other accounts too
 	if err != nil {
 		return err
@@ -67,6 +70,7 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 	if err != nil {
 		return err
 	}
+
 	records, err := readAccessRecords(ctx, a, b, list)
 	if err != nil {
 		return err
@@ -77,15 +81,18 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 		return err
 	}
 	warnOfUnreadStreams(a, streams)
+
 	review := inquiry.Review(records)
 	if len(list.Missing) > 0 {
-		review.Notes = append(review.Notes, strings.Join(list.Missing, " and ")+" didn't respond, so any share that is only configured there isn't included.")
+		review.Notes = append(review.Notes,
+			strings.Join(list.Missing, " and ")+" didn't respond, so any share that is only configured there isn't included.")
 	}
 	return printWhoCan(a, whoCanResult{account.Name, q, review, streams.Problem == nil})
 }
 
-// requireInspector rejects a member. The API lists only their own grants, so it would look as if nobody else had access.
-func requireInspector(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) error {
+// requireAdminOrAuditor returns an error if the caller is an ordinary member. The API lists only a member's own grants,
+// so it would look as if nobody else had access.
+func requireAdminOrAuditor(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) error {
 	if a.Settings.Direct {
 		return nil
 	}
@@ -96,7 +103,8 @@ func requireInspector(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) er
 	return bus.E(bus.Forbidden, "only admins and auditors can see other users' access").WithHint("unibusctl acl can-i --help")
 }
 
-// chooseAccount returns the named account, or the only one if name is empty.
+// chooseAccount returns the account called name, or the only account if name is empty. It ignores accounts that no
+// server has.
 func chooseAccount(list bus.AppAccountList, name bus.AppAccount) (bus.AppAccountInfo, error) {
 	matches := slices.DeleteFunc(slices.Clone(list.Accounts), func(i bus.AppAccountInfo) bool {
 		return !i.Declared || (name != "" && i.Name != name)
@@ -115,6 +123,8 @@ func missingAccountError() error {
 	return &term.UsageError{Problem: "choose an application account with --account", Next: "unibusctl account list"}
 }
 
+// readAccessRecords reads everything that can give somebody access to an account: users, grants, tokens, invites,
+// workload logins and single sign-on groups. It takes the shares from accounts.
 func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, accounts bus.AppAccountList) (r grantcheck.Records, err error) {
 	if r.Users, err = b.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return r, err
@@ -122,7 +132,7 @@ func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, a
 	if r.Grants, err = b.Grants(ctx, bus.GrantQuery{}); err != nil {
 		return r, err
 	}
-	if r.Tokens, err = b.LoginTokens(ctx, ""); err != nil {
+	if r.Tokens, err = b.LoginTokens(ctx, "" /* all users */); err != nil {
 		return r, err
 	}
 	if r.Invites, err = b.Invites(ctx); err != nil {
@@ -131,6 +141,7 @@ func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, a
 	if r.Workloads, err = b.WorkloadLogins(ctx, ""); err != nil && bus.CodeOf(err) != bus.NotFound { // older nodes have none
 		return r, err
 	}
+
 	sso, err := ssoAdminOf(b).SSO(ctx)
 	if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return r, err
@@ -138,6 +149,7 @@ func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, a
 	if sso.Issuer != "" {
 		r.Groups = sso.Groups
 	}
+
 	for _, s := range cmdutil.SharesIn(accounts) {
 		r.Shares = append(r.Shares, s.AppShare)
 	}
@@ -145,6 +157,7 @@ func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, a
 	return r, nil
 }
 
+// printWhoCan prints the result of "acl who-can": a table of those who have access, followed by notes.
 func printWhoCan(a *cmdutil.App, r whoCanResult) error {
 	header := table.Row{"kind", "name", "answer", "tokens", "how"}
 	err := term.PrintRows(&a.Console, r, r.Holders, header, func(h grantcheck.Holder) table.Row {
@@ -157,6 +170,7 @@ func printWhoCan(a *cmdutil.App, r whoCanResult) error {
 	if err != nil || a.JSON {
 		return err
 	}
+
 	if len(r.Holders) == 0 {
 		a.Infof("Nobody has permission to %s in account %s.", r.Question, r.Account)
 	}

@@ -19,6 +19,7 @@ import (
 
 type apiOptions struct{ method, path, data string }
 
+// APICommand returns the "api" command.
 func APICommand(a *cmdutil.App) *cli.Command {
 	var o apiOptions
 	return &cli.Command{
@@ -40,6 +41,8 @@ func APICommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runAPI sends one signed request to the HTTP API and prints the response body. It returns an error for an error
+// status, and for 202, which means that not every node has confirmed the change.
 func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
 	body, err := requestBody(a, o.data)
 	if err != nil {
@@ -48,17 +51,19 @@ func runAPI(ctx context.Context, a *cmdutil.App, o apiOptions) error {
 	return cmdutil.WithMemberClient(a, "this command only works through the API", func(m cmdutil.MemberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
-		status, header, answer, err := m.API.Do(ctx, strings.ToUpper(o.method), o.path, body)
+
+		status, header, response, err := m.API.Do(ctx, strings.ToUpper(o.method), o.path, body)
 		if err != nil {
 			return err
 		}
-		if err := a.PrintDocument(answer); err != nil {
+		if err := a.PrintDocument(response); err != nil {
 			return err
 		}
+
 		if status == http.StatusAccepted {
 			return bus.E(bus.Unavailable, "%w", term.ErrNotConfirmed).WithHint("repeat %s to confirm it", bus.ShellLiteral(a.Command))
 		}
-		return client.ErrorOf(status, header, answer)
+		return client.ErrorOf(status, header, response)
 	})
 }
 
@@ -77,6 +82,7 @@ func requestBody(a *cmdutil.App, data string) (body []byte, err error) {
 	default:
 		body = []byte(data)
 	}
+
 	body = bus.NormalizeText(body) // PowerShell pipes and saves UTF-16
 	switch {
 	case len(body) > sig.MaxBody, errors.Is(err, bus.ErrFileTooLarge):

@@ -19,11 +19,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// ApplyCommand returns the "apply" command, which makes the cluster match one or more access files.
 func ApplyCommand(a *cmdutil.App) *cli.Command {
 	var files []string
 	var secretsOut string
 	var o access.ApplyOptions
-	var p pruneFlag
+	var prune pruneFlag
 	return &cli.Command{
 		Name: "apply", ArgsUsage: "FILE...", Usage: "update users, rooms and permissions from an access file",
 		Description: "An access file describes users, rooms and permissions in YAML. This command shows how the cluster differs from the " +
@@ -39,7 +40,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				Name: "skip-issuer-check", Usage: "don't contact a new identity provider to verify sso.issuer", Destination: &o.SkipIssuerCheck,
 			},
 			&cli.GenericFlag{
-				Name: "prune", Value: &p,
+				Name: "prune", Value: &prune,
 				Usage: "suspend users and remove room members, hooks, queues, invites, workload logins and issuers that aren't in the " +
 					"file. If over 10 percent of people would lose all access, confirm how many with --prune=`N`",
 			},
@@ -60,18 +61,22 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&files, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
-			o.Prune = p.enabled
-			o.MaxLosingAccess = p.maxUsers
+			o.Prune = prune.enabled
+			o.MaxLosingAccess = prune.maxUsers
 			o.Direct = a.Settings.Direct
+
 			if o.PruneQueues && !o.Prune {
 				return term.Usagef("--prune-queues needs --prune")
 			}
 			if i := slices.IndexFunc(files, isStrayNumber); i >= 0 && o.Prune {
-				return term.Usagef("there is no file %s. If you meant this number as the value of --prune, use an equals sign: --prune=%s", files[i], files[i])
+				return term.Usagef("there is no file %s. If you meant this number as the value of --prune, use an equals sign: --prune=%s",
+					files[i], files[i])
 			}
 			if c.IsSet("secrets-out") && secretsOut == "" { // an unset variable would put the secrets into the log
 				return term.Usagef("--secrets-out needs a file name, or - to print the secrets")
 			}
+
+			// Tell package access how to print secrets, notes and commands.
 			o.ShowTokens = secretsOut == "-"
 			o.CompleteCommands = a.WithProfile
 			o.HostRetry = fleetRetry
@@ -86,7 +91,8 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				pin, err := cmdutil.CAPin(ctx, a)
 				return func(token string) string { return cmdutil.FormatJoinCommand(a, token, pin) }, err
 			}
-			f, err := cmdutil.ReadAccessFiles(a, files)
+
+			accessFile, err := cmdutil.ReadAccessFiles(a, files)
 			if err != nil && slices.ContainsFunc(files, isClusterFile) {
 				return cmdutil.SuggestInstead(err, "'apply' reads an access file of users and rooms; to apply nodes.env or nats.conf, use "+
 					"'cluster apply'", cmdutil.ApplyHint(a))
@@ -94,6 +100,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
+
 			if makesChanges := a.Yes && !o.Check; makesChanges && secretsOut != "" && !o.ShowTokens {
 				out, err := openSecretsFile(secretsOut)
 				if err != nil {
@@ -103,6 +110,8 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				o.Secrets = out
 				o.SecretsName = secretsOut
 			}
+
+			// Connect, and give it the parts of the API that it needs.
 			b, err := openBatchingBackend(c.Context, a)
 			if err != nil {
 				return err
@@ -117,8 +126,9 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return readStreams(ctx, a, b, account, hasAllNodes, subjects...)
 			}
 			o.AfterWrite = func(ctx context.Context) string { return cmdutil.ReplicaStatusLine(ctx, b) }
+
 			a.PrintHeading()
-			return access.Apply(c.Context, &a.Console, b, f, o)
+			return access.Apply(c.Context, &a.Console, b, accessFile, o)
 		},
 	}
 }
@@ -139,7 +149,8 @@ type pruneFlag struct {
 	maxUsers int
 }
 
-// Set reads the value after the equals sign. For --prune without a value, s is "true".
+// Set reads the value after the equals sign. For --prune without a value, s is "true". "0" and "1" count as numbers of
+// users, not as booleans.
 func (p *pruneFlag) Set(s string) (err error) {
 	if p.enabled, err = strconv.ParseBool(s); err == nil && s != "1" && s != "0" {
 		return nil
@@ -156,8 +167,8 @@ func (p *pruneFlag) String() string { return "" }
 // IsBoolFlag tells the parser that --prune needs no value.
 func (p *pruneFlag) IsBoolFlag() bool { return true }
 
-// openSecretsFile opens the file of --secrets-out. It appends, because a run that continues an interrupted one must
-// keep the secrets that are in the file.
+// openSecretsFile opens the file for --secrets-out, and rejects it if other users have access to it. It appends,
+// because a run that continues an interrupted one must keep the secrets that are already in the file.
 func openSecretsFile(name string) (*os.File, error) {
 	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND|os.O_SYNC, 0o600)
 	if err != nil {
@@ -171,7 +182,8 @@ func openSecretsFile(name string) (*os.File, error) {
 	return file, nil
 }
 
-// queuesOf returns nil for --direct: the ops seed does not reach the consumers of rooms.
+// queuesOf returns the interface through which b reads and changes work queues. It returns nil for --direct, because
+// the operator's key has no access to the consumers of rooms.
 func queuesOf(b cmdutil.Backend) access.Queues {
 	queues, _ := b.(access.Queues)
 	return queues
@@ -195,6 +207,7 @@ func openBatchingBackend(ctx context.Context, a *cmdutil.App) (cmdutil.Backend, 
 	return b, err
 }
 
+// AccessCommand returns the "access" command.
 func AccessCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "access", Usage: "export users, rooms and permissions as a file",
@@ -214,40 +227,46 @@ func AccessCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runAccessExport prints the cluster's users, rooms and permissions as an access file. If the cluster fails to report
+// some queues, it prints the file without them and then returns an error.
 func runAccessExport(ctx context.Context, a *cmdutil.App) error {
 	b, err := openBatchingBackend(ctx, a)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
+
 	ctx, cancel := a.WithTimeout(ctx, access.StateTimeout)
 	defer cancel()
-	s, err := access.ReadState(ctx, b, a.Now(), a.Settings.Direct, nil)
+	state, err := access.ReadState(ctx, b, a.Now(), a.Settings.Direct, nil /* all rooms */)
 	if err != nil {
 		return err
 	}
-	if err := s.ReadSSO(ctx, ssoAdminOf(b)); err != nil {
+	if err := state.ReadSSO(ctx, ssoAdminOf(b)); err != nil {
 		return err
 	}
-	if err := s.ReadGrants(ctx, b); err != nil {
+	if err := state.ReadGrants(ctx, b); err != nil {
 		return err
 	}
-	if err := s.ReadWorkloads(ctx, b); err != nil {
+	if err := state.ReadWorkloads(ctx, b); err != nil {
 		return err
 	}
-	if err := s.ReadQueues(ctx, queuesOf(b)); err != nil {
+	if err := state.ReadQueues(ctx, queuesOf(b)); err != nil {
 		return err
 	}
-	warnOfOmittedQueues(a, s)
-	if err := printExport(a, s); err != nil {
+
+	warnOfOmittedQueues(a, state)
+	if err := printExport(a, state); err != nil {
 		return err
 	}
-	_, failure := s.DescribeUnreadQueues()
+	_, failure := state.DescribeUnreadQueues()
 	return failure
 }
 
+// warnOfOmittedQueues tells the user about the work queues that an export leaves out: those that couldn't be read, and
+// those with custom settings.
 func warnOfOmittedQueues(a *cmdutil.App, s access.State) {
-	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil {
+	if note, failure := s.DescribeUnreadQueues(); note != "" && failure == nil { // the caller returns a failure as its error
 		a.Infof("WARNING: the export is incomplete: the file lacks queues that may exist in the cluster, because %s", note)
 	}
 	for _, r := range s.Rooms {
@@ -260,14 +279,16 @@ func warnOfOmittedQueues(a *cmdutil.App, s access.State) {
 	}
 }
 
+// printExport prints s as an access file, in YAML or JSON, after warning about what the file can't express.
 func printExport(a *cmdutil.App, s access.State) error {
 	f := access.Export(s)
-	for _, gap := range s.UnstatedGrants(f) {
-		a.WarnAlways("%s", gap)
+	for _, warning := range s.UnstatedGrants(f) {
+		a.WarnAlways("%s", warning)
 	}
 	if slices.ContainsFunc(s.Users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() && u.Status != bus.Revoked }) {
 		a.Infof("the export omits users who sign in by SSO, including any roles and grants given to them manually. Backups do include them")
 	}
+
 	if a.JSON {
 		return a.Print(f, nil)
 	}

@@ -26,6 +26,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// AuditCommand returns the "audit" command.
 func AuditCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "audit", Usage: "read, export and verify the audit log",
@@ -43,10 +44,11 @@ type auditQuery struct {
 	omitsTests bool
 }
 
-// hides reports whether r is one of unibus's own tests, and is to be left out. A terminal gets them only on request.
-func (q auditQuery) hides(a *cmdutil.App, r bus.AuditRecord, handleOf func(nkey string) string) bool {
+// hides reports whether r comes from one of unibus's own routine tests, and should be left out. That happens with
+// --no-tests, and by default in a terminal unless the query is for a user or room.
+func (q auditQuery) hides(a *cmdutil.App, r bus.AuditRecord, usernameOf func(nkey string) string) bool {
 	isOverview := a.IsBrief() && q.User == "" && q.Room == ""
-	return (q.omitsTests || isOverview) && selftest.IsRoutine(r.AuditEntry, handleOf(r.User))
+	return (q.omitsTests || isOverview) && selftest.IsRoutine(r.AuditEntry, usernameOf(r.User))
 }
 
 // auditFilters returns the flags that filter audit log entries. They store their values in q.
@@ -129,10 +131,14 @@ func auditListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runAuditList prints the audit log entries that match q, oldest first. If limit is positive, it prints only that many
+// of the newest.
 func runAuditList(ctx context.Context, a *cmdutil.App, q auditQuery, limit int) error {
 	return a.WithBackend(ctx, bus.AuditVerifyTimeout, func(ctx context.Context, b cmdutil.Backend) error {
-		handleOf := newHandleResolver(ctx, b)
-		isHidden := func(r bus.AuditRecord) bool { return q.hides(a, r, handleOf) }
+		usernameOf := newUsernameResolver(ctx, b)
+		isHidden := func(r bus.AuditRecord) bool { return q.hides(a, r, usernameOf) }
+
+		// With a limit, read backwards from the newest entry, to avoid fetching the whole period.
 		q.Newest = limit > 0
 		records, err := fetchAuditRecords(ctx, b, q.AuditQuery, limit, isHidden)
 		if q.Newest && bus.CodeOf(err) == bus.Invalid { // nodes of an earlier release reject Newest
@@ -142,31 +148,34 @@ func runAuditList(ctx context.Context, a *cmdutil.App, q auditQuery, limit int) 
 		if err != nil {
 			return err
 		}
+
 		if len(records) == 0 {
 			a.Infof("no matching entries since %s", term.FormatTime(&q.Since))
 		}
 		if a.IsBrief() {
-			return showAudit(a, records, handleOf)
+			return showAudit(a, records, usernameOf)
 		}
 		return term.PrintRows(&a.Console, map[string]any{"records": records}, records,
 			table.Row{"at", "kind", "action", "result", "actor", "user", "room", "from", "detail"},
 			func(r bus.AuditRecord) table.Row {
 				return table.Row{
-					term.FormatTime(&r.At), r.Kind, r.Action, formatAuditResult(r), handleOf(r.Actor),
-					handleOf(r.User), r.Room, r.From, r.Detail,
+					term.FormatTime(&r.At), r.Kind, r.Action, formatAuditResult(r), usernameOf(r.Actor),
+					usernameOf(r.User), r.Room, r.From, r.Detail,
 				}
 			})
 	})
 }
 
-// fetchAuditRecords reads all pages, and returns the newest records, at most limit. A limit of 0 returns all.
+// fetchAuditRecords pages through the audit records that match q, and returns them oldest first, without the hidden
+// ones. If limit is positive, it returns only that many of the newest.
 func fetchAuditRecords(
 	ctx context.Context, b cmdutil.Backend, q bus.AuditQuery, limit int, isHidden func(bus.AuditRecord) bool,
 ) ([]bus.AuditRecord, error) {
-	fullPage := q.Limit
+	fullPageSize := q.Limit
 	if q.Newest {
 		q.Limit = min(q.Limit, limit)
 	}
+
 	records := []bus.AuditRecord{}
 	for {
 		page, next, err := b.Audit(ctx, q)
@@ -175,8 +184,10 @@ func fetchAuditRecords(
 		}
 		if slices.ContainsFunc(page, isHidden) {
 			page = slices.DeleteFunc(page, isHidden)
-			q.Limit = fullPage // a rollout leaves dozens in a row
+			q.Limit = fullPageSize // a rollout leaves dozens of hidden records in a row, so fetch full pages
 		}
+
+		// With q.Newest, the pages arrive from newest to oldest.
 		if q.Newest {
 			records = append(page, records...)
 		} else {
@@ -185,6 +196,7 @@ func fetchAuditRecords(
 		if limit > 0 {
 			records = records[max(0, len(records)-limit):]
 		}
+
 		q.After = next
 		hasEnough := q.Newest && len(records) == limit
 		if next == "" || hasEnough {
@@ -193,21 +205,25 @@ func fetchAuditRecords(
 	}
 }
 
-// newHandleResolver returns a function that maps a user's key to their handle, for display in tables. The function returns the
-// key unchanged if it is unknown, or if its handle is ambiguous because another key, such as its replacement, shares it.
-func newHandleResolver(ctx context.Context, b cmdutil.Backend) func(nkey string) string {
-	handles := map[string]bus.Handle{}
-	holders := map[bus.Handle]int{}
-	load := sync.OnceFunc(func() { // JSON output keeps the keys, and mostly needs no list
+// newUsernameResolver returns a function that maps a user's key to their username, for display in tables. That function
+// returns the key unchanged if it is unknown, or if its username is ambiguous because another key, such as its
+// replacement, shares it.
+func newUsernameResolver(ctx context.Context, b cmdutil.Backend) func(nkey string) string {
+	usernames := map[string]bus.Handle{}
+	keyCounts := map[bus.Handle]int{}
+
+	// Load the users only when needed, because JSON output keeps the keys. If loading fails, the keys are shown.
+	load := sync.OnceFunc(func() {
 		users, _ := b.AllUsers(ctx, bus.UserQuery{})
 		for _, u := range users {
-			handles[u.NKey] = u.Handle
-			holders[u.Handle]++
+			usernames[u.NKey] = u.Handle
+			keyCounts[u.Handle]++
 		}
 	})
+
 	return func(nkey string) string {
 		load()
-		if h := handles[nkey]; h != "" && holders[h] == 1 {
+		if h := usernames[nkey]; h != "" && keyCounts[h] == 1 {
 			return string(h)
 		}
 		return nkey
@@ -238,42 +254,50 @@ func auditTailCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runAuditTail prints new audit log entries as they arrive, until ctx is canceled. It polls every second, and keeps
+// trying while the cluster is unavailable.
 func runAuditTail(ctx context.Context, a *cmdutil.App, q auditQuery) error {
 	if q.Since.IsZero() {
 		q.Since = a.Now()
 	}
+
 	b, err := a.OpenBackend(ctx)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
-	handleOf := newHandleResolver(ctx, b)
+
+	usernameOf := newUsernameResolver(ctx, b)
 	var last bus.AuditRecord // the last record that was printed
-	for failed := ""; ; {
-		var next bool
+	for lastWarning := ""; ; {
+		var hasMore bool
 		var err error
-		if last.Seq > 0 { // before each request, because a short outage makes none of them fail
+
+		// Check for a restored log before each request, because a restore may be too brief to make any request fail.
+		if last.Seq > 0 {
 			err = rewindIfReplaced(ctx, a, b, &q.AuditQuery, &last)
 		}
 		if err == nil {
-			next, err = printTail(ctx, a, b, &q, &last, handleOf)
+			hasMore, err = printNextAuditPage(ctx, a, b, &q, &last, usernameOf)
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case bus.CodeOf(err) == bus.Unavailable: // try again: the cursor stays, so no record is missed
-			if failed != err.Error() {
-				failed = err.Error()
+			if lastWarning != err.Error() {
+				lastWarning = err.Error()
 				a.Warn(err)
 			}
 		case err != nil:
 			return err
-		case next:
-			failed = ""
+		case hasMore:
+			lastWarning = ""
 			continue
 		default:
-			failed = ""
+			lastWarning = ""
 		}
+
 		if err := stream.Pause(ctx, time.Second); err != nil {
 			return err
 		}
@@ -285,15 +309,19 @@ func runAuditTail(ctx context.Context, a *cmdutil.App, q auditQuery) error {
 func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q *bus.AuditQuery, last *bus.AuditRecord) error {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
+
+	// Ask for the one entry just before the position that follows last.
 	page, _, err := b.Audit(ctx,
 		bus.AuditQuery{Access: q.Access, Newest: true, Limit: 1, After: fmt.Sprintf("%d.%d", last.Seq, last.Index+1)})
 	if bus.CodeOf(err) == bus.Invalid { // a node of the first release cannot read backwards
 		return nil
 	}
+
 	isStillThere := len(page) == 1 && page[0].Seq == last.Seq && page[0].At.Equal(last.At) && page[0].Instance == last.Instance
 	if err != nil || isStillThere {
 		return err
 	}
+
 	a.WarnAlways("cannot resume from the last entry printed, because it is no longer in the audit log (such as after a restore). "+
 		"Continuing with all entries since %s",
 		term.FormatTime(&last.At))
@@ -303,20 +331,22 @@ func rewindIfReplaced(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q 
 	return nil
 }
 
-// printTail prints the next page of audit log entries and advances the cursor in q past it. more reports whether another page
-// is available.
-func printTail(
-	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q *auditQuery, last *bus.AuditRecord, handleOf func(string) string,
+// printNextAuditPage prints the next page of audit log entries. It advances the cursor in q past that page, and stores
+// the page's final entry in last. more reports whether another page is available.
+func printNextAuditPage(
+	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, q *auditQuery, last *bus.AuditRecord, usernameOf func(string) string,
 ) (more bool, err error) {
 	ctx, cancel := a.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
+
 	page, next, err := b.Audit(ctx, q.AuditQuery)
 	if err != nil {
 		return false, err
 	}
+
 	for _, r := range page {
 		*last = r
-		if q.hides(a, r, handleOf) {
+		if q.hides(a, r, usernameOf) {
 			continue
 		}
 		if a.JSON {
@@ -326,22 +356,24 @@ func printTail(
 			continue
 		}
 		line := fmt.Sprintf("%s %-7s %s %s actor=%s user=%s room=%s from=%s %s", term.FormatTime(&r.At), r.Kind,
-			r.Action, formatAuditResult(r), handleOf(r.Actor), handleOf(r.User), r.Room, r.From, r.Detail)
+			r.Action, formatAuditResult(r), usernameOf(r.Actor), usernameOf(r.User), r.Room, r.From, r.Detail)
 		if err := a.Printf("%s", line); err != nil {
 			return false, err
 		}
 	}
+
 	switch {
 	case next != "":
 		q.After = next
 	case len(page) > 0:
+		// The last page comes without a cursor, so build one from its final entry.
 		q.After = fmt.Sprintf("%d.%d", last.Seq, last.Index)
 	}
 	return next != "", nil
 }
 
 func auditExportCommand(a *cmdutil.App) *cli.Command {
-	var file, cursor string
+	var file, cursorFile string
 	var once bool
 	return &cli.Command{
 		Name: "export", ArgsUsage: "FILE", Usage: "stream the audit log to a file, for log collectors",
@@ -355,7 +387,7 @@ func auditExportCommand(a *cmdutil.App) *cli.Command {
 			&cli.BoolFlag{Name: "once", Usage: "exit after the newest entry, for use with cron", Destination: &once},
 			&cli.StringFlag{
 				Name: "state", TakesFile: true,
-				Usage: "when exporting to stdout, save progress in `FILE`; otherwise each run starts from the oldest entry", Destination: &cursor,
+				Usage: "when exporting to stdout, save progress in `FILE`; otherwise each run starts from the oldest entry", Destination: &cursorFile,
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&file)),
@@ -363,21 +395,24 @@ func auditExportCommand(a *cmdutil.App) *cli.Command {
 			switch {
 			case file == "":
 				return term.Usagef("the argument FILE is empty: give a file name, or - for stdout")
-			case c.IsSet("state") && (file != "-" || cursor == ""):
+			case c.IsSet("state") && (file != "-" || cursorFile == ""):
 				return term.Usagef("--state needs a file name, and only applies when exporting to stdout. When you export to a file, " +
 					"progress is saved automatically next to it, with the suffix .place")
 			}
-			return runAuditExport(c.Context, a, file, cursor, once)
+			return runAuditExport(c.Context, a, file, cursorFile, once)
 		},
 	}
 }
 
-func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursor string, once bool) error {
+// runAuditExport appends the audit log to file ("-" for stdout), resuming where the last export stopped. It keeps
+// following the log unless once is set. cursorFile stores the position when exporting to stdout.
+func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursorFile string, once bool) error {
 	b, err := a.OpenBackend(ctx)
 	if err != nil {
 		return err
 	}
 	defer b.Close()
+
 	var source auditexport.Source
 	switch b := b.(type) {
 	case *cmdutil.DirectBackend:
@@ -389,15 +424,16 @@ func runAuditExport(ctx context.Context, a *cmdutil.App, file, cursor string, on
 			return b.AuditBlocks(ctx, after)
 		}
 	}
-	j, err := openJournal(ctx, a, file, cursor)
+
+	journal, err := openJournal(ctx, a, file, cursorFile)
 	if err != nil {
 		return err
 	}
-	defer j.Close()
-	return j.Follow(ctx, &a.Console, source, once)
+	defer journal.Close()
+	return journal.Follow(ctx, &a.Console, source, once)
 }
 
-func openJournal(ctx context.Context, a *cmdutil.App, file, cursor string) (*auditexport.Journal, error) {
+func openJournal(ctx context.Context, a *cmdutil.App, file, cursorFile string) (*auditexport.Journal, error) {
 	if file != "-" {
 		return auditexport.Open(ctx, &a.Console, file)
 	}
@@ -405,7 +441,7 @@ func openJournal(ctx context.Context, a *cmdutil.App, file, cursor string) (*aud
 	if err != nil {
 		return nil, err
 	}
-	return auditexport.OpenStream(ctx, &a.Console, out, cursor)
+	return auditexport.OpenStream(ctx, &a.Console, out, cursorFile)
 }
 
 func auditVerifyCommand(a *cmdutil.App) *cli.Command {
@@ -442,7 +478,8 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 			Next:    "unibusctl audit verify, which names the signers of the cluster",
 		}
 	}
-	proof := audit.NewFileVerifier(signers)
+
+	verifier := audit.NewFileVerifier(signers)
 	for _, name := range files {
 		path, err := a.InputPath(name)
 		if err != nil {
@@ -452,7 +489,7 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 		if err == nil {
 			var lines io.Reader
 			if lines, err = auditexport.Decode(f); err == nil {
-				err = proof.Read(name, lines)
+				err = verifier.Read(name, lines)
 			}
 			err = errors.Join(err, f.Close())
 		}
@@ -460,21 +497,23 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 			return bus.E(bus.Invalid, "audit log file %s cannot be read: %w", name, err)
 		}
 	}
-	r := proof.Report()
-	rest := "nothing"
+
+	// Describe the part of the log that couldn't be verified.
+	report := verifier.Report()
+	unproven := "nothing"
 	switch {
-	case !r.OK:
-		rest = "all that a finding concerns"
-	case r.UnprovenFrom > 0:
-		rest = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", r.UnprovenFrom)
+	case !report.OK:
+		unproven = "all that a finding concerns"
+	case report.UnprovenFrom > 0:
+		unproven = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", report.UnprovenFrom)
 		a.Infof("WARNING: the newest lines aren't signed yet, so tampering with them would not be noticed. Wait a minute for the " +
 			"nodes to sign them, then run: unibusctl audit export --once FILE")
 	}
-	if r.Unfinished > 0 {
-		rest += fmt.Sprintf("; the last %d lines are of a block that is not whole", r.Unfinished)
+	if report.Unfinished > 0 {
+		unproven += fmt.Sprintf("; the last %d lines are of a block that is not whole", report.Unfinished)
 	}
-	return printAuditReport(a, map[string]any{"report": r}, r.AuditReport,
-		[]table.Row{{"proven until", term.FormatTime(r.ProvenUntil)}, {"not proven", rest}})
+	return printAuditReport(a, map[string]any{"report": report}, report.AuditReport,
+		[]table.Row{{"proven until", term.FormatTime(report.ProvenUntil)}, {"not proven", unproven}})
 }
 
 func parseNKey(s string) (string, error) {
@@ -484,56 +523,61 @@ func parseNKey(s string) (string, error) {
 	return s, nil
 }
 
+// runAuditVerify verifies the cluster's audit log and prints the report. If signers are given, one of those keys must
+// have signed a checkpoint.
 func runAuditVerify(ctx context.Context, a *cmdutil.App, signers []string) error {
-	var r bus.AuditReport
+	var report bus.AuditReport
 	err := a.WithBackend(ctx, bus.AuditVerifyTimeout, func(ctx context.Context, b cmdutil.Backend) (err error) {
-		r, err = b.VerifyAudit(ctx, signers...)
+		report, err = b.VerifyAudit(ctx, signers...)
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	// An attacker who rewrites the whole audit can leave out the checkpoints.
-	if len(signers) > 0 && !slices.ContainsFunc(r.Signers, func(s string) bool { return slices.Contains(signers, s) }) {
-		r.OK = false
-		r.Findings = append(r.Findings, bus.AuditFinding{Problem: "no checkpoint is signed by a trusted key"})
+	if len(signers) > 0 && !slices.ContainsFunc(report.Signers, func(s string) bool { return slices.Contains(signers, s) }) {
+		report.OK = false
+		report.Findings = append(report.Findings, bus.AuditFinding{Problem: "no checkpoint is signed by a trusted key"})
 	}
-	if r.OK && len(signers) == 0 && !a.JSON {
+
+	if report.OK && len(signers) == 0 && !a.JSON {
 		defer a.Infof("Not checked: who has signed the log. To detect a completely rewritten log, pass the expected public key with --signer.")
 	}
-	return printAuditReport(a, map[string]any{"report": r}, r, nil)
+	return printAuditReport(a, map[string]any{"report": report}, report, nil)
 }
 
-// printAuditReport prints a verification report, and returns an error if verification failed.
-func printAuditReport(a *cmdutil.App, document map[string]any, r bus.AuditReport, more []table.Row) error {
+// printAuditReport prints a verification report, and returns an error if verification failed. document is the JSON
+// output, and extraRows are added to the table.
+func printAuditReport(a *cmdutil.App, document map[string]any, report bus.AuditReport, extraRows []table.Row) error {
 	err := a.Print(document, func(t table.Writer) {
 		t.AppendRows([]table.Row{
-			{"verdict", map[bool]string{true: "whole", false: "NOT WHOLE"}[r.OK]},
-			{"entries", fmt.Sprintf("%d in %d blocks, sequences %d to %d", r.Entries, r.Blocks, r.FirstSeq, r.LastSeq)},
-			{"dropped", r.Dropped},
-			{"checkpoints", fmt.Sprintf("%d; %d blocks after the last one", r.Checkpoints, r.Unsigned)},
-			{"signed by", strings.Join(r.Signers, " ")},
+			{"verdict", map[bool]string{true: "whole", false: "NOT WHOLE"}[report.OK]},
+			{"entries", fmt.Sprintf("%d in %d blocks, sequences %d to %d", report.Entries, report.Blocks, report.FirstSeq, report.LastSeq)},
+			{"dropped", report.Dropped},
+			{"checkpoints", fmt.Sprintf("%d; %d blocks after the last one", report.Checkpoints, report.Unsigned)},
+			{"signed by", strings.Join(report.Signers, " ")},
 		})
-		t.AppendRows(more)
-		for _, k := range r.Kept {
-			t.AppendRow(table.Row{"oldest in " + k.Stream, describeAuditRetention(k, a.Now())})
+		t.AppendRows(extraRows)
+		for _, retention := range report.Kept {
+			t.AppendRow(table.Row{"oldest in " + retention.Stream, describeAuditRetention(retention, a.Now())})
 		}
-		for _, ch := range r.Chains {
+		for _, ch := range report.Chains {
 			t.AppendRow(table.Row{"chain " + ch.Instance, fmt.Sprintf("blocks %d to %d", ch.First, ch.Last)})
 		}
-		for _, note := range r.Notes {
+		for _, note := range report.Notes {
 			t.AppendRow(table.Row{"note", describeFinding(note)})
 		}
-		for _, f := range r.Findings {
+		for _, f := range report.Findings {
 			t.AppendRow(table.Row{"FINDING", describeFinding(f)})
 		}
 	})
-	if err != nil || r.OK {
+	if err != nil || report.OK {
 		return err
 	}
+
 	why := "the audit is not proven complete and unchanged"
-	if len(r.Findings) > 0 {
-		why += ": " + describeFinding(r.Findings[0])
+	if len(report.Findings) > 0 {
+		why += ": " + describeFinding(report.Findings[0])
 	}
 	return bus.E(bus.Conflict, "%s", why)
 }

@@ -10,7 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
-// previewChange prints what edit would do to user. It only informs, so a failure is no error: the change must stay possible.
+// previewChange prints the side effects that edit would have on user, such as tokens that stop working. adjust, if not
+// nil, can filter them first. A failure is at most a warning, because the change itself must stay possible.
 func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
 	before, err := b.UserAccess(ctx, user)
 	switch code := bus.CodeOf(err); {
@@ -20,11 +21,12 @@ func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user 
 		a.Infof("WARNING: could not determine which logins and other access this change affects: %v", err)
 		return
 	}
-	c := consequence.Predict(before, edit, cmdutil.ClusterNow(a))
+
+	consequences := consequence.Predict(before, edit, cmdutil.ClusterNow(a))
 	if adjust != nil {
-		adjust(&c)
+		adjust(&consequences)
 	}
-	cmdutil.PrintNotes(a, c)
+	cmdutil.PrintNotes(a, consequences)
 }
 
 // previewBeforePrompt calls previewChange if the command is about to ask a person. With --yes it makes no
@@ -33,13 +35,14 @@ func previewBeforePrompt(ctx context.Context, a *cmdutil.App, user string, edit 
 	if a.Yes || !a.CanConfirm() {
 		return
 	}
-	_ = a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error { // the change reports a backend that does not open
+	_ = a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error { // if the backend doesn't open, the change itself reports that
 		previewChange(ctx, a, b, user, edit, adjust)
 		return nil
 	})
 }
 
-// isAttended reports whether a person can be asked. A command that scripts run without --yes asks nobody else.
+// isAttended reports whether a person at a terminal can be asked for confirmation. It is for commands that scripts may
+// run without --yes, and that must not prompt those.
 func isAttended(a *cmdutil.App) bool { return !a.Yes && a.CanConfirm() && a.IsPretty() }
 
 // warnAndConfirm prints a warning about a change that is yet to be made, and lets a person decide.
@@ -54,18 +57,21 @@ func warnAndConfirm(a *cmdutil.App, warning, question string) error {
 // previewTimeout keeps a slow node from holding up a suspension.
 const previewTimeout = 2 * time.Second
 
-// confirmEndedLogins asks a person before a change that can be undone ends logins, which cannot. A script learns of them from the
-// result.
+// confirmEndedLogins asks for confirmation if a reversible change, which edit simulates, would permanently end some of
+// user's login tokens or workload logins. It asks only a person at a terminal. A script learns of them from the result.
 func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, question string) error {
 	if !isAttended(a) {
 		return nil
 	}
+
+	// Ignore errors here. The change itself reports its own.
 	var ended bus.Credentials
-	_ = a.WithBackend(ctx, previewTimeout, func(ctx context.Context, b cmdutil.Backend) error { // the change reports its own errors
+	_ = a.WithBackend(ctx, previewTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		before, err := b.UserAccess(ctx, user)
 		ended = consequence.Predict(before, edit, cmdutil.ClusterNow(a)).Ended
 		return err
 	})
+
 	if len(ended.Tokens)+len(ended.Workloads) == 0 {
 		return nil
 	}
@@ -73,24 +79,27 @@ func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit c
 	return a.Confirm(question)
 }
 
-// withoutLeft removes from a preview the credentials that stay valid. It is for changes that do not off-board a user, and for
-// those whose result lists only some of these credentials.
-func withoutLeft(c *bus.Consequences) { c.Left = bus.Credentials{} }
+// omitKnownCredentials removes from a preview the credentials that the user knows and that stay valid. It is for
+// changes that do not off-board a user, and for those whose result lists only some of these credentials.
+func omitKnownCredentials(c *bus.Consequences) { c.Left = bus.Credentials{} }
 
-// withoutHooks removes from a preview the hooks that the user has seen, for a command that prints them itself.
-func withoutHooks(c *bus.Consequences) {
+// omitHooks removes from a preview the hooks that the user has seen, for a command that prints them itself.
+func omitHooks(c *bus.Consequences) {
 	c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, isSeenDirectly)
 	c.Ended.Hooks = nil
 }
 
-// withRevokedHooks adjusts the preview of user revoke --hooks, which revokes the hooks and read tokens that the user has seen.
-func withRevokedHooks(c *bus.Consequences) {
+// showHooksAsRevoked adjusts a preview for "user revoke --hooks". It moves the hooks and read tokens that the user has
+// seen from the credentials that stay valid to those that end.
+func showHooksAsRevoked(c *bus.Consequences) {
 	for _, h := range c.Left.Hooks {
 		if isSeenDirectly(h) {
 			c.Ended.Hooks = append(c.Ended.Hooks, h)
 		}
 	}
 	c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, isSeenDirectly)
+
+	// A revoked read token can't be renewed, so describe it like any other hook, without that advice.
 	for i := range c.Ended.Hooks {
 		c.Ended.Hooks[i].Reads = false
 	}

@@ -128,7 +128,7 @@ func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOption
 	}
 	defer out.close()
 	if o.replace {
-		previewBeforePrompt(ctx, a, string(o.handle), consequence.Rotate(key), withoutLeft)
+		previewBeforePrompt(ctx, a, string(o.handle), consequence.Rotate(key), omitKnownCredentials)
 		if err := a.Confirm(fmt.Sprintf("give %s a new credential, and revoke the old one permanently?", o.handle)); err != nil {
 			return err
 		}

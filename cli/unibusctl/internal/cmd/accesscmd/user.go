@@ -406,7 +406,7 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 	}
 	previewBeforePrompt(ctx, a, o.user, consequence.Revoke, func(c *bus.Consequences) {
 		if o.revokeHooks {
-			withRevokedHooks(c)
+			showHooksAsRevoked(c)
 		}
 	})
 	return a.PromptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
@@ -431,7 +431,7 @@ func planRevoke(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userRe
 	if err != nil {
 		return err
 	}
-	previewChange(ctx, a, b, u.NKey, consequence.Revoke, withoutHooks)
+	previewChange(ctx, a, b, u.NKey, consequence.Revoke, omitHooks)
 	if u.RotatedTo != nil && !o.onlyThisKey {
 		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
 			u.Handle),
@@ -502,7 +502,7 @@ func userRotateCommand(a *cmdutil.App) *cli.Command {
 			if dryRun {
 				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return planRotate(ctx, a, b, user, to) })
 			}
-			previewBeforePrompt(c.Context, a, user, consequence.Rotate(to), withoutLeft)
+			previewBeforePrompt(c.Context, a, user, consequence.Rotate(to), omitKnownCredentials)
 			return a.PromptAndMakeChange(c.Context,
 				fmt.Sprintf("rotate %s to the new key and revoke the old one permanently?", user),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
@@ -621,7 +621,7 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 			}
 			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), func(c *bus.Consequences) {
 				if o.patch.Role == nil && !o.patch.Expires && !o.patch.DisableKey {
-					withoutLeft(c)
+					omitKnownCredentials(c)
 				}
 			})
 			if o.patch.DisableKey {
