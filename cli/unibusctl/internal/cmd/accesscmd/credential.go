@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// CredentialCommand returns the "credential" command.
 func CredentialCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "credential", Usage: "create single-line credentials for CI jobs and scripts",
@@ -36,10 +37,11 @@ type credentialOptions struct {
 	out     string
 }
 
+// credentialCreateCommand returns the "credential create" command.
 func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 	var o credentialOptions
 	var topics cmdutil.TopicFlags
-	var rights rightsFlags
+	var permissions rightsFlags
 	return &cli.Command{
 		Name: "create", ArgsUsage: "HANDLE", Usage: "create a machine user, and print its credential once",
 		Description: "Creates a machine user called HANDLE for a CI job or script. Its credential is one line containing its " +
@@ -77,90 +79,102 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseInto(&o.like, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write the credential to `FILE`, readable only by you", Destination: &o.out},
-		}, topics.Flags(), rights.flags()),
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.handle, bus.ParseHandle)),
+		}, topics.Flags(), permissions.flags()),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.username, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
 			if c.IsSet("out") && o.out == "" {
 				return term.Usagef("--out needs the name of a file")
 			}
-			if err := o.limit(topics.Permissions(), &rights); err != nil {
+			if err := o.applyPermissionFlags(topics.Permissions(), &permissions); err != nil {
 				return err
 			}
-			if namesAccess := o.role != "" || len(o.rooms)+len(o.accounts) > 0; o.like != "" && (namesAccess || o.replace) {
+			if specifiesAccess := o.role != "" || len(o.rooms)+len(o.accounts) > 0; o.like != "" && (specifiesAccess || o.replace) {
 				return term.Usagef("--like copies another user's access to a new user, so it can't be combined with --room, --account, " +
 					"--role or --replace")
 			}
 			if o.out == "-" {
 				o.out = ""
 			}
+
 			err := runCredentialCreate(c.Context, a, o)
 			if err == nil {
-				reportUserPermissions(c.Context, a, string(o.handle), o.change.Rights, o.accounts...)
+				reportUserPermissions(c.Context, a, string(o.username), o.change.Rights, o.accounts...)
 			}
 			return err
 		},
 	}
 }
 
+// runCredentialCreate creates a machine user, or replaces its key with --replace, gives it the requested access, and
+// prints or saves its new credential.
 func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOptions) error {
-	key, text, err := newCredential(a)
+	key, credential, err := newCredential(a)
 	if err != nil {
 		return err
 	}
-	former, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (*bus.UserDetail, error) {
+
+	// Check as much as possible before changing anything. existing is nil for a new user.
+	existing, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (*bus.UserDetail, error) {
 		if o.like != "" {
 			if err := o.copyAccess(ctx, a, b, o.like); err != nil {
 				return nil, err
 			}
 		}
-		former, err := o.check(ctx, a, b, o.replace)
+		existing, err := o.check(ctx, a, b, o.replace)
 		if err != nil {
 			return nil, err
 		}
-		return former, o.checkSteps(ctx, a, b, o.replace)
+		return existing, o.dryRunOnCluster(ctx, a, b, o.replace)
 	})
 	if err != nil {
 		return err
 	}
-	out, err := openCredentialOutput(a, o.out, former)
+
+	out, err := openCredentialOutput(a, o.out, existing)
 	if err != nil {
 		return err
 	}
 	defer out.close()
+
 	if o.replace {
-		previewBeforePrompt(ctx, a, string(o.handle), consequence.Rotate(key), omitKnownCredentials)
-		if err := a.Confirm(fmt.Sprintf("give %s a new credential, and revoke the old one permanently?", o.handle)); err != nil {
+		previewBeforePrompt(ctx, a, string(o.username), consequence.Rotate(key), omitKnownCredentials)
+		if err := a.Confirm(fmt.Sprintf("give %s a new credential, and revoke the old one permanently?", o.username)); err != nil {
 			return err
 		}
 	}
-	unknown := bus.Command("unibusctl user show %s; if it exists, repeat the command with --replace", o.handle)
-	return a.RunWithInterruptGrace(ctx, unknown, func(ctx context.Context, b cmdutil.Backend) error {
-		if wasAsked := o.replace && !a.Yes; wasAsked { // access may have ended while the question was open
-			if err := o.checkSteps(ctx, a, b, o.replace); err != nil {
+
+	unknownOutcomeHint := bus.Command("unibusctl user show %s; if it exists, repeat the command with --replace", o.username)
+	return a.RunWithInterruptGrace(ctx, unknownOutcomeHint, func(ctx context.Context, b cmdutil.Backend) error {
+		if wasAsked := o.replace && !a.Yes; wasAsked { // access may have ended while the prompt was waiting
+			if err := o.dryRunOnCluster(ctx, a, b, o.replace); err != nil {
 				return err
 			}
 		}
+
 		setup := machineSetup{machineAccess: o.machineAccess, backend: b, key: key}
-		if err := setup.run(ctx, a, former); err != nil {
+		if err := setup.run(ctx, a, existing); err != nil {
 			return err
 		}
-		if err := out.deliver(o.handle, key, text); err != nil {
+		if err := out.deliver(o.username, key, credential); err != nil {
 			return setup.unfinishedError(err)
 		}
-		reportCredential(a, o, former, setup.rotation)
+
+		reportCredential(a, o, existing, setup.rotation)
 		cmdutil.PrintNotes(a, bus.Consequences{StillEnded: setup.stillEnded})
 		if machine, err := b.User(ctx, key.NKey()); err == nil { // the credential works even if this read fails
-			reportMachineAccess(a, o, machine, former == nil)
+			reportMachineAccess(a, o, machine, existing == nil)
 		}
 		return setup.unconfirmed
 	})
 }
 
-// newCredential returns a new key, and its credential for the cluster of the settings.
-func newCredential(a *cmdutil.App) (key bus.UserKey, text string, err error) {
+// newCredential generates a key pair. It returns the public key, and the one-line credential that holds the private key
+// together with the current cluster's addresses and CA.
+func newCredential(a *cmdutil.App) (key bus.UserKey, credential string, err error) {
 	if a.Settings.CA == "" {
 		return key, "", cmdutil.MissingCAError()
 	}
+
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
 	if err != nil {
 		return key, "", fmt.Errorf("cannot generate a key: %w", err)
@@ -173,35 +187,40 @@ func newCredential(a *cmdutil.App) (key bus.UserKey, text string, err error) {
 	if key, err = cmdutil.UserKeyOf(pair); err != nil {
 		return key, "", err
 	}
-	text, err = client.FormatCredential(client.Profile{
+
+	credential, err = client.FormatCredential(client.Profile{
 		APIURLs: nodes.SplitURLs(a.Settings.APIURL), NATSURLs: natsURLsToKeep(a), CA: a.Settings.CA,
 		FixedAddresses: a.Settings.Profile.FixedAddresses,
 	}, seed)
-	return key, text, err
+	return key, credential, err
 }
 
-func reportCredential(a *cmdutil.App, o credentialOptions, former *bus.UserDetail, rotation bus.Change) {
+// reportCredential tells the user that a credential was created or replaced, and where it went. existing is the machine
+// user before its key was replaced, or nil for a new user. rotation is the result of that replacement.
+func reportCredential(a *cmdutil.App, o credentialOptions, existing *bus.UserDetail, rotation bus.Change) {
 	where := "The credential is shown only once. Applications read it from " + client.CredentialVariable + "."
 	if o.out != "" {
 		where = "The credential was saved in " + o.out + "."
 	}
-	if former == nil {
-		a.Infof("Created machine user %s (%s) and its credential. %s", o.handle, cmp.Or(o.role, bus.Member), where)
+	if existing == nil {
+		a.Infof("Created machine user %s (%s) and its credential. %s", o.username, cmp.Or(o.role, bus.Member), where)
 		return
 	}
-	a.Infof("Replaced the credential of %s. %s", o.handle, where)
-	if former.Status == bus.Suspended {
+
+	a.Infof("Replaced the credential of %s. %s", o.username, where)
+	if existing.Status == bus.Suspended {
 		a.Infof("WARNING: user %s is still suspended, so the new credential won't work until you run: %s",
-			o.handle, bus.Command("unibusctl user resume %s", o.handle))
+			o.username, bus.Command("unibusctl user resume %s", o.username))
 	}
 	if rotation.Consequences != nil {
 		cmdutil.PrintNotes(a, *rotation.Consequences)
-	} else if len(former.Grants) > 0 { // an older node
+	} else if len(existing.Grants) > 0 { // an older node doesn't report consequences
 		a.Infof("The machine user's login tokens were revoked along with the old key.")
 	}
 }
 
-// reportMachineAccess prints what the flags alone do not tell: the resulting grants, and an expiry that nobody has named.
+// reportMachineAccess prints what the flags alone don't show: the machine user's resulting grants, and an expiry that a
+// new user inherited from the caller.
 func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDetail, isNew bool) {
 	for _, g := range machine.Grants {
 		a.Infof("The machine user has access to account %s: %s.", g.Account, describeGrant(g))
@@ -209,29 +228,30 @@ func reportMachineAccess(a *cmdutil.App, o credentialOptions, machine bus.UserDe
 	if isNew && o.expires == nil && machine.ExpiresAt != nil {
 		a.WarnAlways("the credential expires at %s, together with your own access. To extend the credential, ask an admin whose access "+
 			"doesn't expire to run: %s",
-			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.handle))
+			term.FormatTime(machine.ExpiresAt), bus.Command("unibusctl user set %s --expires never", o.username))
 	}
 }
 
 // credentialOutput is stdout, or a file that is known to be writable before the cluster is changed.
 type credentialOutput struct {
-	a        *cmdutil.App
-	path     string
-	file     *term.PendingFile // nil for stdout
-	replaces bool
+	a          *cmdutil.App
+	path       string
+	file       *term.PendingFile // nil for stdout
+	overwrites bool
 }
 
-// openCredentialOutput refuses an existing file, unless the file holds the credential of former, whose
-// key is about to be revoked.
-func openCredentialOutput(a *cmdutil.App, path string, former *bus.UserDetail) (out credentialOutput, err error) {
-	out = credentialOutput{a: a, path: path, replaces: path != "" && term.Exists(path)}
+// openCredentialOutput prepares to write a credential to path, or to stdout if path is empty. It rejects an existing
+// file, unless that holds the credential of replacedUser (which may be nil), whose key is about to be revoked.
+func openCredentialOutput(a *cmdutil.App, path string, replacedUser *bus.UserDetail) (out credentialOutput, err error) {
+	out = credentialOutput{a: a, path: path, overwrites: path != "" && term.Exists(path)}
 	if path == "" {
 		return out, nil
 	}
+
 	if out.file, err = term.NewPendingFile(path, 0o600); err != nil {
 		return out, bus.E(bus.Invalid, "credential file %s cannot be written: %w", path, err)
 	}
-	if out.replaces && !holdsCredentialOf(path, former) {
+	if out.overwrites && !holdsCredentialOf(path, replacedUser) {
 		out.close()
 		return out, bus.E(bus.Conflict, "file %s exists already, and won't be overwritten because it may hold another secret", path).
 			WithHint("choose another path for --out, or move the existing one out of the way")
@@ -252,16 +272,18 @@ func (o credentialOutput) close() {
 	}
 }
 
-func (o credentialOutput) deliver(handle bus.Handle, key bus.UserKey, text string) error {
-	result := map[string]any{"handle": handle, "nkey": key.NKey()}
+// deliver prints the credential, or writes it to the output file.
+func (o credentialOutput) deliver(username bus.Handle, key bus.UserKey, credential string) error {
+	result := map[string]any{"handle": username, "nkey": key.NKey()}
 	if o.file == nil {
-		signal.Ignore(syscall.SIGPIPE) // SIGPIPE would end the command before it reports the new machine
-		result["credential"] = text
-		return o.a.PrintResult(result, "%s", text)
+		signal.Ignore(syscall.SIGPIPE) // SIGPIPE would kill the command before it reports the new user
+		result["credential"] = credential
+		return o.a.PrintResult(result, "%s", credential)
 	}
-	_, err := o.file.WriteString(text + "\n")
+
+	_, err := o.file.WriteString(credential + "\n")
 	if err == nil {
-		err = term.CommitFile(o.file, o.path, o.replaces)
+		err = term.CommitFile(o.file, o.path, o.overwrites)
 	}
 	if err == nil && o.a.JSON {
 		result["file"] = o.path

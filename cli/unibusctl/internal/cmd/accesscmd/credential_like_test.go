@@ -39,11 +39,11 @@ func TestCopyHasFixedExpiryAndQuota(t *testing.T) {
 		b := oneUser{user: bus.UserInfo{
 			Handle: "orders", Role: bus.Member, Status: bus.Active, Machine: true, Budget: 5, ExpiresAt: c.expiresAt, Account: c.sso,
 		}}
-		m := machineAccess{handle: "orders-2"}
+		m := machineAccess{username: "orders-2"}
 		if err := m.copyAccess(t.Context(), a, b, "orders"); err != nil {
 			t.Fatal(name, err)
 		}
-		patch, err := m.patch(t.Context(), a, b)
+		patch, err := m.userPatch(t.Context(), a, b)
 		if got := formatExpiry(patch.ExpiresAt); err != nil || got != c.want || patch.Budget == nil || *patch.Budget != 5 {
 			t.Errorf("%s: got %+v, %v; want expiry %s and quota 5", name, patch, err, c.want)
 		}

@@ -12,9 +12,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// machineAccess is what credential create gives a machine.
+// machineAccess is the access that "credential create" or "token create" gives a machine user.
 type machineAccess struct {
-	handle   bus.Handle
+	username bus.Handle
 	role     bus.Role // empty: a new machine is a member, and an existing one keeps its role
 	expires  *cmdutil.Deadline
 	rooms    []bus.InvitedRoom
@@ -23,9 +23,9 @@ type machineAccess struct {
 
 	permissionFlags string // the flags of token create that change comes from, for hints
 
-	hasNoRole  map[bus.RoomID]bool       // the rooms whose flag names no role
-	roomExpiry map[bus.RoomID]*time.Time // of the memberships that stay temporary
-	grants     []bus.GrantInfo           // of the existing machine
+	isRoleOmitted  map[bus.RoomID]bool       // the rooms whose --room flag has no role
+	roomExpiry     map[bus.RoomID]*time.Time // of the memberships that stay temporary
+	existingGrants []bus.GrantInfo           // of the machine user whose key is being replaced
 
 	isCopy       bool            // the access is that of the machine that --like names
 	copiedGrants []bus.GrantInfo // of that machine
@@ -35,16 +35,17 @@ type machineAccess struct {
 // parseRoom parses a value of --room.
 func (m *machineAccess) parseRoom(s string) (bus.InvitedRoom, error) {
 	r, err := parseInvitedRoom(s)
-	if m.hasNoRole == nil {
-		m.hasNoRole = map[bus.RoomID]bool{}
+	if m.isRoleOmitted == nil {
+		m.isRoleOmitted = map[bus.RoomID]bool{}
 	}
-	m.hasNoRole[r.Room] = !strings.Contains(s, ":")
+	m.isRoleOmitted[r.Room] = !strings.Contains(s, ":")
 	return r, err
 }
 
-// limit applies topics to the rooms, and rights to the accounts.
-func (m *machineAccess) limit(topics *bus.TopicPermissions, rights *rightsFlags) (err error) {
-	m.change, err = rights.change()
+// applyPermissionFlags applies the topic limits (which may be nil) to m's rooms, and the permission flags to its
+// accounts. It rejects flags that have nothing to apply to.
+func (m *machineAccess) applyPermissionFlags(topics *bus.TopicPermissions, permissions *rightsFlags) (err error) {
+	m.change, err = permissions.change()
 	switch {
 	case err != nil:
 		return err
@@ -53,6 +54,7 @@ func (m *machineAccess) limit(topics *bus.TopicPermissions, rights *rightsFlags)
 	case topics != nil && len(m.rooms) == 0:
 		return term.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
 	}
+
 	if err := limitInvitedRooms(m.rooms, topics); err != nil {
 		return err
 	}
@@ -64,8 +66,9 @@ func (m *machineAccess) limit(topics *bus.TopicPermissions, rights *rightsFlags)
 	return nil
 }
 
-// check finds the mistakes that would stop the command halfway, after the handle is taken or the old key is revoked. With
-// replace it returns the machine as it is now.
+// validate looks for the mistakes that would stop the setup of a machine user halfway, after the username is taken or
+// the old key is revoked. It returns nil for a new user. With replace, it returns the existing user, and records that
+// user's grants and room roles in m.
 func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, replace bool) (*bus.UserDetail, error) {
 	var me bus.UserDetail
 	var err error
@@ -77,6 +80,7 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 			return nil, bus.E(bus.Forbidden, "only an admin may create or replace a credential").WithHint("unibusctl whoami")
 		}
 	}
+
 	if err := m.checkExpiry(ctx, a, b); err != nil {
 		return nil, err
 	}
@@ -86,52 +90,59 @@ func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Bac
 	if err := m.checkAccounts(ctx, b); err != nil {
 		return nil, err
 	}
-	former, err := b.User(ctx, string(m.handle))
+
+	existing, err := b.User(ctx, string(m.username))
 	switch {
 	case bus.CodeOf(err) == bus.NotFound && !replace:
+		// A new user inherits the caller's expiry.
 		return nil, m.checkDelegation(ctx, a, b, me.UserInfo, bus.UserInfo{ExpiresAt: me.FixedExpiry()})
 	case err != nil:
 		return nil, err
-	case former.Kind().IsHook() || !former.Kind().IsMachine():
+	case existing.Kind().IsHook() || !existing.Kind().IsMachine():
 		return nil, bus.E(bus.Conflict, "user %s already exists, and is not a machine user (an application or host), so it can't be given a "+
-			"credential", m.handle).
-			WithHint("unibusctl user show %s; if this is a machine user whose creation was interrupted, mark it with user set --machine", m.handle)
+			"credential", m.username).
+			WithHint("unibusctl user show %s; if this is a machine user whose creation was interrupted, mark it with user set --machine", m.username)
 	case !replace:
 		return nil, bus.E(bus.Conflict, "machine user %s already exists, and its credential cannot be shown again. Credentials are "+
-			"only printed when they are created", m.handle).
+			"only printed when they are created", m.username).
 			WithHint("the same command with --replace, which revokes the old credential")
-	case former.SignPub == me.SignPub:
+	case existing.SignPub == me.SignPub:
 		return nil, bus.E(bus.Forbidden, "user %s cannot replace its own credential: you are logged in as that user, and a failure "+
-			"would lock you out", m.handle).
+			"would lock you out", m.username).
 			WithHint("ask another admin to run the command")
-	case former.ExpiresAt != nil && !cmdutil.ClusterNow(a).Before(*former.ExpiresAt) && m.expires == nil:
-		return nil, bus.E(bus.Conflict, "machine user %s has expired, so a new credential would not work", m.handle).
+	case existing.ExpiresAt != nil && !cmdutil.ClusterNow(a).Before(*existing.ExpiresAt) && m.expires == nil:
+		return nil, bus.E(bus.Conflict, "machine user %s has expired, so a new credential would not work", m.username).
 			WithHint("the same command with --expires 90d")
-	case former.DefaultAccount != "" && len(m.rooms) > 0:
+	case existing.DefaultAccount != "" && len(m.rooms) > 0:
 		return nil, bus.E(bus.Conflict, "user %s logs in to application account %s by default. A user with a default account cannot be in a room",
-			m.handle, former.DefaultAccount).
-			WithHint("omit --room, or first run: unibusctl user set %s --no-default-account", m.handle)
+			m.username, existing.DefaultAccount).
+			WithHint("omit --room, or first run: unibusctl user set %s --no-default-account", m.username)
 	}
-	if err := m.checkDelegation(ctx, a, b, me.UserInfo, former.UserInfo); err != nil {
+
+	if err := m.checkDelegation(ctx, a, b, me.UserInfo, existing.UserInfo); err != nil {
 		return nil, err
 	}
-	m.grants = former.Grants
-	return &former, m.keepRoles(ctx, b, former.NKey)
+	m.existingGrants = existing.Grants
+	return &existing, m.keepExistingRoles(ctx, b, existing.NKey)
 }
 
-// checkSteps has the cluster decide each step without making it, because only the cluster knows all that the machine has and had.
-func (m *machineAccess) checkSteps(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, replace bool) error {
-	patch, err := m.patch(ctx, a, b)
+// dryRunOnCluster asks the cluster whether it would accept each step of the machine user's setup, without making any.
+// Only the cluster knows everything that the user has and had.
+func (m *machineAccess) dryRunOnCluster(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, replace bool) error {
+	patch, err := m.userPatch(ctx, a, b)
 	if err != nil {
 		return err
 	}
 	err = b.CheckMachineSetup(ctx, bus.MachineSetup{
-		Handle: m.handle, Replace: replace, Role: m.role, Expires: patch.Expires, ExpiresAt: patch.ExpiresAt,
+		Handle: m.username, Replace: replace, Role: m.role, Expires: patch.Expires, ExpiresAt: patch.ExpiresAt,
 		Rooms: m.memberships(), Accounts: m.accounts, Rights: m.change.Rights, Amend: m.change.Amend,
 	})
-	if isOlderNode := bus.CodeOf(err) == bus.NotFound; !isOlderNode { // check has found the machine and its rooms
+
+	// validate has already found the user and its rooms, so NotFound means that the node is too old to have this API.
+	if isOlderNode := bus.CodeOf(err) == bus.NotFound; !isOlderNode {
 		return err
 	}
+
 	if replace && len(m.rooms)+len(m.accounts) > 0 {
 		a.WarnAlways("the new credential's access to rooms and accounts can't be checked in advance, because this node's release is too " +
 			"old. The old credential will be revoked even if granting that access fails")
@@ -146,42 +157,48 @@ func (m *machineAccess) memberships() (rooms []bus.MachineRoom) {
 	return rooms
 }
 
-// checkDelegation refuses a machine whose access would outlast that of the calling admin, me, who is zero with --direct. was is
-// the machine before the flags are applied.
-func (m *machineAccess) checkDelegation(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, me, was bus.UserInfo) (err error) {
-	end := was.ExpiresAt
+// checkDelegation returns an error if the machine user's access would outlast that of the calling admin. caller is zero
+// with --direct. machine is the user before the flags are applied.
+func (m *machineAccess) checkDelegation(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, caller, machine bus.UserInfo) (err error) {
+	machineExpiry := machine.ExpiresAt
 	if m.expires != nil {
-		if end, err = m.expires.ResolveTime(ctx, a, b); err != nil {
+		if machineExpiry, err = m.expires.ResolveTime(ctx, a, b); err != nil {
 			return err
 		}
 	}
-	latest := me.FixedExpiry()
-	if cmp.Or(m.role, was.Role) == bus.Admin { // an admin machine would give a user of single sign-on access without signing in
-		latest = me.ExpiresAt
+
+	latestAllowed := caller.FixedExpiry()
+
+	// For an admin machine, the caller's sign-in deadline counts too. Otherwise it would give a single sign-on user
+	// access without signing in.
+	if cmp.Or(m.role, machine.Role) == bus.Admin {
+		latestAllowed = caller.ExpiresAt
 	}
-	if latest == nil || (end != nil && !end.After(*latest)) {
+	if latestAllowed == nil || (machineExpiry != nil && !machineExpiry.After(*latestAllowed)) {
 		return nil
 	}
-	until := latest.UTC().Format(time.RFC3339)
-	return bus.E(bus.Forbidden, "your own access ends at %s, so a credential that you create for user %s cannot last longer than that", until, m.handle).
+
+	until := latestAllowed.UTC().Format(time.RFC3339)
+	return bus.E(bus.Forbidden, "your own access ends at %s, so a credential that you create for user %s cannot last longer than that", until, m.username).
 		WithHint("ask an admin whose access doesn't expire, or create a new machine user with --expires %s", until)
 }
 
-// keepRoles gives each room whose flag names no role the role and the expiry that the existing machine has there.
-func (m *machineAccess) keepRoles(ctx context.Context, b cmdutil.Backend, user string) error {
+// keepExistingRoles keeps the machine user's current role and expiry in each room whose --room flag has no role.
+func (m *machineAccess) keepExistingRoles(ctx context.Context, b cmdutil.Backend, user string) error {
 	m.roomExpiry = map[bus.RoomID]*time.Time{}
 	for i, r := range m.rooms {
-		if !m.hasNoRole[r.Room] {
+		if !m.isRoleOmitted[r.Room] {
 			continue
 		}
-		members, err := cmdutil.OwnersAndUser(ctx, b, r.Room, user, false)
+
+		members, err := cmdutil.OwnersAndUser(ctx, b, r.Room, user, false /* includeFormer */)
 		if err != nil {
 			return err
 		}
-		if has := cmdutil.FindMember(members, user); has.Status == bus.Present {
-			m.rooms[i].Role = has.Role
-			m.roomExpiry[r.Room] = has.ExpiresAt
-			if err := r.Topics.Validate(has.Role); err != nil {
+		if member := cmdutil.FindMember(members, user); member.Status == bus.Present {
+			m.rooms[i].Role = member.Role
+			m.roomExpiry[r.Room] = member.ExpiresAt
+			if err := r.Topics.Validate(member.Role); err != nil {
 				return err
 			}
 		}
@@ -190,13 +207,14 @@ func (m *machineAccess) keepRoles(ctx context.Context, b cmdutil.Backend, user s
 }
 
 func (m *machineAccess) checkExpiry(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) error {
-	patch, err := m.patch(ctx, a, b)
+	patch, err := m.userPatch(ctx, a, b)
 	if err != nil {
 		return err
 	}
 	return patch.Validate(cmdutil.ClusterNow(a))
 }
 
+// checkRooms returns an error unless an admin can add the machine user to each of m's rooms.
 func (m *machineAccess) checkRooms(ctx context.Context, b cmdutil.Backend) error {
 	for _, wanted := range m.rooms {
 		switch r, err := b.Room(ctx, wanted.Room); {
@@ -206,20 +224,24 @@ func (m *machineAccess) checkRooms(ctx context.Context, b cmdutil.Backend) error
 			return bus.E(bus.Conflict, "room %s is archived", r.Room).WithHint("unibusctl room list")
 		case r.Encrypted:
 			return bus.E(bus.Invalid, "room %s is encrypted, so only its owners can add members and share its key", r.Room).
-				WithHint("omit this room for now, then ask one of its owners to run: unibusctl room add %s %s", r.Room, m.handle)
+				WithHint("omit this room for now, then ask one of its owners to run: unibusctl room add %s %s", r.Room, m.username)
 		}
 	}
 	return nil
 }
 
+// checkAccounts returns an error unless each of m's accounts exists on the servers. For a new grant, every node must
+// have it.
 func (m *machineAccess) checkAccounts(ctx context.Context, b cmdutil.Backend) error {
 	if len(m.accounts) == 0 {
 		return nil
 	}
+
 	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{})
 	if err != nil {
 		return err
 	}
+
 	for _, name := range m.accounts {
 		switch i := slices.IndexFunc(list.Accounts, func(x bus.AppAccountInfo) bool { return x.Name == name && x.Declared }); {
 		case i < 0:
@@ -233,25 +255,25 @@ func (m *machineAccess) checkAccounts(ctx context.Context, b cmdutil.Backend) er
 	return nil
 }
 
-// hasGrant reports whether the machine is known to have an account. An existing grant may be changed even if
-// a server lacks the account.
+// hasGrant reports whether the machine user is known to have a grant for account. An existing grant may be changed even
+// if a server lacks the account.
 func (m *machineAccess) hasGrant(ctx context.Context, b cmdutil.Backend, account bus.AppAccount) bool {
-	grants, _ := b.Grants(ctx, bus.GrantQuery{Account: account, User: string(m.handle)})
+	grants, _ := b.Grants(ctx, bus.GrantQuery{Account: account, User: string(m.username)})
 	return len(grants) > 0
 }
 
-// patch returns the change that marks the user as a machine, and sets its expiry and quota.
-func (m *machineAccess) patch(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (_ bus.UserPatch, err error) {
+// userPatch returns the change that marks the user as a machine, and sets its expiry and quota.
+func (m *machineAccess) userPatch(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (_ bus.UserPatch, err error) {
 	isMachine := true
-	var end *time.Time
+	var expiry *time.Time
 	if m.expires != nil {
-		end, err = m.expires.ResolveTime(ctx, a, b)
+		expiry, err = m.expires.ResolveTime(ctx, a, b)
 	}
-	return bus.UserPatch{Machine: &isMachine, Expires: m.expires != nil, ExpiresAt: end, Budget: m.copiedQuota}, err
+	return bus.UserPatch{Machine: &isMachine, Expires: m.expires != nil, ExpiresAt: expiry, Budget: m.copiedQuota}, err
 }
 
-// machineSetup makes the changes of credential create. They are not atomic, and need not be: until the credential is printed,
-// nobody has the key that they give access to.
+// machineSetup creates a machine user or replaces its key, and gives it its access. The changes are not atomic, and
+// need not be: until the credential is printed, nobody has the key that they give access to.
 type machineSetup struct {
 	machineAccess
 	backend cmdutil.Backend
@@ -262,120 +284,132 @@ type machineSetup struct {
 	rotation   bus.Change         // the result of replacing the key
 	stillEnded []bus.WorkloadInfo // see bus.Consequences
 
-	isMarked    bool  // the user is a machine, so that --replace accepts it
-	unconfirmed error // the first change that not all nodes have confirmed
+	isMarkedAsMachine bool  // --replace accepts only such a user
+	unconfirmed       error // the first change that not all nodes have confirmed
 }
 
-// run creates the machine, or replaces the key of former, and gives it its access.
-func (s *machineSetup) run(ctx context.Context, a *cmdutil.App, former *bus.UserDetail) error {
-	if err := s.register(ctx, a, former); err != nil {
+// run creates the machine user, or replaces the key of existing if that isn't nil, and gives it its access.
+func (s *machineSetup) run(ctx context.Context, a *cmdutil.App, existing *bus.UserDetail) error {
+	if err := s.registerKey(ctx, a, existing); err != nil {
 		return err
 	}
-	if err := s.grant(ctx, a); err != nil {
+	if err := s.grantAccess(ctx, a); err != nil {
 		return s.unfinishedError(err)
 	}
 	return nil
 }
 
-// register adds the user with the new key, or gives that key to former. This step comes first, so that the
-// old key never gets the new access.
-func (s *machineSetup) register(ctx context.Context, a *cmdutil.App, former *bus.UserDetail) error {
-	if former != nil {
-		s.isMarked = true
-		done, err := cmdutil.RotateKey(ctx, a, s.backend, former.NKey, s.key)
+// registerKey adds a user with the new key, or gives that key to existing if that isn't nil. This step comes first, so
+// that the old key never gets the new access.
+func (s *machineSetup) registerKey(ctx context.Context, a *cmdutil.App, existing *bus.UserDetail) error {
+	if existing != nil {
+		s.isMarkedAsMachine = true
+		rotation, err := cmdutil.RotateKey(ctx, a, s.backend, existing.NKey, s.key)
 		if err == nil {
-			s.rotation = done
-			s.unconfirmed = cmdutil.CheckConfirmed(done,
+			s.rotation = rotation
+			s.unconfirmed = cmdutil.CheckConfirmed(rotation,
 				bus.Command("keep the credential, and confirm that the old key is revoked: unibusctl user revoke %s --only-this-key",
-					former.NKey))
+					existing.NKey))
 		}
 		return err
 	}
+
 	role := cmp.Or(s.role, bus.Member)
-	if role == bus.Admin { // the role comes later: until its key is delivered, it must not count as the last admin
+	if role == bus.Admin { // promote it last: until its key is delivered, it must not count as the last admin
 		role = bus.Member
 	}
-	err := s.record(s.backend.AddUser(ctx, s.key, s.handle, role))
+	err := s.recordResult(s.backend.AddUser(ctx, s.key, s.username, role))
 	if bus.CodeOf(err) == bus.Unavailable {
 		return bus.E(bus.Unavailable, "%w", err).
-			WithHint("run the command again. If it reports that user %s already exists, first run: unibusctl user set %s --machine", s.handle, s.handle)
+			WithHint("run the command again. If it reports that user %s already exists, first run: unibusctl user set %s --machine", s.username, s.username)
 	}
 	return err
 }
 
-func (s *machineSetup) grant(ctx context.Context, a *cmdutil.App) error {
+// grantAccess marks the registered user as a machine, and gives it its role, expiry, rooms and accounts. It stops at
+// the first error.
+func (s *machineSetup) grantAccess(ctx context.Context, a *cmdutil.App) error {
 	b := s.backend
 	user := s.key.NKey()
-	patch, err := s.patch(ctx, a, b)
+
+	patch, err := s.userPatch(ctx, a, b)
 	if err != nil {
 		return err
 	}
-	isLowered := s.role != "" && s.role != bus.Admin
-	if isLowered {
+	isNonAdminRole := s.role != "" && s.role != bus.Admin
+	if isNonAdminRole {
 		patch.Role = &s.role
 	}
 	patch.DisableKey = s.disablesKey
-	marked, err := b.PatchUser(ctx, user, patch)
-	if s.disablesKey { // the key has never been used, so a server that is down has no connection to close
-		marked.Unproven = nil
-		marked.Congestion = ""
+
+	patchResult, err := b.PatchUser(ctx, user, patch)
+	if s.disablesKey {
+		// The key has never been used, so a server that is down has no connection to close, and needn't confirm.
+		patchResult.Unproven = nil
+		patchResult.Congestion = ""
 	}
-	if err := s.record(marked, err); err != nil {
+	if err := s.recordResult(patchResult, err); err != nil {
 		return err
 	}
-	s.isMarked = true
+	s.isMarkedAsMachine = true
+
 	for _, r := range s.memberships() {
-		if err := s.record(b.AdmitMember(ctx, r.Room, user, r.Grant())); err != nil {
+		if err := s.recordResult(b.AdmitMember(ctx, r.Room, user, r.Grant())); err != nil {
 			return err
 		}
 	}
 	for _, account := range s.accounts {
-		if _, hasGrant := cmdutil.FindGrant(s.grants, account); hasGrant && s.change.Rights == nil {
-			continue // if it has ended since the check, a request would bring it back
+		if _, hasGrant := cmdutil.FindGrant(s.existingGrants, account); hasGrant && s.change.Rights == nil {
+			continue // if the grant has ended since the check, a request would bring it back
 		}
-		if err := s.record(b.GrantAccount(ctx, account, user, s.change)); err != nil {
+		if err := s.recordResult(b.GrantAccount(ctx, account, user, s.change)); err != nil {
 			return err
 		}
 	}
 	for _, g := range s.copiedGrants {
-		if err := s.record(b.GrantAccount(ctx, g.Account, user, copyOfGrant(g))); err != nil {
+		if err := s.recordResult(b.GrantAccount(ctx, g.Account, user, copyOfGrant(g))); err != nil {
 			return err
 		}
 	}
+
+	// The admin role comes last, so that a half-finished user never counts as the last admin.
 	if s.role == bus.Admin {
-		return s.record(b.PatchUser(ctx, user, bus.UserPatch{Role: &s.role}))
+		return s.recordResult(b.PatchUser(ctx, user, bus.UserPatch{Role: &s.role}))
 	}
 	return nil
 }
 
-// record remembers a change that is committed but not confirmed. The command goes on, because otherwise no credential could be
-// replaced while a node is down.
-func (s *machineSetup) record(done bus.Change, err error) error {
-	if done.Consequences != nil {
-		s.stillEnded = append(s.stillEnded, done.Consequences.StillEnded...)
+// recordResult takes the results of one change, and returns err. It remembers the first change that is committed but
+// not confirmed by all nodes. That isn't an error here, because otherwise no credential could be replaced while a node
+// is down.
+func (s *machineSetup) recordResult(change bus.Change, err error) error {
+	if change.Consequences != nil {
+		s.stillEnded = append(s.stillEnded, change.Consequences.StillEnded...)
 	}
 	if err == nil && s.unconfirmed == nil {
-		s.unconfirmed = cmdutil.CheckConfirmed(done, bus.Command("keep the credential, and check its access: unibusctl user show %s", s.handle))
+		s.unconfirmed = cmdutil.CheckConfirmed(change, bus.Command("keep the credential, and check its access: unibusctl user show %s", s.username))
 	}
 	return err
 }
 
-// unfinishedError says how to go on after a failure that has left the machine with a key that nobody has.
+// unfinishedError wraps cause, a failure that has left the machine user with a key that nobody has. The error's hint
+// says how to finish the setup.
 func (s *machineSetup) unfinishedError(cause error) error {
-	next := "repeat the command with --replace"
+	hint := "repeat the command with --replace"
 	if code := bus.CodeOf(cause); code == bus.Conflict || code == bus.Forbidden {
-		next += ", and omit the room, account or setting that was rejected"
+		hint += ", and omit the room, account or setting that was rejected"
 	}
-	if !s.isMarked {
-		next = bus.Command("unibusctl user set %s --machine; then %s", s.handle, bus.ShellLiteral(next))
+	if !s.isMarkedAsMachine {
+		hint = bus.Command("unibusctl user set %s --machine; then %s", s.username, bus.ShellLiteral(hint))
 	}
 	if s.isCopy { // --replace would not copy the missing access
-		next = bus.Command("unibusctl user revoke %s; then repeat the command with another username", s.handle)
+		hint = bus.Command("unibusctl user revoke %s; then repeat the command with another username", s.username)
 	}
+
 	code := bus.CodeOf(cause)
 	if term.ExitCode(cause) == term.ExitUnavailable {
 		code = bus.Unavailable
 	}
 	return bus.E(code, "setup failed partway: machine user %s exists, but has no credential that works: %w",
-		s.handle, cause).WithHint("%s", bus.ShellLiteral(next))
+		s.username, cause).WithHint("%s", bus.ShellLiteral(hint))
 }

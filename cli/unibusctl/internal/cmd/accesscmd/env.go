@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// EnvCommand returns the "env" command.
 func EnvCommand(a *cmdutil.App) *cli.Command {
 	var shell bool
 	return &cli.Command{
@@ -31,10 +32,13 @@ func EnvCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runEnv prints each setting and where it comes from. With shell, it prints export commands for a standard NATS client
+// instead.
 func runEnv(a *cmdutil.App, shell bool) error {
 	if shell && a.JSON {
 		return term.Usagef("set --shell or --json, not both")
 	}
+
 	cmdutil.WarnIfNATSVarsSet(a)
 	if shell {
 		return printClientVariables(a)
@@ -42,8 +46,9 @@ func runEnv(a *cmdutil.App, shell bool) error {
 	if a.IsBrief() {
 		return showSettings(a, a.Settings.Origins)
 	}
+
 	out := map[string]any{"settings": a.Settings.Origins}
-	if a.JSON { // env must also work, and help, while the settings are incomplete
+	if a.JSON { // ignore errors, because env must also work while the settings are incomplete
 		if c, err := loadClientSettings(a); err == nil {
 			out["client"] = c
 		}
@@ -72,6 +77,7 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 	if err := cmdutil.RequireProfileFiles(a, "a stock NATS client"); err != nil {
 		return c, err
 	}
+
 	c = clientSettings{URL: a.Settings.NATSURL, CA: a.Settings.CA, Identity: a.Settings.Identity}
 	key, err := cmdutil.OwnKey(a)
 	if err != nil {
@@ -85,6 +91,7 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 			return c, err
 		}
 	}
+
 	c.InboxPrefix = bus.InboxPrefix(key)
 	c.JSPrefix = bus.JetStreamPrefix(key)
 	c.NKey = key.NKey()

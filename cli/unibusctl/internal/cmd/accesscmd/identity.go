@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// IdentityCommand returns the "identity" command.
 func IdentityCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "identity", Usage: "make and read the key of a user",
@@ -77,6 +78,7 @@ func identityConvertCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// printKey prints a public key as hex and as an nkey, with the path of its file unless that is empty.
 func printKey(a *cmdutil.App, key bus.UserKey, path string) error {
 	value := struct {
 		File    string `json:"file,omitempty"`

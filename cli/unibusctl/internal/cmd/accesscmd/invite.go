@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// InviteCommand returns the "invite" command.
 func InviteCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "invite", Usage: "invite people or hosts to join the cluster",
@@ -35,8 +36,10 @@ func InviteCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// inviteCreateCommand returns the command that creates an invite. It takes a name and usage because it is available as
+// both "invite create" and "user invite".
 func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
-	var i bus.NewInvite
+	var invite bus.NewInvite
 	var reuse reuseFlags
 	var topics cmdutil.TopicFlags
 	var accounts invitedAccountFlags
@@ -55,49 +58,50 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{
 				Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`: the user's role",
-				Action: cmdutil.ParseInto(&i.Role, bus.ParseRole),
+				Action: cmdutil.ParseInto(&invite.Role, bus.ParseRole),
 			},
 			&cli.StringFlag{
 				Name: "handle", Usage: "`NAME` of the new user; by default they choose their own",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&i.Handle, bus.ParseHandle)),
+				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&invite.Handle, bus.ParseHandle)),
 			},
 			&cli.StringSliceFlag{
 				Name:   "room",
 				Usage:  "add the user to a room, as `ROOM:ROLE`; ROLE is reader, writer (the default) or owner (repeat)",
-				Action: cmdutil.ParseIntoList(&i.Rooms, parseInvitedRoom),
+				Action: cmdutil.ParseIntoList(&invite.Rooms, parseInvitedRoom),
 			},
 			&cli.StringFlag{
 				Name: "expires", Value: "24h", Usage: "`DURATION` in which the invite can be used, 1m to 30d, or to 365d with --uses",
 				Action: func(c *cli.Context, s string) error {
 					if c.IsSet("uses") {
-						return cmdutil.ParseInto(&i.TTL, bus.ParseSeconds)(c, s)
+						return cmdutil.ParseInto(&invite.TTL, bus.ParseSeconds)(c, s)
 					}
-					return cmdutil.ParseInto(&i.TTL, parseInviteTTL)(c, s)
+					return cmdutil.ParseInto(&invite.TTL, parseInviteTTL)(c, s)
 				},
 			},
 			&cli.StringFlag{
 				Name:   "expires-after",
 				Usage:  "`DURATION` of the user's access after joining, such as 30d; default: unlimited",
-				Action: cmdutil.ParseInto(&i.Access, bus.ParseSeconds),
+				Action: cmdutil.ParseInto(&invite.Access, bus.ParseSeconds),
 			},
 		}, topics.Flags(), reuse.flags(), accounts.flags()),
 		Action: func(c *cli.Context) (err error) {
-			if i.Reusable, err = reuse.reuse(); err != nil {
+			if invite.Reusable, err = reuse.reuse(); err != nil {
 				return err
 			}
-			if i.Reusable != nil && i.TTL == 0 { // it would mean the default
+			if invite.Reusable != nil && invite.TTL == 0 { // the API would take 0 for the default
 				return term.Usagef("a reusable invite must be valid for 1m to 365d")
 			}
-			if err := limitInvitedRooms(i.Rooms, topics.Permissions()); err != nil {
+			if err := limitInvitedRooms(invite.Rooms, topics.Permissions()); err != nil {
 				return err
 			}
-			if err := accounts.addTo(&i); err != nil {
+			if err := accounts.addTo(&invite); err != nil {
 				return err
 			}
-			if err := runInviteCreate(c.Context, a, i); err != nil {
+
+			if err := runInviteCreate(c.Context, a, invite); err != nil {
 				return err
 			}
-			noteInvitedAccessDuration(a, i, c.IsSet("expires"))
+			noteInvitedAccessDuration(a, invite, c.IsSet("expires"))
 			return nil
 		},
 	}
@@ -111,46 +115,51 @@ func parseInviteTTL(s string) (time.Duration, error) {
 	return d, err
 }
 
-func runInviteCreate(ctx context.Context, a *cmdutil.App, i bus.NewInvite) error {
-	if err := i.Validate(); err != nil {
+// runInviteCreate creates an invite, and prints the join command for its recipient.
+func runInviteCreate(ctx context.Context, a *cmdutil.App, invite bus.NewInvite) error {
+	if err := invite.Validate(); err != nil {
 		return err
 	}
-	for _, given := range i.Accounts {
-		if i.Handle != "" {
-			given.AccountRights = given.For(i.Handle)
+
+	// Show what the account permissions will allow, with the username filled in if it is known.
+	for _, granted := range invite.Accounts {
+		if invite.Handle != "" {
+			granted.AccountRights = granted.For(invite.Handle)
 		}
-		reportPermissions(a, given, given.AccountRights)
+		reportPermissions(a, granted, granted.AccountRights)
 	}
-	pin, err := cmdutil.CAPin(ctx, a)
+
+	caPin, err := cmdutil.CAPin(ctx, a)
 	if err != nil {
 		return err
 	}
 	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows the result", func(ctx context.Context, b cmdutil.Backend) error {
-		made, err := b.CreateInvite(ctx, i)
+		created, err := b.CreateInvite(ctx, invite)
 		if err != nil {
 			return err
 		}
-		if a.IsBrief() && made.Reusable != nil {
-			a.Infof("Created invite %s for %s, valid for %s. Each host runs:", made.ID, cmdutil.DescribeHosts(*made.Reusable),
-				term.FormatDuration(i.TTL))
+
+		if a.IsBrief() && created.Reusable != nil {
+			a.Infof("Created invite %s for %s, valid for %s. Each host runs:", created.ID, cmdutil.DescribeHosts(*created.Reusable),
+				term.FormatDuration(invite.TTL))
 		} else if a.IsBrief() {
-			a.Infof("Created an invite for %s%s, valid for %s. Send them this command:", describeInvitee(made.InviteInfo),
-				describeInvitedAccounts(made.Accounts), term.FormatDuration(i.TTL))
+			a.Infof("Created an invite for %s%s, valid for %s. Send them this command:", describeInvitee(created.InviteInfo),
+				describeInvitedAccounts(created.Accounts), term.FormatDuration(invite.TTL))
 		} else if !a.JSON {
-			a.Infof("invite %s for %s, until %s; the newcomer runs:", made.ID, cmdutil.DescribeInvite(made.InviteInfo),
-				term.FormatTime(&made.ExpiresAt))
+			a.Infof("invite %s for %s, until %s; the newcomer runs:", created.ID, cmdutil.DescribeInvite(created.InviteInfo),
+				term.FormatTime(&created.ExpiresAt))
 		}
-		return printJoinCommand(ctx, a, b, made, pin)
+		return printJoinCommand(ctx, a, b, created, caPin)
 	})
 }
 
 // noteInvitedAccessDuration says at a terminal when the new user's access will expire, because the invite's own expiry is easily
 // mistaken for that.
-func noteInvitedAccessDuration(a *cmdutil.App, i bus.NewInvite, hasExpiresFlag bool) {
+func noteInvitedAccessDuration(a *cmdutil.App, invite bus.NewInvite, hasExpiresFlag bool) {
 	switch {
-	case !a.IsBrief() || i.Reusable != nil:
-	case i.Access > 0:
-		a.Infof("Their access will expire %s after they join.", term.FormatDuration(i.Access))
+	case !a.IsBrief() || invite.Reusable != nil: // only for a personal invite, in a terminal
+	case invite.Access > 0:
+		a.Infof("Their access will expire %s after they join.", term.FormatDuration(invite.Access))
 	case hasExpiresFlag:
 		a.Infof("Note: --expires only limits how long the invite can be used. Their access will be permanent. To limit it, " +
 			"withdraw this invite and create one with --expires-after.")
@@ -165,12 +174,14 @@ func describeInvitedAccounts(accounts []bus.AccountAccess) string {
 	return ", with " + cmdutil.JoinEach(accounts, describeAccountAccess)
 }
 
-func printJoinCommand(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, made bus.InviteCreated, pin string) error {
-	join := cmdutil.FormatJoinCommand(a, made.Token, pin)
-	if made.Reusable != nil {
+// printJoinCommand prints the command with which the recipient of an invite joins. caPin is the fingerprint of the
+// cluster's CA.
+func printJoinCommand(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, created bus.InviteCreated, caPin string) error {
+	join := cmdutil.FormatJoinCommand(a, created.Token, caPin)
+	if created.Reusable != nil {
 		join += " --retry " + bus.BriefDuration(fleetRetry)
 	}
-	err := a.PrintResult(map[string]any{"invite": made, "join": join}, "%s", join)
+	err := a.PrintResult(map[string]any{"invite": created, "join": join}, "%s", join)
 	if line := cmdutil.ReplicaStatusLine(ctx, b); line != "" { // stdout carries only the join command
 		a.Infof("%s", line)
 	}
@@ -179,8 +190,8 @@ func printJoinCommand(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, ma
 
 // parseInvitedRoom parses ROOM:ROLE. The default role is writer, as in room add.
 func parseInvitedRoom(s string) (bus.InvitedRoom, error) {
-	name, roleName, given := strings.Cut(s, ":")
-	if !given {
+	name, roleName, hasRole := strings.Cut(s, ":")
+	if !hasRole {
 		roleName = string(bus.Writer)
 	}
 	id, err := bus.ParseRoomID(name)
@@ -201,54 +212,60 @@ func inviteListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runInviteList prints the cluster's invites, with their status and who has used them.
 func runInviteList(ctx context.Context, a *cmdutil.App) error {
-	names := map[bus.UserKey]bus.Handle{}
+	usernames := map[bus.UserKey]bus.Handle{}
 	invites, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.InviteInfo, error) {
 		invites, err := b.Invites(ctx)
 		if err != nil || a.JSON || !slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.UsedBy != nil }) {
 			return invites, err
 		}
+
+		// The table shows who used each invite, so it needs the usernames.
 		users, err := b.AllUsers(ctx, bus.UserQuery{})
 		for _, u := range users {
-			names[u.SignPub] = u.Handle
+			usernames[u.SignPub] = u.Handle
 		}
 		return invites, err
 	})
 	if err != nil {
 		return err
 	}
+
 	if len(invites) == 0 {
 		a.Infof("no invites. To create one: unibusctl invite create")
 	}
 	if a.IsBrief() {
-		return showInvites(a, invites, names)
+		return showInvites(a, invites, usernames)
 	}
+
 	now := cmdutil.ClusterNow(a)
 	return term.PrintRows(&a.Console, map[string]any{"invites": invites}, invites,
-		table.Row{"id", "status", "role", "handle", "rooms", "expires", "used by"}, func(i bus.InviteInfo) table.Row {
-			status := string(i.Status)
-			used := "-"
-			rooms := make([]string, len(i.Rooms))
+		table.Row{"id", "status", "role", "handle", "rooms", "expires", "used by"}, func(invite bus.InviteInfo) table.Row {
+			status := string(invite.Status)
+			usedBy := "-"
+			rooms := make([]string, len(invite.Rooms))
 			switch {
-			case i.Status != bus.InviteOpen:
-			case !now.Before(i.ExpiresAt):
+			case invite.Status != bus.InviteOpen: // keep the stored status
+			case !now.Before(invite.ExpiresAt):
 				status = "expired"
-			case i.Dead != "":
-				status = "dead: " + i.Dead
-			case isUsedUp(i):
+			case invite.Dead != "":
+				status = "dead: " + invite.Dead
+			case isUsedUp(invite):
 				status = statusUsedUp
 			}
-			if i.Reusable != nil {
-				used = formatUses(i)
-				i.Handle = bus.Handle(i.Reusable.Handles)
+
+			if invite.Reusable != nil {
+				usedBy = formatUses(invite)
+				invite.Handle = bus.Handle(invite.Reusable.Handles)
 			}
-			if i.UsedBy != nil {
-				used = cmp.Or(string(names[*i.UsedBy]), i.UsedBy.NKey())
+			if invite.UsedBy != nil {
+				usedBy = cmp.Or(string(usernames[*invite.UsedBy]), invite.UsedBy.NKey())
 			}
-			for n, r := range i.Rooms {
+			for n, r := range invite.Rooms {
 				rooms[n] = fmt.Sprintf("%s:%s", r.Room, r.Role)
 			}
-			return table.Row{i.ID, status, i.Role, i.Handle, strings.Join(rooms, " "), term.FormatTime(&i.ExpiresAt), used}
+			return table.Row{invite.ID, status, invite.Role, invite.Handle, strings.Join(rooms, " "), term.FormatTime(&invite.ExpiresAt), usedBy}
 		})
 }
 
@@ -281,22 +298,26 @@ func parseInviteID(s string) (string, error) {
 	return s, nil
 }
 
+// runInviteWithdraw asks for confirmation, and then withdraws an invite.
 func runInviteWithdraw(ctx context.Context, a *cmdutil.App, id string) error {
 	if err := a.Confirm(fmt.Sprintf("withdraw invite %s permanently?", id)); err != nil {
 		return err
 	}
+
 	return a.RunWithInterruptGrace(ctx, "unibusctl invite list shows the result", func(ctx context.Context, b cmdutil.Backend) error {
 		info, already, err := b.WithdrawInvite(ctx, id)
 		if err != nil {
 			return err
 		}
-		what := term.Reworded("Withdrew invite %s.", "withdrawn invite %s", info.ID)
+
+		message := term.Reworded("Withdrew invite %s.", "withdrawn invite %s", info.ID)
 		if already {
-			what = term.Reworded(
+			message = term.Reworded(
 				"No change: invite %s is already withdrawn.",
 				"already_withdrawn invite %s", info.ID)
 		}
-		err = a.PrintResult(map[string]any{"what": what.Released, "already": already, "invite": info}, "%s", a.ForStdout(what))
+		err = a.PrintResult(map[string]any{"what": message.Released, "already": already, "invite": info}, "%s", a.ForStdout(message))
+
 		if info.Uses > 0 && !already && !a.JSON {
 			a.Infof("hosts that joined with this invite keep their access. To revoke them too: %s",
 				bus.Command("unibusctl invite withdraw %s --revoke-users", id))

@@ -74,14 +74,14 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			},
 			&cli.BoolFlag{Name: "mqtt", Usage: "with --leaf: also enable MQTT on the leaf node", Destination: &o.hasMQTT},
 		}, rights.flags()...),
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.handle, bus.ParseHandle)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.username, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
 			var err error
 			o.machine.permissionFlags = rights.commandLine()
 			if o.machine.change, err = rights.change(); err != nil {
 				return err
 			}
-			hasMachine := o.machine.handle != ""
+			hasMachine := o.machine.username != ""
 			switch {
 			case hasMachine && (o.user != "" || o.forRooms):
 				return term.Usagef("the MACHINE argument can't be combined with --user or --rooms. To create a token that lets a machine " +
@@ -96,7 +96,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			case c.IsSet("out") && o.out == "":
 				return term.Usagef("--out needs the name of a file")
 			}
-			if err := confirmSimilarMachine(c.Context, a, o.machine.handle); err != nil {
+			if err := confirmSimilarMachine(c.Context, a, o.machine.username); err != nil {
 				return err
 			}
 			if o.token.Leaf || o.hasMQTT {
@@ -105,7 +105,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			if !hasMachine {
 				return runTokenCreate(c.Context, a, o)
 			}
-			o.user = string(o.machine.handle)
+			o.user = string(o.machine.username)
 			o.machine.accounts = []bus.AppAccount{o.token.Account}
 			if err = runTokenCreate(c.Context, a, o); err == nil {
 				printConnectionSettings(a)
@@ -127,7 +127,7 @@ func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) e
 	}
 	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) error {
-			if o.machine.handle != "" {
+			if o.machine.username != "" {
 				if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
 					return err
 				}

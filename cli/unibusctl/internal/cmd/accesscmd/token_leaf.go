@@ -31,7 +31,7 @@ func (o tokenCreateOptions) checkLeafUsage() error {
 }
 
 func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) error {
-	o.user = cmp.Or(string(o.machine.handle), o.user)
+	o.user = cmp.Or(string(o.machine.username), o.user)
 	o.machine.accounts = []bus.AppAccount{o.token.Account}
 	if err := o.checkLeafUsage(); err != nil {
 		return err
@@ -45,7 +45,7 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 			if site.CA, err = siteconf.ReadCA(site.Cluster, a.Settings.CA); err != nil {
 				return err
 			}
-			if o.machine.handle != "" {
+			if o.machine.username != "" {
 				if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
 					return err
 				}

@@ -16,17 +16,17 @@ import (
 // so that a script that renews its token cannot undo a revoke or a limit.
 func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
 	account := m.accounts[0]
-	switch _, err := b.User(ctx, string(m.handle)); {
+	switch _, err := b.User(ctx, string(m.username)); {
 	case err == nil && m.change.Rights != nil:
-		return bus.E(bus.Conflict, "user %s exists already, and creating a token can't change its permissions", m.handle).
-			WithHint("omit the permission flags, or pass them to: unibusctl account grant %s %s", account, m.handle)
+		return bus.E(bus.Conflict, "user %s exists already, and creating a token can't change its permissions", m.username).
+			WithHint("omit the permission flags, or pass them to: unibusctl account grant %s %s", account, m.username)
 	case err == nil, bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
 	if _, err := m.check(ctx, a, b, false); err != nil {
 		return err
 	}
-	if err := m.checkSteps(ctx, a, b, false); err != nil {
+	if err := m.dryRunOnCluster(ctx, a, b, false); err != nil {
 		return err
 	}
 	canDisableKey, err := b.CanDisableKeys(ctx)
@@ -42,11 +42,11 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	if setup.key, err = cmdutil.UserKeyOf(pair); err != nil {
 		return err
 	}
-	if err := setup.register(ctx, a, nil); err != nil {
+	if err := setup.registerKey(ctx, a, nil); err != nil {
 		return err
 	}
-	if err := setup.grant(ctx, a); err != nil {
-		return bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", m.handle, err).
+	if err := setup.grantAccess(ctx, a); err != nil {
+		return bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", m.username, err).
 			WithHint("%s", setup.finishTokenMachineHint())
 	}
 	extent := "full"
@@ -57,7 +57,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	case !rights.Equal(bus.AccountRights{}):
 		extent = "limited"
 	}
-	a.Infof("Added machine user %s, with %s access to account %s.", m.handle, extent, account)
+	a.Infof("Added machine user %s, with %s access to account %s.", m.username, extent, account)
 	if setup.unconfirmed != nil {
 		a.WarnAlways("%v", setup.unconfirmed)
 	}
@@ -66,11 +66,11 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 
 // finishTokenMachineHint returns the commands that give a half-created machine exactly the access that was requested.
 func (s *machineSetup) finishTokenMachineHint() bus.ShellLiteral {
-	mark := bus.Command("unibusctl user set %s --machine", s.handle)
+	mark := bus.Command("unibusctl user set %s --machine", s.username)
 	if s.disablesKey {
 		mark += " --no-key"
 	}
-	grant := bus.Command("unibusctl account grant %s %s", s.accounts[0], s.handle) + s.permissionFlags
+	grant := bus.Command("unibusctl account grant %s %s", s.accounts[0], s.username) + s.permissionFlags
 	repeat := "then repeat the command"
 	if s.permissionFlags != "" {
 		repeat += " without the permission flags"

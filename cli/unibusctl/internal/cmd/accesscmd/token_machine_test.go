@@ -16,7 +16,7 @@ func TestUnfinishedTokenMachineKeepsItsLimits(t *testing.T) {
 		"--read-only --preset read-bucket:carts":        {readOnly: true, presets: []bus.Preset{"read-bucket:carts"}},
 		"--allow-responses 1/2m --deny-subscribe 'a.>'": {responses: responses, subscribe: bus.SubjectPatterns{Deny: []string{"a.>"}}},
 	} {
-		m := machineAccess{handle: "ci", accounts: []bus.AppAccount{"shop"}, permissionFlags: rights.commandLine()}
+		m := machineAccess{username: "ci", accounts: []bus.AppAccount{"shop"}, permissionFlags: rights.commandLine()}
 		s := machineSetup{machineAccess: m, disablesKey: true}
 		want := "unibusctl user set ci --machine --no-key; unibusctl account grant shop ci " + flags +
 			"; then repeat the command without the permission flags"
