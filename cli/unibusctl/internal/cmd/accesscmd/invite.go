@@ -85,7 +85,7 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 			},
 		}, topics.Flags(), reuse.flags(), accounts.flags()),
 		Action: func(c *cli.Context) (err error) {
-			if invite.Reusable, err = reuse.reuse(); err != nil {
+			if invite.Reusable, err = reuse.settings(); err != nil {
 				return err
 			}
 			if invite.Reusable != nil && invite.TTL == 0 { // the API would take 0 for the default

@@ -51,8 +51,8 @@ func parseUses(s string) (int, error) {
 	return n, nil
 }
 
-// reuse returns nil if no flag was given.
-func (r *reuseFlags) reuse() (*bus.InviteReuse, error) {
+// settings returns the settings of a reusable invite, or nil if none of the flags was given.
+func (r *reuseFlags) settings() (*bus.InviteReuse, error) {
 	switch {
 	case *r == reuseFlags{}:
 		return nil, nil
@@ -87,30 +87,30 @@ func (f *invitedAccountFlags) flags() []cli.Flag {
 	}, f.rights.flags()...)
 }
 
-// addTo gives i the accounts. The rights apply to each of them.
-func (f *invitedAccountFlags) addTo(i *bus.NewInvite) error {
-	rights, err := f.rights.rights()
+// addTo adds the accounts in the flags to an invite. Each gets the permissions in the flags, or full access by default.
+func (f *invitedAccountFlags) addTo(invite *bus.NewInvite) error {
+	permissions, err := f.rights.rights()
 	switch {
 	case err != nil:
 		return err
-	case len(f.accounts) == 0 && rights != nil:
+	case len(f.accounts) == 0 && permissions != nil:
 		return term.Usagef("the permission flags only apply to application accounts: add --account ACCOUNT")
 	case f.isDefault && len(f.accounts) != 1:
 		return term.Usagef("--default needs exactly one --account")
 	case f.isDefault:
-		i.DefaultAccount = f.accounts[0]
+		invite.DefaultAccount = f.accounts[0]
 	}
-	if rights == nil {
-		rights = &bus.AccountRights{Mode: bus.AccountFull}
+
+	if permissions == nil {
+		permissions = &bus.AccountRights{Mode: bus.AccountFull}
 	}
 	for _, account := range f.accounts {
-		i.Accounts = append(i.Accounts, bus.AccountAccess{Account: account, AccountRights: *rights})
+		invite.Accounts = append(invite.Accounts, bus.AccountAccess{Account: account, AccountRights: *permissions})
 	}
 	return nil
 }
 
-// limitInvitedRooms applies topics, which may be nil, to every room of an invite. Its patterns for publishing apply only to
-// writers, if there are any.
+// limitInvitedRooms applies the topic limits, which may be nil, to every room of an invite.
 func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) error {
 	if topics == nil {
 		return nil
@@ -118,6 +118,9 @@ func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) er
 	if len(rooms) == 0 {
 		return term.Usagef("--subscribe and --publish only apply to rooms: add --room ROOM")
 	}
+
+	// The publish patterns apply only to the rooms where the user may publish. If there is no such room, they stay, so
+	// that validation rejects them.
 	hasWriter := slices.ContainsFunc(rooms, func(r bus.InvitedRoom) bool { return r.Role.MayPublish() })
 	for n, r := range rooms {
 		rooms[n].Topics = topics
@@ -128,7 +131,8 @@ func limitInvitedRooms(rooms []bus.InvitedRoom, topics *bus.TopicPermissions) er
 	return nil
 }
 
-// inviteStatus returns the status of an invite as people need it: an open invite may be of no use any more.
+// inviteStatus returns the status to display for an invite. An invite whose stored status is open may be expired,
+// invalidated or used up.
 func inviteStatus(a *cmdutil.App, i bus.InviteInfo) string {
 	switch {
 	case i.Status != bus.InviteOpen:
@@ -168,9 +172,10 @@ func findInvite(ctx context.Context, b cmdutil.Backend, id string) (bus.InviteIn
 	return bus.InviteInfo{}, cmp.Or(err, error(bus.E(bus.NotFound, "there is no invite %s", id).WithHint("unibusctl invite list")))
 }
 
+// runInviteShow prints an invite, and the users who joined with it.
 func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 	var invite bus.InviteInfo
-	all, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (_ []bus.UserInfo, err error) {
+	allUsers, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (_ []bus.UserInfo, err error) {
 		if invite, err = findInvite(ctx, b, id); err != nil {
 			return nil, err
 		}
@@ -179,10 +184,12 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 	if err != nil {
 		return err
 	}
+
+	// Hosts refer to their reusable invite, whereas a personal invite refers to its user.
 	users := []bus.UserInfo{}
-	names := map[string]string{}
-	for _, u := range all {
-		names[u.NKey] = string(u.Handle)
+	usernames := map[string]string{}
+	for _, u := range allUsers {
+		usernames[u.NKey] = string(u.Handle)
 		if u.Invite == id || (invite.UsedBy != nil && u.SignPub == *invite.UsedBy) {
 			users = append(users, u)
 		}
@@ -190,10 +197,11 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
 		return cmp.Or(cmp.Compare(x.Handle, y.Handle), x.CreatedAt.Compare(y.CreatedAt))
 	})
+
 	if a.JSON {
 		return a.Print(map[string]any{"invite": invite, "users": users}, nil)
 	}
-	if err := a.PrintFields(inviteFields(a, invite, names)); err != nil || len(users) == 0 {
+	if err := a.PrintFields(inviteFields(a, invite, usernames)); err != nil || len(users) == 0 {
 		return err
 	}
 	if err := a.Printf(""); err != nil {
@@ -202,43 +210,46 @@ func runInviteShow(ctx context.Context, a *cmdutil.App, id string) error {
 	return showUsers(a, users)
 }
 
-// inviteFields describes an invite. names has the handle of each nkey.
-func inviteFields(a *cmdutil.App, i bus.InviteInfo, names map[string]string) (f cmdutil.FieldList) {
-	absence := func(name string, seconds int64) {
+// inviteFields returns the lines that "invite show" prints about an invite. usernames maps nkeys to usernames.
+func inviteFields(a *cmdutil.App, invite bus.InviteInfo, usernames map[string]string) (fields cmdutil.FieldList) {
+	addAbsenceLimit := func(name string, seconds int64) {
 		if seconds != 0 {
-			f.Add(name, "after an absence of "+term.FormatDuration(time.Duration(seconds)*time.Second))
+			fields.Add(name, "after an absence of "+term.FormatDuration(time.Duration(seconds)*time.Second))
 		}
 	}
-	f.Add("Invite", i.ID)
-	f.Add("Status", inviteStatus(a, i))
-	f.Add("For", cmdutil.DescribeInvite(i))
-	if i.Reusable != nil {
-		f.Add("Uses", formatUses(i))
-		absence("Reclaim", i.Reusable.ReclaimAfter)
-		absence("Hosts expire", i.Reusable.ExpireAbsent)
+
+	fields.Add("Invite", invite.ID)
+	fields.Add("Status", inviteStatus(a, invite))
+	fields.Add("For", cmdutil.DescribeInvite(invite))
+	if invite.Reusable != nil {
+		fields.Add("Uses", formatUses(invite))
+		addAbsenceLimit("Reclaim", invite.Reusable.ReclaimAfter)
+		addAbsenceLimit("Hosts expire", invite.Reusable.ExpireAbsent)
 	}
-	for _, r := range i.Rooms {
+
+	for _, r := range invite.Rooms {
 		room := fmt.Sprintf("%s (%s)", r.Room, r.Role)
 		if r.Topics != nil {
 			room += ": " + r.Topics.String()
 		}
-		f.Add("Room", room)
+		fields.Add("Room", room)
 	}
-	for _, granted := range i.Accounts {
-		g := bus.GrantInfo{AccountAccess: granted, Default: granted.Account == i.DefaultAccount}
+	for _, granted := range invite.Accounts {
+		g := bus.GrantInfo{AccountAccess: granted, Default: granted.Account == invite.DefaultAccount}
 		if a.IsPretty() {
-			addGrantFields(&f, g)
+			addGrantFields(&fields, g)
 		} else {
-			f.Add("Account", string(g.Account)+": "+describeGrant(g))
+			fields.Add("Account", string(g.Account)+": "+describeGrant(g))
 		}
 	}
-	admin := cmp.Or(names[i.CreatedBy], i.CreatedBy)
-	if i.TakenOverFrom != "" {
-		admin += ", who took it over from " + cmp.Or(names[i.TakenOverFrom], i.TakenOverFrom)
+
+	admin := cmp.Or(usernames[invite.CreatedBy], invite.CreatedBy)
+	if invite.TakenOverFrom != "" {
+		admin += ", who took it over from " + cmp.Or(usernames[invite.TakenOverFrom], invite.TakenOverFrom)
 	}
-	f.Add("Admin", admin)
-	f.Add("Expires", term.FormatTime(&i.ExpiresAt))
-	return f
+	fields.Add("Admin", admin)
+	fields.Add("Expires", term.FormatTime(&invite.ExpiresAt))
+	return fields
 }
 
 func inviteRenewCommand(a *cmdutil.App) *cli.Command {
@@ -266,33 +277,37 @@ func inviteRenewCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, r bus.InviteRenewal) error {
-	if r.TTL < bus.MinInviteTTL || r.TTL > bus.MaxReusableInviteTTL {
+// runInviteRenew asks for confirmation, replaces a reusable invite's token, and prints the new join command.
+func runInviteRenew(ctx context.Context, a *cmdutil.App, id string, renewal bus.InviteRenewal) error {
+	if renewal.TTL < bus.MinInviteTTL || renewal.TTL > bus.MaxReusableInviteTTL {
 		return term.Usagef("a reusable invite must be valid for 1m to 365d (one minute to one year)")
 	}
-	pin, err := cmdutil.CAPin(ctx, a)
+
+	caPin, err := cmdutil.CAPin(ctx, a)
 	if err != nil {
 		return err
 	}
 	if err := a.Confirm(fmt.Sprintf("replace the token of invite %s?", id)); err != nil {
 		return err
 	}
+
 	return a.RunWithInterruptGrace(ctx, "run the command again, because the old token may already have stopped working",
 		func(ctx context.Context, b cmdutil.Backend) error {
-			made, err := b.RenewInvite(ctx, id, r)
+			renewed, err := b.RenewInvite(ctx, id, renewal)
 			if err != nil {
 				return err
 			}
-			if isUsedUp(made.InviteInfo) {
+
+			if isUsedUp(renewed.InviteInfo) {
 				a.Infof("WARNING: the invite is used up (%s), so it only works for hosts that joined before and have been reinstalled. To "+
 					"allow new hosts, raise --uses",
-					formatUses(made.InviteInfo))
+					formatUses(renewed.InviteInfo))
 			}
 			if !a.JSON {
-				a.Infof("Renewed invite %s for %s, valid until %s. Each host runs:", id, cmdutil.DescribeHosts(*made.Reusable),
-					term.FormatTime(&made.ExpiresAt))
+				a.Infof("Renewed invite %s for %s, valid until %s. Each host runs:", id, cmdutil.DescribeHosts(*renewed.Reusable),
+					term.FormatTime(&renewed.ExpiresAt))
 			}
-			return printJoinCommand(ctx, a, b, made, pin)
+			return printJoinCommand(ctx, a, b, renewed, caPin)
 		})
 }
 
@@ -310,6 +325,7 @@ func inviteTakeOverCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runInviteTakeOver makes the caller the admin who is responsible for a reusable invite.
 func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
 	return a.RunWithInterruptGrace(ctx, bus.Command("unibusctl invite show %s shows the result",
 		id), func(ctx context.Context, b cmdutil.Backend) error {
@@ -317,21 +333,25 @@ func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
 		if err != nil {
 			return err
 		}
-		what := term.Reworded("Took over invite %s.", "took over invite %s", id)
+
+		message := term.Reworded("Took over invite %s.", "took over invite %s", id)
 		if already {
-			what = term.Reworded(
+			message = term.Reworded(
 				"No change: invite %s is yours.",
 				"already_so: invite %s is yours", id)
 		}
-		return a.PrintResult(map[string]any{"what": what.Released, "already": already, "invite": info}, "%s", a.ForStdout(what))
+		return a.PrintResult(map[string]any{"what": message.Released, "already": already, "invite": info}, "%s", a.ForStdout(message))
 	})
 }
 
-// runInviteRevokeUsers looks the invite up only for the question, so that with --yes the withdrawal needs nothing else to work.
+// runInviteRevokeUsers asks for confirmation, and then withdraws an invite and revokes the users who joined with it.
 func runInviteRevokeUsers(ctx context.Context, a *cmdutil.App, id string) error {
 	users := "all its users"
+
+	// Look the invite up only for the prompt, so that with --yes the withdrawal doesn't depend on that request.
 	if !a.Yes {
-		invite, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.InviteInfo, error) { return findInvite(ctx, b, id) })
+		invite, err := cmdutil.QueryBackend(ctx, a,
+			func(ctx context.Context, b cmdutil.Backend) (bus.InviteInfo, error) { return findInvite(ctx, b, id) })
 		if err != nil {
 			return err
 		}
@@ -339,6 +359,7 @@ func runInviteRevokeUsers(ctx context.Context, a *cmdutil.App, id string) error 
 			users = fmt.Sprintf("all its users (%d, %s)", invite.Uses, invite.Reusable.Handles)
 		}
 	}
+
 	return a.PromptAndMakeChange(ctx, fmt.Sprintf("withdraw invite %s and revoke %s permanently?", id, users),
 		func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return b.RevokeInviteUsers(ctx, id) })
 }

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// IssuerCommand returns the "issuer" command.
 func IssuerCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "issuer", Usage: "manage trusted token issuers, such as Kubernetes or GitHub",
@@ -28,7 +29,7 @@ func IssuerCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// issuerOptions are what a command line says about an issuer.
+// issuerOptions holds the arguments and flags that describe an issuer.
 type issuerOptions struct {
 	name             bus.IssuerName
 	url              string
@@ -49,11 +50,13 @@ func (o *issuerOptions) flags() []cli.Flag {
 	}
 }
 
-// applyTo returns s with what the options name.
+// applyTo returns the issuer settings s with the command line's changes applied, and validates them. The keys either
+// come from a file, or are fetched by the nodes with an optional CA.
 func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.IssuerSettings, err error) {
 	if c.IsSet("keys") && (o.fetch || c.IsSet("issuer-ca")) {
 		return s, term.Usagef("--keys supplies the keys from a file, so it can't be combined with --fetch or --issuer-ca")
 	}
+
 	s.URL = cmp.Or(o.url, s.URL)
 	switch {
 	case c.IsSet("keys"):
@@ -67,11 +70,12 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 	if o.fetch {
 		s.Keys = ""
 	}
+
 	return s, cmp.Or(err, s.Validate())
 }
 
-// readSettingFile reads the file that a flag names. It refuses an empty file, such as a failed command leaves, because an
-// empty setting would mean the default.
+// readSettingFile reads the file that a flag names. It rejects an empty file, such as a failed command leaves behind,
+// because an empty setting would mean the default.
 func readSettingFile(flag, path string) (string, error) {
 	text, err := bus.ReadFile(path, bus.MaxFileSize)
 	if err != nil {
@@ -107,7 +111,7 @@ func issuerAddCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return setIssuer(c.Context, a, o.name, settings, false)
+			return setIssuer(c.Context, a, o.name, settings, false /* replace */)
 		},
 	}
 }
@@ -135,30 +139,34 @@ func issuerSetCommand(a *cmdutil.App) *cli.Command {
 			if !o.fetch && !slices.ContainsFunc([]string{"keys", "issuer-ca", "issuer-url"}, c.IsSet) {
 				return term.Usagef("specify what to change with --keys, --fetch, --issuer-ca or --issuer-url")
 			}
-			have, err := findIssuer(c.Context, a, o.name)
+
+			current, err := findIssuer(c.Context, a, o.name)
 			if err != nil {
 				return err
 			}
-			settings, err := o.applyTo(c, have.Settings())
+			settings, err := o.applyTo(c, current.Settings())
 			if err != nil {
 				return err
 			}
-			if err := confirmWithdrawnKeys(a, have, settings); err != nil {
+
+			if err := confirmWithdrawnKeys(a, current, settings); err != nil {
 				return err
 			}
-			return setIssuer(c.Context, a, o.name, settings, true)
+			return setIssuer(c.Context, a, o.name, settings, true /* replace */)
 		},
 	}
 }
 
-func confirmWithdrawnKeys(a *cmdutil.App, have bus.IssuerInfo, next bus.IssuerSettings) error {
-	warning := consequence.DescribeWithdrawnKeys(have, next)
+func confirmWithdrawnKeys(a *cmdutil.App, current bus.IssuerInfo, next bus.IssuerSettings) error {
+	warning := consequence.DescribeWithdrawnKeys(current, next)
 	if warning == "" {
 		return nil
 	}
-	return warnAndConfirm(a, warning, fmt.Sprintf("replace the keys of issuer %s?", have.Name))
+	return warnAndConfirm(a, warning, fmt.Sprintf("replace the keys of issuer %s?", current.Name))
 }
 
+// setIssuer creates an issuer, or updates it if replace is set. If the nodes have to fetch its keys, it waits for their
+// first attempt, except with --direct.
 func setIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName, s bus.IssuerSettings, replace bool) error {
 	err := a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 		return b.SetIssuer(ctx, name, s, replace)
@@ -170,7 +178,7 @@ func setIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName, s bus.I
 }
 
 const (
-	// firstFetchTimeout is a little more than a node gives an issuer.
+	// firstFetchTimeout is a little longer than a node waits for an issuer.
 	firstFetchTimeout = 15 * time.Second
 	firstFetchPause   = 300 * time.Millisecond
 )
@@ -178,21 +186,22 @@ const (
 // reportFirstFetch waits for the nodes to fetch an issuer's keys, so that a wrong URL shows now and not at the first login.
 func reportFirstFetch(ctx context.Context, a *cmdutil.App, name bus.IssuerName) error {
 	for deadline := a.Now().Add(firstFetchTimeout); ; {
-		i, err := findIssuer(ctx, a, name)
+		issuer, err := findIssuer(ctx, a, name)
 		switch {
 		case err != nil:
 			return err
-		case i.FetchError != "":
+		case issuer.FetchError != "":
 			return bus.E(bus.Unavailable, "issuer %s was saved, but the nodes cannot fetch its keys (they will try again every minute): %s",
-				name, i.FetchError).
+				name, issuer.FetchError).
 				WithHint("if the nodes can't reach the issuer, supply its keys yourself: unibusctl issuer set %s --keys FILE", name)
-		case i.FetchedAt != nil:
-			a.Infof("The nodes have fetched its %s.", term.Pluralize(len(i.Keys), "key"))
+		case issuer.FetchedAt != nil:
+			a.Infof("The nodes have fetched its %s.", term.Pluralize(len(issuer.Keys), "key"))
 			return nil
 		case a.Now().After(deadline):
 			return bus.E(bus.Unavailable, "token issuer %s was saved, but no node has fetched its keys yet",
 				name).WithHint("unibusctl issuer show %s", name)
 		}
+
 		if err := stream.Pause(ctx, firstFetchPause); err != nil {
 			return err
 		}
@@ -251,28 +260,29 @@ func issuerShowCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl issuer show prod",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&name, bus.ParseIssuerName)),
 		Action: func(c *cli.Context) error {
-			i, err := findIssuer(c.Context, a, name)
+			issuer, err := findIssuer(c.Context, a, name)
 			switch {
 			case err != nil:
 				return err
 			case a.JSON:
-				return a.Print(map[string]any{"issuer": i}, nil)
+				return a.Print(map[string]any{"issuer": issuer}, nil)
 			}
+
 			var fields cmdutil.FieldList
-			fields.Add("issuer", i.Name)
-			fields.Add("url", i.URL)
-			fields.Add("keys", describeIssuerKeys(i))
-			fields.Add("key IDs", strings.Join(bus.IssuerKeyIDs(i.Keys), " "))
-			if i.CA != "" {
+			fields.Add("issuer", issuer.Name)
+			fields.Add("url", issuer.URL)
+			fields.Add("keys", describeIssuerKeys(issuer))
+			fields.Add("key IDs", strings.Join(bus.IssuerKeyIDs(issuer.Keys), " "))
+			if issuer.CA != "" {
 				fields.Add("CA", "its own")
 			}
-			if i.FetchedAt != nil {
-				fields.Add("fetched", term.FormatTime(i.FetchedAt))
+			if issuer.FetchedAt != nil {
+				fields.Add("fetched", term.FormatTime(issuer.FetchedAt))
 			}
-			fields.Add("fetch error", term.OneLine(i.FetchError))
-			fields.Add("logins", i.Logins)
-			fields.Add("audiences", i.Audience("MACHINE", "NAME"))
-			fields.Add("changed", term.FormatTime(&i.ChangedAt))
+			fields.Add("fetch error", term.OneLine(issuer.FetchError))
+			fields.Add("logins", issuer.Logins)
+			fields.Add("audiences", issuer.Audience("MACHINE", "NAME"))
+			fields.Add("changed", term.FormatTime(&issuer.ChangedAt))
 			return a.PrintFields(fields)
 		},
 	}
@@ -294,13 +304,14 @@ func issuerRemoveCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runIssuerRemove asks for confirmation and removes an issuer. With revokesLogins, it first revokes the workload logins
+// that use the issuer.
 func runIssuerRemove(ctx context.Context, a *cmdutil.App, name bus.IssuerName, revokesLogins bool) error {
 	remove := func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return b.RemoveIssuer(ctx, name) }
 	if !revokesLogins {
 		return a.PromptAndMakeChange(ctx, fmt.Sprintf("remove issuer %s?", name), remove)
 	}
-	// The list includes logins that are revoked already, so that a second run confirms the revokes that
-	// the first run could not.
+	// Keep the logins that are already revoked, so that a second run confirms the revocations that the first couldn't.
 	logins, err := listWorkloads(ctx, a, workloadFilter{issuer: name})
 	if err != nil {
 		return err
@@ -314,13 +325,15 @@ func runIssuerRemove(ctx context.Context, a *cmdutil.App, name bus.IssuerName, r
 	if err := a.Confirm(fmt.Sprintf("remove issuer %s, and revoke its workload logins?", name)); err != nil {
 		return err
 	}
-	var unconfirmed error // a dead node must not leave the other logins working
+
+	// Continue after an unconfirmed revocation, because a dead node must not leave the other logins working.
+	var unconfirmed error
 	for _, w := range logins {
-		done, err := revokeQuietly(ctx, a, w)
+		change, err := revokeQuietly(ctx, a, w)
 		if err != nil {
 			return err
 		}
-		unconfirmed = cmp.Or(unconfirmed, cmdutil.CheckConfirmed(done, "repeat the command to confirm it"))
+		unconfirmed = cmp.Or(unconfirmed, cmdutil.CheckConfirmed(change, "repeat the command to confirm it"))
 	}
 	return cmp.Or(a.MakeChange(ctx, remove), unconfirmed)
 }

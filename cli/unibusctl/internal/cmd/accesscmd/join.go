@@ -21,6 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// JoinCommand returns the "join" command, which registers a new key with an invite or by single sign-on.
 func JoinCommand(a *cmdutil.App) *cli.Command {
 	session := join.Session{Console: &a.Console}
 	var out, inviteFile string
@@ -88,7 +89,8 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			},
 			term.DryRunFlag(&dryRun),
 		},
-		Before: cmdutil.ParseArgs(cmdutil.StringArg(&session.URLs), cmdutil.ParseInto(&session.Token, func(s string) (string, error) { return readInvite(a, s) })),
+		Before: cmdutil.ParseArgs(cmdutil.StringArg(&session.URLs),
+			cmdutil.ParseInto(&session.Token, func(s string) (string, error) { return readInvite(a, s) })),
 		Action: func(c *cli.Context) (err error) { // join takes no settings from environment variables
 			if a.Settings.Direct {
 				return errJoinDirect
@@ -99,6 +101,7 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			if session.URLs == "" {
 				return signInAgain(c.Context, a, &session, dryRun)
 			}
+
 			if session.Token, err = findInviteToken(a, session.Token, inviteFile); err != nil {
 				return err
 			}
@@ -108,20 +111,24 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 				session.NATSURL = nodes.DeriveNATSURLs(session.URLs)
 				session.GuessedNATSURL = true
 			}
+
+			// Create a client only to validate the URLs.
 			if _, err := cmdutil.NewClient(a, client.Config{URLs: strings.Split(session.URLs, ","), Identity: placeholderIdentity{}},
 				a.Command+" --help"); err != nil {
 				return err
 			}
-			find := session.FindProfile
+
+			findProfile := session.FindProfile
 			if session.Token == "" {
-				find = session.FindSSOProfile
+				findProfile = session.FindSSOProfile
 			}
-			if err := find(c.String("profile"), cmp.Or(out, c.String("identity"))); err != nil {
+			if err := findProfile(c.String("profile"), cmp.Or(out, c.String("identity"))); err != nil {
 				return err
 			}
 			if err := session.CheckCA(); err != nil {
 				return err
 			}
+
 			if dryRun {
 				return planJoin(a, &session)
 			}
@@ -148,11 +155,11 @@ func signInAgain(ctx context.Context, a *cmdutil.App, session *join.Session, dry
 	if dryRun {
 		return planJoin(a, session)
 	}
-	return runJoin(ctx, a, session, true)
+	return runJoin(ctx, a, session, true /* isLast */)
 }
 
-// readInvite parses the invite token s, or reads it from stdin if s is "-". Stdin is safer, because every user of the machine
-// can see command-line arguments.
+// readInvite parses the invite token s, or reads it from stdin if s is "-". Stdin is safer, because every user of the
+// host can see command-line arguments.
 func readInvite(a *cmdutil.App, s string) (string, error) {
 	if a.Settings.Direct {
 		return "", errJoinDirect
@@ -174,81 +181,95 @@ func (placeholderIdentity) Key() bus.UserKey { return bus.UserKey{} }
 
 func (placeholderIdentity) Sign([]byte) ([]byte, error) { return nil, errors.New("nobody's key") }
 
+// planJoin prints the steps that join would take, for --dry-run.
 func planJoin(a *cmdutil.App, session *join.Session) error {
-	made := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(session.Profile.Identity)]
-	ca := "trust " + cmp.Or(session.CA, session.Profile.CA)
+	keyStep := map[bool]string{true: "use the key", false: "make a key"}[term.Exists(session.Profile.Identity)]
+	caStep := "trust " + cmp.Or(session.CA, session.Profile.CA)
 	if session.CAFingerprint != "" {
-		ca = fmt.Sprintf("take the CA %s from the API and write it to %s", session.CAFingerprint, session.Profile.CA)
+		caStep = fmt.Sprintf("take the CA %s from the API and write it to %s", session.CAFingerprint, session.Profile.CA)
 	}
-	with := "redeem the invite with it"
+	loginStep := "redeem the invite with it"
 	if session.Token == "" {
-		with = "sign in with your company account in a browser"
+		loginStep = "sign in with your company account in a browser"
 	}
-	return a.PrintPlan("join "+session.URLs, ca, made+" "+session.Profile.Identity, with,
+
+	return a.PrintPlan("join "+session.URLs, caStep, keyStep+" "+session.Profile.Identity, loginStep,
 		"write a context for nats, with the servers "+nodes.WithoutUserinfo(session.NATSURL), "connect once")
 }
 
-// runJoin makes one try. Unless it is the last one, it prints no result that is not confirmed.
+// runJoin makes one attempt to join the cluster. It registers the user's key with an invite or by single sign-on, tests
+// the connection, and prints the result. If not every node confirms the registration, it prints the result only on the
+// last attempt.
 func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLast bool) error {
 	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
-	defer func() { cancel() }()
+	defer func() { cancel() }() // cancel is replaced after a sign-in
 	if err := session.SaveCA(ctx); err != nil {
 		return err
 	}
+
+	// Create a key, unless the profile already has one.
 	session.NewKey = !term.Exists(session.Profile.Identity)
 	if session.NewKey {
-		if _, err := cmdutil.MakeIdentity(a, session.Profile.Identity, false); err != nil {
+		if _, err := cmdutil.MakeIdentity(a, session.Profile.Identity, false /* force */); err != nil {
 			return err
 		}
 	}
-	id, err := cmdutil.ReadSigner(session.Profile.Identity)
+	signer, err := cmdutil.ReadSigner(session.Profile.Identity)
 	if err != nil {
 		return err
 	}
-	api, err := cmdutil.NewClient(a, client.Config{URLs: strings.Split(session.URLs, ","), CAFile: session.Profile.CA, Identity: id}, a.Command+" --help")
+
+	api, err := cmdutil.NewClient(a, client.Config{URLs: strings.Split(session.URLs, ","), CAFile: session.Profile.CA, Identity: signer}, a.Command+" --help")
 	if err != nil {
 		return err
 	}
 	defer api.Close()
-	var r join.Result
+
+	// Register the key.
+	var result join.Result
 	if session.Token != "" {
-		r, err = session.Redeem(ctx, api)
+		result, err = session.Redeem(ctx, api)
 	} else {
-		var page join.Authorization
-		if page, err = session.Authorize(parent, api); err != nil { // no timeout while the user signs in
+		var authorization join.Authorization
+		if authorization, err = session.Authorize(parent, api); err != nil { // no timeout while the user signs in
 			return err
 		}
 		cancel()
 		ctx, cancel = a.WithTimeout(parent, term.ChangeTimeout)
-		r, err = session.SignIn(ctx, api, page)
+		result, err = session.SignIn(ctx, api, authorization)
 	}
 	if err != nil {
 		return err
 	}
-	if !r.Change.Verified && !isLast {
-		return cmdutil.CheckConfirmed(r.Change, "")
+
+	if !result.Change.Verified && !isLast {
+		return cmdutil.CheckConfirmed(result.Change, "")
 	}
-	if session.Handle != "" && session.Handle != r.User.Handle {
-		a.WarnAlways("your username is still %s, not %s, because --handle does not rename a user", r.User.Handle, session.Handle)
+	if session.Handle != "" && session.Handle != result.User.Handle {
+		a.WarnAlways("your username is still %s, not %s, because --handle does not rename a user", result.User.Handle, session.Handle)
 	}
-	k, err := cmdutil.NewRoomKeys(a, api, id, session.Profile.Identity+cmdutil.TrustSuffix)
+
+	// Set up the keys for encrypted rooms.
+	roomKeys, err := cmdutil.NewRoomKeys(a, api, signer, session.Profile.Identity+cmdutil.TrustSuffix)
 	if err == nil && session.Admin != (bus.UserKey{}) { // pin the admin now; later only the untrusted servers could name one
-		err = k.TrustAdmin(session.Admin)
+		err = roomKeys.TrustAdmin(session.Admin)
 	}
-	// Owners need this key to add the new user to encrypted rooms. A host has none, and the key would triple its record.
-	if err == nil && r.User.Invite == "" {
-		_, err = k.PublishEncryptionKey(ctx)
+	// Owners need this key to add the new user to encrypted rooms. A host that joined with a reusable invite has no
+	// such rooms, and the key would triple the size of its record.
+	if err == nil && result.User.Invite == "" {
+		_, err = roomKeys.PublishEncryptionKey(ctx)
 	}
+
 	if err == nil {
-		err = session.Connect(ctx, id, &r)
+		err = session.Connect(ctx, signer, &result)
 	}
 	if err != nil {
 		return err
 	}
-	return printJoinResult(a, r, session.Profile.Dir)
+	return printJoinResult(a, result, session.Profile.Dir)
 }
 
-// describeJoin returns the first line of join's output into a pipe.
+// describeJoin returns the first line that join prints when stdout is a pipe.
 func describeJoin(r join.Result) string {
 	what := strings.TrimPrefix(r.Change.What, "already_")
 	if registered, oldKey, ok := strings.Cut(what, ", in place of the key "); ok && r.User.Invite != "" {
@@ -257,26 +278,28 @@ func describeJoin(r join.Result) string {
 	return fmt.Sprintf("%s, who is now connected to %s", what, r.Server)
 }
 
-func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
+// printJoinResult prints the new user, their profile and the next steps. It returns an error afterwards if not every
+// node has confirmed the registration.
+func printJoinResult(a *cmdutil.App, result join.Result, profileDir string) error {
 	if a.JSON {
-		if err := a.Print(r, nil); err != nil {
+		if err := a.Print(result, nil); err != nil {
 			return err
 		}
 	} else if a.IsBrief() {
-		if err := showJoinResult(a, r); err != nil {
+		if err := showJoinResult(a, result); err != nil {
 			return err
 		}
 	} else {
-		a.Printf("%s", describeJoin(r))
+		a.Printf("%s", describeJoin(result))
 		err := a.Print(nil, func(t table.Writer) {
 			t.AppendRows([]table.Row{
-				{"handle", r.User.Handle},
-				{"nkey", r.User.NKey},
-				{"profile", r.Profile},
-				{"key", r.Identity},
-				{"nats context", r.Context},
+				{"handle", result.User.Handle},
+				{"nkey", result.User.NKey},
+				{"profile", result.Profile},
+				{"key", result.Identity},
+				{"nats context", result.Context},
 			})
-			for _, g := range r.User.Rooms {
+			for _, g := range result.User.Rooms {
 				t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
 			}
 		})
@@ -284,29 +307,32 @@ func printJoinResult(a *cmdutil.App, r join.Result, profileDir string) error {
 			return err
 		}
 	}
-	if dir, err := client.ProfileDir(a.Getenv, r.Profile); err == nil && dir == profileDir {
-		cmdutil.PrintProfileStatus(a, r.Profile)
-	} else { // such a profile has no name by which it could be selected
+
+	if dir, err := client.ProfileDir(a.Getenv, result.Profile); err == nil && dir == profileDir {
+		cmdutil.PrintProfileStatus(a, result.Profile)
+	} else { // a profile outside the standard directory has no name by which it could be selected
 		a.Infof("unibusctl and programs use this profile with: %s", bus.Command("export UNIBUS_PROFILE=%s", profileDir))
 	}
-	if r.Context != "" {
+	if result.Context != "" {
 		cmdutil.WarnIfNATSVarsSet(a)
-		for _, step := range nextStepsAfterJoin(r) {
+		for _, step := range nextStepsAfterJoin(result) {
 			a.Infof("%s", step)
 		}
 	}
-	if !r.Change.Verified {
-		return bus.E(bus.Unavailable, "%s: %w", r.Change.What, term.ErrNotConfirmed).WithHint("repeat %s to confirm it",
+
+	if !result.Change.Verified {
+		return bus.E(bus.Unavailable, "%s: %w", result.Change.What, term.ErrNotConfirmed).WithHint("repeat %s to confirm it",
 			bus.ShellLiteral(a.Command))
 	}
 	return nil
 }
 
-// nextStepsAfterJoin tells a new user how to use the access they have, or how to get some.
+// nextStepsAfterJoin returns hints that tell a new user how to use the access they have, or how to get some.
 func nextStepsAfterJoin(r join.Result) (steps []string) {
 	if r.AccountContext != "" {
 		return []string{bus.Command("To use account %s with the nats CLI: nats --context %s stream ls", r.User.Grants[0].Account, r.AccountContext)}
 	}
+
 	if len(r.User.Rooms) > 0 {
 		steps = append(steps, "the stock nats CLI works: "+natsExampleCommand(r))
 	}
@@ -319,25 +345,28 @@ func nextStepsAfterJoin(r join.Result) (steps []string) {
 	return steps
 }
 
-// natsExampleCommand returns a command of the nats CLI that this user has the right to run.
+// natsExampleCommand returns an example command for the nats CLI that the new user has permission to run.
 func natsExampleCommand(r join.Result) string {
-	for _, g := range r.User.Rooms {
-		if g.Role.MayPublish() && g.Topics == nil {
-			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, bus.RoomSubject(g.Room, r.User.SignPub, "hello"))
+	// Prefer publishing, if some room allows that on any topic.
+	for _, room := range r.User.Rooms {
+		if room.Role.MayPublish() && room.Topics == nil {
+			return bus.Command("nats --context %s pub %s 'hi all'", r.Context, bus.RoomSubject(room.Room, r.User.SignPub, "hello"))
 		}
 	}
+
+	// Otherwise subscribe to the user's first room, or failing that to their own notices.
 	subject := bus.NoticeSubscribe(r.User.SignPub)
 	if len(r.User.Rooms) > 0 {
-		switch g := r.User.Rooms[0]; {
-		case g.Topics == nil && g.Durable:
-			subject = bus.FeedSubscribe(g.Room)
-		case g.Topics == nil:
-			subject = bus.RoomSubscribe(g.Room)
-		case len(g.Topics.Subscribe) == 0:
-		case g.Durable:
-			subject = bus.FeedTopicSubscribe(g.Room, g.Topics.Subscribe[0])
+		switch room := r.User.Rooms[0]; {
+		case room.Topics == nil && room.Durable:
+			subject = bus.FeedSubscribe(room.Room)
+		case room.Topics == nil:
+			subject = bus.RoomSubscribe(room.Room)
+		case len(room.Topics.Subscribe) == 0: // may not subscribe to any topic
+		case room.Durable:
+			subject = bus.FeedTopicSubscribe(room.Room, room.Topics.Subscribe[0])
 		default:
-			subject = bus.RoomTopicSubscribe(g.Room, g.Topics.Subscribe[0])
+			subject = bus.RoomTopicSubscribe(room.Room, room.Topics.Subscribe[0])
 		}
 	}
 	return bus.Command("nats --context %s sub %s", r.Context, subject)
@@ -367,6 +396,7 @@ func userContextCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runUserContext writes a nats CLI context for a unibus user, or for the operator's emergency logins "ops" and "sys".
 func runUserContext(ctx context.Context, a *cmdutil.App, o userContextOptions) error {
 	if a.Settings.CA == "" {
 		return cmdutil.MissingCAError()
@@ -374,40 +404,45 @@ func runUserContext(ctx context.Context, a *cmdutil.App, o userContextOptions) e
 	if err := cmdutil.RequireProfileFiles(a, "a context of the nats CLI"); err != nil {
 		return err
 	}
+
 	label := o.user
-	n := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA}
+	natsContext := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA}
 	switch o.user {
 	case "ops":
-		n.NKey = a.Settings.OpsSeed
-		n.InboxPrefix = "_INBOX_ops"
+		natsContext.NKey = a.Settings.OpsSeed
+		natsContext.InboxPrefix = "_INBOX_ops"
 	case "sys":
-		reach, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
+		endpoints, err := cmdutil.EndpointsWithSysSeed(a, o.sysSeed)
 		if err != nil {
 			return err
 		}
-		n.NKey = reach.SysSeed
-		n.InboxPrefix = "_INBOX_sys"
+		natsContext.NKey = endpoints.SysSeed
+		natsContext.InboxPrefix = "_INBOX_sys"
 	default:
 		u, err := loadContextUser(ctx, a, o.user)
 		if err != nil {
 			return err
 		}
 		label = string(u.Handle)
-		n.NKey = a.Settings.Identity
-		n.SetUserUnlessInAccount(u.UserInfo, u.Grants...)
+		natsContext.NKey = a.Settings.Identity
+		natsContext.SetUserUnlessInAccount(u.UserInfo, u.Grants...)
 	}
-	if n.NKey == "" {
+
+	if natsContext.NKey == "" {
 		return &term.UsageError{Problem: "no seed file for " + label + ": set --ops-seed FILE"}
 	}
-	return writeNATSContext(a, n, label, o.name, o.makeDefault)
+	return writeNATSContext(a, natsContext, label, o.name, o.makeDefault)
 }
 
-// writeNATSContext saves a context of the nats CLI, and says how to use it.
-func writeNATSContext(a *cmdutil.App, n join.NATSContext, label, name string, makeDefault bool) error {
-	if _, err := bus.ReadSecret(n.NKey); err != nil {
+// writeNATSContext saves a context for the nats CLI, and prints how to use it. label goes into the default name, if
+// name is empty.
+func writeNATSContext(a *cmdutil.App, natsContext join.NATSContext, label, name string, makeDefault bool) error {
+	// Fail now if the key file can't be used.
+	if _, err := bus.ReadSecret(natsContext.NKey); err != nil {
 		return err
 	}
-	name, path, err := n.Write(&a.Console, label, name, makeDefault)
+
+	name, path, err := natsContext.Write(&a.Console, label, name, makeDefault)
 	if err != nil {
 		return err
 	}
@@ -415,24 +450,26 @@ func writeNATSContext(a *cmdutil.App, n join.NATSContext, label, name string, ma
 		name, path); err != nil || a.JSON {
 		return err
 	}
+
 	a.Infof("use it: %s", bus.Command("nats --context %s ...", name))
 	cmdutil.WarnIfNATSVarsSet(a)
 	return nil
 }
 
-// loadContextUser looks up the user named who, and checks that the --identity seed belongs to that user. Otherwise a nats CLI
+// loadContextUser looks up a user, and checks that the --identity seed belongs to that user. Otherwise a nats CLI
 // context named after one user could act as another.
-func loadContextUser(ctx context.Context, a *cmdutil.App, who string) (u bus.UserDetail, err error) {
-	if who, err = cmdutil.ParseUserName(who); err != nil {
+func loadContextUser(ctx context.Context, a *cmdutil.App, user string) (u bus.UserDetail, err error) {
+	if user, err = cmdutil.ParseUserName(user); err != nil {
 		return u, err
 	}
-	own, err := cmdutil.OwnKey(a)
+	identityKey, err := cmdutil.OwnKey(a)
 	if err != nil {
 		return u, err
 	}
-	u, err = readUser(ctx, a, who)
-	if err == nil && own != u.SignPub {
-		err = bus.E(bus.Forbidden, "key file %s belongs to someone else: its public key is %s, not that of %s", a.Settings.Identity, own, u.Handle).
+
+	u, err = readUser(ctx, a, user)
+	if err == nil && identityKey != u.SignPub {
+		err = bus.E(bus.Forbidden, "key file %s belongs to someone else: its public key is %s, not that of %s", a.Settings.Identity, identityKey, u.Handle).
 			WithHint("%s %s --identity FILE, with the seed of %s", bus.ShellLiteral(a.Command), u.Handle, u.Handle)
 	}
 	return u, err

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// ProfileCommand returns the "profile" command.
 func ProfileCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "profile", Usage: "switch between clusters and users",
@@ -37,30 +38,34 @@ func profileListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runProfileList prints the saved profiles, and marks the selected one.
 func runProfileList(a *cmdutil.App) error {
-	type shown struct {
+	type profileRow struct {
 		Name     string   `json:"name"`
 		Selected bool     `json:"selected"`
 		APIURLs  []string `json:"api_urls"`
 		Identity string   `json:"identity"`
 	}
-	all, err := client.Profiles(a.Getenv)
+
+	profiles, err := client.Profiles(a.Getenv)
 	if err != nil {
 		return err
 	}
-	if len(all) == 0 {
+	if len(profiles) == 0 {
 		a.Infof("no profiles yet. To create one, join a cluster: unibusctl join")
 	}
+
 	selected := client.SelectedProfile(a.Getenv)
-	list := make([]shown, len(all))
-	for i, p := range all {
-		list[i] = shown{p.Name, p.Name == selected, p.APIURLs, p.Identity}
+	rows := make([]profileRow, len(profiles))
+	for i, p := range profiles {
+		rows[i] = profileRow{p.Name, p.Name == selected, p.APIURLs, p.Identity}
 	}
+
 	if a.IsBrief() {
-		return showProfiles(a, all, selected)
+		return showProfiles(a, profiles, selected)
 	}
-	return term.PrintRows(&a.Console, map[string]any{"profiles": list}, list, table.Row{"", "name", "cluster", "key"},
-		func(p shown) table.Row {
+	return term.PrintRows(&a.Console, map[string]any{"profiles": rows}, rows, table.Row{"", "name", "cluster", "key"},
+		func(p profileRow) table.Row {
 			return table.Row{map[bool]string{true: "*"}[p.Selected], p.Name, strings.Join(p.APIURLs, " "), p.Identity}
 		})
 }
@@ -96,6 +101,8 @@ func profileSaveCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runProfileSave saves the current connection settings as the profile called name. It asks before replacing a profile
+// with different settings, and selects the new profile if none is selected yet.
 func runProfileSave(a *cmdutil.App, name string) error {
 	if a.Settings.CA == "" {
 		return cmdutil.MissingCAError()
@@ -106,44 +113,50 @@ func runProfileSave(a *cmdutil.App, name string) error {
 	if err := checkAPIURLs(a.Settings.APIURL); err != nil {
 		return err
 	}
+
 	dir, err := client.ProfileDir(a.Getenv, name)
 	if err != nil {
 		return err
 	}
-	p := client.Profile{
+	profile := client.Profile{
 		Name: filepath.Base(dir), Dir: dir, APIURLs: nodes.SplitURLs(a.Settings.APIURL), NATSURLs: natsURLsToKeep(a),
 		CA: a.Settings.CA, Identity: a.Settings.Identity, Trust: a.Settings.Trust, OpsSeed: a.Settings.OpsSeed,
 	}
-	for _, file := range []*string{&p.CA, &p.Identity, &p.Trust, &p.OpsSeed} {
+
+	// Store absolute paths. The CA setting "system" is not a path.
+	for _, file := range []*string{&profile.CA, &profile.Identity, &profile.Trust, &profile.OpsSeed} {
 		if a.IsStdin(*file) {
 			return term.Usagef("a profile stores file names, so its key and CA can't be read from stdin (-)")
 		}
-		if *file != "" && (file != &p.CA || p.CA != bus.SystemCA) {
+		if *file != "" && (file != &profile.CA || profile.CA != bus.SystemCA) {
 			if *file, err = filepath.Abs(*file); err != nil {
 				return err
 			}
 		}
 	}
-	there, err := client.OpenProfile(a.Getenv, dir)
-	if slices.Equal(there.APIURLs, p.APIURLs) { // the same cluster
-		p.Nodes = there.Nodes
+
+	// Keep what an existing profile has recorded about the cluster's nodes and addresses.
+	existing, err := client.OpenProfile(a.Getenv, dir)
+	if slices.Equal(existing.APIURLs, profile.APIURLs) { // the same cluster
+		profile.Nodes = existing.Nodes
 	}
-	p.FixedAddresses = there.FixedAddresses
-	if bus.CodeOf(err) != bus.NotFound && !reflect.DeepEqual(there, p) {
-		a.Heading = "" // this changes no cluster
-		if err := a.Confirm(fmt.Sprintf("replace profile %s, which already exists with other settings?", p.Name)); err != nil {
+	profile.FixedAddresses = existing.FixedAddresses
+	if bus.CodeOf(err) != bus.NotFound && !reflect.DeepEqual(existing, profile) {
+		a.Heading = "" // don't show the cluster in the prompt, because this changes no cluster
+		if err := a.Confirm(fmt.Sprintf("replace profile %s, which already exists with other settings?", profile.Name)); err != nil {
 			return err
 		}
 	}
-	if err := p.Save(); err != nil {
+
+	if err := profile.Save(); err != nil {
 		return err
 	}
 	if filepath.Dir(dir) == client.ProfilesDir(a.Getenv) && client.SelectedProfile(a.Getenv) == "" {
-		if err := client.SelectProfile(a.Getenv, p.Name); err != nil {
+		if err := client.SelectProfile(a.Getenv, profile.Name); err != nil {
 			return err
 		}
 	}
-	cmdutil.PrintProfileStatus(a, p.Name)
+	cmdutil.PrintProfileStatus(a, profile.Name)
 	return nil
 }
 

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// SSOCommand returns the "sso" command.
 func SSOCommand(a *cmdutil.App) *cli.Command {
 	var file string
 	return &cli.Command{
@@ -34,10 +35,13 @@ func SSOCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runSSOTest performs a test sign-in with the single sign-on settings in file, or with the cluster's if file is empty.
+// It prints a report, and returns an error if the settings don't work.
 func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 	if a.Settings.Direct {
 		return &term.UsageError{Problem: "this test only works through the API: run the command without --direct", Next: a.Command}
 	}
+
 	settings, err := loadSSOSettings(ctx, a, file)
 	if err != nil {
 		return err
@@ -46,6 +50,8 @@ func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 	if err != nil {
 		return err
 	}
+
+	// Every node verifies the token, so connect to each one separately.
 	var nodes []join.Node
 	for url := range strings.SplitSeq(a.Settings.APIURL, ",") {
 		api, err := a.APIClient(url, a.Settings.CA, identity)
@@ -55,6 +61,7 @@ func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 		defer api.Close()
 		nodes = append(nodes, join.Node{URL: strings.TrimSpace(url), API: api})
 	}
+
 	report, err := (&join.Session{Console: &a.Console}).CheckSSO(ctx, settings, nodes)
 	if err != nil {
 		return err
@@ -62,6 +69,7 @@ func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 	if err := printSSOReport(a, report); err != nil {
 		return err
 	}
+
 	if slices.ContainsFunc(report.Findings, func(f join.SSOFinding) bool { return f.Severity == term.Critical }) {
 		return bus.E(bus.Conflict, "single sign-on does not work with these settings").WithHint("make the fixes above, and repeat the test")
 	}
@@ -69,14 +77,16 @@ func runSSOTest(ctx context.Context, a *cmdutil.App, file string) error {
 	return nil
 }
 
-// loadSSOSettings returns the single sign-on settings that applying an access file would give, or those of the cluster if file
-// is empty. It always asks the cluster, so that somebody who is no admin learns that before they sign in.
+// loadSSOSettings returns the single sign-on settings that applying an access file would give, or those of the cluster
+// if file is empty. It always asks the cluster, so that somebody who isn't an admin learns that before they sign in.
 func loadSSOSettings(ctx context.Context, a *cmdutil.App, file string) (bus.SSOSettings, error) {
-	stored, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.SSO, error) { return ssoAdminOf(b).SSO(ctx) })
+	stored, err := cmdutil.QueryBackend(ctx, a,
+		func(ctx context.Context, b cmdutil.Backend) (bus.SSO, error) { return ssoAdminOf(b).SSO(ctx) })
 	settings := stored.SSOSettings
 	if err != nil {
 		return settings, err
 	}
+
 	if file != "" {
 		f, err := cmdutil.ReadAccessFile(a, file)
 		if err != nil {
@@ -86,6 +96,7 @@ func loadSSOSettings(ctx context.Context, a *cmdutil.App, file string) (bus.SSOS
 			return settings, err
 		}
 	}
+
 	if settings.Issuer == "" {
 		return settings, bus.E(bus.NotFound, "single sign-on is not configured in %s", cmp.Or(file, "this cluster")).
 			WithHint("unibusctl sso test FILE, with a section sso as in unibusctl help sso")
@@ -93,10 +104,13 @@ func loadSSOSettings(ctx context.Context, a *cmdutil.App, file string) (bus.SSOS
 	return settings, nil
 }
 
+// printSSOReport prints the result of "sso test": the token's claims, the access that they give, and any problems with
+// their fixes.
 func printSSOReport(a *cmdutil.App, r join.SSOReport) error {
 	if a.JSON {
 		return a.Print(r, nil)
 	}
+
 	fields := [][2]string{{"issuer", r.Issuer}, {"scopes", r.Scopes}}
 	var rooms []string
 	for _, room := range r.Rooms {
@@ -110,13 +124,17 @@ func printSSOReport(a *cmdutil.App, r join.SSOReport) error {
 	for _, f := range r.Findings {
 		fields = append(fields, [2]string{f.Severity.String(), f.Problem}, [2]string{"fix", f.Fix})
 	}
-	return cmp.Or(printClaims(a, "Claims of the ID token", r.Claims), printClaims(a, "Claims at userinfo", r.Userinfo), a.PrintFields(fields))
+
+	return cmp.Or(printClaims(a, "Claims of the ID token", r.Claims),
+		printClaims(a, "Claims at userinfo", r.Userinfo), a.PrintFields(fields))
 }
 
+// printClaims prints a token's claims under a title, sorted by name. Values other than strings are shown as JSON.
 func printClaims(a *cmdutil.App, title string, claims map[string]any) error {
 	if len(claims) == 0 {
 		return nil
 	}
+
 	var fields [][2]string
 	for _, name := range slices.Sorted(maps.Keys(claims)) {
 		value, isText := claims[name].(string)
@@ -126,5 +144,6 @@ func printClaims(a *cmdutil.App, title string, claims map[string]any) error {
 		}
 		fields = append(fields, [2]string{"  " + term.OneLine(name), value})
 	}
+
 	return cmp.Or(a.Printf("%s:", title), a.PrintFields(fields), a.PrintText("\n"))
 }
