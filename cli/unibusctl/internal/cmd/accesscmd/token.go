@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// TokenCommand returns the "token" command.
 func TokenCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "token", Usage: "manage login tokens for NATS applications",
@@ -34,12 +35,13 @@ type tokenCreateOptions struct {
 	expires  *cmdutil.Deadline
 	out      string
 	hasMQTT  bool
-	machine  machineAccess // its handle is empty unless the machine may be added
+	machine  machineAccess // its username is empty unless the MACHINE argument was given
 }
 
+// tokenCreateCommand returns the "token create" command.
 func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 	var o tokenCreateOptions
-	var rights rightsFlags
+	var permissions rightsFlags
 	return &cli.Command{
 		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
 		Description: "Creates a token that a NATS client can use to log in.\n\n" +
@@ -73,14 +75,15 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				Destination: &o.token.Leaf,
 			},
 			&cli.BoolFlag{Name: "mqtt", Usage: "with --leaf: also enable MQTT on the leaf node", Destination: &o.hasMQTT},
-		}, rights.flags()...),
+		}, permissions.flags()...),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.username, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
 			var err error
-			o.machine.permissionFlags = rights.commandLine()
-			if o.machine.change, err = rights.change(); err != nil {
+			o.machine.permissionFlags = permissions.commandLine()
+			if o.machine.change, err = permissions.change(); err != nil {
 				return err
 			}
+
 			hasMachine := o.machine.username != ""
 			switch {
 			case hasMachine && (o.user != "" || o.forRooms):
@@ -96,6 +99,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			case c.IsSet("out") && o.out == "":
 				return term.Usagef("--out needs the name of a file")
 			}
+
 			if err := confirmSimilarMachine(c.Context, a, o.machine.username); err != nil {
 				return err
 			}
@@ -105,6 +109,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			if !hasMachine {
 				return runTokenCreate(c.Context, a, o)
 			}
+
 			o.user = string(o.machine.username)
 			o.machine.accounts = []bus.AppAccount{o.token.Account}
 			if err = runTokenCreate(c.Context, a, o); err == nil {
@@ -116,6 +121,8 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runTokenCreate creates a login token, and prints it or writes it to a new file. It first adds the machine user in o,
+// if there is one and it doesn't exist. A token that can't be delivered is revoked again.
 func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) error {
 	if err := o.token.Validate(); err != nil {
 		return err
@@ -125,6 +132,7 @@ func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) e
 		return bus.E(bus.Conflict, "file %s already exists, and won't be overwritten because it may hold another token", o.out).
 			WithHint("choose another path for --out, or move the existing one out of the way")
 	}
+
 	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) error {
 			if o.machine.username != "" {
@@ -143,6 +151,7 @@ func runTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) e
 		})
 }
 
+// createToken asks the cluster for a login token for o.user, or for the caller if o.user is empty.
 func createToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o tokenCreateOptions) (created bus.LoginTokenCreated, err error) {
 	if o.user == "" {
 		me, err := b.Me(ctx)
@@ -151,22 +160,24 @@ func createToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o token
 		}
 		o.user = me.NKey
 	}
+
 	if o.expires != nil {
 		if o.token.TTL, err = o.expires.Remaining(ctx, a, b); err != nil {
 			return created, err
 		}
-		o.token.Permanent = o.token.TTL == 0
+		o.token.Permanent = o.token.TTL == 0 // --expires never
 	}
+
 	return b.CreateLoginToken(ctx, o.user, o.token)
 }
 
-// deliverToken writes the secret to the file or to stdout, which gets nothing else.
+// deliverToken writes a new token's secret to file if toFile is set, and otherwise to stdout, which gets nothing else.
 func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, toFile bool) error {
 	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
 		describeTokenExpiry(created.LoginTokenInfo))
 	if toFile {
 		// Without the line feed, a shell's read of the file would fail.
-		if err := term.WriteFile(file, []byte(created.Token+"\n"), 0o600, false); err != nil {
+		if err := term.WriteFile(file, []byte(created.Token+"\n"), 0o600, false /* overwrite */); err != nil {
 			return err
 		}
 		if a.JSON {
@@ -175,6 +186,7 @@ func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, to
 		a.Infof("%s. It was saved in file %s.", summary, file)
 		return nil
 	}
+
 	if !a.JSON {
 		a.Infof("%s. It is shown only now:", summary)
 	}
@@ -236,6 +248,7 @@ func tokenListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runTokenList prints the login tokens that the caller may see and that match the filters in o, sorted by user.
 func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error {
 	tokens, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.LoginTokenInfo, error) {
 		return b.LoginTokens(ctx, o.user)
@@ -243,11 +256,13 @@ func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error
 	if err != nil {
 		return err
 	}
+
 	tokens = slices.DeleteFunc(tokens, func(t bus.LoginTokenInfo) bool { return o.account != "" && t.Account != o.account })
 	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return cmp.Compare(x.Handle, y.Handle) })
 	if len(tokens) == 0 && !a.JSON {
 		a.Infof("no matching login tokens are visible to you. To create one: unibusctl token create --help")
 	}
+
 	if a.IsBrief() {
 		return showTokens(a, tokens)
 	}
@@ -263,27 +278,30 @@ func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error
 // roomsLabel stands for the rooms in a column of accounts. No account has such a name.
 const roomsLabel = "(rooms)"
 
+// showTokens prints login tokens in the short table for a terminal.
 func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
 	return cmdutil.ShowList(a, tokens, table.Row{"id", "user", "account", "name", "expires", "last used"}, func(t bus.LoginTokenInfo) table.Row {
 		expires := cmp.Or(describeTokenEnd(t.Ended), cmdutil.ExpiresIn(a, t.End()))
-		if t.Ended == bus.TokenInterrupted { // describeTokenEnd also reaches piped output, which keeps its wording
+		if t.Ended == bus.TokenInterrupted { // describeTokenEnd's wording can't change, because pipes get it too
 			expires = "user lost access"
 		}
 		if t.EndsWith != "" {
 			expires += " (" + string(t.EndsWith) + ")"
 		}
-		used := "never"
+
+		lastUsed := "never"
 		switch {
 		case t.LastUsed != nil:
-			used = cmdutil.AgeOf(a, *t.LastUsed) + " ago"
+			lastUsed = cmdutil.AgeOf(a, *t.LastUsed) + " ago"
 		case a.Settings.Direct:
-			used = "unknown"
+			lastUsed = "unknown"
 		}
+
 		name := t.Name
 		if t.Leaf {
 			name = strings.TrimSpace("(leaf node) " + name)
 		}
-		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), name, expires, used}
+		return table.Row{t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), name, expires, lastUsed}
 	})
 }
 
@@ -299,17 +317,19 @@ func describeTokenEnd(end bus.TokenEnd) string {
 	return string(end)
 }
 
-// noteEndedTokens tells an admin who has resumed a user that their programs are still locked out.
+// noteEndedTokens tells an admin who has resumed a user that the user's old login tokens stay invalid. It says nothing
+// unless the suspension ended a token and no valid token is left.
 func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
 	tokens, _ := b.LoginTokens(ctx, user) // only for a note, and an older cluster has none
-	ended := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
+	endedIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
 	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
-	if ended < 0 || hasValid || a.JSON {
+	if endedIndex < 0 || hasValid || a.JSON {
 		return
 	}
+
 	if u, err := b.User(ctx, user); err == nil && u.Machine {
 		a.Infof("The earlier login tokens of %s are permanently invalid. To create a new one: %s", user,
-			consequence.CreateTokenCommand(tokens[ended]))
+			consequence.CreateTokenCommand(tokens[endedIndex]))
 		return
 	}
 	a.Infof("The earlier login tokens of %s are permanently invalid. They can create new ones with `unibusctl token create`.", user)
@@ -332,7 +352,8 @@ func tokenRevokeCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// parseTokenID tells somebody who has pasted a whole token what to type, without repeating its secret.
+// parseTokenID parses the ID of a login token. If somebody has pasted the whole token, the error shows the ID without
+// repeating the secret.
 func parseTokenID(s string) (string, error) {
 	s = strings.TrimSpace(s)
 	if id, isToken := bus.LoginTokenID(s); isToken {

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// checkLeafUsage validates the arguments and flags of "token create --leaf".
 func (o tokenCreateOptions) checkLeafUsage() error {
 	switch {
 	case !o.token.Leaf:
@@ -30,12 +31,15 @@ func (o tokenCreateOptions) checkLeafUsage() error {
 	return o.token.Validate()
 }
 
+// runLeafTokenCreate creates a login token for a leaf node, and writes the leaf node's configuration to the directory
+// o.out. It first adds the machine user if needed. If the configuration can't be written, the token is revoked again.
 func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) error {
 	o.user = cmp.Or(string(o.machine.username), o.user)
 	o.machine.accounts = []bus.AppAccount{o.token.Account}
 	if err := o.checkLeafUsage(); err != nil {
 		return err
 	}
+
 	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) (err error) {
 			site := siteconf.Site{HasMQTT: o.hasMQTT}
@@ -45,6 +49,7 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 			if site.CA, err = siteconf.ReadCA(site.Cluster, a.Settings.CA); err != nil {
 				return err
 			}
+
 			if o.machine.username != "" {
 				if err := addTokenMachine(ctx, a, b, o.machine); err != nil {
 					return err
@@ -53,6 +58,7 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 			if site.Token, err = createToken(ctx, a, b, o); err != nil {
 				return err
 			}
+
 			if err := site.Write(o.out); err != nil {
 				return withdrawLostToken(ctx, b, site.Token.ID, err)
 			}
@@ -60,6 +66,8 @@ func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOption
 		})
 }
 
+// readLeafSettings returns the cluster's settings for leaf nodes in an account. It fails if the account doesn't allow
+// them.
 func readLeafSettings(ctx context.Context, b cmdutil.Backend, account bus.AppAccount) (bus.LeafSettings, error) {
 	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: account})
 	switch {
@@ -74,12 +82,14 @@ func readLeafSettings(ctx context.Context, b cmdutil.Backend, account bus.AppAcc
 	return *list.Accounts[0].Leaves, nil
 }
 
+// reportSite tells the user that a leaf node's configuration was written to dir, and how to use it.
 func reportSite(a *cmdutil.App, site siteconf.Site, dir string) error {
 	token := site.Token.LoginTokenInfo
 	a.WarnAlways("the leaf node can read and delete every stream of account %s", token.Account)
 	if a.JSON {
 		return a.Print(map[string]any{"token": token, "dir": dir}, nil)
 	}
+
 	a.Infof("Created token %s of %s for a leaf node, %s.", token.ID, token.Handle, describeTokenExpiry(token))
 	a.Infof("Copy directory %s to the leaf node's host, and run this inside it: nats-server -c %s", dir, siteconf.MainFile)
 	a.Infof("If the leaf node is already running, replace only link.conf and ca.crt, then restart it.")

@@ -12,49 +12,54 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// addTokenMachine adds the machine of `token create MACHINE` with its grant, unless it exists. An existing machine gains nothing,
-// so that a script that renews its token cannot undo a revoke or a limit.
+// addTokenMachine adds the machine user of "token create MACHINE" with its grant, unless the user exists. An existing
+// user gains nothing, so that a script that renews its token cannot undo a revocation or a limit.
 func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
 	account := m.accounts[0]
 	switch _, err := b.User(ctx, string(m.username)); {
 	case err == nil && m.change.Rights != nil:
 		return bus.E(bus.Conflict, "user %s exists already, and creating a token can't change its permissions", m.username).
 			WithHint("omit the permission flags, or pass them to: unibusctl account grant %s %s", account, m.username)
-	case err == nil, bus.CodeOf(err) != bus.NotFound:
+	case err == nil, bus.CodeOf(err) != bus.NotFound: // the user exists, or the lookup failed
 		return err
 	}
-	if _, err := m.check(ctx, a, b, false); err != nil {
+
+	if _, err := m.check(ctx, a, b, false /* replace */); err != nil {
 		return err
 	}
-	if err := m.dryRunOnCluster(ctx, a, b, false); err != nil {
+	if err := m.dryRunOnCluster(ctx, a, b, false /* replace */); err != nil {
 		return err
 	}
 	canDisableKey, err := b.CanDisableKeys(ctx)
 	if err != nil {
 		return err
 	}
+
+	// Every user needs a key, but nobody keeps this one's seed: the machine logs in only with tokens.
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
 	if err != nil {
 		return fmt.Errorf("cannot generate a key: %w", err)
 	}
-	defer pair.Wipe() // nobody keeps the seed: the machine logs in only with tokens
+	defer pair.Wipe()
 	setup := machineSetup{machineAccess: m, backend: b, disablesKey: canDisableKey}
 	if setup.key, err = cmdutil.UserKeyOf(pair); err != nil {
 		return err
 	}
-	if err := setup.registerKey(ctx, a, nil); err != nil {
+
+	if err := setup.registerKey(ctx, a, nil /* no existing user */); err != nil {
 		return err
 	}
 	if err := setup.grantAccess(ctx, a); err != nil {
 		return bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", m.username, err).
 			WithHint("%s", setup.finishTokenMachineHint())
 	}
+
 	extent := "full"
-	switch rights := m.change.Rights; {
-	case rights == nil:
-	case rights.IsReadOnly():
+	switch permissions := m.change.Rights; {
+	case permissions == nil:
+	case permissions.IsReadOnly():
 		extent = "read-only"
-	case !rights.Equal(bus.AccountRights{}):
+	case !permissions.Equal(bus.AccountRights{}):
 		extent = "limited"
 	}
 	a.Infof("Added machine user %s, with %s access to account %s.", m.username, extent, account)
@@ -66,19 +71,19 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 
 // finishTokenMachineHint returns the commands that give a half-created machine exactly the access that was requested.
 func (s *machineSetup) finishTokenMachineHint() bus.ShellLiteral {
-	mark := bus.Command("unibusctl user set %s --machine", s.username)
+	markCommand := bus.Command("unibusctl user set %s --machine", s.username)
 	if s.disablesKey {
-		mark += " --no-key"
+		markCommand += " --no-key"
 	}
-	grant := bus.Command("unibusctl account grant %s %s", s.accounts[0], s.username) + s.permissionFlags
-	repeat := "then repeat the command"
+	grantCommand := bus.Command("unibusctl account grant %s %s", s.accounts[0], s.username) + s.permissionFlags
+	lastStep := "then repeat the command"
 	if s.permissionFlags != "" {
-		repeat += " without the permission flags"
+		lastStep += " without the permission flags"
 	}
-	return bus.ShellLiteral(mark + "; " + grant + "; " + repeat)
+	return bus.ShellLiteral(markCommand + "; " + grantCommand + "; " + lastStep)
 }
 
-// printConnectionSettings tells what a program needs besides its token.
+// printConnectionSettings prints what an application needs besides its token: the NATS URLs and the CA file.
 func printConnectionSettings(a *cmdutil.App) {
 	a.Infof("URL: %s", nodes.WithoutUserinfo(strings.Join(natsURLsToKeep(a), ",")))
 	if ca := a.Settings.CA; ca != "" && ca != bus.SystemCA && !bus.IsInlineCA(ca) {

@@ -12,12 +12,13 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// confirmSimilarMachine asks before token create adds a machine whose name looks like a typo. A script that captures the
-// output is never asked, even if it was started from a terminal.
+// confirmSimilarMachine asks for confirmation before "token create" adds a machine user whose name looks like a typo of
+// an existing one. A script that captures the output is never asked, even if it was started from a terminal.
 func confirmSimilarMachine(ctx context.Context, a *cmdutil.App, name bus.Handle) error {
 	if name == "" || a.Yes || !a.CanAsk() || !a.IsPretty() {
 		return nil
 	}
+
 	users, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
 		// If the lookup fails for another reason, addTokenMachine repeats it and reports the error.
 		if _, err := b.User(ctx, string(name)); err == nil || bus.CodeOf(err) != bus.NotFound {
@@ -28,6 +29,7 @@ func confirmSimilarMachine(ctx context.Context, a *cmdutil.App, name bus.Handle)
 	if err != nil {
 		return err
 	}
+
 	for _, u := range users {
 		if u.Status != bus.Revoked && isLikelyTypo(string(name), string(u.Handle)) {
 			return a.ConfirmPlan([]string{fmt.Sprintf("There is no user %s. Did you mean %s?", name, u.Handle)},
@@ -37,7 +39,8 @@ func confirmSimilarMachine(ctx context.Context, a *cmdutil.App, name bus.Handle)
 	return nil
 }
 
-// isLikelyTypo ignores numbered names such as worker1 and worker2, which are similar on purpose.
+// isLikelyTypo reports whether name is one typo away from existing. It ignores numbered names such as worker1 and
+// worker2, which are similar on purpose.
 func isLikelyTypo(name, existing string) bool {
 	withoutDigits := func(s string) string { return strings.Join(strings.FieldsFunc(s, unicode.IsDigit), "") }
 	return isOneTypoApart(name, existing) && withoutDigits(name) != withoutDigits(existing)
@@ -45,17 +48,20 @@ func isLikelyTypo(name, existing string) bool {
 
 // isOneTypoApart reports whether a and b differ by one added, missing or wrong character, or by two swapped neighbours.
 func isOneTypoApart(a, b string) bool {
+	// Skip the common prefix, so that the strings start at their first difference.
 	for a != "" && b != "" && a[0] == b[0] {
 		a, b = a[1:], b[1:]
 	}
 	if a == "" || b == "" {
 		return len(a)+len(b) == 1
 	}
+
 	isSwap := len(a) > 1 && a[1:2]+a[:1]+a[2:] == b
 	return isSwap || a[1:] == b || a == b[1:] || a[1:] == b[1:]
 }
 
-// tokenRevokeQuestion returns the prompt of token revoke, with as much as it can find out about the token.
+// tokenRevokeQuestion returns the confirmation prompt for "token revoke". If a person will be asked, it looks up the
+// token's user, and prints the connections that would be closed.
 func tokenRevokeQuestion(ctx context.Context, a *cmdutil.App, id string) string {
 	question := fmt.Sprintf("revoke token %s permanently?", id)
 	if a.Yes || !a.CanAsk() {
@@ -63,40 +69,43 @@ func tokenRevokeQuestion(ctx context.Context, a *cmdutil.App, id string) string 
 	}
 	// A failed lookup must not prevent a revocation.
 	_ = a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
-		tokens, err := b.LoginTokens(ctx, "")
+		tokens, err := b.LoginTokens(ctx, "" /* all users */)
 		i := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.ID == id })
 		if i < 0 {
 			return err
 		}
+
 		token := tokens[i]
 		question = fmt.Sprintf("revoke token %s of %s permanently?", id, token.Handle)
-		open, err := b.Connections(ctx, bus.ConnectionQuery{User: token.NKey})
+
+		connections, err := b.Connections(ctx, bus.ConnectionQuery{User: token.NKey})
 		if err != nil {
 			a.Infof("Couldn't check whether this token is in use: %v", err)
 			return err
 		}
-		printTokenConnections(a, token, open)
+		printTokenConnections(a, token, connections)
 		return nil
 	})
+
 	return question
 }
 
-func printTokenConnections(a *cmdutil.App, token bus.LoginTokenInfo, open bus.ConnectionList) {
-	total := len(open.Connections)
-	using := slices.DeleteFunc(open.Connections, func(c bus.ConnectionInfo) bool { return c.Token != token.ID })
+func printTokenConnections(a *cmdutil.App, token bus.LoginTokenInfo, connections bus.ConnectionList) {
+	total := len(connections.Connections)
+	usingToken := slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Token != token.ID })
 	a.Infof("%s has %s. Revoking this token for %s will close %d.",
-		token.Handle, term.Pluralize(total, "open connection"), tokenTarget(token), len(using))
-	printConnectionsToClose(a, using, open.Missing)
+		token.Handle, term.Pluralize(total, "open connection"), tokenTarget(token), len(usingToken))
+	printConnectionsToClose(a, usingToken, connections.Missing)
 }
 
-// printConnectionsToClose lists the first few connections. missing names the nodes whose connections are unknown.
-func printConnectionsToClose(a *cmdutil.App, using []bus.ConnectionInfo, missing []string) {
+// printConnectionsToClose lists the first few connections. missing lists the nodes whose connections are unknown.
+func printConnectionsToClose(a *cmdutil.App, connections []bus.ConnectionInfo, missing []string) {
 	const maxListed = 5
-	for _, c := range using[:min(len(using), maxListed)] {
+	for _, c := range connections[:min(len(connections), maxListed)] {
 		a.Infof("- %s from %s", term.OneLine(cmdutil.DescribeClient(c)), c.Address)
 	}
-	if len(using) > maxListed {
-		a.Infof("- and %d more", len(using)-maxListed)
+	if len(connections) > maxListed {
+		a.Infof("- and %d more", len(connections)-maxListed)
 	}
 	if len(missing) > 0 {
 		a.Infof("There may be more, because %s didn't respond.", strings.Join(missing, " and "))

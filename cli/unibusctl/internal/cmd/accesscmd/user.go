@@ -18,6 +18,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// UserCommand returns the "user" command.
 func UserCommand(a *cmdutil.App) *cli.Command {
 	resume := func(b cmdutil.Backend, ctx context.Context, user string) (bus.Change, error) {
 		done, err := b.ResumeUser(ctx, user)
@@ -27,6 +28,7 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 		}
 		return done, err
 	}
+
 	return &cli.Command{
 		Name: "user", Usage: "list, add, suspend and revoke users",
 		Description: "Manages the people and applications that can connect to the cluster. In these commands, USER is a username (also " +
@@ -59,6 +61,7 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// WhoamiCommand returns the "whoami" command.
 func WhoamiCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "whoami", Usage: "show your username, access and quota",
@@ -70,15 +73,15 @@ func WhoamiCommand(a *cmdutil.App) *cli.Command {
 				if err != nil {
 					return err
 				}
-				api, limited := b.(*client.Client)
-				if !limited { // --direct has no quota
+				api, isAPI := b.(*client.Client)
+				if !isAPI { // --direct has no quota
 					return printUser(a, me, nil)
 				}
-				budget, err := api.Budget(ctx)
+				quota, err := api.Budget(ctx)
 				if err != nil {
 					return err
 				}
-				return printUser(a, me, &budget)
+				return printUser(a, me, &quota)
 			})
 		},
 	}
@@ -166,6 +169,7 @@ func userListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runUserList prints the users that match the filters in o, sorted by username.
 func runUserList(ctx context.Context, a *cmdutil.App, o userListOptions) error {
 	users, err := cmdutil.QueryBackend(ctx, a,
 		func(ctx context.Context, b cmdutil.Backend) ([]bus.UserInfo, error) {
@@ -174,34 +178,37 @@ func runUserList(ctx context.Context, a *cmdutil.App, o userListOptions) error {
 	if err != nil {
 		return err
 	}
-	none := len(users) == 0
+
+	hasNoUsers := len(users) == 0
 	users = slices.DeleteFunc(users, func(u bus.UserInfo) bool {
 		hasOtherStatus := o.status != "" && effectiveStatus(a, u) != o.status
 		hasOtherRole := o.role != "" && u.Role != o.role
 		isOtherKind := o.machines && !u.Kind().IsMachine()
 		return hasOtherStatus || hasOtherRole || isOtherKind
 	})
-	// A revoked key and its replacement have the same handle.
+	// A revoked key and its replacement have the same username.
 	slices.SortFunc(users, func(x, y bus.UserInfo) int {
 		return cmp.Or(cmp.Compare(x.Handle, y.Handle), cmp.Compare(x.Status, y.Status), slices.Compare(x.SignPub[:], y.SignPub[:]))
 	})
+
 	if o.namesOnly && !a.JSON {
 		return printUserNames(a, users)
 	}
-	if none {
+	if hasNoUsers {
 		a.Infof("no users yet. To create the first admin: unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	}
 	if a.IsBrief() {
 		return showUsers(a, users)
 	}
-	head := table.Row{"handle", "role", "status", "nkey", "created"}
-	accounts := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
-	if accounts {
-		head = append(head, "access ends", "groups of the account")
+
+	header := table.Row{"handle", "role", "status", "nkey", "created"}
+	hasSSOUsers := slices.ContainsFunc(users, func(u bus.UserInfo) bool { return u.Kind().UsesSSO() })
+	if hasSSOUsers {
+		header = append(header, "access ends", "groups of the account")
 	}
-	return term.PrintRows(&a.Console, map[string]any{"users": users}, users, head, func(u bus.UserInfo) table.Row {
+	return term.PrintRows(&a.Console, map[string]any{"users": users}, users, header, func(u bus.UserInfo) table.Row {
 		row := table.Row{u.Handle, formatRole(u), effectiveStatus(a, u), u.NKey, u.CreatedAt.Format(time.DateOnly)}
-		if accounts {
+		if hasSSOUsers {
 			row = append(row, formatExpiry(u.ExpiresAt), formatSSOGroups(u.Account))
 		}
 		return row
@@ -217,17 +224,18 @@ func printUserNames(a *cmdutil.App, users []bus.UserInfo) error {
 	return nil
 }
 
-// formatSSOGroups formats the groups of a single sign-on account, and notes if the provider no longer reports them.
-func formatSSOGroups(a *bus.Account) string {
+// formatSSOGroups formats the groups of a user's single sign-on identity, and notes if the provider no longer reports
+// them. It returns "" for a user without single sign-on.
+func formatSSOGroups(identity *bus.Account) string {
 	switch {
-	case a == nil:
+	case identity == nil:
 		return ""
-	case a.LacksAt == nil:
-		return strings.Join(a.Groups, ", ")
-	case len(a.Groups) == 0:
+	case identity.LacksAt == nil:
+		return strings.Join(identity.Groups, ", ")
+	case len(identity.Groups) == 0:
 		return "in none that opens rooms"
 	}
-	return strings.Join(a.Groups, ", ") + "; the provider does not say any more"
+	return strings.Join(identity.Groups, ", ") + "; the provider does not say any more"
 }
 
 // effectiveStatus returns the status to display for a user. The stored status of an expired user is still active.
@@ -264,13 +272,15 @@ func readUser(ctx context.Context, a *cmdutil.App, user string) (bus.UserDetail,
 	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.User(ctx, user) })
 }
 
-func printUser(a *cmdutil.App, u bus.UserDetail, b *bus.Quota) error {
+// printUser prints the details of a user, and their quota unless that is nil.
+func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 	if a.IsBrief() {
-		return showUser(a, u, b)
+		return showUser(a, u, quota)
 	}
+
 	out := withEffectivePermissions(map[string]any{"user": u}, u.Grants)
-	if b != nil {
-		out["budget"] = b
+	if quota != nil {
+		out["budget"] = quota
 	}
 	return a.Print(out, func(t table.Writer) {
 		t.AppendRows([]table.Row{
@@ -283,6 +293,7 @@ func printUser(a *cmdutil.App, u bus.UserDetail, b *bus.Quota) error {
 			{"expires", term.FormatTime(u.ExpiresAt)},
 			{"revoked", term.FormatTime(u.RevokedAt)},
 		})
+
 		if u.Account != nil {
 			t.AppendRows([]table.Row{
 				{"account", u.Account.Subject + " at " + u.Account.Issuer},
@@ -300,6 +311,7 @@ func printUser(a *cmdutil.App, u bus.UserDetail, b *bus.Quota) error {
 			})
 		}
 		t.AppendRow(table.Row{"revision", u.Revision})
+
 		for _, g := range u.Rooms {
 			t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
 		}
@@ -321,12 +333,13 @@ func printUser(a *cmdutil.App, u bus.UserDetail, b *bus.Quota) error {
 		for _, id := range u.Consent.Rooms {
 			t.AppendRow(table.Row{"not asked about", "room " + id})
 		}
-		if b != nil && b.Rooms.Limit > 0 {
+
+		if quota != nil && quota.Rooms.Limit > 0 {
 			t.AppendRows([]table.Row{
-				{"rooms made", formatQuotaUsage(b.Rooms, 0, "")},
-				{"changes in a day", formatQuotaUsage(b.Changes, 0, "at this node")},
-				{"durable rooms reserve", formatQuotaUsage(b.Reserved, 20, "MiB")},
-				{"files stored", formatQuotaUsage(b.Stored, 20, "MiB")},
+				{"rooms made", formatQuotaUsage(quota.Rooms, 0, "")},
+				{"changes in a day", formatQuotaUsage(quota.Changes, 0, "at this node")},
+				{"durable rooms reserve", formatQuotaUsage(quota.Reserved, 20, "MiB")}, // 2^20 bytes
+				{"files stored", formatQuotaUsage(quota.Stored, 20, "MiB")},
 			})
 		}
 	})
@@ -337,14 +350,15 @@ func formatQuotaUsage(s bus.QuotaUsage, shift int, unit string) string {
 	return strings.TrimSpace(fmt.Sprintf("%d of %d %s", s.Used>>shift, s.Limit>>shift, unit))
 }
 
-// userChangeCommand completes command, which has no flags, with a USER argument and an action that calls change for that user.
-// edit predicts that change.
+// userChangeCommand completes command, which has no flags, with a USER argument and an action that calls change for
+// that user. edit simulates that change, so that the command can ask first if it would end the user's tokens.
 func userChangeCommand(
 	a *cmdutil.App, change func(b cmdutil.Backend, ctx context.Context, user string) (bus.Change, error), edit consequence.Edit, command cli.Command,
 ) *cli.Command {
 	var user string
 	command.ArgsUsage = "USER"
 	command.Before = cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName))
+
 	command.Action = func(c *cli.Context) error {
 		if err := confirmEndedLogins(c.Context, a, user, edit, fmt.Sprintf("%s %s?", command.Name, user)); err != nil {
 			return err
@@ -359,6 +373,7 @@ type userRevokeOptions struct {
 	revokeHooks, onlyThisKey, dryRun bool
 }
 
+// userRevokeCommand returns the "user revoke" command.
 func userRevokeCommand(a *cmdutil.App) *cli.Command {
 	var o userRevokeOptions
 	return &cli.Command{
@@ -398,53 +413,64 @@ func userRevokeCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runUserRevoke shows what revoking a user would affect, asks for confirmation, and revokes the user. With --hooks, it
+// also revokes the webhooks whose secrets the user has seen.
 func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) error {
-	if _, notHandle := bus.ParseHandle(o.user); notHandle == nil && !a.Yes && a.CanConfirm() {
+	// Report a mistyped username before asking for confirmation.
+	if _, parseErr := bus.ParseHandle(o.user); parseErr == nil && !a.Yes && a.CanConfirm() {
 		if _, err := readUser(ctx, a, o.user); bus.CodeOf(err) == bus.NotFound { // the change reports any other error
 			return err
 		}
 	}
+
 	previewBeforePrompt(ctx, a, o.user, consequence.Revoke, func(c *bus.Consequences) {
 		if o.revokeHooks {
 			showHooksAsRevoked(c)
 		}
 	})
-	return a.PromptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user), func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-		done, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
-		if done.Verified && done.Consequences == nil {
-			a.Infof("WARNING: the revoked user may still have copies of keys that they created for applications. This node's release is " +
-				"too old to list those keys, so run the command again after upgrading.")
-		}
-		if err == nil && o.revokeHooks {
-			done, err = revokeExposedHooks(ctx, b, done)
-		}
-		return done, err
-	})
+
+	return a.PromptAndMakeChange(ctx, fmt.Sprintf("revoke %s permanently?", o.user),
+		func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+			change, err := b.RevokeUser(ctx, o.user, o.onlyThisKey)
+			if change.Verified && change.Consequences == nil {
+				a.Infof("WARNING: the revoked user may still have copies of keys that they created for applications. This node's release is " +
+					"too old to list those keys, so run the command again after upgrading.")
+			}
+			if err == nil && o.revokeHooks {
+				change, err = revokeExposedHooks(ctx, b, change)
+			}
+			return change, err
+		})
 }
 
+// planRevoke prints what "user revoke" would do, for --dry-run. It returns the error with which the cluster would
+// reject the revocation, if any.
 func planRevoke(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userRevokeOptions) error {
 	u, err := b.User(ctx, o.user)
 	if err != nil {
 		return err
 	}
-	hooks, err := describeExposedHooks(ctx, b, u, o.revokeHooks)
+	hookLines, err := describeExposedHooks(ctx, b, u, o.revokeHooks)
 	if err != nil {
 		return err
 	}
 	previewChange(ctx, a, b, u.NKey, consequence.Revoke, omitHooks)
+
+	// If the key is already replaced or revoked, the command confirms that again.
 	if u.RotatedTo != nil && !o.onlyThisKey {
 		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
 			u.Handle),
-			append([]string{"it was replaced by " + u.RotatedTo.NKey()}, hooks...)...)
+			append([]string{"it was replaced by " + u.RotatedTo.NKey()}, hookLines...)...)
 	}
 	if u.Status == bus.Revoked {
-		return a.PrintPlan(fmt.Sprintf("prove again that %s is revoked", u.Handle), hooks...)
+		return a.PrintPlan(fmt.Sprintf("prove again that %s is revoked", u.Handle), hookLines...)
 	}
-	if err := validateUserChange(ctx, a, b, u.UserInfo, bus.UserPatch{}, true); err != nil {
+
+	if err := validateUserChange(ctx, a, b, u.UserInfo, bus.UserPatch{}, true /* revokes */); err != nil {
 		return err
 	}
 	return a.PrintPlan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, cmdutil.PermanentlyLabel(a), u.NKey, u.Role,
-		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), hooks...)...)
+		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), hookLines...)...)
 }
 
 // describeExposedHooks describes, for --dry-run, what happens to each webhook whose secret u knows. revoke says whether the
@@ -466,7 +492,7 @@ func describeExposedHooks(ctx context.Context, b cmdutil.Backend, u bus.UserDeta
 	return out, err
 }
 
-// describeMemberships lists the rooms of a user for --dry-run.
+// describeMemberships lists a user's rooms and account grants, for --dry-run.
 func describeMemberships(u bus.UserDetail) []string {
 	out := []string{}
 	for _, g := range u.Rooms {
@@ -480,7 +506,7 @@ func describeMemberships(u bus.UserDetail) []string {
 
 func userRotateCommand(a *cmdutil.App) *cli.Command {
 	var user string
-	var to bus.UserKey
+	var newKey bus.UserKey
 	var dryRun bool
 	return &cli.Command{
 		Name: "rotate", ArgsUsage: "USER", Usage: "replace a user's key, and revoke the old one",
@@ -493,39 +519,43 @@ func userRotateCommand(a *cmdutil.App) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "sign-pub", Required: true, Usage: "the new public `KEY`, 64 hex digits or U...",
-				Action: cmdutil.ParseInto(&to, cmdutil.ParsePastedKey),
+				Action: cmdutil.ParseInto(&newKey, cmdutil.ParsePastedKey),
 			},
 			term.DryRunFlag(&dryRun),
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
 			if dryRun {
-				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return planRotate(ctx, a, b, user, to) })
+				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return planRotate(ctx, a, b, user, newKey) })
 			}
-			previewBeforePrompt(c.Context, a, user, consequence.Rotate(to), omitKnownCredentials)
+			previewBeforePrompt(c.Context, a, user, consequence.Rotate(newKey), omitKnownCredentials)
 			return a.PromptAndMakeChange(c.Context,
 				fmt.Sprintf("rotate %s to the new key and revoke the old one permanently?", user),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-					return cmdutil.RotateKey(ctx, a, b, user, to)
+					return cmdutil.RotateKey(ctx, a, b, user, newKey)
 				})
 		},
 	}
 }
 
-func planRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, to bus.UserKey) error {
+// planRotate prints what "user rotate" would do, for --dry-run. It returns an error if another user already has newKey.
+func planRotate(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, newKey bus.UserKey) error {
 	u, err := b.User(ctx, user)
 	if err != nil {
 		return err
 	}
-	if other, err := b.User(ctx, to.NKey()); err == nil && other.Handle != u.Handle { // the same handle means that an interrupted rotation is being resumed
-		return bus.E(bus.Conflict, "the new key is already registered: key %s belongs to user %s", to, other.Handle).
+
+	// If the same user already has the new key, an interrupted rotation is being resumed.
+	if other, err := b.User(ctx, newKey.NKey()); err == nil && other.Handle != u.Handle {
+		return bus.E(bus.Conflict, "the new key is already registered: key %s belongs to user %s", newKey, other.Handle).
 			WithHint("create a different key: unibusctl identity new --out FILE")
 	} else if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return err
 	}
-	previewChange(ctx, a, b, u.NKey, consequence.Rotate(to), nil)
+
+	previewChange(ctx, a, b, u.NKey, consequence.Rotate(newKey), nil)
 	return a.PrintPlan(fmt.Sprintf("give handle and role of %s (%s) to %s, with these rooms, and revoke %s", u.Handle,
-		u.Role, to, u.NKey), describeMemberships(u)...)
+		u.Role, newKey, u.NKey), describeMemberships(u)...)
 }
 
 type userSetOptions struct {
@@ -535,6 +565,7 @@ type userSetOptions struct {
 	dryRun  bool
 }
 
+// userSetCommand returns the "user set" command.
 func userSetCommand(a *cmdutil.App) *cli.Command {
 	var o userSetOptions
 	var budget int
@@ -602,23 +633,27 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runUserSet changes a user's settings, after asking for confirmation where that is needed. With --dry-run, it only
+// validates the change and prints what it would do.
 func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
-	read := func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) {
+	readUserAndResolveExpiry := func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) {
 		u, err := b.User(ctx, o.user)
 		if err == nil && o.expires != nil {
 			o.patch.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b)
 		}
 		return u, err
 	}
+
 	if o.dryRun {
 		return a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
-			u, err := read(ctx, b)
+			u, err := readUserAndResolveExpiry(ctx, b)
 			if err == nil {
-				err = validateUserChange(ctx, a, b, u.UserInfo, o.patch, false)
+				err = validateUserChange(ctx, a, b, u.UserInfo, o.patch, false /* revokes */)
 			}
 			if err != nil {
 				return err
 			}
+
 			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), func(c *bus.Consequences) {
 				if o.patch.Role == nil && !o.patch.Expires && !o.patch.DisableKey {
 					omitKnownCredentials(c)
@@ -630,11 +665,12 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 			return a.PrintPlan("change "+string(u.Handle), describePatch(u.UserInfo, o.patch)...)
 		})
 	}
+
 	if err := confirmUserSet(ctx, a, o); err != nil {
 		return err
 	}
 	return a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-		u, err := read(ctx, b)
+		u, err := readUserAndResolveExpiry(ctx, b)
 		if err != nil {
 			return bus.Change{}, err
 		}
@@ -643,6 +679,8 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 				return bus.Change{}, err
 			}
 		}
+
+		// Make the change fail if somebody else has changed the user since the read.
 		o.patch.Revision = u.Revision
 		return b.PatchUser(ctx, u.NKey, o.patch)
 	})
@@ -655,39 +693,40 @@ func confirmUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error
 	return confirmEndedLogins(ctx, a, o.user, consequence.Patch(o.patch), fmt.Sprintf("change %s?", o.user))
 }
 
-// describePatch lists the values that a patch would change.
+// describePatch returns a line such as "role: member becomes admin" for each setting of u that p would change.
 func describePatch(u bus.UserInfo, p bus.UserPatch) []string {
-	out := []string{}
-	differ := func(what, from, to string) {
+	lines := []string{}
+	addIfChanged := func(setting, from, to string) {
 		if from != to {
-			out = append(out, fmt.Sprintf("%s: %s becomes %s", what, from, to))
+			lines = append(lines, fmt.Sprintf("%s: %s becomes %s", setting, from, to))
 		}
 	}
+
 	if p.Handle != nil {
-		differ("handle", string(u.Handle), string(*p.Handle))
+		addIfChanged("handle", string(u.Handle), string(*p.Handle))
 	}
 	if p.Role != nil {
-		differ("role", string(u.Role), string(*p.Role))
+		addIfChanged("role", string(u.Role), string(*p.Role))
 	}
 	if p.Expires {
-		differ("expires", formatExpiry(u.ExpiresAt), formatExpiry(p.ExpiresAt))
+		addIfChanged("expires", formatExpiry(u.ExpiresAt), formatExpiry(p.ExpiresAt))
 	}
 	if p.Budget != nil {
-		differ("budget", fmt.Sprint(max(u.Budget, 1)), fmt.Sprint(*p.Budget))
+		addIfChanged("budget", fmt.Sprint(max(u.Budget, 1)), fmt.Sprint(*p.Budget))
 	}
 	if p.Machine != nil {
-		differ("machine", fmt.Sprint(u.Machine), fmt.Sprint(*p.Machine))
+		addIfChanged("machine", fmt.Sprint(u.Machine), fmt.Sprint(*p.Machine))
 	}
 	if p.DisableKey && !u.KeyDisabled {
-		differ("key", "enabled", "disabled")
+		addIfChanged("key", "enabled", "disabled")
 	}
 	if p.NoAccount && u.Account != nil {
-		differ("account", u.Account.Subject, "none")
+		addIfChanged("account", u.Account.Subject, "none")
 	}
 	if p.NoDefaultAccount && u.DefaultAccount != "" {
-		differ("default account", string(u.DefaultAccount), "none")
+		addIfChanged("default account", string(u.DefaultAccount), "none")
 	}
-	return out
+	return lines
 }
 
 func formatExpiry(t *time.Time) string {
@@ -711,50 +750,56 @@ func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 		return err
 	}
 	if p.Handle != nil && *p.Handle != u.Handle {
-		if err := checkHandleAvailable(ctx, a, b, u, *p.Handle); err != nil {
+		if err := checkUsernameAvailable(ctx, a, b, u, *p.Handle); err != nil {
 			return err
 		}
 	}
-	lasting := func(u bus.UserInfo) bool { return u.Role == bus.Admin && u.Status == bus.Active && u.ExpiresAt == nil }
-	if after := applyUserPatch(u, p); !lasting(u) || (lasting(after) && !revokes) {
+
+	// The cluster must keep at least one admin without an expiry.
+	isPermanentAdmin := func(u bus.UserInfo) bool { return u.Role == bus.Admin && u.Status == bus.Active && u.ExpiresAt == nil }
+	if after := applyUserPatch(u, p); !isPermanentAdmin(u) || (isPermanentAdmin(after) && !revokes) {
 		return nil
 	}
 	users, err := b.AllUsers(ctx, bus.UserQuery{Role: bus.Admin})
-	if err == nil && !slices.ContainsFunc(users, func(other bus.UserInfo) bool { return other.SignPub != u.SignPub && lasting(other) }) {
+	if err == nil && !slices.ContainsFunc(users, func(other bus.UserInfo) bool { return other.SignPub != u.SignPub && isPermanentAdmin(other) }) {
 		err = bus.E(bus.Conflict, "user %s is the last active admin without an expiry, and the cluster must always have one", u.Handle).
 			WithHint("unibusctl user add --handle NAME --sign-pub KEY --role admin")
 	}
 	return err
 }
 
-// checkHandleAvailable returns an error if another user has or had the handle, or an open invite reserves it.
-func checkHandleAvailable(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo, h bus.Handle) error {
-	if err := bus.CheckReservedHandle(h, a.Settings.Direct); err != nil {
+// checkUsernameAvailable returns an error if u can't be renamed to username, because the name is reserved, another user
+// has or had it, or an open invite is for it.
+func checkUsernameAvailable(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo, username bus.Handle) error {
+	if err := bus.CheckReservedHandle(username, a.Settings.Direct); err != nil {
 		return err
 	}
-	names, err := b.FormerNames(ctx)
+
+	formerNames, err := b.FormerNames(ctx)
 	if err != nil {
 		return err
 	}
-	if i := slices.IndexFunc(names, func(n bus.FormerName) bool { return n.Handle == h }); i >= 0 {
-		if names[i].User == u.SignPub {
-			return nil
+	if i := slices.IndexFunc(formerNames, func(n bus.FormerName) bool { return n.Handle == username }); i >= 0 {
+		if formerNames[i].User == u.SignPub {
+			return nil // a user may return to their own former name
 		}
 		return bus.E(bus.Conflict, "username %s was that of %s, who has since been renamed. Former usernames can't be given to other users",
-			h, names[i].Now).
-			WithHint("unibusctl user show %s", names[i].Now)
+			username, formerNames[i].Now).
+			WithHint("unibusctl user show %s", formerNames[i].Now)
 	}
-	switch _, err := b.User(ctx, string(h)); {
+
+	switch _, err := b.User(ctx, string(username)); {
 	case err == nil:
-		return bus.E(bus.Conflict, "handle %s is taken", h).WithHint("unibusctl user show %s", h)
+		return bus.E(bus.Conflict, "handle %s is taken", username).WithHint("unibusctl user show %s", username)
 	case bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
+
 	invites, err := b.Invites(ctx)
 	if err == nil && slices.ContainsFunc(invites, func(i bus.InviteInfo) bool {
-		return i.Handle == h && i.Status == bus.InviteOpen && i.Dead == "" && cmdutil.ClusterNow(a).Before(i.ExpiresAt)
+		return i.Handle == username && i.Status == bus.InviteOpen && i.Dead == "" && cmdutil.ClusterNow(a).Before(i.ExpiresAt)
 	}) {
-		err = bus.E(bus.Conflict, "username %s is reserved by an invite that hasn't been used yet", h).WithHint("unibusctl invite list")
+		err = bus.E(bus.Conflict, "username %s is reserved by an invite that hasn't been used yet", username).WithHint("unibusctl invite list")
 	}
 	return err
 }
@@ -770,23 +815,24 @@ func applyUserPatch(u bus.UserInfo, p bus.UserPatch) bus.UserInfo {
 	return u
 }
 
-// revokeExposedHooks revokes the webhooks in c.Hooks, whose secrets a revoked user has seen, and returns the updated change.
-// On error, its Hooks field lists those that are not yet revoked.
-func revokeExposedHooks(ctx context.Context, b cmdutil.Backend, c bus.Change) (bus.Change, error) {
-	for len(c.Hooks) > 0 {
-		h := c.Hooks[0]
-		ended, err := b.RevokeHook(ctx, h.Room, h.Name)
+// revokeExposedHooks revokes the webhooks in change.Hooks, whose secrets a revoked user has seen, and returns change
+// updated to include those revocations. On error, its Hooks field lists the webhooks that are not yet revoked.
+func revokeExposedHooks(ctx context.Context, b cmdutil.Backend, change bus.Change) (bus.Change, error) {
+	for len(change.Hooks) > 0 {
+		hook := change.Hooks[0]
+		hookChange, err := b.RevokeHook(ctx, hook.Room, hook.Name)
 		if err != nil {
-			return c, fmt.Errorf("the user is revoked, but hook %s of room %s may still work: %w", h.Name, h.Room, err)
+			return change, fmt.Errorf("the user is revoked, but hook %s of room %s may still work: %w", hook.Name, hook.Room, err)
 		}
-		c.What += fmt.Sprintf(", and hook %s of room %s", h.Name, h.Room)
-		c.Verified = c.Verified && ended.Verified
-		c.Hooks = c.Hooks[1:]
-		if c.Consequences != nil {
-			isRevoked := func(other bus.HookInfo) bool { return other.SignPub == h.SignPub }
-			c.Consequences.Left.Hooks = slices.DeleteFunc(c.Consequences.Left.Hooks, isRevoked)
-			c.Consequences.Ended.Hooks = slices.DeleteFunc(c.Consequences.Ended.Hooks, isRevoked) // there is nothing to renew
+
+		change.What += fmt.Sprintf(", and hook %s of room %s", hook.Name, hook.Room)
+		change.Verified = change.Verified && hookChange.Verified
+		change.Hooks = change.Hooks[1:]
+		if change.Consequences != nil {
+			isRevoked := func(other bus.HookInfo) bool { return other.SignPub == hook.SignPub }
+			change.Consequences.Left.Hooks = slices.DeleteFunc(change.Consequences.Left.Hooks, isRevoked)
+			change.Consequences.Ended.Hooks = slices.DeleteFunc(change.Consequences.Ended.Hooks, isRevoked) // there is nothing to renew
 		}
 	}
-	return c, nil
+	return change, nil
 }
