@@ -675,7 +675,7 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 			return bus.Change{}, err
 		}
 		if o.patch.DisableKey && !u.KeyDisabled { // a node of an older release would only report an unknown field
-			if err := requireDisabledKeys(ctx, b); err != nil {
+			if err := requireKeyDisablingSupport(ctx, b); err != nil {
 				return bus.Change{}, err
 			}
 		}

@@ -13,7 +13,8 @@ import (
 
 // This file has the preview of user set --no-key.
 
-// confirmDisablingKey shows what would stop working and what would be left, and asks whether to disable the key.
+// confirmDisablingKey asks whether to disable a user's key. If a person will be asked, it first shows what would stop
+// working and what would stay valid.
 func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 	if !a.Yes && a.CanConfirm() {
 		err := a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
@@ -32,15 +33,18 @@ func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) 
 			return err
 		}
 	}
+
 	return a.Confirm(fmt.Sprintf("disable the key of %s permanently?", o.user))
 }
 
-// validateDisabledKey returns an error if the cluster would reject p because it disables u's key, or because that key is disabled.
+// validateDisabledKey returns an error if the cluster would reject the patch p because it disables u's key, or because
+// that key is already disabled.
 func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo, p bus.UserPatch) error {
 	isMachine := u.Machine
 	if p.Machine != nil {
 		isMachine = *p.Machine
 	}
+
 	switch {
 	case !p.DisableKey && !u.KeyDisabled:
 		return nil
@@ -55,10 +59,10 @@ func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo,
 		return bus.E(bus.Conflict, "can't disable the key of %s, because single sign-on needs it to renew their access", u.Handle).
 			WithHint("unibusctl user set %s --no-sso --no-key", u.Handle)
 	}
-	return requireDisabledKeys(ctx, b)
+	return requireKeyDisablingSupport(ctx, b)
 }
 
-func requireDisabledKeys(ctx context.Context, b cmdutil.Backend) error {
+func requireKeyDisablingSupport(ctx context.Context, b cmdutil.Backend) error {
 	isSupported, err := b.CanDisableKeys(ctx)
 	if err != nil || isSupported {
 		return err
@@ -69,13 +73,14 @@ func requireDisabledKeys(ctx context.Context, b cmdutil.Backend) error {
 
 // printKeyConnections lists the open connections that logged in with u's key.
 func printKeyConnections(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo) {
-	open, err := b.Connections(ctx, bus.ConnectionQuery{User: u.NKey})
+	connections, err := b.Connections(ctx, bus.ConnectionQuery{User: u.NKey})
 	if err != nil {
 		a.Infof("Couldn't check whether this key is in use: %v", err)
 		return
 	}
-	using := slices.DeleteFunc(open.Connections, func(c bus.ConnectionInfo) bool { return c.Token != "" || c.Workload != "" })
+
+	usingKey := slices.DeleteFunc(connections.Connections, func(c bus.ConnectionInfo) bool { return c.Token != "" || c.Workload != "" })
 	a.Infof("The key of %s has %s. Applications that only use it from time to time aren't shown.",
-		u.Handle, term.Pluralize(len(using), "open connection"))
-	printConnectionsToClose(a, using, open.Missing)
+		u.Handle, term.Pluralize(len(usingKey), "open connection"))
+	printConnectionsToClose(a, usingKey, connections.Missing)
 }

@@ -9,26 +9,28 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
-// diagnosisTimeout outlasts the nodes' wait for a server that does not answer.
+// diagnosisTimeout is longer than the nodes wait for an unresponsive server.
 const diagnosisTimeout = 8 * time.Second
 
-// runUserShow prints a user, with the diagnosis if the caller may have it. The diagnosis is only additional information, so the
-// command succeeds without it.
+// runUserShow prints a user, and their diagnosis (tokens, connections and rejected logins) if the caller may see it.
+// The diagnosis is only additional information, so the command succeeds without it.
 func runUserShow(ctx context.Context, a *cmdutil.App, user string) error {
 	return a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
 		u, err := b.User(ctx, user)
 		if err != nil {
 			return err
 		}
+
 		api, isAPI := b.(*client.Client)
 		if !isAPI || !mayDiagnose(ctx, api, u) {
 			return printUser(a, u, nil)
 		}
+
 		ctx, cancel := context.WithTimeout(ctx, diagnosisTimeout)
 		defer cancel()
-		d, err := api.DiagnoseUser(ctx, u.NKey)
+		diagnosis, err := api.DiagnoseUser(ctx, u.NKey)
 		if err == nil {
-			return printDiagnosedUser(a, u, d)
+			return printDiagnosedUser(a, u, diagnosis)
 		}
 		if bus.CodeOf(err) != bus.NotFound { // a node of an earlier release has no such route
 			a.Infof("WARNING: the user's tokens, connections and rejected logins are not shown, because they couldn't be loaded: %v", err)

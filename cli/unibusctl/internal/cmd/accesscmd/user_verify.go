@@ -17,7 +17,7 @@ type userVerifyOptions struct {
 	accept, trustAsAdmin bool
 }
 
-// userVerifyCommand returns the command by which two users compare their keys.
+// userVerifyCommand returns the "user verify" command, with which two users compare their keys.
 func userVerifyCommand(a *cmdutil.App) *cli.Command {
 	var o userVerifyOptions
 	return &cli.Command{
@@ -41,27 +41,30 @@ func userVerifyCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func verifyUser(ctx context.Context, a *cmdutil.App, k *client.Keys, o userVerifyOptions) error {
-	n, err := k.Fingerprint(ctx, o.user)
+// verifyUser prints the fingerprint that the caller and another user should both see. With --yes, --accept or --admin,
+// it asks for confirmation and records the other user's key as verified. A changed key is an error without --accept.
+func verifyUser(ctx context.Context, a *cmdutil.App, keys *client.Keys, o userVerifyOptions) error {
+	fingerprint, err := keys.Fingerprint(ctx, o.user)
 	if err != nil {
 		return err
 	}
-	if err := a.Print(n, func(t table.Writer) {
+	if err := a.Print(fingerprint, func(t table.Writer) {
 		t.AppendRows([]table.Row{
 			{"user", o.user},
-			{"key", n.NKey},
-			{cmdutil.LabelForOutput(a, "number", "fingerprint"), n.Number},
-			{"compared", cmdutil.FormatVerifiedAt(n.Verified)},
-			{"trusted admin", n.Admin},
+			{"key", fingerprint.NKey},
+			{cmdutil.LabelForOutput(a, "number", "fingerprint"), fingerprint.Number},
+			{"compared", cmdutil.FormatVerifiedAt(fingerprint.Verified)},
+			{"trusted admin", fingerprint.Admin},
 		})
-		if n.Was != nil {
-			t.AppendRow(table.Row{"was", n.Was.NKey()})
+		if fingerprint.Was != nil {
+			t.AppendRow(table.Row{"was", fingerprint.Was.NKey()})
 		}
 	}); err != nil {
 		return err
 	}
+
 	switch {
-	case n.Was != nil && !o.accept:
+	case fingerprint.Was != nil && !o.accept:
 		return bus.E(bus.Forbidden, "the key has changed: user %s had another key before. Either they replaced it, or someone is impersonating them",
 			o.user).
 			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
@@ -69,8 +72,9 @@ func verifyUser(ctx context.Context, a *cmdutil.App, k *client.Keys, o userVerif
 		a.Infof("if the other user sees the same fingerprint, you both have the right keys. To record that, run this command again with --yes")
 		return nil
 	}
-	if err := a.Confirm(fmt.Sprintf("does %s see the fingerprint %s?", o.user, n.Number)); err != nil {
+
+	if err := a.Confirm(fmt.Sprintf("does %s see the fingerprint %s?", o.user, fingerprint.Number)); err != nil {
 		return err
 	}
-	return k.Confirm(o.user, n.User, o.trustAsAdmin)
+	return keys.Confirm(o.user, fingerprint.User, o.trustAsAdmin)
 }

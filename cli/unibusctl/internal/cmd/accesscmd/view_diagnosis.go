@@ -11,83 +11,96 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// printDiagnosedUser prints a user with their diagnosis. The output into a pipe must stay as earlier releases print it, so
-// there the problems go to stderr.
-func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, d bus.UserDiagnosis) error {
-	isEmpty := len(d.Grants)+len(d.Tokens)+len(d.Workloads)+len(d.Connections)+len(d.Missing)+len(d.Refusals)+len(d.Disconnects) == 0
+// printDiagnosedUser prints a user together with their diagnosis: tokens, connections, and recent rejected logins and
+// disconnects.
+func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiagnosis) error {
+	isEmpty := len(diagnosis.Grants)+len(diagnosis.Tokens)+len(diagnosis.Workloads)+len(diagnosis.Connections)+len(diagnosis.Missing)+len(diagnosis.Refusals)+len(diagnosis.Disconnects) == 0
 	switch {
 	case a.JSON && isEmpty: // as with --direct
 		return printUser(a, u, nil)
 	case a.JSON:
-		return a.Print(withEffectivePermissions(map[string]any{"user": u, "diagnosis": d}, u.Grants), nil)
+		return a.Print(withEffectivePermissions(map[string]any{"user": u, "diagnosis": diagnosis}, u.Grants), nil)
 	case a.IsBrief():
-		return a.PrintFields(append(userFields(a, u, nil), diagnosisFields(a, d)...))
+		return a.PrintFields(append(userFields(a, u, nil), diagnosisFields(a, diagnosis)...))
 	}
+
 	if err := printUser(a, u, nil); err != nil {
 		return err
 	}
 	if a.IsPretty() {
-		return a.PrintFields(diagnosisFields(a, d))
+		return a.PrintFields(diagnosisFields(a, diagnosis))
 	}
-	for _, e := range slices.Concat(d.Refusals, d.Disconnects) {
-		isOfLink := slices.ContainsFunc(d.Tokens, func(t bus.LoginTokenInfo) bool { return t.Leaf && t.ID == e.Token })
-		isProblem := e.Kind == bus.Refusal || e.Reason == "slow_consumer" || (isOfLink && !e.Routine)
-		if isProblem && cmdutil.ClusterNow(a).Sub(e.Last) < cmdutil.RecentProblemAge {
-			a.Infof("%s", term.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(e), cmdutil.DescribeEvent(a, e), e.Advice, e.Next)))
+
+	// The output to a pipe must stay as earlier releases print it, so report only recent problems, on stderr.
+	for _, event := range slices.Concat(diagnosis.Refusals, diagnosis.Disconnects) {
+		isLeafLink := slices.ContainsFunc(diagnosis.Tokens, func(t bus.LoginTokenInfo) bool { return t.Leaf && t.ID == event.Token })
+		isProblem := event.Kind == bus.Refusal || event.Reason == "slow_consumer" || (isLeafLink && !event.Routine)
+		if isProblem && cmdutil.ClusterNow(a).Sub(event.Last) < cmdutil.RecentProblemAge {
+			a.Infof("%s", term.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(event), cmdutil.DescribeEvent(a, event), event.Advice, event.Next)))
 		}
 	}
 	return nil
 }
 
-func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (f cmdutil.FieldList) {
+// diagnosisFields returns the lines that "user show" prints about a user's ended grants, tokens, workload logins,
+// connections and recent connection problems.
+func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldList) {
 	user := d.User.Handle
 	for _, g := range d.Grants {
 		if g.Ended {
-			f.Add("Account", string(g.Account)+": the grant has ended")
+			fields.Add("Account", string(g.Account)+": the grant has ended")
 		}
 	}
+
+	// List the valid tokens before the ended ones, and the newest first within each group.
 	tokens := slices.Clone(d.Tokens)
-	slices.Reverse(tokens) // the newest first, and those that work before the others
+	slices.Reverse(tokens)
 	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return min(len(x.Ended), 1) - min(len(y.Ended), 1) })
-	addFirst(a, &f, "Token", tokens, len(tokens), bus.Command("unibusctl token list --user %s", user), func(t bus.LoginTokenInfo) {
-		f.Add("Token", describeTokenState(a, t))
+	addTruncatedList(a, &fields, "Token", tokens, len(tokens), bus.Command("unibusctl token list --user %s", user), func(t bus.LoginTokenInfo) {
+		fields.Add("Token", describeTokenState(a, t))
 	})
-	addFirst(a, &f, "Workload", d.Workloads, len(d.Workloads), bus.Command("unibusctl workload list --user %s", user), func(w bus.WorkloadInfo) {
-		f.Add("Workload", fmt.Sprintf("%s for %s, from issuer %s, %s", w.Name, w.Account, w.Issuer, workloadStatus(w)))
+	addTruncatedList(a, &fields, "Workload", d.Workloads, len(d.Workloads), bus.Command("unibusctl workload list --user %s", user), func(w bus.WorkloadInfo) {
+		fields.Add("Workload", fmt.Sprintf("%s for %s, from issuer %s, %s", w.Name, w.Account, w.Issuer, workloadStatus(w)))
 	})
-	addFirst(a, &f, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
-		func(c bus.ConnectionInfo) { f.Add("Connection", describeOpenConnection(a, c)) })
+
+	addTruncatedList(a, &fields, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
+		func(c bus.ConnectionInfo) { fields.Add("Connection", describeOpenConnection(a, c)) })
 	if len(d.Missing) > 0 {
-		f.Add("Connection", "unknown on "+strings.Join(d.Missing, ", ")+", which did not answer")
+		fields.Add("Connection", "unknown on "+strings.Join(d.Missing, ", ")+", which did not answer")
 	}
-	isProgram := d.User.Machine || len(d.Grants)+len(d.Tokens) > 0
-	if isProgram && d.ConnectionCount+len(d.Missing) == 0 {
-		f.Add("Connection", "none")
+
+	isApplication := d.User.Machine || len(d.Grants)+len(d.Tokens) > 0
+	if isApplication && d.ConnectionCount+len(d.Missing) == 0 {
+		fields.Add("Connection", "none")
 	}
-	if isProgram && len(d.Refusals) == 0 {
-		f.Add("Refused", "never since "+term.FormatTime(&d.KnownSince))
+	if isApplication && len(d.Refusals) == 0 {
+		fields.Add("Refused", "never since "+term.FormatTime(&d.KnownSince))
 	}
-	// Of the routine disconnects only the last is of interest, and only for a program: it says why the
-	// program is not connected.
+	// Of the routine disconnects, only the latest is of interest, and only for an application: it says why the
+	// application is not connected.
 	var disconnects []bus.ConnectionEvent
 	for i, e := range d.Disconnects {
-		if !e.Routine || (i == 0 && isProgram) {
+		if !e.Routine || (i == 0 && isApplication) {
 			disconnects = append(disconnects, e)
 		}
 	}
-	told := map[bus.Explanation]bool{}
+
+	// explained keeps the same advice from being printed twice.
+	explained := map[bus.Explanation]bool{}
 	for _, events := range [][]bus.ConnectionEvent{d.Refusals, disconnects} {
-		addFirst(a, &f, "Earlier", events, len(events), bus.Command("unibusctl conn problems --user %s --since 7d", user),
-			func(e bus.ConnectionEvent) { cmdutil.AddEvent(a, &f, e, told) })
+		addTruncatedList(a, &fields, "Earlier", events, len(events), bus.Command("unibusctl conn problems --user %s --since 7d", user),
+			func(e bus.ConnectionEvent) { cmdutil.AddEvent(a, &fields, e, explained) })
 	}
-	if isProgram {
-		f.Add("Violations", bus.Command("see unibusctl logs --user %s", user))
+
+	if isApplication {
+		fields.Add("Violations", bus.Command("see unibusctl logs --user %s", user))
 	}
-	return f
+	return fields
 }
 
-// addFirst calls add for the first items, or with --verbose for all, and names the command that shows the rest of total.
-func addFirst[T any](a *cmdutil.App, f *cmdutil.FieldList, label string, items []T, total int, command string, add func(T)) {
+// addTruncatedList calls add for the first few items, or for all with --verbose. If that is fewer than total, it adds a
+// line under label with the command that shows the rest.
+func addTruncatedList[T any](a *cmdutil.App, fields *cmdutil.FieldList, label string, items []T, total int, command string, add func(T)) {
 	if !a.Verbose {
 		items = items[:min(len(items), cmdutil.MaxShownPerList)]
 	}
@@ -95,40 +108,42 @@ func addFirst[T any](a *cmdutil.App, f *cmdutil.FieldList, label string, items [
 		add(item)
 	}
 	if total > len(items) {
-		f.Add(label, fmt.Sprintf("%d more: %s", total-len(items), command))
+		fields.Add(label, fmt.Sprintf("%d more: %s", total-len(items), command))
 	}
 }
 
+// describeTokenState describes a login token on one line: what it is for, its expiry, and when it was last used.
 func describeTokenState(a *cmdutil.App, t bus.LoginTokenInfo) string {
-	words := []string{strings.TrimSpace(t.ID+" "+t.Name) + " for " + cmp.Or(string(t.Account), "rooms")}
+	parts := []string{strings.TrimSpace(t.ID+" "+t.Name) + " for " + cmp.Or(string(t.Account), "rooms")}
 	if t.Leaf {
-		words = append(words, "for a leaf node")
+		parts = append(parts, "for a leaf node")
 	}
-	switch end := cmp.Or(t.EndsAt, t.ExpiresAt); {
+	switch expiry := cmp.Or(t.EndsAt, t.ExpiresAt); {
 	case t.Ended != "":
-		words = append(words, "ended ("+string(t.Ended)+")")
-	case end != nil:
-		words = append(words, "ends "+cmdutil.ExpiresIn(a, end))
+		parts = append(parts, "ended ("+string(t.Ended)+")")
+	case expiry != nil:
+		parts = append(parts, "ends "+cmdutil.ExpiresIn(a, expiry))
 	}
 	if t.LastUsed != nil {
-		words = append(words, "last used "+cmdutil.AgeOf(a, *t.LastUsed)+" ago")
+		parts = append(parts, "last used "+cmdutil.AgeOf(a, *t.LastUsed)+" ago")
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(parts, ", ")
 }
 
+// describeOpenConnection describes a connection on one line: its account, server, age, origin and state.
 func describeOpenConnection(a *cmdutil.App, c bus.ConnectionInfo) string {
-	words := []string{fmt.Sprintf("to %s on %s for %s", cmp.Or(string(c.Account), "rooms"), c.Server, cmdutil.AgeOf(a, c.Since)), "from " + c.Address}
+	parts := []string{fmt.Sprintf("to %s on %s for %s", cmp.Or(string(c.Account), "rooms"), c.Server, cmdutil.AgeOf(a, c.Since)), "from " + c.Address}
 	if c.Leaf {
-		words = append(words, "the link of a leaf node")
+		parts = append(parts, "the link of a leaf node")
 	}
 	if c.Suspended {
-		words = append(words, "waits for a resume")
+		parts = append(parts, "waits for a resume")
 	}
 	if c.PendingBytes > 0 {
-		words = append(words, term.FormatSize(c.PendingBytes)+" unread")
+		parts = append(parts, term.FormatSize(c.PendingBytes)+" unread")
 	}
 	if client := cmdutil.DescribeClient(c); client != "" {
-		words = append(words, client)
+		parts = append(parts, client)
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(parts, ", ")
 }

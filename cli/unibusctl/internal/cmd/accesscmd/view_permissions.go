@@ -6,7 +6,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
-// addGrantFields adds a grant as it was given, followed by what it allows.
+// addGrantFields adds lines to f that show a grant as it was given, followed by what it allows.
 func addGrantFields(f *cmdutil.FieldList, g bus.GrantInfo) {
 	f.Add("Account", string(g.Account)+": "+describeGrant(g))
 	*f = append(*f, permissionFields(grantcheck.Describe(g.AccountRights))...)
@@ -21,10 +21,12 @@ func printEffectivePermissions(a *cmdutil.App, grants []bus.GrantInfo) error {
 	if len(grants) == 0 {
 		return nil
 	}
+
 	var f cmdutil.FieldList
 	for _, g := range grants {
 		addGrantFields(&f, g)
 	}
+
 	if err := a.PrintText("\n"); err != nil {
 		return err
 	}

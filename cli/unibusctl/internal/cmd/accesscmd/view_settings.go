@@ -10,9 +10,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
+// showProfiles prints profiles in the short table for a terminal, with a * for the selected one.
 func showProfiles(a *cmdutil.App, profiles []client.Profile, selected string) error {
 	return cmdutil.ShowList(a, profiles, table.Row{"current", "name", "cluster"}, func(p client.Profile) table.Row {
-		cluster := strings.Join(p.APIURLs, "")
+		cluster := strings.Join(p.APIURLs, "") // at most one URL, unless replaced below
 		if more := len(p.APIURLs) - 1; more > 0 {
 			cluster = fmt.Sprintf("%s and %d more", p.APIURLs[0], more)
 		}

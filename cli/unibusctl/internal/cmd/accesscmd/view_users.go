@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// showUsers prints users in the short table for a terminal. If there are many machine users, it only summarises those.
 func showUsers(a *cmdutil.App, users []bus.UserInfo) error {
 	header := table.Row{"handle", "role", "status", "key", "age", "expires", "sso groups"}
 	listed, folded := cmdutil.FoldMachines(users, isMachineUser)
@@ -33,90 +34,101 @@ func showUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 	return a.PrintFields(userFields(a, u, quota))
 }
 
-func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (f cmdutil.FieldList) {
-	f.Add("Handle", cmdutil.MarkMachine(u.Handle, u.Machine))
+// userFields returns the lines that a terminal shows about a user: their identity and status, their access, and their
+// quota unless that is nil. Fields with an empty value are left out.
+func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (fields cmdutil.FieldList) {
+	fields.Add("Handle", cmdutil.MarkMachine(u.Handle, u.Machine))
 	role := formatRole(u.UserInfo)
 	if u.RoleGroup != "" {
 		role += fmt.Sprintf(", through the group %q", u.RoleGroup)
 	}
-	f.Add("Role", role)
-	f.Add("Status", effectiveStatus(a, u.UserInfo))
+	fields.Add("Role", role)
+	fields.Add("Status", effectiveStatus(a, u.UserInfo))
 	if u.KeyDisabled {
-		f.Add("Key", u.NKey+" (disabled)")
+		fields.Add("Key", u.NKey+" (disabled)")
 	} else {
-		f.Add("Key", u.NKey)
+		fields.Add("Key", u.NKey)
 	}
-	f.Add("Created", term.FormatTime(&u.CreatedAt))
-	f.Add("Invite", u.Invite)
+
+	fields.Add("Created", term.FormatTime(&u.CreatedAt))
+	fields.Add("Invite", u.Invite)
 	if u.ExpiresAt != nil {
-		f.Add("Expires", term.FormatTime(u.ExpiresAt)+" ("+cmdutil.ExpiresIn(a, u.ExpiresAt)+")")
+		fields.Add("Expires", term.FormatTime(u.ExpiresAt)+" ("+cmdutil.ExpiresIn(a, u.ExpiresAt)+")")
 	}
 	if u.RevokedAt != nil {
-		f.Add("Revoked", term.FormatTime(u.RevokedAt))
+		fields.Add("Revoked", term.FormatTime(u.RevokedAt))
 	}
 	if u.RotatedTo != nil {
-		f.Add("Rotated to", u.RotatedTo.NKey())
+		fields.Add("Rotated to", u.RotatedTo.NKey())
 	}
 	if u.Account != nil {
-		f.Add("Single sign-on", u.Account.Subject+" at "+u.Account.Issuer)
-		f.Add("Groups", formatSSOGroups(u.Account))
+		fields.Add("Single sign-on", u.Account.Subject+" at "+u.Account.Issuer)
+		fields.Add("Groups", formatSSOGroups(u.Account))
 	}
-	f.Add("Rooms", cmdutil.JoinEach(u.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
+
+	fields.Add("Rooms", cmdutil.JoinEach(u.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
 	for _, g := range u.Grants {
-		addGrantFields(&f, g)
+		addGrantFields(&fields, g)
 	}
 	for _, l := range u.GroupLimits {
-		f.Add("Account", string(l.Account)+": "+describeGroupLimit(l))
+		fields.Add("Account", string(l.Account)+": "+describeGroupLimit(l))
 	}
 	if _, ok := cmdutil.FindGrant(u.Grants, u.DefaultAccount); !ok && u.DefaultAccount != "" {
-		f.Add("Account", string(u.DefaultAccount)+": default, but not granted, so their key is refused")
+		fields.Add("Account", string(u.DefaultAccount)+": default, but not granted, so their key is refused")
 	}
+
 	for _, i := range u.Invitations {
-		f.Add("Invited", fmt.Sprintf("to %s as %s, by %s: unibusctl room accept %s", i.Room, i.Role, i.Handle, i.Room))
+		fields.Add("Invited", fmt.Sprintf("to %s as %s, by %s: unibusctl room accept %s", i.Room, i.Role, i.Handle, i.Room))
 	}
-	f.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Users, func(k bus.UserKey) string { return "user " + cmdutil.ShortKey(k.NKey()) }))
-	f.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Rooms, func(id bus.RoomID) string { return "room " + string(id) }))
+	fields.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Users, func(k bus.UserKey) string { return "user " + cmdutil.ShortKey(k.NKey()) }))
+	fields.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Rooms, func(id bus.RoomID) string { return "room " + string(id) }))
+
+	// A shift of 20 converts bytes to MiB.
 	if quota != nil && quota.Rooms.Limit > 0 {
-		f.Add("Room quota", formatQuotaUsage(quota.Rooms, 0, "rooms")+", "+formatQuotaUsage(quota.Reserved, 20, "MiB reserved"))
-		f.Add("File quota", formatQuotaUsage(quota.Stored, 20, "MiB"))
-		f.Add("Rate limit", formatQuotaUsage(quota.Changes, 0, "changes a day"))
+		fields.Add("Room quota", formatQuotaUsage(quota.Rooms, 0, "rooms")+", "+formatQuotaUsage(quota.Reserved, 20, "MiB reserved"))
+		fields.Add("File quota", formatQuotaUsage(quota.Stored, 20, "MiB"))
+		fields.Add("Rate limit", formatQuotaUsage(quota.Changes, 0, "changes a day"))
 	}
-	return f
+	return fields
 }
 
-// showInvites prints invites. handles has the names of the users who have used one.
-func showInvites(a *cmdutil.App, invites []bus.InviteInfo, handles map[bus.UserKey]bus.Handle) error {
-	// The column role can be left out, so that a list with a reusable invite still has space for the rooms.
+// showInvites prints invites in the short table for a terminal. usernames has the names of the users who have used one.
+func showInvites(a *cmdutil.App, invites []bus.InviteInfo, usernames map[bus.UserKey]bus.Handle) error {
+	// If every invite is for members, a list with a reusable invite leaves the role column empty, to make room for the
+	// rooms.
 	hasRoles := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Role != bus.Member })
 	hasReusable := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Reusable != nil })
-	return cmdutil.ShowList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(i bus.InviteInfo) table.Row {
-		status := string(i.Status)
-		user := string(i.Handle)
+
+	return cmdutil.ShowList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(invite bus.InviteInfo) table.Row {
+		status := string(invite.Status)
+		user := string(invite.Handle)
 		expires := ""
-		rooms := cmdutil.JoinEach(i.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
-		for _, granted := range i.Accounts {
+		rooms := cmdutil.JoinEach(invite.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
+		for _, granted := range invite.Accounts {
 			rooms = strings.TrimPrefix(rooms+", account "+string(granted.Account), ", ")
 		}
-		if i.Reusable != nil {
-			user = fmt.Sprintf("%s (%s)", i.Reusable.Handles, formatUses(i))
+		if invite.Reusable != nil {
+			user = fmt.Sprintf("%s (%s)", invite.Reusable.Handles, formatUses(invite))
 		}
+
 		switch {
-		case i.UsedBy != nil:
-			user = cmp.Or(string(handles[*i.UsedBy]), cmdutil.ShortKey(i.UsedBy.NKey()))
-		case i.Status != bus.InviteOpen:
-		case !cmdutil.ClusterNow(a).Before(i.ExpiresAt):
+		case invite.UsedBy != nil:
+			user = cmp.Or(string(usernames[*invite.UsedBy]), cmdutil.ShortKey(invite.UsedBy.NKey()))
+		case invite.Status != bus.InviteOpen: // keep the stored status
+		case !cmdutil.ClusterNow(a).Before(invite.ExpiresAt):
 			status = cmdutil.StatusExpired
-		case i.Dead != "":
+		case invite.Dead != "":
 			status = "invalidated"
-			rooms = strings.TrimSpace(rooms + " (" + i.Dead + ")")
+			rooms = strings.TrimSpace(rooms + " (" + invite.Dead + ")")
 		default:
-			status = inviteStatus(a, i)
-			expires = cmdutil.ExpiresIn(a, &i.ExpiresAt)
+			status = inviteStatus(a, invite)
+			expires = cmdutil.ExpiresIn(a, &invite.ExpiresAt)
 		}
+
 		if hasReusable && !hasRoles {
-			i.Role = ""
+			invite.Role = ""
 		}
-		return table.Row{i.ID, status, user, i.Role, expires, rooms}
+		return table.Row{invite.ID, status, user, invite.Role, expires, rooms}
 	})
 }
 
@@ -131,10 +143,12 @@ func showAccess(a *cmdutil.App, info bus.AccessInfo) error {
 		rows = append(rows, table.Row{verb, strings.ReplaceAll(r.Subject, info.User.NKey, "KEY"), ruleReason(r)})
 	}
 	rows = append(rows, grantRules(info.Grants)...)
+
 	if err := cmdutil.ShowList(a, rows, table.Row{"may", "subject", "granted to"},
 		func(r table.Row) table.Row { return r }); err != nil || len(rows) == 0 {
 		return err
 	}
+
 	for _, g := range info.Rooms {
 		if g.Topics != nil {
 			if err := a.PrintWrapped("Limited in room %s: %s", g.Room, g.Topics); err != nil {
@@ -142,7 +156,8 @@ func showAccess(a *cmdutil.App, info bus.AccessInfo) error {
 			}
 		}
 	}
-	if len(info.Subscribe) == 0 { // only application accounts
+
+	if len(info.Subscribe) == 0 { // the user has only application accounts, so no subject contains KEY
 		return nil
 	}
 	return a.PrintWrapped("KEY is %s", info.User.NKey)
@@ -158,30 +173,33 @@ func describeInvitee(i bus.InviteInfo) string {
 	return string(i.Handle)
 }
 
-// showAudit prints one row per change, with its outcome. An attempt without an outcome is listed
-// too, because that change may have been made. name returns the handle of a key.
-func showAudit(a *cmdutil.App, records []bus.AuditRecord, name func(nkey string) string) error {
-	finished := map[string]bool{}
+// showAudit prints audit records in the short table for a terminal, with one row per change. usernameOf returns the
+// username for a key.
+func showAudit(a *cmdutil.App, records []bus.AuditRecord, usernameOf func(nkey string) string) error {
+	// Drop each attempt that has an outcome. An attempt without one stays, because that change may have been made.
+	hasOutcome := map[string]bool{}
 	for _, r := range records {
 		if r.Kind == bus.AuditOutcome && r.Request != "" {
-			finished[r.Request+" "+r.Action] = true
+			hasOutcome[r.Request+" "+r.Action] = true
 		}
 	}
 	records = slices.DeleteFunc(slices.Clone(records), func(r bus.AuditRecord) bool {
-		return r.Kind == bus.AuditAttempt && finished[r.Request+" "+r.Action]
+		return r.Kind == bus.AuditAttempt && hasOutcome[r.Request+" "+r.Action]
 	})
+
 	return cmdutil.ShowList(a, records, table.Row{"time (utc)", "actor", "action", "result", "target"}, func(r bus.AuditRecord) table.Row {
-		target := cmdutil.ShortKey(name(r.User))
+		target := cmdutil.ShortKey(usernameOf(r.User))
 		if r.Room != "" {
 			target = strings.TrimPrefix(target+" in room "+string(r.Room), " in ")
 		}
 		if r.Detail != "" && r.Result != "allow" {
 			target = strings.TrimPrefix(target+": "+cmdutil.NKeyPattern.ReplaceAllStringFunc(r.Detail, cmdutil.ShortKey), ": ")
 		}
-		return table.Row{r.At.UTC().Format("01-02 15:04:05"), cmdutil.ShortKey(name(r.Actor)), r.Action, cmp.Or(r.Result, string(r.Kind)), target}
+		return table.Row{r.At.UTC().Format("01-02 15:04:05"), cmdutil.ShortKey(usernameOf(r.Actor)), r.Action, cmp.Or(r.Result, string(r.Kind)), target}
 	})
 }
 
+// showJoinResult prints one sentence with a new user's name, role, rooms, accounts and expiry.
 func showJoinResult(a *cmdutil.App, r join.Result) error {
 	line := fmt.Sprintf("Joined as %s (%s)", r.User.Handle, r.User.Role)
 	if len(r.User.Rooms) > 0 {

@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// WorkloadCommand returns the "workload" command.
 func WorkloadCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "workload", Usage: "let pods and CI jobs log in without a stored secret",
@@ -35,10 +36,11 @@ func (r *workloadRef) parseArgs() cli.BeforeFunc {
 	return cmdutil.ParseArgs(cmdutil.ParseInto(&r.user, cmdutil.ParseUserName), cmdutil.ParseInto(&r.name, bus.ParseWorkloadName))
 }
 
+// workloadCreateCommand returns the "workload create" command.
 func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 	var ref workloadRef
 	var rule bus.WorkloadRule
-	var session time.Duration
+	var maxSession time.Duration
 	var replace bool
 	var claims cmdutil.WholeValues
 	return &cli.Command{
@@ -62,7 +64,7 @@ func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Value: &claims}},
 			&cli.StringFlag{
 				Name: "max-session", Usage: "close connections within this `DURATION`, so that clients must present a valid token again",
-				Action: cmdutil.ParseInto(&session, bus.ParseSeconds),
+				Action: cmdutil.ParseInto(&maxSession, bus.ParseSeconds),
 			},
 			&cli.BoolFlag{Name: "replace", Usage: "replace the whole rule of an existing login, and close its connections", Destination: &replace},
 		},
@@ -74,12 +76,14 @@ func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 			if rule.Issuer == "" || rule.Account == "" {
 				return term.Usagef("a workload login needs --issuer ISSUER, --account ACCOUNT and --claim NAME=VALUE")
 			}
-			rule.MaxSessionSeconds = int64(session / time.Second)
+			rule.MaxSessionSeconds = int64(maxSession / time.Second)
 			return runWorkloadCreate(c.Context, a, ref, rule, replace)
 		},
 	}
 }
 
+// runWorkloadCreate creates a workload login, or with replace changes its rule. It prints the audience that the login's
+// tokens must have.
 func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rule bus.WorkloadRule, replace bool) error {
 	if err := rule.Validate(); err != nil {
 		return err
@@ -89,12 +93,14 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 			return err
 		}
 	}
+
 	var created *bus.WorkloadInfo
 	err := a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-		done, err := b.SetWorkloadLogin(ctx, ref.user, ref.name, rule, replace)
-		created = done.Workload
-		return done, err
+		change, err := b.SetWorkloadLogin(ctx, ref.user, ref.name, rule, replace)
+		created = change.Workload
+		return change, err
 	})
+
 	if created != nil {
 		warnOfRule(ctx, a, rule)
 	}
@@ -107,20 +113,23 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
 }
 
-// confirmNarrowerRule says beforehand that a new rule may keep out programs that log in now.
+// confirmNarrowerRule warns and asks for confirmation if replacing a workload login's rule adds conditions, which may
+// lock out applications that can log in now.
 func confirmNarrowerRule(ctx context.Context, a *cmdutil.App, ref workloadRef, rule bus.WorkloadRule) error {
 	logins, _ := listWorkloads(ctx, a, workloadFilter{user: ref.user}) // the change reports its own errors
 	i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name && w.Ended == "" })
 	if i < 0 {
 		return nil
 	}
-	rule.MaxSessionSeconds = 0 // it keeps nobody out
-	added := slices.DeleteFunc(rule.Terms(), func(t string) bool { return slices.Contains(logins[i].Terms(), t) })
-	if len(added) == 0 {
+
+	rule.MaxSessionSeconds = 0 // a session limit keeps nobody out
+	newConditions := slices.DeleteFunc(rule.Terms(), func(condition string) bool { return slices.Contains(logins[i].Terms(), condition) })
+	if len(newConditions) == 0 {
 		return nil
 	}
+
 	warning := fmt.Sprintf("this closes the connections of the %s. Clients can reconnect only if their tokens have %s",
-		logins[i], strings.Join(added, ", "))
+		logins[i], strings.Join(newConditions, ", "))
 	return warnAndConfirm(a, warning, "replace the rule of this workload login?")
 }
 
@@ -137,6 +146,7 @@ type workloadFilter struct {
 	issuer  bus.IssuerName
 }
 
+// listWorkloads returns the workload logins that match the filter, sorted by user.
 func listWorkloads(ctx context.Context, a *cmdutil.App, f workloadFilter) ([]bus.WorkloadInfo, error) {
 	logins, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.WorkloadInfo, error) {
 		return b.WorkloadLogins(ctx, f.user)
@@ -184,6 +194,7 @@ func workloadListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// printWorkloads prints a table of workload logins. A terminal gets the audience and claims only with --verbose.
 func printWorkloads(a *cmdutil.App, logins []bus.WorkloadInfo) error {
 	header := table.Row{"user", "name", "account", "issuer", "status", "audience", "claims"}
 	if a.IsBrief() {
@@ -216,6 +227,7 @@ func workloadShowCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
+// runWorkloadShow prints one workload login. If the login has ended, it also prints the command that creates it again.
 func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error {
 	logins, err := listWorkloads(ctx, a, workloadFilter{user: ref.user})
 	i := slices.IndexFunc(logins, func(w bus.WorkloadInfo) bool { return w.Name == ref.name })
@@ -228,23 +240,24 @@ func runWorkloadShow(ctx context.Context, a *cmdutil.App, ref workloadRef) error
 	case a.JSON:
 		return a.Print(map[string]any{"workload_login": logins[i]}, nil)
 	}
-	w := logins[i]
+
+	login := logins[i]
 	var fields cmdutil.FieldList
-	fields.Add("login", fmt.Sprintf("%s of %s", w.Name, w.Handle))
-	fields.Add("status", workloadStatus(w))
-	fields.Add("account", w.Account)
-	fields.Add("issuer", w.Issuer)
-	fields.Add("audience", w.Audience)
-	for _, c := range w.RequiredClaims() {
+	fields.Add("login", fmt.Sprintf("%s of %s", login.Name, login.Handle))
+	fields.Add("status", workloadStatus(login))
+	fields.Add("account", login.Account)
+	fields.Add("issuer", login.Issuer)
+	fields.Add("audience", login.Audience)
+	for _, c := range login.RequiredClaims() {
 		fields.Add("claim", c)
 	}
-	if w.MaxSessionSeconds != 0 {
-		fields.Add("max session", term.FormatDuration(time.Duration(w.MaxSessionSeconds)*time.Second))
+	if login.MaxSessionSeconds != 0 {
+		fields.Add("max session", term.FormatDuration(time.Duration(login.MaxSessionSeconds)*time.Second))
 	}
-	if w.Ended == "" {
-		fields.Add("tokens from", term.FormatTime(&w.NotBefore))
+	if login.Ended == "" {
+		fields.Add("tokens from", term.FormatTime(&login.NotBefore))
 	} else {
-		defer a.Infof("To create it again: %s", cmdutil.CreateWorkloadCommand(w))
+		defer a.Infof("To create it again: %s", cmdutil.CreateWorkloadCommand(login))
 	}
 	return a.PrintFields(fields)
 }
@@ -268,7 +281,8 @@ func workloadRevokeCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// noteOutdatedWorkloads tells an admin who has resumed a machine that its pods are still locked out.
+// noteOutdatedWorkloads tells an admin who has resumed a machine user that its pods are locked out until they get new
+// tokens.
 func noteOutdatedWorkloads(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
 	logins, _ := b.WorkloadLogins(ctx, user) // only for a note, and an older cluster has none
 	if slices.ContainsFunc(logins, func(w bus.WorkloadInfo) bool { return w.Ended == "" }) && !a.JSON {
@@ -301,7 +315,8 @@ func workloadTestCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// checkWorkloadAccount fails a token that the auth service would admit to an account which no server has.
+// checkWorkloadAccount changes a successful token test into a failure if no server has the login's account, which the
+// auth service's test doesn't check.
 func checkWorkloadAccount(ctx context.Context, a *cmdutil.App, result bus.WorkloadTest) bus.WorkloadTest {
 	if !result.Admitted {
 		return result
@@ -315,14 +330,15 @@ func checkWorkloadAccount(ctx context.Context, a *cmdutil.App, result bus.Worklo
 	return result
 }
 
-// readWorkloadToken reads a token from a file, or from stdin for "-". It refuses any other secret, such as a seed whose
-// file was named by mistake, so that this is never sent to a node.
+// readWorkloadToken reads a token from a file, or from stdin for "-". It rejects any other secret, such as a seed whose
+// file was given by mistake, so that the secret is never sent to a node.
 func readWorkloadToken(a *cmdutil.App, name string) (string, error) {
 	const maxSize = 32 << 10
 	text, err := a.ReadFileOrStdin(name, maxSize)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "%w", err)
 	}
+
 	token := strings.TrimSpace(string(text))
 	if !bus.IsWorkloadToken(token) || strings.ContainsAny(token, " \n") {
 		return "", bus.E(bus.Invalid, "the file must hold only the token, which is a JWT: three dot-separated parts, beginning with 'ey'")
@@ -330,6 +346,8 @@ func readWorkloadToken(a *cmdutil.App, name string) (string, error) {
 	return token, nil
 }
 
+// printWorkloadTest prints the result of "workload test": the checks that a token passes and fails. It returns an error
+// if the token would be rejected.
 func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 	var fields cmdutil.FieldList
 	if result.Login != nil {
@@ -343,6 +361,7 @@ func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 	}
 	fields.Add("passes", strings.Join(result.Passed, ", "))
 	fields.Add("fails", result.Failed)
+
 	var err error
 	if a.JSON {
 		err = a.Print(result, nil)
@@ -352,6 +371,7 @@ func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 	if err != nil || result.Admitted {
 		return err
 	}
+
 	outcome := "is refused"
 	if result.Temporary {
 		outcome = "can't be accepted right now, so a client that uses it would retry"

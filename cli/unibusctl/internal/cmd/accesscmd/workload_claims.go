@@ -8,8 +8,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// parseClaimFlags reads the values of --claim. It warns of each that it splits, because a subject such as CN=a,O=b looks the same
-// as two claims.
+// parseClaimFlags parses the values of --claim, each of which may hold several claims separated by commas. It warns
+// about each value that it splits, because a subject such as CN=a,O=b looks the same as two claims.
 func parseClaimFlags(a *cmdutil.App, values []string) (claims []bus.Claim, _ error) {
 	for _, value := range values {
 		parts := splitClaims(value)
@@ -23,6 +23,7 @@ func parseClaimFlags(a *cmdutil.App, values []string) (claims []bus.Claim, _ err
 			}
 			claims = append(claims, c)
 		}
+
 		if len(parts) > 1 {
 			a.WarnAlways("--claim %s contains commas, so it was split into %d claims. Use a separate --claim for each, or write a literal comma as %s",
 				term.Quote(value), len(parts), cmdutil.EscapedComma)
@@ -31,6 +32,7 @@ func parseClaimFlags(a *cmdutil.App, values []string) (claims []bus.Claim, _ err
 	return claims, nil
 }
 
+// splitClaims splits value at its commas, except those escaped with a backslash, which it unescapes.
 func splitClaims(value string) (parts []string) {
 	for part := range strings.SplitSeq(value, ",") {
 		if last := len(parts) - 1; last >= 0 && strings.HasSuffix(parts[last], `\`) {
