@@ -29,8 +29,8 @@ func AccountCommand(a *cmdutil.App, inventoryCommands []*cli.Command) *cli.Comma
 	}
 }
 
-// rightsFlags holds the flags that say what a user may do in an application account.
-type rightsFlags struct {
+// permissionFlagSet holds the flags that say what a user may do in an application account.
+type permissionFlagSet struct {
 	full, subscribeOnly bool
 	publish, subscribe  bus.SubjectPatterns
 	presets             []bus.Preset
@@ -39,39 +39,39 @@ type rightsFlags struct {
 	readOnly            bool
 }
 
-func (r *rightsFlags) flags() []cli.Flag {
+func (f *permissionFlagSet) flags() []cli.Flag {
 	patternFlag := func(name, usage string, dest *[]string) cli.Flag {
 		return &cli.StringSliceFlag{Name: name, Usage: usage + " (repeat)", Action: cmdutil.ParseIntoList(dest, cmdutil.ParseString)}
 	}
 
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "full", Usage: "allow all subjects, including JetStream", Destination: &r.full},
+		&cli.BoolFlag{Name: "full", Usage: "allow all subjects, including JetStream", Destination: &f.full},
 		&cli.BoolFlag{
 			Name: "read-only", Usage: "allow only inspecting streams and getting stored messages; implies --private-inbox",
-			Destination: &r.readOnly,
+			Destination: &f.readOnly,
 		},
-		&cli.BoolFlag{Name: "subscribe-only", Usage: "allow subscribing only, which rules out requests and JetStream", Destination: &r.subscribeOnly},
+		&cli.BoolFlag{Name: "subscribe-only", Usage: "allow subscribing only, which rules out requests and JetStream", Destination: &f.subscribeOnly},
 		&cli.StringSliceFlag{
 			Name: "preset", Usage: "allow only what the task `KIND:TARGET` needs, such as read-bucket:carts (repeat)",
-			Action: cmdutil.ParseIntoList(&r.presets, bus.ParsePreset),
+			Action: cmdutil.ParseIntoList(&f.presets, bus.ParsePreset),
 		},
 		&cli.BoolFlag{
 			Name: "private-inbox", Usage: "receive replies only under _INBOX.<username>; clients must set this inbox prefix",
-			Destination: &r.privateInbox,
+			Destination: &f.privateInbox,
 		},
 		&cli.StringFlag{
 			Name: "allow-responses", Usage: "allow replies to any reply subject, up to `COUNT/TIME` per request (1/2m is one reply within 2 minutes)",
-			Action: cmdutil.ParseInto(&r.responses, bus.ParseResponses),
+			Action: cmdutil.ParseInto(&f.responses, bus.ParseResponses),
 		},
-		patternFlag("allow-publish", "allow publishing only to subjects that match `PATTERN`", &r.publish.Allow),
-		patternFlag("deny-publish", "deny publishing to subjects that match `PATTERN`", &r.publish.Deny),
-		patternFlag("allow-subscribe", "allow subscribing only to `PATTERN`; use 'PATTERN QUEUE' to require a queue group", &r.subscribe.Allow),
-		patternFlag("deny-subscribe", "deny subscribing to subjects that match `PATTERN`", &r.subscribe.Deny),
+		patternFlag("allow-publish", "allow publishing only to subjects that match `PATTERN`", &f.publish.Allow),
+		patternFlag("deny-publish", "deny publishing to subjects that match `PATTERN`", &f.publish.Deny),
+		patternFlag("allow-subscribe", "allow subscribing only to `PATTERN`; use 'PATTERN QUEUE' to require a queue group", &f.subscribe.Allow),
+		patternFlag("deny-subscribe", "deny subscribing to subjects that match `PATTERN`", &f.subscribe.Deny),
 	}
 }
 
 // commandLine returns the flags that were given, each after a space, for use in a suggested command.
-func (r *rightsFlags) commandLine() (line string) {
+func (f *permissionFlagSet) commandLine() (line string) {
 	addSwitch := func(name string, isSet bool) {
 		if isSet {
 			line += " --" + name
@@ -83,43 +83,43 @@ func (r *rightsFlags) commandLine() (line string) {
 		}
 	}
 
-	addSwitch("full", r.full)
-	addSwitch("read-only", r.readOnly)
-	addSwitch("subscribe-only", r.subscribeOnly)
-	addSwitch("private-inbox", r.privateInbox)
-	for _, preset := range r.presets {
+	addSwitch("full", f.full)
+	addSwitch("read-only", f.readOnly)
+	addSwitch("subscribe-only", f.subscribeOnly)
+	addSwitch("private-inbox", f.privateInbox)
+	for _, preset := range f.presets {
 		addValues("preset", string(preset))
 	}
-	if !r.responses.IsZero() {
-		addValues("allow-responses", r.responses.Text())
+	if !f.responses.IsZero() {
+		addValues("allow-responses", f.responses.Text())
 	}
 
-	addValues("allow-publish", r.publish.Allow...)
-	addValues("deny-publish", r.publish.Deny...)
-	addValues("allow-subscribe", r.subscribe.Allow...)
-	addValues("deny-subscribe", r.subscribe.Deny...)
+	addValues("allow-publish", f.publish.Allow...)
+	addValues("deny-publish", f.publish.Deny...)
+	addValues("allow-subscribe", f.subscribe.Allow...)
+	addValues("deny-subscribe", f.subscribe.Deny...)
 	return line
 }
 
 // permissions returns the account permissions that the flags specify, or nil if no flag was given. It rejects flags
 // that can't be combined.
-func (r *rightsFlags) rights() (*bus.AccountRights, error) {
+func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
 	var candidates []bus.AccountRights
-	restricted := bus.AccountRights{Mode: bus.AccountPatterns, Publish: r.publish, Subscribe: r.subscribe, Presets: r.presets, Responses: r.responses}
-	if r.privateInbox {
+	restricted := bus.AccountRights{Mode: bus.AccountPatterns, Publish: f.publish, Subscribe: f.subscribe, Presets: f.presets, Responses: f.responses}
+	if f.privateInbox {
 		restricted.Inbox = bus.PrivateInbox
 	}
 
-	if r.readOnly {
-		return r.readOnlyRights(restricted)
+	if f.readOnly {
+		return f.readOnlyPermissions(restricted)
 	}
 
 	// Collect each kind of access that the flags ask for. There must be at most one.
-	hasPatterns := !r.publish.IsZero() || !r.subscribe.IsZero() || restricted.IsExtended()
-	if r.full && !hasPatterns { // together with patterns, --full only drops the earlier patterns
+	hasPatterns := !f.publish.IsZero() || !f.subscribe.IsZero() || restricted.IsExtended()
+	if f.full && !hasPatterns { // together with patterns, --full only drops the earlier patterns
 		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountFull})
 	}
-	if r.subscribeOnly {
+	if f.subscribeOnly {
 		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
 	}
 	if hasPatterns {
@@ -137,8 +137,8 @@ func (r *rightsFlags) rights() (*bus.AccountRights, error) {
 }
 
 // readOnlyPermissions returns the permissions of --read-only, combined with extra from the other flags.
-func (r *rightsFlags) readOnlyRights(extra bus.AccountRights) (*bus.AccountRights, error) {
-	if r.full || r.subscribeOnly {
+func (f *permissionFlagSet) readOnlyPermissions(extra bus.AccountRights) (*bus.AccountRights, error) {
+	if f.full || f.subscribeOnly {
 		return nil, term.Usagef("--read-only can't be combined with --full or --subscribe-only. To let a read-only user subscribe " +
 			"to live messages, add --allow-subscribe PATTERN")
 	}
@@ -151,17 +151,17 @@ func (r *rightsFlags) readOnlyRights(extra bus.AccountRights) (*bus.AccountRight
 
 // grantChange returns what the flags do to an existing grant. Most flags amend it, but --full and --read-only replace
 // it. Otherwise, a read-only user could still publish as before.
-func (r *rightsFlags) change() (bus.GrantChange, error) {
-	permissions, err := r.rights()
-	return bus.ChangeRights(permissions, r.full || r.readOnly), err
+func (f *permissionFlagSet) grantChange() (bus.GrantChange, error) {
+	permissions, err := f.permissions()
+	return bus.ChangeRights(permissions, f.full || f.readOnly), err
 }
 
 type accountGrantOptions struct {
-	account bus.AppAccount
-	user    string
-	change  bus.GrantChange
-	rights  rightsFlags
-	expires *cmdutil.Deadline
+	account     bus.AppAccount
+	user        string
+	change      bus.GrantChange
+	permissions permissionFlagSet
+	expires     *cmdutil.Deadline
 }
 
 // accountGrantCommand returns the "account grant" command.
@@ -195,7 +195,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl account grant shop web --preset read-bucket:carts --private-inbox\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
-		Flags: append(o.rights.flags(),
+		Flags: append(o.permissions.flags(),
 			&cli.StringFlag{
 				Name: "expires", Usage: "when the grant expires: a `TIME`, a duration (8h, 30d) or never",
 				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
@@ -222,7 +222,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 				}
 			}
 
-			flagChange, err := o.rights.change()
+			flagChange, err := o.permissions.grantChange()
 			if err != nil {
 				return err
 			}

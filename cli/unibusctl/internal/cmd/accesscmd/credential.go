@@ -41,7 +41,7 @@ type credentialOptions struct {
 func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 	var o credentialOptions
 	var topics cmdutil.TopicFlags
-	var permissions rightsFlags
+	var permissions permissionFlagSet
 	return &cli.Command{
 		Name: "create", ArgsUsage: "HANDLE", Usage: "create a machine user, and print its credential once",
 		Description: "Creates a machine user called HANDLE for a CI job or script. Its credential is one line containing its " +

@@ -44,8 +44,8 @@ func (m *machineAccess) parseRoom(s string) (bus.InvitedRoom, error) {
 
 // applyPermissionFlags applies the topic limits (which may be nil) to m's rooms, and the permission flags to its
 // accounts. It rejects flags that have nothing to apply to.
-func (m *machineAccess) applyPermissionFlags(topics *bus.TopicPermissions, permissions *rightsFlags) (err error) {
-	m.change, err = permissions.change()
+func (m *machineAccess) applyPermissionFlags(topics *bus.TopicPermissions, permissions *permissionFlagSet) (err error) {
+	m.change, err = permissions.grantChange()
 	switch {
 	case err != nil:
 		return err

@@ -71,7 +71,7 @@ func (r *reuseFlags) settings() (*bus.InviteReuse, error) {
 type invitedAccountFlags struct {
 	accounts  []bus.AppAccount
 	isDefault bool
-	rights    rightsFlags
+	rights    permissionFlagSet
 }
 
 func (f *invitedAccountFlags) flags() []cli.Flag {
@@ -89,7 +89,7 @@ func (f *invitedAccountFlags) flags() []cli.Flag {
 
 // addTo adds the accounts in the flags to an invite. Each gets the permissions in the flags, or full access by default.
 func (f *invitedAccountFlags) addTo(invite *bus.NewInvite) error {
-	permissions, err := f.rights.rights()
+	permissions, err := f.rights.permissions()
 	switch {
 	case err != nil:
 		return err

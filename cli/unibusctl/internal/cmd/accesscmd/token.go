@@ -41,7 +41,7 @@ type tokenCreateOptions struct {
 // tokenCreateCommand returns the "token create" command.
 func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 	var o tokenCreateOptions
-	var permissions rightsFlags
+	var permissions permissionFlagSet
 	return &cli.Command{
 		Name: "create", ArgsUsage: "[MACHINE]", Usage: "create a login token, and print it once",
 		Description: "Creates a token that a NATS client can use to log in.\n\n" +
@@ -80,7 +80,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 		Action: func(c *cli.Context) error {
 			var err error
 			o.machine.permissionFlags = permissions.commandLine()
-			if o.machine.change, err = permissions.change(); err != nil {
+			if o.machine.change, err = permissions.grantChange(); err != nil {
 				return err
 			}
 

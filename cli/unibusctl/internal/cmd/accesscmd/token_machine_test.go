@@ -12,7 +12,7 @@ func TestUnfinishedTokenMachineKeepsItsLimits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for flags, rights := range map[string]rightsFlags{
+	for flags, rights := range map[string]permissionFlagSet{
 		"--read-only --preset read-bucket:carts":        {readOnly: true, presets: []bus.Preset{"read-bucket:carts"}},
 		"--allow-responses 1/2m --deny-subscribe 'a.>'": {responses: responses, subscribe: bus.SubjectPatterns{Deny: []string{"a.>"}}},
 	} {
