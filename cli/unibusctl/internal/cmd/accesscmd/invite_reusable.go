@@ -69,9 +69,9 @@ func (r *reuseFlags) settings() (*bus.InviteReuse, error) {
 
 // invitedAccountFlags holds the flags of invite create that grant application accounts.
 type invitedAccountFlags struct {
-	accounts  []bus.AppAccount
-	isDefault bool
-	rights    permissionFlagSet
+	accounts        []bus.AppAccount
+	isDefault       bool
+	permissionFlags permissionFlagSet
 }
 
 func (f *invitedAccountFlags) flags() []cli.Flag {
@@ -84,12 +84,12 @@ func (f *invitedAccountFlags) flags() []cli.Flag {
 			Name: "default", Usage: "use the account when the user logs in with only an nkey; requires exactly one --account and no rooms",
 			Destination: &f.isDefault,
 		},
-	}, f.rights.flags()...)
+	}, f.permissionFlags.flags()...)
 }
 
 // addTo adds the accounts in the flags to an invite. Each gets the permissions in the flags, or full access by default.
 func (f *invitedAccountFlags) addTo(invite *bus.NewInvite) error {
-	permissions, err := f.rights.permissions()
+	permissions, err := f.permissionFlags.permissions()
 	switch {
 	case err != nil:
 		return err
