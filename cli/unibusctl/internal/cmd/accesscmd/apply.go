@@ -111,7 +111,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				o.SecretsName = secretsOut
 			}
 
-			// Connect, and give it the parts of the API that it needs.
+			// Connect to the cluster, and give package access the parts of the API that it needs.
 			b, err := openBatchingBackend(c.Context, a)
 			if err != nil {
 				return err
