@@ -66,8 +66,8 @@ func (m *machineAccess) applyPermissionFlags(topics *bus.TopicPermissions, permi
 	return nil
 }
 
-// validate looks for the mistakes that would stop the setup of a machine user halfway, after the username is taken or
-// the old key is revoked. It returns nil for a new user. With replace, it returns the existing user, and records that
+// check looks for the mistakes that would stop the setup of a machine user halfway, after the username is taken or the
+// old key is revoked. It returns nil for a new user. With replace, it returns the existing user, and records that
 // user's grants and room roles in m.
 func (m *machineAccess) check(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, replace bool) (*bus.UserDetail, error) {
 	var me bus.UserDetail
@@ -138,7 +138,7 @@ func (m *machineAccess) dryRunOnCluster(ctx context.Context, a *cmdutil.App, b c
 		Rooms: m.memberships(), Accounts: m.accounts, Rights: m.change.Rights, Amend: m.change.Amend,
 	})
 
-	// validate has already found the user and its rooms, so NotFound means that the node is too old to have this API.
+	// m.check has already found the user and its rooms, so NotFound means that the node is too old to have this API.
 	if isOlderNode := bus.CodeOf(err) == bus.NotFound; !isOlderNode {
 		return err
 	}
