@@ -90,17 +90,17 @@ func (u userSnapshot) edited(edit func(*userSnapshot)) userSnapshot {
 	return next
 }
 
-// setMembership replaces the user's membership in a room, or ends it if s has no role. It drops publish patterns that
-// the role doesn't allow.
-func (u *userSnapshot) setMembership(roomID bus.RoomID, s activeMembership) {
-	if s.role == "" {
+// setMembership replaces the user's membership in a room, or ends it if updated has no role. It drops publish patterns
+// that the role doesn't allow.
+func (u *userSnapshot) setMembership(roomID bus.RoomID, updated activeMembership) {
+	if updated.role == "" {
 		delete(u.memberships, roomID)
 		return
 	}
-	if s.topics != nil && !s.role.MayPublish() {
-		s.topics = &bus.TopicPermissions{Subscribe: s.topics.Subscribe}
+	if updated.topics != nil && !updated.role.MayPublish() {
+		updated.topics = &bus.TopicPermissions{Subscribe: updated.topics.Subscribe}
 	}
-	u.memberships[roomID] = s
+	u.memberships[roomID] = updated
 }
 
 func (u userSnapshot) roomGrants() (rooms []bus.RoomGrant) {
