@@ -21,19 +21,22 @@ type Gap struct {
 // Read oldest and deleted after the messages, or a message that was removed in between looks lost.
 func Unexplained(missing Gap, oldest uint64, deleted bus.Sequences) []Gap {
 	var lost []Gap
-	next := max(missing.First, oldest, 1)
+	nextUnexplained := max(missing.First, oldest, 1)
+
+	// deleted is an ascending list of numbers and ranges, such as "7 12-14".
 	for part := range strings.FieldsSeq(string(deleted)) {
-		gap := parseGap(part)
-		if gap.First > missing.Last {
+		deletedRange := parseGap(part)
+		if deletedRange.First > missing.Last {
 			break
 		}
-		if gap.First > next {
-			lost = append(lost, Gap{next, gap.First - 1})
+		if deletedRange.First > nextUnexplained {
+			lost = append(lost, Gap{nextUnexplained, deletedRange.First - 1})
 		}
-		next = max(next, gap.Last+1)
+		nextUnexplained = max(nextUnexplained, deletedRange.Last+1)
 	}
-	if next <= missing.Last {
-		lost = append(lost, Gap{next, missing.Last})
+
+	if nextUnexplained <= missing.Last {
+		lost = append(lost, Gap{nextUnexplained, missing.Last})
 	}
 	return lost
 }
@@ -45,6 +48,7 @@ func parseGap(s string) Gap {
 	if !isRange {
 		high = low
 	}
+
 	first, err1 := strconv.ParseUint(low, 10, 63)
 	last, err2 := strconv.ParseUint(high, 10, 63)
 	if err1 != nil || err2 != nil {

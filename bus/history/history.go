@@ -26,32 +26,37 @@ import (
 )
 
 // Stream returns the JetStream configuration of a durable room's stream, for the given retention and storage format
-// level. It disables rollups, per-message TTLs and purges, because these could delete other messages. Only Erase
-// and the cleanup of a job room delete single messages. It allows direct reads, which may return stale data. That is acceptable for messages, but
-// would not be for access decisions.
-func Stream(room bus.RoomID, keep bus.Retention, level stream.Level) jetstream.StreamConfig {
-	keep = keep.WithDefaults()
-	none := func(n int64) int64 {
+// level.
+//
+// It disables rollups, per-message TTLs and purges, because these could delete other messages. Only Erase and the
+// cleanup of a job room (a room used as a job queue) delete single messages. It allows direct reads, which may return
+// stale data. That is acceptable for messages, but would not be for access decisions.
+func Stream(room bus.RoomID, retention bus.Retention, level stream.Level) jetstream.StreamConfig {
+	retention = retention.WithDefaults()
+	zeroAsUnlimited := func(n int64) int64 {
 		if n == 0 {
 			return -1
 		}
 		return n
 	}
+
 	config := jetstream.StreamConfig{
 		Name: bus.RoomStream(room), Subjects: []string{bus.StoreSubscribe(room)},
 		Retention: jetstream.LimitsPolicy, Discard: jetstream.DiscardOld, Storage: jetstream.FileStorage, Replicas: stream.Replicas,
 		MaxMsgsPerSubject: -1, MaxConsumers: -1, MaxMsgSize: -1,
-		MaxBytes: keep.MaxBytes, MaxMsgs: none(keep.MaxMessages), MaxAge: time.Duration(keep.MaxAgeSeconds) * time.Second,
+		MaxBytes: retention.MaxBytes, MaxMsgs: zeroAsUnlimited(retention.MaxMessages), MaxAge: time.Duration(retention.MaxAgeSeconds) * time.Second,
 		Duplicates: bus.DuplicateWindow, DenyPurge: true, AllowDirect: true,
 		RePublish: &jetstream.RePublish{Source: bus.StoreSubscribe(room), Destination: bus.FeedSubscribe(room)},
 		Metadata:  streamMetadata(level),
 	}
-	if keep.State {
+
+	if retention.State {
+		// A state room keeps only the newest message on each subject, and rejects writes when it is full.
 		config.MaxMsgsPerSubject = 1
 		config.Discard = jetstream.DiscardNew
 	}
-	if keep.Jobs {
-		config = forJobs(config)
+	if retention.Jobs {
+		config = withJobSettings(config)
 	}
 	return config
 }
@@ -62,12 +67,17 @@ func Verify(got, want jetstream.StreamConfig) error {
 	if _, err := stream.LevelOf(got); err != nil {
 		return err
 	}
-	switch { // a room can become a job room, and its stream or its record may show that first
-	case isForJobs(got):
+
+	// A room can be converted to a job room (a job queue), which changes its discard policy. Either the stream or the
+	// room's record may show that first, so accept both policies.
+	switch {
+	case isJobStream(got):
 		want.Discard = jetstream.DiscardNew
-	case isForJobs(want):
+	case isJobStream(want):
 		want.Discard = jetstream.DiscardOld
 	}
+
+	// Copy the settings that may differ, so that stream.Verify ignores them.
 	want.Metadata = got.Metadata
 	want.MaxBytes = got.MaxBytes
 	want.MaxMsgs = got.MaxMsgs
@@ -98,25 +108,28 @@ const newRoomGracePeriod = 10 * time.Minute
 const restoredRecordThreshold = 20 * time.Second
 
 // mayCreateStream reports whether a missing stream may be created for room. It returns false if the room has had a
-// stream before, because an empty one would hide the loss. known is when the room was first stored in this cluster.
-// recorded reports whether the caller has seen the stream before.
-func mayCreateStream(room bus.Room, known, now time.Time, recorded bool) bool {
-	had := recorded || (room.Begun && known.Sub(room.CreatedAt) < restoredRecordThreshold)
-	return !had && now.Sub(known) < newRoomGracePeriod
+// stream before, because an empty one would hide the loss. firstStoredAt is when the room was first stored in this
+// cluster. hasSeenStream reports whether the caller has seen the stream before.
+func mayCreateStream(room bus.Room, firstStoredAt, now time.Time, hasSeenStream bool) bool {
+	// Begun means that the stream existed before the room's record. That doesn't count if the record is from a backup.
+	hadStream := hasSeenStream || (room.Begun && firstStoredAt.Sub(room.CreatedAt) < restoredRecordThreshold)
+	return !hadStream && now.Sub(firstStoredAt) < newRoomGracePeriod
 }
 
 // EnsureUnlessLost is like Ensure, but does not recreate a lost stream. If state shows that the room had a stream that
-// is now missing, it returns an error that wraps ErrLost. recorded reports whether the caller has seen the stream
+// is now missing, it returns an error that wraps ErrLost. hasSeenStream reports whether the caller has seen the stream
 // before. It works for both new and existing rooms.
 func EnsureUnlessLost(
-	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, keep bus.Retention, hidden bus.Sequences,
-	level stream.Level, recorded bool,
+	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, retention bus.Retention, deleted bus.Sequences,
+	level stream.Level, hasSeenStream bool,
 ) error {
-	r, _, _ := state.Room(room)
-	_, exceedsRecord := withHigherLimits(Stream(room, r.Retention, level), Stream(room, keep, level))
-	return ensureStream(ctx, nc, room, keep, hidden, level, ensureOptions{
-		mayCreate:   !r.Durable || mayCreateStream(r, access.OldestRecordTime(state, room), state.Now, recorded),
-		mustConfirm: r.Durable && exceedsRecord,
+	record, _, _ := state.Room(room)
+
+	// exceedsRecord is true if retention has higher limits than the room's stored record.
+	_, exceedsRecord := withHigherLimits(Stream(room, record.Retention, level), Stream(room, retention, level))
+	return ensureStream(ctx, nc, room, retention, deleted, level, ensureOptions{
+		mayCreate:   !record.Durable || mayCreateStream(record, access.OldestRecordTime(state, room), state.Now, hasSeenStream),
+		mustConfirm: record.Durable && exceedsRecord,
 	})
 }
 
@@ -127,12 +140,14 @@ func EnsureUnlessLost(
 func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
+
 	switch _, err := findStream(ctx, nc, room.ID); {
 	case err == nil:
 		return bus.E(bus.Conflict, "room %s already has a stream, which stays as it is", room.ID).WithHint("unibusctl room history %s", room.ID)
 	case !errors.Is(err, jetstream.ErrStreamNotFound):
 		return wrapStreamError(room.ID, err)
 	}
+
 	want := Stream(room.ID, room.Retention, level)
 	want.FirstSeq = max(uint64(now.UnixMilli()), room.Hidden.Last()+1)
 	if _, err := stream.JetStream(nc).CreateStream(ctx, want); err != nil {
@@ -141,66 +156,80 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 	return nil
 }
 
-// Ensure creates or updates the stream of a durable room. It sets the retention limits to keep, and upgrades the other
+// Ensure creates or updates the stream of a durable room. It applies the retention limits, and upgrades the other
 // settings if they are from a storage format older than level. If the room may have lost its stream, call
 // EnsureUnlessLost instead.
 //
-// hidden lists the room's deleted messages. A new stream starts after them, because a new message that reused one of
+// deleted lists the room's deleted messages. A new stream starts after them, because a new message that reused one of
 // their numbers would be treated as deleted. nc must be connected to the account BUS.
 //
 // Ensure returns a bus.Conflict error if the account has no space left, or if the existing stream is not configured as
-// a room's stream. Any other failure is a bus.Unavailable error. It wraps ErrLimitsWait if a node could miss higher limits.
-func Ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level) error {
-	return ensureStream(ctx, nc, room, keep, hidden, level, ensureOptions{mayCreate: true})
+// a room's stream. Any other failure is a bus.Unavailable error. It wraps ErrLimitsWait if a node could miss higher
+// limits.
+func Ensure(ctx context.Context, nc *nats.Conn, room bus.RoomID, retention bus.Retention, deleted bus.Sequences, level stream.Level) error {
+	return ensureStream(ctx, nc, room, retention, deleted, level, ensureOptions{mayCreate: true})
 }
 
 type ensureOptions struct {
 	mayCreate bool // a missing stream is created, instead of being reported as lost
-	// mustConfirm makes all nodes confirm the limits even if the stream already has them. An earlier attempt may have set them while
-	// a node was away.
+	// mustConfirm makes all nodes confirm the limits even if the stream already has them. An earlier attempt may have
+	// set them while a node was offline.
 	mustConfirm bool
 }
 
+// ensureStream finds or creates a room's stream, and then updates it to match retention and the storage format level. A
+// new stream's sequence numbers start after those of the room's deleted messages.
 func ensureStream(
-	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, hidden bus.Sequences, level stream.Level, o ensureOptions,
+	ctx context.Context, nc *nats.Conn, room bus.RoomID, retention bus.Retention, deleted bus.Sequences, level stream.Level, opts ensureOptions,
 ) error {
 	js := stream.JetStream(nc)
-	limited, cancel := context.WithTimeout(ctx, ensureTimeout)
+	requestCtx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	want := Stream(room, keep, level)
-	if hidden != "" {
-		want.FirstSeq = hidden.Last() + 1
+
+	want := Stream(room, retention, level)
+	if deleted != "" {
+		want.FirstSeq = deleted.Last() + 1
 	}
-	s, err := findOrCreateStream(limited, nc, room, want, o.mayCreate)
+	s, err := findOrCreateStream(requestCtx, nc, room, want, opts.mayCreate)
 	if err != nil {
 		return err
 	}
+
 	got := s.CachedInfo().Config
 	if err := Verify(got, want); err != nil {
 		return err
 	}
-	has, _ := stream.LevelOf(got) // Verify has read it
-	if has > level {              // this process has not seen the new level yet
-		want = Stream(room, keep, has)
+
+	streamLevel, _ := stream.LevelOf(got) // Verify has already checked for an error
+	if streamLevel > level {              // this process has not seen the new level yet, and must not downgrade the stream
+		want = Stream(room, retention, streamLevel)
 	}
-	want = keepSparse(want, got)
-	if raised, isRaised := withHigherLimits(got, want); isRaised || o.mustConfirm {
+
+	want = withoutEvictingLimits(want, got)
+
+	// Apply higher limits first, in a separate step that all nodes must confirm. A node that missed them would drop
+	// messages.
+	if raised, isRaised := withHigherLimits(got, want); isRaised || opts.mustConfirm {
 		if err := raiseLimits(ctx, js, room, s, raised); err != nil {
 			return err
 		}
 		got = raised
 	}
+
+	// Apply the remaining changes, if there are any.
 	hasLimits := got.MaxBytes == want.MaxBytes && got.MaxMsgs == want.MaxMsgs && got.MaxAge == want.MaxAge && got.Discard == want.Discard
-	if has >= level && hasLimits && got.AllowDirect == want.AllowDirect {
+	if streamLevel >= level && hasLimits && got.AllowDirect == want.AllowDirect {
 		return nil
 	}
+
 	want.FirstSeq = got.FirstSeq // an update must not move the beginning of the stream
 	if got.Metadata[originKey] == "" {
 		delete(want.Metadata, originKey)
 	}
-	limited, cancel = context.WithTimeout(ctx, ensureTimeout)
+
+	requestCtx, cancel = context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	if _, err := js.UpdateStream(limited, want); err != nil {
+	if _, err := js.UpdateStream(requestCtx, want); err != nil {
 		return wrapStreamError(room, err)
 	}
 	return nil
@@ -220,9 +249,11 @@ func findOrCreateStream(
 		case mayCreate:
 			return js.CreateStream(ctx, config)
 		default:
+			// Check again with findStream, which reports a missing stream only if that is certain.
 			return findStream(ctx, nc, room)
 		}
 	})
+
 	if errors.Is(err, jetstream.ErrStreamNotFound) && !mayCreate {
 		return nil, streamLostError(room)
 	}
@@ -232,11 +263,11 @@ func findOrCreateStream(
 	return s, nil
 }
 
-// keepSparse returns want without the limits that would make the stream of a state room or a job room drop messages. A service
-// that lags may still ask for the limits that the room had before.
-func keepSparse(want, got jetstream.StreamConfig) jetstream.StreamConfig {
-	if isForJobs(got) {
-		want = forJobs(want)
+// withoutEvictingLimits returns want without the limits that would make a state room or a job room drop messages. got
+// is the stream's current configuration. A service that lags may still ask for the limits that the room had before.
+func withoutEvictingLimits(want, got jetstream.StreamConfig) jetstream.StreamConfig {
+	if isJobStream(got) {
+		want = withJobSettings(want)
 	}
 	if want.Discard == jetstream.DiscardNew {
 		want.MaxBytes = max(want.MaxBytes, got.MaxBytes)
@@ -270,10 +301,12 @@ var noSpaceCodes = []jetstream.ErrorCode{
 	10047, // insufficient storage resources available
 }
 
+// wrapStreamError converts a JetStream error about a room's stream to a bus.Conflict error if space has run out, and to
+// a bus.Unavailable error otherwise.
 func wrapStreamError(room bus.RoomID, err error) error {
-	var api *jetstream.APIError
-	if errors.As(err, &api) && slices.Contains(noSpaceCodes, api.ErrorCode) {
-		return bus.E(bus.Conflict, "there is no space for the messages of room %s: %s", room, strings.ToLower(api.Description)).
+	var apiErr *jetstream.APIError
+	if errors.As(err, &apiErr) && slices.Contains(noSpaceCodes, apiErr.ErrorCode) {
+		return bus.E(bus.Conflict, "there is no space for the messages of room %s: %s", room, strings.ToLower(apiErr.Description)).
 			WithHint("archive an unused durable room, reduce a room's retention, or ask an operator to raise STORAGE_GB in nodes.env")
 	}
 	return bus.E(bus.Unavailable, "the stream of room %s cannot be created now: %w", room, err).WithHint("unibusctl cluster status")
@@ -284,31 +317,36 @@ func wrapStreamError(room bus.RoomID, err error) error {
 // interrupted, the room accepts no messages until it is called again.
 func DropEmpty(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 	js := stream.JetStream(nc)
-	limited, cancel := context.WithTimeout(ctx, ensureTimeout)
+	requestCtx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
-	s, err := findStream(limited, nc, room)
+
+	s, err := findStream(requestCtx, nc, room)
 	if err != nil {
 		return wrapStreamError(room, err)
 	}
-	// First move the stream to another subject. The leader handles messages in order, so once it has rejected a write
-	// on that subject, it has counted everything that services sent before.
+	// First move the stream to another subject, so that it accepts no more messages from the services.
 	config := s.CachedInfo().Config
 	state := s.CachedInfo().State
-	closed := "store." + string(room) + "._closed.x" // a subject that services may publish on, but with no user's key
-	config.Subjects = []string{closed}
-	if _, err := js.UpdateStream(limited, config); err != nil {
+	closedSubject := "store." + string(room) + "._closed.x" // a subject that services may publish on, but with no user's key
+	config.Subjects = []string{closedSubject}
+	if _, err := js.UpdateStream(requestCtx, config); err != nil {
 		return wrapStreamError(room, err)
 	}
-	_, err = js.Publish(limited, closed, nil, jetstream.WithExpectLastSequence(math.MaxInt64))
-	last, known := stream.LastSequence(err)
-	if known && last == state.LastSeq && state.Msgs == 0 {
+
+	// Send a write that must fail, because the error contains the stream's last sequence number. The leader handles
+	// messages in order, so that number counts everything that services sent before.
+	_, err = js.Publish(requestCtx, closedSubject, nil, jetstream.WithExpectLastSequence(math.MaxInt64))
+	lastSeq, gotLastSeq := stream.LastSequence(err)
+	if gotLastSeq && lastSeq == state.LastSeq && state.Msgs == 0 {
 		return Drop(ctx, nc, room)
 	}
+
+	// The stream isn't empty, or its state is unknown. Move it back to its subject, even if ctx is canceled.
 	config.Subjects = []string{bus.StoreSubscribe(room)}
-	back, cancel := context.WithTimeout(context.WithoutCancel(ctx), ensureTimeout)
+	reopenCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ensureTimeout)
 	defer cancel()
-	if _, failed := js.UpdateStream(back, config); failed != nil || !known {
-		return wrapStreamError(room, cmp.Or(failed, err))
+	if _, reopenErr := js.UpdateStream(reopenCtx, config); reopenErr != nil || !gotLastSeq {
+		return wrapStreamError(room, cmp.Or(reopenErr, err))
 	}
 	return bus.E(bus.Conflict, "room %s has received new messages in the meantime, so its stream was left unchanged",
 		room).WithHint("repeat the command")
@@ -325,32 +363,34 @@ func Drop(ctx context.Context, nc *nats.Conn, room bus.RoomID) error {
 // Sender returns the key of the user who sent message seq of a room. It returns a bus.NotFound error only if the room
 // certainly does not store that message.
 func Sender(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (bus.UserKey, error) {
-	var out bus.UserKey
+	var sender bus.UserKey
 	err := replica.ReadRange(ctx, nc, bus.RoomStream(room), seq, seq, func(m stream.Message) (err error) {
 		var senders bus.Senders
-		_, out, _, err = senders.ParseRoomSubject(m.Subject)
+		_, sender, _, err = senders.ParseRoomSubject(m.Subject)
 		return err
 	})
-	if err == nil && out == (bus.UserKey{}) {
+
+	if err == nil && sender == (bus.UserKey{}) {
 		err = bus.E(bus.NotFound, "room %s keeps no message %d", room, seq).WithHint("unibusctl room history %s", room)
 	}
-	return out, err
+	return sender, err
 }
 
-// Erase deletes a message from a room's stream on every node, and makes the servers overwrite its bytes. away lists the
+// Erase deletes a message from a room's stream on every node, and makes the servers overwrite its bytes. It returns the
 // nodes that have not confirmed the deletion. Those nodes delete the message when they come back, but may leave its
 // bytes on disk. The servers' log files may contain the message for a few more minutes. Erase is safe to repeat.
-func Erase(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (away []string, err error) {
+func Erase(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (unconfirmed []string, err error) {
 	s, err := deleteMessage(ctx, nc, room, seq)
-	if err != nil || s == nil {
+	if err != nil || s == nil { // s is nil if the room has no stream
 		return nil, err
 	}
-	away, known := unconfirmedNodes(ctx, s, time.Now())
+
+	unconfirmed, known := unconfirmedNodes(ctx, s, time.Now())
 	if !known {
 		err = bus.E(bus.Unavailable, "message %d of room %s is deleted, and it is not known which nodes have erased it",
 			seq, room).WithHint("repeat the command")
 	}
-	return away, err
+	return unconfirmed, err
 }
 
 // Remove deletes a message from a room's stream, like Erase, but does not wait for every node to confirm the deletion.
@@ -364,6 +404,7 @@ func Remove(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) err
 func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) (jetstream.Stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
+
 	s, err := findStream(ctx, nc, room)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil, nil
@@ -371,8 +412,9 @@ func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 	if err == nil {
 		err = s.SecureDeleteMsg(ctx, seq)
 	}
-	// Another call may have deleted the message, for which the server has several codes.
-	if err != nil && s != nil && isGone(ctx, nc, room, seq) {
+	// Another call may already have deleted the message. The server has several error codes for that case, so check
+	// whether the message is gone.
+	if err != nil && s != nil && isMessageGone(ctx, nc, room, seq) {
 		return s, nil
 	}
 	if err != nil {
@@ -381,13 +423,15 @@ func deleteMessage(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint
 	return s, nil
 }
 
-// isGone reports whether the leader of a room's stream denies having message seq. nats.go would use a direct get, which a
-// replica may answer that has not deleted the message yet.
-func isGone(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) bool {
+// isMessageGone reports whether the leader of a room's stream confirms that it doesn't have message seq. It calls the
+// JetStream API itself, because nats.go would use a direct get, which could reach a replica that has not deleted the
+// message yet.
+func isMessageGone(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) bool {
 	reply, err := nc.RequestWithContext(ctx, "$JS.API.STREAM.MSG.GET."+bus.RoomStream(room), fmt.Appendf(nil, `{"seq":%d}`, seq))
 	if err != nil {
 		return false
 	}
+
 	var response struct {
 		Error jetstream.APIError `json:"error"`
 	}
@@ -404,18 +448,20 @@ const replicaConfirmTimeout = 2500 * time.Millisecond
 func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) (nodes []string, known bool) {
 	ctx, cancel := context.WithTimeout(ctx, replicaConfirmTimeout)
 	defer cancel()
+
 	for {
 		if info, err := s.Info(ctx); err == nil && info.Cluster != nil {
 			nodes, known = nil, true
-			for _, p := range info.Cluster.Replicas {
-				if p.Offline || !p.Current || p.Lag > 0 || p.Active > time.Since(since) {
-					nodes = append(nodes, p.Name)
+			for _, peer := range info.Cluster.Replicas {
+				if peer.Offline || !peer.Current || peer.Lag > 0 || peer.Active > time.Since(since) {
+					nodes = append(nodes, peer.Name)
 				}
 			}
 			if len(nodes) == 0 {
 				return nil, true
 			}
 		}
+
 		if stream.Pause(ctx, pollInterval) != nil {
 			return nodes, known
 		}
@@ -427,10 +473,12 @@ func unconfirmedNodes(ctx context.Context, s jetstream.Stream, since time.Time) 
 func OldestSequence(ctx context.Context, nc *nats.Conn, room bus.RoomID) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
+
 	s, err := findStream(ctx, nc, room)
 	if err != nil {
 		return 0
 	}
+
 	info := s.CachedInfo()
 	if info.Cluster == nil || slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return !p.Current }) {
 		return 0
@@ -449,13 +497,13 @@ const pollInterval = 250 * time.Millisecond
 // Read returns a bus.NotFound error only if the stream certainly does not exist. An error from the callback is returned
 // unchanged. Any other failure is a bus.Unavailable error.
 func Read(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.Record) error) (replica.Comparison, error) {
-	out, err := replica.Read(ctx, nc, bus.RoomStream(room), func(m stream.Message) error {
+	comparison, err := replica.Read(ctx, nc, bus.RoomStream(room), func(m stream.Message) error {
 		return each(toRecord(m))
 	})
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		return out, bus.E(bus.NotFound, "room %s has no stream: its messages cannot be read", room).WithHint("unibusctl room show %s", room)
+		return comparison, bus.E(bus.NotFound, "room %s has no stream: its messages cannot be read", room).WithHint("unibusctl room show %s", room)
 	}
-	return out, err
+	return comparison, err
 }
 
 func toRecord(m stream.Message) stream.Record {
@@ -473,7 +521,7 @@ func NewDigest() Digest { return Digest{sha256.New()} }
 func (d Digest) Add(r stream.Record) {
 	header := encodeHeader(r.Header)
 	fmt.Fprintf(d.h, "%d %d %s %d %d ", r.Revision, r.At.UnixNano(), r.Key, len(header), len(r.Value))
-	_, _ = d.h.Write(header) // a hash
+	_, _ = d.h.Write(header) // writing to a hash never fails
 	_, _ = d.h.Write(r.Value)
 }
 
@@ -485,6 +533,7 @@ func encodeHeader(h nats.Header) []byte {
 	if len(h) == 0 {
 		return nil
 	}
+
 	var b bytes.Buffer
 	b.WriteString("NATS/1.0\r\n")
 	for _, name := range slices.Sorted(maps.Keys(h)) {
@@ -498,18 +547,22 @@ func encodeHeader(h nats.Header) []byte {
 
 // CheckMessage returns a bus.Invalid error if r is not a valid message of the room, or if its sequence number is not
 // greater than after. Restore writes only messages that pass this check. The check is no stricter than the stream
-// itself, so every message read from a stream can be restored, even one that unibus would refuse to store.
+// itself, so every message read from a stream can be restored, even one that unibus would reject.
 func CheckMessage(room bus.RoomID, r stream.Record, after uint64) error {
-	topic, ok := strings.CutPrefix(r.Key, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
+	topic, isValidSubject := strings.CutPrefix(r.Key, strings.TrimSuffix(bus.StoreSubscribe(room), ">"))
+
+	// The subject must be in the room, and have no empty tokens, wildcards, spaces or control characters.
 	for token := range strings.SplitSeq(topic, ".") {
-		ok = ok && token != "" && token != "*" && token != ">"
+		isValidSubject = isValidSubject && token != "" && token != "*" && token != ">"
 	}
-	if !ok || strings.ContainsFunc(topic, func(c rune) bool { return c <= ' ' || c == 0x7f }) {
+	if !isValidSubject || strings.ContainsFunc(topic, func(c rune) bool { return c <= ' ' || c == 0x7f }) {
 		return bus.E(bus.Invalid, "%.80q is not a message of room %s", r.Key, room)
 	}
+
 	if r.Revision <= after || r.Value == nil {
 		return bus.E(bus.Invalid, "the messages of room %s are not in order at sequence %d", room, r.Revision)
 	}
+
 	for name, values := range r.Header {
 		if name == "" || strings.ContainsAny(name+strings.Join(values, ""), "\r\n") {
 			return bus.E(bus.Invalid, "message %d of room %s has the invalid header %.80q", r.Revision, room, name)

@@ -17,10 +17,11 @@ import (
 // jobsKey is the metadata key that marks the stream of a job room.
 const jobsKey = "unibus-jobs"
 
-func isForJobs(c jetstream.StreamConfig) bool { return c.Metadata[jobsKey] != "" }
+func isJobStream(c jetstream.StreamConfig) bool { return c.Metadata[jobsKey] != "" }
 
-// forJobs returns the configuration of a room's stream that refuses new messages instead of dropping any.
-func forJobs(c jetstream.StreamConfig) jetstream.StreamConfig {
+// withJobSettings returns c adapted for a job room (a room used as a job queue). Such a stream has no age or count
+// limit, and rejects new messages when it is full instead of dropping old ones.
+func withJobSettings(c jetstream.StreamConfig) jetstream.StreamConfig {
 	metadata := map[string]string{jobsKey: "true"}
 	maps.Copy(metadata, c.Metadata)
 	c.Metadata = metadata
@@ -30,29 +31,34 @@ func forJobs(c jetstream.StreamConfig) jetstream.StreamConfig {
 	return c
 }
 
-// maxTailReads limits how often readJobRoom follows a room in which jobs keep failing.
+// maxTailReads limits the extra reads of readJobRoom, which would otherwise never finish while jobs keep failing.
 const maxTailReads = 5
 
-// readJobRoom is Read for a job room. A job that fails during the read is replaced by its dead letter, and a dead letter by its retry.
-// The old message is then gone, and the new one is past the end of the read. So readJobRoom also reads what the nodes have added
-// meanwhile, until there is nothing new.
+// readJobRoom passes every message of a job room (a room used as a job queue) to each, in order.
+//
+// A job that fails during the read is replaced by its dead letter, and a dead letter by its retry. The old message is
+// then gone, and the new one is past the end of the read. So readJobRoom also reads the messages added in the meantime,
+// and repeats that while they include such replacements, up to maxTailReads times.
 func readJobRoom(ctx context.Context, nc *nats.Conn, room bus.RoomID, each func(stream.Record) error) (replica.Comparison, error) {
-	out, err := Read(ctx, nc, room, each)
-	fromNodes := strings.TrimSuffix(bus.StoreSubject(room, bus.SystemKey(), ">"), ">")
+	comparison, err := Read(ctx, nc, room, each)
+
+	// Dead letters and retries are written by the nodes, with the system key as their sender.
+	systemPrefix := strings.TrimSuffix(bus.StoreSubject(room, bus.SystemKey(), ">"), ">")
 	mayHaveMoved := true
 	for range maxTailReads {
 		if err != nil || !mayHaveMoved {
 			break
 		}
+
 		mayHaveMoved = false
-		err = replica.ReadRange(ctx, nc, bus.RoomStream(room), out.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
-			mayHaveMoved = mayHaveMoved || strings.HasPrefix(m.Subject, fromNodes)
-			if out.Messages++; out.Messages == 1 {
-				out.FirstSeq = m.Sequence
+		err = replica.ReadRange(ctx, nc, bus.RoomStream(room), comparison.LastSeq+1, math.MaxUint64, func(m stream.Message) error {
+			mayHaveMoved = mayHaveMoved || strings.HasPrefix(m.Subject, systemPrefix)
+			if comparison.Messages++; comparison.Messages == 1 {
+				comparison.FirstSeq = m.Sequence
 			}
-			out.LastSeq = m.Sequence
+			comparison.LastSeq = m.Sequence
 			return each(toRecord(m))
 		})
 	}
-	return out, err
+	return comparison, err
 }

@@ -31,19 +31,21 @@ const (
 var ErrLimitsWait = errors.New("it would drop messages by the former limits")
 
 func limitsWaitError(room bus.RoomID, nodes []string) error {
-	who := "a node"
+	nodeNames := "a node"
 	if len(nodes) > 0 {
-		who = strings.Join(nodes, " or ")
+		nodeNames = strings.Join(nodes, " or ")
 	}
-	return bus.E(bus.Unavailable, "room %s cannot keep more messages while %s is away or behind: %w", room, who, ErrLimitsWait).
+	return bus.E(bus.Unavailable, "room %s cannot keep more messages while %s is away or behind: %w", room, nodeNames, ErrLimitsWait).
 		WithHint("unibusctl cluster wait; then repeat the command")
 }
 
-// withHigherLimits returns got with those limits of want that make it drop fewer messages, and whether there are any.
+// withHigherLimits returns got with each size, count and age limit raised to that of want, if want's is higher.
+// isRaised reports whether any limit changed. A stream that rejects new messages when it is full is returned unchanged.
 func withHigherLimits(got, want jetstream.StreamConfig) (_ jetstream.StreamConfig, isRaised bool) {
 	if got.Discard != jetstream.DiscardOld {
 		return got, false
 	}
+
 	raised := got
 	raised.MaxBytes = higherLimit(got.MaxBytes, want.MaxBytes)
 	raised.MaxMsgs = higherLimit(got.MaxMsgs, want.MaxMsgs)
@@ -51,29 +53,33 @@ func withHigherLimits(got, want jetstream.StreamConfig) (_ jetstream.StreamConfi
 	return raised, raised.MaxBytes != got.MaxBytes || raised.MaxMsgs != got.MaxMsgs || raised.MaxAge != got.MaxAge
 }
 
-// higherLimit returns the higher of two limits. One that is not positive stands for no limit.
-func higherLimit[T ~int64](was, wanted T) T {
-	if was <= 0 || (wanted > 0 && wanted < was) {
-		return was
+// higherLimit returns the higher of two limits. Zero or a negative value means unlimited.
+func higherLimit[T ~int64](current, wanted T) T {
+	if current <= 0 || (wanted > 0 && wanted < current) {
+		return current
 	}
 	return wanted
 }
 
-// raiseLimits gives a stream the higher limits, and returns ErrLimitsWait unless all nodes show that they have them.
+// raiseLimits updates stream s to the configuration raised, which has higher limits. It returns an error that wraps
+// ErrLimitsWait unless all nodes confirm that they have applied the update.
 //
-// It never undoes the increase. The limits in s may come from a server that has just woken up, or another request may have raised
-// them since. Setting them again would then delete acknowledged messages on every node.
+// It never undoes the increase. The limits cached in s may be stale, from a server that has just woken up, or another
+// request may have raised them since. Setting them again would then delete acknowledged messages on every node.
 func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s jetstream.Stream, raised jetstream.StreamConfig) error {
+	// Don't start if a follower would miss the update.
 	isSilent := func(p *jetstream.PeerInfo) bool { return p.Offline || p.Active > maxFollowerSilence }
-	if silent := followers(s.CachedInfo().Cluster, isSilent); len(silent) > 0 {
+	if silent := matchingFollowers(s.CachedInfo().Cluster, isSilent); len(silent) > 0 {
 		return limitsWaitError(room, silent)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
 	_, err := js.UpdateStream(ctx, raised)
-	if refusal := new(jetstream.APIError); errors.As(err, &refusal) {
+	if apiErr := new(jetstream.APIError); errors.As(err, &apiErr) {
 		return wrapStreamError(room, err)
 	}
+
 	var behind []string
 	if err == nil {
 		if behind, err = waitForSettings(ctx, s); err == nil {
@@ -83,11 +89,11 @@ func raiseLimits(ctx context.Context, js jetstream.JetStream, room bus.RoomID, s
 	return limitsWaitError(room, behind)
 }
 
-// waitForSettings returns when each node of a stream has applied all settings that were made before. If ctx ends first, it returns
-// the nodes that are known not to have.
+// waitForSettings waits until every node of stream s has applied all earlier updates of its configuration. If ctx is
+// canceled first, it returns the nodes that are known to be behind.
 //
-// No request of this account reaches the followers. But a server applies streams and consumers in one order, so it has the settings
-// once it takes part in a new consumer.
+// This account can't query the followers directly, so it creates a temporary consumer. A server applies stream and
+// consumer changes in order, so a node that takes part in the new consumer has also applied the earlier updates.
 func waitForSettings(ctx context.Context, s jetstream.Stream) (behind []string, err error) {
 	probe, err := s.CreateConsumer(ctx, jetstream.ConsumerConfig{
 		DeliverPolicy: jetstream.DeliverNewPolicy, AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true,
@@ -100,14 +106,16 @@ func waitForSettings(ctx context.Context, s jetstream.Stream) (behind []string, 
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stream.APITimeout)
 		defer cancel()
-		_ = s.DeleteConsumer(ctx, info.Name) // or it ends by itself
+		_ = s.DeleteConsumer(ctx, info.Name) // on failure, InactiveThreshold removes it
 	}()
+
 	hasNotAnswered := func(p *jetstream.PeerInfo) bool { return !p.Current || p.Active == 0 }
 	for {
-		behind = followers(info.Cluster, hasNotAnswered)
+		behind = matchingFollowers(info.Cluster, hasNotAnswered)
 		if len(behind) == 0 && info.Cluster != nil && info.Cluster.Leader != "" {
 			return nil, nil
 		}
+
 		if err := stream.Pause(ctx, pollInterval); err != nil {
 			return behind, err
 		}
@@ -117,8 +125,8 @@ func waitForSettings(ctx context.Context, s jetstream.Stream) (behind []string, 
 	}
 }
 
-// followers returns the sorted names of the followers that match.
-func followers(cluster *jetstream.ClusterInfo, match func(*jetstream.PeerInfo) bool) (names []string) {
+// matchingFollowers returns the sorted names of the followers that match.
+func matchingFollowers(cluster *jetstream.ClusterInfo, match func(*jetstream.PeerInfo) bool) (names []string) {
 	if cluster == nil {
 		return nil
 	}

@@ -39,15 +39,15 @@ const (
 // for each message in order, and then either Finish or Abandon. Abandon leaves no stream behind. A Restore is not safe
 // for concurrent use.
 type Restore struct {
-	nc      *nats.Conn
-	js      jetstream.JetStream
-	room    bus.RoomID
-	config  jetstream.StreamConfig
-	extent  stream.Extent
-	digest  Digest
-	values  stateDigests // in place of digest in a state room; otherwise nil
-	lastSeq uint64
-	count   uint64
+	nc           *nats.Conn
+	js           jetstream.JetStream
+	room         bus.RoomID
+	config       jetstream.StreamConfig
+	extent       stream.Extent
+	digest       Digest
+	topicDigests stateDigests // in place of digest in a state room; otherwise nil
+	lastSeq      uint64
+	count        uint64
 
 	mu         sync.Mutex // guards the rest
 	window     *chunkWindow
@@ -65,16 +65,18 @@ type Restore struct {
 // The messages are packed into an archive for the stream restore API of nats-server. Republishing them instead would
 // change their timestamps, on which retention and `since` queries depend, and would drop messages with equal ids.
 func BeginRestore(
-	ctx context.Context, nc *nats.Conn, room bus.RoomID, keep bus.Retention, extent stream.Extent, level stream.Level,
+	ctx context.Context, nc *nats.Conn, room bus.RoomID, retention bus.Retention, extent stream.Extent, level stream.Level,
 ) (*Restore, error) {
 	js := stream.JetStream(nc)
 	r := &Restore{
-		nc: nc, js: js, room: room, config: Stream(room, keep, level), extent: extent, digest: NewDigest(),
+		nc: nc, js: js, room: room, config: Stream(room, retention, level), extent: extent, digest: NewDigest(),
 		lastSeq: extent.FirstSeq - 1,
 	}
-	if keep.State {
-		r.values = stateDigests{}
+	if retention.State {
+		r.topicDigests = stateDigests{}
 	}
+
+	// Ask the server to begin the restore. It replies with the subject for the archive's chunks.
 	config := r.config
 	config.MaxAge = 0 // nothing may expire before the messages are read back
 	state := map[string]any{
@@ -89,17 +91,20 @@ func BeginRestore(
 	if err != nil {
 		return nil, err
 	}
+
+	// The archive begins with a magic string and the stream's state.
 	r.archive = newArchive(&r.unsent)
-	first, err := json.Marshal(state)
+	stateJSON, err := json.Marshal(state)
 	if err == nil {
 		_, err = r.archive.Write([]byte("NATSARC1"))
 	}
 	if err == nil {
-		err = r.writeEntry("state.json", time.Time{}, 0, nil, first)
+		err = r.writeEntry("state.json", time.Time{}, 0, nil, stateJSON)
 	}
 	if err != nil {
 		return nil, bus.E(bus.Internal, "encode the restore of room %s: %w", room, err)
 	}
+
 	if r.window, err = openChunkWindow(nc, chunkSubject); err != nil {
 		return nil, r.wrapError(err)
 	}
@@ -109,18 +114,20 @@ func BeginRestore(
 
 // keepAlive sends padding while no message is written, so that the server does not time out the restore.
 func (r *Restore) keepAlive(ctx context.Context) {
-	const skipped = 0x80 // block type that an s2 reader skips
+	const paddingBlockType = 0x80 // block type that an s2 reader skips
+
 	for stream.Pause(ctx, maxChunkInterval/2) == nil {
 		r.mu.Lock()
 		if !r.finished && time.Since(r.lastSentAt) >= maxChunkInterval/2 {
-			if err := r.archive.AddSkippableBlock(skipped, []byte{0}); err != nil {
+			if err := r.archive.AddSkippableBlock(paddingBlockType, []byte{0}); err != nil {
 				r.sendErr = r.wrapError(err)
 			}
 			_ = r.sendChunks(ctx, 1) // the next Write returns the error
 		}
-		over := r.finished || r.sendErr != nil
+		isDone := r.finished || r.sendErr != nil
 		r.mu.Unlock()
-		if over {
+
+		if isDone {
 			return
 		}
 	}
@@ -142,20 +149,22 @@ func newArchive(w io.Writer) *s2.Writer {
 
 // request sends the initial restore request or the end of the archive, and waits for the response. For the initial
 // request, it returns the subject to which the chunks must be sent.
-func (r *Restore) request(ctx context.Context, subject string, data []byte, timeout time.Duration) (to string, err error) {
+func (r *Restore) request(ctx context.Context, subject string, data []byte, timeout time.Duration) (chunkSubject string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	m, err := r.nc.RequestWithContext(ctx, subject, data)
 	if err == nil {
-		to, err = decodeRestoreResponse(m.Data)
+		chunkSubject, err = decodeRestoreResponse(m.Data)
 	}
 	if err != nil {
 		return "", r.wrapRequestError(err)
 	}
-	return to, nil
+	return chunkSubject, nil
 }
 
-func decodeRestoreResponse(data []byte) (to string, err error) {
+// decodeRestoreResponse parses the server's response to a restore request or to a chunk, and returns any error that it
+// reports. Only the response to the initial request contains chunkSubject.
+func decodeRestoreResponse(data []byte) (chunkSubject string, err error) {
 	var response struct {
 		Error *jetstream.APIError `json:"error"`
 		To    string              `json:"deliver_subject"`
@@ -169,7 +178,8 @@ func decodeRestoreResponse(data []byte) (to string, err error) {
 	return response.To, err
 }
 
-// wrapRequestError tells a missing permission from a server that does not respond.
+// wrapRequestError wraps the error of a failed request. A missing permission looks like a server that does not respond,
+// so it adds the connection's last error if that is a permission violation.
 func (r *Restore) wrapRequestError(err error) error {
 	if last := r.nc.LastError(); errors.Is(last, nats.ErrPermissionViolation) {
 		err = errors.Join(err, last)
@@ -177,12 +187,13 @@ func (r *Restore) wrapRequestError(err error) error {
 	return r.wrapError(err)
 }
 
+// wrapError converts err to a bus.Error that says why the restore failed, with a hint for the operator.
 func (r *Restore) wrapError(err error) error {
-	var api *jetstream.APIError
+	var apiErr *jetstream.APIError
 	switch {
-	case errors.As(err, &api) && api.ErrorCode == errRestoreExists:
+	case errors.As(err, &apiErr) && apiErr.ErrorCode == errRestoreExists:
 		return bus.E(bus.Conflict, "room %s already has a stream", r.room).WithHint("run the command again with --dry-run")
-	case errors.As(err, &api) && slices.Contains(noSpaceCodes, api.ErrorCode):
+	case errors.As(err, &apiErr) && slices.Contains(noSpaceCodes, apiErr.ErrorCode):
 		return wrapStreamError(r.room, err)
 	case errors.Is(err, nats.ErrPermissionViolation):
 		return bus.E(bus.Unavailable, "the messages of room %s cannot be restored, because this key doesn't have permission: %w",
@@ -202,12 +213,14 @@ func (r *Restore) writeEntry(name string, at time.Time, seq uint64, header, data
 	if !at.IsZero() {
 		nanos = at.UnixNano()
 	}
-	b := binary.AppendUvarint(nil, uint64(len(name)))
-	b = binary.AppendVarint(b, nanos)
-	b = binary.AppendUvarint(b, seq)
-	b = binary.AppendUvarint(b, uint64(len(header)))
-	b = binary.AppendUvarint(b, uint64(len(data)))
-	for _, part := range [][]byte{append(b, name...), header, data} {
+
+	prefix := binary.AppendUvarint(nil, uint64(len(name)))
+	prefix = binary.AppendVarint(prefix, nanos)
+	prefix = binary.AppendUvarint(prefix, seq)
+	prefix = binary.AppendUvarint(prefix, uint64(len(header)))
+	prefix = binary.AppendUvarint(prefix, uint64(len(data)))
+
+	for _, part := range [][]byte{append(prefix, name...), header, data} {
 		if _, err := r.archive.Write(part); err != nil {
 			return err
 		}
@@ -221,15 +234,18 @@ func (r *Restore) Write(ctx context.Context, m stream.Record) error {
 	if err := CheckMessage(r.room, m, r.lastSeq); err != nil {
 		return err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.lastSeq = m.Revision
 	r.count++
-	if r.values != nil {
-		r.values[sha256.Sum256([]byte(m.Key))] = digestOf(m)
+	// A state room keeps one message per subject, so it is verified subject by subject.
+	if r.topicDigests != nil {
+		r.topicDigests[sha256.Sum256([]byte(m.Key))] = digestOf(m)
 	} else {
 		r.digest.Add(m)
 	}
+
 	if err := r.writeEntry(m.Key, m.At, m.Revision, encodeHeader(m.Header), m.Value); err != nil {
 		return r.wrapError(err)
 	}
@@ -255,6 +271,7 @@ func (r *Restore) Finish(ctx context.Context) error {
 	if r.count != r.extent.Messages || r.lastSeq > r.extent.LastSeq {
 		return bus.E(bus.Invalid, "the backup contains %d messages for room %s, but should contain %d", r.count, r.room, r.extent.Messages)
 	}
+
 	if err := r.finishArchive(ctx); err != nil {
 		return err
 	}
@@ -264,6 +281,8 @@ func (r *Restore) Finish(ctx context.Context) error {
 	if err := r.verifyDigest(ctx); err != nil {
 		return err
 	}
+
+	// Apply the room's age limit, which BeginRestore left out so that nothing expired before it was verified.
 	s, err := r.js.UpdateStream(ctx, r.config)
 	if err != nil {
 		return r.wrapError(err)
@@ -271,65 +290,77 @@ func (r *Restore) Finish(ctx context.Context) error {
 	return stream.Verify(s.CachedInfo().Config, r.config)
 }
 
-// finishArchive sends the rest of the archive, and returns when the leader has everything.
+// finishArchive sends the rest of the archive, and waits until the stream's leader has stored everything.
 func (r *Restore) finishArchive(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.finished = true
+
+	// An empty entry marks the end of the archive.
 	if err := errors.Join(r.writeEntry("", time.Time{}, 0, nil, nil), r.archive.Close()); err != nil {
 		return r.wrapError(err)
 	}
+
+	// Flush all remaining bytes.
 	if err := r.sendChunks(ctx, 1); err != nil {
 		return err
 	}
 	if err := r.window.drain(ctx); err != nil {
 		return r.wrapRequestError(err)
 	}
+
 	_, err := r.request(ctx, r.window.subject, nil, loadTimeout) // an empty chunk ends the archive
 	return err
 }
 
-// waitForReplicas waits until three nodes have the complete stream, for as long as the followers gain.
+// waitForReplicas waits until all three nodes have the complete stream. It gives up if no follower makes progress for
+// loadTimeout.
 func (r *Restore) waitForReplicas(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stall := time.AfterFunc(loadTimeout, cancel)
-	defer stall.Stop()
-	lags := map[string]uint64{}
+	stallTimer := time.AfterFunc(loadTimeout, cancel)
+	defer stallTimer.Stop()
+
+	lastLag := map[string]uint64{}
 	for {
 		s, err := r.js.Stream(ctx, r.config.Name)
 		if err == nil {
-			c := s.CachedInfo().Cluster
-			current := 0
-			if c != nil && c.Leader != "" {
-				for _, p := range c.Replicas {
-					if p.Lag > 0 && p.Lag < lags[p.Name] {
-						stall.Reset(loadTimeout)
+			cluster := s.CachedInfo().Cluster
+			currentFollowers := 0
+			if cluster != nil && cluster.Leader != "" {
+				for _, peer := range cluster.Replicas {
+					if peer.Lag > 0 && peer.Lag < lastLag[peer.Name] {
+						stallTimer.Reset(loadTimeout)
 					}
-					lags[p.Name] = p.Lag
-					if p.Current && !p.Offline && p.Lag == 0 {
-						current++
+					lastLag[peer.Name] = peer.Lag
+					if peer.Current && !peer.Offline && peer.Lag == 0 {
+						currentFollowers++
 					}
 				}
 			}
-			if current == stream.Replicas-1 {
+			if currentFollowers == stream.Replicas-1 {
 				return nil
 			}
-			err = fmt.Errorf("%d of %d followers are current", current, stream.Replicas-1)
+			err = fmt.Errorf("%d of %d followers are current", currentFollowers, stream.Replicas-1)
 		}
+
 		if stream.Pause(ctx, pollInterval) != nil {
 			return r.wrapError(fmt.Errorf("timed out waiting for the stream to be replicated to three nodes: %w", err))
 		}
 	}
 }
 
+// verifyDigest reads the restored messages back, and returns a bus.Internal error if they differ from those that were
+// written.
 func (r *Restore) verifyDigest(ctx context.Context) error {
-	if r.values != nil {
+	if r.topicDigests != nil { // a state room, which keeps one message per subject
 		return r.verifyState(ctx)
 	}
+
 	got := NewDigest()
-	extent, err := Read(ctx, r.nc, r.room, func(m stream.Record) error {
-		if m.Revision <= r.extent.LastSeq { // an active room takes new messages at once
+	stored, err := Read(ctx, r.nc, r.room, func(m stream.Record) error {
+		if m.Revision <= r.extent.LastSeq { // skip messages published since the restore
 			got.Add(m)
 		}
 		return nil
@@ -337,9 +368,10 @@ func (r *Restore) verifyDigest(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if extent.LastSeq < r.extent.LastSeq || got.Sum() != r.digest.Sum() {
+
+	if stored.LastSeq < r.extent.LastSeq || got.Sum() != r.digest.Sum() {
 		return bus.E(bus.Internal, "room %s was restored, but differs from the backup: %d messages up to %d, not %d up to %d",
-			r.room, extent.Messages, extent.LastSeq, r.extent.Messages,
+			r.room, stored.Messages, stored.LastSeq, r.extent.Messages,
 			r.extent.LastSeq).WithHint("keep the backup; unibusctl status")
 	}
 	return nil

@@ -18,19 +18,24 @@ const reservationUnit = 64 << 10
 func Shrink(ctx context.Context, nc *nats.Conn, room bus.RoomID) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
+
 	s, err := findStream(ctx, nc, room)
 	if err != nil {
 		return 0, wrapStreamError(room, err)
 	}
+
 	config := s.CachedInfo().Config
 	stored := int64(s.CachedInfo().State.Bytes)
-	holds := max(1, (stored+reservationUnit-1)/reservationUnit) * reservationUnit
-	if config.MaxBytes <= holds {
+
+	// Round up to a whole number of units, and at least one.
+	newLimit := max(1, (stored+reservationUnit-1)/reservationUnit) * reservationUnit
+	if config.MaxBytes <= newLimit {
 		return config.MaxBytes, nil
 	}
-	config.MaxBytes = holds
+
+	config.MaxBytes = newLimit
 	if _, err := stream.JetStream(nc).UpdateStream(ctx, config); err != nil {
 		return 0, wrapStreamError(room, err)
 	}
-	return holds, nil
+	return newLimit, nil
 }

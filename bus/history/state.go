@@ -23,33 +23,38 @@ func ReadRoom(ctx context.Context, nc *nats.Conn, room bus.Room, each func(strea
 	if !room.Retention.State {
 		return Read(ctx, nc, room.ID, each)
 	}
-	seen := map[[sha256.Size]byte]bool{} // subjects can be a kilobyte long
-	out, err := Read(ctx, nc, room.ID, func(m stream.Record) error {
+
+	seen := map[[sha256.Size]byte]bool{} // keyed by hash, because subjects can be a kilobyte long
+	comparison, err := Read(ctx, nc, room.ID, func(m stream.Record) error {
 		seen[sha256.Sum256([]byte(m.Key))] = true
 		return each(m)
 	})
-	if err != nil || isNewest(ctx, nc, room.ID, out.LastSeq) {
-		return out, err
+	if err != nil || isLastSequence(ctx, nc, room.ID, comparison.LastSeq) {
+		return comparison, err
 	}
+
+	// Messages were stored during the read. Add those whose subjects haven't been seen.
 	err = replica.ReadLastPerSubject(ctx, nc, bus.RoomStream(room.ID), bus.StoreSubscribe(room.ID), func(m stream.Message) error {
 		subject := sha256.Sum256([]byte(m.Subject))
-		if m.Sequence <= out.LastSeq || seen[subject] {
+		if m.Sequence <= comparison.LastSeq || seen[subject] {
 			return nil
 		}
+
 		seen[subject] = true
-		if out.Messages++; out.Messages == 1 {
-			out.FirstSeq = m.Sequence
+		if comparison.Messages++; comparison.Messages == 1 {
+			comparison.FirstSeq = m.Sequence
 		}
-		out.LastSeq = m.Sequence
+		comparison.LastSeq = m.Sequence
 		return each(toRecord(m))
 	})
-	return out, err
+	return comparison, err
 }
 
-// isNewest reports whether the leader of a room's stream has stored nothing after seq.
-func isNewest(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) bool {
+// isLastSequence reports whether the leader of a room's stream has stored nothing after seq.
+func isLastSequence(ctx context.Context, nc *nats.Conn, room bus.RoomID, seq uint64) bool {
 	ctx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
+
 	s, err := findStream(ctx, nc, room)
 	if err != nil {
 		return false
@@ -68,17 +73,19 @@ func digestOf(m stream.Record) string {
 	return d.Sum()
 }
 
-// verifyState checks that each restored topic has its value from the backup, or one that was published since.
+// verifyState checks the restore of a state room, which keeps the newest message of each topic. Every topic must have
+// its value from the backup, or a newer one. Topics that pass are removed from r.topicDigests.
 func (r *Restore) verifyState(ctx context.Context) error {
 	room := bus.Room{ID: r.room, Retention: bus.Retention{State: true}}
-	read, err := ReadRoom(ctx, r.nc, room, func(m stream.Record) error {
-		if subject := sha256.Sum256([]byte(m.Key)); m.Revision > r.extent.LastSeq || r.values[subject] == digestOf(m) {
-			delete(r.values, subject)
+	stored, err := ReadRoom(ctx, r.nc, room, func(m stream.Record) error {
+		if subject := sha256.Sum256([]byte(m.Key)); m.Revision > r.extent.LastSeq || r.topicDigests[subject] == digestOf(m) {
+			delete(r.topicDigests, subject)
 		}
 		return nil
 	})
-	if err == nil && (len(r.values) > 0 || read.LastSeq < r.extent.LastSeq) {
-		return bus.E(bus.Internal, "state room %s was restored, but %d topics are missing their backed-up value", r.room, len(r.values)).
+
+	if err == nil && (len(r.topicDigests) > 0 || stored.LastSeq < r.extent.LastSeq) {
+		return bus.E(bus.Internal, "state room %s was restored, but %d topics are missing their backed-up value", r.room, len(r.topicDigests)).
 			WithHint("keep the backup; unibusctl status")
 	}
 	return err

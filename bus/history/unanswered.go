@@ -9,7 +9,7 @@ import (
 const resendInterval = time.Second
 
 // resendIfUnanswered calls request, and calls it again every resendInterval until one of the calls returns. It returns
-// that result. request must be idempotent, and must return when its context ends.
+// that result. request must be idempotent, and must return when its context is canceled.
 //
 // nats-server drops a request about a stream that has no leader yet. That happens to a new room, whose stream all nodes
 // create at the same time. Earlier calls keep waiting, because their server may only be slow.
@@ -21,11 +21,11 @@ func resendIfUnanswered[T any](ctx context.Context, request func(context.Context
 		value T
 		err   error
 	}
-	first := make(chan result, 1)
+	firstResult := make(chan result, 1)
 	send := func() {
 		value, err := request(ctx)
 		select {
-		case first <- result{value, err}:
+		case firstResult <- result{value, err}:
 		default:
 		}
 	}
@@ -35,7 +35,7 @@ func resendIfUnanswered[T any](ctx context.Context, request func(context.Context
 	for {
 		go send()
 		select {
-		case r := <-first:
+		case r := <-firstResult:
 			return r.value, r.err
 		case <-resend.C:
 		}

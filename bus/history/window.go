@@ -6,14 +6,15 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// The server syncs each restored message to its disk, and reads nothing else from that connection or route meanwhile. So the window
-// has a limit of messages too.
+// These limit how much of a restore may be unacknowledged. Messages are limited as well as chunks, because the server
+// syncs each restored message to its disk, and reads nothing else from that connection or route meanwhile.
 const (
 	maxChunksInFlight   = 8
 	maxMessagesInFlight = 512
 )
 
-// chunkWindow sends the chunks of a restore without waiting for each response. The server takes and acknowledges them in order.
+// chunkWindow sends the chunks of a restore without waiting for each response. The server processes and acknowledges
+// them in order.
 type chunkWindow struct {
 	nc        *nats.Conn
 	subject   string
@@ -29,7 +30,8 @@ func openChunkWindow(nc *nats.Conn, subject string) (*chunkWindow, error) {
 
 func (w *chunkWindow) close() { _ = w.responses.Unsubscribe() }
 
-// send waits until the window has room for a chunk. messages counts those of the archive so far. An error may be that of an earlier chunk.
+// send publishes a chunk, after waiting for space in the window. messages is the number of messages in the archive so
+// far. An error may belong to an earlier chunk.
 func (w *chunkWindow) send(ctx context.Context, chunk []byte, messages uint64) error {
 	for w.isFull(messages) {
 		if err := w.receiveResponse(ctx); err != nil {
@@ -44,7 +46,7 @@ func (w *chunkWindow) isFull(messages uint64) bool {
 	return len(w.inFlight) == maxChunksInFlight || (len(w.inFlight) > 0 && messages-w.stored > maxMessagesInFlight)
 }
 
-// drain waits until the server has taken all chunks.
+// drain waits until the server has acknowledged all chunks.
 func (w *chunkWindow) drain(ctx context.Context) (err error) {
 	for len(w.inFlight) > 0 && err == nil {
 		err = w.receiveResponse(ctx)
@@ -52,6 +54,8 @@ func (w *chunkWindow) drain(ctx context.Context) (err error) {
 	return err
 }
 
+// receiveResponse waits for the server's response to the oldest chunk in flight, and removes that chunk from the
+// window.
 func (w *chunkWindow) receiveResponse(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, chunkAckTimeout)
 	defer cancel()
@@ -59,6 +63,7 @@ func (w *chunkWindow) receiveResponse(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	w.stored = w.inFlight[0]
 	w.inFlight = w.inFlight[1:]
 	_, err = decodeRestoreResponse(m.Data)
