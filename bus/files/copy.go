@@ -26,49 +26,53 @@ import (
 // EndRecordSuffix is the key suffix of the record that ends a file in a backup copy. The full key is <id>.file.
 const EndRecordSuffix = "file"
 
-// Save copies a room's files by calling each with their records, one file after another. It returns the files that it
-// copied completely. A file's end record is emitted only if the whole file was read and its digest matches. A file that is
-// removed or replaced during the copy gets no end record. Memory use does not depend on file size.
-func (s *Store) Save(ctx context.Context, id bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
-	d, _, err := s.readDirectory(ctx, id)
+// Save backs up a room's files by passing their records to each: a file's chunks, then an end record that describes it.
+// It returns the files that it copied completely. The end record is emitted only if the whole file was read and its
+// digest matches, so a file that is removed or replaced during the copy gets none. Memory use does not depend on file
+// size.
+func (s *Store) Save(ctx context.Context, roomID bus.RoomID, each func(stream.Record) error) ([]bus.StoredBlob, error) {
+	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	contents := s.prefetchFiles(ctx, id, d.Blobs)
-	check := CopyChecker{Room: id}
-	for _, blob := range d.Blobs {
-		n := uint64(0)
-		emit := func(what string, value []byte) error {
-			n++
-			r := stream.Record{Key: blob.ID + "." + what, Revision: n, At: blob.CreatedAt, Value: value}
-			if err := check.Add(r); err != nil {
+	contents := s.prefetchFiles(ctx, roomID, dir.Blobs)
+	checker := CopyChecker{Room: roomID}
+	for _, blob := range dir.Blobs {
+		recordCount := uint64(0)
+		emit := func(keySuffix string, value []byte) error {
+			recordCount++
+			r := stream.Record{Key: blob.ID + "." + keySuffix, Revision: recordCount, At: blob.CreatedAt, Value: value}
+			if err := checker.Add(r); err != nil {
 				return &abortError{bus.E(bus.Internal, "file %s: %w", blob.Name,
-					err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", id, blob.Name)}
+					err).WithHint("unibusctl room rm %s %s, or leave files out: --without-files", roomID, blob.Name)}
 			}
 			if err := each(r); err != nil {
 				return &abortError{err}
 			}
 			return nil
 		}
-		err := contents.read(blob, func(p []byte) error { return emit(fmt.Sprintf("%08d", n), p) })
+
+		err := contents.read(blob, func(p []byte) error { return emit(fmt.Sprintf("%08d", recordCount), p) })
 		if err == nil {
 			var value []byte
 			if value, err = json.Marshal(blob); err == nil {
 				err = emit(EndRecordSuffix, value)
 			}
 		}
-		var stop *abortError
+
+		var abort *abortError
 		switch {
-		case errors.As(err, &stop):
-			return check.Files, stop.error
-		case bus.CodeOf(err) == bus.NotFound:
+		case errors.As(err, &abort):
+			return checker.Files, abort.error
+		case bus.CodeOf(err) == bus.NotFound: // the file was removed or replaced during the copy, so skip it
 		case err != nil:
-			return check.Files, fmt.Errorf("file %s of room %s: %w", blob.Name, id, err)
+			return checker.Files, fmt.Errorf("file %s of room %s: %w", blob.Name, roomID, err)
 		}
 	}
-	return check.Files, nil
+	return checker.Files, nil
 }
 
 // CopyChecker validates the records that Store.Save produced for one room, and collects the complete files in Files.
@@ -83,43 +87,51 @@ type CopyChecker struct {
 	names     map[bus.BlobName]bool
 }
 
-// Add validates the next record of the copy. It returns a bus.Invalid error if the copy is damaged.
+// Add validates the next record of the copy. It returns a bus.Invalid error if the copy is corrupt.
 func (c *CopyChecker) Add(r stream.Record) error {
-	wrong := func(why string) error {
+	corruptError := func(why string) error {
 		return bus.E(bus.Invalid, "the copy of the files of room %s is damaged at %.60q: %s", c.Room, r.Key, why)
 	}
-	id, what, _ := strings.Cut(r.Key, ".")
-	if id != c.id || c.digest == nil {
-		c.id = id
+
+	// A key is "<file ID>.<chunk number>" or the file's end record. A new ID starts a new file.
+	fileID, keySuffix, _ := strings.Cut(r.Key, ".")
+	if fileID != c.id || c.digest == nil {
+		c.id = fileID
 		c.nextChunk = 0
 		c.size = 0
 		c.digest = sha256.New()
 	}
-	if what != EndRecordSuffix {
-		if what != fmt.Sprintf("%08d", c.nextChunk) {
-			return wrong("a chunk is missing")
+
+	if keySuffix != EndRecordSuffix {
+		if keySuffix != fmt.Sprintf("%08d", c.nextChunk) {
+			return corruptError("a chunk is missing")
 		}
+
+		// Only the last chunk of a file may be shorter than ChunkSize.
 		if len(r.Value) == 0 || len(r.Value) > ChunkSize || c.size != int64(c.nextChunk)*ChunkSize {
-			return wrong("a chunk has the wrong size")
+			return corruptError("a chunk has the wrong size")
 		}
 		c.nextChunk++
 		c.size += int64(len(r.Value))
 		c.digest.Write(r.Value)
 		return nil
 	}
+
+	// The end record describes the file. Validate it as a directory with one entry, and compare it with the chunks.
 	var blob bus.StoredBlob
 	if err := json.Unmarshal(r.Value, &blob); err != nil {
-		return wrong("the description of the file is unreadable")
+		return corruptError("the description of the file is unreadable")
 	}
-	one := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: c.Room, Blobs: []bus.StoredBlob{blob}}
-	switch err := one.Validate(); {
+	dir := bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: c.Room, Blobs: []bus.StoredBlob{blob}}
+	switch err := dir.Validate(); {
 	case err != nil:
-		return wrong(err.Error())
-	case blob.ID != id || c.names[blob.Name]:
-		return wrong("the description belongs to another file, or its name is a duplicate")
+		return corruptError(err.Error())
+	case blob.ID != fileID || c.names[blob.Name]:
+		return corruptError("the description belongs to another file, or its name is a duplicate")
 	case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):
-		return wrong("the file does not match its size or digest")
+		return corruptError("the file does not match its size or digest")
 	}
+
 	if c.names == nil {
 		c.names = map[bus.BlobName]bool{}
 	}
@@ -139,11 +151,12 @@ func (s *Store) StoredBlobs(ctx context.Context, id bus.RoomID) ([]bus.StoredBlo
 
 // HasDirectorySince reports whether the store was created before at and has a file directory for the room. If so, a
 // missing file must have been deleted on purpose. Otherwise it may have been lost.
-func (s *Store) HasDirectorySince(ctx context.Context, id bus.RoomID, at time.Time) (bool, error) {
-	_, sequence, err := s.readDirectory(ctx, id)
-	if err != nil || sequence == 0 {
+func (s *Store) HasDirectorySince(ctx context.Context, roomID bus.RoomID, at time.Time) (bool, error) {
+	_, sequence, err := s.readDirectory(ctx, roomID)
+	if err != nil || sequence == 0 { // sequence 0 means that there is no directory
 		return false, err
 	}
+
 	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
 		return false, s.wrapStoreError(err, "the blob store cannot be read now")
@@ -164,11 +177,11 @@ func (s *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobI
 // FinishRestored commits the upload of a restored file, then reads the file back to verify its digest. It fails if the
 // room already has a file with that name.
 func (u *Upload) FinishRestored(ctx context.Context) error {
-	if _, err := u.Commit(ctx, change.Caller{}, true); err != nil {
+	if _, err := u.Commit(ctx, change.Caller{}, true /* fail if the name exists */); err != nil {
 		return err
 	}
 	return u.store.verifyRestored(ctx, u.room, []bus.StoredBlob{u.info})
 }
 
-// abortError wraps an error from the callback or from a damaged file, which aborts Save.
+// abortError wraps an error from the callback or from a corrupt file, which aborts Save.
 type abortError struct{ error }

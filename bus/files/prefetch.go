@@ -8,10 +8,11 @@ import (
 )
 
 const (
-	// maxChunksAhead limits the memory of a copy of one room's files.
+	// maxChunksAhead is how many chunks are prefetched, which limits the memory needed to copy one room's files.
 	maxChunksAhead = 32
-	// The copies of all rooms share the slots for requests, because each chunk must cross the link within chunkTimeout. Small chunks
-	// have their own, since it takes more of them to fill the link.
+	// All rooms that are being copied share a limited number of request slots, because each chunk must cross the
+	// network within chunkTimeout. Small chunks have separate slots, since it takes more of them to saturate the
+	// network.
 	smallChunkBytes = 8 << 10
 	smallCopySlots  = 32
 	largeCopySlots  = 6
@@ -27,32 +28,36 @@ type prefetchedFiles <-chan chan fetchedChunk
 
 func countChunks(blob bus.StoredBlob) int64 { return (blob.Size + ChunkSize - 1) / ChunkSize }
 
-// prefetchFiles reads ahead, also beyond the end of a file, until ctx ends.
-func (s *Store) prefetchFiles(ctx context.Context, id bus.RoomID, blobs []bus.StoredBlob) prefetchedFiles {
+// prefetchFiles starts reading the chunks of blobs in the background, up to maxChunksAhead ahead of the caller. Call
+// read on the result for each blob in order. Canceling ctx stops the prefetching.
+func (s *Store) prefetchFiles(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob) prefetchedFiles {
+	// Each chunk has its own result channel, which keeps the chunks in order although they are fetched concurrently.
 	ahead := make(chan chan fetchedChunk, maxChunksAhead)
 	go func() {
 		defer close(ahead)
 		for _, blob := range blobs {
-			var failure atomic.Pointer[error] // spares the requests for the rest of a removed file
-			for k := range countChunks(blob) {
+			var failure atomic.Pointer[error] // once a chunk has failed, the file's remaining chunks aren't requested
+			for index := range countChunks(blob) {
 				result := make(chan fetchedChunk, 1)
 				select {
 				case ahead <- result:
 				case <-ctx.Done():
 					return
 				}
+
 				if err := failure.Load(); err != nil {
 					result <- fetchedChunk{err: *err}
 					continue
 				}
-				slot := s.largeCopies
-				if blob.Size-k*ChunkSize <= smallChunkBytes {
-					slot = s.smallCopies
+
+				pool := s.largeCopies
+				if blob.Size-index*ChunkSize <= smallChunkBytes {
+					pool = s.smallCopies
 				}
-				slot <- struct{}{}
+				pool <- struct{}{} // wait for a free slot
 				go func() {
-					defer slot.release()
-					data, err := s.readChunk(ctx, id, blob, k)
+					defer pool.release()
+					data, err := s.readChunk(ctx, roomID, blob, index)
 					if err != nil {
 						failure.Store(&err)
 					}
@@ -64,18 +69,19 @@ func (s *Store) prefetchFiles(ctx context.Context, id bus.RoomID, blobs []bus.St
 	return ahead
 }
 
-// read passes the chunks of the next file, which must be blob, to emit. Further files can be read after a bus.NotFound error, which
-// means that this one was removed meanwhile, but after no other.
-func (p prefetchedFiles) read(blob bus.StoredBlob, emit func([]byte) error) (removed error) {
+// read passes the chunks of the next file, which must be blob, to emit. A bus.NotFound error means that the file was
+// removed in the meantime, and the caller can go on to the next file. After any other error, p is unusable.
+func (p prefetchedFiles) read(blob bus.StoredBlob, emit func([]byte) error) (notFoundErr error) {
 	for range countChunks(blob) {
 		result, ok := <-p
 		if !ok {
 			return bus.E(bus.Unavailable, "the copy was interrupted: %w", context.Canceled)
 		}
+
 		switch chunk := <-result; {
-		case removed != nil:
+		case notFoundErr != nil: // discard the file's remaining chunks, to reach the next file
 		case bus.CodeOf(chunk.err) == bus.NotFound:
-			removed = chunk.err
+			notFoundErr = chunk.err
 		case chunk.err != nil:
 			return chunk.err
 		default:
@@ -84,5 +90,5 @@ func (p prefetchedFiles) read(blob bus.StoredBlob, emit func([]byte) error) (rem
 			}
 		}
 	}
-	return removed
+	return notFoundErr
 }

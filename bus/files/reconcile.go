@@ -18,34 +18,37 @@ import (
 // timeout, Reconcile removes the remaining chunks.
 const purgeTimeout = 10 * time.Second
 
-// PurgeRoom removes all files of a room. Before the call, the caller makes sure that
-// nobody can store files there any more.
-func (s *Store) PurgeRoom(ctx context.Context, id bus.RoomID) error {
+// PurgeRoom removes all files of a room. The caller must first make sure that nobody can store files there any more.
+func (s *Store) PurgeRoom(ctx context.Context, roomID bus.RoomID) error {
+	// Purge the room's directory, its chunks ("C.") and its upload markers ("U.").
 	for _, filter := range []string{
-		directorySubject(id), subjectPrefix + "C." + string(id) + ".>",
-		subjectPrefix + "U." + string(id) + ".>",
+		directorySubject(roomID), subjectPrefix + "C." + string(roomID) + ".>",
+		subjectPrefix + "U." + string(roomID) + ".>",
 	} {
 		if err := s.purge(ctx, filter); err != nil {
-			return bus.E(bus.Unavailable, "some files of room %s are not removed: %w", id, err).WithHint("repeat the command")
+			return bus.E(bus.Unavailable, "some files of room %s are not removed: %w", roomID, err).WithHint("repeat the command")
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.purged[id] = true
+	s.purged[roomID] = true
 	return nil
 }
 
 // purgeRooms finishes interrupted purges of archived rooms.
 func (s *Store) purgeRooms(ctx context.Context) error {
 	for _, r := range s.cfg.View.State().Rooms() {
-		room, _, _ := s.cfg.View.State().Room(r.ID) // a restore may have begun since
+		room, _, _ := s.cfg.View.State().Room(r.ID) // read it again, because a restore may have begun since
+
 		s.mu.Lock()
-		done := s.purged[r.ID]
+		alreadyPurged := s.purged[r.ID]
 		if !room.MustPurge() {
 			delete(s.purged, r.ID)
 		}
 		s.mu.Unlock()
-		if done || !room.MustPurge() {
+
+		if alreadyPurged || !room.MustPurge() {
 			continue
 		}
 		if err := s.PurgeRoom(ctx, r.ID); err != nil {
@@ -55,33 +58,36 @@ func (s *Store) purgeRooms(ctx context.Context) error {
 	return nil
 }
 
-// Reconcile removes the orphaned chunks of interrupted uploads, deletions and purges. It returns the number of files whose
-// chunks it removed. It also gives back the space that no file needs. Several nodes may run it at once.
-//
-// Before removing an upload's chunks, it rewrites the room's directory, in case the uploader is only paused. The
-// uploader's commit then fails its compare-and-set, retries, and finds that its upload marker is too old.
+// Reconcile removes the orphaned chunks of interrupted uploads, deletions and purges, and releases reserved space that
+// no file needs. It finds the chunks by their markers: messages that flag a file while it is being uploaded or deleted.
+// It returns the number of files whose chunks it removed. Several nodes may run it at once.
 func (s *Store) Reconcile(ctx context.Context) (removed int, err error) {
 	if err := s.purgeRooms(ctx); err != nil {
 		return 0, err
 	}
+
 	markers, err := s.listMarkers(ctx)
 	if err != nil {
 		return 0, err
 	}
-	for _, m := range markers {
-		if s.cfg.Now().Sub(m.At) < staleMarkerAge {
+	for _, marker := range markers {
+		if s.cfg.Now().Sub(marker.At) < staleMarkerAge {
 			continue
 		}
-		room, blob, _ := strings.Cut(strings.TrimPrefix(m.Subject, subjectPrefix+"U."), ".")
-		id, err := bus.ParseRoomID(room)
-		if err != nil || blob == "" {
-			s.cfg.Log.Warn("an upload marker names no valid room", "subject", m.Subject)
+
+		roomName, blobID, _ := strings.Cut(strings.TrimPrefix(marker.Subject, subjectPrefix+"U."), ".")
+		roomID, err := bus.ParseRoomID(roomName)
+		if err != nil || blobID == "" {
+			s.cfg.Log.Warn("an upload marker names no valid room", "subject", marker.Subject)
 			continue
 		}
-		listed := false
-		err = s.updateDirectory(ctx, id, change.Caller{}, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
-			listed = slices.ContainsFunc(d.Blobs, func(file bus.StoredBlob) bool { return file.ID == blob })
-			if listed {
+
+		// If the file isn't in the room's directory, rewrite the directory unchanged, in case the uploader is only
+		// paused. The uploader's commit then fails its compare-and-set, retries, and finds that its marker is too old.
+		isListed := false
+		err = s.updateDirectory(ctx, roomID, change.Caller{}, func(d bus.BlobDirectory) (bus.BlobDirectory, error) {
+			isListed = slices.ContainsFunc(d.Blobs, func(file bus.StoredBlob) bool { return file.ID == blobID })
+			if isListed {
 				return d, errNothingToDo
 			}
 			return d, nil
@@ -89,17 +95,20 @@ func (s *Store) Reconcile(ctx context.Context) (removed int, err error) {
 		if err != nil {
 			return removed, err
 		}
-		if listed {
-			err = s.purge(ctx, m.Subject)
+
+		if isListed {
+			err = s.purge(ctx, marker.Subject) // the file is in use, so remove only its marker
 		} else {
-			err = errors.Join(s.purge(ctx, chunksFilter(id, blob)), s.purge(ctx, m.Subject))
+			err = errors.Join(s.purge(ctx, chunksFilter(roomID, blobID)), s.purge(ctx, marker.Subject))
 			removed++
 		}
 		if err != nil {
-			return removed, bus.E(bus.Unavailable, "chunks of room %s not removed: %w", id, err)
+			return removed, bus.E(bus.Unavailable, "chunks of room %s not removed: %w", roomID, err)
 		}
 	}
-	if len(markers) > removed { // an upload may need what it has reserved
+
+	// A remaining marker may belong to an active upload, which needs the space that it has reserved.
+	if len(markers) > removed {
 		return removed, nil
 	}
 	return removed, s.releaseSpace(ctx)
@@ -107,33 +116,35 @@ func (s *Store) Reconcile(ctx context.Context) (removed int, err error) {
 
 // listMarkers returns the marker messages of all rooms. A marker flags a file that is being uploaded or deleted. Markers
 // written during the call may be missed.
-func (s *Store) listMarkers(ctx context.Context) (out []stream.Message, err error) {
+func (s *Store) listMarkers(ctx context.Context) (markers []stream.Message, err error) {
 	subjects, err := stream.Subjects(ctx, s.cfg.Conn, Stream, subjectPrefix+"U.*.*")
 	if err != nil {
 		return nil, s.wrapStoreError(err, "the blob store cannot be read now")
 	}
-	for some := range slices.Chunk(subjects, subjectsPerRead) {
-		msgs, err := s.readCurrent(ctx, some...)
+
+	for batch := range slices.Chunk(subjects, subjectsPerRead) {
+		msgs, err := s.readCurrent(ctx, batch...)
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, msgs...)
+		markers = append(markers, msgs...)
 	}
-	return out, nil
+	return markers, nil
 }
 
 // removeChunks deletes a file's chunks, and then the marker message that flags them for cleanup. It only logs a failure,
 // because Reconcile finishes the job later.
-func (s *Store) removeChunks(ctx context.Context, id bus.RoomID, blob string) {
-	err := s.purge(ctx, chunksFilter(id, blob))
+func (s *Store) removeChunks(ctx context.Context, roomID bus.RoomID, blobID string) {
+	err := s.purge(ctx, chunksFilter(roomID, blobID))
 	if err == nil {
-		err = s.purge(ctx, markerSubject(id, blob))
+		err = s.purge(ctx, markerSubject(roomID, blobID))
 	}
 	if err != nil {
-		s.cfg.Log.Warn("chunks not removed; the reconciler will", "room", id, "blob", blob, "err", err)
+		s.cfg.Log.Warn("chunks not removed; the reconciler will", "room", roomID, "blob", blobID, "err", err)
 	}
 }
 
+// purge deletes the messages in the file stream whose subjects match filter. A missing stream is not an error.
 func (s *Store) purge(ctx context.Context, filter string) error {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
@@ -141,6 +152,7 @@ func (s *Store) purge(ctx context.Context, filter string) error {
 	if err != nil {
 		return err
 	}
+
 	err = js.PurgeStream(Stream, &nats.StreamPurgeRequest{Subject: filter}, nats.Context(ctx))
 	if errors.Is(err, nats.ErrStreamNotFound) { // nobody has ever stored a file
 		return nil

@@ -12,9 +12,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// nats-server reserves a stream's size limit, so from level 8 on that limit follows the size of the files. Any node may change
-// it at any time, without a lock. This is safe because the stream refuses writes when it is full, and a lower limit deletes
-// nothing. A write that finds the stream full enlarges it and tries again.
+// nats-server reserves a stream's whole size limit, so from storage format level 8 on, that limit follows the size of
+// the files. Any node may change it at any time, without a lock. This is safe because the stream rejects writes when it
+// is full, and a lower limit deletes nothing. A write that finds the stream full enlarges it and tries again.
 
 const (
 	// reservationStep is the unit in which the stream reserves space, in bytes.
@@ -26,13 +26,14 @@ const (
 	maxGrowths = 4
 )
 
-// isElastic reports whether a Store may change the size limit of the stream with this configuration.
-func isElastic(c jetstream.StreamConfig) bool {
+// isResizable reports whether a Store may change the size limit of the file stream, whose configuration is c. It may
+// not if an operator has set the limit manually.
+func isResizable(c jetstream.StreamConfig) bool {
 	if level, err := stream.LevelOf(c); err != nil || level < stream.Level8 { // earlier releases never enlarge it
 		return false
 	}
-	if set, ok := c.Metadata[reservationKey]; ok {
-		return set == strconv.FormatInt(c.MaxBytes, 10)
+	if limitSetByStore, ok := c.Metadata[reservationKey]; ok {
+		return limitSetByStore == strconv.FormatInt(c.MaxBytes, 10)
 	}
 	return c.MaxBytes == StreamBytes
 }
@@ -45,36 +46,40 @@ func withReservation(c jetstream.StreamConfig, bytes int64) jetstream.StreamConf
 	return c
 }
 
-// limit returns the largest size that the stream with this configuration may reach, in bytes. It returns 0 if only the storage
+// sizeLimit returns the largest size that the stream with this configuration may reach, in bytes. It returns 0 if only the storage
 // of the nodes limits it.
-func (s *Store) limit(c jetstream.StreamConfig) int64 {
-	if isElastic(c) {
+func (s *Store) sizeLimit(config jetstream.StreamConfig) int64 {
+	if isResizable(config) {
 		return s.cfg.TotalBytes
 	}
-	return c.MaxBytes
+	return config.MaxBytes
 }
 
-// checkSpace reserves the space for size more bytes. It returns a bus.Conflict error if there is none.
+// checkSpace makes sure that the file stream has space for size more bytes, and enlarges it if necessary. It returns a
+// bus.Conflict error if that would exceed the storage limit.
 func (s *Store) checkSpace(ctx context.Context, size int64) error {
 	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
 		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
-	i := blobStream.CachedInfo()
-	need := int64(i.State.Bytes) + size + reservedBytes
-	if limit := s.limit(i.Config); limit > 0 && need > limit {
-		return limitError(i.Config, limit)
+
+	info := blobStream.CachedInfo()
+	need := int64(info.State.Bytes) + size + reservedBytes
+	if limit := s.sizeLimit(info.Config); limit > 0 && need > limit {
+		return limitError(info.Config, limit)
 	}
-	if need <= i.Config.MaxBytes {
+	if need <= info.Config.MaxBytes {
 		return nil
 	}
-	return s.reserve(ctx, i.Config, need)
+	return s.reserve(ctx, info.Config, need)
 }
 
+// limitError returns the error for a file that would exceed the total storage limit, in bytes. The hint depends on
+// where that limit is set, which the stream's configuration c shows.
 func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
 	e := bus.E(bus.Conflict, "the cluster has no space for this file: total file storage is limited to %d MiB", limit>>20)
 	switch level, _ := stream.LevelOf(c); {
-	case isElastic(c):
+	case isResizable(c):
 		return e.WithHint("unibusctl room rm ROOM FILE; or ask an operator to raise UNIBUS_FILE_STORAGE on every node")
 	case level < stream.Level8:
 		return e.WithHint("unibusctl room rm ROOM FILE; or an operator runs unibusctl cluster rollout finish, and raises UNIBUS_FILE_STORAGE")
@@ -90,8 +95,8 @@ func (s *Store) reserve(ctx context.Context, c jetstream.StreamConfig, bytes int
 	return nil
 }
 
-// publish stores one message. If the stream is full, because uploads through several nodes have shared one reservation, it
-// enlarges the stream. It returns the error of the last attempt to store the message.
+// publish stores one message in the file stream. The stream may be full because uploads through several nodes relied on
+// the same reserved space. In that case, publish enlarges it and retries, up to maxGrowths times.
 func (s *Store) publish(ctx context.Context, subject string, data []byte, opts ...jetstream.PublishOpt) (*jetstream.PubAck, error) {
 	opts = append(opts, jetstream.WithExpectStream(Stream), jetstream.WithRetryAttempts(0))
 	for growths := 0; ; growths++ {
@@ -99,53 +104,59 @@ func (s *Store) publish(ctx context.Context, subject string, data []byte, opts .
 		if !stream.IsFull(err) || growths == maxGrowths {
 			return ack, err
 		}
-		if refusal := s.grow(ctx); refusal != nil {
-			return nil, &growthError{full: err, refusal: refusal}
+		if growErr := s.grow(ctx); growErr != nil {
+			return nil, &growthError{publishErr: err, growErr: growErr}
 		}
 	}
 }
 
-// grow enlarges the full stream, unless another call has just done so.
+// grow enlarges the file stream after a write found it full. It does nothing if another call has just enlarged it, or
+// if its size is fixed. It returns an error if the storage limit is reached or a request fails.
 func (s *Store) grow(ctx context.Context) *bus.Error {
 	s.growMu.Lock()
 	defer s.growMu.Unlock()
+
 	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
 		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
-	i := blobStream.CachedInfo()
-	used := int64(i.State.Bytes)
-	limit := s.limit(i.Config)
+
+	info := blobStream.CachedInfo()
+	used := int64(info.State.Bytes)
+	limit := s.sizeLimit(info.Config)
 	switch {
 	case limit > 0 && used+maxMessageSize > limit:
-		return limitError(i.Config, limit)
-	case !isElastic(i.Config) || used+reservedBytes <= i.Config.MaxBytes:
+		return limitError(info.Config, limit)
+	case !isResizable(info.Config) || used+reservedBytes <= info.Config.MaxBytes:
 		return nil
 	}
-	var refusal *bus.Error
-	_ = errors.As(s.reserve(ctx, i.Config, used+reservedBytes), &refusal)
-	return refusal
+
+	var reserveErr *bus.Error
+	_ = errors.As(s.reserve(ctx, info.Config, used+reservedBytes), &reserveErr) // reserve returns either nil or a *bus.Error
+	return reserveErr
 }
 
 // growthError is the error of a message that was not stored, because the stream is full and could not be enlarged.
 type growthError struct {
-	full    error
-	refusal *bus.Error
+	publishErr error
+	growErr    *bus.Error
 }
 
-func (e *growthError) Error() string { return e.refusal.Error() }
-func (e *growthError) Unwrap() error { return e.full }
+func (e *growthError) Error() string { return e.growErr.Error() }
+func (e *growthError) Unwrap() error { return e.publishErr }
 
-// releaseSpace gives back the reserved space that the files do not use.
+// releaseSpace shrinks the file stream's size limit, which nats-server reserves on disk, to what the files need. It
+// does nothing if that would free less than one reservationStep, or if the limit is fixed.
 func (s *Store) releaseSpace(ctx context.Context) error {
 	blobStream, err := s.js.Stream(ctx, Stream)
 	if err != nil {
 		return s.wrapStoreError(err, "the blob store cannot be read now")
 	}
-	i := blobStream.CachedInfo()
-	need := int64(i.State.Bytes) + reservedBytes
-	if !isElastic(i.Config) || i.Config.MaxBytes < need+reservationStep {
+
+	info := blobStream.CachedInfo()
+	need := int64(info.State.Bytes) + reservedBytes
+	if !isResizable(info.Config) || info.Config.MaxBytes < need+reservationStep {
 		return nil
 	}
-	return s.reserve(ctx, i.Config, need)
+	return s.reserve(ctx, info.Config, need)
 }

@@ -24,14 +24,17 @@ const (
 	abortTimeout = 900 * time.Millisecond
 )
 
-// Restore adds files from a copy to a room, with their original times, and reads them back. records yields what Save has emitted, and
-// blobs names the wanted files in the same order. It returns a bus.Conflict error if the room has one of their names. After an error,
-// each file is whole or absent. It need not read records to their end.
-func (s *Store) Restore(ctx context.Context, id bus.RoomID, blobs []bus.StoredBlob, records <-chan stream.Record) error {
+// Restore adds files from a backup to a room, with their original times, and reads them back to verify them. records
+// yields what Save emitted, and blobs lists the files to restore, in the same order. Restore may return before it has
+// read all records.
+//
+// It returns a bus.Conflict error if the room already has a file with one of the names. After an error, each file is
+// either complete or absent.
+func (s *Store) Restore(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob, records <-chan stream.Record) error {
 	var restored []bus.StoredBlob
 	for len(blobs) > 0 {
 		n := batchLength(blobs)
-		batch, err := s.restoreBatch(ctx, id, blobs[:n], records)
+		batch, err := s.restoreBatch(ctx, roomID, blobs[:n], records)
 		if err != nil {
 			return err
 		}
@@ -40,10 +43,12 @@ func (s *Store) Restore(ctx context.Context, id bus.RoomID, blobs []bus.StoredBl
 		}
 		blobs = blobs[n:]
 	}
-	return s.verifyRestored(ctx, id, restored)
+
+	return s.verifyRestored(ctx, roomID, restored)
 }
 
-// batchLength returns how many of the first files form a batch.
+// batchLength returns how many files from the start of blobs fit into one batch. A file that is too large for a batch
+// forms a batch by itself.
 func batchLength(blobs []bus.StoredBlob) int {
 	var bytes int64
 	for n, blob := range blobs {
@@ -54,43 +59,50 @@ func batchLength(blobs []bus.StoredBlob) int {
 	return len(blobs)
 }
 
-// uploadBatch has uploads to one room that are committed together.
+// uploadBatch is a group of uploads to one room that are committed together.
 type uploadBatch []*Upload
 
-// forEach calls do for all uploads at once.
+// forEach calls do for all uploads concurrently and waits for the calls. It returns the error of the first upload that
+// failed.
 func (b uploadBatch) forEach(do func(*Upload) error) error {
-	failed := make([]error, len(b))
-	var all sync.WaitGroup
+	errs := make([]error, len(b))
+	var wg sync.WaitGroup
 	for i, u := range b {
-		all.Go(func() { failed[i] = do(u) })
+		wg.Go(func() { errs[i] = do(u) })
 	}
-	all.Wait()
-	return cmp.Or(failed...)
+	wg.Wait()
+	return cmp.Or(errs...)
 }
 
-func (s *Store) restoreBatch(ctx context.Context, id bus.RoomID, blobs []bus.StoredBlob, records <-chan stream.Record) (uploadBatch, error) {
-	batch, err := s.newBatch(ctx, id, blobs)
+// restoreBatch uploads the files in blobs, reading their chunks from records, and adds them all to the room with one
+// write of its directory. It returns the finished uploads.
+func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob, records <-chan stream.Record) (uploadBatch, error) {
+	batch, err := s.newBatch(ctx, roomID, blobs)
 	if err != nil {
 		return nil, err
 	}
+
+	// Write the markers first, so that Reconcile can find the chunks if the restore is interrupted.
 	err = batch.forEach(func(u *Upload) error { return u.renewMarker(ctx) })
 	for i := 0; i < len(batch) && err == nil; i++ {
-		err = batch[i].writeCopy(blobs[i].ID, records)
+		err = batch[i].writeFromBackup(blobs[i].ID, records)
 	}
 	if err == nil {
 		err = batch.forEach(func(u *Upload) error { u.writing.Wait(); return u.chunkErr() })
 	}
+
 	mayBeListed := false
 	if err == nil {
-		err = s.updateDirectory(ctx, id, change.Caller{}, batch.addTo)
+		err = s.updateDirectory(ctx, roomID, change.Caller{}, batch.addTo)
 		mayBeListed = errors.Is(err, errUnconfirmed)
+		// Clean up each upload according to the outcome.
 	}
 	return batch, batch.forEach(func(u *Upload) error {
 		switch {
 		case err == nil:
 			u.release()
 			u.removeMarker(ctx)
-		case mayBeListed: // the chunks stay until Reconcile has looked
+		case mayBeListed: // the commit may have succeeded, so leave the chunks to Reconcile
 			u.release()
 		default:
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
@@ -101,36 +113,40 @@ func (s *Store) restoreBatch(ctx context.Context, id bus.RoomID, blobs []bus.Sto
 	})
 }
 
-// newBatch reserves the space for the files. Their uploads share one window.
-func (s *Store) newBatch(ctx context.Context, id bus.RoomID, blobs []bus.StoredBlob) (batch uploadBatch, _ error) {
-	var bytes int64
+// newBatch reserves space for the files in blobs, and creates an Upload for each. The uploads share one limit on the
+// number of chunks in flight.
+func (s *Store) newBatch(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob) (batch uploadBatch, _ error) {
+	var totalBytes int64
 	for _, blob := range blobs {
 		if err := s.checkNameAllowed(blob.Name); err != nil {
 			return nil, err
 		}
-		bytes += blob.Size
+		totalBytes += blob.Size
 	}
-	if err := s.checkSpace(ctx, bytes); err != nil {
+	if err := s.checkSpace(ctx, totalBytes); err != nil {
 		return nil, err
 	}
+
 	s.mu.Lock()
-	s.pendingBytes[id] += bytes
+	s.pendingBytes[roomID] += totalBytes
 	s.mu.Unlock()
-	window := make(slots, uploadSlots)
+
+	batchSlots := make(slots, uploadSlots)
 	for _, blob := range blobs {
-		u := s.newUpload(id, blob.BlobInfo, window)
+		u := s.newUpload(roomID, blob.BlobInfo, batchSlots)
 		u.ctx, u.cancel = context.WithCancel(ctx)
 		batch = append(batch, u)
 	}
 	return batch, nil
 }
 
-// writeCopy writes the chunks of the file that has savedID in the copy, and skips the records before them.
-func (u *Upload) writeCopy(savedID string, records <-chan stream.Record) error {
+// writeFromBackup reads one file's chunks from the backup's records and writes them to u. savedID is the file's ID in
+// the backup.
+func (u *Upload) writeFromBackup(savedID string, records <-chan stream.Record) error {
 	for r := range records {
-		switch id, what, _ := strings.Cut(r.Key, "."); {
-		case id != savedID:
-		case what == EndRecordSuffix:
+		switch fileID, keySuffix, _ := strings.Cut(r.Key, "."); {
+		case fileID != savedID: // skip the records of other files
+		case keySuffix == EndRecordSuffix:
 			return nil
 		default:
 			buf := u.store.Buffer()
@@ -142,13 +158,14 @@ func (u *Upload) writeCopy(savedID string, records <-chan stream.Record) error {
 	return bus.E(bus.Invalid, "the backup ends partway through file %s of room %s", u.info.Name, u.room)
 }
 
-// addTo returns the directory with the files of the batch.
+// addTo returns directory d with the batch's files added. It fails if a name is taken, the room is full, or an upload
+// has paused for so long that Reconcile may have removed its chunks.
 func (b uploadBatch) addTo(d bus.BlobDirectory) (_ bus.BlobDirectory, err error) {
 	for _, u := range b {
-		if _, there := findBlob(d, u.info.Name); there {
+		if _, exists := findBlob(d, u.info.Name); exists {
 			return d, AlreadyExistsError(u.room, u.info.Name)
 		}
-		if u.markerAge() > maxCommitMarkerAge { // after the directory was read: see Commit
+		if u.markerAge() > maxCommitMarkerAge { // must be checked after reading the directory, as Commit explains
 			return d, bus.E(bus.Unavailable, "the upload paused for too long")
 		}
 		if d, err = u.store.withFile(d, u.info, 0); err != nil {
@@ -158,23 +175,26 @@ func (b uploadBatch) addTo(d bus.BlobDirectory) (_ bus.BlobDirectory, err error)
 	return d, nil
 }
 
-// verifyRestored checks that the room lists the files, and that their contents have their digests.
-func (s *Store) verifyRestored(ctx context.Context, id bus.RoomID, blobs []bus.StoredBlob) error {
+// verifyRestored reads restored files back. It checks that the room lists each file, and that the contents match the
+// file's digest.
+func (s *Store) verifyRestored(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	contents := s.prefetchFiles(ctx, id, blobs)
-	d, _, err := s.readDirectory(ctx, id)
+	contents := s.prefetchFiles(ctx, roomID, blobs)
+	dir, _, err := s.readDirectory(ctx, roomID)
 	if err != nil {
 		return err
 	}
+
 	for _, blob := range blobs {
 		sum := sha256.New()
 		if err := contents.read(blob, func(p []byte) error { sum.Write(p); return nil }); err != nil {
 			return err
 		}
-		i, isListed := findBlob(d, blob.Name)
-		if !isListed || d.Blobs[i].SHA256 != blob.SHA256 || hex.EncodeToString(sum.Sum(nil)) != blob.SHA256 {
-			return bus.E(bus.Internal, "file %s of room %s differs from the backup after its restore", blob.Name, id).WithHint("keep the backup")
+
+		i, isListed := findBlob(dir, blob.Name)
+		if !isListed || dir.Blobs[i].SHA256 != blob.SHA256 || hex.EncodeToString(sum.Sum(nil)) != blob.SHA256 {
+			return bus.E(bus.Internal, "file %s of room %s differs from the backup after its restore", blob.Name, roomID).WithHint("keep the backup")
 		}
 	}
 	return nil

@@ -134,7 +134,7 @@ func Open(cfg Config) *Store {
 func (s *Store) Bootstrap(ctx context.Context) error {
 	want := s.cfg.View.Level()
 	config := streamConfig(want)
-	if isElastic(config) {
+	if isResizable(config) {
 		config = withReservation(config, reservedBytes)
 	}
 	is, err := stream.Ensure(ctx, s.js, config, stream.APITimeout)
@@ -191,7 +191,7 @@ func (s *Store) Usage(ctx context.Context) (used, may int64, err error) {
 		return 0, 0, err
 	}
 	i := blobStream.CachedInfo()
-	return int64(i.State.Bytes), cmp.Or(s.limit(i.Config), StreamBytes) - reservedBytes, nil
+	return int64(i.State.Bytes), cmp.Or(s.sizeLimit(i.Config), StreamBytes) - reservedBytes, nil
 }
 
 // Size returns the total size of the files of some rooms, in bytes.
@@ -334,7 +334,7 @@ func (s *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 func (s *Store) wrapStoreError(err error, what string) *bus.Error {
 	const errAccount, errInsufficient, errStorage = 10002, 10023, 10047
 	if growth := new(growthError); errors.As(err, &growth) {
-		return growth.refusal
+		return growth.growErr
 	}
 	var api *jetstream.APIError
 	isAccountFull := errors.As(err, &api) && (api.ErrorCode == errAccount || api.ErrorCode == errInsufficient || api.ErrorCode == errStorage)

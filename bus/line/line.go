@@ -87,9 +87,12 @@ func (o *Outbox) Put(f Frame) bool {
 	if o.err != nil || o.onFinish != nil || len(o.queued) >= o.maxBytes {
 		return false
 	}
-	at := len(o.queued)
+
+	// Append the frame after a placeholder for its length, then fill in the length.
+	frameStart := len(o.queued)
 	o.queued = f.appendTo(binary.BigEndian.AppendUint32(o.queued, 0))
-	binary.BigEndian.PutUint32(o.queued[at:], uint32(len(o.queued)-at-lengthSize))
+	binary.BigEndian.PutUint32(o.queued[frameStart:], uint32(len(o.queued)-frameStart-lengthSize))
+
 	if !o.writing {
 		o.writing = true
 		go o.writeLoop()
@@ -97,42 +100,50 @@ func (o *Outbox) Put(f Frame) bool {
 	return true
 }
 
-// Finish arranges for last to be called once all queued frames are sent, or sending has failed. Put accepts no more
+// Finish arranges for done to be called once all queued frames are sent, or sending has failed. Put accepts no more
 // frames after Finish.
-func (o *Outbox) Finish(last func()) {
+func (o *Outbox) Finish(done func()) {
 	o.mu.Lock()
-	o.onFinish = last
+	o.onFinish = done
 	busy := o.writing
 	o.mu.Unlock()
+
+	// If writeLoop is running, it calls done when it exits.
 	if !busy {
-		last()
+		done()
 	}
 }
 
+// writeLoop writes the queued frames to the connection, until the queue is empty or a write fails. A failure closes the
+// connection. On exit, it calls the callback that was passed to Finish, if any.
 func (o *Outbox) writeLoop() {
 	o.mu.Lock()
 	for len(o.queued) > 0 && o.err == nil {
-		out := o.queued
+		// Swap the buffers, so that Put can queue more frames during the write.
+		batch := o.queued
 		o.queued = o.spare[:0]
 		o.mu.Unlock()
-		_ = o.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if it is closed
-		_, err := o.conn.Write(out)
+
+		_ = o.conn.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only if the connection is closed
+		_, err := o.conn.Write(batch)
+
 		o.mu.Lock()
 		o.err = err
-		o.spare = out
-		if cap(out) > maxIdleBufferSize {
+		o.spare = batch
+		if cap(batch) > maxIdleBufferSize {
 			o.spare = nil
 		}
 	}
+
 	o.writing = false
-	last := o.onFinish
+	onFinish := o.onFinish
 	err := o.err
 	o.mu.Unlock()
 	if err != nil {
 		ForceClose(o.conn) // so that the reader notices
 	}
-	if last != nil {
-		last()
+	if onFinish != nil {
+		onFinish()
 	}
 }
 
@@ -156,6 +167,7 @@ func Read(in *bufio.Reader, buf []byte) ([]byte, error) {
 	if size > maxFrameSize {
 		return nil, errBadFrame
 	}
+
 	_, _ = in.Discard(lengthSize) // cannot fail after Peek
 	if int(size) > cap(buf) {
 		buf = make([]byte, size)
@@ -193,17 +205,20 @@ func NextMessage(in *bufio.Reader) (m Message, size int, err error) {
 	return m, len(frame), err
 }
 
-// skipFrame discards a frame that is larger than maxFrameSize, and returns its LimitError.
+// skipFrame discards a frame that is larger than maxFrameSize, and returns a *LimitError for its message. It returns
+// errBadFrame if the frame is corrupt.
 func skipFrame(in *bufio.Reader) error {
+	// Read the frame's length and its first field, the message ID, which the error response needs.
 	head, err := in.Peek(lengthSize + binary.MaxVarintLen64)
 	if err != nil {
 		return err
 	}
 	size := int64(binary.BigEndian.Uint32(head))
-	id, n := binary.Uvarint(head[lengthSize:])
-	if n <= 0 || size > maxSkippedFrame {
+	id, idLength := binary.Uvarint(head[lengthSize:])
+	if idLength <= 0 || size > maxSkippedFrame {
 		return errBadFrame
 	}
+
 	if _, err := io.CopyN(io.Discard, in, lengthSize+size); err != nil {
 		return err
 	}
@@ -276,18 +291,20 @@ func (r *frameReader) readString() string {
 func ReadMessage(frame []byte) (Message, error) {
 	r := frameReader{rest: frame}
 	m := Message{ID: r.readUvarint(), Room: bus.RoomID(r.readString()), Topic: r.readString()}
-	n := r.readUvarint()
-	if n > bus.MaxHeaders {
+
+	headerCount := r.readUvarint()
+	if headerCount > bus.MaxHeaders {
 		return Message{}, &LimitError{m.ID, reasonHeaders}
 	}
-	m.Header = make(map[string][]string, n)
-	for range n {
+	m.Header = make(map[string][]string, headerCount)
+	for range headerCount {
 		name := r.readString()
 		m.Header[name] = []string{r.readString()}
 	}
 	if r.failed {
 		return Message{}, errBadFrame
 	}
+
 	m.Data = r.rest
 	if len(m.Data) > MaxPayload {
 		return Message{}, &LimitError{m.ID, reasonPayload}
@@ -320,6 +337,8 @@ func ReadAck(frame []byte) (Ack, error) {
 	a.Code = bus.Code(r.readString())
 	a.Detail = r.readString()
 	a.Leader = r.readString()
+
+	// A valid Ack has either a sequence number or an error code.
 	if r.failed || (a.Seq == 0 && a.Code == "") {
 		return Ack{}, errBadFrame
 	}

@@ -38,9 +38,11 @@ type queryResponse struct {
 // connsPerPage is the number of publish streams in one response page, which must fit into a message.
 const connsPerPage = 1000
 
-// QueryRecorders asks the given nodes for their open publish streams that match q. If q.Close is set, the nodes also
-// close those streams. silent lists the nodes that had not responded when ctx ended.
+// QueryRecorders asks the given nodes for their open publish streams (direct connections from users to nodes) that
+// match q. If q.Close is set, the nodes also close those streams. silent lists the nodes that had not responded in full
+// when ctx was canceled.
 func QueryRecorders(ctx context.Context, nc *nats.Conn, nodes []string, q Query) (open []bus.ConnectionInfo, silent []string) {
+	// Every queried node counts as silent until the last page of its response arrives.
 	silent = slices.Clone(nodes)
 	if q.Node != "" {
 		silent = slices.DeleteFunc(silent, func(n string) bool { return n != q.Node })
@@ -48,6 +50,7 @@ func QueryRecorders(ctx context.Context, nc *nats.Conn, nodes []string, q Query)
 	if len(silent) == 0 {
 		return nil, nil
 	}
+
 	requestID := nuid.Next()
 	sub, err := nc.SubscribeSync(responsePrefix + requestID)
 	if err != nil {
@@ -58,38 +61,42 @@ func QueryRecorders(ctx context.Context, nc *nats.Conn, nodes []string, q Query)
 	if err != nil || nc.Publish(queryPrefix+requestID, body) != nil {
 		return nil, silent
 	}
+
 	for len(silent) > 0 {
 		m, err := sub.NextMsgWithContext(ctx)
 		if err != nil {
 			break
 		}
-		var part queryResponse
-		if json.Unmarshal(m.Data, &part) != nil {
+		var page queryResponse
+		if json.Unmarshal(m.Data, &page) != nil {
 			continue
 		}
-		open = append(open, part.Open...)
-		if !part.More {
-			silent = slices.DeleteFunc(silent, func(n string) bool { return n == part.Node })
+
+		open = append(open, page.Open...)
+		if !page.More {
+			silent = slices.DeleteFunc(silent, func(n string) bool { return n == page.Node })
 		}
 	}
 	return open, silent
 }
 
-// ServeQueries subscribes to the queries sent by QueryRecorders and responds to them. list returns the selected publish streams of this
-// node.
+// ServeQueries subscribes to the queries sent by QueryRecorders and responds to them. list returns this node's publish
+// streams (direct connections from users) that match the query.
 func ServeQueries(nc *nats.Conn, node string, list func(Query) []bus.ConnectionInfo) (*nats.Subscription, error) {
 	return nc.Subscribe(queryPrefix+"*", func(m *nats.Msg) {
 		var q Query
 		if json.Unmarshal(m.Data, &q) != nil || (q.Node != "" && q.Node != node) {
 			return
 		}
+
+		// Respond in pages. Send one page even if it is empty, because the requester waits for it.
 		open := list(q)
 		for more := true; more; {
-			part := queryResponse{Node: node, Open: open[:min(len(open), connsPerPage)]}
-			open = open[len(part.Open):]
+			page := queryResponse{Node: node, Open: open[:min(len(open), connsPerPage)]}
+			open = open[len(page.Open):]
 			more = len(open) > 0
-			part.More = more
-			if body, err := json.Marshal(part); err == nil {
+			page.More = more
+			if body, err := json.Marshal(page); err == nil {
 				_ = nc.Publish(responsePrefix+m.Subject[len(queryPrefix):], body) // the requester times out if this is lost
 			}
 		}
