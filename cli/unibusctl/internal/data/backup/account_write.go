@@ -134,7 +134,7 @@ func (j *streamJob) load(ctx context.Context) error {
 			return err
 		}
 		j.log(fmt.Sprintf("%v; trying again", err))
-		if errors.Is(err, streamio.ErrShortFollower) && attempt == maxWriteAttempts-1 {
+		if errors.Is(err, streamio.ErrIncompleteFollower) && attempt == maxWriteAttempts-1 {
 			j.whyAlone = "its second replica has lacked messages"
 		}
 		j.resetWriter()
@@ -279,7 +279,7 @@ func (j *streamJob) record() {
 		j.Notes = append(j.Notes, j.writer.Notes...)
 	case jsapi.HasErrCode(j.err, jsapi.CodeStreamExists):
 		j.skip("it was made or written meanwhile, and stays as it is")
-	case errors.Is(j.err, streamio.ErrShortFollower), errors.Is(j.err, streamio.ErrConsumerDropped):
+	case errors.Is(j.err, streamio.ErrIncompleteFollower), errors.Is(j.err, streamio.ErrConsumerDropped):
 		j.fail(fmt.Errorf("%w; if a repeated restore says so too, delete the stream first", j.err))
 	default:
 		j.fail(j.err)

@@ -12,8 +12,9 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// This file reads and writes the archive in which nats-server sends a snapshot of a stream, and takes one back. It is an S2 stream
-// of archiveMagic, the entry state.json, an entry for each consumer and for each message, and an empty entry.
+// This file reads and writes nats-server's snapshot archive, which is used both to download and to restore a stream.
+// The archive is S2-compressed. It contains archiveMagic, the entry state.json, an entry for each consumer and for each
+// message, and a final empty entry.
 
 const (
 	archiveMagic = "NATSARC1"
@@ -21,13 +22,13 @@ const (
 	MaxMessageBytes = 65 << 20
 )
 
-// ErrMessageTooLarge refuses a size that no server writes.
+// ErrMessageTooLarge means that an archive entry claims a size that no server would write.
 var ErrMessageTooLarge = errors.New("a message is larger than nats-server allows")
 
-// Message is a stored message. In an archive, one with sequence 0 is a file, and has its name as the subject.
+// Message is a stored message. In an archive, an entry with sequence 0 is a file, and its Subject is the file name.
 type Message struct {
 	Subject      string
-	Nanos        int64 // when it was stored
+	Nanos        int64 // when the message was stored, in Unix nanoseconds
 	Seq          uint64
 	Header, Data []byte
 }
@@ -40,7 +41,7 @@ func (m Message) Size() int { return len(m.Header) + len(m.Data) }
 // AppendTo appends the message as an entry of an archive.
 func (m Message) AppendTo(b []byte) []byte { return append(m.AppendHead(b), m.Data...) }
 
-// AppendHead appends all of the entry that comes before its data.
+// AppendHead appends the message's archive entry to b, except for the Data that ends the entry.
 func (m Message) AppendHead(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(m.Subject)))
 	b = binary.AppendVarint(b, m.Nanos)
@@ -51,9 +52,9 @@ func (m Message) AppendHead(b []byte) []byte {
 	return append(b, m.Header...)
 }
 
-// StoredBytes returns what one replica of the message counts towards the limits of its stream and account.
+// StoredBytes returns how many bytes one replica of the message counts towards the limits of its stream and account.
 func (m Message) StoredBytes() int64 {
-	const framing, headerFraming = 30, 4
+	const framing, headerFraming = 30, 4 // overhead in nats-server's file store, in bytes
 	size := framing + len(m.Subject) + len(m.Data)
 	if len(m.Header) > 0 {
 		size += headerFraming + len(m.Header)
@@ -66,9 +67,9 @@ type entrySource interface {
 	io.ByteReader
 }
 
-// ReadMessage reads one entry of an archive.
+// ReadMessage reads one entry of a snapshot archive, in the format that [Message.AppendTo] writes.
 func ReadMessage(r entrySource) (m Message, err error) {
-	nameSize, err := binary.ReadUvarint(r)
+	subjectSize, err := binary.ReadUvarint(r)
 	if err != nil {
 		return m, err
 	}
@@ -81,41 +82,48 @@ func ReadMessage(r entrySource) (m Message, err error) {
 			return m, err
 		}
 	}
-	size := nameSize + headerSize + dataSize
-	if max(nameSize, headerSize, dataSize, size) > MaxMessageBytes {
+
+	size := subjectSize + headerSize + dataSize
+
+	// Check each size as well as the sum, which may have overflowed.
+	if max(subjectSize, headerSize, dataSize, size) > MaxMessageBytes {
 		return m, ErrMessageTooLarge
 	}
+
 	body, err := readBody(r, int(size))
 	if err != nil {
 		return m, err
 	}
-	m.Subject = string(body[:nameSize])
-	m.Header = body[nameSize : nameSize+headerSize]
-	m.Data = body[nameSize+headerSize:]
+
+	m.Subject = string(body[:subjectSize])
+	m.Header = body[subjectSize : subjectSize+headerSize]
+	m.Data = body[subjectSize+headerSize:]
 	return m, nil
 }
 
 // readBody returns the next bytes of r, without copying them if r is in memory.
 func readBody(r entrySource, size int) ([]byte, error) {
-	if held, ok := r.(*bytes.Buffer); ok && held.Len() >= size {
-		return held.Next(size), nil
+	if buffer, ok := r.(*bytes.Buffer); ok && buffer.Len() >= size {
+		return buffer.Next(size), nil
 	}
 	body := make([]byte, size)
 	_, err := io.ReadFull(r, body)
 	return body, err
 }
 
-// readArchive calls each for the messages of a snapshot. It returns nil only if the snapshot is whole.
+// readArchive decompresses a snapshot and calls each for every message. It returns nil only if the snapshot is
+// complete.
 func readArchive(compressed io.Reader, each func(Message) error) error {
 	return readEntries(bufio.NewReader(s2.NewReader(compressed)), func(m Message) error {
-		if m.Seq == 0 {
+		if m.Seq == 0 { // a file, not a message
 			return nil
 		}
 		return each(m)
 	})
 }
 
-// readEntries calls each for the files and messages of an archive that is not compressed.
+// readEntries calls each for every file and message in a decompressed snapshot archive. It returns an error if the
+// archive ends before its end marker.
 func readEntries(r *bufio.Reader, each func(Message) error) error {
 	magic := make([]byte, len(archiveMagic))
 	if _, err := io.ReadFull(r, magic); err != nil {
@@ -124,6 +132,7 @@ func readEntries(r *bufio.Reader, each func(Message) error) error {
 	if string(magic) != archiveMagic {
 		return errors.New("the snapshot has an unknown format")
 	}
+
 	for {
 		m, err := ReadMessage(r)
 		switch {
@@ -138,18 +147,19 @@ func readEntries(r *bufio.Reader, each func(Message) error) error {
 	}
 }
 
-// checksum tells whether two runs of messages within one process are the same, in a fraction of the time of SHA-256. Its seed is
-// random, so nobody can craft messages that collide.
+// checksum is a running hash of a sequence of messages. It is much faster than SHA-256, but can only be compared within
+// one process. Its seed is random, so nobody can craft messages that collide.
 type checksum struct {
 	seed maphash.Seed
 	sum  uint64
 }
 
+// add hashes m together with the previous sum, so that the result depends on the order of the messages.
 func (c *checksum) add(m Message) {
 	type link struct {
-		before, seq, header, data uint64
-		nanos                     int64
-		name                      string
+		previousSum, seq, header, data uint64
+		nanos                          int64
+		subject                        string
 	}
 	c.sum = maphash.Comparable(c.seed, link{c.sum, m.Seq, maphash.Bytes(c.seed, m.Header), maphash.Bytes(c.seed, m.Data), m.Nanos, m.Subject})
 }

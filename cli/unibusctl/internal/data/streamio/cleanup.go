@@ -8,44 +8,57 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file removes what a failed upload has left. Programs would mistake it for their own stream.
+// This file removes the streams that failed uploads leave behind, because applications would mistake them for their
+// own.
 
-// cleanupTimeout limits the removal after an interrupt. The next run finds what is left.
+// cleanupTimeout limits the cleanup after an interrupt. The next run finds anything that is left.
 const cleanupTimeout = 5 * time.Second
 
-func (w *Writer) abort(ctx context.Context, u *upload) {
+// abort ends a failed upload and deletes the partly written stream, unless it may contain messages from another source.
+// It runs even if ctx is canceled.
+func (w *Writer) abortUpload(ctx context.Context, u *upload) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	// The next two requests get no response if the server is gone, so they get only part of the time.
-	_ = w.Client.send(ctx, u.subject, nil, nil, cleanupTimeout/4) // otherwise it would wait some seconds for more
+	// The next two requests get no response if the server is gone, so each may use only part of the timeout. The empty
+	// chunk ends the upload. Without it, the server would wait several seconds for more data.
+	_ = w.Client.send(ctx, u.subject, nil, nil, cleanupTimeout/4)
+
 	var info jsapi.StreamInfo
 	err := w.Client.send(ctx, "$JS.API.STREAM.INFO."+w.name(), nil, &info, cleanupTimeout/4)
-	if w.hasOnlyUploaded(info, err, u.isWhole) {
-		_ = w.Client.DeleteStream(ctx, w.name()) // the upload's own error counts
+	if w.hasOnlyUploadedMessages(info, err, u.isWhole) {
+		_ = w.Client.DeleteStream(ctx, w.name()) // the caller reports the upload's error instead
 	}
 }
 
-// hasOnlyUploaded reports whether the stream of a failed upload can have no message from elsewhere. info and err are the response to a
-// request about it. A stream takes no messages before its whole archive has arrived.
-func (w *Writer) hasOnlyUploaded(info jsapi.StreamInfo, err error, isWhole bool) bool {
+// hasOnlyUploadedMessages reports whether the stream of a failed upload is certain to contain nothing but uploaded
+// messages, so that it is safe to delete. info and infoErr are the result of a STREAM.INFO request for it.
+func (w *Writer) hasOnlyUploadedMessages(info jsapi.StreamInfo, infoErr error, mayHaveWholeArchive bool) bool {
 	switch {
-	case jsapi.HasErrCode(err, jsapi.CodeStreamNotFound):
+	case jsapi.HasErrCode(infoErr, jsapi.CodeStreamNotFound):
 		return true
-	case err != nil, info.Cluster.Leader == "":
-		return !isWhole
+	case infoErr != nil, info.Cluster.Leader == "":
+		// The stream's state is unknown, but it can't accept messages until its whole archive has arrived.
+		return !mayHaveWholeArchive
 	}
+
+	// The stream must be empty, or be marked as this writer's unfinished work and have no newer messages.
 	return info.State.LastSeq == 0 || (w.isMarked(info.Config) && info.State.LastSeq <= w.LastSeq)
 }
 
-// RemoveStranded deletes the writer's stream after it has become unreachable, as when the node that got the upload is gone. It does so
-// only if the stream still takes no messages, and reports whether it has.
+// RemoveStranded deletes the writer's stream after it has become unreachable, for example because the node that
+// received the upload is down. It does so only if the stream is still closed to new messages. It reports whether the
+// stream was deleted.
 func (w *Writer) RemoveStranded(ctx context.Context) bool {
+	// A stream that gets messages from a mirror, source or schedule is never closed.
 	if !w.mayHaveBegun || w.own().With(w.Interim).IsSelfDriven() {
 		return false
 	}
-	var closed Listing // the servers know the subjects also of a stream that does not answer
-	err := w.Client.Query(ctx, "STREAM.LIST", jsapi.Fields{"subject": UnusedSubject(w.name())}, &closed)
-	isOwn := func(s jsapi.StreamInfo) bool { return s.Config.Name == w.name() && w.isMarked(s.Config) }
-	isClosed := slices.Contains(closed.Missing, w.name()) || slices.ContainsFunc(closed.Streams, isOwn)
+
+	// A closed stream listens on UnusedSubject. The servers know a stream's subjects even if it doesn't respond, and
+	// then list it as missing.
+	var closedStreams Listing
+	err := w.Client.Query(ctx, "STREAM.LIST", jsapi.Fields{"subject": UnusedSubject(w.name())}, &closedStreams)
+	isThisUpload := func(s jsapi.StreamInfo) bool { return s.Config.Name == w.name() && w.isMarked(s.Config) }
+	isClosed := slices.Contains(closedStreams.Missing, w.name()) || slices.ContainsFunc(closedStreams.Streams, isThisUpload)
 	return err == nil && isClosed && w.Client.DeleteStream(ctx, w.name()) == nil
 }

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// requestTimeout is longer than the 4 s for which nats-server waits for the streams or consumers of a list.
+	// requestTimeout is longer than the 4 s that nats-server waits for streams or consumers when it builds a list.
 	requestTimeout = 6 * time.Second
 	// LeaderTimeout is how long a stream or consumer may fail to answer before it counts as unreachable. After a node has frozen, an
 	// election takes up to 10 s.
@@ -27,51 +27,53 @@ const (
 	retryInterval = 250 * time.Millisecond
 )
 
-// The errors of a stream or consumer that cannot be reached.
+// These errors mean that a stream or consumer can't be reached.
 var (
 	ErrNoResponse = errors.New("no server responds")
 	ErrNoLeader   = term.Reworded("the stream or consumer has no leader; the node that stores it may be down",
 		"it has no leader; its node may be down").Err()
 )
 
-// IsUnreachable reports whether err may come from a node that is lost, or has just come back.
+// IsUnreachable reports whether err may have been caused by a node that is down or has just restarted.
 func IsUnreachable(err error) bool {
-	refusal, isRefusal := errors.AsType[*jsapi.Error](err)
-	lacksQuorum := isRefusal && refusal.Code == http.StatusServiceUnavailable
+	apiErr, isAPIError := errors.AsType[*jsapi.Error](err)
+	lacksQuorum := isAPIError && apiErr.Code == http.StatusServiceUnavailable
 	hasLostLeader := errors.Is(err, ErrNoLeader) || errors.Is(err, errNotHandedOver)
 	isSilent := errors.Is(err, ErrNoResponse) || errors.Is(err, nats.ErrConnectionClosed)
 	return lacksQuorum || hasLostLeader || isSilent || errors.Is(err, ErrConsumerDropped)
 }
 
-// IsRefusal reports whether JetStream would answer the same request in the same way again.
+// IsRejection reports whether err is a JetStream client error (4xx), which means that a retry would fail in the same
+// way.
 func IsRefusal(err error) bool {
-	refusal, ok := errors.AsType[*jsapi.Error](err)
-	return ok && refusal.Code >= 400 && refusal.Code < 500
+	apiErr, ok := errors.AsType[*jsapi.Error](err)
+	return ok && apiErr.Code >= 400 && apiErr.Code < 500
 }
 
 // Client makes requests to JetStream in one account of any NATS cluster. It is safe for concurrent use.
 type Client struct {
 	dial      func(context.Context) (*nats.Conn, error)
-	roundTrip atomic.Int64 // of the latest request
+	roundTrip atomic.Int64 // duration of the latest request that got a response, in nanoseconds
 
 	mu sync.Mutex
 	nc *nats.Conn
 
-	rightsMu sync.Mutex
-	rights   *rights // nil until they are known
+	permissionsMu sync.Mutex
+	permissions   *rights // cached by fetchPermissions; nil until they are known
 }
 
-// NewClient returns a client that calls dial whenever it has no connection. The connection must not reconnect by itself, because a
-// chunk could get lost.
+// NewClient returns a client that calls dial whenever it has no connection. The connection must not reconnect
+// automatically, because a chunk of a snapshot or upload could get lost.
 func NewClient(dial func(context.Context) (*nats.Conn, error)) *Client { return &Client{dial: dial} }
 
-// Conn returns the present connection, or makes one.
+// Conn returns the current connection. It dials a new one if there is none, or if it was closed.
 func (c *Client) Conn(ctx context.Context) (*nats.Conn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.nc != nil && !c.nc.IsClosed() {
 		return c.nc, nil
 	}
+
 	nc, err := c.dial(ctx)
 	if err == nil {
 		c.nc = nc
@@ -88,19 +90,22 @@ func (c *Client) Close() {
 	}
 }
 
-// send makes one request, and decodes the response unless into is nil.
-func (c *Client) send(ctx context.Context, subject string, body []byte, into any, timeout time.Duration) error {
+// send makes one JetStream API request and decodes the response into result, unless result is nil. It returns
+// ErrNoResponse if no server responds within timeout.
+func (c *Client) send(ctx context.Context, subject string, body []byte, result any, timeout time.Duration) error {
 	nc, err := c.Conn(ctx)
 	if err != nil {
 		return err
 	}
-	waiting, cancel := context.WithTimeout(ctx, timeout)
+
+	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var m *nats.Msg
+	var response *nats.Msg
 	began := time.Now()
-	// The server's response that names the subject for the chunks of an upload can arrive before its subscription to that subject.
-	err = stream.RetryWithoutResponders(waiting, func() (err error) {
-		m, err = nc.RequestWithContext(waiting, subject, body)
+	// Retry if there are no responders. At the start of an upload, the server's reply with the subject for the chunks
+	// can arrive before its subscription to that subject does.
+	err = stream.RetryWithoutResponders(requestCtx, func() (err error) {
+		response, err = nc.RequestWithContext(requestCtx, subject, body)
 		return err
 	})
 	switch {
@@ -111,15 +116,18 @@ func (c *Client) send(ctx context.Context, subject string, body []byte, into any
 	case err != nil:
 		return err
 	}
+
 	c.roundTrip.Store(int64(time.Since(began)))
-	return decodeResponse(m.Data, into)
+	return decodeResponse(response.Data, result)
 }
 
-// decodeResponse returns the error in a response of the JetStream API, and otherwise decodes it unless into is nil.
-func decodeResponse(data []byte, into any) error {
-	if len(data) == 0 && into == nil {
+// decodeResponse returns the error contained in a JetStream API response. If there is none, it decodes the response
+// into result, unless result is nil.
+func decodeResponse(data []byte, result any) error {
+	if len(data) == 0 && result == nil {
 		return nil
 	}
+
 	var failure struct {
 		Error *jsapi.Error `json:"error"`
 	}
@@ -129,54 +137,60 @@ func decodeResponse(data []byte, into any) error {
 	if failure.Error != nil {
 		return failure.Error
 	}
-	if into == nil {
+
+	if result == nil {
 		return nil
 	}
-	return json.Unmarshal(data, into)
+	return json.Unmarshal(data, result)
 }
 
-// Call makes one request to the JetStream API.
-func (c *Client) Call(ctx context.Context, name string, request, into any) (err error) {
+// Call makes one request to the JetStream API endpoint, such as "STREAM.LIST", and decodes the response into result.
+// request and result may be nil.
+func (c *Client) Call(ctx context.Context, endpoint string, request, result any) (err error) {
 	var body []byte
 	if request != nil {
 		if body, err = json.Marshal(request); err != nil {
 			return err
 		}
 	}
-	return c.send(ctx, "$JS.API."+name, body, into, requestTimeout)
+	return c.send(ctx, "$JS.API."+endpoint, body, result, requestTimeout)
 }
 
-// Query is like Call, but repeats the request until there is a leader. The request must therefore be safe to repeat.
-func (c *Client) Query(ctx context.Context, name string, request, into any) error {
-	return Retry(ctx, LeaderTimeout, func() error { return c.Call(ctx, name, request, into) })
+// Query is like Call, but retries for up to LeaderTimeout, in case there is no leader. The request must be safe to
+// repeat.
+func (c *Client) Query(ctx context.Context, endpoint string, request, result any) error {
+	return Retry(ctx, LeaderTimeout, func() error { return c.Call(ctx, endpoint, request, result) })
 }
 
-// Retry repeats attempt until it succeeds, is refused for good, or the time is over. It returns the last error.
+// Retry calls attempt until it succeeds, fails permanently or timeout has passed, and returns the last error.
+// Permission errors are permanent, and so are all JetStream API errors except 503 (unavailable).
 func Retry(ctx context.Context, timeout time.Duration, attempt func() error) error {
 	deadline := time.Now().Add(timeout)
 	for {
 		err := attempt()
-		var refusal *jsapi.Error
-		isRefused := errors.As(err, &refusal) && refusal.Code != http.StatusServiceUnavailable
-		if err == nil || isRefused || bus.CodeOf(err) == bus.Forbidden || time.Now().After(deadline) {
+		var apiErr *jsapi.Error
+		isRejected := errors.As(err, &apiErr) && apiErr.Code != http.StatusServiceUnavailable
+		if err == nil || isRejected || bus.CodeOf(err) == bus.Forbidden || time.Now().After(deadline) {
 			return err
 		}
+
 		if stream.Pause(ctx, retryInterval) != nil {
 			return ctx.Err()
 		}
 	}
 }
 
-// retryEagerly is like Retry, for requests about a stream or consumer that is just electing its leader. A request that comes too
-// early gets no response at all, so the first attempts have short timeouts.
+// retryEagerly is like Retry, but is meant for a stream or consumer that is electing its leader. A request that arrives
+// too early gets no response at all, so the first attempt has a short timeout, which doubles with each retry.
 func (c *Client) retryEagerly(ctx context.Context, timeout time.Duration, attempt func(context.Context) error) error {
-	patience := retryInterval/2 + min(3*time.Duration(c.roundTrip.Load()), requestTimeout/2)
+	attemptTimeout := retryInterval/2 + min(3*time.Duration(c.roundTrip.Load()), requestTimeout/2)
 	return Retry(ctx, timeout, func() error {
-		waiting, cancel := context.WithTimeout(ctx, patience)
+		attemptCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
 		defer cancel()
-		patience = min(2*patience, 2*requestTimeout)
-		err := attempt(waiting)
-		if err != nil && waiting.Err() != nil {
+		attemptTimeout = min(2*attemptTimeout, 2*requestTimeout)
+
+		err := attempt(attemptCtx)
+		if err != nil && attemptCtx.Err() != nil {
 			return ErrNoResponse
 		}
 		return err

@@ -13,85 +13,104 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file has the settings of consumers until their stream is open, and gives them their own.
+// This file gives consumers temporary settings while their stream is being written, and restores their original
+// settings afterwards.
 
 const (
-	// redeliveryDelay is longer than a consumer's new leader waits before it looks for messages that are overdue.
+	// redeliveryDelay is longer than the time that a consumer's new leader waits before it looks for overdue messages.
 	redeliveryDelay = 3 * time.Second
-	// maxConcurrentUpdates bounds the requests about the consumers of one stream that are in flight.
+	// maxConcurrentUpdates limits the concurrent requests that update the consumers of one stream.
 	maxConcurrentUpdates = 8
 )
 
+// pausesConsumers reports whether consumers are uploaded paused, which is the case if the stream has temporary
+// settings.
 func (w *Writer) pausesConsumers() bool { return len(w.interimSettings()) > 0 }
 
-func (w *Writer) interimConsumer(c Consumer, isPaused bool) json.RawMessage {
-	own := c.settings()
-	changes := jsapi.Fields{"name": c.Name} // the configuration lacks a name that the server has chosen
-	followsStream := w.isPair || (w.beginsAlone() && own.Replicas > 1)
-	if followsStream || !fitsReplicas(own, w.own()) {
+// interimConsumerConfig returns the configuration with which c is uploaded: its original configuration, plus the
+// changes that it needs while the stream is being written.
+func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessage {
+	original := c.settings()
+	changes := jsapi.Fields{"name": c.Name} // the configuration lacks the name if the server chose it
+
+	// With num_replicas 0, the consumer has as many replicas as its stream, which may still be scaled.
+	inheritsReplicas := w.isPair || (w.startsWithOneReplica() && original.Replicas > 1)
+	if inheritsReplicas || !hasValidReplicas(original, w.own()) {
 		changes["num_replicas"] = 0
 	}
+
 	if isPaused {
-		changes["pause_until"] = time.Now().Add(holdTime).UTC()
+		changes["pause_until"] = time.Now().Add(holdTime).UTC() // in effect, until resumeConsumers runs
 	}
-	// A source that has outlived the original may still listen on the old subject. It would take the written stream for the
-	// original, and acknowledge new messages below its old position without copying them. Instead, it now has to request the
-	// consumer again, which compares the identities and sets a new subject.
-	if own.Sourcing && own.Durable != "" {
+	// If another stream sources this one through c, it may still be listening on the old deliver subject. It would
+	// mistake the new stream for the original, and acknowledge new messages below its old position without copying
+	// them. A different subject forces it to request the consumer again, which reveals that the stream was recreated.
+	if original.Sourcing && original.Durable != "" {
 		changes["deliver_subject"] = "$JS.S.restored." + c.Name
 	}
-	if w.rights.updatesConsumers && needsHold(own.InactiveThreshold) {
-		changes["inactive_threshold"] = own.InactiveThreshold + holdTime
+
+	// Extend the inactive threshold so that the consumer can't expire. ReleaseConsumers undoes this.
+	if w.rights.updatesConsumers && needsHold(original.InactiveThreshold) {
+		changes["inactive_threshold"] = original.InactiveThreshold + holdTime
 	}
 	return jsapi.WithFields(c.Config, changes)
 }
 
-// fitsReplicas reports whether the servers would create the consumer. Its stream may have been scaled, or got another retention.
-func fitsReplicas(c jsapi.ConsumerConfig, of jsapi.StreamConfig) bool {
-	if c.Replicas == 0 || c.Replicas == of.Replicas {
+// hasValidReplicas reports whether the servers would accept c's number of replicas on this stream. They may not, if the
+// stream was scaled or its retention was changed after c was created.
+func hasValidReplicas(c jsapi.ConsumerConfig, streamConfig jsapi.StreamConfig) bool {
+	if c.Replicas == 0 || c.Replicas == streamConfig.Replicas {
 		return true
 	}
-	return c.Replicas < of.Replicas && !of.RemovesConsumed()
+	return c.Replicas < streamConfig.Replicas && !streamConfig.RemovesConsumed()
 }
 
-// findDiffering returns the written consumers for which differs is true, and the own settings of all by name.
-func (w *Writer) findDiffering(
-	ctx context.Context, differs func(now, own jsapi.ConsumerConfig) bool,
+// findDifferingConsumers lists the stream's consumers, and returns those written by w for which differs is true. It
+// also returns the original configurations of all of w's consumers, by name.
+func (w *Writer) findDifferingConsumers(
+	ctx context.Context, differs func(current, original jsapi.ConsumerConfig) bool,
 ) ([]jsapi.ConsumerInfo, map[string]jsapi.ConsumerConfig, error) {
 	if len(w.Consumers) == 0 {
 		return nil, nil, nil
 	}
-	byName := map[string]jsapi.ConsumerConfig{}
+
+	originalByName := map[string]jsapi.ConsumerConfig{}
 	for _, c := range w.Consumers {
-		byName[c.Name] = c.settings()
+		originalByName[c.Name] = c.settings()
 	}
-	present, err := w.Client.Consumers(ctx, w.name())
-	return slices.DeleteFunc(present, func(c jsapi.ConsumerInfo) bool {
-		own, isWritten := byName[c.Name]
-		return !isWritten || !differs(jsapi.ConsumerConfigOf(c.Config), own)
-	}), byName, err
+
+	existing, err := w.Client.Consumers(ctx, w.name())
+	return slices.DeleteFunc(existing, func(c jsapi.ConsumerInfo) bool {
+		original, isWritten := originalByName[c.Name]
+		return !isWritten || !differs(jsapi.ConsumerConfigOf(c.Config), original)
+	}), originalByName, err
 }
 
-// scaleConsumers sets the numbers of replicas that the interim replicas of the stream have not allowed.
+// scaleConsumers gives consumers their original number of replicas, which may not have been possible during the upload.
+// If the login may not update consumers, it adds a note for each of them instead.
 func (w *Writer) scaleConsumers(ctx context.Context) error {
-	of := w.own()
+	streamConfig := w.own()
 	if !slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.settings().Replicas > 0 }) {
 		return nil
 	}
-	differing, own, err := w.findDiffering(ctx, func(now, own jsapi.ConsumerConfig) bool {
-		return own.Replicas > 0 && now.Replicas != own.Replicas && fitsReplicas(own, of)
+
+	toScale, originalByName, err := w.findDifferingConsumers(ctx, func(current, original jsapi.ConsumerConfig) bool {
+		return original.Replicas > 0 && current.Replicas != original.Replicas && hasValidReplicas(original, streamConfig)
 	})
 	if err != nil {
 		return err
 	}
+
 	if !w.rights.updatesConsumers {
-		for _, c := range differing {
-			w.note("consumer %s has num_replicas 0 in place of %d, because the auth services are too old", c.Name, own[c.Name].Replicas)
+		for _, c := range toScale {
+			w.note("consumer %s has num_replicas 0 in place of %d, because the auth services are too old",
+				c.Name, originalByName[c.Name].Replicas)
 		}
 		return nil
 	}
-	err = forEachConsumer(differing, func(c jsapi.ConsumerInfo) error {
-		return w.Client.updateConsumer(ctx, of.Name, c, jsapi.Fields{"num_replicas": own[c.Name].Replicas})
+
+	err = forEachConsumer(toScale, func(c jsapi.ConsumerInfo) error {
+		return w.Client.updateConsumer(ctx, streamConfig.Name, c, jsapi.Fields{"num_replicas": originalByName[c.Name].Replicas})
 	})
 	if err != nil {
 		return err
@@ -99,29 +118,39 @@ func (w *Writer) scaleConsumers(ctx context.Context) error {
 	return w.waitUntilSettled(ctx)
 }
 
-// resumeConsumers ends the writer's pause. A consumer whose original was paused stays paused until the same time.
+// resumeConsumers unpauses the consumers that the writer paused, and waits until that has taken effect. A consumer that
+// was paused in the original stream stays paused until its original time.
 func (w *Writer) resumeConsumers(ctx context.Context) error {
-	isPaused := func(now, own jsapi.ConsumerConfig) bool { return !now.PauseUntil.Equal(own.PauseUntil) }
-	paused, own, err := w.findDiffering(ctx, isPaused)
+	isPausedByWriter := func(current, original jsapi.ConsumerConfig) bool {
+		return !current.PauseUntil.Equal(original.PauseUntil)
+	}
+	paused, originalByName, err := w.findDifferingConsumers(ctx, isPausedByWriter)
 	if err != nil {
 		return err
 	}
+
+	// A last_per_subject consumer may have been restored with pending values. Wait until the server has noticed that
+	// they are overdue, or newer values would be delivered before them.
 	hasOverdueValues := func(c jsapi.ConsumerInfo) bool {
-		return c.Unacknowledged > 0 && own[c.Name].DeliverPolicy == "last_per_subject"
+		return c.Unacknowledged > 0 && originalByName[c.Name].DeliverPolicy == "last_per_subject"
 	}
-	if slices.ContainsFunc(paused, hasOverdueValues) { // newer values would overtake them
+	if slices.ContainsFunc(paused, hasOverdueValues) {
 		if err := stream.Pause(ctx, redeliveryDelay); err != nil {
 			return err
 		}
 	}
+
 	err = forEachConsumer(paused, func(c jsapi.ConsumerInfo) error {
-		return w.Client.update(ctx, "CONSUMER.PAUSE."+w.name()+"."+c.Name, jsapi.Fields{"pause_until": own[c.Name].PauseUntil})
+		return w.Client.update(ctx, "CONSUMER.PAUSE."+w.name()+"."+c.Name,
+			jsapi.Fields{"pause_until": originalByName[c.Name].PauseUntil})
 	})
 	if err != nil {
 		return err
 	}
-	return Retry(ctx, LeaderTimeout, func() error { // the servers respond before the pause has ended
-		paused, _, err := w.findDiffering(ctx, isPaused)
+
+	// The servers respond before the pause has ended, so poll until it has.
+	return Retry(ctx, LeaderTimeout, func() error {
+		paused, _, err := w.findDifferingConsumers(ctx, isPausedByWriter)
 		if len(paused) > 0 {
 			return term.Reworded("the stream's consumer %s could not be resumed, and is still paused",
 				"its consumer %s is still paused", paused[0].Name).Err()
@@ -130,12 +159,14 @@ func (w *Writer) resumeConsumers(ctx context.Context) error {
 	})
 }
 
+// updateConsumer applies changes to an existing consumer's configuration.
 func (c *Client) updateConsumer(ctx context.Context, streamName string, consumer jsapi.ConsumerInfo, changes jsapi.Fields) error {
 	request := jsapi.Fields{"stream_name": streamName, "action": "update", "config": jsapi.WithFields(consumer.Config, changes)}
 	return c.update(ctx, "CONSUMER.CREATE."+streamName+"."+consumer.Name, request)
 }
 
-// forEachConsumer calls update for several consumers at a time, and returns the first error. A consumer that is gone needs no update.
+// forEachConsumer calls update for several consumers at a time, and returns the first error. It ignores consumers that
+// no longer exist.
 func forEachConsumer(consumers []jsapi.ConsumerInfo, update func(jsapi.ConsumerInfo) error) error {
 	errs := make([]error, len(consumers))
 	ForEach(consumers, maxConcurrentUpdates, func(i int, c jsapi.ConsumerInfo) {

@@ -11,38 +11,44 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file decides in which state the consumers of a stream are written.
+// This file decides the delivery state with which each consumer of a stream is restored.
 
-// Consumer is a consumer of an original. Backups store it in this form.
+// Consumer is a consumer of the stream that is being copied. Backups store it in this form.
 type Consumer struct {
 	Name   string          `json:"name"`
 	Config json.RawMessage `json:"config"`
 	State  jsapi.Position  `json:"state"`
 
-	// The remaining fields tell where the consumer has started: see starts.go. Backups of level 9 may lack them.
+	// The remaining fields are used to work out where the consumer started (see starts.go). Backups from storage format
+	// level 9 may lack them.
 	Created        time.Time          `json:"created,omitzero"`
 	Reached        jsapi.SequencePair `json:"reached,omitzero"` // the last delivery; State is rewound to the ack floor
 	Unacknowledged int                `json:"unacknowledged,omitempty"`
 	Redelivered    int                `json:"redelivered,omitempty"`
 }
 
-// SelectConsumers returns the consumers to restore with messages up to lastSeq, and the names of those whose position is unknown.
+// SelectConsumers picks the consumers to restore along with the stream's messages up to lastSeq. It leaves out
+// transient consumers, which client libraries recreate themselves. unknown has the names of the consumers whose
+// position couldn't be read.
 func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []string) {
 	unknown = slices.Clone(list.Missing)
-	namelessTransient := 0
+	unnamedTransients := 0
 	for _, c := range list.Consumers {
 		settings := jsapi.ConsumerConfigOf(c.Config)
-		isDown := c.Name == ""
+		isDown := c.Name == "" // a consumer whose nodes are down is listed with only its configuration
 		switch {
 		case settings.IsTransient() && isDown && settings.Name == "":
-			namelessTransient++
+			// This consumer is in unknown too, but under a server-chosen name that can't be matched.
+			unnamedTransients++
 		case settings.IsTransient():
 			unknown = slices.DeleteFunc(unknown, func(name string) bool { return name == settings.Name })
-		case isDown:
-		case slices.ContainsFunc(kept, func(other Consumer) bool { return other.Name == c.Name }):
+		case isDown: // already in unknown
+		case slices.ContainsFunc(kept, func(other Consumer) bool { return other.Name == c.Name }): // listed twice
 		default:
 			state := c.Position
-			if c.Unacknowledged > 0 { // the server does not say which ones
+
+			// The server doesn't say which messages are unacknowledged, so rewind to the ack floor.
+			if c.Unacknowledged > 0 {
 				state.Delivered = state.AckFloor
 			}
 			state.Delivered.Stream = min(state.Delivered.Stream, lastSeq)
@@ -53,7 +59,9 @@ func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []s
 			})
 		}
 	}
-	if len(unknown) == namelessTransient {
+
+	// If all of the missing consumers are transient, no position is needed.
+	if len(unknown) == unnamedTransients {
 		return kept, nil
 	}
 	slices.Sort(unknown)
@@ -62,52 +70,67 @@ func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []s
 
 func (c Consumer) settings() jsapi.ConsumerConfig { return jsapi.ConsumerConfigOf(c.Config) }
 
-// PlaceConsumers decides where the consumers go on, and must precede the upload. exact has the states that the original's server has told,
-// by name. It calls read only if it needs the messages.
-func (w *Writer) PlaceConsumers(exact map[string]jsapi.ConsumerState, read ReadFunc) error {
+// PlanConsumerStates decides where each consumer resumes, and adds a note if it may get messages again. Call it before
+// Upload. exactStates has the full states, by consumer name, that the original stream's server has reported, if any.
+// read is called only if the stream's messages are needed.
+func (w *Writer) PlaceConsumers(exactStates map[string]jsapi.ConsumerState, read ReadFunc) error {
 	searches, err := searchStarts(&w.Stream, read)
 	if err != nil {
 		return err
 	}
+
 	w.states = map[string]jsapi.ConsumerState{}
-	for _, s := range searches {
-		state, doubt := s.state()
-		told, isTold := exact[s.Name]
-		skipsValues := len(state.Pending) > 0 // which no told state describes
-		if isTold && s.agreesWith(told) && !skipsValues {
-			maps.DeleteFunc(told.Redelivered, func(seq, _ uint64) bool { return seq > s.Reached.Stream })
-			w.states[s.Name] = told
+	for _, search := range searches {
+		state, warning := search.state()
+
+		// Prefer the exact state, unless the derived one uses pending messages to skip replaced values, which the
+		// server's state can't express.
+		exact, hasExact := exactStates[search.Name]
+		skipsReplacedValues := len(state.Pending) > 0
+		if hasExact && search.canUseExactState(exact) && !skipsReplacedValues {
+			maps.DeleteFunc(exact.Redelivered, func(seq, _ uint64) bool { return seq > search.Reached.Stream })
+			w.states[search.Name] = exact
 			continue
 		}
-		w.states[s.Name] = s.markStarted(state)
-		if doubt != "" {
-			w.note("consumer %s %s", s.Name, doubt)
+
+		w.states[search.Name] = search.markStarted(state)
+		if warning != "" {
+			w.note("consumer %s %s", search.Name, warning)
 		}
-		if s.Unacknowledged > 0 && !s.feedsStream() { // a mirror or source drops what it has had
-			w.note("consumer %s %s", s.Name, s.describeRewind(w.Config))
+
+		// A mirror or source discards messages that it already has, so a rewind is harmless there.
+		if search.Unacknowledged > 0 && !search.feedsMirrorOrSource() {
+			w.note("consumer %s %s", search.Name, search.describeRewind(w.Config))
 		}
 	}
+
+	// Older backups don't record when consumers were created, or their unacknowledged messages.
 	if slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.Created.IsZero() }) {
 		w.note("this backup does not say which consumers had unacknowledged messages: those come again at once, even if they were delayed")
 	}
 	return nil
 }
 
-// agreesWith reports whether a state is the one that the consumer's leader has reported.
-func (c Consumer) agreesWith(s jsapi.ConsumerState) bool {
-	for seq := range s.Pending {
-		if seq <= s.AckFloor.Stream || seq > s.Delivered.Stream {
+// canUseExactState reports whether c can be restored with state, which lists its pending messages individually. The
+// state must be self-consistent, and match the counts that c's leader reported. c must have unacknowledged messages,
+// but no more than maxPendingRestored.
+func (c Consumer) canUseExactState(state jsapi.ConsumerState) bool {
+	for seq := range state.Pending {
+		if seq <= state.AckFloor.Stream || seq > state.Delivered.Stream {
 			return false
 		}
 	}
-	hasSameDeliveries := s.Delivered.Consumer == c.Reached.Consumer && s.Delivered.Stream <= c.Reached.Stream
-	return c.Unacknowledged > 0 && c.Unacknowledged <= maxPendingRestored && len(s.Pending) == c.Unacknowledged && hasSameDeliveries
+
+	hasSameDeliveries := state.Delivered.Consumer == c.Reached.Consumer && state.Delivered.Stream <= c.Reached.Stream
+	return c.Unacknowledged > 0 && c.Unacknowledged <= maxPendingRestored &&
+		len(state.Pending) == c.Unacknowledged && hasSameDeliveries
 }
 
-func (c Consumer) describeRewind(of jsapi.StreamConfig) string {
+// describeRewind explains to the user which messages c will get again after it is rewound to its ack floor.
+func (c Consumer) describeRewind(streamConfig jsapi.StreamConfig) string {
 	text := "goes back to its first unacknowledged message"
 	hasAcknowledgedLater := c.Reached.Consumer-c.State.AckFloor.Consumer != uint64(c.Unacknowledged)
-	if hasAcknowledgedLater && of.Retention != "workqueue" { // a work queue has removed those
+	if hasAcknowledgedLater && streamConfig.Retention != "workqueue" { // a work queue has removed the acknowledged ones
 		text += fmt.Sprintf(", and may get later ones again, up to %d", c.Reached.Stream)
 	}
 	return text + "; delayed messages come at once, and deliveries count from 1"
@@ -117,36 +140,39 @@ func (w *Writer) hasPendingMessages() bool {
 	return slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return len(w.states[c.Name].Pending) > 0 })
 }
 
-// isPlaced reports whether a consumer of the stream has come as far as it was placed. A server may move it on, past messages that it
-// does not select or that are gone.
-func (w *Writer) isPlaced(name string, now jsapi.Position) bool {
-	placed := w.states[name].Delivered
-	if slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.Name == name && c.feedsStream() }) {
-		placed = w.states[name].AckFloor
+// isAtPlannedPosition reports whether the named consumer has reached the position that was planned for it. It may be
+// further ahead, because a server can skip messages that don't match its filter or that were removed.
+func (w *Writer) isAtPlannedPosition(name string, current jsapi.Position) bool {
+	planned := w.states[name].Delivered
+	if slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return c.Name == name && c.feedsMirrorOrSource() }) {
+		planned = w.states[name].AckFloor
 	}
-	return now.Delivered.Stream >= min(placed.Stream, w.LastSeq)
+	return current.Delivered.Stream >= min(planned.Stream, w.LastSeq)
 }
 
-// feedsStream reports whether a mirror or source reads the consumer. nats-server resets such a consumer to its ack floor, and
-// restarts its count of deliveries, so only the floor says where it is.
-func (c Consumer) feedsStream() bool {
+// feedsMirrorOrSource reports whether a mirror or source reads from the consumer. nats-server resets such a consumer to
+// its ack floor and restarts its delivery count, so only the ack floor shows its position.
+func (c Consumer) feedsMirrorOrSource() bool {
 	settings := c.settings()
 	return settings.Sourcing || settings.AckPolicy == "flow_control"
 }
 
-// CheckPositions returns an error unless each consumer is among those of the paused stream, and where it was placed.
-func (w *Writer) CheckPositions(present []jsapi.ConsumerInfo) error {
+// CheckPositions returns an error unless each of w's consumers is in existing, and is at its planned position. existing
+// lists the consumers of the new stream, which must still be paused.
+func (w *Writer) CheckPositions(existing []jsapi.ConsumerInfo) error {
 	for _, want := range w.Consumers {
-		i := slices.IndexFunc(present, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
+		i := slices.IndexFunc(existing, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
 		if i < 0 {
 			return term.Reworded("consumer %s is missing from the new copy of the stream",
 				"the copy lacks its consumer %s", want.Name).Err()
 		}
-		c, placed := present[i], w.states[want.Name].Delivered
-		hasSameDeliveries := c.Delivered.Consumer == placed.Consumer || want.feedsStream()
-		if !hasSameDeliveries || !w.isPlaced(c.Name, c.Position) {
+
+		got, planned := existing[i], w.states[want.Name].Delivered
+		hasSameDeliveries := got.Delivered.Consumer == planned.Consumer || want.feedsMirrorOrSource()
+		if !hasSameDeliveries || !w.isAtPlannedPosition(got.Name, got.Position) {
 			return term.Reworded("consumer %s is at message %d in the new copy of the stream, but should be at message %d",
-				"its consumer %s is at message %d in the copy, and should be at %d", c.Name, c.Delivered.Stream, placed.Stream).Err()
+				"its consumer %s is at message %d in the copy, and should be at %d",
+				got.Name, got.Delivered.Stream, planned.Stream).Err()
 		}
 	}
 	return nil

@@ -12,49 +12,60 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file waits for the servers to copy a stream among themselves, for as long as that advances.
+// This file waits for the servers to replicate a stream, for as long as they make progress.
 
 const (
-	// CopyPatience is how long replicas may fail to come closer to their leader.
-	CopyPatience = 5 * time.Minute
-	// copyStartDelay is how long a leader may call a follower current that has yet to ask for the messages.
+	// CopyStallTimeout is how long to wait for replicas that make no progress in catching up with their leader.
+	CopyStallTimeout = 5 * time.Minute
+	// copyStartDelay is how long a leader may report a new follower as current before that follower asks for the
+	// messages.
 	copyStartDelay = 300 * time.Millisecond
-	// lateCopyDelay takes its place if that request may be lost, because the leader did not listen yet. It is repeated every 5 s.
+	// lateCopyDelay replaces copyStartDelay if the follower's request may have been lost because the leader wasn't
+	// listening yet. The follower repeats the request every 5 s.
 	lateCopyDelay = 12 * time.Second
-	// A copy of more than maxUnseenBytes shows as a lag of more than maxLogLag. A smaller one can end between two requests.
+	// Replicating more than maxUnseenBytes shows up as a lag above maxLogLag. A smaller stream can be replicated
+	// between two polls, unnoticed.
 	maxUnseenBytes = 16 << 20
 	maxLogLag      = 10
-	// minPollInterval is for the first moments of a wait. The servers scale a stream in a few steps of 50 ms.
+	// minPollInterval is used at the start of a wait. The servers scale a stream in a few steps of 50 ms.
 	minPollInterval = 50 * time.Millisecond
 )
 
 var errCopyStalled = term.Reworded("the stream's new replicas have stopped copying messages from the leader",
 	"its other replicas have stopped copying it").Err()
 
-// waitForLeaderUntil asks the stream's leader until check returns nil. It gives up once the followers have not gained for CopyPatience.
-func (w *Writer) waitForLeaderUntil(ctx context.Context, check func(jsapi.StreamInfo) error) (jsapi.StreamInfo, error) {
+// pollLeaderUntil polls the stream's leader until check accepts the stream's info, and returns that info. It gives up
+// with check's last error if the followers make no progress for CopyStallTimeout.
+func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInfo) error) (jsapi.StreamInfo, error) {
 	began := time.Now()
-	waiting, cancel := longwork.WithLimit(ctx, CopyPatience)
+	stallCtx, cancel := longwork.WithLimit(ctx, CopyStallTimeout)
 	defer cancel()
+
 	var lastLag uint64
 	for {
 		info, err := w.Client.WaitForLeader(ctx, w.name())
 		if err != nil {
 			return info, err
 		}
+
+		// A shrinking lag counts as progress, but only while the followers are still copying the uploaded messages
+		// rather than newer ones.
 		lag := sumLags(info)
-		if lag < lastLag && info.State.LastSeq-min(lag, info.State.LastSeq) < w.LastSeq { // later messages do not count
-			longwork.Report(waiting, func() string {
+		if lag < lastLag && info.State.LastSeq-min(lag, info.State.LastSeq) < w.LastSeq {
+			longwork.Report(stallCtx, func() string {
 				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), term.Pluralize(lag, "message"))
 			})
 		}
 		lastLag = lag
-		w.hasSeenCopy = w.hasSeenCopy || lag > maxLogLag
+		w.sawFollowerCopying = w.sawFollowerCopying || lag > maxLogLag
+
 		if err = check(info); err == nil {
 			longwork.Advance(ctx)
 			return info, nil
 		}
-		if stream.Pause(waiting, min(max(time.Since(began)/10, minPollInterval), retryInterval)) != nil {
+
+		// Poll less often the longer the wait lasts.
+		if stream.Pause(stallCtx, min(max(time.Since(began)/10, minPollInterval), retryInterval)) != nil {
 			return info, cmp.Or(ctx.Err(), err)
 		}
 	}
@@ -67,38 +78,42 @@ func sumLags(info jsapi.StreamInfo) (sum uint64) {
 	return sum
 }
 
-// waitForCopies waits until the leader sends the stream to no follower any more, except to those that are down. Unless a copy has
-// been seen, it waits startDelay for one to begin. So it only chooses the time for the next step, and proves nothing: that is left to
+// waitForCopies waits until no follower is copying the stream from its leader any more, ignoring followers that are
+// down. If no copying has been seen, it first waits startDelay for that to begin.
+//
+// It only picks a good time for the next step, and doesn't prove that the replicas are complete. That is left to
 // checkFollower, [Writer.CompareReplicas] and [Client.WaitForFollowers].
 func (w *Writer) waitForCopies(ctx context.Context, startDelay time.Duration) (jsapi.StreamInfo, error) {
 	began := time.Now()
-	return w.waitForLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
-		count := replicaCount{waited: time.Since(began)}
-		count.add(info, true)
-		mayYetBegin := count.waited < copyStartDelay || (count.waited < startDelay && !w.hasSeenCopy)
-		if count.isBehind || mayYetBegin || info.State.LastSeq < w.LastSeq {
-			return errCopyStalled
+	return w.pollLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
+		followers := replicaCount{waited: time.Since(began)}
+		followers.add(info, true /* isAwaited */)
+		mayYetBegin := followers.waited < copyStartDelay || (followers.waited < startDelay && !w.sawFollowerCopying)
+		if followers.isBehind || mayYetBegin || info.State.LastSeq < w.LastSeq {
+			return errCopyStalled // keep polling; returned only if the wait times out
 		}
 		return nil
 	})
 }
 
-// WaitWhileGrowing repeats attempt until it succeeds, or the bytes that it finds on the servers have reached no new height for
-// CopyPatience. It returns the last error.
+// WaitWhileGrowing calls attempt until it succeeds or is rejected, and returns the last error. attempt also returns how
+// many bytes the servers have stored so far. The wait ends if that number reaches no new maximum for CopyStallTimeout.
 func WaitWhileGrowing(ctx context.Context, attempt func() (stored int64, err error)) error {
-	waiting, cancel := longwork.WithLimit(ctx, CopyPatience)
+	stallCtx, cancel := longwork.WithLimit(ctx, CopyStallTimeout)
 	defer cancel()
-	var most int64
+
+	var maxStored int64
 	for {
 		stored, err := attempt()
-		if stored > most {
-			most = stored
-			longwork.Advance(waiting)
+		if stored > maxStored {
+			maxStored = stored
+			longwork.Advance(stallCtx)
 		}
+
 		if err == nil || IsRefusal(err) {
 			return err
 		}
-		if stream.Pause(waiting, retryInterval) != nil {
+		if stream.Pause(stallCtx, retryInterval) != nil {
 			return cmp.Or(ctx.Err(), err)
 		}
 	}

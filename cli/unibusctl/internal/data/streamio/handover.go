@@ -9,38 +9,43 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file uploads a stream of many messages to a pair of replicas, because a single replica syncs each message to its disk.
+// This file uploads a stream with many messages to a pair of replicas. That is faster, because a single replica syncs
+// each message to disk.
 //
-// The replica that has received the upload must then go. It keeps its own time of creation (see beginsAlone), and its server would hang if
-// the stream were later scaled down to it and up again. So it hands the stream over to its follower, which stays as the only replica.
+// The replica that received the upload (the uploader) must then be dropped. It has a different creation time (see
+// startsWithOneReplica), and its server would hang if the stream were later scaled down to it and up again. So the
+// uploader hands the stream over to its follower, which remains as the only replica.
 
 const (
-	// minPairMessages take about as long to sync as a handover takes.
+	// minPairMessages is the number of messages that take about as long to sync as a handover takes.
 	minPairMessages = 2000
-	// uploaderKey is in the metadata of a stream that is still a pair. Its value is the node that has received the upload, or "" until
-	// that is known.
+	// uploaderKey is a metadata key of streams that haven't been handed over yet. Its value is the node that received
+	// the upload, or "" until that is known.
 	uploaderKey = "unibus.uploader"
 )
 
-// errNotHandedOver is worth another upload.
+// errNotHandedOver means that the handover failed. Another upload may succeed.
 var errNotHandedOver = term.Reworded("a second node could not take over the uploaded stream",
 	"the node that has received it could not hand it over").Err()
 
-// ErrShortFollower says that the second replica of an upload lacks messages. Another upload may succeed.
-var ErrShortFollower = fmt.Errorf("%w whole", errNotHandedOver)
+// ErrIncompleteFollower means that the second replica of an upload is missing messages. Another upload may succeed.
+var ErrIncompleteFollower = fmt.Errorf("%w whole", errNotHandedOver)
 
-// AloneForRoom is a reason for Writer.WhyAlone.
+// NoSpaceForPair is a value for Writer.SingleReplicaReason.
 const AloneForRoom = "its account has no room for a second replica during the upload"
 
-// SpareDisk is what an account has left when all planned streams have their own replicas.
+// SpareDisk tracks an account's free disk space. Limit is negative if there is no limit. Needed is the space that all
+// planned streams take with their final replicas, plus anything reserved by ReservePair.
 type SpareDisk struct{ Limit, Needed int64 }
 
-// TakePair reports whether the account has room to upload a stream to a pair, and takes that room. Only a stream that ends with one
-// replica needs any.
+// ReservePair reserves the disk space for uploading s to two replicas, and reports whether the account has enough.
+// replicas is the stream's final number of replicas.
 func (d *SpareDisk) TakePair(s Stream, replicas int) bool {
+	// Nothing is needed if the second replica is already counted, the disk is unlimited, or s is too small for a pair.
 	if replicas > 1 || d.Limit < 0 || s.Messages < minPairMessages {
 		return true
 	}
+
 	needed := d.Needed + max(s.Bytes, s.Config.MaxBytes)
 	if needed > d.Limit {
 		return false
@@ -49,67 +54,78 @@ func (d *SpareDisk) TakePair(s Stream, replicas int) bool {
 	return true
 }
 
-// choosePair reports whether to upload to a pair, and tells what keeps a large stream from it.
-func (w *Writer) choosePair() bool {
-	own := w.own()
-	isSynced := !own.IsInMemory() && own.PersistMode != "async"
-	if w.Messages < minPairMessages || !isSynced || !w.rights.updatesStreams {
+// shouldUploadToPair reports whether to upload the stream to two replicas, which avoids a disk sync for each message.
+// If a large stream would benefit but can't use a pair, it logs the reason.
+func (w *Writer) shouldUploadToPair() bool {
+	config := w.own()
+	syncsEachMessage := !config.IsInMemory() && config.PersistMode != "async"
+	if w.Messages < minPairMessages || !syncsEachMessage || !w.rights.updatesStreams {
 		return false
 	}
+
 	switch {
-	case w.HasEarlyReader: // it would take the follower for a new origin
-		w.tellSlow("a mirror or source of it exists already")
+	case w.HasEarlyReader: // the existing mirror or source would mistake the follower for a new stream
+		w.logSlowUpload("a mirror or source of it exists already")
 	case w.WhyAlone != "":
-		w.tellSlow(w.WhyAlone)
+		w.logSlowUpload(w.WhyAlone)
 	default:
 		return true
 	}
 	return false
 }
 
-func (w *Writer) tellSlow(why string) {
+func (w *Writer) logSlowUpload(why string) {
 	if w.Log != nil {
 		w.Log("this stream is written slowly, with a sync for each message, because " + why)
 	}
 }
 
-// giveUpPair goes back to a single replica if the servers have refused a pair, as for a placement that only one node fits.
-func (w *Writer) giveUpPair(err error) bool {
-	isRefused := errors.As(err, new(*jsapi.Error)) && !jsapi.HasErrCode(err, jsapi.CodeStreamExists)
-	isOfOrigin := jsapi.HasErrCode(err, jsapi.CodeMirrorSizeTooSmall) || jsapi.HasErrCode(err, jsapi.CodeSourceSizeTooSmall)
-	if !w.isPair || !isRefused || isOfOrigin {
+// fallBackToOneReplica switches the upload from two replicas to one if err shows that the servers rejected two, for
+// example because only one node fits the placement. It reports whether it did, in which case the caller should retry.
+func (w *Writer) fallBackToOneReplica(err error) bool {
+	isRejected := errors.As(err, new(*jsapi.Error)) && !jsapi.HasErrCode(err, jsapi.CodeStreamExists)
+	isAboutMaxMsgSize := jsapi.HasErrCode(err, jsapi.CodeMirrorSizeTooSmall) || jsapi.HasErrCode(err, jsapi.CodeSourceSizeTooSmall)
+	if !w.isPair || !isRejected || isAboutMaxMsgSize {
 		return false
 	}
+
 	w.isPair = false
-	w.tellSlow(fmt.Sprintf("the servers refuse a second replica: %v", err))
+	w.logSlowUpload(fmt.Sprintf("the servers refuse a second replica: %v", err))
 	return true
 }
 
-// IsAbandonedPair reports whether a stream is a pair whose upload has not ended, and that has nothing from elsewhere. The uploader leaves
-// such a pair, which then never gets a leader.
+// IsAbandonedPair reports whether a stream looks like the remains of an unfinished upload to two replicas, with no
+// messages from elsewhere. The node that received such an upload drops its replica, so the stream never gets a leader.
 func IsAbandonedPair(info jsapi.StreamInfo) bool {
 	uploader, isPair := info.Config.Metadata[uploaderKey]
-	mayHaveOwn := info.Config.IsSelfDriven() && info.State.LastSeq > 0
-	return isPair && uploader == "" && info.Cluster.Leader == "" && !mayHaveOwn
+	mayHaveOtherMessages := info.Config.IsSelfDriven() && info.State.LastSeq > 0
+	return isPair && uploader == "" && info.Cluster.Leader == "" && !mayHaveOtherMessages
 }
 
-// handOver leaves a pair with its follower as the only replica. It goes by what the servers have, so a later run can repeat it.
+// handOver finishes an upload to two replicas. It moves leadership from the node that received the upload to its
+// follower, and then scales the stream down to that follower. It works from the servers' current state, so a later run
+// can repeat it.
 func (w *Writer) handOver(ctx context.Context) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	uploader, isPair := info.Config.Metadata[uploaderKey]
 	if err != nil || !isPair {
 		return err
 	}
+
+	// Record which node received the upload before leadership moves.
 	if uploader == "" {
 		uploader = info.Cluster.Leader
 		if err := w.Client.UpdateStream(ctx, info.Config.With(Mark{uploaderKey, uploader}.AddTo(info.Config))); err != nil {
 			return err
 		}
 	}
+
+	// Prefer the uploader's view of what was stored, because it has applied the stream's limits.
 	uploaded := w.state()
-	if info.Cluster.Leader == uploader { // it has applied the stream's limits
+	if info.Cluster.Leader == uploader {
 		uploaded = info.State
 	}
+
 	follower, err := w.moveLeaderFrom(ctx, uploader)
 	if err != nil {
 		return err
@@ -117,27 +133,34 @@ func (w *Writer) handOver(ctx context.Context) error {
 	if err := w.checkFollower(ctx, uploaded, follower); err != nil {
 		return err
 	}
+
+	// Scaling down keeps the leader's replica.
 	delete(info.Config.Metadata, uploaderKey)
-	if err := w.Client.UpdateStream(ctx, info.Config.With(jsapi.Fields{"num_replicas": 1, "metadata": info.Config.Metadata})); err != nil {
+	if err := w.Client.UpdateStream(ctx,
+		info.Config.With(jsapi.Fields{"num_replicas": 1, "metadata": info.Config.Metadata})); err != nil {
 		return err
 	}
 	if err := w.waitUntilSettled(ctx); err != nil {
 		return err
 	}
+
+	// An election in the meantime may have left the wrong replica.
 	if info, err = w.Client.WaitForLeader(ctx, w.name()); err != nil {
 		return err
 	}
-	if info.Cluster.Leader == uploader { // the servers keep the leader, and an election has come between
+	if info.Cluster.Leader == uploader {
 		return errNotHandedOver
 	}
-	return w.checkPlaced(ctx)
+	return w.checkHandoverPositions(ctx)
 }
 
-// moveLeaderFrom returns what the follower says about the stream once it leads, and has come to its end.
+// moveLeaderFrom waits for the follower to copy the stream, and then makes the node uploader step down, retrying if
+// needed. It returns the stream's info once the follower is the leader and has reached the last uploaded message.
 func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.StreamInfo, error) {
 	const maxStepDowns = 5
 	for attempt := range maxStepDowns {
-		// A follower cannot copy during an election, so stepping down early again and again would keep it empty.
+		// A follower can't copy during an election, so repeatedly stepping down too early would keep it empty. Use the
+		// short delay only for the first attempt on a small stream.
 		startDelay := lateCopyDelay
 		if attempt == 0 && w.Bytes <= maxUnseenBytes {
 			startDelay = copyStartDelay
@@ -146,8 +169,9 @@ func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.Str
 		if err != nil || info.Cluster.Leader != uploader {
 			return info, err
 		}
-		w.hasSeenCopy = false
-		_ = w.Client.Call(ctx, "STREAM.LEADER.STEPDOWN."+w.name(), nil, nil) // the next leader shows the result
+
+		w.sawFollowerCopying = false
+		_ = w.Client.Call(ctx, "STREAM.LEADER.STEPDOWN."+w.name(), nil, nil) // the result is checked below
 		info, err = w.Client.WaitForLeader(ctx, w.name())
 		if err != nil || (info.Cluster.Leader != uploader && info.State.LastSeq >= w.LastSeq) {
 			return info, err
@@ -156,39 +180,45 @@ func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.Str
 	return jsapi.StreamInfo{}, errNotHandedOver
 }
 
-// checkFollower returns ErrShortFollower if the follower, which leads now, lacks messages that no setting can have removed. It reads
-// the stream only if the counts show that any are gone.
+// checkFollower verifies the former follower, which is now the leader, against the state of the stream as uploaded. It
+// returns ErrIncompleteFollower if messages are missing that the stream's settings can't have removed.
 func (w *Writer) checkFollower(ctx context.Context, uploaded jsapi.StreamState, follower jsapi.StreamInfo) error {
-	countGone := func(s jsapi.StreamState) uint64 { return s.LastSeq - s.Messages } // new messages do not change it
-	if countGone(follower.State) <= countGone(uploaded) {
+	// Skip reading the stream if the counts show no further removals. New messages don't affect this number.
+	countRemoved := func(s jsapi.StreamState) uint64 { return s.LastSeq - s.Messages }
+	if countRemoved(follower.State) <= countRemoved(uploaded) {
 		return nil
 	}
-	read := w.newLasting(w.lasting.began)
-	if _, err := w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, read.take); err != nil {
+
+	// Read the follower's messages, and make sure that it was still the leader at the end.
+	present := w.newRequiredMessages(w.lasting.began)
+	if _, err := w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, present.collect); err != nil {
 		return fmt.Errorf("%w: %w", errNotHandedOver, err)
 	}
-	after, err := w.Client.WaitForLeader(ctx, w.name())
+	afterRead, err := w.Client.WaitForLeader(ctx, w.name())
 	if err != nil {
 		return err
 	}
-	if after.Cluster.Leader != follower.Cluster.Leader {
+	if afterRead.Cluster.Leader != follower.Cluster.Leader {
 		return errNotHandedOver
 	}
-	if lost := w.countLost(read, uploaded.FirstSeq, after); lost > 0 {
-		return fmt.Errorf("%w: %s lacks %d of its messages", ErrShortFollower, follower.Cluster.Leader, lost)
+
+	if lost := w.countLost(present, uploaded.FirstSeq, afterRead); lost > 0 {
+		return fmt.Errorf("%w: %s lacks %d of its messages", ErrIncompleteFollower, follower.Cluster.Leader, lost)
 	}
 	return nil
 }
 
-// checkPlaced returns an error if a consumer has lost its position in the handover.
-func (w *Writer) checkPlaced(ctx context.Context) error {
+// checkHandoverPositions returns an error if a consumer lost its position when the stream was handed over to its second
+// replica.
+func (w *Writer) checkHandoverPositions(ctx context.Context) error {
 	if len(w.Consumers) == 0 {
 		return nil
 	}
+
 	return Retry(ctx, LeaderTimeout, func() error {
 		consumers, err := w.Client.Consumers(ctx, w.name())
 		for _, c := range consumers {
-			if !w.isPlaced(c.Name, c.Position) {
+			if !w.isAtPlannedPosition(c.Name, c.Position) {
 				return fmt.Errorf("%w: its consumer %s has lost its position", errNotHandedOver, c.Name)
 			}
 		}

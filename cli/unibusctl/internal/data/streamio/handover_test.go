@@ -35,7 +35,7 @@ func TestManyMessagesGoToAPair(t *testing.T) {
 		if c.edit != nil {
 			c.edit(w)
 		}
-		w.isPair = w.choosePair()
+		w.isPair = w.shouldUploadToPair()
 		s := w.own().With(w.interimSettings())
 		if got := fmt.Sprintf("%d %s %s %s", s.Replicas, s.Retention, s.Subjects, s.Metadata); got != c.want || isTold != c.isTold {
 			t.Errorf("%s: %s, told: %t", name, got, isTold)
@@ -87,8 +87,8 @@ func TestShortFollowerIsNotKept(t *testing.T) {
 		w.isPair = true
 		w.states = map[string]jsapi.ConsumerState{"c": {Position: jsapi.Position{Delivered: jsapi.SequencePair{Stream: 4}}}}
 		began := time.Now()
-		w.lasting = w.newLasting(began)
-		read := w.newLasting(began)
+		w.lasting = w.newRequiredMessages(began)
+		read := w.newRequiredMessages(began)
 		after := jsapi.StreamInfo{Now: began.Add(c.took), State: jsapi.StreamState{LastSeq: 10 + c.added}}
 		for seq := uint64(1); seq <= after.State.LastSeq; seq++ {
 			stored := began.Add((time.Duration(seq) - 10) * time.Hour)

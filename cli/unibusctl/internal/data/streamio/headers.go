@@ -12,20 +12,23 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file changes the headers that the servers set or act on.
+// This file edits the message headers that the servers set or act on.
 
-// sourceHeader has the value <origin> <sequence> <filter> <transform> <subject> <identity>.
+// sourceHeader is added to each message that a stream copies from a source. Its value consists of the words <origin>
+// <sequence> <filter> <transform> <subject> <identity>, where the origin is the stream that the message came from.
 const (
 	sourceHeader      = "\r\nNats-Stream-Source: "
 	sourceHeaderWords = 6
 )
 
-// sourceWords returns the words of a message's sourceHeader, and the sequence among them. It returns nil if there is no such header.
+// sourceWords returns the space-separated words of a message's Nats-Stream-Source header. seq is the second word: the
+// message's sequence in the stream that it was copied from. words is nil if the header is missing or malformed.
 func sourceWords(header []byte) (words []string, seq uint64) {
 	_, rest, isSourced := bytes.Cut(header, []byte(sourceHeader))
 	if !isSourced {
 		return nil, 0
 	}
+
 	value, _, _ := bytes.Cut(rest, []byte("\r\n"))
 	if words = strings.Split(string(value), " "); len(words) < 2 {
 		return nil, 0
@@ -37,16 +40,19 @@ func sourceWords(header []byte) (words []string, seq uint64) {
 	return words, seq
 }
 
+// editSourceWords returns header with edit applied to the words of its Nats-Stream-Source value. If there is no such
+// value, header is returned unchanged.
 func editSourceWords(header []byte, edit func([]string) []string) []byte {
 	words, _ := sourceWords(header)
 	if words == nil {
 		return header
 	}
-	was := sourceHeader + strings.Join(words, " ")
-	return bytes.Replace(header, []byte(was), []byte(sourceHeader+strings.Join(edit(words), " ")), 1)
+	oldLine := sourceHeader + strings.Join(words, " ")
+	return bytes.Replace(header, []byte(oldLine), []byte(sourceHeader+strings.Join(edit(words), " ")), 1)
 }
 
-// WithoutSourceIdentity returns m without the identity of its origin. The digests in released backups depend on its result.
+// WithoutSourceIdentity returns m without the last word of its Nats-Stream-Source header, which identifies the stream
+// that m was copied from. Don't change the result: the digests in existing backups depend on it.
 func WithoutSourceIdentity(m Message) Message {
 	m.Header = editSourceWords(m.Header, func(words []string) []string {
 		if len(words) != sourceHeaderWords {
@@ -57,22 +63,24 @@ func WithoutSourceIdentity(m Message) Message {
 	return m
 }
 
-// WithoutSource returns m as it was in its origin.
+// WithoutSource returns m without its Nats-Stream-Source header, as it was in the stream that it was copied from.
 func WithoutSource(m Message) Message {
 	before, rest, isSourced := bytes.Cut(m.Header, []byte(sourceHeader))
 	end := bytes.Index(rest, []byte("\r\n"))
 	if !isSourced || end < 0 {
 		return m
 	}
+
 	m.Header = slices.Concat(before, rest[end:])
-	if string(m.Header) == "NATS/1.0\r\n\r\n" {
+	if string(m.Header) == "NATS/1.0\r\n\r\n" { // no other headers are left
 		m.Header = nil
 	}
 	return m
 }
 
-// In a restore, nats-server drops a message whose ttlHeader has expired, even if the stream ignores that header. To keep the message,
-// the header is renamed to pastTTLHeader, which has the same length, so that the stream keeps its size.
+// During a restore, nats-server drops a message whose ttlHeader has expired, even if the stream ignores that header. To
+// keep the message, the header is renamed to pastTTLHeader. Both names have the same length, so the stream's size
+// doesn't change.
 const (
 	ttlHeader     = "\r\nNats-TTL:"
 	pastTTLHeader = "\r\nPast-TTL:"
@@ -80,6 +88,7 @@ const (
 	ttlMargin = 5 * time.Hour
 )
 
+// withPastTTL returns m with its Nats-TTL header renamed, so that the servers ignore it.
 func withPastTTL(m Message) Message {
 	if bytes.Contains(m.Header, []byte(ttlHeader)) {
 		m.Header = bytes.ReplaceAll(m.Header, []byte(ttlHeader), []byte(pastTTLHeader))
@@ -93,11 +102,14 @@ func (m Message) expiresBefore(at time.Time) bool {
 	return hasTTL && ttl < at.Sub(time.Unix(0, m.Nanos))
 }
 
+// ttl returns the value of the message's Nats-TTL header, which is a number of seconds or a duration. The bool is false
+// if the header is missing, can't be parsed, or is a number below 1.
 func (m Message) ttl() (time.Duration, bool) {
 	_, rest, hasTTL := bytes.Cut(m.Header, []byte(ttlHeader))
 	if !hasTTL {
 		return 0, false
 	}
+
 	value, _, _ := strings.Cut(string(rest), "\r\n")
 	value = strings.TrimSpace(value)
 	if seconds, err := strconv.ParseInt(value, 10, 64); err == nil && seconds <= 0 {
@@ -109,23 +121,27 @@ func (m Message) ttl() (time.Duration, bool) {
 	return ttl, err == nil
 }
 
-// lifetime returns the age at which a stream with these settings may remove the message.
-func (m Message) lifetime(in jsapi.StreamConfig) (age time.Duration, expires bool) {
-	if ttl, hasTTL := m.ttl(); hasTTL && in.AllowTTL {
-		return min(ttl, cmp.Or(in.MaxAge, ttl)), true
+// lifetime returns the age at which a stream with this configuration may remove the message. expires is false if there
+// is no such age.
+func (m Message) lifetime(config jsapi.StreamConfig) (age time.Duration, expires bool) {
+	if ttl, hasTTL := m.ttl(); hasTTL && config.AllowTTL {
+		return min(ttl, cmp.Or(config.MaxAge, ttl)), true
 	}
-	return in.MaxAge, in.MaxAge > 0
+	return config.MaxAge, config.MaxAge > 0
 }
 
-// messageFitter changes the headers for which the servers would drop or refuse a message, whatever the stream's settings.
+// messageFitter edits headers that would make the servers drop or reject a message, regardless of the stream's
+// settings.
 type messageFitter struct {
 	maxPayload   int
-	keepsExpired bool // the stream ignores TTL headers, which a mirror still gets from its origin
+	keepsExpired bool // the stream ignores TTL headers, although it may have some (a mirror copies them from its origin)
 	now          time.Time
 
-	expired, oversized int
+	expired, oversized int // how many messages fit has edited for each reason
 }
 
+// fit returns m with any header changes that the servers need to store it, and counts those changes. It renames a TTL
+// header that is about to expire, and removes the source header from a message that exceeds max_payload.
 func (f *messageFitter) fit(m Message) Message {
 	if f.keepsExpired && m.expiresBefore(f.now.Add(ttlMargin)) {
 		f.expired++
@@ -138,17 +154,20 @@ func (f *messageFitter) fit(m Message) Message {
 	return m
 }
 
+// notes describes the changes that fit has made, for the user.
 func (f *messageFitter) notes() (notes []string) {
 	if f.expired > 0 {
-		notes = append(notes, fmt.Sprintf("%d messages have Past-TTL in place of their header Nats-TTL, for which the servers would drop them", f.expired))
+		notes = append(notes, fmt.Sprintf("%d messages have Past-TTL in place of their header Nats-TTL, for which the servers would drop them",
+			f.expired))
 	}
 	if f.oversized > 0 {
-		notes = append(notes, fmt.Sprintf("%d messages lack their header Nats-Stream-Source, with which they exceed max_payload", f.oversized))
+		notes = append(notes, fmt.Sprintf("%d messages lack their header Nats-Stream-Source, with which they exceed max_payload",
+			f.oversized))
 	}
 	return notes
 }
 
-// IsRestoredAs reports whether got is the message want, with no other changes than those that a restore may make to its headers.
+// IsRestoredAs reports whether got is the same message as want, apart from the header changes that a restore may make.
 func IsRestoredAs(want, got Message) bool {
 	if want.Seq != got.Seq || want.Nanos != got.Nanos || want.Subject != got.Subject || !bytes.Equal(want.Data, got.Data) {
 		return false
@@ -159,8 +178,8 @@ func IsRestoredAs(want, got Message) bool {
 	return bytes.Equal(withPastTTL(WithoutSource(want)).Header, withPastTTL(WithoutSource(got)).Header)
 }
 
-// IsExpired reports whether a stream with these settings has removed the message by that time, because of its age.
-func (m Message) IsExpired(in jsapi.StreamConfig, at time.Time) bool {
-	lifetime, expires := m.lifetime(in)
+// IsExpired reports whether the message is too old, at the given time, to stay in a stream with this configuration.
+func (m Message) IsExpired(config jsapi.StreamConfig, at time.Time) bool {
+	lifetime, expires := m.lifetime(config)
 	return expires && lifetime < at.Sub(time.Unix(0, m.Nanos))
 }

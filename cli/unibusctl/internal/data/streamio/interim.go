@@ -8,13 +8,15 @@ import (
 	"unibus.internal/internal/wildcard"
 )
 
-// This file has the settings of a stream until it is open. nats-server checks the messages and consumers of an upload against the
-// stream's present settings, although a program may have changed the settings after they were stored.
+// This file chooses a stream's temporary (interim) settings, which apply from its upload until Writer.Open. nats-server
+// checks uploaded messages and consumers against the stream's settings, but an application may have tightened those
+// settings after they were stored.
 
-// UnusedSubject returns the subject of a stream that is to take no messages. nats-server demands a subject.
+// UnusedSubject returns a placeholder subject for a stream that must not receive messages. nats-server requires a
+// subject.
 func UnusedSubject(name string) string { return "$UNIBUS.unused." + name }
 
-// ClosedSettings returns the changes with which no program's message reaches a stream.
+// ClosedSettings returns the configuration changes that stop applications' messages from reaching the named stream.
 func ClosedSettings(name string) jsapi.Fields {
 	return jsapi.Fields{"subjects": []string{UnusedSubject(name)}, "subject_transform": nil, "republish": nil}
 }
@@ -27,91 +29,114 @@ func (m Mark) AddTo(c jsapi.StreamConfig) jsapi.Fields {
 	return jsapi.Fields{"metadata": metadata}
 }
 
-// beginsAlone reports whether the stream has one replica after its upload and any handover, and gets the others later. Of several
-// replicas, the one that receives an upload keeps its own time of creation. That time identifies the stream, so a stream that sources it
-// would take each new leader for a new origin, and copy everything again.
-func (w *Writer) beginsAlone() bool {
+// startsWithOneReplica reports whether the stream has a single replica after its upload and any handover, and gets any
+// others later.
+//
+// Uploading straight to several replicas would leave the receiving one with a different creation time. That time
+// identifies the stream, so a stream that sources it would mistake each new leader for a new stream, and copy
+// everything again.
+func (w *Writer) startsWithOneReplica() bool {
 	if w.isPair {
 		return true
 	}
 	return w.own().Replicas > 1 && w.rights.updatesStreams
 }
 
-// mayLoseInterest reports whether a new replica could remove a message that a consumer still needs. It gets the messages first and then
-// the consumers one by one, and removes what none of those that it has so far is interested in.
+// mayDropNeededMessages reports whether a new replica of an interest stream could remove messages that a consumer still
+// needs. The replica gets the messages first and then the consumers one by one, and removes whatever the consumers so
+// far aren't interested in. Such a stream is given limits retention until it is opened.
 //
-// A stream with an early reader is left out: while it had limits retention, that reader would not return to its own consumer.
-func (w *Writer) mayLoseInterest() bool {
-	return w.own().Retention == "interest" && w.beginsAlone() && !w.HasEarlyReader
+// The result is false if a mirror or source already reads the stream, because with limits retention that reader would
+// not return to its own consumer.
+func (w *Writer) mayDropNeededMessages() bool {
+	return w.own().Retention == "interest" && w.startsWithOneReplica() && !w.HasEarlyReader
 }
 
-// interimSettings returns the changes without which the servers would refuse or alter a part of the stream. If any step is left after the
-// upload, they include the mark.
+// interimSettings returns the temporary configuration changes with which the stream is uploaded. Without them, the
+// servers would reject or alter some of its messages or consumers. If any work remains after the upload, the changes
+// also mark the stream as unfinished.
 func (w *Writer) interimSettings() jsapi.Fields {
-	own := w.own()
-	changes := w.settingsForConsumers(own)
-	if own.MaxMessageSize > 0 && w.LargestMessage > own.MaxMessageSize {
+	final := w.own()
+	changes := w.settingsForConsumers(final)
+
+	// Lift the limits that the existing messages or consumers exceed.
+	if final.MaxMessageSize > 0 && w.LargestMessage > final.MaxMessageSize {
 		changes["max_msg_size"] = -1
 	}
-	if own.FirstSeq > max(w.FirstSeq, 1) {
+	if final.FirstSeq > max(w.FirstSeq, 1) {
 		changes["first_seq"] = 0
 	}
-	if own.MaxConsumers > 0 && len(w.Consumers) > own.MaxConsumers {
+	if final.MaxConsumers > 0 && len(w.Consumers) > final.MaxConsumers {
 		changes["max_consumers"] = -1
 	}
-	if w.mayLoseInterest() {
+
+	// Prepare for adding replicas later.
+	if w.mayDropNeededMessages() {
 		changes["retention"] = "limits"
 	}
-	if w.beginsAlone() {
+	if w.startsWithOneReplica() {
 		changes["num_replicas"] = 1
 	}
-	if w.beginsAlone() && !own.IsSelfDriven() { // one replica must confirm no message
-		maps.Copy(changes, ClosedSettings(own.Name))
+
+	// Keep publishers out for now, because a single replica must not acknowledge messages.
+	if w.startsWithOneReplica() && !final.IsSelfDriven() {
+		maps.Copy(changes, ClosedSettings(final.Name))
 	}
+
 	maps.Copy(changes, w.Interim)
 	if len(changes) > 0 || w.hasPendingMessages() {
-		maps.Copy(changes, w.Mark.AddTo(own))
+		maps.Copy(changes, w.Mark.AddTo(final))
 	}
+
+	// A large stream is first uploaded to two replicas. handOver fills in the name of the receiving node.
 	if w.isPair {
 		changes["num_replicas"] = 2
-		maps.Copy(changes, Mark{Key: uploaderKey}.AddTo(own.With(changes)))
+		maps.Copy(changes, Mark{Key: uploaderKey}.AddTo(final.With(changes)))
 	}
 	return changes
 }
 
-// settingsForConsumers returns the changes without which the servers would refuse or alter a consumer that is uploaded or updated.
-func (w *Writer) settingsForConsumers(own jsapi.StreamConfig) jsapi.Fields {
+// settingsForConsumers returns the changes to the stream's final configuration that its consumers need while they are
+// uploaded or updated. Without them, the servers would reject or alter a consumer.
+func (w *Writer) settingsForConsumers(final jsapi.StreamConfig) jsapi.Fields {
 	changes := jsapi.Fields{}
 	for _, c := range w.Consumers {
 		consumer := c.settings()
-		// The stream's limits are also the defaults of its consumers, so a durable one would begin to expire. A held one exceeds them.
-		wouldBeLimited := own.ConsumerLimits.MaxAckPending > 0 && consumer.MaxAckPending == 0
-		if own.ConsumerLimits.InactiveThreshold > 0 || wouldBeLimited {
+		// The stream's consumer limits are also defaults, so a durable consumer would start to expire. A consumer with
+		// a temporarily extended inactive threshold would exceed them.
+		wouldBeLimited := final.ConsumerLimits.MaxAckPending > 0 && consumer.MaxAckPending == 0
+		if final.ConsumerLimits.InactiveThreshold > 0 || wouldBeLimited {
 			changes["consumer_limits"] = jsapi.Fields{}
 		}
-		takesDeliveries := func(subject string) bool { return wildcard.Matches(subject, consumer.DeliverSubject) }
-		if consumer.DeliverSubject != "" && slices.ContainsFunc(own.Subjects, takesDeliveries) {
-			changes["subjects"] = []string{UnusedSubject(own.Name)}
+
+		// The servers reject a consumer that delivers to one of its own stream's subjects.
+		matchesDeliverSubject := func(subject string) bool { return wildcard.Matches(subject, consumer.DeliverSubject) }
+		if consumer.DeliverSubject != "" && slices.ContainsFunc(final.Subjects, matchesDeliverSubject) {
+			changes["subjects"] = []string{UnusedSubject(final.Name)}
 		}
 	}
 	return changes
 }
 
-// giveUpSetting drops a setting that the servers have refused because of something outside the stream, and reports
-// whether it has dropped one.
-func (w *Writer) giveUpSetting(refusal error) bool {
-	var name string
-	var without any
+// dropRejectedSetting removes max_msg_size or placement from the stream's final configuration, if err shows that it
+// conflicts with a source stream or with the available servers. It adds a note and returns true if it did, in which
+// case the caller should retry.
+func (w *Writer) dropRejectedSetting(err error) bool {
+	var setting string
+	var unsetValue any
 	switch {
-	case jsapi.HasErrCode(refusal, jsapi.CodeMirrorSizeTooSmall), jsapi.HasErrCode(refusal, jsapi.CodeSourceSizeTooSmall):
-		name, without = "max_msg_size", -1
-	case jsapi.HasErrCode(refusal, jsapi.CodeNoPeers) && w.Config.Placement != nil:
-		name = "placement"
+	case jsapi.HasErrCode(err, jsapi.CodeMirrorSizeTooSmall), jsapi.HasErrCode(err, jsapi.CodeSourceSizeTooSmall):
+		setting, unsetValue = "max_msg_size", -1
+	case jsapi.HasErrCode(err, jsapi.CodeNoPeers) && w.Config.Placement != nil:
+		setting = "placement"
 	}
-	if _, isChanged := w.Changes[name]; name == "" || isChanged {
+
+	// If the setting was already changed, a retry wouldn't help.
+	if _, isChanged := w.Changes[setting]; setting == "" || isChanged {
 		return false
 	}
-	w.Changes[name] = without
-	w.note("it has no %s any more, because the servers say: %v", name, refusal)
+
+	w.Changes[setting] = unsetValue
+	w.note("it has no %s any more, because the servers say: %v", setting, err)
 	return true
 }

@@ -9,87 +9,106 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// This file decides which of the uploaded messages a pair must still have. A setting excuses only what it can have removed.
+// This file decides which uploaded messages a stream must still have after its handover. A missing message is excused
+// only if the stream's settings can have removed it.
 
 const (
-	// expiryStep is the precision of the times of expiry. It also allows for servers whose clocks differ.
+	// expiryStep is the precision to which expiry times are tracked. It also allows for clock differences between
+	// servers.
 	expiryStep     = time.Minute
 	scheduleHeader = "\r\nNats-Schedule:"
 )
 
-// lastingMessages are the sequences of the messages that nothing but their age removes from a closed stream with paused consumers.
-type lastingMessages struct {
-	config    jsapi.StreamConfig
-	consumers []placedConsumer // only if they remove messages
-	began     time.Time
-	byExpiry  map[time.Duration]*SequenceSet // after began
+// requiredMessages records the sequences of the messages that a stream must keep until they expire. It assumes that the
+// stream is closed to publishers and that its consumers are paused.
+type requiredMessages struct {
+	config            jsapi.StreamConfig
+	removingConsumers []consumerProgress // empty unless acknowledgements remove messages
+	began             time.Time
+	byTimeLeft        map[time.Duration]*SequenceSet // keyed by the time from began until the messages expire
 }
 
-type placedConsumer struct {
+type consumerProgress struct {
 	settings  jsapi.ConsumerConfig
-	delivered uint64
+	delivered uint64 // stream sequence of the last delivery
 }
 
-func (w *Writer) newLasting(began time.Time) *lastingMessages {
-	l := &lastingMessages{config: w.own().With(w.interimSettings()), began: began, byExpiry: map[time.Duration]*SequenceSet{}}
-	if l.config.RemovesConsumed() {
+// newRequiredMessages returns an empty set for the stream as it is configured during the upload. Expiry times are
+// measured from began.
+func (w *Writer) newRequiredMessages(began time.Time) *requiredMessages {
+	required := &requiredMessages{config: w.own().With(w.interimSettings()), began: began, byTimeLeft: map[time.Duration]*SequenceSet{}}
+	if required.config.RemovesConsumed() {
 		for _, c := range w.Consumers {
-			l.consumers = append(l.consumers, placedConsumer{c.settings(), w.states[c.Name].Delivered.Stream})
+			required.removingConsumers = append(required.removingConsumers, consumerProgress{c.settings(), w.states[c.Name].Delivered.Stream})
 		}
 	}
-	return l
+	return required
 }
 
-func (l *lastingMessages) add(m Message) {
-	mayHaveAcknowledged := func(c placedConsumer) bool { return m.Seq <= c.delivered && selects(c.settings, m.Subject) }
-	isSchedule := l.config.AllowSchedules && bytes.Contains(m.Header, []byte(scheduleHeader))
-	if isSchedule || slices.ContainsFunc(l.consumers, mayHaveAcknowledged) {
+// add records that the stream must keep m until it expires. It skips messages that may be removed for other reasons:
+// schedules, and messages that a consumer may have acknowledged.
+func (r *requiredMessages) add(m Message) {
+	mayHaveAcknowledged := func(c consumerProgress) bool {
+		return m.Seq <= c.delivered &&
+			selects(c.settings, m.Subject)
+	}
+	isSchedule := r.config.AllowSchedules && bytes.Contains(m.Header, []byte(scheduleHeader))
+	if isSchedule || slices.ContainsFunc(r.removingConsumers, mayHaveAcknowledged) {
 		return
 	}
-	left := backuplogin.MaxSession // no upload lasts longer
-	if lifetime, expires := m.lifetime(l.config); expires {
-		left = min(left, time.Unix(0, m.Nanos).Add(lifetime).Sub(l.began)).Truncate(expiryStep)
+
+	timeLeft := backuplogin.MaxSession // no upload outlasts its login
+	if lifetime, expires := m.lifetime(r.config); expires {
+		timeLeft = min(timeLeft, time.Unix(0, m.Nanos).Add(lifetime).Sub(r.began)).Truncate(expiryStep)
 	}
-	if left <= 0 {
-		return
+	if timeLeft <= 0 {
+		return // already expired, or about to
 	}
-	if l.byExpiry[left] == nil {
-		l.byExpiry[left] = &SequenceSet{}
+
+	if r.byTimeLeft[timeLeft] == nil {
+		r.byTimeLeft[timeLeft] = &SequenceSet{}
 	}
-	l.byExpiry[left].Add(m.Seq)
+	r.byTimeLeft[timeLeft].Add(m.Seq)
 }
 
-// take is add for a reader of messages.
-func (l *lastingMessages) take(m Message) error {
-	l.add(m)
+// collect adapts add for use as a callback that reads messages.
+func (r *requiredMessages) collect(m Message) error {
+	r.add(m)
 	return nil
 }
 
 // count returns how many of the messages in [from, to] cannot have expired yet.
-func (l *lastingMessages) count(from, to uint64, now time.Time) (count uint64) {
-	for left, set := range l.byExpiry {
-		if left > now.Sub(l.began)+expiryStep {
+func (r *requiredMessages) count(from, to uint64, now time.Time) (count uint64) {
+	for timeLeft, set := range r.byTimeLeft {
+		if timeLeft > now.Sub(r.began)+expiryStep {
 			count += set.CountIn(from, to)
 		}
 	}
 	return count
 }
 
-// countLost returns how many messages from a sequence on are not among those that were read, although nothing can have removed
-// them. after is the stream at the end of that reading.
-func (w *Writer) countLost(read *lastingMessages, from uint64, after jsapi.StreamInfo) uint64 {
+// countLost returns how many uploaded messages, starting at sequence from, are missing although nothing can have
+// removed them. present has the messages that were read back from the stream, and after is the stream's info at the end
+// of that read.
+func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.StreamInfo) uint64 {
 	config := w.lasting.config
+
+	// A mirror, source or schedule may have added messages that pushed out uploaded ones.
 	var replaced uint64
 	if added := excess(after.State.LastSeq, w.LastSeq); added > 0 && config.IsSelfDriven() {
 		if config.AllowRollup { // one new message can replace all others
 			return 0
 		}
-		if config.MaxMsgs > 0 || config.MaxBytes > 0 || config.Mirror != nil { // a mirror skips to the first message of its origin
+
+		// Size limits remove the oldest messages, and a mirror skips to the first message of its origin.
+		if config.MaxMsgs > 0 || config.MaxBytes > 0 || config.Mirror != nil {
 			from = max(from, after.State.FirstSeq)
 		}
 		if config.MaxPerSubject > 0 {
-			replaced = added
+			replaced = added // each new message may have replaced one
 		}
 	}
-	return excess(w.lasting.count(from, w.LastSeq, after.Now), read.count(from, w.LastSeq, after.Now)+replaced)
+
+	return excess(w.lasting.count(from, w.LastSeq, after.Now),
+		present.count(from, w.LastSeq, after.Now)+replaced)
 }

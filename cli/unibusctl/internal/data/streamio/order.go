@@ -5,51 +5,58 @@ import (
 	"sync"
 )
 
-// InWaves groups items so that each is in a later wave than those that it comes after. The items of a cycle share a wave.
+// InWaves sorts items into groups (waves), so that each item is in a later wave than the items that it must come after.
+// Items that depend on each other in a cycle share a wave.
 func InWaves[T comparable](items []T, comesAfter func(item, other T) bool) (waves [][]T) {
-	for left := slices.Clone(items); len(left) > 0; {
-		wave := slices.DeleteFunc(slices.Clone(left), func(item T) bool {
-			return slices.ContainsFunc(left, func(other T) bool { return other != item && comesAfter(item, other) })
+	for remaining := slices.Clone(items); len(remaining) > 0; {
+		// Take the items that don't wait for any remaining item.
+		wave := slices.DeleteFunc(slices.Clone(remaining), func(item T) bool {
+			return slices.ContainsFunc(remaining, func(other T) bool { return other != item && comesAfter(item, other) })
 		})
 		if len(wave) == 0 {
-			wave = findFirstCycle(left, comesAfter)
+			wave = findFirstCycle(remaining, comesAfter)
 		}
+
 		waves = append(waves, wave)
-		left = slices.DeleteFunc(left, func(item T) bool { return slices.Contains(wave, item) })
+		remaining = slices.DeleteFunc(remaining, func(item T) bool { return slices.Contains(wave, item) })
 	}
 	return waves
 }
 
-// findFirstCycle returns the items of a cycle that comes after nothing else. Each item must come after another. An item of such a cycle
-// waits for the fewest items: those of its cycle.
+// findFirstCycle returns the items of a dependency cycle that doesn't depend on anything outside itself. Every item
+// must come after at least one other item.
 func findFirstCycle[T comparable](items []T, comesAfter func(item, other T) bool) []T {
-	fewest := items
+	// An item in such a cycle has the smallest set of direct and indirect dependencies: just its own cycle.
+	smallest := items
 	for _, item := range items {
-		awaited := []T{item}
-		for i := 0; i < len(awaited) && len(awaited) < len(fewest); i++ {
+		// Collect item and all of its dependencies, but stop once the set can't be the smallest.
+		dependencies := []T{item}
+		for i := 0; i < len(dependencies) && len(dependencies) < len(smallest); i++ {
 			for _, other := range items {
-				if comesAfter(awaited[i], other) && !slices.Contains(awaited, other) {
-					awaited = append(awaited, other)
+				if comesAfter(dependencies[i], other) && !slices.Contains(dependencies, other) {
+					dependencies = append(dependencies, other)
 				}
 			}
 		}
-		if len(awaited) < len(fewest) {
-			fewest = awaited
+		if len(dependencies) < len(smallest) {
+			smallest = dependencies
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !slices.Contains(fewest, item) })
+
+	// Keep the original order.
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !slices.Contains(smallest, item) })
 }
 
-// ForEach calls do for all items, at most limit at a time.
+// ForEach calls do concurrently for all items, at most limit at a time, and waits for all calls to return.
 func ForEach[T any](items []T, limit int, do func(int, T)) {
 	slots := make(chan struct{}, limit)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, item := range items {
 		slots <- struct{}{}
-		all.Go(func() {
+		wg.Go(func() {
 			defer func() { <-slots }()
 			do(i, item)
 		})
 	}
-	all.Wait()
+	wg.Wait()
 }

@@ -34,7 +34,7 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 		return w.scaleConsumers(ctx)
 	}
 	info, err := w.Client.WaitForLeader(ctx, w.name())
-	for isDone := err != nil || info.Config.Replicas == replicas; !isDone; isDone = !w.giveUpSetting(err) {
+	for isDone := err != nil || info.Config.Replicas == replicas; !isDone; isDone = !w.dropRejectedSetting(err) {
 		changes := jsapi.Fields{"num_replicas": replicas, "placement": w.own().Placement}
 		if size, isGivenUp := w.Changes["max_msg_size"]; isGivenUp {
 			changes["max_msg_size"] = size
@@ -47,7 +47,7 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 	if err == nil {
 		err = w.scaleConsumers(ctx)
 	}
-	if err == nil && (w.isPair || w.Bytes > MaxSmallStream || w.mayLoseInterest()) {
+	if err == nil && (w.isPair || w.Bytes > MaxSmallStream || w.mayDropNeededMessages()) {
 		_, err = w.waitForCopies(ctx, copyStartDelay)
 	}
 	if err != nil {
@@ -89,7 +89,7 @@ func (w *Writer) mayHaveExpired(c Consumer) bool {
 }
 
 func (w *Writer) waitForStream(ctx context.Context) error {
-	_, err := w.waitForLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
+	_, err := w.pollLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
 		hasAllPeers := len(info.Cluster.Replicas)+1 >= info.Config.Replicas
 		if info.State.LastSeq < w.LastSeq || info.Cluster.Desired != nil || !hasAllPeers {
 			return errUnsettled
@@ -125,8 +125,8 @@ func (w *Writer) isWhole(held appstream.Holding, all []appstream.Holding) bool {
 		return other.State.Messages > held.State.Messages+excess(other.State.LastSeq, held.State.LastSeq)
 	}
 	isOlder := func(other appstream.Holding) bool { return other.Created.Before(held.Created) }
-	isMisplaced := func(c jsapi.ConsumerInfo) bool { return !w.isPlaced(c.Name, c.Position) }
-	hasOwnIdentity := (w.mayHaveBegun || w.isPair) && w.beginsAlone() && slices.ContainsFunc(all, isOlder)
+	isMisplaced := func(c jsapi.ConsumerInfo) bool { return !w.isAtPlannedPosition(c.Name, c.Position) }
+	hasOwnIdentity := (w.mayHaveBegun || w.isPair) && w.startsWithOneReplica() && slices.ContainsFunc(all, isOlder)
 	return held.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, hasMore) && !hasOwnIdentity && !slices.ContainsFunc(held.Consumers, isMisplaced)
 }
 

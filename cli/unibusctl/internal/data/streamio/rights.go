@@ -22,10 +22,10 @@ type rights struct {
 }
 
 func (c *Client) findRights(ctx context.Context) (found rights, err error) {
-	c.rightsMu.Lock()
-	defer c.rightsMu.Unlock()
-	if c.rights != nil {
-		return *c.rights, nil
+	c.permissionsMu.Lock()
+	defer c.permissionsMu.Unlock()
+	if c.permissions != nil {
+		return *c.permissions, nil
 	}
 	found.updatesConsumers, err = c.mayPublish(ctx, "$JS.API.CONSUMER.CREATE.UNIBUS_probe.probe")
 	found.updatesStreams = found.updatesConsumers
@@ -33,7 +33,7 @@ func (c *Client) findRights(ctx context.Context) (found rights, err error) {
 		found.updatesStreams, err = c.mayPublish(ctx, "$JS.API.STREAM.UPDATE.UNIBUS_probe")
 	}
 	if err == nil {
-		c.rights = &found
+		c.permissions = &found
 	}
 	return found, err
 }

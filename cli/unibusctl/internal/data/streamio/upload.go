@@ -51,7 +51,7 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	}
 	w.startSources()
 	w.noteLackingRights()
-	w.isPair = w.choosePair()
+	w.isPair = w.shouldUploadToPair()
 	u := &upload{client: w.Client}
 	if u.subject, err = w.begin(ctx); err != nil {
 		return err
@@ -59,7 +59,7 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	u.syncsEach = !w.isPair
 	defer u.close()
 	if err := w.send(ctx, u, int(nc.MaxPayload()), read); err != nil {
-		w.abort(ctx, u)
+		w.abortUpload(ctx, u)
 		return explainStall(err)
 	}
 	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
@@ -93,7 +93,7 @@ func (w *Writer) begin(ctx context.Context) (subject string, err error) {
 		request := jsapi.WithFields(nil, jsapi.Fields{"config": w.own().With(w.interimSettings()).Raw, "state": w.state()})
 		err := w.Client.send(beginning, "$JS.API.STREAM.RESTORE."+w.name(), request, &response, uploadTimeout)
 		w.mayHaveBegun = !errors.As(err, new(*jsapi.Error))
-		if !w.giveUpPair(err) && !w.giveUpSetting(err) {
+		if !w.fallBackToOneReplica(err) && !w.dropRejectedSetting(err) {
 			return response.Subject, err
 		}
 	}
@@ -112,13 +112,13 @@ func (w *Writer) send(ctx context.Context, u *upload, maxPayload int, read ReadF
 	}
 	isPaused := w.pausesConsumers()
 	for _, c := range w.Consumers {
-		if err := u.addFile(ctx, "consumers/"+c.Name, jsapi.Fields{"config": w.interimConsumer(c, isPaused), "state": w.states[c.Name]}); err != nil {
+		if err := u.addFile(ctx, "consumers/"+c.Name, jsapi.Fields{"config": w.interimConsumerConfig(c, isPaused), "state": w.states[c.Name]}); err != nil {
 			return err
 		}
 	}
 	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.own().AllowTTL}
 	w.sent = checksum{seed: maphash.MakeSeed()}
-	w.lasting = w.newLasting(time.Now())
+	w.lasting = w.newRequiredMessages(time.Now())
 	sent := longwork.Counter{What: "stream " + w.name() + ": sent", Total: w.Bytes}
 	err := read(func(m Message) error {
 		if len(m.Header) > 0 {

@@ -55,13 +55,13 @@ type Writer struct {
 	// Notes say how the stream differs from its original.
 	Notes []string
 
-	rights       rights
-	states       map[string]jsapi.ConsumerState // by the consumer's name
-	sent         checksum
-	lasting      *lastingMessages // of those that were sent
-	mayHaveBegun bool
-	hasSeenCopy  bool // a follower was copying, since the last step down
-	isPair       bool // it is, or was, uploaded to two replicas
+	rights             rights
+	states             map[string]jsapi.ConsumerState // by the consumer's name
+	sent               checksum
+	lasting            *requiredMessages // of those that were sent
+	mayHaveBegun       bool
+	sawFollowerCopying bool // a follower was copying, since the last step down
+	isPair             bool // it is, or was, uploaded to two replicas
 }
 
 // own returns the settings of the open stream.
@@ -112,8 +112,8 @@ func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	if err := w.waitUntilSettled(ctx); err != nil || !w.isPair {
 		return err
 	}
-	w.lasting = w.newLasting(time.Now())
-	if err := read(w.lasting.take); err != nil {
+	w.lasting = w.newRequiredMessages(time.Now())
+	if err := read(w.lasting.collect); err != nil {
 		return err
 	}
 	return w.handOver(ctx)
@@ -130,7 +130,7 @@ func (w *Writer) Open(ctx context.Context) error {
 	}
 	for {
 		err = w.Client.UpdateStream(ctx, w.untilRelease(w.own()))
-		if !w.giveUpSetting(err) {
+		if !w.dropRejectedSetting(err) {
 			break
 		}
 	}

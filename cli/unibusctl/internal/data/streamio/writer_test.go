@@ -55,7 +55,7 @@ func TestOnlyConsumersThatCanExpireAreHeld(t *testing.T) {
 	const year = 365 * 24 * time.Hour
 	for threshold, want := range map[time.Duration]bool{0: false, time.Second: true, 24 * time.Hour: true, 100 * year: false, math.MaxInt64: false} {
 		w := testWriter(t, "", fmt.Sprintf(`{"inactive_threshold":%d}`, threshold))
-		if IsHeld(jsapi.ConsumerInfo{Config: w.interimConsumer(w.Consumers[0], true)}) != want || IsHeld(jsapi.ConsumerInfo{Config: w.Consumers[0].Config}) {
+		if IsHeld(jsapi.ConsumerInfo{Config: w.interimConsumerConfig(w.Consumers[0], true)}) != want || IsHeld(jsapi.ConsumerInfo{Config: w.Consumers[0].Config}) {
 			t.Errorf("a consumer with %s: held should be %t", threshold, want)
 		}
 	}
@@ -94,7 +94,7 @@ func TestFailedUploadRemovesOnlyItsOwn(t *testing.T) {
 	} {
 		var info jsapi.StreamInfo
 		info.Cluster.Leader, info.State.LastSeq, info.Config.Metadata = c.leader, c.lastSeq, map[string]string{"mark": c.mark}
-		if got := testWriter(t, "").hasOnlyUploaded(info, c.err, c.isWhole); got != c.want {
+		if got := testWriter(t, "").hasOnlyUploadedMessages(info, c.err, c.isWhole); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}
