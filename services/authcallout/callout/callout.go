@@ -166,7 +166,7 @@ func New(cfg Config) (*Service, error) {
 		jobs: newRequestQueue(), barrierSlots: make(chan struct{}, maxBarrierWaits),
 		inflight: newInflightResponses(), expectedKeys: map[bus.UserKey]chan struct{}{}, closer: newLoginCloser(),
 		dispatch: dispatcher{
-			holders: cfg.View.Holders, publish: func(string, []byte) error { return nil },
+			leaseHolders: cfg.View.Holders, publish: func(string, []byte) error { return nil },
 			afterFunc: func(d time.Duration, f func()) { time.AfterFunc(d, f) },
 		},
 	}, nil
@@ -308,7 +308,7 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 	}
 	// On an overloaded cluster claims arrive late, and each request would be handled three times, so check again. Only
 	// a claim from the instance on the server's own node counts here, or two standbys could both skip the request.
-	if job.isStandby && s.dispatch.claimedByOwner.has(job.msg.Reply) {
+	if job.isStandby && s.dispatch.claimedByPrimary.has(job.msg.Reply) {
 		s.withdrawClaim(job)
 		return
 	}

@@ -104,7 +104,7 @@ func (t *connTable) add(srv *server, reported sys.Connection, now time.Time) *co
 		name: truncateName(reported.Name), firstSeen: now, isOpenEnded: isMarkedOpenEnded(reported.Tags), isLeaf: reported.IsLeaf,
 	}
 	t.byID[id] = conn
-	t.takePlace(conn)
+	t.countAppConn(conn)
 	conn.index = len(user.conns)
 	user.conns = append(user.conns, conn)
 	return conn
@@ -131,7 +131,7 @@ func (t *connTable) remove(conn *connection) {
 	}
 
 	delete(t.byID, conn.id)
-	t.freePlace(conn)
+	t.uncountAppConn(conn)
 	if conn.renewTimer != nil {
 		conn.renewTimer.Stop()
 	}

@@ -18,11 +18,11 @@ import (
 // This file decides which auth service instance handles a request.
 //
 // In one shared queue group a server would keep sending requests to a frozen instance until its pings time out. So each
-// instance has its own group and receives every request. The instance on the server's node claims the request
-// immediately. The others stand by, and take over one after another if nobody has claimed it.
+// instance has its own group and receives every request. The primary, the instance on the server's node, claims the
+// request immediately. The others stand by, and take over one after another if nobody has claimed it.
 //
-// Claims avoid duplicate work, and keep the other instances from closing the login (undecided.go). No admission depends on them:
-// a server uses the first response and ignores later ones, and every response has its own lease and hold.
+// Claims avoid duplicate work, and keep the other instances from closing the login (undecided.go). No admission depends
+// on them: a server uses the first response and ignores later ones, and every response has its own lease and hold.
 
 const (
 	// claimPrefix is the subject prefix, in account CTRL, on which an instance announces (claims) that it is handling
@@ -57,34 +57,36 @@ type standbyOrder struct {
 
 // newStandbyOrder computes, for each server, the position of node self in the order in which auth service instances
 // take over that server's requests. Only instances that hold a lease are included. The instance on the server's node
-// comes first, and the others follow by name, wrapping around. Instances of older releases share one queue group and do
-// not announce which requests they handle, so while one is running it precedes all others.
-func newStandbyOrder(self string, holders []lease.Holder) standbyOrder {
+// comes first, and the others follow by name, wrapping around.
+func newStandbyOrder(self string, leaseHolders []lease.Holder) standbyOrder {
 	nodes := []string{self}
-	first := 0
-	for _, h := range holders {
+	firstRank := 0
+	for _, holder := range leaseHolders {
 		switch {
-		case h.Service != "authcallout" || slices.Contains(nodes, h.Node):
-		case h.MaxLevel() < stream.Level8:
-			first = 1
+		case holder.Service != "authcallout" || slices.Contains(nodes, holder.Node): // another service, or a node that is already listed
+		case holder.MaxLevel() < stream.Level8:
+			// Instances of older releases share one queue group and do not announce which requests they handle, so
+			// while one is running it precedes all others.
+			firstRank = 1
 		default:
-			nodes = append(nodes, h.Node)
+			nodes = append(nodes, holder.Node)
 		}
 	}
+
 	slices.Sort(nodes)
-	at := slices.Index(nodes, self)
-	t := standbyOrder{byServer: map[string]int{}, defaultRank: min(first+at, maxStandbyRank)}
+	selfIndex := slices.Index(nodes, self)
+	order := standbyOrder{byServer: map[string]int{}, defaultRank: min(firstRank+selfIndex, maxStandbyRank)}
 	for i, node := range nodes {
-		t.byServer[sys.PeerID(node)] = min(first+(at-i+len(nodes))%len(nodes), maxStandbyRank)
+		order.byServer[sys.PeerID(node)] = min(firstRank+(selfIndex-i+len(nodes))%len(nodes), maxStandbyRank)
 	}
-	return t
+	return order
 }
 
 // rankFor returns how many standbyDelay periods this instance waits before handling the request with the given reply
 // subject.
 func (o standbyOrder) rankFor(reply string) int {
-	if turn, ok := o.byServer[serverIDFromReply(reply)]; ok {
-		return turn
+	if rank, ok := o.byServer[serverIDFromReply(reply)]; ok {
+		return rank
 	}
 	return o.defaultRank
 }
@@ -97,14 +99,14 @@ func serverIDFromReply(reply string) string {
 
 // dispatcher tracks which instance handles which request.
 type dispatcher struct {
-	holders        func() []lease.Holder
-	publish        func(subject string, data []byte) error // publishes in account CTRL
-	afterFunc      func(time.Duration, func())
-	claimed        recentSet[string]      // reply subjects of requests that others have claimed
-	claimedByOwner recentSet[string]      // the subset claimed by the instance on the server's own node
-	withdrawn      recentSet[string]      // the claimed requests whose claim was withdrawn, counted once for each withdrawal
-	admittedConns  recentSet[responseKey] // connections that a server has admitted
-	lastOwnerClaim sync.Map               // by sys.PeerID: when the instance on that server's node last claimed one of its requests
+	leaseHolders     func() []lease.Holder
+	publish          func(subject string, data []byte) error // publishes in account CTRL
+	afterFunc        func(time.Duration, func())
+	claimed          recentSet[string]      // reply subjects of requests that others have claimed
+	claimedByPrimary recentSet[string]      // the subset claimed by the instance on the server's own node
+	withdrawn        recentSet[string]      // the claimed requests whose claim was withdrawn, counted once for each withdrawal
+	admittedConns    recentSet[responseKey] // connections that a server has admitted
+	lastPrimaryClaim sync.Map               // by sys.PeerID: when the instance on that server's node last claimed one of its requests
 
 	mu             sync.Mutex
 	order          standbyOrder
@@ -119,6 +121,7 @@ type dispatcher struct {
 func (s *Service) UseControl(control *nats.Conn) error {
 	s.dispatch.publish = control.Publish
 	s.closer.servers = controlServers{control}
+
 	if _, err := control.Subscribe(sys.RestoreNoticeSubject, s.handleRestoreNotice); err != nil {
 		return bus.E(bus.Unavailable, "cannot subscribe to the notices of restores: %w", err)
 	}
@@ -130,32 +133,39 @@ func (s *Service) UseControl(control *nats.Conn) error {
 	return nil
 }
 
-func (s *Service) handleClaim(m *nats.Msg) {
-	node := strings.TrimPrefix(m.Subject, claimPrefix)
-	if node == s.cfg.Node || len(m.Data) > maxReplySubjectLen {
+// handleClaim records another instance's claim: its announcement that it is handling an authorization request. The
+// message's subject ends in that instance's node, and its payload is the request's reply subject.
+func (s *Service) handleClaim(msg *nats.Msg) {
+	node := strings.TrimPrefix(msg.Subject, claimPrefix)
+	if node == s.cfg.Node || len(msg.Data) > maxReplySubjectLen {
 		return
 	}
-	reply := string(m.Data)
+
+	reply := string(msg.Data)
 	now := s.cfg.Now()
 	s.dispatch.claimed.add(reply, now)
 	s.dispatch.markClaim(now)
+
+	// Also note whether the claim is from the primary, the instance on the requesting server's own node.
 	if serverIDFromReply(reply) == sys.PeerID(node) {
-		s.dispatch.claimedByOwner.add(reply, now)
-		s.dispatch.lastOwnerClaim.Store(serverIDFromReply(reply), now)
+		s.dispatch.claimedByPrimary.add(reply, now)
+		s.dispatch.lastPrimaryClaim.Store(serverIDFromReply(reply), now)
 	}
 }
 
+// handleWithdrawal records that another instance will not answer a request that it had claimed.
 func (s *Service) handleWithdrawal(m *nats.Msg) {
 	if m.Subject != withdrawalPrefix+s.cfg.Node && len(m.Data) <= maxReplySubjectLen {
 		s.dispatch.withdrawn.add(string(m.Data), s.cfg.Now())
 	}
 }
 
-// withdrawClaim tells the other instances that this one will not answer a request. They may then close its login, but do not take
-// the request over. Each instance has its own rate limit, so they would otherwise admit a user whom this instance has just limited.
-func (s *Service) withdrawClaim(j authJob) {
-	if j.isClaimed {
-		_ = s.dispatch.publish(withdrawalPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the login may stay open
+// withdrawClaim tells the other instances that this one will not answer a request. They may then close its login, but
+// do not take the request over. Each instance has its own rate limit, so they would otherwise admit a user whom this
+// instance has just limited.
+func (s *Service) withdrawClaim(job authJob) {
+	if job.isClaimed {
+		_ = s.dispatch.publish(withdrawalPrefix+s.cfg.Node, []byte(job.msg.Reply)) // without it the login may stay open
 	}
 }
 
@@ -164,33 +174,40 @@ func (d *dispatcher) hasOpenClaim(reply string) bool {
 	return d.claimed.count(reply) > d.withdrawn.count(reply)
 }
 
-// handleRequest queues a request immediately, or after the standby delay if another instance has priority.
-func (s *Service) handleRequest(m *nats.Msg) {
-	j := authJob{msg: m, respond: m.Respond, received: s.cfg.Now()}
-	turn := s.standbyRank(m.Reply, j.received)
-	if turn == 0 || !s.mayDecide() {
-		s.claimRequest(j)
+// handleRequest receives an authorization request from a server. It queues the request immediately, or after a delay if
+// another auth service instance has priority for it.
+func (s *Service) handleRequest(msg *nats.Msg) {
+	job := authJob{msg: msg, respond: msg.Respond, received: s.cfg.Now()}
+	rank := s.standbyRank(msg.Reply, job.received)
+	if rank == 0 || !s.mayDecide() {
+		s.claimRequest(job)
 		return
 	}
-	j.isStandby = true
-	s.dispatch.afterFunc(time.Duration(turn)*standbyDelay, func() { s.takeOver(j, j.received) })
+
+	job.isStandby = true
+	s.dispatch.afterFunc(time.Duration(rank)*standbyDelay, func() { s.takeOver(job, job.received) })
 }
 
-// takeOver claims a request for which another instance has priority. If the instance on the server's node has claimed others since
-// the given time, it is alive and only behind, and a second answer would add to its server's load. So it gets another turn.
-func (s *Service) takeOver(j authJob, since time.Time) {
+// takeOver runs when this instance's turn comes for a request for which another instance had priority. It claims the
+// request, unless somebody else has, or the primary (the instance on the server's node) has claimed other requests
+// after since.
+func (s *Service) takeOver(job authJob, since time.Time) {
 	now := s.cfg.Now()
 	switch {
-	case s.dispatch.claimed.has(j.msg.Reply):
-	case !s.dispatch.hasOwnerClaimedSince(serverIDFromReply(j.msg.Reply), since):
-		s.claimRequest(j)
-	case now.Sub(j.received)+standbyDelay < Deadline:
-		s.dispatch.afterFunc(standbyDelay, func() { s.takeOver(j, now) })
+	case s.dispatch.claimed.has(job.msg.Reply): // another instance is handling it
+	case !s.dispatch.hasPrimaryClaimedSince(serverIDFromReply(job.msg.Reply), since):
+		s.claimRequest(job)
+	case now.Sub(job.received)+standbyDelay < Deadline:
+		// The primary is alive and only behind, and a second answer would add to its server's load. Give it another
+		// turn.
+		s.dispatch.afterFunc(standbyDelay, func() { s.takeOver(job, now) })
 	}
 }
 
-func (d *dispatcher) hasOwnerClaimedSince(server string, t time.Time) bool {
-	at, ok := d.lastOwnerClaim.Load(server)
+// hasPrimaryClaimedSince reports whether the instance on a server's own node has claimed any of that server's requests
+// after t.
+func (d *dispatcher) hasPrimaryClaimedSince(server string, t time.Time) bool {
+	at, ok := d.lastPrimaryClaim.Load(server)
 	return ok && at.(time.Time).After(t)
 }
 
@@ -201,35 +218,40 @@ func (s *Service) mayDecide() bool {
 	return held && s.Joined()
 }
 
+// standbyRank returns how many standbyDelay periods this instance waits before handling the request with this reply
+// subject. Rank 0 means that it has priority.
 func (s *Service) standbyRank(reply string, now time.Time) int {
 	d := &s.dispatch
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	if now.Sub(d.orderUpdatedAt).Abs() >= standbyOrderTTL {
-		d.order = newStandbyOrder(s.cfg.Node, d.holders())
+		d.order = newStandbyOrder(s.cfg.Node, d.leaseHolders())
 		d.orderUpdatedAt = now
 	}
 	return d.order.rankFor(reply)
 }
 
-// claimRequest queues a request and announces to the other instances that this one is handling it. It does nothing if
-// another instance has already announced that. It skips the announcement if the request might not be handled here:
-// the workers are blocked, for example on a full log pipe. An instance that may not decide only observes the
-// request.
-func (s *Service) claimRequest(j authJob) {
+// claimRequest queues an authorization request, and announces to the other instances that this one is handling it. It
+// does nothing if another instance has already announced that.
+func (s *Service) claimRequest(job authJob) {
 	d := &s.dispatch
-	if d.claimed.has(j.msg.Reply) {
+	if d.claimed.has(job.msg.Reply) {
 		return
 	}
+
 	now := s.cfg.Now()
-	if s.jobs.depth() == 0 {
+	if s.jobs.depth() == 0 { // an idle instance must not look stalled
 		d.markProgress(now)
 	}
-	j.observeOnly = !s.mayDecide()
-	j.isClaimed = !j.observeOnly && !d.isStalled(now)
-	s.enqueue(j)
-	if j.isClaimed {
-		_ = d.publish(claimPrefix+s.cfg.Node, []byte(j.msg.Reply)) // without it the request is answered twice
+
+	// Don't announce a request that might not be answered here: this instance may only observe it, or the workers are
+	// blocked, for example on a full log pipe.
+	job.observeOnly = !s.mayDecide()
+	job.isClaimed = !job.observeOnly && !d.isStalled(now)
+	s.enqueue(job)
+	if job.isClaimed {
+		_ = d.publish(claimPrefix+s.cfg.Node, []byte(job.msg.Reply)) // without it the request is answered twice
 	}
 }
 
@@ -251,14 +273,15 @@ func (d *dispatcher) hasClaimSince(t time.Time) bool {
 	return d.lastClaim.After(t)
 }
 
+// isStalled reports whether requests are waiting in the queue, and no worker has taken one for a while.
 func (d *dispatcher) isStalled(now time.Time) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return now.Sub(d.lastProgress) > 2*standbyDelay
 }
 
-// recentSet remembers each key for at least its ttl, unless there are very many. It needs no
-// timer, so it costs nothing while nobody logs in. It is safe for concurrent use.
+// recentSet remembers each key for at least its ttl, unless there are very many. It needs no timer, so it costs nothing
+// while nobody logs in. It is safe for concurrent use.
 type recentSet[K comparable] struct {
 	ttl time.Duration // 0: maxRequestAge
 
@@ -267,6 +290,8 @@ type recentSet[K comparable] struct {
 	rotatedAt         time.Time // when current was started
 }
 
+// add counts one occurrence of k. If the current generation of keys is too old or too large, it first starts a new one,
+// and forgets the generation before.
 func (r *recentSet[K]) add(k K, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -54,7 +54,7 @@ func newDispatchFixture(t *testing.T) *dispatchFixture {
 	g := &dispatchFixture{serviceFixture: newServiceFixture(t)}
 	s := g.service
 	s.cfg.Node, s.joined = "n1", true
-	s.dispatch.holders = func() []lease.Holder { return testHolders(8, "n1", "n2", "n3") }
+	s.dispatch.leaseHolders = func() []lease.Holder { return testHolders(8, "n1", "n2", "n3") }
 	s.dispatch.publish = func(_ string, reply []byte) error { g.claims = append(g.claims, string(reply)); return nil }
 	s.dispatch.afterFunc = func(_ time.Duration, f func()) { g.timers = append(g.timers, f) }
 	return g

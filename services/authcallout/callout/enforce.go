@@ -66,14 +66,14 @@ type Enforcer struct {
 	send    func(subject, reply string, data []byte) error // publishes in account CTRL
 	publish func(subject string, data []byte) error        // publishes in account BUS; may be nil
 	// flush waits until the local nats-server has received the published messages, for at most noticeFlushTimeout.
-	flush       func()
-	serviceKeys map[string]bool
-	inbox       string // servers answer kicks on <inbox>.<number>
-	limitChecks chan *userConns
-	wake        chan struct{}
-	lister      connLister
-	unswept     sync.Map // names of the nodes that admit nobody: see IsSwept
-	closedLate  atomic.Uint64
+	flush        func()
+	serviceKeys  map[string]bool
+	inbox        string // servers answer kicks on <inbox>.<number>
+	limitChecks  chan *userConns
+	wake         chan struct{}
+	lister       connLister
+	unsweptNodes sync.Map // names of the nodes that admit nobody: see IsSwept
+	closedLate   atomic.Uint64
 
 	mu                 sync.Mutex
 	table              *connTable
@@ -108,14 +108,15 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.EnforcementResult){},
 		sweeps: map[string]*nodeSweep{}, awaitingEvent: map[connID]bool{},
 	}
+
 	e.table.connLimiter = cfg.Service.cfg.Places
 	e.table.rateLimiter = cfg.Service.rateLimiter
 	if cfg.Notices != nil {
 		e.publish = cfg.Notices.Publish
 		e.flush = func() { _ = cfg.Notices.FlushTimeout(noticeFlushTimeout) }
 	}
-	for _, k := range cfg.Services {
-		e.serviceKeys[k] = true
+	for _, nkey := range cfg.Services {
+		e.serviceKeys[nkey] = true
 	}
 	return e
 }
@@ -127,6 +128,7 @@ func (e *Enforcer) Watch() error {
 	if _, err := e.cfg.Control.Subscribe(e.inbox+".*", e.handleKickResponse); err != nil {
 		return bus.E(bus.Unavailable, "cannot subscribe to the servers' responses: %w", err)
 	}
+
 	for _, account := range []string{sys.UserAccount, sys.SuspendedAccount} {
 		if err := e.subscribeToEvents(fmt.Sprintf(connEventsSubject, account)); err != nil {
 			return err
@@ -135,6 +137,7 @@ func (e *Enforcer) Watch() error {
 	return nil
 }
 
+// subscribeToEvents passes the connection events on subject to handleConnEvent, with a large buffer for bursts.
 func (e *Enforcer) subscribeToEvents(subject string) error {
 	sub, err := e.cfg.Control.Subscribe(subject, e.handleConnEvent)
 	if err == nil {
@@ -156,31 +159,34 @@ func (e *Enforcer) unlock() {
 	}
 }
 
-// handleConnEvent handles the event that a connection has opened or closed.
-func (e *Enforcer) handleConnEvent(m *nats.Msg) {
-	opened := strings.HasSuffix(m.Subject, ".CONNECT")
-	if !opened && !strings.HasSuffix(m.Subject, ".DISCONNECT") {
+// handleConnEvent handles a server's event that a connection has opened or closed. It ignores other events.
+func (e *Enforcer) handleConnEvent(msg *nats.Msg) {
+	isConnect := strings.HasSuffix(msg.Subject, ".CONNECT")
+	if !isConnect && !strings.HasSuffix(msg.Subject, ".DISCONNECT") {
 		return
 	}
-	ev, ok := sys.ParseEvent(m.Data)
+
+	event, ok := sys.ParseEvent(msg.Data)
 	if !ok {
 		e.cfg.Log.Error("cannot read a server's connection event")
 		e.Resync()
 		return
 	}
+
 	e.mu.Lock()
 	defer e.unlock()
-	s, known := e.table.ensureServer(ev.Server, ev.Node)
+	srv, known := e.table.ensureServer(event.Server, event.Node)
 	if !known {
-		e.sweepSoon(s.node) // the new server may have more connections
+		e.sweepSoon(srv.node) // the new server may have more connections
 	}
-	if !opened {
-		e.handleDisconnect(connID{s, ev.CID})
+
+	if !isConnect {
+		e.handleDisconnect(connID{srv, event.CID})
 		return
 	}
-	if !e.serviceKeys[string(ev.User)] {
-		delete(e.awaitingEvent, connID{s, ev.CID})
-		e.handleConnect(s, ev.Connection, "connect")
+	if !e.serviceKeys[string(event.User)] {
+		delete(e.awaitingEvent, connID{srv, event.CID})
+		e.handleConnect(srv, event.Connection, "connect")
 	}
 }
 
@@ -198,93 +204,110 @@ func (e *Enforcer) handleDisconnect(id connID) {
 	}
 }
 
-// handleConnect adds a new connection to the table and checks it against the user's current access, which may have
-// changed since login. The acknowledgement of such a change is held back from the time of the login. handleConnect lets
-// it proceed once the check is done and the connection, if forbidden, is closed.
-func (e *Enforcer) handleConnect(s *server, seen sys.Connection, reason string) *connection {
-	c := e.table.add(s, seen, e.cfg.Now())
-	e.scheduleRenewal(c)
-	e.scheduleLastClose(c)
-	e.cfg.Service.dispatch.admittedConns.add(responseKey{s.id, seen.CID}, e.cfg.Now())
-	hold := e.cfg.Service.inflight.remove(responseKey{s.id, seen.CID}, nil)
-	_, held := e.view.Lease()
-	checked := held || (hold != nil && e.isViewComplete())
-	if checked {
-		e.checkSome(c.owner, []*connection{c}, reason)
+// handleConnect adds a new connection to the table, and returns its entry. It checks the connection against the user's
+// current access, which may have changed since login, and closes it for reason if it is no longer allowed.
+func (e *Enforcer) handleConnect(srv *server, reported sys.Connection, reason string) *connection {
+	conn := e.table.add(srv, reported, e.cfg.Now())
+	e.scheduleRenewal(conn)
+	e.scheduleLastClose(conn)
+	e.cfg.Service.dispatch.admittedConns.add(responseKey{srv.id, reported.CID}, e.cfg.Now())
+
+	// If this instance approved the login, it has a hold on the user, which delays the acknowledgement of changes to
+	// them.
+	releaseHold := e.cfg.Service.inflight.remove(responseKey{srv.id, reported.CID}, nil)
+	_, hasLease := e.view.Lease()
+	canCheck := hasLease || (releaseHold != nil && e.isViewComplete())
+	if canCheck {
+		e.checkSelectedConns(conn.owner, []*connection{conn}, reason)
 	}
-	release := func(lease.EnforcementResult) { hold() }
+
+	// Release the hold once the check is done and the connection, if forbidden, is closed.
+	release := func(lease.EnforcementResult) { releaseHold() }
 	switch {
-	case hold == nil:
-	case checked && c.kick != nil:
-		e.afterKicks([]*kick{c.kick}, release)
-	case checked:
+	case releaseHold == nil: // no hold to release
+	case canCheck && conn.kick != nil:
+		e.afterKicks([]*kick{conn.kick}, release)
+	case canCheck:
 		e.afterKicks(nil, release)
 	default:
-		e.deferChange(release)
+		e.deferChange(release) // wait until the View has loaded
 	}
-	if !c.isInApp() {
-		e.scheduleLimitCheck(c.owner)
+
+	if !conn.isInApp() {
+		e.scheduleLimitCheck(conn.owner)
 	}
-	return c
+	return conn
 }
 
 // scheduleLimitCheck schedules a call to enforceConnLimit if the user appears to have too many connections. Nothing is
 // closed yet, because the servers must be queried first: a killed server sends no disconnect events, so the table may
 // contain connections that no longer exist.
-func (e *Enforcer) scheduleLimitCheck(u *userConns) {
-	if u.limitCheckQueued || u.excessConns(e.cfg.Limit, func(s *server) bool { return !s.unresponsive }) == nil {
+func (e *Enforcer) scheduleLimitCheck(user *userConns) {
+	if user.limitCheckQueued || user.excessConns(e.cfg.Limit, func(s *server) bool { return !s.unresponsive }) == nil {
 		return
 	}
-	u.limitCheckQueued = true
-	time.AfterFunc(u.lastLimitCheck.Add(limitCheckInterval).Sub(e.cfg.Now()), func() {
+
+	user.limitCheckQueued = true
+
+	// Wait until limitCheckInterval has passed since this user's last check.
+	time.AfterFunc(user.lastLimitCheck.Add(limitCheckInterval).Sub(e.cfg.Now()), func() {
 		select {
-		case e.limitChecks <- u:
-		default: // the user's next connection schedules the check again
+		case e.limitChecks <- user:
+		default: // the queue is full; the user's next connection schedules the check again
 			e.mu.Lock()
 			defer e.unlock()
-			u.limitCheckQueued = false
+			user.limitCheckQueued = false
 		}
 	})
 }
 
 // enforceConnLimit fetches the user's current connections from the servers and closes those that exceed the per-user
 // limit.
-func (e *Enforcer) enforceConnLimit(ctx context.Context, u *userConns) {
-	lists := e.listConnections(ctx, u.nkey, limitCheckTimeout)
+func (e *Enforcer) enforceConnLimit(ctx context.Context, user *userConns) {
+	lists := e.listConnections(ctx, user.nkey, limitCheckTimeout)
+
 	e.mu.Lock()
 	defer e.unlock()
-	u.lastLimitCheck = e.cfg.Now()
-	e.applyLists(lists, u.nkey)
-	u.limitCheckQueued = false
-	e.closeExcess(u, lists)
+	user.lastLimitCheck = e.cfg.Now()
+	e.applyLists(lists, user.nkey)
+	user.limitCheckQueued = false
+	e.closeExcess(user, lists)
 }
 
 // closeExcess closes the user's oldest connections until the per-user limit is met. It considers only servers that
 // returned a connection list. Otherwise the stale connections of a killed server would displace live ones.
-func (e *Enforcer) closeExcess(u *userConns, lists sys.ConnectionLists) {
-	over := u.excessConns(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil })
-	if len(over) == 0 {
+func (e *Enforcer) closeExcess(user *userConns, lists sys.ConnectionLists) {
+	excess := user.excessConns(e.cfg.Limit, func(s *server) bool { return lists.Whole[s.id] != nil })
+	if len(excess) == 0 {
 		return
 	}
-	e.notify(u.key, []notice{{bus.NoticeConnectionLimit, bus.Notice{V: 1, Most: e.cfg.Limit}}})
+
+	// Tell the user why, and make sure that the notice arrives before the connections close.
+	e.notify(user.key, []notice{{bus.NoticeConnectionLimit, bus.Notice{V: 1, Most: e.cfg.Limit}}})
 	if e.flush != nil {
 		defer e.delayKicksUntilFlush()()
 	}
-	if now := e.cfg.Now(); now.Sub(u.lastLimitAudit) >= bus.AuditConnectionLimitInterval {
-		u.lastLimitAudit = now
-		e.cfg.Service.auditConnLimit(u.nkey, e.cfg.Limit, now)
+
+	if now := e.cfg.Now(); now.Sub(user.lastLimitAudit) >= bus.AuditConnectionLimitInterval {
+		user.lastLimitAudit = now
+		e.cfg.Service.auditConnLimit(user.nkey, e.cfg.Limit, now)
 	}
-	for _, c := range over {
-		e.kick(c, "cap")
+
+	for _, conn := range excess {
+		e.kick(conn, "cap")
 	}
 }
 
-// HandleChange closes the connections that are no longer allowed after change c, which the View has already applied. It
-// calls done when they are closed, or when their server has confirmed nothing for kickTimeout.
-func (e *Enforcer) HandleChange(c access.Change, done func(lease.EnforcementResult)) {
+// HandleChange closes the connections that are no longer allowed after a change, which the View (the cached access
+// records) has already applied. It calls done when they are closed, or when their server has confirmed nothing for
+// kickTimeout.
+func (e *Enforcer) HandleChange(change access.Change, done func(lease.EnforcementResult)) {
 	e.mu.Lock()
 	defer e.unlock()
-	e.notifyOtherUsers(c)
+
+	e.notifyOtherUsers(change)
+
+	// A partly loaded View can't be enforced. Once it is complete, catch up on the changes that had to wait.
 	if !e.isViewComplete() {
 		e.deferChange(done)
 		return
@@ -292,32 +315,37 @@ func (e *Enforcer) HandleChange(c access.Change, done func(lease.EnforcementResu
 	if len(e.deferredChanges) > 0 {
 		e.checkAllUsers()
 	}
-	if c.Room != "" && c.User == (bus.UserKey{}) {
-		for _, u := range e.table.users {
-			if a, _ := e.view.Access(u.key); a != u.checkedAccess {
-				e.checkUser(u, "narrowed")
+
+	// A change to a room can affect anybody, so check every user whose access has changed.
+	if change.Room != "" && change.User == (bus.UserKey{}) {
+		for _, user := range e.table.users {
+			if current, _ := e.view.Access(user.key); current != user.checkedAccess {
+				e.checkUser(user, "narrowed")
 			}
 		}
 		e.afterKicks(e.pendingKicks(matchAll), done)
 		return
 	}
-	if u := e.table.users[c.User.NKey()]; u != nil {
-		e.checkUser(u, "narrowed")
+
+	if user := e.table.users[change.User.NKey()]; user != nil {
+		e.checkUser(user, "narrowed")
 	}
-	// Includes kicks from earlier changes, which the acknowledgement also covers.
-	e.afterKicks(e.pendingKicks(func(k *connection) bool { return k.owner.key == c.User }), done)
+	// Also wait for the user's connections that earlier changes are closing, because the acknowledgement covers those
+	// too.
+	e.afterKicks(e.pendingKicks(func(conn *connection) bool { return conn.owner.key == change.User }), done)
 }
 
 // deferChange postpones the enforcement of a change until the View has loaded all records again. If that takes longer
 // than kickTimeout, it calls done with an unconfirmed result.
 func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
-	s := &kickWaiter{remaining: 1, done: done}
-	e.deferredChanges[s] = done
+	waiter := &kickWaiter{remaining: 1, done: done}
+	e.deferredChanges[waiter] = done
+
 	time.AfterFunc(kickTimeout, func() {
 		e.mu.Lock()
 		defer e.unlock()
-		if _, still := e.deferredChanges[s]; still {
-			delete(e.deferredChanges, s)
+		if _, isWaiting := e.deferredChanges[waiter]; isWaiting {
+			delete(e.deferredChanges, waiter)
 			e.cfg.Metrics.unconfirmed.WithLabelValues("no_view").Inc()
 			e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{Unproven: true}) })
 		}
@@ -329,10 +357,12 @@ func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
 func (e *Enforcer) Resync() {
 	e.mu.Lock()
 	defer e.unlock()
-	for _, s := range e.sweeps {
-		s.listedAt = time.Time{}
+
+	for _, sweep := range e.sweeps {
+		sweep.listedAt = time.Time{} // makes this instance fetch the list itself, rather than delegate the sweep
 	}
 	e.scheduleSweep(e.cfg.Now())
+
 	if _, held := e.view.Lease(); !held {
 		return
 	}
@@ -342,11 +372,11 @@ func (e *Enforcer) Resync() {
 // checkAllUsers checks every connection against its user's current access. This also completes the changes that
 // deferChange postponed.
 func (e *Enforcer) checkAllUsers() {
-	for _, u := range e.table.users {
-		e.checkUser(u, "narrowed")
+	for _, user := range e.table.users {
+		e.checkUser(user, "narrowed")
 	}
-	for s, done := range e.deferredChanges {
-		delete(e.deferredChanges, s)
+	for waiter, done := range e.deferredChanges {
+		delete(e.deferredChanges, waiter)
 		e.afterKicks(e.pendingKicks(matchAll), done)
 	}
 }
@@ -358,86 +388,98 @@ func (e *Enforcer) isViewComplete() bool {
 	return held || e.view.Complete()
 }
 
-// checkSome checks some connections of a user. The others need no check, unless the access has changed since their last one.
-func (e *Enforcer) checkSome(u *userConns, conns []*connection, reason string) {
-	if a, _ := e.view.Access(u.key); a == u.checkedAccess {
-		e.checkConns(u, conns, a, reason)
+// checkSelectedConns checks conns, some of a user's connections. It checks all of them if the user's access has changed
+// since their last check.
+func (e *Enforcer) checkSelectedConns(user *userConns, conns []*connection, reason string) {
+	if current, _ := e.view.Access(user.key); current == user.checkedAccess {
+		e.checkConns(user, conns, current, reason)
 		return
 	}
-	e.checkUser(u, reason)
+	e.checkUser(user, reason)
 }
 
-// checkUser checks all connections of a user against the user's current access, and again when a part of that expires.
-func (e *Enforcer) checkUser(u *userConns, reason string) {
+// checkUser checks all connections of a user against the user's current access, and schedules another check for when a
+// part of that access expires.
+func (e *Enforcer) checkUser(user *userConns, reason string) {
 	now := e.cfg.Now()
-	a, _ := e.view.Access(u.key)
-	e.checkConns(u, u.conns, a, reason)
-	e.scheduleExpiry(u, a, now)
+	current, _ := e.view.Access(user.key)
+	e.checkConns(user, user.conns, current, reason)
+	e.scheduleExpiry(user, current, now)
 }
 
-// checkConns closes those of a user's conns that have permissions which a lacks, and asks clients whose connections lack
-// new permissions to reconnect.
-func (e *Enforcer) checkConns(u *userConns, conns []*connection, a *access.Access, reason string) {
+// checkConns checks some of a user's connections against current, the user's access. It closes those that have a
+// permission which the user has lost, and asks the clients that lack a new permission to reconnect. reason labels the
+// closed connections in logs and metrics.
+func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *access.Access, reason string) {
 	now := e.cfg.Now()
 	state := e.view.State()
-	_, held := e.view.Lease()
-	out := decide(a, nil, now)
+	_, hasLease := e.view.Lease()
+	out := decide(current, nil, now)
 	if out.reason == "expired" {
 		reason = "expired"
 	}
-	before := u.checkedAccess
-	u.checkedAccess = a
-	if e.notifyLostAccess(u, before, a) {
+
+	// Notify the user of lost access first, and if necessary let the notice arrive before the connections close.
+	previous := user.checkedAccess
+	user.checkedAccess = current
+	if e.notifyLostAccess(user, previous, current) {
 		defer e.delayKicksUntilFlush()()
 	}
-	for _, c := range conns {
-		s := c.WithAssumedRights(cmp.Or(before, a))
-		isHintUseless := c.Waits || time.Unix(s.Ends, 0).Sub(now) < 2*reconnectTimeout
+
+	for _, conn := range conns {
+		session := conn.WithAssumedRights(cmp.Or(previous, current))
+
+		// A client can't be asked to reconnect if it is parked as suspended (Waits), or its credential is about to
+		// expire.
+		cannotRenewGracefully := conn.Waits || time.Unix(session.Ends, 0).Sub(now) < 2*reconnectTimeout
 		switch {
-		case c.kick != nil:
-		case c.Waits && out.allow:
-			if held { // without a lease the client could not reconnect; a new lease rechecks all users
-				e.kick(c, "resumed")
+		case conn.kick != nil: // it is already being closed
+		case conn.Waits && out.allow: // the suspension has been lifted
+			if hasLease { // without a lease the client could not reconnect; a new lease rechecks all users
+				e.kick(conn, "resumed")
 			}
-		case state.Exceeds(s, a):
-			e.kick(c, reason)
-		case held && isHintUseless && expiresTooEarly(s, a, c.renewalHorizon(e.cfg.TTL, now), now):
-			e.kick(c, "session")
-		case c.isOpenEnded && c.renewTimer == nil: // its user may have become a person
-			e.scheduleRenewal(c)
+		case state.Exceeds(session, current):
+			e.kick(conn, reason)
+		case hasLease && cannotRenewGracefully && expiresTooEarly(session, current, conn.renewalHorizon(e.cfg.TTL, now), now): // the access was extended, and the client needs a new credential
+			e.kick(conn, "session")
+		case conn.isOpenEnded && conn.renewTimer == nil: // its user may no longer be a machine user, whose sessions have no time limit
+			e.scheduleRenewal(conn)
 		}
 	}
-	e.notifyGainedAccess(u, conns, before, a)
+
+	e.notifyGainedAccess(user, conns, previous, current)
 }
 
-// scheduleExpiry sets a timer that rechecks the user when the user or any of their rights expires.
-func (e *Enforcer) scheduleExpiry(u *userConns, a *access.Access, now time.Time) {
-	if u.expiryTimer != nil {
-		u.expiryTimer.Stop()
-		u.expiryTimer = nil
+// scheduleExpiry replaces the timer that rechecks the user's connections when the user or any of their permissions next
+// expires.
+func (e *Enforcer) scheduleExpiry(user *userConns, current *access.Access, now time.Time) {
+	if user.expiryTimer != nil {
+		user.expiryTimer.Stop()
+		user.expiryTimer = nil
 	}
-	if a == nil || len(u.conns) == 0 {
+
+	if current == nil || len(user.conns) == 0 {
 		return
 	}
-	left := a.NextExpiry(now).Sub(now)
-	if left <= 0 {
+	untilExpiry := current.NextExpiry(now).Sub(now)
+	if untilExpiry <= 0 { // nothing is going to expire
 		return
 	}
 	// The wall clock may be set meanwhile, so check it at least every hour.
-	u.expiryTimer = time.AfterFunc(min(left, time.Hour), func() { e.handleExpiry(u) })
+	user.expiryTimer = time.AfterFunc(min(untilExpiry, time.Hour), func() { e.handleExpiry(user) })
 }
 
 // handleExpiry rechecks a user's connections when the user or one of their temporary memberships expires. If the user
 // is missing from a View that is still loading a new stream, the check is retried until loading is complete.
-func (e *Enforcer) handleExpiry(u *userConns) {
+func (e *Enforcer) handleExpiry(user *userConns) {
 	e.mu.Lock()
 	defer e.unlock()
-	switch a, _ := e.view.Access(u.key); {
-	case e.table.users[u.nkey] != u:
-	case a == nil && !e.isViewComplete():
-		u.expiryTimer = time.AfterFunc(time.Second, func() { e.handleExpiry(u) })
+	switch current, _ := e.view.Access(user.key); {
+	case e.table.users[user.nkey] != user: // the user's connections have all closed since
+	case current == nil && !e.isViewComplete():
+		user.expiryTimer = time.AfterFunc(time.Second, func() { e.handleExpiry(user) })
 	default:
-		e.checkUser(u, "narrowed")
+		e.checkUser(user, "narrowed")
 	}
 }
 
@@ -447,19 +489,20 @@ func (e *Enforcer) handleExpiry(u *userConns) {
 func (e *Enforcer) NumClosing() (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	state := e.view.State()
-	for _, c := range e.table.byID {
-		if c.kick == nil && !c.closeUnconfirmed {
+	for _, conn := range e.table.byID {
+		if conn.kick == nil && !conn.closeUnconfirmed {
 			continue
 		}
-		if a, _ := e.view.Access(c.owner.key); state.Exceeds(c.Session, a) {
+		if current, _ := e.view.Access(conn.owner.key); state.Exceeds(conn.Session, current) {
 			n++
 		}
 	}
 	return n
 }
 
-// NumConnections returns the number of open connections on the servers that answer.
+// NumConnections returns the number of open connections on the servers that respond.
 func (e *Enforcer) NumConnections() (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -14,6 +14,7 @@ type inflightResponses struct {
 	idle  *sync.Cond // signalled when no response is in flight
 }
 
+// responseKey identifies a client connection by its server's ID and its client ID.
 type responseKey struct {
 	server string
 	client uint64
@@ -25,69 +26,73 @@ type inflightResponse struct {
 }
 
 func newInflightResponses() *inflightResponses {
-	e := &inflightResponses{byKey: map[responseKey]*inflightResponse{}}
-	e.idle = sync.NewCond(&e.mu)
-	return e
+	r := &inflightResponses{byKey: map[responseKey]*inflightResponse{}}
+	r.idle = sync.NewCond(&r.mu)
+	return r
 }
 
-// add registers an authorization response for the duration life; hold is called when the response is removed, and
-// expired if that is because of its age. Call add
-// before sending, because the connect event may arrive immediately. The returned function removes this response, but
-// not a later one with the same key.
-func (r *inflightResponses) add(k responseKey, hold func(), life time.Duration, expired func()) (end func()) {
-	x := &inflightResponse{releaseHold: hold}
-	end = func() { r.release(k, x) }
+// add registers a login approval that a server may act on within ttl. It calls releaseHold when the response expires or
+// is canceled, and then onExpire if it expired. Call add before sending the response, because the connect event may
+// arrive immediately. The returned function cancels this response, but not a later one with the same key.
+func (r *inflightResponses) add(key responseKey, releaseHold func(), ttl time.Duration, onExpire func()) (cancel func()) {
+	response := &inflightResponse{releaseHold: releaseHold}
+	cancel = func() { r.release(key, response) }
+
 	r.mu.Lock()
-	old := r.byKey[k]
-	x.timer = time.AfterFunc(life, func() {
-		if r.remove(k, x) != nil {
-			hold()
-			expired()
+	replaced := r.byKey[key]
+	response.timer = time.AfterFunc(ttl, func() {
+		if r.remove(key, response) != nil {
+			releaseHold()
+			onExpire()
 		}
 	})
-	r.byKey[k] = x
+	r.byKey[key] = response
 	r.mu.Unlock()
-	if old != nil { // a second CONNECT on one connection
-		old.timer.Stop()
-		old.releaseHold()
+
+	if replaced != nil { // the client has sent a second CONNECT on the same connection
+		replaced.timer.Stop()
+		replaced.releaseHold()
 	}
-	return end
+	return cancel
 }
 
-// remove removes the response registered under k and returns its release function, which the caller must call. It
-// returns nil if this instance did not send the response or the response has expired. If only is not nil, the entry is
-// removed only if it is that response.
-func (r *inflightResponses) remove(k responseKey, only *inflightResponse) (hold func()) {
+// remove removes the response registered under key, and returns the function that releases its hold, which the caller
+// must call. It returns nil if this instance did not send the response or the response has expired. If expected is not
+// nil, the entry is removed only if it is that response.
+func (r *inflightResponses) remove(key responseKey, expected *inflightResponse) (releaseHold func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	x := r.byKey[k]
-	if x == nil || (only != nil && x != only) {
+
+	response := r.byKey[key]
+	if response == nil || (expected != nil && response != expected) {
 		return nil
 	}
-	x.timer.Stop()
-	if delete(r.byKey, k); len(r.byKey) == 0 {
+
+	response.timer.Stop()
+	if delete(r.byKey, key); len(r.byKey) == 0 {
 		r.idle.Broadcast()
 	}
-	return x.releaseHold
+	return response.releaseHold
 }
 
 // release removes a response that no server can act on any more, and stops it from delaying changes to its user.
-func (r *inflightResponses) release(k responseKey, only *inflightResponse) {
-	if hold := r.remove(k, only); hold != nil {
-		hold()
+func (r *inflightResponses) release(key responseKey, expected *inflightResponse) {
+	if releaseHold := r.remove(key, expected); releaseHold != nil {
+		releaseHold()
 	}
 }
 
 // waitIdle blocks until no response is in flight, or until the timeout.
 func (r *inflightResponses) waitIdle(timeout time.Duration) {
 	timedOut := false
-	t := time.AfterFunc(timeout, func() {
+	timer := time.AfterFunc(timeout, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		timedOut = true
 		r.idle.Broadcast()
 	})
-	defer t.Stop()
+	defer timer.Stop()
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for len(r.byKey) > 0 && !timedOut {

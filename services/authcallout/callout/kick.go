@@ -14,19 +14,21 @@ import (
 // This file asks servers to close connections, and waits until they have.
 
 const (
-	// kickTimeout is how long a server that has kicks to handle may confirm none. It bounds how long an unresponsive server
-	// can delay the acknowledgement of a change. A server that is only slow gets up to a lease: see expireKick.
+	// kickTimeout is how long a server with pending kicks may go without confirming any. It bounds how long an
+	// unresponsive server can delay the acknowledgement of a change. A server that is only slow gets up to the length
+	// of a lease: see expireKick.
 	kickTimeout = time.Second
-	// remoteKickWindow is how many kicks may be on their way to the server of another node. That node's own auth service sends all
-	// at once, before the clients that reconnect can slow the server down. So most of the others need never be sent.
-	remoteKickWindow = 128
+	// maxRemoteKicksInFlight is how many kicks may be on their way to the server of another node. That node's own auth
+	// service sends all its kicks at once, before the clients that reconnect can slow the server down. So most kicks
+	// from other nodes need never be sent.
+	maxRemoteKicksInFlight = 128
 )
 
 // kickQueue has the state of the kicks for one server.
 type kickQueue struct {
-	waiting    []*kick   // not yet sent, oldest first; some may have ended
-	sent       int       // sent, and not ended
-	progressAt time.Time // when the server last confirmed one
+	waiting         []*kick   // not yet sent, oldest first; some may have finished
+	inFlight        int       // sent, and not finished
+	lastConfirmedAt time.Time // when the server last confirmed one
 }
 
 // kick is a running attempt to close one connection.
@@ -48,21 +50,24 @@ type kickWaiter struct {
 	lease.EnforcementResult
 }
 
-// kick asks the connection's server to close it. While an earlier kick of the
-// connection is running, it does nothing.
-func (e *Enforcer) kick(c *connection, reason string) {
-	if c.kick != nil {
+// kick starts closing a connection, by asking its server. reason is a label for logs and metrics. While an earlier kick
+// of the connection is running, it does nothing. The caller must hold mu.
+func (e *Enforcer) kick(conn *connection, reason string) {
+	if conn.kick != nil {
 		return
 	}
+
 	now := e.cfg.Now()
 	e.lastKickID++
-	k := &kick{id: e.lastKickID, conn: c, reason: reason, startedAt: now}
-	c.kick = k
+	k := &kick{id: e.lastKickID, conn: conn, reason: reason, startedAt: now}
+	conn.kick = k
 	e.kicks[k.id] = k
+
 	e.cfg.Metrics.kicks.WithLabelValues(reason).Inc()
-	e.reportClosing(c, reason)
+	e.reportClosing(conn, reason)
 	k.timer = time.AfterFunc(kickTimeout, func() { e.expireKick(k) })
-	if e.delayedKicks != nil {
+
+	if e.delayedKicks != nil { // a notice to the user must be flushed first
 		*e.delayedKicks = append(*e.delayedKicks, k)
 		return
 	}
@@ -75,24 +80,26 @@ func (e *Enforcer) enqueueKick(k *kick) {
 	e.sendKicks(s)
 }
 
-// sendKicks sends as many of a server's waiting kicks as it may have.
-func (e *Enforcer) sendKicks(s *server) {
-	q := &s.kicks
-	for len(q.waiting) > 0 && (s.node == e.cfg.Node || q.sent < remoteKickWindow) {
-		k := q.waiting[0]
-		q.waiting[0] = nil
-		q.waiting = q.waiting[1:]
-		if e.kicks[k.id] == nil {
+// sendKicks sends a server's waiting requests to close connections (kicks), once mu is released. For another node's
+// server it keeps at most maxRemoteKicksInFlight outstanding.
+func (e *Enforcer) sendKicks(srv *server) {
+	queue := &srv.kicks
+	for len(queue.waiting) > 0 && (srv.node == e.cfg.Node || queue.inFlight < maxRemoteKicksInFlight) {
+		k := queue.waiting[0]
+		queue.waiting[0] = nil
+		queue.waiting = queue.waiting[1:]
+		if e.kicks[k.id] == nil { // it has finished while waiting
 			continue
 		}
+
 		k.isSent = true
-		q.sent++
+		queue.inFlight++
 		e.afterUnlock = append(e.afterUnlock, func() {
 			if k.conn.isLeaf {
-				go e.kickLink(k)
+				go e.kickLeafNode(k)
 				return
 			}
-			subject, body := sys.KickRequest(s.id, k.conn.id.cid)
+			subject, body := sys.KickRequest(srv.id, k.conn.id.cid)
 			reply := e.inbox + "." + strconv.FormatUint(k.id, 10)
 			if err := e.send(subject, reply, body); err != nil {
 				e.finishKickByID(k.id, sys.Unreachable)
@@ -101,76 +108,83 @@ func (e *Enforcer) sendKicks(s *server) {
 	}
 }
 
-// expireKick gives a kick up, unless its server is still working through others. No writer waits for longer than a lease, and
-// by then the kick itself has probably been lost.
+// expireKick runs when a request to close a connection times out. It records the kick as unconfirmed, unless the server
+// is still confirming other kicks.
 func (e *Enforcer) expireKick(k *kick) {
 	e.mu.Lock()
 	defer e.unlock()
+
 	now := e.cfg.Now()
-	left := k.conn.id.server.kicks.progressAt.Add(kickTimeout).Sub(now)
+	remaining := k.conn.id.server.kicks.lastConfirmedAt.Add(kickTimeout).Sub(now)
 	switch {
-	case e.kicks[k.id] == nil:
-	case left > 0 && now.Sub(k.startedAt) < lease.MaxLease:
-		k.timer.Reset(left)
+	case e.kicks[k.id] == nil: // it has finished
+	case remaining > 0 && now.Sub(k.startedAt) < lease.MaxLease:
+		// Keep waiting, but not beyond the length of a lease: no change waits longer, and by then the kick has probably
+		// been lost.
+		k.timer.Reset(remaining)
 	default:
 		e.finishKick(k, sys.Silent)
 	}
 }
 
 // handleKickResponse handles a server's response to a request to close a connection.
-func (e *Enforcer) handleKickResponse(m *nats.Msg) {
-	number, err := strconv.ParseUint(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], 10, 64)
+func (e *Enforcer) handleKickResponse(msg *nats.Msg) {
+	kickID, err := strconv.ParseUint(msg.Subject[strings.LastIndexByte(msg.Subject, '.')+1:], 10, 64) // the reply subject ends in the ID
 	if err != nil {
 		return
 	}
-	e.finishKickByID(number, sys.OutcomeOf(m))
+	e.finishKickByID(kickID, sys.OutcomeOf(msg))
 }
 
-func (e *Enforcer) finishKickByID(number uint64, result sys.Outcome) {
+func (e *Enforcer) finishKickByID(kickID uint64, result sys.Outcome) {
 	e.mu.Lock()
 	defer e.unlock()
-	if k := e.kicks[number]; k != nil {
+	if k := e.kicks[kickID]; k != nil {
 		e.finishKick(k, result)
 	}
 }
 
-// finishKick records the result of an attempt to close a connection. It completes each waiter that has no other attempt
+// finishKick records the result of an attempt to close a connection. If the server didn't confirm it, the server is
+// marked as unresponsive, and a sweep repeats the attempt. It completes each waiter that has no other attempt
 // outstanding.
 func (e *Enforcer) finishKick(k *kick, result sys.Outcome) {
 	k.timer.Stop()
 	delete(e.kicks, k.id)
-	c := k.conn
-	c.kick = nil
-	if k.isSent {
-		c.id.server.kicks.sent--
-		e.sendKicks(c.id.server)
+	conn := k.conn
+	conn.kick = nil
+
+	if k.isSent { // makes room for the server's next kick
+		conn.id.server.kicks.inFlight--
+		e.sendKicks(conn.id.server)
 	}
+
 	e.cfg.Metrics.duration.Observe(e.cfg.Now().Sub(k.startedAt).Seconds())
-	args := []any{
-		"why", k.reason, "result", result, "key", truncateForLog(c.owner.nkey), "server", c.id.server.node,
-		"client", c.id.cid, "host", c.host,
+	logArgs := []any{
+		"why", k.reason, "result", result, "key", truncateForLog(conn.owner.nkey), "server", conn.id.server.node,
+		"client", conn.id.cid, "host", conn.host,
 	}
 	if result.IsConfirmed() {
-		c.id.server.kicks.progressAt = e.cfg.Now()
-		e.handleDisconnect(c.id)
-		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("connection closed", args...) })
+		conn.id.server.kicks.lastConfirmedAt = e.cfg.Now()
+		e.handleDisconnect(conn.id)
+		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("connection closed", logArgs...) })
 	} else {
-		c.closeUnconfirmed = true
-		c.id.server.unresponsive = true
+		conn.closeUnconfirmed = true
+		conn.id.server.unresponsive = true
 		e.cfg.Metrics.unconfirmed.WithLabelValues(string(result)).Inc()
-		e.noteUnconfirmedKick(c)
-		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not confirmed", args...) })
+		e.noteUnconfirmedKick(conn)
+		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("closing a connection is not confirmed", logArgs...) })
 	}
-	for _, s := range k.waiters {
-		s.Unproven = s.Unproven || !result.IsConfirmed()
+
+	for _, waiter := range k.waiters {
+		waiter.Unproven = waiter.Unproven || !result.IsConfirmed()
 		if result.IsConfirmed() {
-			if s.Closed == nil {
-				s.Closed = map[string]int{}
+			if waiter.Closed == nil {
+				waiter.Closed = map[string]int{}
 			}
-			s.Closed[c.id.server.node]++
+			waiter.Closed[conn.id.server.node]++
 		}
-		if s.remaining--; s.remaining == 0 {
-			e.afterUnlock = append(e.afterUnlock, func() { s.done(s.EnforcementResult) })
+		if waiter.remaining--; waiter.remaining == 0 {
+			e.afterUnlock = append(e.afterUnlock, func() { waiter.done(waiter.EnforcementResult) })
 		}
 	}
 }
@@ -181,31 +195,34 @@ func (e *Enforcer) afterKicks(kicks []*kick, done func(lease.EnforcementResult))
 		e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{}) })
 		return
 	}
-	s := &kickWaiter{remaining: len(kicks), done: done}
+
+	waiter := &kickWaiter{remaining: len(kicks), done: done}
 	for _, k := range kicks {
-		k.waiters = append(k.waiters, s)
+		k.waiters = append(k.waiters, waiter)
 	}
 }
 
 // pendingKicks returns the pending kicks of the connections that match the filter.
-func (e *Enforcer) pendingKicks(match func(*connection) bool) (out []*kick) {
+func (e *Enforcer) pendingKicks(match func(*connection) bool) (kicks []*kick) {
 	for _, k := range e.kicks {
 		if match(k.conn) {
-			out = append(out, k)
+			kicks = append(kicks, k)
 		}
 	}
-	return out
+	return kicks
 }
 
 func matchAll(*connection) bool { return true }
 
-// delayKicksUntilFlush holds back requests to close connections (kicks) until the caller calls end and the pending
+// delayKicksUntilFlush holds back requests to close connections (kicks) until the caller calls release and the pending
 // notices to users are flushed. Kicks and notices take the same route through the cluster, so the notices arrive first.
-func (e *Enforcer) delayKicksUntilFlush() (end func()) {
+func (e *Enforcer) delayKicksUntilFlush() (release func()) {
 	var kicks []*kick
 	e.delayedKicks = &kicks
 	return func() {
 		e.delayedKicks = nil
+
+		// The notices are queued in afterUnlock too, so they are published before this runs.
 		e.afterUnlock = append(e.afterUnlock, func() {
 			go func() {
 				e.flush()

@@ -10,7 +10,8 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file has what differs for the link of a leaf node. Whether its user may still be one is part of access.Access.ForLogin.
+// This file has what differs for the connection of a leaf node. Whether its user may still be a leaf node is decided by
+// access.Access.ForLogin.
 
 // The reasons for a credential that does not suit its kind of connection.
 const (
@@ -28,8 +29,9 @@ func (r *authRequest) connectionType() string {
 	return jwt.ConnectionTypeStandard
 }
 
-// refuseConnectionKind returns why a token does not admit a leaf node or a client, or "" if it does. It is a pure function.
-func refuseConnectionKind(isLeaf bool, token bus.LoginToken) (reason string) {
+// checkTokenKind returns the reason for rejecting a leaf node with a client's login token, or a client with a leaf
+// node's token. It returns "" if the token suits the connection. It is a pure function.
+func checkTokenKind(isLeaf bool, token bus.LoginToken) (reason string) {
 	switch {
 	case isLeaf && !token.Leaf:
 		return reasonNotALeaf
@@ -39,22 +41,26 @@ func refuseConnectionKind(isLeaf bool, token bus.LoginToken) (reason string) {
 	return ""
 }
 
-func (c *connection) link() sys.LeafLink {
+func (c *connection) leafLink() sys.LeafLink {
 	return sys.LeafLink{Server: c.id.server.id, Node: c.id.server.node, Account: c.Login.Account.NATSAccount(), CID: c.id.cid}
 }
 
-// kickLink carries out a kick of a link, which may take several requests. The disconnect event or expireKick can end it sooner.
-func (e *Enforcer) kickLink(k *kick) {
+// kickLeafNode closes a leaf node's connection, which may take several requests. The disconnect event or expireKick can
+// finish the kick sooner.
+func (e *Enforcer) kickLeafNode(k *kick) {
 	ctx, cancel := context.WithTimeout(context.Background(), lease.MaxLease) //nolint:forbidigo // an event has no caller
 	defer cancel()
-	e.finishKickByID(k.id, k.conn.link().Kick(ctx, e.cfg.Control))
+	e.finishKickByID(k.id, k.conn.leafLink().Kick(ctx, e.cfg.Control))
 }
 
-// checkUnlistedLink forgets a link that its server's list lacks, if the list of its account lacks it too.
-func (e *Enforcer) checkUnlistedLink(c *connection) {
+// checkUnlistedLeafNode handles a leaf node connection that is missing from its server's list, as one that is still
+// being set up can be. It forgets the connection if its account's list lacks it too, and otherwise requests another
+// sweep of the server.
+func (e *Enforcer) checkUnlistedLeafNode(c *connection) {
 	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout) //nolint:forbidigo // it outlasts its sweep
 	defer cancel()
-	isGone := c.link().IsGone(ctx, e.cfg.Control)
+	isGone := c.leafLink().IsGone(ctx, e.cfg.Control)
+
 	e.mu.Lock()
 	defer e.unlock()
 	if isGone {

@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// renewalSpacing is the average time between client reconnects after the cluster's storage level is raised. At this
-// rate, 10,000 connections take 50 s.
+// renewalSpacing is the average time between client reconnects after the cluster's storage format level is raised. At
+// this rate, 10,000 connections take 50 s.
 const renewalSpacing = 5 * time.Millisecond
 
 // renewAtNewLevel waits until the cluster's storage format reaches level 8, then makes clients that connected earlier
@@ -24,16 +24,19 @@ func (e *Enforcer) renewAtNewLevel(ctx context.Context) {
 		case <-bus.NextTick(time.Now(), time.Second):
 		}
 	}
+
 	e.mu.Lock()
 	defer e.unlock()
+
+	// Check each user at a random time, so that the clients don't all reconnect at once.
 	spread := time.Duration(len(e.table.byID)+1) * renewalSpacing
-	for _, u := range e.table.users {
+	for _, user := range e.table.users {
 		time.AfterFunc(rand.N(spread), func() {
 			e.mu.Lock()
 			defer e.unlock()
 			// Without a lease nobody could reconnect, and the next lease checks all users.
-			if _, held := e.view.Lease(); held && ctx.Err() == nil && e.table.users[u.nkey] == u {
-				e.checkUser(u, "narrowed")
+			if _, hasLease := e.view.Lease(); hasLease && ctx.Err() == nil && e.table.users[user.nkey] == user {
+				e.checkUser(user, "narrowed")
 			}
 		})
 	}

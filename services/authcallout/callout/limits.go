@@ -13,69 +13,79 @@ import (
 // replyMargin is the part of Deadline that is kept for the response after a wait for the servers.
 const replyMargin = 200 * time.Millisecond
 
-// replyWithinLimits is like reply, but closes the login if it would exceed a limit of connections. If the servers have to be
-// asked about that, the wait happens outside the workers, so that the clients of a full account delay nobody else.
-func (s *Service) replyWithinLimits(ctx context.Context, j authJob, c *authRequest, req Request, release func(), v decision) {
-	login, needsPlace := s.describePlace(c, v)
-	if !needsPlace || s.cfg.Places.TryAdmit(login) {
-		s.response(j, c, req, release, v)
+// replyWithinLimits sends the response for verdict, but closes the login instead if it would exceed a connection limit
+// of its application account or its user. releaseHold is passed on to reply.
+func (s *Service) replyWithinLimits(ctx context.Context, job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
+	login, needsSlot := s.slotRequest(authReq, verdict)
+	if !needsSlot || s.cfg.Places.TryAdmit(login) {
+		s.response(job, authReq, identity, releaseHold, verdict)
 		return
 	}
+
+	// The servers have to be asked. Wait for them outside the workers, so that the clients of a full account delay
+	// nobody else.
 	s.connLimitChecks.Go(func() {
-		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), j.received.Add(Deadline-replyMargin))
+		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), job.received.Add(Deadline-replyMargin))
 		defer cancel()
-		if verdict := s.cfg.Places.Admit(ctx, login); verdict != connlimit.Fits {
-			v.outcome = closeOutcome(string(verdict), nil)
-			req.account = login.Account // the client may have named no account, and the log must name its default account
-			c.loginDescription = req.describeLogin()
+		if limitVerdict := s.cfg.Places.Admit(ctx, login); limitVerdict != connlimit.Fits {
+			verdict.outcome = closeOutcome(string(limitVerdict), nil)
+			identity.account = login.Account // the client may have specified no account, and the log must show its default account
+			authReq.loginDescription = identity.describeLogin()
 		}
-		s.response(j, c, req, release, v)
+		s.response(job, authReq, identity, releaseHold, verdict)
 	})
 }
 
-// describePlace returns the place that a login needs, if v admits it to an application account.
-func (s *Service) describePlace(c *authRequest, v decision) (_ connlimit.Login, needsPlace bool) {
-	if s.cfg.Places == nil || !v.outcome.allow {
+// slotRequest describes a login for the connection limiter. needsSlot is false if no limit applies, because there is no
+// limiter, or verdict doesn't admit the login to an application account.
+func (s *Service) slotRequest(authReq *authRequest, verdict decision) (_ connlimit.Login, needsSlot bool) {
+	if s.cfg.Places == nil || !verdict.outcome.allow {
 		return connlimit.Login{}, false
 	}
-	granted, isApp := v.access.Account()
+	granted, isApp := verdict.access.Account()
 	if !isApp {
 		return connlimit.Login{}, false
 	}
-	grant, _ := v.access.User.GrantFor(granted.Account, s.cfg.Now())
+
+	grant, _ := verdict.access.User.GrantFor(granted.Account, s.cfg.Now())
 	return connlimit.Login{
-		Client:    connlimit.Client{Server: c.serverID, ID: c.clientID},
-		Holder:    connlimit.Holder{Account: granted.Account, User: v.access.User.Key},
+		Client:    connlimit.Client{Server: authReq.serverID, ID: authReq.clientID},
+		Holder:    connlimit.Holder{Account: granted.Account, User: verdict.access.User.Key},
 		UserLimit: int(grant.MaxConnections),
-		IsLeaf:    c.isLeaf(),
+		IsLeaf:    authReq.isLeaf(),
 	}, true
 }
 
-// takePlace counts a connection against the limits of its application account, and as a replica of its program.
-func (t *connTable) takePlace(c *connection) {
-	if !c.isInApp() {
+// countAppConn counts a new connection against the limits of its application account. It also tells the rate limiter,
+// which allows more logins for a credential with many open connections. It ignores connections outside application
+// accounts.
+func (t *connTable) countAppConn(conn *connection) {
+	if !conn.isInApp() {
 		return
 	}
-	c.owner.numAppConns++
+
+	conn.owner.numAppConns++
 	if t.connLimiter != nil {
-		t.connLimiter.NoteOpened(c.id.client(), connlimit.Holder{Account: c.Login.Account, User: c.owner.key})
+		t.connLimiter.NoteOpened(conn.id.client(), connlimit.Holder{Account: conn.Login.Account, User: conn.owner.key})
 	}
 	if t.rateLimiter != nil {
-		t.rateLimiter.countReplicas(c.rateLimitKey(), +1, time.Now())
+		t.rateLimiter.countReplicas(conn.rateLimitKey(), +1, time.Now())
 	}
 }
 
-// freePlace undoes takePlace.
-func (t *connTable) freePlace(c *connection) {
-	if !c.isInApp() {
+// uncountAppConn removes a closed connection from the counts of the connection limiter and the rate limiter. It undoes
+// countAppConn.
+func (t *connTable) uncountAppConn(conn *connection) {
+	if !conn.isInApp() {
 		return
 	}
-	c.owner.numAppConns--
+
+	conn.owner.numAppConns--
 	if t.connLimiter != nil {
-		t.connLimiter.NoteClosed(c.id.client())
+		t.connLimiter.NoteClosed(conn.id.client())
 	}
 	if t.rateLimiter != nil {
-		t.rateLimiter.countReplicas(c.rateLimitKey(), -1, time.Now())
+		t.rateLimiter.countReplicas(conn.rateLimitKey(), -1, time.Now())
 	}
 }
 

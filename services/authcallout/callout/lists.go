@@ -17,10 +17,11 @@ const (
 	connEventTimeout = 3 * time.Second
 )
 
-// applyLists updates the table from the servers' connection lists. Call it once after each beginListing.
-func (e *Enforcer) applyLists(l sys.ConnectionLists, only string) {
-	for _, list := range l.Whole {
-		e.applyServerList(list, l.Began, only)
+// applyLists updates the table from the servers' connection lists. If onlyUser is not empty, they cover just the user
+// with that nkey. Call it once after each beginListing.
+func (e *Enforcer) applyLists(lists sys.ConnectionLists, onlyUser string) {
+	for _, list := range lists.Whole {
+		e.applyServerList(list, lists.Began, onlyUser)
 	}
 	e.pendingLists--
 	if e.pendingLists == 0 {
@@ -29,93 +30,107 @@ func (e *Enforcer) applyLists(l sys.ConnectionLists, only string) {
 }
 
 // applyServerList updates the connection table from one server's connection list, and closes the connections that are
-// not allowed. If only is not empty, the list covers just the user with that nkey.
-func (e *Enforcer) applyServerList(l *sys.Listing, began time.Time, only string) {
-	s, _ := e.table.ensureServer([]byte(l.Server), []byte(l.Node))
-	if only == "" { // otherwise another user may have a connection there that must be closed
-		s.unresponsive = false
-		e.sweepOf(s.node).listedServer = s.id
+// not allowed. listedAt is when the list was requested. If onlyUser is not empty, the list covers just the user with
+// that nkey.
+func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUser string) {
+	srv, _ := e.table.ensureServer([]byte(list.Server), []byte(list.Node))
+	if onlyUser == "" { // otherwise another user may have a connection there that must be closed
+		srv.unresponsive = false
+		e.sweepOf(srv.node).listedServer = srv.id
 	}
 	for _, old := range e.table.servers {
-		if old.node == s.node && old != s { // an earlier run of the same server
+		if old.node == srv.node && old != srv { // an earlier run of the same server
 			e.removeServer(old)
 		}
 	}
-	listed := make(map[uint64]bool, len(l.Rows))
-	known := map[*userConns][]*connection{}
-	for _, row := range l.Rows {
+
+	// Add the listed connections that the table lacks.
+	listed := make(map[uint64]bool, len(list.Rows))
+	knownByUser := map[*userConns][]*connection{}
+	for _, row := range list.Rows {
 		listed[row.CID] = true
-		id := connID{s, row.CID}
+		id := connID{srv, row.CID}
 		if e.closedWhileListing[id] || e.serviceKeys[string(row.User)] {
 			continue
 		}
-		if c := e.table.byID[id]; c != nil && c.owner.nkey == string(row.User) {
-			known[c.owner] = append(known[c.owner], c)
-		} else if c := e.handleConnect(s, row, "sweep"); c.kick != nil && c.Revision != 0 { // without tags it may never have had the lost right
-			e.awaitingEvent[c.id] = true
-			time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(c) })
+		if conn := e.table.byID[id]; conn != nil && conn.owner.nkey == string(row.User) {
+			knownByUser[conn.owner] = append(knownByUser[conn.owner], conn)
+		} else if added := e.handleConnect(srv, row, "sweep"); added.kick != nil && added.Revision != 0 {
+			// It is forbidden, so report it if its connect event turns out to be lost. A connection without tags
+			// (Revision 0) is exempt, because it may never have had the lost permission.
+			e.awaitingEvent[added.id] = true
+			time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(added) })
 		}
 	}
-	for _, c := range e.table.connsOnServer(s, only) {
-		switch isMissing := !listed[c.id.cid] && c.firstSeen.Before(began); {
-		case isMissing && c.isLeaf:
-			go e.checkUnlistedLink(c)
+
+	// Remove the connections that the list lacks, unless they are newer than the list.
+	for _, conn := range e.table.connsOnServer(srv, onlyUser) {
+		switch isMissing := !listed[conn.id.cid] && conn.firstSeen.Before(listedAt); {
+		case isMissing && conn.isLeaf:
+			go e.checkUnlistedLeafNode(conn)
 		case isMissing:
-			e.handleDisconnect(c.id)
+			e.handleDisconnect(conn.id)
 		}
 	}
-	for u, conns := range known {
-		e.recheckConns(u, conns)
-		e.scheduleLimitCheck(u)
+
+	for user, conns := range knownByUser {
+		e.recheckConns(user, conns)
+		e.scheduleLimitCheck(user)
 	}
 }
 
-// recheckConns checks the already known connections of a user that appear in a server's list. If the server was
-// unreachable, a client may have missed a request to reconnect. The check repeats such a request if it
-// was about new permissions; the renewal timer repeats any other.
-func (e *Enforcer) recheckConns(u *userConns, conns []*connection) {
-	a, _ := e.view.Access(u.key)
-	_, held := e.view.Lease()
-	for _, c := range conns {
-		if !c.closeUnconfirmed || c.kick != nil {
+// recheckConns checks the already known connections of a user that appear in a server's list, and retries what the
+// server hasn't confirmed.
+func (e *Enforcer) recheckConns(user *userConns, conns []*connection) {
+	current, _ := e.view.Access(user.key)
+	_, hasLease := e.view.Lease()
+
+	for _, conn := range conns {
+		if !conn.closeUnconfirmed || conn.kick != nil {
 			continue
 		}
-		switch exceeds := e.view.State().Exceeds(c.Session, a); {
-		case !held && exceeds && e.view.Complete():
-			// A server that returns from a partition forces an election, which can end all leases. Repeating a kick needs none.
-			e.kick(c, "narrowed")
-		case held && !exceeds:
-			c.closeUnconfirmed = false
-			c.hintedAccess = nil
-			if c.renewTimer != nil {
-				c.renewTimer.Stop()
-				e.scheduleRenewal(c)
+		switch exceeds := e.view.State().Exceeds(conn.Session, current); {
+		case !hasLease && exceeds && e.view.Complete():
+			// A server that returns from a partition forces an election, which can make all leases expire. Repeating a
+			// kick needs no lease.
+			e.kick(conn, "narrowed")
+		case hasLease && !exceeds:
+			// The connection is allowed, so the unconfirmed kick was only meant to force a reconnect. The client may
+			// have missed that request. The check below repeats it if it was about new permissions, and the renewal
+			// timer repeats any other.
+			conn.closeUnconfirmed = false
+			conn.hintedAccess = nil
+			if conn.renewTimer != nil {
+				conn.renewTimer.Stop()
+				e.scheduleRenewal(conn)
 			}
 		}
 	}
-	if held {
-		e.checkSome(u, conns, "narrowed")
+
+	if hasLease {
+		e.checkSelectedConns(user, conns, "narrowed")
 	}
 }
 
 // reportMissedEvent logs and counts a forbidden connection that was found only in a server's connection list. It does
 // nothing if the connection's connect event has arrived in the meantime.
-func (e *Enforcer) reportMissedEvent(c *connection) {
+func (e *Enforcer) reportMissedEvent(conn *connection) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !e.awaitingEvent[c.id] {
+	if !e.awaitingEvent[conn.id] {
 		return
 	}
-	delete(e.awaitingEvent, c.id)
+
+	delete(e.awaitingEvent, conn.id)
 	e.cfg.Metrics.sweepFindings.Inc()
 	e.closedLate.Add(1)
-	e.cfg.Log.Error("a sweep found a forbidden connection", "key", truncateForLog(c.owner.nkey), "server",
-		c.id.server.node, "client", c.id.cid, "host", c.host)
+	e.cfg.Log.Error("a sweep found a forbidden connection", "key", truncateForLog(conn.owner.nkey), "server",
+		conn.id.server.node, "client", conn.id.cid, "host", conn.host)
 }
 
-// removeServer removes a server that has ended, with its connections.
+// removeServer removes a server that has exited, with its connections.
 func (e *Enforcer) removeServer(s *server) {
-	for _, c := range e.table.connsOnServer(s, "") {
+	for _, c := range e.table.connsOnServer(s, "" /* all users */) {
 		e.handleDisconnect(c.id)
 	}
 	delete(e.table.servers, s.id)

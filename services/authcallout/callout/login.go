@@ -17,33 +17,38 @@ import (
 //
 // A leaf node logs in only with a login token that was made for one: see leaves.go.
 
-// Request identifies a user who has proven themselves, by a signature in verifyClient or by a login token in verifyLoginToken.
+// Request identifies a user who has authenticated, by a signature in verifyClient or by a login token in
+// verifyLoginToken.
 type Request struct {
 	User    bus.UserKey
-	account bus.AppAccount // the account that the client has named, or that of its token
-	tokenID string         // empty if the client has proven its key
+	account bus.AppAccount // the account that the client has specified, or that of its token
+	tokenID string         // empty if the client has authenticated with its key
 
 	workload     access.WorkloadSession // zero unless the client has sent a platform's token
 	workloadName string
 }
 
-// credential returns what the client claims. reason is set if the client must be denied before any verification.
+// credential returns the credential that the client presents, without verifying it. If the client must be denied before
+// any verification, reason is the label for that.
 func (r *authRequest) credential() (_ access.Credential, reason string) {
 	if isClient := r.clientKind == "Client" && r.clientType == "nats"; !isClient && !r.isLeaf() {
 		return access.Credential{}, "kind"
 	}
+
 	claimed, reason := access.ReadCredential(access.ConnectFields{
 		NKey: r.nkey, Signature: r.sig, User: r.user, Password: r.password, Token: r.token,
 	})
-	if reason != "anonymous" && r.jwt != "" {
+	if reason != "anonymous" && r.jwt != "" { // clients can't log in with their own JWT
 		return access.Credential{}, "jwt"
 	}
 	if reason == "anonymous" {
+		// Tell a mangled login token from no credential at all.
 		if _, isToken := r.findTokenRemains(); isToken {
 			reason = reasonMalformedToken
 		}
 	}
-	if reason == "" && r.isLeaf() && claimed.Token == "" { // this also keeps out the keys of backups
+
+	if reason == "" && r.isLeaf() && claimed.Token == "" { // a leaf node needs a login token; this also keeps out the keys of backups
 		return access.Credential{}, reasonNotALeaf
 	}
 	return claimed, reason
@@ -52,7 +57,7 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 // verifyClient checks that the client signed the connection's nonce with the nkey that it presented. The server cannot
 // be relied on for this, because it knows only the keys in its own configuration. reason is empty if the signature is
 // valid; otherwise it says why the client is denied.
-func (r *authRequest) verifyClient(claimed access.Credential) (req Request, reason string) {
+func (r *authRequest) verifyClient(claimed access.Credential) (identity Request, reason string) {
 	key, err := bus.ParseUserKey(claimed.NKey)
 	if err != nil {
 		return Request{}, "key"
@@ -63,29 +68,32 @@ func (r *authRequest) verifyClient(claimed access.Credential) (req Request, reas
 	if !verifyNonceSignature(key, r.nonce, r.sig) {
 		return Request{}, "signature"
 	}
+
 	r.nkey = claimed.NKey
 	r.isVerified = true
 	return Request{User: key, account: claimed.Account}, ""
 }
 
-// verifyLoginToken checks that the client has a login token that the records know. Whether the token still works is decided
-// later, under a hold on its user. reason is empty if the secret is right.
-func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.State) (req Request, reason string) {
+// verifyLoginToken checks that the client has a login token that the records know, and that suits its account and kind
+// of connection. reason is empty if so; otherwise it says why the client is denied. Whether the token is still valid is
+// decided later, while changes to its user are held back.
+func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.State) (identity Request, reason string) {
 	id, _ := bus.LoginTokenID(claimed.Token)
-	u, _ := state.TokenHolder(id)
-	token, isKnown := u.LoginToken(id)
+	owner, _ := state.TokenHolder(id)
+	token, isKnown := owner.LoginToken(id)
 	if !isKnown || !token.Matches(claimed.Token) {
 		return Request{}, "token"
 	}
-	r.nkey = u.Key.NKey()
+
+	r.nkey = owner.Key.NKey()
 	r.isVerified = true
-	if claimed.Account != "" && claimed.Account != token.Account {
+	if claimed.Account != "" && claimed.Account != token.Account { // the client asks for another account than the token's
 		return Request{}, "ambiguous"
 	}
-	if reason := refuseConnectionKind(r.isLeaf(), token); reason != "" {
+	if reason := checkTokenKind(r.isLeaf(), token); reason != "" {
 		return Request{}, reason
 	}
-	return Request{User: u.Key, account: token.Account, tokenID: id}, ""
+	return Request{User: owner.Key, account: token.Account, tokenID: id}, ""
 }
 
 // isUnknownToken reports whether no record has the ID of a login token.
@@ -95,67 +103,71 @@ func isUnknownToken(token string, state access.State) bool {
 	return !isKnown
 }
 
-// identify returns who the client is. If it has not proven that, ok is false, and refusal is the outcome of the request.
-//
-// A wrong token is denied from memory, before the rate limit of any user and without a barrier, so that a flood of wrong tokens
-// cannot delay a valid login. This is safe only with a lease, because the creation of a token waits until every service with a
-// lease knows the token.
-func (s *Service) identify(c *authRequest) (req Request, refusal outcome, ok bool) {
-	claimed, reason := c.credential()
+// identify authenticates the client by its key, login token or workload token, and returns who it is. If that fails, ok
+// is false, and rejection is the outcome of the request.
+func (s *Service) identify(authReq *authRequest) (identity Request, rejection outcome, ok bool) {
+	claimed, reason := authReq.credential()
 	switch {
-	case reason != "":
+	case reason != "": // denied without verification
 	case claimed.WorkloadToken != "":
-		return s.identifyWorkload(c, claimed)
+		return s.identifyWorkload(authReq, claimed)
 	case claimed.Token == "":
-		req, reason = c.verifyClient(claimed)
+		identity, reason = authReq.verifyClient(claimed)
 	default:
-		if _, held := s.view.Lease(); !held {
-			return req, closeOutcome("no_lease", nil), false
+		// A wrong login token is denied from memory, before the rate limit of any user and without a barrier, so that a
+		// flood of wrong tokens cannot delay a valid login. This is safe only with a lease, because the creation of a
+		// token waits until every service with a lease knows the token.
+		if _, hasLease := s.view.Lease(); !hasLease {
+			return identity, closeOutcome("no_lease", nil), false
 		}
 		state := s.view.State()
-		req, reason = c.verifyLoginToken(claimed, state)
+		identity, reason = authReq.verifyLoginToken(claimed, state)
 		if reason != "" && isUnknownToken(claimed.Token, state) {
-			return req, s.refuseOrCloseUnknown(c, denyOutcome(reason)), false
+			return identity, s.refuseOrCloseUnknown(authReq, denyOutcome(reason)), false
 		}
 	}
-	return req, denyOutcome(reason), reason == ""
+	return identity, denyOutcome(reason), reason == ""
 }
 
-// decideLogin is like decide, and also returns the part of a that the request's credential gives. It is a pure function.
-func decideLogin(req Request, a *access.Access, err error, now time.Time) (*access.Access, outcome) {
-	out := decide(a, err, now)
+// decideLogin returns whether an authenticated client may connect, given the result of looking up its user's access. If
+// so, it also returns the part of that access which the client's credential gives; otherwise it returns the access
+// unchanged. It is a pure function.
+func decideLogin(identity Request, userAccess *access.Access, lookupErr error, now time.Time) (*access.Access, outcome) {
+	out := decide(userAccess, lookupErr, now)
 	if !out.allow && !out.suspended {
-		return a, out
+		return userAccess, out
 	}
-	var part *access.Access
+
+	var scoped *access.Access
 	var reason string
 	switch {
-	case req.workload.ID != "":
-		if part, reason = a.ForLogin(access.Login{Account: req.account, Workload: req.workload}, now); part == nil {
-			return a, workloadOutcome(reason)
+	case identity.workload.ID != "":
+		if scoped, reason = userAccess.ForLogin(access.Login{Account: identity.account, Workload: identity.workload}, now); scoped == nil {
+			return userAccess, workloadOutcome(reason)
 		}
-	case req.tokenID == "":
-		part, reason = a.ForKey(req.account, now)
+	case identity.tokenID == "":
+		scoped, reason = userAccess.ForKey(identity.account, now)
 	default:
-		part, reason = a.ForLogin(access.Login{Account: req.account, Token: req.tokenID}, now)
+		scoped, reason = userAccess.ForLogin(access.Login{Account: identity.account, Token: identity.tokenID}, now)
 	}
-	if part == nil {
-		return a, outcome{reason: reason, permanent: req.tokenID != ""}
+
+	if scoped == nil {
+		return userAccess, outcome{reason: reason, permanent: identity.tokenID != ""} // a login token never starts working again
 	}
-	return part, out
+	return scoped, out
 }
 
-// describeLogin names the account and the login token or workload of a client for the audit log. It is empty for a
-// login to the rooms with a key.
-func (r Request) describeLogin() (words string) {
+// describeLogin describes the account and the login token or workload of a client, as a suffix for an audit log entry.
+// It is empty for a login to the rooms with a key.
+func (r Request) describeLogin() (suffix string) {
 	if r.account != "" {
-		words += ", account " + string(r.account)
+		suffix += ", account " + string(r.account)
 	}
 	if r.tokenID != "" {
-		words += ", token " + r.tokenID
+		suffix += ", token " + r.tokenID
 	}
 	if r.workloadName != "" {
-		words += ", " + r.describeWorkload()
+		suffix += ", " + r.describeWorkload()
 	}
-	return words
+	return suffix
 }

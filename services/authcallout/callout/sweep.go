@@ -112,7 +112,7 @@ func (e *Enforcer) takeDueNodes(ctx context.Context) (due []string) {
 	for node, s := range e.sweeps {
 		if !s.isRunning && !slices.Contains(known, node) { // it was removed from the cluster
 			e.setFaults(node, func(d *serverFaults) { *d = serverFaults{} })
-			e.unswept.Delete(node)
+			e.unsweptNodes.Delete(node)
 			delete(e.sweeps, node)
 		}
 	}
@@ -228,7 +228,7 @@ func (e *Enforcer) sweep(ctx context.Context, node string) bool {
 	e.mu.Lock()
 	defer e.unlock()
 	if !e.sweepOf(node).stopsLogins() {
-		e.unswept.Delete(node)
+		e.unsweptNodes.Delete(node)
 	}
 	return true
 }
@@ -274,7 +274,7 @@ func (e *Enforcer) isOnlyBusy(ctx context.Context, node string) bool {
 // IsSwept reports whether node's server may admit clients. After an outage it may not, until the connections that became
 // forbidden meanwhile are closed. Every login asks, so it waits for no lock.
 func (e *Enforcer) IsSwept(node string) bool {
-	_, isUnswept := e.unswept.Load(node)
+	_, isUnswept := e.unsweptNodes.Load(node)
 	return !isUnswept
 }
 
@@ -294,7 +294,7 @@ func (e *Enforcer) setFaults(node string, change func(*serverFaults)) {
 	wasSilent := d.isSilent
 	change(d)
 	if d.stopsLogins() {
-		e.unswept.Store(node, true)
+		e.unsweptNodes.Store(node, true)
 	}
 	switch {
 	case d.isSilent && !wasSilent:

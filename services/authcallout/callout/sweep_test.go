@@ -226,7 +226,7 @@ func TestNoLoginWaitsForASweep(t *testing.T) {
 // A server that keeps confirming kicks is not given up. Another node's server gets them in a window.
 func TestManyKicksTakeTheirTime(t *testing.T) {
 	const replicas = 300
-	for node, wantSent := range map[string]int{"n1": replicas, "n2": remoteKickWindow} {
+	for node, wantSent := range map[string]int{"n1": replicas, "n2": maxRemoteKicksInFlight} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newEnforcerFixture(t)
 			f.cfg.Node = node
