@@ -25,12 +25,12 @@ func (m *minter) admitToApp(authReq *authRequest, identity Request, userAccess *
 
 	// Most sessions have a maximum length. The exceptions are marked as open-ended in the credential's tags.
 	tags := userAccess.Tags()
-	sessionLen := m.limitedLength(authReq)
+	sessionLen := m.limitedSessionLength(authReq)
 	switch login := (access.Login{Account: granted.Account, Workload: identity.workload}); {
-	case mayBeOpenEnded(userAccess.User.Kind(), login, m.limitsMachines):
+	case mayBeOpenEnded(userAccess.User.Kind(), login, m.limitMachineSessions):
 		markOpenEnded(tags)
 		sessionLen = openEndedLength
-	case isMove(userAccess.User, login, authReq.clientName, m.limitsMachines):
+	case isAdminMigration(userAccess.User, login, authReq.clientName, m.limitMachineSessions):
 		markOpenEnded(tags)
 		sessionLen = backuplogin.MaxSession
 	}
@@ -52,7 +52,7 @@ func (m *minter) admitSuspendedFromApp(authReq *authRequest, identity Request, u
 	if err != nil {
 		return nil, err
 	}
-	return m.admitToAccount(authReq, identity, userAccess, sys.SuspendedAccount, perms, m.limitedLength(authReq), expires)
+	return m.admitToAccount(authReq, identity, userAccess, sys.SuspendedAccount, perms, m.limitedSessionLength(authReq), expires)
 }
 
 // encodeAppPermissions returns the permissions, limits and tags of a session in an application account, as JSON fields

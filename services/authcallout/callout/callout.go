@@ -154,7 +154,7 @@ func New(cfg Config) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	minter.limitsMachines = cfg.MachineSessions
+	minter.limitMachineSessions = cfg.MachineSessions
 
 	var limiter *connectLimiter
 	if cfg.RateLimit != (RateLimit{}) {
@@ -384,7 +384,7 @@ func (s *Service) shed(job authJob) {
 	}
 	if authReq, err := s.decoder.open(job.msg); err == nil {
 		s.scheduleClose(job, authReq, "overloaded")
-		s.reportRefusal(authReq, closeOutcome("overloaded", nil))
+		s.reportRejection(authReq, closeOutcome("overloaded", nil))
 	}
 }
 
@@ -438,7 +438,7 @@ func (s *Service) decideAndReply(ctx context.Context, job authJob, authReq *auth
 		}
 
 		if verdict.outcome.reason == reasonUnknown {
-			verdict.outcome = s.refuseOrCloseUnknown(authReq, verdict.outcome)
+			verdict.outcome = s.rejectOrCloseUnknown(authReq, verdict.outcome)
 		}
 		s.replyWithinLimits(ctx, job, authReq, identity, releaseHold, verdict)
 	}()
@@ -589,7 +589,7 @@ func (s *Service) recordOutcome(job authJob, authReq *authRequest, out outcome, 
 
 	s.cfg.Metrics.requests.WithLabelValues(out.result(), out.reason).Inc()
 	s.auditDecision(authReq, out, now)
-	s.reportRefusal(authReq, out)
+	s.reportRejection(authReq, out)
 
 	logArgs := []any{"result", out.result(), "reason", out.reason, "ms", float64(took.Microseconds()) / 1000}
 	if authReq != nil {

@@ -209,7 +209,7 @@ func (e *Enforcer) handleDisconnect(id connID) {
 func (e *Enforcer) handleConnect(srv *server, reported sys.Connection, reason string) *connection {
 	conn := e.table.add(srv, reported, e.cfg.Now())
 	e.scheduleRenewal(conn)
-	e.scheduleLastClose(conn)
+	e.scheduleCloseBeforeExpiry(conn)
 	e.cfg.Service.dispatch.admittedConns.add(responseKey{srv.id, reported.CID}, e.cfg.Now())
 
 	// If this instance approved the login, it has a hold on the user, which delays the acknowledgement of changes to

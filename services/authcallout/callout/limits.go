@@ -69,7 +69,7 @@ func (t *connTable) countAppConn(conn *connection) {
 		t.connLimiter.NoteOpened(conn.id.client(), connlimit.Holder{Account: conn.Login.Account, User: conn.owner.key})
 	}
 	if t.rateLimiter != nil {
-		t.rateLimiter.countReplicas(conn.rateLimitKey(), +1, time.Now())
+		t.rateLimiter.updateConnCount(conn.rateLimitKey(), +1, time.Now())
 	}
 }
 
@@ -85,7 +85,7 @@ func (t *connTable) uncountAppConn(conn *connection) {
 		t.connLimiter.NoteClosed(conn.id.client())
 	}
 	if t.rateLimiter != nil {
-		t.rateLimiter.countReplicas(conn.rateLimitKey(), -1, time.Now())
+		t.rateLimiter.updateConnCount(conn.rateLimitKey(), -1, time.Now())
 	}
 }
 

@@ -43,7 +43,7 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 	}
 	if reason == "anonymous" {
 		// Tell a mangled login token from no credential at all.
-		if _, isToken := r.findTokenRemains(); isToken {
+		if _, isToken := r.findTokenFragment(); isToken {
 			reason = reasonMalformedToken
 		}
 	}
@@ -123,7 +123,7 @@ func (s *Service) identify(authReq *authRequest) (identity Request, rejection ou
 		state := s.view.State()
 		identity, reason = authReq.verifyLoginToken(claimed, state)
 		if reason != "" && isUnknownToken(claimed.Token, state) {
-			return identity, s.refuseOrCloseUnknown(authReq, denyOutcome(reason)), false
+			return identity, s.rejectOrCloseUnknown(authReq, denyOutcome(reason)), false
 		}
 	}
 	return identity, denyOutcome(reason), reason == ""

@@ -7,7 +7,7 @@ import (
 	"unibus.internal/internal/workload"
 )
 
-// Metrics counts decisions. No label contains a handle, a subject or a key.
+// Metrics counts decisions. No label contains a username, a subject or a key.
 type Metrics struct {
 	requests   *prometheus.CounterVec
 	duration   prometheus.Histogram
@@ -58,20 +58,22 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 	return m
 }
 
-// startAtZero creates the series of each reason for which a login fails, so that a monitor sees the first one as an increase.
+// startAtZero creates the time series for each reason for which a login can fail, so that a monitor sees the first
+// failure as an increase.
 func (m *Metrics) startAtZero() {
-	closed := []string{
+	closeReasons := []string{
 		"no_lease", "no_barrier", "lease_lost", "unswept", "overloaded", "pace", "no_users", "restoring", "account_full", "grant_full",
 		"no_leaves",
 		workload.UnknownKey, workload.Outdated, workload.Early, workload.Restored,
 	}
-	for _, reason := range closed {
+	for _, reason := range closeReasons {
 		m.closedLogins.WithLabelValues(reason)
 	}
-	for _, reason := range append(closed, "malformed", "late", "mint", "reply") {
+	for _, reason := range append(closeReasons, "malformed", "late", "mint", "reply") {
 		m.requests.WithLabelValues("error", reason)
 	}
-	denied := []string{
+
+	denyReasons := []string{
 		reasonUnknown, "hook", "revoked", "suspended", "expired", "unknown_status", "broken_record", "too_many_rooms", "too_large", "kind",
 		"anonymous", "jwt", "key", "nonce", "signature", "ambiguous", "token", reasonMalformedToken, "token_ended", "no_grant",
 		reasonNotALeaf, reasonLeafToken, "leaf_rights", "key_disabled",
@@ -79,13 +81,12 @@ func (m *Metrics) startAtZero() {
 		workload.Malformed, workload.NoLogin, workload.Issuer, workload.Signature, workload.Claim, workload.Ended, workload.Lifetime,
 		workload.Expired,
 	}
-	for _, reason := range denied {
+	for _, reason := range denyReasons {
 		m.requests.WithLabelValues("deny", reason)
 	}
 }
 
-// EnforceMetrics counts the actions of an Enforcer. No label contains a handle, a
-// subject or a key.
+// EnforceMetrics counts the actions of an Enforcer. No label contains a username, a subject or a key.
 type EnforceMetrics struct {
 	kicks               *prometheus.CounterVec
 	duration            prometheus.Histogram
@@ -122,12 +123,15 @@ func NewEnforceMetrics(reg prometheus.Registerer) *EnforceMetrics {
 			Name: "unibus_enforce_servers_silent", Help: "NATS servers that did not respond to the latest periodic check of all connections.",
 		}),
 	}
+
+	// Create each time series now, so that a monitor sees the first event as an increase.
 	for _, reason := range []string{"narrowed", "expired", "connect", "cap", "sweep", "session", "widened", "resumed", "lease_overdue"} {
 		m.kicks.WithLabelValues(reason)
 	}
 	for _, reason := range []string{"no_view", string(sys.Silent), string(sys.Unreachable), string(sys.Refused)} {
 		m.unconfirmed.WithLabelValues(reason)
 	}
+
 	reg.MustRegister(m.kicks, m.duration, m.sweepFindings, m.unconfirmed, m.unresponsiveServers)
 	return m
 }

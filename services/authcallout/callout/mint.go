@@ -24,7 +24,7 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// DeniedMessage is the text that every refused client gets.
+// DeniedMessage is the text that every rejected client gets.
 const DeniedMessage = "not authorized"
 
 const maxTTL = 30 * 24 * time.Hour
@@ -38,8 +38,8 @@ type Keys struct {
 	Curve  CurveKey
 }
 
-// IssuerKey signs the JWTs of users. It is the most powerful key of the bus: with its
-// seed anybody can open a session in any account that auth_callout allows.
+// IssuerKey signs the JWTs of users. It is the most powerful key of the bus: with its seed anybody can open a session
+// in any account that auth_callout allows.
 type IssuerKey struct {
 	Public  string
 	private ed25519.PrivateKey // expanded once; nkeys would expand it for each signature
@@ -51,10 +51,11 @@ type CurveKey struct {
 	private [32]byte
 }
 
-// ParseKeys parses an account seed SA... and a curve seed SX....
+// ParseKeys parses the issuer's account seed (SA...) and the curve seed (SX...).
 func ParseKeys(issuerSeed, curveSeed []byte) (Keys, error) {
 	issuerSeed = bytes.TrimSpace(issuerSeed)
 	curveSeed = bytes.TrimSpace(curveSeed)
+
 	prefix, raw, err := nkeys.DecodeSeed(issuerSeed)
 	if err != nil || prefix != nkeys.PrefixByteAccount {
 		return Keys{}, bus.E(bus.Invalid, "the issuer seed is not an account seed (SA...)")
@@ -64,6 +65,7 @@ func ParseKeys(issuerSeed, curveSeed []byte) (Keys, error) {
 	if err != nil {
 		return Keys{}, bus.E(bus.Internal, "issuer: %w", err)
 	}
+
 	curve, err := nkeys.FromCurveSeed(curveSeed)
 	if err != nil {
 		return Keys{}, bus.E(bus.Invalid, "the xkey seed is not a curve seed (SX...)")
@@ -72,13 +74,14 @@ func ParseKeys(issuerSeed, curveSeed []byte) (Keys, error) {
 	if err != nil {
 		return Keys{}, bus.E(bus.Internal, "xkey: %w", err)
 	}
-	k := Keys{Issuer: IssuerKey{string(public), private}, Curve: CurveKey{Public: curvePublic}}
+
+	keys := Keys{Issuer: IssuerKey{string(public), private}, Curve: CurveKey{Public: curvePublic}}
 	_, curveRaw, err := nkeys.DecodeSeed(curveSeed)
 	if err != nil {
 		return Keys{}, bus.E(bus.Invalid, "the xkey seed is not a curve seed (SX...)")
 	}
-	copy(k.Curve.private[:], curveRaw)
-	return k, nil
+	copy(keys.Curve.private[:], curveRaw)
+	return keys, nil
 }
 
 // minter builds and signs authorization responses. No other code uses the issuer's private key.
@@ -87,7 +90,7 @@ type minter struct {
 	now  func() time.Time
 	rand io.Reader // for nonces and ids; a test of golden bytes replaces it
 
-	limitsMachines bool // see Config.MachineSessions
+	limitMachineSessions bool // see Config.MachineSessions
 
 	bufferPool sync.Pool // pool of *responseBuffers
 
@@ -106,6 +109,8 @@ type cachedPermissions struct {
 	permissions []byte
 }
 
+// newMinter returns a builder of authorization responses whose sessions last at most ttl. It returns an error if there
+// are no keys, or ttl is out of range.
 func newMinter(keys []Keys, ttl time.Duration, now func() time.Time) (*minter, error) {
 	if len(keys) == 0 {
 		return nil, bus.E(bus.Invalid, "no issuer key")
@@ -113,6 +118,7 @@ func newMinter(keys []Keys, ttl time.Duration, now func() time.Time) (*minter, e
 	if ttl < time.Minute || ttl > maxTTL {
 		return nil, bus.E(bus.Invalid, "the session TTL must be between 1m and 720h, not %s", ttl)
 	}
+
 	return &minter{ttl: ttl, now: now, rand: rand.Reader, bufferPool: sync.Pool{New: func() any {
 		return new(responseBuffers)
 	}}, permissionCache: map[bus.UserKey]cachedPermissions{}}, nil
@@ -120,22 +126,23 @@ func newMinter(keys []Keys, ttl time.Duration, now func() time.Time) (*minter, e
 
 // buildPermissions converts a user's access into NATS publish and subscribe permissions. An empty allow list would
 // allow everything, so a user who may not publish gets an explicit deny.
-func buildPermissions(a *access.Access) jwt.Permissions {
-	var p jwt.Permissions
-	publish, subscribe := a.Permissions()
-	for _, r := range publish {
-		p.Pub.Allow = append(p.Pub.Allow, r.Subject)
+func buildPermissions(userAccess *access.Access) jwt.Permissions {
+	var perms jwt.Permissions
+	publish, subscribe := userAccess.Permissions()
+	for _, rule := range publish {
+		perms.Pub.Allow = append(perms.Pub.Allow, rule.Subject)
 	}
-	for _, r := range subscribe {
-		p.Sub.Allow = append(p.Sub.Allow, formatRule(r))
+	for _, rule := range subscribe {
+		perms.Sub.Allow = append(perms.Sub.Allow, formatRule(rule))
 	}
-	for _, r := range a.DeniedQueues() {
-		p.Sub.Deny = append(p.Sub.Deny, formatRule(r))
+	for _, rule := range userAccess.DeniedQueues() {
+		perms.Sub.Deny = append(perms.Sub.Deny, formatRule(rule))
 	}
-	if len(p.Pub.Allow) == 0 {
-		p.Pub.Deny = []string{">"}
+
+	if len(perms.Pub.Allow) == 0 {
+		perms.Pub.Deny = []string{">"}
 	}
-	return p
+	return perms
 }
 
 // formatRule returns a rule as nats-server reads it.
@@ -152,8 +159,8 @@ const (
 	baseSubscriptions    = 512
 )
 
-// connLimits returns the limits of one connection: no more than the user needs for
-// their rooms. Lower limits in nats-server.conf still apply.
+// connLimits returns the subscription and payload limits of one connection: no more than the user needs for their
+// rooms. Lower limits in nats-server.conf still apply.
 func connLimits(a *access.Access) (subscriptions, payload int) {
 	payload = jwt.NoLimit
 	if !slices.ContainsFunc(a.Rooms, func(g access.Grant) bool { return g.Role.MayPublish() }) {
@@ -163,45 +170,51 @@ func connLimits(a *access.Access) (subscriptions, payload int) {
 }
 
 // validatePermissions is an independent safety check on the result of buildPermissions. It returns an error if the
-// permissions would allow everything, name another user, or let a client reply on a subject chosen by somebody else.
-func validatePermissions(p jwt.Permissions, user bus.UserKey) error {
-	if p.Resp != nil {
+// permissions would allow everything, refer to another user, or let a client reply on a subject chosen by somebody
+// else.
+func validatePermissions(perms jwt.Permissions, user bus.UserKey) error {
+	if perms.Resp != nil {
 		return errors.New("response permissions are never given")
 	}
-	for _, r := range []jwt.Permission{p.Pub, p.Sub} {
-		if r.Empty() {
+	for _, direction := range []jwt.Permission{perms.Pub, perms.Sub} {
+		if direction.Empty() {
 			return errors.New("a direction without rules would allow everything")
 		}
 	}
+
+	// The user may publish only to the gateway, in a room under their own key, and on a room's reply subject.
 	publishSubject := bus.RoomPublishBy(user)
-	gateway := bus.GatewayPublish(user)
-	for _, s := range p.Pub.Allow {
-		if slices.Contains(gateway, s) {
+	gatewaySubjects := bus.GatewayPublish(user)
+	for _, subject := range perms.Pub.Allow {
+		if slices.Contains(gatewaySubjects, subject) {
 			continue
 		}
-		if room, ok := roomFromSubject(s); !ok || (!isPartOf(publishSubject(room), s) && s != bus.RoomReply(room)) {
-			return fmt.Errorf("%s must not publish on %q", user, s)
+		if room, ok := roomFromSubject(subject); !ok || (!isPartOf(publishSubject(room), subject) && subject != bus.RoomReply(room)) {
+			return fmt.Errorf("%s must not publish on %q", user, subject)
 		}
 	}
-	own := bus.OwnQueues(user)
-	for _, rule := range p.Sub.Allow {
-		s, queue, named := strings.Cut(rule, " ")
-		if named && queue != own[0] && queue != own[1] {
+
+	// The user may subscribe only to rooms, their own inbox and notices, and service discovery. Any queue group must be
+	// their own.
+	ownQueues := bus.OwnQueues(user)
+	for _, rule := range perms.Sub.Allow {
+		subject, queue, hasQueue := strings.Cut(rule, " ")
+		if hasQueue && queue != ownQueues[0] && queue != ownQueues[1] {
 			return fmt.Errorf("%s must not join the queue group %q", user, queue)
 		}
-		room, ok := roomFromSubject(s)
-		isWholeRoom := s == bus.RoomSubscribe(room) || s == bus.FeedSubscribe(room) || s == bus.RequestSubscribe(room)
-		inRoom := ok && (isWholeRoom || isTopicRule(room, s))
-		if !inRoom && s != bus.InboxSubscribe(user) && s != bus.NoticeSubscribe(user) && s != bus.ServiceDiscovery {
-			return fmt.Errorf("%s must not subscribe to %q", user, s)
+		room, ok := roomFromSubject(subject)
+		isWholeRoom := subject == bus.RoomSubscribe(room) || subject == bus.FeedSubscribe(room) || subject == bus.RequestSubscribe(room)
+		inRoom := ok && (isWholeRoom || isTopicRule(room, subject))
+		if !inRoom && subject != bus.InboxSubscribe(user) && subject != bus.NoticeSubscribe(user) && subject != bus.ServiceDiscovery {
+			return fmt.Errorf("%s must not subscribe to %q", user, subject)
 		}
 	}
 	return nil
 }
 
-// isPartOf reports whether subject lies within all, a subject that ends in ">".
-func isPartOf(all, subject string) bool {
-	return strings.HasPrefix(subject, strings.TrimSuffix(all, ">"))
+// isPartOf reports whether subject lies within pattern, a subject that ends in ">".
+func isPartOf(pattern, subject string) bool {
+	return strings.HasPrefix(subject, strings.TrimSuffix(pattern, ">"))
 }
 
 // isTopicRule reports whether s allows subscribing to some topics of room. It must not end in "*", which nats-server would
@@ -226,86 +239,92 @@ func roomFromSubject(subject string) (bus.RoomID, bool) {
 
 // encodePermissions returns a user's permissions, limits and tags as JSON fields for the user JWT. The result is cached
 // until the user's access changes.
-func (m *minter) encodePermissions(a *access.Access) ([]byte, error) {
+func (m *minter) encodePermissions(userAccess *access.Access) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if r, ok := m.permissionCache[a.User.Key]; ok && r.access == a {
-		return r.permissions, nil
+	if cached, ok := m.permissionCache[userAccess.User.Key]; ok && cached.access == userAccess {
+		return cached.permissions, nil
 	}
-	p := buildPermissions(a)
-	if err := validatePermissions(p, a.User.Key); err != nil {
+
+	perms := buildPermissions(userAccess)
+	if err := validatePermissions(perms, userAccess.User.Key); err != nil {
 		return nil, err
 	}
+
 	var raw bytes.Buffer
 	enc := json.NewEncoder(&raw)
 	enc.SetEscapeHTML(false) // every subject ends in ">"
-	if err := enc.Encode(p); err != nil {
+	if err := enc.Encode(perms); err != nil {
 		return nil, err
 	}
-	members := bytes.TrimSuffix(bytes.TrimPrefix(raw.Bytes(), []byte("{")), []byte("}\n"))
-	subscriptions, payload := connLimits(a)
-	members = fmt.Appendf(members, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(a.Tags()))
+	fields := bytes.TrimSuffix(bytes.TrimPrefix(raw.Bytes(), []byte("{")), []byte("}\n")) // without the enclosing braces
+	subscriptions, payload := connLimits(userAccess)
+	fields = fmt.Appendf(fields, `,"subs":%d,"data":-1,"payload":%d,%s`, subscriptions, payload, encodeTags(userAccess.Tags()))
+
 	if len(m.permissionCache) > maxCachedPermissions {
 		clear(m.permissionCache)
 	}
-	m.permissionCache[a.User.Key] = cachedPermissions{a, members}
-	return members, nil
+	m.permissionCache[userAccess.User.Key] = cachedPermissions{userAccess, fields}
+	return fields, nil
 }
 
-// admit builds the encrypted authorization response that admits a client with the permissions in a. The server ignores
-// the response after expires.
-func (m *minter) admit(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
-	perms, err := m.encodePermissions(a)
+// admit builds the encrypted authorization response that admits a client to the rooms with the permissions in
+// userAccess. The server ignores the response after expires.
+func (m *minter) admit(authReq *authRequest, identity Request, userAccess *access.Access, expires time.Time) ([]byte, error) {
+	perms, err := m.encodePermissions(userAccess)
 	if err != nil {
 		return nil, err
 	}
-	return m.admitToAccount(c, req, a, sys.UserAccount, perms, m.limitedLength(c), expires)
+	return m.admitToAccount(authReq, identity, userAccess, sys.UserAccount, perms, m.limitedSessionLength(authReq), expires)
 }
 
 // admitSuspended builds the encrypted response that admits a suspended user to the account WAIT, where nobody can
 // publish. A denial would be worse, because most client libraries stop reconnecting after two denials. Some also drop a
 // denied subscription, so the client may subscribe to everything that a member may. It receives only the notices about
 // revocation and about too many connections.
-func (m *minter) admitSuspended(c *authRequest, req Request, a *access.Access, expires time.Time) ([]byte, error) {
-	u := a.User.Key
-	rooms := `"room.>","feed.>"`
-	if a.Gateway {
-		rooms += `,"ask.>","` + bus.ServiceDiscovery + `"`
+func (m *minter) admitSuspended(authReq *authRequest, identity Request, userAccess *access.Access, expires time.Time) ([]byte, error) {
+	key := userAccess.User.Key
+	roomSubjects := `"room.>","feed.>"`
+	if userAccess.Gateway {
+		roomSubjects += `,"ask.>","` + bus.ServiceDiscovery + `"`
 	}
+
 	perms := fmt.Appendf(nil, `"pub":{"deny":[">"]},"sub":{"allow":[%q,%q,%s],"deny":[%q]},"subs":%d,"data":-1,"payload":-1,%s`,
-		bus.InboxSubscribe(u), bus.NoticeSubscribe(u), rooms, bus.NoticeSubject(u, bus.NoticeAdmitted),
-		baseSubscriptions+subscriptionsPerRoom*len(a.Rooms), encodeTags(a.Tags()))
-	return m.admitToAccount(c, req, a, sys.SuspendedAccount, perms, m.limitedLength(c), expires)
+		bus.InboxSubscribe(key), bus.NoticeSubscribe(key), roomSubjects, bus.NoticeSubject(key, bus.NoticeAdmitted),
+		baseSubscriptions+subscriptionsPerRoom*len(userAccess.Rooms), encodeTags(userAccess.Tags()))
+	return m.admitToAccount(authReq, identity, userAccess, sys.SuspendedAccount, perms, m.limitedSessionLength(authReq), expires)
 }
 
 // admitToAccount builds the encrypted authorization response that admits a client to the given NATS account with the
-// JSON-encoded permissions perms. The session ends after length, or with a.
+// JSON-encoded permissions perms. The session lasts for sessionLen, or until userAccess expires if that is sooner. The
+// server ignores the response after expires.
 func (m *minter) admitToAccount(
-	c *authRequest, req Request, a *access.Access, account string, perms []byte, length time.Duration, expires time.Time,
+	authReq *authRequest, identity Request, userAccess *access.Access, account string, perms []byte, sessionLen time.Duration, expires time.Time,
 ) ([]byte, error) {
-	if a.User.Key != req.User {
+	if userAccess.User.Key != identity.User {
 		return nil, errors.New("the access belongs to another user")
 	}
-	until := m.now().Add(length).Unix()
-	if e := a.CredentialExpiry(); e != 0 {
-		until = min(until, e)
+
+	sessionEnd := m.now().Add(sessionLen).Unix()
+	if accessEnd := userAccess.CredentialExpiry(); accessEnd != 0 {
+		sessionEnd = min(sessionEnd, accessEnd)
 	}
-	return m.signSession(c, req, account, perms, until, expires)
+	return m.signSession(authReq, identity, account, perms, sessionEnd, expires)
 }
 
-// limitedLength returns the length of a session that is not open-ended.
-func (m *minter) limitedLength(c *authRequest) time.Duration {
+// limitedSessionLength returns the length of a session that is not open-ended.
+func (m *minter) limitedSessionLength(c *authRequest) time.Duration {
 	return sessionLength(m.ttl, c.serverID, c.clientID)
 }
 
-// signSession builds the encrypted authorization response for a session that lasts until the Unix time until.
-func (m *minter) signSession(c *authRequest, req Request, account string, perms []byte, until int64, expires time.Time) ([]byte, error) {
-	d := m.bufferPool.Get().(*responseBuffers)
-	defer m.bufferPool.Put(d)
-	d.claims = fmt.Appendf(d.claims[:0], userClaimsFormat,
-		account, until, m.tokenID(), m.now().Unix(), c.keys.Issuer.Public, req.User.NKey(), c.userNKey, perms, c.connectionType())
-	d.user = signJWT(d.user[:0], c, d.claims)
-	return m.sealResponse(d, c, "jwt", d.user, expires)
+// signSession builds the encrypted authorization response for a session that lasts until the Unix time sessionEnd.
+func (m *minter) signSession(authReq *authRequest, identity Request, account string, perms []byte, sessionEnd int64, expires time.Time) ([]byte, error) {
+	bufs := m.bufferPool.Get().(*responseBuffers)
+	defer m.bufferPool.Put(bufs)
+	bufs.claims = fmt.Appendf(bufs.claims[:0], userClaimsFormat,
+		account, sessionEnd, m.newJWTID(), m.now().Unix(), authReq.keys.Issuer.Public, identity.User.NKey(), authReq.userNKey, perms, authReq.connectionType())
+	bufs.user = signJWT(bufs.user[:0], authReq, bufs.claims)
+	return m.sealResponse(bufs, authReq, "jwt", bufs.user, expires)
 }
 
 // Format strings for the claims of the user JWT and of the authorization response. They are used instead of
@@ -320,41 +339,41 @@ const (
 	responseClaimsFormat = `{"aud":%q,"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub":%q,"nats":{"%s":"%s","type":"authorization_response","version":2}}`
 )
 
-// deny makes the encrypted answer that refuses a client.
-func (m *minter) deny(c *authRequest, expires time.Time) ([]byte, error) {
-	d := m.bufferPool.Get().(*responseBuffers)
-	defer m.bufferPool.Put(d)
-	return m.sealResponse(d, c, "error", []byte(DeniedMessage), expires)
+// deny builds the encrypted response that rejects a client.
+func (m *minter) deny(authReq *authRequest, expires time.Time) ([]byte, error) {
+	bufs := m.bufferPool.Get().(*responseBuffers)
+	defer m.bufferPool.Put(bufs)
+	return m.sealResponse(bufs, authReq, "error", []byte(DeniedMessage), expires)
 }
 
-// sealResponse builds, signs and encrypts an authorization response in which field is set to value. It uses d as
-// scratch space, and value may point into d. The returned slice is newly allocated, so the caller may keep it.
-func (m *minter) sealResponse(d *responseBuffers, c *authRequest, field string, value []byte, expires time.Time) ([]byte, error) {
-	d.claims = fmt.Appendf(d.claims[:0], responseClaimsFormat,
-		c.serverID, expires.Unix(), m.tokenID(), m.now().Unix(), c.keys.Issuer.Public, c.userNKey, field, value)
-	d.response = signJWT(d.response[:0], c, d.claims)
+// sealResponse builds, signs and encrypts an authorization response in which field is set to value. It uses bufs as
+// scratch space, and value may point into bufs. The returned slice is newly allocated, so the caller may keep it.
+func (m *minter) sealResponse(bufs *responseBuffers, authReq *authRequest, field string, value []byte, expires time.Time) ([]byte, error) {
+	bufs.claims = fmt.Appendf(bufs.claims[:0], responseClaimsFormat,
+		authReq.serverID, expires.Unix(), m.newJWTID(), m.now().Unix(), authReq.keys.Issuer.Public, authReq.userNKey, field, value)
+	bufs.response = signJWT(bufs.response[:0], authReq, bufs.claims)
+
 	var nonce [sealNonceSize]byte
 	if _, err := io.ReadFull(m.rand, nonce[:]); err != nil {
 		return nil, fmt.Errorf("randomness: %w", err)
 	}
-	out := make([]byte, 0, len(sealVersion)+len(nonce)+box.Overhead+len(d.response))
-	out = append(append(out, sealVersion...), nonce[:]...)
-	return box.SealAfterPrecomputation(out, d.response, &nonce, c.sharedKey), nil
+	sealed := make([]byte, 0, len(sealVersion)+len(nonce)+box.Overhead+len(bufs.response))
+	sealed = append(append(sealed, sealVersion...), nonce[:]...)
+	return box.SealAfterPrecomputation(sealed, bufs.response, &nonce, authReq.sharedKey), nil
 }
 
 var jwtHeader = base64.RawURLEncoding.EncodeToString([]byte(`{"typ":"JWT","alg":"` + jwt.AlgorithmNkey + `"}`))
 
-// signJWT writes a JWT with these claims (JSON) into out, which must be empty, and
-// returns the extended slice.
-func signJWT(out []byte, c *authRequest, claims []byte) []byte {
+// signJWT writes a JWT with these claims (JSON) into out, which must be empty, and returns the extended slice.
+func signJWT(out []byte, authReq *authRequest, claims []byte) []byte {
 	enc := base64.RawURLEncoding
 	out = append(append(out, jwtHeader...), '.')
 	out = enc.AppendEncode(out, claims)
-	sig := ed25519.Sign(c.keys.Issuer.private, out)
+	sig := ed25519.Sign(authReq.keys.Issuer.private, out)
 	return enc.AppendEncode(append(out, '.'), sig)
 }
 
-func (m *minter) tokenID() string {
+func (m *minter) newJWTID() string {
 	var b [16]byte
 	_, _ = io.ReadFull(m.rand, b[:]) // never fails since Go 1.24, and an id of zeros would do no harm
 	return hex.EncodeToString(b[:])

@@ -6,10 +6,11 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file keeps the programs of a lost cluster reconnecting until its users are restored. Most programs would
-// stop for good if they were refused.
+// This file keeps the applications of a lost cluster reconnecting until its users are restored. Most applications would
+// stop permanently if they were rejected.
 
-// ProbeName is the name of the connections with which an auth service checks at its start that an unknown key is refused.
+// ProbeName is the name of the connections with which an auth service checks at its start that an unknown key is
+// rejected.
 const ProbeName = "unibus-authcallout probe"
 
 // restoreNoticeTTL is how long after its last notice a restore counts as running. That also covers a View which lags behind it.
@@ -20,31 +21,35 @@ func (s *Service) handleRestoreNotice(*nats.Msg) {
 	s.lastRestoreNotice.Store(&now)
 }
 
-// userSupply says whether users may still be missing from the records, because the cluster is empty or a restore is running.
-type userSupply struct {
+// userRecordStatus says whether users may still be missing from the records, because the cluster is empty or a restore is running.
+type userRecordStatus struct {
 	isEmpty     bool
 	isRestoring bool
 }
 
-// decideUnknown decides about a key or login token that no record has, given the refusal that it normally gets. The probes of
-// unibus test that refusal, and so always get it. Anybody may use a probe's name, but gains only a refusal. It is a pure function.
-func decideUnknown(refusal outcome, clientName string, users userSupply) outcome {
+// decideUnknown returns the outcome for a key or login token that is in no record. That is normally rejection. While
+// users may still be missing from the records, the login is closed instead, so that the client keeps retrying. It is a
+// pure function.
+func decideUnknown(rejection outcome, clientName string, records userRecordStatus) outcome {
 	switch {
 	case clientName == ProbeName || clientName == doctorName:
-		return refusal
-	case users.isEmpty:
+		// unibus's own test logins check for the rejection, and so always get it. Anybody may use their names, but
+		// gains only a rejection.
+		return rejection
+	case records.isEmpty:
 		return closeOutcome("no_users", nil)
-	case users.isRestoring:
+	case records.isRestoring:
 		return closeOutcome("restoring", nil)
 	}
-	return refusal
+	return rejection
 }
 
-// refuseOrCloseUnknown applies decideUnknown to the present state.
-func (s *Service) refuseOrCloseUnknown(c *authRequest, refusal outcome) outcome {
-	noticed := s.lastRestoreNotice.Load()
-	return decideUnknown(refusal, c.clientName, userSupply{
+// rejectOrCloseUnknown returns rejection for a client with an unknown credential. If the cluster has no users yet or is
+// being restored, it returns an outcome that makes the client retry instead: see decideUnknown.
+func (s *Service) rejectOrCloseUnknown(authReq *authRequest, rejection outcome) outcome {
+	lastNotice := s.lastRestoreNotice.Load()
+	return decideUnknown(rejection, authReq.clientName, userRecordStatus{
 		isEmpty:     s.view.State().UserRecordCount() == 0,
-		isRestoring: noticed != nil && s.cfg.Now().Sub(*noticed) < restoreNoticeTTL,
+		isRestoring: lastNotice != nil && s.cfg.Now().Sub(*lastNotice) < restoreNoticeTTL,
 	})
 }

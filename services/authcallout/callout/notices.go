@@ -11,103 +11,120 @@ import (
 )
 
 // notifyGainedAccess asks a user's clients to reconnect if their connections have fewer permissions, or expire earlier,
-// than the user's current access a allows. It also sends the user a notice about the new permissions.
-func (e *Enforcer) notifyGainedAccess(u *userConns, conns []*connection, before, a *access.Access) {
+// than the user's current access allows. It also sends the user a notice about what has changed since their previous
+// access.
+func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, previous, current *access.Access) {
 	now := e.cfg.Now()
-	if !decide(a, nil, now).allow {
+	if !decide(current, nil, now).allow {
 		return
 	}
+
 	notified := false
-	for _, c := range conns {
-		s := c.WithAssumedRights(cmp.Or(before, a))
-		part, _ := a.ForLogin(s.Login, now)
-		if c.kick != nil || c.hintedAccess == a || part == nil {
+	for _, conn := range conns {
+		session := conn.WithAssumedRights(cmp.Or(previous, current))
+		scoped, _ := current.ForLogin(session.Login, now)
+
+		// Skip a connection that is being closed, has already been asked, or is no longer allowed.
+		if conn.kick != nil || conn.hintedAccess == current || scoped == nil {
 			continue
 		}
-		endsTooEarly := expiresTooEarly(s, a, c.renewalHorizon(e.cfg.TTL, now), now)
-		if !s.Lacks(part, now) && !endsTooEarly {
+		endsTooEarly := expiresTooEarly(session, current, conn.renewalHorizon(e.cfg.TTL, now), now)
+		if !session.Lacks(scoped, now) && !endsTooEarly {
 			continue
 		}
-		if !e.isNotifierFor(c.id.server.node) {
-			if before != a { // check again when the lease of the responsible instance would have expired
+
+		// Only one instance notifies each node's clients.
+		if !e.isNotifierFor(conn.id.server.node) {
+			if previous != current { // check again once the responsible instance's lease would have expired
 				e.scheduleSweep(now.Add(lease.MaxLease + 2*maxClockSkew))
 			}
 			continue
 		}
-		c.hintedAccess = a
-		if !notified && s.Login.Account == "" { // no notice reaches an application account
+
+		conn.hintedAccess = current
+		if !notified && session.Login.Account == "" { // no notice reaches an application account
 			notified = true
-			var what []notice
-			if before != nil && before != a {
-				what = diffNotices(before, a, e.view.State())
+			var notices []notice
+			if previous != nil && previous != current {
+				notices = diffNotices(previous, current, e.view.State())
 			}
-			e.notify(u.key, append(what, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
+			e.notify(user.key, append(notices, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
 		}
-		if s.Suffices(part) && !endsTooEarly { // only the Go SDK acts on the notice; other clients lose nothing
+
+		// The session misses nothing, so don't force a reconnect. Only the Go SDK acts on the notice, and other clients
+		// lose nothing.
+		if session.Suffices(scoped) && !endsTooEarly {
 			continue
 		}
-		e.requestReconnect(c, "widened", func() bool { return c.hintedAccess == a })
+		e.requestReconnect(conn, "widened", func() bool { return conn.hintedAccess == current })
 	}
 }
 
 // isNotifierFor reports whether this instance is responsible for sending reconnect requests and notices to the clients
 // on node. All instances see the same state, so one sender is enough: the instance on that node, or else the first by
 // name. If instances disagree, two may send. A duplicate costs one more reconnect, whereas a missing one would leave
-// the user without access to a room. Instances of the first release are never chosen, because they notify only the
-// users they admitted.
+// the user without access to a room.
 func (e *Enforcer) isNotifierFor(node string) bool {
 	notifier := ""
-	for _, h := range e.view.Holders() {
-		if h.Service != "authcallout" || h.MaxLevel() == stream.FirstLevel {
+	for _, holder := range e.view.Holders() {
+		// Instances of the first release are never chosen, because they notify only the users they admitted.
+		if holder.Service != "authcallout" || holder.MaxLevel() == stream.FirstLevel {
 			continue
 		}
-		if h.Node == node {
+		if holder.Node == node {
 			return node == e.cfg.Node
 		}
-		if notifier == "" || h.Node < notifier {
-			notifier = h.Node
+		if notifier == "" || holder.Node < notifier {
+			notifier = holder.Node
 		}
 	}
 	return notifier == e.cfg.Node
 }
 
-// notifyLostAccess sends a user a notice about lost permissions. The notice may arrive too late, because the connection
-// is about to be closed. A revoked user cannot be notified later, so every instance sends the notice of a revocation.
-// In that case flushFirst is true, and the caller must flush the notice before closing any connection.
-func (e *Enforcer) notifyLostAccess(u *userConns, before, a *access.Access) (flushFirst bool) {
-	isRevoked := a != nil && a.User.Status == bus.Revoked
-	wasRevoked := before != nil && before.User.Status == bus.Revoked
+// notifyLostAccess sends a user a notice about the permissions that they have lost between their previous and current
+// access. The notice may arrive too late, because the connection is about to be closed. If flushFirst is true, the
+// caller must flush the notice before closing any connection.
+func (e *Enforcer) notifyLostAccess(user *userConns, previous, current *access.Access) (flushFirst bool) {
+	isRevoked := current != nil && current.User.Status == bus.Revoked
+	wasRevoked := previous != nil && previous.User.Status == bus.Revoked
+
+	// A revoked user cannot be notified later, so every instance sends this notice, and has it flushed first.
 	if isRevoked && !wasRevoked {
-		if to := a.User.RotatedTo; to != nil { // if a thief has rotated the key, this notice tells the owner
-			e.notify(u.key, []notice{{bus.NoticeRotated, bus.Notice{V: 1, Key: to}}})
+		if newKey := current.User.RotatedTo; newKey != nil { // if a thief has rotated the key, this notice tells the owner
+			e.notify(user.key, []notice{{bus.NoticeRotated, bus.Notice{V: 1, Key: newKey}}})
 		}
-		e.notify(u.key, []notice{{bus.NoticeRevoked, bus.Notice{V: 1}}})
+		e.notify(user.key, []notice{{bus.NoticeRevoked, bus.Notice{V: 1}}})
 		return e.flush != nil
 	}
-	if a == nil || before == nil || before == a || !access.HasExtraRights(a.Rooms, before.Rooms) || !decide(a, nil, e.cfg.Now()).allow {
+
+	// Otherwise notify only a user who has lost a room permission and may still connect.
+	if current == nil || previous == nil || previous == current || !access.HasExtraRights(current.Rooms, previous.Rooms) ||
+		!decide(current, nil, e.cfg.Now()).allow {
 		return false
 	}
-	for _, c := range u.conns {
-		if e.isNotifierFor(c.id.server.node) {
-			e.notify(u.key, diffNotices(before, a, e.view.State()))
+	for _, conn := range user.conns {
+		if e.isNotifierFor(conn.id.server.node) {
+			e.notify(user.key, diffNotices(previous, current, e.view.State()))
 			return false
 		}
 	}
 	return false
 }
 
-// notifyOtherUsers sends the notices about change c that go to invitees and room owners. An invited user is told of the
+// notifyOtherUsers sends the notices about a change that go to invitees and room owners. An invited user is told of the
 // invitation. The owners of an encrypted room are told if the room may need a new key.
-func (e *Enforcer) notifyOtherUsers(c access.Change) {
+func (e *Enforcer) notifyOtherUsers(change access.Change) {
+	// These notices belong to no node, so the first instance by name sends them.
 	if !e.isNotifierFor("") {
 		return
 	}
-	if m, ok := e.view.State().Invited(c); ok {
-		e.notify(m.User, []notice{{bus.NoticeInvited, bus.Notice{V: 1, Room: m.Room, Role: m.Role}}})
+
+	if invitation, ok := e.view.State().Invited(change); ok {
+		e.notify(invitation.User, []notice{{bus.NoticeInvited, bus.Notice{V: 1, Room: invitation.Room, Role: invitation.Role}}})
 	}
-	for room, owners := range e.view.State().OwnersToNotify(c) {
-		for _, k := range owners {
-			e.notify(k, []notice{{bus.NoticeRekey, bus.Notice{V: 1, Room: room}}})
+	for room, owners := range e.view.State().OwnersToNotify(change) {
+		for _, owner := range owners {
+			e.notify(owner, []notice{{bus.NoticeRekey, bus.Notice{V: 1, Room: room}}})
 		}
 	}
 }
@@ -119,44 +136,49 @@ type notice struct {
 
 // diffNotices returns one notice for each room that a user joined, left or changed role in between before and after.
 // The rooms of both must be sorted. It is a pure function.
-func diffNotices(before, after *access.Access, state access.State) (out []notice) {
-	was := map[bus.RoomID]access.Grant{}
-	for _, g := range before.Rooms {
-		was[g.Room] = g
+func diffNotices(before, after *access.Access, state access.State) (notices []notice) {
+	remaining := map[bus.RoomID]access.Grant{}
+	for _, grant := range before.Rooms {
+		remaining[grant.Room] = grant
 	}
-	for _, g := range after.Rooms {
-		old, wasMember := was[g.Room]
-		delete(was, g.Room)
+
+	for _, grant := range after.Rooms {
+		oldGrant, wasMember := remaining[grant.Room]
+		delete(remaining, grant.Room)
 		kind := bus.NoticeRole
 		switch {
 		case !wasMember:
 			kind = bus.NoticeAdded
-		case old.Role == g.Role:
+		case oldGrant.Role == grant.Role:
 			continue
 		}
-		out = append(out, notice{kind, bus.Notice{V: 1, Room: g.Room, Role: g.Role, Durable: g.Durable}})
+		notices = append(notices, notice{kind, bus.Notice{V: 1, Room: grant.Room, Role: grant.Role, Durable: grant.Durable}})
 	}
-	for _, g := range before.Rooms {
-		if _, lost := was[g.Room]; !lost {
+
+	// The rooms that remain in the map are those that the user has lost.
+	for _, grant := range before.Rooms {
+		if _, lost := remaining[grant.Room]; !lost {
 			continue
 		}
 		kind := bus.NoticeRemoved
-		if room, _, _ := state.Room(g.Room); room.Status == bus.RoomArchived {
+		if room, _, _ := state.Room(grant.Room); room.Status == bus.RoomArchived {
 			kind = bus.NoticeArchived
 		}
-		out = append(out, notice{kind, bus.Notice{V: 1, Room: g.Room}})
+		notices = append(notices, notice{kind, bus.Notice{V: 1, Room: grant.Room}})
 	}
-	return out
+	return notices
 }
 
-func (e *Enforcer) notify(k bus.UserKey, notices []notice) {
+// notify publishes notices to the user with the given key, once mu is released. A failure is only logged.
+func (e *Enforcer) notify(key bus.UserKey, notices []notice) {
 	if e.publish == nil {
 		return
 	}
+
 	for _, n := range notices {
 		body, _ := json.Marshal(n.body)
 		e.afterUnlock = append(e.afterUnlock, func() {
-			if err := e.publish(bus.NoticeSubject(k, n.kind), body); err != nil {
+			if err := e.publish(bus.NoticeSubject(key, n.kind), body); err != nil {
 				e.cfg.Log.Warn("a notice was not sent", "err", err)
 			}
 		})

@@ -10,30 +10,33 @@ import (
 	"unibus.internal/internal/backuplogin"
 )
 
-// This file decides which sessions are open-ended: not closed for their age. The age matters only on a node that no revoke reaches.
-// The auth service of that node knows that it has no lease, and closes its connections itself: see CloseOverdue.
+// This file decides which sessions are open-ended: not closed for their age. The age matters only on a node that no
+// revocation reaches. The auth service of that node knows that it has no lease, and closes its connections itself: see
+// CloseOverdue.
 
 // openEndedLength is the lifetime of the credential of an open-ended session. It also caps far expiries of users, because the timer
 // of nats-server overflows after 292 years.
 const openEndedLength = 100 * 365 * 24 * time.Hour
 
-// mayBeOpenEnded reports whether an active user's session may be open-ended. It is a pure function.
-func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitsMachines bool) bool {
+// mayBeOpenEnded reports whether an active user's session may be open-ended, that is, have no maximum length. That is
+// only for machine users in application accounts, and only if limitMachineSessions is false. It is a pure function.
+func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitMachineSessions bool) bool {
 	switch {
-	case limitsMachines, login.Account == "":
+	case limitMachineSessions, login.Account == "":
 		return false
-	case login.Workload.ID != "": // only a login checks the platform's token
+	case login.Workload.ID != "": // the platform's token is checked only at login
 		return false
-	case kind.UsesSSO(): // only a login takes the lookup of streams from a limited member of a group
+	case kind.UsesSSO(): // a group member whose permissions are limited loses the stream lookup permission only at the next login
 		return false
 	}
 	return kind.IsMachine()
 }
 
-// isMove reports whether a session is that of an admin's migrate copy, which is open-ended up to backuplogin.MaxSession. Any client can
-// claim that name, but an admin could as well create a machine. It is a pure function.
-func isMove(user bus.User, login access.Login, clientName string, limitsMachines bool) bool {
-	isLimited := limitsMachines || login.Account == "" || login.Workload.ID != "" || user.Kind().UsesSSO()
+// isAdminMigration reports whether a session is that of an admin running "unibusctl migrate copy", which may last up to
+// backuplogin.MaxSession. Any client can claim that client name, but an admin could just as well create a machine user.
+// It is a pure function.
+func isAdminMigration(user bus.User, login access.Login, clientName string, limitMachineSessions bool) bool {
+	isLimited := limitMachineSessions || login.Account == "" || login.Workload.ID != "" || user.Kind().UsesSSO()
 	return !isLimited && user.Role == bus.Admin && clientName == backuplogin.MoveClientName
 }
 
@@ -57,19 +60,21 @@ func (e *Enforcer) staysOpenEnded(c *connection) bool {
 	if a == nil {
 		return false
 	}
-	return mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions) || isMove(a.User, c.Login, c.name, e.cfg.MachineSessions)
+	return mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions) || isAdminMigration(a.User, c.Login, c.name, e.cfg.MachineSessions)
 }
 
-// CloseOverdue closes the connections to the local server that are older than the TTL. Call it while this instance has had no lease
-// for that long. A younger connection was admitted under the lease of another instance.
+// CloseOverdue closes the connections to the local server that are older than the session TTL. Call it while this
+// instance has had no lease for that long, and so may have missed revocations. A younger connection was admitted under
+// the lease of another instance.
 func (e *Enforcer) CloseOverdue() {
 	e.mu.Lock()
 	defer e.unlock()
+
 	now := e.cfg.Now()
-	for _, c := range e.table.byID {
-		age := max(now.Sub(c.Start), now.Sub(c.firstSeen)) // the wall clock may have been set back
-		if c.id.server.node == e.cfg.Node && age >= e.cfg.TTL {
-			e.kick(c, "lease_overdue")
+	for _, conn := range e.table.byID {
+		age := max(now.Sub(conn.Start), now.Sub(conn.firstSeen)) // the wall clock may have been set back
+		if conn.id.server.node == e.cfg.Node && age >= e.cfg.TTL {
+			e.kick(conn, "lease_overdue")
 		}
 	}
 }

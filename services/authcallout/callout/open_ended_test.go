@@ -52,7 +52,7 @@ func TestOnlyMachinesInAccountsAreOpenEnded(t *testing.T) {
 		"a person":       {func(l *login) { l.Machine = false }, session},
 		"single sign-on": {func(l *login) { l.Account = &bus.Account{} }, session},
 		"a workload":     {func(l *login) { l.req.workload.ID = "w" }, session},
-		"the setting":    {func(l *login) { l.limitsMachines = true }, session},
+		"the setting":    {func(l *login) { l.limitMachineSessions = true }, session},
 		"in the rooms":   {func(l *login) { l.mint = l.admit }, session},
 		"suspended":      {func(l *login) { l.mint = l.admitSuspendedFromApp }, session},
 
@@ -61,7 +61,7 @@ func TestOnlyMachinesInAccountsAreOpenEnded(t *testing.T) {
 		"a member's move":          {moving(func(l *login) { l.Role = bus.Member }), session},
 		"an admin's other program": {moving(func(l *login) { l.client.clientName = "nats" }), session},
 		"a move by single sign-on": {moving(func(l *login) { l.Account = &bus.Account{} }), session},
-		"a move and the setting":   {moving(func(l *login) { l.limitsMachines = true }), session},
+		"a move and the setting":   {moving(func(l *login) { l.limitMachineSessions = true }), session},
 		"a move in the rooms":      {moving(func(l *login) { l.mint = l.admit }), session},
 	} {
 		keys := newKeyFixture(t)

@@ -26,11 +26,12 @@ func newRequestQueue() *requestQueue {
 
 func (q *requestQueue) depth() int { return len(q.ready) }
 
-// push adds a request. If the queue is full, the oldest one makes room for it.
-func (q *requestQueue) push(j authJob) (dropped authJob, isFull bool) {
+// push adds a request. If the queue is full, it drops and returns the oldest one to make room.
+func (q *requestQueue) push(job authJob) (dropped authJob, isFull bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.jobs = append(q.jobs, j)
+
+	q.jobs = append(q.jobs, job)
 	if len(q.jobs) > maxQueuedRequests {
 		return q.removeOldest(), true
 	}
@@ -38,14 +39,17 @@ func (q *requestQueue) push(j authJob) (dropped authJob, isFull bool) {
 	return authJob{}, false
 }
 
-// pop returns the next request, for a caller that has received from ready. One that is past its Deadline goes first, because its
-// login is now to be closed.
+// pop removes and returns the next request to handle. The caller must have received from ready first.
 func (q *requestQueue) pop(now time.Time) authJob {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
+	// Normally take the oldest request. Also take it if it is past its Deadline, because its login must then be closed.
 	if age := now.Sub(q.jobs[0].received); age < backlogAge || age > Deadline {
 		return q.removeOldest()
 	}
+
+	// The queue is overloaded, so take the newest, whose client is most likely still waiting.
 	last := len(q.jobs) - 1
 	newest := q.jobs[last]
 	q.jobs[last] = authJob{}

@@ -15,16 +15,18 @@ type RateLimit struct {
 	PerSecond, Burst int
 }
 
-// DefaultRateLimit is for a program that connects over and over. Replicas add to its burst: see connectLimiter.
+// DefaultRateLimit is meant to slow down an application that connects over and over. An application with many instances
+// gets a larger burst: see connectLimiter.
 const DefaultRateLimit = "20:400"
 
-// ParseRateLimit parses "20:400": 20 connects a second, and 400 at once.
+// ParseRateLimit parses a limit such as "20:400", which means 20 connects a second, and a burst of 400.
 func ParseRateLimit(s string) (RateLimit, error) {
 	var limit RateLimit
 	const maxRate = 1_000_000
 	_, err := fmt.Sscanf(s, "%d:%d", &limit.PerSecond, &limit.Burst)
 	isCanonical := fmt.Sprintf("%d:%d", limit.PerSecond, limit.Burst) == s
 	isInRange := min(limit.PerSecond, limit.Burst) >= 1 && max(limit.PerSecond, limit.Burst) <= maxRate
+
 	if err != nil || !isCanonical || !isInRange {
 		return RateLimit{}, bus.E(bus.Invalid, "rate %q is not PER_SECOND:BURST, such as %s", s, DefaultRateLimit)
 	}
@@ -34,81 +36,92 @@ func ParseRateLimit(s string) (RateLimit, error) {
 const (
 	// maxTrackedUsers limits the number of users that a connectLimiter tracks in memory.
 	maxTrackedUsers = 16 << 10
-	// loginsPerReplica is what each replica adds to the burst. It is more than one, because in an overload a client needs
-	// several attempts.
-	loginsPerReplica = 4
-	// replicaMemory is how long replicas still count after they have lost their connections.
-	replicaMemory = 10 * time.Minute
+	// burstPerInstance is what each further instance of an application adds to the burst. It is more than one, because
+	// in an overload a client needs several attempts.
+	burstPerInstance = 4
+	// peakRetention is how long an application's instances still count after they have lost their connections.
+	peakRetention = 10 * time.Minute
 )
 
-// connectLimiter rate-limits connects per user. Without it a client that reconnects in a loop could starve all other users.
+// connectLimiter rate-limits connects per user. Without it a client that reconnects in a loop could starve all other
+// users.
 //
-// A loop has few connections at a time, and the replicas of a service have many. So the burst grows with the most connections
-// that were recently open at once.
+// A loop has few connections at a time, whereas an application with many instances has many. So the burst grows with
+// the most connections that were recently open at once.
 type connectLimiter struct {
 	limit RateLimit
 
 	mu         sync.Mutex
 	refilledAt map[bus.UserKey]time.Time // when each user's burst is fully replenished
-	replicas   map[bus.UserKey]replicaCount
-	prunedAt   time.Time // when replicas last lost its outdated entries
+	connCounts map[bus.UserKey]appConnCount
+	prunedAt   time.Time // when outdated entries were last removed from connCounts
 }
 
 func newConnectLimiter(limit RateLimit) *connectLimiter {
-	return &connectLimiter{limit: limit, refilledAt: map[bus.UserKey]time.Time{}, replicas: map[bus.UserKey]replicaCount{}}
+	return &connectLimiter{limit: limit, refilledAt: map[bus.UserKey]time.Time{}, connCounts: map[bus.UserKey]appConnCount{}}
 }
 
-// replicaCount is the number of connections of one credential to application accounts, on all nodes.
-type replicaCount struct {
+// appConnCount is the number of connections of one credential to application accounts, on all nodes.
+type appConnCount struct {
 	open, peak int
 	peakAt     time.Time
 }
 
-func (r replicaCount) recentPeak(now time.Time) int {
-	if now.Sub(r.peakAt) > replicaMemory {
+// recentPeak returns the most connections that were open at once within peakRetention, or else the current number.
+func (r appConnCount) recentPeak(now time.Time) int {
+	if now.Sub(r.peakAt) > peakRetention {
 		return r.open
 	}
 	return r.peak
 }
 
-// countReplicas notes that a connection has opened (+1) or closed (-1).
-func (c *connectLimiter) countReplicas(k bus.UserKey, change int, now time.Time) {
+// updateConnCount records that a connection with this rate limit key has opened (delta is +1) or closed (-1), and
+// updates the recent peak.
+func (c *connectLimiter) updateConnCount(key bus.UserKey, delta int, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := c.replicas[k]
-	if most := max(r.open, r.open+change); most >= r.recentPeak(now) {
-		r.peak = most
-		r.peakAt = now
+
+	count := c.connCounts[key]
+	if most := max(count.open, count.open+delta); most >= count.recentPeak(now) {
+		count.peak = most
+		count.peakAt = now
 	}
-	r.open += change
-	c.replicas[k] = r
-	if now.Sub(c.prunedAt) > replicaMemory {
+	count.open += delta
+	c.connCounts[key] = count
+
+	// Now and then, forget the keys without recent connections.
+	if now.Sub(c.prunedAt) > peakRetention {
 		c.prunedAt = now
-		maps.DeleteFunc(c.replicas, func(_ bus.UserKey, r replicaCount) bool { return r.recentPeak(now) == 0 })
+		maps.DeleteFunc(c.connCounts, func(_ bus.UserKey, other appConnCount) bool { return other.recentPeak(now) == 0 })
 	}
 }
 
-// allow counts one connect, and returns false if the user has exceeded the rate limit.
-func (c *connectLimiter) allow(k bus.UserKey, now time.Time) bool {
-	every := time.Second / time.Duration(c.limit.PerSecond)
+// allow counts one connect, and returns false if the user or credential with this key has exceeded the rate limit.
+func (c *connectLimiter) allow(key bus.UserKey, now time.Time) bool {
+	costPerConnect := time.Second / time.Duration(c.limit.PerSecond)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	furtherReplicas := max(0, c.replicas[k].recentPeak(now)-1)
-	burst := time.Duration(c.limit.Burst+loginsPerReplica*furtherReplicas) * every
-	used := max(0, c.refilledAt[k].Sub(now))
+
+	// This is a token bucket, measured in time: burst is its capacity, and used is how long it will take to refill.
+	extraInstances := max(0, c.connCounts[key].recentPeak(now)-1)
+	burst := time.Duration(c.limit.Burst+burstPerInstance*extraInstances) * costPerConnect
+	used := max(0, c.refilledAt[key].Sub(now))
 	if used > burst { // the burst has shrunk, and the user must not wait for the difference
-		c.refilledAt[k] = now.Add(burst)
+		c.refilledAt[key] = now.Add(burst)
 	}
-	if used+every > burst {
+	if used+costPerConnect > burst {
 		return false
 	}
+
+	// Limit the memory, by forgetting the keys whose buckets are full again.
 	if len(c.refilledAt) >= maxTrackedUsers {
-		maps.DeleteFunc(c.refilledAt, func(_ bus.UserKey, at time.Time) bool { return at.Before(now) })
-		if len(c.refilledAt) > maxTrackedUsers/2 { // only unregistered clients, which can generate any number of keys, are so many
+		maps.DeleteFunc(c.refilledAt, func(_ bus.UserKey, refilledAt time.Time) bool { return refilledAt.Before(now) })
+		if len(c.refilledAt) > maxTrackedUsers/2 { // only unregistered clients, which can generate any number of keys, are so numerous
 			clear(c.refilledAt)
 		}
 	}
-	c.refilledAt[k] = now.Add(used + every)
+
+	c.refilledAt[key] = now.Add(used + costPerConnect)
 	return true
 }
 
@@ -116,8 +129,8 @@ func (c *connection) rateLimitKey() bus.UserKey {
 	return Request{User: c.owner.key, tokenID: c.Login.Token, workload: c.Login.Workload}.rateLimitKey()
 }
 
-// rateLimitKey returns whose rate a request uses up. Each login token and workload login has a rate of its own, so that a program
-// which keeps trying a revoked token cannot delay its user's other programs.
+// rateLimitKey returns the key whose rate limit a request counts against. Each login token and workload login has its
+// own limit, so that an application which keeps trying a revoked token cannot delay its user's other applications.
 func (r Request) rateLimitKey() bus.UserKey {
 	id := r.tokenID + r.workload.ID
 	if id == "" {

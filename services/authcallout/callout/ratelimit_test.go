@@ -48,9 +48,9 @@ func TestReplicasAreNoLoop(t *testing.T) {
 	service, looping := bus.UserKey{1}, bus.UserKey{2}
 	connect := func(who bus.UserKey, stays bool) (admitted int) {
 		for ; admitted < replicas && c.allow(who, now); admitted++ {
-			c.countReplicas(who, +1, now)
+			c.updateConnCount(who, +1, now)
 			if !stays {
-				c.countReplicas(who, -1, now)
+				c.updateConnCount(who, -1, now)
 			}
 		}
 		return admitted
@@ -63,14 +63,14 @@ func TestReplicasAreNoLoop(t *testing.T) {
 			t.Fatalf("round %d: %d replicas got in", round, n)
 		}
 		for range replicas { // as after a change of their grant
-			c.countReplicas(service, -1, now)
+			c.updateConnCount(service, -1, now)
 		}
 	}
 	if n := connect(service, false) + connect(service, false); n != 1026 {
 		t.Errorf("a loop beside the replicas got in %d times", n)
 	}
-	now = now.Add(replicaMemory + time.Second)
-	if n := connect(service, false); n != 30 || len(c.replicas) != 1 {
-		t.Errorf("long after the replicas, a loop got in %d times, and %d credentials are remembered", n, len(c.replicas))
+	now = now.Add(peakRetention + time.Second)
+	if n := connect(service, false); n != 30 || len(c.connCounts) != 1 {
+		t.Errorf("long after the replicas, a loop got in %d times, and %d credentials are remembered", n, len(c.connCounts))
 	}
 }

@@ -10,10 +10,11 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file closes connections that are allowed, so that their clients connect again and get a new credential or
-// more rights. A client that follows the hint, such as the Go SDK, loses no message, because it opens the new
-// connection before it closes the old one. The standard NATS libraries pass the hint on as the notice of a server's
-// shutdown, on which some programs stop. So connections to application accounts get no hint.
+// This file closes connections that are allowed, so that their clients connect again and get a new credential or more
+// permissions. It first sends a hint, which is nats-server's lame duck notice. A client that follows the hint, such as
+// the Go SDK, loses no message, because it opens the new connection before it closes the old one. The standard NATS
+// libraries pass the hint on as the notice of a server's shutdown, on which some applications stop. So connections to
+// application accounts get no hint.
 
 const (
 	// reconnectTimeout is how long a client has to reconnect after a hint.
@@ -21,52 +22,55 @@ const (
 	// drainTimeout is the time from the hint until the old connection is closed, if the client has opened a new one.
 	// It lets the client drain the old connection.
 	drainTimeout = 35 * time.Second
-	// lastCloseMargin is how long before the expiry of its credential a connection is closed at the latest. A credential's expiry is
+	// expiryCloseMargin is how long before the expiry of its credential a connection is closed at the latest. A credential's expiry is
 	// rounded down to a second, and comes from the clock of another node.
-	lastCloseMargin = time.Second + maxClockSkew
+	expiryCloseMargin = time.Second + maxClockSkew
 )
 
 // requestReconnect asks a client to reconnect, and closes its connection after a grace period. The connection stays
-// open if wanted returns false at that point.
-func (e *Enforcer) requestReconnect(c *connection, reason string, wanted func() bool) {
-	getsHint := c.Login.Account == ""
+// open if isStillNeeded returns false at that point.
+func (e *Enforcer) requestReconnect(conn *connection, reason string, isStillNeeded func() bool) {
+	// The request is a lame duck hint, which some applications take for a shutdown. So only clients of the rooms get
+	// it.
+	getsHint := conn.Login.Account == ""
 	if getsHint {
-		e.afterUnlock = append(e.afterUnlock, func() { e.sendHint(c) })
+		e.afterUnlock = append(e.afterUnlock, func() { e.sendHint(conn) })
 	}
-	hinted := e.cfg.Now()
-	var check func(last bool)
-	check = func(last bool) {
+
+	requestedAt := e.cfg.Now()
+	var check func(isFinal bool)
+	check = func(isFinal bool) {
 		e.mu.Lock()
 		defer e.unlock()
-		switch _, held := e.view.Lease(); {
-		case e.table.byID[c.id] != c || !wanted():
-		case !held: // the client could not connect again
-			time.AfterFunc(reconnectTimeout, func() { check(last) })
-		case getsHint && !last && c.hasReplacement(hinted):
-			time.AfterFunc(drainTimeout-reconnectTimeout, func() { check(true) })
+		switch _, hasLease := e.view.Lease(); {
+		case e.table.byID[conn.id] != conn || !isStillNeeded(): // already closed, or no longer necessary
+		case !hasLease: // the client could not log in again, so try later
+			time.AfterFunc(reconnectTimeout, func() { check(isFinal) })
+		case getsHint && !isFinal && conn.hasReplacement(requestedAt): // the client has reconnected, so let it drain the old connection
+			time.AfterFunc(drainTimeout-reconnectTimeout, func() { check(true /* isFinal */) })
 		default:
-			e.kick(c, reason)
+			e.kick(conn, reason)
 		}
 	}
-	time.AfterFunc(reconnectTimeout, func() { check(false) })
+	time.AfterFunc(reconnectTimeout, func() { check(false /* isFinal */) })
 }
 
-// sendHint makes c's server advise the client to reconnect. The caller must not hold mu.
-func (e *Enforcer) sendHint(c *connection) {
-	subject, body := sys.LameDuckRequest(c.id.server.id, c.id.cid)
-	if err := e.send(subject, e.inbox+".0", body); err != nil {
+// sendHint makes conn's server advise the client to reconnect, with a lame duck notice. The caller must not hold mu.
+func (e *Enforcer) sendHint(conn *connection) {
+	subject, body := sys.LameDuckRequest(conn.id.server.id, conn.id.cid)
+	if err := e.send(subject, e.inbox+".0", body); err != nil { // no kick has the ID 0, so the response is ignored
 		e.cfg.Log.Warn("a hint was not sent", "err", err)
 		e.mu.Lock()
 		defer e.unlock()
-		c.hintedAccess = nil // the next check retries, at the latest after a reconnect
+		conn.hintedAccess = nil // the next check retries, at the latest after a reconnect
 	}
 }
 
 // hasReplacement reports whether c's user has opened another connection with the same host and client name after since.
-// Such a connection probably belongs to the same program.
+// Such a connection probably belongs to the same application.
 func (c *connection) hasReplacement(since time.Time) bool {
-	for _, o := range c.owner.conns {
-		if o != c && o.firstSeen.After(since) && o.host == c.host && o.name == c.name {
+	for _, other := range c.owner.conns {
+		if other != c && other.firstSeen.After(since) && other.host == c.host && other.name == c.name {
 			return true
 		}
 	}
@@ -74,29 +78,34 @@ func (c *connection) hasReplacement(since time.Time) bool {
 }
 
 // scheduleRenewal schedules a connection to be closed after 80 to 90 % of its session lifetime, so that the client
-// reconnects and gets a new credential. The client sees a network failure, after which every library reconnects. If the
-// server instead closed the connection for an expired credential, some libraries would stop reconnecting. Every
-// instance picks its own random time, and the earliest wins.
-func (e *Enforcer) scheduleRenewal(c *connection) {
-	if e.cfg.TTL == 0 || e.staysOpenEnded(c) {
-		c.renewTimer = nil
+// reconnects and gets a new credential. It does nothing for a session without a maximum length.
+//
+// The client sees a network failure, after which every library reconnects. If the server instead closed the connection
+// for an expired credential, some libraries would stop reconnecting. Every instance picks its own random time, and the
+// earliest wins.
+func (e *Enforcer) scheduleRenewal(conn *connection) {
+	if e.cfg.TTL == 0 || e.staysOpenEnded(conn) {
+		conn.renewTimer = nil
 		return
 	}
-	tenth := c.longestSession(e.cfg.TTL) / 10 // a credential is valid for 9 to 10 tenths of the TTL
-	left := max(c.Start.Add(9*tenth-reconnectTimeout).Sub(e.cfg.Now()), tenth/10)
-	c.renewTimer = time.AfterFunc(left-rand.N(min(tenth, left)), func() {
+
+	// A credential is valid for 9 to 10 tenths of the TTL. Pick a random time within the last tenth before it can
+	// expire.
+	tenth := conn.longestSession(e.cfg.TTL) / 10
+	untilLatest := max(conn.Start.Add(9*tenth-reconnectTimeout).Sub(e.cfg.Now()), tenth/10)
+	conn.renewTimer = time.AfterFunc(untilLatest-rand.N(min(tenth, untilLatest)), func() {
 		e.mu.Lock()
 		defer e.unlock()
-		switch _, held := e.view.Lease(); {
-		case e.table.byID[c.id] != c:
-		case e.staysOpenEnded(c): // the View did not know that yet when the timer was set
-			c.renewTimer = nil
-		case !held: // the client could not connect again, and its credential is still valid
-			e.scheduleRenewal(c)
-		case c.Waits:
-			e.kick(c, "session")
+		switch _, hasLease := e.view.Lease(); {
+		case e.table.byID[conn.id] != conn: // already closed
+		case e.staysOpenEnded(conn): // the View did not know that yet when the timer was set
+			conn.renewTimer = nil
+		case !hasLease: // the client could not log in again, and its credential is still valid
+			e.scheduleRenewal(conn)
+		case conn.Waits: // a suspended user's parked connection is closed without a hint
+			e.kick(conn, "session")
 		default:
-			e.requestReconnect(c, "session", func() bool { return true })
+			e.requestReconnect(conn, "session", func() bool { return true })
 		}
 	})
 }
@@ -105,46 +114,52 @@ func (e *Enforcer) scheduleRenewal(c *connection) {
 // together do not end together. No server reports a credential's expiry, so every instance must be able to compute it.
 func sessionLength(ttl time.Duration, serverID string, cid uint64) time.Duration {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(serverID), cid))
-	spread := time.Duration(binary.BigEndian.Uint64(sum[:]) >> 1)
+	spread := time.Duration(binary.BigEndian.Uint64(sum[:]) >> 1) // shifted so that it isn't negative
 	return ttl - spread%(ttl/10+1)
 }
 
-// scheduleLastClose closes a connection in the last seconds of its credential. The usual renewal needs a lease, and so may not
-// have happened by then. The server would otherwise end the session with an error, after which some libraries never reconnect.
-func (e *Enforcer) scheduleLastClose(c *connection) {
-	expiry := c.Start.Add(sessionLength(e.cfg.TTL, c.id.server.id, c.id.cid))
-	if c.isOpenEnded {
-		expiry = c.Start.Add(openEndedLength)
+// scheduleCloseBeforeExpiry schedules a connection to be closed in the last seconds of its credential. The usual
+// renewal needs a lease, and so may not have happened by then. The server would otherwise end the session with an
+// error, after which some libraries never reconnect.
+func (e *Enforcer) scheduleCloseBeforeExpiry(conn *connection) {
+	// The credential expires with the session, or with the user's access (Ends) if that is sooner.
+	expiry := conn.Start.Add(sessionLength(e.cfg.TTL, conn.id.server.id, conn.id.cid))
+	if conn.isOpenEnded {
+		expiry = conn.Start.Add(openEndedLength)
 	}
-	endsWithAccess := c.Ends != 0 && c.Ends < expiry.Unix()
-	if endsWithAccess {
-		expiry = time.Unix(c.Ends, 0)
+	expiresWithAccess := conn.Ends != 0 && conn.Ends < expiry.Unix()
+	if expiresWithAccess {
+		expiry = time.Unix(conn.Ends, 0)
 	}
-	left := expiry.Sub(e.cfg.Now())
-	if e.cfg.TTL == 0 || left < 0 { // if it has outlived that expiry, its credential was issued under a longer TTL
+
+	untilExpiry := expiry.Sub(e.cfg.Now())
+	if e.cfg.TTL == 0 || untilExpiry < 0 { // if it has outlived that expiry, its credential was issued under a longer TTL
 		return
 	}
-	c.expiryCloseTimer = time.AfterFunc(left-lastCloseMargin, func() {
+
+	conn.expiryCloseTimer = time.AfterFunc(untilExpiry-expiryCloseMargin, func() {
 		e.mu.Lock()
 		defer e.unlock()
-		if e.table.byID[c.id] == c && (!endsWithAccess || e.isRenewalOverdue(c)) {
-			e.kick(c, "session")
+
+		// If the user's access is expiring, a reconnect helps only if that access has been extended since.
+		if e.table.byID[conn.id] == conn && (!expiresWithAccess || e.isRenewalOverdue(conn)) {
+			e.kick(conn, "session")
 		}
 	})
 }
 
-// isRenewalOverdue reports whether c's access was extended, but its client could not get the longer credential because this
-// instance has no lease.
-func (e *Enforcer) isRenewalOverdue(c *connection) bool {
-	_, held := e.view.Lease()
-	a, _ := e.view.Access(c.owner.key)
+// isRenewalOverdue reports whether the access of conn's user was extended, but its client could not get the longer
+// credential because this instance has no lease.
+func (e *Enforcer) isRenewalOverdue(conn *connection) bool {
+	_, hasLease := e.view.Lease()
+	current, _ := e.view.Access(conn.owner.key)
 	now := e.cfg.Now()
-	return !held && a != nil && expiresTooEarly(c.Session, a, c.renewalHorizon(e.cfg.TTL, now), now)
+	return !hasLease && current != nil && expiresTooEarly(conn.Session, current, conn.renewalHorizon(e.cfg.TTL, now), now)
 }
 
-// renewalHorizon returns the time from which an expiry of c's credential is no reason to reconnect now. A limited session is renewed
-// before then anyway. For an open-ended one the time moves on, and a sweep finds the expiry once it is within ttl. So all extensions
-// until then cost one reconnect together.
+// renewalHorizon returns the time after which an expiry of c's credential is no reason to reconnect now. A session with
+// a maximum length is renewed before then anyway. For an open-ended session the horizon moves with the clock, and a
+// sweep finds the expiry once it is within ttl. So all extensions until then cost only one reconnect together.
 func (c *connection) renewalHorizon(ttl time.Duration, now time.Time) time.Time {
 	if c.isOpenEnded {
 		return now.Add(ttl)
@@ -155,13 +170,14 @@ func (c *connection) renewalHorizon(ttl time.Duration, now time.Time) time.Time 
 // expiresTooEarly reports whether a session's credential expires before horizon, and earlier than the user's access now requires.
 // That happens when the expiry of the user, a grant or a temporary membership was extended, or when a temporary membership ended
 // without removing permissions.
-func expiresTooEarly(s access.Session, a *access.Access, horizon, now time.Time) bool {
-	part, _ := a.ForLogin(s.Login, now)
-	if part == nil {
+func expiresTooEarly(session access.Session, userAccess *access.Access, horizon, now time.Time) bool {
+	scoped, _ := userAccess.ForLogin(session.Login, now)
+	if scoped == nil {
 		return false
 	}
-	allowedUntil := part.CredentialExpiry() // 0: no limit
-	endsSoon := s.Ends != 0 && s.Ends < horizon.Unix()
-	mayLastLonger := allowedUntil == 0 || allowedUntil > s.Ends
+
+	allowedUntil := scoped.CredentialExpiry() // 0: no limit
+	endsSoon := session.Ends != 0 && session.Ends < horizon.Unix()
+	mayLastLonger := allowedUntil == 0 || allowedUntil > session.Ends
 	return endsSoon && mayLastLonger
 }

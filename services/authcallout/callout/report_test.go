@@ -80,7 +80,7 @@ func TestDamagedTokens(t *testing.T) {
 		if _, reason := r.credential(); reason != want.reason {
 			t.Errorf("%q is refused as %q, want %q", text, reason, want.reason)
 		}
-		if got := r.findRefusedUser(records.State()); got != want.login {
+		if got := r.findRejectedUser(records.State()); got != want.login {
 			t.Errorf("%q is ascribed to %+v, want %+v", text, got, want.login)
 		}
 	}

@@ -9,7 +9,8 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// connzSubject is the name in account CTRL of $SYS.REQ.SERVER.PING.CONNZ. The configuration of every release allows it, and kicks.
+// connzSubject is the name in account CTRL of $SYS.REQ.SERVER.PING.CONNZ. The configuration of every release allows
+// this request, as well as kicks.
 const connzSubject = "sys.connz"
 
 // controlServers implements loginServers and connLister with a connection to account CTRL.
@@ -33,9 +34,11 @@ func (cs controlServers) kickLogin(ctx context.Context, c *authRequest) sys.Outc
 	return sys.Kick(ctx, cs.control, c.serverID, c.clientID)
 }
 
-func (cs controlServers) queryLogin(ctx context.Context, c *authRequest) loginState {
-	// Several servers may respond on this subject, so the server remembers the route for their replies for minutes. Use an inbox
-	// of our own, because unsubscribing from it ends that.
+// queryLogin asks the server that sent authReq whether it has admitted that connection. It returns loginUnknown if
+// there is no usable response before ctx is canceled.
+func (cs controlServers) queryLogin(ctx context.Context, authReq *authRequest) loginState {
+	// Several servers may respond on this subject, so the server remembers the route for their replies for minutes. Use
+	// a separate inbox, because unsubscribing from it makes the server forget that route.
 	inbox := cs.control.NewInbox()
 	responses := make(chan *nats.Msg, 4)
 	sub, err := cs.control.ChanSubscribe(inbox, responses)
@@ -43,19 +46,22 @@ func (cs controlServers) queryLogin(ctx context.Context, c *authRequest) loginSt
 		return loginUnknown
 	}
 	defer func() { _ = sub.Unsubscribe() }()
-	query, _ := json.Marshal(map[string]any{"server_name": c.serverName, "exact_match": true, "cid": c.clientID, "auth": true})
+
+	query, _ := json.Marshal(map[string]any{"server_name": authReq.serverName, "exact_match": true, "cid": authReq.clientID, "auth": true})
 	if cs.control.PublishRequest(connzSubject, inbox, query) != nil {
 		return loginUnknown
 	}
+
 	select {
-	case m := <-responses:
-		return parseLoginState(m.Data, c.serverID)
+	case msg := <-responses:
+		return parseLoginState(msg.Data, authReq.serverID)
 	case <-ctx.Done():
 		return loginUnknown
 	}
 }
 
-// parseLoginState reads a server's list that has at most one connection. A connection has an account once it is admitted.
+// parseLoginState reads a CONNZ response for one connection, and returns whether the server has admitted that
+// connection. It returns loginUnknown if the response is malformed or isn't from the server with serverID.
 func parseLoginState(response []byte, serverID string) loginState {
 	var list struct {
 		Data struct {
@@ -68,6 +74,8 @@ func parseLoginState(response []byte, serverID string) loginState {
 	if json.Unmarshal(response, &list) != nil || list.Data.ServerID != serverID {
 		return loginUnknown
 	}
+
+	// A connection has an account once it is admitted.
 	for _, conn := range list.Data.Connections {
 		if conn.Account != "" {
 			return loginAdmitted

@@ -32,7 +32,7 @@ func (s *Service) identifyWorkload(c *authRequest, claimed access.Credential) (r
 	case "":
 		return req, outcome{}, true
 	case workload.NoLogin:
-		return req, s.refuseOrCloseUnknown(c, denyOutcome(v.Reason)), false
+		return req, s.rejectOrCloseUnknown(c, denyOutcome(v.Reason)), false
 	case workload.UnknownKey:
 		s.requestKeys(v.Workload.Issuer)
 	}

@@ -65,7 +65,7 @@ func TestIdentifyWorkload(t *testing.T) {
 		c := &authRequest{clientKind: "Client", clientType: "nats", password: token, user: user}
 		_, refusal, ok := s.identify(c)
 		return fmt.Sprintf("ok=%t %s closes=%t audited=%t shown=%t%s",
-			ok, refusal.reason, refusal.closeConn, c.isVerified, c.findRefusedUser(view.state).User != "", c.loginDescription)
+			ok, refusal.reason, refusal.closeConn, c.isVerified, c.findRejectedUser(view.state).User != "", c.loginDescription)
 	}
 	const login = ", account shop, workload login main"
 	for _, c := range []struct{ token, user, want string }{
