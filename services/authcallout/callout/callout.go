@@ -328,8 +328,8 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 	}
 
 	// This login has already been closed or abandoned, and the server is asking about it again.
-	if s.closer.ended.has(authReq.key()) {
-		s.endServerWait(job, authReq)
+	if s.closer.finished.has(authReq.key()) {
+		s.unblockServer(job, authReq)
 		return
 	}
 	if job.isStandby {
@@ -398,8 +398,8 @@ func (s *Service) observeJob(job authJob, now time.Time) {
 
 	switch authReq, err := s.decoder.open(job.msg); {
 	case err != nil: // an invalid or late request is ignored
-	case s.closer.ended.has(authReq.key()): // the login is already closed, and the server is asking again
-		s.endServerWait(job, authReq)
+	case s.closer.finished.has(authReq.key()): // the login is already closed, and the server is asking again
+		s.unblockServer(job, authReq)
 	default:
 		s.scheduleClose(job, authReq, "no_lease")
 	}

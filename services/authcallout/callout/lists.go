@@ -36,7 +36,7 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 	srv, _ := e.table.ensureServer([]byte(list.Server), []byte(list.Node))
 	if onlyUser == "" { // otherwise another user may have a connection there that must be closed
 		srv.unresponsive = false
-		e.sweepOf(srv.node).listedServer = srv.id
+		e.sweepState(srv.node).listedServer = srv.id
 	}
 	for _, old := range e.table.servers {
 		if old.node == srv.node && old != srv { // an earlier run of the same server

@@ -20,8 +20,8 @@ const (
 	sweepInterval    = 30 * time.Second
 	minSweepInterval = time.Second
 	peersTimeout     = 2 * time.Second
-	// silenceTimeout is the time after which a server that has not answered is silent. It is shorter than the wait of a change's
-	// writer, so a server that a revoke names as not confirmed is silent by then.
+	// silenceTimeout is the time after which a server that has not answered is silent. It is shorter than the wait of a
+	// change's writer, so a server that a revocation reports as not confirmed is silent by then.
 	silenceTimeout = 1500 * time.Millisecond
 	// answerTimeout is how long a server may take for a ping, or for one page of its list. In a storm of logins that takes seconds,
 	// and to start again would only add to its work.
@@ -32,7 +32,7 @@ const (
 	joinListTimeout = 3 * time.Second
 )
 
-// connLister makes the requests of a sweep. They wait until ctx ends.
+// connLister makes the requests of a sweep. They wait until ctx is canceled.
 type connLister interface {
 	ping(ctx context.Context, node string) bool
 	isSameServer(ctx context.Context, node, serverID string) bool
@@ -51,37 +51,42 @@ type nodeSweep struct {
 // serverFaults is what has gone wrong with a server since its last list.
 type serverFaults struct {
 	isSilent         bool // a ping or a list has taken silenceTimeout
-	isCutOff         bool // no ping was answered for answerTimeout, so it may have connections of which no event has arrived
-	hasForbiddenConn bool // it has not confirmed the kick of a connection that exceeds its user's rights
+	isUnreachable    bool // no ping was answered for answerTimeout, so it may have connections of which no event has arrived
+	hasForbiddenConn bool // it has not confirmed the kick of a connection that exceeds its user's permissions
 }
 
-// stopsLogins reports whether the server must admit nobody until it is swept. A slow kick or a slow list alone is no reason: the
-// closed clients would come again, and keep the server slow. It is a pure function.
-func (f serverFaults) stopsLogins() bool { return f.isCutOff || (f.isSilent && f.hasForbiddenConn) }
+// stopsLogins reports whether the server must admit nobody until it is swept. A slow kick or a slow list alone is no
+// reason: the closed clients would come back, and keep the server slow. It is a pure function.
+func (f serverFaults) stopsLogins() bool {
+	return f.isUnreachable || (f.isSilent && f.hasForbiddenConn)
+}
 
-// Run checks the connections on all servers against current permissions until ctx ends. It does so periodically, and
-// whenever scheduleSweep requests it. It also enforces the per-user connection limit.
+// Run checks the connections on all servers against current permissions (a sweep), until ctx is canceled. It does so
+// periodically, and whenever scheduleSweep requests it. It also enforces the per-user connection limit.
 func (e *Enforcer) Run(ctx context.Context) {
-	capping := make(chan struct{})
+	// Check connection limits one user at a time.
+	limitChecksDone := make(chan struct{})
 	go func() {
-		defer close(capping)
+		defer close(limitChecksDone)
 		for {
 			select {
-			case u := <-e.limitChecks:
-				e.enforceConnLimit(ctx, u)
+			case user := <-e.limitChecks:
+				e.enforceConnLimit(ctx, user)
 			case <-ctx.Done():
 				return
 			}
 		}
 	}()
-	defer func() { <-capping }()
-	var watching sync.WaitGroup
-	defer watching.Wait()
-	watching.Go(func() { e.renewAtNewLevel(ctx) })
-	watching.Go(func() { e.watchAppAccounts(ctx) })
+	defer func() { <-limitChecksDone }()
+
+	var background sync.WaitGroup
+	defer background.Wait()
+	background.Go(func() { e.renewAtNewLevel(ctx) })
+	background.Go(func() { e.watchAppAccounts(ctx) })
+
 	for ctx.Err() == nil {
 		for _, node := range e.takeDueNodes(ctx) {
-			watching.Go(func() { e.runSweep(ctx, node) })
+			background.Go(func() { e.runSweep(ctx, node) })
 		}
 		select {
 		case <-ctx.Done():
@@ -97,40 +102,45 @@ func (e *Enforcer) untilNextSweep() time.Duration {
 	return e.nextSweep.Sub(e.cfg.Now())
 }
 
-// takeDueNodes returns the nodes whose sweeps are to start now.
+// takeDueNodes returns the nodes whose connections are to be checked (swept) now, and marks their sweeps as running. It
+// also schedules the next round, and forgets nodes that have left the cluster.
 func (e *Enforcer) takeDueNodes(ctx context.Context) (due []string) {
 	areAllDue := e.untilNextSweep() <= 0
 	if areAllDue {
 		e.refreshPeers(ctx)
 	}
+
 	e.mu.Lock()
 	defer e.unlock()
 	if now := e.cfg.Now(); areAllDue {
 		e.nextSweep = now.Add(bus.UntilNextTick(now, sweepInterval))
 	}
+
 	known := e.knownNodes()
-	for node, s := range e.sweeps {
-		if !s.isRunning && !slices.Contains(known, node) { // it was removed from the cluster
-			e.setFaults(node, func(d *serverFaults) { *d = serverFaults{} })
+	for node, sweep := range e.sweeps {
+		if !sweep.isRunning && !slices.Contains(known, node) { // it was removed from the cluster
+			e.setFaults(node, func(faults *serverFaults) { *faults = serverFaults{} })
 			e.unsweptNodes.Delete(node)
 			delete(e.sweeps, node)
 		}
 	}
+
 	for _, node := range known {
-		s := e.sweepOf(node)
-		mustTakeOver := s.isDelegated && !e.mayDelegate(node)
-		s.isDue = s.isDue || areAllDue || mustTakeOver
-		if s.isDue && !s.isRunning {
-			s.isDue = false
-			s.isDelegated = false
-			s.isRunning = true
+		sweep := e.sweepState(node)
+		mustTakeOver := sweep.isDelegated && !e.mayDelegate(node) // the node's own auth service can no longer be relied on
+		sweep.isDue = sweep.isDue || areAllDue || mustTakeOver
+		if sweep.isDue && !sweep.isRunning {
+			sweep.isDue = false
+			sweep.isDelegated = false
+			sweep.isRunning = true
 			due = append(due, node)
 		}
 	}
 	return due
 }
 
-func (e *Enforcer) sweepOf(node string) *nodeSweep {
+// sweepState returns the state of a node's sweeps, and creates it if necessary. The caller must hold mu.
+func (e *Enforcer) sweepState(node string) *nodeSweep {
 	if e.sweeps[node] == nil {
 		e.sweeps[node] = &nodeSweep{}
 	}
@@ -147,9 +157,9 @@ func (e *Enforcer) scheduleSweep(t time.Time) {
 
 // sweepSoon requests a sweep of one node, which is never delegated. The caller must hold mu.
 func (e *Enforcer) sweepSoon(node string) {
-	s := e.sweepOf(node)
-	s.isDue = true
-	s.listedAt = time.Time{}
+	sweep := e.sweepState(node)
+	sweep.isDue = true
+	sweep.listedAt = time.Time{}
 	e.wakeUp()
 }
 
@@ -160,48 +170,56 @@ func (e *Enforcer) wakeUp() {
 	}
 }
 
-// runSweep sweeps a node once its server answers. If that fails, the node stays due.
+// runSweep checks the connections of a node's server once it responds, or leaves that to the node's own auth service.
+// If the check fails, the node stays due for another one.
 func (e *Enforcer) runSweep(ctx context.Context, node string) {
 	earliestNext := time.After(minSweepInterval)
 	isSwept := e.awaitServer(ctx, node) && (e.delegateSweep(ctx, node) || e.sweep(ctx, node))
+
+	// Keep a minimum interval between two sweeps of a node.
 	select {
 	case <-ctx.Done():
 	case <-earliestNext:
 	}
+
 	e.mu.Lock()
 	defer e.unlock()
-	e.sweepOf(node).isRunning = false
+	e.sweepState(node).isRunning = false
 	if !isSwept {
 		e.sweepSoon(node)
 	}
 	e.wakeUp()
 }
 
-// awaitServer reports whether a node's server answers a ping within answerTimeout.
+// awaitServer reports whether a node's server answers a ping within answerTimeout. If not, it marks the server as
+// unreachable, which stops its logins.
 func (e *Enforcer) awaitServer(ctx context.Context, node string) (responds bool) {
 	e.watchForSilence(ctx, node, answerTimeout, func(ctx context.Context) { responds = e.lister.ping(ctx, node) })
 	if !responds && ctx.Err() == nil {
 		e.mu.Lock()
 		defer e.unlock()
-		e.setFaults(node, func(d *serverFaults) { d.isSilent, d.isCutOff = true, true })
+		e.setFaults(node, func(faults *serverFaults) { faults.isSilent, faults.isUnreachable = true, true })
 	}
 	return responds
 }
 
-// watchForSilence makes a request to a node's server, and marks the server as silent if it takes silenceTimeout.
+// watchForSilence calls request, which queries a node's server, and waits for it to return. It marks the server as
+// silent if that takes longer than silenceTimeout. The request's context expires after timeout.
 func (e *Enforcer) watchForSilence(ctx context.Context, node string, timeout time.Duration, request func(context.Context)) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		request(ctx)
 	}()
+
 	select {
 	case <-done:
 	case <-time.After(silenceTimeout):
 		e.mu.Lock()
-		e.setFaults(node, func(d *serverFaults) { d.isSilent = true })
+		e.setFaults(node, func(faults *serverFaults) { faults.isSilent = true })
 		e.unlock()
 		<-done
 	}
@@ -213,27 +231,33 @@ func (e *Enforcer) sweep(ctx context.Context, node string) bool {
 	var lists sys.ConnectionLists
 	e.beginListing()
 	e.watchForSilence(ctx, node, listTimeout, func(ctx context.Context) { lists = e.lister.list(ctx, node) })
+
 	e.mu.Lock()
-	e.applyLists(lists, "")
+	e.applyLists(lists, "" /* all users */)
 	if len(lists.Missing) > 0 {
 		e.unlock()
 		return false
 	}
-	e.setFaults(node, func(d *serverFaults) { *d = serverFaults{} })
-	kicked := e.watchKicks(node)
+
+	// The server has responded, so clear its faults, and wait until it has closed the forbidden connections.
+	e.setFaults(node, func(faults *serverFaults) { *faults = serverFaults{} })
+	kickResult := e.watchKicks(node)
 	e.unlock()
-	if result := <-kicked; result.Unproven {
+	if result := <-kickResult; result.Unproven {
 		return false
 	}
+
+	// Let the server admit clients again, unless it has failed meanwhile.
 	e.mu.Lock()
 	defer e.unlock()
-	if !e.sweepOf(node).stopsLogins() {
+	if !e.sweepState(node).stopsLogins() {
 		e.unsweptNodes.Delete(node)
 	}
 	return true
 }
 
-// watchKicks returns the result of the kicks that are pending on a node, once they have ended. The caller must hold mu.
+// watchKicks returns a channel that receives the result of the kicks that are pending on a node, once they have
+// finished. The caller must hold mu.
 func (e *Enforcer) watchKicks(node string) <-chan lease.EnforcementResult {
 	done := make(chan lease.EnforcementResult, 1)
 	kicks := e.pendingKicks(func(c *connection) bool { return c.id.server.node == node })
@@ -241,34 +265,40 @@ func (e *Enforcer) watchKicks(node string) <-chan lease.EnforcementResult {
 	return done
 }
 
-// SweepLocalServer sweeps the local nats-server under a lease, and reports whether this instance may admit clients again. One that
-// was cut off from the cluster calls it first, because its server kept all connections open in the meantime.
-//
-// A server that is only too busy for its list need not finish it. The waiting clients are what keeps it busy, so the list, and with
-// it the end of a forbidden connection that no event has shown, comes sooner if they are admitted.
+// SweepLocalServer closes the local nats-server's connections that are no longer allowed, and reports whether this
+// instance may admit clients again. That requires a lease both before and after. An instance that was cut off from the
+// cluster calls it first, because its server kept all connections open in the meantime.
 func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 	e.mu.Lock()
-	_, heldBefore := e.view.Lease()
-	if heldBefore {
+	_, hadLeaseBefore := e.view.Lease()
+	if hadLeaseBefore {
 		e.checkAllUsers()
 	}
 	e.unlock()
+
+	// A server that is only too busy to list its connections need not finish the list. The waiting clients are what
+	// keeps it busy. Admitting them makes the list come sooner, and so also closes any forbidden connection that no
+	// event has shown.
 	listCtx, cancel := context.WithTimeout(ctx, joinListTimeout)
 	defer cancel()
-	isSwept := heldBefore && (e.sweep(listCtx, e.cfg.Node) || e.isOnlyBusy(ctx, e.cfg.Node))
-	_, heldAfter := e.view.Lease()
-	return isSwept && heldAfter
+	isSwept := hadLeaseBefore && (e.sweep(listCtx, e.cfg.Node) || e.isOnlyBusy(ctx, e.cfg.Node))
+
+	_, hasLeaseAfter := e.view.Lease()
+	return isSwept && hasLeaseAfter
 }
 
-// isOnlyBusy reports whether a node's server answers, and has closed every connection that is known to be forbidden.
+// isOnlyBusy reports whether a node's server, although it hasn't listed its connections, responds and has closed every
+// connection that is known to be forbidden. It also requests another sweep of the node.
 func (e *Enforcer) isOnlyBusy(ctx context.Context, node string) bool {
 	responds := e.awaitServer(ctx, node)
+
 	e.mu.Lock()
 	e.sweepSoon(node)
-	kicked := e.watchKicks(node)
-	hasForbiddenConn := e.sweepOf(node).hasForbiddenConn
+	kickResult := e.watchKicks(node)
+	hasForbiddenConn := e.sweepState(node).hasForbiddenConn
 	e.unlock()
-	return responds && !hasForbiddenConn && !(<-kicked).Unproven
+
+	return responds && !hasForbiddenConn && !(<-kickResult).Unproven
 }
 
 // IsSwept reports whether node's server may admit clients. After an outage it may not, until the connections that became
@@ -278,32 +308,35 @@ func (e *Enforcer) IsSwept(node string) bool {
 	return !isUnswept
 }
 
-// noteUnconfirmedKick requests the sweep that repeats a kick. The caller must hold mu.
-func (e *Enforcer) noteUnconfirmedKick(c *connection) {
-	node := c.id.server.node
+// noteUnconfirmedKick requests a sweep of conn's server, which repeats a kick that the server hasn't confirmed. If the
+// connection is forbidden, it also records that as a fault of the server. The caller must hold mu.
+func (e *Enforcer) noteUnconfirmedKick(conn *connection) {
+	node := conn.id.server.node
 	e.sweepSoon(node)
-	if a, _ := e.view.Access(c.owner.key); e.view.State().Exceeds(c.Session, a) {
-		e.setFaults(node, func(d *serverFaults) { d.hasForbiddenConn = true })
+	if current, _ := e.view.Access(conn.owner.key); e.view.State().Exceeds(conn.Session, current) {
+		e.setFaults(node, func(faults *serverFaults) { faults.hasForbiddenConn = true })
 	}
 }
 
-// setFaults changes the faults of a node's server, and stops its logins if that follows. Only a sweep lets them go on.
-// The caller must hold mu.
-func (e *Enforcer) setFaults(node string, change func(*serverFaults)) {
-	d := &e.sweepOf(node).serverFaults
-	wasSilent := d.isSilent
-	change(d)
-	if d.stopsLogins() {
+// setFaults applies update to the recorded faults of a node's server, and stops the server's logins if the new faults
+// require that. Only a sweep lets them resume. It also logs when the server falls silent or recovers. The caller must
+// hold mu.
+func (e *Enforcer) setFaults(node string, update func(*serverFaults)) {
+	faults := &e.sweepState(node).serverFaults
+	wasSilent := faults.isSilent
+	update(faults)
+	if faults.stopsLogins() {
 		e.unsweptNodes.Store(node, true)
 	}
+
 	switch {
-	case d.isSilent && !wasSilent:
-		for _, s := range e.table.servers { // their connections are unknown, and must not count as closed
-			s.unresponsive = s.unresponsive || s.node == node
+	case faults.isSilent && !wasSilent:
+		for _, srv := range e.table.servers { // its connections are unknown, and must not count as closed
+			srv.unresponsive = srv.unresponsive || srv.node == node
 		}
 		e.cfg.Metrics.unresponsiveServers.Inc()
 		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Warn("a server does not list its connections", "server", node) })
-	case wasSilent && !d.isSilent:
+	case wasSilent && !faults.isSilent:
 		e.cfg.Metrics.unresponsiveServers.Dec()
 		e.afterUnlock = append(e.afterUnlock, func() { e.cfg.Log.Info("a server lists its connections again", "server", node) })
 	}
@@ -313,8 +346,9 @@ func (e *Enforcer) setFaults(node string, change func(*serverFaults)) {
 func (e *Enforcer) SilentServers() (nodes []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for node, s := range e.sweeps {
-		if s.isSilent {
+
+	for node, sweep := range e.sweeps {
+		if sweep.isSilent {
 			nodes = append(nodes, node)
 		}
 	}
@@ -325,8 +359,8 @@ func (e *Enforcer) SilentServers() (nodes []string) {
 // knownNodes returns the names of the nodes that must list their connections. The caller must hold mu.
 func (e *Enforcer) knownNodes() []string {
 	nodes := map[string]bool{e.cfg.Node: true} // after a start without a quorum, no other node is known
-	for _, n := range e.peers {
-		nodes[n] = true
+	for _, peer := range e.peers {
+		nodes[peer] = true
 	}
 	for _, s := range e.table.servers {
 		nodes[s.node] = true
@@ -344,6 +378,7 @@ func (e *Enforcer) refreshPeers(ctx context.Context) {
 		e.cfg.Log.Warn("the list of nodes could not be updated, so the old one stays in use", "err", err)
 		return
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.peers = peers

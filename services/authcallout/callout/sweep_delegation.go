@@ -21,38 +21,43 @@ const (
 	delegationCheckInterval = 2 * time.Second
 )
 
-// delegateSweep reports whether this sweep is left to the node's own auth service. If not, the caller must list the connections.
+// delegateSweep reports whether the routine check of a node's connections is left to that node's own auth service, and
+// records the decision. If not, the caller must list the connections.
 func (e *Enforcer) delegateSweep(ctx context.Context, node string) bool {
 	e.mu.Lock()
-	s := e.sweepOf(node)
-	mayDelegate, serverID := e.mayDelegate(node), s.listedServer
+	sweep := e.sweepState(node)
+	mayDelegate, serverID := e.mayDelegate(node), sweep.listedServer
 	e.mu.Unlock()
 
-	// A server that crashed has sent no disconnect events, and kicks of its former connections could never be confirmed.
+	// Don't delegate if the server has restarted. One that crashed has sent no disconnect events, and kicks of its
+	// former connections could never be confirmed.
 	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
 	isDelegated := mayDelegate && e.lister.isSameServer(ctx, node, serverID)
 
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	s.isDelegated = isDelegated
+	sweep.isDelegated = isDelegated
 	if !isDelegated {
-		s.listedAt = e.cfg.Now()
+		sweep.listedAt = e.cfg.Now()
 	}
 	return isDelegated
 }
 
-// mayDelegate reports whether this instance can do without a new list of node's connections. The caller must hold mu.
+// mayDelegate reports whether this instance can leave the check of node's connections to that node's own auth service.
+// That needs another node with a recent list, no sign of trouble, and an auth service with a lease. The caller must
+// hold mu.
 func (e *Enforcer) mayDelegate(node string) bool {
-	switch s := e.sweepOf(node); {
-	case node == e.cfg.Node, e.cfg.Now().Sub(s.listedAt).Abs() >= maxListAge:
+	switch sweep := e.sweepState(node); {
+	case node == e.cfg.Node, e.cfg.Now().Sub(sweep.listedAt).Abs() >= maxListAge:
 		return false
-	case s.serverFaults != serverFaults{}, !e.IsSwept(node): // only a list clears these
+	case sweep.serverFaults != serverFaults{}, !e.IsSwept(node): // only a list clears these
 		return false
-	case e.table.connLimiter != nil && e.table.connLimiter.WasFullSince(s.listedAt): // a lost disconnect event may be keeping clients out
+	case e.table.connLimiter != nil && e.table.connLimiter.WasFullSince(sweep.listedAt): // a lost disconnect event may be keeping clients out
 		return false
 	}
-	return slices.ContainsFunc(e.view.Holders(), func(h lease.Holder) bool {
-		return h.Service == "authcallout" && h.Node == node && h.MaxLevel() != stream.FirstLevel // see isNotifierFor
+
+	return slices.ContainsFunc(e.view.Holders(), func(holder lease.Holder) bool {
+		return holder.Service == "authcallout" && holder.Node == node && holder.MaxLevel() != stream.FirstLevel // the first release is excluded, as in isNotifierFor
 	})
 }

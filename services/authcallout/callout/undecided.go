@@ -9,13 +9,14 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// This file closes the logins that get no answer for a reason that will pass.
+// This file closes the logins that get no answer for a temporary reason.
 //
-// A closed socket is the one signal after which every NATS library tries again. Most of them stop for good after two refusals,
-// and silence leads to refusals too: the server refuses a login that has waited for 25 s, and its first PING, 2 s after the
-// CONNECT, confuses some libraries.
+// A closed socket is the one signal after which every NATS library tries again. Most of them stop permanently after two
+// rejections, and silence leads to rejections too: the server rejects a login that has waited for 25 s, and its first
+// PING, 2 s after the CONNECT, confuses some libraries.
 //
-// A kick would also close a connection that another instance has just admitted. So in doubt the login stays open and unanswered.
+// A kick would also close a connection that another instance has just admitted. So if there is any doubt, the login
+// stays open and unanswered.
 
 const (
 	// closeDelay is the time from the receipt of a request until its login is closed. By then every instance has passed its
@@ -23,8 +24,8 @@ const (
 	closeDelay = Deadline + 100*time.Millisecond
 	// maxWaitingLogins limits the memory for logins that wait to be closed.
 	maxWaitingLogins = 16 << 10
-	// maxCloseRequests limits the simultaneous requests to servers. A server handles them in one queue with the kicks of a revoke,
-	// which no flood of logins may delay.
+	// maxCloseRequests limits the simultaneous requests to servers. A server handles them in one queue with the kicks
+	// of a revocation, which no flood of logins may delay.
 	maxCloseRequests = 16
 	// loginMemoryTTL is how long an unanswered login is remembered, for a server that asks about it again.
 	loginMemoryTTL = time.Minute
@@ -47,7 +48,7 @@ type undecidedLogin struct {
 	age              time.Duration // since this instance received the request
 	state            loginState
 	isClaimedByOther bool // another instance has claimed the request, and has not withdrawn its claim
-	isOnlyObserved   bool // this instance had no lease, and so has not tried to decide
+	observeOnly      bool // this instance had no lease, and so has not tried to decide
 	isOtherDeciding  bool // another instance has claimed some request since this one arrived
 	isRepeated       bool // the server has asked about this connection before, which it does in a reload
 }
@@ -60,27 +61,29 @@ const (
 	queryServer
 	closeLogin
 	giveUp // stay silent, although nobody else will answer
-	refuseLogin
+	rejectLogin
 )
 
-// decideClose decides whether a login is closed. It is a pure function.
-func decideClose(l undecidedLogin) closeStep {
-	isStale := l.age > maxRequestAge // this process was paused or is overloaded, and may have forgotten a claim
-	cannotClose := isStale || l.state == loginUnknown
+// decideClose returns what to do about a login that this instance has left unanswered. Closing the connection makes the
+// client retry, but must not hit one that another instance has admitted or may still admit. It is a pure function.
+func decideClose(login undecidedLogin) closeStep {
+	isStale := login.age > maxRequestAge // this process was paused or is overloaded, and may have forgotten a claim
+	cannotClose := isStale || login.state == loginUnknown
+
 	switch {
-	case l.isClaimedByOther:
+	case login.isClaimedByOther:
 		return staySilent
-	case l.isOnlyObserved && l.isOtherDeciding: // that instance is overloaded: it has shed the request, or may still answer
+	case login.observeOnly && login.isOtherDeciding: // that instance is overloaded: it has dropped the request, or may still answer
 		return staySilent
-	case l.state == loginAdmitted:
+	case login.state == loginAdmitted:
 		return staySilent
-	case cannotClose && l.isRepeated:
-		// A server that was asked to reload handles no kick, and accepts no connection, until it has an answer to this request.
-		// Without one it would refuse the login itself, 25 s later.
-		return refuseLogin
+	case cannotClose && login.isRepeated:
+		// A server that was asked to reload handles no kick, and accepts no connection, until it has an answer to this
+		// request. Without one it would reject the login itself, 25 s later.
+		return rejectLogin
 	case cannotClose:
 		return giveUp
-	case l.state == loginNotQueried: // claims and events can be late or lost, and the first releases send no claims
+	case login.state == loginNotQueried: // ask first: other instances' claims and events can be late or lost, and old releases send none
 		return queryServer
 	}
 	return closeLogin
@@ -94,11 +97,11 @@ type loginServers interface {
 
 // loginCloser holds the state for closing logins.
 type loginCloser struct {
-	servers loginServers // nil: no login is closed
-	waiting atomic.Int64
-	slots   chan struct{}          // semaphore for requests to servers
-	seen    recentSet[responseKey] // logins for which a close was scheduled
-	ended   recentSet[responseKey] // logins that are closed or given up
+	servers   loginServers // nil: no login is closed
+	waiting   atomic.Int64
+	slots     chan struct{}          // semaphore for requests to servers
+	scheduled recentSet[responseKey] // logins for which a close was scheduled
+	finished  recentSet[responseKey] // logins that are closed or given up
 
 	mu       sync.Mutex
 	loggedAt map[string]time.Time // by reason
@@ -107,12 +110,14 @@ type loginCloser struct {
 func newLoginCloser() *loginCloser {
 	return &loginCloser{
 		slots: make(chan struct{}, maxCloseRequests), loggedAt: map[string]time.Time{},
-		seen: recentSet[responseKey]{ttl: loginMemoryTTL}, ended: recentSet[responseKey]{ttl: loginMemoryTTL},
+		scheduled: recentSet[responseKey]{ttl: loginMemoryTTL}, finished: recentSet[responseKey]{ttl: loginMemoryTTL},
 	}
 }
 
-// scheduleClose closes the login of request c after closeDelay, if decideClose agrees then. reason is a label for log and metrics.
-func (s *Service) scheduleClose(j authJob, c *authRequest, reason string) {
+// scheduleClose arranges for an unanswered login's connection to be closed closeDelay after its request arrived, if
+// decideClose agrees then. reason is a label for log and metrics. It does nothing if too many logins are waiting
+// already.
+func (s *Service) scheduleClose(job authJob, authReq *authRequest, reason string) {
 	if s.closer.servers == nil {
 		return
 	}
@@ -120,84 +125,97 @@ func (s *Service) scheduleClose(j authJob, c *authRequest, reason string) {
 		s.closer.waiting.Add(-1)
 		return
 	}
-	j.isRepeated = s.closer.seen.has(c.key())
-	s.closer.seen.add(c.key(), s.cfg.Now())
-	s.dispatch.afterFunc(j.received.Add(closeDelay).Sub(s.cfg.Now()), func() {
+
+	job.isRepeated = s.closer.scheduled.has(authReq.key())
+	s.closer.scheduled.add(authReq.key(), s.cfg.Now())
+	s.dispatch.afterFunc(job.received.Add(closeDelay).Sub(s.cfg.Now()), func() {
 		defer s.closer.waiting.Add(-1)
-		s.closeIfUndecided(j, c, reason)
+		s.closeIfUndecided(job, authReq, reason)
 	})
 }
 
-func (s *Service) closeIfUndecided(j authJob, c *authRequest, reason string) {
-	step := decideClose(s.describeUndecided(j, c, loginNotQueried))
+// closeIfUndecided closes the connection of an unanswered login, so that its client retries. It does nothing if another
+// instance has admitted the login or may still answer it.
+func (s *Service) closeIfUndecided(job authJob, authReq *authRequest, reason string) {
+	step := decideClose(s.describeUndecided(job, authReq, loginNotQueried))
 	if step == queryServer {
-		step = s.closeOnServer(j, c, reason)
+		step = s.closeOnServer(job, authReq, reason)
 	}
 	if step == staySilent {
 		return
 	}
-	s.closer.ended.add(c.key(), s.cfg.Now())
+
+	// Remember the login in case the server asks again, and stop the server from waiting for an answer.
+	s.closer.finished.add(authReq.key(), s.cfg.Now())
 	if step != giveUp {
-		s.endServerWait(j, c)
+		s.unblockServer(job, authReq)
 	}
 }
 
-// closeOnServer queries the server, and closes the login if decideClose agrees. It returns closeLogin only if the connection is gone.
-func (s *Service) closeOnServer(j authJob, c *authRequest, reason string) closeStep {
+// closeOnServer asks the server whether it has admitted an unanswered login, and closes the connection if decideClose
+// then agrees. It returns the final decision, which is closeLogin only if the connection is gone.
+func (s *Service) closeOnServer(job authJob, authReq *authRequest, reason string) closeStep {
 	s.closer.slots <- struct{}{}
 	defer func() { <-s.closer.slots }()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*kickTimeout) //nolint:forbidigo // a timer has no caller
 	defer cancel()
-	step := decideClose(s.describeUndecided(j, c, loginNotQueried)) // the wait for the slot may have been long
+
+	// Decide again, because the wait for the slot may have been long.
+	step := decideClose(s.describeUndecided(job, authReq, loginNotQueried))
 	if step == queryServer {
-		step = decideClose(s.describeUndecided(j, c, s.closer.servers.queryLogin(ctx, c)))
+		step = decideClose(s.describeUndecided(job, authReq, s.closer.servers.queryLogin(ctx, authReq)))
 	}
 	if step != closeLogin {
 		return step
 	}
-	result := s.closer.servers.kickLogin(ctx, c)
+
+	result := s.closer.servers.kickLogin(ctx, authReq)
 	if !result.IsConfirmed() {
-		return decideClose(s.describeUndecided(j, c, loginUnknown))
+		return decideClose(s.describeUndecided(job, authReq, loginUnknown))
 	}
-	if result == sys.Closed { // otherwise another instance was first
-		s.recordClosed(c, reason)
+	if result == sys.Closed { // otherwise another instance closed it first
+		s.recordClosed(authReq, reason)
 	}
 	return closeLogin
 }
 
 func (r *authRequest) key() responseKey { return responseKey{r.serverID, r.clientID} }
 
-// describeUndecided collects what decideClose needs. state is the server's response, if it was queried.
-func (s *Service) describeUndecided(j authJob, c *authRequest, state loginState) undecidedLogin {
-	if s.dispatch.admittedConns.has(c.key()) {
+// describeUndecided collects what this instance knows about an unanswered login, for decideClose. state is the server's
+// response, if it was queried.
+func (s *Service) describeUndecided(job authJob, authReq *authRequest, state loginState) undecidedLogin {
+	if s.dispatch.admittedConns.has(authReq.key()) {
 		state = loginAdmitted
 	}
 	return undecidedLogin{
-		age: s.cfg.Now().Sub(j.received), state: state, isClaimedByOther: s.dispatch.hasOpenClaim(j.msg.Reply),
-		isOnlyObserved: j.observeOnly, isOtherDeciding: s.dispatch.hasClaimSince(j.received), isRepeated: j.isRepeated,
+		age: s.cfg.Now().Sub(job.received), state: state, isClaimedByOther: s.dispatch.hasOpenClaim(job.msg.Reply),
+		observeOnly: job.observeOnly, isOtherDeciding: s.dispatch.hasClaimSince(job.received), isRepeated: job.isRepeated,
 	}
 }
 
-// endServerWait sends a refusal, which after a kick reaches only the server. The kick alone does not end the server's wait for an
-// answer. That matters in a reload: the server asks again about each login that was waiting, one after the other, and accepts no
-// connection meanwhile (nats-server reload.go, reloadAuthorization).
-func (s *Service) endServerWait(j authJob, c *authRequest) {
-	if refusal, err := s.minter.deny(c, s.cfg.Now().Add(responseTTL)); err == nil {
-		_ = j.respond(refusal) // without it the server waits until its timeout
+// unblockServer sends a rejection, which after a kick reaches only the server. The kick alone does not stop the server
+// from waiting for an answer. That matters in a reload: the server asks again about each login that was waiting, one
+// after the other, and accepts no connection meanwhile (nats-server reload.go, reloadAuthorization).
+func (s *Service) unblockServer(job authJob, authReq *authRequest) {
+	if rejection, err := s.minter.deny(authReq, s.cfg.Now().Add(responseTTL)); err == nil {
+		_ = job.respond(rejection) // without it the server waits until its timeout
 	}
 }
 
 // recordClosed counts a closed login. It logs only some, because each client tries again every few seconds.
-func (s *Service) recordClosed(c *authRequest, reason string) {
+func (s *Service) recordClosed(authReq *authRequest, reason string) {
 	s.cfg.Metrics.closedLogins.WithLabelValues(reason).Inc()
 	if s.closer.isLogDue(reason, s.cfg.Now()) {
-		s.cfg.Log.Warn("logins are closed, so that their clients try again", "reason", reason, "server", c.serverName, "host", c.host)
+		s.cfg.Log.Warn("logins are closed, so that their clients try again", "reason", reason, "server", authReq.serverName, "host", authReq.host)
 	}
 }
 
+// isLogDue reports whether a log line with this reason may be written now, at most once per closeLogInterval. If so, it
+// counts the line as written.
 func (lc *loginCloser) isLogDue(reason string, now time.Time) bool {
 	lc.mu.Lock()
 	defer lc.mu.Unlock()
+
 	if now.Sub(lc.loggedAt[reason]).Abs() < closeLogInterval {
 		return false
 	}

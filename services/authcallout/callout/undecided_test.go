@@ -20,19 +20,19 @@ func TestDecideClose(t *testing.T) {
 	}{
 		"nobody has claimed it":             {undecidedLogin{state: loginNotQueried}, queryServer},
 		"it still waits":                    {undecidedLogin{state: loginNotAdmitted}, closeLogin},
-		"no instance has a lease":           {undecidedLogin{state: loginNotAdmitted, isOnlyObserved: true}, closeLogin},
+		"no instance has a lease":           {undecidedLogin{state: loginNotAdmitted, observeOnly: true}, closeLogin},
 		"ours, while others decide theirs":  {undecidedLogin{state: loginNotAdmitted, isOtherDeciding: true}, closeLogin},
 		"late, but not stale":               {undecidedLogin{state: loginNotAdmitted, age: 4 * time.Second}, closeLogin},
 		"stale":                             {undecidedLogin{state: loginNotAdmitted, age: 4*time.Second + 1}, giveUp},
 		"admitted":                          {undecidedLogin{state: loginAdmitted}, staySilent},
 		"the server does not respond":       {undecidedLogin{state: loginUnknown}, giveUp},
 		"in a reload by a signal":           {undecidedLogin{state: loginNotAdmitted, isRepeated: true}, closeLogin},
-		"in a reload on a request":          {undecidedLogin{state: loginUnknown, isRepeated: true}, refuseLogin},
+		"in a reload on a request":          {undecidedLogin{state: loginUnknown, isRepeated: true}, rejectLogin},
 		"in a reload, and claimed":          {undecidedLogin{state: loginUnknown, isRepeated: true, isClaimedByOther: true}, staySilent},
 		"in a reload, admitted and stale":   {undecidedLogin{state: loginAdmitted, isRepeated: true, age: time.Minute}, staySilent},
 		"claimed":                           {undecidedLogin{state: loginNotQueried, isClaimedByOther: true}, staySilent},
 		"claimed during the query":          {undecidedLogin{state: loginNotAdmitted, isClaimedByOther: true}, staySilent},
-		"shed by an instance that has work": {undecidedLogin{state: loginNotAdmitted, isOnlyObserved: true, isOtherDeciding: true}, staySilent},
+		"shed by an instance that has work": {undecidedLogin{state: loginNotAdmitted, observeOnly: true, isOtherDeciding: true}, staySilent},
 	} {
 		if got := decideClose(c.login); got != c.want {
 			t.Errorf("%s: step %d, want %d", name, got, c.want)

@@ -11,35 +11,43 @@ import (
 
 // This file logs in the pods and jobs that send their platform's token. Package workload decides.
 
-// identifyWorkload is identify for a client that has sent a platform's token. A wrong token is refused from memory,
-// like a wrong login token.
-func (s *Service) identifyWorkload(c *authRequest, claimed access.Credential) (req Request, refusal outcome, ok bool) {
-	if _, held := s.view.Lease(); !held {
-		return req, closeOutcome("no_lease", nil), false
+// identifyWorkload authenticates a pod or job by its platform's token, and returns who it is. If that fails, ok is
+// false, and rejection is the outcome of the request.
+func (s *Service) identifyWorkload(authReq *authRequest, claimed access.Credential) (identity Request, rejection outcome, ok bool) {
+	// A wrong token is rejected from memory, like a wrong login token, which is safe only with a lease.
+	if _, hasLease := s.view.Lease(); !hasLease {
+		return identity, closeOutcome("no_lease", nil), false
 	}
-	v := workload.Decide(s.view.State(), claimed.WorkloadToken)
-	if v.Reason == "" && claimed.Account != "" && claimed.Account != v.Login.Account {
-		v.Reason = "ambiguous"
+
+	verdict := workload.Decide(s.view.State(), claimed.WorkloadToken)
+	if verdict.Reason == "" && claimed.Account != "" && claimed.Account != verdict.Login.Account {
+		verdict.Reason = "ambiguous" // the client asks for another account than the workload login's
 	}
-	req = Request{User: v.Machine.Key, account: v.Workload.Account, workload: v.Login.Workload, workloadName: v.Workload.Name}
-	c.identity = req
-	c.loginDescription = req.describeLogin()
-	if v.IsOwn { // only such tokens reach the audit log, which strangers must not be able to fill
-		c.nkey = v.Machine.Key.NKey()
-		c.isVerified = true
+
+	identity = Request{User: verdict.Machine.Key, account: verdict.Workload.Account, workload: verdict.Login.Workload, workloadName: verdict.Workload.Name}
+	authReq.identity = identity
+	authReq.loginDescription = identity.describeLogin()
+
+	// Only a token that was really issued for this workload's project reaches the audit log, which strangers must not
+	// be able to fill.
+	if verdict.IsOwn {
+		authReq.nkey = verdict.Machine.Key.NKey()
+		authReq.isVerified = true
 	}
-	switch v.Reason {
+
+	switch verdict.Reason {
 	case "":
-		return req, outcome{}, true
+		return identity, outcome{}, true
 	case workload.NoLogin:
-		return req, s.rejectOrCloseUnknown(c, denyOutcome(v.Reason)), false
-	case workload.UnknownKey:
-		s.requestKeys(v.Workload.Issuer)
+		return identity, s.rejectOrCloseUnknown(authReq, denyOutcome(verdict.Reason)), false
+	case workload.UnknownKey: // the issuer may have a new signing key
+		s.requestKeys(verdict.Workload.Issuer)
 	}
-	return req, workloadOutcome(v.Reason), false
+	return identity, workloadOutcome(verdict.Reason), false
 }
 
-// describeWorkload names the workload login, and the pod or run if the token has proven one. It is empty for other logins.
+// describeWorkload describes the workload login, and the pod or run if the token has identified one. It is empty for
+// other logins.
 func (r Request) describeWorkload() string {
 	switch {
 	case r.workloadName == "":
@@ -50,7 +58,8 @@ func (r Request) describeWorkload() string {
 	return "workload login " + r.workloadName + ", " + r.workload.Instance
 }
 
-// workloadOutcome is the outcome for a platform's token that is not admitted.
+// workloadOutcome returns the outcome for a platform's token that is not admitted. For a temporary reason the login is
+// closed, so that the client retries.
 func workloadOutcome(reason string) outcome {
 	if workload.IsTemporary(reason) {
 		return closeOutcome(reason, nil)
@@ -68,12 +77,16 @@ type keyRequests struct {
 	sentAt map[bus.IssuerName]time.Time
 }
 
+// isDue reports whether the issuer's keys may be requested now, at most once per keyRequestInterval. If so, it counts
+// the request as sent.
 func (k *keyRequests) isDue(issuer bus.IssuerName, now time.Time) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	if now.Sub(k.sentAt[issuer]).Abs() < keyRequestInterval {
 		return false
 	}
+
 	if k.sentAt == nil {
 		k.sentAt = map[bus.IssuerName]time.Time{}
 	}
@@ -90,8 +103,8 @@ func (s *Service) requestKeys(issuer bus.IssuerName) {
 
 // longestSession returns the time after which c must log in again: ttl, or the limit of its workload login if that is shorter.
 func (c *connection) longestSession(ttl time.Duration) time.Duration {
-	if own := time.Duration(c.Login.Workload.Seconds) * time.Second; own > 0 {
-		return min(own, ttl)
+	if workloadLimit := time.Duration(c.Login.Workload.Seconds) * time.Second; workloadLimit > 0 {
+		return min(workloadLimit, ttl)
 	}
 	return ttl
 }

@@ -12,7 +12,8 @@
 // These limits aren't access controls, so a login is accepted if its limit is unknown.
 package connlimit
 
-// Verdict says whether a login has a place. Every value but Fits also serves as the reason in logs and metrics.
+// Verdict says whether there is a free connection slot for a login. Every value but Fits also serves as the reason in
+// logs and metrics.
 type Verdict string
 
 // The verdicts.
@@ -20,20 +21,21 @@ const (
 	Fits        Verdict = ""
 	AccountFull Verdict = "account_full"
 	GrantFull   Verdict = "grant_full"
-	// NoLeaves only gives the reason early. The server itself refuses such a login, by the account's max_leafnodes.
+	// NoLeaves only gives the reason early. The server itself rejects such a login, by the account's max_leafnodes.
 	NoLeaves Verdict = "no_leaves"
 )
 
 // counts are numbers of connections: of a login's account, and of its user in that account.
 type counts struct{ account, user int }
 
-// serverUsage is what one server holds of a login's account.
+// serverUsage is the number of connections on one server that count against a login.
 type serverUsage struct {
 	counts
 	isSilent bool // it is dead, frozen or cut off, so its clients are about to log in elsewhere
 }
 
-// decide says whether one more connection fits into limits. A limit of 0 means no limit. It is a pure function.
+// decide returns whether one more connection fits into the account's and the user's limits, given the servers' current
+// connections. It ignores servers that don't respond. A limit of 0 means no limit. It is a pure function.
 func decide(limits counts, servers []serverUsage) Verdict {
 	var used counts
 	for _, s := range servers {
@@ -43,6 +45,7 @@ func decide(limits counts, servers []serverUsage) Verdict {
 		used.account += s.account
 		used.user += s.user
 	}
+
 	switch {
 	case limits.user > 0 && used.user >= limits.user:
 		return GrantFull

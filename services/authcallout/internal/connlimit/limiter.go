@@ -17,7 +17,7 @@ const (
 	refreshAge = maxLimitAge / 4
 )
 
-// Login is a client that may use an application account, if there is a place for it.
+// Login is a client that may use an application account, if there is a free connection slot for it.
 type Login struct {
 	Client
 	Holder
@@ -25,18 +25,18 @@ type Login struct {
 	IsLeaf    bool
 }
 
-// Limiter decides which logins have a place. It is safe for concurrent use.
+// Limiter decides which logins get a connection slot. It is safe for concurrent use.
 type Limiter struct {
 	ping func() // asks all servers for a response
 
 	mu              sync.Mutex
 	servers         map[string]*server // by ID
 	reservations    []reservation      // oldest first
-	responses       uint64             // how many have arrived
+	responseCount   uint64             // how many have arrived
 	nextResponse    chan struct{}      // closed when another arrives
 	pingedAt        time.Time
 	isPingScheduled bool
-	fullAt          time.Time // when a login last found no place
+	fullAt          time.Time // when a login last found no free slot
 }
 
 // New returns a Limiter that knows no connection. Call Watch, and tell it of each connection that opens or closes.
@@ -44,41 +44,50 @@ func New() *Limiter {
 	return &Limiter{ping: func() {}, servers: map[string]*server{}, nextResponse: make(chan struct{})}
 }
 
-// TryAdmit takes a place for a login if what is known shows that there is one. It never waits. If it returns false, call Admit.
+// TryAdmit reserves a connection slot for a login, if recent information shows that one is free. It never waits. If it
+// returns false, call Admit.
 func (l *Limiter) TryAdmit(login Login) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	age := time.Since(l.ensureServer(login.Server).respondedAt)
+
+	age := time.Since(l.ensureServer(login.Server).respondedAt) // of what is known about the server's limits
 	if age > refreshAge {
 		l.schedulePing()
 	}
-	return age <= maxLimitAge && l.takePlace(login) == Fits
+	return age <= maxLimitAge && l.tryReserve(login) == Fits
 }
 
-// Admit takes a place for a login, or says why there is none. A dead server reports no end of its connections, so Admit keeps
-// nobody out before it has asked which servers are alive. It waits for them for half a second at most, or until ctx ends.
+// Admit reserves a connection slot for a login, or says why there is none. A dead server doesn't report that its
+// connections have closed, so Admit keeps nobody out before it has asked which servers are alive. It waits for them for
+// half a second at most, or until ctx is canceled.
 func (l *Limiter) Admit(ctx context.Context, login Login) Verdict {
 	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	before := l.responses
+
+	countBeforePing := l.responseCount
 	l.schedulePing()
+
+	// Once the login's own server has reported its limits, decide as soon as a slot is free or all relevant servers
+	// have responded.
 	for ctx.Err() == nil {
-		if knowsLimit := l.ensureServer(login.Server).lastResponse > before; knowsLimit {
-			if v := l.takePlace(login); v == Fits || len(l.awaitedServers(login, before)) == 0 {
-				return v
+		if hasFreshLimits := l.ensureServer(login.Server).lastResponse > countBeforePing; hasFreshLimits {
+			if verdict := l.tryReserve(login); verdict == Fits || len(l.awaitedServers(login, countBeforePing)) == 0 {
+				return verdict
 			}
 		}
 		l.waitForResponse(ctx)
 	}
-	for _, s := range l.awaitedServers(login, before) {
+
+	// Time is up, so don't count the connections of the servers that haven't responded.
+	for _, s := range l.awaitedServers(login, countBeforePing) {
 		s.isSilent = true
 	}
-	return l.takePlace(login)
+	return l.tryReserve(login)
 }
 
-// waitForResponse releases mu until a server responds, or ctx ends.
+// waitForResponse releases mu until a server responds, or ctx is canceled.
 func (l *Limiter) waitForResponse(ctx context.Context) {
 	next := l.nextResponse
 	l.mu.Unlock()
@@ -89,42 +98,45 @@ func (l *Limiter) waitForResponse(ctx context.Context) {
 	}
 }
 
-// awaitedServers returns the servers whose connections count against a login, and that have not responded since l.responses
-// had the value responses. The caller must hold mu.
-func (l *Limiter) awaitedServers(login Login, responses uint64) (awaited []*server) {
+// awaitedServers returns the servers whose connections count against a login, and that have not responded since
+// l.responseCount had the value sinceCount. The caller must hold mu.
+func (l *Limiter) awaitedServers(login Login, sinceCount uint64) (awaited []*server) {
 	for _, s := range l.servers {
-		if !s.isSilent && s.byAccount[login.Account] > 0 && s.lastResponse <= responses {
+		if !s.isSilent && s.byAccount[login.Account] > 0 && s.lastResponse <= sinceCount {
 			awaited = append(awaited, s)
 		}
 	}
 	return awaited
 }
 
-// takePlace decides about a login from what is known now, and reserves its place if it fits. The caller must hold mu.
-func (l *Limiter) takePlace(login Login) Verdict {
+// tryReserve decides from what is known now whether a login fits into the connection limits, and reserves a slot for it
+// if so. The caller must hold mu.
+func (l *Limiter) tryReserve(login Login) Verdict {
 	l.expireReservations()
-	own := l.ensureServer(login.Server)
+	loginServer := l.ensureServer(login.Server)
 	// Another auth service may have admitted this very login. To close it now would evict a client.
-	if p, hasPlace := own.places[login.ID]; hasPlace && p.holder == login.Holder {
+	if existing, hasSlot := loginServer.slots[login.ID]; hasSlot && existing.holder == login.Holder {
 		return Fits
 	}
-	if login.IsLeaf && own.declared != nil && !slices.Contains(own.leafAccounts, login.Account) {
+	if login.IsLeaf && loginServer.accountLimits != nil && !slices.Contains(loginServer.leafAccounts, login.Account) { // the server has reported its limits, and allows no leaf nodes here
 		return NoLeaves
 	}
+
 	usage := make([]serverUsage, 0, len(l.servers))
 	for _, s := range l.servers {
 		usage = append(usage, serverUsage{
 			counts:   counts{account: s.byAccount[login.Account], user: s.byHolder[login.Holder]},
-			isSilent: s.isSilent && s != own, // the server that asks about this login is alive
+			isSilent: s.isSilent && s != loginServer, // the server that asks about this login is alive
 		})
 	}
-	v := decide(counts{account: own.declared[login.Account].Connections, user: login.UserLimit}, usage)
-	if v == Fits {
+
+	verdict := decide(counts{account: loginServer.accountLimits[login.Account].Connections, user: login.UserLimit}, usage)
+	if verdict == Fits {
 		l.reserve(login)
 	} else {
 		l.fullAt = time.Now()
 	}
-	return v
+	return verdict
 }
 
 // WasFullSince reports whether a login has hit a connection limit after t.

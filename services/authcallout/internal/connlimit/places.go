@@ -6,10 +6,11 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file counts the places that are taken: by open connections, and by logins that were admitted a moment ago.
+// This file counts the connection slots that are taken: by open connections, and by logins that were admitted a moment
+// ago.
 
-// reservationTTL is how long an admitted login keeps its place until its server reports the connection. A client that has given up
-// meanwhile is never reported.
+// reservationTTL is how long an admitted login keeps its slot until its server reports the connection. A client that
+// has given up meanwhile is never reported.
 const reservationTTL = 3 * time.Second
 
 // Client identifies a connection, from its login on.
@@ -24,7 +25,8 @@ type Holder struct {
 	User    bus.UserKey
 }
 
-type place struct {
+// slot is one connection's share of the limits.
+type slot struct {
 	holder Holder
 	isOpen bool // false: it is only reserved
 }
@@ -38,53 +40,58 @@ type reservation struct {
 func (l *Limiter) NoteOpened(c Client, h Holder) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.ensureServer(c.Server).take(c.ID, place{holder: h, isOpen: true})
+	l.ensureServer(c.Server).takeSlot(c.ID, slot{holder: h, isOpen: true})
 }
 
-// NoteClosed frees the place of a connection.
+// NoteClosed frees the slot of a connection.
 func (l *Limiter) NoteClosed(c Client) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if s := l.servers[c.Server]; s != nil {
-		s.free(c.ID)
+		s.freeSlot(c.ID)
 	}
 }
 
-// reserve takes a place for a login. Without that, all logins of a burst would find the same place free. The caller must hold mu.
+// reserve takes a slot for a login. Without that, all logins of a burst would find the same slot free. The caller must
+// hold mu.
 func (l *Limiter) reserve(login Login) {
-	l.ensureServer(login.Server).take(login.ID, place{holder: login.Holder})
+	l.ensureServer(login.Server).takeSlot(login.ID, slot{holder: login.Holder})
 	l.reservations = append(l.reservations, reservation{login.Client, time.Now().Add(reservationTTL)})
 }
 
-// expireReservations frees the places of logins that have not become connections. The caller must hold mu.
+// expireReservations frees the slots of logins that have not become connections in time. The caller must hold mu.
 func (l *Limiter) expireReservations() {
 	now := time.Now()
 	for len(l.reservations) > 0 && !now.Before(l.reservations[0].expires) {
-		c := l.reservations[0].client
+		client := l.reservations[0].client
 		l.reservations = l.reservations[1:]
-		if s := l.servers[c.Server]; s != nil && !s.places[c.ID].isOpen {
-			s.free(c.ID)
+		if s := l.servers[client.Server]; s != nil && !s.slots[client.ID].isOpen {
+			s.freeSlot(client.ID)
 		}
 	}
 }
 
-func (s *server) take(client uint64, p place) {
-	s.free(client)
-	s.places[client] = p
-	s.byAccount[p.holder.Account]++
-	s.byHolder[p.holder]++
+// takeSlot counts a client's connection or reservation, in place of any that it had.
+func (s *server) takeSlot(client uint64, taken slot) {
+	s.freeSlot(client)
+	s.slots[client] = taken
+	s.byAccount[taken.holder.Account]++
+	s.byHolder[taken.holder]++
 }
 
-func (s *server) free(client uint64) {
-	p, isTaken := s.places[client]
+// freeSlot stops counting a client's connection or reservation, if it has one.
+func (s *server) freeSlot(client uint64) {
+	taken, isTaken := s.slots[client]
 	if !isTaken {
 		return
 	}
-	delete(s.places, client)
-	decrement(s.byAccount, p.holder.Account)
-	decrement(s.byHolder, p.holder)
+
+	delete(s.slots, client)
+	decrement(s.byAccount, taken.holder.Account)
+	decrement(s.byHolder, taken.holder)
 }
 
+// decrement reduces the count for key, and removes the entry when it reaches zero.
 func decrement[K comparable](numbers map[K]int, key K) {
 	numbers[key]--
 	if numbers[key] == 0 {

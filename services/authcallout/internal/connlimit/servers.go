@@ -25,15 +25,15 @@ const (
 
 // server is one nats-server process. After a restart it has another ID, and is another server.
 type server struct {
-	places    map[uint64]place // by client ID
+	slots     map[uint64]slot // by client ID
 	byAccount map[bus.AppAccount]int
 	byHolder  map[Holder]int
 
-	declared     sys.AppAccounts
-	leafAccounts []bus.AppAccount
-	respondedAt  time.Time
-	lastResponse uint64 // the value of Limiter.responses at its last response
-	isSilent     bool   // a login has waited for it in vain, and it has not responded since
+	accountLimits sys.AppAccounts // from the server's metadata; nil until it has responded
+	leafAccounts  []bus.AppAccount
+	respondedAt   time.Time
+	lastResponse  uint64 // the value of Limiter.responseCount at its last response
+	isSilent      bool   // a login has waited for it in vain, and it has not responded since
 }
 
 // Watch lets the Limiter ask the servers over control, a connection to account CTRL. Call it before the first login.
@@ -46,11 +46,13 @@ func (l *Limiter) Watch(control *nats.Conn) error {
 	return nil
 }
 
-// schedulePing makes sure that a ping follows. The caller must hold mu.
+// schedulePing makes sure that all servers are pinged soon, but at most once per minPingInterval. The caller must hold
+// mu.
 func (l *Limiter) schedulePing() {
 	if l.isPingScheduled {
 		return
 	}
+
 	l.isPingScheduled = true
 	time.AfterFunc(minPingInterval-time.Since(l.pingedAt), func() {
 		l.mu.Lock()
@@ -61,8 +63,8 @@ func (l *Limiter) schedulePing() {
 	})
 }
 
-// handleResponse records a server's response to a ping. A late response counts too, such as that of a frozen
-// server that runs again.
+// handleResponse records a server's response to a ping, which has its account limits, and wakes up the logins that are
+// waiting. A late response counts too, such as that of a frozen server that runs again.
 func (l *Limiter) handleResponse(data []byte) {
 	var response struct {
 		Server struct {
@@ -73,17 +75,22 @@ func (l *Limiter) handleResponse(data []byte) {
 	if json.Unmarshal(data, &response) != nil || response.Server.ID == "" {
 		return
 	}
-	declared := sys.AppAccountsIn(response.Server.Metadata)
+
+	accountLimits := sys.AppAccountsIn(response.Server.Metadata)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.servers, func(_ string, s *server) bool { return len(s.places) == 0 && time.Since(s.respondedAt) > forgetAfter })
-	l.responses++
-	s := l.ensureServer(response.Server.ID)
-	s.declared = declared
-	s.leafAccounts = sys.LeafAccountsIn(response.Server.Metadata)
-	s.respondedAt = time.Now()
-	s.lastResponse = l.responses
-	s.isSilent = false
+
+	// Forget the servers that have no connections and haven't responded for a while.
+	maps.DeleteFunc(l.servers, func(_ string, s *server) bool { return len(s.slots) == 0 && time.Since(s.respondedAt) > forgetAfter })
+
+	l.responseCount++
+	srv := l.ensureServer(response.Server.ID)
+	srv.accountLimits = accountLimits
+	srv.leafAccounts = sys.LeafAccountsIn(response.Server.Metadata)
+	srv.respondedAt = time.Now()
+	srv.lastResponse = l.responseCount
+	srv.isSilent = false
+
 	close(l.nextResponse)
 	l.nextResponse = make(chan struct{})
 }
@@ -92,7 +99,7 @@ func (l *Limiter) handleResponse(data []byte) {
 func (l *Limiter) ensureServer(id string) *server {
 	s := l.servers[id]
 	if s == nil {
-		s = &server{places: map[uint64]place{}, byAccount: map[bus.AppAccount]int{}, byHolder: map[Holder]int{}}
+		s = &server{slots: map[uint64]slot{}, byAccount: map[bus.AppAccount]int{}, byHolder: map[Holder]int{}}
 		l.servers[id] = s
 	}
 	return s
