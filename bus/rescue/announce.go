@@ -8,12 +8,14 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// announceRestore tells the auth services that users are being written, until stop is called. Nothing is stored, so a restore that
-// is killed leaves nothing behind. If a notice is lost, the worst result is that a program's login is refused, so an error does
-// not stop the restore.
+// announceRestore repeatedly tells the auth services that a restore is writing users, until stop is called. During that
+// time they close a connection with an unknown key instead of rejecting its login. Nothing is stored, so a restore that
+// is killed leaves nothing behind.
 func announceRestore(nc *nats.Conn) (stop func()) {
+	// Ignore errors: if a notice is lost, the worst result is that an application's login is rejected.
 	announce := func() { _ = nc.Publish(sys.RestoreNoticeSubject, nil) }
 	announce()
+
 	stopped := make(chan struct{})
 	go func() {
 		ticker := time.NewTicker(sys.RestoreNoticeInterval)
@@ -27,5 +29,6 @@ func announceRestore(nc *nats.Conn) (stop func()) {
 			}
 		}
 	}()
+
 	return func() { close(stopped) }
 }

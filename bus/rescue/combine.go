@@ -24,10 +24,11 @@ func Combine(full, state *Snapshot) (*Snapshot, error) {
 			state.At.UTC().Format(time.RFC3339), full.At.UTC().Format(time.RFC3339)).
 			WithHint("use a newer state backup; if there is none, nothing has changed since the backup: leave out --state-backup")
 	}
-	out := *state
-	out.Parts = slices.Clone(state.Parts)
-	out.Part(PartRoomKeys).Records = withOutdatedEnvelopes(state, full)
-	return &out, nil
+
+	combined := *state
+	combined.Parts = slices.Clone(state.Parts)
+	combined.Part(PartRoomKeys).Records = withOutdatedEnvelopes(state, full)
+	return &combined, nil
 }
 
 // sameCluster reports whether two snapshots come from the same cluster, by comparing stream creation times. One match is
@@ -40,26 +41,29 @@ func sameCluster(a, b *Snapshot) bool {
 	})
 }
 
-// isOlder reports whether snapshot a lacks anything that b has. It compares revisions first, because the snapshots'
-// timestamps come from different clocks. Users, rooms and members are never removed, so a later snapshot has each of them
-// at the same revision or a higher one.
+// isOlder reports whether snapshot a is older than b, meaning that it is missing something that b has. It relies on
+// revisions, and uses the timestamps only if those are equal, because the timestamps come from different clocks. Users,
+// rooms and members are never removed, so a later snapshot has each of them at the same or a higher revision.
 func isOlder(a, b *Snapshot) bool {
-	advanced := false
+	aHasNewer := false
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
-		ours := recordsByKey(a.Part(name))
-		theirs := recordsByKey(b.Part(name))
-		for key, r := range theirs {
-			have := ours[key]
-			diverges := have.Revision == r.Revision && !sameValue(have, r)
-			if r.Value != nil && (have.Revision < r.Revision || diverges) {
+		recordsA := recordsByKey(a.Part(name))
+		recordsB := recordsByKey(b.Part(name))
+
+		for key, recordB := range recordsB {
+			recordA := recordsA[key]
+			diverges := recordA.Revision == recordB.Revision && !sameValue(recordA, recordB)
+			if recordB.Value != nil && (recordA.Revision < recordB.Revision || diverges) {
 				return true
 			}
 		}
-		for key, r := range ours {
-			advanced = advanced || r.Revision > theirs[key].Revision
+
+		for key, recordA := range recordsA {
+			aHasNewer = aHasNewer || recordA.Revision > recordsB[key].Revision
 		}
 	}
-	return !advanced && a.At.Before(b.At)
+
+	return !aHasNewer && a.At.Before(b.At)
 }
 
 func recordsByKey(p *Part) map[string]stream.Record {
@@ -70,25 +74,28 @@ func recordsByKey(p *Part) map[string]stream.Record {
 	return out
 }
 
-// withOutdatedEnvelopes returns the room key records of state, plus the encrypted room keys (envelopes) that only full
-// has. The cluster deleted those along with the last message that needed them, but the restore brings such messages back.
-// An old envelope reveals nothing that its member could not read at the time.
+// withOutdatedEnvelopes returns the room key records of state, plus the envelopes (room keys encrypted for one member)
+// that only full has. The cluster deleted those along with the last message that needed them, but the restore brings
+// such messages back. An old envelope reveals nothing that its member couldn't read at the time.
 func withOutdatedEnvelopes(state, full *Snapshot) []stream.Record {
-	kept := map[bus.RoomID]bool{}
+	isUnpurged := map[bus.RoomID]bool{}
 	for _, room := range state.UnpurgedRooms() {
-		kept[room.ID] = true
+		isUnpurged[room.ID] = true
 	}
+
+	// A record's key starts with the room ID. An envelope's key has three tokens.
 	keys := recordsByKey(state.Part(PartRoomKeys))
 	for _, r := range full.Part(PartRoomKeys).Records {
 		room, _, _ := strings.Cut(r.Key, ".")
-		if envelope := strings.Count(r.Key, ".") == 2; envelope && kept[bus.RoomID(room)] && keys[r.Key].Value == nil {
+		if isEnvelope := strings.Count(r.Key, ".") == 2; isEnvelope && isUnpurged[bus.RoomID(room)] && keys[r.Key].Value == nil {
 			keys[r.Key] = r
 		}
 	}
-	out := make([]stream.Record, 0, len(keys))
+
+	records := make([]stream.Record, 0, len(keys))
 	for _, r := range keys {
-		out = append(out, r)
+		records = append(records, r)
 	}
-	sortRecords(out)
-	return out
+	sortRecords(records)
+	return records
 }

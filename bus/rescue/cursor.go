@@ -15,8 +15,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A state backup is a backup of the control-plane state alone, which a timer copies off the site
-// whenever that state has changed. This file finds the changes that no such copy has yet.
+// A state backup is a backup of the control-plane state alone, which a timer uploads off-site whenever that state has
+// changed. This file finds the changes that no such backup contains yet.
 
 // cursorSubject is where the state backup cursor is stored. It is in the invites bucket, which no
 // backup contains, because a restored cluster has not been backed up yet. Its key has two tokens,
@@ -63,41 +63,47 @@ func LoadStateCursor(ctx context.Context, nc *nats.Conn) (StateCursor, error) {
 	fail := func(err error) (StateCursor, error) {
 		return StateCursor{}, bus.E(bus.Unavailable, "read the cursor of state backups: %w", err).WithHint("unibusctl cluster status")
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 2*stream.APITimeout)
 	defer cancel()
 	name := stream.Name(stream.Invites)
-	// The server counts a request for a missing message as an error, and every node asks all day.
+	// First check that the cursor exists. The server counts a request for a missing message as an error, and every node
+	// calls this all day.
 	switch subjects, err := stream.Subjects(ctx, nc, name, cursorSubject); {
 	case err != nil:
 		return fail(err)
 	case len(subjects) == 0:
 		return StateCursor{}, nil
 	}
-	s, err := stream.JetStream(nc).Stream(ctx, name)
+
+	invites, err := stream.JetStream(nc).Stream(ctx, name)
 	if err != nil {
 		return fail(err)
 	}
-	m, err := s.GetLastMsgForSubject(ctx, cursorSubject)
+	msg, err := invites.GetLastMsgForSubject(ctx, cursorSubject)
 	if err != nil {
 		return fail(err)
 	}
-	var c StateCursor
-	if json.Unmarshal(m.Data, &c) != nil || c.V != 1 {
-		c = StateCursor{V: 1, PendingSince: m.Time} // nothing is known to be copied; the next run replaces it
+
+	var cursor StateCursor
+	if json.Unmarshal(msg.Data, &cursor) != nil || cursor.V != 1 {
+		// The cursor is unreadable, so assume that nothing is backed up. The next state backup replaces it.
+		cursor = StateCursor{V: 1, PendingSince: msg.Time}
 	}
-	c.Revision = m.Sequence
-	c.StoredAt = m.Time
-	return c, nil
+	cursor.Revision = msg.Sequence
+	cursor.StoredAt = msg.Time
+	return cursor, nil
 }
 
-// StoreStateCursor saves the state backup cursor c with a compare-and-set, and returns its new revision. The cluster must
-// be at storage level 8 or later. It returns a bus.Conflict error if the stored cursor is no longer at c.Revision, and a
-// bus.Unavailable error if the write fails otherwise.
+// StoreStateCursor saves the state backup cursor c with a compare-and-set, and returns its new revision. The cluster
+// must be at storage format level 8 or later. It returns a bus.Conflict error if the stored cursor is no longer at
+// c.Revision, and a bus.Unavailable error if the write fails otherwise.
 func StoreStateCursor(ctx context.Context, nc *nats.Conn, c StateCursor) (uint64, error) {
 	data, err := json.Marshal(c)
 	if err != nil {
 		return 0, bus.E(bus.Internal, "encode the cursor of state backups: %w", err)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 2*stream.WriteTimeout)
 	defer cancel()
 	ack, err := stream.JetStream(nc).Publish(ctx, cursorSubject, data,
@@ -119,7 +125,7 @@ type Writes struct{ Records, RoomKeys time.Time }
 // small requests, regardless of cluster size. It ignores barrier (synchronization) writes and deletions of outdated room
 // keys. Errors have the code bus.Unavailable.
 func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (w Writes, err error) {
-	// The keys of barriers have three tokens, so these filters skip the many that are there.
+	// Barrier keys have three tokens, so these filters skip the many barriers in the stream.
 	if w.Records, err = firstWrite(ctx, nc, stream.Users, c.Records, "*", "*.*", "member.>"); err == nil {
 		w.RoomKeys, err = firstWrite(ctx, nc, stream.RoomKeys, c.RoomKeys, ">")
 	}
@@ -130,33 +136,42 @@ func (c StateCursor) WritesAfter(ctx context.Context, nc *nats.Conn) (w Writes, 
 	return w, nil
 }
 
+// firstWrite returns the time of the earliest write to the bucket that follows the given position and matches one of
+// the key filters, or the zero time if there is none. It ignores barrier (synchronization) writes and deletions of
+// outdated room keys.
 func firstWrite(ctx context.Context, nc *nats.Conn, bucket string, after Position, filters ...string) (first time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*stream.APITimeout)
 	defer cancel()
-	s, err := stream.JetStream(nc).Stream(ctx, stream.Name(bucket))
+
+	bucketStream, err := stream.JetStream(nc).Stream(ctx, stream.Name(bucket))
 	if err != nil {
 		return first, err
 	}
-	info := s.CachedInfo()
+
+	// If the stream has been recreated or has gone back, the position is meaningless, so start from the beginning.
+	info := bucketStream.CachedInfo()
 	if !info.Created.Equal(after.Created) || info.State.LastSeq < after.Sequence {
 		after.Sequence = 0
 	}
+
+	// Find the first real write for each filter.
 	for _, filter := range filters {
 		for seq := after.Sequence; seq < info.State.LastSeq; {
-			m, err := s.GetMsg(ctx, seq+1, jetstream.WithGetMsgSubject(stream.Subject(bucket, filter)))
+			msg, err := bucketStream.GetMsg(ctx, seq+1, jetstream.WithGetMsgSubject(stream.Subject(bucket, filter)))
 			if errors.Is(err, jetstream.ErrMsgNotFound) {
 				break
 			}
 			if err != nil {
 				return first, err
 			}
-			barrier := strings.HasPrefix(m.Subject, stream.Subject(bucket, stream.BarrierPrefix))
-			outdatedKey := bucket == stream.RoomKeys && m.Header.Get("KV-Operation") != ""
-			if !barrier && !outdatedKey {
-				first = earlierTime(first, m.Time)
+
+			isBarrier := strings.HasPrefix(msg.Subject, stream.Subject(bucket, stream.BarrierPrefix))
+			isRoomKeyDeletion := bucket == stream.RoomKeys && msg.Header.Get("KV-Operation") != ""
+			if !isBarrier && !isRoomKeyDeletion {
+				first = earlierTime(first, msg.Time)
 				break
 			}
-			seq = m.Sequence
+			seq = msg.Sequence
 		}
 	}
 	return first, nil
@@ -170,10 +185,11 @@ func earlierTime(a, b time.Time) time.Time {
 	return a
 }
 
-// OldestChange returns the time of the oldest change that is not backed up, or the zero time if there is none. w is the
-// result of WritesAfter. state must be read after w, and must include encryption keys. Routine writes that leave
-// access.Digest unchanged are not changes. If one precedes a real change, its time is returned, so the result may be too
-// early but never too late.
+// OldestChange returns the time of the oldest change that isn't backed up, or the zero time if there is none. w is the
+// result of WritesAfter. state must be read after w, and must include encryption keys.
+//
+// Routine writes that leave access.Digest unchanged don't count as changes. If one precedes a real change, its time is
+// returned, so the result may be too early but never too late.
 func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
 	if !c.PendingSince.IsZero() {
 		return c.PendingSince
@@ -186,20 +202,26 @@ func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
 
 // Cursor returns the StateCursor that describes a backup of this snapshot. The backup's file name is left empty.
 func (s *Snapshot) Cursor() StateCursor {
-	c := StateCursor{V: 1, Records: Position{Created: s.Part(PartUsers).Created}, RoomKeys: Position{Created: s.Part(PartRoomKeys).Created}}
+	cursor := StateCursor{
+		V: 1, Records: Position{Created: s.Part(PartUsers).Created},
+		RoomKeys: Position{Created: s.Part(PartRoomKeys).Created},
+	}
+
+	// Find each stream's highest revision, and load the access records to compute their digest.
 	table := access.NewTable(access.Keep{EncryptionKeys: true})
-	for _, p := range s.Parts {
-		for _, r := range p.Records {
-			switch p.Stream {
+	for _, part := range s.Parts {
+		for _, r := range part.Records {
+			switch part.Stream {
 			case stream.Name(stream.Users):
-				_, r.Key = stream.Join(bucketByPart[p.Name], r.Key)
+				_, r.Key = stream.Join(bucketByPart[part.Name], r.Key) // restore the key as it is in the shared stream
 				table.Put(r)
-				c.Records.Sequence = max(c.Records.Sequence, r.Revision)
+				cursor.Records.Sequence = max(cursor.Records.Sequence, r.Revision)
 			case stream.Name(stream.RoomKeys):
-				c.RoomKeys.Sequence = max(c.RoomKeys.Sequence, r.Revision)
+				cursor.RoomKeys.Sequence = max(cursor.RoomKeys.Sequence, r.Revision)
 			}
 		}
 	}
-	c.Digest = access.Digest(table.At(s.At, s.Level))
-	return c
+
+	cursor.Digest = access.Digest(table.At(s.At, s.Level))
+	return cursor
 }

@@ -8,20 +8,22 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// dropInviteSecrets removes the token hashes from the reusable invites among records. A restored invite then admits nobody, as
-// it may have been withdrawn after the backup. It still lists its hosts, expires absent ones, and can revoke them.
+// dropInviteSecrets removes the token hashes from the reusable invites among records, in place. A restored invite then
+// admits nobody, because it may have been withdrawn after the backup. It still lists the hosts that joined with it,
+// expires absent ones, and can revoke them.
 func dropInviteSecrets(records []stream.Record) {
-	for n, r := range records {
+	for i, r := range records {
 		if !access.IsInviteKey(r.Key) {
 			continue
 		}
-		if i, err := access.DecodeInvite(r); err == nil {
-			i.Secret = ""
-			records[n].Value, _ = json.Marshal(i) // what was decoded can be encoded
+		if invite, err := access.DecodeInvite(r); err == nil {
+			invite.Secret = ""
+			records[i].Value, _ = json.Marshal(invite) // can't fail for a value that was just decoded
 		}
 	}
 }
 
+// reportWiderInvite reports a reusable invite that is open in the cluster, but withdrawn in the snapshot.
 func reportWiderInvite(savedRecord, liveRecord stream.Record, add reportFunc) {
 	saved, err1 := access.DecodeInvite(savedRecord)
 	live, err2 := access.DecodeInvite(liveRecord)

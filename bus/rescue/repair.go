@@ -37,11 +37,11 @@ const (
 // a leader election is not mistaken for a freeze.
 const frozenProbeAttempts = 6
 
-// healthPollInterval is the pause between two looks at a stream whose replicas are catching up.
+// healthPollInterval is the pause between two checks of a stream whose replicas are catching up.
 const healthPollInterval = 250 * time.Millisecond
 
-// StreamNameOf returns the name of a stream of account CTRL. It accepts the full
-// name, the name of the bucket, or the last word of that name.
+// StreamNameOf resolves word to the name of a stream in account CTRL. word may be the stream's full name, the name of
+// its bucket, or the last word of that name.
 func StreamNameOf(word string) (string, error) {
 	names := []string{}
 	for _, name := range stream.Names() {
@@ -58,41 +58,45 @@ func StreamNameOf(word string) (string, error) {
 // (ops) credentials.
 func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, error) {
 	js := stream.JetStream(nc)
-	ictx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+
+	findCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	switch _, err := stream.Find(ictx, js, name); {
+	switch _, err := stream.Find(findCtx, js, name); {
 	case errors.Is(err, jetstream.ErrStreamNotFound):
 		return StreamMissing, nil
-	case bus.CodeOf(err) == bus.Unavailable: // a starting server takes no writes either
+	case bus.CodeOf(err) == bus.Unavailable: // a server that is still starting accepts no writes either
 		return "", err
 	}
-	var last error
+
+	// Try several test writes, so that a leader election isn't mistaken for a freeze.
+	var lastErr error
 	for range frozenProbeAttempts {
-		next := time.After(stream.WriteTimeout)
-		if last = stream.Probe(ctx, nc, name); last == nil {
+		retryAt := time.After(stream.WriteTimeout)
+		if lastErr = stream.Probe(ctx, nc, name); lastErr == nil {
 			return StreamWritable, nil
 		}
-		if stream.IsFull(last) {
-			return "", bus.E(bus.Conflict, "stream %s is full, not frozen: %w", name, last).WithHint("unibusctl --direct cluster check")
+		if stream.IsFull(lastErr) {
+			return "", bus.E(bus.Conflict, "stream %s is full, not frozen: %w", name, lastErr).WithHint("unibusctl --direct cluster check")
 		}
-		if errors.As(last, new(*jetstream.APIError)) {
-			continue
+		if errors.As(lastErr, new(*jetstream.APIError)) {
+			continue // the server did respond, so retry immediately
 		}
-		select { // without a leader the error comes at once, so wait for an election
-		case <-next:
+
+		// Without a leader, the write fails immediately, so allow time for an election.
+		select {
+		case <-retryAt:
 		case <-ctx.Done():
 			return "", ctx.Err()
 		}
 	}
-	// If another stream accepts a write now, the fault is in this stream and not in
-	// the cluster.
+	// If another stream accepts a write now, the problem is in this stream and not in the cluster.
 	for _, other := range stream.Names() {
 		if other != name && stream.Probe(ctx, nc, other) == nil {
 			return StreamFrozen, nil
 		}
 	}
 	return "", bus.E(bus.Unavailable, "no quorum: neither %s nor any other stream takes a write: %w", name,
-		last).WithHint("unibusctl cluster status")
+		lastErr).WithHint("unibusctl cluster status")
 }
 
 // recentRestartWindow is how recently a server must have restarted to count as an attempt to fix a frozen stream.
@@ -102,67 +106,74 @@ const recentRestartWindow = time.Hour
 // stream may be deleted. It returns "" if a restart was already tried or cannot help. system is a connection to the system
 // account.
 func NodeToRestart(ctx context.Context, nc, system *nats.Conn, name string) (string, error) {
-	up, err := sys.Uptimes(ctx, system, stream.Replicas)
+	uptimes, err := sys.Uptimes(ctx, system, stream.Replicas)
 	if err != nil {
 		return "", err
 	}
-	ictx, cancel := context.WithTimeout(ctx, stream.APITimeout)
+
+	infoCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
-	s, err := stream.JetStream(nc).Stream(ictx, name)
-	if err != nil { // without a leader nobody answers
-		return pickNodeToRestart("", up, recentRestartWindow), nil
+	s, err := stream.JetStream(nc).Stream(infoCtx, name)
+	if err != nil { // without a leader, no server responds
+		return pickNodeToRestart("", uptimes, recentRestartWindow), nil
 	}
+
 	info := s.CachedInfo()
 	if info.Config.Sealed {
-		return "", nil
+		return "", nil // a sealed stream rejects writes even after a restart
 	}
 	leader := ""
 	if info.Cluster != nil {
 		leader = info.Cluster.Leader
 	}
-	return pickNodeToRestart(leader, up, min(recentRestartWindow, info.TimeStamp.Sub(info.State.LastTime))), nil
+
+	// A restart counts as tried if it was recent, and came after the stream's last write.
+	return pickNodeToRestart(leader, uptimes, min(recentRestartWindow, info.TimeStamp.Sub(info.State.LastTime))), nil
 }
 
-// pickNodeToRestart returns a node whose server has been up for at least since: the stream's leader, or any node if there is
-// no leader. A server that was started after the last write has already been tried.
-func pickNodeToRestart(leader string, up map[string]time.Duration, since time.Duration) string {
-	for _, node := range slices.Sorted(maps.Keys(up)) {
-		if (leader == "" || node == leader) && up[node] >= since {
+// pickNodeToRestart returns a node whose server has been running for at least minUptime, or "" if there is none. If the
+// stream has a leader, only that node qualifies. A server with a shorter uptime counts as already restarted.
+func pickNodeToRestart(leader string, uptimes map[string]time.Duration, minUptime time.Duration) string {
+	for _, node := range slices.Sorted(maps.Keys(uptimes)) {
+		if (leader == "" || node == leader) && uptimes[node] >= minUptime {
 			return node
 		}
 	}
 	return ""
 }
 
-// SaveStream copies a frozen (unwritable) stream by calling each for every message, oldest first. Each record's key is the
-// message's subject. A frozen stream has no leader that knows which messages are committed, and a replica may lack some.
-// But every acknowledged message is on two of the three replicas, so any two together are complete. system is a connection
-// to the system account.
-func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each func(stream.Record) error) (out stream.Extent, err error) {
-	held, err := sys.Replicas(ctx, system, "CTRL", name, stream.Replicas)
+// SaveStream copies a frozen (unwritable) stream by calling each for every message, oldest first, and returns the range
+// that it copied. Each record's key is the message's subject. system is a connection to the system account.
+//
+// A frozen stream has no leader that knows which messages are committed, and a replica may be missing some. But every
+// acknowledged message is on two of the three replicas, so SaveStream merges the replicas, and needs at least two.
+func SaveStream(ctx context.Context, nc, system *nats.Conn, name string, each func(stream.Record) error) (extent stream.Extent, err error) {
+	replicas, err := sys.Replicas(ctx, system, "CTRL", name, stream.Replicas)
 	if err != nil {
-		return out, err
+		return extent, err
 	}
-	if len(held) < 2 {
-		return out, bus.E(bus.Unavailable,
-			"only %d servers reported on their replica of %s, but two are needed to be sure that the copy is complete", len(held), name).
+	if len(replicas) < 2 {
+		return extent, bus.E(bus.Unavailable,
+			"only %d servers reported on their replica of %s, but two are needed to be sure that the copy is complete", len(replicas), name).
 			WithHint("unibusctl cluster status")
 	}
-	last := map[string]uint64{}
-	for node, state := range held {
-		last[node] = state.LastSeq
+
+	lastSeqByNode := map[string]uint64{}
+	for node, state := range replicas {
+		lastSeqByNode[node] = state.LastSeq
 	}
-	err = replica.ReadLeaderless(ctx, nc, name, last, func(m stream.Message) error {
-		if out.Messages++; out.Messages == 1 {
-			out.FirstSeq = m.Sequence
+
+	err = replica.ReadLeaderless(ctx, nc, name, lastSeqByNode, func(m stream.Message) error {
+		if extent.Messages++; extent.Messages == 1 {
+			extent.FirstSeq = m.Sequence
 		}
-		out.LastSeq = m.Sequence
+		extent.LastSeq = m.Sequence
 		return each(m.Record(""))
 	})
-	return out, err
+	return extent, err
 }
 
-// DeleteStream deletes a stream after confirming that it is frozen, meaning that it accepts no writes. It refuses to
+// DeleteStream deletes a stream after confirming that it is frozen, meaning that it accepts no writes. It doesn't
 // delete a writable stream, because a revocation could be written after the stream was copied, and would be lost.
 func DeleteStream(ctx context.Context, nc *nats.Conn, name string) error {
 	state, err := StateOf(ctx, nc, name)
@@ -192,8 +203,9 @@ func (s StreamState) Repairable(name string) error {
 // may publish there.
 const loadPrefix = "unibus.repair."
 
-// EmptyCopy returns an empty Copy, for a lost stream that has no backup. The new stream starts above every revision that
-// the old one can have had: its first sequence is the current Unix time in milliseconds, which no stream has reached.
+// EmptyCopy returns a Copy without real records, for a lost stream that has no backup. It holds one probe record, whose
+// revision is the current Unix time in milliseconds. No stream has reached that sequence, so the new stream starts
+// above every revision that the old one can have had.
 func EmptyCopy(name string, now time.Time) Copy {
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
 	return func(each func(stream.Record) error) error {
@@ -204,117 +216,139 @@ func EmptyCopy(name string, now time.Time) Copy {
 // Copy iterates over a saved copy of a stream, calling each for every record. Every call starts again at the first record.
 type Copy func(each func(stream.Record) error) error
 
-// RecreateStream creates a missing stream from a copy, configured for the cluster's storage level. It returns once all
-// three replicas have the content, the content has been read back, and the stream accepts writes.
+// RecreateStream creates a missing stream from a copy, configured for the cluster's storage format level. It returns
+// once all three replicas have the content, the content has been read back, and the stream accepts writes.
 //
 // While it is being loaded, the stream has different subjects, so services can neither write to it nor use it. It thus
 // becomes visible all at once. For a bucket, RecreateStream keeps the newest record of each key, with revisions higher
 // than all old ones. For the audit log, it keeps every message at its old sequence.
 //
-// RecreateStream replaces an empty stream that a starting service has created meanwhile, and the remains of an interrupted
-// repair.
+// RecreateStream replaces an empty stream that a starting service has created meanwhile, and the remains of an
+// interrupted repair.
 func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) (stream.Extent, error) {
-	keep, first, err := selectMessages(name, from)
+	sizesToKeep, firstSeq, err := selectMessages(name, from)
 	if err != nil {
 		return stream.Extent{}, err
 	}
-	needed := int64(1 << 20) // headroom for new writes
-	for _, size := range keep {
-		needed += size
+	neededBytes := int64(1 << 20) // headroom for new writes
+	for _, size := range sizesToKeep {
+		neededBytes += size
 	}
+
 	js := stream.JetStream(nc)
 	if err := deleteIfEmpty(ctx, js, nc, name); err != nil {
 		return stream.Extent{}, err
 	}
-	level, err := stream.ClusterLevel(ctx, js) // use the settings of the cluster's level, or older nodes could not open the stream
+
+	// Use the settings for the cluster's level, or older nodes couldn't open the stream.
+	level, err := stream.ClusterLevel(ctx, js)
 	if err != nil {
 		return stream.Extent{}, err
 	}
-	want := level.Definition(name)
-	// An operator may have enlarged this stream, or given its space to another one.
-	want.FirstSeq = first
-	want.MaxBytes = min(max(want.MaxBytes, needed), stream.SpaceFor(ctx, js, name))
-	loading := want
-	loading.Subjects = []string{loadPrefix + want.Subjects[0]}
-	loading.SubjectTransform = &jetstream.SubjectTransformConfig{Source: loading.Subjects[0], Destination: want.Subjects[0]}
-	// The stream begins with one replica. With several, their log keeps each message
-	// under the subject to which it was sent. A node that replays this log later no
-	// longer has the transform, and would store the message under the wrong subject.
-	// A new replica receives the stored subjects.
-	loading.Replicas = 1
-	if _, err := js.CreateStream(ctx, loading); err != nil {
+	finalConfig := level.Definition(name)
+	finalConfig.FirstSeq = firstSeq
+
+	// Make room for the copy, as far as space allows. An operator may have enlarged this stream, or given its space to
+	// another.
+	finalConfig.MaxBytes = min(max(finalConfig.MaxBytes, neededBytes), stream.SpaceFor(ctx, js, name))
+
+	// Load the stream through private subjects, which a transform maps to the real ones.
+	loadConfig := finalConfig
+	loadConfig.Subjects = []string{loadPrefix + finalConfig.Subjects[0]}
+	loadConfig.SubjectTransform = &jetstream.SubjectTransformConfig{Source: loadConfig.Subjects[0], Destination: finalConfig.Subjects[0]}
+	// Start with one replica. With several, the Raft log keeps each message under the subject to which it was sent. A
+	// node that replays the log later no longer has the transform, and would store the message under the wrong subject.
+	// A replica that is added afterwards receives the stored subjects.
+	loadConfig.Replicas = 1
+	if _, err := js.CreateStream(ctx, loadConfig); err != nil {
 		return stream.Extent{}, bus.E(bus.Unavailable, "stream %s cannot be created: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
-	sum, out, err := loadMessages(ctx, nc, name, first, keep, from)
+
+	digest, extent, err := loadMessages(ctx, nc, name, firstSeq, sizesToKeep, from)
 	if err != nil {
-		return out, bus.E(bus.Unavailable, "can't copy the saved records into stream %s: %w", name,
+		return extent, bus.E(bus.Unavailable, "can't copy the saved records into stream %s: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
-	loading.Replicas = stream.Replicas
-	if _, err := js.UpdateStream(ctx, loading); err != nil {
-		return out, bus.E(bus.Unavailable, "the records of stream %s were restored, but its replicas cannot be added: %w", name,
+
+	// Add the other replicas.
+	loadConfig.Replicas = stream.Replicas
+	if _, err := js.UpdateStream(ctx, loadConfig); err != nil {
+		return extent, bus.E(bus.Unavailable, "the records of stream %s were restored, but its replicas cannot be added: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
+
 	if err := waitForReplicas(ctx, nc, name); err != nil {
-		return out, err
+		return extent, err
 	}
-	if _, err := js.UpdateStream(ctx, want); err != nil {
-		return out, bus.E(bus.Unavailable, "the records of stream %s were restored, but it can't be reopened for writes: %w", name,
+
+	// Switch to the real subjects, which makes the stream visible to the services.
+	if _, err := js.UpdateStream(ctx, finalConfig); err != nil {
+		return extent, bus.E(bus.Unavailable, "the records of stream %s were restored, but it can't be reopened for writes: %w", name,
 			err).WithHint("unibusctl cluster repair %s --from FILE", name)
 	}
+
 	if err := waitUntilWritable(ctx, nc, name); err != nil {
-		return out, err
+		return extent, err
 	}
-	return out, verifyStream(ctx, nc, name, out, sum)
+	return extent, verifyStream(ctx, nc, name, extent, digest)
 }
 
-// selectMessages selects the messages of a copy to keep. It returns their stored sizes by sequence number, and the first
-// sequence number of the new stream.
-func selectMessages(name string, from Copy) (keep map[uint64]int64, first uint64, err error) {
-	newest := map[string]uint64{}
-	last := uint64(0)
-	keep = map[uint64]int64{}
+// selectMessages decides which records of a copy to load into the recreated stream: all of them for an audit stream,
+// and the newest of each key for a bucket. It returns their stored sizes by old sequence, and the new stream's first
+// sequence. It fails if the copy is out of order or belongs to another stream.
+func selectMessages(name string, from Copy) (sizesToKeep map[uint64]int64, firstSeq uint64, err error) {
+	newestByKey := map[string]uint64{}
+	lastSeq := uint64(0)
+	sizesToKeep = map[uint64]int64{}
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
-	ofAudit := name == stream.Audit || name == stream.Access
+	isAuditStream := name == stream.Audit || name == stream.Access
+
 	err = from(func(r stream.Record) error {
-		key, ours := strings.CutPrefix(r.Key, prefix)
-		if !ours || r.Revision <= last {
+		key, hasPrefix := strings.CutPrefix(r.Key, prefix)
+		if !hasPrefix || r.Revision <= lastSeq {
 			return bus.E(bus.Invalid, "this is not a copy of %s: sequence %d, subject %.80q", name, r.Revision, r.Key)
 		}
-		if first == 0 {
-			first = r.Revision
+		if firstSeq == 0 {
+			firstSeq = r.Revision
 		}
+
 		size := int64(len(r.Key) + len(r.Value) + stream.MessageOverhead)
-		switch last = r.Revision; {
-		case ofAudit:
-			keep[r.Revision] = size
-		case !strings.HasPrefix(key, stream.BarrierPrefix):
-			delete(keep, newest[key])
-			newest[key] = r.Revision
-			keep[r.Revision] = size
+		switch lastSeq = r.Revision; {
+		case isAuditStream:
+			sizesToKeep[r.Revision] = size
+		case !strings.HasPrefix(key, stream.BarrierPrefix): // barriers are only synchronization markers
+			delete(sizesToKeep, newestByKey[key])
+			newestByKey[key] = r.Revision
+			sizesToKeep[r.Revision] = size
 		}
 		return nil
 	})
-	if !ofAudit {
-		first = last + 1
+
+	// A bucket's records get new revisions, above all the old ones.
+	if !isAuditStream {
+		firstSeq = lastSeq + 1
 	}
-	return keep, max(first, 1), err
+	return sizesToKeep, max(firstSeq, 1), err
 }
 
 // deleteIfEmpty deletes the named stream if it has no records or is left over from an interrupted repair. It returns a
 // bus.Conflict error if the stream has records, and nil if it does not exist.
 func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, name string) error {
-	st, err := stream.Find(ctx, js, name)
+	existing, err := stream.Find(ctx, js, name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil
 	}
 	if err != nil {
 		return bus.E(bus.Unavailable, "stream %s: %w", name, err)
 	}
-	if t := st.CachedInfo().Config.SubjectTransform; t != nil && strings.HasPrefix(t.Source, loadPrefix) {
+
+	// A stream that still has the loading transform is left over from an interrupted repair.
+	if transform := existing.CachedInfo().Config.SubjectTransform; transform != nil && strings.HasPrefix(transform.Source, loadPrefix) {
 		return stream.Delete(ctx, nc, name)
 	}
+
+	// Barriers (synchronization markers) don't count as records.
 	subjects, err := stream.Subjects(ctx, nc, name, ">")
 	if err != nil {
 		return bus.E(bus.Unavailable, "stream %s: %w", name, err)
@@ -332,28 +366,32 @@ func deleteIfEmpty(ctx context.Context, js jetstream.JetStream, nc *nats.Conn, n
 // maxPendingAcks is the maximum number of unacknowledged publishes while a repair loads a stream.
 const maxPendingAcks = 256
 
-// loadMessages publishes the records of from whose revisions are in keep to the recreated stream, in order. It returns
-// their digest and the sequence range that they now occupy.
+// loadMessages publishes the records of from whose revisions are in keep to the recreated stream, in order, starting at
+// sequence firstSeq. It returns their digest and the sequence range that they now occupy. It fails if anything else
+// writes to the stream meanwhile.
 func loadMessages(
-	ctx context.Context, nc *nats.Conn, name string, first uint64, keep map[uint64]int64, from Copy,
-) (sum [sha256.Size]byte, out stream.Extent, err error) {
+	ctx context.Context, nc *nats.Conn, name string, firstSeq uint64, keep map[uint64]int64, from Copy,
+) (digest [sha256.Size]byte, extent stream.Extent, err error) {
 	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(maxPendingAcks), jetstream.WithDefaultTimeout(stream.APITimeout))
 	if err != nil {
-		return sum, out, err
+		return digest, extent, err
 	}
+
 	hash := sha256.New()
-	var acks []jetstream.PubAckFuture
-	awaitAcks := func(left int) error {
-		for len(acks) > left {
+	var pendingAcks []jetstream.PubAckFuture
+
+	// awaitAcks waits until at most maxPending publishes are unacknowledged, and checks each one's sequence.
+	awaitAcks := func(maxPending int) error {
+		for len(pendingAcks) > maxPending {
 			select {
-			case ack := <-acks[0].Ok():
-				if ack.Sequence != first+out.Messages {
+			case ack := <-pendingAcks[0].Ok():
+				if ack.Sequence != firstSeq+extent.Messages {
 					return fmt.Errorf("record %d was stored at sequence %d: something else is writing to the stream",
-						first+out.Messages, ack.Sequence)
+						firstSeq+extent.Messages, ack.Sequence)
 				}
-				out.Messages++
-				acks = acks[1:]
-			case err := <-acks[0].Err():
+				extent.Messages++
+				pendingAcks = pendingAcks[1:]
+			case err := <-pendingAcks[0].Err():
 				return err
 			case <-ctx.Done():
 				return ctx.Err()
@@ -361,10 +399,12 @@ func loadMessages(
 		}
 		return nil
 	}
+
 	err = from(func(r stream.Record) error {
 		if _, kept := keep[r.Revision]; !kept {
 			return nil
 		}
+
 		m := nats.NewMsg(loadPrefix + r.Key)
 		m.Data = r.Value
 		if r.Value == nil {
@@ -375,54 +415,60 @@ func loadMessages(
 		if err != nil {
 			return err
 		}
-		acks = append(acks, ack)
+		pendingAcks = append(pendingAcks, ack)
 		return awaitAcks(maxPendingAcks / 2)
 	})
 	if err == nil {
 		err = awaitAcks(0)
 	}
-	out.FirstSeq = first
-	if out.Messages > 0 {
-		out.LastSeq = first + out.Messages - 1
+
+	extent.FirstSeq = firstSeq
+	if extent.Messages > 0 {
+		extent.LastSeq = firstSeq + extent.Messages - 1
 	}
-	return [sha256.Size]byte(hash.Sum(nil)), out, err
+	return [sha256.Size]byte(hash.Sum(nil)), extent, err
 }
 
+// hashRecord writes r's key and value to the hash w, in an unambiguous form that ignores the revision.
 func hashRecord(w io.Writer, r stream.Record) {
 	fmt.Fprintf(w, "%s %t %d ", r.Key, r.Value == nil, len(r.Value))
-	_, _ = w.Write(r.Value) // a hash
+	_, _ = w.Write(r.Value) // writing to a hash can't fail
 }
 
-// verifyStream compares the stored messages with the digest of the published ones.
-func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.Extent, sum [sha256.Size]byte) error {
+// verifyStream reads the recreated stream back, and returns an error unless the messages in the range want are all
+// there and have the given digest.
+func verifyStream(ctx context.Context, nc *nats.Conn, name string, want stream.Extent, digest [sha256.Size]byte) error {
 	if want.Messages == 0 {
 		return nil
 	}
-	wrong := func(err error) error {
+
+	mismatchError := func(err error) error {
 		return bus.E(bus.Internal, "stream %s was created again, but differs from the copy: %w", name,
 			err).WithHint("keep the copy; unibusctl --direct cluster check")
 	}
 	reader, err := stream.Open(ctx, nc, name, "", nats.ConsumerConfig{DeliverPolicy: nats.DeliverAllPolicy})
 	if err != nil {
-		return wrong(err)
+		return mismatchError(err)
 	}
 	defer reader.Close()
+
 	hash := sha256.New()
-	next := want.FirstSeq
+	nextSeq := want.FirstSeq
 	for m, err := range reader.Messages(ctx) {
 		if err != nil {
-			return wrong(err)
+			return mismatchError(err)
 		}
-		if m.Sequence != next {
-			return wrong(fmt.Errorf("sequence %d is missing", next))
+		if m.Sequence != nextSeq {
+			return mismatchError(fmt.Errorf("sequence %d is missing", nextSeq))
 		}
 		hashRecord(hash, m.Record(""))
-		if next++; next > want.LastSeq {
+		if nextSeq++; nextSeq > want.LastSeq {
 			break
 		}
 	}
-	if !bytes.Equal(hash.Sum(nil), sum[:]) {
-		return wrong(errors.New("the digests differ"))
+
+	if !bytes.Equal(hash.Sum(nil), digest[:]) {
+		return mismatchError(errors.New("the digests differ"))
 	}
 	return nil
 }
@@ -466,38 +512,43 @@ type ReplicaResult struct {
 	Written          bool   `json:"written"` // the stream accepted a write afterwards
 }
 
-// RaiseReplicas gives every existing stream three replicas, and returns when all of
-// them are current and accept writes. If a stream differs from its definition in any
-// other setting, RaiseReplicas returns an error and changes no stream.
+// RaiseReplicas gives each of the control-plane streams three replicas, and returns when all of them are current and
+// accept writes. If a stream differs from its definition in any other setting, it returns an error and changes no
+// stream. It calls progress with a message for each stream that it changes.
 func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([]ReplicaResult, error) {
 	js := stream.JetStream(nc)
-	out := []ReplicaResult{}
+	results := []ReplicaResult{}
 	configs := map[string]jetstream.StreamConfig{}
+
+	// Check every stream before changing any.
 	for _, name := range stream.Names() {
 		st, err := js.Stream(ctx, name)
 		if err != nil {
 			return nil, bus.E(bus.Unavailable, "stream %s: %w", name, err).WithHint("unibusctl cluster status")
 		}
-		is := st.CachedInfo().Config
-		out = append(out, ReplicaResult{Stream: name, Was: is.Replicas})
-		is.Replicas = stream.Replicas
-		if err := stream.Check(is); err != nil {
+		config := st.CachedInfo().Config
+		results = append(results, ReplicaResult{Stream: name, Was: config.Replicas})
+		config.Replicas = stream.Replicas
+		if err := stream.Check(config); err != nil {
 			return nil, err
 		}
-		configs[name] = is
+		configs[name] = config
 	}
-	for i := range out {
-		r := &out[i]
+
+	for i := range results {
+		r := &results[i]
 		if r.Was != stream.Replicas {
 			progress(fmt.Sprintf("%s: %d replicas become %d", r.Stream, r.Was, stream.Replicas))
 			if _, err := js.UpdateStream(ctx, configs[r.Stream]); err != nil {
-				return out, bus.E(bus.Unavailable, "stream %s cannot get more replicas: %w", r.Stream,
+				return results, bus.E(bus.Unavailable, "stream %s cannot get more replicas: %w", r.Stream,
 					err).WithHint("unibusctl cluster wait")
 			}
 		}
 	}
-	for i := range out {
-		r := &out[i]
+
+	// Wait until each stream's replicas are current and it accepts a test write.
+	for i := range results {
+		r := &results[i]
 		for !r.Written {
 			h := stream.HealthOf(ctx, nc, r.Stream)
 			r.Replicas = h.Replicas
@@ -510,11 +561,11 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 				continue
 			}
 			if stream.Pause(ctx, healthPollInterval) != nil {
-				return out, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
+				return results, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
 					r.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
 					WithHint("run the command again to confirm that they are all revoked")
 			}
 		}
 	}
-	return slices.Clip(out), nil
+	return slices.Clip(results), nil
 }
