@@ -11,17 +11,19 @@ import (
 
 const fileName = "last-lease.json"
 
-// historyFile keeps a history from one run of the service to the next.
+// historyFile keeps the lease history from one run of the service to the next.
 type historyFile struct {
 	dir string
 	log *slog.Logger
 }
 
-// load returns the zero history if it can read none.
+// load reads the saved lease history. It returns the zero history, in which the last lease was long ago, if the file is
+// missing or unreadable.
 func (f historyFile) load() (h history) {
 	if f.dir == "" {
 		return history{}
 	}
+
 	data, err := os.ReadFile(filepath.Join(f.dir, fileName))
 	if err == nil {
 		err = json.Unmarshal(data, &h)
@@ -45,15 +47,17 @@ func (f historyFile) saveEach(histories <-chan history) {
 	}
 }
 
-// save does not sync, because no connection outlasts a crash of the machine.
+// save replaces the history file atomically. It does not sync, because no connection outlasts a crash of the host.
 func (f historyFile) save(h history) error {
 	if f.dir == "" {
 		return errors.New("UNIBUS_STATE_DIR is not set")
 	}
+
 	data, err := json.Marshal(h)
 	if err != nil {
 		return err
 	}
+
 	path := filepath.Join(f.dir, fileName)
 	if err := os.WriteFile(path+".new", data, 0o600); err != nil {
 		return err

@@ -18,11 +18,11 @@ import (
 
 const (
 	checkInterval = 2 * time.Second
-	// returnGrace is how long a service that was away may try to get a lease. Its last one is old even on a healthy node, whose
-	// connections the other auth services have checked meanwhile.
-	returnGrace = 2 * lease.MaxLease
-	// maxRestartTime is the longest gap between two checks after which the service has not been away. So one that crashes, or that
-	// its watchdog ends, does not get returnGrace again and again.
+	// startupGrace is how long a service that was down may try to get a lease. Its last lease is old even on a healthy
+	// node, whose connections the other auth services have checked meanwhile.
+	startupGrace = 2 * lease.MaxLease
+	// maxRestartTime is the longest gap between two checks that doesn't count as downtime. So a service that keeps
+	// crashing, or that its watchdog keeps killing, does not get startupGrace again and again.
 	maxRestartTime = 45 * time.Second
 )
 
@@ -38,50 +38,58 @@ type Config struct {
 
 // history is what a service knows about its leases. The zero value knows of none.
 type history struct {
-	HeldAt       time.Time `json:"held_at"`
-	CheckedAt    time.Time `json:"checked_at"`
+	HeldAt       time.Time `json:"held_at"`       // when the service last had a lease
+	CheckedAt    time.Time `json:"checked_at"`    // when it last checked
 	PresentSince time.Time `json:"present_since"` // since when the service has run, apart from restarts
 }
 
+// observe updates the history with a check at now, which found the service with or without a lease.
 func (h *history) observe(hasLease bool, now time.Time) {
 	gap := now.Sub(h.CheckedAt)
 	if gap < 0 { // the clock was set back, which must not prolong the wait
 		h.HeldAt = h.HeldAt.Add(gap)
 		h.PresentSince = h.PresentSince.Add(gap)
 	}
-	if gap > maxRestartTime {
+	if gap > maxRestartTime { // the service was down, so its grace period starts again
 		h.PresentSince = now
 	}
+
 	if hasLease {
 		h.HeldAt = now
 	}
 	h.CheckedAt = now
 }
 
-// isOverdue reports whether the node's connections must end. It is a pure function.
+// isOverdue reports whether the node's connections must be closed, because the service has had no lease for ttl
+// although it had time to get one. It is a pure function.
 func isOverdue(h history, ttl time.Duration) bool {
-	hasTried := h.CheckedAt.Sub(h.PresentSince) >= returnGrace
-	return hasTried && h.CheckedAt.Sub(h.HeldAt) >= ttl
+	isGraceOver := h.CheckedAt.Sub(h.PresentSince) >= startupGrace
+	return isGraceOver && h.CheckedAt.Sub(h.HeldAt) >= ttl
 }
 
-// Watch follows the lease until ctx ends.
+// Watch checks the lease regularly until ctx is canceled, and saves when it was last held. It calls cfg.OnOverdue at
+// each check while there has been no lease for cfg.TTL.
 func Watch(ctx context.Context, cfg Config) {
 	file := historyFile{dir: cfg.Dir, log: cfg.Log}
-	past := file.load()
-	unsaved := make(chan history, 1)
+	leases := file.load()
+
+	// Save in the background, because a disk that hangs must not keep connections open.
+	toSave := make(chan history, 1)
 	var saving sync.WaitGroup
-	saving.Go(func() { file.saveEach(unsaved) })
+	saving.Go(func() { file.saveEach(toSave) })
 	defer saving.Wait()
-	defer close(unsaved)
+	defer close(toSave)
+
 	for ctx.Err() == nil {
 		_, hasLease := cfg.Lease()
-		past.observe(hasLease, cfg.Now().Round(0)) // only the wall clock outlasts a restart
-		if isOverdue(past, cfg.TTL) {
+		leases.observe(hasLease, cfg.Now().Round(0)) // drop the monotonic reading: only the wall clock outlasts a restart
+		if isOverdue(leases, cfg.TTL) {
 			cfg.OnOverdue()
 		}
+
 		select {
-		case unsaved <- past:
-		default: // a disk that hangs must keep no connection open
+		case toSave <- leases:
+		default: // the saver is still busy, so skip this one
 		}
 		select {
 		case <-ctx.Done():

@@ -26,14 +26,16 @@ const (
 type controller struct {
 	maxRate int // 0: pacing is off, and the overload is only reported
 
-	isActive bool
-	rate     int
+	isActive bool // the node is overloaded or recovering
+	rate     int  // new connections per second to allow
 
-	sinceChange, fastLogins, sinceOverload int
+	samplesSinceChange, fastLogins, samplesSinceOverload int // fastLogins counts consecutive fast test logins
 
-	opened [endWhenQuietAfter]int // of the latest samples
+	recentOpened [endWhenQuietAfter]int // new connections in each of the latest samples, as a ring buffer
 }
 
+// observe updates the allowed rate of new connections with the next sample. Pacing starts at an overload, slows down or
+// speeds up depending on how long the test logins take, and stops when the storm is over.
 func (c *controller) observe(s sample) {
 	if !c.isActive {
 		if s.isOverloaded {
@@ -42,14 +44,16 @@ func (c *controller) observe(s sample) {
 		}
 		return
 	}
-	c.sinceChange++
-	c.fastLogins = countSince(c.fastLogins, s.loginTime > fastLogin)
-	c.sinceOverload = countSince(c.sinceOverload, s.isOverloaded)
-	c.opened[c.sinceOverload%len(c.opened)] = s.opened
+
+	c.samplesSinceChange++
+	c.fastLogins = countUnlessReset(c.fastLogins, s.loginTime > fastLogin)
+	c.samplesSinceOverload = countUnlessReset(c.samplesSinceOverload, s.isOverloaded)
+	c.recentOpened[c.samplesSinceOverload%len(c.recentOpened)] = s.opened
+
 	switch {
-	case c.isQuiet() || c.sinceOverload >= endAfter:
+	case c.isQuiet() || c.samplesSinceOverload >= endAfter: // stop pacing
 		*c = controller{maxRate: c.maxRate}
-	case c.sinceChange < adjustAfter:
+	case c.samplesSinceChange < adjustAfter: // give the last change time to take effect
 	case s.loginTime >= lateAfter:
 		c.setRate(c.rate / 2)
 	case s.loginTime >= slowLogin:
@@ -59,24 +63,26 @@ func (c *controller) observe(s sample) {
 	}
 }
 
-// isQuiet reports whether clients have stopped using the rate. It takes an average, because health checks and monitoring open
+// isQuiet reports whether clients have stopped using the allowed connection rate: there has been no overload for a
+// while, and they use only a small part of it. It takes an average, because health checks and monitoring open
 // connections in small bursts.
 func (c *controller) isQuiet() bool {
 	total := 0
-	for _, n := range c.opened {
+	for _, n := range c.recentOpened {
 		total += n
 	}
-	return c.sinceOverload >= endWhenQuietAfter && total/len(c.opened) < max(c.rate/4, pacing.MinRate/2)
+	return c.samplesSinceOverload >= endWhenQuietAfter && total/len(c.recentOpened) < max(c.rate/4, pacing.MinRate/2)
 }
 
 func (c *controller) setRate(rate int) {
 	c.rate = min(c.maxRate, max(pacing.MinRate, rate))
-	c.sinceChange = 0
+	c.samplesSinceChange = 0
 }
 
-func countSince(samples int, happened bool) int {
-	if happened {
+// countUnlessReset returns count plus one, or 0 if shouldReset is true.
+func countUnlessReset(count int, shouldReset bool) int {
+	if shouldReset {
 		return 0
 	}
-	return samples + 1
+	return count + 1
 }

@@ -11,11 +11,11 @@ const (
 	lateAfter = time.Second
 	// burstSize is the number of new connections in one sample that starts the test logins.
 	burstSize = 100
-	// alertSamples is how long the test logins continue after a burst or an overload.
-	alertSamples = 10
+	// testLoginSamples is for how many samples the test logins continue after a burst or an overload.
+	testLoginSamples = 10
 )
 
-// sample describes about one second.
+// sample describes the node's load during about one second.
 type sample struct {
 	opened       int           // new connections to any port of the host
 	loginTime    time.Duration // at most lateAfter
@@ -24,31 +24,39 @@ type sample struct {
 
 // sampler collects the cheapest evidence first, so that a quiet node only reads one counter.
 type sampler struct {
-	peers func() map[string]bool
-	logIn func()
+	listPeers func() map[string]bool // returns the remote addresses on the client port
+	logIn     func()
 
-	alertFor  int             // samples
-	latePeers map[string]bool // nil unless the previous test login was late
+	testLoginsLeft int             // for how many more samples to make test logins
+	latePeers      map[string]bool // remote addresses at the previous test login; nil unless that was late
 }
 
+// take returns the next sample, given the number of connections that the host has opened since the last one. The sample
+// shows an overload if two test logins in a row are late while new clients keep arriving. isRecovering says that the
+// node is still recovering from an overload.
 func (s *sampler) take(opened int, isRecovering bool) sample {
-	s.alertFor = max(0, s.alertFor-1)
-	if isRecovering || (opened >= burstSize && (s.alertFor > 0 || len(s.peers()) >= burstSize)) {
-		s.alertFor = alertSamples
+	// Make test logins only for a while after a burst of connections to the client port, or during a recovery.
+	s.testLoginsLeft = max(0, s.testLoginsLeft-1)
+	if isRecovering || (opened >= burstSize && (s.testLoginsLeft > 0 || len(s.listPeers()) >= burstSize)) {
+		s.testLoginsLeft = testLoginSamples
 	}
-	before := s.latePeers
+
+	previousPeers := s.latePeers
 	s.latePeers = nil
-	if s.alertFor == 0 {
+	if s.testLoginsLeft == 0 {
 		return sample{opened: opened}
 	}
-	took := s.timeLogin()
-	if took < lateAfter {
-		return sample{opened: opened, loginTime: took}
+
+	loginTime := s.timeLogin()
+	if loginTime < lateAfter {
+		return sample{opened: opened, loginTime: loginTime}
 	}
-	s.latePeers = s.peers()
+
+	// The login was late. If the previous one was too, count the clients that have arrived since then.
+	s.latePeers = s.listPeers()
 	arrived := 0
 	for peer := range s.latePeers {
-		if before != nil && !before[peer] {
+		if previousPeers != nil && !previousPeers[peer] {
 			arrived++
 		}
 	}
@@ -56,6 +64,8 @@ func (s *sampler) take(opened int, isRecovering bool) sample {
 	return sample{opened: opened, loginTime: lateAfter, isOverloaded: arrived >= pacing.MinRate}
 }
 
+// timeLogin makes a test login, and returns how long it took. It stops waiting after lateAfter, and then returns that
+// limit.
 func (s *sampler) timeLogin() time.Duration {
 	began := time.Now()
 	done := make(chan struct{})
@@ -63,6 +73,7 @@ func (s *sampler) timeLogin() time.Duration {
 		defer close(done)
 		s.logIn()
 	}()
+
 	select {
 	case <-done:
 		return time.Since(began)

@@ -21,6 +21,8 @@ func countOpened(procNet fs.FS) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
+
+	// The first "Tcp:" line has the column names, and the second has the values.
 	column := -1
 	for line := range strings.Lines(string(text)) {
 		if !strings.HasPrefix(line, "Tcp:") {
@@ -41,12 +43,14 @@ func listPeers(procNet fs.FS, port int) map[string]bool {
 	const synReceived = "03" // the state before the handshake is complete
 	peers := map[string]bool{}
 	suffix := fmt.Appendf(nil, ":%04X", port)
+
 	for _, name := range []string{"tcp", "tcp6"} {
 		file, err := procNet.Open(name)
 		if err != nil { // IPv6 is disabled
 			continue
 		}
 		for lines := bufio.NewScanner(file); lines.Scan(); {
+			// Fields 1 to 3 are the local address, the remote address and the state.
 			if fields := bytes.Fields(lines.Bytes()); len(fields) > 3 && bytes.HasSuffix(fields[1], suffix) && string(fields[3]) != synReceived {
 				peers[string(fields[2])] = true
 			}

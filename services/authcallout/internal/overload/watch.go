@@ -40,16 +40,18 @@ func (w *Watcher) IsOverloaded() bool { return w.isOverloaded.Load() }
 // Rate returns the requested limit in new connections per second, or 0 if there is none.
 func (w *Watcher) Rate() int { return int(w.rate.Load()) }
 
-// Run watches until ctx ends, and then withdraws any request.
+// Run watches the node for a login overload until ctx is canceled. During an overload it keeps rewriting the request
+// file, which asks unibus-pace.service to limit new connections. It removes the file before it returns.
 func (w *Watcher) Run(ctx context.Context, cfg Config) {
-	total, err := countOpened(cfg.ProcNet)
+	totalOpened, err := countOpened(cfg.ProcNet)
 	if err != nil {
 		cfg.Log.Warn("cannot count new connections, so a reconnect storm will not be detected", "err", err)
 		return
 	}
-	defer func() { _ = writeRequest(cfg.Dir, 0, 0) }() // the rule also expires
-	s := sampler{logIn: cfg.LogIn, peers: func() map[string]bool { return listPeers(cfg.ProcNet, cfg.Port) }}
-	c := controller{maxRate: cfg.MaxRate}
+	defer func() { _ = writeRequest(cfg.Dir, 0 /* no limit */, 0) }() // if this fails, the firewall rule expires anyway
+
+	sampling := sampler{logIn: cfg.LogIn, listPeers: func() map[string]bool { return listPeers(cfg.ProcNet, cfg.Port) }}
+	pacer := controller{maxRate: cfg.MaxRate}
 	ticks := time.Tick(sampleInterval)
 	for serial := 0; ctx.Err() == nil; serial++ {
 		select {
@@ -57,46 +59,54 @@ func (w *Watcher) Run(ctx context.Context, cfg Config) {
 			return
 		case <-ticks:
 		}
-		earlier := total
+
+		previousTotal := totalOpened
 		if n, err := countOpened(cfg.ProcNet); err == nil {
-			total = n
+			totalOpened = n
 		}
-		before := c
-		c.observe(s.take(int(total-earlier), c.isActive))
-		if !c.isActive && !before.isActive {
+		previous := pacer
+		pacer.observe(sampling.take(int(totalOpened-previousTotal), pacer.isActive))
+		if !pacer.isActive && !previous.isActive {
 			continue
 		}
-		if err := writeRequest(cfg.Dir, c.rate, serial); err != nil && c.rate != before.rate {
+
+		// Write the file at every sample, because the limit lasts only while it keeps changing. Log a failure only once
+		// per rate.
+		if err := writeRequest(cfg.Dir, pacer.rate, serial); err != nil && pacer.rate != previous.rate {
 			cfg.Log.Warn("cannot update the request to pace new connections", "err", err)
 		}
-		w.isOverloaded.Store(c.isActive)
-		w.rate.Store(int64(c.rate))
+		w.isOverloaded.Store(pacer.isActive)
+		w.rate.Store(int64(pacer.rate))
+
 		switch {
-		case !before.isActive:
-			cfg.Log.Warn("clients are connecting faster than this node can log them in", "pacing_rate", c.rate)
-		case !c.isActive:
+		case !previous.isActive:
+			cfg.Log.Warn("clients are connecting faster than this node can log them in", "pacing_rate", pacer.rate)
+		case !pacer.isActive:
 			cfg.Log.Info("the node has recovered from the login overload")
-		case c.rate != before.rate:
-			cfg.Log.Info("adjusted the limit on new connections", "pacing_rate", c.rate)
+		case pacer.rate != previous.rate:
+			cfg.Log.Info("adjusted the limit on new connections", "pacing_rate", pacer.rate)
 		}
 	}
 }
 
-// writeRequest replaces the request file, or removes it if rate is 0.
+// writeRequest atomically replaces the file in dir that asks the pacing unit to allow only rate new connections per
+// second. serial makes the contents change with every write. If rate is 0, it removes the file.
 func writeRequest(dir string, rate, serial int) error {
 	if dir == "" {
 		return errors.New("UNIBUS_STATE_DIR is not set")
 	}
+
 	path := filepath.Join(dir, requestFile)
 	if rate == 0 {
 		return os.RemoveAll(path)
 	}
-	draft := path + ".new"
-	if err := os.WriteFile(draft, fmt.Appendln(nil, rate, serial), 0o600); err != nil {
+
+	tempPath := path + ".new"
+	if err := os.WriteFile(tempPath, fmt.Appendln(nil, rate, serial), 0o600); err != nil {
 		return err
 	}
-	if err := os.Chmod(draft, 0o644); err != nil { // unibus-pace.service runs as another user
+	if err := os.Chmod(tempPath, 0o644); err != nil { // unibus-pace.service runs as another user
 		return err
 	}
-	return os.Rename(draft, path)
+	return os.Rename(tempPath, path)
 }
