@@ -26,7 +26,8 @@ type RestoreOptions struct {
 	// Revoked lists keys that were revoked after the snapshot was taken; see
 	// KeysToRevoke. The restore writes them as revoked.
 	Revoked []bus.UserKey
-	// ReviveTokens names the login tokens that shall work again, also if an earlier restore of the snapshot has withheld them.
+	// ReviveTokens selects the login tokens that should work again, including any that an earlier restore of the
+	// snapshot has withheld.
 	ReviveTokens TokenChoice
 	// DryRun reports what the restore would do, without writing anything.
 	DryRun bool
@@ -38,7 +39,7 @@ type RestoreReport struct {
 	// Revoked lists the users who were active in the cluster, and whom the restore revoked because of the snapshot or
 	// RestoreOptions.Revoked.
 	Revoked  []bus.UserKey   `json:"revoked"`
-	Archived []bus.RoomID    `json:"archived"` // rooms that were active here and are archived now, because the snapshot says so
+	Archived []bus.RoomID    `json:"archived"` // rooms that were active in the cluster, and that the restore archived
 	Skipped  []SkippedRecord `json:"skipped"`
 	Verified int             `json:"verified"` // records that were compared successfully after the last write; 0 in a dry run
 	Hooks    []RestoredHook  `json:"hooks"`
@@ -75,24 +76,25 @@ type SkippedRecord struct {
 	Why  string `json:"why"`
 }
 
-// writeOrder is the order in which a restore writes. A user's record comes last,
-// because it grants access. So an interrupted restore gives nobody more access than
-// the existing records describe.
+// writeOrder is the order in which a restore writes the parts of a snapshot. Users come last, because a user's record
+// is what grants access. An interrupted restore therefore gives nobody more access than the existing records describe.
 var writeOrder = []string{PartHandles, PartRoomKeys, PartRooms, PartMembers, PartUsers}
 
-// The largest numbers of simultaneous writes. Each must cross the link within stream.WriteTimeout, and room keys can be large.
+// The maximum numbers of concurrent writes. Each write must finish within stream.WriteTimeout even on a slow link, and
+// room keys can be large.
 const (
 	restoreWriters = 128
 	roomKeyWriters = 32
 )
 
-// Restore writes the records of a snapshot that the cluster has never had. It changes an existing record only to revoke a
-// user, to archive a room or for o.ReviveTokens. The store's View must keep raw records, and the streams must have three replicas.
+// Restore writes those of a snapshot's records that the cluster has never had. It changes an existing record only to
+// revoke a user, to archive a room or for o.ReviveTokens. The store's View must keep raw records, and the streams must
+// have three replicas.
 //
 // Without o.Merge, every record in the cluster must also be in the snapshot with the same content; otherwise Restore
-// returns a bus.Conflict error. Restoring the same snapshot again finishes an interrupted restore. A user who is revoked
-// in the cluster, in the snapshot or by o.Revoked ends up revoked. A handle stays with the key that has it in the cluster.
-// After the last write, Restore waits until v is current, and then verifies every record.
+// returns a bus.Conflict error. Restoring the same snapshot again finishes an interrupted restore. A user who is
+// revoked in the cluster, in the snapshot or by o.Revoked ends up revoked. A username stays with the key that has it in
+// the cluster. After the last write, Restore waits until v is current, and then verifies every record.
 //
 // The snapshot decides who may do what, so it must come from a trusted source.
 func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snapshot, o RestoreOptions) (RestoreReport, error) {
@@ -106,10 +108,13 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 	if err := snap.ReadableAt(v.Level()); err != nil {
 		return RestoreReport{}, err
 	}
+
 	plan, err := planRestore(snap, live, o, store.State().Now.UTC().Truncate(time.Millisecond))
 	if err != nil || o.DryRun {
 		return plan.report(), err
 	}
+
+	// Write the missing records.
 	if len(plan.writes[PartUsers]) > 0 {
 		defer announceRestore(v.Config().Conn)()
 	}
@@ -118,6 +123,8 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 			return plan.report(), err
 		}
 	}
+
+	// Wait until the view has those writes, and then update the records that already existed.
 	if err := v.Barrier(ctx); err != nil {
 		return plan.report(), err
 	}
@@ -127,15 +134,15 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 		}
 	}
 	for _, id := range plan.toArchive {
-		if _, err := store.ArchiveRoom(ctx, id, false); err != nil {
+		if _, err := store.ArchiveRoom(ctx, id, false /* purge */); err != nil {
 			return plan.report(), fmt.Errorf("archive room %s, which is archived in the snapshot: %w", id, err)
 		}
 	}
 	if err := reviveTokens(ctx, store, plan.toRevive); err != nil {
 		return plan.report(), err
 	}
-	// This check comes before Reconcile, which finishes rotations that were
-	// incomplete in the snapshot.
+	// Verify first, because Reconcile changes records: it finishes the key rotations that were incomplete in the
+	// snapshot.
 	if err := verifyRestore(ctx, v, plan); err != nil {
 		return plan.report(), err
 	}
@@ -145,46 +152,48 @@ func Restore(ctx context.Context, v *lease.View, store *change.Store, snap *Snap
 // recordSet holds the records of one cluster by part and key.
 type recordSet map[string]map[string]stream.Record
 
-// readClusterRecords reads all records with which a restore could conflict.
+// readClusterRecords reads the cluster's current records, with which a restore could conflict.
 func readClusterRecords(ctx context.Context, v *lease.View) (recordSet, error) {
-	cut, err := v.Snapshot(ctx)
+	viewSnapshot, err := v.Snapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
-	snap, err := snapshotRecords(ctx, v.Config().Conn, cut)
+	snap, err := snapshotRecords(ctx, v.Config().Conn, viewSnapshot)
 	if err != nil {
 		return nil, err
 	}
-	out := recordSet{}
-	for _, p := range snap.Parts {
-		out[p.Name] = map[string]stream.Record{}
-		for _, r := range p.Records {
-			out[p.Name][r.Key] = r
+
+	records := recordSet{}
+	for _, part := range snap.Parts {
+		records[part.Name] = map[string]stream.Record{}
+		for _, r := range part.Records {
+			records[part.Name][r.Key] = r
 		}
 	}
-	return out, nil
+	return records, nil
 }
 
-// restorePlan is the plan of a restore. It is complete before the first write.
+// restorePlan describes what a restore will do. It is complete before the first write.
 type restorePlan struct {
 	now          time.Time
 	parts        map[string]*PartReport
 	writes       recordSet // records to write
-	unchanged    recordSet // records that exist already
+	unchanged    recordSet // records that the cluster already has, with equivalent content
 	toRevoke     []bus.UserKey
 	toArchive    []bus.RoomID
 	skipped      []SkippedRecord
-	skippedUsers map[string]bool // users who are not here and are not restored, by hex key
+	skippedUsers map[string]bool // users who aren't in the cluster and won't be restored, by hex key
 	hooks        []RestoredHook
 	tokens       []RestoredToken
 	workloads    []bus.WorkloadInfo
 	toRevive     []revival
 	widerAccess  []WiderAccess
 
-	mu       sync.Mutex // guards skipped and parts while parts are written
+	mu       sync.Mutex // guards skipped, parts and writes during concurrent writes
 	verified int
 }
 
+// report converts the plan and its progress so far to a RestoreReport.
 func (p *restorePlan) report() RestoreReport {
 	r := RestoreReport{
 		Parts: []PartReport{}, Revoked: p.toRevoke, Archived: p.toArchive, Skipped: p.skipped,
@@ -195,6 +204,8 @@ func (p *restorePlan) report() RestoreReport {
 			r.Parts = append(r.Parts, *part)
 		}
 	}
+
+	// Use empty slices rather than nil, so that the JSON has [] instead of null.
 	if r.Revoked == nil {
 		r.Revoked = []bus.UserKey{}
 	}
@@ -208,10 +219,15 @@ func (p *restorePlan) report() RestoreReport {
 	if r.Skipped == nil {
 		r.Skipped = []SkippedRecord{}
 	}
-	slices.SortFunc(r.Skipped, func(a, b SkippedRecord) int { return cmp.Or(cmp.Compare(a.Part, b.Part), cmp.Compare(a.Key, b.Key)) })
+
+	slices.SortFunc(r.Skipped, func(a, b SkippedRecord) int {
+		return cmp.Or(cmp.Compare(a.Part, b.Part),
+			cmp.Compare(a.Key, b.Key))
+	})
 	return r
 }
 
+// skip records that a snapshot record isn't restored, and why.
 func (p *restorePlan) skip(part, key, why string) {
 	p.skipped = append(p.skipped, SkippedRecord{part, key, why})
 	p.parts[part].Skipped++
@@ -220,138 +236,159 @@ func (p *restorePlan) skip(part, key, why string) {
 // planRestore decides which records of snap to write or skip, given the cluster's current records in live. It does no I/O.
 // now is also used as the revocation time of the users in o.Revoked.
 func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time) (*restorePlan, error) {
-	p := &restorePlan{
+	plan := &restorePlan{
 		now: now, parts: map[string]*PartReport{}, writes: recordSet{}, unchanged: recordSet{},
 		skippedUsers: map[string]bool{},
 	}
+
 	for _, name := range writeOrder {
-		p.parts[name] = &PartReport{Part: name, Snapshot: len(snap.Part(name).Records)}
-		p.writes[name] = map[string]stream.Record{}
-		p.unchanged[name] = map[string]stream.Record{}
+		plan.parts[name] = &PartReport{Part: name, Snapshot: len(snap.Part(name).Records)}
+		plan.writes[name] = map[string]stream.Record{}
+		plan.unchanged[name] = map[string]stream.Record{}
 		for _, r := range snap.Part(name).Records {
 			if checkReadable(name, r) != nil {
-				p.parts[name].Unreadable++
+				plan.parts[name].Unreadable++
 			}
 		}
 	}
+
+	// Collect the keys to revoke: those that the operator listed, and those of webhooks whose secret such a user may
+	// know.
 	revokedKeys := map[string]bool{}
 	for _, k := range o.Revoked {
 		revokedKeys[k.Hex()] = true
 	}
-	p.hooks = snap.restoredHooks(o.Revoked, live, now)
-	for _, h := range p.hooks {
+	plan.hooks = snap.restoredHooks(o.Revoked, live, now)
+	for _, h := range plan.hooks {
 		if h.KnownTo != "" {
 			revokedKeys[h.Key.Hex()] = true
 		}
 	}
+
 	if !o.Merge {
 		if err := checkNoOtherRecords(snap, live, revokedKeys, now); err != nil {
-			return p, err
+			return plan, err
 		}
 	}
-	p.planUsers(snap, live, revokedKeys, now)
-	if err := p.planTokens(snap, live, o); err != nil {
-		return p, err
+
+	// The order matters: later parts skip the records of users and rooms that aren't restored.
+	plan.planUsers(snap, live, revokedKeys, now)
+	if err := plan.planTokens(snap, live, o); err != nil {
+		return plan, err
 	}
-	p.workloads = p.listEndedWorkloads(snap)
-	foreign := p.planRooms(snap, live)
-	p.planMembers(snap, live, foreign)
-	p.planHandles(snap, live)
-	p.planRoomKeys(snap, live, foreign)
-	p.widerAccess = findWiderAccess(snap, live, p)
-	return p, nil
+	plan.workloads = plan.listEndedWorkloads(snap)
+	conflictingRooms := plan.planRooms(snap, live)
+	plan.planMembers(snap, live, conflictingRooms)
+	plan.planHandles(snap, live)
+	plan.planRoomKeys(snap, live, conflictingRooms)
+	plan.widerAccess = findWiderAccess(snap, live, plan)
+	return plan, nil
 }
 
 // restoredHooks returns the snapshot's webhooks that a restore makes usable again. It also returns, with KnownTo set,
-// those that must be revoked because a user in revoked may know their secret.
-func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time.Time) (out []RestoredHook) {
-	was := s.Users()
-	was.Now = now
-	gone := findRevokedPeople(was, revoked)
-	hooks, _ := was.Hooks(bus.HookQuery{}) // only an unknown user causes an error
-	for _, h := range hooks {
-		there, exists := live[PartUsers][h.SignPub.Hex()]
-		u, err := valueOrZero(access.DecodeUser(there))
-		isRevoked := err == nil && u.Status == bus.Revoked
-		if (exists && !isRevoked) || len(h.Secrets) == 0 {
-			continue // the cluster keeps its own record
+// those that must be revoked because a user in revoked may know their secret. live holds the cluster's current records.
+func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time.Time) (restored []RestoredHook) {
+	savedUsers := s.Users()
+	savedUsers.Now = now
+	revokedUsers := findRevokedPeople(savedUsers, revoked)
+	hooks, _ := savedUsers.Hooks(bus.HookQuery{}) // only an unknown user causes an error
+
+	for _, hook := range hooks {
+		// A webhook is stored as a user.
+		liveRecord, exists := live[PartUsers][hook.SignPub.Hex()]
+		liveUser, err := valueOrZero(access.DecodeUser(liveRecord))
+		isRevoked := err == nil && liveUser.Status == bus.Revoked
+		if (exists && !isRevoked) || len(hook.Secrets) == 0 {
+			continue // the cluster keeps its own record, or the hook has no secret
 		}
-		back := RestoredHook{Room: h.Room, Name: h.Name, Key: h.SignPub}
-		back.KnownTo, _ = gone.whoKnowsHook(h)
-		if back.KnownTo != "" || !exists {
-			out = append(out, back)
+
+		entry := RestoredHook{Room: hook.Room, Name: hook.Name, Key: hook.SignPub}
+		entry.KnownTo, _ = revokedUsers.whoKnowsHook(hook)
+		if entry.KnownTo != "" || !exists {
+			restored = append(restored, entry)
 		}
 	}
-	return out
+	return restored
 }
 
-// checkNoOtherRecords returns a bus.Conflict error if the cluster has a record that is missing from the snapshot or
-// differs from the snapshot's version.
+// checkNoOtherRecords returns a bus.Conflict error if the cluster has a record that is missing from the snapshot, or
+// differs from the snapshot's version. Users in revokedKeys may differ, because an earlier run of this restore may have
+// revoked them.
 func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) error {
 	for _, part := range []string{PartUsers, PartRooms, PartMembers, PartRoomKeys, PartHandles} {
-		was := map[string]stream.Record{}
+		savedByKey := map[string]stream.Record{}
 		for _, r := range snap.Part(part).Records {
-			was[r.Key] = r
+			savedByKey[r.Key] = r
 		}
-		others, first := 0, ""
-		for key, r := range live[part] {
-			old, ok := was[key]
+
+		conflicts, firstKey := 0, ""
+		for key, liveRecord := range live[part] {
+			saved, inSnapshot := savedByKey[key]
 			isRevoked := part == PartUsers && revokedKeys[key]
-			if ok && (isEquivalent(part, old, r, now) || isRevoked) {
+			if inSnapshot && (isEquivalent(part, saved, liveRecord, now) || isRevoked) {
 				continue
 			}
-			if reservation, err := change.DecodeReservation(r); part == PartHandles && err == nil && reservation.User == "" {
-				continue // a free handle
+			if reservation, err := change.DecodeReservation(liveRecord); part == PartHandles && err == nil && reservation.User == "" {
+				continue // an unreserved username
 			}
-			others++
-			if first == "" || key < first {
-				first = key
+			conflicts++
+			if firstKey == "" || key < firstKey { // report the same key each time, despite the map's random order
+				firstKey = key
 			}
 		}
-		if others > 0 {
+
+		if conflicts > 0 {
 			return bus.E(bus.Conflict,
 				"the cluster is not empty: %s has %d records that differ from the backup or are not in it, starting with %s",
-				part, others, first).
+				part, conflicts, firstKey).
 				WithHint("add --merge to write only what is missing; add --dry-run too, to see the differences first")
 		}
 	}
 	return nil
 }
 
-// planUsers adds the snapshot's user records to the restore plan, while enforcing two invariants. A user who is revoked in
-// the cluster or in the snapshot ends up revoked. A handle keeps its current owner.
+// planUsers decides which of the snapshot's user records to write or skip, and which existing users to revoke. It
+// enforces two invariants: a user who is revoked in the cluster, in the snapshot or in revokedKeys ends up revoked, and
+// a username keeps its current owner.
 func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) {
-	handles := map[bus.Handle]string{}
+	// Find out which key owns each username in the cluster.
+	ownerByUsername := map[bus.Handle]string{}
 	for key, r := range live[PartUsers] {
 		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil {
-			handles[u.Handle] = key
+			ownerByUsername[u.Handle] = key
 		}
 	}
-	for name, r := range live[PartHandles] { // only the previous owner of a handle can get it back
-		if reservation, err := change.DecodeReservation(r); err == nil && reservation.User != "" && handles[bus.Handle(name)] == "" {
+	for name, r := range live[PartHandles] { // a reserved username can only go back to its previous owner
+		if reservation, err := change.DecodeReservation(r); err == nil && reservation.User != "" && ownerByUsername[bus.Handle(name)] == "" {
 			if _, known := live[PartUsers][reservation.User]; known {
-				handles[bus.Handle(name)] = reservation.User
+				ownerByUsername[bus.Handle(name)] = reservation.User
 			}
 		}
 	}
-	users := slices.Clone(snap.Part(PartUsers).Records)
-	for i, r := range users {
+
+	// Mark the keys that the operator wants revoked.
+	savedRecords := slices.Clone(snap.Part(PartUsers).Records)
+	for i, r := range savedRecords {
 		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && revokedKeys[r.Key] && u.Status != bus.Revoked {
-			users[i] = revokedRecord(r, &u, now)
+			savedRecords[i] = revokedRecord(r, &u, now)
 		}
 	}
-	p.compare(PartUsers, users, live, func(r stream.Record) {
-		old, unreadable := valueOrZero(access.DecodeUser(r))
-		newerKey := func(holder string) bool { return old.Rotates != nil && old.Rotates.Hex() == holder }
-		if holder, taken := handles[old.Handle]; taken && unreadable == nil && old.RotatedTo == nil && !newerKey(holder) {
+	p.compare(PartUsers, savedRecords, live, func(r stream.Record) {
+		// The cluster doesn't have this record. Write it, unless another key owns its username. The old and new keys of
+		// a key rotation may share a username.
+		savedUser, savedErr := valueOrZero(access.DecodeUser(r))
+		isRotatedFrom := func(holder string) bool { return savedUser.Rotates != nil && savedUser.Rotates.Hex() == holder }
+		if owner, taken := ownerByUsername[savedUser.Handle]; taken && savedErr == nil && savedUser.RotatedTo == nil && !isRotatedFrom(owner) {
 			p.skippedUsers[r.Key] = true
-			p.skip(PartUsers, r.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", old.Handle, holder))
+			p.skip(PartUsers, r.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", savedUser.Handle, owner))
 			return
 		}
 		p.writes[PartUsers][r.Key] = r
-	}, func(r, there stream.Record) {
-		old, unreadable := valueOrZero(access.DecodeUser(r))
-		cur, err := valueOrZero(access.DecodeUser(there))
+	}, func(r, liveRecord stream.Record) {
+		// The cluster has a different record. Keep that, but revoke the user if the snapshot does. This part also holds
+		// the single sign-on settings, reusable invites and token issuers.
+		savedUser, savedErr := valueOrZero(access.DecodeUser(r))
+		liveUser, liveErr := valueOrZero(access.DecodeUser(liveRecord))
 		switch {
 		case r.Key == access.SSOKey:
 			p.skip(PartUsers, r.Key, "the provider of accounts is set here, and stays as it is")
@@ -359,40 +396,41 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 			p.skip(PartUsers, r.Key, "the invite is here, and stays as it is")
 		case access.IsIssuerRecord(r.Key):
 			p.skip(PartUsers, r.Key, "the issuer is here, and stays as it is")
-		case revokedKeys[r.Key] && err == nil && cur.Status == bus.Revoked:
+		case revokedKeys[r.Key] && liveErr == nil && liveUser.Status == bus.Revoked:
 			p.parts[PartUsers].Same++ // an earlier run of this restore has revoked the user
-		case err != nil:
+		case liveErr != nil:
 			p.skip(PartUsers, r.Key, "the record here cannot be read, and denies its key")
-		case cur.Status == bus.Revoked:
-			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is revoked here, which is final", cur.Handle))
-		case unreadable == nil && old.Status == bus.Revoked:
-			p.toRevoke = append(p.toRevoke, cur.Key)
+		case liveUser.Status == bus.Revoked:
+			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is revoked here, which is final", liveUser.Handle))
+		case savedErr == nil && savedUser.Status == bus.Revoked:
+			p.toRevoke = append(p.toRevoke, liveUser.Key)
 		default:
-			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is here, and stays as it is", cur.Handle))
+			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is here, and stays as it is", liveUser.Handle))
 		}
 	})
 }
 
-// compare checks the snapshot records rs against the cluster's records in live. It calls missing for a record that the
-// cluster lacks, and differs for one whose content differs. Equal records are noted as unchanged.
+// compare sorts the snapshot's records of one part by how they relate to the cluster's records in live. It calls
+// onMissing for a record that the cluster doesn't have, and onDiffers for one whose content differs. Equivalent records
+// are recorded as unchanged.
 func (p *restorePlan) compare(
-	part string, rs []stream.Record, live recordSet, missing func(r stream.Record), differs func(r, there stream.Record),
+	part string, records []stream.Record, live recordSet, onMissing func(r stream.Record), onDiffers func(r, liveRecord stream.Record),
 ) {
-	for _, r := range rs {
-		switch there, exists := live[part][r.Key]; {
+	for _, r := range records {
+		switch liveRecord, exists := live[part][r.Key]; {
 		case !exists:
-			missing(r)
-		case isEquivalent(part, there, r, p.now):
+			onMissing(r)
+		case isEquivalent(part, liveRecord, r, p.now):
 			p.unchanged[part][r.Key] = r
 			p.parts[part].Same++
 		default:
-			differs(r, there)
+			onDiffers(r, liveRecord)
 		}
 	}
 }
 
 // keepExisting returns a callback for compare that skips a differing record, so that the cluster keeps its own.
-func (p *restorePlan) keepExisting(part, why string) func(r, there stream.Record) {
+func (p *restorePlan) keepExisting(part, why string) func(r, liveRecord stream.Record) {
 	return func(r, _ stream.Record) { p.skip(part, r.Key, why) }
 }
 
@@ -415,31 +453,34 @@ func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
 	return r
 }
 
-// planRooms adds the snapshot's room records to the restore plan. It returns the room IDs that may denote a different room
-// in the cluster, each with the reason. The snapshot's members and keys must not be restored into those rooms.
-func (p *restorePlan) planRooms(snap *Snapshot, live recordSet) (foreign map[string]string) {
-	foreign = map[string]string{}
+// planRooms decides which of the snapshot's room records to write or skip, and which existing rooms to archive. It
+// returns the room IDs that may denote a different room in the cluster, each with the reason. The snapshot's members
+// and keys must not be restored into those rooms.
+func (p *restorePlan) planRooms(snap *Snapshot, live recordSet) (conflictingRooms map[string]string) {
+	conflictingRooms = map[string]string{}
 	p.compare(PartRooms, snap.Part(PartRooms).Records, live, func(r stream.Record) {
+		// The cluster doesn't have this room. A nil value is a deletion, which needn't be restored.
 		if r.Value != nil {
 			p.writes[PartRooms][r.Key] = r
 		}
-	}, func(r, there stream.Record) {
-		old, unreadable := valueOrZero(access.DecodeRoom(r))
-		cur, err := valueOrZero(access.DecodeRoom(there))
+	}, func(r, liveRecord stream.Record) {
+		// The cluster has a different record under this ID.
+		savedRoom, savedErr := valueOrZero(access.DecodeRoom(r))
+		liveRoom, liveErr := valueOrZero(access.DecodeRoom(liveRecord))
 		switch {
-		case err != nil || unreadable != nil:
-			foreign[r.Key] = "the record of this room here, or in the backup, cannot be read"
-			p.skip(PartRooms, r.Key, foreign[r.Key])
-		case isDifferentRoom(cur, old):
-			foreign[r.Key] = "this room is another one here, made at " + cur.CreatedAt.UTC().Format(time.RFC3339)
-			p.skip(PartRooms, r.Key, foreign[r.Key])
-		case cur.Status == bus.RoomActive && old.Status == bus.RoomArchived:
-			p.toArchive = append(p.toArchive, cur.ID)
+		case liveErr != nil || savedErr != nil:
+			conflictingRooms[r.Key] = "the record of this room here, or in the backup, cannot be read"
+			p.skip(PartRooms, r.Key, conflictingRooms[r.Key])
+		case isDifferentRoom(liveRoom, savedRoom):
+			conflictingRooms[r.Key] = "this room is another one here, made at " + liveRoom.CreatedAt.UTC().Format(time.RFC3339)
+			p.skip(PartRooms, r.Key, conflictingRooms[r.Key])
+		case liveRoom.Status == bus.RoomActive && savedRoom.Status == bus.RoomArchived:
+			p.toArchive = append(p.toArchive, liveRoom.ID)
 		default:
 			p.skip(PartRooms, r.Key, "the room is here, and stays as it is")
 		}
 	})
-	return foreign
+	return conflictingRooms
 }
 
 // Restorable checks whether a room's messages and files may be restored from the snapshot into the cluster described by
@@ -451,10 +492,12 @@ func (s *Snapshot) Restorable(state access.State, id bus.RoomID) (room bus.Room,
 	if i < 0 {
 		return room, false, "the backup has no such room"
 	}
+
 	room, err := valueOrZero(access.DecodeRoom(p.Records[i]))
 	if err != nil {
 		return room, false, "the record of this room in the backup cannot be read"
 	}
+
 	liveRoom, _, known := state.Room(id)
 	switch {
 	case !known:
@@ -481,44 +524,51 @@ func (s *Snapshot) UnpurgedRooms() []bus.Room {
 	return out
 }
 
+// isDifferentRoom reports whether two records with the same ID describe different rooms, because they differ in
+// something that can't change during a room's life.
 func isDifferentRoom(a, b bus.Room) bool {
-	kept := a.Durable == b.Durable || a.DurableSince != nil || b.DurableSince != nil // it became durable between the two
-	return a.Creator != b.Creator || !a.CreatedAt.Equal(b.CreatedAt) || !kept || a.Encrypted != b.Encrypted ||
+	isDurabilityCompatible := a.Durable == b.Durable || a.DurableSince != nil || b.DurableSince != nil // a room can become durable later
+	return a.Creator != b.Creator || !a.CreatedAt.Equal(b.CreatedAt) || !isDurabilityCompatible || a.Encrypted != b.Encrypted ||
 		a.Retention.State != b.Retention.State
 }
 
-func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, foreign map[string]string) {
-	present := map[string]int{}
+// planMembers decides which of the snapshot's memberships to write. It skips those of conflicting rooms (see planRooms)
+// and skipped users, and those that would put a user in too many rooms. Existing memberships stay as they are.
+func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, conflictingRooms map[string]string) {
+	roomCountByUser := map[string]int{}
 	for _, r := range live[PartMembers] {
 		if m, err := valueOrZero(access.DecodeMember(r)); err == nil && m.Status == bus.Present {
-			present[m.User.Hex()]++
+			roomCountByUser[m.User.Hex()]++
 		}
 	}
+
 	p.compare(PartMembers, snap.Part(PartMembers).Records, live, func(r stream.Record) {
 		room, user, _ := strings.Cut(r.Key, ".")
 		m, err := valueOrZero(access.DecodeMember(r))
 		switch {
-		case foreign[room] != "":
-			p.skip(PartMembers, r.Key, foreign[room])
+		case conflictingRooms[room] != "":
+			p.skip(PartMembers, r.Key, conflictingRooms[room])
 		case p.skippedUsers[user]:
 			p.skip(PartMembers, r.Key, "this user is left out")
-		case r.Value == nil:
-		case err == nil && m.Status == bus.Present && present[user] >= bus.MaxRoomsPerUser:
+		case r.Value == nil: // a deletion needn't be restored
+		case err == nil && m.Status == bus.Present && roomCountByUser[user] >= bus.MaxRoomsPerUser:
 			p.skip(PartMembers, r.Key, fmt.Sprintf("this user is in %d rooms, the most there may be", bus.MaxRoomsPerUser))
 		default:
 			if err == nil && m.Status == bus.Present {
-				present[user]++
+				roomCountByUser[user]++
 			}
 			p.writes[PartMembers][r.Key] = r
 		}
 	}, p.keepExisting(PartMembers, "the membership is here, and stays as it is"))
 }
 
+// planHandles decides which of the snapshot's username reservations to write. It skips those of users who aren't
+// restored. Existing reservations stay as they are.
 func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
 	p.compare(PartHandles, snap.Part(PartHandles).Records, live, func(r stream.Record) {
 		reservation, err := change.DecodeReservation(r)
 		switch {
-		case r.Value == nil || (err == nil && reservation.User == ""): // a free handle
+		case r.Value == nil || (err == nil && reservation.User == ""): // an unreserved username needs no record
 		case err == nil && p.skippedUsers[reservation.User]:
 			p.skip(PartHandles, r.Key, "this user is left out")
 		default:
@@ -527,22 +577,25 @@ func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
 	}, p.keepExisting(PartHandles, "the handle is reserved here, and stays with who has it"))
 }
 
-func (p *restorePlan) planRoomKeys(snap *Snapshot, live recordSet, foreign map[string]string) {
+// planRoomKeys decides which of the snapshot's room keys to write. It skips those of conflicting rooms (see planRooms).
+// Existing keys stay as they are.
+func (p *restorePlan) planRoomKeys(snap *Snapshot, live recordSet, conflictingRooms map[string]string) {
 	p.compare(PartRoomKeys, snap.Part(PartRoomKeys).Records, live, func(r stream.Record) {
 		room, _, _ := strings.Cut(r.Key, ".")
 		switch {
-		case foreign[room] != "":
-			p.skip(PartRoomKeys, r.Key, foreign[room])
-		case r.Value == nil:
+		case conflictingRooms[room] != "":
+			p.skip(PartRoomKeys, r.Key, conflictingRooms[room])
+		case r.Value == nil: // a deletion needn't be restored
 		default:
 			p.writes[PartRoomKeys][r.Key] = r
 		}
 	}, p.keepExisting(PartRoomKeys, "there is another record here, which stays"))
 }
 
-// writePart concurrently writes the planned records of one snapshot part. It writes revoked users first, so that the old
-// and new keys of a key rotation are never both active.
+// writePart writes the planned records of one snapshot part.
 func writePart(ctx context.Context, store *change.Store, part string, p *restorePlan) error {
+	// Write users who aren't revoked in a second round, so that the old and new keys of a key rotation are never both
+	// active.
 	rounds := make([][]stream.Record, 2)
 	for _, r := range p.writes[part] {
 		round := 0
@@ -551,25 +604,28 @@ func writePart(ctx context.Context, store *change.Store, part string, p *restore
 		}
 		rounds[round] = append(rounds[round], r)
 	}
-	for _, rs := range rounds {
-		sortRecords(rs)
-		if err := writeAll(ctx, store, part, rs, p); err != nil {
+
+	for _, records := range rounds {
+		sortRecords(records)
+		if err := writeAll(ctx, store, part, records, p); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func writeAll(ctx context.Context, store *change.Store, part string, rs []stream.Record, p *restorePlan) error {
+// writeAll writes records of one snapshot part concurrently. It stops at the first error, and returns it.
+func writeAll(ctx context.Context, store *change.Store, part string, records []stream.Record, p *restorePlan) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	work := make(chan stream.Record)
 	var writers sync.WaitGroup
-	limit := restoreWriters
+	maxWriters := restoreWriters
 	if part == PartRoomKeys {
-		limit = roomKeyWriters
+		maxWriters = roomKeyWriters
 	}
-	for range min(limit, len(rs)) {
+	for range min(maxWriters, len(records)) {
 		writers.Go(func() {
 			for r := range work {
 				if err := writeRecord(ctx, store, part, r, p); err != nil {
@@ -578,7 +634,8 @@ func writeAll(ctx context.Context, store *change.Store, part string, rs []stream
 			}
 		})
 	}
-	for _, r := range rs {
+
+	for _, r := range records {
 		if ctx.Err() != nil {
 			break
 		}
@@ -589,11 +646,15 @@ func writeAll(ctx context.Context, store *change.Store, part string, rs []stream
 	return context.Cause(ctx)
 }
 
+// writeRecord adds one record to the cluster, and counts it in p. If someone else has written that key in the meantime,
+// the record is skipped, which isn't an error.
 func writeRecord(ctx context.Context, store *change.Store, part string, r stream.Record, p *restorePlan) error {
 	if ctx.Err() != nil {
-		return nil
+		return nil // writeAll returns the cause
 	}
+
 	err := store.Add(ctx, bucketByPart[part], r)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if bus.CodeOf(err) == bus.Conflict {
@@ -613,30 +674,35 @@ func verifyRestore(ctx context.Context, v *lease.View, p *restorePlan) error {
 	if err != nil {
 		return err
 	}
+
+	// Every record that was written or found unchanged must match the snapshot.
 	state := v.State()
-	var wrong []string
+	var mismatches []string
 	for _, part := range writeOrder {
 		for _, wanted := range []map[string]stream.Record{p.writes[part], p.unchanged[part]} {
 			for key, want := range wanted {
 				got, ok := live[part][key]
 				if !ok || !isEquivalent(part, got, want, state.Now) {
-					wrong = append(wrong, part+" "+key)
+					mismatches = append(mismatches, part+" "+key)
 					continue
 				}
 				p.verified++
 			}
 		}
 	}
+
+	// Every user who was to be revoked must be revoked.
 	for _, k := range p.toRevoke {
 		if u, _, _ := state.User(k); u.Status != bus.Revoked {
-			wrong = append(wrong, PartUsers+" "+k.Hex())
+			mismatches = append(mismatches, PartUsers+" "+k.Hex())
 		}
 	}
-	if len(wrong) > 0 {
-		slices.Sort(wrong)
+
+	if len(mismatches) > 0 {
+		slices.Sort(mismatches)
 		return bus.E(bus.Internal,
 			"%d records differ from the backup, the first is %s: somebody changed them meanwhile, or they were lost",
-			len(wrong), wrong[0]).
+			len(mismatches), mismatches[0]).
 			WithHint("to see the differences, run the command again with --merge --dry-run")
 	}
 	return nil

@@ -12,11 +12,12 @@ import (
 // revokedPerson is a user in RestoreOptions.Revoked.
 type revokedPerson struct {
 	access.Person
-	held map[string]bool // their own nkeys, and those of machines that they added
+	heldKeys map[string]bool // their own nkeys, and those of machine users that they added
 }
 
 type revokedPeople []revokedPerson
 
+// findRevokedPeople looks up the users with the given keys, along with all the nkeys whose seeds they may have.
 func findRevokedPeople(users access.State, keys []bus.UserKey) (people revokedPeople) {
 	for _, k := range keys {
 		person := users.Person(k)
@@ -25,21 +26,23 @@ func findRevokedPeople(users access.State, keys []bus.UserKey) (people revokedPe
 	return people
 }
 
-// find returns the username of the first person who fits.
-func (people revokedPeople) find(fits func(revokedPerson) bool) (_ bus.Handle, isFound bool) {
-	i := slices.IndexFunc(people, fits)
+// find returns the username of the first person for whom matches returns true.
+func (people revokedPeople) find(matches func(revokedPerson) bool) (_ bus.Handle, isFound bool) {
+	i := slices.IndexFunc(people, matches)
 	if i < 0 {
 		return "", false
 	}
 	return people[i].Handle, true
 }
 
+// whoKnowsToken returns a revoked user who may know a login token, because they hold the key that created it.
 func (people revokedPeople) whoKnowsToken(t bus.LoginToken) (_ bus.Handle, isKnown bool) {
-	return people.find(func(p revokedPerson) bool { return p.held[t.CreatedBy] })
+	return people.find(func(p revokedPerson) bool { return p.heldKeys[t.CreatedBy] })
 }
 
+// whoKnowsHook returns a revoked user who may know a webhook's secret, because they hold a key that has seen it.
 func (people revokedPeople) whoKnowsHook(h bus.HookInfo) (_ bus.Handle, isKnown bool) {
 	return people.find(func(p revokedPerson) bool {
-		return slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return p.held[secret.SeenBy] })
+		return slices.ContainsFunc(h.Secrets, func(secret bus.HookSecretInfo) bool { return p.heldKeys[secret.SeenBy] })
 	})
 }

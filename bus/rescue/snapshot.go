@@ -53,11 +53,10 @@ type Part struct {
 
 // Snapshot is a copy of the control-plane records (account CTRL) at one point in time.
 type Snapshot struct {
-	At    time.Time    // the moment, by the clock of the process that took the snapshot
-	Level stream.Level // storage level of the cluster at that time
+	At    time.Time    // when it was taken, by the clock of the process that took it
+	Level stream.Level // the cluster's storage format level at that time
 	Parts []Part
-	// Differences lists the records that single replicas had lost, and others still
-	// had.
+	// Differences lists the records that one replica had lost, but others still had.
 	Differences []replica.Difference
 }
 
@@ -73,94 +72,113 @@ func (s *Snapshot) Part(name string) *Part {
 // TakeSnapshot returns a consistent and complete copy of the control-plane records. v must keep raw records, and its
 // connection must be allowed to write to the buckets.
 //
-// Users, rooms and members share one stream, so they reflect a single moment after the call began. Handles and room keys
-// are read afterwards, following a marker write. They therefore include at least everything that the other parts refer to,
-// and they grant nothing by themselves.
+// Users, rooms and members share one stream, so they reflect a single moment after the call began. Usernames and room
+// keys are read afterwards, following a marker write. They therefore include at least everything that the other parts
+// refer to, and they grant nothing by themselves.
 //
-// Every part is compared with all replicas. If the replica that feeds v has lost a record, it is taken from another one.
+// Every part is compared with all replicas. If the replica that feeds v has lost a record, it is taken from another
+// one.
 //
 // Without a quorum, TakeSnapshot returns a bus.Unavailable error.
 func TakeSnapshot(ctx context.Context, v *lease.View) (*Snapshot, error) {
-	cut, err := v.Snapshot(ctx)
+	viewSnapshot, err := v.Snapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
-	heads := Part{Name: PartAudit, Stream: stream.Audit}
-	var headsErr error
-	var reading sync.WaitGroup
-	reading.Go(func() { heads.Created, heads.Records, headsErr = audit.Heads(ctx, v.Config().Conn) })
-	out, err := snapshotRecords(ctx, v.Config().Conn, cut)
-	reading.Wait()
-	if err := cmp.Or(err, headsErr); err != nil {
+
+	// Read the newest blocks of the audit log concurrently with the records.
+	auditHeads := Part{Name: PartAudit, Stream: stream.Audit}
+	var auditErr error
+	var wg sync.WaitGroup
+	wg.Go(func() { auditHeads.Created, auditHeads.Records, auditErr = audit.Heads(ctx, v.Config().Conn) })
+	snap, err := snapshotRecords(ctx, v.Config().Conn, viewSnapshot)
+	wg.Wait()
+	if err := cmp.Or(err, auditErr); err != nil {
 		return nil, err
 	}
-	out.Parts = append(out.Parts, heads)
-	return out, nil
+
+	snap.Parts = append(snap.Parts, auditHeads)
+	return snap, nil
 }
 
-// snapshotRecords completes what a View has to a snapshot without the audit log part.
-func snapshotRecords(ctx context.Context, nc *nats.Conn, cut lease.Snapshot) (*Snapshot, error) {
+// snapshotRecords builds a Snapshot, without the audit part, from a View's records. The View has only users, rooms and
+// members, so it reads the usernames and room keys from their streams. It completes every part with any records that
+// only some replicas have.
+func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snapshot) (*Snapshot, error) {
+	// Split the View's records, which share one stream, into their parts.
 	records := map[string][]stream.Record{} // by bucket
-	for r := range cut.Raw() {
+	for r := range viewSnapshot.Raw() {
 		bucket, key := stream.Split(stream.Users, r.Key)
 		r.Key = key
 		records[bucket] = append(records[bucket], r)
 	}
+
 	var parts []Part
 	for _, name := range []string{PartUsers, PartRooms, PartMembers} {
 		parts = append(parts, Part{
-			Name: name, Stream: stream.Name(stream.Users), Created: cut.Created,
+			Name: name, Stream: stream.Name(stream.Users), Created: viewSnapshot.Created,
 			Records: records[bucketByPart[name]],
 		})
 	}
-	followed := len(parts)
+
+	// Read the three streams concurrently. The View's parts are completed only up to the View's position, so that they
+	// reflect a single moment.
+	viewPartCount := len(parts)
 	parts = append(parts, Part{Name: PartHandles}, Part{Name: PartRoomKeys})
-	found := make([][]replica.Difference, len(parts))
-	failed := make([]error, len(parts))
-	var all sync.WaitGroup
-	all.Go(func() { found[0], failed[0] = fillFromReplicas(ctx, nc, cut.LastSeq, parts[:followed]) })
-	for i := followed; i < len(parts); i++ {
-		all.Go(func() {
-			if parts[i], failed[i] = syncedPart(ctx, nc, parts[i].Name); failed[i] == nil {
-				found[i], failed[i] = fillFromReplicas(ctx, nc, math.MaxUint64, parts[i:i+1])
+	differences := make([][]replica.Difference, len(parts))
+	errs := make([]error, len(parts))
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		differences[0], errs[0] = fillFromReplicas(ctx, nc, viewSnapshot.LastSeq, parts[:viewPartCount])
+	})
+	for i := viewPartCount; i < len(parts); i++ {
+		wg.Go(func() {
+			if parts[i], errs[i] = syncedPart(ctx, nc, parts[i].Name); errs[i] == nil {
+				differences[i], errs[i] = fillFromReplicas(ctx, nc, math.MaxUint64, parts[i:i+1])
 			}
 		})
 	}
-	all.Wait()
-	dropInviteSecrets(parts[0].Records)
-	return &Snapshot{At: cut.Now, Level: cut.Level, Parts: parts, Differences: slices.Concat(found...)}, cmp.Or(failed...)
+	wg.Wait()
+
+	dropInviteSecrets(parts[0].Records) // parts[0] holds the users
+	return &Snapshot{At: viewSnapshot.Now, Level: viewSnapshot.Level, Parts: parts, Differences: slices.Concat(differences...)}, cmp.Or(errs...)
 }
 
-// fillFromReplicas completes parts with the records, up to sequence end, that any replica of their stream has. All parts
-// must belong to the same stream. It sorts their records, and returns the differences between the replicas.
-func fillFromReplicas(ctx context.Context, nc *nats.Conn, end uint64, parts []Part) ([]replica.Difference, error) {
+// fillFromReplicas adds to parts the newest version of each record, up to sequence maxSeq, that any replica of their
+// stream has. All parts must belong to the same stream. It sorts their records, and returns the differences between the
+// replicas.
+func fillFromReplicas(ctx context.Context, nc *nats.Conn, maxSeq uint64, parts []Part) ([]replica.Difference, error) {
 	records := map[string]map[string]stream.Record{} // by bucket and key
 	for _, p := range parts {
-		of := map[string]stream.Record{}
+		byKey := map[string]stream.Record{}
 		for _, r := range p.Records {
-			of[r.Key] = r
+			byKey[r.Key] = r
 		}
-		records[bucketByPart[p.Name]] = of
+		records[bucketByPart[p.Name]] = byKey
 	}
-	name := parts[0].Stream
-	shared := strings.TrimPrefix(name, "KV_")
-	found, err := replica.Read(ctx, nc, name, func(m stream.Message) error {
-		r := m.Record(stream.Subject(shared, ""))
+
+	streamName := parts[0].Stream
+	streamBucket := strings.TrimPrefix(streamName, "KV_")
+	comparison, err := replica.Read(ctx, nc, streamName, func(m stream.Message) error {
+		r := m.Record(stream.Subject(streamBucket, ""))
 		bucket := ""
-		if m.Sequence > end || strings.HasPrefix(r.Key, stream.BarrierPrefix) {
+		if m.Sequence > maxSeq || strings.HasPrefix(r.Key, stream.BarrierPrefix) {
 			return nil
 		}
-		bucket, r.Key = stream.Split(shared, r.Key)
-		if of, wanted := records[bucket]; wanted && r.Revision > of[r.Key].Revision {
-			of[r.Key] = r
+
+		// Several buckets can share one stream, and only those of parts are wanted.
+		bucket, r.Key = stream.Split(streamBucket, r.Key)
+		if byKey, wanted := records[bucket]; wanted && r.Revision > byKey[r.Key].Revision {
+			byKey[r.Key] = r
 		}
 		return nil
 	})
+
 	for i := range parts {
 		parts[i].Records = slices.Collect(maps.Values(records[bucketByPart[parts[i].Name]]))
 		sortRecords(parts[i].Records)
 	}
-	return found.Differences, err
+	return comparison.Differences, err
 }
 
 // UnpurgedRooms returns the rooms whose data has not been purged, sorted by ID. It reads the stream directly, so it needs
@@ -173,6 +191,7 @@ func UnpurgedRooms(ctx context.Context, nc *nats.Conn) ([]bus.Room, error) {
 		}
 		return nil
 	})
+
 	p := Part{Name: PartRooms, Records: slices.Collect(maps.Values(rooms))}
 	sortRecords(p.Records)
 	return (&Snapshot{Parts: []Part{p}}).UnpurgedRooms(), err
@@ -186,73 +205,79 @@ func sortRecords(rs []stream.Record) {
 // reader mistakes them for records.
 const syncKeyPrefix = stream.BarrierPrefix + "backup."
 
-// syncedPart returns an empty Part for a bucket that is not cached in a lease.View. It first writes a marker to the
-// bucket, which ensures that later reads from the leader are at least that recent.
+// syncedPart returns a Part without records for a bucket that isn't cached in a lease.View. It first writes a marker to
+// the bucket, which ensures that later reads from the leader are at least that recent.
 func syncedPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 	bucket := bucketByPart[part]
 	fail := func(err error) (Part, error) {
 		return Part{}, bus.E(bus.Unavailable, "read %s: %w", bucket, err).WithHint("unibusctl cluster status")
 	}
+
 	js := stream.JetStream(nc)
-	st, err := js.Stream(ctx, stream.Name(bucket))
+	bucketStream, err := js.Stream(ctx, stream.Name(bucket))
 	if err != nil {
 		return fail(err)
 	}
-	if err := stream.Check(st.CachedInfo().Config); err != nil {
+	if err := stream.Check(bucketStream.CachedInfo().Config); err != nil {
 		return Part{}, err
 	}
-	m := nats.NewMsg(stream.Subject(bucket, syncKeyPrefix+nuid.Next()))
-	m.Header.Set("Nats-TTL", time.Minute.String())
-	pctx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
+
+	marker := nats.NewMsg(stream.Subject(bucket, syncKeyPrefix+nuid.Next()))
+	marker.Header.Set("Nats-TTL", time.Minute.String())
+	publishCtx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
 	defer cancel()
-	if _, err := js.PublishMsg(pctx, m, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0)); err != nil {
+	if _, err := js.PublishMsg(publishCtx, marker, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0)); err != nil {
 		return fail(err)
 	}
-	return Part{Name: part, Stream: stream.Name(bucket), Created: st.CachedInfo().Created}, nil
+	return Part{Name: part, Stream: stream.Name(bucket), Created: bucketStream.CachedInfo().Created}, nil
 }
 
 // Check validates the snapshot, and returns the records that the services could not decode. Such records deny access for
 // their keys, both before and after a restore. An error means that the snapshot itself is malformed.
 func (s *Snapshot) Check() ([]access.UnreadableRecord, error) {
-	var out []access.UnreadableRecord
+	var unreadable []access.UnreadableRecord
 	seen := map[string]bool{}
-	for _, p := range s.Parts {
-		if seen[p.Name] {
-			return nil, bus.E(bus.Invalid, "the snapshot has the part %s twice", p.Name)
+	for _, part := range s.Parts {
+		if seen[part.Name] {
+			return nil, bus.E(bus.Invalid, "the snapshot has the part %s twice", part.Name)
 		}
-		seen[p.Name] = true
-		bucket, known := bucketByPart[p.Name]
-		for i, r := range p.Records {
-			if i > 0 && p.Records[i-1].Key >= r.Key {
-				return nil, bus.E(bus.Invalid, "the snapshot's part %s is not in order at %.80q", p.Name, r.Key)
+		seen[part.Name] = true
+
+		bucket, hasBucket := bucketByPart[part.Name]
+		for i, r := range part.Records {
+			if i > 0 && part.Records[i-1].Key >= r.Key {
+				return nil, bus.E(bus.Invalid, "the snapshot's part %s is not in order at %.80q", part.Name, r.Key)
 			}
-			if !known {
-				continue
+			if !hasBucket {
+				continue // such as the audit part, which is never restored
 			}
 			if !isValidRecordKey(r.Key) {
-				return nil, bus.E(bus.Invalid, "the snapshot's part %s has a record under the invalid key %.80q", p.Name, r.Key)
+				return nil, bus.E(bus.Invalid, "the snapshot's part %s has a record under the invalid key %.80q", part.Name, r.Key)
 			}
-			if err := checkReadable(p.Name, r); err != nil {
+			if err := checkReadable(part.Name, r); err != nil {
 				bucket, key := stream.Join(bucket, r.Key)
-				out = append(out, access.UnreadableRecord{Bucket: bucket, Key: key, Revision: r.Revision, Err: err})
+				unreadable = append(unreadable, access.UnreadableRecord{Bucket: bucket, Key: key, Revision: r.Revision, Err: err})
 			}
 		}
 	}
+
+	// All parts except the audit log are required.
 	for _, name := range []string{PartUsers, PartRooms, PartMembers, PartHandles, PartRoomKeys} {
 		if !seen[name] {
 			return nil, bus.E(bus.Invalid, "the snapshot has no part %s", name)
 		}
 	}
-	return out, nil
+	return unreadable, nil
 }
 
-// isValidRecordKey reports whether key is acceptable as a record's key in a snapshot. It must not contain wildcards. Nor
-// may it look like a barrier key, which a service would trust as confirmation that its data is current.
+// isValidRecordKey reports whether key is acceptable as a record's key in a snapshot. It must not contain wildcards.
+// Nor may it start with "_" like a barrier key, which a service would trust as confirmation that its data is current.
 func isValidRecordKey(key string) bool {
 	const maxKeyLength = 200
 	if key == "" || len(key) > maxKeyLength || strings.HasPrefix(key, "_") {
 		return false
 	}
+
 	for token := range strings.SplitSeq(key, ".") {
 		if token == "" || strings.ContainsFunc(token, func(r rune) bool {
 			isAlphanumeric := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9')
@@ -265,9 +290,11 @@ func isValidRecordKey(key string) bool {
 }
 
 // checkReadable returns the error that a service would get when decoding record r of the given snapshot part, or nil.
+// Room keys are opaque, so they are always readable.
 func checkReadable(part string, r stream.Record) (err error) {
 	switch part {
 	case PartUsers:
+		// This part also holds the single sign-on settings, reusable invites and token issuers.
 		if r.Key == access.SSOKey {
 			_, err = access.DecodeSSO(r)
 			return err
@@ -289,6 +316,8 @@ func checkReadable(part string, r stream.Record) (err error) {
 	case PartHandles:
 		_, err = change.DecodeReservation(r)
 	}
+
+	// Outside the users part, a deleted record is valid.
 	if r.Value == nil {
 		return nil
 	}
@@ -300,24 +329,24 @@ func sameValue(a, b stream.Record) bool {
 	return (a.Value == nil) == (b.Value == nil) && bytes.Equal(a.Value, b.Value)
 }
 
-// isEquivalent reports whether two records of a snapshot part are equal, ignoring changes that the services make
-// automatically. These are the expiry of a temporary membership, and the space that an archived room releases. It also
-// ignores that a restore has withheld login tokens. It allows for service clocks that are ahead of now.
+// isEquivalent reports whether two records of a snapshot part are equal, ignoring changes that happen automatically:
+// the expiry of a temporary membership, an archived room's purge and released space, an issuer's fetched keys, and
+// login tokens that a restore has withheld.
 func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
-	now = now.Add(stream.ClockTolerance)
+	now = now.Add(stream.ClockTolerance) // a service's clock may be ahead
 	switch {
 	case sameValue(a, b):
 		return true
 	case part == PartUsers:
 		return differsOnlyInWithheldTokens(a, b) || differsOnlyInFetchedKeys(a, b)
 	case part == PartMembers:
-		x, err1 := access.DecodeMember(a)
+		memberA, err1 := access.DecodeMember(a)
 		y, err2 := access.DecodeMember(b)
-		return err1 == nil && err2 == nil && reflect.DeepEqual(x.At(now), y.At(now))
+		return err1 == nil && err2 == nil && reflect.DeepEqual(memberA.At(now), y.At(now))
 	case part == PartRooms:
-		x, err1 := valueOrZero(access.DecodeRoom(a))
+		roomA, err1 := valueOrZero(access.DecodeRoom(a))
 		y, err2 := valueOrZero(access.DecodeRoom(b))
-		return err1 == nil && err2 == nil && reflect.DeepEqual(normalizeRoom(x, now), normalizeRoom(y, now))
+		return err1 == nil && err2 == nil && reflect.DeepEqual(normalizeRoom(roomA, now), normalizeRoom(y, now))
 	}
 	return false
 }
@@ -332,15 +361,15 @@ func normalizeRoom(r bus.Room, now time.Time) bus.Room {
 	return r
 }
 
-// KeysToRevoke returns the keys in the snapshot that RevokePerson would revoke for user. user is a handle, hex key or
+// KeysToRevoke returns the keys in the snapshot that RevokePerson would revoke for user. user is a username, hex key or
 // nkey. It returns a bus.NotFound error if the snapshot has no such user.
 func (s *Snapshot) KeysToRevoke(user string) ([]bus.UserKey, error) {
 	state := s.Users()
-	who, err := state.Lineage(user)
+	lineage, err := state.Lineage(user)
 	if err != nil {
 		return nil, bus.E(bus.NotFound, "the backup has no user %.70q", user)
 	}
-	return append(state.RelatedKeys(who), who.Last), nil
+	return append(state.RelatedKeys(lineage), lineage.Last), nil
 }
 
 // Users returns an access.State that contains only the snapshot's users, as of the snapshot's time.
@@ -352,8 +381,8 @@ func (s *Snapshot) Users() access.State {
 	return t.At(s.At, s.Level)
 }
 
-// ReadableAt returns a bus.Conflict error if the snapshot's storage level is higher than level. Some services of a cluster
-// at that level might not be able to read its records.
+// ReadableAt returns a bus.Conflict error if the snapshot's storage format level is higher than level. Some services of
+// a cluster at that level might not be able to read its records.
 func (s *Snapshot) ReadableAt(level stream.Level) error {
 	if s.Level > level {
 		return bus.E(bus.Conflict, "the backup has records of level %d (its storage format version), but this cluster is only at level %d",

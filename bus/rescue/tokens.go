@@ -15,10 +15,11 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file decides what becomes of login tokens in a restore. A backup cannot show that a token was revoked later, and the usual
-// reason for that is a leak. So each token is restored as ended, with bus.TokenRestored, unless the operator asks for it.
+// This file decides what happens to login tokens in a restore. A backup can't show that a token was revoked later, and
+// the usual reason for revoking one is a leak. So each token is withheld: it is restored as ended, with
+// bus.TokenRestored, unless the operator asks to revive it.
 
-// TokenChoice names the login tokens that shall work again. The zero value names none.
+// TokenChoice selects the login tokens that should work again after a restore. The zero value selects none.
 type TokenChoice struct {
 	All bool
 	IDs []string
@@ -32,51 +33,59 @@ type RestoredToken struct {
 	Account   bus.AppAccount `json:"app_account,omitempty"`
 	ExpiresAt *time.Time     `json:"expires_at"`
 	Revived   bool           `json:"revived"`
-	// KnownTo is the user in RestoreOptions.Revoked who created the token, or may have the key of the machine that did.
-	// TokenChoice.All leaves such a token out.
+	// KnownTo is the user in RestoreOptions.Revoked who created the token, or may have the key of the machine user that
+	// did. TokenChoice.All leaves such a token out.
 	KnownTo bus.Handle `json:"known_to,omitempty"`
 }
 
-// WithholdTokens ends all workload logins in a user's record, and the login tokens that revive does not name. It returns the new
-// record, and the tokens that worked in r at now. A record that is not a user's is returned unchanged.
+// WithholdTokens marks all workload logins in a user's record as ended, along with the login tokens that revive doesn't
+// select. It returns the new record, and the tokens that were valid in r at now. A record that isn't a user's is
+// returned unchanged.
 func WithholdTokens(r stream.Record, revive TokenChoice, now time.Time) (stream.Record, []RestoredToken) {
 	return withholdTokens(r, revive, nil, now)
 }
 
+// withholdTokens marks a user's workload logins and login tokens as ended, except for the tokens that revive selects.
+// It returns the new record, and the tokens that were valid in r at now. A user in revoked gets no token back, and a
+// token that such a user may know is revived only if revive lists its ID.
 func withholdTokens(r stream.Record, revive TokenChoice, revoked revokedPeople, now time.Time) (stream.Record, []RestoredToken) {
 	r = endWorkloads(r)
-	u, err := valueOrZero(access.DecodeUser(r))
-	if err != nil || len(u.LoginTokens()) == 0 {
+	user, err := valueOrZero(access.DecodeUser(r))
+	if err != nil || len(user.LoginTokens()) == 0 {
 		return r, nil
 	}
-	_, isRevoked := revoked.find(func(p revokedPerson) bool { return p.HasKey(u.Key) })
-	var listed []RestoredToken
-	tokens := slices.Clone(u.LoginTokens())
-	for i, t := range tokens {
-		back := RestoredToken{ID: t.ID, Name: t.Name, Handle: u.Handle, Account: t.Account, ExpiresAt: t.ExpiresAt}
-		if u.TokenEnd(t, now) == "" && !isRevoked {
-			knownTo, isKnown := revoked.whoKnowsToken(t)
-			back.KnownTo = knownTo
-			back.Revived = slices.Contains(revive.IDs, t.ID) || (revive.All && !isKnown)
-			listed = append(listed, back)
+
+	_, isRevoked := revoked.find(func(p revokedPerson) bool { return p.HasKey(user.Key) })
+	var validTokens []RestoredToken
+	tokens := slices.Clone(user.LoginTokens())
+	for i, token := range tokens {
+		entry := RestoredToken{ID: token.ID, Name: token.Name, Handle: user.Handle, Account: token.Account, ExpiresAt: token.ExpiresAt}
+		if user.TokenEnd(token, now) == "" && !isRevoked { // the token is valid
+			knownTo, isKnown := revoked.whoKnowsToken(token)
+			entry.KnownTo = knownTo
+			entry.Revived = slices.Contains(revive.IDs, token.ID) || (revive.All && !isKnown)
+			validTokens = append(validTokens, entry)
 		}
-		if t.Ended == "" && !back.Revived {
+		if token.Ended == "" && !entry.Revived {
 			tokens[i].Ended = bus.TokenRestored
 		}
 	}
-	r.Value, _ = json.Marshal(u.WithLoginTokens(tokens)) // what was decoded can be encoded
-	return r, listed
+
+	r.Value, _ = json.Marshal(user.WithLoginTokens(tokens)) // can't fail for a value that was just decoded
+	return r, validTokens
 }
 
-// differsOnlyInWithheldTokens reports whether two records of a user are equal, except that a restore has withheld tokens in one.
+// differsOnlyInWithheldTokens reports whether two records of a user are equal, except that a restore has ended login
+// tokens or workload logins in one of them.
 func differsOnlyInWithheldTokens(a, b stream.Record) bool {
-	x, err1 := valueOrZero(access.DecodeUser(a))
-	y, err2 := valueOrZero(access.DecodeUser(b))
-	hasLogins := len(x.LoginTokens())+len(x.WorkloadLogins()) > 0
+	userA, err1 := valueOrZero(access.DecodeUser(a))
+	userB, err2 := valueOrZero(access.DecodeUser(b))
+	hasLogins := len(userA.LoginTokens())+len(userA.WorkloadLogins()) > 0
 	return err1 == nil && err2 == nil && hasLogins &&
-		reflect.DeepEqual(withoutLiveWorkloads(withAllRevived(x)), withoutLiveWorkloads(withAllRevived(y)))
+		reflect.DeepEqual(withWorkloadsEnded(withAllRevived(userA)), withWorkloadsEnded(withAllRevived(userB)))
 }
 
+// withAllRevived returns u with all the login tokens that a restore has withheld made valid again.
 func withAllRevived(u bus.User) bus.User {
 	tokens := slices.Clone(u.LoginTokens())
 	for i, t := range tokens {
@@ -87,21 +96,24 @@ func withAllRevived(u bus.User) bus.User {
 	return u.WithLoginTokens(tokens)
 }
 
-// planTokens ends the tokens in the user records that the plan writes. For users who exist, it finds the tokens that an earlier
-// restore has withheld. It returns a bus.NotFound error if o names a token that it cannot revive.
+// planTokens withholds the login tokens in the user records that the plan writes, except those that o revives. For
+// users who already exist, it finds the tokens that an earlier restore has withheld. It returns a bus.NotFound error if
+// o selects a token that can't be revived.
 func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, o RestoreOptions) error {
 	users := snap.Users()
 	revoked := findRevokedPeople(users, o.Revoked)
+
 	for _, saved := range snap.Part(PartUsers).Records {
 		if planned, isWritten := p.writes[PartUsers][saved.Key]; isWritten {
 			var tokens []RestoredToken
 			p.writes[PartUsers][saved.Key], tokens = withholdTokens(planned, o.ReviveTokens, revoked, p.now)
 			p.tokens = append(p.tokens, tokens...)
-		} else if here, exists := live[PartUsers][saved.Key]; exists {
+		} else if liveRecord, exists := live[PartUsers][saved.Key]; exists {
 			_, tokens := withholdTokens(saved, o.ReviveTokens, revoked, p.now)
-			p.planWithheldTokens(saved, here, tokens, o.ReviveTokens)
+			p.planWithheldTokens(saved, liveRecord, tokens, o.ReviveTokens)
 		}
 	}
+
 	for _, id := range o.ReviveTokens.IDs {
 		if !slices.ContainsFunc(p.tokens, func(t RestoredToken) bool { return t.ID == id }) {
 			return bus.E(bus.NotFound, "login token %.16s is not in the backup, or has ended there or here", id).
@@ -111,41 +123,47 @@ func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, o RestoreOption
 	return nil
 }
 
-// revival is a withheld token that shall work again.
+// revival identifies a withheld login token that should work again.
 type revival struct {
 	user bus.UserKey
 	id   string
 }
 
+// planWithheldTokens handles the login tokens of a user who already exists in the cluster. tokens are those that are
+// valid in the snapshot. It adds the ones that an earlier restore has withheld to the plan's report, and schedules
+// those that the operator selected to be revived.
 func (p *restorePlan) planWithheldTokens(savedRecord, liveRecord stream.Record, tokens []RestoredToken, revive TokenChoice) {
 	saved, err1 := valueOrZero(access.DecodeUser(savedRecord))
 	live, err2 := valueOrZero(access.DecodeUser(liveRecord))
 	if err1 != nil || err2 != nil {
 		return
 	}
-	for _, t := range tokens {
-		here, exists := live.LoginToken(t.ID)
-		isWithheld := here.Ended == bus.TokenRestored
+
+	for _, token := range tokens {
+		liveToken, exists := live.LoginToken(token.ID)
+		isWithheld := liveToken.Ended == bus.TokenRestored
 		if isWithheld {
-			here.Ended = ""
+			liveToken.Ended = "" // to check below whether it would work if revived
 		}
-		// If the grant has ended since the snapshot, its tokens have ended with it. A withheld token does not show
-		// that, so compare the grants.
-		savedGrant, _ := saved.GrantFor(t.Account, p.now)
-		liveGrant, _ := live.GrantFor(t.Account, p.now)
+		// If the user's grant for the account has ended since the snapshot, its tokens have ended with it. A withheld
+		// token doesn't show that, so compare the grants.
+		savedGrant, _ := saved.GrantFor(token.Account, p.now)
+		liveGrant, _ := live.GrantFor(token.Account, p.now)
+
 		switch {
-		case !exists || live.TokenEnd(here, p.now) != "":
-		case !isWithheld && slices.Contains(revive.IDs, t.ID): // it works already
-			p.tokens = append(p.tokens, t)
+		case !exists || live.TokenEnd(liveToken, p.now) != "": // gone, or ended for another reason
+		case !isWithheld && slices.Contains(revive.IDs, token.ID): // it works already
+			p.tokens = append(p.tokens, token)
 		case isWithheld && savedGrant.GrantedAt.Equal(liveGrant.GrantedAt):
-			p.tokens = append(p.tokens, t)
-			if t.Revived {
-				p.toRevive = append(p.toRevive, revival{live.Key, t.ID})
+			p.tokens = append(p.tokens, token)
+			if token.Revived {
+				p.toRevive = append(p.toRevive, revival{live.Key, token.ID})
 			}
 		}
 	}
 }
 
+// reviveTokens makes withheld login tokens work again.
 func reviveTokens(ctx context.Context, store *change.Store, tokens []revival) error {
 	for _, r := range tokens {
 		if err := change.ReviveLoginToken(ctx, store, r.user, r.id); err != nil {
@@ -155,32 +173,35 @@ func reviveTokens(ctx context.Context, store *change.Store, tokens []revival) er
 	return nil
 }
 
-// reportWiderLogins reports the grants and login tokens of a user that allow more in the cluster than in the snapshot.
-func reportWiderLogins(saved, live bus.User, now time.Time, add reportFunc) {
+// reportWiderLogins reports the account grants, workload logins and login tokens of a user that allow more in the
+// cluster (live) than in the snapshot (saved).
+func reportWiderLogins(saved, live bus.User, now time.Time, report reportFunc) {
 	name := live.Handle
-	for _, here := range live.ValidGrants(now) {
-		revoke := bus.Command("unibusctl account revoke %s %s", here.Account, name)
-		switch was, wasGranted := saved.GrantFor(here.Account, now); {
+	for _, liveGrant := range live.ValidGrants(now) {
+		revoke := bus.Command("unibusctl account revoke %s %s", liveGrant.Account, name)
+		switch was, wasGranted := saved.GrantFor(liveGrant.Account, now); {
 		case !wasGranted:
-			add(revoke, "%s has account %s here, and not in the backup", name, here.Account)
-		case !was.Includes(here.AccountRights):
-			add(revoke, "%s may do more in account %s here than in the backup (%s)", name, here.Account, was.AccountRights)
-		case endsEarlier(was.ExpiresAt, here.ExpiresAt):
-			add(revoke, "%s has account %s until %s in the backup, and longer here", name, here.Account, formatTime(was.ExpiresAt))
-		case was.IsByGroup() && !here.IsByGroup():
-			add(revoke, "%s keeps account %s here, which ends with a group in the backup", name, here.Account)
-		case !was.MaxConnections.Includes(here.MaxConnections):
-			add(bus.Command("unibusctl account grant %s %s --max-connections %d", here.Account, name, int(was.MaxConnections)),
-				"%s may open more connections to account %s here than in the backup (%s)", name, here.Account, was.MaxConnections)
-		case transition.CompareGrants(saved, live, here.Account, now).Widens:
-			add(revoke, "%s has more in account %s here than in the backup once a grant has expired", name, here.Account)
+			report(revoke, "%s has account %s here, and not in the backup", name, liveGrant.Account)
+		case !was.Includes(liveGrant.AccountRights):
+			report(revoke, "%s may do more in account %s here than in the backup (%s)", name, liveGrant.Account, was.AccountRights)
+		case expiresEarlier(was.ExpiresAt, liveGrant.ExpiresAt):
+			report(revoke, "%s has account %s until %s in the backup, and longer here", name, liveGrant.Account, formatTime(was.ExpiresAt))
+		case was.IsByGroup() && !liveGrant.IsByGroup():
+			report(revoke, "%s keeps account %s here, which ends with a group in the backup", name, liveGrant.Account)
+		case !was.MaxConnections.Includes(liveGrant.MaxConnections):
+			report(bus.Command("unibusctl account grant %s %s --max-connections %d", liveGrant.Account, name, int(was.MaxConnections)),
+				"%s may open more connections to account %s here than in the backup (%s)", name, liveGrant.Account, was.MaxConnections)
+		case transition.CompareGrants(saved, live, liveGrant.Account, now).Widens:
+			report(revoke, "%s has more in account %s here than in the backup once a grant has expired", name, liveGrant.Account)
 		}
 	}
-	reportWiderWorkloads(saved, live, now, add)
-	for _, here := range live.LoginTokens() {
-		was, existed := saved.LoginToken(here.ID)
-		if live.TokenEnd(here, now) == "" && (!existed || saved.TokenEnd(was, now) != "") {
-			add(bus.Command("unibusctl token revoke %s", here.ID), "login token %s of %s works here, and not in the backup", here.ID, name)
+
+	reportWiderWorkloads(saved, live, now, report)
+
+	for _, liveToken := range live.LoginTokens() {
+		savedToken, existed := saved.LoginToken(liveToken.ID)
+		if live.TokenEnd(liveToken, now) == "" && (!existed || saved.TokenEnd(savedToken, now) != "") {
+			report(bus.Command("unibusctl token revoke %s", liveToken.ID), "login token %s of %s works here, and not in the backup", liveToken.ID, name)
 		}
 	}
 }

@@ -11,8 +11,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file decides what becomes of workload logins in a restore. A backup cannot show that a login was revoked later, so
-// each is restored as ended. A workload login has no secret, so an admin or an access file simply creates it again.
+// This file decides what happens to workload logins in a restore. A backup can't show that a login was revoked later,
+// so each is restored as ended. A workload login has no secret, so an admin or an access file can simply create it
+// again.
 
 // endWorkloads returns a user's record with all workload logins ended. It returns any other record unchanged.
 func endWorkloads(r stream.Record) stream.Record {
@@ -20,11 +21,12 @@ func endWorkloads(r stream.Record) stream.Record {
 	if err != nil || len(u.WorkloadLogins()) == 0 {
 		return r
 	}
-	r.Value, _ = json.Marshal(withoutLiveWorkloads(u)) // what was decoded can be encoded
+	r.Value, _ = json.Marshal(withWorkloadsEnded(u)) // can't fail for a value that was just decoded
 	return r
 }
 
-func withoutLiveWorkloads(u bus.User) bus.User {
+// withWorkloadsEnded returns u with all of its active workload logins marked as ended by a restore.
+func withWorkloadsEnded(u bus.User) bus.User {
 	logins := slices.Clone(u.WorkloadLogins())
 	for i, w := range logins {
 		if w.Ended == "" {
@@ -34,43 +36,49 @@ func withoutLiveWorkloads(u bus.User) bus.User {
 	return u.WithWorkloadLogins(logins)
 }
 
-// listEndedWorkloads returns the workload logins that work in the snapshot, and that the plan writes as ended.
+// listEndedWorkloads returns the workload logins that work in the snapshot, and that the plan writes as ended. It
+// leaves out those of users who aren't written or are revoked.
 func (p *restorePlan) listEndedWorkloads(snap *Snapshot) []bus.WorkloadInfo {
 	saved := snap.Users()
 	saved.Now = p.now
 	return slices.DeleteFunc(saved.WorkloadLogins(), func(w bus.WorkloadInfo) bool {
-		k, _ := bus.ParseUserKey(w.NKey) // it was made from a key
-		written, err := valueOrZero(access.DecodeUser(p.writes[PartUsers][k.Hex()]))
+		userKey, _ := bus.ParseUserKey(w.NKey) // can't fail: NKey was formatted from a key
+		written, err := valueOrZero(access.DecodeUser(p.writes[PartUsers][userKey.Hex()]))
 		return w.Ended != "" || err != nil || written.Status == bus.Revoked
 	})
 }
 
-// differsOnlyInFetchedKeys reports whether two records of an issuer are equal, except for what the nodes fetch again.
+// differsOnlyInFetchedKeys reports whether two records of a token issuer are equal, except for the signing keys that
+// the nodes fetch themselves. Keys that an admin has pasted must match.
 func differsOnlyInFetchedKeys(a, b stream.Record) bool {
-	x, err1 := valueOrZero(access.DecodeIssuer(a))
-	y, err2 := valueOrZero(access.DecodeIssuer(b))
-	if !x.Pasted {
-		x.Keys = y.Keys
+	issuerA, err1 := valueOrZero(access.DecodeIssuer(a))
+	issuerB, err2 := valueOrZero(access.DecodeIssuer(b))
+	if !issuerA.Pasted {
+		issuerA.Keys = issuerB.Keys
 	}
-	return err1 == nil && err2 == nil && reflect.DeepEqual(x, y)
+	return err1 == nil && err2 == nil && reflect.DeepEqual(issuerA, issuerB)
 }
 
-func reportWiderIssuer(savedRecord, liveRecord stream.Record, add reportFunc) {
+// reportWiderIssuer reports a token issuer that is active in the cluster, but is removed or has other settings in the
+// snapshot.
+func reportWiderIssuer(savedRecord, liveRecord stream.Record, report reportFunc) {
 	saved, err1 := access.DecodeIssuer(savedRecord)
 	live, err2 := access.DecodeIssuer(liveRecord)
 	if err1 == nil && err2 == nil && !live.Removed && (saved.Removed || !live.HasSettings(saved.Settings())) {
-		add(bus.Command("unibusctl issuer show %s", live.Name), "issuer %s differs from the one in the backup, or is removed there", live.Name)
+		report(bus.Command("unibusctl issuer show %s", live.Name), "issuer %s differs from the one in the backup, or is removed there", live.Name)
 	}
 }
 
-func reportWiderWorkloads(saved, live bus.User, now time.Time, add reportFunc) {
-	for _, here := range live.WorkloadLogins() {
-		isSaved := slices.ContainsFunc(saved.WorkloadLogins(), func(was bus.WorkloadLogin) bool {
-			return was.Name == here.Name && was.Equal(here.WorkloadRule) && saved.WorkloadEnd(was, now) == ""
+// reportWiderWorkloads reports a user's workload logins that work in the cluster (live), but don't work with the same
+// rule in the snapshot (saved).
+func reportWiderWorkloads(saved, live bus.User, now time.Time, report reportFunc) {
+	for _, liveLogin := range live.WorkloadLogins() {
+		isSaved := slices.ContainsFunc(saved.WorkloadLogins(), func(savedLogin bus.WorkloadLogin) bool {
+			return savedLogin.Name == liveLogin.Name && savedLogin.Equal(liveLogin.WorkloadRule) && saved.WorkloadEnd(savedLogin, now) == ""
 		})
-		if live.WorkloadEnd(here, now) == "" && !isSaved {
-			add(bus.Command("unibusctl workload revoke %s %s", live.Handle, here.Name),
-				"workload login %s of %s works here, and not in the backup", here.Name, live.Handle)
+		if live.WorkloadEnd(liveLogin, now) == "" && !isSaved {
+			report(bus.Command("unibusctl workload revoke %s %s", live.Handle, liveLogin.Name),
+				"workload login %s of %s works here, and not in the backup", liveLogin.Name, live.Handle)
 		}
 	}
 }
