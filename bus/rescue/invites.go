@@ -24,10 +24,10 @@ func dropInviteSecrets(records []stream.Record) {
 }
 
 // reportWiderInvite reports a reusable invite that is open in the cluster, but withdrawn in the snapshot.
-func reportWiderInvite(savedRecord, liveRecord stream.Record, add reportFunc) {
+func reportWiderInvite(savedRecord, liveRecord stream.Record, report reportFunc) {
 	saved, err1 := access.DecodeInvite(savedRecord)
 	live, err2 := access.DecodeInvite(liveRecord)
 	if err1 == nil && err2 == nil && saved.Status == bus.InviteWithdrawn && live.Status == bus.InviteOpen {
-		add(bus.Command("unibusctl invite withdraw %s", live.ID), "invite %s is open here, and withdrawn in the backup", live.ID)
+		report(bus.Command("unibusctl invite withdraw %s", live.ID), "invite %s is open here, and withdrawn in the backup", live.ID)
 	}
 }
