@@ -377,8 +377,9 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		// The cluster doesn't have this record. Write it, unless another key owns its username. The old and new keys of
 		// a key rotation may share a username.
 		savedUser, savedErr := valueOrZero(access.DecodeUser(r))
-		isRotatedFrom := func(holder string) bool { return savedUser.Rotates != nil && savedUser.Rotates.Hex() == holder }
-		if owner, taken := ownerByUsername[savedUser.Handle]; taken && savedErr == nil && savedUser.RotatedTo == nil && !isRotatedFrom(owner) {
+		isRotatedFrom := func(owner string) bool { return savedUser.Rotates != nil && savedUser.Rotates.Hex() == owner }
+		if owner, taken := ownerByUsername[savedUser.Handle]; taken && savedErr == nil &&
+			savedUser.RotatedTo == nil && !isRotatedFrom(owner) {
 			p.skippedUsers[r.Key] = true
 			p.skip(PartUsers, r.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", savedUser.Handle, owner))
 			return

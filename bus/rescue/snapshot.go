@@ -341,12 +341,12 @@ func isEquivalent(part string, a, b stream.Record, now time.Time) bool {
 		return differsOnlyInWithheldTokens(a, b) || differsOnlyInFetchedKeys(a, b)
 	case part == PartMembers:
 		memberA, err1 := access.DecodeMember(a)
-		y, err2 := access.DecodeMember(b)
-		return err1 == nil && err2 == nil && reflect.DeepEqual(memberA.At(now), y.At(now))
+		memberB, err2 := access.DecodeMember(b)
+		return err1 == nil && err2 == nil && reflect.DeepEqual(memberA.At(now), memberB.At(now))
 	case part == PartRooms:
 		roomA, err1 := valueOrZero(access.DecodeRoom(a))
-		y, err2 := valueOrZero(access.DecodeRoom(b))
-		return err1 == nil && err2 == nil && reflect.DeepEqual(normalizeRoom(roomA, now), normalizeRoom(y, now))
+		roomB, err2 := valueOrZero(access.DecodeRoom(b))
+		return err1 == nil && err2 == nil && reflect.DeepEqual(normalizeRoom(roomA, now), normalizeRoom(roomB, now))
 	}
 	return false
 }

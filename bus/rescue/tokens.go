@@ -179,18 +179,18 @@ func reportWiderLogins(saved, live bus.User, now time.Time, report reportFunc) {
 	name := live.Handle
 	for _, liveGrant := range live.ValidGrants(now) {
 		revoke := bus.Command("unibusctl account revoke %s %s", liveGrant.Account, name)
-		switch was, wasGranted := saved.GrantFor(liveGrant.Account, now); {
+		switch savedGrant, wasGranted := saved.GrantFor(liveGrant.Account, now); {
 		case !wasGranted:
 			report(revoke, "%s has account %s here, and not in the backup", name, liveGrant.Account)
-		case !was.Includes(liveGrant.AccountRights):
-			report(revoke, "%s may do more in account %s here than in the backup (%s)", name, liveGrant.Account, was.AccountRights)
-		case expiresEarlier(was.ExpiresAt, liveGrant.ExpiresAt):
-			report(revoke, "%s has account %s until %s in the backup, and longer here", name, liveGrant.Account, formatTime(was.ExpiresAt))
-		case was.IsByGroup() && !liveGrant.IsByGroup():
+		case !savedGrant.Includes(liveGrant.AccountRights):
+			report(revoke, "%s may do more in account %s here than in the backup (%s)", name, liveGrant.Account, savedGrant.AccountRights)
+		case expiresEarlier(savedGrant.ExpiresAt, liveGrant.ExpiresAt):
+			report(revoke, "%s has account %s until %s in the backup, and longer here", name, liveGrant.Account, formatTime(savedGrant.ExpiresAt))
+		case savedGrant.IsByGroup() && !liveGrant.IsByGroup():
 			report(revoke, "%s keeps account %s here, which ends with a group in the backup", name, liveGrant.Account)
-		case !was.MaxConnections.Includes(liveGrant.MaxConnections):
-			report(bus.Command("unibusctl account grant %s %s --max-connections %d", liveGrant.Account, name, int(was.MaxConnections)),
-				"%s may open more connections to account %s here than in the backup (%s)", name, liveGrant.Account, was.MaxConnections)
+		case !savedGrant.MaxConnections.Includes(liveGrant.MaxConnections):
+			report(bus.Command("unibusctl account grant %s %s --max-connections %d", liveGrant.Account, name, int(savedGrant.MaxConnections)),
+				"%s may open more connections to account %s here than in the backup (%s)", name, liveGrant.Account, savedGrant.MaxConnections)
 		case transition.CompareGrants(saved, live, liveGrant.Account, now).Widens:
 			report(revoke, "%s has more in account %s here than in the backup once a grant has expired", name, liveGrant.Account)
 		}
