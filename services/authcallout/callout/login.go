@@ -152,7 +152,7 @@ func decideLogin(identity Request, userAccess *access.Access, lookupErr error, n
 	}
 
 	if scoped == nil {
-		return userAccess, outcome{reason: reason, permanent: identity.tokenID != ""} // a login token never starts working again
+		return userAccess, outcome{reason: reason, permanent: identity.tokenID != ""} // a login token's denial is treated as final
 	}
 	return scoped, out
 }
