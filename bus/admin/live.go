@@ -316,7 +316,7 @@ func (l *Live) timestamp() time.Time { return l.Now().UTC().Truncate(time.Millis
 
 // Audit returns one page of the audit log.
 func (l *Live) Audit(ctx context.Context, q bus.AuditQuery) (records []bus.AuditRecord, next string, err error) {
-	// The callback resolves a user in the query to all the keys that they have had.
+	// The callback resolves a user in the query to keys. A username stands for all the keys that the user has had.
 	return audit.Read(ctx, l.Conn, q, func(user string) (nkeys []string, err error) {
 		if user == Direct {
 			return []string{Direct}, nil
