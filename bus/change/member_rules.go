@@ -134,8 +134,8 @@ func (g grantCommand) repeatsExpiry(old bus.Membership) bool {
 	return !g.Asked && sameTime(g.ExpiresAt, old.ExpiresAt) && g.Role.Rank() <= old.Role.Rank()
 }
 
-// isCoveredBy reports whether the existing membership old already gives at least as much as g, a temporary grant, and
-// so keeps its role.
+// isCoveredBy reports whether the existing membership old already has a role that is at least as high and lasting as
+// that of g, a temporary grant, and so keeps its role.
 func (g grantCommand) isCoveredBy(old bus.Membership) bool {
 	if old.PermanentRole().Rank() >= g.Role.Rank() {
 		return true
