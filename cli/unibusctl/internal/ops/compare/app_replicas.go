@@ -227,7 +227,8 @@ func (c appComparer) retryInconclusive(ctx context.Context, account bus.AppAccou
 // If the retries run out, that server is left out of the result, without an error.
 func (c appComparer) listReplicas(ctx context.Context, account bus.AppAccount) (replicasByNode map[string][]appstream.Replica, err error) {
 	for range maxCompareRetries {
-		if replicasByNode, err = appstream.ReplicasByNode(ctx, c.survey, account); err != nil || len(replicasByNode) == len(c.survey.Nodes) {
+		if replicasByNode, err = appstream.ReplicasByNode(ctx, c.survey, account); err != nil ||
+			len(replicasByNode) == len(c.survey.Nodes) {
 			break
 		}
 	}
