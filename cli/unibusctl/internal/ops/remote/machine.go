@@ -43,7 +43,7 @@ type Disk struct {
 // UsableBytes returns the size to which the directory can grow.
 func (d Disk) UsableBytes() int64 { return d.FreeBytes + d.UsedBytes }
 
-// InterfaceAddress is an address of a machine, with the length of its network's prefix.
+// InterfaceAddress is an address of a host, with the length of its network's prefix.
 type InterfaceAddress struct {
 	Interface string
 	netip.Prefix

@@ -31,7 +31,7 @@ const rootShellCommand = `sh -c 'if [ "$(id -u)" = 0 ]; then exec sh -s; else ex
 // newline.
 const beginMark = "\nbegin\n"
 
-// Limits on the output read from a node. They protect the operator's machine from a compromised node; legitimate output
+// Limits on the output read from a node. They protect the operator's host from a compromised node; legitimate output
 // contains at most configuration files.
 const (
 	maxStdoutBytes = 16 << 20 // bytes
