@@ -435,7 +435,8 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 			WithHint("on %s: journalctl -u unibus-nats; if the setting requires a restart, use cluster rollout upgrade", h.Name)
 	}
 
-	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, varzBefore, varz), checkHarmfulReload(serversBefore, h.Name, varz)); err != nil {
+	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, varzBefore, varz),
+		checkHarmfulReload(serversBefore, h.Name, varz)); err != nil {
 		return err
 	}
 	if verb == "reload" && len(accountsBefore.Accounts) > 0 {
