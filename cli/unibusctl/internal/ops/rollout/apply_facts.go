@@ -27,7 +27,8 @@ func (a *Application) gatherFacts(ctx context.Context) (facts clusterFacts, err 
 		return facts, bus.E(bus.Conflict, "there is no cluster on these machines yet").WithHint("unibusctl cluster init --inventory %s", a.inventory.Path)
 	}
 
-	if facts.nodes, err = nodes.MapConcurrently(states, func(n deploy.NodeState) (nodeFacts, error) { return a.examineNode(ctx, n) }); err != nil {
+	if facts.nodes, err = nodes.MapConcurrently(states,
+		func(n deploy.NodeState) (nodeFacts, error) { return a.examineNode(ctx, n) }); err != nil {
 		return facts, err
 	}
 
@@ -50,7 +51,8 @@ func (a *Application) gatherFacts(ctx context.Context) (facts clusterFacts, err 
 	}
 
 	// If an account is added or changed, check its limits against the hosts' resources.
-	if slices.ContainsFunc(facts.changes, func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) {
+	if slices.ContainsFunc(facts.changes,
+		func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) {
 		a.inspectHosts(ctx, facts.nodes)
 	}
 

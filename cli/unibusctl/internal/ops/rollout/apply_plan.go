@@ -290,7 +290,8 @@ func (f clusterFacts) missedAccount(node string) bus.AppAccount {
 // unrequestedUpgrades returns the node's units whose restart would start a different binary, although neither this run
 // nor an earlier one asked for that.
 func (f clusterFacts) unrequestedUpgrades(n nodeFacts) []string {
-	return slices.DeleteFunc(slices.Clone(n.unitsWithNewBinary), func(unit string) bool { return f.installsPrograms || slices.Contains(n.pendingRestarts, unit) })
+	return slices.DeleteFunc(slices.Clone(n.unitsWithNewBinary),
+		func(unit string) bool { return f.installsPrograms || slices.Contains(n.pendingRestarts, unit) })
 }
 
 // driftOf describes the files and binaries that were changed on a node outside `cluster apply`.

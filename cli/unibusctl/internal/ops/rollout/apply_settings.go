@@ -196,7 +196,8 @@ func (a *Application) restoreSettings(ctx context.Context, load *serverLoad, cau
 	}
 
 	// Clean up the restart marks and the record of what was applied.
-	otherChanges := slices.DeleteFunc(slices.Clone(a.Plan.Changes), func(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf })
+	otherChanges := slices.DeleteFunc(slices.Clone(a.Plan.Changes),
+		func(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf })
 	editedNodes := a.Plan.nodesWithEdit(node)
 	err = errors.Join(err, a.cancelRestarts(ctx, load.lock))
 	if err := errors.Join(err, a.staging.RecordRestoredSettings(ctx, load.lock, node, otherChanges, editedNodes)); err != nil {
