@@ -85,6 +85,8 @@ func forgetNode(ctx context.Context, reach nodes.Reach, node string) error {
 	return nil
 }
 
+// removePeer asks the servers to remove node from the JetStream cluster. It returns a bus.NotFound error if the node
+// isn't a member.
 func removePeer(ctx context.Context, reach nodes.Reach, node string, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -49,9 +49,9 @@ type readinessStatus struct {
 	isNodeDown    bool     // a node doesn't respond, so querying its server would only waste time
 }
 
-// checkNodes is the first part of the readiness check. It checks that the nodes are ready and have no suspect replicas,
-// and that unibus's own streams are current and accept writes. exceptNode may be down, because it is the next to be
-// changed.
+// checkNodes is the first part of the readiness check. It checks that the nodes are ready, that none asks the others to
+// wait because of suspect replicas, and that unibus's own streams are current and accept writes. exceptNode may be
+// down, because it is the next to be changed.
 //
 // A problem that may clear up is returned in the status's waitReason. An error means that waiting won't help.
 func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readinessStatus, error) {
@@ -132,7 +132,9 @@ func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 
 	// Application streams are evaluated only once everything else is healthy. Until then, just add any copy progress to
 	// the reason.
-	status.waitReason = cmp.Or(status.waitReason, describeIncompleteStore(g.inventory, survey.storeFaults, exceptNode), survey.describeUnresponsive(g.inventory, exceptNode))
+	status.waitReason = cmp.Or(status.waitReason,
+		describeIncompleteStore(g.inventory, survey.storeFaults, exceptNode),
+		survey.describeUnresponsive(g.inventory, exceptNode))
 	if status.waitReason != "" {
 		wait.interrupt()
 		if progress := describeCopy(lagging, now.Sub(wait.lastCopiedAt) >= accountsGracePeriod); progress != "" {
@@ -249,7 +251,8 @@ func (g *healthGate) timeoutError(last readinessStatus, isAdvancing bool) error 
 		return bus.E(bus.Unavailable, "%s: %s", outcome, last.waitReason).WithHint("run the command without --timeout, " +
 			"so that it waits for as long as copying makes progress")
 	}
-	return bus.E(bus.Unavailable, "%s: %s", outcome, cmp.Or(last.timeoutReason, last.waitReason)).WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
+	return bus.E(bus.Unavailable, "%s: %s", outcome, cmp.Or(last.timeoutReason, last.waitReason)).
+		WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 }
 
 func (g *healthGate) warn(warnings ...string) {
