@@ -156,7 +156,8 @@ func limitGrantToRequest(state access.State, grant grantCommand) (grantCommand, 
 		return grant, err
 	}
 	if grant.Role.Rank() > requested.Role.Rank() {
-		return grant, bus.E(bus.Conflict, "can't approve a higher role: %s only requested the %s role", state.NameOf(grant.user), requested.Role).
+		return grant, bus.E(bus.Conflict, "can't approve a higher role: %s only requested the %s role",
+			state.NameOf(grant.user), requested.Role).
 			WithHint("unibusctl room requests %s", grant.room)
 	}
 

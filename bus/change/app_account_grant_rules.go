@@ -206,7 +206,8 @@ func checkGrantsFit(user bus.User) error {
 				return bus.E(bus.Conflict, "%s cannot have this grant after its expiry: %w", user.Handle, err)
 			}
 			for _, p := range later.Presets {
-				combined.Subscribe.Deny = append(slices.Clip(combined.Subscribe.Deny), strings.Repeat("x", min(len(p), maxPlaceholderLength)))
+				combined.Subscribe.Deny = append(slices.Clip(combined.Subscribe.Deny),
+					strings.Repeat("x", min(len(p), maxPlaceholderLength)))
 			}
 			combined.Subscribe.Deny = slices.Concat(combined.Subscribe.Deny,
 				later.Publish.Allow, later.Publish.Deny, later.Subscribe.Allow, later.Subscribe.Deny)
@@ -230,7 +231,8 @@ func checkHasNoRooms(state access.State, user bus.User) error {
 	if err != nil || userAccess == nil || len(userAccess.Rooms) == 0 {
 		return err
 	}
-	return bus.E(bus.Conflict, "%s is in room %s, and a user cannot have both rooms and a default account", user.Handle, userAccess.Rooms[0].Room).
+	return bus.E(bus.Conflict, "%s is in room %s, and a user cannot have both rooms and a default account",
+		user.Handle, userAccess.Rooms[0].Room).
 		WithHint("give the application a user of its own, or use a login token: unibusctl token create --help")
 }
 
