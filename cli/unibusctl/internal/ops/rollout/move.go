@@ -105,7 +105,8 @@ func (a *Application) stopOldNode(ctx context.Context, lock remote.Lock, j *join
 	if err != nil {
 		return err
 	}
-	if unplanned := slices.DeleteFunc(leftBehind, func(name string) bool { return slices.Contains(j.lostCopies, name) }); len(unplanned) > 0 {
+	if unplanned := slices.DeleteFunc(leftBehind,
+		func(name string) bool { return slices.Contains(j.lostCopies, name) }); len(unplanned) > 0 {
 		return leftBehindError(j.lostNode, unplanned)
 	}
 

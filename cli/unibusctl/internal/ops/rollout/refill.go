@@ -240,6 +240,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	appComparisons := compare.AppReplicas(ctx, reach)
 	appDifferences, err := collectAppDamage(node, appComparisons, g.DiscardsLastCopies)
 	result.Differences = append(result.Differences, appDifferences...)
+
 	// Leave out single-replica streams. Such a stream is either on another node, or is a last copy, which is reported
 	// separately.
 	result.Unverified = slices.DeleteFunc(compare.Unjudged(appComparisons), func(c compare.AppComparison) bool { return c.Replicas == 1 })

@@ -21,8 +21,7 @@ import (
 // mayDiscard (--discard-last-copies) allows the latter, and also tolerates peers that may only be lagging.
 func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard bool) (toRepair []replica.Difference, err error) {
 	for _, d := range c.Differences {
-		// d.Node is the one node that is missing messages, and d.Holder is the one node that has them. Either may be
-		// "".
+		// d.Node is the one node that is missing messages, and d.Holder is the one that has them. Either may be empty.
 		isBehindOnlyPeer := c.Replicas == 2 && d.Holder != "" && d.Holder != node
 		// If a replica wasn't compared, it may have the same messages as the holder, which then isn't the only one.
 		hasSoleHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
@@ -37,7 +36,7 @@ func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard boo
 				node, c.Stream, d.Found).
 				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
 					bus.ShellLiteral(compare.DescribeRescue(d)))
-		case d.Lags && (hasSoleHolder || mayDiscard): // harmless: a server that was killed may keep an expired message forever
+		case d.Lags && (hasSoleHolder || mayDiscard): // ignore it: a server that was killed may keep an expired message forever
 		case d.Lags:
 			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
 				"the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
@@ -70,6 +69,7 @@ func collectAppDamage(node string, comparisons []compare.AppComparison, mayDisca
 			return nil, err
 		}
 		damage = append(damage, c.Damage()...)
+
 		// A stream without a leader has no working replica, so it is left to checkLastCopies.
 		arePeersUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedPeers(node, c)
 		if arePeersUnchecked && !mayDiscard {
