@@ -81,7 +81,8 @@ func (s *Store) PlanEnrollment(
 				WithHint("run the command again when all nodes are healthy")
 		}
 		if !absent {
-			return nil, bus.E(bus.Unavailable, "handle %s is taken: its host %w for %s", decision.handle, ErrNotAbsent, bus.BriefDuration(decision.requiredAbsence)).
+			return nil, bus.E(bus.Unavailable, "handle %s is taken: its host %w for %s",
+				decision.handle, ErrNotAbsent, bus.BriefDuration(decision.requiredAbsence)).
 				WithHint("try again later, or choose a different username with --handle")
 		}
 	}
@@ -270,7 +271,8 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 
 			role, topics := hostGrant(state, current, invited)
 			transitions := transitionsBy(b.caller, state)
-			membership := transitions.Add(transitions.SetTopics(transition.Current(state, invited.Room, plan.key), topics), role, nil /* no expiry */)
+			membership := transitions.Add(transitions.SetTopics(transition.Current(state, invited.Room, plan.key), topics),
+				role, nil /* no expiry */)
 			return plannedWrite{access.MemberKey(invited.Room, plan.key), membership, cond}, checkRoomLimit(state, plan.key)
 		})
 		if err != nil {
