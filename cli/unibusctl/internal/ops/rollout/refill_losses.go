@@ -42,7 +42,8 @@ func (g *healthGate) warnOfLosses(ctx context.Context, running bus.AppAccountLis
 		}
 
 		// This is only for a warning, so ignore errors.
-		loneConsumers, _ := appstream.LoneConsumers(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: []string{result.Node}}, a.Name, result.Node)
+		loneConsumers, _ := appstream.LoneConsumers(ctx,
+			sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: []string{result.Node}}, a.Name, result.Node)
 		for _, name := range slices.Sorted(maps.Keys(loneConsumers)) {
 			if s := (bus.AppStream{Account: a.Name, Name: name}); isReplaced(s) {
 				g.WarnAlways("the refill will reset some consumers: in %s, these consumers have their only replica on %s, "+

@@ -203,7 +203,8 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 	if err != nil {
 		return result, err
 	}
-	if err := cmp.Or(closeLinksSince(ctx, c, reach, varzBefore, varzAfter), checkHarmfulReload(serversBefore, node, varzAfter)); err != nil {
+	if err := cmp.Or(closeLinksSince(ctx, c, reach, varzBefore, varzAfter),
+		checkHarmfulReload(serversBefore, node, varzAfter)); err != nil {
 		return result, err
 	}
 
