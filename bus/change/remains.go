@@ -49,14 +49,16 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 		for _, invitation := range access.InvitationsTo(state, m.Room) {
 			if _, invalidReason := state.Invitation(invitation.Membership); invalidReason != "" && invitation.AddedBy == user.Key.NKey() {
 				invitee, _, _ := state.User(invitation.User)
-				impact.Invitations = append(impact.Invitations, bus.OpenInvitation{Room: m.Room, User: invitation.User, Handle: invitee.Handle, Role: invitation.Role})
+				impact.Invitations = append(impact.Invitations,
+					bus.OpenInvitation{Room: m.Room, User: invitation.User, Handle: invitee.Handle, Role: invitation.Role})
 			}
 		}
 
 		// List the room if the user was an owner, and it has no other permanent owner.
-		if m.Role == bus.Owner && !slices.ContainsFunc(access.SelectMembers(state, m.Room, false /* all */, "", true /* owners */), func(member bus.MemberInfo) bool {
-			return member.SignPub != user.Key && member.IsPermanentOwner()
-		}) {
+		if m.Role == bus.Owner && !slices.ContainsFunc(access.SelectMembers(state, m.Room, false /* all */, "", true /* owners */),
+			func(member bus.MemberInfo) bool {
+				return member.SignPub != user.Key && member.IsPermanentOwner()
+			}) {
 			impact.Rooms = append(impact.Rooms, m.Room)
 		}
 	}

@@ -77,5 +77,6 @@ func (s *Store) checkRenewal(state access.State, invite access.ReusableInvite, r
 		return rejection("the access that it gives has ended")
 	}
 
-	return access.MayDelegate(state, s.caller.Name, access.Delegation{Until: cmp.Or(invite.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
+	return access.MayDelegate(state, s.caller.Name,
+		access.Delegation{Until: cmp.Or(invite.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
 }
