@@ -359,7 +359,8 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		}
 	}
 	for name, r := range live[PartHandles] { // a reserved username can only go back to its previous owner
-		if reservation, err := change.DecodeReservation(r); err == nil && reservation.User != "" && ownerByUsername[bus.Handle(name)] == "" {
+		if reservation, err := change.DecodeReservation(r); err == nil && reservation.User != "" &&
+			ownerByUsername[bus.Handle(name)] == "" {
 			if _, known := live[PartUsers][reservation.User]; known {
 				ownerByUsername[bus.Handle(name)] = reservation.User
 			}
@@ -373,6 +374,7 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 			savedRecords[i] = revokedRecord(r, &u, now)
 		}
 	}
+
 	p.compare(PartUsers, savedRecords, live, func(r stream.Record) {
 		// The cluster doesn't have this record. Write it, unless another key owns its username. The old and new keys of
 		// a key rotation may share a username.

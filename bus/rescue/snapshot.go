@@ -141,7 +141,8 @@ func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snap
 	wg.Wait()
 
 	dropInviteSecrets(parts[0].Records) // parts[0] holds the users
-	return &Snapshot{At: viewSnapshot.Now, Level: viewSnapshot.Level, Parts: parts, Differences: slices.Concat(differences...)}, cmp.Or(errs...)
+	return &Snapshot{At: viewSnapshot.Now, Level: viewSnapshot.Level, Parts: parts, Differences: slices.Concat(differences...)},
+		cmp.Or(errs...)
 }
 
 // fillFromReplicas adds to parts the newest version of each record, up to sequence maxSeq, that any replica of their
@@ -226,7 +227,8 @@ func syncedPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 	marker.Header.Set("Nats-TTL", time.Minute.String())
 	publishCtx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
 	defer cancel()
-	if _, err := js.PublishMsg(publishCtx, marker, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0)); err != nil {
+	if _, err := js.PublishMsg(publishCtx, marker,
+		jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0)); err != nil {
 		return fail(err)
 	}
 	return Part{Name: part, Stream: stream.Name(bucket), Created: bucketStream.CachedInfo().Created}, nil

@@ -75,7 +75,8 @@ func reportWiderUser(savedRecord, liveRecord stream.Record, now time.Time, repor
 
 	name := live.Handle
 	if hook := live.Hook; hook != nil && saved.Hook != nil {
-		if len(hook.Secrets) > 0 && len(saved.Hook.Secrets) > 0 && hook.Secrets[0].MadeAt.Before(saved.Hook.Secrets[0].MadeAt) { // the newest secret comes first
+		// The newest secret comes first.
+		if len(hook.Secrets) > 0 && len(saved.Hook.Secrets) > 0 && hook.Secrets[0].MadeAt.Before(saved.Hook.Secrets[0].MadeAt) {
 			report(bus.Command("unibusctl hook renew %s %s", hook.Room, hook.Name),
 				"hook %s of room %s has a secret here that is replaced in the backup", hook.Name, hook.Room)
 		}
