@@ -110,7 +110,8 @@ func (s *Store) checkNewReusableInvite(state access.State, req bus.NewInvite) er
 	}
 	// Each host's expiry is capped at that of the invite's admin when it joins, so only an explicit expiry can be too
 	// late.
-	return access.MayDelegate(state, s.caller.Name, access.Delegation{Until: cmp.Or(req.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
+	return access.MayDelegate(state, s.caller.Name,
+		access.Delegation{Until: cmp.Or(req.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
 }
 
 // earlier returns the earlier of two expiries. nil means never.
