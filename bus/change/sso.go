@@ -360,7 +360,8 @@ func checkSSOLevel(state access.State, settings, stored bus.SSOSettings) error {
 		return requireLevel(state, stream.Level8, "a list of previous providers needs")
 	case settings.UsesUserinfo():
 		return requireLevel(state, stream.Level8, "reading groups from userinfo needs")
-	case settings.Claim != stored.Claim && strings.Contains(settings.Claim, ".") && !strings.Contains(settings.Claim, "://"): // the dots in a URL don't mean nesting
+	case settings.Claim != stored.Claim && strings.Contains(settings.Claim, ".") && !strings.Contains(settings.Claim, "://"):
+		// A dot means a nested claim, except in a URL, which is one name.
 		return requireLevel(state, stream.Level8, "a nested claim needs")
 	}
 	return nil

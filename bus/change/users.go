@@ -259,7 +259,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		}
 
 		if newUser.Handle != oldUser.Handle {
-			err := cmp.Or(checkRename(state, oldUser, newUser), checkHandleAvailable(state, a.caller, &handleClaim{handle: newUser.Handle, key: key}))
+			err := cmp.Or(checkRename(state, oldUser, newUser),
+				checkHandleAvailable(state, a.caller, &handleClaim{handle: newUser.Handle, key: key}))
 			if err == nil && *reserved == (reservedHandle{}) {
 				*reserved, err = a.reserveHandle(ctx, newUser.Handle, key, false /* invited */)
 			}
@@ -277,7 +278,8 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		// Summarize the change.
 		unlinksSSO := patch.NoAccount && oldUser.Account != nil
 		res.Already = newUser.Handle == oldUser.Handle && newUser.Role == oldUser.Role && sameTime(newUser.ExpiresAt, oldUser.ExpiresAt) &&
-			newUser.Budget == oldUser.Budget && newUser.Machine == oldUser.Machine && !unlinksSSO && newUser.DefaultAccount == oldUser.DefaultAccount &&
+			newUser.Budget == oldUser.Budget && newUser.Machine == oldUser.Machine && !unlinksSSO &&
+			newUser.DefaultAccount == oldUser.DefaultAccount &&
 			newUser.KeyDisabled == oldUser.KeyDisabled
 		role, _ := state.RoleOf(newUser)
 		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, newUser.Handle, role, formatExpiry(newUser.ExpiresAt))
