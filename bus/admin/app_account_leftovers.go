@@ -79,7 +79,8 @@ func (s leftoverSet) addUser(state access.State, u bus.User) {
 		switch leftovers := s.entry(g.Account); {
 		case g.Ended:
 			leftovers.EndedGrants = append(leftovers.EndedGrants, u.Handle)
-		case g.GrantedBy != bus.SSOActor || len(leftovers.Groups) == 0: // a group's grant is omitted, because it ends when the group loses the account
+		case g.GrantedBy != bus.SSOActor || len(leftovers.Groups) == 0:
+			// A single sign-on group's grant is omitted, because it ends when the group loses the account.
 			leftovers.Grants = append(leftovers.Grants, u.Handle)
 		}
 	}
