@@ -333,7 +333,9 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 		return
 	}
 	if job.isStandby {
-		if s.dispatch.admittedConns.has(responseKey{authReq.serverID, authReq.clientID}) { // an older release has answered, or the other instance's claim is late
+		// Skip a connection that is already admitted: an older release has answered, or another instance's claim is
+		// late.
+		if s.dispatch.admittedConns.has(responseKey{authReq.serverID, authReq.clientID}) {
 			return
 		}
 		s.cfg.Metrics.takeovers.Inc()
@@ -593,7 +595,8 @@ func (s *Service) recordOutcome(job authJob, authReq *authRequest, out outcome, 
 
 	logArgs := []any{"result", out.result(), "reason", out.reason, "ms", float64(took.Microseconds()) / 1000}
 	if authReq != nil {
-		logArgs = append(logArgs, "key", truncateForLog(authReq.nkey), "server", authReq.serverName, "client", authReq.clientID, "host", authReq.host)
+		logArgs = append(logArgs, "key", truncateForLog(authReq.nkey), "server", authReq.serverName,
+			"client", authReq.clientID, "host", authReq.host)
 	}
 	if authReq != nil && authReq.loginDescription != "" {
 		logArgs = append(logArgs, "login", strings.TrimPrefix(authReq.loginDescription, ", "))
