@@ -440,7 +440,8 @@ func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *acc
 			}
 		case state.Exceeds(session, current):
 			e.kick(conn, reason)
-		case hasLease && cannotRenewGracefully && expiresTooEarly(session, current, conn.renewalHorizon(e.cfg.TTL, now), now): // the access was extended, and the client needs a new credential
+		case hasLease && cannotRenewGracefully && expiresTooEarly(session, current, conn.renewalHorizon(e.cfg.TTL, now), now):
+			// The access was extended, and the client needs a new credential.
 			e.kick(conn, "session")
 		case conn.isOpenEnded && conn.renewTimer == nil: // its user may no longer be a machine user, whose sessions have no time limit
 			e.scheduleRenewal(conn)
