@@ -322,7 +322,8 @@ func (m *minter) signSession(authReq *authRequest, identity Request, account str
 	bufs := m.bufferPool.Get().(*responseBuffers)
 	defer m.bufferPool.Put(bufs)
 	bufs.claims = fmt.Appendf(bufs.claims[:0], userClaimsFormat,
-		account, sessionEnd, m.newJWTID(), m.now().Unix(), authReq.keys.Issuer.Public, identity.User.NKey(), authReq.userNKey, perms, authReq.connectionType())
+		account, sessionEnd, m.newJWTID(), m.now().Unix(), authReq.keys.Issuer.Public,
+		identity.User.NKey(), authReq.userNKey, perms, authReq.connectionType())
 	bufs.user = signJWT(bufs.user[:0], authReq, bufs.claims)
 	return m.sealResponse(bufs, authReq, "jwt", bufs.user, expires)
 }

@@ -60,7 +60,8 @@ func (e *Enforcer) staysOpenEnded(c *connection) bool {
 	if a == nil {
 		return false
 	}
-	return mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions) || isAdminMigration(a.User, c.Login, c.name, e.cfg.MachineSessions)
+	return mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions) ||
+		isAdminMigration(a.User, c.Login, c.name, e.cfg.MachineSessions)
 }
 
 // CloseOverdue closes the connections to the local server that are older than the session TTL. Call it while this

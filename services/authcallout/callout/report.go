@@ -53,7 +53,8 @@ func (s *Service) reportUnusedResponse(authReq *authRequest) {
 	s.cfg.Metrics.unusedResponses.Inc()
 	s.reportRejection(authReq, denyOutcome(reasonUnusedResponse))
 	if s.closer.isLogDue(reasonUnusedResponse, s.cfg.Now()) {
-		s.cfg.Log.Warn("a server has not used an admission in time, and may have refused a valid client", "server", authReq.serverName, "host", authReq.host)
+		s.cfg.Log.Warn("a server has not used an admission in time, and may have refused a valid client",
+			"server", authReq.serverName, "host", authReq.host)
 	}
 }
 
