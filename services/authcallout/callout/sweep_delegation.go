@@ -53,11 +53,13 @@ func (e *Enforcer) mayDelegate(node string) bool {
 		return false
 	case sweep.serverFaults != serverFaults{}, !e.IsSwept(node): // only a list clears these
 		return false
-	case e.table.connLimiter != nil && e.table.connLimiter.WasFullSince(sweep.listedAt): // a lost disconnect event may be keeping clients out
+	case e.table.connLimiter != nil && e.table.connLimiter.WasFullSince(sweep.listedAt):
+		// A login has hit a connection limit, and a lost disconnect event may be the cause.
 		return false
 	}
 
 	return slices.ContainsFunc(e.view.Holders(), func(holder lease.Holder) bool {
-		return holder.Service == "authcallout" && holder.Node == node && holder.MaxLevel() != stream.FirstLevel // the first release is excluded, as in isNotifierFor
+		// The first release is excluded, as in isNotifierFor.
+		return holder.Service == "authcallout" && holder.Node == node && holder.MaxLevel() != stream.FirstLevel
 	})
 }

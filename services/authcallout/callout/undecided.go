@@ -206,7 +206,8 @@ func (s *Service) unblockServer(job authJob, authReq *authRequest) {
 func (s *Service) recordClosed(authReq *authRequest, reason string) {
 	s.cfg.Metrics.closedLogins.WithLabelValues(reason).Inc()
 	if s.closer.isLogDue(reason, s.cfg.Now()) {
-		s.cfg.Log.Warn("logins are closed, so that their clients try again", "reason", reason, "server", authReq.serverName, "host", authReq.host)
+		s.cfg.Log.Warn("logins are closed, so that their clients try again",
+			"reason", reason, "server", authReq.serverName, "host", authReq.host)
 	}
 }
 

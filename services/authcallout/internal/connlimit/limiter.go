@@ -118,7 +118,9 @@ func (l *Limiter) tryReserve(login Login) Verdict {
 	if existing, hasSlot := loginServer.slots[login.ID]; hasSlot && existing.holder == login.Holder {
 		return Fits
 	}
-	if login.IsLeaf && loginServer.accountLimits != nil && !slices.Contains(loginServer.leafAccounts, login.Account) { // the server has reported its limits, and allows no leaf nodes here
+
+	// Reject a leaf node if the server has reported its limits, and allows no leaf nodes in this account.
+	if login.IsLeaf && loginServer.accountLimits != nil && !slices.Contains(loginServer.leafAccounts, login.Account) {
 		return NoLeaves
 	}
 
