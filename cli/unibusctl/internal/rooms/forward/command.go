@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// DefaultGrace is how long a running command may continue after its context has ended. If it succeeds in that time, the
-	// message is not redelivered.
+	// DefaultGrace is how long a running command may continue after its context is canceled. If it succeeds in that
+	// time, the message is not redelivered.
 	DefaultGrace = 5 * time.Second
 	// killDelay is the time that a command has to obey SIGTERM. With DefaultGrace it fits into the 10 s that container engines
 	// allow for a stop.
@@ -47,12 +47,15 @@ func (f *Forwarder) RunOnce(ctx context.Context, m client.Message, sender string
 	return f.runCommand(ctx, m, sender, m.Data, environ...)
 }
 
-// Output runs the command for m without retries, and returns its stdout, also if it fails.
+// Output runs the command for m without retries, and returns its stdout even if the command fails. If stdout exceeds
+// limit bytes, it returns no output and ErrOutputTooLarge.
 func (f *Forwarder) Output(ctx context.Context, m client.Message, sender string, limit int) ([]byte, error) {
 	ctx, cancel := withGrace(ctx)
 	defer cancel()
+
 	stdout := &supervisor.Output{MaxHead: limit, MaxTail: maxOutputBytes}
 	err := f.execute(ctx, m, sender, m.Data, stdout, nil)
+
 	output, omitted := stdout.Head()
 	if omitted > 0 {
 		return nil, errors.Join(ErrOutputTooLarge, err)
@@ -60,19 +63,22 @@ func (f *Forwarder) Output(ctx context.Context, m client.Message, sender string,
 	return output, err
 }
 
-// runCommand runs the command once, and prints its stdout if it succeeds.
+// runCommand runs the command once, and prints its stdout if it succeeds. After ctx is canceled, the command gets
+// DefaultGrace to finish.
 func (f *Forwarder) runCommand(ctx context.Context, m client.Message, sender string, text []byte, environ ...string) error {
 	ctx, cancel := withGrace(ctx)
 	defer cancel()
 	return f.RunUntil(ctx, m, sender, text, environ...)
 }
 
-// RunUntil is like RunOnce, but the command gets text, and no time to finish once ctx has ended.
+// RunUntil runs the command for m once, with text on stdin and with extra environment variables, and prints its stdout
+// if it succeeds. The command is stopped as soon as ctx is canceled, without a grace period.
 func (f *Forwarder) RunUntil(ctx context.Context, m client.Message, sender string, text []byte, environ ...string) error {
 	stdout := &supervisor.Output{MaxHead: maxOutputBytes, MaxTail: maxOutputBytes}
 	if err := f.execute(ctx, m, sender, text, stdout, environ); err != nil {
 		return err
 	}
+
 	output, omitted := stdout.Head()
 	if len(output) == 0 {
 		return nil
@@ -91,18 +97,19 @@ func (f *Forwarder) Check(ctx context.Context) error {
 	return f.processes.Check(ctx, f.Command, f.Environ)
 }
 
-// withGrace returns a context that ends DefaultGrace after ctx.
+// withGrace returns a context that is canceled DefaultGrace after ctx is.
 func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
-	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(DefaultGrace, cancel) })
-	return lasting, func() {
+	return graceCtx, func() {
 		stop()
 		cancel()
 	}
 }
 
-// execute runs the command once. The message text goes to stdin and never on the command line, so the shell
-// cannot interpret it.
+// execute runs the command once, with details of m in UNIBUS_* environment variables. The message text goes to stdin
+// and never on the command line, so the shell cannot interpret it. If the command succeeds, execute prints its stderr.
+// If it fails, the error holds its output.
 func (f *Forwarder) execute(
 	ctx context.Context, m client.Message, sender string, text []byte, stdout *supervisor.Output, environ []string,
 ) error {
@@ -111,16 +118,18 @@ func (f *Forwarder) execute(
 		return err
 	}
 	defer stdin.Close() //nolint:errcheck // it has no name, and nobody reads it any more
-	at := m.Time
-	if at.IsZero() {
-		at = f.Now()
+
+	messageTime := m.Time
+	if messageTime.IsZero() {
+		messageTime = f.Now()
 	}
+
 	stderr := &supervisor.Output{MaxTail: maxOutputBytes}
 	hasLeftovers, err := f.processes.Run(ctx, supervisor.Command{
 		Line: f.Command,
 		Environ: slices.Concat(f.Environ, environ, []string{ // a new slice, because commands run concurrently
 			"UNIBUS_ROOM=" + string(m.Room), "UNIBUS_TOPIC=" + m.Topic, "UNIBUS_SENDER=" + sender, "UNIBUS_SENDER_KEY=" + m.Sender.NKey(),
-			"UNIBUS_SEQ=" + strconv.FormatUint(m.Seq, 10), "UNIBUS_TIME=" + at.UTC().Format(time.RFC3339Nano),
+			"UNIBUS_SEQ=" + strconv.FormatUint(m.Seq, 10), "UNIBUS_TIME=" + messageTime.UTC().Format(time.RFC3339Nano),
 		}),
 		Stdin: stdin, Stdout: stdout, Stderr: stderr, Timeout: f.Timeout, KillDelay: killDelay,
 		OnSurvivors: f.newSurvivorReporter(ctx),
@@ -128,6 +137,7 @@ func (f *Forwarder) execute(
 	if err != nil {
 		return &commandError{cause: err, stdout: stdout, stderr: stderr}
 	}
+
 	f.printTail("", stderr, math.MaxInt)
 	if hasLeftovers {
 		f.Infof("WARNING: the command has left a process running, whose further output is discarded; to keep that output, redirect it to a file")
@@ -135,7 +145,8 @@ func (f *Forwarder) execute(
 	return nil
 }
 
-// newSurvivorReporter returns the supervisor.Command.OnSurvivors of one attempt.
+// newSurvivorReporter returns the callback for processes of one run that cannot be killed. The callback prints a
+// warning, and returns whether to keep waiting for them to exit.
 func (f *Forwarder) newSurvivorReporter(ctx context.Context) func([]int) bool {
 	hasWarned := false
 	return func(pids []int) bool {
@@ -151,19 +162,21 @@ func (f *Forwarder) newSurvivorReporter(ctx context.Context) func([]int) bool {
 	}
 }
 
-// PrintFailureOutput prints, on stderr, the end of what the command has printed in the run that returned err. label begins each
-// line, because several commands may fail at once.
+// PrintFailureOutput prints the last lines of a failed command's stdout and stderr to stderr. err is the error from
+// that run. Each line starts with label, because several commands may fail at once.
 func (f *Forwarder) PrintFailureOutput(label string, err error) {
 	failure := new(commandError)
 	if !errors.As(err, &failure) {
 		return
 	}
+
 	f.printTail(label+" stdout: ", failure.stdout, maxFailureLines)
 	if _, omitted := failure.stderr.Tail(1); omitted > 0 { // otherwise the error already has all of stderr
 		f.printTail(label+" stderr: ", failure.stderr, maxFailureLines)
 	}
 }
 
+// printTail prints the last maxLines lines of output, each preceded by prefix.
 func (f *Forwarder) printTail(prefix string, output *supervisor.Output, maxLines int) {
 	lines, omitted := output.Tail(maxLines)
 	if omitted > 0 {

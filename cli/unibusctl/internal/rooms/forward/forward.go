@@ -44,7 +44,7 @@ type Forwarder struct {
 	Command    string        // shell command, run with /bin/sh
 	Environ    []string      // the command's environment, without the per-message variables
 	Timeout    time.Duration // limit for one run, after which the command is killed and counts as failed
-	MayOverlap bool          // go on beside processes of an earlier run that cannot be killed
+	MayOverlap bool          // continue even if processes of an earlier run cannot be killed
 	CursorFile string        // path of the cursor file; empty: the cursor is not stored
 	Lease      *Lease        // stores the cursor on the bus instead; may be nil
 	// IsDeleted reports whether a stored message has been deleted. It may be nil.
@@ -61,11 +61,13 @@ type storedCursor struct {
 	At   time.Time  `json:"at"`
 }
 
-// LoadCursor reads the room's cursor from CursorFile. next is 0 if there is none yet.
+// LoadCursor reads the room's cursor from CursorFile: the sequence number of the next message to forward, and the time
+// of the message before it. next is 0 if there is no cursor yet.
 func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err error) {
 	if f.CursorFile == "" {
 		return 0, at, nil
 	}
+
 	raw, err := bus.ReadFile(f.CursorFile, bus.MaxFileSize)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, at, nil
@@ -73,24 +75,28 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 	if err != nil {
 		return 0, at, bus.E(bus.Invalid, "the saved position (cursor) for room %s cannot be read: %w", room, err)
 	}
-	if len(bytes.TrimSpace(raw)) == 0 { // pre-created for a container, which can only mount an existing file
+
+	// An empty file is created in advance for a container, which can only mount an existing file.
+	if len(bytes.TrimSpace(raw)) == 0 {
 		return 0, at, nil
 	}
-	var p storedCursor
-	switch err := json.Unmarshal(raw, &p); {
-	case err != nil || p.Next == 0:
+
+	var cursor storedCursor
+	switch err := json.Unmarshal(raw, &cursor); {
+	case err != nil || cursor.Next == 0:
 		return 0, at, bus.E(bus.Invalid,
 			"state file %s contains no cursor (saved position), so forwarding can't resume. To start again with new messages only, "+
 				"skipping any backlog, move the file away", f.CursorFile).
 			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
-	case p.Room != room:
+	case cursor.Room != room:
 		return 0, at, bus.E(bus.Conflict,
-			"state file %s contains a cursor for room %s, not for %s: each room needs its own file", f.CursorFile, p.Room, room)
+			"state file %s contains a cursor for room %s, not for %s: each room needs its own file", f.CursorFile, cursor.Room, room)
 	}
-	return p.Next, p.At, nil
+	return cursor.Next, cursor.At, nil
 }
 
-// SaveCursor stores the position from which to resume.
+// SaveCursor stores the position from which to resume: in the cluster if f has a Lease, and otherwise in CursorFile, if
+// set.
 func (f *Forwarder) SaveCursor(room bus.RoomID, next uint64, at time.Time) error {
 	if f.Lease != nil {
 		f.Lease.Advance(next, at)
@@ -99,31 +105,36 @@ func (f *Forwarder) SaveCursor(room bus.RoomID, next uint64, at time.Time) error
 	if f.CursorFile == "" || next == 0 {
 		return nil
 	}
+
 	raw, err := json.Marshal(storedCursor{room, next, at})
 	if err != nil {
 		return err
 	}
-	return term.WriteFile(f.CursorFile, append(raw, '\n'), 0o600, true)
+	return term.WriteFile(f.CursorFile, append(raw, '\n'), 0o600, true /* overwrite */)
 }
 
-// Deliver retries the command until it succeeds, and then saves the cursor. If saving fails, as on a full disk,
-// it retries only the save, so that the command does not get the message twice. It returns an error only if ctx
-// ends.
+// Deliver runs the command for m, retrying until it succeeds, and then saves the cursor. It gives up on a message that
+// has been deleted in the meantime. It returns an error only if ctx is canceled.
 func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string) error {
-	tried := false
+	isRetry := false
 	start := time.Now()
 	err := f.retry(ctx, m, "forwarded", func() error {
+		// Renewing cancels ctx if another process has taken over.
 		if f.Lease != nil {
 			f.Lease.RenewIfStale(ctx)
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if tried && f.wasDeleted(ctx, m) {
+
+		if isRetry && f.wasDeleted(ctx, m) {
 			return errDeleted
 		}
-		tried = true
+		isRetry = true
+
 		err := f.attemptDelivery(ctx, m, sender, time.Since(start) >= truncateAfter)
+
+		// Record in the lease whether delivery is stalled, but ignore brief failures.
 		if f.Lease != nil && (err == nil || time.Since(start) > warnBackoff) {
 			f.Lease.SetStalled(err)
 		}
@@ -136,41 +147,49 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 	if err != nil {
 		return err
 	}
+
+	// If saving fails, as on a full disk, retry only the save, so that the command doesn't get the message twice.
 	return f.retry(ctx, m, "stored as forwarded", func() error { return f.SaveCursor(m.Room, m.Next, m.Time) })
 }
 
-// attemptDelivery runs the command for m, and falls back to a truncated version if the command has been rejecting m for a
-// while. If the truncated version fails too, the destination is at fault and delivery stays blocked. If it succeeds, the full
-// message is tried once more, in case the destination has just recovered.
-func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sender string, refused bool) error {
+// attemptDelivery runs the command for m. The command may be rejecting m for its length, so attemptDelivery falls back
+// to a truncated version if keepsFailing is set, or if another message had to be truncated recently.
+func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sender string, keepsFailing bool) error {
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	short := truncate(m, text)
+	truncated := truncate(m, text)
 	recentlyTruncated := time.Since(f.lastTruncated) < truncateWindow
+
 	err := f.runCommand(ctx, m, sender, text)
-	mayTruncate := short != nil && (recentlyTruncated || refused)
+	mayTruncate := truncated != nil && (recentlyTruncated || keepsFailing)
 	if err == nil || ctx.Err() != nil || !mayTruncate {
 		return err
 	}
-	if f.runCommand(ctx, m, sender, short, "UNIBUS_CUT=1") != nil {
+
+	// If the truncated version fails too, the destination is at fault, and delivery stays blocked.
+	if f.runCommand(ctx, m, sender, truncated, "UNIBUS_CUT=1") != nil {
 		return err
 	}
+
+	// Try the full message once more, in case the destination has just recovered.
 	if !recentlyTruncated && f.runCommand(ctx, m, sender, text) == nil {
 		return nil
 	}
+
 	f.lastTruncated = time.Now()
 	f.Infof("WARNING: only the beginning of message %d of room %s is forwarded: %v", m.Seq, m.Room, err)
 	f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
 	return nil
 }
 
-// truncate returns the start of a message as valid UTF-8, followed by the command that shows the rest. It
-// returns nil if the result would equal text.
+// truncate returns the start of m's text as valid UTF-8. If that omits anything, it appends a note with the command
+// that shows the whole message. It returns nil if the result would equal text.
 func truncate(m client.Message, text []byte) []byte {
 	valid := strings.ToValidUTF8(string(text), "\uFFFD")
 	prefix := bus.Truncate(valid, maxTruncatedBytes)
 	if prefix == string(text) {
 		return nil
 	}
+
 	if prefix != valid {
 		prefix += fmt.Sprintf("\n[the beginning of %d bytes", len(text))
 		if m.Seq > 0 {
@@ -183,38 +202,41 @@ func truncate(m client.Message, text []byte) []byte {
 
 var errDeleted = errors.New("the message was deleted")
 
-// wasDeleted reports whether m has been deleted. If no node answers, it returns false, and m is delivered.
+// wasDeleted reports whether m has been deleted from its room. If that can't be determined, it returns false, so m is
+// delivered.
 func (f *Forwarder) wasDeleted(ctx context.Context, m client.Message) bool {
 	if f.IsDeleted == nil || m.Seq == 0 {
 		return false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, deletedCheckTimeout)
 	defer cancel()
-	is, err := f.IsDeleted(ctx, m.Seq)
-	return err == nil && is
+	deleted, err := f.IsDeleted(ctx, m.Seq)
+	return err == nil && deleted
 }
 
-// retry calls do with exponential backoff until it succeeds, and once more after ctx has ended. done describes
-// the outcome in log messages.
-func (f *Forwarder) retry(ctx context.Context, m client.Message, done string, do func() error) error {
+// retry calls attempt with exponential backoff until it succeeds or returns errDeleted. After ctx is canceled, it makes
+// one last attempt. outcome says what attempt does to m, such as "forwarded", for log messages.
+func (f *Forwarder) retry(ctx context.Context, m client.Message, outcome string, attempt func() error) error {
 	warned := false
 	for wait := minBackoff; ; wait = min(2*wait, maxBackoff) {
-		ended := ctx.Err()
-		err := do()
+		ctxErr := ctx.Err() // read before the attempt, so that one attempt follows the cancellation
+		err := attempt()
 		switch {
 		case err == nil && warned:
-			f.Infof("message %d of room %s is %s", m.Seq, m.Room, done)
+			f.Infof("message %d of room %s is %s", m.Seq, m.Room, outcome)
 			return nil
 		case err == nil, errors.Is(err, errDeleted):
 			return err
-		case ended != nil:
-			return ended
+		case ctxErr != nil:
+			return ctxErr
 		case wait >= warnBackoff:
 			warned = true
-			f.Infof("WARNING: message %d of room %s is not %s yet: %v; retrying in %s", m.Seq, m.Room, done, err,
+			f.Infof("WARNING: message %d of room %s is not %s yet: %v; retrying in %s", m.Seq, m.Room, outcome, err,
 				wait.Round(time.Second))
 			f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait):

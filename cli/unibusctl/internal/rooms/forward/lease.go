@@ -53,43 +53,47 @@ type Lease struct {
 	warnedAt     time.Time // time of the last warning about failed writes
 
 	// lastCursor and initialCursor are accessed only by the goroutine that calls Run.
-	lastCursor    bus.Forward // the newest one that this process has read or reached
+	lastCursor    bus.Forward // the newest cursor that this process has read or reached
 	initialCursor bus.Forward // start of a new forwarder; "now" must not move while the record cannot be written
 
 	mu             sync.Mutex
-	info           bus.ForwardInfo
-	serverTime     time.Time // server time in the last response
-	lastResponseAt time.Time // local time of that response
-	changed        chan struct{}
+	record         bus.ForwardInfo
+	serverTime     time.Time     // server time in the last response
+	lastResponseAt time.Time     // local time of that response
+	recordChanged  chan struct{} // tells renewLoop to write the record soon
 }
 
-// Run acquires the lease, and runs work from the stored cursor. If another process takes over, it cancels work's
-// context and waits again. begin returns the initial cursor of a new forwarder. Run returns when ctx ends, or
-// when work fails with a permanent error.
+// Run waits until this process holds the lease, and then runs work from the stored cursor. If another process takes
+// over, Run cancels work's context and waits for the lease again. firstCursor returns the position at which a new
+// forwarder starts. Run returns when ctx is canceled, or when work succeeds or fails with a permanent error.
 func (l *Lease) Run(
-	ctx context.Context, begin func(context.Context) (uint64, time.Time, error),
+	ctx context.Context, firstCursor func(context.Context) (uint64, time.Time, error),
 	work func(ctx context.Context, next uint64, at time.Time) error,
 ) error {
-	l.changed = make(chan struct{}, 1)
+	l.recordChanged = make(chan struct{}, 1)
 	for {
-		if err := l.acquire(ctx, begin); err != nil {
+		if err := l.acquire(ctx, firstCursor); err != nil {
 			return err
 		}
-		workCtx, end := context.WithCancelCause(ctx)
-		l.cancelWork = end
+
+		// Renew the lease in the background for as long as work runs.
+		workCtx, cancelWork := context.WithCancelCause(ctx)
+		l.cancelWork = cancelWork
 		renewDone := make(chan struct{})
 		go func() {
 			defer close(renewDone)
 			l.renewLoop(workCtx)
 		}()
-		err := work(workCtx, l.info.Next, l.info.At)
-		end(err)
+		err := work(workCtx, l.record.Next, l.record.At)
+		cancelWork(err)
 		<-renewDone
-		l.lastCursor = l.info.Forward
+
+		l.lastCursor = l.record.Forward
 		leaseLost := errors.Is(context.Cause(workCtx), errLeaseLost)
 		if !leaseLost {
 			l.release(context.WithoutCancel(ctx))
 		}
+
 		mayRetry := leaseLost || bus.CodeOf(err) == bus.Unavailable
 		if ctx.Err() != nil || !mayRetry {
 			return err
@@ -124,153 +128,171 @@ func (l *Lease) ServerTime() time.Time {
 	return l.serverTime.Add(time.Since(l.lastResponseAt))
 }
 
-// standby is what a process remembers while it waits for the lease. Its times are local.
-type standby struct {
+// standbyState is what a process remembers while it waits for the lease. Its times come from the local clock.
+type standbyState struct {
 	seenRevision    uint64    // the latest revision written by another worker
 	unchangedSince  time.Time // when that revision was first seen
 	unwritableSince time.Time // when the record became readable but not writable
-	lastNotice      string
+	lastNotice      string    // identifies the last message printed, to avoid repeating it
 }
 
 // isNewNotice reports whether the notice with this key differs from the previous one, and remembers it.
-func (s *standby) isNewNotice(key string) bool {
+func (s *standbyState) isNewNotice(key string) bool {
 	isNew := s.lastNotice != key
 	s.lastNotice = key
 	return isNew
 }
 
-// acquire blocks until this process is the active worker.
-func (l *Lease) acquire(ctx context.Context, begin func(context.Context) (uint64, time.Time, error)) error {
-	var s standby
+// acquire polls the lease record until this process becomes the active worker. It returns an error if ctx is canceled
+// or retrying can't help. firstCursor returns the position at which a new forwarder starts.
+func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (uint64, time.Time, error)) error {
+	var standby standbyState
 	for {
-		f, err := l.doRequest(ctx, l.readState)
+		record, err := l.doRequest(ctx, l.readState)
 		switch code := bus.CodeOf(err); {
 		case err == nil:
-			if isActive, err := l.takeOverIfFree(ctx, &s, f, begin); isActive || err != nil {
+			if isActive, err := l.takeOverIfFree(ctx, &standby, record, firstCursor); isActive || err != nil {
 				return err
 			}
-		case code == bus.NotFound && l.isOutsideRoom(ctx):
+		case code == bus.NotFound && l.isConfirmedNonMember(ctx):
 			return err
-		case code == bus.Unavailable, code == bus.NotFound: // NotFound: all nodes are of an older build
-			// the active worker could not write either
-			s.unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
-			s.unwritableSince = time.Time{}
-			if s.isNewNotice(string(code)) {
+		case code == bus.Unavailable, code == bus.NotFound: // NotFound means that all nodes run an older release
+			// The active worker can't have renewed its lease either, so give it requestTimeout after the outage before
+			// taking over.
+			standby.unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
+			standby.unwritableSince = time.Time{}
+			if standby.isNewNotice(string(code)) {
 				l.Infof("WARNING: cannot find out which process is running forwarder %s: %v", l.Name, err)
 			}
 		default:
 			return err
 		}
+
 		if err := sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
 }
 
-// takeOverIfFree tries to acquire the lease, unless its record f shows another worker that is alive. It returns only errors that
-// another attempt would not cure.
+// takeOverIfFree tries to acquire the lease, unless record shows that another worker is alive. isActive reports whether
+// this process is now the active worker. Temporary errors aren't returned, because the caller polls again.
 func (l *Lease) takeOverIfFree(
-	ctx context.Context, s *standby, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error),
+	ctx context.Context, standby *standbyState, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error),
 ) (isActive bool, err error) {
-	if f.Revision != s.seenRevision {
-		s.seenRevision = f.Revision
-		s.unwritableSince = time.Time{}
-		s.unchangedSince = time.Now()
-		if l.ServerTime().Sub(f.Seen) > bus.ForwarderTimeout {
-			s.unchangedSince = time.Time{}
+	// A new revision means that the record was renewed, so restart the takeover timer.
+	if record.Revision != standby.seenRevision {
+		standby.seenRevision = record.Revision
+		standby.unwritableSince = time.Time{}
+		standby.unchangedSince = time.Now()
+		if l.ServerTime().Sub(record.Seen) > bus.ForwarderTimeout {
+			standby.unchangedSince = time.Time{} // the record is already stale, so don't wait
 		}
-		if f.Revision > 0 {
-			l.lastCursor = f.Forward
+		if record.Revision > 0 {
+			l.lastCursor = record.Forward
 		}
 	}
-	isFree := f.Holder == "" || f.Holder == l.WorkerID || time.Since(s.unchangedSince) >= takeoverTimeout
+
+	isFree := record.Holder == "" || record.Holder == l.WorkerID || time.Since(standby.unchangedSince) >= takeoverTimeout
 	if !isFree {
-		if s.isNewNotice(f.Holder) {
-			l.Infof("process %s is running forwarder %s of room %s; waiting to take over", f.Holder, l.Name, l.Room)
+		if standby.isNewNotice(record.Holder) {
+			l.Infof("process %s is running forwarder %s of room %s; waiting to take over", record.Holder, l.Name, l.Room)
 		}
 		return false, nil
 	}
-	s.unwritableSince = cmp.Or(s.unwritableSince, time.Now())
-	err = l.tryAcquire(ctx, f, begin, time.Since(s.unwritableSince) >= takeoverTimeout)
+
+	// If the record stays unwritable for takeoverTimeout, start without writing it.
+	standby.unwritableSince = cmp.Or(standby.unwritableSince, time.Now())
+	err = l.tryAcquire(ctx, record, firstCursor, time.Since(standby.unwritableSince) >= takeoverTimeout)
 	if code := bus.CodeOf(err); code != bus.Conflict && code != bus.Unavailable {
 		return err == nil, err
 	}
-	if time.Since(s.unwritableSince) >= takeoverTimeout && s.isNewNotice(err.Error()) {
+
+	// Another process wrote the record first, or the cluster is unavailable.
+	if time.Since(standby.unwritableSince) >= takeoverTimeout && standby.isNewNotice(err.Error()) {
 		l.WarnAlways("forwarder %s cannot start yet: %v", l.Name, err)
 	}
 	return false, nil
 }
 
-// isOutsideRoom reports whether the nodes confirm that the user is not a member of the room. Admins and auditors can open such a
-// room, and would otherwise wait for ever for its lease.
-func (l *Lease) isOutsideRoom(ctx context.Context) bool {
+// isConfirmedNonMember reports whether the cluster confirms that the user is not a member of the room. Admins and
+// auditors can open such a room, and would otherwise wait forever for its lease.
+func (l *Lease) isConfirmedNonMember(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	me, err := l.API.Me(ctx)
 	return err == nil && !slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == l.Room })
 }
 
-// tryAcquire tries to make this process the active worker by writing the lease record. It fails if another process wrote the
-// record first. With force it succeeds even if the record cannot be written now.
+// tryAcquire tries to make this process the active worker by writing the lease record, which the caller has just read.
+// It fails if another process wrote the record first. With force, it succeeds even if the cluster is unavailable for
+// writes. firstCursor returns the position at which a new forwarder starts.
 func (l *Lease) tryAcquire(
-	ctx context.Context, f bus.ForwardInfo, begin func(context.Context) (uint64, time.Time, error), force bool) (err error,
+	ctx context.Context, record bus.ForwardInfo, firstCursor func(context.Context) (uint64, time.Time, error), force bool) (err error,
 ) {
-	previousWorker := f.Holder
-	fresh := f.Revision == 0 || f.Ended
-	cursorLost := f.Revision == 0 && l.lastCursor.Next > 0 && !l.lastCursor.Ended // backups have no cursors
-	if fresh && !cursorLost && l.initialCursor.Next == 0 {
-		if l.initialCursor.Next, l.initialCursor.At, err = begin(ctx); err != nil {
+	previousWorker := record.Holder
+	isNew := record.Revision == 0 || record.Ended // never stored, or removed since
+
+	// Backups contain no cursors, so the record disappears when the cluster is restored.
+	cursorLost := record.Revision == 0 && l.lastCursor.Next > 0 && !l.lastCursor.Ended
+
+	// Choose where to start. A new forwarder's position is computed only once, so that it doesn't move between
+	// attempts.
+	if isNew && !cursorLost && l.initialCursor.Next == 0 {
+		if l.initialCursor.Next, l.initialCursor.At, err = firstCursor(ctx); err != nil {
 			l.initialCursor.Next = 0
 			return err
 		}
 	}
 	switch {
 	case cursorLost:
-		f.Next = l.lastCursor.Next
-		f.At = l.lastCursor.At
-	case fresh:
-		f.Next = l.initialCursor.Next
-		f.At = l.initialCursor.At
+		record.Next = l.lastCursor.Next
+		record.At = l.lastCursor.At
+	case isNew:
+		record.Next = l.initialCursor.Next
+		record.At = l.initialCursor.At
 	}
-	f.V = 1
-	f.Room = l.Room
-	f.Name = l.Name
-	f.Holder = l.WorkerID
-	f.Since = l.ServerTime().UTC()
-	f.Ended = false
-	got, err := l.putRecord(ctx, f)
+
+	record.V = 1 // record format version
+	record.Room = l.Room
+	record.Name = l.Name
+	record.Holder = l.WorkerID
+	record.Since = l.ServerTime().UTC()
+	record.Ended = false
+	stored, err := l.putRecord(ctx, record)
 	mayStartAnyway := force && bus.CodeOf(err) == bus.Unavailable && ctx.Err() == nil
 	if err != nil && !mayStartAnyway {
 		return err
 	}
+
 	l.failingSince = time.Time{}
 	l.initialCursor = bus.Forward{}
 	if err != nil {
-		got = f
-		l.failingSince = time.Now().Add(-takeoverTimeout)
+		stored = record
+		l.failingSince = time.Now().Add(-takeoverTimeout) // backdated, so that recordWriteResult warns immediately
 	}
 	l.recordWriteResult(err)
 	l.mu.Lock()
-	l.info = got
+	l.record = stored
 	l.mu.Unlock()
+
 	switch {
 	case cursorLost:
 		l.WarnAlways("the saved position of forwarder %s is gone from the cluster (such as after a restore). This process remembers the "+
 			"position, and continues with message %d",
-			l.Name, f.Next)
-	case fresh:
-		l.Infof("forwarder %s of room %s is new, and begins with message %d", l.Name, l.Room, f.Next)
+			l.Name, record.Next)
+	case isNew:
+		l.Infof("forwarder %s of room %s is new, and begins with message %d", l.Name, l.Room, record.Next)
 	case previousWorker != "" && previousWorker != l.WorkerID:
-		l.Infof("forwarder process %s stopped responding: this process takes over at message %d", previousWorker, f.Next)
+		l.Infof("forwarder process %s stopped responding: this process takes over at message %d", previousWorker, record.Next)
 	default:
-		l.Infof("this process works on forwarder %s of room %s, starting at message %d", l.Name, l.Room, f.Next)
+		l.Infof("this process works on forwarder %s of room %s, starting at message %d", l.Name, l.Room, record.Next)
 	}
 	return nil
 }
 
-func (l *Lease) putRecord(ctx context.Context, f bus.ForwardInfo) (bus.ForwardInfo, error) {
+func (l *Lease) putRecord(ctx context.Context, record bus.ForwardInfo) (bus.ForwardInfo, error) {
 	return l.doRequest(ctx, func(ctx context.Context) (bus.ForwardInfo, time.Time, error) {
-		return l.API.UpdateForwarder(ctx, l.Room, l.Name, f.Forward, f.Revision)
+		return l.API.UpdateForwarder(ctx, l.Room, l.Name, record.Forward, record.Revision)
 	})
 }
 
@@ -280,25 +302,26 @@ func (l *Lease) doRequest(
 ) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	f, now, err := request(ctx)
+	record, serverTime, err := request(ctx)
 	if err == nil {
 		l.mu.Lock()
-		l.serverTime = now
+		l.serverTime = serverTime
 		l.lastResponseAt = time.Now()
 		l.mu.Unlock()
 	}
-	return f, err
+	return record, err
 }
 
-// renewLoop rewrites the lease record periodically, and whenever it changes, until ctx is done.
+// renewLoop rewrites the lease record periodically, and whenever it changes, until ctx is canceled.
 func (l *Lease) renewLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(renewInterval):
-		case <-l.changed:
+		case <-l.recordChanged:
 		}
+
 		l.renew(ctx)
 		if sleep(ctx, minWriteInterval) != nil {
 			return
@@ -312,20 +335,24 @@ func (l *Lease) renew(ctx context.Context) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	ctx = context.WithoutCancel(ctx)
+
 	l.mu.Lock()
-	f := l.info
+	record := l.record
 	l.mu.Unlock()
-	got, err := l.putRecord(ctx, f)
-	if bus.CodeOf(err) == bus.Conflict { // also happens if the response to our own write was lost
-		got, err = l.doRequest(ctx, l.readState)
-		if err == nil && got.Holder != f.Holder {
+	stored, err := l.putRecord(ctx, record)
+
+	// A conflict means that another process has taken over, or that the response to an earlier write of ours was lost.
+	if bus.CodeOf(err) == bus.Conflict {
+		stored, err = l.doRequest(ctx, l.readState)
+		if err == nil && stored.Holder != record.Holder {
 			l.cancelWork(errLeaseLost)
 			return
 		}
 	}
+
 	if l.recordWriteResult(err); err == nil {
 		l.mu.Lock()
-		l.info.Revision = got.Revision
+		l.record.Revision = stored.Revision
 		l.mu.Unlock()
 	}
 }
@@ -341,6 +368,7 @@ func (l *Lease) recordWriteResult(err error) {
 		l.warnedAt = time.Time{}
 		return
 	}
+
 	l.failingSince = cmp.Or(l.failingSince, time.Now())
 	if time.Since(l.failingSince) >= takeoverTimeout && time.Since(l.warnedAt) >= warnInterval {
 		l.warnedAt = time.Now()
@@ -353,9 +381,10 @@ func (l *Lease) recordWriteResult(err error) {
 // have been paused and replaced by another worker. In that case the work's context is canceled.
 func (l *Lease) RenewIfStale(ctx context.Context) {
 	l.mu.Lock()
-	// the monotonic clock stops while the machine sleeps
+	// Use the wall clock as well, because the monotonic clock stops while the host sleeps.
 	age := max(time.Since(l.lastResponseAt), time.Now().Round(0).Sub(l.lastResponseAt.Round(0)))
 	l.mu.Unlock()
+
 	if age >= 2*renewInterval {
 		l.renew(ctx)
 	}
@@ -363,38 +392,41 @@ func (l *Lease) RenewIfStale(ctx context.Context) {
 
 // Advance moves the forwarder's cursor to sequence number next. The cursor is stored asynchronously.
 func (l *Lease) Advance(next uint64, at time.Time) {
-	l.updateRecord(func(f *bus.ForwardInfo) bool {
-		same := f.Next == next
-		f.Next = next
-		f.At = at
+	l.updateRecord(func(record *bus.ForwardInfo) bool {
+		same := record.Next == next
+		record.Next = next
+		record.At = at
 		return !same
 	})
 }
 
 // SetStalled marks the forwarder as stalled, recording why and since when its destination has been rejecting messages. A nil
 // error clears the mark.
-func (l *Lease) SetStalled(why error) {
+func (l *Lease) SetStalled(cause error) {
 	now := l.ServerTime().UTC()
-	l.updateRecord(func(f *bus.ForwardInfo) bool {
-		was := f.Stuck
-		f.Stuck = nil
-		f.Why = ""
-		if why != nil {
-			f.Stuck = cmp.Or(was, &now)
-			f.Why = bus.Truncate(strings.ToValidUTF8(why.Error(), "\uFFFD"), maxReasonBytes)
+	l.updateRecord(func(record *bus.ForwardInfo) bool {
+		stalledSince := record.Stuck
+		record.Stuck = nil
+		record.Why = ""
+		if cause != nil {
+			record.Stuck = cmp.Or(stalledSince, &now)
+			record.Why = bus.Truncate(strings.ToValidUTF8(cause.Error(), "\uFFFD"), maxReasonBytes)
 		}
-		return (was == nil) != (why == nil)
+		return (stalledSince == nil) != (cause == nil) // write soon only if the stall began or ended
 	})
 }
 
-func (l *Lease) updateRecord(do func(*bus.ForwardInfo) bool) {
+// updateRecord applies update to the local copy of the lease record. If update returns true, the record is written to
+// the cluster soon instead of at the next periodic renewal.
+func (l *Lease) updateRecord(update func(*bus.ForwardInfo) bool) {
 	l.mu.Lock()
-	writeSoon := do(&l.info)
+	writeSoon := update(&l.record)
 	l.mu.Unlock()
+
 	if writeSoon {
 		select {
-		case l.changed <- struct{}{}:
-		default:
+		case l.recordChanged <- struct{}{}:
+		default: // a write is already pending
 		}
 	}
 }
@@ -403,7 +435,7 @@ func (l *Lease) updateRecord(do func(*bus.ForwardInfo) bool) {
 func (l *Lease) release(ctx context.Context) {
 	l.updateRecord(func(f *bus.ForwardInfo) bool { f.Holder = ""; return false })
 	l.writeMu.Lock()
-	l.failingSince = cmp.Or(l.failingSince, time.Now()).Add(-takeoverTimeout) // warn now if this last write fails
+	l.failingSince = cmp.Or(l.failingSince, time.Now()).Add(-takeoverTimeout) // backdated, to warn immediately if this last write fails
 	l.writeMu.Unlock()
 	l.renew(ctx)
 }

@@ -20,14 +20,18 @@ func ReplayAlerts(
 ) (state *alerts.State, isComplete bool, err error) {
 	reqCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	all, err := api.Members(reqCtx, r.ID(), true) // after last was read, so that all senders are known
+
+	// Fetch the members after the caller has read last, so that the list includes every sender.
+	memberList, err := api.Members(reqCtx, r.ID(), true /* include former members */)
 	if err != nil {
 		return nil, false, err
 	}
 	members := map[bus.UserKey]bus.MemberInfo{}
-	for _, m := range all {
+	for _, m := range memberList {
 		members[m.SignPub] = m
 	}
+
+	// Skip the messages beyond the limit, and find out whether the room still has any of those.
 	state = &alerts.State{}
 	isComplete = true
 	after := last - min(last, MaxAlertHistory)
@@ -38,6 +42,7 @@ func ReplayAlerts(
 		}
 		isComplete = len(oldest) == 0 || oldest[0].Seq > after
 	}
+
 	for after < last {
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
 		page, _, err := r.HistoryPage(reqCtx, client.MessageQuery{After: after, Limit: maxHistoryPage})
@@ -58,18 +63,19 @@ func ReplayAlerts(
 	return state, isComplete, nil
 }
 
-// loadAlerts returns the current alert state of a room. It calls now only after its requests, because their responses update
-// the estimate of the cluster's time.
+// loadAlerts returns the current alert state of a room. now returns the estimated time of the cluster.
 func (s *Session) loadAlerts(ctx context.Context, r *client.Room, now func() time.Time) (*alerts.State, error) {
 	if err := requireAlertRoom(r); err != nil {
 		return nil, err
 	}
+
 	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	next, _, err := r.Cursor(reqCtx, client.FromNow())
 	if err != nil {
 		return nil, err
 	}
+
 	state, isComplete, err := ReplayAlerts(ctx, s.API, r, next-1, term.ChangeTimeout)
 	if err != nil {
 		return nil, err
@@ -77,10 +83,13 @@ func (s *Session) loadAlerts(ctx context.Context, r *client.Room, now func() tim
 	if !isComplete {
 		s.Infof("WARNING: only the newest %d messages of room %s were read, so older alerts are missing", MaxAlertHistory, r.ID())
 	}
+
+	// Call now last, because the responses above update its estimate.
 	state.Expire(now())
 	return state, nil
 }
 
+// requireAlertRoom returns an error unless r stores its full message history, from which alerts are computed.
 func requireAlertRoom(r *client.Room) error {
 	switch {
 	case r.IsState():
@@ -93,24 +102,26 @@ func requireAlertRoom(r *client.Room) error {
 		WithHint("unibusctl room set %s --durable", r.ID())
 }
 
-// ListAlerts returns the open alerts of each room.
+// ListAlerts returns the open alerts of each room. now returns the estimated time of the cluster.
 func (s *Session) ListAlerts(ctx context.Context, rooms []bus.RoomID, now func() time.Time) (map[bus.RoomID][]alerts.Alert, error) {
 	open := map[bus.RoomID][]alerts.Alert{}
 	if len(rooms) == 0 {
 		return open, nil
 	}
+
 	conn, err := s.Dial(ctx, func(*client.DialConfig) {})
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
+
 	for _, id := range rooms {
 		r, err := s.openRoom(ctx, conn, id)
 		if err != nil {
 			return nil, err
 		}
 		if r.IsState() {
-			continue
+			continue // a state room keeps only each topic's latest message, so it has no alerts
 		}
 		state, err := s.loadAlerts(ctx, r, now)
 		if err != nil {
@@ -137,9 +148,11 @@ func (s *Session) ChangeAlerts(
 		if err != nil {
 			return err
 		}
+
 		if change.Alerts, err = choose(state.Open()); err != nil {
 			return err
 		}
+
 		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		change.Seq, err = PublishAll(ctx, r, state.Messages(act, change.Alerts))
@@ -165,11 +178,14 @@ func (s *Session) PublishAlert(ctx context.Context, id bus.RoomID, out client.Ou
 		if err := requireAlertRoom(r); err != nil {
 			return err
 		}
+
 		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		m.Seq, err = r.PublishAsync(ctx, out).Wait(ctx)
 		return err
 	})
-	firing, _ := alerts.Reported(m, alerts.ReadReport(m, false))
+
+	// Build the alert locally, in the same way as the room's readers will.
+	firing, _ := alerts.Reported(m, alerts.ReadReport(m, false /* fromHook */))
 	return firing[0], err
 }

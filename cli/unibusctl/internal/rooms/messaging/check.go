@@ -44,7 +44,7 @@ type checkNode struct {
 	Lost         uint64  `json:"lost"`
 	Duplicated   uint64  `json:"duplicated"`
 	Reordered    uint64  `json:"reordered"`
-	Fetched      uint64  `json:"fetched"` // missing in the subscription, read from the API
+	Fetched      uint64  `json:"fetched"` // messages that the subscription missed and that were read from the API
 	LongestGapMS float64 `json:"longest_gap_ms"`
 	Disconnects  int     `json:"disconnects"`
 }
@@ -52,7 +52,7 @@ type checkNode struct {
 const (
 	checkDrainTimeout   = 30 * time.Second // wait for in-flight messages after publishing ends
 	checkCleanupTimeout = 30 * time.Second
-	checkHeaderSize     = 8
+	checkHeaderSize     = 8 // each test message starts with its number, as a uint64
 )
 
 // CheckOptions configures Check.
@@ -61,7 +61,7 @@ type CheckOptions struct {
 	Rate     int // messages a second
 	Size     int // bytes of a message
 	MaxGap   time.Duration
-	Plain    bool       // make a room that is not encrypted
+	Plain    bool       // create a room that is not encrypted
 	Room     bus.RoomID // empty: a new one
 
 	Reach nodes.Reach // only its addresses are used
@@ -107,86 +107,98 @@ type nodeSubscriber struct {
 // reordered messages. The returned error is a *term.CheckResult.
 func (s *Session) Check(ctx context.Context, o CheckOptions) error {
 	c := &checker{Console: s.Console, CheckOptions: o, session: s}
-	r, err := c.run(ctx)
+	report, err := c.run(ctx)
 	if err != nil {
 		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
-	complete := 0
-	if err := s.Print(r, func(t table.Writer) {
+
+	intactNodes := 0
+	if err := s.Print(report, func(t table.Writer) {
 		t.AppendHeader(table.Row{"node", "received", "lost", "duplicated", "reordered", "fetched", "longest gap", "disconnects"})
-		for _, n := range r.Nodes {
-			if !n.Reached {
-				t.AppendRow(table.Row{n.Node, "not reached"})
+		for _, node := range report.Nodes {
+			if !node.Reached {
+				t.AppendRow(table.Row{node.Node, "not reached"})
 				continue
 			}
-			if n.Lost+n.Duplicated+n.Reordered == 0 {
-				complete++
+			if node.Lost+node.Duplicated+node.Reordered == 0 {
+				intactNodes++
 			}
 			t.AppendRow(table.Row{
-				n.Node, n.Received, n.Lost, n.Duplicated, n.Reordered, n.Fetched,
-				fmt.Sprintf("%.0f ms", n.LongestGapMS), n.Disconnects,
+				node.Node, node.Received, node.Lost, node.Duplicated, node.Reordered, node.Fetched,
+				fmt.Sprintf("%.0f ms", node.LongestGapMS), node.Disconnects,
 			})
 		}
 	}); err != nil {
 		return err
 	}
+
 	return &term.CheckResult{
-		Code: int(r.Status),
+		Code: int(report.Status),
 		Line: fmt.Sprintf("%s: sent %d in %.0f s, stored %d, answers p50 %.1f ms, p99 %.1f ms, at most %.0f ms; %d of %d nodes received all",
-			strings.ToUpper(r.Status.String()), r.Sent, r.DurationSecs, r.Stored, r.AckP50MS, r.AckP99MS, r.AckMaxMS, complete, len(r.Nodes)),
+			strings.ToUpper(report.Status.String()), report.Sent, report.DurationSecs, report.Stored, report.AckP50MS, report.AckP99MS, report.AckMaxMS, intactNodes, len(report.Nodes)),
 	}
 }
 
-func (c *checker) run(ctx context.Context) (r checkReport, err error) {
+// run performs the delivery check: it sets up a room, subscribes through each node, publishes test messages, and
+// reports what each node delivered. A temporary room is archived afterwards.
+func (c *checker) run(ctx context.Context) (report checkReport, err error) {
 	conn, err := c.session.Dial(ctx, func(*client.DialConfig) {})
 	if err != nil {
-		return r, err
+		return report, err
 	}
 	disconnect := sync.OnceFunc(conn.Close)
 	defer disconnect()
+
 	var id [8]byte
 	if _, err := io.ReadFull(c.Rand, id[:]); err != nil {
-		return r, fmt.Errorf("cannot read random bytes: %w", err)
+		return report, fmt.Errorf("cannot read random bytes: %w", err)
 	}
 	c.runID = hex.EncodeToString(id[:])
-	clean, err := c.makeRoom(ctx)
+
+	cleanUp, err := c.prepareRoom(ctx)
 	if err != nil {
-		return r, err
+		return report, err
 	}
-	defer clean()
+	defer cleanUp()
 	if c.publishRoom, err = c.openRoom(ctx, conn); err != nil {
-		return r, err
+		return report, err
 	}
-	for i, u := range c.Reach.NATS {
-		c.subscribers = append(c.subscribers, c.subscribeOnNode(ctx, u, c.Reach.APIBeside(i)))
+
+	for i, natsURL := range c.Reach.NATS {
+		c.subscribers = append(c.subscribers, c.subscribeOnNode(ctx, natsURL, c.Reach.APIBeside(i)))
 	}
+
 	start := c.Now()
 	c.publishMessages(ctx)
-	r.DurationSecs = c.Now().Sub(start).Seconds()
+	report.DurationSecs = c.Now().Sub(start).Seconds()
 	c.awaitDelivery(ctx)
-	r.Room = c.Room
-	r.Interrupted = ctx.Err() != nil
-	c.fillReport(&r)
-	// The archive takes the room away. A subscriber that is still there would ask for it again, which its server logs as a violation.
+
+	report.Room = c.Room
+	report.Interrupted = ctx.Err() != nil
+	c.fillReport(&report)
+	// Disconnect before archiving the room. Otherwise the subscribers would try to subscribe to it again, which the
+	// servers log as a permissions violation.
 	var closing sync.WaitGroup
-	for _, e := range c.subscribers {
-		closing.Go(e.close)
+	for _, subscriber := range c.subscribers {
+		closing.Go(subscriber.close)
 	}
 	closing.Go(disconnect)
 	closing.Wait()
-	r.CleanedUp = clean()
-	if r.Sent == 0 {
-		return r, errors.New("no message was sent, so nothing was tested: raise --duration or --rate")
+
+	report.CleanedUp = cleanUp()
+	if report.Sent == 0 {
+		return report, errors.New("no message was sent, so nothing was tested: raise --duration or --rate")
 	}
-	return r, nil
+	return report, nil
 }
 
-// makeRoom creates a temporary room for the check. The returned function archives the room and reports whether that succeeded.
-// If --room was given, makeRoom uses that room and the function does nothing.
-func (c *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
+// prepareRoom creates a temporary room for the check, unless the user chose one with --room. cleanUp archives the
+// temporary room and reports whether that succeeded. It never archives a room that the user chose.
+func (c *checker) prepareRoom(ctx context.Context) (cleanUp func() bool, err error) {
 	if c.Room != "" {
 		return func() bool { return true }, nil
 	}
+
 	c.Room = bus.RoomID("check-" + c.runID)
 	reqCtx, cancel := c.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
@@ -196,26 +208,29 @@ func (c *checker) makeRoom(ctx context.Context) (clean func() bool, err error) {
 	if _, err := c.session.API.CreateRoom(reqCtx, room); err != nil {
 		return nil, err
 	}
-	clean = sync.OnceValue(func() bool {
+
+	cleanUp = sync.OnceValue(func() bool {
 		reqCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkCleanupTimeout)
 		defer cancel()
-		if _, err := c.session.API.ArchiveRoom(reqCtx, c.Room, true); err != nil {
+		if _, err := c.session.API.ArchiveRoom(reqCtx, c.Room, true /* purge */); err != nil {
 			c.Infof("WARNING: room %s could not be archived: %v", c.Room, err)
 			c.Infof("Try: %s", bus.Command("unibusctl room archive %s --messages purge --yes", c.Room))
 			return false
 		}
 		return true
 	})
+
+	// An encrypted room needs its first key before anyone can publish.
 	if room.Encrypted {
 		if _, err = c.session.Keys.PublishEncryptionKey(reqCtx); err == nil {
 			_, err = c.session.Keys.Rekey(reqCtx, c.Room, client.RekeyOptions{})
 		}
 	}
 	if err != nil {
-		clean()
+		cleanUp()
 		return nil, err
 	}
-	return clean, nil
+	return cleanUp, nil
 }
 
 func (c *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room, error) {
@@ -228,49 +243,56 @@ func (c *checker) openRoom(ctx context.Context, conn *client.Conn) (*client.Room
 	return r, err
 }
 
-// subscribeOnNode subscribes to the test room through the server at the given URL only. On failure it prints a warning and
-// returns a subscriber that is marked as not reached.
-func (c *checker) subscribeOnNode(ctx context.Context, at, apiURL string) *nodeSubscriber {
-	sub := &nodeSubscriber{name: at, seen: map[uint64]bool{}}
-	if u, err := url.Parse(at); err == nil && u.Host != "" {
-		sub.name = u.Host
+// subscribeOnNode subscribes to the test room through the server at natsURL only. apiURL is the API address of the same
+// node, if known. On failure it prints a warning and returns a subscriber that is marked as not reached.
+func (c *checker) subscribeOnNode(ctx context.Context, natsURL, apiURL string) *nodeSubscriber {
+	subscriber := &nodeSubscriber{name: natsURL, seen: map[uint64]bool{}}
+	if u, err := url.Parse(natsURL); err == nil && u.Host != "" {
+		subscriber.name = u.Host
 	}
+
 	fail := func(err error) *nodeSubscriber {
-		c.Infof("WARNING: %s: %v", sub.name, err)
-		sub.close()
-		sub.conn = nil
-		return sub
+		c.Infof("WARNING: %s: %v", subscriber.name, err)
+		subscriber.close()
+		subscriber.conn = nil
+		return subscriber
 	}
+
 	var err error
-	if sub.conn, err = c.dialNode(ctx, sub, at, apiURL); err != nil {
+	if subscriber.conn, err = c.dialNode(ctx, subscriber, natsURL, apiURL); err != nil {
 		return fail(err)
 	}
-	room, err := c.openRoom(ctx, sub.conn)
+	room, err := c.openRoom(ctx, subscriber.conn)
 	if err != nil {
 		return fail(err)
 	}
+
 	reqCtx, cancel := c.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	if sub.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, sub.handleMessage); err != nil {
+	if subscriber.sub, err = room.Subscribe(reqCtx, client.SubscribeOptions{Topic: "check." + c.runID}, subscriber.handleMessage); err != nil {
 		return fail(err)
 	}
-	sub.result.Reached = true
-	return sub
+	subscriber.result.Reached = true
+	return subscriber
 }
 
-// dialNode connects to one node, whose apiURL may be unknown. The SDK falls back to the WebSocket of any node, which would then
-// pass the check in the place of a dead one.
+// dialNode connects to the node at natsURL for the delivery check. apiURL is the API address of the same node, or empty
+// if unknown.
 func (c *checker) dialNode(ctx context.Context, sub *nodeSubscriber, natsURL, apiURL string) (*client.Conn, error) {
-	dial := func(at string) (*client.Conn, error) {
+	dial := func(serverURL string) (*client.Conn, error) {
 		return c.session.Dial(ctx, func(cfg *client.DialConfig) {
-			cfg.URLs = []string{at}
+			cfg.URLs = []string{serverURL}
 			cfg.OnStatus = sub.handleStatus
 		})
 	}
+
 	conn, err := dial(natsURL)
 	if err != nil {
 		return nil, err
 	}
+
+	// If the client port is unreachable, the SDK falls back to the WebSocket of any node, which could pass the check in
+	// place of a dead node.
 	server, isOverWebSocket := conn.Server()
 	switch {
 	case !isOverWebSocket, strings.HasPrefix(natsURL, "wss://"):
@@ -279,6 +301,8 @@ func (c *checker) dialNode(ctx context.Context, sub *nodeSubscriber, natsURL, ap
 		c.Infof("Not checked: %s. That row shows the results for node %s instead, reached over WebSocket.", sub.name, server)
 		return conn, nil
 	}
+
+	// Reconnect to the WebSocket of the node that is being checked.
 	conn.CloseNow()
 	if conn, err = dial(nodes.WebSocketURLs([]string{apiURL})); err == nil {
 		c.Infof("Not checked: the client port %s. Its node is tested over WebSocket.", sub.name)
@@ -294,27 +318,32 @@ func (ns *nodeSubscriber) handleStatus(s client.Status) {
 	}
 }
 
+// handleMessage counts a received test message, and uses the number at its start to detect duplicates and reordering.
+// It also tracks the longest pause between messages.
 func (ns *nodeSubscriber) handleMessage(m client.Message) {
 	if len(m.Data) < checkHeaderSize {
 		return
 	}
-	n := binary.BigEndian.Uint64(m.Data)
+	number := binary.BigEndian.Uint64(m.Data)
 	now := time.Now()
+
 	ns.mu.Lock()
 	defer ns.mu.Unlock()
 	if !ns.lastReceivedAt.IsZero() {
 		ns.result.LongestGapMS = max(ns.result.LongestGapMS, float64(now.Sub(ns.lastReceivedAt).Microseconds())/1000)
 	}
 	ns.lastReceivedAt = now
+
 	switch {
-	case ns.seen[n]:
+	case ns.seen[number]:
 		ns.result.Duplicated++
 		return
-	case n < ns.highestSeen:
+	case number < ns.highestSeen:
 		ns.result.Reordered++
 	}
-	ns.seen[n] = true
-	ns.highestSeen = max(ns.highestSeen, n)
+
+	ns.seen[number] = true
+	ns.highestSeen = max(ns.highestSeen, number)
 	ns.result.Received++
 }
 
@@ -324,15 +353,18 @@ func (ns *nodeSubscriber) close() {
 	}
 }
 
-// publishMessages publishes numbered messages at the configured rate, and waits for their acknowledgements only
-// at the end.
+// publishMessages publishes numbered messages at the configured rate for c.Duration, and records how long each takes to
+// be acknowledged. It doesn't wait for an acknowledgement before sending the next message, only at the end.
 func (c *checker) publishMessages(ctx context.Context) {
 	publishCtx, cancel := context.WithTimeout(ctx, c.Duration)
 	defer cancel()
+
+	// Acknowledgements may arrive for up to checkDrainTimeout after publishing stops. During an outage, PublishAsync
+	// blocks until ackCtx is canceled, so that timer must be started outside the loop.
 	ackCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	// During an outage, Send blocks until ackCtx ends, so this timer must be started outside the loop.
 	context.AfterFunc(publishCtx, func() { time.AfterFunc(checkDrainTimeout, stop) })
+
 	var pendingAcks sync.WaitGroup
 	tick := time.NewTicker(time.Second / time.Duration(c.Rate))
 	defer tick.Stop()
@@ -342,13 +374,15 @@ func (c *checker) publishMessages(ctx context.Context) {
 			continue
 		case <-tick.C:
 		}
+
 		c.sent++
 		data := make([]byte, c.Size)
 		binary.BigEndian.PutUint64(data, c.sent)
 		start := time.Now()
-		s := c.publishRoom.PublishAsync(ackCtx, client.OutgoingMessage{Topic: "check." + c.runID, Data: data})
+		future := c.publishRoom.PublishAsync(ackCtx, client.OutgoingMessage{Topic: "check." + c.runID, Data: data})
+
 		pendingAcks.Go(func() {
-			if _, err := s.Wait(ackCtx); err != nil {
+			if _, err := future.Wait(ackCtx); err != nil {
 				return
 			}
 			took := time.Since(start)
@@ -363,22 +397,24 @@ func (c *checker) publishMessages(ctx context.Context) {
 // awaitDelivery waits until each subscriber has received as many messages as were stored, for
 // at most checkDrainTimeout.
 func (c *checker) awaitDelivery(ctx context.Context) {
-	// An interrupt ends the sending. Messages that were sent before it still count.
+	// An interrupt stops the publishing, but the messages that were sent before it still count.
 	reqCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), checkDrainTimeout)
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
+
 	stored := uint64(len(c.ackLatencies))
 	for {
 		pending := false
-		for _, e := range c.subscribers {
-			e.mu.Lock()
-			pending = pending || (e.result.Reached && e.result.Received < stored)
-			e.mu.Unlock()
+		for _, subscriber := range c.subscribers {
+			subscriber.mu.Lock()
+			pending = pending || (subscriber.result.Reached && subscriber.result.Received < stored)
+			subscriber.mu.Unlock()
 		}
 		if !pending {
 			return
 		}
+
 		select {
 		case <-reqCtx.Done():
 			return
@@ -387,39 +423,46 @@ func (c *checker) awaitDelivery(ctx context.Context) {
 	}
 }
 
-func (c *checker) fillReport(r *checkReport) {
+// fillReport adds the publishing statistics and each node's results to report, and sets its status. A message that
+// wasn't stored, or was lost, duplicated or reordered, is critical. An unreachable node or a long pause in delivery is
+// a warning.
+func (c *checker) fillReport(report *checkReport) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r.Sent = c.sent
-	r.Stored = uint64(len(c.ackLatencies))
+
+	report.Sent = c.sent
+	report.Stored = uint64(len(c.ackLatencies))
+
 	slices.Sort(c.ackLatencies)
-	percentile := func(q float64) float64 {
+	percentileMS := func(q float64) float64 {
 		if len(c.ackLatencies) == 0 {
 			return 0
 		}
 		return float64(c.ackLatencies[min(len(c.ackLatencies)-1, int(q*float64(len(c.ackLatencies))))].Microseconds()) / 1000
 	}
-	r.AckP50MS = percentile(.5)
-	r.AckP99MS = percentile(.99)
-	r.AckMaxMS = percentile(1)
-	if r.Stored < r.Sent {
-		r.Status = term.Critical
+	report.AckP50MS = percentileMS(.5)
+	report.AckP99MS = percentileMS(.99)
+	report.AckMaxMS = percentileMS(1)
+	if report.Stored < report.Sent {
+		report.Status = term.Critical
 	}
-	for _, e := range c.subscribers {
-		e.mu.Lock()
-		n := e.result
-		e.mu.Unlock()
-		n.Node = e.name
-		if n.Reached {
-			n.Fetched = e.sub.Stats().Fetched
-			n.Lost = r.Stored - min(r.Stored, n.Received)
+
+	for _, subscriber := range c.subscribers {
+		subscriber.mu.Lock()
+		node := subscriber.result
+		subscriber.mu.Unlock()
+		node.Node = subscriber.name
+		if node.Reached {
+			node.Fetched = subscriber.sub.Stats().Fetched
+			node.Lost = report.Stored - min(report.Stored, node.Received)
 		}
+
 		switch {
-		case n.Lost+n.Duplicated+n.Reordered > 0:
-			r.Status = term.Critical
-		case !n.Reached, n.LongestGapMS > float64(c.MaxGap.Milliseconds()):
-			r.Status = r.Status.Worse(term.Warning)
+		case node.Lost+node.Duplicated+node.Reordered > 0:
+			report.Status = term.Critical
+		case !node.Reached, node.LongestGapMS > float64(c.MaxGap.Milliseconds()):
+			report.Status = report.Status.Worse(term.Warning)
 		}
-		r.Nodes = append(r.Nodes, n)
+		report.Nodes = append(report.Nodes, node)
 	}
 }

@@ -28,8 +28,9 @@ func warnMissed(c *term.Console, why error) {
 	c.Warn(why)
 }
 
-// parseCursor parses a cursor of the form NEXT@TIME, built from the "next" and "time" fields of the last message that a
-// program processed. The time reveals whether the room has since been restored from a backup.
+// parseCursor parses a cursor of the form NEXT@TIME, built from the "next" and "time" fields of the last message that
+// an application processed. text is the whole cursor, and next and at are its two parts. The time reveals whether the
+// room has since been restored from a backup.
 func parseCursor(text, next, at string) (From, error) {
 	seq, seqErr := strconv.ParseUint(next, 10, 62)
 	stored, timeErr := time.Parse(time.RFC3339Nano, at)
@@ -37,6 +38,7 @@ func parseCursor(text, next, at string) (From, error) {
 		return From{}, bus.E(bus.Invalid, "a cursor must be NEXT@TIME, using the next and time fields of the last message you received, "+
 			"such as 43@2027-01-31T12:00:00.123456789Z")
 	}
+
 	return From{
 		text: text, start: client.FromCursor(seq, stored), query: client.MessageQuery{After: seq - 1},
 		isCursor: true, at: stored,
@@ -47,8 +49,9 @@ func parseCursor(text, next, at string) (From, error) {
 // backup after the cursor was taken, the query starts at the first message newer than the cursor, as a subscription does.
 func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
 	if from.at.IsZero() {
-		return from.query, nil
+		return from.query, nil // without the cursor's time, a restore can't be detected
 	}
+
 	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	next := from.query.After + 1
@@ -56,6 +59,7 @@ func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (c
 	if err != nil || rewound == next {
 		return from.query, err
 	}
+
 	s.WarnAlways("an older state of room %s was restored: newer messages are lost, and sequence numbers will be reused, starting at %d", id, rewound)
 	return client.MessageQuery{After: rewound - 1}, nil
 }

@@ -29,64 +29,71 @@ type exportedLine struct {
 
 // isExported reports whether line is a message as history --json and sub --json print it.
 func isExported(line string) bool {
-	var marks struct {
+	var fields struct {
 		Seq  *uint64 `json:"seq"`
 		NKey *string `json:"nkey"`
 	}
-	return json.Unmarshal([]byte(line), &marks) == nil && marks.Seq != nil && marks.NKey != nil
+	return json.Unmarshal([]byte(line), &fields) == nil && fields.Seq != nil && fields.NKey != nil
 }
 
-// parseExported returns a new message with the topic, payload and headers of an exported one. For a dead letter it returns
-// the job.
-func parseExported(line string) (o client.OutgoingMessage, err error) {
+// parseExported parses a line from history --json or sub --json, and returns a new message with the same topic, payload
+// and headers. For a dead letter, it returns the original job.
+func parseExported(line string) (out client.OutgoingMessage, err error) {
 	var in exportedLine
 	if err = json.Unmarshal([]byte(line), &in); err == nil {
-		o, err = in.toOutgoing()
+		out, err = in.toOutgoing()
 	}
 	if err == nil && !utf8.ValidString(line) {
 		err = errors.New("the line is not in UTF-8")
 	}
 	if err != nil {
-		return o, bus.E(bus.Invalid, "message %d on stdin cannot be published again: %w", in.Seq, err)
+		return out, bus.E(bus.Invalid, "message %d on stdin cannot be published again: %w", in.Seq, err)
 	}
-	return o, nil
+	return out, nil
 }
 
+// toOutgoing converts an exported message to one that can be published again. A dead letter, which records a failed
+// queue job, is converted back to that job.
 func (l *exportedLine) toOutgoing() (client.OutgoingMessage, error) {
 	header := nats.Header{}
 	for _, h := range l.Headers {
 		header.Set(h.Name, h.Value)
 	}
-	o := client.OutgoingMessage{Topic: l.Topic, Data: l.Data.value, ID: l.ID, Header: header}
+	out := client.OutgoingMessage{Topic: l.Topic, Data: l.Data.value, ID: l.ID, Header: header}
+
+	// The payload may be given as text, as data, or as both if they agree.
 	text, _ := bus.SplitOriginal(header.Get(bus.OriginalHeader), l.Data.value)
 	switch {
 	case !l.Data.present && !l.Text.present:
-		return o, errors.New("the message has no body: its JSON object has neither text nor data as a field")
+		return out, errors.New("the message has no body: its JSON object has neither text nor data as a field")
 	case !l.Data.present:
-		o.Data = []byte(l.Text.value)
-		header.Del(bus.OriginalHeader) // the document is a part of data
+		out.Data = []byte(l.Text.value)
+		header.Del(bus.OriginalHeader) // that header describes a webhook's original document, which only data contains
 	case l.Text.present && l.Text.value != string(text):
-		return o, errors.New("the JSON fields text and data differ; keep the one you edited, and remove the other")
+		return out, errors.New("the JSON fields text and data differ; keep the one you edited, and remove the other")
 	}
-	// With the original's ID, the room could drop the new message as a duplicate. And nobody waits for
-	// replies to the new message.
+	// With the original's ID, the room could drop the new message as a duplicate. The request header goes too, because
+	// nobody waits for replies to the new message.
 	for _, name := range []string{bus.MessageIDHeader, bus.OrderHeader, requestHeader} {
 		header.Del(name)
 	}
+
 	isDeadLetter := l.NKey == bus.SystemKey().NKey() && header.Get(bus.DeadLetterTopicHeader) != ""
 	if !isDeadLetter {
-		return o, nil
+		return out, nil
 	}
+
+	// Restore the job's topic, and remove the headers that describe its failure.
 	if header.Get(bus.DeadLetterOmittedHeader) == "payload" {
-		return o, errors.New("this dead letter doesn't include the payload of the failed job")
+		return out, errors.New("this dead letter doesn't include the payload of the failed job")
 	}
-	if client.TopicMatches(bus.DeadLetterTopics("*"), o.Topic) { // otherwise a filter has already changed the topic
-		o.Topic = header.Get(bus.DeadLetterTopicHeader)
+	if client.TopicMatches(bus.DeadLetterTopics("*"), out.Topic) { // otherwise the user has already changed the topic
+		out.Topic = header.Get(bus.DeadLetterTopicHeader)
 	}
 	for name := range header {
 		if strings.HasPrefix(name, bus.HeaderPrefix+"Dead-") {
 			delete(header, name)
 		}
 	}
-	return o, nil
+	return out, nil
 }

@@ -32,7 +32,7 @@ func (s *Session) RunForwarder(ctx context.Context, opts ForwarderOptions) error
 }
 
 // WithLease waits until this process is the forwarder's active worker, and then calls work with the room and the stored
-// cursor.
+// cursor. It calls work again whenever it regains the lease.
 func (s *Session) WithLease(
 	ctx context.Context, opts ForwarderOptions, work func(ctx context.Context, r *client.Room, next uint64,
 		at time.Time) error,
@@ -43,13 +43,17 @@ func (s *Session) WithLease(
 				return bus.E(bus.Conflict, "room %s stores no messages, so it cannot have a forwarder",
 					opts.Room).WithHint("unibusctl room sub %s --exec COMMAND", opts.Room)
 			}
+
 			started = true
 			opts.Forwarder.Lease = &forward.Lease{Console: s.Console, API: s.API, Room: opts.Room, Name: opts.Name, WorkerID: opts.WorkerID}
+
+			// The first callback chooses where a new forwarder starts.
 			return opts.Forwarder.Lease.Run(ctx, func(ctx context.Context) (uint64, time.Time, error) {
-				// migrate the cursor of room sub --state
+				// If there is a cursor file from `room sub --state`, continue from there.
 				if next, at, err := opts.Forwarder.LoadCursor(opts.Room); err != nil || next > 0 {
 					return next, at, err
 				}
+
 				from, err := s.resolveFrom(ctx, r, opts.From)
 				if err != nil {
 					return 0, time.Time{}, err

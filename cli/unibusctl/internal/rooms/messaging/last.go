@@ -8,11 +8,12 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// Last prints the newest message of a topic, or with raw only its payload.
+// Last prints the newest message of a topic. With raw, it prints only the payload.
 func (s *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw bool) error {
 	return s.withRoom(ctx, id, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 		defer cancel()
+
 		m, found, err := r.Last(ctx, topic)
 		switch {
 		case err != nil:
@@ -23,12 +24,13 @@ func (s *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw boo
 			text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 			return s.printRaw(text)
 		}
+
 		names := &memberCache{Session: s, room: r}
 		return s.printMessage(m, names.lookupSender(ctx, m.Sender))
 	})
 }
 
-// printRaw writes bytes unchanged, except to a terminal.
+// printRaw writes data to stdout unchanged. If stdout is a terminal, it prints data as text instead.
 func (s *Session) printRaw(data []byte) error {
 	w, err := s.Stdout()
 	if err != nil {
