@@ -31,12 +31,12 @@ type pipe struct {
 	archived       map[bus.RoomID]bool // rooms that are known to be archived
 	announcedRooms []bus.RoomID        // the list of subscribed rooms that was printed last
 
-	responder   client.ResponderOptions // the live requests to receive; none without a topic
-	requestSubs map[bus.RoomID]*client.Subscription
-	lastRequest atomic.Int64
-	received    recent[int, client.Message] // live requests, by the number that was printed
-	replyTopics recent[roomTopic, bool]     // see expectReplies
-	names       sync.Map                    // *syncMemberCache by room
+	responder         client.ResponderOptions // selects the live requests to receive; none if its Topic is empty
+	requestSubs       map[bus.RoomID]*client.Subscription
+	lastRequestNumber atomic.Int64
+	receivedRequests  recentMap[int, client.Message] // live requests, by the number that was printed
+	replyTopics       recentMap[roomTopic, bool]     // see expectReplies
+	memberCaches      sync.Map                       // *syncMemberCache by room
 }
 
 // pipeResponse is the JSON line that reports the result of an input line. Sent is the number of that line.
@@ -51,35 +51,39 @@ type pipeResponse struct {
 	Responses int `json:"responses,omitempty"` // number of responses to a live request
 }
 
-// Pipe publishes each line of stdin and prints its result, along with every message received, until stdin ends. Input and
-// output are JSON lines. If responder.Topic is set, Pipe also receives and prints the requests sent to that topic.
-func (s *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.ResponderOptions) error {
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	o := &outageReporter{Console: s.Console, cancel: end}
-	rooms := make(chan []bus.RoomGrant, 1)
+// Pipe publishes each line of stdin and prints its result, along with every message received, until stdin ends. Input
+// and output are JSON lines. It subscribes to requestedRooms, or to all of the user's rooms if that is nil. If
+// responder.Topic is set, Pipe also receives and prints the requests sent to that topic.
+func (s *Session) Pipe(ctx context.Context, requestedRooms []PipeRoom, responder client.ResponderOptions) error {
+	ctx, cancelPipe := context.WithCancelCause(ctx)
+	defer cancelPipe(nil)
+
+	outages := &outageReporter{Console: s.Console, cancel: cancelPipe}
+	roomUpdates := make(chan []bus.RoomGrant, 1)
 	topics := newTopicWatcher(s.Console)
-	for _, r := range named {
+	for _, r := range requestedRooms {
 		topics.rooms = append(topics.rooms, r.Room)
 	}
+
 	conn, err := s.Dial(ctx, func(cfg *client.DialConfig) {
-		cfg.OnStatus = o.handleStatus
+		cfg.OnStatus = outages.handleStatus
 		cfg.OnMissed = func(_ bus.RoomID, why error) { warnMissed(s.Console, why) }
 		cfg.OnRooms = func(grants []bus.RoomGrant) {
 			topics.handleRooms(grants)
 			select {
-			case <-rooms: // only the newest list counts
+			case <-roomUpdates: // discard an unread list, because only the newest one counts
 			default:
 			}
-			rooms <- grants
+			roomUpdates <- grants
 		}
 	})
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	p := &pipe{
-		Session: s, conn: conn, requestedRooms: named, subs: map[bus.RoomID]*client.RoomSubscription{},
+		Session: s, conn: conn, requestedRooms: requestedRooms, subs: map[bus.RoomID]*client.RoomSubscription{},
 		archived: map[bus.RoomID]bool{}, responder: responder, requestSubs: map[bus.RoomID]*client.Subscription{},
 	}
 	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
@@ -91,50 +95,53 @@ func (s *Session) Pipe(ctx context.Context, named []PipeRoom, responder client.R
 	if err := p.subscribeAll(ctx, me.Rooms); err != nil {
 		return err
 	}
-	return causeOr(ctx, p.publishStdin(ctx, rooms))
+	return causeOr(ctx, p.publishStdin(ctx, roomUpdates))
 }
 
-// subscribeAll subscribes to each wanted room that has no subscription yet, and prints the list of rooms if it has changed. It
-// keeps the subscription to a room that the user can no longer access, so that messages resume as soon as the user is
-// readmitted. Subscriptions to archived rooms are dropped.
+// subscribeAll subscribes to each wanted room that has no subscription yet, and prints the list of rooms if it has
+// changed. grants lists the rooms that the user can currently access. Subscriptions to other rooms are kept, so that
+// messages resume as soon as the user is readmitted, unless the room has been archived.
 func (p *pipe) subscribeAll(ctx context.Context, grants []bus.RoomGrant) error {
 	wanted := p.requestedRooms
-	present := map[bus.RoomID]bus.RoomGrant{}
+	accessible := map[bus.RoomID]bus.RoomGrant{}
 	for _, g := range grants {
-		present[g.Room] = g
+		accessible[g.Room] = g
 		if p.requestedRooms == nil {
 			wanted = append(wanted, PipeRoom{Room: g.Room})
 		}
 	}
-	p.unsubscribeArchived(ctx, present)
-	sub := []bus.RoomID{}
-	for _, w := range wanted {
-		if p.subs[w.Room] == nil {
-			if err := p.subscribeRoom(ctx, w); err != nil {
+
+	p.unsubscribeArchived(ctx, accessible)
+	subscribed := []bus.RoomID{}
+	for _, room := range wanted {
+		if p.subs[room.Room] == nil {
+			if err := p.subscribeRoom(ctx, room); err != nil {
 				return err
 			}
 		}
-		if g, ok := present[w.Room]; ok {
-			if err := p.subscribeRequests(ctx, g); err != nil {
+		if grant, ok := accessible[room.Room]; ok {
+			if err := p.subscribeRequests(ctx, grant); err != nil {
 				return err
 			}
-			sub = append(sub, w.Room)
+			subscribed = append(subscribed, room.Room)
 		}
 	}
-	if p.announcedRooms != nil && slices.Equal(sub, p.announcedRooms) {
+
+	if p.announcedRooms != nil && slices.Equal(subscribed, p.announcedRooms) {
 		return nil
 	}
-	p.announcedRooms = sub
-	return p.PrintJSONLine(map[string]any{"hearing": sub})
+	p.announcedRooms = subscribed
+	return p.PrintJSONLine(map[string]any{"hearing": subscribed})
 }
 
 // unsubscribeArchived ends the subscriptions to rooms that have been archived. Otherwise they would accumulate, and the
-// servers would refuse each of them after every reconnect.
-func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]bus.RoomGrant) {
-	for id, h := range p.subs {
-		if _, ok := present[id]; ok || p.archived[id] || h == nil {
+// servers would reject each of them after every reconnect. It checks only the rooms that are missing from accessible.
+func (p *pipe) unsubscribeArchived(ctx context.Context, accessible map[bus.RoomID]bus.RoomGrant) {
+	for id, sub := range p.subs {
+		if _, ok := accessible[id]; ok || p.archived[id] || sub == nil {
 			continue
 		}
+
 		reqCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
 		room, err := p.API.Room(reqCtx, id)
 		cancel()
@@ -143,27 +150,30 @@ func (p *pipe) unsubscribeArchived(ctx context.Context, present map[bus.RoomID]b
 			if requests := p.requestSubs[id]; requests != nil {
 				requests.Unsubscribe()
 			}
-			go func() { _ = h.Drain(ctx) }() // drains messages that are not printed yet
+			go func() { _ = sub.Drain(ctx) }() // finishes printing the messages that have already arrived
 		}
 	}
 }
 
-func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
+// subscribeRoom subscribes to all topics of a room from its start position, and prints the messages as they arrive.
+func (p *pipe) subscribeRoom(ctx context.Context, wanted PipeRoom) error {
 	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	r, err := p.conn.Room(subscribeCtx, w.Room)
+
+	r, err := p.conn.Room(subscribeCtx, wanted.Room)
 	if err != nil {
 		return err
 	}
-	from, err := p.resolveFrom(ctx, r, w.From)
+	from, err := p.resolveFrom(ctx, r, wanted.From)
 	if err != nil {
 		return err
 	}
+
 	names := &memberCache{Session: p.Session, room: r}
 	onGap := func(g client.Gap) { warnGap(p.Console, g) }
 	opts := client.SubscribeOptions{From: from.start, Topic: ">", OnGap: onGap}
-	p.subs[w.Room], err = r.Subscribe(subscribeCtx, opts, func(m client.Message) {
-		if !p.isPrinted(m) {
+	p.subs[wanted.Room], err = r.Subscribe(subscribeCtx, opts, func(m client.Message) {
+		if !p.shouldPrint(m) {
 			return
 		}
 		if err := p.printMessage(m, names.lookupSender(ctx, m.Sender)); err != nil {
@@ -173,15 +183,17 @@ func (p *pipe) subscribeRoom(ctx context.Context, w PipeRoom) error {
 	return err
 }
 
-// publishStdin publishes the messages read from stdin. It returns when stdin has ended and the result of every message has
-// been printed.
-func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) error {
+// publishStdin publishes the messages read from stdin, and meanwhile updates the subscriptions whenever roomUpdates
+// delivers a new list of the user's rooms. It returns when stdin has ended and the result of every message has been
+// printed.
+func (p *pipe) publishStdin(ctx context.Context, roomUpdates <-chan []bus.RoomGrant) error {
 	lines, readErr := p.readStdinLines(ctx, maxJSONLine)
 	publisher := pipePublisher{
 		pipe: p, lastSent: map[bus.RoomID]chan struct{}{},
-		semaphore: make(chan struct{}, maxInFlightLines), openRequests: make(chan struct{}, maxOpenRequests),
+		inFlightSlots: make(chan struct{}, maxInFlightLines), openRequests: make(chan struct{}, maxOpenRequests),
 	}
 	defer publisher.inFlight.Wait()
+
 	var grants []bus.RoomGrant
 	var retry <-chan time.Time
 	subscribe := func() {
@@ -193,23 +205,24 @@ func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) e
 			}
 		}
 	}
-	for n := 1; ; {
+
+	for lineNumber := 1; ; {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case grants = <-rooms:
+		case grants = <-roomUpdates:
 			subscribe()
 		case <-retry:
 			subscribe()
 		case line, more := <-lines:
 			if !more {
 				if err := readErr(); err != nil {
-					return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", term.Pluralize(n-1, "line"), err)
+					return bus.E(bus.Invalid, "cannot read stdin, after %s: %w", term.Pluralize(lineNumber-1, "line"), err)
 				}
 				return nil
 			}
-			publisher.publishLine(ctx, n, line)
-			n++
+			publisher.publishLine(ctx, lineNumber, line)
+			lineNumber++
 		}
 	}
 }
@@ -217,15 +230,16 @@ func (p *pipe) publishStdin(ctx context.Context, rooms <-chan []bus.RoomGrant) e
 // pipePublisher publishes the messages that a pipe reads from stdin. Only one goroutine may call publishLine.
 type pipePublisher struct {
 	*pipe
-	lastSent     map[bus.RoomID]chan struct{} // closed when the room's latest line has been sent
-	semaphore    chan struct{}
-	openRequests chan struct{} // semaphore that limits the open live requests
-	inFlight     sync.WaitGroup
+	lastSent      map[bus.RoomID]chan struct{} // closed when the room's latest line has been sent
+	inFlightSlots chan struct{}                // semaphore that limits the lines awaiting their result
+	openRequests  chan struct{}                // semaphore that limits the open live requests
+	inFlight      sync.WaitGroup
 }
 
-// publishLine publishes the message in line n. Messages to one room are sent in line order, and a stalled room
-// does not delay other rooms. Responses can arrive in any order.
-func (pp *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine) {
+// publishLine handles one line of a pipe's stdin, which is a message, a live request or a response, and prints its
+// result. Messages to one room are sent in line order, and a stalled room does not delay other rooms. Results can be
+// printed in any order.
+func (pp *pipePublisher) publishLine(ctx context.Context, lineNumber int, line stdinLine) {
 	p := pp.pipe
 	out := client.OutgoingMessage{Topic: "text"}
 	in := pipeLine{}
@@ -233,57 +247,64 @@ func (pp *pipePublisher) publishLine(ctx context.Context, n int, line stdinLine)
 	if err == nil {
 		in, err = parsePipeLine(line.text, &out)
 	}
-	id := in.Room
+
+	roomID := in.Room
 	switch {
-	case err != nil:
+	case err != nil: // reported below, like the result of a message
 	case in.ReplyTo != 0:
-		id, err = p.reply(ctx, in, out.Data)
-		p.printResult(pipeResponse{Sent: n, Room: id}, err)
+		roomID, err = p.reply(ctx, in, out.Data)
+		p.printResult(pipeResponse{Sent: lineNumber, Room: roomID}, err)
 		return
-	case id == "":
+	case roomID == "":
 		err = bus.E(bus.Invalid, "the line names no room").WithHint(`{"room":"ops","text":"disk full"}`)
 	case in.Responses != nil:
-		pp.startRequest(ctx, n, in, out)
+		pp.startRequest(ctx, lineNumber, in, out)
 		return
 	default:
-		p.expectReplies(id, out)
+		p.expectReplies(roomID, out)
 	}
-	before := pp.lastSent[id]
+
+	// Chain this line to the room's previous line, so that the goroutines publish in order.
+	previousSent := pp.lastSent[roomID]
 	sentDone := make(chan struct{})
-	pp.lastSent[id] = sentDone
-	pp.semaphore <- struct{}{} // blocks only briefly: each line has a timeout
+	pp.lastSent[roomID] = sentDone
+
+	pp.inFlightSlots <- struct{}{} // blocks only briefly: each line has a timeout
 	ctx, cancel := p.WithTimeout(ctx, term.ChangeTimeout)
 	pp.inFlight.Go(func() {
-		defer func() { cancel(); <-pp.semaphore }()
-		if before != nil {
-			<-before
+		defer func() { cancel(); <-pp.inFlightSlots }()
+		if previousSent != nil {
+			<-previousSent
 		}
-		resp := pipeResponse{Sent: n, Room: id}
-		var sending *client.PublishFuture
+
+		resp := pipeResponse{Sent: lineNumber, Room: roomID}
+		var future *client.PublishFuture
 		if err == nil {
 			var r *client.Room
-			if r, err = p.conn.Room(ctx, id); err == nil {
-				sending = r.PublishAsync(ctx, out)
+			if r, err = p.conn.Room(ctx, roomID); err == nil {
+				future = r.PublishAsync(ctx, out)
 			}
 		}
 		close(sentDone)
+
 		if err == nil {
-			resp.Seq, err = sending.Wait(ctx)
+			resp.Seq, err = future.Wait(ctx)
 		}
 		p.printResult(resp, err)
 	})
 }
 
-// printResult prints the result of one line of stdin.
+// printResult prints the result of one line of stdin, with the details of err if it failed.
 func (p *pipe) printResult(resp pipeResponse, err error) {
-	if why := new(bus.Error); errors.As(err, &why) {
-		resp.Code = why.Code
-		resp.Error = why.Msg
-		resp.Hint = why.Hint
+	if busErr := new(bus.Error); errors.As(err, &busErr) {
+		resp.Code = busErr.Code
+		resp.Error = busErr.Msg
+		resp.Hint = busErr.Hint
 	} else if err != nil {
 		resp.Code = bus.Internal
 		resp.Error = err.Error()
 	}
+
 	if err := p.PrintJSONLine(resp); err != nil {
 		p.Warn(err)
 	}

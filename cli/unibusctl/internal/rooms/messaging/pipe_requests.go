@@ -30,11 +30,14 @@ type pipeLine struct {
 	Failure   *responseFailure `json:"failure"`
 }
 
-// parsePipeLine parses one JSON line of a pipe's input, and stores the message that it describes in o.
-func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err error) {
+// parsePipeLine parses and validates one JSON line of a pipe's input, and stores the message that it describes in out.
+func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err error) {
 	if err := decodeOutgoing(line, &in, &in.outgoingLine); err != nil {
-		return in, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(exampleLine) // released words: a pipe prints them
+		// A pipe prints this message to applications, so its wording must stay as released.
+		return in, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(exampleLine)
 	}
+
+	// Reject combinations of fields that make no sense.
 	problem := ""
 	isRequest := in.Responses != nil
 	isResponse := in.ReplyTo != 0
@@ -57,19 +60,22 @@ func parsePipeLine(line string, o *client.OutgoingMessage) (in pipeLine, err err
 	if problem != "" {
 		return in, bus.E(bus.Invalid, "%s", problem).WithHint("unibusctl help requests")
 	}
-	if in.Failure != nil && !in.Data.present { // it needs no text
+
+	// A failure response needs no text.
+	if in.Failure != nil && !in.Data.present {
 		in.Text.present = true
 	}
-	return in, in.copyTo(o)
+	return in, in.copyTo(out)
 }
 
-// recent is a map that forgets its oldest entries. It is safe for concurrent use.
-type recent[K comparable, V any] struct {
+// recentMap is a map that forgets its oldest entries. It is safe for concurrent use.
+type recentMap[K comparable, V any] struct {
 	mu           sync.Mutex
 	newer, older map[K]V
 }
 
-func (r *recent[K, V]) put(k K, v V) {
+// put stores an entry. When the newer generation of entries is full, it replaces the older one, which is forgotten.
+func (r *recentMap[K, V]) put(k K, v V) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.newer == nil || len(r.newer) == maxRemembered {
@@ -79,7 +85,7 @@ func (r *recent[K, V]) put(k K, v V) {
 	r.newer[k] = v
 }
 
-func (r *recent[K, V]) get(k K) (v V, ok bool) {
+func (r *recentMap[K, V]) get(k K) (v V, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if v, ok = r.newer[k]; !ok {
@@ -88,26 +94,29 @@ func (r *recent[K, V]) get(k K) (v V, ok bool) {
 	return v, ok
 }
 
-// subscribeRequests subscribes to the live requests of room g, if the pipe has a responder topic. If no rooms were named
-// explicitly, it skips rooms in which the user cannot receive requests.
-func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
-	cannotRespond := g.Encrypted || !g.Role.MayPublish()
+// subscribeRequests subscribes to the live requests of grant's room, if the pipe has a responder topic and isn't
+// subscribed yet. Each request is printed with a number, which a later input line uses to respond. If no rooms were
+// named explicitly, it skips rooms in which the user cannot receive requests.
+func (p *pipe) subscribeRequests(ctx context.Context, grant bus.RoomGrant) error {
+	cannotRespond := grant.Encrypted || !grant.Role.MayPublish()
 	isSkipped := p.requestedRooms == nil && cannotRespond
-	if p.responder.Topic == "" || p.requestSubs[g.Room] != nil || isSkipped {
+	if p.responder.Topic == "" || p.requestSubs[grant.Room] != nil || isSkipped {
 		return nil
 	}
+
 	subscribeCtx, cancel := p.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	r, err := p.conn.Room(subscribeCtx, g.Room)
+	r, err := p.conn.Room(subscribeCtx, grant.Room)
 	if err != nil {
 		return err
 	}
-	p.requestSubs[g.Room], err = r.SubscribeRequests(subscribeCtx, p.responder, func(m client.Message) {
-		line := newLiveMessage(m, p.namesOf(r).lookup(ctx, m.Sender))
-		line.Request = int(p.lastRequest.Add(1))
+
+	p.requestSubs[grant.Room], err = r.SubscribeRequests(subscribeCtx, p.responder, func(m client.Message) {
+		line := newLiveMessage(m, p.memberCacheFor(r).lookup(ctx, m.Sender))
+		line.Request = int(p.lastRequestNumber.Add(1))
 		m.Data = nil // a response needs neither the payload nor the headers
 		m.Header = nil
-		p.received.put(line.Request, m)
+		p.receivedRequests.put(line.Request, m)
 		if err := p.PrintJSONLine(line); err != nil {
 			p.Warn(err)
 		}
@@ -115,41 +124,46 @@ func (p *pipe) subscribeRequests(ctx context.Context, g bus.RoomGrant) error {
 	return err
 }
 
-func (p *pipe) namesOf(r *client.Room) *syncMemberCache {
-	names, _ := p.names.LoadOrStore(r.ID(), newSyncMemberCache(p.Session, r))
+func (p *pipe) memberCacheFor(r *client.Room) *syncMemberCache {
+	names, _ := p.memberCaches.LoadOrStore(r.ID(), newSyncMemberCache(p.Session, r))
 	return names.(*syncMemberCache)
 }
 
-// startRequest sends the request on input line n in the background, and prints its responses followed by its result. It never
-// blocks, because the next input line may be the response that an open request is waiting for.
-func (pp *pipePublisher) startRequest(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) {
+// startRequest sends the request from an input line in the background, and prints its responses followed by its result.
+// It never blocks, because the next input line may be the response that an open request is waiting for.
+func (pp *pipePublisher) startRequest(ctx context.Context, lineNumber int, in pipeLine, out client.OutgoingMessage) {
 	select {
 	case pp.openRequests <- struct{}{}:
 	default:
-		pp.printResult(pipeResponse{Sent: n, Room: in.Room}, bus.E(bus.Unavailable, "not sent: %d requests are open", maxOpenRequests))
+		pp.printResult(pipeResponse{Sent: lineNumber, Room: in.Room}, bus.E(bus.Unavailable, "not sent: %d requests are open", maxOpenRequests))
 		return
 	}
+
 	pp.inFlight.Go(func() {
 		defer func() { <-pp.openRequests }()
-		count, err := pp.request(ctx, n, in, out)
-		pp.printResult(pipeResponse{Sent: n, Room: in.Room, Responses: count}, err)
+		count, err := pp.request(ctx, lineNumber, in, out)
+		pp.printResult(pipeResponse{Sent: lineNumber, Room: in.Room, Responses: count}, err)
 	})
 }
 
-func (p *pipe) request(ctx context.Context, n int, in pipeLine, out client.OutgoingMessage) (count int, err error) {
+// request sends the live request from an input line, and prints each response as it arrives. It returns the number of
+// responses.
+func (p *pipe) request(ctx context.Context, lineNumber int, in pipeLine, out client.OutgoingMessage) (count int, err error) {
 	r, err := p.openRoom(ctx, p.conn, in.Room)
 	if err != nil {
 		return 0, err
 	}
+
 	opts := client.RequestOptions{Header: out.Header, Max: *in.Responses}
-	waiting, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(in.Timeout*float64(time.Second)), defaultRequestTimeout))
+	waitCtx, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(in.Timeout*float64(time.Second)), defaultRequestTimeout))
 	defer cancel()
-	for m, err := range r.RequestMany(waiting, out.Topic, out.Data, opts) {
+
+	for m, err := range r.RequestMany(waitCtx, out.Topic, out.Data, opts) {
 		if err != nil {
 			return count, err
 		}
-		line := newLiveMessage(m, p.namesOf(r).lookup(ctx, m.Sender))
-		line.ResponseTo = n
+		line := newLiveMessage(m, p.memberCacheFor(r).lookup(ctx, m.Sender))
+		line.ResponseTo = lineNumber
 		if err := p.PrintJSONLine(line); err != nil {
 			return count, err
 		}
@@ -160,13 +174,14 @@ func (p *pipe) request(ctx context.Context, n int, in pipeLine, out client.Outgo
 
 // reply sends data as the response to the received request that in.ReplyTo identifies. It returns the request's room.
 func (p *pipe) reply(ctx context.Context, in pipeLine, data []byte) (bus.RoomID, error) {
-	request, ok := p.received.get(in.ReplyTo)
+	request, ok := p.receivedRequests.get(in.ReplyTo)
 	switch {
 	case !ok:
 		return in.Room, bus.E(bus.NotFound, "this pipe has received no request %d, or too long ago", in.ReplyTo)
 	case in.Room != "" && in.Room != request.Room:
 		return in.Room, bus.E(bus.Invalid, "request %d came from room %s, so its response must go there", in.ReplyTo, request.Room)
 	}
+
 	ctx, cancel := p.WithTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
 	r, err := p.conn.Room(ctx, request.Room)
@@ -190,9 +205,10 @@ func (p *pipe) expectReplies(room bus.RoomID, out client.OutgoingMessage) {
 	}
 }
 
-// isPrinted reports whether the pipe prints a message of a room. It skips the replies to the requests of others.
-func (p *pipe) isPrinted(m client.Message) bool {
-	if client.TopicMatches("", m.Topic) {
+// shouldPrint reports whether the pipe prints a message of a room. It skips replies to requests that this pipe didn't
+// send.
+func (p *pipe) shouldPrint(m client.Message) bool {
+	if client.TopicMatches("", m.Topic) { // the empty filter matches ordinary topics, but not replies
 		return true
 	}
 	_, expected := p.replyTopics.get(roomTopic{m.Room, m.Topic})

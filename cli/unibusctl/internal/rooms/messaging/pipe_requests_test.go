@@ -38,7 +38,7 @@ func FuzzPipeLine(f *testing.F) {
 }
 
 func TestRecentForgetsOnlyOldEntries(t *testing.T) {
-	var r recent[int, int]
+	var r recentMap[int, int]
 	const count = 2*maxRemembered + 1
 	for i := range count {
 		r.put(i, i)

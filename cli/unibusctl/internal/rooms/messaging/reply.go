@@ -52,13 +52,16 @@ func (s *Session) Reply(ctx context.Context, o ReplyOptions) error {
 	})
 }
 
+// run subscribes to the room's requests and handles up to opts.Concurrency of them at a time, until ctx is canceled or
+// it has taken opts.Count requests. It calls onSubscribed once the subscription is established, and waits for running
+// handlers before returning.
 func (r *responder) run(ctx context.Context, onSubscribed func()) error {
-	waiting := make(chan client.Message, maxWaitingRequests)
+	queued := make(chan client.Message, maxWaitingRequests)
 	subscribeCtx, cancel := r.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	sub, err := r.room.SubscribeRequests(subscribeCtx, r.opts.ResponderOptions, func(m client.Message) {
 		select {
-		case waiting <- m:
+		case queued <- m:
 		default:
 			r.sendResponse(ctx, m, nil, &responseFailure{http.StatusServiceUnavailable, "the responder is busy"})
 		}
@@ -66,20 +69,24 @@ func (r *responder) run(ctx context.Context, onSubscribed func()) error {
 	if err != nil {
 		return err
 	}
+
 	onSubscribed()
 	r.Infof("responding to %s in room %s", r.opts.Topic, r.opts.Room)
+
 	var running sync.WaitGroup
 	defer running.Wait()
-	defer sub.Unsubscribe() // first, so that the others of a queue group get the requests meanwhile
+	defer sub.Unsubscribe() // runs before Wait, so that other members of the queue group get the requests meanwhile
+
 	slots := make(chan struct{}, r.opts.Concurrency)
 	for n := 0; r.opts.Count == 0 || n < r.opts.Count; n++ {
+		// Take the next request only when a slot is free.
 		select {
 		case slots <- struct{}{}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		select {
-		case request := <-waiting:
+		case request := <-queued:
 			running.Go(func() {
 				defer func() { <-slots }()
 				r.handleRequest(ctx, request)
@@ -91,21 +98,28 @@ func (r *responder) run(ctx context.Context, onSubscribed func()) error {
 	return nil
 }
 
+// handleRequest responds to one request, with the fixed text or with the output of the reply command. If the command
+// fails, it sends an error response.
 func (r *responder) handleRequest(ctx context.Context, request client.Message) {
 	if r.opts.Command == nil {
 		r.sendResponse(ctx, request, []byte(r.opts.Text), nil)
 		return
 	}
+
 	sender := r.senderName(ctx, request.Sender, r.names.findName)
+
+	// Don't run the command if the requester has already given up.
 	if err := r.room.CheckRequest(ctx, request); err != nil {
 		r.WarnAlways("%v; %s has stopped waiting for it. To handle more requests in parallel, raise --concurrency", err, sender)
 		return
 	}
+
 	output, err := r.opts.Command.Output(ctx, request, sender, maxResponseSize)
 	if err == nil {
 		r.sendResponse(ctx, request, output, nil)
 		return
 	}
+
 	r.Infof("WARNING: cannot handle a user's request: request %s of %s has failed: %v", request.Topic, sender, err)
 	r.opts.Command.PrintFailureOutput(request.Topic, err)
 	r.sendResponse(ctx, request, output, &responseFailure{http.StatusInternalServerError, describeCommandFailure(err)})
@@ -124,20 +138,20 @@ func describeCommandFailure(err error) string {
 	return "the command did not finish"
 }
 
-// sendResponse sends the response to request to, and prints a warning if that fails. It ignores the cancellation of ctx,
+// sendResponse sends the response to request, and prints a warning if that fails. It ignores the cancellation of ctx,
 // because the command has already run.
-func (r *responder) sendResponse(ctx context.Context, to client.Message, data []byte, failure *responseFailure) {
+func (r *responder) sendResponse(ctx context.Context, request client.Message, data []byte, failure *responseFailure) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), defaultRequestTimeout)
 	defer cancel()
-	if err := respond(ctx, r.room, to, data, failure); err != nil {
+	if err := respond(ctx, r.room, request, data, failure); err != nil {
 		r.Warn(err)
 	}
 }
 
-// respond replies to the request to with data. If failure is not nil, it sends an error response.
-func respond(ctx context.Context, r *client.Room, to client.Message, data []byte, failure *responseFailure) error {
+// respond replies to request with data. If failure is not nil, it sends an error response.
+func respond(ctx context.Context, r *client.Room, request client.Message, data []byte, failure *responseFailure) error {
 	if failure != nil {
-		return r.ReplyError(ctx, to, failure.Code, failure.Description, data)
+		return r.ReplyError(ctx, request, failure.Code, failure.Description, data)
 	}
-	return r.Reply(ctx, to, data)
+	return r.Reply(ctx, request, data)
 }

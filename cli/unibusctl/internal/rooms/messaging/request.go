@@ -31,15 +31,17 @@ type RequestOptions struct {
 	client.RequestOptions
 }
 
-// Request sends a live request, and prints the responses as they arrive.
+// Request sends a live request, and prints the responses as they arrive. It returns an error if fewer than o.Max arrive
+// in time, or if any of them reports a failure.
 func (s *Session) Request(ctx context.Context, o RequestOptions) error {
 	return s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		names := newSyncMemberCache(s, r)
-		waiting, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
+		waitCtx, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
 		defer cancel()
+
 		count, failed := 0, 0
-		var failure error
-		for m, err := range r.RequestMany(waiting, o.Topic, o.Data, o.RequestOptions) {
+		var lastFailure error
+		for m, err := range r.RequestMany(waitCtx, o.Topic, o.Data, o.RequestOptions) {
 			if errors.Is(err, client.ErrNoResponders) {
 				return bus.E(bus.Unavailable, "%w", err).
 					WithHint("check the topic, and that its responder is running. To see who is connected, as an owner: unibusctl room members %s --presence", o.Room)
@@ -48,48 +50,51 @@ func (s *Session) Request(ctx context.Context, o RequestOptions) error {
 				return bus.E(bus.Unavailable, "no response within %s: %w", bus.BriefDuration(cmp.Or(s.Timeout, defaultRequestTimeout)), err).
 					WithHint("if the responder is slow, wait longer with --timeout, up to 1m")
 			}
+
 			if err == nil {
-				err = s.printResponse(ctx, m, names, o.Max == 1)
+				err = s.printResponse(ctx, m, names, o.Max == 1 /* payloadOnly */)
 			}
 			if err != nil {
 				return err
 			}
+
 			count++
 			if m.Err() != nil {
 				failed = failed + 1
-				failure = m.Err()
+				lastFailure = m.Err()
 			}
 		}
-		return summarizeResponses(count, o.Max, failed, failure)
+		return summarizeResponses(count, o.Max, failed, lastFailure)
 	})
 }
 
-// summarizeResponses returns an error if fewer than wanted responses arrived or any of them reported a failure. failure is the
-// error from the last failed response.
-func summarizeResponses(count, wanted, failed int, failure error) error {
+// summarizeResponses returns an error if fewer than wanted responses arrived or any of them reported a failure.
+// lastFailure is the error from the last failed response.
+func summarizeResponses(count, wanted, failed int, lastFailure error) error {
 	switch {
 	case count < wanted:
 		return bus.E(bus.Unavailable, "only %d of %d responses arrived in time", count, wanted).
 			WithHint("if a responder is slow, wait longer with --timeout, up to 1m")
 	case failed > 0 && wanted == 1:
-		return bus.E(bus.Invalid, "%w", failure)
+		return bus.E(bus.Invalid, "%w", lastFailure)
 	case failed > 0:
 		return bus.E(bus.Invalid, "%d of %d responses report a failure", failed, count)
 	}
 	return nil
 }
 
-// printResponse prints a response, preceded by its sender's name. If single is set, it prints only the payload, for use in
-// scripts.
-func (s *Session) printResponse(ctx context.Context, m client.Message, names *syncMemberCache, single bool) error {
+// printResponse prints a response to a request, preceded by its sender's name. With payloadOnly, it prints just the
+// payload, for use in scripts. With --json, it always prints the whole response as one JSON line.
+func (s *Session) printResponse(ctx context.Context, m client.Message, names *syncMemberCache, payloadOnly bool) error {
 	switch {
 	case s.JSON:
 		return s.PrintJSONLine(newLiveMessage(m, names.lookup(ctx, m.Sender)))
-	case single && s.IsPretty() && len(m.Data) > 0 && !bytes.HasSuffix(m.Data, []byte("\n")):
-		return s.Out.WriteDocument(append(m.Data, '\n'))
-	case single:
+	case payloadOnly && s.IsPretty() && len(m.Data) > 0 && !bytes.HasSuffix(m.Data, []byte("\n")):
+		return s.Out.WriteDocument(append(m.Data, '\n')) // end the line on a terminal
+	case payloadOnly:
 		return s.Out.WriteDocument(m.Data)
 	}
+
 	heading := "(unnamed)"
 	text := strings.ToValidUTF8(string(m.Data), "\uFFFD")
 	if m.Sender != (bus.UserKey{}) {
@@ -107,7 +112,7 @@ type liveMessage struct {
 	Room    bus.RoomID          `json:"room"`
 	Topic   string              `json:"topic"`
 	Handle  bus.Handle          `json:"handle"`
-	NKey    string              `json:"nkey"` // empty if a responder has not used its name
+	NKey    string              `json:"nkey"` // empty if the responder didn't identify itself
 	Headers []bus.MessageHeader `json:"headers"`
 	Data    []byte              `json:"data"`
 	Text    *string             `json:"text,omitempty"`
@@ -124,6 +129,7 @@ type responseFailure struct {
 	Description string `json:"description"`
 }
 
+// newLiveMessage converts a request or response to its JSON form. Text is set only if the payload is valid UTF-8.
 func newLiveMessage(m client.Message, sender bus.MemberInfo) liveMessage {
 	out := liveMessage{
 		Room: m.Room, Topic: m.Topic, Handle: sender.Handle, Headers: []bus.MessageHeader{}, Data: append([]byte{}, m.Data...),
@@ -131,14 +137,16 @@ func newLiveMessage(m client.Message, sender bus.MemberInfo) liveMessage {
 	if m.Sender != (bus.UserKey{}) {
 		out.NKey = m.Sender.NKey()
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
 		if name == bus.ResponderHeader || name == bus.MessageIDHeader {
-			continue
+			continue // bookkeeping headers aren't printed
 		}
 		for _, value := range m.Header[name] {
 			out.Headers = append(out.Headers, bus.MessageHeader{Name: name, Value: value})
 		}
 	}
+
 	if text := string(m.Data); utf8.ValidString(text) {
 		out.Text = &text
 	}

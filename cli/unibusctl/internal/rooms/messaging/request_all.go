@@ -24,24 +24,27 @@ type requestSummary struct {
 	Skipped   []bus.Handle `json:"skipped,omitempty"` // machines to which nothing was sent
 }
 
-// RequestAll sends a live request, prints the responses until every machine that may read its topic has responded, and then
-// names those that have not.
+// RequestAll sends a live request, prints the responses until every machine user that may read its topic has responded,
+// and then lists those that have not. It returns an error unless all of them report success.
 func (s *Session) RequestAll(ctx context.Context, o RequestOptions) error {
+	// Load the expected responders in the background while the connection is being made.
 	var pending map[string]bus.Handle
 	loaded := make(chan error, 1)
-	go func() { // while the connection is being made
+	go func() {
 		var err error
-		pending, err = s.loadExpected(ctx, o)
+		pending, err = s.loadExpectedResponders(ctx, o)
 		loaded <- err
 	}()
+
 	return s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		err := <-loaded
-		if bus.CodeOf(err) == bus.Unavailable { // withRoom has waited for the cluster meanwhile
-			pending, err = s.loadExpected(ctx, o)
+		if bus.CodeOf(err) == bus.Unavailable { // try again, because withRoom has waited for the cluster meanwhile
+			pending, err = s.loadExpectedResponders(ctx, o)
 		}
 		if err != nil {
 			return err
 		}
+
 		summary, err := s.collectResponses(ctx, r, o, pending)
 		if err != nil {
 			return err
@@ -50,23 +53,27 @@ func (s *Session) RequestAll(ctx context.Context, o RequestOptions) error {
 	})
 }
 
-// loadExpected returns the handles of the machines that should respond to a request, by nkey. It fails if there are none.
-func (s *Session) loadExpected(ctx context.Context, o RequestOptions) (map[string]bus.Handle, error) {
+// loadExpectedResponders returns the usernames of the machine users that should respond to a request, by nkey. It fails
+// if there are none.
+func (s *Session) loadExpectedResponders(ctx context.Context, o RequestOptions) (map[string]bus.Handle, error) {
 	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
+
 	machines, err := s.API.Responders(ctx, o.Room, o.Topic)
-	if bus.CodeOf(err) == bus.NotFound { // of the route, because withRoom reports a missing room first
+	if bus.CodeOf(err) == bus.NotFound {
+		// The missing thing is the API route. If it were the room, withRoom would report that first.
 		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8 (storage format version): %w", err).
 			WithHint("upgrade the nodes, and then run: unibusctl cluster rollout finish")
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	expected := make(map[string]bus.Handle, len(machines))
 	for _, m := range machines {
 		expected[m.NKey] = m.Handle
 	}
-	delete(expected, s.API.Key().NKey())
+	delete(expected, s.API.Key().NKey()) // the requester doesn't respond to itself
 	if len(expected) == 0 {
 		return nil, errNoMachines(o)
 	}
@@ -79,38 +86,43 @@ func errNoMachines(o RequestOptions) error {
 		WithHint("unibusctl room members %s --machines", o.Room)
 }
 
-// collectResponses sends the request, and removes each machine that responds from pending. Other responses are printed, but
-// not counted.
+// collectResponses sends a request and prints its responses, until every machine user in pending has responded or the
+// time is up. pending maps nkeys to usernames, and each user is removed from it on responding. Responses from anyone
+// else are printed, but not counted in the summary.
 func (s *Session) collectResponses(
 	ctx context.Context, r *client.Room, o RequestOptions, pending map[string]bus.Handle,
 ) (requestSummary, error) {
 	summary := requestSummary{Expected: len(pending), Failed: []bus.Handle{}}
 	opts := client.RequestOptions{Header: nats.Header{}, Idle: o.Idle}
 	maps.Copy(opts.Header, o.Header)
-	opts.Header.Set(bus.OneEachHeader, "true")
+	opts.Header.Set(bus.OneEachHeader, "true") // ask for only the first response of each responder
+
 	names := newSyncMemberCache(s, r)
 	names.cache.byKey = make(map[bus.UserKey]bus.MemberInfo)
-	waiting, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
+
+	waitCtx, cancel := s.WithTimeout(ctx, defaultRequestTimeout)
 	defer cancel()
-	for m, err := range r.RequestMany(waiting, o.Topic, o.Data, opts) {
+	for m, err := range r.RequestMany(waitCtx, o.Topic, o.Data, opts) {
 		if errors.Is(err, client.ErrNoResponders) || errors.Is(err, context.DeadlineExceeded) {
-			break
+			break // whoever is still pending is reported as missing
 		}
 		if err != nil {
 			return summary, err
 		}
+
 		nkey := m.Header.Get(bus.ResponderHeader)
 		handle, isPending := pending[nkey]
 		if isPending {
-			names.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle}
+			names.cache.byKey[m.Sender] = bus.MemberInfo{Handle: handle} // the name is known, so save a lookup
 		}
-		if err := s.printResponse(ctx, m, names, false); err != nil {
+		if err := s.printResponse(ctx, m, names, false /* payloadOnly */); err != nil {
 			return summary, err
 		}
 		if nkey == "" {
 			s.Infof("WARNING: a response didn't identify its sender, so it isn't counted for any machine. Further anonymous responses " +
 				"are dropped. See: unibusctl help requests")
 		}
+
 		if isPending && m.Err() != nil {
 			summary.Failed = append(summary.Failed, handle)
 		}
@@ -119,13 +131,15 @@ func (s *Session) collectResponses(
 			break
 		}
 	}
+
 	slices.Sort(summary.Failed)
 	summary.Responded = summary.Expected - len(pending)
 	summary.Missing = append([]bus.Handle{}, slices.Sorted(maps.Values(pending))...)
 	return summary, nil
 }
 
-// reportSummary prints the machines that have not responded. It returns an error unless all have responded with success.
+// reportSummary prints which machine users didn't respond to a request or were skipped. It returns an error if any user
+// didn't respond or reported a failure.
 func (s *Session) reportSummary(room bus.RoomID, summary requestSummary) error {
 	if s.JSON {
 		if err := s.PrintJSONLine(summary); err != nil {
@@ -143,6 +157,7 @@ func (s *Session) reportSummary(room bus.RoomID, summary requestSummary) error {
 			return err
 		}
 	}
+
 	machines := term.Pluralize(summary.Expected, "machine")
 	skipped := ""
 	if len(summary.Skipped) > 0 {

@@ -19,47 +19,54 @@ import (
 // maxBatch limits the requests that are open at once.
 const maxBatch = 500
 
-// BatchOptions says how a request goes through the machines of a room.
+// BatchOptions controls how a request is sent to the machine users of a room, a few at a time.
 type BatchOptions struct {
-	Size          int // how many have a request at a time; 0: as many as possible
+	Size          int // maximum number of open requests; 0: as many as possible
 	StopOnFailure bool
 }
 
-// target is a machine with the topic of its request.
-type target struct {
+// requestTarget is a machine user, with the topic of the request that is meant for it.
+type requestTarget struct {
 	bus.MemberInfo
-	topic  string
-	topics *bus.TopicPermissions // with {handle} filled in
+	topic       string
+	permissions *bus.TopicPermissions // with {handle} filled in
 }
 
-// RequestEach sends each machine a request of its own, under o.Topic with the machine's handle for bus.HandlePlaceholder. It
-// goes by the order of the handles, and prints like RequestAll.
+// RequestEach sends a separate request to each machine user of a room, in order of username. Each request's topic is
+// o.Topic, with the username in place of bus.HandlePlaceholder. RequestEach prints the responses, and then lists the
+// users that didn't respond.
 func (s *Session) RequestEach(ctx context.Context, o RequestOptions, batch BatchOptions) error {
 	return s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		targets, err := s.loadTargets(ctx, o)
 		if err != nil {
 			return err
 		}
-		if reader := findReaderOfOthers(targets); reader != "" {
+
+		// Only topic permissions keep a machine user from running the requests that are meant for the others.
+		if reader := findCrossReader(targets); reader != "" {
 			err := s.Confirm(fmt.Sprintf("machine user %s can read other machines' topics, and could receive their requests too. Send anyway?", reader))
 			if err != nil {
 				return fmt.Errorf("machine user %s lacks topic permissions of its own, and could run every request meant for other machines: %w", reader, err)
 			}
 		}
+
 		summary, err := s.requestInBatches(ctx, r, o, batch, targets)
 		reportErr := s.reportSummary(o.Room, summary) // also after an error, because some machines have acted
 		return cmp.Or(err, reportErr)
 	})
 }
 
-// loadTargets returns the active machines that write in the room and may read their own topic. It fails if there are none.
-func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []target, err error) {
+// loadTargets returns the machine users to which RequestEach sends a request, sorted by username. They are the room's
+// active machine users that may publish and may read their own request's topic. It fails if there are none.
+func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []requestTarget, err error) {
 	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
-	members, err := s.API.Members(ctx, o.Room, false)
+
+	members, err := s.API.Members(ctx, o.Room, false /* include former members */)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, m := range members {
 		if m.SignPub == s.API.Key() {
 			if m.Topics != nil { // a limited member does not see the topics of other members
@@ -67,37 +74,43 @@ func (s *Session) loadTargets(ctx context.Context, o RequestOptions) (targets []
 			}
 			continue
 		}
-		to := target{m, strings.ReplaceAll(o.Topic, bus.HandlePlaceholder, string(m.Handle)), m.Topics.Expand(m.Handle)}
+
+		target := requestTarget{m, strings.ReplaceAll(o.Topic, bus.HandlePlaceholder, string(m.Handle)), m.Topics.Expand(m.Handle)}
 		isActive := m.UserStatus == bus.Active && !m.Expired && m.Status == bus.Present
-		if !m.Kind().MustRespond() || !isActive || !m.Role.MayPublish() || !to.topics.MaySubscribe(to.topic) {
+		if !m.Kind().MustRespond() || !isActive || !m.Role.MayPublish() || !target.permissions.MaySubscribe(target.topic) {
 			continue
 		}
-		if _, err := bus.ParseTopic(to.topic); err != nil {
+		if _, err := bus.ParseTopic(target.topic); err != nil {
 			return nil, err
 		}
-		targets = append(targets, to)
+		targets = append(targets, target)
 	}
+
 	if len(targets) == 0 {
 		return nil, errNoMachines(o)
 	}
-	slices.SortFunc(targets, func(a, b target) int { return cmp.Compare(a.Handle, b.Handle) })
+	slices.SortFunc(targets, func(a, b requestTarget) int { return cmp.Compare(a.Handle, b.Handle) })
 	return targets, nil
 }
 
-// findReaderOfOthers returns a machine that may read the request for another machine, or "".
-func findReaderOfOthers(targets []target) bus.Handle {
+// findCrossReader returns a machine user whose permissions let it read a request meant for another target, or "" if
+// there is none.
+func findCrossReader(targets []requestTarget) bus.Handle {
 	for _, reader := range targets {
-		if slices.ContainsFunc(targets, func(to target) bool { return to.NKey != reader.NKey && reader.topics.MaySubscribe(to.topic) }) {
+		if slices.ContainsFunc(targets, func(other requestTarget) bool {
+			return other.NKey != reader.NKey && reader.permissions.MaySubscribe(other.topic)
+		}) {
 			return reader.Handle
 		}
 	}
 	return ""
 }
 
-// requestInBatches starts the next request whenever a request has ended. After an error, or a machine's failure that is to
-// stop the batch, it starts no more requests and only waits for the open ones.
+// requestInBatches sends a request to each target, with up to batch.Size requests open at a time, and combines their
+// results. After an error, or a failed or missing response with batch.StopOnFailure, it starts no more requests, waits
+// for the open ones, and reports the remaining targets as skipped.
 func (s *Session) requestInBatches(
-	ctx context.Context, r *client.Room, o RequestOptions, batch BatchOptions, targets []target,
+	ctx context.Context, r *client.Room, o RequestOptions, batch BatchOptions, targets []requestTarget,
 ) (total requestSummary, err error) {
 	type outcome struct {
 		requestSummary
@@ -105,36 +118,40 @@ func (s *Session) requestInBatches(
 	}
 	total = requestSummary{Expected: len(targets), Failed: []bus.Handle{}, Missing: []bus.Handle{}}
 	outcomes := make(chan outcome)
-	size := min(cmp.Or(batch.Size, maxBatch), maxBatch)
+	maxOpen := min(cmp.Or(batch.Size, maxBatch), maxBatch)
+
+	// Each iteration starts as many requests as it may, and then waits for one to finish.
 	for open := 0; ; open-- {
 		isStoppedByFailure := batch.StopOnFailure && len(total.Failed)+len(total.Missing) > 0
 		isStopped := err != nil || ctx.Err() != nil || isStoppedByFailure
-		for ; !isStopped && open < size && len(targets) > 0; open++ {
-			to := targets[0]
+		for ; !isStopped && open < maxOpen && len(targets) > 0; open++ {
+			target := targets[0]
 			targets = targets[1:]
-			one := o
-			one.Topic = to.topic
+			request := o
+			request.Topic = target.topic
 			go func() {
-				summary, err := s.collectResponses(ctx, r, one, map[string]bus.Handle{to.NKey: to.Handle})
+				summary, err := s.collectResponses(ctx, r, request, map[string]bus.Handle{target.NKey: target.Handle})
 				if err != nil {
-					summary.Missing = []bus.Handle{to.Handle}
+					summary.Missing = []bus.Handle{target.Handle}
 				}
 				outcomes <- outcome{summary, err}
 			}()
 		}
+
 		if open == 0 {
 			break
 		}
-		one := <-outcomes
-		total.Responded += one.Responded
-		total.Failed = append(total.Failed, one.Failed...)
-		total.Missing = append(total.Missing, one.Missing...)
-		err = cmp.Or(err, one.err)
+		result := <-outcomes
+		total.Responded += result.Responded
+		total.Failed = append(total.Failed, result.Failed...)
+		total.Missing = append(total.Missing, result.Missing...)
+		err = cmp.Or(err, result.err)
 	}
+
 	slices.Sort(total.Failed)
 	slices.Sort(total.Missing)
-	for _, to := range targets {
-		total.Skipped = append(total.Skipped, to.Handle)
+	for _, target := range targets {
+		total.Skipped = append(total.Skipped, target.Handle)
 	}
 	return total, cmp.Or(err, ctx.Err())
 }

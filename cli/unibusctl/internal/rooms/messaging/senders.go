@@ -11,18 +11,18 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file finds the handles of senders. Messages have only their keys.
+// This file finds the usernames of senders, because messages carry only their keys.
 
 // memberCache resolves sender keys to room members. It is not safe for concurrent use.
 type memberCache struct {
 	*Session
 	room     *client.Room
-	byKey    map[bus.UserKey]bus.MemberInfo // with former members
+	byKey    map[bus.UserKey]bus.MemberInfo // includes former members
 	loadedAt time.Time                      // when the whole list was last requested
 
 	// A room's history can be full of former members, so lookups that probably find no present member are limited.
-	rechecks lookupLimiter // of former members, who may have returned
-	misses   lookupLimiter // of senders about whom the nodes have said nothing
+	formerMemberLookups lookupLimiter // former members are looked up again, because they may have returned
+	failedLookups       lookupLimiter // senders that the last lookup didn't find
 
 	// expectsFewSenders makes the cache look up the first senders one by one. Otherwise one request to a fleet would make each
 	// host load the list of all hosts.
@@ -31,8 +31,8 @@ type memberCache struct {
 }
 
 const (
-	// memberRefreshInterval is the minimum time between two lookups of the same sender, and maxLookups the most that a
-	// lookupLimiter allows in that time.
+	// memberRefreshInterval is the minimum time between two lookups of the same sender. maxLookups is the number of
+	// lookups that a lookupLimiter allows in that time.
 	memberRefreshInterval = time.Minute
 	maxLookups            = 8
 
@@ -44,67 +44,77 @@ const (
 // lookupLimiter maps senders to the time of their last lookup, so that one sender does not delay the lookup of another.
 type lookupLimiter map[bus.UserKey]time.Time
 
-// isOpen reports whether allow would allow a lookup.
-func (l lookupLimiter) isOpen(k bus.UserKey, now time.Time, pause time.Duration) bool {
-	maps.DeleteFunc(l, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= pause })
-	_, asked := l[k]
-	return !asked && len(l) < maxLookups
+// wouldAllow reports whether key may be looked up, without recording a lookup. It forgets lookups older than interval.
+func (l lookupLimiter) wouldAllow(key bus.UserKey, now time.Time, interval time.Duration) bool {
+	maps.DeleteFunc(l, func(_ bus.UserKey, at time.Time) bool { return now.Sub(at) >= interval })
+	_, isRecent := l[key]
+	return !isRecent && len(l) < maxLookups
 }
 
-// allow reports whether the sender k may be looked up, and records the lookup.
-func (l *lookupLimiter) allow(k bus.UserKey, now time.Time, pause time.Duration) bool {
-	if !l.isOpen(k, now, pause) {
+// allow reports whether the sender with this key may be looked up, and if so records the lookup.
+func (l *lookupLimiter) allow(key bus.UserKey, now time.Time, interval time.Duration) bool {
+	if !l.wouldAllow(key, now, interval) {
 		return false
 	}
 	if *l == nil {
 		*l = lookupLimiter{}
 	}
-	(*l)[k] = now
+	(*l)[key] = now
 	return true
 }
 
-// lookupSender returns the present member with that key. The result is empty if there is none, or if the nodes do not say.
-func (m *memberCache) lookupSender(ctx context.Context, k bus.UserKey) bus.MemberInfo {
-	if k == bus.SystemKey() {
+// lookupSender returns the current room member with this key, asking the cluster if necessary and if the rate limits
+// allow. The result is empty if the sender is not a current member, or couldn't be looked up.
+func (m *memberCache) lookupSender(ctx context.Context, key bus.UserKey) bus.MemberInfo {
+	if key == bus.SystemKey() {
 		return bus.MemberInfo{Handle: bus.SystemHandle}
 	}
-	switch who, known := m.byKey[k]; {
-	case who.Status == bus.Present:
-	case known && m.rechecks.allow(k, m.Now(), memberRefreshInterval):
-		_ = m.load(ctx, client.MemberQuery{User: k.NKey()}) // after an error, the sender stays a former member
-	case !known && m.misses.isOpen(k, m.Now(), memberRefreshInterval):
-		_ = m.loadUnknown(ctx, k) // after an error, the caller shows the key
+
+	switch member, known := m.byKey[key]; {
+	case member.Status == bus.Present: // cached, so no lookup is needed
+	case known && m.formerMemberLookups.allow(key, m.Now(), memberRefreshInterval):
+		_ = m.load(ctx, client.MemberQuery{User: key.NKey()}) // a former member may have returned; on error, keep the cached status
+	case !known && m.failedLookups.wouldAllow(key, m.Now(), memberRefreshInterval):
+		_ = m.loadUnknown(ctx, key) // after an error, the caller shows the key
 	}
-	if who := m.byKey[k]; who.Status == bus.Present {
-		return who
+
+	if member := m.byKey[key]; member.Status == bus.Present {
+		return member
 	}
 	return bus.MemberInfo{}
 }
 
-// loadUnknown asks for a sender who is not in the cache. From time to time it asks for all members, because the hosts of a fleet
-// arrive together.
-func (m *memberCache) loadUnknown(ctx context.Context, k bus.UserKey) error {
-	query := client.MemberQuery{User: k.NKey()}
+// loadUnknown looks up a sender who is not in the cache. If the sender still isn't found, that counts against the rate
+// limit for failed lookups.
+func (m *memberCache) loadUnknown(ctx context.Context, key bus.UserKey) error {
+	query := client.MemberQuery{User: key.NKey()}
+
+	// From time to time, load all members instead of one, because many hosts of a fleet tend to appear together.
 	hasFewSenders := m.expectsFewSenders && len(m.byKey) < maxLookups/2
 	if !hasFewSenders && m.Now().Sub(m.loadedAt) >= memberRefreshInterval/maxLookups {
 		query.User = ""
 		m.loadedAt = m.Now()
 	}
+
 	err := m.load(ctx, query)
-	if _, found := m.byKey[k]; !found {
-		m.misses.allow(k, m.Now(), memberRefreshInterval)
+	if _, found := m.byKey[key]; !found {
+		m.failedLookups.allow(key, m.Now(), memberRefreshInterval)
 	}
 	return err
 }
 
+// load adds the current and former members that match query to the cache. A query for all users replaces the cache's
+// contents.
 func (m *memberCache) load(ctx context.Context, query client.MemberQuery) error {
 	ctx, cancel := m.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
+
 	query.All = true
 	members, err := m.API.FindMembers(ctx, m.room.ID(), query)
 	if err != nil {
 		return err
 	}
+
 	if m.byKey == nil || query.User == "" {
 		m.byKey = map[bus.UserKey]bus.MemberInfo{}
 	}
@@ -115,32 +125,36 @@ func (m *memberCache) load(ctx context.Context, query client.MemberQuery) error 
 	return nil
 }
 
-// findName returns the name of a present or former member, or "" if the nodes do not know k. It has no limit on lookups.
-func (m *memberCache) findName(ctx context.Context, k bus.UserKey) (string, error) {
-	if k == bus.SystemKey() {
+// findName returns the name of the current or former member with this key, or "" if the cluster doesn't know the key.
+// Unlike lookupSender, it is not rate limited.
+func (m *memberCache) findName(ctx context.Context, key bus.UserKey) (string, error) {
+	if key == bus.SystemKey() {
 		return string(bus.SystemHandle), nil
 	}
-	if _, known := m.byKey[k]; !known {
-		if err := m.loadUnknown(ctx, k); err != nil {
+	if _, known := m.byKey[key]; !known {
+		if err := m.loadUnknown(ctx, key); err != nil {
 			return "", err
 		}
 	}
-	return m.byKey[k].DisplayName(), nil
+	return m.byKey[key].DisplayName(), nil
 }
 
-// senderName returns the value of UNIBUS_SENDER. A command may base decisions on that name, so senderName waits for find, and
-// warns if it must return the key instead.
-func (s *Session) senderName(ctx context.Context, k bus.UserKey, find func(context.Context, bus.UserKey) (string, error)) string {
+// senderName returns the sender's name for a command's UNIBUS_SENDER variable. A command may base decisions on that
+// name, so senderName retries findName for up to senderNameTimeout while the cluster is unavailable. If it finds no
+// name, it warns and returns the sender's nkey.
+func (s *Session) senderName(ctx context.Context, key bus.UserKey, findName func(context.Context, bus.UserKey) (string, error)) string {
 	ctx, cancel := context.WithTimeout(ctx, senderNameTimeout)
 	defer cancel()
-	name, err := find(ctx, k)
+
+	name, err := findName(ctx, key)
 	for delay := 250 * time.Millisecond; bus.CodeOf(err) == bus.Unavailable && ctx.Err() == nil; delay = min(2*delay, 4*time.Second) {
 		pause(ctx, delay)
-		name, err = find(ctx, k)
+		name, err = findName(ctx, key)
 	}
+
 	if name == "" {
-		s.WarnAlways("UNIBUS_SENDER is the key %s, because the sender's username couldn't be looked up: %v", k.NKey(),
+		s.WarnAlways("UNIBUS_SENDER is the key %s, because the sender's username couldn't be looked up: %v", key.NKey(),
 			cmp.Or(err, error(bus.E(bus.NotFound, "the sender is no longer a member of the room"))))
 	}
-	return cmp.Or(name, k.NKey())
+	return cmp.Or(name, key.NKey())
 }
