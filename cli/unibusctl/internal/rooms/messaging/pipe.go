@@ -95,7 +95,7 @@ func (s *Session) Pipe(ctx context.Context, requestedRooms []PipeRoom, responder
 	if err := p.subscribeAll(ctx, me.Rooms); err != nil {
 		return err
 	}
-	return causeOr(ctx, p.publishStdin(ctx, roomUpdates))
+	return preferCancelCause(ctx, p.publishStdin(ctx, roomUpdates))
 }
 
 // subscribeAll subscribes to each wanted room that has no subscription yet, and prints the list of rooms if it has

@@ -31,31 +31,35 @@ type Session struct {
 // withRoom connects to the cluster, opens room id and calls do with it. It cancels do's context if the user loses access to
 // the room or the user's key is revoked.
 func (s *Session) withRoom(ctx context.Context, id bus.RoomID, do roomFunc) error {
-	return s.useRoom(ctx, id, (*client.Conn).Close, do)
+	return s.withRoomAndDisconnect(ctx, id, (*client.Conn).Close, do)
 }
 
 type roomFunc func(ctx context.Context, r *client.Room, o *outageReporter) error
 
-// useRoom is like withRoom, and ends the connection with disconnect.
-func (s *Session) useRoom(ctx context.Context, id bus.RoomID, disconnect func(*client.Conn), do roomFunc) error {
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	o := &outageReporter{Console: s.Console, cancel: end}
+// withRoomAndDisconnect connects to the cluster, opens room id and calls do with it. Afterwards it closes the
+// connection by calling disconnect. It cancels do's context if the user loses access to the room or the user's key is
+// revoked.
+func (s *Session) withRoomAndDisconnect(ctx context.Context, id bus.RoomID, disconnect func(*client.Conn), do roomFunc) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+
+	outages := &outageReporter{Console: s.Console, cancel: cancel}
 	conn, err := s.Dial(ctx, func(cfg *client.DialConfig) {
 		cfg.Prefetch = []bus.RoomID{id}
-		cfg.OnStatus = o.handleStatus
-		cfg.OnMissed = o.handleMissed
+		cfg.OnStatus = outages.handleStatus
+		cfg.OnMissed = outages.handleMissed
 		cfg.OnRooms = newTopicWatcher(s.Console, id).handleRooms
 	})
 	if err != nil {
 		return err
 	}
 	defer disconnect(conn)
+
 	r, err := s.openRoom(ctx, conn, id)
 	if err != nil {
 		return err
 	}
-	return causeOr(ctx, do(ctx, r, o))
+	return preferCancelCause(ctx, do(ctx, r, outages))
 }
 
 // openRoomTimeout outlasts two leader elections of up to 9 s each, because the first can end in a split vote.
@@ -71,21 +75,23 @@ type roomOpener interface {
 func (s *Session) openRoom(ctx context.Context, conn roomOpener, id bus.RoomID) (*client.Room, error) {
 	reqCtx, cancel := s.WithTimeout(ctx, openRoomTimeout)
 	defer cancel()
+
 	r, err := conn.Room(reqCtx, id)
-	for why := err; bus.CodeOf(err) == bus.Unavailable; r, err = conn.Room(reqCtx, id) {
+	for firstErr := err; bus.CodeOf(err) == bus.Unavailable; r, err = conn.Room(reqCtx, id) {
 		select {
 		case <-reqCtx.Done():
-			return nil, why // more informative than a timeout
+			return nil, firstErr // more informative than a timeout
 		case <-time.After(time.Second / 2):
 		}
 	}
 	return r, err
 }
 
-// causeOr returns the connection error that cancelled ctx, if there is one, and otherwise err.
-func causeOr(ctx context.Context, err error) error {
-	if why := new(bus.Error); err != nil && errors.As(context.Cause(ctx), &why) {
-		return why
+// preferCancelCause returns err, unless err is not nil and ctx was canceled by a bus.Error such as a revoked key. It
+// then returns that cause.
+func preferCancelCause(ctx context.Context, err error) error {
+	if cause := new(bus.Error); err != nil && errors.As(context.Cause(ctx), &cause) {
+		return cause
 	}
 	return err
 }
@@ -101,40 +107,47 @@ type outageReporter struct {
 	cancel         context.CancelCauseFunc
 	subscribedRoom atomic.Pointer[client.Room] // the subscribed room, whose messages are missed meanwhile; nil: none
 
-	since     time.Time // start of the outage; zero: connected
-	warnTimer *time.Timer
+	outageStart time.Time // start of the outage; zero: connected
+	warnTimer   *time.Timer
 }
 
-func (o *outageReporter) handleStatus(s client.Status) {
-	switch s {
+// handleStatus tells the user about changes in the connection's status. It reports an outage only after
+// outageWarningDelay, and cancels the command if the user's key is revoked.
+func (o *outageReporter) handleStatus(status client.Status) {
+	switch status {
 	case client.Suspended:
 		o.stopWarning()
 		o.Infof("WARNING: you are suspended. This command will wait, and continue once an admin lifts the suspension")
+
 	case client.Disconnected, client.Refused:
-		if o.since.IsZero() {
-			o.since = o.Now()
+		if o.outageStart.IsZero() {
+			o.outageStart = o.Now()
 		}
 		o.stopWarning()
-		why := "no server answers; trying again"
-		if s == client.Refused {
-			why = "the servers refused your login, for example because your access has expired; trying again"
+		warning := "no server answers; trying again"
+		if status == client.Refused {
+			warning = "the servers refused your login, for example because your access has expired; trying again"
 		}
-		o.warnTimer = time.AfterFunc(outageWarningDelay, func() { o.Infof("WARNING: %s", why) })
+		o.warnTimer = time.AfterFunc(outageWarningDelay, func() { o.Infof("WARNING: %s", warning) })
+
 	case client.Connected:
-		if o.since.IsZero() {
+		if o.outageStart.IsZero() {
 			return
 		}
-		warned := !o.warnTimer.Stop()
-		downtime := o.Now().Sub(o.since).Round(time.Millisecond)
-		o.since = time.Time{}
+		warned := !o.warnTimer.Stop() // Stop returns false if the timer has already fired
+		downtime := o.Now().Sub(o.outageStart).Round(time.Millisecond)
+		o.outageStart = time.Time{}
+
 		if r := o.subscribedRoom.Load(); r != nil && !r.Durable() {
 			o.Infof("connected again after %s: room %s does not store messages, so you have missed those sent meanwhile",
 				downtime, r.ID())
 		} else if warned {
 			o.Infof("connected again after %s", downtime)
 		}
+
 	case client.Revoked:
 		o.cancel(RevokedError())
+
 	case client.Closed:
 		o.stopWarning()
 	}
@@ -152,6 +165,8 @@ func (o *outageReporter) stopWarning() {
 	}
 }
 
+// handleMissed warns that messages were missed. If that is because the user has lost access to the room, it cancels the
+// command instead.
 func (o *outageReporter) handleMissed(_ bus.RoomID, why error) {
 	if bus.CodeOf(why) == bus.Forbidden {
 		o.cancel(why)
@@ -172,39 +187,45 @@ type From struct {
 
 // ParseFrom parses the value of --from: "now", "start", a sequence number, a cursor of the form NEXT@TIME, or a time that
 // parseTime accepts.
-func ParseFrom(s string, parseTime func(string) (time.Time, error)) (From, error) {
-	switch s {
+func ParseFrom(value string, parseTime func(string) (time.Time, error)) (From, error) {
+	switch value {
 	case "now":
-		return From{text: s, start: client.FromNow()}, nil
+		return From{text: value, start: client.FromNow()}, nil
 	case "start":
-		return From{text: s, start: client.FromStart()}, nil
+		return From{text: value, start: client.FromStart()}, nil
 	}
-	if seq, err := strconv.ParseUint(s, 10, 62); err == nil {
+
+	if seq, err := strconv.ParseUint(value, 10, 62); err == nil {
 		return From{
-			text: s, start: client.FromSequence(seq), query: client.MessageQuery{After: max(seq, 1) - 1},
+			text: value, start: client.FromSequence(seq), query: client.MessageQuery{After: max(seq, 1) - 1},
 			isCursor: true,
 		}, nil
 	}
-	if next, at, ok := strings.Cut(s, "@"); ok && next != "" {
-		return parseCursor(s, next, at)
+
+	if next, at, ok := strings.Cut(value, "@"); ok && next != "" {
+		return parseCursor(value, next, at)
 	}
-	at, err := parseTime(s)
-	return From{text: s, start: client.FromTime(at), query: client.MessageQuery{Since: at}}, err
+
+	at, err := parseTime(value)
+	return From{text: value, start: client.FromTime(at), query: client.MessageQuery{Since: at}}, err
 }
 
-// resolveFrom disambiguates a numeric --from. 20261224 is a sequence number if the room has had that many
-// messages, and otherwise a date.
+// resolveFrom decides whether a numeric --from is a sequence number or a date. For example, 20261224 is a sequence
+// number if the room has had that many messages, and otherwise a date. Other values are returned unchanged.
 func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (From, error) {
 	seq, err := strconv.ParseUint(from.text, 10, 62)
 	if err != nil || !r.Durable() {
 		return from, nil
 	}
+
 	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	next, _, err := r.Cursor(ctx, client.FromNow())
 	if err != nil || seq <= next {
 		return from, err
 	}
+
+	// The number is beyond the room's last message.
 	if day, err := bus.ParseTime(from.text); err == nil {
 		s.Infof("room %s ends with message %d, so assuming that %s is a date rather than a sequence number", r.ID(), next-1, from.text)
 		return From{text: from.text, start: client.FromTime(day), query: client.MessageQuery{Since: day}}, nil
@@ -215,17 +236,18 @@ func (s *Session) resolveFrom(ctx context.Context, r *client.Room, from From) (F
 }
 
 // maxInFlightLines limits how many lines of stdin may await their acknowledgement. It is below the limit of
-// client.Room, so Send does not block.
+// client.Room, so PublishAsync does not block.
 const maxInFlightLines = 128
 
-// Publish sends one message to a room.
+// Publish sends one message to a room, waits until the servers have accepted it, and prints a receipt.
 func (s *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
-	return s.useRoom(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+	return s.withRoomAndDisconnect(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
+
 		err := s.awaitAck(ctx, r, r.PublishAsync(ctx, o))
 		if err == nil && !r.Durable() && s.IsPretty() {
-			return s.Printf("%s", Receipt(id, 0))
+			return s.Printf("%s", Receipt(id, 0)) // awaitAck prints this receipt only for durable rooms
 		}
 		return err
 	})
@@ -233,7 +255,7 @@ func (s *Session) Publish(ctx context.Context, id bus.RoomID, o client.OutgoingM
 
 // PublishQuietly is like Publish, but prints nothing.
 func (s *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.OutgoingMessage) error {
-	return s.useRoom(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
+	return s.withRoomAndDisconnect(ctx, id, (*client.Conn).CloseNow, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 		ctx, cancel := s.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 		_, err := r.PublishAsync(ctx, o).Wait(ctx)
@@ -243,7 +265,7 @@ func (s *Session) PublishQuietly(ctx context.Context, id bus.RoomID, o client.Ou
 
 // LineOptions says how the lines of stdin become messages.
 type LineOptions struct {
-	Topic  string // of a line that names none
+	Topic  string // topic for lines that don't specify one
 	AsJSON bool
 	// ReplacesExportedTopic makes Topic apply also to the lines of history --json, although each of them names a topic.
 	ReplacesExportedTopic bool
@@ -267,27 +289,31 @@ type linePublisher struct {
 	inFlight []*client.PublishFuture
 	sent     int
 
-	lineNumber int // of the line of stdin that was read last
+	lineNumber int // number of the last line read from stdin
 }
 
+// run publishes the lines of stdin until the input ends, a message fails or ctx is canceled. At the end of the input,
+// it waits for the remaining acknowledgements.
 func (p *linePublisher) run(ctx context.Context) error {
 	lines, readErr := p.readStdinLines(ctx, maxExportedLine)
 	for {
+		// Wait for the next line, or for the result of the oldest message in flight.
 		var line stdinLine
 		var more bool
-		var answered <-chan struct{}
+		var oldestDone <-chan struct{}
 		if len(p.inFlight) > 0 {
-			answered = p.inFlight[0].Done()
+			oldestDone = p.inFlight[0].Done()
 		}
 		select {
 		case line, more = <-lines:
-		case <-answered:
+		case <-oldestDone:
 			if err := p.drain(ctx, len(p.inFlight)-1); err != nil {
 				return err
 			}
 			continue
 		case <-ctx.Done():
 		}
+
 		if ctx.Err() != nil {
 			p.Infof("%s sent; %d more may have been sent", term.CountWere(p.sent, "message"), len(p.inFlight))
 			return ctx.Err()
@@ -299,6 +325,7 @@ func (p *linePublisher) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if err := p.drain(ctx, 0); err != nil {
 		return err
 	}
@@ -311,24 +338,28 @@ func (p *linePublisher) run(ctx context.Context) error {
 	return nil
 }
 
-// send publishes one line of stdin as a message. It skips blank lines.
+// send publishes one line of stdin as a message, and skips blank lines. In a durable room, and for the first message in
+// any room, it waits for the result and retries while the room is full. Otherwise it waits only if too many messages
+// are in flight.
 func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	p.lineNumber++
-	o := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}
+	out := client.OutgoingMessage{Topic: p.Topic, Data: []byte(line.text)}
 	err := line.err
 	if err == nil && strings.TrimSpace(line.text) == "" {
 		return nil
 	}
 	if err == nil && p.AsJSON {
-		o, err = p.parseJSON(line.text)
+		out, err = p.parseJSON(line.text)
 	}
 	if err != nil {
+		// Finish the earlier messages first, so that the count is accurate.
 		err = errors.Join(p.drain(ctx, 0), err)
 		p.Infof("%s sent before this line, and no message after it", term.CountWere(p.sent, "message"))
 		return err
 	}
+
 	for warned := false; ; warned = true {
-		p.inFlight = append(p.inFlight, p.room.PublishAsync(ctx, o))
+		p.inFlight = append(p.inFlight, p.room.PublishAsync(ctx, out))
 		if !p.room.Durable() && p.sent > 0 {
 			return p.drain(ctx, maxInFlightLines)
 		}
@@ -337,6 +368,7 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 		if bus.CodeOf(err) != bus.Conflict || !errors.Is(err, client.ErrRoomFull) {
 			return p.completeOldest(err)
 		}
+
 		p.inFlight = nil
 		if !warned {
 			p.Infof("WARNING: %v; still trying", err)
@@ -349,25 +381,26 @@ func (p *linePublisher) send(ctx context.Context, line stdinLine) error {
 	}
 }
 
-// parseJSON parses a line into a message to send. A line from history --json or sub --json is accepted
-// whichever room it names.
+// parseJSON parses a JSON line of stdin into a message to send. A line that names another room is rejected, unless it
+// is the output of history --json or sub --json.
 func (p *linePublisher) parseJSON(line string) (client.OutgoingMessage, error) {
-	o := client.OutgoingMessage{Topic: p.Topic}
-	room, err := parseOutgoing(line, p.lineNumber, &o)
+	out := client.OutgoingMessage{Topic: p.Topic}
+	room, err := parseOutgoing(line, p.lineNumber, &out)
 	switch {
 	case err != nil && isExported(line):
-		o, err = parseExported(line)
-		if p.ReplacesExportedTopic || o.Topic == "" {
-			o.Topic = p.Topic
+		// Exported messages have extra fields, which parseOutgoing rejects.
+		out, err = parseExported(line)
+		if p.ReplacesExportedTopic || out.Topic == "" {
+			out.Topic = p.Topic
 		}
-	case err != nil:
+	case err != nil: // returned below
 	case room != "" && room != p.room.ID():
 		err = bus.E(bus.Invalid, "an input line is addressed to room %s, but this command publishes to room %s", room, p.room.ID()).
 			WithHint("to publish to several rooms, use: unibusctl room pipe --json")
-	case o.Data == nil:
+	case out.Data == nil:
 		err = errNoText
 	}
-	return o, err
+	return out, err
 }
 
 // fullRoomRetryInterval is the time between two attempts to send a line to a full room.
@@ -397,11 +430,12 @@ func (p *linePublisher) drain(ctx context.Context, limit int) error {
 	return nil
 }
 
-// awaitAck waits until the servers have accepted a published message, and prints a warning with the reason if that is slow. In
-// a durable room it prints the message's sequence number.
+// awaitAck waits until the servers have accepted a published message, and prints a warning with the reason if that is
+// slow. It then prints a receipt: as JSON with --json, and otherwise only for a durable room.
 func (s *Session) awaitAck(ctx context.Context, r *client.Room, future *client.PublishFuture) error {
 	warnCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
+
 	seq, err := future.Wait(warnCtx)
 	if err != nil && warnCtx.Err() != nil && ctx.Err() == nil {
 		s.Infof("WARNING: %v; still trying", err)
@@ -410,15 +444,17 @@ func (s *Session) awaitAck(ctx context.Context, r *client.Room, future *client.P
 	if err != nil {
 		return err
 	}
+
 	receipt := map[string]any{"room": r.ID(), "seq": seq}
 	if future.WasAlreadyStored() {
 		s.Infof("Already stored: message #%d of room %s has this ID, so the new message was ignored.", seq, r.ID())
 		receipt["already"] = true
 	}
+
 	switch {
 	case s.JSON:
 		return s.PrintJSONLine(receipt)
-	case future.WasAlreadyStored() && s.IsPretty():
+	case future.WasAlreadyStored() && s.IsPretty(): // the notice above is enough
 	case r.Durable() && s.IsPretty():
 		return s.Printf("%s", Receipt(r.ID(), seq))
 	case r.Durable():

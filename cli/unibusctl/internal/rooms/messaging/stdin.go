@@ -27,24 +27,26 @@ type stdinLine struct {
 	err  error // the line is too long, and text is empty
 }
 
-// readStdinLines reads stdin in a goroutine, so that the caller can select on other channels too. The channel is
-// closed at EOF or when ctx ends; readErr then returns nil only if all input was read. A line longer than limit
-// bytes carries its own error, and reading continues.
+// readStdinLines reads stdin in a goroutine, so that the caller can select on other channels too. The channel is closed
+// at EOF or when ctx is canceled; readErr then returns nil only if all input was read. A line longer than limit bytes
+// carries its own error, and reading continues.
 func (s *Session) readStdinLines(ctx context.Context, limit int) (lines <-chan stdinLine, readErr func() error) {
 	out := make(chan stdinLine)
-	var failed error
+	var firstErr error
 	go func() {
 		defer close(out)
+
 		in := stripBOM(bufio.NewReaderSize(s.Stdin(), 64<<10))
 		for {
 			line, err := readLine(in, limit)
 			if err != nil && !errors.Is(err, io.EOF) { // the line may be incomplete
-				failed = err
+				firstErr = err
 				return
 			}
 			if err != nil && line == (stdinLine{}) {
-				return
+				return // end of input
 			}
+
 			select {
 			case out <- line:
 			case <-ctx.Done():
@@ -52,16 +54,19 @@ func (s *Session) readStdinLines(ctx context.Context, limit int) (lines <-chan s
 			}
 		}
 	}()
-	return out, func() error { return cmp.Or(ctx.Err(), failed) }
+	return out, func() error { return cmp.Or(ctx.Err(), firstErr) }
 }
 
-// stripBOM removes a leading byte order mark, which is not part of the first message. It also decodes UTF-16,
-// which Notepad and PowerShell write.
+// stripBOM removes a leading byte order mark, which is not part of the first message. If the mark indicates UTF-16,
+// which Notepad and PowerShell write, the returned reader converts the input to UTF-8.
 func stripBOM(in *bufio.Reader) *bufio.Reader {
-	first, _ := in.Peek(1) // a short first line must not wait for the next one
+	// Peek at only one byte first, so that a short first line doesn't wait for more input. Every mark starts with 0xef
+	// or higher.
+	first, _ := in.Peek(1)
 	if len(first) == 0 || first[0] < 0xef {
 		return in
 	}
+
 	if mark, _ := in.Peek(len("\uFEFF")); string(mark) == "\uFEFF" {
 		_, _ = in.Discard(len(mark))
 	} else if strings.HasPrefix(string(mark), "\xff\xfe") || strings.HasPrefix(string(mark), "\xfe\xff") {
@@ -70,25 +75,28 @@ func stripBOM(in *bufio.Reader) *bufio.Reader {
 	return in
 }
 
-// readLine reads one line. After the last one, the error is io.EOF.
+// readLine reads one line and removes its line ending. A line longer than limit bytes is consumed, and returned as a
+// stdinLine with an error instead of text. The second result is io.EOF at the end of the input.
 func readLine(in *bufio.Reader, limit int) (stdinLine, error) {
 	var line []byte
-	long := false
+	isTooLong := false
 	for {
 		part, err := in.ReadSlice('\n')
-		long = long || len(line)+len(part) > limit+len("\r\n")
-		if !long {
+		isTooLong = isTooLong || len(line)+len(part) > limit+len("\r\n")
+		if !isTooLong {
 			line = append(line, part...)
 		}
 		if errors.Is(err, bufio.ErrBufferFull) {
 			continue
 		}
-		line, readErr := bytes.CutSuffix(line, []byte("\n"))
-		if readErr { // EOF after a newline is reported by the next call
+
+		line, hadNewline := bytes.CutSuffix(line, []byte("\n"))
+		if hadNewline { // EOF after a newline is reported by the next call
 			err = nil
 		}
 		line = bytes.TrimSuffix(line, []byte("\r"))
-		if long || len(line) > limit {
+
+		if isTooLong || len(line) > limit {
 			return stdinLine{err: bus.E(bus.Invalid, "the line is longer than %d KiB, and was not sent",
 				limit>>10).WithHint("unibusctl room put ROOM FILE stores it as a file")}, err
 		}
@@ -127,29 +135,31 @@ var errNoText = bus.E(bus.Invalid, "a line of stdin has neither text nor data as
 
 const exampleLine = `{"room":"ops","topic":"log.n1","text":"disk full"}`
 
-// parseOutgoing parses one JSON input line into o, and returns the room that the line names, if any. o.Data is nil if the line
-// has neither text nor data. Such a line must at least name a topic; programs use `room pipe` to send signals without content.
-func parseOutgoing(line string, number int, o *client.OutgoingMessage) (bus.RoomID, error) {
+// parseOutgoing parses one JSON input line into out, and returns the room that the line names, if any. out.Data is nil
+// if the line has neither text nor data. Such a line must at least name a topic; applications use `room pipe` to send
+// signals without content.
+func parseOutgoing(line string, lineNumber int, out *client.OutgoingMessage) (bus.RoomID, error) {
 	var in outgoingLine
 	if err := decodeOutgoing(line, &in, &in); err != nil {
-		return in.Room, bus.E(bus.Invalid, "stdin line %d is not a valid JSON message: %w", number, err).WithHint(exampleLine)
+		return in.Room, bus.E(bus.Invalid, "stdin line %d is not a valid JSON message: %w", lineNumber, err).WithHint(exampleLine)
 	}
-	return in.Room, in.copyTo(o)
+	return in.Room, in.copyTo(out)
 }
 
-// decodeOutgoing decodes one JSON line into document, rejecting unknown fields. in must point to document itself or to the
-// outgoingLine embedded in it.
+// decodeOutgoing decodes one JSON line into document. It rejects unknown fields, trailing input, and text and data
+// fields that disagree. in must point to document itself or to the outgoingLine embedded in it.
 func decodeOutgoing(line string, document any, in *outgoingLine) error {
-	d := json.NewDecoder(strings.NewReader(line))
-	d.DisallowUnknownFields()
-	err := d.Decode(document)
+	decoder := json.NewDecoder(strings.NewReader(line))
+	decoder.DisallowUnknownFields()
+	err := decoder.Decode(document)
+
 	switch {
 	case !utf8.ValidString(line):
 		err = errors.New("it is not in UTF-8")
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		err = errors.New("it ends too early")
-	case err != nil:
-	case d.More():
+	case err != nil: // keep the decoder's error
+	case decoder.More():
 		err = errors.New("something follows the first object on this line: write each JSON message on a separate line")
 	case in.Text.present && in.Data.present && in.Text.value != string(in.Data.value):
 		err = errors.New("text and data differ")
@@ -157,24 +167,27 @@ func decodeOutgoing(line string, document any, in *outgoingLine) error {
 	return err
 }
 
-// copyTo copies the fields that are present in the input line to o.
-func (l *outgoingLine) copyTo(o *client.OutgoingMessage) error {
+// copyTo copies the input line's payload, ID and headers to out, and also its topic if it has one. It rejects a line
+// with neither a payload nor a topic.
+func (l *outgoingLine) copyTo(out *client.OutgoingMessage) error {
 	if !l.Text.present && !l.Data.present && l.Topic == "" {
 		return errNoText
 	}
+
 	if l.Topic != "" {
-		o.Topic = l.Topic
+		out.Topic = l.Topic
 	}
-	o.Data = l.Data.value
-	o.ID = l.ID
+	out.Data = l.Data.value
+	out.ID = l.ID
 	if l.Text.present {
-		o.Data = []byte(l.Text.value)
+		out.Data = []byte(l.Text.value)
 	}
+
 	for _, h := range l.Headers {
-		if o.Header == nil {
-			o.Header = nats.Header{}
+		if out.Header == nil {
+			out.Header = nats.Header{}
 		}
-		o.Header[h.Name] = []string{h.Value}
+		out.Header[h.Name] = []string{h.Value}
 	}
 	return nil
 }

@@ -53,44 +53,51 @@ func (s *Session) retryUntilStarted(ctx context.Context, try func() (started boo
 	}
 }
 
-// subscribeOnce is one attempt of Subscribe. started reports whether the subscription was established.
+// subscribeOnce makes one attempt to subscribe to a room, and prints its messages or forwards them to a command.
+// started reports whether the subscription was established.
 func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (started bool, err error) {
-	f := opts.Forwarder
-	next := uint64(0)
-	at := time.Time{}
-	if f != nil {
-		if next, at, err = f.LoadCursor(opts.Room); err != nil {
+	forwarder := opts.Forwarder
+	savedNext := uint64(0)
+	savedAt := time.Time{}
+	if forwarder != nil {
+		if savedNext, savedAt, err = forwarder.LoadCursor(opts.Room); err != nil {
 			return false, err
 		}
 	}
-	err = s.withRoom(ctx, opts.Room, func(ctx context.Context, r *client.Room, o *outageReporter) error {
+
+	err = s.withRoom(ctx, opts.Room, func(ctx context.Context, r *client.Room, outages *outageReporter) error {
 		from, err := s.resolveFrom(ctx, r, opts.From)
 		if err != nil {
 			return err
 		}
 		names := &memberCache{Session: s, room: r}
-		if f == nil && opts.From.text != "now" && !opts.Follow {
+
+		// With --from but without --follow, only print the stored messages.
+		if forwarder == nil && opts.From.text != "now" && !opts.Follow {
 			_, err := s.printHistory(ctx, names, from, Filter{Topic: opts.Topic}, opts.Count)
 			return err
 		}
+
 		handle := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
-		if f != nil {
-			handle = forwardHandler(ctx, r, f, names)
-			if from.start, err = s.resumeCursor(ctx, r, f, next, at, from.start); err != nil {
+		if forwarder != nil {
+			handle = forwardHandler(ctx, r, forwarder, names)
+			if from.start, err = s.resumeCursor(ctx, r, forwarder, savedNext, savedAt, from.start); err != nil {
 				return err
 			}
 		}
+
 		err = s.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: opts.Topic}, opts.Count, handle, func() {
-			o.subscribedRoom.Store(r)
+			outages.subscribedRoom.Store(r)
 			started = true
 			if s.IsStderrBrief() {
 				s.Infof("Subscribed to room %s. Press Ctrl-C to stop.", opts.Room)
 			}
 		})
-		// a usage error, or systemd would restart until the room's sequence reaches the stale cursor
-		if !started && f != nil && f.CursorFile != "" && next > 0 && at.IsZero() && bus.CodeOf(err) == bus.Conflict {
+		// The saved cursor is beyond the end of the room, as after a restore. Report a usage error, or systemd would
+		// keep restarting the command until the room's sequence numbers reached the stale cursor.
+		if !started && forwarder != nil && forwarder.CursorFile != "" && savedNext > 0 && savedAt.IsZero() && bus.CodeOf(err) == bus.Conflict {
 			return &term.UsageError{
-				Problem: err.Error(), Next: bus.Command("rm %s, then run the command again with --from set to the time of the backup", f.CursorFile),
+				Problem: err.Error(), Next: bus.Command("rm %s, then run the command again with --from set to the time of the backup", forwarder.CursorFile),
 			}
 		}
 		return err
@@ -108,14 +115,15 @@ func forwardHandler(ctx context.Context, r *client.Room, f *forward.Forwarder, n
 	}
 }
 
-// consume passes count messages to handle, or all if count is 0. It calls onSubscribed once the subscription is
-// established.
+// consume subscribes to a room and passes count messages to handle, or all if count is 0. It stops early if handle
+// fails or ctx is canceled. It calls onSubscribed once the subscription is established.
 func (s *Session) consume(
 	ctx context.Context, r *client.Room, opts client.SubscribeOptions, count int, handle func(client.Message) error, onSubscribed func(),
 ) error {
 	opts.OnGap = func(g client.Gap) { warnGap(s.Console, g) }
-	handled, done := 0, false // only for the callback
+	handled, done := 0, false // accessed only by the subscription's callback
 	result := make(chan error, 1)
+
 	subscribeCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
 	sub, err := r.Subscribe(subscribeCtx, opts, func(m client.Message) {
@@ -131,6 +139,7 @@ func (s *Session) consume(
 	if err != nil {
 		return err
 	}
+
 	onSubscribed()
 	select {
 	case err = <-result:
@@ -138,11 +147,14 @@ func (s *Session) consume(
 		err = ctx.Err()
 	}
 	sub.Unsubscribe()
-	switch dropped := sub.Err(); {
+
+	// Report the subscription's own error too, such as dropped messages. If there is another error to return, only warn
+	// about the drops.
+	switch subErr := sub.Err(); {
 	case err == nil:
-		return dropped
-	case dropped != nil && sub.Stats().Dropped > 0:
-		s.Warn(dropped)
+		return subErr
+	case subErr != nil && sub.Stats().Dropped > 0:
+		s.Warn(subErr)
 	}
 	return err
 }
@@ -167,7 +179,7 @@ func (s *Session) resumeCursor(
 			return from, err
 		}
 	}
-	// always save, to detect an unwritable file before the first message
+	// Always save, to detect an unwritable file before the first message.
 	return client.FromCursor(next, at), f.SaveCursor(r.ID(), next, at)
 }
 
@@ -175,7 +187,7 @@ func (s *Session) resumeCursor(
 type Filter struct {
 	Topic  string
 	Words  string // words that must all occur in the text or in the details of its alerts, ignoring case
-	Sender string // handle of the sender, or the name of a hook
+	Sender string // username of the sender, or the name of a webhook
 	Since  time.Time
 	Until  time.Time
 }
@@ -189,16 +201,19 @@ func (f Filter) Matches(m client.Message, sender bus.MemberInfo) bool {
 	if f.Sender != "" && !strings.EqualFold(f.Sender, string(sender.Handle)) && !strings.EqualFold(f.Sender, string(sender.Hook)) {
 		return false
 	}
+
 	if f.Words == "" {
 		return true
 	}
+
+	// Look for each word in the message's text, and then for the remaining words in the details of its alerts.
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-	missing := dropFound(strings.Fields(strings.ToLower(f.Words)), string(text))
-	return len(missing) == 0 || len(dropFound(missing, alerts.SearchText(m))) == 0
+	missing := removeFoundWords(strings.Fields(strings.ToLower(f.Words)), string(text))
+	return len(missing) == 0 || len(removeFoundWords(missing, alerts.SearchText(m))) == 0
 }
 
-// dropFound removes from words, which are in lower case, those that occur in text in any case.
-func dropFound(words []string, text string) []string {
+// removeFoundWords removes the words that occur in text, ignoring case. words must be in lower case.
+func removeFoundWords(words []string, text string) []string {
 	text = strings.ToLower(text)
 	return slices.DeleteFunc(words, func(word string) bool { return strings.Contains(text, word) })
 }
@@ -213,7 +228,8 @@ func (f Filter) checkTopic() error {
 	return err
 }
 
-// topicHint returns the client.MessageQuery.Topic for the filter. It leaves out a topic that selects everything or nothing.
+// topicHint returns the topic filter to send to the servers with a history query. It returns "" if the filter selects
+// everything or is invalid.
 func (f Filter) topicHint() string {
 	if f.Topic == ">" || f.checkTopic() != nil {
 		return ""
@@ -237,19 +253,24 @@ func (s *Session) History(ctx context.Context, id bus.RoomID, from *From, filter
 	return printed, err
 }
 
+// printHistory prints up to limit stored messages (0: all) that match filter, starting at from. It returns how many it
+// printed. names identifies the room, and resolves the names of senders.
 func (s *Session) printHistory(
 	ctx context.Context, names *memberCache, from From, filter Filter, limit int) (printed int, err error,
 ) {
 	if err := filter.checkTopic(); err != nil {
 		return 0, err
 	}
-	q, err := s.historyQuery(ctx, names.room.ID(), from)
+	query, err := s.historyQuery(ctx, names.room.ID(), from)
 	if err != nil {
 		return 0, err
 	}
+
 	match := func(m client.Message) bool { return filter.Matches(m, names.lookupSender(ctx, m.Sender)) }
 	show := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
-	if q.Newest {
+
+	// Without a start position, print the newest messages, which requires searching backwards.
+	if query.Newest {
 		found, err := s.FindNewest(ctx, names.room, filter, match, limit)
 		if err != nil {
 			return printed, err
@@ -261,9 +282,11 @@ func (s *Session) printHistory(
 		}
 		return len(found), nil
 	}
-	q.Topic = filter.topicHint()
-	q.Limit = limit
-	for m, err := range client.InOrder(s.readStored(ctx, names.room, q, math.MaxUint64, from.isCursor)) {
+
+	// Otherwise read forwards from the start position.
+	query.Topic = filter.topicHint()
+	query.Limit = limit
+	for m, err := range client.InOrder(s.readStored(ctx, names.room, query, math.MaxUint64, from.isCursor)) {
 		if err != nil {
 			return printed, err
 		}
@@ -281,34 +304,39 @@ func (s *Session) printHistory(
 	return printed, nil
 }
 
-// FindNewest returns up to limit of the newest messages that match, in stored order. It scans backwards in
-// growing batches, because deleted and non-matching messages may lie in between. On error it also returns the
-// matches so far.
+// FindNewest returns up to limit of the newest messages that satisfy match, in stored order. It uses filter's topic and
+// start time to narrow the search. On error it also returns the matches so far.
 func (s *Session) FindNewest(
 	ctx context.Context, r *client.Room, filter Filter, match func(client.Message) bool,
 	limit int) (found []client.Message, err error,
 ) {
 	reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
 	defer cancel()
+
+	// The messages left to search have sequence numbers from first up to, but excluding, end.
 	first := uint64(1)
 	end, _, err := r.Cursor(reqCtx, client.FromNow())
 	if err == nil && !filter.Since.IsZero() {
 		first, _, err = r.Cursor(reqCtx, client.FromTime(filter.Since))
 	}
+
+	// For a topic, start with a query for its newest messages, which the nodes can find without reading other topics.
 	topic := filter.topicHint()
-	if err == nil && topic != "" && !r.Encrypted() { // the nodes find these without reading other topics
+	if err == nil && topic != "" && !r.Encrypted() {
 		var newest []client.Message
 		var gaps []client.Gap
 		newest, gaps, err = r.HistoryPage(reqCtx, client.MessageQuery{Newest: true, Limit: min(limit, maxHistoryPage), Topic: topic})
-		if len(newest) > 0 && len(gaps) == 0 { // otherwise the loop reports the gaps in their order
+		if len(newest) > 0 && len(gaps) == 0 { // if there are gaps, let the scan below report them in order
 			end = newest[0].Seq
 			found = slices.DeleteFunc(newest, func(m client.Message) bool { return !match(m) })
 		}
 	}
+
+	// Scan backwards in growing batches, because deleted and non-matching messages may lie in between.
 	for step := uint64(limit); err == nil && end > first && len(found) < limit; step *= 4 {
 		begin := end - min(end-first, step)
 		var earlier []client.Message
-		for m, err := range s.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false) {
+		for m, err := range s.readStored(ctx, r, client.MessageQuery{After: begin - 1, Topic: topic}, end, false /* fromCursor */) {
 			if err != nil {
 				return append(earlier, found...), err
 			}
@@ -324,51 +352,59 @@ func (s *Session) FindNewest(
 
 const (
 	maxHistoryPage = 1000
-	// The nodes select a topic's messages one at a time, which costs about filteredReadCost times as much for each as reading
-	// all. So a page of at least minDensePage messages of a frequent topic makes a reader go on without the filter.
+	// The nodes select a topic's messages one at a time, which costs about filteredReadCost times as much per message
+	// as an unfiltered read. So if a page of at least minDensePage messages shows that the topic is frequent, the
+	// reader drops the filter.
 	filteredReadCost, minDensePage = 4, 100
 )
 
-// readStored iterates in order over a room's stored messages, from q up to but excluding sequence number end. It warns about
-// each gap that it passes. It warns about expired messages at the start only if resumes is set, meaning that q comes from a
-// cursor. q.Limit, if set, is the size of the first page; the pages grow if the caller needs more.
+// readStored iterates in order over a room's stored messages, from query up to but excluding sequence number end.
+// query.Limit, if set, is the size of the first page, and later pages grow. query.Topic is only a hint, so the caller
+// must still filter.
+//
+// It warns about each gap that it passes. Messages that expired before the first page count as a gap only if fromCursor
+// is set.
 func (s *Session) readStored(
-	ctx context.Context, r *client.Room, q client.MessageQuery, end uint64, resumes bool,
+	ctx context.Context, r *client.Room, query client.MessageQuery, end uint64, fromCursor bool,
 ) iter.Seq2[client.Message, error] {
 	return func(yield func(client.Message, error) bool) {
-		for size := min(cmp.Or(q.Limit, maxHistoryPage), maxHistoryPage); q.After+1 < end; size = min(4*size, maxHistoryPage) {
-			q.Limit = int(min(uint64(size), end-1-q.After))
+		for size := min(cmp.Or(query.Limit, maxHistoryPage), maxHistoryPage); query.After+1 < end; size = min(4*size, maxHistoryPage) {
+			query.Limit = int(min(uint64(size), end-1-query.After))
 			reqCtx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
-			page, gaps, err := r.HistoryPage(reqCtx, q)
+			page, gaps, err := r.HistoryPage(reqCtx, query)
 			cancel()
 			if err != nil {
 				yield(client.Message{}, err)
 				return
 			}
-			warnBefore := func(seq uint64) {
+
+			warnGapsBefore := func(seq uint64) {
 				for ; len(gaps) > 0 && gaps[0].First < seq; gaps = gaps[1:] {
-					if g := gaps[0]; resumes || g.Reason == client.GapLost {
+					if g := gaps[0]; fromCursor || g.Reason == client.GapLost {
 						g.Last = min(g.Last, end-1)
 						warnGap(s.Console, g)
 					}
 				}
 			}
+
 			for _, m := range page {
-				warnBefore(min(m.Seq, end))
+				warnGapsBefore(min(m.Seq, end))
 				if m.Seq >= end || !yield(m, nil) {
 					return
 				}
 			}
 			if len(page) == 0 {
-				warnBefore(end)
+				warnGapsBefore(end)
 				return
 			}
+
+			// If the topic is frequent, reading all messages is cheaper for the nodes than filtering.
 			last := page[len(page)-1].Seq
 			if n := uint64(len(page)); n >= minDensePage && last-page[0].Seq < n*filteredReadCost {
-				q.Topic = ""
+				query.Topic = ""
 			}
-			q = client.MessageQuery{After: last, Topic: q.Topic}
-			resumes = true
+			query = client.MessageQuery{After: last, Topic: query.Topic}
+			fromCursor = true // later pages continue from a known position
 		}
 	}
 }
@@ -379,45 +415,50 @@ const keyWarningPeriod = 7 * 24 * time.Hour
 // warnKeyReplaced warns, once per member, if someone other than the member has recently replaced the member's key. Whoever
 // made the new key can read and write as that member.
 func (m *memberCache) warnKeyReplaced(member bus.MemberInfo) {
-	g := member.KeyGiven
-	if g == nil || member.Status != bus.Present || member.UserStatus == bus.Revoked ||
-		m.Now().Sub(g.At) > keyWarningPeriod || m.warned[member.SignPub] {
+	keyChange := member.KeyGiven
+	if keyChange == nil || member.Status != bus.Present || member.UserStatus == bus.Revoked ||
+		m.Now().Sub(keyChange.At) > keyWarningPeriod || m.warned[member.SignPub] {
 		return
 	}
+
 	if m.warned == nil {
 		m.warned = map[bus.UserKey]bool{}
 	}
 	m.warned[member.SignPub] = true
-	if g.By == bus.InviteActor {
-		m.Infof("%s", RebuiltHostNotice(member))
+
+	if keyChange.By == bus.InviteActor {
+		m.Infof("%s", RebuiltHostNotice(member)) // the host has rejoined with a reusable invite
 		return
 	}
 	m.Infof("WARNING: %s gave user %s another key at %s, replacing their old key. Whoever holds the new key can read this room as %s. "+
-		"Ask %s whether they expected this", g.RotatedByName(),
-		member.Handle, term.FormatTime(&g.At), member.Handle, member.Handle)
+		"Ask %s whether they expected this", keyChange.RotatedByName(),
+		member.Handle, term.FormatTime(&keyChange.At), member.Handle, member.Handle)
 }
 
-// RebuiltHostNotice describes a member whose handle a new key has reclaimed with a reusable invite.
+// RebuiltHostNotice describes a member whose username was reclaimed by a new key, using a reusable invite.
 func RebuiltHostNotice(member bus.MemberInfo) string {
 	return fmt.Sprintf("host %s was rebuilt: it joined again through its invite, with a new key, at %s", member.Handle,
 		term.FormatTime(&member.KeyGiven.At))
 }
 
-// printMessage prints one received message.
+// printMessage prints one received message, as text under a heading or, with --json, as one JSON line.
 func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
-	at := m.Time
-	if at.IsZero() {
-		at = s.Now().UTC()
+	messageTime := m.Time
+	if messageTime.IsZero() {
+		messageTime = s.Now().UTC()
 	}
+
 	if !s.JSON {
-		who := cmp.Or(sender.DisplayName(), m.Sender.NKey())
+		senderName := cmp.Or(sender.DisplayName(), m.Sender.NKey())
 		text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
-		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&at), who, m.Topic)
+		heading := fmt.Sprintf("%s %s %s:", term.FormatTime(&messageTime), senderName, m.Topic)
 		if s.IsPretty() {
-			heading = Heading(at, m.Seq, who, m.Topic)
+			heading = Heading(messageTime, m.Seq, senderName, m.Topic)
 		}
 		return s.PrintMessage(heading, strings.ToValidUTF8(string(text), "\uFFFD"))
 	}
+
+	// The JSON form is that of a stored message, which keeps only some headers, and one value of each.
 	headers := []bus.MessageHeader{}
 	for name, values := range m.Header {
 		if bus.IsKeptHeader(name) && len(values) > 0 {
@@ -425,8 +466,9 @@ func (s *Session) printMessage(m client.Message, sender bus.MemberInfo) error {
 		}
 	}
 	slices.SortFunc(headers, func(a, b bus.MessageHeader) int { return strings.Compare(a.Name, b.Name) })
+
 	stored := bus.StoredMessage{
-		Seq: m.Seq, Time: at, Sender: m.Sender, NKey: m.Sender.NKey(), Topic: m.Topic, Headers: headers,
+		Seq: m.Seq, Time: messageTime, Sender: m.Sender, NKey: m.Sender.NKey(), Topic: m.Topic, Headers: headers,
 		Data: append([]byte{}, m.Data...),
 	}
 	return s.PrintJSONLine(stored.ToReceived(m.Room, sender.Handle, sender.Hook, m.Next))

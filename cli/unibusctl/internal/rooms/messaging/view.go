@@ -11,7 +11,7 @@ import (
 // defaultTopic is the topic of a message whose sender has not named one.
 const defaultTopic = "text"
 
-// Heading returns what a terminal shows before the text of a message. seq is 0 in a plain room.
+// Heading returns the text that a terminal shows before a message. seq is 0 in a room that doesn't store messages.
 func Heading(at time.Time, seq uint64, sender, topic string) string {
 	heading := term.FormatTime(&at)
 	if seq != 0 {
@@ -24,7 +24,8 @@ func Heading(at time.Time, seq uint64, sender, topic string) string {
 	return heading + ":"
 }
 
-// Receipt returns what a terminal shows for a message that the servers have accepted. seq is 0 in a plain room.
+// Receipt returns what a terminal shows for a message that the servers have accepted. seq is 0 in a room that doesn't
+// store messages.
 func Receipt(room bus.RoomID, seq uint64) string {
 	if seq == 0 {
 		return fmt.Sprintf("Published to room %s, for those who are connected.", room)

@@ -34,9 +34,9 @@ const (
 	// signalDelay is how long a worker waits for a SIGTERM of its own after its command has died of SIGTERM. systemd signals all
 	// processes of a service, in no fixed order.
 	signalDelay = time.Second
-	// unstartedDelay is the delay of a job that is handed back because no process can be started. It is longer than the worker's
+	// startFailureDelay is the delay of a job that is handed back because no process can be started. It is longer than the worker's
 	// pending request for jobs, which would otherwise get the job again.
-	unstartedDelay = 5 * time.Second
+	startFailureDelay = 5 * time.Second
 )
 
 // WorkerOptions configures a worker that runs a command for each job of a queue.
@@ -50,30 +50,34 @@ type WorkerOptions struct {
 
 	MaxJobs    int  // end after this many deliveries; 0: no limit
 	UntilEmpty bool // end when the queue has no unfinished job
-	// ExitZero makes a stop by a signal no error, unless it has cut a job short or left a result unconfirmed.
+	// ExitZero makes a stop by a signal count as success, unless it interrupted a job or left a result unconfirmed.
 	ExitZero bool
 }
 
-// Work runs o.Command for each job in a queue until ctx is done. Commands still running at that point get o.Grace to finish; if
-// they do not, their jobs are handed back. A job in its last delivery cannot be handed back, so its command may run to its end.
+// Work runs o.Command for each job in a queue until ctx is canceled. Commands still running at that point get o.Grace
+// to finish; if they do not, their jobs are handed back. A job in its last delivery attempt cannot be handed back, so
+// its command may run to completion.
 func (s *Session) Work(ctx context.Context, o WorkerOptions) error {
-	var isUnclean atomic.Bool
+	var stoppedUncleanly atomic.Bool
 	err := s.retryUntilStarted(ctx, func() (started bool, err error) {
 		err = s.withRoom(ctx, o.Room, func(ctx context.Context, r *client.Room, _ *outageReporter) error {
 			queue, err := r.Queue(ctx, o.Queue)
 			if err != nil {
 				return err
 			}
+
 			started = true
 			ctx, stop := context.WithCancelCause(ctx)
 			defer stop(nil)
-			w := &worker{Session: s, WorkerOptions: o, queue: queue, stop: stop, names: newSyncMemberCache(s, r), isUnclean: &isUnclean}
+			w := &worker{Session: s, WorkerOptions: o, queue: queue, stop: stop, names: newSyncMemberCache(s, r), stoppedUncleanly: &stoppedUncleanly}
 			w.health = workerHealth{command: o.Command, now: s.Now}
 			return w.run(ctx)
 		})
 		return started, err
 	})
-	if isStopped := ctx.Err() != nil && errors.Is(err, context.Cause(ctx)); isStopped && o.ExitZero && !isUnclean.Load() {
+
+	// With o.ExitZero, being told to stop isn't an error, provided that no job was affected.
+	if isStopped := ctx.Err() != nil && errors.Is(err, context.Cause(ctx)); isStopped && o.ExitZero && !stoppedUncleanly.Load() {
 		return nil
 	}
 	return err
@@ -87,25 +91,31 @@ type worker struct {
 	stop    context.CancelCauseFunc
 	names   *syncMemberCache
 	health  workerHealth
-	running atomic.Int64 // jobs
+	running atomic.Int64 // number of jobs in progress
 
-	isUnclean *atomic.Bool // the stop has cut a job short, or a result is unconfirmed
+	stoppedUncleanly *atomic.Bool // stopping has interrupted a job, or a job's result is unconfirmed
 }
 
+// run takes jobs from the queue and runs the command for each, until ctx is canceled or a limit such as MaxJobs is
+// reached.
 func (w *worker) run(ctx context.Context) error {
 	if err := w.checkCommandAtStart(ctx); err != nil {
 		return err
 	}
+
 	if w.IsStderrBrief() {
 		w.Infof("Working on queue %s of room %s. Press Ctrl-C to stop.", w.Queue, w.Room)
 	}
-	go w.notePause(ctx) // in the background, so that a slow response does not delay the work
+	go w.warnIfPaused(ctx) // in the background, so that a slow response does not delay the work
+
+	// When a signal stops the worker, tell the user what it is still waiting for.
 	defer context.AfterFunc(ctx, func() {
 		isSignal := !errors.As(context.Cause(ctx), new(*bus.Error))
 		if n := w.running.Load(); n > 0 && isSignal {
 			w.Infof("taking no more jobs; waiting up to %s (--grace) for %d running job(s) to finish", w.Grace, n)
 		}
 	})()
+
 	err := w.queue.Consume(ctx, client.ConsumeOptions{
 		Concurrency: w.Concurrency, Grace: w.Grace, MaxJobs: w.MaxJobs, UntilEmpty: w.UntilEmpty,
 		Callbacks: &client.ConsumeCallbacks{CheckReady: w.health.checkReady, OnStall: w.reportStall, OnUnreported: w.warnUnreported},
@@ -113,24 +123,26 @@ func (w *worker) run(ctx context.Context) error {
 	return cmp.Or(err, context.Cause(ctx))
 }
 
-func (w *worker) notePause(ctx context.Context) {
+func (w *worker) warnIfPaused(ctx context.Context) {
 	if info, err := w.queue.Info(ctx); err == nil && info.Paused {
 		w.Infof("The queue is paused. To resume it: %s", bus.Command("unibusctl queue resume %s %s", w.Room, w.Queue))
 	}
 }
 
-// checkCommandAtStart warns of a command that cannot be run; it may be installed before the first job comes. But if the queue has
-// jobs that were delivered before, it returns an error that ends the worker at once. Otherwise a service manager that restarts the
-// worker would use up their deliveries.
+// checkCommandAtStart checks that the worker's command can be run. If it can't, that is normally only a warning,
+// because the command may be installed before the first job arrives.
 func (w *worker) checkCommandAtStart(ctx context.Context) error {
-	fault := w.health.diagnose(ctx)
-	if fault == nil {
+	commandErr := w.health.diagnose(ctx)
+	if commandErr == nil {
 		return nil
 	}
+
+	// If the queue may have jobs that were delivered before, exit immediately. Otherwise a service manager that keeps
+	// restarting this worker would use up their delivery attempts.
 	if info, err := w.queue.Info(ctx); err != nil || info.InProgress+info.Returned > 0 {
-		return bus.E(bus.Invalid, "the command cannot be run: %w", fault)
+		return bus.E(bus.Invalid, "the command cannot be run: %w", commandErr)
 	}
-	w.Infof("WARNING: the --exec command can't run, so this worker will exit on its first job unless you fix it: %v", fault)
+	w.Infof("WARNING: the --exec command can't run, so this worker will exit on its first job unless you fix it: %v", commandErr)
 	return nil
 }
 
@@ -143,24 +155,28 @@ func (w *worker) reportStall(why error) {
 }
 
 func (w *worker) warnUnreported(job *client.Job, why error) {
-	w.isUnclean.Store(true)
+	w.stoppedUncleanly.Store(true)
 	w.Infof("WARNING: the result of job %d is not confirmed, so it may be delivered again: %v", job.Seq, why)
 }
 
-// hasLostAccess reports whether ctx has ended because the user was revoked or removed.
+// hasLostAccess reports whether ctx was canceled because the user was revoked or removed from the room.
 func hasLostAccess(ctx context.Context) bool {
 	code := bus.CodeOf(context.Cause(ctx))
 	return code == bus.Unauthenticated || code == bus.Forbidden
 }
 
-// handle runs the command for one job, and reports the result. ctx ends when the worker is told to stop.
+// handle runs the command for one job, and reports the result to the queue. ctx is canceled when the worker is told to
+// stop, but the job's own context stays alive for the grace period.
 func (w *worker) handle(ctx context.Context, job *client.Job) {
 	w.running.Add(1)
 	defer w.running.Add(-1)
+
 	jobCtx, cancel := context.WithCancel(job.Context())
 	defer cancel()
+
+	// When the worker is told to stop, decide how long this job may continue.
 	defer context.AfterFunc(ctx, func() {
-		if hasLostAccess(ctx) { // the job goes to another worker, whatever the grace period
+		if hasLostAccess(ctx) { // the job goes to another worker, so don't wait for the full grace period
 			time.AfterFunc(forward.DefaultGrace, cancel)
 		} else if isLast, _ := job.IsLastDelivery(jobCtx); isLast {
 			w.Infof("job %d is in its last delivery, and may finish even after --grace has passed. Another signal would stop it and "+
@@ -174,63 +190,75 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 		err = job.Ack(jobCtx)
 	} else {
 		if ctx.Err() != nil {
-			w.isUnclean.Store(true)
+			w.stoppedUncleanly.Store(true)
 		}
 		err = w.reportFailure(ctx, jobCtx, job, failure)
 	}
+
+	// err says whether the result reached the queue.
 	switch code := bus.CodeOf(err); {
 	case err == nil:
 	case code == bus.Conflict:
 		w.Infof("WARNING: %v", err)
 	case code != bus.Unavailable:
 		w.warnUnreported(job, err)
-	case jobCtx.Err() == nil: // otherwise Consume makes the first attempt
+	case jobCtx.Err() == nil: // otherwise Consume sends the result for the first time
 		w.Infof("WARNING: the result of job %d is not confirmed yet, so this worker will send it again: %v", job.Seq, err)
 	}
 }
 
-// runJob runs the command. In a job's last delivery it repeats a run that may have failed through no fault of the job, which
-// would otherwise become a dead letter.
+// runJob runs the command for a job, and returns its error. In a job's last delivery attempt, it repeats a run that may
+// have failed through no fault of the job, because the job would otherwise become a dead letter. ctx is canceled when
+// the worker is told to stop, and jobCtx when the job must stop.
 func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 	m := job.Message
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data)
 	sender := w.senderName(jobCtx, m.Sender, w.names.findName)
+
 	for {
 		wasStopping := ctx.Err() != nil
 		failure := w.Command.RunUntil(jobCtx, m, sender, text, w.environment(job)...)
 		w.health.record(job.Seq, failure)
+
 		code := exitCodeOf(failure)
 		if code == exitTerminated {
+			// systemd signals a service's processes in no fixed order, so this worker's own SIGTERM may be about to
+			// arrive.
 			pause(ctx, signalDelay)
 		}
-		isUnstarted := errors.As(failure, new(*supervisor.StartError))
+
+		// The job isn't to blame if the command couldn't start, or was perhaps interrupted by the signal that stops the
+		// worker.
+		failedToStart := errors.As(failure, new(*supervisor.StartError))
 		mayBeInterrupted := code > 0 && code != exitBadJob && ctx.Err() != nil
-		isOwnFailure := !isUnstarted && !mayBeInterrupted
-		if wasStopping || jobCtx.Err() != nil || isOwnFailure {
+		isJobResult := !failedToStart && !mayBeInterrupted
+		if wasStopping || jobCtx.Err() != nil || isJobResult {
 			return failure
 		}
 		if isLast, _ := job.IsLastDelivery(jobCtx); !isLast {
 			return failure
 		}
+
 		w.Infof("WARNING: job %d is in its last delivery attempt, so this worker retries it instead of returning it to the queue: %v", job.Seq, failure)
-		if isUnstarted {
-			pause(ctx, unstartedDelay)
+		if failedToStart {
+			pause(ctx, startFailureDelay)
 		}
 	}
 }
 
-// environment returns the variables that only a job has. The UNIBUS_DEAD_ variables are set to empty unless the job is a dead
-// letter, so that the command never inherits them from the worker.
+// environment returns the environment variables that describe job to the command. The UNIBUS_DEAD_ variables are set to
+// empty unless the job is a dead letter, so that the command never inherits them from the worker.
 func (w *worker) environment(job *client.Job) []string {
-	var dead nats.Header
+	var deadLetterHeader nats.Header
 	if job.Sender == bus.SystemKey() && client.TopicMatches(bus.DeadLetterTopics("*"), job.Topic) {
-		dead = job.Header
+		deadLetterHeader = job.Header
 	}
+
 	return []string{
 		"UNIBUS_QUEUE=" + w.Queue,
 		"UNIBUS_DELIVERIES=" + strconv.Itoa(job.Deliveries),
-		"UNIBUS_DEAD_TOPIC=" + dead.Get(bus.DeadLetterTopicHeader),
-		"UNIBUS_DEAD_REASON=" + dead.Get(bus.DeadLetterReasonHeader),
+		"UNIBUS_DEAD_TOPIC=" + deadLetterHeader.Get(bus.DeadLetterTopicHeader),
+		"UNIBUS_DEAD_REASON=" + deadLetterHeader.Get(bus.DeadLetterReasonHeader),
 	}
 }
 
@@ -241,8 +269,8 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// exitCodeOf returns the code of a command that has ended by itself, as a shell shows it: 128 plus the number for a signal. It
-// returns 0 for nil, and -1 for a command that was stopped or has not started.
+// exitCodeOf returns a command's exit code as a shell shows it, which is 128 plus the signal number if a signal killed
+// it. It returns 0 if failure is nil, and -1 if the worker stopped the command or couldn't start it.
 func exitCodeOf(failure error) int {
 	exit := new(exec.ExitError)
 	switch {
@@ -251,6 +279,7 @@ func exitCodeOf(failure error) int {
 	case !errors.As(failure, &exit):
 		return -1
 	}
+
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		const signalBase = 128 // as in a shell
 		return signalBase + int(status.Signal())
@@ -258,39 +287,46 @@ func exitCodeOf(failure error) int {
 	return exit.ExitCode()
 }
 
-// reportFailure hands a failed job back for a retry, or terminates it for good. The dead letter of a terminated job records only
-// the exit code, because the command's output may contain secrets.
+// reportFailure hands a failed job back to the queue for a retry, or terminates it, which makes it a dead letter. ctx
+// is canceled when the worker is told to stop, and jobCtx when the job must stop.
 func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, failure error) error {
 	defer w.Command.PrintFailureOutput(fmt.Sprint("job ", job.Seq), failure)
+
+	// A dead letter's reason has only the exit status, because the command's output may contain secrets.
 	code := exitCodeOf(failure)
 	reason := "the command did not finish"
 	if exit := new(exec.ExitError); errors.As(failure, &exit) {
 		reason = exit.String()
 	}
+
+	// If the command itself is broken, stop the worker. Otherwise every job would fail and become a dead letter.
 	if code == exitNotFound || code == exitNotExecutable || code == exitShellError || errors.As(failure, new(*supervisor.StartError)) {
-		if fault := w.health.diagnose(jobCtx); fault != nil { // every job would fail, and the queue would end up as dead letters
-			w.stop(bus.E(bus.Invalid, "the command cannot be run: %w", fault))
+		if commandErr := w.health.diagnose(jobCtx); commandErr != nil {
+			w.stop(bus.E(bus.Invalid, "the command cannot be run: %w", commandErr))
 		}
 	}
+
+	// The first two cases continue below to terminate the job. The others hand it back.
 	isLast, err := job.IsLastDelivery(jobCtx)
 	switch {
-	case code == exitBadJob:
+	case code == exitBadJob: // the command says that retrying won't help
 	case isLast && err == nil: // if the limit is unknown, the servers enforce it
 		reason = fmt.Sprintf("%s in delivery %d, the last one", reason, job.Deliveries)
-	case ctx.Err() != nil && jobCtx.Err() != nil:
+	case ctx.Err() != nil && jobCtx.Err() != nil: // stopping the worker has interrupted the command
 		w.Infof("job %d is handed back to the queue", job.Seq)
 		return job.Nak(jobCtx)
-	case ctx.Err() != nil:
+	case ctx.Err() != nil: // the command failed while the worker was stopping
 		w.Infof("job %d is handed back to the queue: %v", job.Seq, failure)
 		return job.Nak(jobCtx)
 	case errors.As(failure, new(*supervisor.StartError)):
 		w.Infof("WARNING: job %d is handed back to the queue: %v", job.Seq, failure)
-		return job.NakWithDelay(jobCtx, unstartedDelay)
+		return job.NakWithDelay(jobCtx, startFailureDelay)
 	default:
 		delay := retryDelay(w.RetryDelay, job.Deliveries)
 		w.Infof("WARNING: job %d failed on delivery attempt %d: %v; retrying in %s", job.Seq, job.Deliveries, failure, delay)
 		return job.NakWithDelay(jobCtx, delay)
 	}
+
 	if err := job.Term(jobCtx, reason); err != nil {
 		w.Infof("WARNING: job %d has failed permanently: %v", job.Seq, failure)
 		return err
@@ -299,7 +335,8 @@ func (w *worker) reportFailure(ctx, jobCtx context.Context, job *client.Job, fai
 	return nil
 }
 
-// retryDelay returns the time between a failed delivery and the next one.
+// retryDelay returns the time between a failed delivery and the next one. It starts at first, and doubles with each
+// further delivery up to maxRetryDelay, unless first is already longer.
 func retryDelay(first time.Duration, deliveries int) time.Duration {
 	const maxDoublings = 40 // enough to reach maxRetryDelay from any delay in use
 	delay := first
